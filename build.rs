@@ -6,8 +6,8 @@ use std::process::Command;
 
 fn main() {
     println!("cargo:rerun-if-changed=build.rs");
-    mimalloc();
-    lua();
+    build_mimalloc();
+    build_lua();
     println!("cargo:rerun-if-env-changed=QUORATE_COMMIT");
     let commit = env::var("QUORATE_COMMIT")
         .ok()
@@ -37,7 +37,7 @@ fn git_commit() -> Option<String> {
     };
     for name in ["HEAD", "logs/HEAD", "refs/heads"] {
         let path = rev_parse(&["--git-path", name])?;
-        // Cargo takes a missing path as changed, every time.
+        // Cargo treats a missing path as changed on every build.
         if Path::new(&path).exists() {
             println!("cargo:rerun-if-changed={path}");
         }
@@ -48,7 +48,7 @@ fn git_commit() -> Option<String> {
 /// mimalloc with size classes of 24, 40 and 56 bytes, which most keys fit and `src/rt/memory.rs` counts on.
 /// `libmimalloc-sys` has no option for that, so only its sources are used. `src/bin/quorate/mimalloc.rs` links the result:
 /// a crate that depends on the library does not get it.
-fn mimalloc() {
+fn build_mimalloc() {
     let include = env::var("DEP_MIMALLOC_INCLUDE_DIR").expect("libmimalloc-sys names its headers");
     cc::Build::new()
         .include(&include)
@@ -68,7 +68,7 @@ fn mimalloc() {
 }
 
 /// Builds Lua 5.1 with `src/command/lua/guard.h` force-included. That header explains why.
-fn lua() {
+fn build_lua() {
     println!("cargo:rerun-if-changed=src/command/lua/guard.h");
     let folder = env::var("CARGO_MANIFEST_DIR").expect("cargo sets CARGO_MANIFEST_DIR");
     let target = env::var("TARGET").expect("cargo sets TARGET");

@@ -5,11 +5,11 @@ use std::hint::black_box;
 use criterion::Criterion;
 use quorate::base::config::Config;
 use quorate::base::slot::slot_of;
-use quorate::command::{by_name, permits, resolve, rule_options};
+use quorate::command::{by_name, check_permission, resolve, rule_options};
 use quorate::data::acl::User;
 use quorate::net::resp::{Args, Decoder};
 
-use crate::request;
+use crate::encode_request;
 
 pub fn measure(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("command/find");
@@ -19,8 +19,8 @@ pub fn measure(criterion: &mut Criterion) {
         });
     }
     let requests = [
-        ("GET key", request(&[b"GET", b"key"])),
-        ("CONFIG GET x", request(&[b"CONFIG", b"GET", b"x"])),
+        ("GET key", encode_request(&[b"GET", b"key"])),
+        ("CONFIG GET x", encode_request(&[b"CONFIG", b"GET", b"x"])),
     ];
     for (name, bytes) in &requests {
         let mut decoder = Decoder::default();
@@ -33,8 +33,8 @@ pub fn measure(criterion: &mut Criterion) {
     group.finish();
 
     let mut group = criterion.benchmark_group("command/permits");
-    let reading = rule_options(&Config::default());
-    let request = request(&[b"GET", b"shop:basket:000000012345"]);
+    let options = rule_options(&Config::default());
+    let request = encode_request(&[b"GET", b"shop:basket:000000012345"]);
     let mut decoder = Decoder::default();
     decoder.decode(&request).expect("the request is whole");
     let args = Args::new(&request, decoder.spans());
@@ -49,10 +49,10 @@ pub fn measure(criterion: &mut Criterion) {
     ] {
         let mut user = User::new(b"shop", 0, false);
         for rule in rules.split(' ') {
-            user.apply(rule.as_bytes(), &reading).expect("a rule");
+            user.apply(rule.as_bytes(), &options).expect("a rule");
         }
         group.bench_function(name, |bencher| {
-            bencher.iter(|| permits(black_box(&user), get, black_box(args)).is_ok());
+            bencher.iter(|| check_permission(black_box(&user), get, black_box(args)).is_ok());
         });
     }
     group.finish();

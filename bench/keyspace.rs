@@ -6,7 +6,7 @@ use criterion::Criterion;
 use quorate::data::keyspace::{ChangeSink, Keyspace, WriteHandle};
 
 /// Key counts that fit in the L2 cache, and that fit in no cache.
-const COUNTS: [(&str, usize); 2] = [("1k keys", 1_000), ("1M keys", 1_000_000)];
+const KEY_COUNTS: [(&str, usize); 2] = [("1k keys", 1_000), ("1M keys", 1_000_000)];
 
 const NOW_MS: u64 = 1_700_000_000_000;
 
@@ -21,7 +21,7 @@ fn key(number: usize) -> [u8; 16] {
 }
 
 /// Numbers below `count` in an order that no prefetcher guesses.
-fn scattered(count: usize) -> impl FnMut() -> usize {
+fn random_indexes(count: usize) -> impl FnMut() -> usize {
     let mut state = 0x9E37_79B9_7F4A_7C15_u64;
     move || {
         state ^= state << 13;
@@ -33,14 +33,14 @@ fn scattered(count: usize) -> impl FnMut() -> usize {
 
 pub fn measure(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("keyspace");
-    for (name, count) in COUNTS {
+    for (name, count) in KEY_COUNTS {
         let (mut keyspace, mut sink) = (Keyspace::new(1), ChangeSink::default());
         let database = keyspace.db_mut(0);
         for number in 0..count {
             WriteHandle::new(database, &mut sink, 0, NOW_MS, 1)
                 .set_string(&key(number), &[b'v'; 32]);
         }
-        let mut next = scattered(count);
+        let mut next = random_indexes(count);
         group.bench_function(format!("get, {name}"), |bencher| {
             bencher.iter(|| {
                 database

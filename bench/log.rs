@@ -1,4 +1,4 @@
-//! Appending to the log of segment files: into the page cache, and on disk.
+//! Appends to the segment log, without and with fsync.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -13,7 +13,7 @@ use quorate::storage::log::{self, Backend, Log, Options, Position, Record};
 const PURGE_EVERY: u64 = 4096;
 
 /// Times `count` sequential appends, excluding purges.
-fn appends(directory: &Path, count: u64, payload: &Bytes, sync: bool) -> Duration {
+fn time_appends(directory: &Path, count: u64, payload: &Bytes, sync: bool) -> Duration {
     let doorbell = Doorbell::new().expect("an eventfd");
     let runtime = Runtime::new(rt::Backend::Uring, doorbell);
     runtime
@@ -49,7 +49,7 @@ async fn append_all(log: &dyn Log, count: u64, payload: &Bytes, sync: bool) -> D
         };
         let (done, appended) = oneshot::channel();
         let notify = move |result| {
-            // The receiver waits below; it cannot be gone.
+            // The send cannot fail, because the receiver is awaited below.
             let _ = done.send(result);
         };
         log.append(vec![record], Box::new(notify));
@@ -74,7 +74,7 @@ pub fn measure(criterion: &mut Criterion) {
             let payload = Bytes::from(vec![b'v'; bytes]);
             group.throughput(Throughput::Bytes(bytes as u64));
             group.bench_function(format!("{level}, {bytes} bytes"), |bencher| {
-                bencher.iter_custom(|count| appends(directory.path(), count, &payload, sync));
+                bencher.iter_custom(|count| time_appends(directory.path(), count, &payload, sync));
             });
         }
     }

@@ -33,7 +33,7 @@ fn main() {
 }
 
 /// A request as clients send it.
-fn request(words: &[&[u8]]) -> Vec<u8> {
+fn encode_request(words: &[&[u8]]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
     for word in words {
         bytes.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());

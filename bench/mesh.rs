@@ -3,12 +3,12 @@
 use std::time::{Duration, Instant};
 
 use criterion::Criterion;
-use quorate::rt::mesh::{Mesh, mesh};
+use quorate::rt::mesh::{Mesh, create_mesh};
 use quorate::rt::{self, Backend, Doorbell, Ring, Runtime};
 
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 
-/// Ends the other core.
+/// The message that stops the echoing core.
 const STOP: u64 = u64::MAX;
 
 fn runtime(doorbell: Doorbell) -> Runtime {
@@ -46,11 +46,11 @@ fn echo(mut mesh: Mesh<u64>, doorbell: Doorbell, sleeps: bool) {
 }
 
 /// Times `count` sequential round trips.
-fn round_trips(count: u64, sleeps: bool) -> Duration {
+fn time_round_trips(count: u64, sleeps: bool) -> Duration {
     let doorbells: Vec<Doorbell> = (0..2)
         .map(|_| Doorbell::new().expect("an eventfd"))
         .collect();
-    let mut ends = mesh::<u64>(&doorbells);
+    let mut ends = create_mesh::<u64>(&doorbells);
     let (remote, mut local) = (ends.pop().expect("two ends"), ends.pop().expect("two ends"));
     let bells = doorbells.clone();
     let thread = std::thread::spawn(move || echo(remote, bells[1].clone(), sleeps));
@@ -80,7 +80,7 @@ pub fn measure(criterion: &mut Criterion) {
     group.sample_size(10);
     for (name, sleeps) in [("awake", false), ("asleep", true)] {
         group.bench_function(name, |bencher| {
-            bencher.iter_custom(|count| round_trips(count, sleeps));
+            bencher.iter_custom(|count| time_round_trips(count, sleeps));
         });
     }
     group.finish();

@@ -5,15 +5,18 @@ use std::hint::black_box;
 use criterion::{Criterion, Throughput};
 use quorate::net::resp::{Decoded, Decoder, Protocol, Reply, encode};
 
-use crate::request;
+use crate::encode_request;
 
 const PIPELINE_DEPTH: usize = 16;
 
 pub fn measure(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("resp/decode");
     let requests: [(&str, Vec<u8>); 3] = [
-        ("get", request(&[b"GET", b"key:000000012345"])),
-        ("set", request(&[b"SET", b"key:000000012345", &[b'v'; 32]])),
+        ("get", encode_request(&[b"GET", b"key:000000012345"])),
+        (
+            "set",
+            encode_request(&[b"SET", b"key:000000012345", &[b'v'; 32]]),
+        ),
         ("inline", b"GET key:000000012345\r\n".to_vec()),
     ];
     group.throughput(Throughput::Elements(PIPELINE_DEPTH as u64));

@@ -4,13 +4,15 @@ use std::hint::black_box;
 use std::sync::Arc;
 
 use criterion::{Criterion, Throughput};
-use quorate::base::metrics::{CoreMetrics, Timing, short_bytes_max};
+use quorate::base::metrics::{CoreMetrics, Timing, short_request_bytes_max};
 use quorate::base::slot::slot_of;
 use quorate::command::{Listener, Spec, by_name, mutation};
-use quorate::data::keyspace::OrderSlice;
+use quorate::data::keyspace::ScanOrderRange;
 use quorate::data::value::Digest;
 use quorate::net::resp::{Args, Protocol, Reply};
-use quorate::shard::{BatchOrigin, Caller, Delivery, Host, Part, Shard, ShardMessage, WaiterId};
+use quorate::shard::{
+    BatchOrigin, Caller, DeliveredBatch, Delivery, Host, Shard, ShardMessage, WaiterId,
+};
 
 /// Buffers replies as a connection does, and records metrics as a core does.
 #[derive(Default)]
@@ -28,15 +30,15 @@ impl Host for BenchHost {
 
     fn send(&mut self, _shard: usize, _message: ShardMessage) {}
 
-    fn digested(&mut self, _index: u64, _slice: OrderSlice, _digest: Digest, _us: u64) {}
+    fn report_digest(&mut self, _index: u64, _slice: ScanOrderRange, _digest: Digest, _us: u64) {}
 
     fn should_yield(&self) -> bool {
         false
     }
 
-    fn time(&mut self, spec: &Spec, args: Args<'_>) -> Timing {
+    fn start_timing(&mut self, spec: &Spec, args: Args<'_>) -> Timing {
         self.metrics
-            .time(spec.is_short(args, short_bytes_max(10_000)))
+            .start_timing(spec.is_cheap(args, short_request_bytes_max(10_000)))
     }
 
     fn record_command(
@@ -50,16 +52,22 @@ impl Host for BenchHost {
         self.metrics.record_call(spec.id, timing, None);
     }
 
-    fn blocked(&mut self, _origin: usize, _item: &Caller, _waiter: WaiterId, _ends: bool) -> bool {
+    fn on_blocked(
+        &mut self,
+        _origin: usize,
+        _item: &Caller,
+        _waiter: WaiterId,
+        _ends: bool,
+    ) -> bool {
         false
     }
 
-    fn served_at(&mut self, _origin: usize, _item: &Caller, _index: u64) {}
+    fn on_waiter_served(&mut self, _origin: usize, _item: &Caller, _index: u64) {}
 
-    fn unblocked(&mut self, _requester: (usize, u64), _was_blocked: bool) {}
+    fn on_unblock_result(&mut self, _requester: (usize, u64), _was_blocked: bool) {}
 }
 
-fn delivery(count: usize) -> Arc<Delivery> {
+fn delivery_of_sets(count: usize) -> Arc<Delivery> {
     let set = by_name(b"set").expect("SET is in the table").id;
     let mut payload = Vec::new();
     let mut callers = Vec::new();
@@ -71,12 +79,12 @@ fn delivery(count: usize) -> Arc<Delivery> {
             client: 0,
             seq: number as u32,
             core: 0,
-            read: false,
-            ordered: true,
+            is_read: false,
+            is_ordered: true,
             protocol: Protocol::Resp2,
         });
     }
-    let part = Part::new(
+    let part = DeliveredBatch::new(
         0..payload.len(),
         Some(Arc::new(BatchOrigin {
             callers,
@@ -92,14 +100,14 @@ fn delivery(count: usize) -> Arc<Delivery> {
         parts: vec![part],
         capture: None,
         digest: None,
-        replace: None,
+        replacement: None,
     })
 }
 
 pub fn measure(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("shard/apply");
     for count in [64, 1024] {
-        let delivery = delivery(count);
+        let delivery = delivery_of_sets(count);
         let (mut shard, mut host) = (Shard::new(0, 1, 1), BenchHost::default());
         group.throughput(Throughput::Elements(count as u64));
         group.bench_function(format!("{count} SETs"), |bencher| {

@@ -48,19 +48,23 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     let bench = Bench { node, keys, port };
     let lines: [(&str, &dyn Fn() -> f64); 8] = [
-        ("GET at `stale`, one after the other", &|| bench.gets(1)),
+        ("GET at `stale`, one after the other", &|| {
+            bench.sequential_get_rate(1)
+        }),
         ("the same from a thread on the node's own CPU", &|| {
-            bench.gets(0)
+            bench.sequential_get_rate(0)
         }),
-        ("100 GET at `stale` at a time", &|| bench.batches("GET", 1)),
-        ("8 times 100 of them", &|| bench.batches("GET", 8)),
+        ("100 GET at `stale` at a time", &|| {
+            bench.batch_rate("GET", 1)
+        }),
+        ("8 times 100 of them", &|| bench.batch_rate("GET", 8)),
         ("GET by 50 connections at P=16", &|| {
-            bench.connections("get")
+            bench.redis_benchmark_rate("get")
         }),
-        ("100 SET at `low` at a time", &|| bench.batches("SET", 1)),
-        ("8 times 100 of them", &|| bench.batches("SET", 8)),
+        ("100 SET at `low` at a time", &|| bench.batch_rate("SET", 1)),
+        ("8 times 100 of them", &|| bench.batch_rate("SET", 8)),
         ("SET by 50 connections at P=16", &|| {
-            bench.connections("set")
+            bench.redis_benchmark_rate("set")
         }),
     ];
     let mut rates = vec![Vec::new(); lines.len()];
@@ -109,7 +113,7 @@ struct Bench {
 }
 
 /// Pins this thread to one CPU.
-fn pin(cpu: usize) {
+fn pin_to_cpu(cpu: usize) {
     // SAFETY: the set is a plain value that outlives the call. If the CPU does not exist, nothing changes.
     unsafe {
         let mut set: libc::cpu_set_t = std::mem::zeroed();
@@ -119,7 +123,7 @@ fn pin(cpu: usize) {
 }
 
 /// Calls `work` repeatedly for `WINDOW`, and returns the operations per second.
-fn rate(mut work: impl FnMut(usize) -> usize) -> f64 {
+fn measure_rate(mut work: impl FnMut(usize) -> usize) -> f64 {
     let (started, mut done) = (Instant::now(), 0);
     while started.elapsed() < WINDOW {
         done += work(done);
@@ -133,20 +137,20 @@ impl Bench {
         &self.keys[number.wrapping_mul(7_919) % KEYS]
     }
 
-    fn gets(&self, cpu: usize) -> f64 {
-        pin(cpu);
-        let rate = rate(|done| {
+    fn sequential_get_rate(&self, cpu: usize) -> f64 {
+        pin_to_cpu(cpu);
+        let rate = measure_rate(|done| {
             let get = self.node.execute(["GET", self.key(done)]);
             let reply = block_on(get.at(Consistency::Stale));
             usize::from(reply.is_ok())
         });
-        pin(1);
+        pin_to_cpu(1);
         rate
     }
 
     /// The rate with `count` batches in flight.
-    fn batches(&self, command: &str, count: usize) -> f64 {
-        rate(|done| {
+    fn batch_rate(&self, command: &str, count: usize) -> f64 {
+        measure_rate(|done| {
             let batches = (0..count).map(|batch| {
                 let from = done + batch * BATCH;
                 let key = |number| self.key(number);
@@ -171,7 +175,7 @@ impl Bench {
     }
 
     /// The rate that `redis-benchmark` reports, or 0 if it is unavailable.
-    fn connections(&self, command: &str) -> f64 {
+    fn redis_benchmark_rate(&self, command: &str) -> f64 {
         let port = self.port.to_string();
         let words = [
             "-c",

@@ -15,31 +15,31 @@ use std::os::fd::{AsRawFd, RawFd};
 use crate::replicas::Replicas;
 
 /// The most events per `epoll_wait`.
-const EVENTS: usize = 128;
+const EVENTS_MAX: usize = 128;
 
 /// The most bytes per read.
 const RECEIVE_BYTES: usize = 64 * 1024;
 
 const OK: &[u8] = b"+OK\r\n";
 const PONG: &[u8] = b"+PONG\r\n";
-const SETTING: &[u8] = b"*2\r\n$4\r\nsave\r\n$0\r\n\r\n";
+const CONFIG_REPLY: &[u8] = b"*2\r\n$4\r\nsave\r\n$0\r\n\r\n";
 
 /// A connection, with its incomplete request and pending replies.
 struct Client {
     socket: TcpStream,
-    rest: Vec<u8>,
+    partial_request: Vec<u8>,
     replies: Vec<u8>,
 }
 
 /// The writes and clients of the next entry, and the clients that wait for the entry in flight (`sent`).
 #[derive(Default)]
-struct Writes {
+struct PendingWrites {
     bytes: Vec<u8>,
     clients: Vec<usize>,
     sent: Vec<usize>,
 }
 
-/// Serves `listener` until the process is ended; values have `value_bytes`.
+/// Serves `listener` until the process is killed. `GET` returns a value of `value_bytes` bytes.
 ///
 /// # Errors
 /// If epoll or the listener fails, or a follower disconnects.
@@ -56,27 +56,27 @@ pub fn serve(
     if epoll < 0 {
         return Err(io::Error::last_os_error());
     }
-    watch(epoll, listener.as_raw_fd())?;
+    epoll_add(epoll, listener.as_raw_fd())?;
     for descriptor in replicas.iter().flat_map(Replicas::descriptors) {
-        watch(epoll, descriptor)?;
+        epoll_add(epoll, descriptor)?;
     }
     let mut clients: Vec<Option<Client>> = Vec::new();
-    let (mut received, mut writes) = (vec![0; RECEIVE_BYTES], Writes::default());
-    let mut events = [libc::epoll_event { events: 0, u64: 0 }; EVENTS];
+    let (mut received, mut writes) = (vec![0; RECEIVE_BYTES], PendingWrites::default());
+    let mut events = [libc::epoll_event { events: 0, u64: 0 }; EVENTS_MAX];
     loop {
         // SAFETY: the array has room for as many events as are asked for.
-        let count = unsafe { libc::epoll_wait(epoll, events.as_mut_ptr(), EVENTS as i32, -1) };
+        let count = unsafe { libc::epoll_wait(epoll, events.as_mut_ptr(), EVENTS_MAX as i32, -1) };
         for event in &events[..usize::try_from(count).unwrap_or(0)] {
             let descriptor = event.u64 as usize;
             if descriptor == listener.as_raw_fd() as usize {
                 let (socket, _) = listener.accept()?;
                 socket.set_nodelay(true)?;
                 let index = socket.as_raw_fd() as usize;
-                watch(epoll, socket.as_raw_fd())?;
+                epoll_add(epoll, socket.as_raw_fd())?;
                 clients.resize_with(clients.len().max(index + 1), || None);
                 clients[index] = Some(Client {
                     socket,
-                    rest: Vec::new(),
+                    partial_request: Vec::new(),
                     replies: Vec::new(),
                 });
                 continue;
@@ -107,7 +107,7 @@ pub fn serve(
     }
 }
 
-impl Writes {
+impl PendingWrites {
     /// Once a majority has the entry in flight, proposes the next one and replies to the waiting clients.
     fn advance(
         &mut self,
@@ -133,7 +133,7 @@ impl Writes {
     }
 }
 
-fn watch(epoll: RawFd, descriptor: RawFd) -> io::Result<()> {
+fn epoll_add(epoll: RawFd, descriptor: RawFd) -> io::Result<()> {
     let mut event = libc::epoll_event {
         events: libc::EPOLLIN as u32,
         u64: descriptor as u64,
@@ -154,24 +154,24 @@ impl Client {
         }
         let mut bytes = &buffer[..count];
         let joined;
-        if !self.rest.is_empty() {
-            self.rest.extend_from_slice(bytes);
-            joined = std::mem::take(&mut self.rest);
+        if !self.partial_request.is_empty() {
+            self.partial_request.extend_from_slice(bytes);
+            joined = std::mem::take(&mut self.partial_request);
             bytes = &joined;
         }
-        while let Some((command, length)) = request(bytes) {
+        while let Some((command, length)) = parse_request(bytes) {
             if command == b"SET" {
                 writes.extend_from_slice(&bytes[..length]);
             }
             self.replies.extend_from_slice(match command {
                 b"GET" => value,
                 b"PING" => PONG,
-                b"CONFIG" => SETTING,
+                b"CONFIG" => CONFIG_REPLY,
                 _ => OK,
             });
             bytes = &bytes[length..];
         }
-        self.rest = bytes.to_vec();
+        self.partial_request = bytes.to_vec();
         Ok(())
     }
 
@@ -183,26 +183,26 @@ impl Client {
 }
 
 /// The command name and length of the first request in `bytes`, if it is complete.
-fn request(bytes: &[u8]) -> Option<(&[u8], usize)> {
-    let (arguments, mut at) = number(bytes, 0)?;
+fn parse_request(bytes: &[u8]) -> Option<(&[u8], usize)> {
+    let (arguments, mut offset) = parse_length(bytes, 0)?;
     let mut command = &bytes[..0];
     for index in 0..arguments {
-        let (length, start) = number(bytes, at)?;
-        at = start + length + 2;
-        let argument = bytes.get(start..at)?;
+        let (length, start) = parse_length(bytes, offset)?;
+        offset = start + length + 2;
+        let argument = bytes.get(start..offset)?;
         if index == 0 {
             command = &argument[..length];
         }
     }
-    Some((command, at))
+    Some((command, offset))
 }
 
-/// Parses the RESP length line at `at`. Returns its number and the offset of the next line.
-fn number(bytes: &[u8], at: usize) -> Option<(usize, usize)> {
-    let digits = bytes.get(at + 1..)?;
+/// Parses the RESP length line at `offset`. Returns its number and the offset of the next line.
+fn parse_length(bytes: &[u8], offset: usize) -> Option<(usize, usize)> {
+    let digits = bytes.get(offset + 1..)?;
     let end = digits.iter().position(|byte| *byte == b'\r')?;
     let number = std::str::from_utf8(&digits[..end]).ok()?.parse().ok()?;
-    Some((number, at + 1 + end + 2))
+    Some((number, offset + 1 + end + 2))
 }
 
 #[cfg(test)]

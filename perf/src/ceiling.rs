@@ -5,15 +5,15 @@
 
 use std::net::TcpListener;
 
-use crate::wire::{Event, Wire};
+use crate::socket_ring::{Event, SocketRing};
 
-/// Most replies that leave in one send.
+/// The maximum number of replies per send.
 const REPLIES_PER_SEND: usize = 1024;
 
 /// Serves rounds of `connections` connections on `listener` until the process is ended.
 ///
 /// # Errors
-/// When the ring cannot be made or a socket fails otherwise than by closing.
+/// If the ring cannot be created or `accept` fails.
 pub fn serve(
     listener: &TcpListener,
     connections: usize,
@@ -26,15 +26,18 @@ pub fn serve(
             .map(|_| listener.accept().map(|(socket, _)| socket))
             .collect::<Result<Vec<_>, _>>()
             .map_err(|error| format!("accepting: {error}"))?;
-        let mut wire = Wire::adopt(sockets).map_err(|error| format!("io_uring: {error}"))?;
-        if let Err(error) = round(&mut wire, connections, request_bytes, reply.len(), &replies) {
+        let mut ring =
+            SocketRing::from_sockets(sockets).map_err(|error| format!("io_uring: {error}"))?;
+        if let Err(error) =
+            serve_round(&mut ring, connections, request_bytes, reply.len(), &replies)
+        {
             eprintln!("ceiling: round ended: {error}");
         }
     }
 }
 
-fn round<'reply>(
-    wire: &mut Wire<'reply>,
+fn serve_round<'reply>(
+    ring: &mut SocketRing<'reply>,
     connections: usize,
     request_bytes: usize,
     reply_bytes: usize,
@@ -45,7 +48,7 @@ fn round<'reply>(
     let mut events = Vec::new();
     let mut open = connections;
     while open > 0 {
-        wire.poll(&mut events, None)?;
+        ring.poll(&mut events, None)?;
         for event in events.drain(..) {
             match event {
                 Event::Received {
@@ -53,7 +56,7 @@ fn round<'reply>(
                     buffer,
                     bytes,
                 } => {
-                    wire.recycle(buffer);
+                    ring.recycle(buffer);
                     received[connection] += bytes;
                     dirty.push(connection);
                 }
@@ -66,7 +69,7 @@ fn round<'reply>(
             received[connection] %= request_bytes;
             while due > 0 {
                 let now = due.min(REPLIES_PER_SEND);
-                wire.send(connection, &replies[..now * reply_bytes], false)?;
+                ring.send(connection, &replies[..now * reply_bytes], false)?;
                 due -= now;
             }
         }

@@ -15,7 +15,7 @@ pub struct Batch {
     has_received: bool,
     verified: bool,
     /// Received bytes of a first batch, until it is complete.
-    first: Vec<u8>,
+    first_batch_bytes: Vec<u8>,
 }
 
 impl Batch {
@@ -23,7 +23,7 @@ impl Batch {
     pub fn start(&mut self, workload: &Workload, from: usize, to: usize) {
         self.from = from;
         self.to = to;
-        self.outstanding = workload.units(from, to);
+        self.outstanding = workload.reply_units(from, to);
         self.has_received = false;
     }
 
@@ -34,14 +34,14 @@ impl Batch {
     pub fn receive(&mut self, workload: &Workload, chunk: &[u8]) -> Result<bool, String> {
         if !self.has_received {
             self.has_received = true;
-            if chunk[0] != workload.first_byte(self.from) {
+            if chunk[0] != workload.first_reply_byte(self.from) {
                 return Err(unexpected_reply("a reply of another kind", chunk));
             }
         }
         if !self.verified {
-            self.first.extend_from_slice(chunk);
+            self.first_batch_bytes.extend_from_slice(chunk);
         }
-        let units = workload.count(chunk);
+        let units = workload.count_reply_units(chunk);
         self.outstanding = self
             .outstanding
             .checked_sub(units)
@@ -64,8 +64,8 @@ impl Batch {
     }
 
     /// The bytes received so far while the first batch is incomplete; empty afterwards.
-    pub fn received_of_first(&self) -> &[u8] {
-        &self.first
+    pub fn partial_first_batch(&self) -> &[u8] {
+        &self.first_batch_bytes
     }
 
     /// Whether replies are outstanding.
@@ -75,20 +75,20 @@ impl Batch {
 
     fn verify(&mut self, workload: &Workload) -> Result<(), String> {
         if let Some(expected) = workload.replies(self.from, self.to)
-            && expected != self.first
+            && expected != self.first_batch_bytes
         {
             let at = expected
                 .iter()
-                .zip(&self.first)
+                .zip(&self.first_batch_bytes)
                 .take_while(|(one, two)| one == two)
                 .count();
             return Err(unexpected_reply(
                 "other replies than expected",
-                &self.first[at..],
+                &self.first_batch_bytes[at..],
             ));
         }
         self.verified = true;
-        self.first = Vec::new();
+        self.first_batch_bytes = Vec::new();
         Ok(())
     }
 }
@@ -103,10 +103,10 @@ pub fn unexpected_reply(what: &str, bytes: &[u8]) -> String {
 mod tests {
     use super::*;
     use crate::command::Command;
-    use crate::workload::Shape;
+    use crate::workload::WorkloadSpec;
 
-    fn sets() -> Workload {
-        let shape = Shape {
+    fn set_workload() -> Workload {
+        let shape = WorkloadSpec {
             command: Command::Set,
             keys: 10,
             value_bytes: 8,
@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn a_batch_is_complete_when_all_its_bytes_are_there() {
-        let workload = sets();
+        let workload = set_workload();
         let mut batch = Batch::default();
         batch.start(&workload, 0, 2);
         assert_eq!(batch.receive(&workload, b"+OK\r\n+O"), Ok(false));
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn errors_are_not_counted_as_successes() {
-        let workload = sets();
+        let workload = set_workload();
         let mut batch = Batch::default();
         batch.start(&workload, 0, 2);
         assert!(

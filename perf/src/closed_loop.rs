@@ -13,7 +13,7 @@ use hdrhistogram::Histogram;
 use crate::check::{Batch, unexpected_reply};
 use crate::latency;
 use crate::server_cpu::CpuMeter;
-use crate::wire::{Event, SLEEP_MAX, Wait, Wire};
+use crate::socket_ring::{Event, SLEEP_MAX, SocketRing, Wait};
 use crate::workload::Workload;
 
 /// No reply at all for this long ends the run: either the server hangs or it answered with fewer
@@ -51,13 +51,13 @@ pub struct Outcome {
 /// A wrong reply, a closed or stalled connection, or a failed system call.
 pub fn run(plan: &Plan, workload: &Workload) -> Result<Outcome, String> {
     let mut load = Load::start(plan, workload)?;
-    load.until(Instant::now() + plan.warm_up)?;
+    load.run_until(Instant::now() + plan.warm_up)?;
 
     let cpu = CpuMeter::start(&plan.server_pids)?;
     let started = Instant::now();
     load.window_start = Some(started);
     (load.replies, load.idle) = (0, Duration::ZERO);
-    load.until(started + plan.window)?;
+    load.run_until(started + plan.window)?;
     let window = started.elapsed();
     let (server_cpu_ns, client_cpu_ns) = cpu.end(&plan.server_pids)?;
 
@@ -81,7 +81,7 @@ pub fn run(plan: &Plan, workload: &Workload) -> Result<Outcome, String> {
 /// As [`run`].
 pub fn send_all(plan: &Plan, workload: &Workload) -> Result<u64, String> {
     let mut load = Load::start(plan, workload)?;
-    load.once = true;
+    load.single_pass = true;
     while load.sent < workload.len() {
         load.poll()?;
     }
@@ -90,7 +90,7 @@ pub fn send_all(plan: &Plan, workload: &Workload) -> Result<u64, String> {
 }
 
 struct Load<'run> {
-    wire: Wire<'run>,
+    ring: SocketRing<'run>,
     workload: &'run Workload,
     batches: Vec<Batch>,
     /// When each connection's batch was sent.
@@ -102,7 +102,7 @@ struct Load<'run> {
     /// Requests sent, over all rounds of the workload.
     sent: usize,
     /// Stop after one pass over the workload.
-    once: bool,
+    single_pass: bool,
     /// Receive outstanding replies, but send nothing more.
     draining: bool,
     replies: u64,
@@ -117,10 +117,10 @@ struct Load<'run> {
 
 impl<'run> Load<'run> {
     fn start(plan: &Plan, workload: &'run Workload) -> Result<Self, String> {
-        let wire = Wire::connect(plan.address, plan.connections)
+        let ring = SocketRing::connect(plan.address, plan.connections)
             .map_err(|error| format!("connecting to {}: {error}", plan.address))?;
         let mut load = Self {
-            wire,
+            ring,
             workload,
             batches: (0..plan.connections).map(|_| Batch::default()).collect(),
             sent_at: vec![Instant::now(); plan.connections],
@@ -128,7 +128,7 @@ impl<'run> Load<'run> {
             wait: plan.wait,
             cursor: 0,
             sent: 0,
-            once: false,
+            single_pass: false,
             draining: false,
             replies: 0,
             idle: Duration::ZERO,
@@ -144,7 +144,7 @@ impl<'run> Load<'run> {
         Ok(load)
     }
 
-    fn until(&mut self, end: Instant) -> Result<(), String> {
+    fn run_until(&mut self, end: Instant) -> Result<(), String> {
         while self.poll()? < end {}
         Ok(())
     }
@@ -161,8 +161,8 @@ impl<'run> Load<'run> {
     fn poll(&mut self) -> Result<Instant, String> {
         let mut events = std::mem::take(&mut self.events);
         let found = self
-            .wire
-            .poll(&mut events, self.wait.at_most(SLEEP_MAX))
+            .ring
+            .poll(&mut events, self.wait.sleep_limit(SLEEP_MAX))
             .map_err(|error| format!("io_uring: {error}"))?;
         let now = Instant::now();
         if found {
@@ -175,7 +175,7 @@ impl<'run> Load<'run> {
         if !events.is_empty() {
             self.last_event = now;
         } else if now - self.last_event > STALL_TIMEOUT {
-            return Err(self.stalled());
+            return Err(self.stall_error());
         }
         for event in events.drain(..) {
             match event {
@@ -202,9 +202,9 @@ impl<'run> Load<'run> {
         now: Instant,
     ) -> Result<(), String> {
         let batch = &mut self.batches[connection];
-        let chunk = self.wire.chunk(buffer, bytes);
+        let chunk = self.ring.chunk(buffer, bytes);
         let complete = batch.receive(self.workload, chunk);
-        self.wire.recycle(buffer);
+        self.ring.recycle(buffer);
         if complete? {
             self.replies += batch.requests() as u64;
             let sent = self.sent_at[connection];
@@ -221,7 +221,7 @@ impl<'run> Load<'run> {
 
     fn send(&mut self, connection: usize) -> Result<(), String> {
         let total = self.workload.len();
-        if self.once && self.sent >= total {
+        if self.single_pass && self.sent >= total {
             return Ok(());
         }
         let from = self.cursor;
@@ -229,17 +229,17 @@ impl<'run> Load<'run> {
         self.cursor = if to == total { 0 } else { to };
         self.sent += to - from;
         self.batches[connection].start(self.workload, from, to);
-        self.wire
+        self.ring
             .send(connection, self.workload.requests(from, to), false)
             .map_err(|error| format!("sending: {error}"))
     }
 
-    fn stalled(&self) -> String {
+    fn stall_error(&self) -> String {
         let seconds = STALL_TIMEOUT.as_secs();
         match self.batches.iter().find(|batch| batch.is_pending()) {
             Some(batch) => unexpected_reply(
                 &format!("nothing more for {seconds} s; last was"),
-                batch.received_of_first(),
+                batch.partial_first_batch(),
             ),
             None => format!("no reply for {seconds} s"),
         }

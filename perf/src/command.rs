@@ -91,16 +91,16 @@ impl Command {
         let key = next_key();
         let value = || value_of(key, value_bytes);
         let (arguments, reply): (Vec<Vec<u8>>, Vec<u8>) = match self {
-            Self::Get => (vec![b"GET".into(), text_key("key", key)], bulk(&value())),
+            Self::Get => (vec![b"GET".into(), key_name("key", key)], bulk(&value())),
             Self::Set | Self::Mixed { .. } | Self::SetWait { .. } => (
-                vec![b"SET".into(), text_key("key", key), value()],
+                vec![b"SET".into(), key_name("key", key), value()],
                 b"+OK\r\n".into(),
             ),
             Self::Mset => {
-                let mut arguments = vec![b"MSET".into(), text_key("key", key), value()];
+                let mut arguments = vec![b"MSET".into(), key_name("key", key), value()];
                 for _ in 1..MSET_KEYS {
                     let key = next_key();
-                    arguments.extend([text_key("key", key), value_of(key, value_bytes)]);
+                    arguments.extend([key_name("key", key), value_of(key, value_bytes)]);
                 }
                 (arguments, b"+OK\r\n".into())
             }
@@ -110,26 +110,26 @@ impl Command {
             ),
             Self::Ping => (vec![b"PING".into()], b"+PONG\r\n".into()),
             Self::Incr => (
-                vec![b"INCR".into(), text_key("counter", key)],
+                vec![b"INCR".into(), key_name("counter", key)],
                 b":0\r\n".into(),
             ),
             Self::Lpush => (
-                vec![b"LPUSH".into(), text_key("list", key), value()],
+                vec![b"LPUSH".into(), key_name("list", key), value()],
                 b":0\r\n".into(),
             ),
             Self::Hset => {
                 let field = format!("field:{}", key % 8).into_bytes();
-                let arguments = vec![b"HSET".into(), text_key("hash", key), field, value()];
+                let arguments = vec![b"HSET".into(), key_name("hash", key), field, value()];
                 (arguments, b":0\r\n".into())
             }
             Self::Sadd => {
-                let set = text_key("set", key % COLLECTIONS);
+                let set = key_name("set", key % COLLECTIONS);
                 (vec![b"SADD".into(), set, value()], b":0\r\n".into())
             }
             Self::Zadd => {
-                let set = text_key("zset", key % COLLECTIONS);
+                let set = key_name("zset", key % COLLECTIONS);
                 let score = (key % 9973).to_string().into_bytes();
-                let arguments = vec![b"ZADD".into(), set, score, text_key("member", key)];
+                let arguments = vec![b"ZADD".into(), set, score, key_name("member", key)];
                 (arguments, b":0\r\n".into())
             }
         };
@@ -177,6 +177,6 @@ fn bulk(value: &[u8]) -> Vec<u8> {
 }
 
 /// The name of key number `key`, in redis-benchmark's format.
-pub fn text_key(prefix: &str, key: u64) -> Vec<u8> {
+pub fn key_name(prefix: &str, key: u64) -> Vec<u8> {
     format!("{prefix}:{key:012}").into_bytes()
 }

@@ -6,7 +6,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::wire;
+use crate::socket_ring;
 
 /// Forwards every connection to `target`, for ever.
 pub fn serve(listener: &TcpListener, target: SocketAddr, delay: Duration) -> io::Result<()> {
@@ -36,7 +36,7 @@ fn forward(mut from: TcpStream, mut to: TcpStream, delay: Duration) -> io::Resul
         }
     });
     thread::spawn(move || {
-        wire::sleep_exactly();
+        socket_ring::minimize_timer_slack();
         for (due, bytes) in receiver {
             thread::sleep(due.saturating_duration_since(Instant::now()));
             if to.write_all(&bytes).is_err() {

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use crate::command::Command;
 use crate::open_loop::Arrivals;
-use crate::wire::Wait;
-use crate::workload::{Shape, Workload};
+use crate::socket_ring::Wait;
+use crate::workload::{Workload, WorkloadSpec};
 use crate::{ceiling, closed_loop, open_loop};
 
 const CONNECTIONS: usize = 3;
 const WINDOW: Duration = Duration::from_millis(50);
 
-fn sets() -> Workload {
-    Workload::random(&Shape {
+fn set_workload() -> Workload {
+    Workload::random(&WorkloadSpec {
         command: Command::Set,
         keys: 1,
         value_bytes: 8,
@@ -26,14 +26,14 @@ fn sets() -> Workload {
 fn ideal_server() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    let request_bytes = sets().requests(0, 1).len();
+    let request_bytes = set_workload().requests(0, 1).len();
     std::thread::spawn(move || ceiling::serve(&listener, CONNECTIONS, request_bytes, b"+OK\r\n"));
     address
 }
 
 #[test]
 fn the_closed_loop_counts_and_times_batches() {
-    let (address, workload) = (ideal_server(), sets());
+    let (address, workload) = (ideal_server(), set_workload());
     for wait in [Wait::Spin, Wait::Sleep] {
         let plan = closed_loop::Plan {
             address,
@@ -61,7 +61,7 @@ fn the_closed_loop_counts_and_times_batches() {
 
 #[test]
 fn the_open_loop_times_every_scheduled_request() {
-    let (address, workload) = (ideal_server(), sets());
+    let (address, workload) = (ideal_server(), set_workload());
     for wait in [Wait::Spin, Wait::Sleep] {
         let plan = open_loop::Plan {
             address,

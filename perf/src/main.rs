@@ -18,7 +18,7 @@ mod probe;
 mod random;
 mod replicas;
 mod server_cpu;
-mod wire;
+mod socket_ring;
 mod workload;
 
 use std::fs::File;
@@ -33,8 +33,8 @@ use command::Command;
 use open_loop::Arrivals;
 use options::Options;
 use replicas::Replicas;
-use wire::Wait;
-use workload::{Shape, Workload};
+use socket_ring::Wait;
+use workload::{Workload, WorkloadSpec};
 
 const USAGE: &str = "\
 quorate-perf closed   one batch in flight per connection; rate, server CPU
@@ -69,11 +69,11 @@ fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1);
     let mode = arguments.next().unwrap_or_default();
     let outcome = Options::parse(arguments).and_then(|options| match mode.as_str() {
-        "closed" => closed(options),
-        "open" => open(options),
+        "closed" => run_closed_loop(options),
+        "open" => run_open_loop(options),
         "etcd" => etcd_load(options),
         "preload" => preload(options),
-        "ceiling" => ideal(options),
+        "ceiling" => ceiling_server(options),
         "bare" => bare_server(options),
         "follower" => bare_follower(options),
         "delay" => delaying_proxy(options),
@@ -94,11 +94,11 @@ fn address(options: &mut Options) -> Result<SocketAddr, String> {
     Ok(SocketAddr::new(host, options.take("port", 6379)?))
 }
 
-fn shape(options: &mut Options, pipeline: usize) -> Result<Shape, String> {
+fn workload_spec(options: &mut Options, pipeline: usize) -> Result<WorkloadSpec, String> {
     let get_percent = options.take("get-percent", 90)?;
     let command = options.take("command", "get".to_owned())?;
     let command = Command::parse(&command, get_percent, pipeline)?;
-    Ok(Shape {
+    Ok(WorkloadSpec {
         command,
         keys: keys(options)?,
         value_bytes: options.take("value-bytes", 32)?,
@@ -122,9 +122,9 @@ fn connections(options: &mut Options) -> Result<usize, String> {
     }
 }
 
-fn closed(mut options: Options) -> Result<(), String> {
+fn run_closed_loop(mut options: Options) -> Result<(), String> {
     let pipeline = options.take("pipeline", 1)?.clamp(1, REQUESTS / 2);
-    let shape = shape(&mut options, pipeline)?;
+    let shape = workload_spec(&mut options, pipeline)?;
     let batch = shape.command.batch_requests(pipeline);
     let plan = closed_loop::Plan {
         address: address(&mut options)?,
@@ -151,7 +151,7 @@ fn closed(mut options: Options) -> Result<(), String> {
     Ok(())
 }
 
-fn open(mut options: Options) -> Result<(), String> {
+fn run_open_loop(mut options: Options) -> Result<(), String> {
     let arrivals = match options.take("arrivals", "poisson".to_owned())?.as_str() {
         "poisson" => Arrivals::Poisson,
         "constant" => Arrivals::Constant,
@@ -176,9 +176,9 @@ fn open(mut options: Options) -> Result<(), String> {
         return Err("--rate must be above 0".to_owned());
     }
     if plan.wait == Wait::Sleep {
-        wire::sleep_exactly();
+        socket_ring::minimize_timer_slack();
     }
-    let shape = shape(&mut options, 1)?;
+    let shape = workload_spec(&mut options, 1)?;
     if shape.command.batch_requests(1) != 1 {
         return Err("--command: only for closed, requests of a batch belong together".to_owned());
     }
@@ -231,19 +231,19 @@ fn preload(mut options: Options) -> Result<(), String> {
         server_pids: Vec::new(),
         wait: Wait::Sleep,
     };
-    let shape = shape(&mut options, 1)?;
+    let shape = workload_spec(&mut options, 1)?;
     options.finish()?;
     let loaded = closed_loop::send_all(&plan, &Workload::every_key(shape.keys, shape.value_bytes))?;
     println!("{{\"keys\": {loaded}}}");
     Ok(())
 }
 
-fn ideal(mut options: Options) -> Result<(), String> {
+fn ceiling_server(mut options: Options) -> Result<(), String> {
     let address = address(&mut options)?;
     let connections = connections(&mut options)?;
-    let shape = shape(&mut options, 1)?;
+    let shape = workload_spec(&mut options, 1)?;
     options.finish()?;
-    let sample = Workload::random(&Shape {
+    let sample = Workload::random(&WorkloadSpec {
         requests: 1,
         ..shape
     });
@@ -281,10 +281,10 @@ fn bare_follower(mut options: Options) -> Result<(), String> {
     let log: PathBuf = options.take("log", PathBuf::new())?;
     options.finish()?;
     let follow = |listener: TcpListener| {
-        let log = replicas::create(&log)?;
+        let log = replicas::create_log(&log)?;
         let (leader, _) = listener.accept()?;
         leader.set_nodelay(true)?;
-        replicas::follow(&File::from(OwnedFd::from(leader)), &log)
+        replicas::run_follower(&File::from(OwnedFd::from(leader)), &log)
     };
     follow(listen(address)?).map_err(|error: io::Error| error.to_string())
 }
@@ -297,7 +297,7 @@ fn probe_memory(options: Options) -> Result<(), String> {
     options.finish()?;
     println!(
         "{{\"memory_ns\": {:.1}}}",
-        probe::load_ns(Duration::from_millis(50))
+        probe::memory_latency_ns(Duration::from_millis(50))
     );
     Ok(())
 }

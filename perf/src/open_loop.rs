@@ -17,7 +17,7 @@ use crate::check::unexpected_reply;
 use crate::latency;
 use crate::random::Random;
 use crate::server_cpu::CpuMeter;
-use crate::wire::{Event, SLEEP_MAX, Wait, Wire};
+use crate::socket_ring::{Event, SLEEP_MAX, SocketRing, Wait};
 use crate::workload::Workload;
 
 /// Requests due and unanswered, over all connections, at which the run counts as overloaded.
@@ -73,7 +73,7 @@ pub fn run(plan: &Plan, workload: &Workload) -> Result<Outcome, String> {
     }
     let (server_cpu_ns, client_cpu_ns) = cpu.end(&plan.server_pids)?;
     // Sends the requests that fell due in the window while the client was not running.
-    load.arrive(window_ns.end)?;
+    load.dispatch_due_requests(window_ns.end)?;
     let give_up_ns = load.now_ns() + DRAIN_TIMEOUT.as_nanos() as u64;
     while load.backlog > 0 {
         if load.poll(false)? > give_up_ns {
@@ -92,8 +92,8 @@ pub fn run(plan: &Plan, workload: &Workload) -> Result<Outcome, String> {
     })
 }
 
-/// One connection's share of the arrivals.
-struct Lane {
+/// The send and reply progress of one connection.
+struct ConnectionState {
     /// The next request of the workload to send, and the next to be answered.
     unsent: usize,
     unanswered: usize,
@@ -108,9 +108,9 @@ struct Lane {
 }
 
 struct Load<'run> {
-    wire: Wire<'run>,
+    ring: SocketRing<'run>,
     workload: &'run Workload,
-    lanes: Vec<Lane>,
+    connections: Vec<ConnectionState>,
     random: Random,
     arrivals: Arrivals,
     mean_gap_ns: f64,
@@ -126,11 +126,11 @@ struct Load<'run> {
 
 impl<'run> Load<'run> {
     fn new(plan: &Plan, workload: &'run Workload) -> Result<Self, String> {
-        let wire = Wire::connect(plan.address, plan.connections)
+        let ring = SocketRing::connect(plan.address, plan.connections)
             .map_err(|error| format!("connecting to {}: {error}", plan.address))?;
         let lane = |index: usize| {
             let offset = index * workload.len() / plan.connections;
-            Lane {
+            ConnectionState {
                 unsent: offset,
                 unanswered: offset,
                 due_unsent: VecDeque::new(),
@@ -142,9 +142,9 @@ impl<'run> Load<'run> {
         };
         let warm_up_ns = plan.warm_up.as_nanos() as u64;
         Ok(Self {
-            wire,
+            ring,
             workload,
-            lanes: (0..plan.connections).map(lane).collect(),
+            connections: (0..plan.connections).map(lane).collect(),
             random: Random::new(plan.seed),
             arrivals: plan.arrivals,
             mean_gap_ns: 1e9 / plan.rate,
@@ -167,15 +167,15 @@ impl<'run> Load<'run> {
     fn poll(&mut self, arriving: bool) -> Result<u64, String> {
         let now_ns = self.now_ns();
         if arriving {
-            self.arrive(now_ns)?;
+            self.dispatch_due_requests(now_ns)?;
         }
         let sleep_max = match arriving {
             true => Duration::from_nanos((self.next_due_ns as u64).saturating_sub(now_ns)),
             false => SLEEP_MAX,
         };
         let mut events = std::mem::take(&mut self.events);
-        self.wire
-            .poll(&mut events, self.wait.at_most(sleep_max))
+        self.ring
+            .poll(&mut events, self.wait.sleep_limit(sleep_max))
             .map_err(|error| format!("io_uring: {error}"))?;
         if !events.is_empty() {
             let received_ns = self.now_ns();
@@ -189,7 +189,7 @@ impl<'run> Load<'run> {
                         self.receive(connection, buffer, bytes, received_ns)?;
                     }
                     Event::Sent { connection } => {
-                        self.lanes[connection].sending = false;
+                        self.connections[connection].sending = false;
                         self.send(connection)?;
                     }
                     Event::Closed => return Err("the server closed a connection".into()),
@@ -201,10 +201,10 @@ impl<'run> Load<'run> {
     }
 
     /// Assigns the requests that are due to random connections.
-    fn arrive(&mut self, now_ns: u64) -> Result<(), String> {
+    fn dispatch_due_requests(&mut self, now_ns: u64) -> Result<(), String> {
         while self.next_due_ns <= now_ns as f64 {
-            let connection = self.random.below(self.lanes.len() as u64) as usize;
-            let lane = &mut self.lanes[connection];
+            let connection = self.random.below(self.connections.len() as u64) as usize;
+            let lane = &mut self.connections[connection];
             lane.due_unsent.push_back(self.next_due_ns as u64);
             lane.due_unanswered.push_back(self.next_due_ns as u64);
             self.backlog += 1;
@@ -223,7 +223,7 @@ impl<'run> Load<'run> {
     /// Sends all that is due on `connection`, up to the end of the workload's buffer.
     fn send(&mut self, connection: usize) -> Result<(), String> {
         let now_ns = self.now_ns();
-        let lane = &mut self.lanes[connection];
+        let lane = &mut self.connections[connection];
         if lane.sending || lane.due_unsent.is_empty() {
             return Ok(());
         }
@@ -236,7 +236,7 @@ impl<'run> Load<'run> {
         }
         lane.unsent = if to == self.workload.len() { 0 } else { to };
         lane.sending = true;
-        self.wire
+        self.ring
             .send(connection, self.workload.requests(from, to), true)
             .map_err(|error| format!("sending: {error}"))
     }
@@ -248,16 +248,18 @@ impl<'run> Load<'run> {
         bytes: usize,
         received_ns: u64,
     ) -> Result<(), String> {
-        let lane = &mut self.lanes[connection];
-        let chunk = self.wire.chunk(buffer, bytes);
+        let lane = &mut self.connections[connection];
+        let chunk = self.ring.chunk(buffer, bytes);
         let at_reply = lane.units == 0 && !lane.inside_line;
-        if at_reply && chunk[0] != self.workload.first_byte(lane.unanswered) {
+        if at_reply && chunk[0] != self.workload.first_reply_byte(lane.unanswered) {
             return Err(unexpected_reply("a reply of another kind", chunk));
         }
         lane.inside_line = chunk[chunk.len() - 1] != b'\n';
-        lane.units += self.workload.count(chunk);
+        lane.units += self.workload.count_reply_units(chunk);
         while let Some(due_ns) = lane.due_unanswered.front().copied() {
-            let needed = self.workload.units(lane.unanswered, lane.unanswered + 1);
+            let needed = self
+                .workload
+                .reply_units(lane.unanswered, lane.unanswered + 1);
             if lane.units < needed {
                 break;
             }
@@ -272,7 +274,7 @@ impl<'run> Load<'run> {
         if lane.due_unanswered.is_empty() && lane.units > 0 {
             return Err(unexpected_reply("more than the replies asked for", chunk));
         }
-        self.wire.recycle(buffer);
+        self.ring.recycle(buffer);
         Ok(())
     }
 }

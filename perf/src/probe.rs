@@ -10,34 +10,34 @@ use crate::random::Random;
 
 /// About the size of 100,000 small keys in a server: larger than a core's private cache, smaller than the shared one.
 const CHAIN_BYTES: usize = 16 * 1024 * 1024;
-const LINE_BYTES: usize = 64;
+const CACHE_LINE_BYTES: usize = 64;
 
 /// Nanoseconds per dependent load, measured for `duration`.
-pub fn load_ns(duration: Duration) -> f64 {
-    let chain = chain(CHAIN_BYTES / LINE_BYTES);
-    let (mut at, mut loads) = (0, 0u64);
+pub fn memory_latency_ns(duration: Duration) -> f64 {
+    let chain = chain(CHAIN_BYTES / CACHE_LINE_BYTES);
+    let (mut index, mut loads) = (0, 0u64);
     let started = Instant::now();
     while started.elapsed() < duration {
         for _ in 0..4096 {
-            at = chain[at].next;
+            index = chain[index].next;
         }
         loads += 4096;
     }
     let elapsed = started.elapsed();
-    std::hint::black_box(at);
+    std::hint::black_box(index);
     elapsed.as_nanos() as f64 / loads as f64
 }
 
 #[derive(Clone)]
 #[repr(align(64))]
-struct Line {
+struct CacheLine {
     next: usize,
 }
 
 /// One cycle through all lines in random order (Sattolo's shuffle).
-fn chain(lines: usize) -> Vec<Line> {
+fn chain(lines: usize) -> Vec<CacheLine> {
     let mut random = Random::new(5);
-    let mut chain: Vec<Line> = (0..lines).map(|next| Line { next }).collect();
+    let mut chain: Vec<CacheLine> = (0..lines).map(|next| CacheLine { next }).collect();
     for last in (1..lines).rev() {
         chain.swap(last, random.below(last as u64) as usize);
     }
@@ -51,10 +51,10 @@ mod tests {
     #[test]
     fn the_chain_is_one_cycle() {
         let chain = chain(100);
-        let mut at = 0;
+        let mut index = 0;
         for step in 1..=100 {
-            at = chain[at].next;
-            assert_eq!(at == 0, step == 100);
+            index = chain[index].next;
+            assert_eq!(index == 0, step == 100);
         }
     }
 }

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// The block size and buffer alignment for direct I/O.
-const PAGE: usize = 4096;
+const PAGE_BYTES: usize = 4096;
 
 /// The log wraps around at this size.
 const LOG_BYTES: usize = 64 << 20;
@@ -42,8 +42,8 @@ impl Replicas {
     /// When the log cannot be made or a follower does not listen.
     pub fn connect(log: &Path, followers: &[u16]) -> io::Result<Replicas> {
         let (near, far) = UnixStream::pair()?;
-        let log = create(log)?;
-        std::thread::spawn(move || follow(&File::from(OwnedFd::from(far)), &log));
+        let log = create_log(log)?;
+        std::thread::spawn(move || run_follower(&File::from(OwnedFd::from(far)), &log));
         let mut sockets = vec![File::from(OwnedFd::from(near))];
         for port in followers {
             let socket = connect_follower(*port)?;
@@ -119,7 +119,7 @@ fn connect_follower(port: u16) -> io::Result<TcpStream> {
 ///
 /// # Errors
 /// Any file system error.
-pub fn create(path: &Path) -> io::Result<File> {
+pub fn create_log(path: &Path) -> io::Result<File> {
     std::fs::write(path, vec![0; LOG_BYTES])?;
     let flags = libc::O_DIRECT | libc::O_DSYNC;
     let log = OpenOptions::new()
@@ -135,27 +135,27 @@ pub fn create(path: &Path) -> io::Result<File> {
 ///
 /// # Errors
 /// If the socket or the log fails.
-pub fn follow(mut leader: &File, log: &File) -> io::Result<()> {
-    let mut memory = vec![0; READ_BYTES + PAGE];
-    let aligned = memory.as_ptr().align_offset(PAGE);
+pub fn run_follower(mut leader: &File, log: &File) -> io::Result<()> {
+    let mut memory = vec![0; READ_BYTES + PAGE_BYTES];
+    let aligned = memory.as_ptr().align_offset(PAGE_BYTES);
     let buffer = &mut memory[aligned..][..READ_BYTES];
-    let (mut buffered, mut at) = (0, 0);
+    let (mut buffered, mut offset) = (0, 0);
     loop {
         let count = leader.read(&mut buffer[buffered..])?;
         if count == 0 {
             return Ok(());
         }
         buffered += count;
-        let (entries, complete_bytes) = entries(&buffer[..buffered]);
+        let (entries, complete_bytes) = count_complete_entries(&buffer[..buffered]);
         if entries == 0 {
             continue;
         }
-        let pages = complete_bytes.next_multiple_of(PAGE);
-        if at + pages > LOG_BYTES {
-            at = 0;
+        let pages = complete_bytes.next_multiple_of(PAGE_BYTES);
+        if offset + pages > LOG_BYTES {
+            offset = 0;
         }
-        log.write_all_at(&buffer[..pages], at as u64)?;
-        at += pages;
+        log.write_all_at(&buffer[..pages], offset as u64)?;
+        offset += pages;
         leader.write_all(&vec![1; entries])?;
         buffer.copy_within(complete_bytes..buffered, 0);
         buffered -= complete_bytes;
@@ -163,7 +163,7 @@ pub fn follow(mut leader: &File, log: &File) -> io::Result<()> {
 }
 
 /// How many whole entries are in `bytes`, and where the last one ends.
-fn entries(bytes: &[u8]) -> (usize, usize) {
+fn count_complete_entries(bytes: &[u8]) -> (usize, usize) {
     let (mut count, mut end) = (0, 0);
     while let Some((length, rest)) = bytes[end..].split_first_chunk() {
         let length = u32::from_le_bytes(*length) as usize;
@@ -188,12 +188,12 @@ mod tests {
         std::fs::create_dir_all(&folder).expect("a folder");
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let port = listener.local_addr().expect("an address").port();
-        let log = create(&folder.join("follower")).expect("a log");
+        let log = create_log(&folder.join("follower")).expect("a log");
         // The second follower never acknowledges.
         let mut replicas = Replicas::connect(&folder.join("leader"), &[port, port]).expect("nodes");
         let (first, _) = listener.accept().expect("the first");
         let _second = listener.accept().expect("the second");
-        std::thread::spawn(move || follow(&File::from(OwnedFd::from(first)), &log));
+        std::thread::spawn(move || run_follower(&File::from(OwnedFd::from(first)), &log));
         let descriptors: Vec<_> = replicas.descriptors().collect();
         assert!(replicas.is_committed(), "there is none yet");
         for entry in [&b"first"[..], &[7; 100_000]] {
@@ -212,7 +212,7 @@ mod tests {
         let written = std::fs::read(folder.join("follower")).expect("it was written");
         assert_eq!(&written[..9], b"\x05\0\0\0first");
         assert_eq!(
-            written[PAGE..][..104],
+            written[PAGE_BYTES..][..104],
             [&100_000u32.to_le_bytes()[..], &[7; 100]].concat()
         );
         std::fs::remove_dir_all(&folder).expect("it is ours");

@@ -96,7 +96,7 @@ fn first_number(text: &str) -> u64 {
         .unwrap_or(0)
 }
 
-/// utime + stime, the 14th and 15th field; the second may hold blanks and brackets.
+/// The sum of utime and stime (fields 14 and 15). Field 2, the process name, may contain spaces and parentheses.
 fn process_ticks(stat: &str) -> u64 {
     let after_name = stat.rfind(')').map_or(stat, |end| &stat[end + 1..]);
     after_name

@@ -5,7 +5,7 @@
 //! system calls' worth of kernel work and a few loads.
 //!
 //! Invariants
-//! - Same options, same bytes: the generator is seeded, so both servers of a pair get one load.
+//! - The generator is seeded, so the same options give the same bytes, and compared servers get identical loads.
 //! - A key's value depends on the key alone ([`crate::command::value_of`]), so a `GET` has one right answer
 //!   whatever `SET`s ran before it, and replies can be compared byte by byte.
 //! - Each data type has its own key prefix, so types never conflict. Strings use redis-benchmark's `key:%012d`, so that
@@ -16,7 +16,7 @@ use crate::random::Random;
 
 /// The parameters of a workload.
 #[derive(Clone, Debug)]
-pub struct Shape {
+pub struct WorkloadSpec {
     pub command: Command,
     /// Keys are drawn uniformly from `0..keys`.
     pub keys: u64,
@@ -30,9 +30,9 @@ pub struct Shape {
 /// Encoded requests and the replies they must get.
 pub struct Workload {
     bytes: Vec<u8>,
-    /// `starts[i]` is where request `i` begins; one more for the end.
+    /// `starts[i]` is the offset of request `i`. A final element marks the end.
     starts: Vec<usize>,
-    /// `units[i]` is the reply units (see [`Counting`]) of all requests before `i`.
+    /// `units[i]` is the total reply size, in bytes or lines (see [`Counting`]), of all requests before `i`.
     units: Vec<u64>,
     /// Exact replies, where a reply can be known beforehand.
     replies: Option<Replies>,
@@ -47,7 +47,7 @@ struct Replies {
 
 impl Workload {
     /// Encodes `shape` with random keys.
-    pub fn random(shape: &Shape) -> Self {
+    pub fn random(shape: &WorkloadSpec) -> Self {
         let mut random = Random::new(shape.seed);
         let mut builder = WorkloadBuilder::new(shape);
         for _ in 0..shape.requests {
@@ -58,7 +58,7 @@ impl Workload {
 
     /// Encodes one `SET` for every key, in order, to preload a server.
     pub fn every_key(keys: u64, value_bytes: usize) -> Self {
-        let shape = Shape {
+        let shape = WorkloadSpec {
             command: Command::Set,
             keys,
             value_bytes,
@@ -82,8 +82,8 @@ impl Workload {
         &self.bytes[self.starts[from]..self.starts[to]]
     }
 
-    /// Reply units that the requests `from..to` must get.
-    pub fn units(&self, from: usize, to: usize) -> u64 {
+    /// The total size, in bytes or lines, of the replies that the requests `from..to` must get.
+    pub fn reply_units(&self, from: usize, to: usize) -> u64 {
         self.units[to] - self.units[from]
     }
 
@@ -94,12 +94,12 @@ impl Workload {
     }
 
     /// The byte with which the reply of `request` must begin.
-    pub fn first_byte(&self, request: usize) -> u8 {
+    pub fn first_reply_byte(&self, request: usize) -> u8 {
         self.first_byte[request]
     }
 
     /// Reply units in a received chunk.
-    pub fn count(&self, chunk: &[u8]) -> u64 {
+    pub fn count_reply_units(&self, chunk: &[u8]) -> u64 {
         match self.counting {
             Counting::Bytes => chunk.len() as u64,
             Counting::Lines => chunk.iter().filter(|byte| **byte == b'\n').count() as u64,
@@ -112,14 +112,14 @@ struct WorkloadBuilder {
     starts: Vec<usize>,
     units: Vec<u64>,
     replies: Replies,
-    exact: bool,
+    has_exact_replies: bool,
     first_byte: Vec<u8>,
     /// Chooses which requests of a mixed load are reads, independently of the keys.
-    coin: Random,
+    mix_rng: Random,
 }
 
 impl WorkloadBuilder {
-    fn new(shape: &Shape) -> Self {
+    fn new(shape: &WorkloadSpec) -> Self {
         Self {
             bytes: Vec::with_capacity(shape.requests * (shape.value_bytes + 48)),
             starts: vec![0],
@@ -128,15 +128,15 @@ impl WorkloadBuilder {
                 bytes: Vec::new(),
                 starts: vec![0],
             },
-            exact: shape.command.replies_known(),
+            has_exact_replies: shape.command.replies_known(),
             first_byte: Vec::with_capacity(shape.requests),
-            coin: Random::new(shape.seed ^ 0xc011),
+            mix_rng: Random::new(shape.seed ^ 0xc011),
         }
     }
 
-    fn push(&mut self, shape: &Shape, next_key: impl FnMut() -> u64) {
+    fn push(&mut self, shape: &WorkloadSpec, next_key: impl FnMut() -> u64) {
         let command = match shape.command {
-            Command::Mixed { get_percent } if self.coin.below(100) < u64::from(get_percent) => {
+            Command::Mixed { get_percent } if self.mix_rng.below(100) < u64::from(get_percent) => {
                 Command::Get
             }
             Command::SetWait { sets } if self.starts.len().is_multiple_of(sets + 1) => {
@@ -154,7 +154,7 @@ impl WorkloadBuilder {
             Counting::Lines => 1,
         };
         self.units.push(self.units[self.units.len() - 1] + units);
-        if self.exact {
+        if self.has_exact_replies {
             self.replies.bytes.extend(request.reply);
             self.replies.starts.push(self.replies.bytes.len());
         }
@@ -165,7 +165,7 @@ impl WorkloadBuilder {
             bytes: self.bytes,
             starts: self.starts,
             units: self.units,
-            replies: self.exact.then_some(self.replies),
+            replies: self.has_exact_replies.then_some(self.replies),
             counting,
             first_byte: self.first_byte,
         }
@@ -177,8 +177,8 @@ mod tests {
     use super::*;
     use crate::command::value_of;
 
-    fn shape(command: Command) -> Shape {
-        Shape {
+    fn shape(command: Command) -> WorkloadSpec {
+        WorkloadSpec {
             command,
             keys: 100,
             value_bytes: 4,
@@ -189,7 +189,7 @@ mod tests {
 
     #[test]
     fn a_get_is_encoded_in_resp_with_its_expected_reply() {
-        let workload = Workload::random(&Shape {
+        let workload = Workload::random(&WorkloadSpec {
             keys: 1,
             ..shape(Command::Get)
         });
@@ -202,23 +202,23 @@ mod tests {
             workload.replies(0, 1).unwrap(),
             format!("$4\r\n{value}\r\n").as_bytes()
         );
-        assert_eq!(workload.units(0, 3), 3 * 10);
+        assert_eq!(workload.reply_units(0, 3), 3 * 10);
     }
 
     #[test]
     fn a_mixed_load_counts_each_reply_by_its_own_length() {
         let workload = Workload::random(&shape(Command::Mixed { get_percent: 50 }));
         let replies = workload.replies(0, 64).unwrap();
-        assert_eq!(workload.units(0, 64), replies.len() as u64);
+        assert_eq!(workload.reply_units(0, 64), replies.len() as u64);
         let reads = (0..64)
-            .filter(|request| workload.first_byte(*request) == b'$')
+            .filter(|request| workload.first_reply_byte(*request) == b'$')
             .count();
         assert!((16..48).contains(&reads), "{reads} of 64 read");
     }
 
     #[test]
     fn each_batch_of_writes_ends_in_a_wait() {
-        let workload = Workload::random(&Shape {
+        let workload = Workload::random(&WorkloadSpec {
             requests: 6,
             ..shape(Command::SetWait { sets: 2 })
         });
@@ -233,8 +233,8 @@ mod tests {
     #[test]
     fn numbers_are_counted_in_lines() {
         let workload = Workload::random(&shape(Command::Incr));
-        assert_eq!(workload.count(b":1\r\n:100\r\n:2"), 2);
-        assert_eq!(workload.units(0, 64), 64);
+        assert_eq!(workload.count_reply_units(b":1\r\n:100\r\n:2"), 2);
+        assert_eq!(workload.reply_units(0, 64), 64);
         assert!(workload.replies(0, 1).is_none());
     }
 

@@ -11,9 +11,9 @@ pub const PEER_PORT_OFFSET: u16 = 10_000;
 pub struct NodeAddress {
     /// A name or an address, without brackets.
     pub host: String,
-    /// For clients.
+    /// The port for clients.
     pub port: u16,
-    /// For peers.
+    /// The port for other nodes.
     pub peer_port: u16,
 }
 
@@ -34,21 +34,21 @@ impl NodeAddress {
         })
     }
 
-    /// `host:port`, what a client connects to.
+    /// Returns the `host:port` that clients connect to.
     pub fn client(&self) -> String {
-        format!("{}:{}", Bracketed(&self.host), self.port)
+        format!("{}:{}", BracketedHost(&self.host), self.port)
     }
 
-    /// `host:port`, what a peer connects to.
+    /// Returns the `host:port` that other nodes connect to.
     pub fn peer(&self) -> String {
-        format!("{}:{}", Bracketed(&self.host), self.peer_port)
+        format!("{}:{}", BracketedHost(&self.host), self.peer_port)
     }
 }
 
 /// Formats a host, in brackets if it is an IPv6 address.
-struct Bracketed<'h>(&'h str);
+struct BracketedHost<'h>(&'h str);
 
-impl fmt::Display for Bracketed<'_> {
+impl fmt::Display for BracketedHost<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.0.contains(':') {
             write!(f, "[{}]", self.0)
@@ -60,7 +60,7 @@ impl fmt::Display for Bracketed<'_> {
 
 impl fmt::Display for NodeAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", Bracketed(&self.host), self.port)?;
+        write!(f, "{}:{}", BracketedHost(&self.host), self.port)?;
         if self.port.checked_add(PEER_PORT_OFFSET) != Some(self.peer_port) {
             write!(f, "@{}", self.peer_port)?;
         }

@@ -1,5 +1,5 @@
-//! Wall-clock and monotonic time. The only place below `rt/` that reads a clock; apply never does
-//! (it is given the entry's `now_ms`).
+//! Wall-clock and monotonic time. No other module below `rt/` reads a clock. Code that applies a log entry uses the
+//! entry's `now_ms` instead.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

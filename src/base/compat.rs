@@ -1,6 +1,6 @@
 //! The Redis release that this server announces.
 
-/// What `HELLO`, `INFO`, RDB files and scripts report. Clients choose their features by it.
+/// The version that `HELLO`, `INFO`, RDB files and scripts report. Clients use it to detect features.
 pub const REDIS_VERSION: &str = "7.4.0";
 
 /// [`REDIS_VERSION`] as `0x00MMmmpp`, the form of `redis.REDIS_VERSION_NUM` in scripts.

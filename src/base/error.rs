@@ -9,7 +9,7 @@ use std::io;
 use std::path::PathBuf;
 
 /// Why a voter withholds its vote, and what to do. Errors, the log and the tools all use this text.
-pub const WITHHELD_VOTE: &str = "a machine crash may have lost writes acknowledged at low or medium, so the \
+pub const WITHHELD_VOTE_MESSAGE: &str = "a machine crash may have lost writes acknowledged at low or medium, so the \
     rebooted nodes do not vote until every voter is back. Start the missing voters, or restart the rebooted nodes \
     with --cluster-vote-after-loss yes, which gives up those writes";
 
@@ -18,7 +18,7 @@ pub const WITHHELD_VOTE: &str = "a machine crash may have lost writes acknowledg
 pub enum Unavailable {
     /// This node knows no leader, or is the leader but reaches no quorum. Nothing was done.
     NoLeader,
-    /// As [`Unavailable::NoLeader`], for the reason [`WITHHELD_VOTE`].
+    /// Like [`Unavailable::NoLeader`], for the reason that [`WITHHELD_VOTE_MESSAGE`] gives.
     VotesWithheld,
     /// Another node is the leader: retry there. Nothing was done.
     NotLeader {
@@ -47,7 +47,7 @@ pub enum Unavailable {
 
 impl Unavailable {
     /// Whether the request certainly had no effect, so that it can be retried later or on another node.
-    pub fn is_refusal(&self) -> bool {
+    pub fn had_no_effect(&self) -> bool {
         !matches!(self, Unavailable::Uncertain | Unavailable::Poisoned(_))
     }
 }
@@ -56,7 +56,7 @@ impl fmt::Display for Unavailable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Unavailable::NoLeader => f.write_str("CLUSTERDOWN no leader is known"),
-            Unavailable::VotesWithheld => write!(f, "{}: {WITHHELD_VOTE}", Unavailable::NoLeader),
+            Unavailable::VotesWithheld => write!(f, "{}: {WITHHELD_VOTE_MESSAGE}", Unavailable::NoLeader),
             Unavailable::NotLeader { leader, address } => {
                 write!(
                     f,
@@ -113,7 +113,7 @@ impl fmt::Display for Fatal {
                 source,
             } => {
                 write!(f, "{doing} {}: {source}", path.display())?;
-                f.write_str(advice(source))
+                f.write_str(os_error_hint(source))
             }
             Fatal::Corrupt { what } => write!(f, "data corruption: {what}"),
             Fatal::Setup(what) => f.write_str(what),
@@ -122,22 +122,22 @@ impl fmt::Display for Fatal {
 }
 
 /// Finds the OS error in the source chain of `error`, if any.
-pub fn system_error(error: &(dyn std::error::Error + 'static)) -> Option<io::Error> {
+pub fn find_os_error(error: &(dyn std::error::Error + 'static)) -> Option<io::Error> {
     let mut cause = Some(error);
-    while let Some(one) = cause {
-        let code = one
+    while let Some(current) = cause {
+        let code = current
             .downcast_ref::<io::Error>()
             .and_then(io::Error::raw_os_error);
         if let Some(code) = code {
             return Some(io::Error::from_raw_os_error(code));
         }
-        cause = one.source();
+        cause = current.source();
     }
     None
 }
 
 /// A hint to append to an OS error's message; empty if there is none.
-pub fn advice(error: &io::Error) -> &'static str {
+pub fn os_error_hint(error: &io::Error) -> &'static str {
     match error.raw_os_error() {
         Some(libc::EMFILE | libc::ENFILE) => ": too few file descriptors, raise ulimit -n",
         Some(libc::ENOSPC | libc::EDQUOT) => ": the disk is full, free some space",

@@ -1,4 +1,4 @@
-//! Keeps users' text inside one line, or one field, of a text output.
+//! Escapes user-supplied text, so that it cannot break out of its line or field in a text output.
 //!
 //! Readers disagree about what ends a line or a field: Python's `splitlines` also splits at `\x1c` and U+2028, and
 //! its `split` at U+00A0. Every control character and Unicode separator therefore counts.
@@ -10,18 +10,18 @@ pub fn is_control(c: char) -> bool {
     c.is_control() || matches!(c, '\u{2028}' | '\u{2029}')
 }
 
-/// `text` with control characters escaped, as `\n` or `\u{1c}`.
+/// Returns `text` with its control characters escaped, for example as `\n` or `\u{1c}`.
 pub fn line(text: &str) -> Cow<'_, str> {
-    escaped(text, is_control)
+    escape_where(text, is_control)
 }
 
 /// As [`line()`], for a field of a space-separated line: whitespace is escaped too.
 pub fn field(text: &str) -> Cow<'_, str> {
-    escaped(text, |c| is_control(c) || c.is_whitespace())
+    escape_where(text, |c| is_control(c) || c.is_whitespace())
 }
 
 /// Escapes the characters of `text` for which `special` is true.
-pub fn escaped(text: &str, special: impl Fn(char) -> bool) -> Cow<'_, str> {
+pub fn escape_where(text: &str, special: impl Fn(char) -> bool) -> Cow<'_, str> {
     if !text.contains(&special) {
         return Cow::Borrowed(text);
     }

@@ -28,9 +28,9 @@ pub struct Pattern {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Element {
     /// `*`
-    Any,
+    Star,
     /// `?`
-    One,
+    AnyByte,
     Byte(u8),
     /// An index into `classes`.
     Class(u32),
@@ -53,10 +53,10 @@ impl Pattern {
         let mut rest = pattern;
         while let [first, after @ ..] = rest {
             let (element, after) = match (first, after) {
-                (b'*', _) => (Element::Any, after),
-                (b'?', _) => (Element::One, after),
+                (b'*', _) => (Element::Star, after),
+                (b'?', _) => (Element::AnyByte, after),
                 (b'[', _) => {
-                    let (set, after) = compiled.class(after);
+                    let (set, after) = compiled.parse_class(after);
                     compiled.classes.push(set);
                     (Element::Class(compiled.classes.len() as u32 - 1), after)
                 }
@@ -64,7 +64,7 @@ impl Pattern {
                 (literal, _) => (Element::Byte(compiled.fold(*literal)), after),
             };
             // Collapse consecutive stars.
-            if element != Element::Any || compiled.elements.last() != Some(&Element::Any) {
+            if element != Element::Star || compiled.elements.last() != Some(&Element::Star) {
                 compiled.elements.push(element);
             }
             rest = after;
@@ -92,7 +92,7 @@ impl Pattern {
 
     /// Parses a class from the bytes after its `[`. Returns the byte set and the bytes after its `]`. As in Redis, an
     /// unclosed class extends to the end of the pattern.
-    fn class<'p>(&self, mut rest: &'p [u8]) -> ([u64; 4], &'p [u8]) {
+    fn parse_class<'p>(&self, mut rest: &'p [u8]) -> ([u64; 4], &'p [u8]) {
         let mut set = [0; 4];
         let mut add = |low: u8, high: u8| {
             (low..=high).for_each(|byte| set[byte as usize / 64] |= 1 << (byte % 64));
@@ -127,8 +127,8 @@ impl Pattern {
     fn matches_byte(&self, element: Element, byte: u8) -> bool {
         let byte = self.fold(byte);
         match element {
-            Element::Any => false,
-            Element::One => true,
+            Element::Star => false,
+            Element::AnyByte => true,
             Element::Byte(literal) => literal == byte,
             Element::Class(index) => {
                 let set = &self.classes[index as usize];
@@ -146,25 +146,25 @@ impl Pattern {
     /// [`PatternError`] if the backtracking limit is exceeded. That cannot happen with a text of up to 128 bytes, or
     /// with at most 64 elements between two `*`.
     pub fn matches(&self, text: &[u8]) -> Result<bool, PatternError> {
-        let (mut at, mut index) = (0, 0);
+        let (mut element_index, mut text_index) = (0, 0);
         // The backtracking point: the element after the last star, and the text offset that the star would consume
         // next.
         let mut retry: Option<(usize, usize)> = None;
         let mut rescanned = 0;
         loop {
-            match (self.elements.get(at), text.get(index)) {
-                (Some(Element::Any), _) => {
-                    at += 1;
-                    if at == self.elements.len() {
+            match (self.elements.get(element_index), text.get(text_index)) {
+                (Some(Element::Star), _) => {
+                    element_index += 1;
+                    if element_index == self.elements.len() {
                         return Ok(true);
                     }
-                    retry = Some((at, index));
+                    retry = Some((element_index, text_index));
                     continue;
                 }
                 (None, None) => return Ok(true),
                 (Some(element), Some(byte)) if self.matches_byte(*element, *byte) => {
-                    at += 1;
-                    index += 1;
+                    element_index += 1;
+                    text_index += 1;
                     continue;
                 }
                 // The text is too short, and letting a star consume more cannot help.
@@ -174,14 +174,14 @@ impl Pattern {
             let Some((after, star_end)) = retry else {
                 return Ok(false);
             };
-            rescanned += index - star_end;
+            rescanned += text_index - star_end;
             if rescanned > BACKTRACK_FACTOR_MAX * text.len() {
                 return Err(PatternError(
                     "ERR the pattern takes too long to compare: use fewer characters between two *",
                 ));
             }
-            (at, index) = (after, star_end + 1);
-            retry = Some((after, index));
+            (element_index, text_index) = (after, star_end + 1);
+            retry = Some((after, text_index));
         }
     }
 

@@ -1,7 +1,7 @@
 //! Merges the shards' output into log order, for the change feed and the replication stream.
 //!
-//! Each shard sends batches sorted by version, with the log index that it has applied. Output up to the
-//! lowest such index is complete. The rest is buffered, and is bounded as deliveries are.
+//! Each shard sends batches sorted by key version, with the log index that it has applied. Output up to the lowest such
+//! index is complete. The rest is buffered, and bounded by how far one shard can run ahead of another.
 
 use std::collections::VecDeque;
 
@@ -9,50 +9,54 @@ use crate::base::key_version::Version;
 
 /// One shard's items, sorted by version.
 pub trait Batch {
-    /// The version of the item at position `at`; `None` at the end. The first item is at 0.
-    fn version_at(&self, at: usize) -> Option<Version>;
+    /// The version of the item at `position`, or `None` at the end. The first item is at 0.
+    fn version_at(&self, position: usize) -> Option<Version>;
 }
 
-pub struct Merge<B>(Vec<Input<B>>);
+pub struct ShardMerger<B>(Vec<ShardInput<B>>);
 
-struct Input<B> {
-    applied: Option<u64>,
+struct ShardInput<B> {
+    applied_index: Option<u64>,
     batches: VecDeque<B>,
     /// The position of the next item in the first batch.
-    at: usize,
+    position: usize,
 }
 
-impl<B: Batch> Merge<B> {
-    pub fn new(shards: usize) -> Merge<B> {
-        let input = |_| Input {
-            applied: None,
+impl<B: Batch> ShardMerger<B> {
+    pub fn new(shards: usize) -> ShardMerger<B> {
+        let input = |_| ShardInput {
+            applied_index: None,
             batches: VecDeque::new(),
-            at: 0,
+            position: 0,
         };
-        Merge((0..shards).map(input).collect())
+        ShardMerger((0..shards).map(input).collect())
     }
 
-    /// Adds the rest of a shard's output up to log index `applied`.
+    /// Adds the rest of a shard's output up to log index `applied_index`.
     pub fn add(&mut self, shard: usize, applied: u64, batch: B) {
         let Some(input) = self.0.get_mut(shard) else {
             return;
         };
-        input.applied = input.applied.max(Some(applied));
+        input.applied_index = input.applied_index.max(Some(applied));
         if batch.version_at(0).is_some() {
             input.batches.push_back(batch);
         }
     }
 
     /// The log index that every shard has applied; `None` until all have reported.
-    pub fn complete(&self) -> Option<u64> {
-        self.0.iter().map(|input| input.applied).min().flatten()
+    pub fn min_applied_index(&self) -> Option<u64> {
+        self.0
+            .iter()
+            .map(|input| input.applied_index)
+            .min()
+            .flatten()
     }
 
     /// Drops the buffered items, and keeps each shard's progress.
     pub fn clear(&mut self) {
         for input in &mut self.0 {
             input.batches.clear();
-            input.at = 0;
+            input.position = 0;
         }
     }
 
@@ -61,16 +65,17 @@ impl<B: Batch> Merge<B> {
     pub fn drain(&mut self, upto: u64, mut take: impl FnMut(Version, &B, usize) -> usize) {
         loop {
             let inputs = self.0.iter_mut();
-            let heads = inputs
-                .filter_map(|input| Some((input.batches.front()?.version_at(input.at)?, input)));
+            let heads = inputs.filter_map(|input| {
+                Some((input.batches.front()?.version_at(input.position)?, input))
+            });
             let next = heads.min_by_key(|(version, _)| *version);
             let Some((version, input)) = next.filter(|(version, _)| version.index() <= upto) else {
                 return;
             };
-            input.at = take(version, &input.batches[0], input.at);
-            if input.batches[0].version_at(input.at).is_none() {
+            input.position = take(version, &input.batches[0], input.position);
+            if input.batches[0].version_at(input.position).is_none() {
                 input.batches.pop_front();
-                input.at = 0;
+                input.position = 0;
             }
         }
     }

@@ -25,8 +25,8 @@ pub fn slot_of(key: &[u8]) -> u16 {
     crc16(tag) & (SLOTS as u16 - 1)
 }
 
-/// Slots of a stripe. Every stripe is divided among all shards, so the range of slots that a group serves keeps all
-/// of them busy.
+/// The length of a *stripe*, a range of consecutive slots that is divided among all shards. Striping keeps every shard
+/// busy even if a group serves only part of the slots.
 const STRIPE_SLOTS: usize = 512;
 
 /// The shard, `0..shards`, that owns `slot` when a node has `shards` of them.
@@ -39,7 +39,9 @@ pub fn shard_of(slot: u16, shards: usize) -> usize {
 pub fn slots_of(shard: usize, shards: usize) -> impl Iterator<Item = Range<u16>> {
     let stripe = if shards == 1 { SLOTS } else { STRIPE_SLOTS };
     let offset = move |shard: usize| (shard * stripe).div_ceil(shards);
-    let range = move |at: usize| (at + offset(shard)) as u16..(at + offset(shard + 1)) as u16;
+    let range = move |stripe_start: usize| {
+        (stripe_start + offset(shard)) as u16..(stripe_start + offset(shard + 1)) as u16
+    };
     (0..SLOTS).step_by(stripe).map(range)
 }
 
@@ -94,31 +96,32 @@ impl fmt::Display for SlotRange {
 /// Which group can run a command in a partitioned cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Placement {
-    /// No keys: the group that receives the command.
+    /// The command has no keys, so the group that receives it runs it.
     #[default]
     Anywhere,
     Slot(u16),
-    /// The command changes state that all groups share: the first group.
+    /// The command changes state that all groups share, so the first group runs it.
     Shared,
-    /// None: its keys lie in several slots.
+    /// No group can run the command, because its keys lie in several slots.
     CrossSlot,
-    /// None: a partitioned cluster does not have this command.
+    /// No group can run the command, because a partitioned cluster does not support it.
     Unsupported(&'static str),
 }
 
 impl Placement {
     /// The combined placement of two commands in one transaction.
     #[inline]
-    pub fn and(self, other: Placement) -> Placement {
+    pub fn combine(self, other: Placement) -> Placement {
         match (self, other) {
-            (Placement::Anywhere, one) | (one, Placement::Anywhere) => one,
-            (one @ Placement::Unsupported(_), _) | (_, one @ Placement::Unsupported(_)) => one,
+            (Placement::Anywhere, placement) | (placement, Placement::Anywhere) => placement,
+            (placement @ Placement::Unsupported(_), _)
+            | (_, placement @ Placement::Unsupported(_)) => placement,
             _ if self == other => self,
             _ => Placement::CrossSlot,
         }
     }
 
-    /// A slot of the group that runs it, if only one group can.
+    /// A slot that identifies the group that must run the command. `None` if any group or no group can.
     #[inline]
     pub fn slot(self) -> Option<u16> {
         match self {
@@ -128,13 +131,13 @@ impl Placement {
         }
     }
 
-    /// Whether no group can run it.
+    /// Whether no group can run the command.
     #[inline]
     pub fn is_refused(self) -> bool {
         matches!(self, Placement::CrossSlot | Placement::Unsupported(_))
     }
 
-    /// Whether the group that serves `slots` runs it.
+    /// Whether the group that serves `slots` can run the command.
     #[inline]
     pub fn is_within(self, slots: SlotRange) -> bool {
         self.slot()
@@ -177,7 +180,7 @@ impl ShardSet {
         self.0 == 0
     }
 
-    /// In ascending order.
+    /// Iterates over the shards in ascending order.
     #[inline]
     pub fn iter(self) -> impl Iterator<Item = usize> {
         let mut rest = self.0;
@@ -213,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_of_the_cluster_specification() {
+    fn slot_of_matches_the_cluster_specification() {
         assert_eq!(crc16(b"123456789"), 0x31C3);
         assert_eq!(slot_of(b"foo"), 12182);
         assert_eq!(slot_of(b"{user1000}.following"), slot_of(b"user1000"));

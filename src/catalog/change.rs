@@ -1,4 +1,4 @@
-//! The log encoding of catalog changes. A checkpoint image is the change that builds the catalog from an empty one.
+//! The log encoding of catalog changes. A checkpoint stores the change that builds the catalog from an empty one.
 //!
 //! | bytes | meaning |
 //! |---|---|
@@ -11,12 +11,12 @@
 
 use crate::data::value::{ImageError, ImageReader};
 
-use super::{Table, VERSION, version};
+use super::{Table, VERSION_ROW, version};
 
-const LAYOUT: u8 = 1;
+const FORMAT_VERSION: u8 = 1;
 
-const REMOVED: u8 = 0;
-const PUT: u8 = 1;
+const OP_REMOVE: u8 = 0;
+const OP_PUT: u8 = 1;
 
 /// Rows to be written, in order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -26,12 +26,12 @@ pub struct Change {
     pub rows: Vec<Row>,
 }
 
-/// One row.
+/// A write to one catalog row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Row {
     pub table: Table,
     pub name: Vec<u8>,
-    /// `None` removes it.
+    /// The new value; `None` removes the row.
     pub value: Option<Vec<u8>>,
 }
 
@@ -44,7 +44,7 @@ impl Row {
         }
     }
 
-    pub(super) fn removed(table: Table, name: &[u8]) -> Row {
+    pub(super) fn remove(table: Table, name: &[u8]) -> Row {
         Row {
             table,
             name: name.to_vec(),
@@ -55,7 +55,7 @@ impl Row {
 
 impl Change {
     /// Sets settings of the whole cluster, each given as `CONFIG GET` shows it.
-    pub fn of_settings(pairs: &[(String, String)]) -> Change {
+    pub fn from_settings(pairs: &[(String, String)]) -> Change {
         let row = |(name, value): &(String, String)| Row {
             table: Table::Settings,
             name: name.clone().into_bytes(),
@@ -71,21 +71,21 @@ impl Change {
     pub fn with_version(mut self, version: u16) -> Change {
         self.rows.push(Row {
             table: Table::Cluster,
-            name: VERSION.to_vec(),
+            name: VERSION_ROW.to_vec(),
             value: Some(version.to_string().into_bytes()),
         });
         self
     }
 
-    /// The version to which it raises the cluster, if it does.
+    /// The cluster version that this change sets, if any.
     pub fn version(&self) -> Option<u16> {
         let mut rows = self.rows.iter();
-        let row = rows.find(|row| row.table == Table::Cluster && row.name == VERSION)?;
+        let row = rows.find(|row| row.table == Table::Cluster && row.name == VERSION_ROW)?;
         std::str::from_utf8(row.value.as_ref()?).ok()?.parse().ok()
     }
 
-    /// The cluster version that its settings need.
-    pub fn version_of_settings(&self) -> u16 {
+    /// The lowest cluster version that supports all settings in this change.
+    pub fn required_version(&self) -> u16 {
         let rows = self.rows.iter().filter(|row| row.table == Table::Settings);
         let names = rows.filter_map(|row| std::str::from_utf8(&row.name).ok());
         let versions = names.map(super::version_of_setting);
@@ -93,14 +93,18 @@ impl Change {
     }
 
     pub fn to_bytes(&self) -> Vec<u8> {
-        let mut bytes = vec![LAYOUT, self.is_initial.into()];
+        let mut bytes = vec![FORMAT_VERSION, self.is_initial.into()];
         let put = |field: &[u8], out: &mut Vec<u8>| {
             out.extend_from_slice(&(field.len() as u32).to_le_bytes());
             out.extend_from_slice(field);
         };
         for row in &self.rows {
             bytes.push(row.table as u8);
-            bytes.push(if row.value.is_some() { PUT } else { REMOVED });
+            bytes.push(if row.value.is_some() {
+                OP_PUT
+            } else {
+                OP_REMOVE
+            });
             put(&row.name, &mut bytes);
             if let Some(value) = &row.value {
                 put(value, &mut bytes);
@@ -113,7 +117,7 @@ impl Change {
     /// The layout is unknown to this build, or the bytes are truncated.
     pub fn from_bytes(bytes: &[u8]) -> Result<Change, String> {
         let mut reader = ImageReader::new(bytes);
-        let (Ok(LAYOUT), Ok(is_initial @ 0..=1)) = (reader.byte(), reader.byte()) else {
+        let (Ok(FORMAT_VERSION), Ok(is_initial @ 0..=1)) = (reader.byte(), reader.byte()) else {
             return Err(format!(
                 "the catalog has a layout that this build does not know: {}",
                 version::ADVICE
@@ -146,8 +150,8 @@ fn read_row(reader: &mut ImageReader<'_>) -> Result<Row, ImageError> {
         _ => return Err(ImageError("unknown table")),
     };
     let is_put = match reader.byte()? {
-        REMOVED => false,
-        PUT => true,
+        OP_REMOVE => false,
+        OP_PUT => true,
         _ => return Err(ImageError("neither put nor removed")),
     };
     Ok(Row {

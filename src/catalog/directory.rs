@@ -1,6 +1,6 @@
-//! Guards a data directory against builds that cannot read it. [`FILE`] holds the cluster version in decimal and is
-//! read first, so no build opens files of an unknown format. A directory of release 1d47c92 gets the file when the
-//! cluster version rises to 2, or once its legacy log entries are purged.
+//! Guards a data directory against builds that cannot read it. [`VERSION_FILE`] holds the cluster version in decimal
+//! and is read first, so no build opens files of an unknown format. A directory of release 1d47c92 gets the file when
+//! the cluster version rises to 2, or once its legacy log entries are purged.
 
 use std::fs;
 use std::io;
@@ -14,28 +14,31 @@ use crate::storage::log::meta::Meta;
 
 use super::version;
 
-/// Name of the file.
-pub const FILE: &str = "version";
+/// The name of the file that holds the cluster version.
+pub const VERSION_FILE: &str = "version";
 
 /// Name of the file in which `restore --slots` records its slots, as `FIRST-LAST`.
 pub const RESTORED_SLOTS_FILE: &str = "restored-slots";
 
 /// The subdirectories that mark a data directory as used.
-const DATA: [&str; 3] = ["log", "meta", "checkpoint"];
+const DATA_SUBDIRS: [&str; 3] = ["log", "meta", "checkpoint"];
 
 /// Checks that this build can read `directory`, and writes the version file if the directory is new.
 ///
 /// # Errors
 /// `Fatal::Setup`, with advice, if this build is too old.
 pub fn check_or_init(directory: &Path) -> Result<(), Fatal> {
-    let path = directory.join(FILE);
+    let path = directory.join(VERSION_FILE);
     let stored = match fs::read_to_string(&path) {
         Ok(text) => text.trim().parse().ok(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            if DATA.iter().any(|name| directory.join(name).exists()) {
+            if DATA_SUBDIRS
+                .iter()
+                .any(|name| directory.join(name).exists())
+            {
                 return check_legacy(directory);
             }
-            let written = raise(directory, version::FIRST);
+            let written = raise_version(directory, version::FIRST);
             return written.map_err(|error| Fatal::io("writing", path, error));
         }
         Err(error) => return Err(Fatal::io("reading", path, error)),
@@ -50,26 +53,26 @@ pub fn check_or_init(directory: &Path) -> Result<(), Fatal> {
 
 /// The cluster version that the file has, if it can be read. Blocks.
 pub fn stored_version(directory: &Path) -> Option<u16> {
-    let text = fs::read_to_string(directory.join(FILE)).ok()?;
+    let text = fs::read_to_string(directory.join(VERSION_FILE)).ok()?;
     text.trim().parse().ok()
 }
 
 /// Accepts a directory without the file only if release 1d47c92 created it.
 fn check_legacy(directory: &Path) -> Result<(), Fatal> {
     let meta = Meta::open(&directory.join("meta"))?;
-    let is_legacy = |vote: Vec<u8>| legacy::raft::vote(&vote).is_some();
+    let is_legacy = |vote: Vec<u8>| legacy::raft::convert_vote(&vote).is_some();
     if meta.get(LOG_END_KEY).is_some() || meta.get(VOTE_KEY).is_none_or(is_legacy) {
         return Ok(());
     }
     Err(Fatal::Setup(format!(
         "{} is missing: restore it, or start with an empty directory",
-        directory.join(FILE).display()
+        directory.join(VERSION_FILE).display()
     )))
 }
 
-/// Durably records a new cluster version, which locks out older builds. Never lowers the version, although a restart
-/// replays from its checkpoint's. Blocks.
-pub fn raise(directory: &Path, version: u16) -> io::Result<()> {
+/// Durably records a new cluster version, which locks out older builds. Never lowers the stored version, even though a
+/// restart replays the log from a checkpoint with an older one. Blocks.
+pub fn raise_version(directory: &Path, version: u16) -> io::Result<()> {
     let version = version.max(stored_version(directory).unwrap_or(version));
-    replace_file(directory, FILE, format!("{version}\n").as_bytes())
+    replace_file(directory, VERSION_FILE, format!("{version}\n").as_bytes())
 }

@@ -1,17 +1,18 @@
-//! How slots change hands from cluster version 3 on: by a decision in the old group's log, or by a forced recovery.
+//! Transfers slot ownership between groups, from cluster version 3 on: by a two-phase split that the old group's log
+//! decides, or by a forced recovery.
 //!
 //! | step | log | effect |
 //! |---|---|---|
 //! | freeze | both | The split entry. The old group stops serving the slots, and keeps their keys. |
 //! | await | new | The fork entry. The new group serves nothing yet. |
-//! | give, or abort | old | The decision: the first one counts. After an abort the old group serves the slots again. |
-//! | own | new | Once the old group has confirmed that it gave them. |
+//! | commit or abort | old | The decision: the first one counts. After an abort the old group serves the slots again. |
+//! | own | new | Once the old group has confirmed the commit. |
 //!
 //! | row, in addition to those of `owned_slots.rs` | value, in digits |
 //! |---|---|
 //! | `epoch` | the epoch of the last split in this log |
-//! | `undecided` | 1 until that split is decided |
-//! | `awaited`, `parent` | in the new group, until it owns them: the end of its slots, and the group that decides |
+//! | `undecided_split` | 1 until that split is decided |
+//! | `awaited_split`, `parent` | in the new group, until it owns them: the end of its slots, and the group that decides |
 //! | `given:GROUP` | 1 + the epoch of the split that has given slots to that group |
 //! | `left:ADDRESS` | the group that the node at this address has left for |
 //! | `generation` | see [`Catalog::generation`] |
@@ -19,51 +20,60 @@
 
 use crate::base::slot::SlotRange;
 
-use super::owned_slots::{END, PLANNED, RELEASED, START, UNOWNED, parse, row};
+use super::owned_slots::{
+    END_ROW, PLANNED_ROW, RELEASED_ROW, START_ROW, UNOWNED_ROW, number_row, parse_number,
+};
 use super::{Catalog, Change, Row, Table};
 
-const EPOCH: &[u8] = b"epoch";
-const UNDECIDED: &[u8] = b"undecided";
-const AWAITED: &[u8] = b"awaited";
-const PARENT: &[u8] = b"parent";
-pub(super) const GENERATION: &[u8] = b"generation";
-const GIVEN: &str = "given:";
-const LEFT: &str = "left:";
-const MISSING: &str = "missing:";
+const EPOCH_ROW: &[u8] = b"epoch";
+const UNDECIDED_ROW: &[u8] = b"undecided";
+const AWAITED_ROW: &[u8] = b"awaited";
+const PARENT_ROW: &[u8] = b"parent";
+pub(super) const GENERATION_ROW: &[u8] = b"generation";
+const GIVEN_PREFIX: &str = "given:";
+const LEFT_PREFIX: &str = "left:";
+const MISSING_PREFIX: &str = "missing:";
 
-pub(super) fn is_known(name: &[u8]) -> bool {
-    [EPOCH, UNDECIDED, AWAITED, PARENT, GENERATION].contains(&name)
-        || [GIVEN, LEFT, MISSING]
+pub(super) fn is_known_row(name: &[u8]) -> bool {
+    [
+        EPOCH_ROW,
+        UNDECIDED_ROW,
+        AWAITED_ROW,
+        PARENT_ROW,
+        GENERATION_ROW,
+    ]
+    .contains(&name)
+        || [GIVEN_PREFIX, LEFT_PREFIX, MISSING_PREFIX]
             .iter()
             .any(|prefix| name.starts_with(prefix.as_bytes()))
 }
 
 /// One attempt at a split: the new group, and its epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Handover {
+pub struct SplitAttempt {
     pub group: u16,
     pub epoch: u32,
 }
 
-/// How the old group has ended a split.
+/// The old group's decision on a split.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Decision {
-    Given,
+pub enum SplitDecision {
+    Committed,
     Aborted,
 }
 
-impl Handover {
-    fn given_name(self) -> Vec<u8> {
-        format!("{GIVEN}{}", self.group).into_bytes()
+impl SplitAttempt {
+    fn commit_row_name(self) -> Vec<u8> {
+        format!("{GIVEN_PREFIX}{}", self.group).into_bytes()
     }
 
-    fn given_row(self) -> Row {
-        row(&self.given_name(), u64::from(self.epoch) + 1)
+    fn commit_row(self) -> Row {
+        number_row(&self.commit_row_name(), u64::from(self.epoch) + 1)
     }
 }
 
-fn left_name(address: &[u8]) -> Vec<u8> {
-    [LEFT.as_bytes(), address].concat()
+fn departure_row_name(address: &[u8]) -> Vec<u8> {
+    [LEFT_PREFIX.as_bytes(), address].concat()
 }
 
 fn change(rows: impl IntoIterator<Item = Row>) -> Change {
@@ -84,48 +94,49 @@ impl Catalog {
     pub fn recovery_change(&self, generation: u32, missing: &[u16]) -> Option<Change> {
         let missing = missing
             .iter()
-            .map(|group| row(format!("{MISSING}{group}").as_bytes(), 1));
+            .map(|group| number_row(format!("{MISSING_PREFIX}{group}").as_bytes(), 1));
         (generation > self.generation)
-            .then(|| change(missing.chain([row(GENERATION, generation.into())])))
+            .then(|| change(missing.chain([number_row(GENERATION_ROW, generation.into())])))
     }
 
-    /// The groups that may own some of this one's slots: a forced recovery assumed them down, and no node could confirm
-    /// their split.
+    /// The groups that may own some of this group's slots: a forced recovery assumed that they were down, and no node
+    /// could confirm their split.
     pub fn missing_groups(&self) -> impl Iterator<Item = u16> {
         let slots = self.slots();
         self.rows_of(Table::Partition)
-            .filter_map(|(name, _)| parse(name.strip_prefix(MISSING.as_bytes())?))
+            .filter_map(|(name, _)| parse_number(name.strip_prefix(MISSING_PREFIX.as_bytes())?))
             .map(|group| group as u16)
             .filter(move |group| slots.start < *group && *group < slots.end)
     }
 
     /// The epoch of the last split in this log; 0 if none had one.
     pub fn split_epoch(&self) -> u32 {
-        self.number(EPOCH) as u32
+        self.partition_value(EPOCH_ROW) as u32
     }
 
     /// The split that this group has yet to decide.
-    pub fn undecided(&self) -> Option<Handover> {
-        (self.number(UNDECIDED) > 0).then(|| Handover {
+    pub fn undecided_split(&self) -> Option<SplitAttempt> {
+        (self.partition_value(UNDECIDED_ROW) > 0).then(|| SplitAttempt {
             group: self.slots().end,
             epoch: self.split_epoch(),
         })
     }
 
     /// The split that created this group, and the parent group that decides it. `None` once this group owns its slots.
-    pub fn awaited(&self) -> Option<(Handover, u16)> {
-        let handover = Handover {
+    pub fn awaited_split(&self) -> Option<(SplitAttempt, u16)> {
+        let handover = SplitAttempt {
             group: self.slots().start,
             epoch: self.split_epoch(),
         };
-        (self.number(AWAITED) > 0).then(|| (handover, self.number(PARENT) as u16))
+        (self.partition_value(AWAITED_ROW) > 0)
+            .then(|| (handover, self.partition_value(PARENT_ROW) as u16))
     }
 
     /// The slots that this group serves, and those that an undecided split may yet give to it.
     pub fn claimed_slots(&self) -> SlotRange {
-        let end = match self.undecided() {
-            Some(_) => self.number(RELEASED),
-            None => self.number(AWAITED),
+        let end = match self.undecided_split() {
+            Some(_) => self.partition_value(RELEASED_ROW),
+            None => self.partition_value(AWAITED_ROW),
         };
         let slots = self.slots();
         SlotRange {
@@ -134,62 +145,68 @@ impl Catalog {
         }
     }
 
-    /// How a split of this log has ended. `None` if it has not, as far as the log is applied.
-    pub fn decision(&self, handover: Handover) -> Option<Decision> {
-        let open = self.undecided().or(self.awaited().map(|(open, _)| open));
-        if self.is_given(handover) {
-            return Some(Decision::Given);
+    /// The decision on a split in this log. `None` if no decision has been applied yet.
+    pub fn split_decision(&self, handover: SplitAttempt) -> Option<SplitDecision> {
+        let open = self
+            .undecided_split()
+            .or(self.awaited_split().map(|(open, _)| open));
+        if self.is_split_committed(handover) {
+            return Some(SplitDecision::Committed);
         }
         (open != Some(handover) && handover.epoch <= self.split_epoch())
-            .then_some(Decision::Aborted)
+            .then_some(SplitDecision::Aborted)
     }
 
-    pub fn is_given(&self, handover: Handover) -> bool {
-        self.number(&handover.given_name()) == u64::from(handover.epoch) + 1
+    pub fn is_split_committed(&self, handover: SplitAttempt) -> bool {
+        self.partition_value(&handover.commit_row_name()) == u64::from(handover.epoch) + 1
     }
 
     /// The group that the node at `address` has left for in a split.
-    pub fn left_for(&self, address: &str) -> Option<u16> {
-        Some(self.number(&left_name(address.as_bytes())) as u16).filter(|group| *group > 0)
+    pub fn departed_to_group(&self, address: &str) -> Option<u16> {
+        Some(self.partition_value(&departure_row_name(address.as_bytes())) as u16)
+            .filter(|group| *group > 0)
     }
 
     /// The change that the split entry applies. `None` unless both sides would have slots.
-    pub fn freeze_change(&self, handover: Handover) -> Option<Change> {
+    pub fn freeze_change(&self, handover: SplitAttempt) -> Option<Change> {
         let mut change = self.release_change(handover.group)?;
-        change
-            .rows
-            .extend([row(EPOCH, handover.epoch.into()), row(UNDECIDED, 1)]);
+        change.rows.extend([
+            number_row(EPOCH_ROW, handover.epoch.into()),
+            number_row(UNDECIDED_ROW, 1),
+        ]);
         Some(change)
     }
 
     /// The change that the fork entry applies. `None` unless it follows the split entry.
-    pub fn fork_change(&self, handover: Handover) -> Option<Change> {
-        (self.undecided() == Some(handover)).then(|| {
+    pub fn fork_change(&self, handover: SplitAttempt) -> Option<Change> {
+        (self.undecided_split() == Some(handover)).then(|| {
             change([
-                row(START, handover.group.into()),
-                row(AWAITED, self.number(RELEASED)),
-                row(PARENT, self.slots().start.into()),
-                row(UNDECIDED, 0),
-                row(RELEASED, 0),
-                row(PLANNED, 0),
+                number_row(START_ROW, handover.group.into()),
+                number_row(AWAITED_ROW, self.partition_value(RELEASED_ROW)),
+                number_row(PARENT_ROW, self.slots().start.into()),
+                number_row(UNDECIDED_ROW, 0),
+                number_row(RELEASED_ROW, 0),
+                number_row(PLANNED_ROW, 0),
             ])
         })
     }
 
-    /// The change that gives the frozen slots to the nodes at `addresses`. `None` if the split is already decided.
-    pub fn give_change<'a>(
+    /// The change that commits the split, transferring the frozen slots to the nodes at `addresses`. `None` if the
+    /// split is already decided.
+    pub fn commit_split_change<'a>(
         &self,
-        handover: Handover,
+        handover: SplitAttempt,
         addresses: impl Iterator<Item = &'a [u8]>,
     ) -> Option<Change> {
-        let left = addresses.map(|address| row(&left_name(address), handover.group.into()));
-        (self.undecided() == Some(handover))
-            .then(|| change(left.chain([row(UNDECIDED, 0), handover.given_row()])))
+        let left = addresses
+            .map(|address| number_row(&departure_row_name(address), handover.group.into()));
+        (self.undecided_split() == Some(handover))
+            .then(|| change(left.chain([number_row(UNDECIDED_ROW, 0), handover.commit_row()])))
     }
 
     /// The change that takes the frozen slots back. `None` if the split is already decided.
-    pub fn abort_change(&self, handover: Handover) -> Option<Change> {
-        (self.undecided() == Some(handover)).then(|| {
+    pub fn abort_split_change(&self, handover: SplitAttempt) -> Option<Change> {
+        (self.undecided_split() == Some(handover)).then(|| {
             let slots = self.claimed_slots();
             let end = if slots == SlotRange::ALL {
                 0
@@ -197,40 +214,42 @@ impl Catalog {
                 slots.end
             };
             change([
-                row(END, end.into()),
-                row(UNDECIDED, 0),
-                row(RELEASED, 0),
-                row(UNOWNED, 0),
+                number_row(END_ROW, end.into()),
+                number_row(UNDECIDED_ROW, 0),
+                number_row(RELEASED_ROW, 0),
+                number_row(UNOWNED_ROW, 0),
             ])
         })
     }
 
     /// The change that lets the new `group` serve its slots. `None` unless that group is awaiting them: a log also
     /// holds the splits that created the group's ancestors.
-    pub fn own_change(&self, group: u16) -> Option<Change> {
-        let (handover, _) = self.awaited().filter(|(one, _)| one.group == group)?;
+    pub fn take_ownership_change(&self, group: u16) -> Option<Change> {
+        let (handover, _) = self
+            .awaited_split()
+            .filter(|(attempt, _)| attempt.group == group)?;
         Some(change([
-            row(END, self.number(AWAITED)),
-            row(AWAITED, 0),
-            row(PARENT, 0),
-            handover.given_row(),
+            number_row(END_ROW, self.partition_value(AWAITED_ROW)),
+            number_row(AWAITED_ROW, 0),
+            number_row(PARENT_ROW, 0),
+            handover.commit_row(),
         ]))
     }
 
     /// The change that cedes slots to a group that got them in a split which this log has lost. Also ends an undecided
     /// split. `None` if this group claims none of the slots.
-    pub fn cede_change(&self, handover: Handover) -> Option<Change> {
+    pub fn cede_change(&self, handover: SplitAttempt) -> Option<Change> {
         let claimed = self.claimed_slots();
         let is_inside = claimed.start < handover.group && handover.group < claimed.end;
-        is_inside.then(|| match self.awaited() {
-            Some(_) => change([row(AWAITED, handover.group.into())]),
+        is_inside.then(|| match self.awaited_split() {
+            Some(_) => change([number_row(AWAITED_ROW, handover.group.into())]),
             None => change([
-                row(END, handover.group.into()),
-                row(RELEASED, claimed.end.into()),
+                number_row(END_ROW, handover.group.into()),
+                number_row(RELEASED_ROW, claimed.end.into()),
                 // Replicas that have begun to drop keys differ until they are done.
-                row(UNOWNED, self.number(UNOWNED).max(1)),
-                row(UNDECIDED, 0),
-                handover.given_row(),
+                number_row(UNOWNED_ROW, self.partition_value(UNOWNED_ROW).max(1)),
+                number_row(UNDECIDED_ROW, 0),
+                handover.commit_row(),
             ]),
         })
     }
@@ -240,9 +259,9 @@ impl Catalog {
     pub fn become_group_change(&self, id: u16) -> Option<Change> {
         (!self.is_partitioned() && id > 0).then(|| {
             change([
-                row(START, id.into()),
-                row(END, SlotRange::ALL.end.into()),
-                row(UNOWNED, 1),
+                number_row(START_ROW, id.into()),
+                number_row(END_ROW, SlotRange::ALL.end.into()),
+                number_row(UNOWNED_ROW, 1),
             ])
         })
     }
@@ -252,102 +271,130 @@ impl Catalog {
 mod tests {
     use super::*;
 
-    const FIRST: Handover = Handover {
+    const FIRST: SplitAttempt = SplitAttempt {
         group: 5000,
         epoch: 1,
     };
 
-    fn after(catalog: &Catalog, change: Option<Change>) -> Catalog {
+    fn with_change(catalog: &Catalog, change: Option<Change>) -> Catalog {
         let mut next = catalog.clone();
         next.apply_change(change.unwrap()).unwrap();
-        assert_eq!(Catalog::from_image(next.image()).unwrap(), next);
+        assert_eq!(Catalog::from_bytes(next.as_bytes()).unwrap(), next);
         next
     }
 
-    fn frozen() -> Catalog {
-        after(&Catalog::default(), Catalog::default().freeze_change(FIRST))
+    fn frozen_catalog() -> Catalog {
+        with_change(&Catalog::default(), Catalog::default().freeze_change(FIRST))
     }
 
     #[test]
     fn neither_group_serves_the_slots_until_the_decision() {
-        let parent = frozen();
-        let child = after(&parent, parent.fork_change(FIRST));
+        let parent = frozen_catalog();
+        let child = with_change(&parent, parent.fork_change(FIRST));
         assert_eq!(parent.slots().to_string(), "0-4999");
         assert_eq!(child.slots().count(), 0);
-        assert_eq!(child.awaited(), Some((FIRST, 0)));
-        assert_eq!([&parent, &child].map(|one| one.decision(FIRST)), [None; 2]);
-
-        let parent = after(
-            &parent,
-            parent.give_change(FIRST, [&b"a:1"[..]].into_iter()),
-        );
-        let child = after(&child, child.own_change(5000));
-        assert_eq!(child.slots().to_string(), "5000-16383");
-        assert!(parent.is_given(FIRST) && child.is_given(FIRST));
-        assert!(parent.abort_change(FIRST).is_none() && child.own_change(5000).is_none());
+        assert_eq!(child.awaited_split(), Some((FIRST, 0)));
         assert_eq!(
-            ["a:1", "b:1"].map(|one| parent.left_for(one)),
+            [&parent, &child].map(|catalog| catalog.split_decision(FIRST)),
+            [None; 2]
+        );
+
+        let parent = with_change(
+            &parent,
+            parent.commit_split_change(FIRST, [&b"a:1"[..]].into_iter()),
+        );
+        let child = with_change(&child, child.take_ownership_change(5000));
+        assert_eq!(child.slots().to_string(), "5000-16383");
+        assert!(parent.is_split_committed(FIRST) && child.is_split_committed(FIRST));
+        assert!(
+            parent.abort_split_change(FIRST).is_none()
+                && child.take_ownership_change(5000).is_none()
+        );
+        assert_eq!(
+            ["a:1", "b:1"].map(|catalog| parent.departed_to_group(catalog)),
             [Some(5000), None]
         );
     }
 
     #[test]
-    fn the_slots_given_to_a_parent_are_not_those_of_its_child() {
-        let parent = after(&frozen(), frozen().fork_change(FIRST));
-        let parent = after(&parent, parent.own_change(FIRST.group));
-        let second = Handover {
+    fn a_parents_commit_does_not_activate_its_child_group() {
+        let parent = with_change(&frozen_catalog(), frozen_catalog().fork_change(FIRST));
+        let parent = with_change(&parent, parent.take_ownership_change(FIRST.group));
+        let second = SplitAttempt {
             group: 9000,
             epoch: 2,
         };
-        let parent = after(&parent, parent.freeze_change(second));
-        let child = after(&parent, parent.fork_change(second));
-        assert!(child.own_change(FIRST.group).is_none());
+        let parent = with_change(&parent, parent.freeze_change(second));
+        let child = with_change(&parent, parent.fork_change(second));
+        assert!(child.take_ownership_change(FIRST.group).is_none());
         assert_eq!(
-            after(&child, child.own_change(9000)).slots().to_string(),
+            with_change(&child, child.take_ownership_change(9000))
+                .slots()
+                .to_string(),
             "9000-16383"
         );
     }
 
     #[test]
     fn an_abort_is_final_for_its_attempt_only() {
-        let unsplit = after(&frozen(), frozen().abort_change(FIRST));
+        let unsplit = with_change(
+            &frozen_catalog(),
+            frozen_catalog().abort_split_change(FIRST),
+        );
         assert!(!unsplit.is_partitioned() && !unsplit.has_unowned_keys());
-        let second = Handover { epoch: 2, ..FIRST };
-        assert_eq!(unsplit.decision(second), None);
-        let parent = after(&unsplit, unsplit.freeze_change(second));
-        assert!(parent.give_change(FIRST, std::iter::empty()).is_none());
-        let parent = after(&parent, parent.give_change(second, std::iter::empty()));
-        let decisions = [FIRST, second].map(|one| parent.decision(one));
-        assert_eq!(decisions, [Decision::Aborted, Decision::Given].map(Some));
+        let second = SplitAttempt { epoch: 2, ..FIRST };
+        assert_eq!(unsplit.split_decision(second), None);
+        let parent = with_change(&unsplit, unsplit.freeze_change(second));
+        assert!(
+            parent
+                .commit_split_change(FIRST, std::iter::empty())
+                .is_none()
+        );
+        let parent = with_change(
+            &parent,
+            parent.commit_split_change(second, std::iter::empty()),
+        );
+        let decisions = [FIRST, second].map(|attempt| parent.split_decision(attempt));
+        assert_eq!(
+            decisions,
+            [SplitDecision::Aborted, SplitDecision::Committed].map(Some)
+        );
     }
 
     #[test]
-    fn a_group_is_missing_for_whichever_group_has_its_first_slot() {
+    fn a_missing_group_is_reported_by_the_owner_of_its_first_slot() {
         let missing = |catalog: &Catalog| catalog.missing_groups().collect::<Vec<_>>();
         let unsplit = Catalog::default();
-        let unsplit = after(&unsplit, unsplit.recovery_change(1, &[3000, 5000, 9000]));
+        let unsplit = with_change(&unsplit, unsplit.recovery_change(1, &[3000, 5000, 9000]));
         assert_eq!(missing(&unsplit), [3000, 5000, 9000]);
         assert_eq!(
-            missing(&after(&unsplit, unsplit.cede_change(FIRST))),
+            missing(&with_change(&unsplit, unsplit.cede_change(FIRST))),
             [3000]
         );
-        let parent = after(&unsplit, unsplit.freeze_change(FIRST));
-        let child = after(&parent, parent.fork_change(FIRST));
-        assert_eq!(missing(&after(&child, child.own_change(5000))), [9000]);
+        let parent = with_change(&unsplit, unsplit.freeze_change(FIRST));
+        let child = with_change(&parent, parent.fork_change(FIRST));
+        assert_eq!(
+            missing(&with_change(&child, child.take_ownership_change(5000))),
+            [9000]
+        );
     }
 
     #[test]
     fn a_group_cedes_only_what_it_claims() {
         for (group, slots) in [(100, "0-99"), (5000, "0-4999"), (9000, "0-8999")] {
-            let ceded = after(
-                &frozen(),
-                frozen().cede_change(Handover { group, epoch: 3 }),
+            let ceded = with_change(
+                &frozen_catalog(),
+                frozen_catalog().cede_change(SplitAttempt { group, epoch: 3 }),
             );
             assert_eq!(ceded.slots().to_string(), slots);
-            assert!(ceded.undecided().is_none() && ceded.has_unowned_keys());
-            assert!(ceded.cede_change(Handover { group, epoch: 4 }).is_none());
+            assert!(ceded.undecided_split().is_none() && ceded.has_unowned_keys());
+            assert!(
+                ceded
+                    .cede_change(SplitAttempt { group, epoch: 4 })
+                    .is_none()
+            );
         }
-        let restored = after(
+        let restored = with_change(
             &Catalog::default(),
             Catalog::default().become_group_change(6000),
         );

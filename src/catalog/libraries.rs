@@ -32,7 +32,7 @@ pub struct Function<'c> {
 }
 
 impl<'c> Library<'c> {
-    pub(super) fn read(value: &'c [u8]) -> Option<Library<'c>> {
+    pub(super) fn decode(value: &'c [u8]) -> Option<Library<'c>> {
         let mut reader = ImageReader::new(value);
         let mut functions = Vec::new();
         for _ in 0..reader.u32().ok()? {
@@ -51,7 +51,7 @@ impl<'c> Library<'c> {
         })
     }
 
-    fn write(&self) -> Vec<u8> {
+    fn encode(&self) -> Vec<u8> {
         let mut value = (self.functions.len() as u32).to_le_bytes().to_vec();
         let put = |field: &[u8], value: &mut Vec<u8>| {
             value.extend_from_slice(&(field.len() as u32).to_le_bytes());
@@ -71,31 +71,33 @@ impl<'c> Library<'c> {
 }
 
 /// Maps each function name to its library's name.
-pub(super) type Owners = BTreeMap<Arc<[u8]>, Arc<[u8]>>;
+pub(super) type LibraryByFunction = BTreeMap<Arc<[u8]>, Arc<[u8]>>;
 
 impl Catalog {
     /// The library of this name. O(its functions).
     pub fn library(&self, name: &[u8]) -> Option<Library<'_>> {
-        self.row(Table::Libraries, name).and_then(Library::read)
+        self.row(Table::Libraries, name).and_then(Library::decode)
     }
 
     /// The name of the library that has this function. O(log n).
     pub fn library_of(&self, function: &[u8]) -> Option<&[u8]> {
-        self.owners.get(function).map(|library| &**library)
+        self.function_libraries
+            .get(function)
+            .map(|library| &**library)
     }
 
-    /// The function that `FCALL name` calls: its registered name, and its library's. From cluster version 2 on
-    /// case is ignored, as in Redis; an exact match wins. O(log n) for that one, else O(n).
+    /// The function that `FCALL name` calls: its registered name and its library's name. From cluster version 2 on,
+    /// case is ignored, as in Redis, but an exact match wins. O(log n) for an exact match, else O(n).
     pub fn function(&self, name: &[u8]) -> Option<(&[u8], &[u8])> {
-        let found = self.owners.get_key_value(name);
+        let found = self.function_libraries.get_key_value(name);
         let found = found.map(|(name, library)| (&**name, &**library));
-        found.or_else(|| self.functions_like(name).next())
+        found.or_else(|| self.functions_ignoring_case(name).next())
     }
 
     /// The functions that match `name` case-insensitively, with their libraries. Empty before cluster version 2. O(n).
-    pub fn functions_like(&self, name: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    pub fn functions_ignoring_case(&self, name: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
         let ignores_case = self.version >= version::SECOND;
-        let all = self.owners.iter().filter(move |_| ignores_case);
+        let all = self.function_libraries.iter().filter(move |_| ignores_case);
         let all = all.map(|(name, library)| (&**name, &**library));
         all.filter(move |(known, _)| known.eq_ignore_ascii_case(name))
     }
@@ -103,25 +105,25 @@ impl Catalog {
     /// Every library with its name, in the order of the names.
     pub fn libraries(&self) -> impl Iterator<Item = (&[u8], Library<'_>)> {
         let rows = self.rows_of(Table::Libraries);
-        rows.filter_map(|(name, value)| Some((name, Library::read(value)?)))
+        rows.filter_map(|(name, value)| Some((name, Library::decode(value)?)))
     }
 
     /// How many functions all libraries have.
     pub fn function_count(&self) -> usize {
-        self.owners.len()
+        self.function_libraries.len()
     }
 }
 
 impl Change {
     /// Adds or replaces a library.
     pub fn put_library(&mut self, name: &[u8], library: &Library<'_>) {
-        let row = Row::put(Table::Libraries, name, library.write());
+        let row = Row::put(Table::Libraries, name, library.encode());
         self.rows.push(row);
     }
 
     /// Removes a library.
     pub fn remove_library(&mut self, name: &[u8]) {
-        self.rows.push(Row::removed(Table::Libraries, name));
+        self.rows.push(Row::remove(Table::Libraries, name));
     }
 }
 
@@ -144,7 +146,7 @@ mod tests {
         let mut change = Change::default();
         change.put_library(b"l", &library);
         catalog.apply_change(change).unwrap();
-        let mut again = Catalog::from_image(catalog.image()).unwrap();
+        let mut again = Catalog::from_bytes(catalog.as_bytes()).unwrap();
         for catalog in [&catalog, &again] {
             assert_eq!(catalog.library_of(b"g"), Some(&b"l"[..]));
             assert_eq!(catalog.library(b"l"), Some(library.clone()));

@@ -1,36 +1,36 @@
 //! Memory rows: each node's `maxmemory` and script memory limit, and the leader's out-of-memory flag.
 //!
 //! A limit row's name is the node id (8 bytes, little-endian), and its value the byte count in decimal. The row
-//! [`FULL`] exists while commands that need memory are rejected.
+//! [`OOM_ROW`] exists while commands that need memory are rejected.
 //!
 //! From cluster version 3 on, a node with less script memory than the default `script-max-memory` has a second such
-//! row, whose name is prefixed with [`SCRIPT`].
+//! row, whose name is prefixed with [`SCRIPT_PREFIX`].
 
 use super::{Catalog, Change, Row, Table};
 
-const FULL: &[u8] = b"full";
-const SCRIPT: &[u8] = b"script";
+const OOM_ROW: &[u8] = b"full";
+const SCRIPT_PREFIX: &[u8] = b"script";
 
 /// Whether this is a valid memory row.
-pub(super) fn is_known(name: &[u8], value: &[u8]) -> bool {
-    limit_of(name, value).is_some()
-        || script_limit_of(name, value).is_some()
-        || (name, value) == (FULL, b"")
+pub(super) fn is_known_row(name: &[u8], value: &[u8]) -> bool {
+    parse_limit(name, value).is_some()
+        || parse_script_limit(name, value).is_some()
+        || (name, value) == (OOM_ROW, b"")
 }
 
-fn script_limit_of(name: &[u8], value: &[u8]) -> Option<(u64, u64)> {
-    limit_of(name.strip_prefix(SCRIPT)?, value)
+fn parse_script_limit(name: &[u8], value: &[u8]) -> Option<(u64, u64)> {
+    parse_limit(name.strip_prefix(SCRIPT_PREFIX)?, value)
 }
 
 /// The row of a limit; 0 removes it.
 fn limit_row(name: &[u8], bytes: u64) -> Row {
     match bytes {
-        0 => Row::removed(Table::Memory, name),
+        0 => Row::remove(Table::Memory, name),
         _ => Row::put(Table::Memory, name, bytes.to_string().into_bytes()),
     }
 }
 
-fn limit_of(name: &[u8], value: &[u8]) -> Option<(u64, u64)> {
+fn parse_limit(name: &[u8], value: &[u8]) -> Option<(u64, u64)> {
     let node = u64::from_le_bytes(name.try_into().ok()?);
     Some((node, std::str::from_utf8(value).ok()?.parse().ok()?))
 }
@@ -39,18 +39,18 @@ impl Catalog {
     /// `maxmemory` of the nodes that have one, in bytes, by their ids. O(nodes).
     pub fn memory_limits(&self) -> impl Iterator<Item = (u64, u64)> {
         let rows = self.rows_of(Table::Memory);
-        rows.filter_map(|(name, value)| limit_of(name, value))
+        rows.filter_map(|(name, value)| parse_limit(name, value))
     }
 
     /// Script memory limits in bytes, by node id, for the nodes that are below the default. O(nodes).
     pub fn script_memory_limits(&self) -> impl Iterator<Item = (u64, u64)> {
         let rows = self.rows_of(Table::Memory);
-        rows.filter_map(|(name, value)| script_limit_of(name, value))
+        rows.filter_map(|(name, value)| parse_script_limit(name, value))
     }
 
     /// Whether the leader rejects commands that need memory.
     pub fn is_memory_full(&self) -> bool {
-        self.row(Table::Memory, FULL).is_some()
+        self.row(Table::Memory, OOM_ROW).is_some()
     }
 }
 
@@ -62,15 +62,15 @@ impl Change {
 
     /// Sets a node's script memory limit; 0 restores the default. Needs cluster version 3.
     pub fn limit_script_memory(&mut self, node: u64, bytes: u64) {
-        let name = [SCRIPT, &node.to_le_bytes()].concat();
+        let name = [SCRIPT_PREFIX, &node.to_le_bytes()].concat();
         self.rows.push(limit_row(&name, bytes));
     }
 
     /// Sets or clears the out-of-memory flag.
     pub fn set_memory_full(&mut self, is_full: bool) {
         self.rows.push(match is_full {
-            true => Row::put(Table::Memory, FULL, Vec::new()),
-            false => Row::removed(Table::Memory, FULL),
+            true => Row::put(Table::Memory, OOM_ROW, Vec::new()),
+            false => Row::remove(Table::Memory, OOM_ROW),
         });
     }
 }

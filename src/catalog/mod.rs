@@ -6,9 +6,9 @@
 //! with the keys. The digests that replicas compare include it.
 //!
 //! Invariants
-//! - Only a [`Change`] modifies it, either logged directly or computed by a logged command (`SCRIPT LOAD`). Equal logs
-//!   give equal catalogs.
-//! - It is plain data: applying a change only writes rows.
+//! - Only a [`Change`] modifies the catalog, either logged directly or computed by a logged command (`SCRIPT LOAD`).
+//!   Equal logs give equal catalogs.
+//! - The catalog is plain data: applying a change only writes rows.
 //! - An unknown layout, table, setting or version is rejected with advice for the operator. The node then stops, since
 //!   it would otherwise diverge.
 //! - The cluster version never decreases.
@@ -20,17 +20,17 @@
 //! 1. Raise [`NEWEST`](version::NEWEST), once for each release that needs it.
 //! 2. Set `Spec::version` on a new command. Below that version it is rejected and never logged.
 //! 3. A logged command must have the same effect and reply in both builds, so a changed handler checks
-//!    `context.since(version)`.
+//!    `context.version_at_least(version)`.
 //! 4. The formats of the log, checkpoints and peer messages stay unchanged until the version rises. Each format has its
 //!    own version byte. A build reads both formats, and writes the new one only after the rise.
 //! 5. A new kind of row in the catalog is a new [`Table`]; a new setting of the cluster is a line in
 //!    `settings.rs`.
 //!
 //! # Released data always opens
-//! - A directory or `DUMP` payload of any release opens in every later one, with no release in between.
+//! - A directory or `DUMP` payload of any release opens in every later one, without an intermediate upgrade.
 //! - No reader is removed. When a layout is no longer written, its reader moves to [`crate::base::legacy`].
-//! - A log entry replays to the result it had, even if that was a bug or an error. The old branch of
-//!   rule 3 therefore stays, and a new option of an existing command needs one too.
+//! - Replaying a log entry gives its original result, even if that was a bug or an error. So a handler keeps its old
+//!   branch (rule 3), and a new option of an existing command needs a version check too.
 //! - A migration is automatic and survives `kill -9` at any point.
 //! - No released command, setting, HTTP route or embedding API is removed.
 //! - Each release adds its fixtures to `tests/releases/`. They are never edited.
@@ -39,7 +39,7 @@
 
 mod change;
 pub mod directory;
-mod dropped;
+mod dropped_writes;
 mod handover;
 mod libraries;
 mod memory;
@@ -63,14 +63,14 @@ use crate::data::acl::Users;
 use crate::data::value::{Digest, EncodingLimits};
 
 pub use change::{Change, Row};
-pub use dropped::Dropped;
-pub use handover::{Decision, Handover};
+pub use dropped_writes::DroppedWrites;
+pub use handover::{SplitAttempt, SplitDecision};
 pub use libraries::{Function, Library};
 pub use scripts::Script;
-pub use settings::{ScriptLimits, Undeclared, version_of_setting};
-pub use source::{Phase, Source, SourcePosition};
+pub use settings::{ScriptLimits, UndeclaredKeys, version_of_setting};
+pub use source::{Source, SourcePhase, SourcePosition};
 
-use libraries::Owners;
+use libraries::LibraryByFunction;
 use owned_slots::Partition;
 use settings::Settings;
 
@@ -98,9 +98,9 @@ pub enum Table {
 }
 
 /// Name of the version's row.
-const VERSION: &[u8] = b"version";
+const VERSION_ROW: &[u8] = b"version";
 
-const SCRIPT_MEMORY: &str = "script-max-memory";
+const SCRIPT_MEMORY_SETTING: &str = "script-max-memory";
 
 /// Values by table and name. They are reference-counted, so a change copies only its own bytes.
 type Rows = BTreeMap<Table, BTreeMap<Arc<[u8]>, Arc<[u8]>>>;
@@ -114,7 +114,7 @@ pub struct Catalog {
     /// The configured limits, lowered to fit the smallest member unless `script-max-memory` is set.
     script_limits: ScriptLimits,
     script_data_bytes_max: Option<u64>,
-    owners: Owners,
+    function_libraries: LibraryByFunction,
     source: Option<Source>,
     /// `None` in a cluster of one group.
     partition: Option<Partition>,
@@ -122,8 +122,8 @@ pub struct Catalog {
     /// The parsed users, built lazily. Unchanged users are reused from `previous_users`.
     users: OnceLock<Arc<Users>>,
     previous_users: Option<Arc<Users>>,
-    /// The checkpoint image (all rows as one change) and its digest, computed lazily.
-    image: OnceLock<Vec<u8>>,
+    /// The checkpoint encoding (all rows as one change) and its digest, computed lazily.
+    encoded: OnceLock<Vec<u8>>,
     digest: OnceLock<Digest>,
 }
 
@@ -136,13 +136,13 @@ impl Default for Catalog {
             settings: Settings::default(),
             script_limits: ScriptLimits::default(),
             script_data_bytes_max: None,
-            owners: Owners::new(),
+            function_libraries: LibraryByFunction::new(),
             source: None,
             partition: None,
             generation: 0,
             users: OnceLock::new(),
             previous_users: None,
-            image: OnceLock::new(),
+            encoded: OnceLock::new(),
             digest: OnceLock::new(),
         }
     }
@@ -155,13 +155,13 @@ impl PartialEq for Catalog {
 }
 
 impl Catalog {
-    /// Decodes a checkpoint image.
+    /// Decodes a catalog from its checkpoint encoding.
     ///
     /// # Errors
     /// As [`Catalog::apply`].
-    pub fn from_image(image: &[u8]) -> Result<Catalog, String> {
+    pub fn from_bytes(bytes: &[u8]) -> Result<Catalog, String> {
         let mut catalog = Catalog::default();
-        catalog.apply(image)?;
+        catalog.apply(bytes)?;
         Ok(catalog)
     }
 
@@ -207,7 +207,7 @@ impl Catalog {
                 None => table.remove(&row.name[..]),
             };
         }
-        next.read_rows()?;
+        next.parse_rows()?;
         next.version = next.version.max(self.version);
         *self = next;
         Ok(())
@@ -216,7 +216,7 @@ impl Catalog {
     /// Whether a leader has written the initial rows. From then on, cluster-wide settings come from the catalog, not
     /// from config files.
     pub fn is_initialized(&self) -> bool {
-        self.row(Table::Cluster, VERSION).is_some()
+        self.row(Table::Cluster, VERSION_ROW).is_some()
     }
 
     /// The cluster version, which every member supports.
@@ -240,12 +240,12 @@ impl Catalog {
     /// The mask of eventual databases: bit n for database n.
     #[inline]
     pub fn eventual_databases(&self) -> u16 {
-        self.settings.eventual
+        self.settings.eventual_databases
     }
 
     #[inline]
     pub fn is_eventual(&self, db: usize) -> bool {
-        self.settings.eventual >> db & 1 != 0
+        self.settings.eventual_databases >> db & 1 != 0
     }
 
     /// The lowest durability of clients' writes.
@@ -255,9 +255,9 @@ impl Catalog {
     }
 
     /// The policy for keys that a script does not declare.
-    pub fn undeclared_keys(&self) -> Undeclared {
+    pub fn undeclared_keys(&self) -> UndeclaredKeys {
         match self.settings.undeclared_keys {
-            Undeclared::All if self.is_partitioned() => Undeclared::Slot,
+            UndeclaredKeys::All if self.is_partitioned() => UndeclaredKeys::Slot,
             undeclared => undeclared,
         }
     }
@@ -272,16 +272,16 @@ impl Catalog {
         self.script_data_bytes_max
     }
 
-    /// Whether a setting of the whole cluster has this value. An explicit `script-max-memory` is not its default,
-    /// even if both are shown alike.
-    pub fn has_setting(&self, name: &str, text: &str) -> bool {
+    /// Whether the cluster-wide setting `name` has the value `text`. An unset `script-max-memory` never matches,
+    /// because an explicit value behaves differently from an equal default.
+    pub fn setting_equals(&self, name: &str, text: &str) -> bool {
         let mut settings = self.settings();
         settings.any(|(known, value)| known == name && value == text)
-            && (name != SCRIPT_MEMORY || self.is_script_memory_set())
+            && (name != SCRIPT_MEMORY_SETTING || self.is_script_memory_set())
     }
 
     fn is_script_memory_set(&self) -> bool {
-        self.row(Table::Settings, SCRIPT_MEMORY.as_bytes())
+        self.row(Table::Settings, SCRIPT_MEMORY_SETTING.as_bytes())
             .is_some()
     }
 
@@ -292,12 +292,14 @@ impl Catalog {
 
     /// The catalog's contribution to replica digests. O(bytes of the catalog) on the first call.
     pub fn digest(&self) -> Digest {
-        *self.digest.get_or_init(|| Digest::of_catalog(self.image()))
+        *self
+            .digest
+            .get_or_init(|| Digest::of_catalog(self.as_bytes()))
     }
 
     /// The encoding stored in checkpoints. O(bytes of the catalog) on the first call.
-    pub fn image(&self) -> &[u8] {
-        self.image.get_or_init(|| {
+    pub fn as_bytes(&self) -> &[u8] {
+        self.encoded.get_or_init(|| {
             let row = |(table, name, value): (Table, &[u8], &[u8])| Row {
                 table,
                 name: name.to_vec(),
@@ -332,25 +334,25 @@ impl Catalog {
     }
 
     /// Validates the rows and rebuilds the parsed fields from them.
-    fn read_rows(&mut self) -> Result<(), String> {
+    fn parse_rows(&mut self) -> Result<(), String> {
         let (mut version, mut settings) = (self.version, self.settings);
         for (table, name, value) in self.all_rows() {
             let text = || std::str::from_utf8(value).unwrap_or_default();
             let known = match table {
-                Table::Cluster if name == VERSION => {
+                Table::Cluster if name == VERSION_ROW => {
                     version = text().parse().unwrap_or(u16::MAX);
                     version::check(version)?;
                     true
                 }
                 Table::Cluster => false,
-                Table::Settings => settings::read(name, text(), &mut settings),
-                Table::Scripts => Script::read(value).is_some(),
-                Table::Libraries => Library::read(value).is_some(),
-                Table::Memory => memory::is_known(name, value),
+                Table::Settings => settings::parse_into(name, text(), &mut settings),
+                Table::Scripts => Script::decode(value).is_some(),
+                Table::Libraries => Library::decode(value).is_some(),
+                Table::Memory => memory::is_known_row(name, value),
                 // Always accepted: rules unknown to this build grant no permissions.
                 Table::Users => true,
-                Table::Partition => owned_slots::is_known(name),
-                Table::Source => source::is_known(name),
+                Table::Partition => owned_slots::is_known_row(name),
+                Table::Source => source::is_known_row(name),
             };
             if !known {
                 let name = name.escape_ascii();
@@ -362,20 +364,22 @@ impl Catalog {
         }
         let libraries = self.rows.get(&Table::Libraries).into_iter().flatten();
         let owned = libraries.flat_map(|(name, value)| {
-            let functions = Library::read(value).map_or_else(Vec::new, |one| one.functions);
-            let owner = |one: Function<'_>| (one.name.into(), name.clone());
+            let functions =
+                Library::decode(value).map_or_else(Vec::new, |library| library.functions);
+            let owner = |library: Function<'_>| (library.name.into(), name.clone());
             functions.into_iter().map(owner)
         });
-        self.owners = owned.collect();
+        self.function_libraries = owned.collect();
         self.source = self.read_source().map_err(|()| {
             let what = "the catalog has a REPLICAOF source record that this build cannot read";
             format!("{what}: {}", version::ADVICE)
         })?;
         self.partition = self.read_partition()?;
-        self.generation = self.number(handover::GENERATION) as u32;
+        self.generation = self.partition_value(handover::GENERATION_ROW) as u32;
         if self.is_partitioned() {
-            // Both are refused before a split and after it, but may have been in the log just before it.
-            (self.source, settings.eventual) = (None, 0);
+            // `REPLICAOF` and eventual databases are incompatible with a split, but may have been logged just before
+            // it.
+            (self.source, settings.eventual_databases) = (None, 0);
         }
         (self.version, self.settings) = (version, settings);
         (self.script_limits, self.script_data_bytes_max) = (settings.scripts, None);

@@ -2,9 +2,9 @@
 //!
 //! | row | value, in digits |
 //! |---|---|
-//! | `start`, `end` | the slots that it serves; absent in a cluster of one group |
-//! | `released` | the end of the slots that it gave away last, until their keys are dropped |
-//! | `unowned` | 1 while it holds keys of other groups' slots; 2 once the replicas may drop them, from cluster version 3 on |
+//! | `start`, `end` | the slots that the group serves; absent in a cluster of one group |
+//! | `released` | the end of the slots that the group last transferred, until their keys are dropped |
+//! | `unowned` | 1 while the group holds keys of other groups' slots; 2 once the replicas may drop them, from cluster version 3 on |
 //! | `planned` | the number of groups that its slots are yet to be divided into at bootstrap |
 //! | `revision`, `flushed` | see `shared.rs` |
 //! | others | see `handover.rs` |
@@ -13,43 +13,54 @@ use crate::base::slot::{SlotRange, slot_of};
 
 use super::{Catalog, Change, Row, Table, version};
 
-pub(super) const START: &[u8] = b"start";
-pub(super) const END: &[u8] = b"end";
-pub(super) const RELEASED: &[u8] = b"released";
-pub(super) const UNOWNED: &[u8] = b"unowned";
-pub(super) const PLANNED: &[u8] = b"planned";
-pub(super) const REVISION: &[u8] = b"revision";
-pub(super) const FLUSHED: &[u8] = b"flushed";
+pub(super) const START_ROW: &[u8] = b"start";
+pub(super) const END_ROW: &[u8] = b"end";
+pub(super) const RELEASED_ROW: &[u8] = b"released";
+pub(super) const UNOWNED_ROW: &[u8] = b"unowned";
+pub(super) const PLANNED_ROW: &[u8] = b"planned";
+pub(super) const REVISION_ROW: &[u8] = b"revision";
+pub(super) const FLUSHED_ROW: &[u8] = b"flushed";
 
-pub(super) fn is_known(name: &[u8]) -> bool {
-    [START, END, RELEASED, UNOWNED, PLANNED, REVISION, FLUSHED].contains(&name)
-        || super::handover::is_known(name)
+pub(super) fn is_known_row(name: &[u8]) -> bool {
+    [
+        START_ROW,
+        END_ROW,
+        RELEASED_ROW,
+        UNOWNED_ROW,
+        PLANNED_ROW,
+        REVISION_ROW,
+        FLUSHED_ROW,
+    ]
+    .contains(&name)
+        || super::handover::is_known_row(name)
 }
 
-/// The rows that the request path needs.
+/// The parsed rows that the request path needs.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Partition {
     slots: SlotRange,
     has_unowned_keys: bool,
-    allows_drop: bool,
+    may_drop_unowned: bool,
 }
 
 /// A row with a number; 0 removes it.
-pub(super) fn row(name: &[u8], number: u64) -> Row {
+pub(super) fn number_row(name: &[u8], number: u64) -> Row {
     match number {
-        0 => Row::removed(Table::Partition, name),
+        0 => Row::remove(Table::Partition, name),
         _ => Row::put(Table::Partition, name, number.to_string().into_bytes()),
     }
 }
 
-pub(super) fn parse(value: &[u8]) -> Option<u64> {
+pub(super) fn parse_number(value: &[u8]) -> Option<u64> {
     str::from_utf8(value).ok()?.parse().ok()
 }
 
 fn change<const N: usize>(rows: [(&[u8], u16); N]) -> Change {
     Change {
         is_initial: false,
-        rows: rows.map(|(name, number)| row(name, number.into())).into(),
+        rows: rows
+            .map(|(name, number)| number_row(name, number.into()))
+            .into(),
     }
 }
 
@@ -63,24 +74,27 @@ impl Catalog {
     /// The slots that this group serves.
     #[inline]
     pub fn slots(&self) -> SlotRange {
-        self.partition.map_or(SlotRange::ALL, |one| one.slots)
+        self.partition
+            .map_or(SlotRange::ALL, |partition| partition.slots)
     }
 
     /// Whether a split has left keys of another group here.
     #[inline]
     pub fn has_unowned_keys(&self) -> bool {
-        self.partition.is_some_and(|one| one.has_unowned_keys)
+        self.partition
+            .is_some_and(|partition| partition.has_unowned_keys)
     }
 
-    /// Whether each replica drops those keys at its own pace.
+    /// Whether replicas may delete the keys of other groups, each at its own pace.
     #[inline]
-    pub fn allows_drop(&self) -> bool {
-        self.partition.is_some_and(|one| one.allows_drop)
+    pub fn may_drop_unowned(&self) -> bool {
+        self.partition
+            .is_some_and(|partition| partition.may_drop_unowned)
     }
 
     /// The slots whose keys are the same on all replicas.
     pub fn compared_slots(&self) -> SlotRange {
-        match self.allows_drop() {
+        match self.may_drop_unowned() {
             true => self.slots(),
             false => SlotRange::ALL,
         }
@@ -92,14 +106,14 @@ impl Catalog {
         self.has_unowned_keys() && !self.slots().contains(slot_of(key))
     }
 
-    /// The group that has split from this one, while this one still holds its keys.
+    /// The group that has split off, as long as this group still holds that group's keys.
     pub fn released_to(&self) -> Option<u16> {
-        (self.number(RELEASED) > 0).then(|| self.slots().end)
+        (self.partition_value(RELEASED_ROW) > 0).then(|| self.slots().end)
     }
 
     /// The number of groups that the bootstrap has yet to divide this one into; 1 once it is complete.
     pub fn planned_groups(&self) -> usize {
-        self.number(PLANNED).max(1) as usize
+        self.partition_value(PLANNED_ROW).max(1) as usize
     }
 
     /// The change that releases the slots from `start` on. `None` unless both sides would have slots.
@@ -108,10 +122,10 @@ impl Catalog {
         let planned = self.planned_groups() as u16 - 1;
         (slots.start < start && start < slots.end).then(|| {
             change([
-                (END, start),
-                (RELEASED, slots.end),
-                (UNOWNED, 1),
-                (PLANNED, if planned > 1 { planned } else { 0 }),
+                (END_ROW, start),
+                (RELEASED_ROW, slots.end),
+                (UNOWNED_ROW, 1),
+                (PLANNED_ROW, if planned > 1 { planned } else { 0 }),
             ])
         })
     }
@@ -120,22 +134,30 @@ impl Catalog {
     /// any.
     pub fn acquire_change(&self, start: u16) -> Change {
         let end = match self.released_to() == Some(start) {
-            true => self.number(RELEASED) as u16,
+            true => self.partition_value(RELEASED_ROW) as u16,
             false => start,
         };
-        change([(START, start), (END, end), (RELEASED, 0), (PLANNED, 0)])
+        change([
+            (START_ROW, start),
+            (END_ROW, end),
+            (RELEASED_ROW, 0),
+            (PLANNED_ROW, 0),
+        ])
     }
 
-    /// The value of a row; 0 if it is absent.
-    pub(super) fn number(&self, name: &[u8]) -> u64 {
+    /// The numeric value of a row in [`Table::Partition`]; 0 if it is absent.
+    pub(super) fn partition_value(&self, name: &[u8]) -> u64 {
         let value = self.row(Table::Partition, name);
-        value.and_then(parse).unwrap_or(0)
+        value.and_then(parse_number).unwrap_or(0)
     }
 
     pub(super) fn read_partition(&self) -> Result<Option<Partition>, String> {
         let mut rows = self.rows_of(Table::Partition);
-        let (start, end) = (self.number(START), self.number(END));
-        if rows.any(|(_, value)| parse(value).is_none())
+        let (start, end) = (
+            self.partition_value(START_ROW),
+            self.partition_value(END_ROW),
+        );
+        if rows.any(|(_, value)| parse_number(value).is_none())
             || start > end
             || end > SlotRange::ALL.end.into()
         {
@@ -147,8 +169,8 @@ impl Catalog {
                 start: start as u16,
                 end: end as u16,
             },
-            has_unowned_keys: self.number(UNOWNED) > 0,
-            allows_drop: self.number(UNOWNED) > 1,
+            has_unowned_keys: self.partition_value(UNOWNED_ROW) > 0,
+            may_drop_unowned: self.partition_value(UNOWNED_ROW) > 1,
         }))
     }
 }
@@ -156,17 +178,17 @@ impl Catalog {
 impl Change {
     /// Plans the split of a new cluster into `groups` groups.
     pub fn plan_groups(groups: u16) -> Change {
-        change([(END, SlotRange::ALL.end), (PLANNED, groups)])
+        change([(END_ROW, SlotRange::ALL.end), (PLANNED_ROW, groups)])
     }
 
     /// Lets the replicas drop the keys of other groups.
-    pub fn allow_drop() -> Change {
-        change([(UNOWNED, 2)])
+    pub fn allow_dropping_unowned() -> Change {
+        change([(UNOWNED_ROW, 2)])
     }
 
     /// Records that the keys of other groups have been dropped.
-    pub fn without_unowned_keys() -> Change {
-        change([(RELEASED, 0), (UNOWNED, 0)])
+    pub fn mark_unowned_dropped() -> Change {
+        change([(RELEASED_ROW, 0), (UNOWNED_ROW, 0)])
     }
 }
 
@@ -174,19 +196,19 @@ impl Change {
 mod tests {
     use super::*;
 
-    fn after(catalog: &Catalog, change: Change) -> Catalog {
+    fn with_change(catalog: &Catalog, change: Change) -> Catalog {
         let mut next = catalog.clone();
         next.apply_change(change).unwrap();
-        assert_eq!(Catalog::from_image(next.image()).unwrap(), next);
+        assert_eq!(Catalog::from_bytes(next.as_bytes()).unwrap(), next);
         next
     }
 
     #[test]
-    fn both_sides_of_a_split_share_the_slots() {
+    fn a_split_divides_the_slots_between_parent_and_child() {
         let unsplit = Catalog::default();
         assert!(!unsplit.is_partitioned());
-        let parent = after(&unsplit, unsplit.release_change(5000).unwrap());
-        let child = after(&parent, parent.acquire_change(5000));
+        let parent = with_change(&unsplit, unsplit.release_change(5000).unwrap());
+        let child = with_change(&parent, parent.acquire_change(5000));
         assert_eq!(parent.slots().to_string(), "0-4999");
         assert_eq!(child.slots().to_string(), "5000-16383");
         assert_eq!(
@@ -194,23 +216,25 @@ mod tests {
             (Some(5000), None)
         );
         assert!(parent.is_unowned(b"foo") && !child.is_unowned(b"foo"));
-        assert!(!after(&parent, Change::without_unowned_keys()).has_unowned_keys());
+        assert!(!with_change(&parent, Change::mark_unowned_dropped()).has_unowned_keys());
         for start in [0, 4999, 5000, 16384] {
             assert!(child.release_change(start).is_none(), "{start}");
         }
         assert_eq!(
-            after(&parent, parent.acquire_change(6000)).slots().count(),
+            with_change(&parent, parent.acquire_change(6000))
+                .slots()
+                .count(),
             0
         );
     }
 
     #[test]
     fn each_bootstrap_split_decrements_the_planned_groups() {
-        let three = after(&Catalog::default(), Change::plan_groups(3));
+        let three = with_change(&Catalog::default(), Change::plan_groups(3));
         assert!(three.is_partitioned() && three.slots() == SlotRange::ALL);
-        let two = after(&three, three.release_change(10922).unwrap());
-        let one = after(&two, two.release_change(5461).unwrap());
-        let child = after(&two, two.acquire_change(10922));
+        let two = with_change(&three, three.release_change(10922).unwrap());
+        let one = with_change(&two, two.release_change(5461).unwrap());
+        let child = with_change(&two, two.acquire_change(10922));
         let planned = [three, two, one, child].map(|one| one.planned_groups());
         assert_eq!(planned, [3, 2, 1, 1]);
     }

@@ -18,51 +18,54 @@ use crate::storage::log::directory;
 use super::directory::stored_version;
 use super::{Catalog, Change, Row, Table, version};
 
-const FILE: &str = "users";
-const LAYOUT: u8 = 1;
+const FILE_NAME: &str = "users";
+const FORMAT_VERSION: u8 = 1;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SavedUsers {
-    pub index: u64,
-    image: Vec<u8>,
+    pub log_index: u64,
+    encoded_rows: Vec<u8>,
 }
 
 impl SavedUsers {
-    /// Extracts the users of `catalog` at log index `index`. O(users).
-    pub fn of(catalog: &Catalog, index: u64) -> SavedUsers {
+    /// Extracts the users of `catalog` at log index `log_index`. O(users).
+    pub fn from_catalog(catalog: &Catalog, log_index: u64) -> SavedUsers {
         let row = |(name, value): (&[u8], &[u8])| Row::put(Table::Users, name, value.to_vec());
         let change = Change {
             is_initial: false,
             rows: catalog.rows_of(Table::Users).map(row).collect(),
         };
-        let image = change.to_bytes();
-        SavedUsers { index, image }
+        let encoded_rows = change.to_bytes();
+        SavedUsers {
+            log_index,
+            encoded_rows,
+        }
     }
 
-    /// Equal for equal users, and never 0.
+    /// A hash of the users, which is never 0.
     pub fn digest(&self) -> u64 {
-        xxhash_rust::xxh3::xxh3_64(&self.image).max(1)
+        xxhash_rust::xxh3::xxh3_64(&self.encoded_rows).max(1)
     }
 
     /// A catalog with these users and nothing else.
     pub fn to_catalog(&self) -> Option<Catalog> {
-        Catalog::from_image(&self.image).ok()
+        Catalog::from_bytes(&self.encoded_rows).ok()
     }
 
-    /// The saved users, if they are certain to be the newest. Before cluster version 3 they are not: an older release
-    /// may have run in between. Blocks.
-    pub fn at_startup(directory: &Path) -> Option<SavedUsers> {
+    /// Loads the saved users if they are certain to be current. Before cluster version 3 they may be stale, because an
+    /// older release may have run since they were saved. Blocks.
+    pub fn load_at_startup(directory: &Path) -> Option<SavedUsers> {
         if stored_version(directory) >= Some(version::THIRD) {
             return SavedUsers::read(directory);
         }
         // Delete the file, or it would be trusted once the version rises. Best effort: it is rewritten after catch-up.
-        let _ = fs::remove_file(directory.join(FILE));
+        let _ = fs::remove_file(directory.join(FILE_NAME));
         None
     }
 
     /// `None` if the file is missing or unusable.
     fn read(directory: &Path) -> Option<SavedUsers> {
-        let path = directory.join(FILE);
+        let path = directory.join(FILE_NAME);
         let read = fs::read(&path).and_then(|bytes| {
             let damaged = || io::Error::other("damaged, or written by a later release");
             SavedUsers::decode(&bytes).ok_or_else(damaged)
@@ -78,26 +81,33 @@ impl SavedUsers {
     /// Replaces the file durably. Blocks.
     ///
     /// # Errors
-    /// Any I/O error. The old file is then deleted, which needs no space, because it would revive revoked credentials.
+    /// Any I/O error. The old file is then deleted, because it could restore revoked credentials. Deleting works even
+    /// on a full disk.
     pub fn write(&self, directory: &Path) -> io::Result<()> {
-        directory::replace_file(directory, FILE, &self.encode()).inspect_err(|_| {
+        directory::replace_file(directory, FILE_NAME, &self.encode()).inspect_err(|_| {
             // Best effort: the caller writes again.
-            let _ = fs::remove_file(directory.join(FILE)).and_then(|()| directory::sync(directory));
+            let _ = fs::remove_file(directory.join(FILE_NAME))
+                .and_then(|()| directory::sync(directory));
         })
     }
 
     fn encode(&self) -> Vec<u8> {
-        let mut bytes = [&[LAYOUT][..], &self.index.to_le_bytes(), &self.image].concat();
+        let mut bytes = [
+            &[FORMAT_VERSION][..],
+            &self.log_index.to_le_bytes(),
+            &self.encoded_rows,
+        ]
+        .concat();
         bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
         bytes
     }
 
     fn decode(bytes: &[u8]) -> Option<SavedUsers> {
         let (bytes, checksum) = bytes.split_last_chunk()?;
-        let (index, image) = bytes.strip_prefix(&[LAYOUT])?.split_first_chunk()?;
+        let (index, encoded_rows) = bytes.strip_prefix(&[FORMAT_VERSION])?.split_first_chunk()?;
         (crc32fast::hash(bytes) == u32::from_le_bytes(*checksum)).then(|| SavedUsers {
-            index: u64::from_le_bytes(*index),
-            image: image.to_vec(),
+            log_index: u64::from_le_bytes(*index),
+            encoded_rows: encoded_rows.to_vec(),
         })
     }
 }
@@ -111,7 +121,7 @@ mod tests {
         let (mut catalog, mut change) = (Catalog::default(), Change::default());
         change.put_user(&User::new(b"alice", 3, false));
         catalog.apply_change(change).unwrap();
-        let saved = SavedUsers::of(&catalog, 7);
+        let saved = SavedUsers::from_catalog(&catalog, 7);
         (catalog, saved)
     }
 
@@ -121,11 +131,11 @@ mod tests {
         let bytes = saved.encode();
         assert_eq!(SavedUsers::decode(&bytes).as_ref(), Some(&saved));
         assert_eq!(saved.to_catalog(), Some(catalog));
-        for at in 0..bytes.len() {
+        for offset in 0..bytes.len() {
             let mut flipped = bytes.clone();
-            flipped[at] ^= 1;
+            flipped[offset] ^= 1;
             assert_eq!(SavedUsers::decode(&flipped), None);
-            assert_eq!(SavedUsers::decode(&bytes[..at]), None);
+            assert_eq!(SavedUsers::decode(&bytes[..offset]), None);
         }
     }
 
@@ -134,8 +144,8 @@ mod tests {
         let (directory, saved) = (tempfile::tempdir().unwrap(), saved().1);
         let directory = directory.path();
         let at_version = |version| {
-            crate::catalog::directory::raise(directory, version).unwrap();
-            SavedUsers::at_startup(directory)
+            crate::catalog::directory::raise_version(directory, version).unwrap();
+            SavedUsers::load_at_startup(directory)
         };
         saved.write(directory).unwrap();
         assert_eq!(at_version(version::SECOND), None);

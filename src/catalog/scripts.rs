@@ -13,33 +13,33 @@ use crate::base::limits::{EVAL_SCRIPTS_BYTES_MAX, EVAL_SCRIPTS_MAX, SCRIPTS_BYTE
 
 use super::{Catalog, Change, Row, Table};
 
-const HEAD_BYTES: usize = 9;
+const HEADER_BYTES: usize = 9;
 
 /// One script.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Script<'c> {
     /// Added by `SCRIPT LOAD`, so never evicted.
     pub is_loaded: bool,
-    number: u64,
+    sequence: u64,
     pub body: &'c [u8],
 }
 
 impl<'c> Script<'c> {
-    pub(super) fn read(value: &'c [u8]) -> Option<Script<'c>> {
-        let (head, body) = value.split_first_chunk::<HEAD_BYTES>()?;
-        let (is_loaded @ 0..=1, number) = (head[0], &head[1..]) else {
+    pub(super) fn decode(value: &'c [u8]) -> Option<Script<'c>> {
+        let (header, body) = value.split_first_chunk::<HEADER_BYTES>()?;
+        let (is_loaded @ 0..=1, number) = (header[0], &header[1..]) else {
             return None;
         };
         Some(Script {
             is_loaded: is_loaded == 1,
-            number: u64::from_le_bytes(number.try_into().ok()?),
+            sequence: u64::from_le_bytes(number.try_into().ok()?),
             body,
         })
     }
 
-    fn write(&self) -> Vec<u8> {
+    fn encode(&self) -> Vec<u8> {
         let mut value = vec![self.is_loaded.into()];
-        value.extend_from_slice(&self.number.to_le_bytes());
+        value.extend_from_slice(&self.sequence.to_le_bytes());
         value.extend_from_slice(self.body);
         value
     }
@@ -48,11 +48,11 @@ impl<'c> Script<'c> {
 impl Catalog {
     /// The script with this SHA1, in lowercase hex. O(log n).
     pub fn script(&self, sha: &[u8]) -> Option<Script<'_>> {
-        self.row(Table::Scripts, sha).and_then(Script::read)
+        self.row(Table::Scripts, sha).and_then(Script::decode)
     }
 
-    /// How many scripts there are, and the bytes of their bodies. O(n).
-    pub fn scripts(&self) -> (usize, usize) {
+    /// The number of scripts and their total stored size, including row headers. O(n).
+    pub fn script_stats(&self) -> (usize, usize) {
         let rows = self.rows_of(Table::Scripts);
         let count = rows.len();
         (count, rows.map(|(_, value)| value.len()).sum())
@@ -60,19 +60,19 @@ impl Catalog {
 
     /// The change that stores a script, for `SCRIPT LOAD` if `is_loaded` and otherwise for `EVAL`. `None` if it is
     /// already stored or exceeds the size limit. O(n).
-    pub fn with_script(&self, sha: &[u8], body: &[u8], is_loaded: bool) -> Option<Change> {
+    pub fn store_script_change(&self, sha: &[u8], body: &[u8], is_loaded: bool) -> Option<Change> {
         let known = self.script(sha);
         if known.is_some_and(|known| known.is_loaded || !is_loaded) {
             return None;
         }
         let rows = self.rows_of(Table::Scripts);
         let all: Vec<(&[u8], Script<'_>)> = rows
-            .filter_map(|(sha, value)| Some((sha, Script::read(value)?)))
+            .filter_map(|(sha, value)| Some((sha, Script::decode(value)?)))
             .collect();
-        let numbers = all.iter().map(|(_, script)| script.number);
+        let numbers = all.iter().map(|(_, script)| script.sequence);
         let script = Script {
             is_loaded,
-            number: numbers.max().unwrap_or(0) + 1,
+            sequence: numbers.max().unwrap_or(0) + 1,
             body,
         };
         let mut change = Change::default();
@@ -87,7 +87,7 @@ impl Catalog {
             if body.len() > EVAL_SCRIPTS_BYTES_MAX {
                 return None;
             }
-            cached.sort_unstable_by_key(|(_, script)| script.number);
+            cached.sort_unstable_by_key(|(_, script)| script.sequence);
             let mut count = cached.len() + 1;
             let mut bytes = cached
                 .iter()
@@ -99,21 +99,21 @@ impl Catalog {
                     break;
                 }
                 (count, bytes) = (count - 1, bytes - oldest.body.len());
-                change.rows.push(Row::removed(Table::Scripts, sha));
+                change.rows.push(Row::remove(Table::Scripts, sha));
             }
         }
-        let row = Row::put(Table::Scripts, sha, script.write());
+        let row = Row::put(Table::Scripts, sha, script.encode());
         change.rows.push(row);
         Some(change)
     }
 
     /// The change that removes all scripts.
-    pub fn without_scripts(&self) -> Change {
+    pub fn flush_scripts_change(&self) -> Change {
         let rows = self.rows_of(Table::Scripts);
         Change {
             is_initial: false,
             rows: rows
-                .map(|(sha, _)| Row::removed(Table::Scripts, sha))
+                .map(|(sha, _)| Row::remove(Table::Scripts, sha))
                 .chain(self.flush_row())
                 .collect(),
         }
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     fn store(catalog: &mut Catalog, sha: &str, body: &str, is_loaded: bool) -> bool {
-        let change = catalog.with_script(sha.as_bytes(), body.as_bytes(), is_loaded);
+        let change = catalog.store_script_change(sha.as_bytes(), body.as_bytes(), is_loaded);
         change.is_some_and(|change| catalog.apply_change(change).is_ok())
     }
 
@@ -144,17 +144,17 @@ mod tests {
                 false
             ));
         }
-        assert_eq!(catalog.scripts().0, EVAL_SCRIPTS_MAX + 2);
+        assert_eq!(catalog.script_stats().0, EVAL_SCRIPTS_MAX + 2);
         let exists = |sha: &str| catalog.script(sha.as_bytes()).is_some();
         assert!(exists("loaded") && exists("both") && exists("s10"));
         assert!(!exists("s9"));
         let mut large = catalog.clone();
         let body = "x".repeat(EVAL_SCRIPTS_BYTES_MAX);
         assert!(store(&mut large, "large", &body, false));
-        assert_eq!(large.scripts().0, 3);
+        assert_eq!(large.script_stats().0, 3);
         assert!(!store(&mut large, "larger", &format!("{body}x"), false));
-        let flushed = catalog.without_scripts();
+        let flushed = catalog.flush_scripts_change();
         catalog.apply_change(flushed).unwrap();
-        assert_eq!(catalog.scripts(), (0, 0));
+        assert_eq!(catalog.script_stats(), (0, 0));
     }
 }

@@ -10,15 +10,15 @@ use super::version;
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Settings {
     pub encodings: EncodingLimits,
-    pub undeclared_keys: Undeclared,
+    pub undeclared_keys: UndeclaredKeys,
     pub scripts: ScriptLimits,
     pub eviction: Eviction,
-    /// Databases without a log: bit n for database n.
-    pub eventual: u16,
+    /// The eventual databases, which bypass the log: bit n for database n.
+    pub eventual_databases: u16,
     pub min_durability: MinDurability,
 }
 
-/// `min-durability`, whose default is not that of `durability`.
+/// `min-durability`. A separate type, because its default differs from that of `durability`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MinDurability(pub Durability);
 
@@ -46,7 +46,7 @@ impl Default for ScriptLimits {
 
 /// Which keys a script may touch that it does not declare: `script-undeclared-keys`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Undeclared {
+pub enum UndeclaredKeys {
     /// Any key. The other shards pause while a script runs.
     #[default]
     All,
@@ -56,15 +56,15 @@ pub enum Undeclared {
 }
 
 /// The values of `script-undeclared-keys`, as `CONFIG GET` shows them.
-const UNDECLARED: [(&str, Undeclared); 3] = [
-    ("yes", Undeclared::All),
-    ("slot", Undeclared::Slot),
-    ("no", Undeclared::None),
+const UNDECLARED_KEYS_VALUES: [(&str, UndeclaredKeys); 3] = [
+    ("yes", UndeclaredKeys::All),
+    ("slot", UndeclaredKeys::Slot),
+    ("no", UndeclaredKeys::None),
 ];
 
 /// A setting that all nodes share.
 struct Setting {
-    /// As in Redis' configuration.
+    /// The name in the configuration file and in `CONFIG`.
     name: &'static str,
     /// Parses and stores a value. Returns false if it is invalid.
     read: fn(&mut Settings, &str) -> bool,
@@ -87,7 +87,7 @@ macro_rules! number {
     };
 }
 
-/// All cluster-wide settings. Each has the effect `Cluster` in the table of directives.
+/// All cluster-wide settings. Each must also be marked `Cluster` in the table of configuration directives.
 const SETTINGS: &[Setting] = &[
     Setting {
         name: "eventual-databases",
@@ -98,10 +98,12 @@ const SETTINGS: &[Setting] = &[
             let bit = |number: Option<u32>| 1u16.checked_shl(number?);
             let bits = numbers.map(bit).collect::<Option<Vec<u16>>>();
             let bits = bits.map(|bits| bits.into_iter().fold(0, |all, bit| all | bit));
-            bits.inspect(|bits| settings.eventual = *bits).is_some()
+            bits.inspect(|bits| settings.eventual_databases = *bits)
+                .is_some()
         },
         format: |settings| {
-            let numbers = (0..u16::BITS).filter(|number| settings.eventual >> number & 1 != 0);
+            let numbers =
+                (0..u16::BITS).filter(|number| settings.eventual_databases >> number & 1 != 0);
             numbers
                 .map(|number| number.to_string())
                 .collect::<Vec<_>>()
@@ -135,13 +137,15 @@ const SETTINGS: &[Setting] = &[
     Setting {
         name: "script-undeclared-keys",
         read: |settings, text| {
-            let found = UNDECLARED.iter().find(|(name, _)| *name == text);
+            let found = UNDECLARED_KEYS_VALUES
+                .iter()
+                .find(|(name, _)| *name == text);
             found
                 .inspect(|one| settings.undeclared_keys = one.1)
                 .is_some()
         },
         format: |settings| {
-            let mut all = UNDECLARED.iter();
+            let mut all = UNDECLARED_KEYS_VALUES.iter();
             let found = all.find(|one| one.1 == settings.undeclared_keys);
             found.map_or_else(String::new, |one| one.0.to_string())
         },
@@ -157,22 +161,22 @@ const SETTINGS: &[Setting] = &[
     number!("zset-max-listpack-value", encodings.zset_bytes),
 ];
 
-/// Settings that a node of cluster version 1 does not know. It would stop at such a row.
-const SINCE_SECOND: &[&str] = &[
+/// Settings added in cluster version 2. An older node would stop on such a row.
+const SETTINGS_SINCE_V2: &[&str] = &[
     "script-max-memory",
     "script-max-work",
     "stream-idmp-duration",
     "stream-idmp-maxsize",
 ];
 
-/// The same for cluster version 2.
-const SINCE_THIRD: &[&str] = &["min-durability"];
+/// Settings added in cluster version 3.
+const SETTINGS_SINCE_V3: &[&str] = &["min-durability"];
 
 /// The cluster version from which a setting may be written to the catalog.
 pub fn version_of_setting(name: &str) -> u16 {
     match name {
-        _ if SINCE_THIRD.contains(&name) => version::THIRD,
-        _ if SINCE_SECOND.contains(&name) => version::SECOND,
+        _ if SETTINGS_SINCE_V3.contains(&name) => version::THIRD,
+        _ if SETTINGS_SINCE_V2.contains(&name) => version::SECOND,
         _ => version::FIRST,
     }
 }
@@ -185,7 +189,7 @@ pub(super) fn format_all(settings: &Settings) -> impl Iterator<Item = (&'static 
 }
 
 /// Parses a row into `settings`. Returns false for an unknown setting or an invalid value.
-pub(super) fn read(name: &[u8], value: &str, settings: &mut Settings) -> bool {
+pub(super) fn parse_into(name: &[u8], value: &str, settings: &mut Settings) -> bool {
     let setting = SETTINGS.iter().find(|one| one.name.as_bytes() == name);
     setting.is_some_and(|setting| (setting.read)(settings, value))
 }

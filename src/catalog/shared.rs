@@ -1,28 +1,30 @@
 //! The part of the catalog that all groups share: settings, users, libraries and loaded scripts.
 //!
-//! Only the first group changes it, and counts each change in the row `revision`. Every other group *mirrors* it: its
-//! leader sends an inventory of its rows, gets the difference, and logs that. Scripts that `EVAL` has cached are each
-//! group's own, but `SCRIPT FLUSH` removes them everywhere: the row `flushed` is the revision of the last one.
+//! Only the first group (the owner of slot 0) changes this part, and counts each change in the row `revision`. Every
+//! other group *mirrors* it: that group's leader sends hashes of its rows, gets the difference, and logs it. Scripts
+//! cached by `EVAL` are local to each group, but `SCRIPT FLUSH` removes them in all groups: the row `flushed` holds the
+//! revision of the last flush.
 //!
-//! A forced recovery can rewind the first group. Its revision then jumps past every one that it may have had.
+//! A forced recovery can roll the first group back. Its revision then jumps above any value that it may have reached
+//! before.
 
 use std::collections::BTreeMap;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::owned_slots::{self, FLUSHED, REVISION};
+use super::owned_slots::{self, FLUSHED_ROW, REVISION_ROW};
 use super::{Catalog, Change, Row, Script, Table};
 
-/// The revision jumps to the next multiple of this.
+/// After a forced recovery, the revision jumps to the next multiple of this.
 const REVISION_JUMP: u64 = 1_000_000_000;
 
 fn is_shared(table: Table, name: &[u8], value: Option<&[u8]>) -> bool {
     match table {
         Table::Settings | Table::Users | Table::Libraries => true,
         Table::Scripts => value
-            .and_then(Script::read)
-            .is_some_and(|one| one.is_loaded),
-        Table::Partition => name == FLUSHED,
+            .and_then(Script::decode)
+            .is_some_and(|script| script.is_loaded),
+        Table::Partition => name == FLUSHED_ROW,
         Table::Cluster | Table::Memory | Table::Source => false,
     }
 }
@@ -35,21 +37,23 @@ impl Change {
     }
 
     /// Advances the first group's revision past `revision`.
-    pub fn past_revision(revision: u64) -> Change {
+    pub fn jump_revision_past(revision: u64) -> Change {
         let next = (revision / REVISION_JUMP + 1) * REVISION_JUMP;
         Change {
             is_initial: false,
-            rows: vec![owned_slots::row(REVISION, next)],
+            rows: vec![owned_slots::number_row(REVISION_ROW, next)],
         }
     }
 
     /// The revision that a [difference](Catalog::difference) leads to.
     pub fn revision(&self) -> u64 {
-        let row = self.row(REVISION).and_then(|row| row.value.as_deref());
-        row.and_then(owned_slots::parse).unwrap_or(0)
+        let row = self
+            .partition_row(REVISION_ROW)
+            .and_then(|row| row.value.as_deref());
+        row.and_then(owned_slots::parse_number).unwrap_or(0)
     }
 
-    fn row(&self, name: &[u8]) -> Option<&Row> {
+    fn partition_row(&self, name: &[u8]) -> Option<&Row> {
         let mut rows = self.rows.iter();
         rows.find(|row| row.table == Table::Partition && row.name == name)
     }
@@ -58,7 +62,7 @@ impl Change {
 impl Catalog {
     /// The number of changes of the shared part since the first split.
     pub fn revision(&self) -> u64 {
-        self.number(REVISION)
+        self.partition_value(REVISION_ROW)
     }
 
     /// In the first group, adds a revision increment to a change of the shared part.
@@ -66,22 +70,22 @@ impl Catalog {
         if self.is_partitioned()
             && self.slots().start == 0
             && change.is_shared()
-            && change.row(REVISION).is_none()
+            && change.partition_row(REVISION_ROW).is_none()
         {
             change
                 .rows
-                .push(owned_slots::row(REVISION, self.revision() + 1));
+                .push(owned_slots::number_row(REVISION_ROW, self.revision() + 1));
         }
     }
 
     /// The row that propagates a `SCRIPT FLUSH` to the other groups.
     pub(super) fn flush_row(&self) -> Option<Row> {
         self.is_partitioned()
-            .then(|| owned_slots::row(FLUSHED, self.revision() + 1))
+            .then(|| owned_slots::number_row(FLUSHED_ROW, self.revision() + 1))
     }
 
     /// The shared rows, each with a hash in place of its value. O(bytes of the catalog).
-    pub fn inventory(&self) -> Change {
+    pub fn shared_row_hashes(&self) -> Change {
         let row = |(table, name, value)| Row::put(table, name, hash(value));
         Change {
             is_initial: false,
@@ -89,25 +93,26 @@ impl Catalog {
         }
     }
 
-    /// The change that makes the shared rows of the catalog with this `inventory` equal to ours.
+    /// The change that makes another catalog's shared rows equal to this one's. `shared_row_hashes` holds that catalog's row
+    /// hashes.
     pub fn difference(&self, inventory: &Change) -> Change {
         let rows = inventory.rows.iter();
-        let mut theirs: BTreeMap<(Table, &[u8]), Option<&[u8]>> = rows
+        let mut remote_rows: BTreeMap<(Table, &[u8]), Option<&[u8]>> = rows
             .map(|row| ((row.table, &row.name[..]), row.value.as_deref()))
             .collect();
         let mut change = Change::default();
         for (table, name, value) in self.shared_rows() {
-            if theirs.remove(&(table, name)).flatten() != Some(&hash(value)) {
+            if remote_rows.remove(&(table, name)).flatten() != Some(&hash(value)) {
                 change.rows.push(Row::put(table, name, value.to_vec()));
             }
         }
-        let removed = theirs.into_keys();
+        let removed = remote_rows.into_keys();
         change
             .rows
-            .extend(removed.map(|(table, name)| Row::removed(table, name)));
+            .extend(removed.map(|(table, name)| Row::remove(table, name)));
         change
             .rows
-            .push(owned_slots::row(REVISION, self.revision()));
+            .push(owned_slots::number_row(REVISION_ROW, self.revision()));
         change
     }
 
@@ -118,13 +123,13 @@ impl Catalog {
             return None;
         }
         let mut change = Change::default();
-        if difference.row(FLUSHED).is_some() {
+        if difference.partition_row(FLUSHED_ROW).is_some() {
             let scripts = self.rows_of(Table::Scripts);
             let cached =
                 scripts.filter(|(sha, value)| !is_shared(Table::Scripts, sha, Some(value)));
             change
                 .rows
-                .extend(cached.map(|(sha, _)| Row::removed(Table::Scripts, sha)));
+                .extend(cached.map(|(sha, _)| Row::remove(Table::Scripts, sha)));
         }
         change.rows.extend(difference.rows);
         Some(change)
@@ -140,7 +145,7 @@ impl Catalog {
     pub fn adopt_change(&self, copy: Change) -> Option<Change> {
         let local = self.shared_rows();
         let mut rows: Vec<Row> = local
-            .map(|(table, name, _)| Row::removed(table, name))
+            .map(|(table, name, _)| Row::remove(table, name))
             .collect();
         (copy.revision() >= self.revision()).then(|| {
             rows.extend(copy.rows);
@@ -153,7 +158,7 @@ impl Catalog {
 
     /// A hash of the shared part, for comparing groups. O(bytes of the catalog).
     pub fn shared_digest(&self) -> u64 {
-        xxh3_64(&self.inventory().to_bytes())
+        xxh3_64(&self.shared_row_hashes().to_bytes())
     }
 
     fn shared_rows(&self) -> impl Iterator<Item = (Table, &[u8], &[u8])> {
@@ -171,15 +176,15 @@ mod tests {
     use super::*;
 
     fn store_script(catalog: &mut Catalog, sha: &str, is_loaded: bool) {
-        let change = catalog.with_script(sha.as_bytes(), b"return 1", is_loaded);
+        let change = catalog.store_script_change(sha.as_bytes(), b"return 1", is_loaded);
         catalog.apply_change(change.unwrap()).unwrap();
     }
 
     fn mirror(first: &Catalog, other: &mut Catalog) {
-        let difference = first.difference(&other.inventory());
+        let difference = first.difference(&other.shared_row_hashes());
         let change = other.mirror_change(other.revision(), difference.clone());
         other.apply_change(change.unwrap()).unwrap();
-        assert_eq!(other.inventory(), first.inventory());
+        assert_eq!(other.shared_row_hashes(), first.shared_row_hashes());
         assert_eq!(other.revision(), first.revision());
         assert!(other.mirror_change(other.revision(), difference).is_none());
     }
@@ -199,22 +204,22 @@ mod tests {
 
         store_script(&mut first, "new", true);
         let setting = [("maxmemory-samples".to_string(), "9".to_string())];
-        first.apply_change(Change::of_settings(&setting)).unwrap();
-        assert_eq!(first.difference(&other.inventory()).rows.len(), 3);
+        first.apply_change(Change::from_settings(&setting)).unwrap();
+        assert_eq!(first.difference(&other.shared_row_hashes()).rows.len(), 3);
         mirror(&first, &mut other);
-        assert_eq!((other.scripts().0, other.eviction().samples), (3, 9));
+        assert_eq!((other.script_stats().0, other.eviction().samples), (3, 9));
         assert_eq!(other.slots().start, 100);
 
-        first.apply_change(first.without_scripts()).unwrap();
+        first.apply_change(first.flush_scripts_change()).unwrap();
         store_script(&mut first, "newer", true);
-        let stale = first.difference(&other.inventory());
+        let stale = first.difference(&other.shared_row_hashes());
         assert!(other.mirror_change(0, stale).is_none());
         mirror(&first, &mut other);
-        assert_eq!(other.scripts().0, 1);
+        assert_eq!(other.script_stats().0, 1);
     }
 
     #[test]
-    fn a_rewound_first_group_takes_a_newer_copy_and_outranks_all_others() {
+    fn a_recovered_first_group_adopts_a_newer_copy_or_jumps_its_revision() {
         let mut first = Catalog::default();
         first
             .apply_change(first.release_change(100).unwrap())
@@ -223,7 +228,7 @@ mod tests {
         other.apply_change(other.acquire_change(100)).unwrap();
         store_script(&mut first, "flushed", true);
         let mut recovered = first.clone();
-        first.apply_change(first.without_scripts()).unwrap();
+        first.apply_change(first.flush_scripts_change()).unwrap();
         store_script(&mut first, "kept", true);
         mirror(&first, &mut other);
         assert!(other.adopt_change(recovered.shared_copy()).is_none());
@@ -236,7 +241,7 @@ mod tests {
         assert_eq!(recovered.revision(), other.revision());
         assert_ne!(without_copy.shared_digest(), other.shared_digest());
         without_copy
-            .apply_change(Change::past_revision(without_copy.revision()))
+            .apply_change(Change::jump_revision_past(without_copy.revision()))
             .unwrap();
         mirror(&without_copy, &mut other);
     }

@@ -8,20 +8,20 @@
 //! | `place` | host, port, replication session number, space-separated |
 //! | `at` | phase, replication id, offset, database, space-separated |
 //! | `asked` | a `REPLICAOF` awaiting confirmation because it would delete keys: host, port, Unix time in ms |
-//! | `dropped` | see `dropped.rs`; exists from the first full sync at cluster version 2 on |
+//! | `dropped_writes` | see `dropped_writes.rs`; exists from the first full sync at cluster version 2 on |
 
 use std::fmt;
 
-use super::{Catalog, Change, Dropped, Row, Table};
+use super::{Catalog, Change, DroppedWrites, Row, Table};
 
-const ADDRESS: &[u8] = b"place";
-const POSITION: &[u8] = b"at";
-const UNCONFIRMED: &[u8] = b"asked";
-const DROPPED: &[u8] = b"dropped";
+const ADDRESS_ROW: &[u8] = b"place";
+const POSITION_ROW: &[u8] = b"at";
+const UNCONFIRMED_ROW: &[u8] = b"asked";
+const DROPPED_ROW: &[u8] = b"dropped";
 
 /// The phase of replication from a source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Phase {
+pub enum SourcePhase {
     /// No data has been received yet.
     Connecting,
     /// The local keys are deleted, and the source's snapshot is loading.
@@ -32,20 +32,20 @@ pub enum Phase {
     Detached,
 }
 
-impl Phase {
-    const ALL: [Phase; 4] = [
-        Phase::Connecting,
-        Phase::Loading,
-        Phase::Streaming,
-        Phase::Detached,
+impl SourcePhase {
+    const ALL: [SourcePhase; 4] = [
+        SourcePhase::Connecting,
+        SourcePhase::Loading,
+        SourcePhase::Streaming,
+        SourcePhase::Detached,
     ];
 
     pub fn name(self) -> &'static str {
         match self {
-            Phase::Connecting => "connecting",
-            Phase::Loading => "loading",
-            Phase::Streaming => "following",
-            Phase::Detached => "left",
+            SourcePhase::Connecting => "connecting",
+            SourcePhase::Loading => "loading",
+            SourcePhase::Streaming => "following",
+            SourcePhase::Detached => "left",
         }
     }
 }
@@ -53,9 +53,9 @@ impl Phase {
 /// The position up to which the source's data is applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SourcePosition {
-    pub phase: Phase,
+    pub phase: SourcePhase,
     /// The source's replication id; while loading, an id of this attempt.
-    pub id: String,
+    pub replication_id: String,
     /// The replication offset in bytes.
     pub offset: u64,
     /// The database selected in the source's command stream.
@@ -66,20 +66,22 @@ impl SourcePosition {
     /// The position before any data is received.
     pub fn initial() -> SourcePosition {
         SourcePosition {
-            phase: Phase::Connecting,
-            id: "?".into(),
+            phase: SourcePhase::Connecting,
+            replication_id: "?".into(),
             offset: 0,
             db: 0,
         }
     }
 
     /// Parses a position row. `None` if it is malformed.
-    pub fn read(text: &[u8]) -> Option<SourcePosition> {
+    pub fn parse(text: &[u8]) -> Option<SourcePosition> {
         let mut words = std::str::from_utf8(text).ok()?.split(' ');
         let phase = words.next()?;
         let position = SourcePosition {
-            phase: Phase::ALL.into_iter().find(|one| one.name() == phase)?,
-            id: words.next()?.to_string(),
+            phase: SourcePhase::ALL
+                .into_iter()
+                .find(|candidate| candidate.name() == phase)?,
+            replication_id: words.next()?.to_string(),
             offset: words.next()?.parse().ok()?,
             db: words.next()?.parse().ok()?,
         };
@@ -89,7 +91,7 @@ impl SourcePosition {
 
 impl fmt::Display for SourcePosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (phase, id) = (self.phase.name(), &self.id);
+        let (phase, id) = (self.phase.name(), &self.replication_id);
         write!(f, "{phase} {id} {} {}", self.offset, self.db)
     }
 }
@@ -100,27 +102,28 @@ pub struct Source {
     pub host: String,
     pub port: u16,
     /// Uniquely identifies this replication session.
-    pub number: u64,
+    pub session_id: u64,
     pub position: SourcePosition,
-    /// `None`: unknown, as no full sync has begun at cluster version 2 or later.
-    pub dropped: Option<Dropped>,
+    /// The source's writes that could not be applied. `None` if unknown, because no full sync has started at cluster
+    /// version 2 or later.
+    pub dropped_writes: Option<DroppedWrites>,
 }
 
 impl Source {
     /// Whether the cluster still replicates from this source, and so accepts no other writes.
     pub fn is_active(&self) -> bool {
-        self.position.phase != Phase::Detached
+        self.position.phase != SourcePhase::Detached
     }
 
-    fn read(address: &[u8], position: &[u8], dropped: Option<&[u8]>) -> Option<Source> {
+    fn parse(address: &[u8], position: &[u8], dropped: Option<&[u8]>) -> Option<Source> {
         let mut words = std::str::from_utf8(address).ok()?.split(' ');
         Some(Source {
             host: words.next()?.to_string(),
             port: words.next()?.parse().ok()?,
-            number: words.next()?.parse().ok()?,
-            position: SourcePosition::read(position)?,
-            dropped: match dropped {
-                Some(row) => Some(Dropped::read(row)?),
+            session_id: words.next()?.parse().ok()?,
+            position: SourcePosition::parse(position)?,
+            dropped_writes: match dropped {
+                Some(row) => Some(DroppedWrites::parse(row)?),
                 None => None,
             },
         })
@@ -141,7 +144,7 @@ impl Catalog {
 
     /// The host, port and time of a `REPLICAOF` that was rejected once because it would delete keys.
     pub fn unconfirmed_source(&self) -> Option<(&str, u16, u64)> {
-        let text = std::str::from_utf8(self.row(Table::Source, UNCONFIRMED)?).ok()?;
+        let text = std::str::from_utf8(self.row(Table::Source, UNCONFIRMED_ROW)?).ok()?;
         let mut words = text.split(' ');
         Some((
             words.next()?,
@@ -153,12 +156,14 @@ impl Catalog {
     /// Parses the source rows. `Err` if they are malformed.
     pub(super) fn read_source(&self) -> Result<Option<Source>, ()> {
         match (
-            self.row(Table::Source, ADDRESS),
-            self.row(Table::Source, POSITION),
+            self.row(Table::Source, ADDRESS_ROW),
+            self.row(Table::Source, POSITION_ROW),
         ) {
             (Some(address), Some(position)) => {
-                let dropped = self.row(Table::Source, DROPPED);
-                Source::read(address, position, dropped).map(Some).ok_or(())
+                let dropped = self.row(Table::Source, DROPPED_ROW);
+                Source::parse(address, position, dropped)
+                    .map(Some)
+                    .ok_or(())
             }
             (None, None) => Ok(None),
             _ => Err(()),
@@ -166,23 +171,23 @@ impl Catalog {
     }
 }
 
-/// Whether a row has a name that is known.
-pub(super) fn is_known(name: &[u8]) -> bool {
-    [ADDRESS, POSITION, UNCONFIRMED, DROPPED].contains(&name)
+/// Whether this build knows the row name.
+pub(super) fn is_known_row(name: &[u8]) -> bool {
+    [ADDRESS_ROW, POSITION_ROW, UNCONFIRMED_ROW, DROPPED_ROW].contains(&name)
 }
 
 impl Change {
     /// Starts replicating from a server.
-    pub fn set_source(host: &str, port: u16, number: u64) -> Change {
-        let address = format!("{host} {port} {number}").into_bytes();
+    pub fn set_source(host: &str, port: u16, session_id: u64) -> Change {
+        let address = format!("{host} {port} {session_id}").into_bytes();
         let position = SourcePosition::initial().to_string().into_bytes();
         Change {
             is_initial: false,
             rows: vec![
-                Row::put(Table::Source, ADDRESS, address),
-                Row::put(Table::Source, POSITION, position),
-                Row::removed(Table::Source, UNCONFIRMED),
-                Row::removed(Table::Source, DROPPED),
+                Row::put(Table::Source, ADDRESS_ROW, address),
+                Row::put(Table::Source, POSITION_ROW, position),
+                Row::remove(Table::Source, UNCONFIRMED_ROW),
+                Row::remove(Table::Source, DROPPED_ROW),
             ],
         }
     }
@@ -192,14 +197,14 @@ impl Change {
         let position = reached.to_string().into_bytes();
         Change {
             is_initial: false,
-            rows: vec![Row::put(Table::Source, POSITION, position)],
+            rows: vec![Row::put(Table::Source, POSITION_ROW, position)],
         }
     }
 
     /// Also records the source's dropped writes. Needs cluster version 2.
-    pub fn with_dropped(mut self, dropped: &Dropped) -> Change {
+    pub fn with_dropped_writes(mut self, dropped: &DroppedWrites) -> Change {
         let row = dropped.to_string().into_bytes();
-        self.rows.push(Row::put(Table::Source, DROPPED, row));
+        self.rows.push(Row::put(Table::Source, DROPPED_ROW, row));
         self
     }
 
@@ -208,7 +213,7 @@ impl Change {
         let request = format!("{host} {port} {now_ms}").into_bytes();
         Change {
             is_initial: false,
-            rows: vec![Row::put(Table::Source, UNCONFIRMED, request)],
+            rows: vec![Row::put(Table::Source, UNCONFIRMED_ROW, request)],
         }
     }
 }

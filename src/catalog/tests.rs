@@ -2,7 +2,7 @@ use super::*;
 
 fn settings(pairs: &[(&str, &str)]) -> Change {
     let to_owned = |(name, value): &(&str, &str)| (name.to_string(), value.to_string());
-    Change::of_settings(&pairs.iter().map(to_owned).collect::<Vec<_>>())
+    Change::from_settings(&pairs.iter().map(to_owned).collect::<Vec<_>>())
 }
 
 fn apply(catalog: &mut Catalog, change: &Change) -> Result<(), String> {
@@ -10,7 +10,7 @@ fn apply(catalog: &mut Catalog, change: &Change) -> Result<(), String> {
 }
 
 #[test]
-fn a_change_takes_effect_and_round_trips_through_the_image() {
+fn a_change_takes_effect_and_survives_encoding() {
     let mut catalog = Catalog::default();
     let fresh = catalog.clone();
     assert!(!catalog.is_initialized());
@@ -25,7 +25,7 @@ fn a_change_takes_effect_and_round_trips_through_the_image() {
     assert_eq!((encodings.hash_fields, encodings.list_size), (4, -5));
     let values: Vec<_> = catalog.settings().collect();
     assert!(values.contains(&("hash-max-listpack-entries", "4".to_string())));
-    assert_eq!(Catalog::from_image(catalog.image()).unwrap(), catalog);
+    assert_eq!(Catalog::from_bytes(catalog.as_bytes()).unwrap(), catalog);
     assert_ne!(catalog.digest(), fresh.digest());
     // A second initial change, from a leader that has not applied the entire log, is ignored.
     let late = Change {
@@ -58,14 +58,20 @@ fn an_unknown_or_malformed_change_is_rejected_without_effect() {
     let mut catalog = Catalog::default();
     let good = settings(&[("set-max-intset-entries", "7")]);
     let bytes = good.to_bytes();
-    let with = |at: usize, byte: u8| {
+    let with_byte = |offset: usize, byte: u8| {
         let mut bytes = bytes.clone();
-        bytes[at] = byte;
+        bytes[offset] = byte;
         bytes
     };
     let unknown = settings(&[("no-such-setting", "7")]).to_bytes();
     let no_number = settings(&[("set-max-intset-entries", "x")]).to_bytes();
-    for bad in [with(0, 2), with(2, 200), with(3, 9), unknown, no_number] {
+    for bad in [
+        with_byte(0, 2),
+        with_byte(2, 200),
+        with_byte(3, 9),
+        unknown,
+        no_number,
+    ] {
         let error = catalog.apply(&bad).unwrap_err();
         assert!(error.contains(version::ADVICE), "{error}");
     }
@@ -83,14 +89,14 @@ fn a_directory_of_a_newer_version_is_rejected() {
     let folder = folder.path();
     directory::check_or_init(folder).unwrap();
     directory::check_or_init(folder).unwrap();
-    directory::raise(folder, version::supported() + 1).unwrap();
+    directory::raise_version(folder, version::supported() + 1).unwrap();
     let error = directory::check_or_init(folder).unwrap_err().to_string();
     assert!(error.contains(version::ADVICE), "{error}");
     // Release 1d47c92 wrote no such file, and the migration decides when to add it.
-    std::fs::remove_file(folder.join(directory::FILE)).unwrap();
+    std::fs::remove_file(folder.join(directory::VERSION_FILE)).unwrap();
     std::fs::create_dir(folder.join("log")).unwrap();
     directory::check_or_init(folder).unwrap();
-    assert!(!folder.join(directory::FILE).exists());
+    assert!(!folder.join(directory::VERSION_FILE).exists());
 }
 
 #[test]
@@ -99,7 +105,7 @@ fn the_smallest_member_limits_scripts_from_version_3_unless_the_limit_is_set() {
     let after = |catalog: &mut Catalog, change: Change| {
         apply(catalog, &change).unwrap();
         let bytes = catalog.script_limits().memory_bytes;
-        let loaded = Catalog::from_image(catalog.image()).unwrap();
+        let loaded = Catalog::from_bytes(catalog.as_bytes()).unwrap();
         assert_eq!(loaded.script_limits().memory_bytes, bytes);
         bytes
     };
@@ -115,7 +121,10 @@ fn the_smallest_member_limits_scripts_from_version_3_unless_the_limit_is_set() {
     assert_eq!(after(catalog, report(2, 0)), 500);
     assert_eq!(catalog.memory_limits().count(), 0);
     let text = default.to_string();
-    assert!(!catalog.has_setting(SCRIPT_MEMORY, &text));
-    assert_eq!(after(catalog, settings(&[(SCRIPT_MEMORY, &text)])), default);
-    assert!(catalog.has_setting(SCRIPT_MEMORY, &text));
+    assert!(!catalog.setting_equals(SCRIPT_MEMORY_SETTING, &text));
+    assert_eq!(
+        after(catalog, settings(&[(SCRIPT_MEMORY_SETTING, &text)])),
+        default
+    );
+    assert!(catalog.setting_equals(SCRIPT_MEMORY_SETTING, &text));
 }

@@ -27,7 +27,7 @@ impl Change {
 
     /// Removes a user. The default user reverts to its initial state.
     pub fn remove_user(&mut self, name: &[u8]) {
-        self.rows.push(Row::removed(Table::Users, name));
+        self.rows.push(Row::remove(Table::Users, name));
     }
 }
 
@@ -53,10 +53,10 @@ mod tests {
         catalog.apply_change(change).unwrap();
         let users = catalog.users(&OPTIONS).clone();
         assert_eq!(users.get(b"alice").unwrap().rules(), user.rules());
-        let again = Catalog::from_image(catalog.image()).unwrap();
+        let again = Catalog::from_bytes(catalog.as_bytes()).unwrap();
         assert_eq!(again, catalog);
         assert_eq!(again.users(&OPTIONS).get(b"alice").unwrap().made_at(), 3);
-        let settings = Change::of_settings(&[("set-max-intset-entries".into(), "7".into())]);
+        let settings = Change::from_settings(&[("set-max-intset-entries".into(), "7".into())]);
         catalog.apply_change(settings).unwrap();
         assert!(Arc::ptr_eq(catalog.users(&OPTIONS), &users));
         let mut change = Change::default();

@@ -4,7 +4,7 @@ use crate::shard::WaiterId;
 
 /// Identifies a blocked client's waiter on its shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Wait {
+pub struct WaitHandle {
     pub shard: usize,
     pub waiter: WaiterId,
     /// The awaited data may already be there, in which case the command runs at once.
@@ -19,20 +19,20 @@ enum Stage {
     None,
     /// The first attempt is in flight.
     Submitted(u32),
-    Blocked(u32, Wait),
+    Blocked(u32, WaitHandle),
     /// The client is disconnecting, and the shard was asked to cancel the wait.
     Cancelling(u32),
 }
 
 /// One connection's blocking state.
 #[derive(Debug, Default)]
-pub struct Blocking {
+pub struct BlockingState {
     stage: Stage,
     /// The hash of the last blocking request, and whether it actually blocked.
-    last: (u64, bool),
+    last_request: (u64, bool),
 }
 
-impl Blocking {
+impl BlockingState {
     /// Whether a blocking command awaits its reply.
     #[inline]
     pub fn is_in_flight(&self) -> bool {
@@ -42,35 +42,35 @@ impl Blocking {
     /// Records a submitted blocking request, with its reply's sequence number and its hash.
     pub fn start(&mut self, seq: u32, hash: u64) {
         self.stage = Stage::Submitted(seq);
-        self.last = (hash, false);
+        self.last_request = (hash, false);
     }
 
     /// Whether the last blocking request had this hash and actually blocked.
-    pub fn has_waited_with(&self, hash: u64) -> bool {
-        self.last == (hash, true)
+    pub fn last_blocked_with_hash(&self, hash: u64) -> bool {
+        self.last_request == (hash, true)
     }
 
     /// Marks the command as blocked, and returns its reply's sequence number.
-    pub fn set_blocked(&mut self, wait: Wait) -> Option<u32> {
+    pub fn set_blocked(&mut self, wait: WaitHandle) -> Option<u32> {
         let Stage::Submitted(seq) = self.stage else {
             return None;
         };
         self.stage = Stage::Blocked(seq, wait);
-        self.last.1 = !wait.may_end_now;
+        self.last_request.1 = !wait.may_end_now;
         Some(seq)
     }
 
     /// The current wait, if the command is blocked.
-    pub fn wait(&self) -> Option<Wait> {
+    pub fn wait(&self) -> Option<WaitHandle> {
         match self.stage {
             Stage::Blocked(_, wait) => Some(wait),
             _ => None,
         }
     }
 
-    /// Starts cancelling for a disconnecting client. Returns the wait only once, so that the caller notifies the shard,
-    /// which sends an empty reply or a result already in flight.
-    pub fn cancel(&mut self) -> Option<Wait> {
+    /// Starts cancelling the wait of a disconnecting client. Only the first call returns the handle. The caller then
+    /// notifies the shard, which sends an empty reply unless a result is already in flight.
+    pub fn cancel(&mut self) -> Option<WaitHandle> {
         let Stage::Blocked(seq, wait) = self.stage else {
             return None;
         };

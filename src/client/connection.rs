@@ -9,15 +9,15 @@ use crate::base::config::{Config, Name};
 use crate::base::limits::{OUTPUT_BYTES_PAUSE, REPLIES_OUTSTANDING_MAX};
 use crate::base::metrics::{BackupInfo, Counters};
 use crate::command::Outcome;
-use crate::command::session::{ReplyMode, Role, Session, Watched};
+use crate::command::session::{ReplyMode, Role, Session, WatchedKey};
 use crate::data::acl::User;
 use crate::net::resp::{Error, Protocol, Reply, encode, encode_bulk, encode_error, parse_int};
 use crate::psync;
 use crate::shard::{Caller, DEMOTED};
 
-use super::blocking::{Blocking, Wait};
-use super::forwarding::Forwarding;
-use super::read_window::Window;
+use super::blocking::{BlockingState, WaitHandle};
+use super::forwarding::ForwardingState;
+use super::read_window::ReadWindow;
 use super::source_link::SourceLinkStatus;
 use super::splices::Splices;
 use super::view::ClientView;
@@ -28,16 +28,16 @@ pub trait Clients {
     fn client(&mut self, id: u64) -> Option<&mut Client>;
 
     /// Visits every open connection.
-    fn each(&mut self, visit: &mut dyn FnMut(ClientView<'_>));
+    fn for_each(&mut self, visit: &mut dyn FnMut(ClientView<'_>));
 
     /// Adds the connection and traffic counters to `counters`.
-    fn count(&self, counters: &mut Counters);
+    fn add_counters(&self, counters: &mut Counters);
 
     /// Closes a connection after its pending output is sent.
     fn kill(&mut self, id: u64);
 
     /// Takes the waits of blocked clients that are closing or have closed.
-    fn take_cancelled_waits(&mut self) -> Vec<Wait>;
+    fn take_cancelled_waits(&mut self) -> Vec<WaitHandle>;
 
     /// The connection with this id, for pushing a message of the given size. `None` if it accepts no more messages. A
     /// connection over its output buffer limit is closed.
@@ -68,19 +68,20 @@ pub struct Client {
     pub session: Session,
     /// Encoded replies to be sent.
     pub out: Vec<u8>,
-    /// Large values to be sent within `out` by reference. Empty unless the transport sets `takes_splices`.
+    /// Large values that are sent zero-copy between the bytes of `out`. Empty unless the transport sets
+    /// `supports_splices`.
     pub splices: Splices,
-    pub takes_splices: bool,
+    pub supports_splices: bool,
     /// The number of the core's batch that carried the client's last write, or 0.
-    pub written: u64,
+    pub last_write_batch: u64,
     /// The client is in `WAIT`, possibly forever, so closing does not wait for that reply.
     pub awaits_replicas: bool,
     /// The next request waits for a `CLIENT PAUSE` to end.
     pub is_postponed: bool,
     /// Log index of the last write that unblocked this client.
-    pub waited_index: u64,
-    pub blocking: Blocking,
-    pub forwarding: Forwarding,
+    pub unblocking_write_index: u64,
+    pub blocking: BlockingState,
+    pub forwarding: ForwardingState,
     /// `REPLICAOF` has ended the client's blocking command. As in Redis, the connection closes after that reply.
     pub is_demoted: bool,
     /// The core holds state for this client, such as subscriptions, and must be notified when it closes.
@@ -94,37 +95,36 @@ pub struct Client {
     /// When a subscription first had to wait for the log replay, on the monotonic clock.
     pub first_subscribe_ms: Option<u64>,
     /// Encoded push messages, held back while a transaction executes.
-    pushed: Vec<u8>,
+    deferred_pushes: Vec<u8>,
     /// A buffer for encoding out-of-order replies. Empty between calls.
     scratch: Vec<u8>,
     /// Reply slots in request order.
-    outstanding: VecDeque<ReplySlot>,
+    reply_slots: VecDeque<ReplySlot>,
     /// The sequence number of the first slot.
-    oldest: u32,
+    oldest_seq: u32,
     /// Writes in flight, and reads ordered after them.
-    ordered: u32,
-    /// Whether an ordered request was put in a batch since `ordered` was last 0.
+    ordered_in_flight: u32,
+    /// Whether an ordered request was put in a batch since `ordered_in_flight` was last 0.
     is_batched: bool,
     /// Reads in flight on other cores.
-    remote: u32,
+    remote_in_flight: u32,
     /// Limits the reads in flight, ordered or remote.
-    pub reads: Window,
+    pub read_window: ReadWindow,
     /// `WATCH` version queries in flight.
-    versions: u32,
+    versions_in_flight: u32,
     /// Bytes of replies that wait for an older reply, or for their release.
     held_bytes: usize,
 }
 
 /// Subscriber counts that were requested for a script.
 pub struct PendingCounts {
-    /// The query's number.
-    pub number: u64,
+    pub query_id: u64,
     /// The counts in their log encoding, once all responses have arrived.
     pub counts: Option<Vec<u8>>,
 }
 
 /// The longest reply that is stored inline in its slot.
-const SHORT_BYTES: usize = 46;
+const INLINE_REPLY_BYTES_MAX: usize = 46;
 
 enum ReplySlot {
     Awaited,
@@ -139,12 +139,12 @@ enum ReplySlot {
     /// Arrived, and waiting for an older reply.
     Ready(Box<[u8]>),
     /// Like `Ready`, but stored inline with its length.
-    Short(u8, [u8; SHORT_BYTES]),
+    Inline(u8, [u8; INLINE_REPLY_BYTES_MAX]),
     /// Like `Ready`, for a bulk string held by reference.
     Shared(Bytes),
     /// The version of a key to watch. The slot with `last` set produces the reply to `WATCH`.
     Version {
-        watched: Watched,
+        watched: WatchedKey,
         last: bool,
     },
 }
@@ -156,27 +156,27 @@ impl Client {
         if self.is_muted() {
             return;
         }
-        if self.outstanding.is_empty() {
+        if self.reply_slots.is_empty() {
             encode(reply, self.session.protocol, &mut self.out);
         } else {
             encode(reply, self.session.protocol, &mut self.scratch);
-            let ready = self.hold_scratch();
-            self.outstanding.push_back(ready);
+            let ready = self.scratch_into_slot();
+            self.reply_slots.push_back(ready);
         }
     }
 
     /// Moves the reply in `scratch` into a slot, where it waits for older replies.
     #[inline]
-    fn hold_scratch(&mut self) -> ReplySlot {
+    fn scratch_into_slot(&mut self) -> ReplySlot {
         let length = self.scratch.len();
         self.held_bytes += length;
-        if length > SHORT_BYTES {
+        if length > INLINE_REPLY_BYTES_MAX {
             return ReplySlot::Ready(std::mem::take(&mut self.scratch).into());
         }
-        let mut bytes = [0; SHORT_BYTES];
+        let mut bytes = [0; INLINE_REPLY_BYTES_MAX];
         bytes[..length].copy_from_slice(&self.scratch);
         self.scratch.clear();
-        ReplySlot::Short(length as u8, bytes)
+        ReplySlot::Inline(length as u8, bytes)
     }
 
     /// Like [`Client::reply`], for an owned result. Borrowed bulk strings take a fast path that avoids the drop code of
@@ -185,31 +185,31 @@ impl Client {
     pub fn reply_with(&mut self, outcome: Outcome<'_>) {
         match outcome {
             Ok(Reply::Bulk(Cow::Borrowed(bytes)))
-                if self.outstanding.is_empty() && self.session.reply_mode == ReplyMode::On =>
+                if self.reply_slots.is_empty() && self.session.reply_mode == ReplyMode::On =>
             {
                 encode_bulk(bytes, &mut self.out);
             }
             Ok(Reply::Shared(value))
-                if self.takes_splices && self.session.reply_mode == ReplyMode::On =>
+                if self.supports_splices && self.session.reply_mode == ReplyMode::On =>
             {
                 self.held_bytes += value.len();
-                self.outstanding.push_back(ReplySlot::Shared(value.clone()));
+                self.reply_slots.push_back(ReplySlot::Shared(value.clone()));
                 self.flush_ready();
             }
             Ok(reply) => self.reply(&reply),
-            Err(error) => self.refuse(error),
+            Err(error) => self.reply_error(error),
         }
     }
 
     /// Queues an error reply.
-    pub fn refuse(&mut self, error: Error) {
+    pub fn reply_error(&mut self, error: Error) {
         self.reply(&Reply::Error(error));
     }
 
     /// Writes a push message between two replies, regardless of `CLIENT REPLY`. `message` is encoded in RESP2.
     pub fn push(&mut self, message: &[u8]) {
         let out = match self.session.is_executing() {
-            true => &mut self.pushed,
+            true => &mut self.deferred_pushes,
             false => &mut self.out,
         };
         match (self.session.protocol, message) {
@@ -225,7 +225,7 @@ impl Client {
     /// Writes a push message after all outstanding replies, since they may contain the value that it invalidates. With
     /// `at_once`, also writes it now. It never waits for a reply that may block indefinitely.
     pub fn push_after_replies(&mut self, message: &[u8], at_once: bool) {
-        let is_only_wait = self.awaits_replicas && self.outstanding.len() == 1;
+        let is_only_wait = self.awaits_replicas && self.reply_slots.len() == 1;
         let waits_for_key = self.blocking.wait().is_some();
         let is_unordered =
             self.is_idle() || self.session.is_executing() || is_only_wait || waits_for_key;
@@ -237,17 +237,17 @@ impl Client {
             self.push(message);
             let bytes = std::mem::replace(&mut self.out, out);
             self.held_bytes += bytes.len();
-            self.outstanding.push_back(ReplySlot::Ready(bytes.into()));
+            self.reply_slots.push_back(ReplySlot::Ready(bytes.into()));
         }
     }
 
     /// Sends the push messages that were held back during a transaction.
-    pub fn flush_pushed(&mut self) {
-        self.out.append(&mut self.pushed);
+    pub fn flush_deferred_pushes(&mut self) {
+        self.out.append(&mut self.deferred_pushes);
     }
 
     /// Replies to an idle client, regardless of `CLIENT REPLY`.
-    pub fn confirm(&mut self, reply: &Reply<'_>) {
+    pub fn reply_unmuted(&mut self, reply: &Reply<'_>) {
         debug_assert!(self.is_idle());
         if self.session.reply_mode == ReplyMode::SkipNext {
             self.session.reply_mode = ReplyMode::On;
@@ -257,18 +257,19 @@ impl Client {
 
     /// Reserves a slot for a reply that comes through the log, and returns its sequence number.
     #[inline]
-    pub fn await_ordered(&mut self) -> u32 {
-        self.ordered += 1;
+    pub fn reserve_ordered(&mut self) -> u32 {
+        self.ordered_in_flight += 1;
         self.is_batched = true;
         self.reserve()
     }
 
-    /// Like [`Client::await_ordered`], for a command that the node sends on the client's behalf. The reply is
+    /// Like [`Client::reserve_ordered`], for a command that the node sends on the client's behalf. The reply is
     /// discarded.
-    pub fn await_discarded(&mut self) -> u32 {
-        self.ordered += 1;
-        self.outstanding.push_back(ReplySlot::Muted);
-        self.oldest.wrapping_add(self.outstanding.len() as u32 - 1)
+    pub fn reserve_discarded(&mut self) -> u32 {
+        self.ordered_in_flight += 1;
+        self.reply_slots.push_back(ReplySlot::Muted);
+        self.oldest_seq
+            .wrapping_add(self.reply_slots.len() as u32 - 1)
     }
 
     /// Orders the next reads after the current batch, as long as an ordered request is in flight.
@@ -278,16 +279,16 @@ impl Client {
 
     /// Reserves a slot for a read that runs at the current log position.
     #[inline]
-    pub fn await_at_once(&mut self) -> u32 {
-        self.is_batched &= self.ordered > 0;
-        self.ordered += 1;
+    pub fn reserve_immediate_read(&mut self) -> u32 {
+        self.is_batched &= self.ordered_in_flight > 0;
+        self.ordered_in_flight += 1;
         self.reserve()
     }
 
-    /// Like [`Client::await_ordered`], but the reply is held until [`Client::release`].
-    pub fn await_guarded(&mut self) -> u32 {
-        let seq = self.await_ordered();
-        if let Some(last @ ReplySlot::Awaited) = self.outstanding.back_mut() {
+    /// Like [`Client::reserve_ordered`], but the reply is held back until [`Client::release`].
+    pub fn reserve_guarded(&mut self) -> u32 {
+        let seq = self.reserve_ordered();
+        if let Some(last @ ReplySlot::Awaited) = self.reply_slots.back_mut() {
             *last = ReplySlot::Guarded(None);
         }
         seq
@@ -295,8 +296,8 @@ impl Client {
 
     /// Releases the guarded reply `seq`, or replaces it with `error`. Does nothing if the slot is not guarded.
     pub fn release(&mut self, seq: u32, error: Option<&Error>) {
-        let index = seq.wrapping_sub(self.oldest) as usize;
-        let Some(ReplySlot::Guarded(ready)) = self.outstanding.get_mut(index) else {
+        let index = seq.wrapping_sub(self.oldest_seq) as usize;
+        let Some(ReplySlot::Guarded(ready)) = self.reply_slots.get_mut(index) else {
             return;
         };
         let error: Option<Box<[u8]>> = error.map(|error| {
@@ -304,8 +305,8 @@ impl Client {
             encode_error(error, &mut bytes);
             bytes.into()
         });
-        let is_for_exec = self.session.awaits_keys();
-        self.outstanding[index] = match (ready.take(), error) {
+        let is_for_exec = self.session.awaits_keys_reply();
+        self.reply_slots[index] = match (ready.take(), error) {
             (reply, error) if is_for_exec && reply.is_some() => {
                 let reply = reply.unwrap_or_default();
                 self.held_bytes -= reply.len();
@@ -327,26 +328,26 @@ impl Client {
     /// Diverts the last awaited reply to the transaction, which is in [`ExecPhase::KeysInFlight`].
     ///
     /// [`ExecPhase::KeysInFlight`]: crate::command::session::ExecPhase::KeysInFlight
-    pub fn keep_last(&mut self) {
-        if let Some(last @ (ReplySlot::Awaited | ReplySlot::Muted)) = self.outstanding.back_mut() {
+    pub fn divert_last_to_exec(&mut self) {
+        if let Some(last @ (ReplySlot::Awaited | ReplySlot::Muted)) = self.reply_slots.back_mut() {
             *last = ReplySlot::ForExec;
         }
     }
 
     /// Reserves a slot for a reply from another core.
-    pub fn await_remote(&mut self) -> u32 {
-        self.remote += 1;
+    pub fn reserve_remote(&mut self) -> u32 {
+        self.remote_in_flight += 1;
         self.reserve()
     }
 
     #[inline]
     fn reserve(&mut self) -> u32 {
-        let seq = self.oldest.wrapping_add(self.outstanding.len() as u32);
+        let seq = self.oldest_seq.wrapping_add(self.reply_slots.len() as u32);
         let awaited = match self.is_muted() {
             true => ReplySlot::Muted,
             false => ReplySlot::Awaited,
         };
-        self.outstanding.push_back(awaited);
+        self.reply_slots.push_back(awaited);
         seq
     }
 
@@ -358,30 +359,30 @@ impl Client {
         write: &mut dyn FnMut(&mut Vec<u8>),
     ) -> usize {
         let mut bytes = 0;
-        self.complete(caller.seq, caller.ordered, &mut |out| {
+        self.complete(caller.seq, caller.is_ordered, &mut |out| {
             let before = out.len();
             write(out);
             bytes = out.len() - before;
         });
-        if caller.read {
-            self.reads.on_reply(bytes);
+        if caller.is_read {
+            self.read_window.on_reply(bytes);
         }
         bytes
     }
 
-    /// Like [`Client::complete_caller`], for a bulk string that may be sent by reference.
+    /// Like [`Client::complete_caller`], for a bulk string that may be sent zero-copy.
     pub fn complete_shared(&mut self, caller: &Caller, value: &Bytes) -> usize {
-        let index = caller.seq.wrapping_sub(self.oldest) as usize;
-        let is_plain = self.takes_splices && caller.read && !self.blocking.is_in_flight();
+        let index = caller.seq.wrapping_sub(self.oldest_seq) as usize;
+        let is_plain = self.supports_splices && caller.is_read && !self.blocking.is_in_flight();
         let Some(awaited @ ReplySlot::Awaited) =
-            self.outstanding.get_mut(index).filter(|_| is_plain)
+            self.reply_slots.get_mut(index).filter(|_| is_plain)
         else {
             return self.complete_caller(caller, &mut |out| encode_bulk(value, out));
         };
         *awaited = ReplySlot::Shared(value.clone());
         self.held_bytes += value.len();
-        self.count_completed(caller.ordered);
-        self.reads.on_reply(value.len());
+        self.count_completed(caller.is_ordered);
+        self.read_window.on_reply(value.len());
         self.flush_ready();
         value.len()
     }
@@ -389,10 +390,10 @@ impl Client {
     #[inline]
     fn count_completed(&mut self, ordered: bool) {
         if ordered {
-            self.ordered -= 1;
+            self.ordered_in_flight -= 1;
         } else {
-            self.remote -= 1;
-            self.awaits_replicas &= self.remote > 0;
+            self.remote_in_flight -= 1;
+            self.awaits_replicas &= self.remote_in_flight > 0;
         }
     }
 
@@ -422,37 +423,37 @@ impl Client {
 
     #[inline]
     fn fill_slot(&mut self, seq: u32, write: &mut dyn FnMut(&mut Vec<u8>)) {
-        let index = seq.wrapping_sub(self.oldest) as usize;
+        let index = seq.wrapping_sub(self.oldest_seq) as usize;
         if index > 0 {
             let mut bytes = Vec::new();
-            if let Some(ReplySlot::Guarded(ready)) = self.outstanding.get_mut(index) {
+            if let Some(ReplySlot::Guarded(ready)) = self.reply_slots.get_mut(index) {
                 write(&mut bytes);
                 self.held_bytes += bytes.len();
                 *ready = Some(bytes.into());
-            } else if let Some(awaited) = self.outstanding.get_mut(index) {
+            } else if let Some(awaited) = self.reply_slots.get_mut(index) {
                 let awaited = std::mem::replace(awaited, ReplySlot::Muted);
-                self.versions -= matches!(awaited, ReplySlot::Version { .. }) as u32;
+                self.versions_in_flight -= matches!(awaited, ReplySlot::Version { .. }) as u32;
                 resolve_slot(&mut self.session, awaited, write, &mut self.scratch);
-                self.outstanding[index] = self.hold_scratch();
+                self.reply_slots[index] = self.scratch_into_slot();
             }
             return;
         }
-        match self.outstanding.pop_front() {
+        match self.reply_slots.pop_front() {
             Some(ReplySlot::Awaited) => write(&mut self.out),
             Some(ReplySlot::Guarded(_)) => {
                 let mut bytes = Vec::new();
                 write(&mut bytes);
                 self.held_bytes += bytes.len();
                 let ready = ReplySlot::Guarded(Some(bytes.into()));
-                return self.outstanding.push_front(ready);
+                return self.reply_slots.push_front(ready);
             }
             Some(rare) => {
-                self.versions -= matches!(rare, ReplySlot::Version { .. }) as u32;
+                self.versions_in_flight -= matches!(rare, ReplySlot::Version { .. }) as u32;
                 resolve_slot(&mut self.session, rare, write, &mut self.out);
             }
             None => {}
         }
-        self.oldest = self.oldest.wrapping_add(1);
+        self.oldest_seq = self.oldest_seq.wrapping_add(1);
         self.flush_ready();
     }
 
@@ -460,12 +461,12 @@ impl Client {
     #[inline]
     fn flush_ready(&mut self) {
         loop {
-            self.held_bytes -= match self.outstanding.front_mut() {
+            self.held_bytes -= match self.reply_slots.front_mut() {
                 Some(ReplySlot::Ready(bytes)) => {
                     self.out.extend_from_slice(bytes);
                     bytes.len()
                 }
-                Some(ReplySlot::Short(length, bytes)) => {
+                Some(ReplySlot::Inline(length, bytes)) => {
                     self.out.extend_from_slice(&bytes[..usize::from(*length)]);
                     usize::from(*length)
                 }
@@ -476,16 +477,16 @@ impl Client {
                 }
                 _ => return,
             };
-            self.outstanding.pop_front();
-            self.oldest = self.oldest.wrapping_add(1);
+            self.reply_slots.pop_front();
+            self.oldest_seq = self.oldest_seq.wrapping_add(1);
         }
     }
 
     /// Completes `SYNC` or `PSYNC` in slot `seq`. A snapshot, a command stream or both follow instead of replies.
-    pub fn start_sync(&mut self, seq: u32, started: psync::Started) {
-        let head = started.head();
+    pub fn start_sync(&mut self, seq: u32, started: psync::SyncOutput) {
+        let header = started.header();
         self.complete(seq, false, &mut |out| {
-            out.extend_from_slice(head.as_bytes())
+            out.extend_from_slice(header.as_bytes())
         });
         if started.replica.is_some() {
             self.session.role = Role::Replica;
@@ -495,13 +496,13 @@ impl Client {
     }
 
     /// Reserves a slot for the version of a key to watch. The `last` one produces the reply to `WATCH`.
-    pub fn await_version(&mut self, watched: Watched, last: bool) -> u32 {
+    pub fn reserve_watch_version(&mut self, watched: WatchedKey, last: bool) -> u32 {
         let last = last && !self.is_muted();
-        self.ordered += 1;
+        self.ordered_in_flight += 1;
         self.is_batched = true;
-        self.versions += 1;
-        let seq = self.oldest.wrapping_add(self.outstanding.len() as u32);
-        self.outstanding
+        self.versions_in_flight += 1;
+        let seq = self.oldest_seq.wrapping_add(self.reply_slots.len() as u32);
+        self.reply_slots
             .push_back(ReplySlot::Version { watched, last });
         seq
     }
@@ -513,13 +514,13 @@ impl Client {
 
     /// Whether a `WATCH` still waits for key versions.
     pub fn awaits_version(&self) -> bool {
-        self.versions > 0
+        self.versions_in_flight > 0
     }
 
     /// Whether a write, or a read ordered after one, is in flight.
     #[inline]
     pub fn has_ordered(&self) -> bool {
-        self.ordered > 0
+        self.ordered_in_flight > 0
     }
 
     /// Whether an ordered request may still be in a batch, so that a read at the current position would overtake it.
@@ -531,7 +532,7 @@ impl Client {
     /// Whether a read is in flight on another core.
     #[inline]
     pub fn has_remote(&self) -> bool {
-        self.remote > 0
+        self.remote_in_flight > 0
     }
 
     /// Whether the client is blocked on a key, on `WAIT`, or by `CLIENT PAUSE`.
@@ -543,23 +544,24 @@ impl Client {
     pub fn block(&mut self, hash: u64) {
         // Skip a request that was rejected immediately.
         if !matches!(
-            self.outstanding.back(),
-            None | Some(ReplySlot::Ready(_) | ReplySlot::Short(..) | ReplySlot::Shared(_))
+            self.reply_slots.back(),
+            None | Some(ReplySlot::Ready(_) | ReplySlot::Inline(..) | ReplySlot::Shared(_))
         ) {
-            let last = self.outstanding.len() as u32 - 1;
-            self.blocking.start(self.oldest.wrapping_add(last), hash);
+            let last = self.reply_slots.len() as u32 - 1;
+            self.blocking
+                .start(self.oldest_seq.wrapping_add(last), hash);
         }
     }
 
     /// Records that the blocking command is now waiting on a shard.
-    pub fn set_blocked(&mut self, wait: Wait) {
+    pub fn set_blocked(&mut self, wait: WaitHandle) {
         let Some(seq) = self.blocking.set_blocked(wait) else {
             return;
         };
-        let index = seq.wrapping_sub(self.oldest) as usize;
-        // Drop the guard: the shard now decides when every voter has the write that produces the reply.
+        let index = seq.wrapping_sub(self.oldest_seq) as usize;
+        // Stop holding the reply back: the shard now waits until every voter has the write that produces it.
         if let Some(index @ (ReplySlot::Guarded(None) | ReplySlot::Failed(_))) =
-            self.outstanding.get_mut(index)
+            self.reply_slots.get_mut(index)
         {
             *index = ReplySlot::Awaited;
         }
@@ -573,12 +575,12 @@ impl Client {
     /// Bytes of replies and messages not yet handed to the transport.
     #[inline]
     pub fn unsent_bytes(&self) -> usize {
-        self.out.len() + self.splices.bytes() + self.pushed.len()
+        self.out.len() + self.splices.bytes() + self.deferred_pushes.len()
     }
 
     /// Whether no reply is outstanding.
     pub fn is_idle(&self) -> bool {
-        self.outstanding.is_empty()
+        self.reply_slots.is_empty()
     }
 
     /// Whether the client must not be read until more replies have arrived.
@@ -586,28 +588,32 @@ impl Client {
     pub fn is_full(&self) -> bool {
         self.blocking.is_in_flight()
             || self.snapshot.is_some()
-            || self.outstanding.len() >= REPLIES_OUTSTANDING_MAX
+            || self.reply_slots.len() >= REPLIES_OUTSTANDING_MAX
             || self.held_bytes > OUTPUT_BYTES_PAUSE
     }
 
     /// Memory used by replies, the transaction, watched keys, subscriptions and tracking.
     #[inline]
-    pub fn bytes(&self) -> usize {
-        let outstanding = self.outstanding.capacity() * size_of::<ReplySlot>();
-        let queued = self.session.transaction.as_ref().map_or(0, |one| one.bytes);
-        let subscriptions = self.session.subscriptions.bytes + self.session.tracking.bytes;
+    pub fn memory_bytes(&self) -> usize {
+        let outstanding = self.reply_slots.capacity() * size_of::<ReplySlot>();
+        let queued = self
+            .session
+            .transaction
+            .as_ref()
+            .map_or(0, |transaction| transaction.queued_bytes);
+        let subscriptions = self.session.subscriptions.bytes + self.session.tracking.prefix_bytes;
         let session = queued + self.session.watched_bytes + subscriptions;
         self.out.capacity()
             + self.splices.bytes()
             + self.held_bytes
             + outstanding
             + session
-            + self.pushed.capacity()
+            + self.deferred_pushes.capacity()
     }
 
     /// Whether this many more reply slots may be reserved.
     pub fn has_capacity_for(&self, replies: usize) -> bool {
-        self.outstanding.len() + replies <= REPLIES_OUTSTANDING_MAX
+        self.reply_slots.len() + replies <= REPLIES_OUTSTANDING_MAX
     }
 
     #[inline]
@@ -637,11 +643,13 @@ fn resolve_slot(
             write(&mut reply);
             session.set_keys_reply(reply);
         }
-        ReplySlot::Failed(error) if session.awaits_keys() => session.set_keys_reply(error.into()),
+        ReplySlot::Failed(error) if session.awaits_keys_reply() => {
+            session.set_keys_reply(error.into())
+        }
         ReplySlot::Failed(error) => out.extend_from_slice(&error),
         ReplySlot::Muted
         | ReplySlot::Ready(_)
-        | ReplySlot::Short(..)
+        | ReplySlot::Inline(..)
         | ReplySlot::Shared(_)
         | ReplySlot::Guarded(_) => {}
         ReplySlot::Version { mut watched, last } => {

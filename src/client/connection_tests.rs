@@ -5,12 +5,12 @@ use super::*;
 #[test]
 fn replies_are_sent_in_request_order() {
     let mut client = Client::default();
-    let first = client.await_ordered();
-    let second = client.await_remote();
+    let first = client.reserve_ordered();
+    let second = client.reserve_remote();
     client.reply(&Reply::Int(3));
     client.session.reply_mode = ReplyMode::SkipNext;
-    let muted = client.await_ordered();
-    let last = client.await_ordered();
+    let muted = client.reserve_ordered();
+    let last = client.reserve_ordered();
     let int = |value| move |out: &mut Vec<u8>| encode(&Reply::Int(value), Protocol::Resp2, out);
     client.complete(last, true, &mut int(5));
     client.complete(second, false, &mut int(2));
@@ -23,11 +23,11 @@ fn replies_are_sent_in_request_order() {
 
 /// An invalidation must follow the replies that may contain the old value.
 #[test]
-fn a_message_waits_for_older_replies_unless_they_may_never_come() {
+fn a_push_waits_for_older_replies_unless_they_may_block_forever() {
     let int = |value| move |out: &mut Vec<u8>| encode(&Reply::Int(value), Protocol::Resp2, out);
     let mut client = Client::default();
     client.push_after_replies(b"+a\r\n", false);
-    let read = client.await_remote();
+    let read = client.reserve_remote();
     client.push_after_replies(b"+b\r\n", false);
     client.push_after_replies(b"+c\r\n", true);
     client.reply(&Reply::Int(2));
@@ -36,7 +36,7 @@ fn a_message_waits_for_older_replies_unless_they_may_never_come() {
     assert_eq!(client.out, b"+a\r\n+c\r\n:1\r\n+b\r\n+c\r\n:2\r\n");
     assert!(client.is_idle() && client.held_bytes() == 0);
     client.out.clear();
-    client.await_remote();
+    client.reserve_remote();
     client.awaits_replicas = true;
     client.push_after_replies(b"+d\r\n", false);
     assert_eq!((&client.out[..], client.held_bytes()), (&b"+d\r\n"[..], 0));
@@ -44,7 +44,7 @@ fn a_message_waits_for_older_replies_unless_they_may_never_come() {
 
 #[test]
 fn a_muted_watch_gets_no_reply() {
-    let watched = |key: &[u8]| Watched {
+    let watched = |key: &[u8]| WatchedKey {
         db: 0,
         version: 0,
         key: key.to_vec(),
@@ -52,9 +52,9 @@ fn a_muted_watch_gets_no_reply() {
     let int = |value| move |out: &mut Vec<u8>| encode(&Reply::Int(value), Protocol::Resp2, out);
     let mut client = Client::default();
     client.session.reply_mode = ReplyMode::SkipNext;
-    let first = client.await_version(watched(b"one"), false);
-    let second = client.await_version(watched(b"two"), true);
-    let unmuted = client.await_version(watched(b"three"), true);
+    let first = client.reserve_watch_version(watched(b"one"), false);
+    let second = client.reserve_watch_version(watched(b"two"), true);
+    let unmuted = client.reserve_watch_version(watched(b"three"), true);
     for seq in [second, unmuted, first] {
         client.complete(seq, true, &mut int(7));
     }
@@ -67,12 +67,12 @@ fn a_muted_watch_gets_no_reply() {
 fn a_guarded_reply_is_sent_after_arrival_and_release() {
     let int = |value| move |out: &mut Vec<u8>| encode(&Reply::Int(value), Protocol::Resp2, out);
     let error = Error::fixed("ERR no");
-    // All combinations of: it arrives before its release, an older reply is pending, an error replaces it.
+    // All combinations of: the reply arrives before its release, an older reply is pending, an error replaces it.
     for case in 0..8 {
         let (first, has_older, failed) = (case & 1 == 0, case & 2 == 0, case & 4 == 0);
         let mut client = Client::default();
-        let before = has_older.then(|| client.await_ordered());
-        let guarded = client.await_guarded();
+        let before = has_older.then(|| client.reserve_ordered());
+        let guarded = client.reserve_guarded();
         client.reply(&Reply::Int(9));
         let failure = failed.then_some(&error);
         if first {

@@ -1,20 +1,24 @@
 //! A connection's state in a partitioned cluster.
 
 #[derive(Debug, Default)]
-pub struct Forwarding {
+pub struct ForwardingState {
     /// The group's slot change counter when the client's last command was routed.
-    pub routed_at: u32,
+    pub routed_slots_version: u32,
     /// Bytes forwarded since the client last had no command in flight.
     pub bytes: usize,
     /// For `WAIT`: the other groups that the client has written to, each with a log index at or after the last write.
-    pub written: Vec<(u16, u64)>,
+    pub write_positions: Vec<(u16, u64)>,
 }
 
-impl Forwarding {
+impl ForwardingState {
     pub fn record_write(&mut self, group: u16, index: u64) {
-        match self.written.iter_mut().find(|(known, _)| *known == group) {
+        match self
+            .write_positions
+            .iter_mut()
+            .find(|(known, _)| *known == group)
+        {
             Some((_, last)) => *last = index.max(*last),
-            None => self.written.push((group, index)),
+            None => self.write_positions.push((group, index)),
         }
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! Invariants
 //! - Replies leave in the order of the requests, whichever core or node produces them.
-//! - The replies that a client may have outstanding are bounded; past the bound it is not read.
+//! - A client's outstanding replies are bounded. At the limit, no more of its requests are read.
 //!
 //! Not done here: sockets (`server`), in-process calls (`embed`), running commands (`node`).
 
@@ -16,7 +16,7 @@ mod source_link;
 mod splices;
 mod view;
 
-pub use blocking::Wait;
+pub use blocking::WaitHandle;
 pub use connection::{Client, Clients, PendingCounts};
 pub use request::{Commands, Flow, INTERNAL_CLIENT, Request, reply_now, write_command};
 pub use source_link::{SourceLinkStatus, replica_fields, replica_role, source_fields};

@@ -5,21 +5,21 @@ use crate::base::limits::{OUTPUT_BYTES_PAUSE, READ_WINDOW_INITIAL, REPLIES_OUTST
 
 /// Limits a connection's reads that run on other cores or in a batch.
 #[derive(Debug, Clone, Copy)]
-pub struct Window {
+pub struct ReadWindow {
     in_flight: usize,
     max: usize,
 }
 
-impl Default for Window {
+impl Default for ReadWindow {
     fn default() -> Self {
-        Window {
+        ReadWindow {
             in_flight: 0,
             max: READ_WINDOW_INITIAL,
         }
     }
 }
 
-impl Window {
+impl ReadWindow {
     /// Whether another read may start.
     #[inline]
     pub fn has_capacity(&self) -> bool {
@@ -31,8 +31,8 @@ impl Window {
         self.in_flight += 1;
     }
 
-    /// Records a reply of `bytes` bytes. The window doubles if that many such replies would fit the output limit, and
-    /// shrinks to fit if it exceeds it.
+    /// Records a reply of `bytes` bytes. The window doubles if a doubled window of such replies fits the output limit.
+    /// It shrinks to fit if the current window of them exceeds the limit.
     #[inline]
     pub fn on_reply(&mut self, bytes: usize) {
         self.in_flight = self.in_flight.saturating_sub(1);
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     /// Starts reads until the window is full, and returns their number.
-    fn burst(window: &mut Window) -> usize {
+    fn fill_window(window: &mut ReadWindow) -> usize {
         let mut started = 0;
         while window.has_capacity() {
             window.start();
@@ -60,17 +60,17 @@ mod tests {
 
     #[test]
     fn window_shrinks_for_large_replies_and_grows_for_small_ones() {
-        let mut window = Window::default();
-        let first = burst(&mut window);
+        let mut window = ReadWindow::default();
+        let first = fill_window(&mut window);
         assert_eq!(first, READ_WINDOW_INITIAL);
         (0..first).for_each(|_| window.on_reply(10 * OUTPUT_BYTES_PAUSE));
-        assert_eq!(burst(&mut window), 1);
+        assert_eq!(fill_window(&mut window), 1);
         for _ in 0..20 {
             window.on_reply(100);
             window.start();
         }
         window.on_reply(100);
-        let many = burst(&mut window);
+        let many = fill_window(&mut window);
         assert!((10_000..=REPLIES_OUTSTANDING_MAX).contains(&many), "{many}");
         window.on_reply(1 << 20);
         assert!(!window.has_capacity());

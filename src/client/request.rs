@@ -44,9 +44,9 @@ impl Client {
         Caller {
             client: id,
             seq,
-            core: Caller::core(core, self.session.tracking.tracks_reads()),
-            read: true,
-            ordered: false,
+            core: Caller::pack_core(core, self.session.tracking.tracks_reads()),
+            is_read: true,
+            is_ordered: false,
             protocol: self.session.protocol,
         }
     }
@@ -69,7 +69,7 @@ pub fn write_command(
     args: Args<'_>,
 ) {
     let start = out.len();
-    custom::write(out, command, slot, db, args);
+    custom::encode_command(out, command, slot, db, args);
     if !client.session.login.is_unrestricted() {
         add_user_trailer(client, command, start, out);
     }

@@ -1,11 +1,11 @@
-//! The state of the link to the source, as `INFO replication` and `ROLE` report it.
+//! The state of the link to the `REPLICAOF` source, as `INFO replication` and `ROLE` report it.
 //!
 //! While the cluster replicates from a source, its leader presents itself as a replica of that source. The other nodes
 //! stay replicas of the leader, as in a chain of Redis servers.
 
 use crate::base::config::redact;
 use crate::base::metrics::Fields;
-use crate::catalog::{Phase, Source};
+use crate::catalog::{Source, SourcePhase};
 use crate::net::resp::Reply;
 
 /// The link's status, known only to the node that connects to the source.
@@ -24,12 +24,13 @@ pub struct SourceLinkStatus {
     pub error: String,
 }
 
-fn is_link_up(source: &Source, report: Option<&SourceLinkStatus>) -> bool {
-    source.position.phase == Phase::Streaming && report.is_some_and(|report| report.is_connected)
+fn is_link_up(source: &Source, status: Option<&SourceLinkStatus>) -> bool {
+    source.position.phase == SourcePhase::Streaming
+        && status.is_some_and(|status| status.is_connected)
 }
 
-fn link_status(source: &Source, report: Option<&SourceLinkStatus>) -> String {
-    if is_link_up(source, report) {
+fn link_status(source: &Source, status: Option<&SourceLinkStatus>) -> String {
+    if is_link_up(source, status) {
         "up"
     } else {
         "down"
@@ -37,61 +38,67 @@ fn link_status(source: &Source, report: Option<&SourceLinkStatus>) -> String {
     .into()
 }
 
-/// The `quorate_source*` fields of `INFO`. Only the leader has a `report`.
-pub fn source_fields(source: &Source, report: Option<&SourceLinkStatus>, now_ms: u64) -> Fields {
+/// The `quorate_source*` fields of `INFO`. Only the leader has a `status`.
+pub fn source_fields(source: &Source, status: Option<&SourceLinkStatus>, now_ms: u64) -> Fields {
     let (mut fields, position) = (Fields::new(), &source.position);
     let mut add = |name: &str, value: String| fields.push((format!("quorate_source{name}"), value));
     add("", format!("{}:{}", redact(&source.host), source.port));
     add("_phase", position.phase.name().into());
-    if matches!(position.phase, Phase::Streaming | Phase::Detached) {
-        add("_replid", position.id.clone());
+    if matches!(
+        position.phase,
+        SourcePhase::Streaming | SourcePhase::Detached
+    ) {
+        add("_replid", position.replication_id.clone());
     }
     add("_offset", position.offset.to_string());
-    let count = match &source.dropped {
+    let count = match &source.dropped_writes {
         Some(dropped) => dropped.count().to_string(),
-        None if position.phase == Phase::Connecting => "0".into(),
+        None if position.phase == SourcePhase::Connecting => "0".into(),
         None => "-1".into(),
     };
     add("_left_out", count);
-    let reasons = source.dropped.iter().flat_map(|dropped| dropped.reasons());
-    for (at, (reason, count)) in reasons.enumerate() {
+    let reasons = source
+        .dropped_writes
+        .iter()
+        .flat_map(|dropped| dropped.reasons());
+    for (index, (reason, count)) in reasons.enumerate() {
         // Clients split such a value at commas and equals signs.
         let reason = reason.replace([',', '='], " ");
         add(
-            &format!("_left_out_{at}"),
+            &format!("_left_out_{index}"),
             format!("count={count},reason={reason}"),
         );
     }
-    if let Some(report) = report.filter(|_| source.is_active()) {
-        let lag_bytes = report.offset_received.saturating_sub(position.offset);
-        let idle_ms = now_ms.saturating_sub(report.last_io_ms);
-        add("_link", link_status(source, Some(report)));
+    if let Some(status) = status.filter(|_| source.is_active()) {
+        let lag_bytes = status.offset_received.saturating_sub(position.offset);
+        let idle_ms = now_ms.saturating_sub(status.last_io_ms);
+        add("_link", link_status(source, Some(status)));
         add("_lag_bytes", lag_bytes.to_string());
         add("_lag_seconds", (idle_ms / 1000).to_string());
-        add("_loaded_bytes", report.loaded_bytes.to_string());
+        add("_loaded_bytes", status.loaded_bytes.to_string());
         add(
             "_cluster_enabled",
-            u8::from(report.is_cluster_node).to_string(),
+            u8::from(status.is_cluster_node).to_string(),
         );
-        if !report.error.is_empty() {
-            add("_trouble", report.error.replace(['\r', '\n'], " "));
+        if !status.error.is_empty() {
+            add("_trouble", status.error.replace(['\r', '\n'], " "));
         }
     }
     fields
 }
 
 /// The fields that replace `role:master` on a leader that replicates from a source.
-pub fn replica_fields(source: &Source, report: Option<&SourceLinkStatus>, now_ms: u64) -> Fields {
+pub fn replica_fields(source: &Source, status: Option<&SourceLinkStatus>, now_ms: u64) -> Fields {
     let position = &source.position;
-    let up = report.filter(|_| is_link_up(source, report));
-    let idle_s = up.map(|report| (now_ms.saturating_sub(report.last_io_ms) / 1000).to_string());
-    let received = up.map_or(0, |report| report.offset_received);
-    let is_loading = position.phase == Phase::Loading;
+    let up = status.filter(|_| is_link_up(source, status));
+    let idle_s = up.map(|status| (now_ms.saturating_sub(status.last_io_ms) / 1000).to_string());
+    let received = up.map_or(0, |status| status.offset_received);
+    let is_loading = position.phase == SourcePhase::Loading;
     let fields = [
         ("role", "slave".into()),
         ("master_host", redact(&source.host).into_owned()),
         ("master_port", source.port.to_string()),
-        ("master_link_status", link_status(source, report)),
+        ("master_link_status", link_status(source, status)),
         ("master_last_io_seconds_ago", idle_s.unwrap_or("-1".into())),
         ("master_sync_in_progress", u8::from(is_loading).to_string()),
         (
@@ -99,7 +106,7 @@ pub fn replica_fields(source: &Source, report: Option<&SourceLinkStatus>, now_ms
             received.max(position.offset).to_string(),
         ),
         ("slave_repl_offset", position.offset.to_string()),
-        // A Sentinel must not promote it.
+        // Priority 0 keeps a Sentinel from promoting this node.
         ("slave_priority", "0".into()),
         ("slave_read_only", "1".into()),
     ];
@@ -107,10 +114,10 @@ pub fn replica_fields(source: &Source, report: Option<&SourceLinkStatus>, now_ms
 }
 
 /// `ROLE` on a leader that replicates from a source.
-pub fn replica_role(source: &Source, report: Option<&SourceLinkStatus>) -> Reply<'static> {
+pub fn replica_role(source: &Source, status: Option<&SourceLinkStatus>) -> Reply<'static> {
     let (state, offset) = match source.position.phase {
-        _ if is_link_up(source, report) => ("connected", source.position.offset as i64),
-        Phase::Loading => ("sync", -1),
+        _ if is_link_up(source, status) => ("connected", source.position.offset as i64),
+        SourcePhase::Loading => ("sync", -1),
         _ => ("connect", -1),
     };
     Reply::Array(vec![

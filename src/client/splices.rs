@@ -44,11 +44,10 @@ impl Splices {
         mut skipped: usize,
     ) -> impl Iterator<Item = &'s [u8]> {
         let mut start = 0;
-        let spliced = self
-            .values
-            .iter()
-            .flat_map(move |(at, value)| [&out[std::mem::replace(&mut start, *at)..*at], value]);
-        let last = &out[self.values.last().map_or(0, |(at, _)| *at)..];
+        let spliced = self.values.iter().flat_map(move |(offset, value)| {
+            [&out[std::mem::replace(&mut start, *offset)..*offset], value]
+        });
+        let last = &out[self.values.last().map_or(0, |(offset, _)| *offset)..];
         spliced.chain([last]).filter_map(move |slice| {
             let dropped = skipped.min(slice.len());
             skipped -= dropped;

@@ -21,7 +21,7 @@ pub struct ClientView<'v> {
 
 impl Client {
     /// The client's `CLIENT LIST` line, with placeholders for the socket's fields.
-    pub fn line(&self) -> String {
+    pub fn client_list_line(&self) -> String {
         let view = ClientView {
             id: 0,
             session: &self.session,
@@ -30,19 +30,21 @@ impl Client {
             output_bytes: self.out.len(),
             is_blocked: self.is_blocked(),
         };
-        view.line(clock::now_ms()).trim_end().to_string()
+        view.client_list_line(clock::now_ms())
+            .trim_end()
+            .to_string()
     }
 }
 
 impl ClientView<'_> {
     /// The line of `CLIENT LIST`, in Redis' field names.
-    pub fn line(&self, now_ms: u64) -> String {
+    pub fn client_list_line(&self, now_ms: u64) -> String {
         let session = self.session;
         let age_s = |since_ms: u64| now_ms.saturating_sub(since_ms) / 1000;
         let queued = session
             .transaction
             .as_ref()
-            .map_or(-1, |one| one.queued.len() as i64);
+            .map_or(-1, |transaction| transaction.queued.len() as i64);
         let text = |bytes: &[u8]| escape::field(&String::from_utf8_lossy(bytes)).into_owned();
         format!(
             "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub={} psub={} \
@@ -63,7 +65,10 @@ impl ClientView<'_> {
             session.subscriptions.shard_channels,
             session.watched.len(),
             self.input_bytes,
-            session.transaction.as_ref().map_or(0, |one| one.bytes),
+            session
+                .transaction
+                .as_ref()
+                .map_or(0, |transaction| transaction.queued_bytes),
             self.output_bytes,
             self.input_bytes + self.output_bytes,
             if session.last_command.is_empty() {
@@ -93,9 +98,9 @@ impl ClientView<'_> {
             (self.session.transaction.is_some(), 'x'),
             (self.is_blocked, 'b'),
             (tracking.is_on(), 't'),
-            (tracking.is_broken, 'R'),
+            (tracking.is_redirect_broken, 'R'),
             (tracking.mode() == TrackingMode::Broadcast, 'B'),
-            (self.session.is_local, 'U'),
+            (self.session.is_unix_socket, 'U'),
         ];
         let flags: String = letters
             .into_iter()

@@ -7,7 +7,7 @@ use crate::catalog::version;
 use crate::data::acl::Permission;
 use crate::net::resp::Args;
 
-use super::families::string::compares;
+use super::families::string::has_comparison;
 use super::spec::Spec;
 
 /// What a command does to one of its keys.
@@ -41,7 +41,7 @@ const DELETE: Access = access("RW", &["delete"]);
 const UPDATE_DELETE: Access = access("RW", &["update", "delete"]);
 /// Removes part of the value and returns it.
 const POP: Access = access("RW", &["access", "delete"]);
-/// Writes over the value.
+/// Overwrites the value.
 const OVERWRITE: Access = access("OW", &["update"]);
 /// Creates a key that did not exist.
 const CREATE: Access = access("OW", &["insert"]);
@@ -209,21 +209,24 @@ const OVERRIDES: &[(&[&str], Access, Option<Access>)] = &[
 
 impl Access {
     /// The access of `spec` to its first key, and to its other keys.
-    pub fn of(spec: &Spec) -> (Access, Access) {
+    pub fn for_command(spec: &Spec) -> (Access, Access) {
         let (first, rest) = OVERRIDES
             .iter()
             .find(|(names, _, _)| names.contains(&spec.name))
-            .map_or_else(|| (Self::by_flags(spec), None), |entry| (entry.1, entry.2));
+            .map_or_else(
+                || (Self::from_flags(spec), None),
+                |entry| (entry.1, entry.2),
+            );
         (first, rest.unwrap_or(first))
     }
 
-    /// [`Access::of`] for one request, with option-dependent access resolved.
-    pub fn of_request(spec: &Spec, args: Args<'_>) -> (Access, Access) {
-        let (first, rest) = Self::of(spec);
-        if !first.varies() {
+    /// Like [`Access::for_command`], but resolves access that depends on the request's options.
+    pub fn for_request(spec: &Spec, args: Args<'_>) -> (Access, Access) {
+        let (first, rest) = Self::for_command(spec);
+        if !first.depends_on_options() {
             return (first, rest);
         }
-        let has = |word: &str| (2..args.len()).any(|at| args.is(at, word));
+        let has = |word: &str| (2..args.len()).any(|index| args.is(index, word));
         let resolved = match spec.name {
             "bitfield" if has("set") || has("incrby") => MODIFY,
             "bitfield" => READ,
@@ -235,12 +238,16 @@ impl Access {
         (resolved, resolved)
     }
 
-    /// As [`Access::of_request`], for `COMMAND GETKEYSANDFLAGS` at a cluster version. It needs the
-    /// same permissions.
-    pub(super) fn reported(spec: &Spec, args: Args<'_>, version: u16) -> (Access, Access) {
-        match Self::of_request(spec, args) {
+    /// The access that `COMMAND GETKEYSANDFLAGS` reports at a cluster version. Where it differs from
+    /// [`Access::for_request`], the required ACL permissions are still the same.
+    pub(super) fn for_getkeysandflags(
+        spec: &Spec,
+        args: Args<'_>,
+        version: u16,
+    ) -> (Access, Access) {
+        match Self::for_request(spec, args) {
             (OVERWRITE, _)
-                if spec.name == "set" && version >= version::SECOND && compares(args) =>
+                if spec.name == "set" && version >= version::SECOND && has_comparison(args) =>
             {
                 (UPDATE, UPDATE)
             }
@@ -248,7 +255,7 @@ impl Access {
         }
     }
 
-    fn by_flags(spec: &Spec) -> Access {
+    fn from_flags(spec: &Spec) -> Access {
         if spec.writes() { MODIFY } else { READ }
     }
 
@@ -273,7 +280,7 @@ impl Access {
     }
 
     /// Whether the access depends on the request's options.
-    pub fn varies(self) -> bool {
+    pub fn depends_on_options(self) -> bool {
         self == VARIABLE || self == VARIABLE_DELETE
     }
 

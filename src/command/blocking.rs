@@ -1,6 +1,6 @@
 //! The interface between blocking commands and the wait queues.
 //!
-//! A command can block if its spec has [`Spec::waits`](super::Spec::waits) and the `BLOCKING` flag. Its family
+//! A command can block if its spec has [`Spec::blocking`](super::Spec::blocking) and the `BLOCKING` flag. Its family
 //! provides:
 //! - **a non-blocking handler.** If it finds no data it returns null, which is also the reply in a transaction or
 //!   script, and changes at most bookkeeping state ([`BlockingSpec::writes_when_empty`]). It validates all arguments,
@@ -23,13 +23,14 @@ pub struct BlockingSpec {
     /// A request's timeout in ms; 0 means no limit. `None` if the request does not block (`XREAD` without `BLOCK`).
     /// Called only for requests that the handler accepted.
     pub timeout_ms: fn(Args<'_>) -> Option<u64>,
-    /// How many of the request's keys it waits on, counted from the first.
-    pub keys: usize,
-    /// The most waiters of the named queue that a key's value (`None` if deleted) can unblock. No more are retried.
-    pub serves: fn(Option<ValueRef<'_>>, &[u8]) -> usize,
+    /// The number of leading keys that a request waits on.
+    pub key_count: usize,
+    /// The maximum number of waiters in the named queue that a key's value (`None` if deleted) can unblock. Only that
+    /// many are retried.
+    pub max_unblocked: fn(Option<ValueRef<'_>>, &[u8]) -> usize,
     /// The name of the queue in which a request waits. Requests that do not compete for the same data use different
     /// queues.
-    pub queue: fn(Args<'_>) -> Vec<u8>,
+    pub queue_name: fn(Args<'_>) -> Vec<u8>,
     /// Whether a request that finds no data still changes state, and so always goes through the log. Otherwise a
     /// repeated request may run as a read.
     pub writes_when_empty: bool,
@@ -49,8 +50,8 @@ pub type QueueErrorFn = fn(Option<ValueRef<'_>>, &[u8], &[u8]) -> Option<Error>;
 /// A consumer's wait also ends when its group is deleted, and when a pending entry has been idle for long enough.
 #[derive(Debug)]
 pub struct GroupReader {
-    /// The error for a queue's waiters, given the value, the key and the queue's name. It is their reply even if the
-    /// group exists again when they are retried and find nothing.
+    /// Returns the error for a queue's waiters, given the value, the key and the queue's name. A waiter whose retry
+    /// finds no data gets this error, even if the group has been recreated meanwhile.
     pub error: QueueErrorFn,
     /// When to retry a request even if its keys do not change, in Unix ms.
     pub retry_at_ms: fn(&Context<'_>, Args<'_>) -> Option<u64>,

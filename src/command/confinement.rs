@@ -1,23 +1,23 @@
 //! Whether a script is confined to the slot of its keys, so that it needs only that shard.
 //!
-//! With `script-undeclared-keys slot` or `no`, every script is. With `yes`, a script is if its code proves it: each
-//! call names a fixed command and takes the keys from `KEYS` ([`lua::calls_of`]). Such a script gives the same
-//! result on one shard as on all, so the proof is local to a node and not part of the log.
+//! With `script-undeclared-keys slot` or `no`, every script is confined. With `yes`, a script is confined only if
+//! static analysis ([`lua::find_call_sites`]) proves that each call names a fixed command and takes its keys from `KEYS`. Such
+//! a script gives the same result on one shard as on all, so the analysis is local to a node and is not logged.
 
 use std::sync::Arc;
 
 use foldhash::HashMap;
 
-use crate::base::limits::{SCRIPT_ANALYSED_BYTES_MAX, SCRIPT_PROOFS_MAX};
+use crate::base::limits::{SCRIPT_ANALYSED_BYTES_MAX, SCRIPT_ANALYSES_CACHED_MAX};
 use crate::base::slot::slot_of;
-use crate::catalog::{Catalog, Undeclared};
+use crate::catalog::{Catalog, UndeclaredKeys};
 use crate::command::lua::{self, CallSite};
 use crate::net::resp::{Args, parse_int};
 
 use super::families::script::limits;
 use super::families::script::scripts::Sha;
 use super::spec::{Keys, Spec};
-use super::split::Split;
+use super::split::ShardSplit;
 use super::table::by_name;
 
 /// Identifies the code that a request runs.
@@ -30,69 +30,70 @@ pub enum ScriptName {
 impl ScriptName {
     /// The code that an `EVAL`, `EVALSHA` or `FCALL` runs, and the slot of its keys: 0 without keys. `None` for another
     /// command, for a malformed one, and for keys of several slots.
-    pub fn of(spec: &Spec, args: Args<'_>) -> Option<(ScriptName, u16)> {
+    pub fn from_request(spec: &Spec, args: Args<'_>) -> Option<(ScriptName, u16)> {
         let name = match spec.name {
-            "eval" | "eval_ro" => ScriptName::Script(Sha::of(args.at(1)?)),
-            "evalsha" | "evalsha_ro" => ScriptName::Script(Sha::parse(args.at(1)?)?),
+            "eval" | "eval_ro" => ScriptName::Script(Sha::from_body(args.try_get(1)?)),
+            "evalsha" | "evalsha_ro" => ScriptName::Script(Sha::parse(args.try_get(1)?)?),
             "fcall" | "fcall_ro" => ScriptName::Function,
             _ => return None,
         };
-        let count = usize::try_from(parse_int(args.at(2)?)?).ok()?;
+        let count = usize::try_from(parse_int(args.try_get(2)?)?).ok()?;
         let mut slots = args.iter_from(3).take(count).map(slot_of);
         let slot = slots.next().unwrap_or(0);
         slots.all(|other| other == slot).then_some((name, slot))
     }
 }
 
-/// One shard's cache of verdicts.
+/// A per-shard cache of which scripts are confined.
 #[derive(Default)]
-pub struct Confinement {
-    proofs: HashMap<Sha, bool>,
-    last: Option<(Arc<Catalog>, ScriptName, bool)>,
+pub struct ConfinementCache {
+    analysis_results: HashMap<Sha, bool>,
+    last_result: Option<(Arc<Catalog>, ScriptName, bool)>,
 }
 
-impl Confinement {
+impl ConfinementCache {
     /// Whether the script touches only the slot of its keys at the log position of `catalog`. The same on every shard.
     #[inline]
-    pub fn holds(&mut self, catalog: &Arc<Catalog>, name: &ScriptName) -> bool {
-        if let Some((known, last, holds)) = &self.last
-            && Arc::ptr_eq(known, catalog)
+    pub fn is_confined(&mut self, catalog: &Arc<Catalog>, name: &ScriptName) -> bool {
+        if let Some((cached_catalog, last, is_confined)) = &self.last_result
+            && Arc::ptr_eq(cached_catalog, catalog)
             && last == name
         {
-            return *holds;
+            return *is_confined;
         }
-        let holds = self.decide(catalog, name);
-        self.last = Some((catalog.clone(), *name, holds));
-        holds
+        let is_confined = self.compute_is_confined(catalog, name);
+        self.last_result = Some((catalog.clone(), *name, is_confined));
+        is_confined
     }
 
-    fn decide(&mut self, catalog: &Catalog, name: &ScriptName) -> bool {
-        let is_enforced = catalog.undeclared_keys() != Undeclared::All;
+    fn compute_is_confined(&mut self, catalog: &Catalog, name: &ScriptName) -> bool {
+        let is_enforced = catalog.undeclared_keys() != UndeclaredKeys::All;
         let ScriptName::Script(sha) = name else {
             return is_enforced;
         };
-        // A new script is added to every shard's catalog.
+        // An uncached script needs all shards, since running it adds it to every shard's catalog.
         let Some(script) = catalog.script(sha.as_bytes()) else {
             return false;
         };
-        if self.proofs.len() >= SCRIPT_PROOFS_MAX {
-            self.proofs.clear();
+        if self.analysis_results.len() >= SCRIPT_ANALYSES_CACHED_MAX {
+            self.analysis_results.clear();
         }
-        let prove = || is_proven(script.body, limits(catalog).version);
-        is_enforced || *self.proofs.entry(*sha).or_insert_with(prove)
+        let prove = || is_provably_confined(script.body, limits(catalog).version);
+        is_enforced || *self.analysis_results.entry(*sha).or_insert_with(prove)
     }
 }
 
-fn is_proven(source: &[u8], version: lua::Version) -> bool {
+fn is_provably_confined(source: &[u8], version: lua::Version) -> bool {
     source.len() <= SCRIPT_ANALYSED_BYTES_MAX
-        && lua::calls_of(source, version).is_some_and(|calls| calls.iter().all(uses_declared_keys))
+        && lua::find_call_sites(source, version)
+            .is_some_and(|calls| calls.iter().all(uses_declared_keys))
 }
 
 fn uses_declared_keys(call: &CallSite) -> bool {
     let Some(spec) = by_name(&call.command).filter(|spec| spec.subcommands.is_empty()) else {
         return false;
     };
-    // Not `PUBLISH`: the messages of a connection's scripts must stay in order.
+    // `PUBLISH` is excluded, because the messages from one connection's scripts must stay in order.
     if matches!(spec.name, "time" | "ping" | "echo") {
         return true;
     }
@@ -101,25 +102,25 @@ fn uses_declared_keys(call: &CallSite) -> bool {
     };
     let count = call.is_key.len() as i32;
     let uses_other_database = matches!(spec.name, "copy" | "move");
-    let has_unknown_keys = call.has_more && !(0..count).contains(&last);
+    let has_unknown_keys = call.is_variadic && !(0..count).contains(&last);
     let end = if last < 0 {
         count + last
     } else {
         last.min(count - 1)
     };
     let mut keys = (first..=end).step_by(step as usize);
-    Split::is_independent(spec)
+    ShardSplit::is_independent(spec)
         && !uses_other_database
         && !has_unknown_keys
-        && keys.all(|at| call.is_key[at as usize])
+        && keys.all(|index| call.is_key[index as usize])
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn proven(source: &str) -> bool {
-        is_proven(source.as_bytes(), lua::Version::V2)
+    fn is_confined(source: &str) -> bool {
+        is_provably_confined(source.as_bytes(), lua::Version::V2)
     }
 
     #[test]
@@ -136,7 +137,7 @@ mod tests {
             "local t = redis.call('time') redis.call('zadd', KEYS[1], t[1], cjson.encode({a = KEYS[1]}))",
             "for _, v in ipairs(ARGV) do redis.call('rpush', KEYS[1], v) end",
         ] {
-            assert!(proven(source), "{source}");
+            assert!(is_confined(source), "{source}");
         }
     }
 
@@ -188,7 +189,7 @@ mod tests {
              end g() return f()",
             "return (",
         ] {
-            assert!(!proven(source), "{source}");
+            assert!(!is_confined(source), "{source}");
         }
     }
 }

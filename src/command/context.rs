@@ -23,7 +23,7 @@ impl Rng {
     }
 
     /// The next number (SplitMix64, Steele et al., OOPSLA 2014).
-    pub fn number(&mut self) -> u64 {
+    pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -33,16 +33,16 @@ impl Rng {
 
     /// A number in `0..bound`; `bound` is at least 1.
     pub fn below(&mut self, bound: usize) -> usize {
-        ((self.number() as u128 * bound.max(1) as u128) >> 64) as usize
+        ((self.next_u64() as u128 * bound.max(1) as u128) >> 64) as usize
     }
 }
 
 /// The keyspace as one command sees it.
 pub struct Context<'c> {
     pub keyspace: &'c mut Keyspace,
-    /// For a command that may touch any key: all keyspaces, indexed by shard, with a placeholder for this one.
-    /// Otherwise empty.
-    pub others: &'c mut [Keyspace],
+    /// For a command that may touch any key: the keyspaces of all shards, by shard index, with a placeholder at this
+    /// shard's index. Empty for other commands.
+    pub other_keyspaces: &'c mut [Keyspace],
     /// The catalog at this log position.
     pub catalog: &'c Catalog,
     /// The new catalog, if the command changes it ([`Context::change_catalog`]).
@@ -61,12 +61,12 @@ pub struct Context<'c> {
     /// The mutation's log position, which becomes the version of every key that it changes.
     pub version: u64,
     pub rng: &'c mut Rng,
-    /// This keyspace's shard and how many there are, for cursors.
+    /// This keyspace's shard index. `SCAN` cursors encode it together with `shard_count`.
     pub shard: usize,
-    pub shards: usize,
+    pub shard_count: usize,
     /// Whether the client uses RESP3, in which some replies have a different structure.
     pub resp3: bool,
-    /// Whether memory was full when the command was admitted. If so, a script's calls may not use more.
+    /// Whether `maxmemory` was reached when the command was admitted. If so, a script's calls may not allocate more.
     pub is_memory_full: bool,
     /// Whether release 1d47c92 logged the command: it must replay to its old result ([`crate::base::legacy`]).
     pub is_legacy: bool,
@@ -101,12 +101,12 @@ impl Context<'_> {
         self.keyspace.db(self.db)
     }
 
-    /// Prefetches the next keys of a multi-key command that has reached key `number`, counted from 0. Every `step`th
+    /// Prefetches the next keys of a multi-key command that has reached `key_index`, counted from 0. Every `step`th
     /// argument is a key.
     #[inline]
-    pub fn prefetch(&self, args: Args<'_>, number: usize, step: usize) {
-        let first = 1 + number * step;
-        if number.is_multiple_of(PREFETCH_BATCH) && args.len() > first + 2 * step {
+    pub fn prefetch(&self, args: Args<'_>, key_index: usize, step: usize) {
+        let first = 1 + key_index * step;
+        if key_index.is_multiple_of(PREFETCH_BATCH) && args.len() > first + 2 * step {
             let keys = args.iter_from(first).step_by(step);
             self.keyspace.prefetch(keys.map(|key| (self.db as u8, key)));
         }
@@ -123,7 +123,7 @@ impl Context<'_> {
     pub fn write_handle_of(&mut self, db: usize) -> WriteHandle<'_> {
         let database = self.keyspace.db_mut(db);
         WriteHandle::new(database, self.sink, db, self.expiry_cutoff_ms, self.version)
-            .legacy(self.is_legacy)
+            .with_legacy_versions(self.is_legacy)
     }
 
     /// Whether the command came from the replication source.
@@ -133,7 +133,7 @@ impl Context<'_> {
 
     /// Whether the cluster version is at least `version` at this log position.
     #[inline]
-    pub fn since(&self, version: u16) -> bool {
+    pub fn version_at_least(&self, version: u16) -> bool {
         self.catalog.version() >= version
     }
 
@@ -146,7 +146,7 @@ impl Context<'_> {
     /// borrowed all keyspaces; the other shards are then notified.
     ///
     /// # Errors
-    /// This build does not recognize the rows. Nothing is changed.
+    /// This build does not recognize the change's catalog rows. The catalog is left unchanged.
     pub fn change_catalog(&mut self, change: Change) -> Result<(), Error> {
         let mut next = self.latest_catalog().clone();
         next.apply_change(change)
@@ -159,7 +159,7 @@ impl Context<'_> {
     pub fn fork_rng(&mut self) -> Rng {
         match self.is_legacy {
             true => self.rng.clone(),
-            false => Rng::new(self.rng.number()),
+            false => Rng::new(self.rng.next_u64()),
         }
     }
 
@@ -187,13 +187,13 @@ impl Context<'_> {
     /// `WRONGTYPE` when the key holds another type.
     #[inline]
     pub fn read<K: Structure>(&self, key: &[u8]) -> Result<Option<&K>, Error> {
-        of_kind(self.entry(key))
+        as_structure(self.entry(key))
     }
 
     /// [`Context::read`] without counting a hit or miss ([`Context::peek_entry`]).
     #[inline]
     pub fn peek<K: Structure>(&self, key: &[u8]) -> Result<Option<&K>, Error> {
-        of_kind(self.peek_entry(key))
+        as_structure(self.peek_entry(key))
     }
 
     /// The string at `key`, or `None` if the key is missing.
@@ -202,13 +202,13 @@ impl Context<'_> {
     /// `WRONGTYPE` when the key holds another type.
     #[inline]
     pub fn read_string(&self, key: &[u8]) -> Result<Option<StringRef<'_>>, Error> {
-        string_of(self.entry(key))
+        as_string(self.entry(key))
     }
 
     /// [`Context::read_string`] without counting a hit or miss.
     #[inline]
     pub fn peek_string(&self, key: &[u8]) -> Result<Option<StringRef<'_>>, Error> {
-        string_of(self.peek_entry(key))
+        as_string(self.peek_entry(key))
     }
 
     /// The structure at `key`, marked as changed, or `None` if the key is missing. Check with [`Context::peek`] first
@@ -289,11 +289,11 @@ impl Context<'_> {
     }
 
     /// [`Context::entry`] for a key on any shard, such as one that the command computes while it runs.
-    pub fn entry_anywhere(&self, key: &[u8]) -> Option<EntryRef<'_>> {
+    pub fn entry_on_any_shard(&self, key: &[u8]) -> Option<EntryRef<'_>> {
         let shard = self.shard_of(key);
         let keyspace = match shard == self.shard {
             true => &*self.keyspace,
-            false => &self.others[shard],
+            false => &self.other_keyspaces[shard],
         };
         keyspace.db(self.db).get(key, self.expiry_cutoff_ms)
     }
@@ -303,50 +303,50 @@ impl Context<'_> {
         let shard = self.shard_of(key);
         let keyspace = match shard == self.shard {
             true => &*self.keyspace,
-            false => &self.others[shard],
+            false => &self.other_keyspaces[shard],
         };
         keyspace.db(db.into()).peek(key, 0)
     }
 
-    /// Runs `act` on the shard that owns `key`, to change or create the key.
-    pub fn on_shard_of<R>(&mut self, key: &[u8], act: impl FnOnce(&mut Context<'_>) -> R) -> R {
-        self.on_shard(self.shard_of(key), act)
+    /// Runs `action` on the shard that owns `key`, to change or create the key.
+    pub fn on_shard_of<R>(&mut self, key: &[u8], action: impl FnOnce(&mut Context<'_>) -> R) -> R {
+        self.on_shard(self.shard_of(key), action)
     }
 
-    /// Runs `act` with a shard's keyspace: this one, or a borrowed one.
+    /// Runs `action` on the keyspace of `shard`, which is this shard or one in `other_keyspaces`.
     pub(super) fn on_shard<R>(
         &mut self,
         shard: usize,
-        act: impl FnOnce(&mut Context<'_>) -> R,
+        action: impl FnOnce(&mut Context<'_>) -> R,
     ) -> R {
         if shard == self.shard {
-            return act(self);
+            return action(self);
         }
         let original = self.shard;
         self.switch_shard(shard);
-        let result = act(self);
+        let result = action(self);
         self.switch_shard(original);
         result
     }
 
-    /// Makes another shard's keyspace the current one, and puts this one back into `others`. O(1).
+    /// Makes another shard's keyspace the current one, and puts this one back into `other_keyspaces`. O(1).
     fn switch_shard(&mut self, shard: usize) {
-        std::mem::swap(self.keyspace, &mut self.others[shard]);
-        self.others.swap(shard, self.shard);
+        std::mem::swap(self.keyspace, &mut self.other_keyspaces[shard]);
+        self.other_keyspaces.swap(shard, self.shard);
         self.shard = shard;
     }
 
-    /// The shard that owns a key, or this shard if no others are borrowed.
+    /// The shard that owns a key, or this shard if `other_keyspaces` is empty.
     fn shard_of(&self, key: &[u8]) -> usize {
-        match self.others {
+        match self.other_keyspaces {
             [] => self.shard,
-            _ => shard_of(slot_of(key), self.shards),
+            _ => shard_of(slot_of(key), self.shard_count),
         }
     }
 }
 
 #[inline]
-fn of_kind<K: Structure>(entry: Option<EntryRef<'_>>) -> Result<Option<&K>, Error> {
+fn as_structure<K: Structure>(entry: Option<EntryRef<'_>>) -> Result<Option<&K>, Error> {
     match entry {
         None => Ok(None),
         Some(entry) => entry.read().map(Some).ok_or(Error::WRONG_TYPE),
@@ -354,7 +354,7 @@ fn of_kind<K: Structure>(entry: Option<EntryRef<'_>>) -> Result<Option<&K>, Erro
 }
 
 #[inline]
-fn string_of(entry: Option<EntryRef<'_>>) -> Result<Option<StringRef<'_>>, Error> {
+fn as_string(entry: Option<EntryRef<'_>>) -> Result<Option<StringRef<'_>>, Error> {
     match entry {
         None => Ok(None),
         Some(entry) => entry.string().map(Some).ok_or(Error::WRONG_TYPE),

@@ -1,8 +1,8 @@
 //! Custom commands, registered by an embedding application.
 //!
-//! They join the command table with process-local ids. In the log, one of two placeholder commands carries
-//! each ([`write()`]), with its name as the first argument: nodes agree on names, not ids. Like scripts, they
-//! run on every replica when their entry is applied.
+//! Custom commands get process-local ids in the command table. Nodes agree only on their names, so the log wraps each
+//! in one of two placeholder commands ([`encode_command`]), with the name as the first argument. Like scripts, custom
+//! commands run on every replica when their entry is applied.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -29,11 +29,11 @@ const READ_ID: u16 = 761;
 /// The id of the first custom command.
 pub(super) const FIRST_ID: u16 = 800;
 
-/// The most custom commands: ACL permissions cover only ids below `IDS_MAX`.
+/// The maximum number of custom commands, since ACL permissions cover only ids below `IDS_MAX`.
 const COUNT_MAX: usize = IDS_MAX - FIRST_ID as usize;
 
 /// A custom command's access to the data.
-pub trait Replica {
+pub trait CommandContext {
     /// Runs a command at this log position. A failure is returned as [`Reply::Error`].
     fn call(&mut self, args: Args<'_>) -> Reply<'static>;
 
@@ -41,13 +41,17 @@ pub trait Replica {
     ///
     /// # Errors
     /// The key holds a built-in type, or the command may not access it.
-    fn look(&mut self, key: &[u8], visit: &mut dyn FnMut(Option<&Custom>)) -> Result<(), Error>;
+    fn read_value(
+        &mut self,
+        key: &[u8],
+        visit: &mut dyn FnMut(Option<&Custom>),
+    ) -> Result<(), Error>;
 
     /// Changes the custom value at `key`. A missing key is created with `create`.
     ///
     /// # Errors
     /// The key holds another type, or the command may not change it.
-    fn change(
+    fn update_value(
         &mut self,
         key: &[u8],
         custom_type: &'static CustomType,
@@ -63,44 +67,46 @@ pub trait Replica {
 }
 
 /// A custom command's handler; argument 0 is the name. It must be deterministic: a function of the arguments and of the
-/// results from [`Replica`].
-pub type Function = Box<dyn Fn(&mut dyn Replica, Args<'_>) -> Outcome<'static> + Send + Sync>;
+/// results from [`CommandContext`].
+pub type CustomHandler =
+    Box<dyn Fn(&mut dyn CommandContext, Args<'_>) -> Outcome<'static> + Send + Sync>;
 
-struct Registered {
+struct CustomCommand {
     spec: &'static Spec,
-    function: Function,
+    callback: CustomHandler,
 }
 
 /// The commands registered so far; `None` once the command table is built.
-static REGISTERED: Mutex<Option<Vec<(Spec, Function)>>> = Mutex::new(Some(Vec::new()));
+static REGISTRATIONS: Mutex<Option<Vec<(Spec, CustomHandler)>>> = Mutex::new(Some(Vec::new()));
 
 /// The custom commands, sorted by name.
-static ALL: LazyLock<Vec<Registered>> = LazyLock::new(|| {
-    let mut registered = REGISTERED.lock();
+static COMMANDS: LazyLock<Vec<CustomCommand>> = LazyLock::new(|| {
+    let mut registered = REGISTRATIONS.lock();
     let mut all = registered.take().unwrap_or_default();
     all.sort_by_key(|(spec, _)| spec.name);
     let numbered = (FIRST_ID..).zip(all);
-    let custom = numbered.map(|(id, (spec, function))| Registered {
+    let custom = numbered.map(|(id, (spec, callback))| CustomCommand {
         spec: Box::leak(Box::new(Spec { id, ..spec })),
-        function,
+        callback,
     });
     custom.collect()
 });
 
 /// The registered commands. Calling this closes registration.
 pub(super) fn specs() -> impl Iterator<Item = &'static Spec> {
-    ALL.iter().map(|custom| custom.spec)
+    COMMANDS.iter().map(|custom| custom.spec)
 }
 
 /// Registers a command in this process. Its id is assigned when the table is built.
 ///
 /// # Errors
 /// The table is already built, is full, or has a custom command of this name.
-pub fn register(spec: Spec, function: Function) -> Result<(), String> {
-    let mut registered = REGISTERED.lock();
+pub fn register(spec: Spec, callback: CustomHandler) -> Result<(), String> {
+    let mut registered = REGISTRATIONS.lock();
     let Some(all) = &mut *registered else {
-        let text = "is registered too late: register it before the process starts its first node";
-        return Err(format!("the command '{}' {text}", spec.name));
+        let message =
+            "is registered too late: register it before the process starts its first node";
+        return Err(format!("the command '{}' {message}", spec.name));
     };
     if all.iter().any(|(other, _)| other.name == spec.name) {
         return Err(format!("duplicate command '{}'", spec.name));
@@ -110,7 +116,7 @@ pub fn register(spec: Spec, function: Function) -> Result<(), String> {
             "an application can register at most {COUNT_MAX} commands"
         ));
     }
-    all.push((spec, function));
+    all.push((spec, callback));
     Ok(())
 }
 
@@ -122,9 +128,9 @@ pub fn is_reserved(name: &str) -> bool {
         || matches!(name, "failover" | "migrate")
 }
 
-fn by_name(name: &[u8]) -> Option<&'static Registered> {
-    let at = ALL.binary_search_by(|custom| custom.spec.name.as_bytes().cmp(name));
-    at.ok().map(|at| &ALL[at])
+fn by_name(name: &[u8]) -> Option<&'static CustomCommand> {
+    let index = COMMANDS.binary_search_by(|custom| custom.spec.name.as_bytes().cmp(name));
+    index.ok().map(|index| &COMMANDS[index])
 }
 
 /// Encodes a custom command, as [`mutation::write`] does a built-in one.
@@ -138,11 +144,11 @@ fn write_custom(out: &mut Vec<u8>, spec: &Spec, slot: u16, db: u8, args: Args<'_
 
 /// Encodes a client's command, built-in or custom: see [`mutation::write`].
 #[inline]
-pub fn write(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, args: Args<'_>) {
+pub fn encode_command(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, args: Args<'_>) {
     match id.checked_sub(FIRST_ID) {
         None if RESTORE_IDS.contains(&id) => write_restore(out, id, slot, db, args),
         None => mutation::write(out, id, slot, db, args),
-        Some(at) => write_custom(out, ALL[usize::from(at)].spec, slot, db, args),
+        Some(index) => write_custom(out, COMMANDS[usize::from(index)].spec, slot, db, args),
     }
 }
 
@@ -183,27 +189,29 @@ pub(super) fn run(
     inner: &mut dyn RunNested,
 ) -> Option<Outcome<'static>> {
     let (spec, args) = resolve_placeholder(spec, args);
-    let custom = ALL.get(usize::from(spec.id.checked_sub(FIRST_ID)?))?;
+    let custom = COMMANDS.get(usize::from(spec.id.checked_sub(FIRST_ID)?))?;
     let mut keys = Vec::new();
-    spec.each_key(args, |at| keys.push(args.get(at)));
+    spec.for_each_key(args, |index| keys.push(args.get(index)));
     let allowed = match spec.keys {
         Keys::None if context.catalog.is_partitioned() => AllowedKeys::Slots(Vec::new()),
         Keys::None => AllowedKeys::All(&[]),
         _ => AllowedKeys::Named(context.db as u8, &keys),
     };
-    let (now_ms, rng) = (context.now_ms, Rng::new(context.rng.number()));
-    let mut running = Invocation {
+    let (now_ms, rng) = (context.now_ms, Rng::new(context.rng.next_u64()));
+    let mut invocation = Invocation {
         calls: ScriptCalls::new(context, inner, args, allowed, !spec.writes(), false),
         command: (spec, args),
         now_ms,
         rng,
         in_engine: Cell::new(false),
     };
-    let result = catch_unwind(AssertUnwindSafe(|| (custom.function)(&mut running, args)));
+    let result = catch_unwind(AssertUnwindSafe(|| {
+        (custom.callback)(&mut invocation, args)
+    }));
     Some(match result {
         Ok(outcome) => outcome,
         // A panic in the engine may have left a change half done, so it stops the node.
-        Err(panic) if running.in_engine.get() => resume_unwind(panic),
+        Err(panic) if invocation.in_engine.get() => resume_unwind(panic),
         // A panic in the application leaves only completed changes, the same on every replica.
         Err(_) => Err(Error::new(format!(
             "ERR the command '{}' panicked: see the node's messages",
@@ -221,13 +229,13 @@ struct Invocation<'s, 'c> {
     in_engine: Cell<bool>,
 }
 
-impl Replica for Invocation<'_, '_> {
+impl CommandContext for Invocation<'_, '_> {
     fn call(&mut self, args: Args<'_>) -> Reply<'static> {
         // Unbounded recursion would crash every node, and again on each replay.
-        let named = args.at(0).and_then(table::by_name);
+        let named = args.try_get(0).and_then(table::by_name);
         if named.is_some_and(|spec| spec.id >= FIRST_ID) {
-            let text = "ERR a command of the application cannot call another one";
-            return Reply::Error(Error::fixed(text));
+            let message = "ERR a command of the application cannot call another one";
+            return Reply::Error(Error::fixed(message));
         }
         self.in_engine.set(true);
         let reply = self.calls.call(args, Protocol::Resp3);
@@ -235,21 +243,27 @@ impl Replica for Invocation<'_, '_> {
         reply
     }
 
-    fn look(&mut self, key: &[u8], visit: &mut dyn FnMut(Option<&Custom>)) -> Result<(), Error> {
+    fn read_value(
+        &mut self,
+        key: &[u8],
+        visit: &mut dyn FnMut(Option<&Custom>),
+    ) -> Result<(), Error> {
         let in_engine = &self.in_engine;
         in_engine.set(true);
-        let result = self.calls.at_key(self.command, key, false, |context| {
-            let custom = context.read::<Custom>(key)?;
-            in_engine.set(false);
-            visit(custom);
-            in_engine.set(true);
-            Ok(())
-        });
+        let result = self
+            .calls
+            .with_key_access(self.command, key, false, |context| {
+                let custom = context.read::<Custom>(key)?;
+                in_engine.set(false);
+                visit(custom);
+                in_engine.set(true);
+                Ok(())
+            });
         in_engine.set(false);
         result?
     }
 
-    fn change(
+    fn update_value(
         &mut self,
         key: &[u8],
         custom_type: &'static CustomType,
@@ -258,22 +272,25 @@ impl Replica for Invocation<'_, '_> {
     ) -> Result<(), Error> {
         let in_engine = &self.in_engine;
         in_engine.set(true);
-        let changed = self.calls.at_key(self.command, key, true, |context| {
-            let is_other = |custom: &Custom| custom.name() != custom_type.name;
-            let found = context.peek::<Custom>(key)?;
-            if found.is_some_and(is_other) {
-                return Err(Error::WRONG_TYPE);
-            }
-            // `create` is application code and may panic, so it runs before any change.
-            in_engine.set(false);
-            let created = found.is_none().then(create);
-            in_engine.set(true);
-            let mut custom = context.change_or_create(key, || created.unwrap_or_else(create))?;
-            in_engine.set(false);
-            change(&mut custom);
-            in_engine.set(true);
-            Ok(())
-        });
+        let changed = self
+            .calls
+            .with_key_access(self.command, key, true, |context| {
+                let is_other = |custom: &Custom| custom.name() != custom_type.name;
+                let found = context.peek::<Custom>(key)?;
+                if found.is_some_and(is_other) {
+                    return Err(Error::WRONG_TYPE);
+                }
+                // `create` is application code and may panic, so it runs before any change.
+                in_engine.set(false);
+                let created = found.is_none().then(create);
+                in_engine.set(true);
+                let mut custom =
+                    context.change_or_create(key, || created.unwrap_or_else(create))?;
+                in_engine.set(false);
+                change(&mut custom);
+                in_engine.set(true);
+                Ok(())
+            });
         in_engine.set(false);
         changed?
     }
@@ -283,20 +300,22 @@ impl Replica for Invocation<'_, '_> {
     }
 
     fn random(&mut self) -> u64 {
-        self.rng.number()
+        self.rng.next_u64()
     }
 }
 
-fn keys(args: Args<'_>, found: &mut Vec<usize>) -> KeyScope {
+fn find_keys(args: Args<'_>, found: &mut Vec<usize>) -> KeyScope {
     if let Some(custom) = by_name(args.get(1)) {
-        custom.spec.each_key(args.skip(1), |at| found.push(at + 1));
+        custom
+            .spec
+            .for_each_key(args.skip(1), |index| found.push(index + 1));
     }
     KeyScope::Named
 }
 
 const fn placeholder(id: u16, name: &'static str, flags: Flags) -> Spec {
     Spec {
-        keys: Keys::Custom(keys),
+        keys: Keys::Custom(find_keys),
         summary: "Carries a custom command in the log. Internal.",
         ..Spec::on_key(Group::Scripting, id, name, -2, flags)
     }

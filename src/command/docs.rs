@@ -17,7 +17,7 @@ pub(super) struct Docs {
     pub complexity: &'static str,
 }
 
-static VERSION_2: LazyLock<HashMap<&str, Docs>> = LazyLock::new(|| {
+static VERSION_2_DOCS: LazyLock<HashMap<&str, Docs>> = LazyLock::new(|| {
     let parse = |line: &'static str| {
         let (name, rest) = line.split_once('\t')?;
         let (summary, complexity) = rest.split_once('\t')?;
@@ -36,9 +36,9 @@ static VERSION_2: LazyLock<HashMap<&str, Docs>> = LazyLock::new(|| {
 });
 
 impl Docs {
-    pub fn of(spec: &Spec, version: u16) -> Docs {
+    pub fn for_version(spec: &Spec, version: u16) -> Docs {
         if version < version::THIRD
-            && let Some(docs) = VERSION_2.get(spec.name)
+            && let Some(docs) = VERSION_2_DOCS.get(spec.name)
         {
             return *docs;
         }
@@ -52,13 +52,13 @@ impl Docs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::golden::grammar::request;
-    use crate::command::introspect::command_at;
+    use crate::command::golden::grammar::with_line_args;
+    use crate::command::introspect::command_at_version;
     use crate::net::resp::{Protocol, encode};
 
     #[test]
     fn released_versions_keep_their_texts() {
-        let mut names: Vec<&str> = VERSION_2.keys().copied().collect();
+        let mut names: Vec<&str> = VERSION_2_DOCS.keys().copied().collect();
         names.sort_unstable();
         let docs = format!("command docs {}", names.join(" "));
         for (version, checksum) in [
@@ -67,7 +67,7 @@ mod tests {
         ] {
             let mut bytes = Vec::new();
             for line in [docs.as_str(), "command help"] {
-                let reply = request(line, |args| command_at(args, version).unwrap());
+                let reply = with_line_args(line, |args| command_at_version(args, version).unwrap());
                 encode(&reply, Protocol::Resp2, &mut bytes);
             }
             assert_eq!(crc32fast::hash(&bytes), checksum, "version {version}");

@@ -3,23 +3,23 @@
 //! A script runs on every replica when its entry is applied, in the engine of `lua/`. Its result depends only on the
 //! entry and the state. The script cache is replicated too, so `EVALSHA` finds a script on any node.
 //!
-//! A script may touch undeclared keys, unless `script-undeclared-keys` forbids it ([`Undeclared`]). So all other shards
-//! wait at its log position ([`key_scope`]), unless its code proves it confined (`confinement.rs`). They also wait if
-//! `EVAL` carries a new script, which every shard must cache.
+//! A script may touch undeclared keys, unless `script-undeclared-keys` forbids it ([`UndeclaredKeys`]). All other shards
+//! therefore pause at its log position ([`key_scope`]), unless static analysis shows that it stays in one slot
+//! (`confinement.rs`). They also pause if `EVAL` carries a new script, which every shard must cache.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::base::key_version::Version;
-use crate::catalog::{Catalog, Undeclared, version};
+use crate::catalog::{Catalog, UndeclaredKeys, version};
 use crate::command::lua::{self, Input};
 use crate::net::resp::{Args, Error, Protocol, Reply, parse_int};
 
 use super::context::Context;
 use super::custom;
-use super::families::script::functions::flags_of;
+use super::families::script::functions::decode_flags;
 use super::families::script::limits;
 use super::families::script::scripts::Sha;
-use super::families::scripting::EVAL_RO;
+use super::families::scripting::EVAL_RO_ID;
 use super::replicaof::READ_ONLY;
 use super::script_calls::{AllowedKeys, RunNested, ScriptCalls};
 use super::spec::{Flags, KeyScope, Keys, Outcome, Spec};
@@ -27,19 +27,21 @@ use super::spec::{Flags, KeyScope, Keys, Outcome, Spec};
 const NO_SCRIPT: Error = Error::fixed("NOSCRIPT No matching script. Please use EVAL.");
 
 /// Index of the entry whose scripts do not run; 0 for none.
-static SKIPPED: AtomicU64 = AtomicU64::new(0);
+static SKIPPED_ENTRY_INDEX: AtomicU64 = AtomicU64::new(0);
 
 /// Makes the scripts in the entry at `index` return an error instead of running. This recovers from a script that
 /// crashes the process on every replay. All nodes must use the same index.
 pub fn skip_scripts_of(index: u64) {
-    SKIPPED.store(index, Ordering::Relaxed);
+    SKIPPED_ENTRY_INDEX.store(index, Ordering::Relaxed);
 }
 
 /// Whether an `EVAL` or `EVAL_RO` carries a script that is not cached. `EVAL_RO` cannot write, so the caller must cache
-/// its script with [`CACHE_SCRIPT`](super::families::scripting::CACHE_SCRIPT).
+/// its script with [`CACHE_SCRIPT_ID`](super::families::scripting::CACHE_SCRIPT_ID).
 pub fn has_uncached_script(catalog: &Catalog, spec: &Spec, args: Args<'_>) -> bool {
     matches!(spec.name, "eval" | "eval_ro")
-        && catalog.script(Sha::of(args.get(1)).as_bytes()).is_none()
+        && catalog
+            .script(Sha::from_body(args.get(1)).as_bytes())
+            .is_none()
 }
 
 /// Which undeclared keys a scripting command may touch.
@@ -47,16 +49,16 @@ pub(super) fn key_scope(catalog: &Catalog, spec: &Spec, args: Args<'_>) -> KeySc
     if let Some(scope) = custom::key_scope(spec, args) {
         return scope;
     }
-    // `SCRIPT`, `FUNCTION`
+    // `SCRIPT` and `FUNCTION` touch no keys.
     if matches!(spec.keys, Keys::None) {
         return KeyScope::Named;
     }
     match catalog.undeclared_keys() {
-        Undeclared::All => KeyScope::All,
+        UndeclaredKeys::All => KeyScope::All,
         // Every shard must cache the new script.
-        _ if spec.id != EVAL_RO && has_uncached_script(catalog, spec, args) => KeyScope::All,
-        Undeclared::Slot => KeyScope::Slot,
-        Undeclared::None => KeyScope::Named,
+        _ if spec.id != EVAL_RO_ID && has_uncached_script(catalog, spec, args) => KeyScope::All,
+        UndeclaredKeys::Slot => KeyScope::Slot,
+        UndeclaredKeys::None => KeyScope::Named,
     }
 }
 
@@ -71,7 +73,7 @@ pub(super) fn run(
     inner: &mut dyn RunNested,
 ) -> Outcome<'static> {
     let index = Version(context.version).index();
-    if index != 0 && index == SKIPPED.load(Ordering::Relaxed) {
+    if index != 0 && index == SKIPPED_ENTRY_INDEX.load(Ordering::Relaxed) {
         return Err(Error::fixed(
             "ERR script skipped: skip-scripts-of-entry names its log entry",
         ));
@@ -87,14 +89,14 @@ pub(super) fn run(
     let input = Input {
         keys,
         args: rest,
-        seed: context.rng.number(),
+        seed: context.rng.next_u64(),
         protocol: protocol(context),
         limits: limits(context.catalog),
     };
     // Keep the catalog that holds the script alive: the script's calls may replace it.
     let changed_catalog = context.changed_catalog.clone();
     let catalog = changed_catalog.as_deref().unwrap_or(context.catalog);
-    let allowed = AllowedKeys::of(catalog, context, keys);
+    let allowed = AllowedKeys::for_script(catalog, context, keys);
     tracing::debug!("running a script at entry {index}");
     if is_function {
         let found = catalog.function(args.get(1));
@@ -103,10 +105,15 @@ pub(super) fn run(
         let Some((name, library, source)) = found else {
             return Err(Error::fixed("ERR Function not found"));
         };
-        let function = source.functions.iter().find(|one| one.name == name);
-        let flags = function.map_or(Default::default(), |one| flags_of(one.flags));
+        let function = source
+            .functions
+            .iter()
+            .find(|candidate| candidate.name == name);
+        let flags = function.map_or(Default::default(), |candidate| {
+            decode_flags(candidate.flags)
+        });
         if !flags.no_writes {
-            may_declare_writes(context, is_read_only)?;
+            check_writes_allowed(context, is_read_only)?;
         }
         let allows_full_memory = flags.allow_oom || flags.no_writes;
         if context.is_memory_full && !allows_full_memory {
@@ -118,12 +125,12 @@ pub(super) fn run(
         calls.limit_data(catalog);
         let library = String::from_utf8_lossy(library);
         let reply = lua::call_function(&library, source.code, name, &input, &mut calls);
-        return outcome(reply);
+        return into_outcome(reply);
     }
     let is_evalsha = spec.name.starts_with("evalsha");
     let sha = match is_evalsha {
         true => Sha::parse(args.get(1)).ok_or(NO_SCRIPT)?,
-        false => Sha::of(args.get(1)),
+        false => Sha::from_body(args.get(1)),
     };
     let cached = catalog.script(sha.as_bytes());
     let body = match cached {
@@ -133,7 +140,8 @@ pub(super) fn run(
             // Only a script that compiles is cached.
             lua::check(args.get(1), input.limits.version)?;
             if !is_read_only
-                && let Some(change) = catalog.with_script(sha.as_bytes(), args.get(1), false)
+                && let Some(change) =
+                    catalog.store_script_change(sha.as_bytes(), args.get(1), false)
             {
                 let evicted = change.rows.iter().filter(|row| row.value.is_none()).count() as u64;
                 context.change_catalog(change)?;
@@ -145,7 +153,7 @@ pub(super) fn run(
     };
     let no_writes = is_read_only || has_flag(body, b"no-writes");
     if !no_writes && body.starts_with(b"#!") {
-        may_declare_writes(context, is_read_only)?;
+        check_writes_allowed(context, is_read_only)?;
     }
     let allows_full_memory = no_writes || has_flag(body, b"allow-oom");
     if context.is_memory_full && !allows_full_memory && body.starts_with(b"#!") {
@@ -153,21 +161,21 @@ pub(super) fn run(
     }
     let mut calls = ScriptCalls::new(context, inner, args, allowed, no_writes, allows_full_memory);
     calls.limit_data(catalog);
-    outcome(lua::run(sha.as_str(), body, &input, &mut calls))
+    into_outcome(lua::run(sha.as_str(), body, &input, &mut calls))
 }
 
 /// Checks a script that declares flags, but not `no-writes`, before it runs.
 ///
 /// # Errors
-/// The command is a read-only form, or the cluster is a replica.
-fn may_declare_writes(context: &Context<'_>, is_read_only: bool) -> Result<(), Error> {
+/// The command is an `_RO` variant, or the cluster is replicating from Redis.
+fn check_writes_allowed(context: &Context<'_>, is_read_only: bool) -> Result<(), Error> {
     if is_read_only {
         return Err(Error::fixed(
             "ERR Can not execute a script with write flag using *_ro command.",
         ));
     }
     let is_on_replica = context.latest_catalog().has_active_source()
-        && context.since(version::SECOND)
+        && context.version_at_least(version::SECOND)
         && !context.is_from_source()
         && !context.catalog.is_eventual(context.db);
     match is_on_replica {
@@ -183,7 +191,7 @@ fn protocol(context: &Context<'_>) -> Protocol {
     }
 }
 
-fn outcome(reply: Reply<'static>) -> Outcome<'static> {
+fn into_outcome(reply: Reply<'static>) -> Outcome<'static> {
     match reply {
         Reply::Error(error) => Err(error),
         reply => Ok(reply),
@@ -210,12 +218,12 @@ fn parse_numkeys(args: Args<'_>, is_function: bool) -> Result<usize, Error> {
         true => Error::fixed("ERR Bad number of keys provided"),
         false => Error::NOT_INTEGER,
     })?;
-    let text = match count {
+    let message = match count {
         ..0 => "ERR Number of keys can't be negative",
         _ if count > args.len() as i64 - 3 => {
             "ERR Number of keys can't be greater than number of args"
         }
         _ => return Ok(count as usize),
     };
-    Err(Error::fixed(text))
+    Err(Error::fixed(message))
 }

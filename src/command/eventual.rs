@@ -10,9 +10,9 @@ use crate::net::resp::{Args, Error, parse_int};
 use super::families::string::unbounded_increment;
 use super::spec::{Group, Keys, Spec};
 use super::table::table;
-use super::transaction::REFUSED;
+use super::transaction::ERROR_REPLY_ID;
 
-const ALLOWED: &[&str] = &[
+const ALLOWED_COMMANDS: &[&str] = &[
     "dbsize",
     "decr",
     "decrby",
@@ -65,13 +65,13 @@ const ALLOWED: &[&str] = &[
 
 /// Checks the id too, because a custom command may shadow a listed name.
 fn is_listed(spec: &Spec) -> bool {
-    spec.id < super::custom::FIRST_ID && ALLOWED.contains(&spec.name)
+    spec.id < super::custom::FIRST_ID && ALLOWED_COMMANDS.contains(&spec.name)
 }
 
 /// Indexed by command id.
 static IS_ALLOWED: LazyLock<Vec<bool>> = LazyLock::new(|| {
-    let mut allowed = vec![false; usize::from(REFUSED) + 1];
-    allowed[usize::from(REFUSED)] = true;
+    let mut allowed = vec![false; usize::from(ERROR_REPLY_ID) + 1];
+    allowed[usize::from(ERROR_REPLY_ID)] = true;
     for spec in table().iter().filter(|spec| is_listed(spec)) {
         let id = usize::from(spec.id);
         allowed.resize(allowed.len().max(id + 1), false);
@@ -81,31 +81,33 @@ static IS_ALLOWED: LazyLock<Vec<bool>> = LazyLock::new(|| {
 });
 
 /// Concurrent increments are summed, so no bound can be enforced, and a float sum depends on the order.
-const BOUNDED: Error = Error::fixed(
+const INCREX_OPTION_UNSUPPORTED: Error = Error::fixed(
     "ERR INCREX with BYFLOAT, LBOUND, UBOUND or SATURATE is refused in an eventual database: other nodes \
      may increment at the same moment. Use a database with a log",
 );
 
 /// The error for a command that an eventual database does not allow, or `None`.
 #[inline]
-pub fn refused_by_eventual(spec: &Spec, args: Args<'_>) -> Option<Error> {
+pub fn eventual_db_error(spec: &Spec, args: Args<'_>) -> Option<Error> {
     let is_allowed = IS_ALLOWED.get(usize::from(spec.id)).copied();
-    match is_allowed.unwrap_or(false) && args.extent() <= EVENTUAL_REQUEST_BYTES_MAX {
-        true if spec.name == "increx" && unbounded_increment(args) == Ok(None) => Some(BOUNDED),
+    match is_allowed.unwrap_or(false) && args.wire_len() <= EVENTUAL_REQUEST_BYTES_MAX {
+        true if spec.name == "increx" && unbounded_increment(args) == Ok(None) => {
+            Some(INCREX_OPTION_UNSUPPORTED)
+        }
         true => None,
-        false => Some(refusal(spec, args)),
+        false => Some(rejection_error(spec, args)),
     }
 }
 
 #[cold]
-fn refusal(spec: &Spec, args: Args<'_>) -> Error {
+fn rejection_error(spec: &Spec, args: Args<'_>) -> Error {
     let name = spec.name.to_uppercase().replace('|', " ");
     if is_listed(spec) {
         return Error::new(format!(
             "ERR a request to an eventual database has {} MB at most, and this {name} has {}: use a database \
              with a log",
             EVENTUAL_REQUEST_BYTES_MAX >> 20,
-            args.extent().div_ceil(1 << 20)
+            args.wire_len().div_ceil(1 << 20)
         ));
     }
     Error::new(format!(
@@ -116,11 +118,11 @@ fn refusal(spec: &Spec, args: Args<'_>) -> Error {
 
 /// Whether a command is independent of the selected database, and so takes its normal route.
 pub fn is_db_independent(spec: &Spec) -> bool {
-    matches!(spec.keys, Keys::None) && !ALLOWED.contains(&spec.name)
+    matches!(spec.keys, Keys::None) && !ALLOWED_COMMANDS.contains(&spec.name)
 }
 
 /// The increment of a command that only adds to a counter.
-pub fn added_by(spec: &Spec, args: Args<'_>) -> Option<i64> {
+pub fn counter_increment(spec: &Spec, args: Args<'_>) -> Option<i64> {
     match spec.name {
         "incr" => Some(1),
         "decr" => Some(-1),

@@ -6,7 +6,7 @@ use crate::net::resp::{Error, parse_int};
 
 use super::context::Context;
 
-/// How a time is given.
+/// The unit and reference point of a time argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Unit {
     /// Relative to now.
@@ -19,7 +19,7 @@ pub(super) enum Unit {
 
 impl Unit {
     /// The unit of an option of `SET` and `GETEX`.
-    pub fn of_option(option: &[u8]) -> Option<Unit> {
+    pub fn from_option(option: &[u8]) -> Option<Unit> {
         let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
         if is(b"ex") {
             Some(Unit::Seconds)
@@ -35,7 +35,7 @@ impl Unit {
     }
 
     /// Converts `time` to Unix ms, which may be in the past or negative. `None` on overflow.
-    pub fn resolve(self, time: i64, now_ms: u64) -> Option<i64> {
+    pub fn to_unix_ms(self, time: i64, now_ms: u64) -> Option<i64> {
         let time_ms = match self {
             Unit::Seconds | Unit::UnixSeconds => time.checked_mul(1000)?,
             Unit::Milliseconds | Unit::UnixMilliseconds => time,
@@ -59,7 +59,7 @@ pub(super) enum Condition {
 
 impl Condition {
     /// `NX`, `XX`, `GT` or `LT`.
-    pub fn of_option(option: &[u8]) -> Option<Condition> {
+    pub fn from_option(option: &[u8]) -> Option<Condition> {
         let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
         if is(b"nx") {
             Some(Condition::Absent)
@@ -90,19 +90,24 @@ impl Condition {
 ///
 /// # Errors
 /// Redis' errors if the time is not an integer, is not positive or is too large.
-pub(super) fn expiry_at(time: &[u8], unit: Unit, now_ms: u64, command: &str) -> Result<u64, Error> {
+pub(super) fn parse_expiry_ms(
+    time: &[u8],
+    unit: Unit,
+    now_ms: u64,
+    command: &str,
+) -> Result<u64, Error> {
     let time = parse_int(time).ok_or(Error::NOT_INTEGER)?;
     Some(time)
         .filter(|time| *time > 0)
-        .and_then(|time| unit.resolve(time, now_ms))
+        .and_then(|time| unit.to_unix_ms(time, now_ms))
         .map(|at_ms| at_ms as u64)
-        .ok_or_else(|| invalid_time(command))
+        .ok_or_else(|| invalid_time_error(command))
 }
 
 /// A stored expiry as commands report and compare it. At cluster version 1, `RESTORE` could store one
 /// above [`EXPIRY_MS_MAX`], which then read as negative.
-pub(super) fn reported(context: &Context<'_>, at_ms: u64) -> u64 {
-    match context.since(version::SECOND) {
+pub(super) fn reported_expiry_ms(context: &Context<'_>, at_ms: u64) -> u64 {
+    match context.version_at_least(version::SECOND) {
         true => at_ms.min(EXPIRY_MS_MAX),
         false => at_ms,
     }
@@ -112,12 +117,12 @@ pub(super) fn reported(context: &Context<'_>, at_ms: u64) -> u64 {
 ///
 /// # Errors
 /// Redis' errors if the timeout is not an integer, is negative, or its deadline overflows.
-pub fn timeout_ms(argument: &[u8], now_ms: u64) -> Result<u64, Error> {
+pub fn parse_timeout_ms(argument: &[u8], now_ms: u64) -> Result<u64, Error> {
     let text = "ERR timeout is not an integer or out of range";
     super::blocking::check_timeout_ms(parse_int(argument).ok_or(Error::fixed(text))?, now_ms)
 }
 
 /// Redis' error for an out-of-range expiry.
-pub(super) fn invalid_time(command: &str) -> Error {
+pub(super) fn invalid_time_error(command: &str) -> Error {
     Error::new(format!("ERR invalid expire time in '{command}' command"))
 }

@@ -1,32 +1,36 @@
-//! The internal commands that split a group: they transfer slots, drop unowned keys, measure slot sizes and mirror the
-//! shared catalog. Numeric arguments are decimal.
+//! The internal commands that split a Raft group: they transfer slots, drop keys in slots that the group no longer
+//! owns, measure slot sizes and mirror the catalog that all groups share. Numeric arguments are decimal. A `parse_slice`
+//! argument selects a range of the keyspace's scan order.
 
 use crate::base::slot::{SlotRange, slot_of};
 use crate::catalog::{Change, version};
-use crate::data::keyspace::OrderSlice;
+use crate::data::keyspace::ScanOrderRange;
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::context::Context;
 use super::spec::{Combine, Flags, Group, Keys, Outcome, Route, Spec};
 
-/// `__release slot`: the group stops serving the slots from `slot` on. The command form of a split entry.
-pub const RELEASE: u16 = 550;
-/// `__acquire slot`: the new group starts serving the slots from `slot` on. The command form of a fork entry.
-pub const ACQUIRE: u16 = 551;
+/// `__release slot`: the group stops serving the slots from `slot` on. A split entry in the log is applied as this
+/// command.
+pub const RELEASE_SLOTS_ID: u16 = 550;
+/// `__acquire slot`: the new group starts serving the slots from `slot` on. A fork entry, the new group's first, is
+/// applied as this command.
+pub const ACQUIRE_SLOTS_ID: u16 = 551;
 /// `__drop end slice`: silently removes other groups' keys from a slice of the keyspace, and returns the number of keys
 /// visited. It fails unless the group's slots end at `end`. Only logged at cluster version 2.
-pub const DROP: u16 = 552;
+pub const DROP_UNOWNED_ID: u16 = 552;
 /// `__allowdrop end`: lets every shard remove other groups' keys in the background. Fails like `__drop`.
-pub const ALLOW_DROP: u16 = 557;
+pub const ALLOW_DROP_ID: u16 = 557;
 /// `__dropped end`: records that all unowned keys are removed; a shard first completes its removal. Fails like
 /// `__drop`.
-pub const DROPPED: u16 = 556;
-/// `__weigh slice`: a string from each shard, with the slot (`u16`) and the bytes (`u64`) of each key in a slice.
-pub const WEIGH: u16 = 553;
+pub const FINISH_DROP_ID: u16 = 556;
+/// `__weigh slice`: returns one string per shard, holding the slot (`u16`) and memory size (`u64`) of each key in the
+/// slice.
+pub const MEASURE_SLOTS_ID: u16 = 553;
 /// `__mirror revision difference`: applies a change of the shared catalog.
-pub const MIRROR: u16 = 554;
+pub const MIRROR_CATALOG_ID: u16 = 554;
 /// `__revision`: returns the revision of the shared catalog.
-pub const REVISION: u16 = 555;
+pub const CATALOG_REVISION_ID: u16 = 555;
 
 pub(super) const fn spec(id: u16, name: &'static str, arity: i32, route: Route) -> Spec {
     let flags = match route {
@@ -43,62 +47,67 @@ pub(super) const fn spec(id: u16, name: &'static str, arity: i32, route: Route) 
     }
 }
 
-pub(super) const ON_CATALOG: Route = Route::WriteAll(Combine::Catalog);
+pub(super) const CATALOG_ROUTE: Route = Route::WriteAll(Combine::Catalog);
 
 pub(super) const SPECS: &[Spec] = &[
     Spec {
-        handler: Some(release),
-        ..spec(RELEASE, "__release", 2, ON_CATALOG)
+        handler: Some(release_slots),
+        ..spec(RELEASE_SLOTS_ID, "__release", 2, CATALOG_ROUTE)
     },
     Spec {
-        handler: Some(acquire),
-        ..spec(ACQUIRE, "__acquire", 2, ON_CATALOG)
+        handler: Some(acquire_slots),
+        ..spec(ACQUIRE_SLOTS_ID, "__acquire", 2, CATALOG_ROUTE)
     },
     Spec {
         handler: Some(drop_unowned),
-        ..spec(DROP, "__drop", 3, Route::WriteAll(Combine::Sum))
+        ..spec(DROP_UNOWNED_ID, "__drop", 3, Route::WriteAll(Combine::Sum))
     },
     Spec {
         handler: Some(allow_drop),
         version: version::THIRD,
-        ..spec(ALLOW_DROP, "__allowdrop", 2, ON_CATALOG)
+        ..spec(ALLOW_DROP_ID, "__allowdrop", 2, CATALOG_ROUTE)
     },
     Spec {
-        handler: Some(dropped),
-        ..spec(DROPPED, "__dropped", 2, ON_CATALOG)
+        handler: Some(finish_drop),
+        ..spec(FINISH_DROP_ID, "__dropped", 2, CATALOG_ROUTE)
     },
     Spec {
-        handler: Some(weigh),
-        ..spec(WEIGH, "__weigh", 2, Route::ReadAll(Combine::Concat))
+        handler: Some(measure_slots),
+        ..spec(
+            MEASURE_SLOTS_ID,
+            "__weigh",
+            2,
+            Route::ReadAll(Combine::Concat),
+        )
     },
     Spec {
-        handler: Some(mirror),
-        ..spec(MIRROR, "__mirror", 3, ON_CATALOG)
+        handler: Some(mirror_catalog),
+        ..spec(MIRROR_CATALOG_ID, "__mirror", 3, CATALOG_ROUTE)
     },
     Spec {
         handler: Some(|context, _| Ok(Reply::Int(context.latest_catalog().revision() as i64))),
-        ..spec(REVISION, "__revision", 1, Route::Read)
+        ..spec(CATALOG_REVISION_ID, "__revision", 1, Route::Read)
     },
 ];
 
 pub(super) fn is_partitioning_command(spec: &Spec) -> bool {
-    (RELEASE..=super::handover::OUTRANK).contains(&spec.id)
+    (RELEASE_SLOTS_ID..=super::handover::BUMP_REVISION_ID).contains(&spec.id)
 }
 
-pub(super) fn number<N: TryFrom<i64>>(args: Args<'_>) -> Result<N, Error> {
+pub(super) fn parse_first_number<N: TryFrom<i64>>(args: Args<'_>) -> Result<N, Error> {
     let number = parse_int(args.get(1)).and_then(|number| number.try_into().ok());
     number.ok_or(Error::NOT_INTEGER)
 }
 
-/// The slice that the last argument names.
-fn slice(args: Args<'_>) -> Result<OrderSlice, Error> {
-    OrderSlice::of_code(number(args.skip(args.len() - 2))?).ok_or(Error::SYNTAX)
+/// Parses the last argument as a range of the scan order.
+fn parse_slice(args: Args<'_>) -> Result<ScanOrderRange, Error> {
+    ScanOrderRange::from_code(parse_first_number(args.skip(args.len() - 2))?).ok_or(Error::SYNTAX)
 }
 
 /// The group's slots. Fails unless they end at the slot given in argument 1.
 fn expected_slots(context: &Context<'_>, args: Args<'_>) -> Result<SlotRange, Error> {
     let slots = context.latest_catalog().slots();
-    match slots.end == number::<u16>(args)? {
+    match slots.end == parse_first_number::<u16>(args)? {
         true => Ok(slots),
         false => Err(Error::fixed("ERR the group has split again")),
     }
@@ -107,25 +116,29 @@ fn expected_slots(context: &Context<'_>, args: Args<'_>) -> Result<SlotRange, Er
 fn allow_drop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     expected_slots(context, args)?;
     if context.latest_catalog().has_unowned_keys() {
-        context.change_catalog(Change::allow_drop())?;
+        context.change_catalog(Change::allow_dropping_unowned())?;
     }
     Ok(Reply::Ok)
 }
 
-fn dropped<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+fn finish_drop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     expected_slots(context, args)?;
-    context.change_catalog(Change::without_unowned_keys())?;
+    context.change_catalog(Change::mark_unowned_dropped())?;
     Ok(Reply::Ok)
 }
 
-fn release<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let change = context.latest_catalog().release_change(number(args)?);
+fn release_slots<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let change = context
+        .latest_catalog()
+        .release_change(parse_first_number(args)?);
     context.change_catalog(change.ok_or(Error::SYNTAX)?)?;
     Ok(Reply::Ok)
 }
 
-fn acquire<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let change = context.latest_catalog().acquire_change(number(args)?);
+fn acquire_slots<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let change = context
+        .latest_catalog()
+        .acquire_change(parse_first_number(args)?);
     context.change_catalog(change)?;
     Ok(Reply::Ok)
 }
@@ -133,25 +146,27 @@ fn acquire<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
 fn drop_unowned<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let slots = expected_slots(context, args)?;
     Ok(Reply::count(
-        context.keyspace.retain_slots(slice(args)?, slots),
+        context.keyspace.retain_slots(parse_slice(args)?, slots),
     ))
 }
 
-fn weigh<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+fn measure_slots<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let mut weights = Vec::new();
-    context.keyspace.for_each_in(slice(args)?, |_, entry| {
-        weights.extend(slot_of(entry.key()).to_le_bytes());
-        weights.extend((entry.bytes() as u64).to_le_bytes());
-    });
+    context
+        .keyspace
+        .for_each_in_range(parse_slice(args)?, |_, entry| {
+            weights.extend(slot_of(entry.key()).to_le_bytes());
+            weights.extend((entry.allocated_bytes() as u64).to_le_bytes());
+        });
     Ok(Reply::Array(vec![Reply::bulk_owned(weights)]))
 }
 
-fn mirror<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+fn mirror_catalog<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let difference = Change::from_bytes(args.get(2));
     let difference = difference.map_err(|reason| Error::new(format!("ERR {reason}")))?;
     if let Some(change) = context
         .latest_catalog()
-        .mirror_change(number(args)?, difference)
+        .mirror_change(parse_first_number(args)?, difference)
     {
         context.change_catalog(change)?;
     }

@@ -8,19 +8,19 @@ use crate::net::resp::Reply;
 use super::docs::Docs;
 use super::spec::Spec;
 use super::syntax::usage;
-use super::table::public;
+use super::table::public_commands;
 
 /// Lists a container's subcommands with their summaries. Empty for any other command.
 pub fn help(container: &str) -> Reply<'static> {
-    help_at(container, version::NEWEST)
+    help_at_version(container, version::NEWEST)
 }
 
 /// Like [`help`], with the summaries of a cluster version.
-pub(super) fn help_at(container: &str, version: u16) -> Reply<'static> {
+pub(super) fn help_at_version(container: &str, version: u16) -> Reply<'static> {
     type Containers = Vec<(&'static str, Vec<String>)>;
     static LINES: LazyLock<[Containers; 2]> = LazyLock::new(|| {
         [version::SECOND, version::THIRD].map(|version| {
-            public()
+            public_commands()
                 .filter(|spec| !spec.subcommands.is_empty())
                 .map(|spec| (spec.name, help_lines(spec, version)))
                 .collect()
@@ -40,7 +40,7 @@ fn help_lines(container: &Spec, version: u16) -> Vec<String> {
     for spec in container.subcommands {
         let short = spec.name.split_once('|').map_or(spec.name, |(_, sub)| sub);
         lines.push(short.to_uppercase() + &usage(spec.name));
-        lines.push(format!("    {}", Docs::of(spec, version).summary));
+        lines.push(format!("    {}", Docs::for_version(spec, version).summary));
     }
     lines
 }
@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn every_container_has_help() {
-        for spec in public().filter(|spec| !spec.subcommands.is_empty()) {
+        for spec in public_commands().filter(|spec| !spec.subcommands.is_empty()) {
             let Reply::Array(lines) = help(spec.name) else {
                 panic!("{} has no help", spec.name)
             };

@@ -9,11 +9,11 @@ use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::access::Access;
 use super::docs::Docs;
-use super::help::help_at;
+use super::help::help_at_version;
 use super::resolve::{by_full_name, resolve};
 use super::spec::{Category, Flags, Group, Keys, Spec};
 use super::syntax::arguments;
-use super::table::public;
+use super::table::public_commands;
 use super::tips::tips;
 
 /// Handles `COMMAND` and its subcommands. `args` start with `COMMAND` and have passed [`resolve`](super::resolve()).
@@ -21,15 +21,15 @@ use super::tips::tips;
 /// # Errors
 /// Invalid arguments, with Redis' error messages.
 pub fn command(args: Args<'_>) -> Result<Reply<'static>, Error> {
-    command_at(args, version::supported())
+    command_at_version(args, version::supported())
 }
 
 /// As [`command`], with the table of a cluster version: every replica must give a script the same reply.
-pub(super) fn command_at(args: Args<'_>, version: u16) -> Result<Reply<'static>, Error> {
-    let all = || public().filter(move |spec| spec.version <= version);
+pub(super) fn command_at_version(args: Args<'_>, version: u16) -> Result<Reply<'static>, Error> {
+    let all = || public_commands().filter(move |spec| spec.version <= version);
     let find = |name| by_full_name(name).filter(|spec| spec.version <= version);
     let info = |spec| info(spec, version);
-    let Some(word) = args.at(1) else {
+    let Some(word) = args.try_get(1) else {
         return Ok(Reply::Array(all().map(info).collect()));
     };
     Ok(match word.to_ascii_lowercase().as_slice() {
@@ -43,11 +43,11 @@ pub(super) fn command_at(args: Args<'_>, version: u16) -> Result<Reply<'static>,
         b"docs" if args.len() == 2 => docs_of(all(), version),
         b"docs" => docs_of(args.iter_from(2).filter_map(find), version),
         b"list" => list(args, version)?,
-        b"getkeys" => keys(args.skip(2), version, |key, _| Reply::bulk_owned(key))?,
-        b"getkeysandflags" => keys(args.skip(2), version, |key, access| {
-            Reply::Array(vec![Reply::bulk_owned(key), names(access.flags())])
+        b"getkeys" => getkeys(args.skip(2), version, |key, _| Reply::bulk_owned(key))?,
+        b"getkeysandflags" => getkeys(args.skip(2), version, |key, access| {
+            Reply::Array(vec![Reply::bulk_owned(key), name_set(access.flags())])
         })?,
-        b"help" => help_at("command", version),
+        b"help" => help_at_version("command", version),
         _ => return Err(Error::SYNTAX),
     })
 }
@@ -87,12 +87,12 @@ const INTERNAL: &[&str] = &[
     "restore-asking",
 ];
 
-fn text(text: &'static str) -> Reply<'static> {
+fn bulk(text: &'static str) -> Reply<'static> {
     Reply::bulk(text.as_bytes())
 }
 
 /// A set of simple strings.
-fn names(names: impl Iterator<Item = &'static str>) -> Reply<'static> {
+fn name_set(names: impl Iterator<Item = &'static str>) -> Reply<'static> {
     Reply::Set(names.map(Reply::Simple).collect())
 }
 
@@ -103,9 +103,15 @@ fn subcommands_at(spec: &Spec, version: u16) -> impl Iterator<Item = &'static Sp
 
 /// The ten elements of `COMMAND INFO`.
 fn info(spec: &Spec, version: u16) -> Reply<'static> {
-    let (first, last, step) = match spec.keys {
-        Keys::Range { first, last, step } => (first, last, step),
-        Keys::Counted { first, .. } if first != 0 => (first as i32, first as i32, 1),
+    let (destination_index, last, step) = match spec.keys {
+        Keys::Range {
+            first: destination_index,
+            last,
+            step,
+        } => (destination_index, last, step),
+        Keys::Counted {
+            destination_index, ..
+        } if destination_index != 0 => (destination_index as i32, destination_index as i32, 1),
         Keys::Custom(_) if spec.name.starts_with("sort") => (1, 1, 1),
         Keys::Custom(_) if spec.name.starts_with("georadius") => (1, 1, 1),
         _ => (0, 0, 0),
@@ -120,14 +126,14 @@ fn info(spec: &Spec, version: u16) -> Reply<'static> {
         )
     };
     Reply::Array(vec![
-        text(spec.name),
+        bulk(spec.name),
         Reply::Int(spec.arity as i64),
-        names(flags(spec)),
-        Reply::Int(first as i64),
+        name_set(flags(spec)),
+        Reply::Int(destination_index as i64),
         Reply::Int(last as i64),
         Reply::Int(step as i64),
-        names(categories(spec)),
-        Reply::Set(tips(spec.name).map(text).collect()),
+        name_set(categories(spec)),
+        Reply::Set(tips(spec.name).map(bulk).collect()),
         Reply::Set(key_specs(spec)),
         subcommands,
     ])
@@ -138,14 +144,14 @@ fn flags(spec: &Spec) -> impl Iterator<Item = &'static str> {
     if !matches!(spec.keys, Keys::None | Keys::Range { .. }) {
         bits |= Flags::MOVABLE_KEYS.0;
     }
-    set_bits(bits, &Flags::NAMES)
+    bit_names(bits, &Flags::NAMES)
 }
 
 fn categories(spec: &Spec) -> impl Iterator<Item = &'static str> {
-    set_bits(spec.categories().0, &Category::NAMES)
+    bit_names(spec.categories().0, &Category::NAMES)
 }
 
-fn set_bits(bits: u32, names: &'static [&'static str]) -> impl Iterator<Item = &'static str> {
+fn bit_names(bits: u32, names: &'static [&'static str]) -> impl Iterator<Item = &'static str> {
     names
         .iter()
         .enumerate()
@@ -154,12 +160,12 @@ fn set_bits(bits: u32, names: &'static [&'static str]) -> impl Iterator<Item = &
 }
 
 fn key_specs(spec: &Spec) -> Vec<Reply<'static>> {
-    let (first_access, rest_access) = Access::of(spec);
+    let (first_access, rest_access) = Access::for_command(spec);
     let same_access = first_access == rest_access;
     // For keys after a keyword at any position, or derived from the key's contents.
     let unknown = |flags: Reply<'static>| {
-        let unknown = || pairs([("type", text("unknown")), ("spec", Reply::Map(vec![]))]);
-        pairs([
+        let unknown = || map_reply([("type", bulk("unknown")), ("spec", Reply::Map(vec![]))]);
+        map_reply([
             ("flags", flags),
             ("begin_search", unknown()),
             ("find_keys", unknown()),
@@ -168,40 +174,65 @@ fn key_specs(spec: &Spec) -> Vec<Reply<'static>> {
     match spec.keys {
         Keys::None => vec![],
         _ if spec.name == "sort" || spec.name == "sort_ro" => {
-            let key = key_spec(first_access, 1, range(0, 1, 0));
-            let patterns = unknown(names(first_access.flags()));
-            let destination = (!same_access).then(|| unknown(names(rest_access.flags())));
+            let key = key_spec(first_access, 1, find_keys_range(0, 1, 0));
+            let patterns = unknown(name_set(first_access.flags()));
+            let destination = (!same_access).then(|| unknown(name_set(rest_access.flags())));
             [key, patterns].into_iter().chain(destination).collect()
         }
         // A destination key may follow the radius and its unit.
         Keys::Custom(_) if spec.name.starts_with("georadius") => {
             let from = -spec.arity;
-            let stored = ["STORE", "STOREDIST"]
-                .map(|word| key_spec_after_keyword(rest_access, word, from, range(0, 1, 0)));
-            let key = key_spec(first_access, 1, range(0, 1, 0));
+            let stored = ["STORE", "STOREDIST"].map(|word| {
+                key_spec_after_keyword(rest_access, word, from, find_keys_range(0, 1, 0))
+            });
+            let key = key_spec(first_access, 1, find_keys_range(0, 1, 0));
             [key].into_iter().chain(stored).collect()
         }
-        Keys::Range { first, last, step } if same_access || last == first => {
-            let last = if last < 0 { last } else { last - first };
-            vec![key_spec(first_access, first, range(last, step, 0))]
+        Keys::Range {
+            first: destination_index,
+            last,
+            step,
+        } if same_access || last == destination_index => {
+            let last = if last < 0 {
+                last
+            } else {
+                last - destination_index
+            };
+            vec![key_spec(
+                first_access,
+                destination_index,
+                find_keys_range(last, step, 0),
+            )]
         }
-        Keys::Range { first, last, step } => {
-            let second = first + step;
+        Keys::Range {
+            first: destination_index,
+            last,
+            step,
+        } => {
+            let second = destination_index + step;
             let last = if last < 0 { last } else { last - second };
             vec![
-                key_spec(first_access, first, range(0, 1, 0)),
-                key_spec(rest_access, second, range(last, step, 0)),
+                key_spec(first_access, destination_index, find_keys_range(0, 1, 0)),
+                key_spec(rest_access, second, find_keys_range(last, step, 0)),
             ]
         }
-        Keys::Counted { at, first } => {
-            let destination =
-                (first != 0).then(|| key_spec(first_access, first as i32, range(0, 1, 0)));
-            let counted = key_spec(rest_access, at as i32, counted(1));
+        Keys::Counted {
+            numkeys_index: arg_index,
+            destination_index,
+        } => {
+            let destination = (destination_index != 0).then(|| {
+                key_spec(
+                    first_access,
+                    destination_index as i32,
+                    find_keys_range(0, 1, 0),
+                )
+            });
+            let counted = key_spec(rest_access, arg_index as i32, find_keys_keynum(1));
             destination.into_iter().chain([counted]).collect()
         }
-        Keys::CountedPairs => vec![key_spec(first_access, 1, counted(2))],
+        Keys::CountedPairs => vec![key_spec(first_access, 1, find_keys_keynum(2))],
         Keys::Streams { from } => {
-            let ids = range(-1, 1, 2);
+            let ids = find_keys_range(-1, 1, 2);
             vec![key_spec_after_keyword(
                 first_access,
                 "STREAMS",
@@ -209,13 +240,15 @@ fn key_specs(spec: &Spec) -> Vec<Reply<'static>> {
                 ids,
             )]
         }
-        Keys::Custom(_) => vec![unknown(names(first_access.flags().chain(["incomplete"])))],
+        Keys::Custom(_) => vec![unknown(name_set(
+            first_access.flags().chain(["incomplete"]),
+        ))],
     }
 }
 
 /// A key specification that starts at argument `index`; `find` is its `find_keys` part.
 fn key_spec(access: Access, index: i32, find: Reply<'static>) -> Reply<'static> {
-    let search = pairs([("index", Reply::Int(index as i64))]);
+    let search = map_reply([("index", Reply::Int(index as i64))]);
     key_spec_with_search(access, "index", search, find)
 }
 
@@ -227,7 +260,7 @@ fn key_spec_after_keyword(
     find: Reply<'static>,
 ) -> Reply<'static> {
     let from = Reply::Int(from as i64);
-    let search = pairs([("keyword", text(word)), ("startfrom", from)]);
+    let search = map_reply([("keyword", bulk(word)), ("startfrom", from)]);
     key_spec_with_search(access, "keyword", search, find)
 }
 
@@ -238,9 +271,9 @@ fn key_spec_with_search(
     search: Reply<'static>,
     find: Reply<'static>,
 ) -> Reply<'static> {
-    let begin_search = pairs([("type", text(kind)), ("spec", search)]);
-    pairs([
-        ("flags", names(access.flags())),
+    let begin_search = map_reply([("type", bulk(kind)), ("spec", search)]);
+    map_reply([
+        ("flags", name_set(access.flags())),
         ("begin_search", begin_search),
         ("find_keys", find),
     ])
@@ -248,29 +281,29 @@ fn key_spec_with_search(
 
 /// A `find_keys` range up to argument `last`. If `last` is negative, a nonzero `limit` keeps only the first 1/`limit`
 /// of the arguments.
-fn range(last: i32, step: i32, limit: i64) -> Reply<'static> {
-    let spec = pairs([
+fn find_keys_range(last: i32, step: i32, limit: i64) -> Reply<'static> {
+    let spec = map_reply([
         ("lastkey", Reply::Int(last as i64)),
         ("keystep", Reply::Int(step as i64)),
         ("limit", Reply::Int(limit)),
     ]);
-    pairs([("type", text("range")), ("spec", spec)])
+    map_reply([("type", bulk("range")), ("spec", spec)])
 }
 
-fn counted(step: i64) -> Reply<'static> {
-    let spec = pairs([
+fn find_keys_keynum(step: i64) -> Reply<'static> {
+    let spec = map_reply([
         ("keynumidx", Reply::Int(0)),
         ("firstkey", Reply::Int(1)),
         ("keystep", Reply::Int(step)),
     ]);
-    pairs([("type", text("keynum")), ("spec", spec)])
+    map_reply([("type", bulk("keynum")), ("spec", spec)])
 }
 
-fn pairs<const N: usize>(pairs: [(&'static str, Reply<'static>); N]) -> Reply<'static> {
+fn map_reply<const N: usize>(pairs: [(&'static str, Reply<'static>); N]) -> Reply<'static> {
     Reply::Map(
         pairs
             .into_iter()
-            .flat_map(|(name, value)| [text(name), value])
+            .flat_map(|(name, value)| [bulk(name), value])
             .collect(),
     )
 }
@@ -278,45 +311,45 @@ fn pairs<const N: usize>(pairs: [(&'static str, Reply<'static>); N]) -> Reply<'s
 fn docs_of(specs: impl Iterator<Item = &'static Spec>, version: u16) -> Reply<'static> {
     Reply::Map(
         specs
-            .flat_map(|spec| [text(spec.name), docs(spec, version)])
+            .flat_map(|spec| [bulk(spec.name), docs(spec, version)])
             .collect(),
     )
 }
 
 fn docs(spec: &'static Spec, version: u16) -> Reply<'static> {
-    let docs = Docs::of(spec, version);
+    let docs = Docs::for_version(spec, version);
     let mut map = vec![
-        text("summary"),
-        text(docs.summary),
-        text("since"),
-        text(spec.since),
-        text("group"),
-        text(group(spec.group)),
-        text("complexity"),
-        text(docs.complexity),
+        bulk("summary"),
+        bulk(docs.summary),
+        bulk("since"),
+        bulk(spec.since),
+        bulk("group"),
+        bulk(group_name(spec.group)),
+        bulk("complexity"),
+        bulk(docs.complexity),
     ];
-    if let Some((_, since, instead)) = DEPRECATED.iter().find(|one| one.0 == spec.name) {
+    if let Some((_, since, instead)) = DEPRECATED.iter().find(|entry| entry.0 == spec.name) {
         let flags = Reply::Set(vec![Reply::Simple("deprecated")]);
-        map.extend([text("doc_flags"), flags]);
-        map.extend([text("deprecated_since"), text(since)]);
-        map.extend([text("replaced_by"), text(instead)]);
+        map.extend([bulk("doc_flags"), flags]);
+        map.extend([bulk("deprecated_since"), bulk(since)]);
+        map.extend([bulk("replaced_by"), bulk(instead)]);
     }
     if INTERNAL.contains(&spec.name) {
         let flags = Reply::Set(vec![Reply::Simple("syscmd")]);
-        map.extend([text("doc_flags"), flags]);
+        map.extend([bulk("doc_flags"), flags]);
     }
     let arguments = arguments(spec.name, version);
     if !arguments.is_empty() {
-        map.extend([text("arguments"), Reply::Array(arguments)]);
+        map.extend([bulk("arguments"), Reply::Array(arguments)]);
     }
     if !spec.subcommands.is_empty() {
-        map.push(text("subcommands"));
+        map.push(bulk("subcommands"));
         map.push(docs_of(subcommands_at(spec, version), version));
     }
     Reply::Map(map)
 }
 
-pub(super) fn group(group: Group) -> &'static str {
+pub(super) fn group_name(group: Group) -> &'static str {
     match group {
         Group::Generic => "generic",
         Group::String => "string",
@@ -353,23 +386,23 @@ fn list(args: Args<'_>, version: u16) -> Result<Reply<'static>, Error> {
         _ => return Err(Error::SYNTAX),
     };
     Ok(Reply::Array(
-        public()
+        public_commands()
             .flat_map(|spec| std::iter::once(spec).chain(spec.subcommands))
             .filter(|spec| spec.version <= version && filter(spec))
-            .map(|spec| text(spec.name))
+            .map(|spec| bulk(spec.name))
             .collect(),
     ))
 }
 
-/// The keys of the command in `args` with their access flags, each rendered by `each`.
-fn keys(
+/// The keys of the command in `args` with their access flags, each rendered by `render`.
+fn getkeys(
     args: Args<'_>,
     version: u16,
-    each: impl Fn(&[u8], Access) -> Reply<'static>,
+    render: impl Fn(&[u8], Access) -> Reply<'static>,
 ) -> Result<Reply<'static>, Error> {
     let since_v2 = version >= version::SECOND;
-    let name = args.at(0).unwrap_or_default();
-    let spec = match (super::by_name(name), args.at(1)) {
+    let name = args.try_get(0).unwrap_or_default();
+    let spec = match (super::by_name(name), args.try_get(1)) {
         (Some(container), Some(word)) if !container.subcommands.is_empty() => {
             by_full_name(&[name, b"|", word].concat())
         }
@@ -377,7 +410,7 @@ fn keys(
     };
     let spec = spec.filter(|spec| spec.version <= version);
     let spec = spec.ok_or(Error::fixed("ERR Invalid command specified"))?;
-    if matches!(spec.keys, Keys::None) || (since_v2 && !Access::of(spec).0.is_key()) {
+    if matches!(spec.keys, Keys::None) || (since_v2 && !Access::for_command(spec).0.is_key()) {
         return Err(Error::fixed("ERR The command has no key arguments"));
     }
     if resolve(args).is_err() {
@@ -385,12 +418,12 @@ fn keys(
             "ERR Invalid number of arguments specified for command",
         ));
     }
-    let (first, rest) = Access::reported(spec, args, version);
+    let (first, rest) = Access::for_getkeysandflags(spec, args, version);
     let mut found = Vec::new();
-    if !since_v2 || has_counted_keys(spec, args) {
-        spec.each_key(args, |at| {
+    if !since_v2 || has_valid_numkeys(spec, args) {
+        spec.for_each_key(args, |arg_index| {
             let access = if found.is_empty() { first } else { rest };
-            found.push(each(args.get(at), access));
+            found.push(render(args.get(arg_index), access));
         });
     }
     let may_have_none = since_v2 && spec.flags.has(Flags::NO_MANDATORY_KEYS);
@@ -400,15 +433,18 @@ fn keys(
     Ok(Reply::Array(found))
 }
 
-/// False where a request's count of keys is not positive, or exceeds the keys that follow it.
-fn has_counted_keys(spec: &Spec, args: Args<'_>) -> bool {
-    let (at, step) = match spec.keys {
-        Keys::Counted { at, .. } => (at, 1),
+/// Returns false if a request's `numkeys` is not positive, or exceeds the number of keys that follow it.
+fn has_valid_numkeys(spec: &Spec, args: Args<'_>) -> bool {
+    let (arg_index, step) = match spec.keys {
+        Keys::Counted {
+            numkeys_index: arg_index,
+            ..
+        } => (arg_index, 1),
         Keys::CountedPairs => (1, 2),
         _ => return true,
     };
-    let keys = args.len().saturating_sub(at + 1).div_ceil(step);
-    let count = args.at(at).and_then(parse_int);
+    let keys = args.len().saturating_sub(arg_index + 1).div_ceil(step);
+    let count = args.try_get(arg_index).and_then(parse_int);
     count.is_some_and(|count| (1..=keys as i64).contains(&count))
 }
 

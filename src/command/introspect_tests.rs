@@ -1,61 +1,69 @@
 //! Compares the bytes of `COMMAND` replies with Redis 7's format.
 
 use super::*;
-use crate::command::golden::grammar::request;
+use crate::command::golden::grammar::with_line_args;
 use crate::net::resp::{Protocol, encode};
 
-fn bytes(line: &str, protocol: Protocol) -> String {
-    let reply = request(line, |args| command(args).unwrap_or_else(Reply::from));
+fn run_command(line: &str, protocol: Protocol) -> String {
+    let reply = with_line_args(line, |args| command(args).unwrap_or_else(Reply::from));
     let mut out = Vec::new();
     encode(&reply, protocol, &mut out);
     String::from_utf8(out).unwrap().replace("\r\n", " ")
 }
 
-const SET_3: &str = "*1 *10 $3 set :-3 ~2 +write +denyoom :1 :1 :1 ~3 +@write +@string +@slow ~0 \
+const SET_INFO_RESP3: &str = "*1 *10 $3 set :-3 ~2 +write +denyoom :1 :1 :1 ~3 +@write +@string +@slow ~0 \
     ~1 %3 $5 flags ~4 +RW +access +update +variable_flags \
     $12 begin_search %2 $4 type $5 index $4 spec %1 $5 index :1 \
     $9 find_keys %2 $4 type $5 range $4 spec %3 $7 lastkey :0 $7 keystep :1 $5 limit :0 ~0 ";
 
-const MGET_2: &str = "*2 *10 $4 mget :-2 *2 +readonly +fast :1 :-1 :1 *3 +@read +@string +@fast \
+const MGET_INFO_RESP2: &str = "*2 *10 $4 mget :-2 *2 +readonly +fast :1 :-1 :1 *3 +@read +@string +@fast \
     *1 $26 request_policy:multi_shard \
     *1 *6 $5 flags *2 +RO +access \
     $12 begin_search *4 $4 type $5 index $4 spec *2 $5 index :1 \
     $9 find_keys *4 $4 type $5 range $4 spec *6 $7 lastkey :-1 $7 keystep :1 $5 limit :0 *0 $-1 ";
 
 #[test]
-fn info_has_redis_shape() {
-    assert_eq!(bytes("command info SET", Protocol::Resp3), SET_3);
-    assert_eq!(bytes("command info mget nosuch", Protocol::Resp2), MGET_2);
+fn command_info_matches_the_redis_format() {
     assert_eq!(
-        bytes("command info config|get", Protocol::Resp3),
+        run_command("command info SET", Protocol::Resp3),
+        SET_INFO_RESP3
+    );
+    assert_eq!(
+        run_command("command info mget nosuch", Protocol::Resp2),
+        MGET_INFO_RESP2
+    );
+    assert_eq!(
+        run_command("command info config|get", Protocol::Resp3),
         "*1 *10 $10 config|get :-3 ~4 +admin +noscript +loading +stale :0 :0 :0 \
          ~3 +@admin +@slow +@dangerous ~0 ~0 ~0 "
     );
-    assert!(bytes("command info config", Protocol::Resp3).contains("~0 ~0 *5 *10 $10 config|get"));
-    assert!(bytes("command info with", Protocol::Resp3).contains("+movablekeys"));
-    let all = format!("*{} ", public().count());
-    assert!(bytes("command", Protocol::Resp2).starts_with(&all));
+    assert!(
+        run_command("command info config", Protocol::Resp3).contains("~0 ~0 *5 *10 $10 config|get")
+    );
+    assert!(run_command("command info with", Protocol::Resp3).contains("+movablekeys"));
+    let all = format!("*{} ", public_commands().count());
+    assert!(run_command("command", Protocol::Resp2).starts_with(&all));
     assert_eq!(
-        bytes("command", Protocol::Resp3),
-        bytes("command info", Protocol::Resp3)
+        run_command("command", Protocol::Resp3),
+        run_command("command info", Protocol::Resp3)
     );
     assert_eq!(
-        bytes("command count", Protocol::Resp2),
-        format!(":{} ", public().count())
+        run_command("command count", Protocol::Resp2),
+        format!(":{} ", public_commands().count())
     );
 }
 
 #[test]
-fn docs_has_redis_shape() {
-    assert_eq!(bytes("command docs nosuch", Protocol::Resp3), "%0 ");
+fn command_docs_matches_the_redis_format() {
+    assert_eq!(run_command("command docs nosuch", Protocol::Resp3), "%0 ");
     assert_eq!(
-        bytes("command docs ping", Protocol::Resp3),
+        run_command("command docs ping", Protocol::Resp3),
         "%1 $4 ping %5 $7 summary $40 Replies with PONG, or with its argument. \
          $5 since $5 1.0.0 $5 group $10 connection $10 complexity $4 O(1) \
          $9 arguments *1 %4 $4 name $7 message $4 type $6 string $12 display_text $7 message \
          $5 flags ~1 +optional "
     );
-    let slowlog = bytes("command docs slowlog", Protocol::Resp2);
+    let slowlog = run_command("command docs slowlog", Protocol::Resp2);
     assert!(
         slowlog.starts_with("*2 $7 slowlog *10 $7 summary"),
         "{slowlog}"
@@ -69,7 +77,7 @@ fn docs_has_redis_shape() {
 #[test]
 fn command_list_applies_filters() {
     let names = |line: &str| -> Vec<String> {
-        let out = bytes(line, Protocol::Resp2);
+        let out = run_command(line, Protocol::Resp2);
         out.split(' ')
             .filter(|w| w.starts_with(|c: char| c.is_lowercase()))
             .map(String::from)
@@ -91,18 +99,18 @@ fn command_list_applies_filters() {
         ["multi", "exec", "discard", "watch", "unwatch"]
     );
     assert_eq!(
-        bytes("command list filterby module x", Protocol::Resp2),
+        run_command("command list filterby module x", Protocol::Resp2),
         "*0 "
     );
     assert_eq!(
-        bytes("command list filterby aclcat nosuch", Protocol::Resp2),
+        run_command("command list filterby aclcat nosuch", Protocol::Resp2),
         "*0 "
     );
     assert_eq!(
-        bytes("command list filterby foo bar", Protocol::Resp2),
+        run_command("command list filterby foo bar", Protocol::Resp2),
         "-ERR syntax error "
     );
-    assert!(names("command list").len() > public().count());
+    assert!(names("command list").len() > public_commands().count());
 }
 
 #[test]
@@ -147,7 +155,7 @@ fn getkeys_returns_the_keys_of_a_request() {
         ),
     ] {
         assert_eq!(
-            bytes(&format!("command {line}"), Protocol::Resp3),
+            run_command(&format!("command {line}"), Protocol::Resp3),
             expected,
             "{line}"
         );
@@ -156,9 +164,9 @@ fn getkeys_returns_the_keys_of_a_request() {
 
 /// Scripts can call `COMMAND`, so a log of cluster version 1 needs the replies of that version.
 #[test]
-fn version_1_keeps_its_replies() {
+fn command_replies_are_unchanged_at_cluster_version_1() {
     let at_v1 = |line: &str| {
-        let reply = request(line, |args| command_at(args, version::FIRST));
+        let reply = with_line_args(line, |args| command_at_version(args, version::FIRST));
         let mut out = Vec::new();
         encode(
             &reply.unwrap_or_else(Reply::from),
@@ -189,6 +197,6 @@ fn version_1_keeps_its_replies() {
     assert!(docs.contains("IFEQ") && !docs.contains("IFNE"), "{docs}");
     assert_ne!(
         at_v1("command count"),
-        bytes("command count", Protocol::Resp3)
+        run_command("command count", Protocol::Resp3)
     );
 }

@@ -4,13 +4,13 @@ use crate::base::config::{Consistency, Durability};
 use crate::net::resp::{Args, Error};
 
 use super::families::connection::session;
-use super::families::scripting::CACHE_SCRIPT;
-use super::group_split::RELEASE;
-use super::handover::RECOVERED;
+use super::families::scripting::CACHE_SCRIPT_ID;
+use super::group_split::RELEASE_SLOTS_ID;
+use super::handover::RECORD_RECOVERY_ID;
 use super::resolve::resolve;
 use super::spec::{Flags, Group, KeyScope, Keys, Spec};
-use super::transaction::{CATALOG, REFUSED};
-use super::user_change::{DELETE_USERS, REPLACE_USERS, SET_USER};
+use super::transaction::{CATALOG_CHANGE_ID, ERROR_REPLY_ID};
+use super::user_change::{DELETE_USERS_ID, REPLACE_USERS_ID, SET_USER_ID};
 
 /// `WITH` belongs to no command family, because it resolves another command.
 pub(super) const SPECS: &[Spec] = &[Spec {
@@ -28,20 +28,20 @@ pub(super) const SPECS: &[Spec] = &[Spec {
 
 /// The levels that a command requests. `None` keeps the connection's level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Levels {
+pub struct LevelOverrides {
     pub durability: Option<Durability>,
     pub consistency: Option<Consistency>,
 }
 
-/// The lowest level at which the command with this id is written, if `min-durability` is `minimum`.
+/// The minimum durability of the command with this id, given the `min-durability` setting `minimum`.
 #[inline]
 pub fn durability_floor(id: u16, minimum: Durability) -> Durability {
     match id {
-        // A power loss must not undo a change of users or settings. And it must not need every voter: while one is
-        // down, nobody could lower the minimum or revoke a password.
-        CATALOG | SET_USER | DELETE_USERS | REPLACE_USERS => Durability::High,
+        // A power loss must not undo a change of users or settings. But such a change must not require every voter
+        // either: with one voter down, nobody could lower `min-durability` or revoke a password.
+        CATALOG_CHANGE_ID | SET_USER_ID | DELETE_USERS_ID | REPLACE_USERS_ID => Durability::High,
         // Internal commands, not client writes.
-        RELEASE..=RECOVERED | CACHE_SCRIPT | REFUSED => Durability::Low,
+        RELEASE_SLOTS_ID..=RECORD_RECOVERY_ID | CACHE_SCRIPT_ID | ERROR_REPLY_ID => Durability::Low,
         _ => minimum,
     }
 }
@@ -51,38 +51,41 @@ pub fn durability_floor(id: u16, minimum: Durability) -> Durability {
 ///
 /// # Errors
 /// An unknown or repeated level, a missing command, or a nested `WITH`.
-pub fn split_with(args: Args<'_>) -> Result<(Levels, usize), Error> {
-    let mut levels = Levels::default();
-    let mut at = 1;
+pub fn parse_with_prefix(args: Args<'_>) -> Result<(LevelOverrides, usize), Error> {
+    let mut levels = LevelOverrides::default();
+    let mut arg_index = 1;
     loop {
-        if args.is(at, "durability") {
+        if args.is(arg_index, "durability") {
             if levels.durability.is_some() {
                 return Err(Error::SYNTAX);
             }
-            levels.durability = Some(read_durability(args.at(at + 1).ok_or(Error::SYNTAX)?)?);
-            at += 2;
-        } else if args.is(at, "consistency") {
+            levels.durability = Some(parse_durability(
+                args.try_get(arg_index + 1).ok_or(Error::SYNTAX)?,
+            )?);
+            arg_index += 2;
+        } else if args.is(arg_index, "consistency") {
             if levels.consistency.is_some() {
                 return Err(Error::SYNTAX);
             }
-            let (level, used) = read_consistency(args.skip(at + 1))?;
+            let (level, used) = parse_consistency(args.skip(arg_index + 1))?;
             levels.consistency = Some(level);
-            at += 1 + used;
+            arg_index += 1 + used;
         } else {
             break;
         }
     }
-    if levels == Levels::default() || at >= args.len() || args.is(at, "with") {
+    if levels == LevelOverrides::default() || arg_index >= args.len() || args.is(arg_index, "with")
+    {
         return Err(Error::SYNTAX);
     }
-    Ok((levels, at))
+    Ok((levels, arg_index))
 }
 
 /// Parses a durability level.
 ///
 /// # Errors
 /// An unknown name.
-pub fn read_durability(word: &[u8]) -> Result<Durability, Error> {
+pub fn parse_durability(word: &[u8]) -> Result<Durability, Error> {
     std::str::from_utf8(word)
         .ok()
         .and_then(Durability::parse)
@@ -98,8 +101,8 @@ pub fn read_durability(word: &[u8]) -> Result<Durability, Error> {
 ///
 /// # Errors
 /// An unknown name, or `bounded` without milliseconds.
-pub fn read_consistency(args: Args<'_>) -> Result<(Consistency, usize), Error> {
-    let count = Consistency::word_count(args.at(0).unwrap_or_default());
+pub fn parse_consistency(args: Args<'_>) -> Result<(Consistency, usize), Error> {
+    let count = Consistency::word_count(args.try_get(0).unwrap_or_default());
     args.iter_from(0)
         .take(count)
         .map(|word| std::str::from_utf8(word).ok())
@@ -116,10 +119,10 @@ pub fn read_consistency(args: Args<'_>) -> Result<(Consistency, usize), Error> {
 
 /// The keys of `WITH` are those of the command in it.
 fn keys_of_with(args: Args<'_>, positions: &mut Vec<usize>) -> KeyScope {
-    if let Ok((_, at)) = split_with(args) {
-        let inner = args.skip(at);
+    if let Ok((_, arg_index)) = parse_with_prefix(args) {
+        let inner = args.skip(arg_index);
         if let Ok(spec) = resolve(inner) {
-            return spec.each_key(inner, |key| positions.push(at + key));
+            return spec.for_each_key(inner, |key| positions.push(arg_index + key));
         }
     }
     KeyScope::Named
@@ -128,22 +131,22 @@ fn keys_of_with(args: Args<'_>, positions: &mut Vec<usize>) -> KeyScope {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::golden::grammar::request;
+    use crate::command::golden::grammar::with_line_args;
 
-    fn split(line: &str) -> Result<(Levels, usize), String> {
-        request(line, |args| {
-            split_with(args).map_err(|error| error.0.into_owned())
+    fn split(line: &str) -> Result<(LevelOverrides, usize), String> {
+        with_line_args(line, |args| {
+            parse_with_prefix(args).map_err(|error| error.0.into_owned())
         })
     }
 
     #[test]
-    fn levels_come_before_the_command() {
-        let low = Levels {
+    fn with_parses_levels_before_the_inner_command() {
+        let low = LevelOverrides {
             durability: Some(Durability::Low),
             consistency: None,
         };
         assert_eq!(split("WITH durability LOW set k v"), Ok((low, 3)));
-        let both = Levels {
+        let both = LevelOverrides {
             consistency: Some(Consistency::Bounded(5)),
             ..low
         };
@@ -170,9 +173,11 @@ mod tests {
 
     #[test]
     fn with_reports_the_keys_of_the_inner_command() {
-        request("with durability low mset a 1 b 2", |args| {
+        with_line_args("with durability low mset a 1 b 2", |args| {
             let mut keys = Vec::new();
-            resolve(args).unwrap().each_key(args, |at| keys.push(at));
+            resolve(args)
+                .unwrap()
+                .for_each_key(args, |arg_index| keys.push(arg_index));
             assert_eq!(keys, [4, 6]);
         });
     }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::golden::redis::Redis;
-use super::{command, public, resolve};
-use crate::command::golden::grammar::request;
+use super::{command, public_commands, resolve};
+use crate::command::golden::grammar::with_line_args;
 use crate::net::resp::{Protocol, Reply, encode};
 
 /// A normalized reply, built from a `Reply` or from RESP3 text.
@@ -25,19 +25,24 @@ impl ReplyTree {
         ReplyTree::List(items)
     }
 
-    fn of(reply: &Reply<'_>) -> ReplyTree {
+    fn from_reply(reply: &Reply<'_>) -> ReplyTree {
         match reply {
             Reply::Int(number) => ReplyTree::Number(*number),
             Reply::Simple(text) => ReplyTree::Text(text.to_string()),
             Reply::Bulk(text) => ReplyTree::Text(String::from_utf8_lossy(text).into_owned()),
             Reply::Array(items) | Reply::Set(items) => {
-                ReplyTree::list(items.iter().map(ReplyTree::of).collect())
+                ReplyTree::list(items.iter().map(ReplyTree::from_reply).collect())
             }
             Reply::Map(pairs) => {
                 let pairs = pairs.chunks_exact(2);
                 ReplyTree::Map(
                     pairs
-                        .map(|pair| (ReplyTree::of(&pair[0]).text(), ReplyTree::of(&pair[1])))
+                        .map(|pair| {
+                            (
+                                ReplyTree::from_reply(&pair[0]).text(),
+                                ReplyTree::from_reply(&pair[1]),
+                            )
+                        })
                         .collect(),
                 )
             }
@@ -92,17 +97,20 @@ impl ReplyTree {
     }
 
     /// A copy without these fields, at any depth.
-    fn without(&self, names: &[&str]) -> ReplyTree {
+    fn without_fields(&self, names: &[&str]) -> ReplyTree {
         match self {
-            ReplyTree::List(items) => {
-                ReplyTree::List(items.iter().map(|item| item.without(names)).collect())
-            }
+            ReplyTree::List(items) => ReplyTree::List(
+                items
+                    .iter()
+                    .map(|item| item.without_fields(names))
+                    .collect(),
+            ),
             ReplyTree::Map(map) => {
                 let kept = map
                     .iter()
                     .filter(|(name, _)| !names.contains(&name.as_str()));
                 ReplyTree::Map(
-                    kept.map(|(name, tree)| (name.clone(), tree.without(names)))
+                    kept.map(|(name, tree)| (name.clone(), tree.without_fields(names)))
                         .collect(),
                 )
             }
@@ -151,23 +159,25 @@ fn reference_replies(line: &str) -> Option<Vec<ReplyTree>> {
 }
 
 fn quorate_reply(line: &str) -> ReplyTree {
-    ReplyTree::of(&request(line, |args| command(args).expect("a reply")))
+    ReplyTree::from_reply(&with_line_args(line, |args| {
+        command(args).expect("a reply")
+    }))
 }
 
 /// Commands and subcommands of `COMMAND INFO` by name.
-fn by_name(infos: &ReplyTree, found: &mut BTreeMap<String, Vec<ReplyTree>>) {
+fn index_info_by_name(infos: &ReplyTree, found: &mut BTreeMap<String, Vec<ReplyTree>>) {
     for info in infos.items() {
         let info = info.items().to_vec();
-        by_name(&info[9], found);
+        index_info_by_name(&info[9], found);
         found.insert(info[0].text(), info);
     }
 }
 
 /// Commands and subcommands of `COMMAND DOCS` by name.
-fn docs_by_name(docs: &ReplyTree, found: &mut BTreeMap<String, ReplyTree>) {
+fn index_docs_by_name(docs: &ReplyTree, found: &mut BTreeMap<String, ReplyTree>) {
     for (name, tree) in docs.map() {
         if let Some(subcommands) = tree.map().get("subcommands") {
-            docs_by_name(subcommands, found);
+            index_docs_by_name(subcommands, found);
         }
         found.insert(name.clone(), tree.clone());
     }
@@ -181,9 +191,9 @@ fn command_info_matches_redis() {
     let (mut redis, mut quorate) = (BTreeMap::new(), BTreeMap::new());
     // The oldest server that has a command takes precedence.
     for reported in theirs.iter().rev() {
-        by_name(&reported.without(&["notes"]), &mut redis);
+        index_info_by_name(&reported.without_fields(&["notes"]), &mut redis);
     }
-    by_name(&quorate_reply("command"), &mut quorate);
+    index_info_by_name(&quorate_reply("command"), &mut quorate);
     let mut compared = 0;
     for (name, info) in &quorate {
         if let Some(expected) = redis.get(name) {
@@ -191,16 +201,16 @@ fn command_info_matches_redis() {
             assert_eq!(info[..9], expected[..9], "{name}");
         }
     }
-    assert!(compared > public().count());
+    assert!(compared > public_commands().count());
 }
 
-/// `COMMAND DOCS` by name: ours, and that of each of [`SERVERS`].
+/// The output of `COMMAND DOCS`, by command name.
 type Docs = BTreeMap<String, ReplyTree>;
 
 fn all_docs() -> Option<(Docs, Vec<Docs>)> {
     let flat = |docs: &ReplyTree| {
         let mut found = BTreeMap::new();
-        docs_by_name(docs, &mut found);
+        index_docs_by_name(docs, &mut found);
         found
     };
     let theirs = reference_replies("COMMAND DOCS")?;
@@ -216,7 +226,7 @@ fn command_docs_match_redis() {
         return;
     };
     let compared = quorate.keys().filter(|name| servers[0].contains_key(*name));
-    assert!(compared.count() > public().count());
+    assert!(compared.count() > public_commands().count());
     // Redis does not describe the arguments of `DEBUG`.
     for (name, docs) in quorate.iter().filter(|(name, _)| *name != "debug") {
         for field in [
@@ -227,18 +237,20 @@ fn command_docs_match_redis() {
             "replaced_by",
             "arguments",
         ] {
-            let reported = |of: &ReplyTree| {
-                let tree = of.map().get(field)?;
+            let reported = |docs_tree: &ReplyTree| {
+                let tree = docs_tree.map().get(field)?;
                 match field {
                     "arguments" => {
-                        let tree = tree.without(&["since", "deprecated_since", "summary"]);
+                        let tree = tree.without_fields(&["since", "deprecated_since", "summary"]);
                         // Valkey gives the count of fields a key specification.
                         let tree = match name == "hsetex" {
-                            true => tree.without(&["key_spec_index"]),
+                            true => tree.without_fields(&["key_spec_index"]),
                             false => tree,
                         };
                         let later = NEWER_ARGUMENTS.iter().find(|(command, _)| command == name);
-                        Some(later.map_or(tree.clone(), |(_, one)| tree.without_argument(one)))
+                        Some(later.map_or(tree.clone(), |(_, argument)| {
+                            tree.without_argument(argument)
+                        }))
                     }
                     _ => Some(tree.clone()),
                 }
@@ -275,7 +287,7 @@ fn data_types_have_every_command_and_option_of_redis_and_valkey() {
     let mut missing = Vec::new();
     for (name, docs) in servers.iter().flatten() {
         let group = docs.map()["group"].text();
-        if name == "migrate" || !GROUPS.split(' ').any(|one| one == group) {
+        if name == "migrate" || !GROUPS.split(' ').any(|known_group| known_group == group) {
             continue;
         }
         let Some(ours) = quorate.get(name).map(tokens) else {
@@ -308,7 +320,7 @@ fn other_commands_of_redis_and_valkey_are_reported_as_unsupported() {
         "TOPK.LIST",
     ]);
     names.retain(|name| {
-        let error = request(&name.replace('|', " "), |args| resolve(args).unwrap_err());
+        let error = with_line_args(&name.replace('|', " "), |args| resolve(args).unwrap_err());
         !error.0.contains("is not supported by quorate")
     });
     assert_eq!(names, [""; 0]);
@@ -351,7 +363,7 @@ fn command_getkeys_matches_redis() {
         "set a b ifne c get",
     ] {
         let line = format!("command getkeysandflags {line}");
-        let reply = request(&line, |args| command(args).unwrap_or_else(Reply::from));
+        let reply = with_line_args(&line, |args| command(args).unwrap_or_else(Reply::from));
         let mut ours = Vec::new();
         encode(&reply, Protocol::Resp2, &mut ours);
         let [ours, theirs] = [ours, redis.run_line(&line)].map(String::from_utf8);

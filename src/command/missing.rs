@@ -2,7 +2,7 @@
 //! "unknown command".
 
 /// Unsupported commands and subcommands, as `COMMAND` names them. Remove a name when you add it to the command table.
-pub(super) const MISSING: &str = "\
+pub(super) const UNSUPPORTED_COMMANDS: &str = "\
     client|capa client|import-source clusterscan cluster|addslots cluster|addslotsrange \
     cluster|bumpepoch cluster|cancelslotmigrations cluster|count-failure-reports \
     cluster|delslots cluster|delslotsrange cluster|failover cluster|flushslot cluster|flushslots \
@@ -12,7 +12,7 @@ pub(super) const MISSING: &str = "\
     module|load module|loadex module|unload script|show trimslots";
 
 /// Data types that quorate does not have, each with its commands. A name that ends in a dot is a prefix.
-pub(super) const FEATURES: &[(&str, &str)] = &[
+pub(super) const UNSUPPORTED_TYPES: &[(&str, &str)] = &[
     (
         "arrays",
         "arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget \
@@ -30,13 +30,14 @@ pub(super) const FEATURES: &[(&str, &str)] = &[
 
 /// If `name` (case-insensitive) is a Redis or Valkey command that quorate lacks, returns the suffix for its error
 /// message.
-pub(super) fn missing(name: &[u8]) -> Option<String> {
+pub(super) fn unsupported_suffix(name: &[u8]) -> Option<String> {
     let name = std::str::from_utf8(name).ok()?.to_ascii_lowercase();
-    if MISSING.split(' ').any(|one| one == name) {
+    if UNSUPPORTED_COMMANDS.split(' ').any(|listed| listed == name) {
         return Some(String::new());
     }
-    let is_match = |one: &str| one == name || (one.ends_with('.') && name.starts_with(one));
-    let mut features = FEATURES.iter();
+    let is_match =
+        |listed: &str| listed == name || (listed.ends_with('.') && name.starts_with(listed));
+    let mut features = UNSUPPORTED_TYPES.iter();
     let (feature, _) = features.find(|(_, names)| names.split(' ').any(is_match))?;
     Some(format!(", which has no {feature}"))
 }
@@ -48,7 +49,7 @@ mod tests {
 
     #[test]
     fn no_missing_command_is_in_the_table() {
-        for name in MISSING.split(' ') {
+        for name in UNSUPPORTED_COMMANDS.split(' ') {
             assert!(
                 by_full_name(name.as_bytes()).is_none(),
                 "{name} is in the table: take it out of the list"
@@ -61,6 +62,9 @@ mod tests {
                 "{name}"
             );
         }
-        assert!(MISSING.split(' ').is_sorted(), "the list must be sorted");
+        assert!(
+            UNSUPPORTED_COMMANDS.split(' ').is_sorted(),
+            "the list must be sorted"
+        );
     }
 }

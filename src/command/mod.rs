@@ -23,6 +23,7 @@
 //! Commands that act on connections, cores or the node have a spec here but no handler; `node/` runs them.
 
 mod access;
+pub mod acl_replies;
 mod blocking;
 mod confinement;
 mod context;
@@ -71,46 +72,48 @@ mod transaction;
 mod user_change;
 mod user_names;
 mod user_settings;
-pub mod user_show;
 
 pub use access::Access;
 pub use blocking::BlockingSpec;
-pub use confinement::{Confinement, ScriptName};
+pub use confinement::{ConfinementCache, ScriptName};
 pub use context::{Context, Rng};
 pub use eval::{has_uncached_script, skip_scripts_of};
-pub use eventual::{added_by, is_db_independent, refused_by_eventual, runs_script};
-pub use expiry::timeout_ms;
+pub use eventual::{counter_increment, eventual_db_error, is_db_independent, runs_script};
+pub use expiry::parse_timeout_ms;
 pub use families::diagnostics::{DEBUG_OBJECT, VALUE_DIGESTS};
 pub use families::hll::registers as hll_registers;
-pub use families::keys::{EVICT, EXPIRE, TOUCH, cursor_shard};
-pub use families::pubsub::{Fanout, PUBLISH, SPUBLISH};
+pub use families::keys::{EVICT_ID, EXPIRE_ID, TOUCH_ID, cursor_shard};
+pub use families::pubsub::{Fanout, PUBLISH_ID, SPUBLISH_ID};
 pub use families::script::scripts::Sha;
-pub use families::scripting::CACHE_SCRIPT;
+pub use families::scripting::CACHE_SCRIPT_ID;
 pub use families::string::keeps_ttl;
 pub use families::{configure, latency, memory};
 pub use help::help;
 pub use introspect::command;
 pub use key_misses::KeyMisses;
-pub use levels::{Levels, durability_floor, read_consistency, read_durability, split_with};
-pub use nested::{combined, run_nested};
-pub use permission::{Denied, Reason, permits};
+pub use levels::{
+    LevelOverrides, durability_floor, parse_consistency, parse_durability, parse_with_prefix,
+};
+pub use nested::{combine_replies, run_nested};
+pub use permission::{DenialReason, Denied, check_permission};
 pub use placement::{placement, placement_error};
 pub use rename::rename;
 pub use replicaof::{
-    OVERTAKEN, READ_ONLY, SOURCE_BATCH, dropped_writes, is_refused_by_replica,
-    is_replicaof_command, may_write, replica_refusal,
+    READ_ONLY, SOURCE_BATCH_ID, STALE_BATCH_CODE, encode_dropped_writes,
+    is_rejected_while_replicating, is_replicaof_command, may_write_while_replicating,
+    read_only_error,
 };
 pub use resolve::{by_full_name, by_original_name, resolve};
 pub use runner::{ChangeOrigin, Listener, run, run_owned, run_queued, run_read};
 pub use spec::{
     Arity, Category, Combine, Flags, Group, Handler, KeyScope, Keys, Outcome, Route, Spec,
 };
-pub use split::Split;
-pub use table::{by_id, by_name, public, table};
+pub use split::ShardSplit;
+pub use table::{by_id, by_name, public_commands, table};
 pub use transaction::{
-    CATALOG, DIGEST, EXEC, REFUSED, VERSION, each_db_key, each_db_key_without_catalog,
-    queued_command, run_transaction, write_watched,
+    CATALOG_CHANGE_ID, DIGEST_ID, ERROR_REPLY_ID, EXEC_ID, KEY_VERSION_ID, decode_queued,
+    encode_watched, for_each_db_key, for_each_db_key_without_catalog, run_transaction,
 };
-pub use user_change::{DELETE_USERS, REPLACE_USERS, SET_USER, check_rules, redacted};
+pub use user_change::{DELETE_USERS_ID, REPLACE_USERS_ID, SET_USER_ID, check_rules, redact_rule};
 pub use user_names::{user_or_deny_all, users};
-pub use user_settings::{ConfiguredUsers, rule_options, users_of_file};
+pub use user_settings::{ConfiguredUsers, load_acl_file, rule_options};

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | 4 | total length in bytes, including this field |
 //! | 2 | id of the command |
-//! | 2 | slot of its keys, or [`MANY`] |
+//! | 2 | slot of its keys, or [`NO_SINGLE_SLOT`] |
 //! | 1 | database |
 //! | 1 | flags: 1 memory was full at admission; 2, 4, 8 the trailers; 16 its name was typed in upper case |
 //! | 4 | number of arguments, excluding the name |
@@ -19,9 +19,9 @@ use crate::catalog::version;
 use crate::net::resp::{Args, OwnedArgs, Span};
 
 /// The slot value of a command with keys in several slots, or with no key.
-pub const MANY: u16 = u16::MAX;
+pub const NO_SINGLE_SLOT: u16 = u16::MAX;
 
-/// Flags of a command.
+/// The bits of the header's flags byte.
 const MEMORY_FULL: u8 = 1;
 const TRAILERS: u8 = Trailer::User as u8 | Trailer::Name as u8 | Trailer::SubscriberCounts as u8;
 const UPPER_CASE: u8 = 16;
@@ -38,12 +38,11 @@ pub enum Trailer {
     SubscriberCounts = 8,
 }
 
-/// Bytes before the arguments.
-pub const HEAD_BYTES: usize = 14;
+pub const HEADER_BYTES: usize = 14;
 
 /// The fixed-size header before the arguments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Head {
+pub struct MutationHeader {
     /// Total length of the mutation in bytes.
     pub length: usize,
     pub id: u16,
@@ -53,29 +52,29 @@ pub struct Head {
     pub is_memory_full: bool,
     flags: u8,
     /// Number of arguments, excluding the name.
-    pub count: u32,
+    pub argument_count: u32,
 }
 
 /// Appends a command. `args` begins with its name, which is not written. O(bytes).
 #[inline]
 pub fn write(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, args: Args<'_>) {
     let count = args.len().saturating_sub(1);
-    let length = HEAD_BYTES + 4 * count + args.skip(1).bytes();
+    let length = HEADER_BYTES + 4 * count + args.skip(1).total_len();
     out.reserve(length);
-    let mut head = [0u8; HEAD_BYTES];
-    head[0..4].copy_from_slice(&(length as u32).to_le_bytes());
-    head[4..6].copy_from_slice(&id.to_le_bytes());
-    head[6..8].copy_from_slice(&slot.to_le_bytes());
-    head[8] = db;
-    head[10..14].copy_from_slice(&(count as u32).to_le_bytes());
-    out.extend_from_slice(&head);
+    let mut header = [0u8; HEADER_BYTES];
+    header[0..4].copy_from_slice(&(length as u32).to_le_bytes());
+    header[4..6].copy_from_slice(&id.to_le_bytes());
+    header[6..8].copy_from_slice(&slot.to_le_bytes());
+    header[8] = db;
+    header[10..14].copy_from_slice(&(count as u32).to_le_bytes());
+    out.extend_from_slice(&header);
     for argument in args.iter_from(1) {
         out.extend_from_slice(&(argument.len() as u32).to_le_bytes());
         out.extend_from_slice(argument);
     }
 }
 
-/// Flags the command at the start of `bytes` as admitted while memory was full.
+/// Flags the command at the start of `total_len` as admitted while memory was full.
 pub fn set_memory_full(bytes: &mut [u8]) {
     if let Some(flag) = bytes.get_mut(9) {
         *flag |= MEMORY_FULL;
@@ -87,22 +86,30 @@ pub fn write_slices(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, arguments: &[
     write(out, id, slot, db, OwnedArgs::unnamed(arguments).args());
 }
 
-/// Parses the header of the command at the start of `bytes`. `None` if it is truncated or its length is invalid.
+/// Parses the header of the command at the start of `total_len`. `None` if it is truncated or its length is invalid.
 #[inline]
-pub fn head(bytes: &[u8]) -> Option<Head> {
-    let head: &[u8; HEAD_BYTES] = bytes.first_chunk()?;
-    let number =
-        |at: usize| u32::from_le_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]);
+pub fn parse_header(bytes: &[u8]) -> Option<MutationHeader> {
+    let header: &[u8; HEADER_BYTES] = bytes.first_chunk()?;
+    let number = |offset: usize| {
+        u32::from_le_bytes([
+            header[offset],
+            header[offset + 1],
+            header[offset + 2],
+            header[offset + 3],
+        ])
+    };
     let length = number(0) as usize;
-    (HEAD_BYTES..=bytes.len()).contains(&length).then(|| Head {
-        length,
-        id: u16::from_le_bytes([head[4], head[5]]),
-        slot: u16::from_le_bytes([head[6], head[7]]),
-        db: head[8],
-        is_memory_full: head[9] & MEMORY_FULL != 0,
-        flags: head[9],
-        count: number(10),
-    })
+    (HEADER_BYTES..=bytes.len())
+        .contains(&length)
+        .then(|| MutationHeader {
+            length,
+            id: u16::from_le_bytes([header[4], header[5]]),
+            slot: u16::from_le_bytes([header[6], header[7]]),
+            db: header[8],
+            is_memory_full: header[9] & MEMORY_FULL != 0,
+            flags: header[9],
+            argument_count: number(10),
+        })
 }
 
 /// Adds a trailer to the last command in `out`, which is at offset `start`. Trailers must be added in order.
@@ -116,12 +123,13 @@ pub fn add_trailer(out: &mut Vec<u8>, start: usize, trailer: Trailer, bytes: &[u
     out[start + 9] |= trailer as u8;
 }
 
-/// Splits a command that has trailers into what precedes `wanted`, and that trailer if it has it.
+/// Splits a command into the bytes before the trailer `wanted`, and that trailer. The second slice is meaningful only
+/// if the command has that trailer.
 #[cold]
-fn split(bytes: &[u8], head: Head, wanted: Trailer) -> Option<(&[u8], &[u8])> {
-    let (mut rest, mut last) = (bytes.get(..head.length)?, &[][..]);
+fn split_trailer(bytes: &[u8], header: MutationHeader, wanted: Trailer) -> Option<(&[u8], &[u8])> {
+    let (mut rest, mut last) = (bytes.get(..header.length)?, &[][..]);
     for trailer in [Trailer::SubscriberCounts, Trailer::Name, Trailer::User] {
-        if head.flags & trailer as u8 != 0 && trailer as u8 >= wanted as u8 {
+        if header.flags & trailer as u8 != 0 && trailer as u8 >= wanted as u8 {
             let (before, length) = rest.split_last_chunk::<4>()?;
             let start = before
                 .len()
@@ -132,19 +140,19 @@ fn split(bytes: &[u8], head: Head, wanted: Trailer) -> Option<(&[u8], &[u8])> {
     Some((rest, last))
 }
 
-/// A trailer of the command at the start of `bytes`.
+/// A trailer of the command at the start of `total_len`.
 #[inline]
-pub fn trailer(bytes: &[u8], head: Head, trailer: Trailer) -> Option<&[u8]> {
-    match head.flags & trailer as u8 {
+pub fn trailer(bytes: &[u8], header: MutationHeader, trailer: Trailer) -> Option<&[u8]> {
+    match header.flags & trailer as u8 {
         0 => None,
-        _ => Some(split(bytes, head, trailer)?.1),
+        _ => Some(split_trailer(bytes, header, trailer)?.1),
     }
 }
 
-/// The user whose ACL applies to the calls of the command at the start of `bytes`. `None` means unrestricted.
+/// The user whose ACL applies to the calls of the command at the start of `total_len`. `None` means unrestricted.
 #[inline]
-pub fn user(bytes: &[u8], head: Head) -> Option<&[u8]> {
-    trailer(bytes, head, Trailer::User)
+pub fn user(bytes: &[u8], header: MutationHeader) -> Option<&[u8]> {
+    trailer(bytes, header, Trailer::User)
 }
 
 /// Records the letter case of the name of the last command in `out`, which is at offset `start`.
@@ -157,55 +165,59 @@ pub fn record_name_case(out: &mut Vec<u8>, start: usize, name: &[u8], cluster_ve
     }
 }
 
-/// The name of a command as its client typed it, for `SLOWLOG` and `MONITOR`. `args` are a request's, or
-/// come from [`args`]. `name` is the command table's.
+/// The name of a command as its client typed it, for `SLOWLOG` and `MONITOR`. `args` come from a request or from
+/// [`parse_args`]. `name` is the name in the command table.
 pub fn typed_name<'a>(name: &'static str, args: Args<'a>) -> Cow<'a, [u8]> {
-    if let Some(name @ [_, ..]) = args.at(0) {
+    if let Some(name @ [_, ..]) = args.try_get(0) {
         return name.into();
     }
     let name = name.split('|').next().unwrap_or_default().as_bytes();
     let bytes = args.buffer();
-    match head(bytes) {
-        Some(head) if head.flags & UPPER_CASE != 0 => name.to_ascii_uppercase().into(),
-        Some(head) => trailer(bytes, head, Trailer::Name).unwrap_or(name).into(),
+    match parse_header(bytes) {
+        Some(header) if header.flags & UPPER_CASE != 0 => name.to_ascii_uppercase().into(),
+        Some(header) => trailer(bytes, header, Trailer::Name).unwrap_or(name).into(),
         None => name.into(),
     }
 }
 
-/// The first argument of the command at the start of `bytes`, which is usually its key.
+/// The first argument of the command at the start of `total_len`, which is usually its key.
 #[inline]
 pub fn first_argument(bytes: &[u8]) -> Option<&[u8]> {
-    let length = bytes.get(HEAD_BYTES..HEAD_BYTES + 4)?;
+    let length = bytes.get(HEADER_BYTES..HEADER_BYTES + 4)?;
     let length = u32::from_le_bytes([length[0], length[1], length[2], length[3]]) as usize;
-    bytes.get(HEAD_BYTES + 4..HEAD_BYTES + 4 + length)
+    bytes.get(HEADER_BYTES + 4..HEADER_BYTES + 4 + length)
 }
 
-/// Parses the arguments of the command at the start of `bytes` into `spans`. Argument 0, the name, is empty. `None` if
+/// Parses the arguments of the command at the start of `total_len` into `spans`. Argument 0, the name, is empty. `None` if
 /// the encoding is inconsistent.
 #[inline]
-pub fn args<'a>(bytes: &'a [u8], head: Head, spans: &'a mut Vec<Span>) -> Option<Args<'a>> {
+pub fn parse_args<'a>(
+    bytes: &'a [u8],
+    header: MutationHeader,
+    spans: &'a mut Vec<Span>,
+) -> Option<Args<'a>> {
     Span::recycle(spans);
     spans.push(Span { start: 0, end: 0 });
-    let whole = bytes.get(..head.length)?;
-    let bytes = match head.flags & TRAILERS {
+    let whole = bytes.get(..header.length)?;
+    let bytes = match header.flags & TRAILERS {
         0 => whole,
-        _ => split(whole, head, Trailer::User)?.0,
+        _ => split_trailer(whole, header, Trailer::User)?.0,
     };
-    let mut at = HEAD_BYTES;
-    for _ in 0..head.count {
-        let length = bytes.get(at..at + 4)?;
+    let mut offset = HEADER_BYTES;
+    for _ in 0..header.argument_count {
+        let length = bytes.get(offset..offset + 4)?;
         let length = u32::from_le_bytes([length[0], length[1], length[2], length[3]]) as usize;
-        let start = at + 4;
-        at = start + length;
-        if at > bytes.len() {
+        let start = offset + 4;
+        offset = start + length;
+        if offset > bytes.len() {
             return None;
         }
         spans.push(Span {
             start: start as u32,
-            end: at as u32,
+            end: offset as u32,
         });
     }
-    (at == bytes.len()).then(|| Args::new(whole, spans))
+    (offset == bytes.len()).then(|| Args::new(whole, spans))
 }
 
 #[cfg(test)]
@@ -217,23 +229,23 @@ mod tests {
         let mut bytes = Vec::new();
         write_slices(&mut bytes, 7, 99, 3, &[b"key", b"", b"value"]);
         let mut spans = Vec::new();
-        let found = head(&bytes).unwrap();
+        let found = parse_header(&bytes).unwrap();
         assert_eq!(
             (found.id, found.slot, found.db, found.length),
             (7, 99, 3, bytes.len())
         );
-        let read = args(&bytes, found, &mut spans).unwrap();
+        let read = parse_args(&bytes, found, &mut spans).unwrap();
         let read: Vec<&[u8]> = read.iter_from(1).collect();
         assert_eq!(read, [&b"key"[..], b"", b"value"]);
         for cut in 0..bytes.len() {
-            assert!(head(&bytes[..cut]).is_none());
+            assert!(parse_header(&bytes[..cut]).is_none());
         }
-        for at in [10, 14, 21] {
+        for offset in [10, 14, 21] {
             let mut bad = bytes.clone();
-            bad[at] ^= 0x40;
+            bad[offset] ^= 0x40;
             assert!(
-                args(&bad, head(&bad).unwrap(), &mut spans).is_none(),
-                "flip at {at}"
+                parse_args(&bad, parse_header(&bad).unwrap(), &mut spans).is_none(),
+                "flip at {offset}"
             );
         }
     }
@@ -250,8 +262,8 @@ mod tests {
             if has_counts {
                 add_trailer(&mut bytes, 0, Trailer::SubscriberCounts, b"");
             }
-            let (found, mut spans) = (head(&bytes).unwrap(), Vec::new());
-            let read = args(&bytes, found, &mut spans).unwrap();
+            let (found, mut spans) = (parse_header(&bytes).unwrap(), Vec::new());
+            let read = parse_args(&bytes, found, &mut spans).unwrap();
             assert_eq!((read.len(), read.get(2)), (3, &b"value"[..]));
             assert_eq!(typed_name("set", read), name);
             assert_eq!(super::user(&bytes, found), user.then_some(&b"alice"[..]));
@@ -274,19 +286,19 @@ mod tests {
     fn user_trailer_round_trips() {
         let mut bytes = b"before".to_vec();
         write_slices(&mut bytes, 7, 99, 3, &[b"key", b"value"]);
-        assert_eq!(user(&bytes[6..], head(&bytes[6..]).unwrap()), None);
+        assert_eq!(user(&bytes[6..], parse_header(&bytes[6..]).unwrap()), None);
         add_trailer(&mut bytes, 6, Trailer::User, b"alice");
         let (bytes, mut spans) = (&bytes[6..], Vec::new());
-        let found = head(bytes).unwrap();
+        let found = parse_header(bytes).unwrap();
         assert_eq!(found.length, bytes.len());
         assert_eq!(user(bytes, found), Some(&b"alice"[..]));
-        let read = args(bytes, found, &mut spans).unwrap();
+        let read = parse_args(bytes, found, &mut spans).unwrap();
         assert_eq!(
             read.iter_from(1).collect::<Vec<_>>(),
             [&b"key"[..], b"value"]
         );
         let mut bad = bytes.to_vec();
         bad[bytes.len() - 2] = 0x40;
-        assert!(args(&bad, found, &mut spans).is_none() && user(&bad, found).is_none());
+        assert!(parse_args(&bad, found, &mut spans).is_none() && user(&bad, found).is_none());
     }
 }

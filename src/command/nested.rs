@@ -1,12 +1,12 @@
 //! Runs a nested command: one queued in a transaction or called by a script. Its keys may be on any shard.
 //!
-//! If the outer command has borrowed every shard's keyspace ([`Context::others`]), the nested command's keys are moved
+//! If the outer command has borrowed every shard's keyspace ([`Context::other_keyspaces`]), the nested command's keys are moved
 //! into one keyspace while it runs, and moved back afterwards. A command that determines keys at run time finds them
-//! itself ([`Context::entry_anywhere`], [`Context::on_shard_of`]).
+//! itself ([`Context::entry_on_any_shard`], [`Context::on_shard_of`]).
 
 use crate::base::slot::{shard_of, slot_of};
 use crate::catalog::version;
-use crate::data::keyspace::Lent;
+use crate::data::keyspace::LentKey;
 use crate::data::value::{DIGEST_BYTES, Digest};
 use crate::net::resp::{Args, Reply, parse_int};
 
@@ -15,7 +15,7 @@ use super::families::keys::cursor_shard;
 use super::families::pubsub::Fanout;
 use super::runner::{Listener, run_owned};
 use super::spec::{Combine, KeyScope, Route, Spec};
-use super::transaction::each_db_key;
+use super::transaction::for_each_db_key;
 
 /// A database, a key, and the key's shard.
 type KeyLocation = (u8, Vec<u8>, usize);
@@ -33,8 +33,8 @@ pub fn run_nested(
 ) -> Reply<'static> {
     if spec.publishes() {
         let is_origin = context.is_origin;
-        if context.is_from_source() && context.since(version::SECOND) {
-            // Each node delivers it when it has applied the writes before it.
+        if context.is_from_source() && context.version_at_least(version::SECOND) {
+            // Each node delivers the message once it has applied the preceding writes.
             listener.publish(spec, args, Fanout::Replica { is_origin });
         } else if is_origin {
             listener.publish(spec, args, Fanout::Cluster);
@@ -42,11 +42,11 @@ pub fn run_nested(
         return Reply::Int(0);
     }
     // Consume one random number per command, however many shards it runs on.
-    let seed = context.rng.number();
+    let seed = context.rng.next_u64();
     let mut run = |context: &mut Context<'_>| {
         let mut inner = Context {
             keyspace: context.keyspace,
-            others: context.others,
+            other_keyspaces: context.other_keyspaces,
             changed_catalog: context.changed_catalog,
             user: context.user.clone(),
             sink: context.sink,
@@ -56,24 +56,24 @@ pub fn run_nested(
         };
         run_owned(spec, &mut inner, args, listener)
     };
-    if context.others.is_empty() {
+    if context.other_keyspaces.is_empty() {
         return run(context);
     }
-    let shards = context.shards;
+    let shards = context.shard_count;
     match spec.route {
         Route::WriteAll(Combine::Catalog) => run(context),
         Route::ReadAll(Combine::Cursor) => {
-            let cursor = args.at(1).and_then(parse_int).unwrap_or(0);
+            let cursor = args.try_get(1).and_then(parse_int).unwrap_or(0);
             context.on_shard(cursor_shard(cursor as u64, shards), &mut run)
         }
         Route::ReadAll(combine) | Route::WriteAll(combine) => {
             let replies = (0..shards).map(|shard| context.on_shard(shard, &mut run));
-            combined(combine, replies.collect(), &mut Rng::new(seed))
+            combine_replies(combine, replies.collect(), &mut Rng::new(seed))
         }
         _ => {
             let mut locations: Vec<KeyLocation> = Vec::new();
             let catalog = context.latest_catalog();
-            let scope = each_db_key(catalog, spec, db, args, &mut |db, key| {
+            let scope = for_each_db_key(catalog, spec, db, args, &mut |db, key| {
                 locations.push((db, key.to_vec(), shard_of(slot_of(key), shards)));
             });
             let first = locations
@@ -100,11 +100,12 @@ fn with_keys<R>(
             .filter(|location| location.2 != local_shard)
     };
     for (db, key, shard) in remote() {
-        Lent::take(&mut context.others[*shard], *db, key).put(context.keyspace);
+        LentKey::take_from(&mut context.other_keyspaces[*shard], *db, key)
+            .put_into(context.keyspace);
     }
     let result = action(&mut Context {
         keyspace: context.keyspace,
-        others: &mut [],
+        other_keyspaces: &mut [],
         changed_catalog: context.changed_catalog,
         user: context.user.clone(),
         sink: context.sink,
@@ -112,13 +113,14 @@ fn with_keys<R>(
         ..*context
     });
     for (db, key, shard) in remote() {
-        Lent::take(context.keyspace, *db, key).put(&mut context.others[*shard]);
+        LentKey::take_from(context.keyspace, *db, key)
+            .put_into(&mut context.other_keyspaces[*shard]);
     }
     result
 }
 
 /// Merges the shards' replies into one. If any shard failed, returns its error.
-pub fn combined(
+pub fn combine_replies(
     combine: Combine,
     mut replies: Vec<Reply<'static>>,
     rng: &mut Rng,
@@ -165,7 +167,7 @@ pub fn combined(
             }
             Reply::Raw(format!("+{sum}\r\n").into_bytes().into())
         }
-        Combine::Pick => pick_weighted(replies, rng),
+        Combine::RandomPick => pick_weighted(replies, rng),
     }
 }
 
@@ -182,6 +184,8 @@ fn pick_weighted(replies: Vec<Reply<'static>>, rng: &mut Rng) -> Reply<'static> 
         }
     }
     let sample = rng.below(total);
-    let found = candidates.into_iter().find(|(upto, _)| sample < *upto);
+    let found = candidates
+        .into_iter()
+        .find(|(cumulative, _)| sample < *cumulative);
     found.map_or(Reply::Null, |(_, candidate)| candidate)
 }

@@ -10,19 +10,19 @@ use crate::net::resp::{Args, Error};
 
 use super::access::Access;
 use super::spec::{Flags, KeyScope, Spec};
-use super::table::SENDABLE;
+use super::table::CLIENT_COMMANDS;
 
-/// An ACL denial. If the user has several selectors, the greatest of their denials is reported.
+/// An ACL denial. If the user has several selectors, the denial with the highest precedence is reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Denied {
-    pub reason: Reason,
+    pub reason: DenialReason,
     /// Index of the offending key or channel argument, or 0 for the command.
-    pub at: usize,
+    pub arg_index: usize,
 }
 
 /// The kind of denial, in Redis' order of precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Reason {
+pub enum DenialReason {
     Command,
     Key,
     Channel,
@@ -34,37 +34,35 @@ pub enum Reason {
 /// The key and channel permissions that a command requires.
 #[derive(Debug, Clone, Copy)]
 struct Requirements {
-    /// The permission for the first key; `rest` is for the others.
-    first: Permission,
-    rest: Permission,
-    keys: bool,
-    /// The permissions depend on the request's options.
-    varies: bool,
-    channels: Channels,
+    first_key: Permission,
+    other_keys: Permission,
+    has_keys: bool,
+    depends_on_options: bool,
+    channels: ChannelArgs,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Channels {
+enum ChannelArgs {
     None,
     /// The first argument.
-    One,
+    First,
     All,
     /// All arguments, as patterns.
     Patterns,
 }
 
 const NO_REQUIREMENTS: Requirements = Requirements {
-    first: Permission::NONE,
-    rest: Permission::NONE,
-    keys: false,
-    varies: false,
-    channels: Channels::None,
+    first_key: Permission::NONE,
+    other_keys: Permission::NONE,
+    has_keys: false,
+    depends_on_options: false,
+    channels: ChannelArgs::None,
 };
 
 /// Indexed by command id.
 static REQUIREMENTS: LazyLock<Box<[Requirements]>> = LazyLock::new(|| {
     let mut required = vec![NO_REQUIREMENTS; IDS_MAX];
-    let all = SENDABLE.iter().copied();
+    let all = CLIENT_COMMANDS.iter().copied();
     for spec in all.flat_map(|spec| std::iter::once(spec).chain(spec.subcommands)) {
         required[usize::from(spec.id)] = requirements_of(spec);
     }
@@ -72,19 +70,19 @@ static REQUIREMENTS: LazyLock<Box<[Requirements]>> = LazyLock::new(|| {
 });
 
 fn requirements_of(spec: &Spec) -> Requirements {
-    let (first, rest) = Access::of(spec);
+    let (first, rest) = Access::for_command(spec);
     let channels = match spec.name {
-        "publish" | "spublish" => Channels::One,
-        "subscribe" | "ssubscribe" => Channels::All,
-        "psubscribe" => Channels::Patterns,
-        _ => Channels::None,
+        "publish" | "spublish" => ChannelArgs::First,
+        "subscribe" | "ssubscribe" => ChannelArgs::All,
+        "psubscribe" => ChannelArgs::Patterns,
+        _ => ChannelArgs::None,
     };
     Requirements {
-        first: first.permission(),
-        rest: rest.permission(),
+        first_key: first.permission(),
+        other_keys: rest.permission(),
         // The command inside a `WITH` is checked separately.
-        keys: spec.has_keys() && first.is_key() && spec.name != "with",
-        varies: first.varies(),
+        has_keys: spec.has_keys() && first.is_key() && spec.name != "with",
+        depends_on_options: first.depends_on_options(),
         channels,
     }
 }
@@ -94,11 +92,11 @@ fn requirements_of(spec: &Spec) -> Requirements {
 /// # Errors
 /// The reason for the denial.
 #[inline]
-pub fn permits(user: &User, spec: &Spec, args: Args<'_>) -> Result<(), Denied> {
+pub fn check_permission(user: &User, spec: &Spec, args: Args<'_>) -> Result<(), Denied> {
     let required = REQUIREMENTS[usize::from(spec.id) % IDS_MAX];
     let mut denied = Denied {
-        reason: Reason::Command,
-        at: 0,
+        reason: DenialReason::Command,
+        arg_index: 0,
     };
     for selector in user.selectors() {
         match check_selector(selector, spec, required, args) {
@@ -116,22 +114,28 @@ fn check_selector(
     required: Requirements,
     args: Args<'_>,
 ) -> Result<(), Denied> {
-    if !selector.may_run(spec.id, args.at(1)) && !spec.flags.has(Flags::NO_AUTH) {
-        let reason = Reason::Command;
-        return Err(Denied { reason, at: 0 });
+    if !selector.may_run(spec.id, args.try_get(1)) && !spec.flags.has(Flags::NO_AUTH) {
+        let reason = DenialReason::Command;
+        return Err(Denied {
+            reason,
+            arg_index: 0,
+        });
     }
-    if required.keys && !selector.has_all_keys() {
-        if spec.is_single_key() && !required.varies && args.len() > 1 {
-            if !selector.may_touch(args.get(1), required.first) {
-                let reason = Reason::Key;
-                return Err(Denied { reason, at: 1 });
+    if required.has_keys && !selector.has_all_keys() {
+        if spec.is_single_key() && !required.depends_on_options && args.len() > 1 {
+            if !selector.may_touch(args.get(1), required.first_key) {
+                let reason = DenialReason::Key;
+                return Err(Denied {
+                    reason,
+                    arg_index: 1,
+                });
             }
         } else {
             check_keys(selector, spec, required, args)?;
         }
     }
     match required.channels {
-        Channels::None => Ok(()),
+        ChannelArgs::None => Ok(()),
         channels => check_channels(selector, channels, args),
     }
 }
@@ -142,66 +146,76 @@ fn check_keys(
     required: Requirements,
     args: Args<'_>,
 ) -> Result<(), Denied> {
-    let (mut permission, rest) = match required.varies {
-        false => (required.first, required.rest),
+    let (mut permission, rest) = match required.depends_on_options {
+        false => (required.first_key, required.other_keys),
         true => {
-            let (first, rest) = Access::of_request(spec, args);
+            let (first, rest) = Access::for_request(spec, args);
             (first.permission(), rest.permission())
         }
     };
     let mut denied = None;
-    let scope = spec.each_key(args, |at| {
-        if denied.is_none() && !selector.may_touch(args.get(at), permission) {
-            denied = Some(at);
+    let scope = spec.for_each_key(args, |arg_index| {
+        if denied.is_none() && !selector.may_touch(args.get(arg_index), permission) {
+            denied = Some(arg_index);
         }
         permission = rest;
     });
-    if let Some(at) = denied {
-        let reason = Reason::Key;
-        return Err(Denied { reason, at });
+    if let Some(arg_index) = denied {
+        let reason = DenialReason::Key;
+        return Err(Denied { reason, arg_index });
     }
     if scope > KeyScope::Named && !selector.may_touch_all(Permission::READ) {
-        let is_pattern = |at: usize| args.at(at).is_some_and(|one| one.contains(&b'*'));
-        let by = (2..args.len()).find(|at| args.is(*at, "by") && is_pattern(at + 1));
+        let is_pattern = |arg_index: usize| {
+            args.try_get(arg_index)
+                .is_some_and(|argument| argument.contains(&b'*'))
+        };
+        let by = (2..args.len())
+            .find(|arg_index| args.is(*arg_index, "by") && is_pattern(arg_index + 1));
         return Err(match by {
-            Some(at) => Denied {
-                reason: Reason::SortBy,
-                at: at + 1,
+            Some(arg_index) => Denied {
+                reason: DenialReason::SortBy,
+                arg_index: arg_index + 1,
             },
             None => Denied {
-                reason: Reason::SortGet,
-                at: (2..args.len()).find(|at| is_pattern(*at)).unwrap_or(0),
+                reason: DenialReason::SortGet,
+                arg_index: (2..args.len())
+                    .find(|arg_index| is_pattern(*arg_index))
+                    .unwrap_or(0),
             },
         });
     }
     Ok(())
 }
 
-fn check_channels(selector: &Selector, channels: Channels, args: Args<'_>) -> Result<(), Denied> {
-    let count = if channels == Channels::One {
+fn check_channels(
+    selector: &Selector,
+    channels: ChannelArgs,
+    args: Args<'_>,
+) -> Result<(), Denied> {
+    let count = if channels == ChannelArgs::First {
         1
     } else {
         usize::MAX
     };
-    let is_pattern = channels == Channels::Patterns;
+    let is_pattern = channels == ChannelArgs::Patterns;
     let mut named = args.iter_from(1).take(count);
     let denied = named.position(|name| !selector.may_use_channel(name, is_pattern));
     match denied {
         Some(index) => Err(Denied {
-            reason: Reason::Channel,
-            at: index + 1,
+            reason: DenialReason::Channel,
+            arg_index: index + 1,
         }),
         None => Ok(()),
     }
 }
 
-impl Reason {
+impl DenialReason {
     /// The reason as `ACL LOG` shows it.
     pub fn name(self) -> &'static str {
         match self {
-            Reason::Command => "command",
-            Reason::Key | Reason::SortBy | Reason::SortGet => "key",
-            Reason::Channel => "channel",
+            DenialReason::Command => "command",
+            DenialReason::Key | DenialReason::SortBy | DenialReason::SortGet => "key",
+            DenialReason::Channel => "channel",
         }
     }
 }
@@ -210,50 +224,50 @@ impl Denied {
     /// The denied command name, key or channel.
     pub fn object<'a>(&self, spec: &'static Spec, args: Args<'a>) -> &'a [u8] {
         match self.reason {
-            Reason::Command => spec.name.as_bytes(),
-            _ => args.at(self.at).unwrap_or_default(),
+            DenialReason::Command => spec.name.as_bytes(),
+            _ => args.try_get(self.arg_index).unwrap_or_default(),
         }
     }
 
     /// The error reply for a client.
     pub fn error(&self, user: &User, spec: &Spec) -> Error {
         let code = match self.reason {
-            Reason::SortBy | Reason::SortGet => "ERR",
+            DenialReason::SortBy | DenialReason::SortGet => "ERR",
             _ => "NOPERM",
         };
-        Error::new(format!("{code} {}", self.text(user, spec)))
+        Error::new(format!("{code} {}", self.message(user, spec)))
     }
 
     /// The error raised in a script.
     pub fn error_in_script(&self, user: &User, spec: &Spec) -> Error {
-        let text = self.text(user, spec);
+        let text = self.message(user, spec);
         Error::new(format!("ERR ACL failure in script: {text}"))
     }
 
-    fn text(&self, user: &User, spec: &Spec) -> String {
+    fn message(&self, user: &User, spec: &Spec) -> String {
         match self.reason {
-            Reason::Command => {
+            DenialReason::Command => {
                 let user = String::from_utf8_lossy(user.name());
                 let name = spec.name;
                 format!("User {user} has no permissions to run the '{name}' command")
             }
-            Reason::Key => "No permissions to access a key".into(),
-            Reason::Channel => "No permissions to access a channel".into(),
-            Reason::SortBy => {
+            DenialReason::Key => "No permissions to access a key".into(),
+            DenialReason::Channel => "No permissions to access a channel".into(),
+            DenialReason::SortBy => {
                 "BY option of SORT denied due to insufficient ACL permissions.".into()
             }
-            Reason::SortGet => {
+            DenialReason::SortGet => {
                 "GET option of SORT denied due to insufficient ACL permissions.".into()
             }
         }
     }
 
     /// The message including the denied key or channel, for `ACL DRYRUN`.
-    pub fn detail(&self, user: &User, spec: &'static Spec, args: Args<'_>) -> String {
+    pub fn detailed_message(&self, user: &User, spec: &'static Spec, args: Args<'_>) -> String {
         let kind = match self.reason {
-            Reason::Key => "key",
-            Reason::Channel => "channel",
-            _ => return self.text(user, spec),
+            DenialReason::Key => "key",
+            DenialReason::Channel => "channel",
+            _ => return self.message(user, spec),
         };
         let user = String::from_utf8_lossy(user.name());
         let object = String::from_utf8_lossy(self.object(spec, args));
@@ -263,11 +277,13 @@ impl Denied {
     /// The reply for a queued command whose permission was revoked before `EXEC`.
     pub fn error_in_exec(&self) -> Error {
         let reason = match self.reason {
-            Reason::Command => "no permission to execute the command or subcommand",
-            Reason::Key | Reason::SortBy | Reason::SortGet => {
+            DenialReason::Command => "no permission to execute the command or subcommand",
+            DenialReason::Key | DenialReason::SortBy | DenialReason::SortGet => {
                 "no permission to touch the specified keys"
             }
-            Reason::Channel => "no permission to access one of the channels used as arguments",
+            DenialReason::Channel => {
+                "no permission to access one of the channels used as arguments"
+            }
         };
         Error::new(format!(
             "NOPERM ACLs rules changed between the moment the transaction was accumulated and the \

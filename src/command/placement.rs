@@ -4,18 +4,18 @@ use crate::base::slot::{Placement, slot_of};
 use crate::catalog::Change;
 use crate::net::resp::{Args, Error};
 
-use super::families::scripting::CACHE_SCRIPT;
+use super::families::scripting::CACHE_SCRIPT_ID;
 use super::group_split::is_partitioning_command;
 use super::replicaof::is_replicaof_command;
 use super::spec::{Combine, Group, KeyScope, Route, Spec};
-use super::transaction::{CATALOG, EXEC, each_watched, queued_command};
+use super::transaction::{CATALOG_CHANGE_ID, EXEC_ID, decode_queued, for_each_watched};
 
 pub const CROSS_SLOT: Error = Error::fixed("CROSSSLOT Keys in request don't hash to the same slot");
 
-/// The placement of a command that the shards run. It depends only on the request.
+/// Determines which Raft group runs a data command. The result depends only on the request.
 #[inline]
 pub fn placement(spec: &Spec, args: Args<'_>) -> Placement {
-    match args.at(1) {
+    match args.try_get(1) {
         Some(key) if spec.is_single_key() => Placement::Slot(slot_of(key)),
         _ => placement_of_many(spec, args),
     }
@@ -24,48 +24,50 @@ pub fn placement(spec: &Spec, args: Args<'_>) -> Placement {
 fn placement_of_many(spec: &Spec, args: Args<'_>) -> Placement {
     match spec.route {
         _ if is_replicaof_command(spec) => Placement::Unsupported("REPLICAOF"),
-        Route::WriteAll(Combine::Catalog) if is_shared(spec, args) => Placement::Shared,
+        Route::WriteAll(Combine::Catalog) if changes_shared_catalog(spec, args) => {
+            Placement::Shared
+        }
         Route::WriteAll(_) if spec.name == "swapdb" => Placement::Unsupported("SWAPDB"),
         Route::WriteAll(_) | Route::ReadAll(_) | Route::Session => Placement::Anywhere,
-        _ if spec.id == EXEC => placement_of_transaction(args),
+        _ if spec.id == EXEC_ID => placement_of_transaction(args),
         Route::Read | Route::Write => {
-            let mut all = Placement::Anywhere;
-            let scope = spec.each_key(args, |at| {
-                if all != Placement::CrossSlot {
-                    all = all.and(Placement::Slot(slot_of(args.get(at))));
+            let mut combined = Placement::Anywhere;
+            let scope = spec.for_each_key(args, |arg_index| {
+                if combined != Placement::CrossSlot {
+                    combined = combined.combine(Placement::Slot(slot_of(args.get(arg_index))));
                 }
             });
             // A script is confined to its slot while it runs.
             match scope == KeyScope::All && spec.group != Group::Scripting {
                 true => Placement::CrossSlot,
-                false => all,
+                false => combined,
             }
         }
     }
 }
 
 fn placement_of_transaction(args: Args<'_>) -> Placement {
-    let (mut all, mut spans) = (Placement::Anywhere, Vec::new());
-    each_watched(args.get(1), |_, key, _| {
-        all = all.and(Placement::Slot(slot_of(key)));
+    let (mut combined, mut spans) = (Placement::Anywhere, Vec::new());
+    for_each_watched(args.get(1), |_, key, _| {
+        combined = combined.combine(Placement::Slot(slot_of(key)));
     });
     for queued in args.iter_from(2) {
-        if let Some((spec, _, args)) = queued_command(queued, &mut spans) {
-            all = all.and(placement(spec, args));
+        if let Some((spec, _, args)) = decode_queued(queued, &mut spans) {
+            combined = combined.combine(placement(spec, args));
         }
     }
-    all
+    combined
 }
 
-/// Whether a command that changes the catalog changes what all groups share.
-fn is_shared(spec: &Spec, args: Args<'_>) -> bool {
+/// Whether a catalog command changes the part of the catalog that all groups share.
+fn changes_shared_catalog(spec: &Spec, args: Args<'_>) -> bool {
     match spec.id {
-        CATALOG => Change::from_bytes(args.get(1)).is_ok_and(|change| change.is_shared()),
-        _ => spec.id != CACHE_SCRIPT && !is_partitioning_command(spec),
+        CATALOG_CHANGE_ID => Change::from_bytes(args.get(1)).is_ok_and(|change| change.is_shared()),
+        _ => spec.id != CACHE_SCRIPT_ID && !is_partitioning_command(spec),
     }
 }
 
-/// The reply to a command that no group runs.
+/// The error for a command that a partitioned cluster cannot run.
 pub fn placement_error(placement: Placement) -> Error {
     match placement {
         Placement::Unsupported(name) => Error::new(format!(

@@ -17,11 +17,11 @@
 //! A replica keeps an expired key until its source deletes it, and the source's commands still find it. So the
 //! deletion of a key that a command found expired is sent before the command.
 //!
-//! Not done here: `PUBLISH`, which changes nothing.
+//! `PUBLISH` changes no data, so this module does not propagate it.
 
 use crate::base::limits::EXPIRY_MS_MAX;
-use crate::data::keyspace::{Change, EntryRef, Event, Propagated};
-use crate::data::rdb::{FUNCTIONS_VERSION, RdbFormat, Receiver, seal, unseal};
+use crate::data::keyspace::{Change, EntryRef, Event, PropagationBuffer};
+use crate::data::rdb::{FUNCTIONS_VERSION, RdbFormat, TargetServer, append_footer, strip_footer};
 use crate::data::value::{Hash, SortedSet, Stream, ValueRef};
 use crate::net::resp::{Args, Reply, parse_int};
 
@@ -97,7 +97,7 @@ enum Strategy {
 }
 
 impl Strategy {
-    fn of(spec: &Spec) -> Strategy {
+    fn for_command(spec: &Spec) -> Strategy {
         match spec.name {
             "flushall" | "flushdb" | "swapdb" => Strategy::Global,
             "function|delete" | "function|flush" | "function|load" | "function|restore" => {
@@ -128,36 +128,36 @@ pub(super) struct Propagation {
     /// The strings in the command's reply.
     reply_strings: Vec<Vec<u8>>,
     /// The stream entries that the command delivered to a consumer.
-    delivered: IdsByKey,
-    trimming: TrimEffects,
+    delivered_ids: IdsByKey,
+    trim_effects: TrimEffects,
     /// Hash keys, each with its expired fields.
-    due: Vec<(Vec<u8>, Vec<Vec<u8>>)>,
+    expired_fields: Vec<(Vec<u8>, Vec<Vec<u8>>)>,
 }
 
 impl Propagation {
     /// Captures the state needed from before the command runs.
-    pub fn before(spec: &Spec, context: &Context<'_>, args: Args<'_>) -> Propagation {
+    pub fn capture(spec: &Spec, context: &Context<'_>, args: Args<'_>) -> Propagation {
         let strategy = match spec.name {
             // A lexical range is only defined if all members have the same score.
             "zremrangebylex" if has_mixed_scores(context, args.get(1)) => Strategy::KeyState,
-            _ => Strategy::of(spec),
+            _ => Strategy::for_command(spec),
         };
         Propagation {
             strategy,
             has_failed: false,
             reply_strings: Vec::new(),
-            delivered: match spec.name {
+            delivered_ids: match spec.name {
                 "xreadgroup" => streams::deleted_pending(context, args),
                 _ => IdsByKey::new(),
             },
-            trimming: match strategy {
+            trim_effects: match strategy {
                 Strategy::StreamAdd | Strategy::StreamTrim => {
-                    TrimEffects::before(spec, context, args).unwrap_or_default()
+                    TrimEffects::compute(spec, context, args).unwrap_or_default()
                 }
                 _ => TrimEffects::default(),
             },
-            due: match strategy {
-                Strategy::ExpiredFields => due_fields(context, args),
+            expired_fields: match strategy {
+                Strategy::ExpiredFields => expired_fields(context, args),
                 _ => Vec::new(),
             },
         }
@@ -170,7 +170,9 @@ impl Propagation {
             Strategy::Popped | Strategy::StreamAdd => {
                 collect_strings(reply, &mut self.reply_strings)
             }
-            Strategy::StreamDelivery => self.delivered.extend(streams::reply_ids(spec.name, reply)),
+            Strategy::StreamDelivery => self
+                .delivered_ids
+                .extend(streams::reply_ids(spec.name, reply)),
             _ => {}
         }
     }
@@ -182,8 +184,9 @@ impl Propagation {
         self.emit(spec, context, args, &mut |db, words| {
             propagated.put(version, db, words);
         });
-        // A script can overwrite one key without end. It must not fail for that, since only some nodes have
-        // replicas. The limit is halved because the stream is built from copies.
+        // A script can overwrite one key any number of times, so its propagated commands must be bounded. The script
+        // itself must not fail, since only some nodes have replicas. The limit is halved because building the stream
+        // copies the commands.
         if let Some(bytes_max) = context.reply_bytes_max {
             propagated.limit_last_mutation(bytes_max / 2);
         }
@@ -195,7 +198,7 @@ impl Propagation {
         match self.strategy {
             Strategy::Global if self.has_failed || !is_propagating_shard(spec, context) => return,
             Strategy::Global if spec.name == "function|restore" => {
-                let payload = for_any_version(args.get(2));
+                let payload = reseal_with_oldest_version(args.get(2));
                 let policy = args.iter_from(3);
                 let restore = [&b"FUNCTION"[..], b"RESTORE", &payload].into_iter();
                 return emit(db, &restore.chain(policy).collect::<Vec<_>>());
@@ -208,8 +211,8 @@ impl Propagation {
         for expired in changes.iter().filter(is_expired) {
             emit(expired.db, &[b"DEL", &expired.key.as_bytes()]);
         }
-        for (key, fields) in &self.due {
-            emit(db, &words(&[b"HDEL", key], fields));
+        for (key, fields) in &self.expired_fields {
+            emit(db, &concat_words(&[b"HDEL", key], fields));
         }
         if self.strategy == Strategy::ExpiredFields
             || changes.iter().all(|change| is_expired(&change))
@@ -230,13 +233,13 @@ impl Propagation {
                 let is_trimmed = |change: &Change| change.event == Event::Secondary("xtrim");
                 if let Some(stream) = stream().filter(|_| changes.iter().any(is_trimmed)) {
                     let added = self.reply_strings.first().map(Vec::as_slice);
-                    self.trimming
+                    self.trim_effects
                         .propagate(key, stream, added, &mut |words| emit(db, words));
                 }
             }
             Strategy::StreamTrim => {
                 if let Some(stream) = stream() {
-                    self.trimming
+                    self.trim_effects
                         .propagate(key, stream, None, &mut |words| emit(db, words));
                 }
             }
@@ -247,14 +250,17 @@ impl Propagation {
                     emit_keys(context, changes, emit);
                 }
             }
-            Strategy::Lossless => emit(db, &words(&[Propagated::LOSSLESS], &verbatim(spec, args))),
+            Strategy::Lossless => emit(
+                db,
+                &concat_words(&[PropagationBuffer::LOSSLESS_PREFIX], &verbatim(spec, args)),
+            ),
             Strategy::StreamDelete => {
                 if let Some(stream) = stream() {
                     streams::propagate_delete(spec, stream, args, &mut |words| emit(db, words));
                 }
             }
             Strategy::StreamDelivery => {
-                let delivered = &self.delivered;
+                let delivered = &self.delivered_ids;
                 streams::propagate_delivery(spec, context, args, delivered, &mut |words| {
                     emit(db, words)
                 });
@@ -267,28 +273,31 @@ impl Propagation {
     fn emit_popped(&self, spec: &Spec, args: Args<'_>, emit: &mut dyn FnMut(&[&[u8]])) {
         match spec.name {
             "blmove" => {
-                return emit(&words(
+                return emit(&concat_words(
                     &[b"LMOVE"],
                     &args.iter_from(1).take(4).collect::<Vec<_>>(),
                 ));
             }
             "brpoplpush" => return emit(&[b"RPOPLPUSH", args.get(1), args.get(2)]),
-            "spop" => return emit(&words(&[b"SREM", args.get(1)], &self.reply_strings)),
+            "spop" => return emit(&concat_words(&[b"SREM", args.get(1)], &self.reply_strings)),
             _ => {}
         }
         let Some((key, elements)) = self.reply_strings.split_first() else {
             return;
         };
         if spec.group != Group::List {
-            return emit(&words(&[b"ZREM", key], elements));
+            return emit(&concat_words(&[b"ZREM", key], elements));
         }
         // `LMPOP numkeys key .. LEFT`; `BLMPOP` has the timeout first.
-        let keys_at = if spec.name == "blmpop" { 3 } else { 2 };
-        let keys = args.at(keys_at - 1).and_then(parse_int).unwrap_or(0);
+        let keys_start = if spec.name == "blmpop" { 3 } else { 2 };
+        let keys = args
+            .try_get(keys_start - 1)
+            .and_then(parse_int)
+            .unwrap_or(0);
         let is_left = match spec.name {
             "blpop" => true,
             "brpop" => false,
-            _ => args.is(keys_at + keys as usize, "left"),
+            _ => args.is(keys_start + keys as usize, "left"),
         };
         let name: &[u8] = if is_left { b"LPOP" } else { b"RPOP" };
         emit(&[name, key, elements.len().to_string().as_bytes()]);
@@ -298,34 +307,35 @@ impl Propagation {
 /// Whether this shard propagates a command that every shard runs. Exactly one does.
 fn is_propagating_shard(spec: &Spec, context: &Context<'_>) -> bool {
     // A nested catalog command runs only once, on any shard.
-    let runs_once = spec.route == Route::WriteAll(Combine::Catalog) && !context.others.is_empty();
+    let runs_once =
+        spec.route == Route::WriteAll(Combine::Catalog) && !context.other_keyspaces.is_empty();
     context.shard == 0 || runs_once
 }
 
 /// Whether there is a sorted set whose members do not all have the same score. O(log n).
 fn has_mixed_scores(context: &Context<'_>, key: &[u8]) -> bool {
     let set = context.peek::<SortedSet>(key).ok().flatten();
-    // By rank: `SortedSet::at` goes by the order of insertion.
+    // Look up by rank, because `SortedSet::get_index` uses storage order.
     let score = |set: &SortedSet, rank: usize| Some(set.range(rank, rank + 1).next()?.1);
     set.is_some_and(|set| score(set, 0) != score(set, set.len().saturating_sub(1)))
 }
 
 /// Reseals a function payload with the lowest RDB version that has functions, because Redis rejects versions newer than
 /// its own.
-fn for_any_version(payload: &[u8]) -> Vec<u8> {
-    let mut content = unseal(payload).map_or(Vec::new(), |(content, _)| content.to_vec());
-    seal(&mut content, FUNCTIONS_VERSION);
+fn reseal_with_oldest_version(payload: &[u8]) -> Vec<u8> {
+    let mut content = strip_footer(payload).map_or(Vec::new(), |(content, _)| content.to_vec());
+    append_footer(&mut content, FUNCTIONS_VERSION);
     content
 }
 
-/// The command under the name that it has in Redis.
+/// The command's arguments, preceded by its original Redis name.
 fn verbatim<'a>(spec: &'a Spec, args: Args<'a>) -> Vec<&'a [u8]> {
     let name = spec.name.split('|').next().unwrap_or_default();
     let name = std::iter::once(name.as_bytes());
     name.chain(args.iter_from(1)).collect()
 }
 
-fn words<'w, W: AsRef<[u8]>>(first: &[&'w [u8]], rest: &'w [W]) -> Vec<&'w [u8]> {
+fn concat_words<'w, W: AsRef<[u8]>>(first: &[&'w [u8]], rest: &'w [W]) -> Vec<&'w [u8]> {
     let rest = rest.iter().map(AsRef::as_ref);
     first.iter().copied().chain(rest).collect()
 }
@@ -353,29 +363,29 @@ fn emit_keys(context: &Context<'_>, changes: &[Change], emit: &mut Emit<'_>) {
             continue;
         };
         let at_ms = entry.expires_at_ms().min(EXPIRY_MS_MAX);
-        let at = at_ms.to_string();
-        let at = at.as_bytes();
+        let expiry = at_ms.to_string();
+        let expiry = expiry.as_bytes();
         match entry.string() {
             _ if key_changes.iter().all(is_ttl_change) && at_ms == 0 => {
                 emit(db, &[b"PERSIST", key])
             }
-            _ if key_changes.iter().all(is_ttl_change) => emit(db, &[b"PEXPIREAT", key, at]),
+            _ if key_changes.iter().all(is_ttl_change) => emit(db, &[b"PEXPIREAT", key, expiry]),
             Some(string) if at_ms == 0 => emit(db, &[b"SET", key, &string.as_bytes()]),
-            Some(string) => emit(db, &[b"SET", key, &string.as_bytes(), b"PXAT", at]),
-            None => emit_value(key, at, entry.value(), &mut |words| emit(db, words)),
+            Some(string) => emit(db, &[b"SET", key, &string.as_bytes(), b"PXAT", expiry]),
+            None => emit_value(key, expiry, entry.value(), &mut |words| emit(db, words)),
         }
     }
 }
 
 /// Replaces a key by `RESTORE`. Field expiry follows as commands: Redis and Valkey have different types for it, and a
 /// replica that knows neither must still get the hash.
-fn emit_value(key: &[u8], at: &[u8], value: ValueRef<'_>, emit: &mut dyn FnMut(&[&[u8]])) {
+fn emit_value(key: &[u8], expiry: &[u8], value: ValueRef<'_>, emit: &mut dyn FnMut(&[&[u8]])) {
     let receiver = match value {
-        ValueRef::Hash(_) => Receiver::REDIS_7_2,
-        _ => Receiver::Lossless,
+        ValueRef::Hash(_) => TargetServer::REDIS_7_2,
+        _ => TargetServer::Lossless,
     };
     let payload = dump_payload_as(value, RdbFormat::For(receiver));
-    emit(&[b"RESTORE", key, at, &payload, b"REPLACE", b"ABSTTL"]);
+    emit(&[b"RESTORE", key, expiry, &payload, b"REPLACE", b"ABSTTL"]);
     if let ValueRef::Hash(hash) = value
         && hash.next_expiry_ms().is_some()
     {
@@ -391,8 +401,15 @@ fn emit_field_expiries<'f>(
 ) {
     for field in fields {
         if let Some(at_ms) = hash.expiry_ms(field) {
-            let at = at_ms.to_string();
-            emit(&[b"HPEXPIREAT", key, at.as_bytes(), b"FIELDS", b"1", field]);
+            let expiry = at_ms.to_string();
+            emit(&[
+                b"HPEXPIREAT",
+                key,
+                expiry.as_bytes(),
+                b"FIELDS",
+                b"1",
+                field,
+            ]);
         }
     }
 }
@@ -430,7 +447,7 @@ fn fields_of<'a>(spec: &Spec, args: Args<'a>) -> Vec<&'a [u8]> {
         name => {
             let word = (2..args.len()).find(|at| args.is(*at, "fields"));
             let at = word.unwrap_or(args.len());
-            let count = args.at(at + 1).and_then(parse_int).unwrap_or(0);
+            let count = args.try_get(at + 1).and_then(parse_int).unwrap_or(0);
             (at + 2, if name == "hsetex" { 2 } else { 1 }, count as usize)
         }
     };
@@ -438,11 +455,14 @@ fn fields_of<'a>(spec: &Spec, args: Args<'a>) -> Vec<&'a [u8]> {
 }
 
 /// The expired fields of the hashes that a command names.
-fn due_fields(context: &Context<'_>, args: Args<'_>) -> Vec<(Vec<u8>, Vec<Vec<u8>>)> {
+fn expired_fields(context: &Context<'_>, args: Args<'_>) -> Vec<(Vec<u8>, Vec<Vec<u8>>)> {
     let hashes = args.iter_from(1).filter_map(|key| {
         let hash = context.peek_entry(key)?.read::<Hash>()?;
-        let due: Vec<Vec<u8>> = hash.due(context.now_ms).map(<[u8]>::to_vec).collect();
-        (!due.is_empty()).then(|| (key.to_vec(), due))
+        let expired: Vec<Vec<u8>> = hash
+            .expired_fields(context.now_ms)
+            .map(<[u8]>::to_vec)
+            .collect();
+        (!expired.is_empty()).then(|| (key.to_vec(), expired))
     });
     hashes.collect()
 }
@@ -459,7 +479,7 @@ mod tests {
             let spec = by_full_name(name.as_bytes());
             let spec = spec.unwrap_or_else(|| panic!("{name} is no command"));
             assert!(
-                spec.writes() && Strategy::of(spec) == Strategy::Verbatim,
+                spec.writes() && Strategy::for_command(spec) == Strategy::Verbatim,
                 "{name}"
             );
             let major = spec
@@ -475,7 +495,7 @@ mod tests {
         assert!(
             internal
                 .into_iter()
-                .all(|spec| Strategy::of(spec) != Strategy::Verbatim)
+                .all(|spec| Strategy::for_command(spec) != Strategy::Verbatim)
         );
     }
 }

@@ -1,13 +1,13 @@
 //! Renders `docs/commands.md` from the command table.
 
-use super::golden::Scene;
+use super::golden::Fixture;
 use super::golden::grammar::with_args;
-use super::introspect::group;
-use super::missing::{FEATURES, MISSING};
+use super::introspect::group_name;
+use super::missing::{UNSUPPORTED_COMMANDS, UNSUPPORTED_TYPES};
 use super::syntax::usage;
-use super::table::SENDABLE;
-use super::{Route, Spec, custom, refused_by_eventual};
-use crate::base::config::reference_tests::expect_page;
+use super::table::CLIENT_COMMANDS;
+use super::{Route, Spec, custom, eventual_db_error};
+use crate::base::config::reference_tests::assert_page_is_current;
 
 const INTRODUCTION: &str = "\
 # Commands
@@ -23,7 +23,7 @@ can call. *Eventual* marks the data commands that an [eventual database](eventua
 const QUORATE_ONLY: &str =
     "raft with client|consistency client|durability latency|stages object|version";
 
-fn row(spec: &Spec) -> String {
+fn table_row(spec: &Spec) -> String {
     let mut words: Vec<&str> = spec.name.split('|').collect();
     let name = words.join(" ").to_uppercase();
     let label = match QUORATE_ONLY
@@ -38,36 +38,40 @@ fn row(spec: &Spec) -> String {
     // Whether a command is allowed is decided before its arguments are parsed.
     words.resize(words.len().max(spec.arity.unsigned_abs() as usize), "1");
     let script = format!("return redis.pcall('{}')", words.join("', '"));
-    let reply = with_args(&["eval", &script, "0"], |args| Scene::new().run(args));
-    let is_runnable = spec.subcommands.is_empty() || spec.accepts(1);
+    let reply = with_args(&["eval", &script, "0"], |args| Fixture::new().run(args));
+    let is_runnable = spec.subcommands.is_empty() || spec.arity_matches(1);
     let in_script =
         is_runnable && !String::from_utf8_lossy(&reply).contains("not allowed from script");
     let in_eventual = spec.route != Route::Session
-        && with_args(&words, |args| refused_by_eventual(spec, args).is_none());
-    let [script, eventual] = [in_script, in_eventual].map(|is| if is { " yes " } else { " " });
+        && with_args(&words, |args| eventual_db_error(spec, args).is_none());
+    let [script, eventual] =
+        [in_script, in_eventual].map(|is_allowed| if is_allowed { " yes " } else { " " });
     format!("| {label} | {summary} |{script}|{eventual}|\n")
 }
 
 #[test]
 fn golden_page_is_current() {
-    let mut specs: Vec<&Spec> = SENDABLE.to_vec();
+    let mut specs: Vec<&Spec> = CLIENT_COMMANDS.to_vec();
     specs.retain(|spec| spec.id < custom::FIRST_ID);
-    specs.sort_by_key(|spec| (group(spec.group), spec.name));
+    specs.sort_by_key(|spec| (group_name(spec.group), spec.name));
     let mut page = INTRODUCTION.to_string();
-    for specs in specs.chunk_by(|one, other| one.group == other.group) {
-        page += &format!("\n## {}\n\n", group(specs[0].group));
+    for specs in specs.chunk_by(|entry, other| entry.group == other.group) {
+        page += &format!("\n## {}\n\n", group_name(specs[0].group));
         page += "| Command | Summary | Script | Eventual |\n|---|---|---|---|\n";
         for spec in specs {
             let mut subcommands: Vec<&Spec> = spec.subcommands.iter().collect();
-            subcommands.sort_by_key(|one| one.name);
-            page.extend([*spec].into_iter().chain(subcommands).map(row));
+            subcommands.sort_by_key(|entry| entry.name);
+            page.extend([*spec].into_iter().chain(subcommands).map(table_row));
         }
     }
     page += "\n## Not supported\n\nThese commands of Redis 8.8 and Valkey 9.1 return an error that says so.\n\n";
     page += "| Feature | Commands |\n|---|---|\n";
-    for (feature, names) in FEATURES.iter().chain(&[("other", MISSING)]) {
+    for (feature, names) in UNSUPPORTED_TYPES
+        .iter()
+        .chain(&[("other", UNSUPPORTED_COMMANDS)])
+    {
         let names = names.to_uppercase().replace(' ', "`, `").replace('|', " ");
         page += &format!("| {feature} | `{}` |\n", names.replace('.', ".*"));
     }
-    expect_page("commands.md", &page);
+    assert_page_is_current("commands.md", &page);
 }

@@ -9,25 +9,25 @@ use std::sync::{LazyLock, MutexGuard};
 
 use crate::base::sync::Mutex;
 
-use super::missing::missing;
+use super::missing::unsupported_suffix;
 use super::spec::Spec;
-use super::table::SENDABLE;
+use super::table::CLIENT_COMMANDS;
 
 /// Commands by the lower-case name that clients send.
-pub(super) type Names = HashMap<String, &'static Spec>;
+pub(super) type CommandNames = HashMap<String, &'static Spec>;
 
-static NAMES: LazyLock<Mutex<Names>> = LazyLock::new(|| Mutex::new(original_names()));
+static NAMES: LazyLock<Mutex<CommandNames>> = LazyLock::new(|| Mutex::new(original_names()));
 
 /// Every command that a client can send, by its original name.
-fn original_names() -> Names {
-    SENDABLE
+fn original_names() -> CommandNames {
+    CLIENT_COMMANDS
         .iter()
         .map(|&spec| (spec.name.to_string(), spec))
         .collect()
 }
 
-/// The current names.
-pub(super) fn names() -> MutexGuard<'static, Names> {
+/// Locks the table of current command names.
+pub(super) fn lock_names() -> MutexGuard<'static, CommandNames> {
     // Poisoning is ignored: a panic under the lock leaves the map consistent.
     NAMES.lock()
 }
@@ -38,10 +38,10 @@ pub(super) fn names() -> MutexGuard<'static, Names> {
 /// # Errors
 /// An unknown command, a subcommand, or a name in use. Nothing is changed then.
 pub fn rename(old: &str, new: &str) -> Result<(), String> {
-    rename_in(&mut names(), old, new)
+    rename_in(&mut lock_names(), old, new)
 }
 
-fn rename_in(names: &mut Names, old: &str, new: &str) -> Result<(), String> {
+fn rename_in(names: &mut CommandNames, old: &str, new: &str) -> Result<(), String> {
     let (old, new) = (old.to_lowercase(), new.to_lowercase());
     if old.contains('|') {
         return Err("a subcommand cannot be renamed separately from its container".into());
@@ -50,8 +50,8 @@ fn rename_in(names: &mut Names, old: &str, new: &str) -> Result<(), String> {
         return Err("Target command name already exists".into());
     }
     let Some(spec) = names.remove(&old) else {
-        // Hardened files disable commands that do not exist here, such as MIGRATE.
-        return match missing(old.as_bytes()) {
+        // Hardened config files often disable commands that quorate lacks, such as MIGRATE.
+        return match unsupported_suffix(old.as_bytes()) {
             Some(_) => Ok(()),
             None => Err("No such command in rename-command".into()),
         };

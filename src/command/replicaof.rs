@@ -1,40 +1,41 @@
-//! `REPLICAOF` and its log entries: batches of the source's commands, each with the replication offset it reaches.
-//! Both are one mutation, so a new leader resumes at exactly that offset.
+//! `REPLICAOF` and its log entries. Commands from the *source*, the Redis being replicated, are logged in batches. A
+//! batch and the replication offset after it form one mutation, so a new leader resumes at exactly that offset.
 //!
-//! | argument of [`SOURCE_BATCH`] | meaning |
+//! | argument of [`SOURCE_BATCH_ID`] | meaning |
 //! |---|---|
 //! | 1 | number of the replication session |
 //! | 2 | expected offset; on a mismatch nothing is applied |
 //! | 3 | offset after the batch |
 //! | 4.. | commands, as `mutation` writes them |
 //!
-//! A write that cannot be logged is represented by a [`REFUSED`] command with a reason and a count, which every
-//! cluster version can apply. From version 2 on, the catalog counts these and the commands that fail here.
+//! A source write that cannot be logged (a *dropped write*) is represented by an [`ERROR_REPLY_ID`] command with a
+//! reason and a count, which every cluster version can apply. From version 2 on, the catalog counts dropped writes,
+//! including the commands that fail when applied.
 //!
 //! Keys do not expire here while replicating: the source sends the deletion, and may just have extended the TTL.
 
-use crate::catalog::{Change, Dropped, Phase, SourcePosition, version};
+use crate::catalog::{Change, DroppedWrites, SourcePhase, SourcePosition, version};
 use crate::data::keyspace::Keyspace;
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::context::Context;
 use super::eventual::is_db_independent;
-use super::families::connection::{HELP, session};
+use super::families::connection::{HELP_FLAGS, session};
 use super::mutation;
 use super::spec::{Category, Flags, Group, Keys, Outcome, Route, Spec};
-use super::transaction::{EXEC, REFUSED, queued_command};
+use super::transaction::{ERROR_REPLY_ID, EXEC_ID, decode_queued};
 
 /// Id of `__follow`, which applies one batch from the source.
-pub const SOURCE_BATCH: u16 = 794;
+pub const SOURCE_BATCH_ID: u16 = 794;
 
-const REPLICAOF: u16 = 790;
-const SLAVEOF: u16 = 791;
+const REPLICAOF_ID: u16 = 790;
+const SLAVEOF_ID: u16 = 791;
 
 /// How long a repeated `REPLICAOF` counts as confirmation that all keys may be replaced.
 const CONFIRM_WINDOW_MS: u64 = 60_000;
 
 /// The error code for a batch that another leader's batch has superseded.
-pub const OVERTAKEN: &str = "OVERTAKEN";
+pub const STALE_BATCH_CODE: &str = "OVERTAKEN";
 
 const REPLICAOF_FLAGS: Flags = Flags::ADMIN
     .or(Flags::NOSCRIPT)
@@ -53,8 +54,8 @@ const fn spec(id: u16, name: &'static str, since: &'static str) -> Spec {
 }
 
 pub(super) const SPECS: &[Spec] = &[
-    spec(REPLICAOF, "replicaof", "5.0.0"),
-    spec(SLAVEOF, "slaveof", "1.0.0"),
+    spec(REPLICAOF_ID, "replicaof", "5.0.0"),
+    spec(SLAVEOF_ID, "slaveof", "1.0.0"),
     Spec {
         complexity: "O(N) where N is the size of the data.",
         summary: "Sends the dataset as an RDB stream.",
@@ -74,17 +75,17 @@ pub(super) const SPECS: &[Spec] = &[
     Spec {
         since: "3.0.0",
         summary: "Sets the options of a replication connection.",
-        ..session_spec(793, "replconf", -1, HELP.or(Flags::ALLOW_BUSY))
+        ..session_spec(793, "replconf", -1, HELP_FLAGS.or(Flags::ALLOW_BUSY))
     },
     Spec {
-        id: SOURCE_BATCH,
+        id: SOURCE_BATCH_ID,
         name: "__follow",
         arity: -4,
         flags: Flags::WRITE.or(Flags::NOSCRIPT),
         version: version::FIRST,
         complexity: "That of the commands.",
         summary: "Applies a batch of commands from the replication source. Internal.",
-        ..spec(SOURCE_BATCH, "__follow", "7.2.0")
+        ..spec(SOURCE_BATCH_ID, "__follow", "7.2.0")
     },
 ];
 
@@ -102,34 +103,34 @@ const fn session_spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> 
 
 /// Whether this module runs the command, with access to all keyspaces.
 pub fn is_replicaof_command(spec: &Spec) -> bool {
-    matches!(spec.id, SOURCE_BATCH | REPLICAOF | SLAVEOF)
+    matches!(spec.id, SOURCE_BATCH_ID | REPLICAOF_ID | SLAVEOF_ID)
 }
 
 /// Whether a write may be logged while the cluster replicates from a source. Expiry and eviction need no exception:
 /// they are not proposed then.
-pub fn may_write(spec: &Spec) -> bool {
-    is_replicaof_command(spec) || spec.name.starts_with("__") && spec.id != EXEC
+pub fn may_write_while_replicating(spec: &Spec) -> bool {
+    is_replicaof_command(spec) || spec.name.starts_with("__") && spec.id != EXEC_ID
 }
 
 /// Whether a client's logged command is rejected outright while the cluster replicates from a source.
-pub fn is_refused_by_replica(spec: &Spec, command: &[u8], cluster_version: u16) -> bool {
-    if spec.id != EXEC || cluster_version < version::SECOND {
-        return spec.flags.has(Flags::WRITE) && !may_write(spec);
+pub fn is_rejected_while_replicating(spec: &Spec, command: &[u8], cluster_version: u16) -> bool {
+    if spec.id != EXEC_ID || cluster_version < version::SECOND {
+        return spec.flags.has(Flags::WRITE) && !may_write_while_replicating(spec);
     }
     // A script in a transaction is refused only if it writes, as it is outside of one.
     let (mut spans, mut inner) = (Vec::new(), Vec::new());
-    let args = mutation::head(command).and_then(|head| mutation::args(command, head, &mut spans));
+    let args = mutation::parse_header(command)
+        .and_then(|header| mutation::parse_args(command, header, &mut spans));
     args.is_none_or(|args| {
         args.iter_from(2).any(|queued| {
-            queued_command(queued, &mut inner)
-                .is_some_and(|(spec, ..)| spec.flags.has(Flags::WRITE))
+            decode_queued(queued, &mut inner).is_some_and(|(spec, ..)| spec.flags.has(Flags::WRITE))
         })
     })
 }
 
-/// The reply to a command that [`is_refused_by_replica`] rejects.
-pub fn replica_refusal(spec: &Spec, cluster_version: u16) -> Error {
-    match spec.id == EXEC && cluster_version >= version::SECOND {
+/// The reply to a command for which [`is_rejected_while_replicating`] is true.
+pub fn read_only_error(spec: &Spec, cluster_version: u16) -> Error {
+    match spec.id == EXEC_ID && cluster_version >= version::SECOND {
         true => Error::new(format!(
             "EXECABORT Transaction discarded because of: {}",
             READ_ONLY.0
@@ -138,11 +139,17 @@ pub fn replica_refusal(spec: &Spec, cluster_version: u16) -> Error {
     }
 }
 
-/// The command that represents dropped writes in a batch.
-pub fn dropped_writes(reason: &str, count: u64) -> Vec<u8> {
+/// Encodes the placeholder command that represents dropped writes in a batch.
+pub fn encode_dropped_writes(reason: &str, count: u64) -> Vec<u8> {
     let (mut command, count) = (Vec::new(), count.to_string());
     let arguments = [reason.as_bytes(), count.as_bytes()];
-    mutation::write_slices(&mut command, REFUSED, mutation::MANY, 0, &arguments);
+    mutation::write_slices(
+        &mut command,
+        ERROR_REPLY_ID,
+        mutation::NO_SINGLE_SLOT,
+        0,
+        &arguments,
+    );
     command
 }
 
@@ -157,7 +164,7 @@ pub(super) fn run(
     run: impl FnMut(&mut Context<'_>, &'static Spec, u8, Args<'_>) -> Reply<'static>,
 ) -> Outcome<'static> {
     match spec.id {
-        SOURCE_BATCH => apply_batch(context, args, run),
+        SOURCE_BATCH_ID => apply_batch(context, args, run),
         _ => replica_of(context, args),
     }
 }
@@ -167,7 +174,7 @@ fn replica_of(context: &mut Context<'_>, args: Args<'_>) -> Outcome<'static> {
     if args.is(1, "no") && args.is(2, "one") {
         if let Some(source) = source.filter(|source| source.is_active()) {
             let position = SourcePosition {
-                phase: Phase::Detached,
+                phase: SourcePhase::Detached,
                 ..source.position
             };
             context.change_catalog(Change::set_source_position(&position))?;
@@ -180,10 +187,12 @@ fn replica_of(context: &mut Context<'_>, args: Args<'_>) -> Outcome<'static> {
     let host = std::str::from_utf8(args.get(1)).ok();
     let host = host.filter(|host| !host.is_empty() && !host.contains(char::is_whitespace));
     let host = host.ok_or(Error::fixed("ERR Invalid master host"))?;
-    if source.is_some_and(|one| one.is_active() && one.host == host && one.port == port) {
+    if source
+        .is_some_and(|current| current.is_active() && current.host == host && current.port == port)
+    {
         return Ok(Reply::Simple("OK Already connected to specified master"));
     }
-    let keyspaces = std::iter::once(&*context.keyspace).chain(&*context.others);
+    let keyspaces = std::iter::once(&*context.keyspace).chain(&*context.other_keyspaces);
     let databases = keyspaces.flat_map(Keyspace::databases);
     let keys: usize = databases.map(|database| database.len()).sum();
     let is_confirmed = context
@@ -214,42 +223,42 @@ fn apply_batch(
     let source = context.latest_catalog().source().filter(|source| {
         let number = parse_int(args.get(1)).map(|number| number as u64);
         source.is_active()
-            && Some(source.number) == number
+            && Some(source.session_id) == number
             && source.position.to_string().as_bytes() == args.get(2)
     });
     let Some(source) = source else {
         return Err(Error::new(format!(
-            "{OVERTAKEN} the cluster's replication offset has changed"
+            "{STALE_BATCH_CODE} the cluster's replication offset has changed"
         )));
     };
-    let position = SourcePosition::read(args.get(3));
+    let position = SourcePosition::parse(args.get(3));
     let position = position.ok_or(Error::fixed("ERR invalid replication offset of the source"))?;
-    let counts = context.since(version::SECOND);
-    let starts_full_sync = position.phase == Phase::Loading && position != source.position;
-    let (mut dropped, offset) = match counts && starts_full_sync {
-        true => (Some(Dropped::default()), 0),
-        false => (source.dropped.clone(), source.position.offset),
+    let counts_dropped = context.version_at_least(version::SECOND);
+    let starts_full_sync = position.phase == SourcePhase::Loading && position != source.position;
+    let (mut dropped, offset) = match counts_dropped && starts_full_sync {
+        true => (Some(DroppedWrites::default()), 0),
+        false => (source.dropped_writes.clone(), source.position.offset),
     };
     let mut count = |reason: &str, writes: u64| {
         if let Some(dropped) = &mut dropped {
             dropped.add(reason, writes, offset);
         }
     };
-    let (mut failed, mut first, mut spans) = (0, None, Vec::new());
+    let (mut failed, mut first_error, mut spans) = (0, None, Vec::new());
     let now_ms = context.now_ms;
     context.expiry_cutoff_ms = 0;
     for command in args.iter_from(4) {
-        let Some((spec, db, args)) = queued_command(command, &mut spans) else {
+        let Some((spec, db, args)) = decode_queued(command, &mut spans) else {
             return Err(Error::fixed("ERR malformed command from the source"));
         };
-        if counts && spec.id == REFUSED {
-            let writes = args.at(2).and_then(parse_int).unwrap_or(1);
+        if counts_dropped && spec.id == ERROR_REPLY_ID {
+            let writes = args.try_get(2).and_then(parse_int).unwrap_or(1);
             count(&String::from_utf8_lossy(args.get(1)), writes as u64);
             continue;
         }
         // Clients would never see the keys: an eventual database is not in the log.
         let has_database = || !spec.publishes() && !is_db_independent(spec);
-        if counts && context.latest_catalog().is_eventual(db.into()) && has_database() {
+        if counts_dropped && context.latest_catalog().is_eventual(db.into()) && has_database() {
             count(&format!("database {db} is eventual here"), 1);
             continue;
         }
@@ -258,7 +267,7 @@ fn apply_batch(
         context.now_ms = if has_times { now_ms } else { 0 };
         if let Reply::Error(error) = run(context, spec, db, args) {
             failed += 1;
-            first.get_or_insert_with(|| format!("{}: {}", spec.name, error.0));
+            first_error.get_or_insert_with(|| format!("{}: {}", spec.name, error.0));
             // The rest of the error may quote keys, which INFO must not show.
             let code = error.0.split(' ').next().unwrap_or_default();
             count(&format!("'{}' failed with {code}", spec.name), 1);
@@ -268,10 +277,10 @@ fn apply_batch(
     let mut change = Change::set_source_position(&position);
     let mut reply = vec![
         Reply::Int(failed),
-        first.map_or(Reply::Null, Reply::bulk_owned),
+        first_error.map_or(Reply::Null, Reply::bulk_owned),
     ];
     if let Some(dropped) = &dropped {
-        change = change.with_dropped(dropped);
+        change = change.with_dropped_writes(dropped);
         reply.push(Reply::bulk_owned(dropped.to_string()));
     }
     context.change_catalog(change)?;

@@ -2,13 +2,13 @@
 
 use crate::net::resp::{Args, Error};
 
-use super::missing::missing;
+use super::missing::unsupported_suffix;
 use super::secret;
 use super::spec::Spec;
 use super::table::{by_name, table};
 
-/// The most bytes of the name, and of the arguments, that an error quotes, as in Redis.
-const ECHO_BYTES: usize = 128;
+/// The maximum bytes of the command name, and of its arguments, that an error message quotes, as in Redis.
+const QUOTED_BYTES_MAX: usize = 128;
 
 /// The command that a request names, or its subcommand if it is a container.
 ///
@@ -17,13 +17,14 @@ const ECHO_BYTES: usize = 128;
 /// own message.
 #[inline]
 pub fn resolve(args: Args<'_>) -> Result<&'static Spec, Error> {
-    let spec = by_name(args.at(0).unwrap_or_default()).ok_or_else(|| unknown(args))?;
+    let spec =
+        by_name(args.try_get(0).unwrap_or_default()).ok_or_else(|| unknown_command_error(args))?;
     let spec = if spec.subcommands.is_empty() {
         spec
     } else {
         subcommand(spec, args)?
     };
-    if spec.accepts(args.len()) {
+    if spec.arity_matches(args.len()) {
         Ok(spec)
     } else {
         Err(Error::arity(spec.name))
@@ -33,16 +34,16 @@ pub fn resolve(args: Args<'_>) -> Result<&'static Spec, Error> {
 /// The subcommand that argument 1 names; the container itself when there is no argument 1.
 #[cold]
 fn subcommand(container: &'static Spec, args: Args<'_>) -> Result<&'static Spec, Error> {
-    let Some(word) = args.at(1) else {
+    let Some(word) = args.try_get(1) else {
         return Ok(container);
     };
     find_subcommand(container, word).ok_or_else(|| {
         let name = [container.name.as_bytes(), b"|", word].concat();
-        unsupported(&name).unwrap_or_else(|| {
+        unsupported_error(&name).unwrap_or_else(|| {
             Error::new(format!(
                 "ERR unknown subcommand '{}'. Try {} HELP.",
-                echo(word, ECHO_BYTES),
-                echo(args.get(0), ECHO_BYTES).to_uppercase()
+                truncate_for_error(word, QUOTED_BYTES_MAX),
+                truncate_for_error(args.get(0), QUOTED_BYTES_MAX).to_uppercase()
             ))
         })
     })
@@ -68,7 +69,7 @@ pub fn by_original_name(args: Args<'_>) -> Option<&'static Spec> {
     let spec = *table().iter().find(|spec| args.is(0, spec.name))?;
     match spec.subcommands.is_empty() {
         true => Some(spec),
-        false => find_subcommand(spec, args.at(1)?),
+        false => find_subcommand(spec, args.try_get(1)?),
     }
 }
 
@@ -78,44 +79,44 @@ fn short_name(spec: &Spec) -> &'static str {
 }
 
 /// The error for a Redis command that quorate lacks.
-fn unsupported(name: &[u8]) -> Option<Error> {
-    let name = echo(name, ECHO_BYTES).to_ascii_lowercase();
-    let (reason, name) = (missing(name.as_bytes())?, name.replace('|', " "));
-    let text = format!("ERR the command '{name}' is not supported by quorate{reason}");
-    Some(Error::new(text))
+fn unsupported_error(name: &[u8]) -> Option<Error> {
+    let name = truncate_for_error(name, QUOTED_BYTES_MAX).to_ascii_lowercase();
+    let (reason, name) = (unsupported_suffix(name.as_bytes())?, name.replace('|', " "));
+    let message = format!("ERR the command '{name}' is not supported by quorate{reason}");
+    Some(Error::new(message))
 }
 
 #[cold]
-fn unknown(args: Args<'_>) -> Error {
-    if let Some(error) = args.at(0).and_then(unsupported) {
+fn unknown_command_error(args: Args<'_>) -> Error {
+    if let Some(error) = args.try_get(0).and_then(unsupported_error) {
         return error;
     }
-    let name = echo(args.at(0).unwrap_or_default(), ECHO_BYTES);
-    let mut text = format!("ERR unknown command '{name}', with args beginning with: ");
-    let start = text.len();
-    for at in 1..args.len() {
-        let remaining = ECHO_BYTES.saturating_sub(text.len() - start);
+    let name = truncate_for_error(args.try_get(0).unwrap_or_default(), QUOTED_BYTES_MAX);
+    let mut message = format!("ERR unknown command '{name}', with args beginning with: ");
+    let start = message.len();
+    for arg_index in 1..args.len() {
+        let remaining = QUOTED_BYTES_MAX.saturating_sub(message.len() - start);
         if remaining == 0 {
             break;
         }
-        let arg = secret::redacted_arg(args.get(0), args, at);
-        text.push_str(&format!("'{}' ", echo(arg, remaining)));
+        let arg = secret::redacted_arg(args.get(0), args, arg_index);
+        message.push_str(&format!("'{}' ", truncate_for_error(arg, remaining)));
     }
-    Error::new(text)
+    Error::new(message)
 }
 
 /// Truncates client input and converts it to UTF-8, for an error message.
-fn echo(bytes: &[u8], bytes_max: usize) -> String {
+fn truncate_for_error(bytes: &[u8], bytes_max: usize) -> String {
     String::from_utf8_lossy(&bytes[..bytes.len().min(bytes_max)]).into_owned()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::golden::grammar::request;
+    use super::super::golden::grammar::with_line_args;
     use super::*;
 
     fn resolved(line: &str) -> Result<&'static str, String> {
-        request(line, |args| {
+        with_line_args(line, |args| {
             resolve(args)
                 .map(|spec| spec.name)
                 .map_err(|error| error.0.into_owned())

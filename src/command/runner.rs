@@ -5,7 +5,7 @@
 
 use crate::base::metrics::Timing;
 use crate::data::acl::User;
-use crate::data::keyspace::{Change, Events};
+use crate::data::keyspace::{Change, EventSet};
 use crate::net::resp::{Args, Error, Reply};
 
 use super::context::Context;
@@ -16,7 +16,7 @@ use super::script_calls::RunNested;
 use super::script_data::limit_reply;
 use super::side_effects::SideEffects;
 use super::spec::{Flags, Group, Outcome, Spec};
-use super::transaction::{EXEC, run_transaction};
+use super::transaction::{EXEC_ID, run_transaction};
 use super::{eval, replicaof};
 
 /// Where a change was made: its log position ([`Context::version`]) and its shard.
@@ -26,8 +26,8 @@ pub type ChangeOrigin = (u64, usize);
 pub trait Listener {
     /// The events to record; see `data/keyspace/change_sink.rs`. Called before each command, so it must be cheap.
     #[inline]
-    fn wanted_events(&self) -> Events {
-        Events::NONE
+    fn wanted_events(&self) -> EventSet {
+        EventSet::NONE
     }
 
     /// Executes a `PUBLISH` or `SPUBLISH` nested in another command.
@@ -35,17 +35,23 @@ pub trait Listener {
         let _ = (spec, args, fanout);
     }
 
-    /// A script is about to run this command in database `db`.
-    fn script_calls(&mut self, db: u8, spec: &Spec, args: Args<'_>) {
+    /// Called before a script runs this command in database `db`.
+    fn on_script_call(&mut self, db: u8, spec: &Spec, args: Args<'_>) {
         let _ = (db, spec, args);
     }
 
-    /// A script has touched a key outside the slot of its declared keys.
-    fn crosses_slots(&mut self) {}
+    /// Called when a script has touched a key outside the slot of its declared keys.
+    fn on_cross_slot_access(&mut self) {}
 
     /// Receives a command's changes, in order. Not called if there are none.
-    fn changed(&mut self, at: ChangeOrigin, spec: &Spec, args: Args<'_>, changes: Vec<Change>) {
-        let _ = (at, spec, args, changes);
+    fn on_changes(
+        &mut self,
+        origin: ChangeOrigin,
+        spec: &Spec,
+        args: Args<'_>,
+        changes: Vec<Change>,
+    ) {
+        let _ = (origin, spec, args, changes);
     }
 
     /// Starts timing a nested command, since Redis counts each one separately.
@@ -60,7 +66,7 @@ pub trait Listener {
     }
 
     /// Called when the ACL denies a script's call.
-    fn denied(&mut self, user: &User, denied: Denied, spec: &'static Spec, args: Args<'_>) {
+    fn on_acl_denial(&mut self, user: &User, denied: Denied, spec: &'static Spec, args: Args<'_>) {
         let _ = (user, denied, spec, args);
     }
 }
@@ -80,7 +86,7 @@ pub fn run<L: Listener>(
 ) {
     context.sink.set_filter(listener.wanted_events());
     let effects = SideEffects::if_enabled(spec, context, args);
-    let reply = call(spec, context, args, listener).unwrap_or_else(Reply::Error);
+    let reply = call_handler(spec, context, args, listener).unwrap_or_else(Reply::Error);
     on_reply(listener, &reply);
     match effects {
         None => drop(reply),
@@ -103,7 +109,7 @@ pub fn run_owned<L: Listener>(
     context.sink.set_filter(listener.wanted_events());
     let effects = SideEffects::if_enabled(spec, context, args);
     let bytes_max = context.reply_bytes_max;
-    let reply = call(spec, context, args, listener).unwrap_or_else(Reply::Error);
+    let reply = call_handler(spec, context, args, listener).unwrap_or_else(Reply::Error);
     let reply = match bytes_max {
         Some(limit) => limit_reply(spec, reply, limit).into_owned(),
         None => reply.into_owned(),
@@ -130,17 +136,17 @@ pub fn run_queued<L: Listener>(
 /// Runs a read-only command, which needs no listener.
 #[inline]
 pub fn run_read<'k>(spec: &Spec, context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    call(spec, context, args, &mut ())
+    call_handler(spec, context, args, &mut ())
 }
 
 #[inline]
-fn call<'k, L: Listener>(
+fn call_handler<'k, L: Listener>(
     spec: &Spec,
     context: &'k mut Context<'_>,
     args: Args<'_>,
     listener: &mut L,
 ) -> Outcome<'k> {
-    if context.database().records_accesses() {
+    if context.database().tracks_accesses() {
         record_reads(spec, context, args);
     }
     match spec.handler {
@@ -157,11 +163,11 @@ fn record_reads(spec: &Spec, context: &mut Context<'_>, args: Args<'_>) {
     }
     let (now_ms, db) = (context.now_ms, context.db);
     let database = context.keyspace.db_mut(db);
-    spec.each_key(args, |at| database.touch(args.get(at), now_ms));
-    if context.sink.reads.is_enabled {
-        let (reads, rng) = (&mut context.sink.reads, &mut context.rng);
-        spec.each_key(args, |at| {
-            reads.record(db as u8, args.get(at), rng.number())
+    spec.for_each_key(args, |at| database.touch(args.get(at), now_ms));
+    if context.sink.read_sample.is_enabled {
+        let (reads, rng) = (&mut context.sink.read_sample, &mut context.rng);
+        spec.for_each_key(args, |at| {
+            reads.record(db as u8, args.get(at), rng.next_u64())
         });
     }
 }
@@ -190,8 +196,8 @@ fn report_changes<L: Listener>(
     listener: &mut L,
 ) {
     if !context.sink.is_empty() {
-        let at = (context.version, context.shard);
-        listener.changed(at, spec, args, context.sink.take());
+        let origin = (context.version, context.shard);
+        listener.on_changes(origin, spec, args, context.sink.take());
     }
 }
 
@@ -206,7 +212,7 @@ fn run_outer<L: Listener>(
 ) -> Outcome<'static> {
     let mut nested = NestedRunner(listener);
     match spec.group {
-        _ if spec.id == EXEC => Ok(run_transaction(context, args, |context, spec, db, args| {
+        _ if spec.id == EXEC_ID => Ok(run_transaction(context, args, |context, spec, db, args| {
             nested.run(context, spec, db, args)
         })),
         _ if replicaof::is_replicaof_command(spec) => {
@@ -236,7 +242,7 @@ impl<L: Listener> RunNested for NestedRunner<'_, L> {
         reply
     }
 
-    fn changed(&mut self, context: &mut Context<'_>, spec: &Spec, args: Args<'_>) {
+    fn report_changes(&mut self, context: &mut Context<'_>, spec: &Spec, args: Args<'_>) {
         report_changes(spec, context, args, self.0);
     }
 

@@ -4,26 +4,26 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use crate::base::limits::DATABASES;
 use crate::base::slot::{Placement, slot_of};
-use crate::catalog::{Catalog, Undeclared, version};
+use crate::catalog::{Catalog, UndeclaredKeys, version};
 use crate::command::lua::Server;
 use crate::data::acl::{Permission, User};
 use crate::net::resp::{Args, Error, Protocol, Reply, parse_int};
 
 use super::context::Context;
-use super::eventual::refused_by_eventual;
-use super::families::pubsub::{Fanout, SPUBLISH};
-use super::introspect::command_at;
-use super::permission::permits;
+use super::eventual::eventual_db_error;
+use super::families::pubsub::{Fanout, SPUBLISH_ID};
+use super::introspect::command_at_version;
+use super::permission::check_permission;
 use super::placement::placement;
 use super::replicaof::READ_ONLY;
 use super::resolve::resolve;
 use super::runner::Listener;
-use super::script_cost::Sizes;
-use super::script_data::Growth;
+use super::script_cost::KeySizes;
+use super::script_data::DataGrowth;
 use super::spec::{Flags, KeyScope, Outcome, Route, Spec};
 use super::subscriber_counts::{CountKind, SubscriberCounts};
 use super::table::by_name;
-use super::transaction::each_db_key;
+use super::transaction::for_each_db_key;
 
 /// A script's access to the command runner.
 pub(super) trait RunNested {
@@ -37,7 +37,7 @@ pub(super) trait RunNested {
     ) -> Reply<'static>;
 
     /// Reports the changes that the outer command made directly.
-    fn changed(&mut self, context: &mut Context<'_>, spec: &Spec, args: Args<'_>);
+    fn report_changes(&mut self, context: &mut Context<'_>, spec: &Spec, args: Args<'_>);
 
     /// The listener for the script's effects.
     fn listener(&mut self) -> &mut dyn Listener;
@@ -55,26 +55,30 @@ pub(super) enum AllowedKeys<'a> {
 
 impl<'a> AllowedKeys<'a> {
     /// The policy for a script that declares `keys`, given the catalog's setting and the borrowed keyspaces.
-    pub fn of(catalog: &Catalog, context: &Context<'_>, keys: &'a [&'a [u8]]) -> AllowedKeys<'a> {
-        // A confined script has borrowed no other shard, because it was proven not to need one.
-        let is_confined = context.others.is_empty() && context.shards > 1;
+    pub fn for_script(
+        catalog: &Catalog,
+        context: &Context<'_>,
+        keys: &'a [&'a [u8]],
+    ) -> AllowedKeys<'a> {
+        // A script that was proven to stay in one slot runs without the other shards' keyspaces.
+        let is_confined = context.other_keyspaces.is_empty() && context.shard_count > 1;
         if catalog.is_eventual(context.db) {
             return AllowedKeys::Named(context.db as u8, keys);
         }
         match catalog.undeclared_keys() {
-            Undeclared::All if !is_confined => AllowedKeys::All(keys),
-            Undeclared::All | Undeclared::Slot => {
+            UndeclaredKeys::All if !is_confined => AllowedKeys::All(keys),
+            UndeclaredKeys::All | UndeclaredKeys::Slot => {
                 AllowedKeys::Slots(keys.iter().map(|key| slot_of(key)).collect())
             }
-            Undeclared::None => AllowedKeys::Named(context.db as u8, keys),
+            UndeclaredKeys::None => AllowedKeys::Named(context.db as u8, keys),
         }
     }
 
-    fn has(&self, db: u8, key: &[u8]) -> bool {
+    fn allows_key(&self, db: u8, key: &[u8]) -> bool {
         match self {
             AllowedKeys::All(_) => true,
             AllowedKeys::Slots(slots) => slots.contains(&slot_of(key)),
-            AllowedKeys::Named(of, keys) => *of == db && keys.contains(&key),
+            AllowedKeys::Named(allowed_db, keys) => *allowed_db == db && keys.contains(&key),
         }
     }
 
@@ -98,15 +102,15 @@ pub(super) struct ScriptCalls<'s, 'c> {
     may_grow: bool,
     /// The database that the script has selected. The connection's selection is unaffected.
     db: u8,
-    /// See [`Server::work`].
-    work: u64,
-    growth: Growth,
+    /// The work charged for the last call; see [`Server::last_call_work`].
+    last_call_work: u64,
+    growth: DataGrowth,
     /// The arguments of the `EVAL` or `FCALL`.
     args: Args<'s>,
     /// Parsed on first use.
     subscriber_counts: Option<SubscriberCounts<'s>>,
-    /// See [`ScriptCalls::report_cross_slot`].
-    watches_slots: bool,
+    /// Whether a cross-slot access is yet to be reported; see [`ScriptCalls::report_cross_slot`].
+    reports_cross_slot: bool,
 }
 
 impl<'s, 'c> ScriptCalls<'s, 'c> {
@@ -120,14 +124,14 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
     ) -> ScriptCalls<'s, 'c> {
         ScriptCalls {
             db: context.db as u8,
-            watches_slots: context.is_origin,
+            reports_cross_slot: context.is_origin,
             may_grow: allows_full_memory || !context.is_memory_full,
             context,
             runner,
             allowed,
             no_writes,
-            work: 0,
-            growth: Growth::new(None),
+            last_call_work: 0,
+            growth: DataGrowth::new(None),
             args,
             subscriber_counts: None,
         }
@@ -135,20 +139,22 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
 
     /// Enables the limit on the data that a script adds. Custom commands have no such limit.
     pub fn limit_data(&mut self, catalog: &Catalog) {
-        self.growth = Growth::new(catalog.script_data_bytes_max());
+        self.growth = DataGrowth::new(catalog.script_data_bytes_max());
     }
 
     fn run(&mut self, args: Args<'_>) -> Result<Reply<'static>, Error> {
-        let spec = self.find(args)?;
-        let is_v1 = !self.context.since(version::SECOND);
-        // `WAITAOF` has the flag as in Redis 7.2, and is allowed as in later releases.
+        let spec = self.resolve_command(args)?;
+        let is_v1 = !self.context.version_at_least(version::SECOND);
+        // `WAITAOF` is flagged `noscript` as in Redis 7.2, but is allowed as in later releases.
         if spec.flags.has(Flags::NOSCRIPT) && (is_v1 || spec.name != "waitaof") {
             return Err(NOT_ALLOWED);
         }
         if let Some(user) = self.context.user.clone()
-            && let Err(denied) = permits(&user, spec, args)
+            && let Err(denied) = check_permission(&user, spec, args)
         {
-            self.runner.listener().denied(&user, denied, spec, args);
+            self.runner
+                .listener()
+                .on_acl_denial(&user, denied, spec, args);
             return Err(denied.error_in_script(&user, spec));
         }
         if self.no_writes && spec.flags.has(Flags::WRITE) {
@@ -165,7 +171,7 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
         if spec.route == Route::Session {
             return self.run_without_keys(spec, args);
         }
-        if is_eventual && let Some(error) = refused_by_eventual(spec, args) {
+        if is_eventual && let Some(error) = eventual_db_error(spec, args) {
             return Err(error);
         }
         if !self.may_grow && spec.flags.has(Flags::DENYOOM) {
@@ -178,31 +184,33 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
             _ => self.check_keys(spec, args)?,
         }
         let (context, db) = (&*self.context, self.db);
-        // Flagged as fast in Redis, though they may hash a whole value.
+        // Redis flags `DIGEST` and `DELEX` as fast, although they may hash an entire value.
         let is_fast = spec.flags.has(Flags::FAST) && !matches!(spec.name, "digest" | "delex");
-        self.work = match (is_fast, is_v1) {
+        self.last_call_work = match (is_fast, is_v1) {
             (true, _) => 0,
-            (false, true) => Sizes { context, db }.work_v1(spec, args),
-            (false, false) => Sizes { context, db }.work_before(spec, args),
+            (false, true) => KeySizes { context, db }.work_v1(spec, args),
+            (false, false) => KeySizes { context, db }.work_before(spec, args),
         };
-        let charge = self.growth.before(&Sizes { context, db }, spec, args)?;
-        self.runner.listener().script_calls(db, spec, args);
-        (self.context.in_script, self.context.sink.scanned) = (true, 0);
+        let charge = self
+            .growth
+            .before_call(&KeySizes { context, db }, spec, args)?;
+        self.runner.listener().on_script_call(db, spec, args);
+        (self.context.in_script, self.context.sink.scanned_units) = (true, 0);
         self.context.reply_bytes_max = self.growth.limit();
         let reply = self.runner.run(self.context, spec, db, args);
         (self.context.in_script, self.context.reply_bytes_max) = (false, None);
         let context = &*self.context;
-        let sizes = Sizes { context, db };
-        self.growth.after(charge, &sizes, (spec, args), &reply);
+        let sizes = KeySizes { context, db };
+        self.growth.after_call(charge, &sizes, (spec, args), &reply);
         if !is_fast && !is_v1 {
-            self.work += sizes.work_after(spec, args, &reply);
+            self.last_call_work += sizes.work_after(spec, args, &reply);
         }
         Ok(reply)
     }
 
-    /// The command that a script names, among those of the cluster's version.
-    fn find(&self, args: Args<'_>) -> Result<&'static Spec, Error> {
-        let is_known = |spec: &Spec| self.context.since(spec.version);
+    /// Resolves a script's command among those available at the current cluster version.
+    fn resolve_command(&self, args: Args<'_>) -> Result<&'static Spec, Error> {
+        let is_known = |spec: &Spec| self.context.version_at_least(spec.version);
         match resolve(args) {
             Ok(spec) if is_known(spec) => Ok(spec),
             Err(error)
@@ -219,7 +227,7 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
     ///
     /// # Errors
     /// The command may not access the key, or may not write it.
-    pub fn at_key<R>(
+    pub fn with_key_access<R>(
         &mut self,
         (spec, args): (&Spec, Args<'_>),
         key: &[u8],
@@ -229,10 +237,10 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
         // A write exposes the current value, so it needs read permission too.
         let may_touch = |user: &User| {
             let mut selectors = user.selectors().iter();
-            selectors.any(|one| {
-                one.may_run(spec.id, args.at(1))
-                    && one.may_touch(key, Permission::READ)
-                    && (!writes || one.may_touch(key, Permission::WRITE))
+            selectors.any(|selector| {
+                selector.may_run(spec.id, args.try_get(1))
+                    && selector.may_touch(key, Permission::READ)
+                    && (!writes || selector.may_touch(key, Permission::WRITE))
             })
         };
         if !self.context.user.as_deref().is_none_or(may_touch) {
@@ -241,17 +249,19 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
             ));
         }
         if writes {
-            self.may_write()?;
+            self.check_writable()?;
             if !self.may_grow {
                 return Err(Error::OUT_OF_MEMORY);
             }
         }
-        if !self.allowed.has(self.db, key) {
+        if !self.allowed.allows_key(self.db, key) {
             let name = String::from_utf8_lossy(key);
-            return Err(self.not_declared(&format!("the key '{name}'")));
+            return Err(self.undeclared_key_error(&format!("the key '{name}'")));
         }
-        if matches!(self.allowed, AllowedKeys::All(_)) && std::mem::take(&mut self.watches_slots) {
-            self.runner.listener().crosses_slots();
+        if matches!(self.allowed, AllowedKeys::All(_))
+            && std::mem::take(&mut self.reports_cross_slot)
+        {
+            self.runner.listener().on_cross_slot_access();
         }
         let db = usize::from(self.db);
         // Restore the keyspaces and the selected database even if the application panics.
@@ -261,13 +271,13 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
             context.db = selected;
             result
         });
-        self.runner.changed(self.context, spec, args);
+        self.runner.report_changes(self.context, spec, args);
         result.or_else(|panic| resume_unwind(panic))
     }
 
     /// # Errors
     /// The script is read-only, or the cluster replicates from a source.
-    fn may_write(&self) -> Result<(), Error> {
+    fn check_writable(&self) -> Result<(), Error> {
         if self.no_writes {
             return Err(NO_WRITES);
         }
@@ -277,11 +287,12 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
         }
     }
 
-    /// Reports a call that a partitioned cluster would refuse: once for a script, on its client's node.
+    /// Reports a call that a partitioned cluster would reject. Reports at most once per script, and only on the
+    /// client's node.
     #[inline]
     fn report_cross_slot(&mut self, declared: &[&[u8]], spec: &Spec, args: Args<'_>) {
         let is_declared = || spec.is_single_key() && declared.first() == Some(&args.get(1));
-        if !self.watches_slots || is_declared() {
+        if !self.reports_cross_slot || is_declared() {
             return;
         }
         let home_slot = declared.first().map(|key| Placement::Slot(slot_of(key)));
@@ -290,8 +301,8 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
             called => Some(called) == home_slot,
         };
         if !is_confined {
-            self.watches_slots = false;
-            self.runner.listener().crosses_slots();
+            self.reports_cross_slot = false;
+            self.runner.listener().on_cross_slot_access();
         }
     }
 
@@ -300,32 +311,32 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
     fn check_keys(&self, spec: &Spec, args: Args<'_>) -> Result<(), Error> {
         let mut undeclared = None;
         let catalog = self.context.latest_catalog();
-        let scope = each_db_key(catalog, spec, self.db, args, &mut |db, key| {
-            if !self.allowed.has(db, key) {
+        let scope = for_each_db_key(catalog, spec, self.db, args, &mut |db, key| {
+            if !self.allowed.allows_key(db, key) {
                 undeclared.get_or_insert_with(|| String::from_utf8_lossy(key).into_owned());
             }
         });
-        let what = match undeclared {
+        let subject = match undeclared {
             Some(key) => format!("the key '{key}'"),
             None if !self.allowed.allows_scope(scope) => "keys".to_string(),
             None => return Ok(()),
         };
-        Err(self.not_declared(&what))
+        Err(self.undeclared_key_error(&subject))
     }
 
-    fn not_declared(&self, what: &str) -> Error {
+    fn undeclared_key_error(&self, subject: &str) -> Error {
         let is_partitioned = self.context.catalog.is_partitioned();
         // A script can store the error, so entries of older versions replay with its old wording.
-        let advice = match self.context.since(version::THIRD) {
+        let advice = match self.context.version_at_least(version::THIRD) {
             true => "pass them after",
             false => "name them behind",
         };
         Error::new(match self.allowed {
             AllowedKeys::Slots(_) if is_partitioned => format!(
-                "ERR Script attempted to access {what} outside the slot of its declared keys"
+                "ERR Script attempted to access {subject} outside the slot of its declared keys"
             ),
             _ => format!(
-                "ERR Script attempted to access {what} that it does not declare: {advice} numkeys, or set \
+                "ERR Script attempted to access {subject} that it does not declare: {advice} numkeys, or set \
                  script-undeclared-keys to yes"
             ),
         })
@@ -335,20 +346,20 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
         let timing = self.runner.listener().start_nested(spec, args);
         let reply = self.keyless_reply(spec, args)?;
         let listener = self.runner.listener();
-        listener.script_calls(self.db, spec, args);
+        listener.on_script_call(self.db, spec, args);
         listener.finish_nested(spec, args, timing, &reply);
         Ok(reply)
     }
 
     /// The sum of these kinds of subscribers to a channel, from the counts logged with the script.
-    fn subscribers(&mut self, channel: &[u8], kinds: &[CountKind]) -> i64 {
+    fn subscriber_count(&mut self, channel: &[u8], kinds: &[CountKind]) -> i64 {
         let Some(bytes) = self.context.subscriber_counts else {
             return 1;
         };
         let counts = self
             .subscriber_counts
-            .get_or_insert_with(|| SubscriberCounts::read(bytes, self.args));
-        counts.subscribers(channel, kinds)
+            .get_or_insert_with(|| SubscriberCounts::decode(bytes, self.args));
+        counts.subscriber_count(channel, kinds)
     }
 
     fn publish(&mut self, spec: &'static Spec, args: Args<'_>) -> Outcome<'static> {
@@ -365,16 +376,16 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
             self.runner.listener().publish(spec, args, fanout);
         }
         let kinds: &[CountKind] = match spec.id {
-            SPUBLISH => &[CountKind::Shard],
+            SPUBLISH_ID => &[CountKind::Shard],
             _ => &[CountKind::Channel, CountKind::Pattern],
         };
-        Ok(Reply::Int(self.subscribers(args.get(1), kinds)))
+        Ok(Reply::Int(self.subscriber_count(args.get(1), kinds)))
     }
 
     /// `PUBSUB NUMSUB|SHARDNUMSUB [channel ..]`
     fn count_subscribers(&mut self, args: Args<'_>, kind: CountKind) -> Reply<'static> {
         let pairs = args.iter_from(2).flat_map(|channel| {
-            let count = self.subscribers(channel, &[kind]);
+            let count = self.subscriber_count(channel, &[kind]);
             [Reply::bulk_owned(channel), Reply::Int(count)]
         });
         Reply::Array(pairs.collect())
@@ -388,7 +399,7 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
     ) -> Result<Reply<'static>, Error> {
         Ok(match spec.name {
             "ping" if args.len() > 2 => return Err(WRONG_ARITY),
-            "ping" => match args.at(1) {
+            "ping" => match args.try_get(1) {
                 Some(text) => Reply::bulk_owned(text),
                 None => Reply::Simple("PONG"),
             },
@@ -408,9 +419,9 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
                 Reply::bulks(parts.map(|part| part.to_string()))
             }
             name if name.starts_with("command") => {
-                command_at(args, self.context.catalog.version())?
+                command_at_version(args, self.context.catalog.version())?
             }
-            _ if !self.context.since(version::SECOND) => return Err(NOT_ALLOWED),
+            _ if !self.context.version_at_least(version::SECOND) => return Err(NOT_ALLOWED),
             "publish" | "spublish" => self.publish(spec, args)?,
             "pubsub|numsub" => self.count_subscribers(args, CountKind::Channel),
             "pubsub|shardnumsub" => self.count_subscribers(args, CountKind::Shard),
@@ -423,7 +434,7 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
     }
 }
 
-/// The arguments of `WAIT` and `WAITAOF`: numbers, the last of which is a timeout.
+/// Validates the arguments of `WAIT` and `WAITAOF`: integers, the last of which is a timeout.
 fn check_wait(args: Args<'_>) -> Result<(), Error> {
     let numbers: Option<Vec<i64>> = args.iter_from(1).map(parse_int).collect();
     match numbers.ok_or(Error::NOT_INTEGER)?[..] {
@@ -446,14 +457,14 @@ impl Server for ScriptCalls<'_, '_> {
         reply
     }
 
-    fn work(&mut self) -> u64 {
-        std::mem::take(&mut self.work)
+    fn last_call_work(&mut self) -> u64 {
+        std::mem::take(&mut self.last_call_work)
     }
 
     fn may_call(&mut self, args: Args<'_>) -> Result<bool, Error> {
-        let spec = self.find(args)?;
+        let spec = self.resolve_command(args)?;
         let user = self.context.user.as_deref();
-        Ok(user.is_none_or(|user| permits(user, spec, args).is_ok()))
+        Ok(user.is_none_or(|user| check_permission(user, spec, args).is_ok()))
     }
 
     fn log(&mut self, level: u8, text: &[u8]) {

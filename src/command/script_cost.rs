@@ -10,24 +10,24 @@ use crate::net::resp::{Args, Reply, parse_int};
 use super::context::Context;
 use super::spec::Spec;
 
-/// Work for each element, at or below the nanoseconds that Redis takes for it.
-const LIST_STEP: u64 = 8;
-const LOOKUP: u64 = 30;
-const INSERTION: u64 = 60;
+/// The work charged per element: at most the nanoseconds that Redis needs for it.
+const LIST_STEP_WORK: u64 = 8;
+const LOOKUP_WORK: u64 = 30;
+const INSERTION_WORK: u64 = 60;
 
-/// Sizes in the database that a script has selected.
-pub(super) struct Sizes<'a, 'c> {
+/// Measures keys in the database that a script has selected.
+pub(super) struct KeySizes<'a, 'c> {
     pub context: &'a Context<'c>,
     pub db: u8,
 }
 
-impl Sizes<'_, '_> {
+impl KeySizes<'_, '_> {
     fn databases(&self) -> impl Iterator<Item = &Database> {
-        let shards = std::iter::once(&*self.context.keyspace).chain(&*self.context.others);
+        let shards = std::iter::once(&*self.context.keyspace).chain(&*self.context.other_keyspaces);
         shards.filter_map(|shard| shard.databases().nth(self.db.into()))
     }
 
-    fn keys(&self) -> u64 {
+    fn key_count(&self) -> u64 {
         self.databases().map(Database::len).sum::<usize>() as u64
     }
 
@@ -35,16 +35,16 @@ impl Sizes<'_, '_> {
     pub fn measure(&self, key: &[u8], size: impl FnOnce(ValueRef<'_>) -> usize) -> u64 {
         let found = self
             .databases()
-            .find_map(|one| one.peek(key, self.context.now_ms));
+            .find_map(|database| database.peek(key, self.context.now_ms));
         found.map_or(0, |entry| size(entry.value()) as u64)
     }
 
     /// The number of elements in a collection, or of 64-byte blocks in a string.
-    fn elements(&self, key: &[u8]) -> u64 {
-        self.measure(key, |value| value.elements())
+    fn element_count(&self, key: &[u8]) -> u64 {
+        self.measure(key, |value| value.element_count())
     }
 
-    fn bytes(&self, key: &[u8]) -> u64 {
+    fn string_len(&self, key: &[u8]) -> u64 {
         self.measure(key, |value| match value {
             ValueRef::String(string) => string.len(),
             _ => 0,
@@ -52,37 +52,40 @@ impl Sizes<'_, '_> {
     }
 
     /// The element count of each of a command's keys.
-    fn of_keys(&self, spec: &Spec, args: Args<'_>) -> Vec<u64> {
+    fn key_sizes(&self, spec: &Spec, args: Args<'_>) -> Vec<u64> {
         let mut sizes = Vec::new();
-        spec.each_key(args, |at| sizes.push(self.elements(args.get(at))));
+        spec.for_each_key(args, |arg_index| {
+            sizes.push(self.element_count(args.get(arg_index)))
+        });
         sizes
     }
 
-    /// Like `of_keys`, without the destination of a `*STORE` command.
-    fn of_sources(&self, spec: &Spec, args: Args<'_>) -> Vec<u64> {
-        let mut sizes = self.of_keys(spec, args);
+    /// Like `key_sizes`, without the destination of a `*STORE` command.
+    fn source_sizes(&self, spec: &Spec, args: Args<'_>) -> Vec<u64> {
+        let mut sizes = self.key_sizes(spec, args);
         sizes.drain(..sizes.len().min(spec.name.ends_with("store").into()));
         sizes
     }
 
     fn smallest_source(&self, spec: &Spec, args: Args<'_>) -> u64 {
-        self.of_sources(spec, args).into_iter().min().unwrap_or(0)
+        self.source_sizes(spec, args).into_iter().min().unwrap_or(0)
     }
 
     fn scanned_keys(&self, args: Args<'_>) -> u64 {
-        self.keys().min(option(args, "count").unwrap_or(0) as u64)
+        self.key_count()
+            .min(option_value(args, "count").unwrap_or(0) as u64)
     }
 
-    /// Engine version 1: every element of every key, though the command may stop early.
+    /// The cost in engine version 1, which charges for every element of every key even if the command stops early.
     pub fn work_v1(&self, spec: &Spec, args: Args<'_>) -> u64 {
         let elements = match spec.name {
-            "keys" => self.keys(),
+            "keys" => self.key_count(),
             "scan" => self.scanned_keys(args),
             "bitcount" | "bitop" | "bitpos" | "copy" | "dump" | "lcs" | "linsert" | "lpos"
             | "lrem" | "sdiff" | "sdiffstore" | "sinter" | "sintercard" | "sinterstore"
             | "sort" | "sort_ro" | "sunion" | "sunionstore" | "zdiff" | "zdiffstore" | "zinter"
             | "zintercard" | "zinterstore" | "zunion" | "zunionstore" => {
-                self.of_keys(spec, args).iter().sum()
+                self.key_sizes(spec, args).iter().sum()
             }
             _ => 0,
         };
@@ -91,27 +94,28 @@ impl Sizes<'_, '_> {
 
     /// The part of the work that is known before the command runs.
     pub fn work_before(&self, spec: &Spec, args: Args<'_>) -> u64 {
-        let number = |at: usize| args.at(at).and_then(parse_int);
-        let compares_digest = |at: usize| args.is(at, "ifdeq") || args.is(at, "ifdne");
+        let number = |arg_index: usize| args.try_get(arg_index).and_then(parse_int);
+        let compares_digest =
+            |arg_index: usize| args.is(arg_index, "ifdeq") || args.is(arg_index, "ifdne");
         let growth = |bytes: Option<i64>| {
             let bytes = bytes.unwrap_or(0).clamp(0, 1 << 29) as u64;
-            bytes.saturating_sub(self.bytes(args.get(1))) / 8
+            bytes.saturating_sub(self.string_len(args.get(1))) / 8
         };
         match spec.name {
-            "keys" => self.keys() * LOOKUP,
-            "scan" => self.scanned_keys(args) * LOOKUP,
+            "keys" => self.key_count() * LOOKUP_WORK,
+            "scan" => self.scanned_keys(args) * LOOKUP_WORK,
             "hscan" | "sscan" | "zscan" => {
-                let count = option(args, "count").unwrap_or(0) as u64;
-                self.elements(args.get(1)).min(count) * LOOKUP
+                let count = option_value(args, "count").unwrap_or(0) as u64;
+                self.element_count(args.get(1)).min(count) * LOOKUP_WORK
             }
             "sunion" | "sunionstore" | "zunion" | "zunionstore" => {
-                self.of_sources(spec, args).iter().sum::<u64>() * INSERTION
+                self.source_sizes(spec, args).iter().sum::<u64>() * INSERTION_WORK
             }
             "sinter" | "sinterstore" | "zinter" | "zinterstore" => {
-                self.smallest_source(spec, args) * LOOKUP
+                self.smallest_source(spec, args) * LOOKUP_WORK
             }
             "lindex" | "lset" => {
-                let (length, index) = (self.elements(args.get(1)), number(2).unwrap_or(0));
+                let (length, index) = (self.element_count(args.get(1)), number(2).unwrap_or(0));
                 // Blocks are skipped from the nearer end.
                 index
                     .unsigned_abs()
@@ -119,20 +123,22 @@ impl Sizes<'_, '_> {
                     / 256
             }
             "sdiff" | "sdiffstore" | "zdiff" | "zdiffstore" => {
-                self.of_sources(spec, args).first().unwrap_or(&0) * LOOKUP
+                self.source_sizes(spec, args).first().unwrap_or(&0) * LOOKUP_WORK
             }
-            "sort" | "sort_ro" => self.elements(args.get(1)) * INSERTION,
-            "copy" | "dump" => self.elements(args.get(1)) * 4,
-            "bitop" => self.of_keys(spec, args).iter().skip(1).sum::<u64>() * 2,
+            "sort" | "sort_ro" => self.element_count(args.get(1)) * INSERTION_WORK,
+            "copy" | "dump" => self.element_count(args.get(1)) * 4,
+            "bitop" => self.key_sizes(spec, args).iter().skip(1).sum::<u64>() * 2,
             "bitcount" => {
                 let range = number(2).zip(number(3));
                 let range = range.filter(|(first, last)| (*first < 0) == (*last < 0));
                 let bytes = range.map_or(u64::MAX, |(first, last)| last.abs_diff(first));
-                self.bytes(args.get(1)).min(bytes) / 32
+                self.string_len(args.get(1)).min(bytes) / 32
             }
-            "digest" => self.bytes(args.get(1)) / 32,
-            "set" | "delex" if (2..args.len()).any(compares_digest) => self.bytes(args.get(1)) / 32,
-            "lcs" => self.bytes(args.get(1)) * self.bytes(args.get(2)),
+            "digest" => self.string_len(args.get(1)) / 32,
+            "set" | "delex" if (2..args.len()).any(compares_digest) => {
+                self.string_len(args.get(1)) / 32
+            }
+            "lcs" => self.string_len(args.get(1)) * self.string_len(args.get(2)),
             "setrange" => growth(number(2)),
             "setbit" => growth(number(2).map(|bit| bit / 8)),
             "pfmerge" => args.len() as u64 * 2048,
@@ -143,15 +149,15 @@ impl Sizes<'_, '_> {
 
     /// The part of the work that is known only after the command has run.
     pub fn work_after(&self, spec: &Spec, args: Args<'_>, reply: &Reply<'_>) -> u64 {
-        let scanned = self.context.sink.scanned as u64 * LIST_STEP;
+        let scanned = self.context.sink.scanned_units as u64 * LIST_STEP_WORK;
         match (spec.name, reply) {
             ("zrangestore" | "geosearchstore", Reply::Int(stored)) => {
-                stored.unsigned_abs() * INSERTION + scanned
+                stored.unsigned_abs() * INSERTION_WORK + scanned
             }
             ("sintercard" | "zintercard", Reply::Int(found)) => {
-                match *found > 0 && option(args, "limit") == Some(*found) {
-                    true => found.unsigned_abs() * LOOKUP,
-                    false => self.smallest_source(spec, args) * LOOKUP,
+                match *found > 0 && option_value(args, "limit") == Some(*found) {
+                    true => found.unsigned_abs() * LOOKUP_WORK,
+                    false => self.smallest_source(spec, args) * LOOKUP_WORK,
                 }
             }
             _ => scanned,
@@ -159,8 +165,8 @@ impl Sizes<'_, '_> {
     }
 }
 
-/// The number after the first `word`.
-fn option(args: Args<'_>, word: &str) -> Option<i64> {
-    let at = (2..args.len()).find(|at| args.is(*at, word))?;
-    parse_int(args.at(at + 1)?)
+/// The integer value of the first option named `word`.
+fn option_value(args: Args<'_>, word: &str) -> Option<i64> {
+    let arg_index = (2..args.len()).find(|arg_index| args.is(*arg_index, word))?;
+    parse_int(args.try_get(arg_index + 1)?)
 }

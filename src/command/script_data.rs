@@ -8,15 +8,15 @@ use crate::base::limits::{SCRIPT_ELEMENT_BYTES, SCRIPT_KEY_BYTES, SCRIPT_UNMEASU
 use crate::data::value::ValueRef;
 use crate::net::resp::{Args, Error, Reply};
 
-use super::script_cost::Sizes;
+use super::script_cost::KeySizes;
 use super::spec::{Flags, Route, Spec};
 
 /// An estimate of the bytes that one script has added to the dataset, less those that it has removed.
-pub(super) struct Growth {
+pub(super) struct DataGrowth {
     limit: Option<u64>,
     bytes: i64,
     /// Bytes that may still be estimated from arguments alone, which needs no lookup.
-    unmeasured_left: u64,
+    estimate_budget_bytes: u64,
 }
 
 /// How a call is charged once it has run.
@@ -28,12 +28,12 @@ pub(super) enum Charge {
     Contents(usize, i64),
 }
 
-impl Growth {
-    pub fn new(limit: Option<u64>) -> Growth {
-        Growth {
+impl DataGrowth {
+    pub fn new(limit: Option<u64>) -> DataGrowth {
+        DataGrowth {
             limit,
             bytes: 0,
-            unmeasured_left: SCRIPT_UNMEASURED_BYTES,
+            estimate_budget_bytes: SCRIPT_UNMEASURED_BYTES,
         }
     }
 
@@ -44,9 +44,9 @@ impl Growth {
     /// # Errors
     /// The command may add data, and its arguments do not fit within the limit.
     #[inline]
-    pub fn before(
+    pub fn before_call(
         &mut self,
-        sizes: &Sizes<'_, '_>,
+        sizes: &KeySizes<'_, '_>,
         spec: &Spec,
         args: Args<'_>,
     ) -> Result<Charge, Error> {
@@ -54,7 +54,8 @@ impl Growth {
             return Ok(Charge::Nothing);
         };
         // Arguments exist twice while the call runs: in its request and in the dataset.
-        if spec.flags.has(Flags::DENYOOM) && self.bytes + 2 * args.extent() as i64 > limit as i64 {
+        if spec.flags.has(Flags::DENYOOM) && self.bytes + 2 * args.wire_len() as i64 > limit as i64
+        {
             return Err(Error::new(format!(
                 "OOM the script would add more than {limit} bytes of data. Write less at a time, or set \
                  script-max-memory. Its earlier writes stay"
@@ -66,30 +67,33 @@ impl Growth {
             // The copy may be in another database.
             "copy" => Charge::Contents(1, 0),
             "bitfield" | "bitop" | "pfmerge" | "setbit" | "setrange" => {
-                Charge::Keys(lengths(sizes, spec, args))
+                Charge::Keys(shallow_size_of_keys(sizes, spec, args))
             }
-            _ => match destination(spec, args) {
-                Some(at) => Charge::Contents(at, contents(sizes, args.get(at))),
+            _ => match destination_index(spec, args) {
+                Some(arg_index) => {
+                    Charge::Contents(arg_index, deep_size(sizes, args.get(arg_index)))
+                }
                 None if self.charge_arguments(args) => Charge::Nothing,
-                None => Charge::Keys(lengths(sizes, spec, args)),
+                None => Charge::Keys(shallow_size_of_keys(sizes, spec, args)),
             },
         })
     }
 
-    /// Returns false once the script has written enough to be measured.
+    /// Charges the size of the arguments as an estimate. Returns false once the budget for estimates is used up, so
+    /// that keys must be measured.
     fn charge_arguments(&mut self, args: Args<'_>) -> bool {
-        let bytes = args.extent() as u64 + args.len() as u64 * SCRIPT_ELEMENT_BYTES;
-        let fits = bytes <= self.unmeasured_left;
-        self.unmeasured_left = self.unmeasured_left.saturating_sub(bytes);
+        let bytes = args.wire_len() as u64 + args.len() as u64 * SCRIPT_ELEMENT_BYTES;
+        let fits = bytes <= self.estimate_budget_bytes;
+        self.estimate_budget_bytes = self.estimate_budget_bytes.saturating_sub(bytes);
         self.bytes += if fits { bytes as i64 } else { 0 };
         fits
     }
 
     #[inline]
-    pub fn after(
+    pub fn after_call(
         &mut self,
         charge: Charge,
-        sizes: &Sizes<'_, '_>,
+        sizes: &KeySizes<'_, '_>,
         (spec, args): (&Spec, Args<'_>),
         reply: &Reply<'_>,
     ) {
@@ -97,21 +101,21 @@ impl Growth {
             Charge::Nothing => 0,
             _ if matches!(reply, Reply::Error(_)) => 0,
             Charge::Contents(..) if spec.name == "copy" && *reply == Reply::Int(0) => 0,
-            Charge::Contents(at, before) => contents(sizes, args.get(at)) - before,
+            Charge::Contents(arg_index, before) => deep_size(sizes, args.get(arg_index)) - before,
             Charge::Keys(before) => {
-                let change = lengths(sizes, spec, args) - before;
+                let change = shallow_size_of_keys(sizes, spec, args) - before;
                 change + element_change(sizes, (spec, args), reply, change)
             }
         };
     }
 }
 
-/// The position of the key that a command fills with more than its arguments hold.
-fn destination(spec: &Spec, args: Args<'_>) -> Option<usize> {
+/// The argument index of a destination key, whose new value may be much larger than the command's arguments.
+fn destination_index(spec: &Spec, args: Args<'_>) -> Option<usize> {
     match spec.name {
         "georadius" | "georadiusbymember" | "sort" => {
             let mut last = 1;
-            spec.each_key(args, |at| last = at);
+            spec.for_each_key(args, |arg_index| last = arg_index);
             (last > 1).then_some(last)
         }
         name => name.ends_with("store").then_some(1),
@@ -119,19 +123,19 @@ fn destination(spec: &Spec, args: Args<'_>) -> Option<usize> {
 }
 
 /// The size of a command's keys without the bytes in their elements. O(keys).
-fn lengths(sizes: &Sizes<'_, '_>, spec: &Spec, args: Args<'_>) -> i64 {
+fn shallow_size_of_keys(sizes: &KeySizes<'_, '_>, spec: &Spec, args: Args<'_>) -> i64 {
     let mut bytes = 0;
-    spec.each_key(args, |at| {
-        let key = args.get(at);
-        bytes += sizes.measure(key, |value| length(key, value));
+    spec.for_each_key(args, |arg_index| {
+        let key = args.get(arg_index);
+        bytes += sizes.measure(key, |value| shallow_size(key, value));
     });
     bytes as i64
 }
 
-fn length(key: &[u8], value: ValueRef<'_>) -> usize {
+fn shallow_size(key: &[u8], value: ValueRef<'_>) -> usize {
     let value = match value {
         ValueRef::String(string) => string.len(),
-        collection => collection.elements() * SCRIPT_ELEMENT_BYTES as usize,
+        collection => collection.element_count() * SCRIPT_ELEMENT_BYTES as usize,
     };
     SCRIPT_KEY_BYTES as usize + key.len() + value
 }
@@ -139,21 +143,21 @@ fn length(key: &[u8], value: ValueRef<'_>) -> usize {
 /// The bytes that a command has put into the elements of a collection, or taken out of them. Collections do not
 /// keep that sum, so it is taken from the arguments and the reply.
 fn element_change(
-    sizes: &Sizes<'_, '_>,
+    sizes: &KeySizes<'_, '_>,
     (spec, args): (&Spec, Args<'_>),
     reply: &Reply<'_>,
     length_change: i64,
 ) -> i64 {
     let (mut key_bytes, mut has_string, mut has_collection) = (0, false, false);
-    spec.each_key(args, |at| {
-        key_bytes += args.get(at).len();
-        sizes.measure(args.get(at), |value| {
+    spec.for_each_key(args, |arg_index| {
+        key_bytes += args.get(arg_index).len();
+        sizes.measure(args.get(arg_index), |value| {
             has_string |= matches!(value, ValueRef::String(_));
             has_collection |= !matches!(value, ValueRef::String(_));
             0
         });
     });
-    let values = args.skip(1).bytes().saturating_sub(key_bytes) as i64;
+    let values = args.skip(1).total_len().saturating_sub(key_bytes) as i64;
     match spec.flags.has(Flags::DENYOOM) {
         true if has_collection => values,
         false if length_change < 0 && !has_string && spec.name != "getdel" => {
@@ -163,8 +167,8 @@ fn element_change(
     }
 }
 
-/// The whole size of a key. O(its size).
-fn contents(sizes: &Sizes<'_, '_>, key: &[u8]) -> i64 {
+/// The size of a key including its elements' bytes. O(size of the value).
+fn deep_size(sizes: &KeySizes<'_, '_>, key: &[u8]) -> i64 {
     let mut digits = itoa::Buffer::new();
     let measure = |value: ValueRef<'_>| {
         let elements = match value {
@@ -174,12 +178,12 @@ fn contents(sizes: &Sizes<'_, '_>, key: &[u8]) -> i64 {
             ValueRef::Hash(hash) => hash.iter().map(|(f, v)| f.len() + v.len()).sum(),
             ValueRef::SortedSet(set) => set.iter().map(|(member, _)| member.len()).sum(),
             ValueRef::Stream(_) | ValueRef::Custom(_) => {
-                let mut image = Vec::new();
-                value.write_image(&mut image);
-                image.len()
+                let mut serialized = Vec::new();
+                value.write_image(&mut serialized);
+                serialized.len()
             }
         };
-        length(key, value) + elements
+        shallow_size(key, value) + elements
     };
     sizes.measure(key, measure) as i64
 }
@@ -198,9 +202,10 @@ fn payload_bytes(reply: &Reply<'_>, overhead: u64) -> u64 {
     bytes + overhead
 }
 
-/// Refuses a reply before it is copied out of the keyspace: it can name one large value many times.
+/// Rejects an oversized reply before it is copied out of the keyspace. A reply can reference one large value many
+/// times.
 ///
-/// A write's reply passes, since the write has happened, and holds no more than it has removed.
+/// A write's reply is exempt: the write has already happened, and its reply holds no more data than it removed.
 pub(super) fn limit_reply<'k>(spec: &Spec, reply: Reply<'k>, limit: u64) -> Reply<'k> {
     let is_exempt = || match spec.route {
         Route::Read => false,

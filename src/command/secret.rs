@@ -9,39 +9,40 @@ pub const REDACTED: &[u8] = b"(redacted)";
 /// Commands that can carry secrets, also when wrapped in another command.
 const SENSITIVE: [&str; 5] = ["acl", "auth", "config", "hello", "migrate"];
 
-/// Returns argument `at`, or [`REDACTED`] if it is secret. As in Redis, that covers credentials in `AUTH`, `HELLO`,
-/// `MIGRATE` and `CONFIG SET`, and the `ACL` subcommands that name a user. `name` is the case-insensitive name of the
-/// command, or of a subcommand's container.
-pub fn redacted_arg<'a>(name: &[u8], args: Args<'a>, at: usize) -> &'a [u8] {
+/// Returns the argument at `index`, or [`REDACTED`] if it is secret. As in Redis, that covers credentials in `AUTH`,
+/// `HELLO`, `MIGRATE` and `CONFIG SET`, and the `ACL` subcommands that name a user. `name` is the case-insensitive name
+/// of the command, or of a subcommand's container.
+pub fn redacted_arg<'a>(name: &[u8], args: Args<'a>, index: usize) -> &'a [u8] {
     let is = |command: &[u8]| name.eq_ignore_ascii_case(command);
     if is(b"with") || (is(b"acl") && args.is(1, "dryrun")) {
-        let is_sensitive = |at: &usize| SENSITIVE.iter().any(|name| args.is(*at, name));
-        return match (1..at).find(is_sensitive) {
-            Some(inner) => redacted_arg(args.get(inner), args.skip(inner), at - inner),
-            None => args.get(at),
+        let is_sensitive = |index: &usize| SENSITIVE.iter().any(|name| args.is(*index, name));
+        return match (1..index).find(is_sensitive) {
+            Some(inner) => redacted_arg(args.get(inner), args.skip(inner), index - inner),
+            None => args.get(index),
         };
     }
-    let is_after = |distance: usize, word: &str| at > distance && args.is(at - distance, word);
+    let is_after =
+        |distance: usize, word: &str| index > distance && args.is(index - distance, word);
     let is_secret = if is(b"auth") {
-        at > 0
+        index > 0
     } else if is(b"hello") || is(b"migrate") {
         // `AUTH name password`, `AUTH password`, `AUTH2 name password`.
         (1..=2).any(|distance| is_after(distance, "auth") || is_after(distance, "auth2"))
     } else if is(b"acl") {
         let names_users = ["setuser", "getuser", "deluser"];
-        at > 1 && names_users.iter().any(|sub| args.is(1, sub))
+        index > 1 && names_users.iter().any(|sub| args.is(1, sub))
     } else if is(b"config") {
-        at > 2 && args.is(1, "set") && config::is_secret(args.get(at - 1))
+        index > 2 && args.is(1, "set") && config::is_secret(args.get(index - 1))
     } else {
         false
     };
-    if is_secret { REDACTED } else { args.get(at) }
+    if is_secret { REDACTED } else { args.get(index) }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::golden::grammar::request;
+    use crate::command::golden::grammar::with_line_args;
 
     #[test]
     fn secrets_are_redacted() {
@@ -68,11 +69,11 @@ mod tests {
             ),
             ("set auth s3", "set auth s3"),
         ] {
-            let found = request(line, |args| {
+            let found = with_line_args(line, |args| {
                 let name = args.get(0);
-                let words = (0..args.len()).map(|at| match at {
+                let words = (0..args.len()).map(|index| match index {
                     0 => name,
-                    _ => redacted_arg(name, args, at),
+                    _ => redacted_arg(name, args, index),
                 });
                 let text = words.map(String::from_utf8_lossy).collect::<Vec<_>>();
                 text.join(" ").replace("(redacted)", "*")

@@ -23,15 +23,15 @@ impl SideEffects {
         args: Args<'_>,
     ) -> Option<Box<SideEffects>> {
         let is_enabled = context.sink.wants_misses_or_propagation();
-        is_enabled.then(|| SideEffects::before(spec, context, args))
+        is_enabled.then(|| SideEffects::start(spec, context, args))
     }
 
     #[cold]
-    fn before(spec: &Spec, context: &Context<'_>, args: Args<'_>) -> Box<SideEffects> {
+    fn start(spec: &Spec, context: &Context<'_>, args: Args<'_>) -> Box<SideEffects> {
         let propagates = context.sink.propagates() && spec.writes();
         Box::new(SideEffects {
             misses: KeyMisses::if_enabled(spec, context, args),
-            propagation: propagates.then(|| Propagation::before(spec, context, args)),
+            propagation: propagates.then(|| Propagation::capture(spec, context, args)),
         })
     }
 
@@ -49,7 +49,7 @@ impl SideEffects {
             propagation.write(spec, context, args);
         }
         if let Some(misses) = self.misses {
-            let missed = misses.missed(context);
+            let missed = misses.into_missed_keys(context);
             context.sink.record_misses(context.db as u8, missed);
         }
     }

@@ -40,7 +40,7 @@ pub enum Combine {
     Catalog,
     /// Each reply is null, or a candidate and the number of keys it was sampled from. One is picked, so that every key
     /// is equally likely.
-    Pick,
+    RandomPick,
     /// Digests are summed and formatted.
     Digest,
     /// Only the shard encoded in the cursor (argument 1) runs the command.
@@ -57,10 +57,11 @@ pub enum Keys {
         last: i32,
         step: i32,
     },
-    /// A key count at `at`, followed by the keys. `first` is the position of a destination key before them, or 0.
+    /// A key count at argument `numkeys_index`, followed by the keys. `destination_index` is the index of a destination
+    /// key before them, or 0.
     Counted {
-        at: usize,
-        first: usize,
+        numkeys_index: usize,
+        destination_index: usize,
     },
     /// A count at argument 1, then that many pairs of a key and its value.
     CountedPairs,
@@ -266,7 +267,7 @@ const STREAM_UNBLOCKING: &[&str] = &["xadd", "xgroup|create", "xgroup|destroy", 
 pub struct Spec {
     /// The id stored in the log. Unique and never reused; see the ranges in `table.rs`.
     pub id: u16,
-    /// Lower case.
+    /// The name in lower case. A subcommand's has the form `config|get`.
     pub name: &'static str,
     pub arity: Arity,
     pub flags: Flags,
@@ -278,12 +279,12 @@ pub struct Spec {
     /// `None` for commands that the node or the runner executes itself.
     pub handler: Option<Handler>,
     /// The blocking behaviour, if any; see `blocking.rs`.
-    pub waits: Option<&'static BlockingSpec>,
+    pub blocking: Option<&'static BlockingSpec>,
     pub since: &'static str,
     /// The cluster version that introduced the command; see `catalog`.
     pub version: u16,
     pub complexity: &'static str,
-    /// Scripts can read it through `COMMAND DOCS`, so a released text changes only with the cluster version
+    /// Scripts can read the summary through `COMMAND DOCS`, so a released text changes only with the cluster version
     /// (`docs.rs`). The same holds for `complexity`.
     pub summary: &'static str,
     pub subcommands: &'static [Spec],
@@ -313,7 +314,7 @@ impl Spec {
                 Route::Read
             },
             handler: None,
-            waits: None,
+            blocking: None,
             since: "1.0.0",
             version: version::FIRST,
             complexity: "O(1)",
@@ -324,7 +325,7 @@ impl Spec {
 
     /// Whether `count` arguments, including the name, satisfy the arity.
     #[inline]
-    pub fn accepts(&self, count: usize) -> bool {
+    pub fn arity_matches(&self, count: usize) -> bool {
         if self.arity >= 0 {
             count == self.arity as usize
         } else {
@@ -332,53 +333,62 @@ impl Spec {
         }
     }
 
-    /// Calls `each` with the position of every key, in order, and returns the key scope. Malformed arguments may yield
+    /// Calls `visit` with the position of every key, in order, and returns the key scope. Malformed arguments may yield
     /// fewer keys; the handler reports the error.
-    pub fn each_key(&self, args: Args<'_>, mut each: impl FnMut(usize)) -> KeyScope {
+    pub fn for_each_key(&self, args: Args<'_>, mut visit: impl FnMut(usize)) -> KeyScope {
         match self.keys {
             Keys::None => {}
-            Keys::Range { first, last, step } => {
+            Keys::Range {
+                first: destination_index,
+                last,
+                step,
+            } => {
                 let end = if last < 0 {
                     args.len() as i32 + last
                 } else {
                     last
                 };
-                let mut at = first;
-                while at <= end && (at as usize) < args.len() {
-                    each(at as usize);
-                    at += step;
+                let mut numkeys_index = destination_index;
+                while numkeys_index <= end && (numkeys_index as usize) < args.len() {
+                    visit(numkeys_index as usize);
+                    numkeys_index += step;
                 }
             }
-            Keys::Counted { at, first } => {
-                if first != 0 && first < args.len() {
-                    each(first);
+            Keys::Counted {
+                numkeys_index,
+                destination_index,
+            } => {
+                if destination_index != 0 && destination_index < args.len() {
+                    visit(destination_index);
                 }
                 let count = args
-                    .at(at)
+                    .try_get(numkeys_index)
                     .and_then(crate::net::resp::parse_int)
                     .unwrap_or(0);
-                let end = (at + 1)
+                let end = (numkeys_index + 1)
                     .saturating_add(count.max(0) as usize)
                     .min(args.len());
-                (at + 1..end).for_each(each);
+                (numkeys_index + 1..end).for_each(visit);
             }
             Keys::CountedPairs => {
                 let count = args
-                    .at(1)
+                    .try_get(1)
                     .and_then(crate::net::resp::parse_int)
                     .unwrap_or(0);
                 let keys = (2..args.len()).step_by(2);
-                keys.take(count.max(0) as usize).for_each(each);
+                keys.take(count.max(0) as usize).for_each(visit);
             }
             Keys::Streams { from } => {
-                let word = (from..args.len()).find(|at| args.is(*at, "streams"));
-                let first = word.map_or(args.len(), |at| at + 1);
-                (first..first + (args.len() - first) / 2).for_each(each);
+                let word =
+                    (from..args.len()).find(|numkeys_index| args.is(*numkeys_index, "streams"));
+                let destination_index = word.map_or(args.len(), |numkeys_index| numkeys_index + 1);
+                (destination_index..destination_index + (args.len() - destination_index) / 2)
+                    .for_each(visit);
             }
             Keys::Custom(positions) => {
                 let mut found = Vec::new();
                 let scope = positions(args, &mut found);
-                found.into_iter().for_each(each);
+                found.into_iter().for_each(visit);
                 return scope;
             }
         }
@@ -388,8 +398,8 @@ impl Spec {
     /// Whether this request blocks if no data is available.
     #[inline]
     pub fn blocks(&self, args: Args<'_>) -> bool {
-        self.waits
-            .is_some_and(|waits| (waits.timeout_ms)(args).is_some())
+        self.blocking
+            .is_some_and(|blocking| (blocking.timeout_ms)(args).is_some())
     }
 
     /// Whether the command has key arguments.
@@ -413,9 +423,9 @@ impl Spec {
     /// Whether this request is certain to be quick, and so need not be timed: it does little work per byte and has
     /// fewer than `bytes_max` bytes.
     #[inline]
-    pub fn is_short(&self, args: Args<'_>, bytes_max: usize) -> bool {
+    pub fn is_cheap(&self, args: Args<'_>, bytes_max: usize) -> bool {
         (self.flags.has(Flags::FAST) || self.complexity == "O(1)")
-            && args.extent() < bytes_max
+            && args.wire_len() < bytes_max
             && !(self.flags.has(Flags::VARIABLE_COST) && args.len() > 2)
     }
 
@@ -446,8 +456,8 @@ impl Spec {
     /// All ACL categories of the command.
     pub fn categories(&self) -> Category {
         let mut bits = self.category.0;
-        let mut add = |yes: bool, category: Category| {
-            if yes {
+        let mut add = |applies: bool, category: Category| {
+            if applies {
                 bits |= category.0;
             }
         };

@@ -4,11 +4,11 @@ use crate::net::resp::Args;
 
 use super::replicaof::is_replicaof_command;
 use super::spec::{Group, Route, Spec};
-use super::transaction::EXEC;
+use super::transaction::EXEC_ID;
 
 /// How a command divides into parts, and how their replies combine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Split {
+pub enum ShardSplit {
     /// `MGET`: an array with one element per key.
     Values,
     /// `DEL`, `UNLINK`, `EXISTS`, `TOUCH`: the sum of the counts.
@@ -19,15 +19,15 @@ pub enum Split {
     Queued,
 }
 
-impl Split {
-    /// `None` if the command needs all its keys at once, or is malformed. A transaction also needs every queued
-    /// command to be [independent](Split::is_independent).
-    pub fn of(spec: &Spec, args: Args<'_>) -> Option<Split> {
+impl ShardSplit {
+    /// Returns how to split a request, or `None` if it needs all its keys at once or is malformed. A transaction also
+    /// needs every queued command to be [independent](Self::is_independent).
+    pub fn for_request(spec: &Spec, args: Args<'_>) -> Option<ShardSplit> {
         match spec.name {
-            "mget" => Some(Split::Values),
-            "del" | "unlink" | "exists" | "touch" => Some(Split::Sum),
-            "mset" if !args.len().is_multiple_of(2) => Some(Split::Pairs),
-            _ if spec.id == EXEC && args.at(1)?.is_empty() => Some(Split::Queued),
+            "mget" => Some(ShardSplit::Values),
+            "del" | "unlink" | "exists" | "touch" => Some(ShardSplit::Sum),
+            "mset" if !args.len().is_multiple_of(2) => Some(ShardSplit::Pairs),
+            _ if spec.id == EXEC_ID && args.try_get(1)?.is_empty() => Some(ShardSplit::Queued),
             _ => None,
         }
     }
@@ -35,17 +35,18 @@ impl Split {
     /// Whether a queued command affects nothing but keys.
     pub fn is_independent(spec: &Spec) -> bool {
         matches!(spec.route, Route::Read | Route::Write)
-            && spec.id != EXEC
+            && spec.id != EXEC_ID
             && !is_replicaof_command(spec)
             && spec.group != Group::Scripting
     }
 
-    /// The position of the first unit among the arguments, and the arguments per unit.
-    pub fn units(self) -> (usize, usize) {
+    /// Returns the index of the first unit (a key, a key-value pair or a queued command), and the number of arguments
+    /// per unit.
+    pub fn unit_layout(self) -> (usize, usize) {
         match self {
-            Split::Values | Split::Sum => (1, 1),
-            Split::Pairs => (1, 2),
-            Split::Queued => (2, 1),
+            ShardSplit::Values | ShardSplit::Sum => (1, 1),
+            ShardSplit::Pairs => (1, 2),
+            ShardSplit::Queued => (2, 1),
         }
     }
 }

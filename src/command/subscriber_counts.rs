@@ -36,12 +36,12 @@ pub enum CountKind {
 }
 
 impl CountKind {
-    /// The name of this count for `channel`.
+    /// The map key of this kind of count for `channel`.
     pub fn key(self, channel: &[u8]) -> Vec<u8> {
         [&[self as u8], channel].concat()
     }
 
-    fn others(self) -> CountKind {
+    fn uncounted_kind(self) -> CountKind {
         match self {
             CountKind::Channel => CountKind::OtherChannels,
             CountKind::Pattern => CountKind::OtherPatterns,
@@ -61,17 +61,17 @@ pub fn encode<'k>(counts: impl Iterator<Item = (&'k [u8], u64)>) -> Vec<u8> {
     bytes
 }
 
-/// The keys and arguments of a script that are counted.
-pub fn channels<'a>(args: Args<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+/// The keys and arguments of a script call that could be channel names, and whose subscribers are therefore counted.
+pub fn candidate_channels<'a>(args: Args<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
     let words = args.iter_from(3);
     words.filter(|word| word.len() <= SCRIPT_CHANNEL_BYTES_MAX)
 }
 
 /// Whether a script's text names a command that needs the counts.
 fn mentions_pubsub(text: &[u8]) -> bool {
-    memchr::memchr2_iter(b'b', b'B', text).any(|at| {
+    memchr::memchr2_iter(b'b', b'B', text).any(|offset| {
         let is = |word: &[u8]| {
-            let found = text.get(at.wrapping_sub(2)..at + word.len() - 2);
+            let found = text.get(offset.wrapping_sub(2)..offset + word.len() - 2);
             found.is_some_and(|found| found.eq_ignore_ascii_case(word))
         };
         is(b"publish") || is(b"pubsub")
@@ -80,26 +80,26 @@ fn mentions_pubsub(text: &[u8]) -> bool {
 
 /// Detects the scripts that need subscriber counts, and caches the result for those in the catalog.
 #[derive(Default)]
-pub struct Detector {
+pub struct PublishDetector {
     /// Cached results: by script SHA-1, and by function name.
-    known: [HashMap<Vec<u8>, bool, foldhash::fast::RandomState>; 2],
+    caches: [HashMap<Vec<u8>, bool, foldhash::fast::RandomState>; 2],
 }
 
-impl Detector {
+impl PublishDetector {
     /// Clears the cache after a catalog change.
     pub fn invalidate(&mut self) {
-        self.known.iter_mut().for_each(HashMap::clear);
+        self.caches.iter_mut().for_each(HashMap::clear);
     }
 
     /// Whether the script of an `EVAL`, `EVALSHA`, `FCALL` or their read-only forms may publish or ask `PUBSUB`.
     pub fn needs_counts(&mut self, catalog: &Catalog, spec: &Spec, args: Args<'_>) -> bool {
-        let script = args.at(1).unwrap_or_default();
+        let script = args.try_get(1).unwrap_or_default();
         let in_text = match spec.name {
             "eval" | "eval_ro" => mentions_pubsub(script),
-            "evalsha" | "evalsha_ro" => self.look_up(0, script, || {
+            "evalsha" | "evalsha_ro" => self.cached_mentions_pubsub(0, script, || {
                 Some(catalog.script(&script.to_ascii_lowercase())?.body)
             }),
-            "fcall" | "fcall_ro" => self.look_up(1, script, || {
+            "fcall" | "fcall_ro" => self.cached_mentions_pubsub(1, script, || {
                 Some(catalog.library(catalog.function(script)?.1)?.code)
             }),
             _ => return false,
@@ -109,15 +109,15 @@ impl Detector {
         in_text || args.iter_from(3).any(is_command)
     }
 
-    fn look_up<'c>(
+    fn cached_mentions_pubsub<'c>(
         &mut self,
         kind: usize,
         name: &[u8],
         text: impl FnOnce() -> Option<&'c [u8]>,
     ) -> bool {
         /// Bounds the cache, because each name has many case variants.
-        const KNOWN_MAX: usize = 4096;
-        let known = &mut self.known[kind];
+        const CACHE_ENTRIES_MAX: usize = 4096;
+        let known = &mut self.caches[kind];
         if let Some(mentions) = known.get(name) {
             return *mentions;
         }
@@ -125,7 +125,7 @@ impl Detector {
         let Some(mentions) = text().map(mentions_pubsub) else {
             return true;
         };
-        if known.len() >= KNOWN_MAX {
+        if known.len() >= CACHE_ENTRIES_MAX {
             known.clear();
         }
         known.insert(name.to_vec(), mentions);
@@ -137,35 +137,38 @@ impl Detector {
 pub(super) struct SubscriberCounts<'a> {
     counts: HashMap<&'a [u8], u32>,
     /// Channels that were counted: they have no subscriber unless `counts` says so.
-    counted: HashSet<&'a [u8]>,
+    counted_channels: HashSet<&'a [u8]>,
 }
 
 impl<'a> SubscriberCounts<'a> {
     /// Decodes the logged counts. `args` are the script's arguments.
-    pub fn read(bytes: &'a [u8], args: Args<'a>) -> SubscriberCounts<'a> {
+    pub fn decode(bytes: &'a [u8], args: Args<'a>) -> SubscriberCounts<'a> {
         let (mut reader, mut counts) = (ImageReader::new(bytes), HashMap::new());
-        let mut counted: HashSet<_> = channels(args).collect();
+        let mut counted_channels: HashSet<_> = candidate_channels(args).collect();
         while let (Ok(count), Ok(key @ [kind, channel @ ..])) = (reader.u32(), reader.field()) {
             counts.insert(key, count);
             if *kind <= CountKind::Shard as u8 {
                 // The channel may have been counted for another script in the same transaction.
-                counted.insert(channel);
+                counted_channels.insert(channel);
             }
         }
-        SubscriberCounts { counts, counted }
+        SubscriberCounts {
+            counts,
+            counted_channels,
+        }
     }
 
     /// The sum of the counts of these kinds for `channel`. Never 0 if it may have a subscriber.
-    pub fn subscribers(&self, channel: &[u8], kinds: &[CountKind]) -> i64 {
+    pub fn subscriber_count(&self, channel: &[u8], kinds: &[CountKind]) -> i64 {
         let count = |kind: CountKind, channel: &[u8]| {
             let count = self.counts.get(&kind.key(channel)[..]);
             count.map_or(0, |count| i64::from(*count))
         };
         let kinds = kinds.iter();
-        let known = match self.counted.contains(channel) {
+        let known = match self.counted_channels.contains(channel) {
             true => kinds.map(|kind| count(*kind, channel)).sum(),
             false => kinds
-                .map(|kind| count(kind.others(), b""))
+                .map(|kind| count(kind.uncounted_kind(), b""))
                 .sum::<i64>()
                 .min(1),
         };
@@ -176,7 +179,7 @@ impl<'a> SubscriberCounts<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::golden::grammar::request;
+    use crate::command::golden::grammar::with_line_args;
 
     #[test]
     fn pubsub_commands_are_detected_in_any_case_and_position() {
@@ -196,12 +199,16 @@ mod tests {
     #[test]
     fn a_count_is_exact_or_an_upper_bound() {
         let both = [CountKind::Channel, CountKind::Pattern];
-        let seen = |counts: &[(CountKind, &str, u64)], channel: &str, kinds: &[CountKind]| {
+        let count_for = |counts: &[(CountKind, &str, u64)], channel: &str, kinds: &[CountKind]| {
             let key = |(kind, name, _): &(CountKind, &str, u64)| kind.key(name.as_bytes());
             let keys: Vec<_> = counts.iter().map(key).collect();
-            let bytes = encode(keys.iter().zip(counts).map(|(key, one)| (&key[..], one.2)));
-            request("eval x 1 key arg", |args| {
-                SubscriberCounts::read(&bytes, args).subscribers(channel.as_bytes(), kinds)
+            let bytes = encode(
+                keys.iter()
+                    .zip(counts)
+                    .map(|(key, entry)| (&key[..], entry.2)),
+            );
+            with_line_args("eval x 1 key arg", |args| {
+                SubscriberCounts::decode(&bytes, args).subscriber_count(channel.as_bytes(), kinds)
             })
         };
         let counts = [
@@ -210,13 +217,16 @@ mod tests {
             (CountKind::Channel, "neighbour", 4),
             (CountKind::OtherPatterns, "", 7),
         ];
-        assert_eq!(seen(&counts, "key", &both), 5);
-        assert_eq!(seen(&counts, "key", &[CountKind::Channel]), 2);
-        assert_eq!(seen(&counts, "arg", &both), 0);
-        assert_eq!(seen(&counts, "neighbour", &both), 4);
-        assert_eq!(seen(&counts, "computed", &both), 1);
-        assert_eq!(seen(&counts, "computed", &[CountKind::Shard]), 0);
-        assert_eq!(seen(&[], "computed", &both), 0);
-        assert_eq!(seen(&[(CountKind::Unreachable, "", 2)], "arg", &both), 1);
+        assert_eq!(count_for(&counts, "key", &both), 5);
+        assert_eq!(count_for(&counts, "key", &[CountKind::Channel]), 2);
+        assert_eq!(count_for(&counts, "arg", &both), 0);
+        assert_eq!(count_for(&counts, "neighbour", &both), 4);
+        assert_eq!(count_for(&counts, "computed", &both), 1);
+        assert_eq!(count_for(&counts, "computed", &[CountKind::Shard]), 0);
+        assert_eq!(count_for(&[], "computed", &both), 0);
+        assert_eq!(
+            count_for(&[(CountKind::Unreachable, "", 2)], "arg", &both),
+            1
+        );
     }
 }

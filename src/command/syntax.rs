@@ -4,7 +4,7 @@
 //!
 //! | text | an argument that |
 //! |---|---|
-//! | `value`, `count:integer` | is a string, or of the type named |
+//! | `parse_value`, `count:integer` | is a string, or of the type named |
 //! | `key:key` | is a key; a suffix such as `/1` selects a key specification other than the next one |
 //! | `ADDR=addr(ip:port)` | follows a keyword, and has a display text |
 //! | `NX`, `change=CH` | is a keyword, optionally with a different name |
@@ -32,15 +32,22 @@ pub(super) fn arguments(name: &str, version: u16) -> Vec<Reply<'static>> {
     let lines = include_str!("syntax_v1.txt").lines();
     let mut earlier = lines.filter(|_| version < version::SECOND);
     let arguments = match earlier.find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')) {
-        Some(rest) => Reader { rest, keys: 0 }.list().0,
-        None => read(name),
+        Some(rest) => {
+            SyntaxParser {
+                rest,
+                next_key_spec_index: 0,
+            }
+            .parse_list()
+            .0
+        }
+        None => parse_syntax(name),
     };
     arguments.iter().map(Argument::describe).collect()
 }
 
 /// A command's arguments as usage text, with a space before each: ` <username> [<rule> [<rule> ...]]`.
 pub(super) fn usage(name: &str) -> String {
-    let arguments = read(name);
+    let arguments = parse_syntax(name);
     arguments.iter().fold(String::new(), |mut text, argument| {
         text.push(' ');
         text.push_str(&argument.usage());
@@ -48,9 +55,14 @@ pub(super) fn usage(name: &str) -> String {
     })
 }
 
-fn read(name: &str) -> Vec<Argument> {
+fn parse_syntax(name: &str) -> Vec<Argument> {
     let rest = LINES.get(name).copied().unwrap_or_default();
-    Reader { rest, keys: 0 }.list().0
+    SyntaxParser {
+        rest,
+        next_key_spec_index: 0,
+    }
+    .parse_list()
+    .0
 }
 
 #[derive(Default)]
@@ -91,7 +103,7 @@ impl Argument {
             (self.multiple, "multiple"),
             (self.multiple_token, "multiple_token"),
         ];
-        let flags = flags.into_iter().filter(|(is, _)| *is);
+        let flags = flags.into_iter().filter(|(is_set, _)| *is_set);
         let flags: Vec<_> = flags.map(|(_, name)| Reply::Simple(name)).collect();
         if !flags.is_empty() {
             add("flags", Reply::Set(flags));
@@ -128,21 +140,20 @@ impl Argument {
 }
 
 /// Parses one line of `syntax.txt`.
-struct Reader {
+struct SyntaxParser {
     rest: &'static str,
-    /// Index of the next key specification.
-    keys: i64,
+    next_key_spec_index: i64,
 }
 
-impl Reader {
-    fn eat(&mut self, mark: &str) -> bool {
-        let rest = self.rest.strip_prefix(mark);
+impl SyntaxParser {
+    fn eat(&mut self, prefix: &str) -> bool {
+        let rest = self.rest.strip_prefix(prefix);
         self.rest = rest.unwrap_or(self.rest);
         rest.is_some()
     }
 
     /// Consumes the text up to the first of `ends`, or all of it.
-    fn until(&mut self, ends: &[char]) -> &'static str {
+    fn take_until(&mut self, ends: &[char]) -> &'static str {
         let end = self.rest.find(ends).unwrap_or(self.rest.len());
         let (word, rest) = self.rest.split_at(end);
         self.rest = rest;
@@ -150,21 +161,21 @@ impl Reader {
     }
 
     /// Parses arguments up to a closing bracket. Also returns whether they are alternatives.
-    fn list(&mut self) -> (Vec<Argument>, bool) {
-        let (mut list, mut either) = (Vec::new(), false);
+    fn parse_list(&mut self) -> (Vec<Argument>, bool) {
+        let (mut list, mut is_oneof) = (Vec::new(), false);
         loop {
-            either |= self.eat(" | ");
+            is_oneof |= self.eat(" | ");
             self.eat(" ");
             if self.rest.is_empty() || self.rest.starts_with([')', ']']) {
-                return (list, either);
+                return (list, is_oneof);
             }
-            list.push(self.argument());
+            list.push(self.parse_argument());
         }
     }
 
-    fn argument(&mut self) -> Argument {
+    fn parse_argument(&mut self) -> Argument {
         if self.eat("[") {
-            let argument = self.argument();
+            let argument = self.parse_argument();
             self.eat("]");
             return Argument {
                 optional: true,
@@ -174,16 +185,16 @@ impl Reader {
         let mut argument = Argument::default();
         loop {
             if self.eat("(") {
-                let (arguments, either) = self.list();
+                let (arguments, is_oneof) = self.parse_list();
                 self.eat(")");
-                argument.kind = if either { "oneof" } else { "block" };
+                argument.kind = if is_oneof { "oneof" } else { "block" };
                 argument.arguments = arguments;
                 break;
             }
             // At the start of a word, `=` is itself a keyword.
             let word = match self.eat("=") {
                 true => "=",
-                false => self.until(&['=', '(', ':', '/', '+', '.', ' ', ')', ']']),
+                false => self.take_until(&['=', '(', ':', '/', '+', '.', ' ', ')', ']']),
             };
             let is_token = !word.contains(|letter: char| letter.is_ascii_lowercase());
             let names = self.eat("=");
@@ -201,7 +212,7 @@ impl Reader {
                     argument.name = word.to_lowercase();
                 }
             } else {
-                self.value(&mut argument);
+                self.parse_value(&mut argument);
             }
             break;
         }
@@ -211,22 +222,22 @@ impl Reader {
     }
 
     /// Parses the display text, type and key index after the name of a value argument.
-    fn value(&mut self, argument: &mut Argument) {
+    fn parse_value(&mut self, argument: &mut Argument) {
         if self.eat("(") {
-            argument.display = Some(self.until(&[')']));
+            argument.display = Some(self.take_until(&[')']));
             self.eat(")");
         }
         argument.kind = match self.eat(":") {
-            true => self.until(&['/', '+', '.', ' ', ')', ']']),
+            true => self.take_until(&['/', '+', '.', ' ', ')', ']']),
             false => "string",
         };
         if self.eat("/") {
-            argument.key = self.until(&['+', '.', ' ', ')', ']']).parse().ok();
+            argument.key = self.take_until(&['+', '.', ' ', ')', ']']).parse().ok();
         } else if argument.kind == "key" {
-            argument.key = Some(self.keys);
+            argument.key = Some(self.next_key_spec_index);
         }
         if argument.kind == "key" {
-            self.keys = argument.key.map_or(0, |key| key + 1);
+            self.next_key_spec_index = argument.key.map_or(0, |key| key + 1);
         }
     }
 }
@@ -235,16 +246,19 @@ impl Reader {
 mod tests {
     use super::*;
     use crate::command::resolve::by_full_name;
-    use crate::command::table::public;
+    use crate::command::table::public_commands;
 
     /// The minimum number of words of an argument, and whether that number is fixed.
-    fn words(argument: &Argument) -> (usize, bool) {
-        let parts: Vec<(usize, bool)> = argument.arguments.iter().map(words).collect();
-        let (least, fixed) = match argument.kind {
+    fn min_word_count(argument: &Argument) -> (usize, bool) {
+        let parts: Vec<(usize, bool)> = argument.arguments.iter().map(min_word_count).collect();
+        let (min_words, fixed) = match argument.kind {
             "pure-token" => (0, true),
             "oneof" => {
-                let least = parts.iter().map(|part| part.0).min().unwrap_or(0);
-                (least, parts.iter().all(|part| *part == (least, true)))
+                let min_words = parts.iter().map(|part| part.0).min().unwrap_or(0);
+                (
+                    min_words,
+                    parts.iter().all(|part| *part == (min_words, true)),
+                )
             }
             "block" => (
                 parts.iter().map(|part| part.0).sum(),
@@ -252,10 +266,10 @@ mod tests {
             ),
             _ => (1, true),
         };
-        let least = least + usize::from(argument.token.is_some());
+        let min_words = min_words + usize::from(argument.token.is_some());
         match argument.optional {
             true => (0, false),
-            false => (least, fixed && !argument.multiple),
+            false => (min_words, fixed && !argument.multiple),
         }
     }
 
@@ -265,18 +279,23 @@ mod tests {
         for name in LINES.keys() {
             assert!(by_full_name(name.as_bytes()).is_some(), "{name}");
         }
-        let all = public().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
+        let all = public_commands().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
         // The arity of `CLIENT KILL` requires a filter, but its syntax, like Redis', makes each one optional.
         let all = all.filter(|spec| spec.subcommands.is_empty() && spec.name != "client|kill");
         // The centre is optional only with a polygon, which takes more arguments.
         let all = all.filter(|spec| !spec.name.starts_with("geosearch"));
         for spec in all {
-            let taken = read(spec.name);
-            let taken: Vec<(usize, bool)> = taken.iter().map(words).collect();
+            let taken = parse_syntax(spec.name);
+            let taken: Vec<(usize, bool)> = taken.iter().map(min_word_count).collect();
             let names = 1 + usize::from(spec.name.contains('|'));
-            let least = names + taken.iter().map(|part| part.0).sum::<usize>();
+            let min_words = names + taken.iter().map(|part| part.0).sum::<usize>();
             let fixed = taken.iter().all(|part| part.1);
-            assert_eq!(spec.arity.unsigned_abs() as usize, least, "{}", spec.name);
+            assert_eq!(
+                spec.arity.unsigned_abs() as usize,
+                min_words,
+                "{}",
+                spec.name
+            );
             // Not the converse: `QUIT` accepts any arguments.
             assert!(spec.arity < 0 || fixed, "{}", spec.name);
         }

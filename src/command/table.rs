@@ -32,7 +32,7 @@ use super::families::{
     acl, bitmap, cluster, connection, diagnostics, geo, hash, hll, keys, list, multi, pubsub,
     scripting, sentinel, server, set, stream, string, zset,
 };
-use super::rename::{Names, names};
+use super::rename::{CommandNames, lock_names};
 use super::spec::Spec;
 use super::{custom, group_split, levels, replicaof, transaction, user_change};
 
@@ -66,7 +66,7 @@ pub(super) const FAMILIES: &[&[Spec]] = &[
 ];
 
 /// The longest name in the fast lookup table. Longer names use the map.
-const SHORT_MAX: usize = 16;
+const SHORT_NAME_BYTES_MAX: usize = 16;
 
 /// Buckets in the fast lookup table: a power of two well above the number of commands.
 const BUCKETS: usize = 2048;
@@ -76,27 +76,27 @@ struct Table {
     /// The commands that clients can call by name.
     public: Vec<&'static Spec>,
     by_id: Vec<Option<&'static Spec>>,
-    by_name: Names,
-    /// Open addressing by the folded name, with the name's length.
+    by_name: CommandNames,
+    /// An open-addressing table keyed by the packed name (see `pack_name`) and its length.
     buckets: Vec<Option<(u128, usize, &'static Spec)>>,
 }
 
 /// Every command of the cluster versions that this node supports.
-fn supported() -> impl Iterator<Item = &'static Spec> {
+fn supported_commands() -> impl Iterator<Item = &'static Spec> {
     let all = FAMILIES.iter().flat_map(|family| family.iter());
     all.filter(|spec| spec.version <= version::supported())
         .chain(custom::specs())
 }
 
 /// Every command that a client can send, that is, all but the internal ones.
-pub(super) static SENDABLE: LazyLock<Vec<&'static Spec>> = LazyLock::new(|| {
-    supported()
+pub(super) static CLIENT_COMMANDS: LazyLock<Vec<&'static Spec>> = LazyLock::new(|| {
+    supported_commands()
         .filter(|spec| !spec.name.starts_with("__"))
         .collect()
 });
 
 static TABLE: LazyLock<Table> = LazyLock::new(|| {
-    let all: Vec<&'static Spec> = supported().collect();
+    let all: Vec<&'static Spec> = supported_commands().collect();
     let numbered: Vec<&'static Spec> = all
         .iter()
         .flat_map(|&spec| std::iter::once(spec).chain(spec.subcommands))
@@ -108,18 +108,20 @@ static TABLE: LazyLock<Table> = LazyLock::new(|| {
         assert!(by_id[spec.id as usize].is_none(), "id {} twice", spec.id);
         by_id[spec.id as usize] = Some(spec);
     }
-    let by_name = names().clone();
+    let by_name = lock_names().clone();
     for (name, &spec) in &by_name {
-        if let Some(folded) = fold(name.as_bytes()) {
-            let mut bucket = bucket_of(folded);
+        if let Some(packed) = pack_name(name.as_bytes()) {
+            let mut bucket = bucket_of(packed);
             while buckets[bucket].is_some() {
                 bucket = (bucket + 1) % BUCKETS;
             }
-            buckets[bucket] = Some((folded, name.len(), spec));
+            buckets[bucket] = Some((packed, name.len(), spec));
         }
     }
     let named: HashSet<u16> = by_name.values().map(|spec| spec.id).collect();
-    let public = SENDABLE.iter().filter(|spec| named.contains(&spec.id));
+    let public = CLIENT_COMMANDS
+        .iter()
+        .filter(|spec| named.contains(&spec.id));
     Table {
         public: public.copied().collect(),
         all,
@@ -130,7 +132,7 @@ static TABLE: LazyLock<Table> = LazyLock::new(|| {
 });
 
 /// The commands that a client can send, in the order of the families.
-pub fn public() -> impl Iterator<Item = &'static Spec> {
+pub fn public_commands() -> impl Iterator<Item = &'static Spec> {
     TABLE.public.iter().copied()
 }
 
@@ -148,16 +150,16 @@ pub fn by_id(id: u16) -> Option<&'static Spec> {
 /// Looks up a command by the name that clients use, ignoring case. O(1).
 #[inline]
 pub fn by_name(name: &[u8]) -> Option<&'static Spec> {
-    let Some(folded) = fold(name) else {
+    let Some(packed) = pack_name(name) else {
         let lower = name.to_ascii_lowercase();
         return TABLE
             .by_name
             .get(std::str::from_utf8(&lower).ok()?)
             .copied();
     };
-    let mut bucket = bucket_of(folded);
+    let mut bucket = bucket_of(packed);
     while let Some((found, length, spec)) = TABLE.buckets[bucket] {
-        if found == folded && length == name.len() {
+        if found == packed && length == name.len() {
             return Some(spec);
         }
         bucket = (bucket + 1) % BUCKETS;
@@ -167,14 +169,14 @@ pub fn by_name(name: &[u8]) -> Option<&'static Spec> {
 
 /// Packs a name of up to 16 bytes into a number, in lower case. Together with the length it identifies the name.
 #[inline]
-fn fold(name: &[u8]) -> Option<u128> {
-    let word = |at: usize| {
-        name[at..]
+fn pack_name(name: &[u8]) -> Option<u128> {
+    let word = |offset: usize| {
+        name[offset..]
             .first_chunk()
             .map(|bytes| u64::from_le_bytes(*bytes))
     };
-    let half = |at: usize| {
-        let bytes = name[at..]
+    let half = |offset: usize| {
+        let bytes = name[offset..]
             .first_chunk()
             .map(|bytes| u32::from_le_bytes(*bytes));
         u64::from(bytes.unwrap_or_default())
@@ -184,34 +186,34 @@ fn fold(name: &[u8]) -> Option<u128> {
         0 => (0, 0),
         // The first, middle and last byte cover any name of up to three bytes.
         len @ 1..=3 => {
-            let byte = |at: usize| u64::from(name[at]);
+            let byte = |offset: usize| u64::from(name[offset]);
             (byte(0) | byte(len / 2) << 8 | byte(len - 1) << 16, 0)
         }
         len @ 4..=7 => (half(0) | half(len - 4) << 32, 0),
-        len @ 8..=SHORT_MAX => (
+        len @ 8..=SHORT_NAME_BYTES_MAX => (
             word(0).unwrap_or_default(),
             word(len - 8).unwrap_or_default(),
         ),
         _ => return None,
     };
-    Some(u128::from(lower(low)) | u128::from(lower(high)) << 64)
+    Some(u128::from(to_ascii_lowercase(low)) | u128::from(to_ascii_lowercase(high)) << 64)
 }
 
 /// Converts eight packed bytes to ASCII lower case.
 #[inline]
-fn lower(bytes: u64) -> u64 {
-    const EACH: u64 = 0x0101_0101_0101_0101;
-    let low_bits = bytes & (0x7F * EACH);
+fn to_ascii_lowercase(bytes: u64) -> u64 {
+    const EVERY_BYTE: u64 = 0x0101_0101_0101_0101;
+    let low_bits = bytes & (0x7F * EVERY_BYTE);
     // The top bit of each byte holds the tests: at least 'A', above 'Z', ASCII.
-    let from_a = low_bits + (0x80 - b'A' as u64) * EACH;
-    let above_z = low_bits + (0x7F - b'Z' as u64) * EACH;
-    let upper = (from_a & !above_z & !bytes) & (0x80 * EACH);
+    let from_a = low_bits + (0x80 - b'A' as u64) * EVERY_BYTE;
+    let above_z = low_bits + (0x7F - b'Z' as u64) * EVERY_BYTE;
+    let upper = (from_a & !above_z & !bytes) & (0x80 * EVERY_BYTE);
     bytes | upper >> 2
 }
 
 #[inline]
-fn bucket_of(folded: u128) -> usize {
-    let mixed = (folded as u64 ^ (folded >> 64) as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+fn bucket_of(packed: u128) -> usize {
+    let mixed = (packed as u64 ^ (packed >> 64) as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15);
     (mixed >> 32) as usize % BUCKETS
 }
 
@@ -219,7 +221,7 @@ fn bucket_of(folded: u128) -> usize {
 mod tests {
     use super::*;
     use crate::command::spec::Keys;
-    use crate::command::{CATALOG, Flags, Group, Route};
+    use crate::command::{CATALOG_CHANGE_ID, Flags, Group, Route};
 
     #[test]
     fn lookup_ignores_case() {
@@ -249,7 +251,7 @@ mod tests {
             // The runner executes commands that nest others, and the shard applies catalog changes itself.
             let needs_no_handler = runs_a_script
                 || replicaof::is_replicaof_command(spec)
-                || matches!(spec.id, CATALOG | transaction::EXEC);
+                || matches!(spec.id, CATALOG_CHANGE_ID | transaction::EXEC_ID);
             assert_eq!(
                 spec.handler.is_none(),
                 spec.route == Route::Session || needs_no_handler,

@@ -4,7 +4,7 @@
 //! The tips equal Redis'. They apply here too: settings and metrics are per node, and within a group all slots have one
 //! owner, so no request is split.
 
-/// Tips, and the commands that each is for.
+/// Each tip, with the commands that it applies to.
 const TIPS: &[(&str, &[&str])] = &[
     (
         "nondeterministic_output",

@@ -1,14 +1,14 @@
 //! Encodes and runs a `MULTI` .. `EXEC` transaction as one mutation.
 //!
-//! The node handles the client's `EXEC` and logs the internal command [`EXEC`]. Its first argument lists the watched
-//! keys; the others are the queued commands, encoded as mutations.
+//! The node handles the client's `EXEC` and logs the internal command [`EXEC_ID`]. That command's first argument lists
+//! the watched keys; the others are the queued commands, encoded as mutations.
 
 use std::sync::Arc;
 
 use crate::base::key_version::Version;
 use crate::base::legacy::FIXED_REPLY;
 use crate::catalog::{Catalog, version};
-use crate::command::session::Watched;
+use crate::command::session::WatchedKey;
 use crate::data::acl::User;
 use crate::data::value::ImageReader;
 use crate::net::resp::{Args, Error, Reply, Span};
@@ -19,23 +19,23 @@ use super::table::by_id;
 use super::user_names::user_or_deny_all;
 use super::{custom, eval, mutation, replicaof};
 
-/// Id of the transaction as a mutation.
-pub const EXEC: u16 = 330;
+/// Id of `__exec`, the mutation that carries a transaction.
+pub const EXEC_ID: u16 = 330;
 
 /// Id of the query for a key's version.
-pub const VERSION: u16 = 332;
+pub const KEY_VERSION_ID: u16 = 332;
 
 /// Id of the query for the dataset's digest (`DEBUG DIGEST`).
-pub const DIGEST: u16 = 333;
+pub const DIGEST_ID: u16 = 333;
 
-/// Id of a catalog change, which is the only argument. The shard applies it directly.
-pub const CATALOG: u16 = 334;
+/// Id of `__catalog`, whose only argument is a catalog change. The shard applies the change directly.
+pub const CATALOG_CHANGE_ID: u16 = 334;
 
 /// Id of the placeholder for a queued command that was denied at `EXEC`. It returns its argument as an error.
-pub const REFUSED: u16 = 339;
+pub const ERROR_REPLY_ID: u16 = 339;
 
-const INTERNAL: Spec = Spec {
-    id: EXEC,
+const EXEC_SPEC: Spec = Spec {
+    id: EXEC_ID,
     name: "__exec",
     arity: -2,
     flags: Flags::WRITE.or(Flags::NOSCRIPT),
@@ -45,7 +45,7 @@ const INTERNAL: Spec = Spec {
     route: Route::Write,
     // The runner calls `run_transaction` instead.
     handler: None,
-    waits: None,
+    blocking: None,
     since: "7.2.0",
     version: version::FIRST,
     complexity: "That of the queued commands.",
@@ -54,9 +54,9 @@ const INTERNAL: Spec = Spec {
 };
 
 pub(super) const SPECS: &[Spec] = &[
-    INTERNAL,
+    EXEC_SPEC,
     Spec {
-        id: VERSION,
+        id: KEY_VERSION_ID,
         name: "__version",
         arity: 2,
         flags: Flags::READONLY,
@@ -69,10 +69,10 @@ pub(super) const SPECS: &[Spec] = &[
         handler: Some(version),
         complexity: "O(1)",
         summary: "Returns the version of a key. Internal.",
-        ..INTERNAL
+        ..EXEC_SPEC
     },
     Spec {
-        id: DIGEST,
+        id: DIGEST_ID,
         name: "__digest",
         arity: 1,
         flags: Flags::READONLY,
@@ -80,33 +80,33 @@ pub(super) const SPECS: &[Spec] = &[
         handler: Some(digest),
         complexity: "O(N) where N is the size of the data.",
         summary: "Returns the digest of the data. Internal.",
-        ..INTERNAL
+        ..EXEC_SPEC
     },
     Spec {
-        id: CATALOG,
+        id: CATALOG_CHANGE_ID,
         name: "__catalog",
         arity: 2,
         route: Route::WriteAll(Combine::Catalog),
         handler: None,
         complexity: "O(N) where N is the size of the catalog.",
         summary: "Changes the catalog. Internal.",
-        ..INTERNAL
+        ..EXEC_SPEC
     },
     Spec {
-        id: REFUSED,
+        id: ERROR_REPLY_ID,
         name: "__refused",
         arity: 2,
         flags: Flags::READONLY,
         route: Route::Read,
-        handler: Some(refused),
+        handler: Some(error_reply),
         complexity: "O(1)",
         summary: "Returns its argument as an error. Internal.",
-        ..INTERNAL
+        ..EXEC_SPEC
     },
 ];
 
 /// Encodes the watched keys as one argument.
-pub fn write_watched(watched: &[Watched]) -> Vec<u8> {
+pub fn encode_watched(watched: &[WatchedKey]) -> Vec<u8> {
     let mut out = Vec::new();
     for watch in watched {
         out.push(watch.db);
@@ -117,37 +117,38 @@ pub fn write_watched(watched: &[Watched]) -> Vec<u8> {
     out
 }
 
-/// Calls `each` with the database, name and version of every watched key.
-pub(super) fn each_watched(list: &[u8], mut each: impl FnMut(u8, &[u8], u64)) {
+/// Calls `visit` with the database, name and version of every watched key.
+pub(super) fn for_each_watched(list: &[u8], mut visit: impl FnMut(u8, &[u8], u64)) {
     let mut reader = ImageReader::new(list);
     while let (Ok(db), Ok(version)) = (reader.byte(), reader.u64()) {
         match reader.field() {
-            Ok(key) => each(db, key, version),
+            Ok(key) => visit(db, key, version),
             Err(_) => break,
         }
     }
 }
 
-/// Calls `each` with the database and name of every key of the command, including watched keys and those of queued
+/// Calls `visit` with the database and name of every key of the command, including watched keys and those of queued
 /// commands. Returns the key scope. `catalog` is the one at the command's log position.
-pub fn each_db_key(
+pub fn for_each_db_key(
     catalog: &Catalog,
     spec: &Spec,
     db: u8,
     args: Args<'_>,
-    each: &mut dyn FnMut(u8, &[u8]),
+    visit: &mut dyn FnMut(u8, &[u8]),
 ) -> KeyScope {
-    visit_keys(Some(catalog), spec, db, args, each)
+    visit_keys(Some(catalog), spec, db, args, visit)
 }
 
-/// Like [`each_db_key`], for a command whose log position is not known yet: a script may touch any key.
-pub fn each_db_key_without_catalog(
+/// Like [`for_each_db_key`], for a command whose log position is not known yet. A script is then assumed to touch any
+/// key.
+pub fn for_each_db_key_without_catalog(
     spec: &Spec,
     db: u8,
     args: Args<'_>,
-    each: &mut dyn FnMut(u8, &[u8]),
+    visit: &mut dyn FnMut(u8, &[u8]),
 ) -> KeyScope {
-    visit_keys(None, spec, db, args, each)
+    visit_keys(None, spec, db, args, visit)
 }
 
 fn visit_keys(
@@ -155,30 +156,30 @@ fn visit_keys(
     spec: &Spec,
     db: u8,
     args: Args<'_>,
-    each: &mut dyn FnMut(u8, &[u8]),
+    visit: &mut dyn FnMut(u8, &[u8]),
 ) -> KeyScope {
     if replicaof::is_replicaof_command(spec) {
         return KeyScope::All;
     }
-    if spec.id != EXEC {
-        let scope = spec.each_key(args, |at| each(db, args.get(at)));
-        // The two commands with a key in another database.
+    if spec.id != EXEC_ID {
+        let scope = spec.for_each_key(args, |arg_index| visit(db, args.get(arg_index)));
+        // `COPY` and `MOVE` can also touch a key in another database.
         let other = match spec.name {
             "copy" => {
                 let option = (3..args.len().saturating_sub(1))
                     .rev()
-                    .find(|&at| args.is(at, "db"));
-                option.map(|at| (2, at + 1))
+                    .find(|&arg_index| args.is(arg_index, "db"));
+                option.map(|arg_index| (2, arg_index + 1))
             }
             "move" => Some((1, 2)),
             _ => None,
         };
         if let Some((key, number)) = other
-            && let Some(number) = args.at(number).and_then(crate::net::resp::parse_int)
+            && let Some(number) = args.try_get(number).and_then(crate::net::resp::parse_int)
             && let Ok(other) = u8::try_from(number)
             && (other as usize) < crate::base::limits::DATABASES
         {
-            each(other, args.get(key));
+            visit(other, args.get(key));
         }
         return match spec.route {
             Route::ReadAll(_) | Route::WriteAll(_) => KeyScope::All,
@@ -188,26 +189,27 @@ fn visit_keys(
             _ => scope,
         };
     }
-    each_watched(args.get(1), |db, key, _| each(db, key));
+    for_each_watched(args.get(1), |db, key, _| visit(db, key));
     let mut spans = Vec::new();
     let mut scope = KeyScope::Named;
     for queued in args.iter_from(2) {
-        if let Some((spec, db, args)) = queued_command(queued, &mut spans) {
-            scope = scope.max(visit_keys(catalog, spec, db, args, each));
+        if let Some((spec, db, args)) = decode_queued(queued, &mut spans) {
+            scope = scope.max(visit_keys(catalog, spec, db, args, visit));
         }
     }
     scope
 }
 
-/// A queued command's spec, database and arguments.
-pub fn queued_command<'a>(
+/// Decodes a queued command into its spec, database and arguments.
+pub fn decode_queued<'a>(
     bytes: &'a [u8],
     spans: &'a mut Vec<Span>,
 ) -> Option<(&'static Spec, u8, Args<'a>)> {
-    let head = mutation::head(bytes)?;
-    let spec = by_id(head.id)?;
-    let (spec, args) = custom::resolve_placeholder(spec, mutation::args(bytes, head, spans)?);
-    Some((spec, head.db, args))
+    let header = mutation::parse_header(bytes)?;
+    let spec = by_id(header.id)?;
+    let (spec, args) =
+        custom::resolve_placeholder(spec, mutation::parse_args(bytes, header, spans)?);
+    Some((spec, header.db, args))
 }
 
 /// Runs a transaction. Returns null if a watched key has changed, and otherwise the replies of `run` to each queued
@@ -218,7 +220,7 @@ pub fn run_transaction(
     mut run: impl FnMut(&mut Context<'_>, &'static Spec, u8, Args<'_>) -> Reply<'static>,
 ) -> Reply<'static> {
     let (mut unchanged, generation) = (true, context.catalog.generation());
-    each_watched(args.get(1), |db, key, version| {
+    for_each_watched(args.get(1), |db, key, version| {
         unchanged &= context.on_shard_of(key, |context| {
             let database = context.keyspace.db(db as usize);
             let current = match context.is_legacy {
@@ -234,14 +236,16 @@ pub fn run_transaction(
     let mut spans = Vec::new();
     let replies = args
         .iter_from(2)
-        .map(|queued| match queued_command(queued, &mut spans) {
+        .map(|queued| match decode_queued(queued, &mut spans) {
             Some((spec, db, args)) => {
                 context.user = acl_user(queued, context.latest_catalog());
                 run(context, spec, db, args)
             }
-            None if mutation::head(queued).is_some_and(|head| head.id == FIXED_REPLY) => {
+            None if mutation::parse_header(queued)
+                .is_some_and(|header| header.id == FIXED_REPLY) =>
+            {
                 // No client waits for the reply, but later commands depend on the RNG advancing.
-                context.rng.number();
+                context.rng.next_u64();
                 Reply::Ok
             }
             None => Reply::Error(Error::fixed("ERR unreadable command in a transaction")),
@@ -251,11 +255,11 @@ pub fn run_transaction(
 
 /// The user whose ACL applies to a command's nested calls, from the catalog at its log position.
 fn acl_user(command: &[u8], catalog: &Catalog) -> Option<Arc<User>> {
-    let name = mutation::user(command, mutation::head(command)?)?;
+    let name = mutation::user(command, mutation::parse_header(command)?)?;
     Some(user_or_deny_all(catalog, name))
 }
 
-fn refused<'k>(_: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+fn error_reply<'k>(_: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let text = String::from_utf8_lossy(args.get(1)).into_owned();
     Err(Error::new(text))
 }
@@ -269,8 +273,8 @@ fn version<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
 
 fn digest<'k>(context: &'k mut Context<'_>, _args: Args<'_>) -> Outcome<'k> {
     let slots = context.latest_catalog().compared_slots();
-    let digest = context.keyspace.digest_within(slots);
-    Ok(match context.shards {
+    let digest = context.keyspace.digest_of_slots(slots);
+    Ok(match context.shard_count {
         1 => Reply::Raw(format!("+{digest}\r\n").into_bytes().into()),
         _ => Reply::bulk_owned(digest.to_bytes()),
     })

@@ -7,20 +7,22 @@ use std::collections::HashSet;
 
 use crate::base::limits::{USER_BYTES_MAX, USERS_MAX};
 use crate::catalog::Change;
-use crate::data::acl::{DEFAULT, RuleError, RuleOptions, User, join_selectors, without_databases};
+use crate::data::acl::{
+    DEFAULT, RuleError, RuleOptions, User, join_selectors, strip_database_rules,
+};
 use crate::net::resp::{Args, Error, Reply};
 
 use super::context::Context;
 use super::spec::{Combine, Flags, Group, Handler, Keys, Outcome, Route, Spec};
-use super::user_names::{REPLICATED, users};
+use super::user_names::{REPLICATED_RULE_OPTIONS, users};
 
 /// Ids of the mutations that change, delete and replace users.
-pub const SET_USER: u16 = 720;
-pub const DELETE_USERS: u16 = 721;
-pub const REPLACE_USERS: u16 = 722;
+pub const SET_USER_ID: u16 = 720;
+pub const DELETE_USERS_ID: u16 = 721;
+pub const REPLACE_USERS_ID: u16 = 722;
 
 /// The spec of a mutation that changes users.
-const fn mutation(
+const fn mutation_spec(
     id: u16,
     name: &'static str,
     arity: i32,
@@ -44,16 +46,22 @@ const fn mutation(
 }
 
 pub(super) const SPECS: &[Spec] = &[
-    mutation(SET_USER, "__setuser", -3, set, "Changes a user. Internal."),
-    mutation(
-        DELETE_USERS,
+    mutation_spec(
+        SET_USER_ID,
+        "__setuser",
+        -3,
+        set,
+        "Changes a user. Internal.",
+    ),
+    mutation_spec(
+        DELETE_USERS_ID,
         "__deluser",
         -2,
         delete,
         "Deletes users. Internal.",
     ),
-    mutation(
-        REPLACE_USERS,
+    mutation_spec(
+        REPLACE_USERS_ID,
         "__users",
         -1,
         replace,
@@ -65,18 +73,19 @@ pub(super) const SPECS: &[Spec] = &[
 const REDACTED: &str = "(redacted)";
 
 /// Formats a rule for an error message, truncated where a password or hash may start, also inside a selector.
-pub fn redacted(rule: &[u8]) -> String {
-    let starts_word =
-        |at: usize| at == 0 || rule[at - 1] == b'(' || rule[at - 1].is_ascii_whitespace();
-    match (0..rule.len()).find(|at| b"><#!".contains(&rule[*at]) && starts_word(*at)) {
-        Some(at) => format!("{}{REDACTED}", String::from_utf8_lossy(&rule[..=at])),
+pub fn redact_rule(rule: &[u8]) -> String {
+    let starts_word = |index: usize| {
+        index == 0 || rule[index - 1] == b'(' || rule[index - 1].is_ascii_whitespace()
+    };
+    match (0..rule.len()).find(|index| b"><#!".contains(&rule[*index]) && starts_word(*index)) {
+        Some(index) => format!("{}{REDACTED}", String::from_utf8_lossy(&rule[..=index])),
         None => String::from_utf8_lossy(rule).into_owned(),
     }
 }
 
 /// The `ACL SETUSER` error for an invalid rule.
 pub(super) fn rule_error(rule: &[u8], error: RuleError) -> Error {
-    let text = redacted(rule);
+    let text = redact_rule(rule);
     Error::new(format!(
         "ERR Error in ACL SETUSER modifier '{text}': {error}"
     ))
@@ -115,11 +124,11 @@ pub fn check_rules(
     rules: &[Vec<u8>],
     options: &RuleOptions,
 ) -> Result<Vec<Vec<u8>>, Error> {
-    checked(existing, name, rules, options).map(|(_, rules)| rules)
+    validate_user(existing, name, rules, options).map(|(_, rules)| rules)
 }
 
-/// The user as the catalog will hold it, and the rules to log.
-fn checked(
+/// Validates rules. Returns the user as the catalog will store it, and the rules to log.
+fn validate_user(
     existing: Option<&User>,
     name: &[u8],
     rules: &[Vec<u8>],
@@ -127,7 +136,7 @@ fn checked(
 ) -> Result<(User, Vec<Vec<u8>>), Error> {
     let rules = rules
         .iter()
-        .map(|rule| without_databases(rule).map_err(|error| rule_error(rule, error)));
+        .map(|rule| strip_database_rules(rule).map_err(|error| rule_error(rule, error)));
     let rules: Vec<Vec<u8>> = rules.collect::<Result<_, _>>()?;
     let user = apply_rules(existing, name, 0, rules.iter().map(Vec::as_slice), options)?;
     match user.read_back(options) {
@@ -141,7 +150,7 @@ fn checked(
 pub(super) fn set<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let options = RuleOptions {
         all_channels: args.get(1) == b"1",
-        ..REPLICATED
+        ..REPLICATED_RULE_OPTIONS
     };
     let name = args.get(2);
     let all = users(context.latest_catalog());
@@ -178,15 +187,15 @@ pub(super) fn replace<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
     let deleted = all.iter().map(|user| user.name());
     let deleted = deleted.filter(|name| *name != DEFAULT && !names.contains(name));
     deleted.for_each(|name| change.remove_user(name));
-    for at in (1..args.len().saturating_sub(1)).step_by(2) {
-        let (name, rules) = (args.get(at), args.get(at + 1));
+    for index in (1..args.len().saturating_sub(1)).step_by(2) {
+        let (name, rules) = (args.get(index), args.get(index + 1));
         let existing = all.get(name);
         if existing.is_some_and(|user| user.rules() == rules) {
             continue;
         }
         // Keep the creation position, so that an existing user's connections stay open.
         let created_at = existing.map_or(context.version, |user| user.made_at());
-        let user = User::read(name, created_at, rules, &REPLICATED);
+        let user = User::read(name, created_at, rules, &REPLICATED_RULE_OPTIONS);
         let user = user.map_err(|error| Error::new(format!("ERR {error}")))?;
         change.put_user(&user.changed_at(context.now_ms));
     }
@@ -198,17 +207,17 @@ pub(super) fn replace<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
 ///
 /// # Errors
 /// Redis' messages with line numbers. They never include a password.
-pub(super) fn read_file(
+pub(super) fn parse_acl_file(
     text: &[u8],
     file: &str,
     options: &RuleOptions,
 ) -> Result<Vec<User>, String> {
     let (mut users, mut errors): (Vec<User>, Vec<String>) = (Vec::new(), Vec::new());
-    for (at, line) in text.split(|byte| *byte == b'\n').enumerate() {
-        let location = format!("{file}:{}", at + 1);
+    for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
+        let location = format!("{file}:{}", index + 1);
         let words = line.split(u8::is_ascii_whitespace);
         let mut words = words.filter(|word| !word.is_empty());
-        // That is how the user with the empty name is saved.
+        // A user with an empty name is saved with two spaces after `user`.
         let is_unnamed = line.starts_with(b"user  on ") || line.starts_with(b"user  off ");
         let keyword = words.next();
         let name = match is_unnamed {
@@ -221,7 +230,7 @@ pub(super) fn read_file(
                 let name = String::from_utf8_lossy(name);
                 errors.push(format!("{location}: duplicate user '{name}'"));
             }
-            (Some(b"user"), Some(name)) => match read_user(name, words.collect(), options) {
+            (Some(b"user"), Some(name)) => match parse_user(name, words.collect(), options) {
                 Ok(user) => users.push(user),
                 Err(reason) => errors.push(format!("{location}: {reason}")),
             },
@@ -241,20 +250,20 @@ pub(super) fn read_file(
 ///
 /// # Errors
 /// A message for the first invalid rule.
-pub(super) fn read_user(
+pub(super) fn parse_user(
     name: &[u8],
     words: Vec<&[u8]>,
     options: &RuleOptions,
 ) -> Result<User, String> {
     let rules =
         join_selectors(&words).map_err(|_| "Unmatched parenthesis in selector definition")?;
-    let user = checked(None, name, &rules, options).map(|(user, _)| user);
+    let user = validate_user(None, name, &rules, options).map(|(user, _)| user);
     // Reword the error, since it does not come from `ACL SETUSER`.
     user.map_err(|error| {
         // An unknown rule may be a password without its `>`, or the rest of one that contains a space.
         let is_unknown = |rule: &Vec<u8>| error.0 == rule_error(rule, RuleError::Syntax).0;
-        if let Some(at) = rules.iter().position(is_unknown) {
-            return format!("Syntax error in rule {}", at + 1);
+        if let Some(index) = rules.iter().position(is_unknown) {
+            return format!("Syntax error in rule {}", index + 1);
         }
         let text = error.0.trim_start_matches("ERR ");
         text.replacen("ACL SETUSER modifier", "applying operation", 1)

@@ -5,35 +5,35 @@ use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::base::config::{Config, Startup};
+use crate::command::acl_replies::{config_line, user_line};
 use crate::command::golden::redis::Redis;
-use crate::command::user_names::LOCAL;
-use crate::command::user_settings::users_of_lines;
-use crate::command::user_show::{config_line, user_line};
-use crate::data::acl::is_name;
+use crate::command::user_names::LOCAL_RULE_OPTIONS;
+use crate::command::user_settings::parse_user_directives;
+use crate::data::acl::is_valid_user_name;
 
 /// Random bytes, biased towards those with a special meaning in rules or files.
-fn arbitrary(random: &mut StdRng) -> Vec<u8> {
+fn random_bytes(rng: &mut StdRng) -> Vec<u8> {
     let special: Vec<&str> =
         "a,b,*,*,(,),),\",',\\,#,|,ü,\u{a0},\u{2028},\u{fffd},\x0b, ,\n, +@all"
             .split(',')
             .collect();
-    let piece = |random: &mut StdRng| match random.random_range(0..4) {
-        0 => vec![random.random()],
-        _ => special[random.random_range(0..special.len())].into(),
+    let piece = |rng: &mut StdRng| match rng.random_range(0..4) {
+        0 => vec![rng.random()],
+        _ => special[rng.random_range(0..special.len())].into(),
     };
-    let count = random.random_range(0..3);
-    (0..count).flat_map(|_| piece(random)).collect()
+    let count = rng.random_range(0..3);
+    (0..count).flat_map(|_| piece(rng)).collect()
 }
 
-fn rule(random: &mut StdRng) -> Vec<u8> {
+fn random_rule(rng: &mut StdRng) -> Vec<u8> {
     let prefixes = ["~", "%R~", "%W~", "%RW~", "&", ">", "+select|"];
     let complete = ["on", "+get", "-@read", "+@all", "alldbs", "+json.get"];
-    match random.random_range(0..8) {
-        0 => [b"(", &rule(random)[..], b" ", &rule(random), b")"].concat(),
-        1 | 2 => complete[random.random_range(0..complete.len())].into(),
+    match rng.random_range(0..8) {
+        0 => [b"(", &random_rule(rng)[..], b" ", &random_rule(rng), b")"].concat(),
+        1 | 2 => complete[rng.random_range(0..complete.len())].into(),
         _ => {
-            let prefix = prefixes[random.random_range(0..prefixes.len())];
-            [prefix.as_bytes(), &arbitrary(random)].concat()
+            let prefix = prefixes[rng.random_range(0..prefixes.len())];
+            [prefix.as_bytes(), &random_bytes(rng)].concat()
         }
     }
 }
@@ -43,23 +43,26 @@ fn lines(users: &[User]) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn any_user_that_is_accepted_reads_back_from_both_files() {
-    let (mut random, mut users) = (StdRng::seed_from_u64(1), Vec::new());
+fn accepted_users_round_trip_through_acl_and_config_files() {
+    let (mut rng, mut users) = (StdRng::seed_from_u64(1), Vec::new());
     for number in 0..4000 {
-        let mut name = arbitrary(&mut random);
+        let mut name = random_bytes(&mut rng);
         if number > 0 && !name.is_empty() {
             name.extend(format!("-{number}").bytes());
         }
-        let rules: Vec<Vec<u8>> = (0..4).map(|_| rule(&mut random)).collect();
-        let is_new = is_name(&name) && users.iter().all(|one: &User| one.name() != name);
-        let Some((user, logged)) = checked(None, &name, &rules, &LOCAL).ok().filter(|_| is_new)
+        let rules: Vec<Vec<u8>> = (0..4).map(|_| random_rule(&mut rng)).collect();
+        let is_new = is_valid_user_name(&name)
+            && users.iter().all(|existing: &User| existing.name() != name);
+        let Some((user, logged)) = validate_user(None, &name, &rules, &LOCAL_RULE_OPTIONS)
+            .ok()
+            .filter(|_| is_new)
         else {
             continue;
         };
         // Apply the log entry and parse the catalog row, as every node does.
         let logged = logged.iter().map(Vec::as_slice);
-        let applied = apply_rules(None, &name, 0, logged, &REPLICATED).unwrap();
-        let stored = User::read(&name, 0, &applied.rules(), &REPLICATED).unwrap();
+        let applied = apply_rules(None, &name, 0, logged, &REPLICATED_RULE_OPTIONS).unwrap();
+        let stored = User::read(&name, 0, &applied.rules(), &REPLICATED_RULE_OPTIONS).unwrap();
         assert_eq!(stored.rules(), user.rules());
         assert_eq!(stored.selectors().len(), applied.selectors().len());
         for (stored, applied) in stored.selectors().iter().zip(applied.selectors()) {
@@ -72,7 +75,7 @@ fn any_user_that_is_accepted_reads_back_from_both_files() {
     assert!(users.len() > 500 && users.iter().any(|user| user.name().is_empty()));
     let saved = lines(&users).join(&b'\n');
     assert_eq!(
-        lines(&read_file(&saved, "f", &LOCAL).unwrap()),
+        lines(&parse_acl_file(&saved, "f", &LOCAL_RULE_OPTIONS).unwrap()),
         lines(&users)
     );
 
@@ -84,13 +87,14 @@ fn any_user_that_is_accepted_reads_back_from_both_files() {
     let mut config = read();
     config.set_users(users.iter().map(config_line).collect());
     config.rewrite().unwrap();
-    let again = users_of_lines(read().user_lines(), &LOCAL).unwrap();
-    assert_eq!(lines(&again), lines(&users));
+    let reloaded = parse_user_directives(read().user_lines(), &LOCAL_RULE_OPTIONS).unwrap();
+    assert_eq!(lines(&reloaded), lines(&users));
 }
 
-fn logged(rules: &[&str]) -> Result<String, String> {
+fn logged_rules(rules: &[&str]) -> Result<String, String> {
     let rules: Vec<Vec<u8>> = rules.iter().map(|rule| Vec::from(*rule)).collect();
-    let logged = check_rules(None, b"u", &rules, &LOCAL).map_err(|error| error.0.into_owned())?;
+    let logged = check_rules(None, b"u", &rules, &LOCAL_RULE_OPTIONS)
+        .map_err(|error| error.0.into_owned())?;
     Ok(String::from_utf8(logged.join(&b',')).unwrap())
 }
 
@@ -98,33 +102,41 @@ fn logged(rules: &[&str]) -> Result<String, String> {
 fn rules_for_all_databases_are_not_logged_and_others_are_refused() {
     let all = "db=0,1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16";
     let rules = ["on", "ALLDBS", all, "(~a alldbs +get)"];
-    assert_eq!(logged(&rules).unwrap(), "on,,,(~a +get)");
+    assert_eq!(logged_rules(&rules).unwrap(), "on,,,(~a +get)");
     for rule in ["resetdbs", "db=0", "DB=1,2", "(db=1 +get)"] {
-        let error = logged(&[rule]).unwrap_err();
+        let error = logged_rules(&[rule]).unwrap_err();
         assert!(error.contains("some databases is not supported"), "{error}");
     }
-    assert!(logged(&["db=1,"]).unwrap_err().ends_with("Syntax error"));
+    assert!(
+        logged_rules(&["db=1,"])
+            .unwrap_err()
+            .ends_with("Syntax error")
+    );
 }
 
 #[test]
 fn rules_that_do_not_round_trip_are_rejected() {
     for rules in [&["+select|0 +@all"][..], &["(+get ~a))"], &["%RW~*", "~a"]] {
-        let error = logged(rules).unwrap_err();
+        let error = logged_rules(rules).unwrap_err();
         assert!(error.contains("could not be saved and loaded"), "{error}");
         // An earlier release may have logged them.
         let rules = rules.iter().map(|rule| rule.as_bytes());
-        assert!(apply_rules(None, b"u", 0, rules, &REPLICATED).is_ok());
+        assert!(apply_rules(None, b"u", 0, rules, &REPLICATED_RULE_OPTIONS).is_ok());
     }
 }
 
 #[test]
-fn rules_about_commands_that_do_not_exist_here_allow_nothing() {
+fn rules_for_unsupported_commands_allow_nothing() {
     let line = b"# a comment\nuser u on +@array +@json +json.set +FT.SEARCH +vadd +commandlog|get +hotkeys";
-    let users = read_file(line, "f", &LOCAL).unwrap();
+    let users = parse_acl_file(line, "f", &LOCAL_RULE_OPTIONS).unwrap();
     let may_run = |spec: &&crate::command::Spec| users[0].selectors()[0].may_run(spec.id, None);
     assert!(!crate::command::table().iter().any(may_run));
     for typo in ["-@jsno", "-flushal", "-jsno.set"] {
-        assert!(logged(&[typo]).unwrap_err().contains("Unknown command"));
+        assert!(
+            logged_rules(&[typo])
+                .unwrap_err()
+                .contains("Unknown command")
+        );
     }
 }
 
@@ -147,17 +159,22 @@ fn redis_rules_and_default_settings_are_all_accepted() {
     let rules: Vec<String> = rules.map(|name| format!("-{name}")).collect();
     let refused: Vec<_> = rules
         .iter()
-        .filter(|rule| logged(&[rule]).is_err())
+        .filter(|rule| logged_rules(&[rule]).is_err())
         .collect();
     assert_eq!(refused, [""; 0]);
 
     redis.run_line("ACL SETUSER u on >p ~a +@read (+set ~b)");
     let saved = bulks(&mut redis, "ACL LIST").join("\n");
-    assert_eq!(read_file(saved.as_bytes(), "f", &LOCAL).unwrap().len(), 2);
+    assert_eq!(
+        parse_acl_file(saved.as_bytes(), "f", &LOCAL_RULE_OPTIONS)
+            .unwrap()
+            .len(),
+        2
+    );
 
-    let (settings, known) = (bulks(&mut redis, "CONFIG GET *"), redis.differences());
+    let (settings, known) = (bulks(&mut redis, "CONFIG GET *"), redis.known_differences());
     let pairs = settings.chunks_exact(2);
-    let pairs = pairs.filter(|pair| !known.lists(&format!("setting {}", pair[0])));
+    let pairs = pairs.filter(|pair| !known.is_listed(&format!("setting {}", pair[0])));
     let pairs: Vec<_> = pairs
         .map(|pair| (pair[0].clone(), pair[1].clone()))
         .collect();

@@ -6,18 +6,21 @@ use std::sync::{Arc, LazyLock};
 use crate::catalog::Catalog;
 use crate::data::acl::{CommandSet, RuleError, RuleOptions, RuleTarget, User, Users};
 
-use super::missing::missing;
+use super::missing::unsupported_suffix;
 use super::spec::{Category, Spec};
-use super::table::SENDABLE;
+use super::table::CLIENT_COMMANDS;
 
 /// The command set for each name. A container includes its subcommands.
 static COMMANDS: LazyLock<HashMap<&'static str, (&'static Spec, CommandSet)>> =
     LazyLock::new(|| {
-        let all = SENDABLE.iter().copied().flat_map(with_subcommands);
+        let all = CLIENT_COMMANDS.iter().copied().flat_map(with_subcommands);
         all.map(|spec| {
             (
                 spec.name,
-                (spec, with_subcommands(spec).map(|one| one.id).collect()),
+                (
+                    spec,
+                    with_subcommands(spec).map(|command| command.id).collect(),
+                ),
             )
         })
         .collect()
@@ -28,22 +31,22 @@ fn with_subcommands(spec: &'static Spec) -> impl Iterator<Item = &'static Spec> 
 }
 
 /// Parse options for rules from this node's clients and settings.
-pub(super) const LOCAL: RuleOptions = RuleOptions {
-    names,
+pub(super) const LOCAL_RULE_OPTIONS: RuleOptions = RuleOptions {
+    names: resolve_name,
     all_channels: false,
     keeps_unknown: false,
 };
 
 /// Parse options for rules in the catalog and the log. Unknown names are kept, so that every node stores the same
 /// rules.
-pub(super) const REPLICATED: RuleOptions = RuleOptions {
+pub(super) const REPLICATED_RULE_OPTIONS: RuleOptions = RuleOptions {
     keeps_unknown: true,
-    ..LOCAL
+    ..LOCAL_RULE_OPTIONS
 };
 
 /// The cluster's users, with their rules resolved against this node's command table.
 pub fn users(catalog: &Catalog) -> &Arc<Users> {
-    catalog.users(&REPLICATED)
+    catalog.users(&REPLICATED_RULE_OPTIONS)
 }
 
 /// The user with this name, or a user without permissions if it was deleted.
@@ -53,15 +56,15 @@ pub fn user_or_deny_all(catalog: &Catalog, name: &[u8]) -> Arc<User> {
 }
 
 /// The commands in a category. The name is case-insensitive and has no `@`.
-pub(super) fn of_category(name: &str) -> Option<impl Iterator<Item = &'static Spec>> {
+pub(super) fn commands_in_category(name: &str) -> Option<impl Iterator<Item = &'static Spec>> {
     let is_match = |known: &&str| known[1..].eq_ignore_ascii_case(name);
     let bit = Category::NAMES.iter().position(is_match)?;
-    let all = SENDABLE.iter().copied().flat_map(with_subcommands);
+    let all = CLIENT_COMMANDS.iter().copied().flat_map(with_subcommands);
     Some(all.filter(move |spec| spec.categories().0 >> bit & 1 == 1))
 }
 
 /// Categories of Redis 8.8, Valkey 9.1 and their bundled modules that have no command here.
-const OTHER_CATEGORIES: [&str; 9] = [
+const UNSUPPORTED_CATEGORIES: [&str; 9] = [
     "array",
     "bloom",
     "cms",
@@ -74,12 +77,14 @@ const OTHER_CATEGORIES: [&str; 9] = [
 ];
 
 /// A rule about a command that cannot run here neither allows nor denies anything.
-const NOTHING: RuleTarget = RuleTarget::Commands(CommandSet::NONE);
+const NO_COMMANDS: RuleTarget = RuleTarget::Commands(CommandSet::NONE);
 
-fn names(name: &str) -> Result<RuleTarget, RuleError> {
+fn resolve_name(name: &str) -> Result<RuleTarget, RuleError> {
     if let Some(category) = name.strip_prefix('@') {
-        let Some(found) = of_category(category) else {
-            let nothing = OTHER_CATEGORIES.contains(&category).then_some(NOTHING);
+        let Some(found) = commands_in_category(category) else {
+            let nothing = UNSUPPORTED_CATEGORIES
+                .contains(&category)
+                .then_some(NO_COMMANDS);
             return nothing.ok_or(RuleError::UnknownName);
         };
         // As in Redis, a container's category includes its subcommands.
@@ -90,16 +95,16 @@ fn names(name: &str) -> Result<RuleTarget, RuleError> {
         return Ok(RuleTarget::Commands(*commands));
     }
     // ACL files from Redis may name commands that quorate lacks.
-    let is_missing = |name: &str| missing(name.as_bytes()).is_some();
+    let is_missing = |name: &str| unsupported_suffix(name.as_bytes()).is_some();
     let Some((command, argument)) = name.rsplit_once('|') else {
-        let nothing = is_missing(name).then_some(NOTHING);
+        let nothing = is_missing(name).then_some(NO_COMMANDS);
         return nothing.ok_or(RuleError::UnknownName);
     };
     match COMMANDS.get(command) {
         Some(_) if command.contains('|') => Err(RuleError::SubcommandFirstArg),
         Some(_) if argument.is_empty() => Err(RuleError::Syntax),
         Some((spec, _)) if spec.subcommands.is_empty() => Ok(RuleTarget::FirstArgument(spec.id)),
-        _ if is_missing(name) || is_missing(command) => Ok(NOTHING),
+        _ if is_missing(name) || is_missing(command) => Ok(NO_COMMANDS),
         _ => Err(RuleError::UnknownName),
     }
 }
@@ -113,7 +118,7 @@ mod tests {
     #[test]
     fn names_resolve_to_commands_subcommands_and_categories() {
         let id = |name: &str| by_full_name(name.as_bytes()).unwrap().id;
-        let has = |name: &str, command: &str| match names(name) {
+        let has = |name: &str, command: &str| match resolve_name(name) {
             Ok(RuleTarget::Commands(commands)) => commands.has(id(command)),
             other => panic!("{name}: {other:?}"),
         };
@@ -123,7 +128,7 @@ mod tests {
         assert!(has("@read", "get") && !has("@read", "set") && has("@admin", "config|set"));
         assert!(!has("geoadd", "get") && !has("xgroup|create", "get"));
         assert_eq!(
-            names("select|0"),
+            resolve_name("select|0"),
             Ok(RuleTarget::FirstArgument(id("select")))
         );
         for (name, error) in [
@@ -134,7 +139,7 @@ mod tests {
             ("config|get|x", RuleError::SubcommandFirstArg),
             ("__exec", RuleError::UnknownName),
         ] {
-            assert_eq!(names(name), Err(error), "{name}");
+            assert_eq!(resolve_name(name), Err(error), "{name}");
         }
     }
 

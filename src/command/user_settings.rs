@@ -4,16 +4,16 @@ use std::fs;
 
 use crate::base::config::{Config, words};
 use crate::catalog::{Catalog, Change};
-use crate::data::acl::{DEFAULT, Password, RuleOptions, User, Users, is_name};
+use crate::data::acl::{DEFAULT, Password, RuleOptions, User, Users, is_valid_user_name};
 
-use super::user_change::{read_file, read_user};
-use super::user_names::{LOCAL, users};
+use super::user_change::{parse_acl_file, parse_user};
+use super::user_names::{LOCAL_RULE_OPTIONS, users};
 
 /// The parse options for rules given to this node.
 pub fn rule_options(config: &Config) -> RuleOptions {
     RuleOptions {
         all_channels: config.all_channels(),
-        ..LOCAL
+        ..LOCAL_RULE_OPTIONS
     }
 }
 
@@ -21,14 +21,14 @@ pub fn rule_options(config: &Config) -> RuleOptions {
 ///
 /// # Errors
 /// A one-line message that contains no password.
-pub fn users_of_file(config: &Config) -> Result<Vec<User>, String> {
+pub fn load_acl_file(config: &Config) -> Result<Vec<User>, String> {
     let file = config.acl_file().unwrap_or_default();
     let text = fs::read(file)
         .map_err(|error| format!("Error loading ACLs, opening file '{file}': {error}"))?;
-    read_file(&text, file, &rule_options(config))
+    parse_acl_file(&text, file, &rule_options(config))
 }
 
-/// The users that the settings define. Whatever they do not mention stays as it is in the catalog.
+/// The users that the settings define. Anything that the settings leave unspecified keeps its value in the catalog.
 #[derive(Debug, Clone, Default)]
 pub struct ConfiguredUsers {
     /// The complete list of users. The default user is unchanged if it is not listed.
@@ -36,7 +36,7 @@ pub struct ConfiguredUsers {
     /// `requirepass`, unless `users` defines the default user.
     password: Option<Password>,
     /// `reset-default-user`: restores all permissions of the default user.
-    resets: bool,
+    resets_default_user: bool,
 }
 
 impl ConfiguredUsers {
@@ -48,8 +48,8 @@ impl ConfiguredUsers {
         let lines = config.user_lines();
         let users = match (config.acl_file(), lines) {
             (None, []) => None,
-            (None, lines) => Some(users_of_lines(lines, &rule_options(config))?),
-            (Some(_), []) => Some(users_of_file(config)?),
+            (None, lines) => Some(parse_user_directives(lines, &rule_options(config))?),
+            (Some(_), []) => Some(load_acl_file(config)?),
             (Some(_), _) => {
                 return Err("aclfile and user directives are mutually exclusive".into());
             }
@@ -59,13 +59,13 @@ impl ConfiguredUsers {
         Ok(ConfiguredUsers {
             users,
             password: password.map(Password::of),
-            resets: config.resets_default_user(),
+            resets_default_user: config.resets_default_user(),
         })
     }
 
     /// The change that makes the catalog match the settings, if they differ. Used at a start with an empty catalog, and
     /// on a standalone node.
-    pub fn difference(&self, catalog: &Catalog) -> Option<Change> {
+    pub fn plan_sync(&self, catalog: &Catalog) -> Option<Change> {
         let current = users(catalog);
         let mut change = Change::default();
         for user in self.users.iter().flatten() {
@@ -80,7 +80,7 @@ impl ConfiguredUsers {
             deleted.for_each(|name| change.remove_user(name));
         }
         let default = self.default_user(current.default_user());
-        if !is_unchanged(current, &default) && !self.names_default() {
+        if !is_unchanged(current, &default) && !self.defines_default_user() {
             change.put_user(&default);
         }
         (!change.rows.is_empty()).then_some(change)
@@ -88,10 +88,10 @@ impl ConfiguredUsers {
 
     /// The change that restores the default user's permissions, if that is configured and needed. Any node may propose
     /// it at any time.
-    pub fn reset(&self, catalog: &Catalog) -> Option<Change> {
+    pub fn plan_default_reset(&self, catalog: &Catalog) -> Option<Change> {
         let current = users(catalog);
         let wanted = self.default_user(current.default_user());
-        if !self.resets || is_unchanged(current, &wanted) {
+        if !self.resets_default_user || is_unchanged(current, &wanted) {
             return None;
         }
         let mut change = Change::default();
@@ -99,21 +99,21 @@ impl ConfiguredUsers {
         Some(change)
     }
 
-    fn names_default(&self) -> bool {
+    fn defines_default_user(&self) -> bool {
         let mut configured = self.users.iter().flatten();
-        !self.resets && configured.any(|user| user.name() == DEFAULT)
+        !self.resets_default_user && configured.any(|user| user.name() == DEFAULT)
     }
 
     /// The default user after `reset-default-user` and `requirepass`, ignoring its `user` line.
     fn default_user(&self, current: &User) -> User {
-        let mut user = match self.resets {
-            true => User::unrestricted(DEFAULT, &LOCAL),
+        let mut user = match self.resets_default_user {
+            true => User::unrestricted(DEFAULT, &LOCAL_RULE_OPTIONS),
             false => current.clone(),
         };
         if let Some(password) = &self.password {
             for rule in ["resetpass".to_string(), format!("#{password}")] {
                 // Neither rule can fail.
-                let _ = user.apply(rule.as_bytes(), &LOCAL);
+                let _ = user.apply(rule.as_bytes(), &LOCAL_RULE_OPTIONS);
             }
         }
         user
@@ -127,12 +127,15 @@ fn is_unchanged(current: &Users, user: &User) -> bool {
 }
 
 /// Parses the arguments of `user` directives.
-pub(super) fn users_of_lines(lines: &[String], options: &RuleOptions) -> Result<Vec<User>, String> {
+pub(super) fn parse_user_directives(
+    lines: &[String],
+    options: &RuleOptions,
+) -> Result<Vec<User>, String> {
     let mut users: Vec<User> = Vec::new();
     for line in lines {
         let line = words::split_bytes(line.as_bytes()).ok_or("unbalanced quotes in a user line")?;
         let mut words = line.iter().map(Vec::as_slice);
-        let name = words.next().filter(|name| is_name(name));
+        let name = words.next().filter(|name| is_valid_user_name(name));
         let name = name.ok_or("a user directive needs a user name")?;
         // If the name was omitted, the first word may be a password.
         let label = match name.first() {
@@ -142,7 +145,7 @@ pub(super) fn users_of_lines(lines: &[String], options: &RuleOptions) -> Result<
         if users.iter().any(|user| user.name() == name) {
             return Err(format!("duplicate user '{label}'"));
         }
-        let user = read_user(name, words.collect(), options);
+        let user = parse_user(name, words.collect(), options);
         users.push(user.map_err(|error| format!("user '{label}': {error}"))?);
     }
     Ok(users)
@@ -161,7 +164,7 @@ mod tests {
     fn acl_list(catalog: &Catalog) -> String {
         let lines = users(catalog)
             .iter()
-            .map(|user| super::super::user_show::user_line(user));
+            .map(|user| super::super::acl_replies::user_line(user));
         let lines = lines.map(|line| String::from_utf8(line).unwrap());
         lines.collect::<Vec<_>>().join("\n")
     }
@@ -170,29 +173,22 @@ mod tests {
     fn settings_change_only_the_users_they_define() {
         let hash = Password::of(b"s3cret");
         let mut catalog = Catalog::default();
-        assert!(
-            configured_users(&[])
-                .unwrap()
-                .difference(&catalog)
-                .is_none()
-        );
+        assert!(configured_users(&[]).unwrap().plan_sync(&catalog).is_none());
         let password = configured_users(&[("requirepass", "s3cret")]).unwrap();
         catalog
-            .apply_change(password.difference(&catalog).unwrap())
+            .apply_change(password.plan_sync(&catalog).unwrap())
             .unwrap();
         let default = format!("user default on sanitize-payload #{hash} ~* &* +@all");
         assert_eq!(acl_list(&catalog), default);
-        assert!(password.difference(&catalog).is_none() && password.reset(&catalog).is_none());
-        // Without any user setting, the catalog is unchanged.
         assert!(
-            configured_users(&[])
-                .unwrap()
-                .difference(&catalog)
-                .is_none()
+            password.plan_sync(&catalog).is_none()
+                && password.plan_default_reset(&catalog).is_none()
         );
+        // Without any user setting, the catalog is unchanged.
+        assert!(configured_users(&[]).unwrap().plan_sync(&catalog).is_none());
         let lines = configured_users(&[("user", "alice on >s3cret ~a:* +get (+set ~b)")]).unwrap();
         catalog
-            .apply_change(lines.difference(&catalog).unwrap())
+            .apply_change(lines.plan_sync(&catalog).unwrap())
             .unwrap();
         let alice = format!(
             "user alice on sanitize-payload #{hash} ~a:* resetchannels -@all +get \
@@ -201,7 +197,7 @@ mod tests {
         assert_eq!(acl_list(&catalog), format!("{alice}\n{default}"));
         let other = configured_users(&[("user", "bob off"), ("user", "default off")]).unwrap();
         catalog
-            .apply_change(other.difference(&catalog).unwrap())
+            .apply_change(other.plan_sync(&catalog).unwrap())
             .unwrap();
         let bob = "user bob off sanitize-payload resetchannels -@all";
         let locked = "user default off sanitize-payload resetchannels -@all";
@@ -209,10 +205,10 @@ mod tests {
         let reset =
             configured_users(&[("reset-default-user", "yes"), ("requirepass", "s3cret")]).unwrap();
         catalog
-            .apply_change(reset.reset(&catalog).unwrap())
+            .apply_change(reset.plan_default_reset(&catalog).unwrap())
             .unwrap();
         assert_eq!(acl_list(&catalog), format!("{bob}\n{default}"));
-        assert!(reset.reset(&catalog).is_none());
+        assert!(reset.plan_default_reset(&catalog).is_none());
     }
 
     #[test]

@@ -18,7 +18,7 @@ pub fn builder(tls: &ClientConfig) -> ClientBuilder {
 }
 
 /// An error with its causes, because `reqwest` names only the stage that failed. The URL is left out.
-pub fn describe(error: reqwest::Error) -> String {
+pub fn format_error_chain(error: reqwest::Error) -> String {
     let error = error.without_url();
     let causes = std::iter::successors(Some(&error as &dyn Error), |&error| error.source());
     Vec::from_iter(causes.map(ToString::to_string)).join(": ")

@@ -5,7 +5,7 @@
 //! | `event_loop` | a core's iterations, from startup to shutdown |
 //! | `request` | admits and routes a request, on its connection's core |
 //! | `core` | one core's state, and the messages between cores |
-//! | `order` | batches into log entries, entries into deliveries |
+//! | `order` | turns write batches into log entries, and committed entries into deliveries for the shards |
 //! | `raft_core` | state that only core 0 has: the Raft group, the log, checkpoints |
 //! | `peer_dispatch` | maps each call of another node to its handler |
 //! | `groups` | partitioning: splits, and commands for other groups |
@@ -36,18 +36,20 @@ mod raft_status;
 mod request;
 
 pub(crate) use cluster::membership::{BootstrapMode, advertised_address};
-pub use cluster::view::{Change, ClusterCounters, ClusterView, DigestView, Indexes, MemberView};
+pub use cluster::view::{
+    ClusterChange, ClusterCounters, ClusterView, DigestView, Indexes, MemberView,
+};
 pub use core::engine::Engine;
 pub use core::event::Event;
 pub use core::message::Message;
-pub use core::shared::Shared;
+pub use core::shared::SharedState;
 #[cfg(feature = "sim")]
 #[doc(hidden)]
 pub use event_loop::simulated;
-pub use event_loop::{Core, Front, Running, start};
+pub use event_loop::{Core, Frontend, Running, start};
 pub use order::sequencer::Sequencer;
 pub use raft_core::recover;
-pub use request::dispatch::Resolved;
+pub use request::dispatch::ResolvedCommand;
 
 /// The path under which released versions name the type of `embed::Parts::layout`.
 pub use crate::base::layout::Layout;

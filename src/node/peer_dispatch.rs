@@ -76,7 +76,7 @@ impl PeerDispatcher {
             PeerCall::Published => rpc.relay.handle_published(request.slice(1..)),
             PeerCall::ChannelCounts => or_truncated(rpc.relay.handle_query(&request[1..])),
             PeerCall::Gap => or_truncated(rpc.relay.handle_gap(&request[1..]).map(ready)),
-            PeerCall::AfterScript => or_truncated(rpc.relay.after_script(&request[1..])),
+            PeerCall::AfterScript => or_truncated(rpc.relay.handle_after_script(&request[1..])),
             PeerCall::Eventual => rpc.eventual.clone().serve(from, request.slice(1..)),
 
             PeerCall::GroupReports => self.with_groups(&request, |groups, body| {

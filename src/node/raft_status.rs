@@ -31,11 +31,11 @@ pub struct RaftStatus {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NodeStatus {
     pub raft: RaftStatus,
-    /// The steady-clock time as of which this node's state is known to be current; 0 if unknown.
+    /// The monotonic time as of which this node's state is known to be current; 0 if unknown.
     pub fresh_as_of_ms: u64,
     pub degraded: Degradation,
-    /// Where clients reach the leader, on a follower.
-    pub leader: Option<Arc<str>>,
+    /// On a follower: the leader's client address.
+    pub leader_address: Option<Arc<str>>,
 }
 
 /// Conditions under which a node may reject some commands.
@@ -98,10 +98,10 @@ impl NodeStatus {
         address_of: impl FnOnce(u64) -> Option<Arc<str>>,
     ) -> StatusChange {
         if raft_status != self.raft {
-            self.leader = None;
+            self.leader_address = None;
         }
         let found = match raft_status.role {
-            RaftRole::Follower { leader } if self.leader.is_none() => address_of(leader),
+            RaftRole::Follower { leader } if self.leader_address.is_none() => address_of(leader),
             _ => None,
         };
         let is_unchanged = (raft_status, degradation) == (self.raft, self.degraded);
@@ -113,7 +113,7 @@ impl NodeStatus {
         self.raft = raft_status;
         self.fresh_as_of_ms = fresh_ms;
         self.degraded = degradation;
-        self.leader = found.or(self.leader.take());
+        self.leader_address = found.or(self.leader_address.take());
         change
     }
 }
@@ -159,18 +159,18 @@ mod tests {
         ] {
             assert_eq!(change(fresh_ms, address_of), expected);
         }
-        assert_eq!(status.leader.as_deref(), Some("node-7:6379"));
+        assert_eq!(status.leader_address.as_deref(), Some("node-7:6379"));
         assert_eq!(
             status.update(first, 20, missing, never_called),
             StatusChange::Changed
         );
-        assert_eq!(status.leader.as_deref(), Some("node-7:6379"));
+        assert_eq!(status.leader_address.as_deref(), Some("node-7:6379"));
         let second = in_term(2, 8);
         assert_eq!(
             status.update(second, 20, missing, unknown),
             StatusChange::Changed
         );
-        assert_eq!(status.leader, None);
+        assert_eq!(status.leader_address, None);
         let lost = RaftStatus {
             term: 3,
             role: RaftRole::Leaderless,
@@ -180,6 +180,6 @@ mod tests {
             status.update(lost, 20, missing, never_called),
             StatusChange::Changed
         );
-        assert_eq!(status.leader, None);
+        assert_eq!(status.leader_address, None);
     }
 }

@@ -2,8 +2,8 @@
 
 use crate::base::metrics::Fields;
 use crate::catalog::Catalog;
-use crate::command::session::{EVENTUAL_DATABASES_QUERY, Replication, Session};
-use crate::data::rdb::Receiver;
+use crate::command::session::{EVENTUAL_DATABASES_QUERY, ReplconfOptions, Session};
+use crate::data::rdb::TargetServer;
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::stream::{Replica, ReplicaView, StreamRequest};
@@ -12,23 +12,23 @@ use super::stream::{Replica, ReplicaView, StreamRequest};
 pub const SLOTS_QUERY: &str = "quorate-slots";
 
 /// Length of the mark that ends a snapshot.
-const MARK_BYTES: usize = 40;
+const EOF_MARK_BYTES: usize = 40;
 
-const NEEDS_MARK: Error = Error::fixed(
+const EOF_CAPABILITY_REQUIRED: Error = Error::fixed(
     "ERR send REPLCONF capa eof first: the snapshot is streamed, and its length is not known in advance",
 );
 
 /// A `SYNC` or `PSYNC`, for the Raft core.
 #[derive(Debug, Clone)]
 pub struct SyncRequest {
-    pub(super) mark: Vec<u8>,
+    pub(super) eof_mark: Vec<u8>,
     pub(super) kind: SyncKind,
 }
 
 #[derive(Debug, Clone)]
 pub(super) enum SyncKind {
     /// One snapshot, as for `redis-cli --rdb` and `quorate export`.
-    Snapshot(Receiver),
+    Snapshot(TargetServer),
     /// The command stream, after a snapshot unless a partial resync is possible.
     Stream(StreamRequest),
 }
@@ -38,7 +38,7 @@ impl SyncRequest {
     ///
     /// # Errors
     /// The offset is not an integer, or the client has not announced `capa eof`.
-    pub fn of(
+    pub fn parse(
         is_psync: bool,
         args: Args<'_>,
         session: &Session,
@@ -53,25 +53,27 @@ impl SyncRequest {
         }
         let options = session.replication;
         if !options.supports_eof_mark {
-            return Err(NEEDS_MARK);
+            return Err(EOF_CAPABILITY_REQUIRED);
         }
         let host = session
             .address
             .rsplit_once(':')
             .map_or("", |(host, _)| host);
         let kind = match is_psync || options.port.is_some() {
-            false => SyncKind::Snapshot(announced(options).unwrap_or(Receiver::Lossless)),
+            false => {
+                SyncKind::Snapshot(announced_receiver(options).unwrap_or(TargetServer::Lossless))
+            }
             true => SyncKind::Stream(StreamRequest {
                 knows_offsets: is_psync,
                 resume_from,
                 address: host.trim_matches(['[', ']']).into(),
                 port: options.port.unwrap_or(0),
-                receiver: announced(options).unwrap_or(Receiver::UnknownRedis),
+                receiver: announced_receiver(options).unwrap_or(TargetServer::UnknownRedis),
                 connection,
             }),
         };
-        let mark = new_mark();
-        Ok(SyncRequest { mark, kind })
+        let eof_mark = new_eof_mark();
+        Ok(SyncRequest { eof_mark, kind })
     }
 }
 
@@ -86,32 +88,34 @@ pub fn replconf(
         return Some(Err(Error::SYNTAX));
     }
     let mut options = session.replication;
-    for at in (1..args.len()).step_by(2) {
-        if args.is(at, "ack") {
+    for index in (1..args.len()).step_by(2) {
+        if args.is(index, "ack") {
             if let Some(replica) = replica {
                 // A replica that used `SYNC` has no offset and sends -1.
-                let offset = parse_int(args.get(at + 1)).and_then(|one| u64::try_from(one).ok());
+                let offset = parse_int(args.get(index + 1)).and_then(|one| u64::try_from(one).ok());
                 replica.acknowledge(offset.unwrap_or(0), now_ms);
             }
             return None;
-        } else if args.is(at, "listening-port") {
-            let port = parse_int(args.get(at + 1)).and_then(|port| u16::try_from(port).ok());
+        } else if args.is(index, "listening-port") {
+            let port = parse_int(args.get(index + 1)).and_then(|port| u16::try_from(port).ok());
             match port {
                 Some(_) => options.port = port,
                 None => return Some(Err(Error::NOT_INTEGER)),
             }
-        } else if args.is(at, "capa") {
-            options.supports_eof_mark |= args.is(at + 1, "eof");
-            options.is_redis_8 |= args.is(at + 1, "rdb-channel-repl");
-            options.is_quorate |= args.is(at + 1, "quorate");
-        } else if args.is(at, "version") {
-            if let Some(Receiver::Valkey(version)) = Receiver::announced(args.get(at + 1)) {
+        } else if args.is(index, "capa") {
+            options.supports_eof_mark |= args.is(index + 1, "eof");
+            options.is_redis_8 |= args.is(index + 1, "rdb-channel-repl");
+            options.is_quorate |= args.is(index + 1, "quorate");
+        } else if args.is(index, "version") {
+            if let Some(TargetServer::Valkey(version)) =
+                TargetServer::from_replconf_version(args.get(index + 1))
+            {
                 options.valkey_rdb_version = Some(version);
             }
-        } else if args.is(at, SLOTS_QUERY) {
+        } else if args.is(index, SLOTS_QUERY) {
             let slots = catalog.slots().to_string();
             return Some(Ok(Reply::bulk_owned(slots.into_bytes())));
-        } else if args.is(at, EVENTUAL_DATABASES_QUERY) {
+        } else if args.is(index, EVENTUAL_DATABASES_QUERY) {
             let mut settings = catalog.settings();
             let found = settings.find(|(name, _)| *name == "eventual-databases");
             let databases = found.map_or(Vec::new(), |(_, value)| value.into_bytes());
@@ -123,23 +127,23 @@ pub fn replconf(
 }
 
 /// The server that a connection has identified itself as. Redis announces no version, only capabilities.
-fn announced(options: Replication) -> Option<Receiver> {
+fn announced_receiver(options: ReplconfOptions) -> Option<TargetServer> {
     if options.is_quorate {
-        return Some(Receiver::Lossless);
+        return Some(TargetServer::Lossless);
     }
-    let valkey = options.valkey_rdb_version.map(Receiver::Valkey);
-    valkey.or(options.is_redis_8.then_some(Receiver::REDIS_8))
+    let valkey = options.valkey_rdb_version.map(TargetServer::Valkey);
+    valkey.or(options.is_redis_8.then_some(TargetServer::REDIS_8))
 }
 
-fn new_mark() -> Vec<u8> {
+fn new_eof_mark() -> Vec<u8> {
     let digits = || format!("{:020}", rand::random::<u64>());
-    let mark = (digits() + &digits()).into_bytes();
-    debug_assert!(mark.len() == MARK_BYTES);
-    mark
+    let eof_mark = (digits() + &digits()).into_bytes();
+    debug_assert!(eof_mark.len() == EOF_MARK_BYTES);
+    eof_mark
 }
 
 /// Inserts Redis replicas after the members in `INFO replication`. Their offsets are log indexes too.
-pub fn put_replicas(fields: &mut Fields, replicas: &[ReplicaView]) {
+pub fn insert_replica_fields(fields: &mut Fields, replicas: &[ReplicaView]) {
     let found = fields
         .iter()
         .position(|field| field.0 == "connected_slaves");
@@ -150,18 +154,19 @@ pub fn put_replicas(fields: &mut Fields, replicas: &[ReplicaView]) {
     let local_offset = fields.iter().find(|field| field.0 == "master_repl_offset");
     let local_offset = local_offset.map_or(String::new(), |field| field.1.clone());
     fields[at].1 = (members + replicas.len()).to_string();
-    let lines = replicas.iter().enumerate().map(|(number, one)| {
+    let lines = replicas.iter().enumerate().map(|(number, replica)| {
         let mut line = format!(
             "ip={},port={},state={},offset={},lag={}",
-            one.address,
-            one.port,
-            one.state,
-            one.index
+            replica.address,
+            replica.port,
+            replica.state,
+            replica
+                .acked_index
                 .map_or(local_offset.clone(), |index| index.to_string()),
-            one.idle_ms / 1000
+            replica.idle_ms / 1000
         );
-        if one.omitted > 0 {
-            line.push_str(&format!(",omitted={}", one.omitted));
+        if replica.omitted_count > 0 {
+            line.push_str(&format!(",omitted={}", replica.omitted_count));
         }
         (format!("slave{}", members + number), line)
     });
@@ -186,15 +191,15 @@ mod tests {
             address: "10.0.0.1".into(),
             port: 6380,
             state: "online",
-            index: Some(8),
+            acked_index: Some(8),
             idle_ms: 1500,
-            omitted: 0,
+            omitted_count: 0,
         };
         let complete = ReplicaView {
-            index: None,
+            acked_index: None,
             ..replica.clone()
         };
-        put_replicas(&mut fields, &[replica, complete]);
+        insert_replica_fields(&mut fields, &[replica, complete]);
         assert_eq!(fields[1], field("connected_slaves", "3"));
         let line = "ip=10.0.0.1,port=6380,state=online,offset=8,lag=1";
         assert_eq!(fields[3], field("slave1", line));

@@ -8,19 +8,19 @@ use crate::base::compat::REDIS_VERSION;
 use crate::base::error::Fatal;
 use crate::base::limits::RDB_PART_BYTES;
 use crate::base::slot::{SlotRange, slot_of};
-use crate::catalog::{Catalog, Phase, version_of_setting};
+use crate::catalog::{Catalog, SourcePhase, version_of_setting};
 use crate::command::users;
-use crate::data::rdb::{FileWriter, RdbFormat, Receiver};
-use crate::data::value::chunk::{ChunkReader, EntryImage, Record};
+use crate::data::rdb::{FileWriter, RdbFormat, TargetServer};
+use crate::data::value::chunk::{ChunkReader, EntryRecord, Record};
 use crate::data::value::{ImageError, ImageReader, Value, ValueRef, string_of_image};
 use crate::storage::backup_store::{Metadata, SLOTS_FIELD};
 use crate::storage::checkpoint::{CheckpointScan, Store};
 
 use super::pipe::PipeWriter;
-use super::{Losses, Replica};
+use super::{LossCounter, Replica};
 
-/// Why there is no snapshot during a partitioned bootstrap.
-pub const FORMING: &str = "the cluster is still forming its groups";
+/// The error for a snapshot requested while a partitioned cluster bootstraps.
+pub const GROUPS_FORMING_ERROR: &str = "the cluster is still forming its groups";
 
 /// The recipient of a snapshot. On a connection, `mark` delimits the file.
 pub enum Destination {
@@ -39,29 +39,29 @@ pub enum Destination {
 /// A snapshot to be sent.
 pub struct Snapshot {
     destination: Destination,
-    receiver: Receiver,
+    receiver: TargetServer,
     has_functions: bool,
     /// The group's slots at the time of the request. The checkpoint's catalog, which is read after its keys, must
     /// agree.
     slots: SlotRange,
 }
 
-/// Refuses a copy of a keyspace that holds only a part of its source's keys.
+/// Checks that the keyspace is complete enough to be sent as a snapshot.
 ///
 /// # Errors
 /// The cluster is loading the snapshot of a source, or its groups do not have their slots yet.
 pub fn check_complete(catalog: &Catalog) -> Result<(), String> {
     match catalog.source() {
-        Some(source) if source.position.phase == Phase::Loading => {
+        Some(source) if source.position.phase == SourcePhase::Loading => {
             Err("the data is incomplete: a full sync from the source is in progress".into())
         }
-        _ if catalog.planned_groups() > 1 => Err(FORMING.into()),
+        _ if catalog.planned_groups() > 1 => Err(GROUPS_FORMING_ERROR.into()),
         _ => Ok(()),
     }
 }
 
 impl Snapshot {
-    pub fn of(destination: Destination, receiver: Receiver, catalog: &Catalog) -> Snapshot {
+    pub fn new(destination: Destination, receiver: TargetServer, catalog: &Catalog) -> Snapshot {
         Snapshot {
             destination,
             receiver,
@@ -75,10 +75,10 @@ impl Snapshot {
     /// # Errors
     /// There is no checkpoint, or the thread cannot be spawned.
     pub fn spawn(self, store: &Store, pipe: Arc<PipeWriter>) -> Result<(), String> {
-        let walk = store.scan().ok_or("there is no checkpoint to read")?;
+        let scan = store.scan().ok_or("there is no checkpoint to read")?;
         let send = move || {
-            if let Err(why) = self.send(walk, &pipe) {
-                tracing::warn!("snapshot for {} failed: {why}", self.name());
+            if let Err(why) = self.send(scan, &pipe) {
+                tracing::warn!("snapshot for {} failed: {why}", self.destination_name());
             }
         };
         let thread = std::thread::Builder::new().name("full-sync".into());
@@ -86,7 +86,7 @@ impl Snapshot {
         thread.map(drop)
     }
 
-    fn name(&self) -> &'static str {
+    fn destination_name(&self) -> &'static str {
         match self.destination {
             Destination::Client { .. } => "SYNC",
             Destination::Replica { .. } => "a replica",
@@ -94,9 +94,9 @@ impl Snapshot {
         }
     }
 
-    fn send(&self, walk: CheckpointScan, pipe: &PipeWriter) -> Result<(), Fatal> {
+    fn send(&self, scan: CheckpointScan, pipe: &PipeWriter) -> Result<(), Fatal> {
         let framing = |mark: &[u8]| [b"$EOF:", mark, b"\r\n"].concat();
-        let (head, mark) = match &self.destination {
+        let (header, mark) = match &self.destination {
             Destination::Backup => (Vec::new(), Vec::new()),
             Destination::Client { mark } => (framing(mark), mark.clone()),
             Destination::Replica {
@@ -104,33 +104,33 @@ impl Snapshot {
                 mark,
                 knows_offsets,
             } => {
-                let Some((id, offset)) = replica.start_at(walk.index()) else {
+                let Some((id, offset)) = replica.start_at(scan.index()) else {
                     return Ok(());
                 };
-                let mut head = Vec::new();
+                let mut header = Vec::new();
                 if *knows_offsets {
-                    head = format!("+FULLRESYNC {id} {offset}\r\n").into_bytes();
+                    header = format!("+FULLRESYNC {id} {offset}\r\n").into_bytes();
                 }
-                head.extend(framing(mark));
-                (head, mark.clone())
+                header.extend(framing(mark));
+                (header, mark.clone())
             }
         };
-        if !pipe.put(head) {
+        if !pipe.put(header) {
             return Ok(());
         }
-        let Some(omitted) = self.write(walk, pipe)? else {
+        let Some(omitted) = self.write_rdb(scan, pipe)? else {
             return Ok(());
         };
         if let Destination::Replica { replica, .. } = &self.destination {
             // Must precede the end of the pipe, so that the connection stays open for the command stream.
-            replica.snapshot_sent(omitted);
+            replica.mark_snapshot_sent(omitted);
         }
         pipe.put(mark);
         Ok(())
     }
 
     /// Writes the RDB file. Returns the number of omissions, or `None` if the receiver has disconnected.
-    fn write(&self, walk: CheckpointScan, pipe: &PipeWriter) -> Result<Option<u64>, Fatal> {
+    fn write_rdb(&self, scan: CheckpointScan, pipe: &PipeWriter) -> Result<Option<u64>, Fatal> {
         let now_s = (clock::now_ms() / 1000).to_string();
         let slots = self.slots.to_string();
         let aux = [
@@ -143,18 +143,18 @@ impl Snapshot {
         let has_all_slots = self.slots == SlotRange::ALL;
         let aux = &aux[usize::from(has_all_slots)..];
         let mut writer = FileWriter::new(RdbFormat::For(self.receiver), self.has_functions, aux);
-        let (mut losses, mut eventual) = (Losses::default(), 0);
+        let (mut losses, mut eventual) = (LossCounter::default(), 0);
         let mut is_connected = true;
-        let read = walk.read(|chunk| {
-            let mut reader = ChunkReader::new(&chunk).map_err(corrupt)?;
-            while let Some((record, _)) = reader.next_record().map_err(corrupt)? {
+        let read = scan.read(|chunk| {
+            let mut reader = ChunkReader::new(&chunk).map_err(corrupt_value_error)?;
+            while let Some((record, _)) = reader.next_record().map_err(corrupt_value_error)? {
                 match record {
                     // Skip another group's key that remains after a split.
                     Record::Entry(entry)
                         if !has_all_slots && !self.slots.contains(slot_of(entry.key)) => {}
                     Record::Entry(entry) => self.write_entry(&entry, &mut writer, &mut losses)?,
                     Record::Catalog(image) => {
-                        let catalog = Catalog::from_image(image).map_err(Fatal::Setup)?;
+                        let catalog = Catalog::from_bytes(image).map_err(Fatal::Setup)?;
                         eventual = catalog.eventual_databases().count_ones();
                         self.write_catalog(&catalog, &mut writer)?;
                     }
@@ -177,19 +177,21 @@ impl Snapshot {
 
     fn write_entry(
         &self,
-        entry: &EntryImage<'_>,
+        entry: &EntryRecord<'_>,
         writer: &mut FileWriter,
-        losses: &mut Losses,
+        losses: &mut LossCounter,
     ) -> Result<(), Fatal> {
-        let mut put = |value| writer.entry(entry.db.into(), entry.key, entry.expires_at_ms, value);
+        let mut put =
+            |value| writer.write_entry(entry.db.into(), entry.key, entry.expires_at_ms, value);
         if let Some(string) = string_of_image(entry.value) {
             put(ValueRef::String(string));
             return Ok(());
         }
-        let value = Value::read_image(&mut ImageReader::new(entry.value)).map_err(corrupt)?;
-        let mut lose = |loss| losses.add(self.name(), loss, entry.key);
-        if self.receiver.check(value.view(), &mut lose) {
-            writer.entry(
+        let value =
+            Value::read_image(&mut ImageReader::new(entry.value)).map_err(corrupt_value_error)?;
+        let mut lose = |loss| losses.add(self.destination_name(), loss, entry.key);
+        if self.receiver.report_losses(value.view(), &mut lose) {
+            writer.write_entry(
                 entry.db.into(),
                 entry.key,
                 entry.expires_at_ms,
@@ -211,17 +213,17 @@ impl Snapshot {
             check_complete(catalog).map_err(Fatal::Setup)?;
         }
         for (_, library) in catalog.libraries() {
-            writer.library(library.code);
+            writer.write_library(library.code);
         }
         if matches!(self.destination, Destination::Backup) {
-            for (name, value) in metadata(catalog).fields() {
-                writer.aux(name, &value);
+            for (name, value) in metadata(catalog).to_aux_fields() {
+                writer.write_aux(name, &value);
             }
         }
         let eventual = (0..u16::BITS as usize).filter(|db| catalog.is_eventual(*db));
         let eventual: Vec<usize> = eventual.collect();
         if !eventual.is_empty() {
-            let name = self.name();
+            let name = self.destination_name();
             tracing::warn!("snapshot for {name} omits the keys of eventual databases {eventual:?}");
         }
         Ok(())
@@ -240,7 +242,7 @@ fn metadata(catalog: &Catalog) -> Metadata {
     }
 }
 
-fn corrupt(error: ImageError) -> Fatal {
+fn corrupt_value_error(error: ImageError) -> Fatal {
     Fatal::Corrupt {
         what: format!("corrupt value in the checkpoint: {}", error.0),
     }

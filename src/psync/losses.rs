@@ -8,17 +8,17 @@ const KEY_BYTES_MAX: usize = 128;
 
 /// Counts losses, and logs the first of each kind.
 #[derive(Debug, Default)]
-pub struct Losses {
-    logged: Vec<Loss>,
+pub struct LossCounter {
+    logged_kinds: Vec<Loss>,
     count: u64,
 }
 
-impl Losses {
+impl LossCounter {
     /// Records a loss. `receiver` is the recipient's name in the log message.
     pub fn add(&mut self, receiver: &str, loss: Loss, key: &[u8]) {
         self.count += 1;
-        if !self.logged.contains(&loss) {
-            self.logged.push(loss);
+        if !self.logged_kinds.contains(&loss) {
+            self.logged_kinds.push(loss);
             let key = key[..key.len().min(KEY_BYTES_MAX)].escape_ascii();
             let reason = loss.reason();
             tracing::warn!("data omitted for {receiver}: {reason}, first at key '{key}'");

@@ -2,129 +2,135 @@
 
 use std::collections::{HashSet, VecDeque};
 
-use crate::base::merge::{Batch, Merge};
-use crate::data::keyspace::Propagated;
+use crate::base::merge::{Batch, ShardMerger};
+use crate::data::keyspace::PropagationBuffer;
 use crate::net::resp::{Args, Decoder, encode_command};
 
 /// The encoded prefix of `HPEXPIREAT`. Redis before 7.4 does not know it, and aborts any `MULTI` that contains it.
-pub(super) const FIELD_EXPIRY: &[u8] = b"*6\r\n$10\r\nHPEXPIREAT\r\n";
+pub(super) const HPEXPIREAT_PREFIX: &[u8] = b"*6\r\n$10\r\nHPEXPIREAT\r\n";
 
 /// A database and an encoded command.
 type Command<'c> = (u8, &'c [u8]);
 
-/// One shard's changes since its last part.
-pub struct Part {
+/// The changes that one shard has applied since it last sent any.
+pub struct ShardChanges {
     pub shard: usize,
     /// The shard has applied the log up to this index, and has now sent all changes up to it.
-    pub upto: u64,
-    pub commands: Propagated,
+    pub applied_index: u64,
+    pub commands: PropagationBuffer,
 }
 
-/// The next piece of the replication stream.
+/// A chunk of the replication stream.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Piece {
+pub struct StreamChunk {
     pub bytes: Vec<u8>,
-    /// After this piece, a replica has the state at this log index.
+    /// After this chunk, a replica has the state at this log index.
     pub index: u64,
-    /// A checkpoint starts at `index`, so a replica that loads it continues after this piece.
-    pub is_mark: bool,
+    /// A checkpoint starts at `index`, so a replica that loads it continues after this chunk.
+    pub ends_at_checkpoint: bool,
 }
 
-/// Merges the shards' parts. It buffers only what one shard has applied ahead of another, which the delivery limit
-/// bounds.
-pub(super) struct PartMerger {
-    merge: Merge<Propagated>,
+/// Merges the shards' changes in log order. It buffers only what one shard has applied ahead of another, which the
+/// limit on unapplied writes bounds.
+pub(super) struct ChangeMerger {
+    merge: ShardMerger<PropagationBuffer>,
     /// Everything up to this log index has been emitted.
-    complete: u64,
+    emitted_index: u64,
     /// Log indexes of checkpoints that the merge has not reached yet.
-    marks: VecDeque<u64>,
+    pending_checkpoints: VecDeque<u64>,
     /// The database that the stream has selected.
     db: Option<u8>,
     /// False before the first checkpoint, when shards may not have recorded all changes.
     has_started: bool,
 }
 
-impl PartMerger {
-    pub fn new(shards: usize) -> PartMerger {
-        PartMerger {
-            merge: Merge::new(shards),
-            complete: 0,
-            marks: VecDeque::new(),
+impl ChangeMerger {
+    pub fn new(shards: usize) -> ChangeMerger {
+        ChangeMerger {
+            merge: ShardMerger::new(shards),
+            emitted_index: 0,
+            pending_checkpoints: VecDeque::new(),
             db: None,
             has_started: false,
         }
     }
 
-    /// Discards the buffered changes and marks, but keeps each shard's progress.
+    /// Discards the buffered changes and pending checkpoints, but keeps each shard's progress.
     pub fn reset(&mut self) {
         self.merge.clear();
-        self.marks.clear();
+        self.pending_checkpoints.clear();
         (self.db, self.has_started) = (None, false);
     }
 
     /// Records that a checkpoint starts at this log index. No later entry has been delivered yet.
-    pub fn mark(&mut self, index: u64) -> Option<Piece> {
-        if self.complete < index {
-            self.marks.push_back(index);
+    pub fn mark_checkpoint(&mut self, index: u64) -> Option<StreamChunk> {
+        if self.emitted_index < index {
+            self.pending_checkpoints.push_back(index);
             return None;
         }
-        Some(self.mark_piece(index, Vec::new()))
+        Some(self.checkpoint_chunk(index, Vec::new()))
     }
 
-    /// The piece that ends where a checkpoint begins.
-    fn mark_piece(&mut self, index: u64, bytes: Vec<u8>) -> Piece {
+    /// Builds the chunk that ends where a checkpoint begins.
+    fn checkpoint_chunk(&mut self, index: u64, bytes: Vec<u8>) -> StreamChunk {
         // A replica that starts here has no database selected.
         (self.db, self.has_started) = (None, true);
-        self.complete = index;
-        Piece {
+        self.emitted_index = index;
+        StreamChunk {
             bytes,
             index,
-            is_mark: true,
+            ends_at_checkpoint: true,
         }
     }
 
-    /// Adds a part, and returns the pieces that it completes.
-    pub fn add(&mut self, part: Part) -> Vec<Piece> {
-        self.merge.add(part.shard, part.upto, part.commands);
-        let upto = self.merge.complete().unwrap_or(0);
-        let mut pieces = Vec::new();
-        while let Some(index) = self.marks.front().copied().filter(|index| *index <= upto) {
-            self.marks.pop_front();
-            let bytes = self.write(index);
-            pieces.push(self.mark_piece(index, bytes));
+    /// Adds a shard's changes, and returns the stream chunks that are now complete.
+    pub fn add(&mut self, changes: ShardChanges) -> Vec<StreamChunk> {
+        self.merge
+            .add(changes.shard, changes.applied_index, changes.commands);
+        let upto = self.merge.min_applied_index().unwrap_or(0);
+        let mut chunks = Vec::new();
+        while let Some(index) = self
+            .pending_checkpoints
+            .front()
+            .copied()
+            .filter(|index| *index <= upto)
+        {
+            self.pending_checkpoints.pop_front();
+            let bytes = self.drain_encoded(index);
+            chunks.push(self.checkpoint_chunk(index, bytes));
         }
-        if upto > self.complete {
-            let bytes = self.write(upto);
-            self.complete = upto;
+        if upto > self.emitted_index {
+            let bytes = self.drain_encoded(upto);
+            self.emitted_index = upto;
             if self.has_started {
-                pieces.push(Piece {
+                chunks.push(StreamChunk {
                     bytes,
                     index: upto,
-                    is_mark: false,
+                    ends_at_checkpoint: false,
                 });
             }
         }
-        pieces
+        chunks
     }
 
     /// Drains the commands up to a log index, encoded as the replication stream.
-    fn write(&mut self, upto: u64) -> Vec<u8> {
+    fn drain_encoded(&mut self, upto: u64) -> Vec<u8> {
         let mut out = Vec::new();
-        let mut put = |mutation: &Propagated| match mutation.mutation_at(0) {
+        let mut put = |mutation: &PropagationBuffer| match mutation.mutation_at(0) {
             commands if commands.len() < 2 => put_each(commands, &mut self.db, &mut out),
             commands => put_mutation(commands, &mut self.db, &mut out),
         };
-        // A mutation that ran in pieces has commands from several shards.
-        let mut mutation = Propagated::default();
-        self.merge.drain(upto, |version, part, at| {
+        // A mutation that was split across shards, such as `MSET`, has commands from each of them.
+        let mut mutation = PropagationBuffer::default();
+        self.merge.drain(upto, |version, changes, position| {
             if mutation.version_at(0) != Some(version) {
                 put(&mutation);
                 mutation.clear();
             }
-            let commands = part.mutation_at(at);
+            let commands = changes.mutation_at(position);
             let count = commands.len();
             commands.for_each(|(db, command)| mutation.put_encoded(version, db, command));
-            at + count
+            position + count
         });
         put(&mutation);
         out
@@ -141,9 +147,9 @@ fn put_mutation<'c>(
     let (mut atomic, mut deferred) = (Vec::new(), Vec::new());
     let mut hashes = HashSet::new();
     for (db, command) in commands {
-        if command.starts_with(FIELD_EXPIRY) {
+        if command.starts_with(HPEXPIREAT_PREFIX) {
             with_args(command, |args| {
-                hashes.extend(args.at(1).map(<[u8]>::to_vec));
+                hashes.extend(args.try_get(1).map(<[u8]>::to_vec));
             });
             deferred.push((db, command));
             continue;
@@ -168,9 +174,9 @@ fn put_transaction(commands: &[Command<'_>], selected: &mut Option<u8>, out: &mu
         return put_each(commands.iter().copied(), selected, out);
     }
     let before = *selected;
-    put(&[b"MULTI"], out);
+    put_command(&[b"MULTI"], out);
     put_each(commands.iter().copied(), selected, out);
-    put(&[b"EXEC"], out);
+    put_command(&[b"EXEC"], out);
     // An old server aborts a transaction with an unknown command, including any `SELECT` in it.
     *selected = selected.filter(|db| Some(*db) == before);
 }
@@ -183,7 +189,7 @@ fn put_each<'c>(
 ) {
     for (db, command) in commands {
         if *selected != Some(db) {
-            put(&[b"SELECT", db.to_string().as_bytes()], out);
+            put_command(&[b"SELECT", db.to_string().as_bytes()], out);
             *selected = Some(db);
         }
         out.extend_from_slice(command);
@@ -199,7 +205,7 @@ fn with_args<R>(command: &[u8], inspect: impl FnOnce(Args<'_>) -> R) -> R {
 }
 
 /// Appends a command.
-pub(super) fn put(words: &[&[u8]], out: &mut Vec<u8>) {
+pub(super) fn put_command(words: &[&[u8]], out: &mut Vec<u8>) {
     encode_command(words, out);
 }
 
@@ -207,42 +213,46 @@ pub(super) fn put(words: &[&[u8]], out: &mut Vec<u8>) {
 mod tests {
     use super::*;
 
-    fn part(shard: usize, upto: u64, commands: &[(u64, u8, &str)]) -> Part {
-        let mut propagated = Propagated::default();
+    fn shard_changes(
+        shard: usize,
+        applied_index: u64,
+        commands: &[(u64, u8, &str)],
+    ) -> ShardChanges {
+        let mut propagated = PropagationBuffer::default();
         for (version, db, word) in commands {
             propagated.put(*version, *db, &[word.as_bytes()]);
         }
-        Part {
+        ShardChanges {
             shard,
-            upto,
+            applied_index,
             commands: propagated,
         }
     }
 
-    /// Renders each piece's words and index, in parentheses if a checkpoint starts after it.
-    fn render(pieces: Vec<Piece>) -> Vec<String> {
-        let pieces = pieces.into_iter().map(|piece| {
-            let text = String::from_utf8(piece.bytes).unwrap();
+    /// Renders each chunk's words and index, in parentheses if a checkpoint starts after it.
+    fn render(chunks: Vec<StreamChunk>) -> Vec<String> {
+        let chunks = chunks.into_iter().map(|chunk| {
+            let text = String::from_utf8(chunk.bytes).unwrap();
             let words = text.lines().filter(|line| !line.starts_with(['*', '$']));
             let words = words.collect::<Vec<_>>().join(" ");
-            match piece.is_mark {
-                true => format!("({words}) {}", piece.index),
-                false => format!("{words} {}", piece.index),
+            match chunk.ends_at_checkpoint {
+                true => format!("({words}) {}", chunk.index),
+                false => format!("{words} {}", chunk.index),
             }
         });
-        pieces.collect()
+        chunks.collect()
     }
 
-    const fn at(index: u64, position: u64) -> u64 {
+    const fn version_at(index: u64, position: u64) -> u64 {
         crate::base::key_version::Version::new(index, position).0
     }
 
     /// One mutation as it appears in a stream that has database 0 selected.
-    fn streamed(lines: &[&str]) -> String {
-        let mut propagated = Propagated::default();
+    fn render_mutation(lines: &[&str]) -> String {
+        let mut propagated = PropagationBuffer::default();
         for line in lines {
             let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-            propagated.put(at(1, 0), 0, &words);
+            propagated.put(version_at(1, 0), 0, &words);
         }
         let mut bytes = Vec::new();
         put_mutation(propagated.mutation_at(0), &mut Some(0), &mut bytes);
@@ -255,58 +265,84 @@ mod tests {
     fn field_expiry_is_sent_after_the_transaction() {
         let expiry = "HPEXPIREAT h 9 FIELDS 1 f";
         assert_eq!(
-            streamed(&["HSET h f v", expiry, "SET a b"]),
+            render_mutation(&["HSET h f v", expiry, "SET a b"]),
             format!("MULTI HSET h f v SET a b EXEC {expiry}")
         );
         assert_eq!(
-            streamed(&["HSET h f v", expiry]),
+            render_mutation(&["HSET h f v", expiry]),
             format!("HSET h f v {expiry}")
         );
-        // Each of these must come after the expiry: it clears it, renames the hash, or moves it.
+        // Each command must follow the expiry, because it clears the expiry, renames the hash, or moves the hash.
         for next in ["HSET h f w", "RENAME h i", "swapdb 0 1"] {
             assert_eq!(
-                streamed(&["SET a b", "HSET h f v", expiry, next, "SET a c"]),
+                render_mutation(&["SET a b", "HSET h f v", expiry, next, "SET a c"]),
                 format!("MULTI SET a b HSET h f v EXEC {expiry} MULTI {next} SET a c EXEC")
             );
         }
     }
 
     #[test]
-    fn the_pieces_of_a_mutation_are_one_transaction() {
-        let mut merger = PartMerger::new(2);
-        merger.mark(0);
-        let first = part(0, 1, &[(at(1, 0), 0, "a"), (at(1, 1), 0, "c")]);
+    fn a_cross_shard_mutation_becomes_one_transaction() {
+        let mut merger = ChangeMerger::new(2);
+        merger.mark_checkpoint(0);
+        let first = shard_changes(
+            0,
+            1,
+            &[(version_at(1, 0), 0, "a"), (version_at(1, 1), 0, "c")],
+        );
         assert!(merger.add(first).is_empty());
-        let joined = merger.add(part(1, 1, &[(at(1, 0), 0, "b")]));
+        let joined = merger.add(shard_changes(1, 1, &[(version_at(1, 0), 0, "b")]));
         assert_eq!(render(joined), ["MULTI SELECT 0 a b EXEC SELECT 0 c 1"]);
     }
 
     #[test]
-    fn parts_are_merged_in_log_order() {
-        let mut merger = PartMerger::new(2);
+    fn shard_changes_are_merged_in_log_order() {
+        let mut merger = ChangeMerger::new(2);
         // Changes before the first checkpoint may be incomplete, so they are dropped.
-        assert!(merger.add(part(0, 4, &[(at(4, 0), 0, "early")])).is_empty());
-        assert!(merger.mark(5).is_none());
-        assert!(merger.add(part(1, 5, &[])).is_empty());
-        let started = merger.add(part(0, 7, &[(at(6, 1), 0, "b"), (at(7, 0), 2, "d")]));
+        assert!(
+            merger
+                .add(shard_changes(0, 4, &[(version_at(4, 0), 0, "early")]))
+                .is_empty()
+        );
+        assert!(merger.mark_checkpoint(5).is_none());
+        assert!(merger.add(shard_changes(1, 5, &[])).is_empty());
+        let started = merger.add(shard_changes(
+            0,
+            7,
+            &[(version_at(6, 1), 0, "b"), (version_at(7, 0), 2, "d")],
+        ));
         assert_eq!(render(started), ["() 5"]);
-        let more = part(
+        let more = shard_changes(
             1,
             6,
-            &[(at(6, 0), 0, "a"), (at(6, 2), 1, "c"), (at(6, 2), 1, "C")],
+            &[
+                (version_at(6, 0), 0, "a"),
+                (version_at(6, 2), 1, "c"),
+                (version_at(6, 2), 1, "C"),
+            ],
         );
         assert_eq!(
             render(merger.add(more)),
             ["SELECT 0 a b MULTI SELECT 1 c C EXEC 6"]
         );
         // A checkpoint at an index that was already emitted forces a new `SELECT`.
-        assert_eq!(render(Vec::from_iter(merger.mark(6))), ["() 6"]);
-        assert_eq!(render(merger.add(part(1, 9, &[]))), ["SELECT 2 d 7"]);
-        assert!(merger.mark(9).is_none());
-        let last = part(0, 10, &[(at(8, 0), 2, "e"), (at(10, 0), 2, "f")]);
+        assert_eq!(render(Vec::from_iter(merger.mark_checkpoint(6))), ["() 6"]);
+        assert_eq!(
+            render(merger.add(shard_changes(1, 9, &[]))),
+            ["SELECT 2 d 7"]
+        );
+        assert!(merger.mark_checkpoint(9).is_none());
+        let last = shard_changes(
+            0,
+            10,
+            &[(version_at(8, 0), 2, "e"), (version_at(10, 0), 2, "f")],
+        );
         assert_eq!(render(merger.add(last)), ["(e) 9"]);
-        assert_eq!(render(merger.add(part(1, 10, &[]))), ["SELECT 2 f 10"]);
+        assert_eq!(
+            render(merger.add(shard_changes(1, 10, &[]))),
+            ["SELECT 2 f 10"]
+        );
         merger.reset();
-        assert!(merger.add(part(0, 11, &[])).is_empty());
+        assert!(merger.add(shard_changes(0, 11, &[])).is_empty());
     }
 }

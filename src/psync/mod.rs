@@ -1,7 +1,7 @@
 //! This node as the primary of Redis or Valkey replicas (`PSYNC`), and as the source of snapshots (`SYNC`, backups).
 //!
 //! ```text
-//! shards --Part--> merge.rs (Raft core) --Piece--> stream.rs --> the cores of the replicas' connections
+//! shards --ShardChanges--> merge.rs (Raft core) --StreamChunk--> stream.rs --> the cores of the replicas' connections
 //! ```
 //! Each core has one [`Primary`]. Only while there are replicas, every shard records its changes as commands
 //! (`command/propagation.rs`), and the Raft core merges them in log order. A full sync sends a checkpoint as an RDB
@@ -11,7 +11,8 @@
 //! - A checkpoint and the commands after its index are this node's state: none is missing or repeated.
 //! - A snapshot holds the keys of its group's slots and no others. It fails if its checkpoint has other slots.
 //! - Replicas that read the same RDB types share a stream, with its id, offsets and backlog (`translate.rs`).
-//! - A stream belongs to one run of one node. A replica that comes from another node gets a full sync.
+//! - A stream belongs to one node and ends when that node stops. A replica that comes from another node gets a full
+//!   sync.
 //! - A replica that exceeds `client-output-buffer-limit replica` is disconnected.
 //!
 //! Not done here: writing to the socket (`server/socket/connection.rs`).
@@ -30,17 +31,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::base::config::{Config, OutputLimit};
-use crate::data::rdb::Receiver;
+use crate::data::rdb::TargetServer;
 
-use losses::Losses;
-use merge::{Part, PartMerger, Piece};
-use stream::{Backlog, Stream, StreamRequest};
+use losses::LossCounter;
+use merge::{ChangeMerger, ShardChanges, StreamChunk};
+use stream::{BacklogLimits, ReplicationStream, StreamRequest};
 use translate::translate;
 
-pub use commands::{SLOTS_QUERY, SyncRequest, put_replicas, replconf};
-pub use full_sync::FORMING;
+pub use commands::{SLOTS_QUERY, SyncRequest, insert_replica_fields, replconf};
+pub use full_sync::GROUPS_FORMING_ERROR;
 pub use pipe::{Pipe, PipeReader};
-pub use primary::{Checkpoints, Message, Primary, Started, back_up};
+pub use primary::{Checkpoints, Message, Primary, SyncOutput, back_up};
 pub use stream::{Replica, ReplicaView};
 
 /// Whether the node has replicas, in which case every shard records its changes. All cores share it.
@@ -63,17 +64,17 @@ type ReplicaConnection = (usize, u64);
 
 /// The replication streams, owned by the Raft core.
 pub struct Replicas {
-    merger: RefCell<PartMerger>,
+    merger: RefCell<ChangeMerger>,
     /// One stream for each kind of replica that is attached, or was within `repl-backlog-ttl`. There are only a few
     /// kinds.
-    streams: RefCell<Vec<(Receiver, Stream)>>,
-    limits: Cell<(Backlog, OutputLimit)>,
+    streams: RefCell<Vec<(TargetServer, ReplicationStream)>>,
+    limits: Cell<(BacklogLimits, OutputLimit)>,
 }
 
 impl Replicas {
     pub fn new(shards: usize) -> Replicas {
         Replicas {
-            merger: RefCell::new(PartMerger::new(shards)),
+            merger: RefCell::new(ChangeMerger::new(shards)),
             streams: RefCell::default(),
             limits: Cell::default(),
         }
@@ -86,47 +87,47 @@ impl Replicas {
         if streams.is_empty() {
             self.merger.borrow_mut().reset();
         }
-        let found = streams.iter().position(|one| one.0 == request.receiver);
-        let at = found.unwrap_or_else(|| {
-            let (stream, (backlog, limit)) = (Stream::default(), self.limits.get());
+        let found = streams.iter().position(|entry| entry.0 == request.receiver);
+        let index = found.unwrap_or_else(|| {
+            let (stream, (backlog, limit)) = (ReplicationStream::default(), self.limits.get());
             stream.tick(backlog, limit, now_ms);
             stream.reset();
             streams.push((request.receiver, stream));
             streams.len() - 1
         });
-        streams[at].1.attach(request, now_ms)
+        streams[index].1.attach(request, now_ms)
     }
 
-    fn is_on(&self) -> bool {
+    fn has_streams(&self) -> bool {
         !self.streams.borrow().is_empty()
     }
 
-    /// Appends a piece to every stream, in the form that its replicas read.
-    fn append(&self, mut piece: Piece) {
+    /// Appends a chunk to every stream, translated for the stream's replicas.
+    fn append(&self, mut chunk: StreamChunk) {
         let streams = self.streams.borrow();
-        for (at, (receiver, stream)) in streams.iter().enumerate() {
+        for (index, (receiver, stream)) in streams.iter().enumerate() {
             let mut lose = |loss, key: &[u8]| stream.record_loss(loss, key);
-            let bytes = match translate(&piece.bytes, *receiver, &mut lose) {
+            let bytes = match translate(&chunk.bytes, *receiver, &mut lose) {
                 Some(translated) => translated,
-                None if at + 1 == streams.len() => std::mem::take(&mut piece.bytes),
-                None => piece.bytes.clone(),
+                None if index + 1 == streams.len() => std::mem::take(&mut chunk.bytes),
+                None => chunk.bytes.clone(),
             };
-            stream.append(Piece { bytes, ..piece });
+            stream.append(StreamChunk { bytes, ..chunk });
         }
     }
 
     /// Records that a checkpoint starts at this log index.
-    pub fn mark(&self, index: u64) {
-        if self.is_on()
-            && let Some(piece) = self.merger.borrow_mut().mark(index)
+    pub fn mark_checkpoint(&self, index: u64) {
+        if self.has_streams()
+            && let Some(chunk) = self.merger.borrow_mut().mark_checkpoint(index)
         {
-            self.append(piece);
+            self.append(chunk);
         }
     }
 
     /// Forces a full resync of all replicas, after the state was replaced or the stream has a gap.
     pub fn force_full_resync(&self) {
-        if self.is_on() {
+        if self.has_streams() {
             self.merger.borrow_mut().reset();
             let streams = self.streams.borrow();
             streams.iter().for_each(|(_, stream)| stream.reset());
@@ -134,29 +135,32 @@ impl Replicas {
     }
 
     /// Adds a shard's changes. Returns the connections that now have data to send.
-    fn add_part(&self, mut part: Part) -> Vec<ReplicaConnection> {
-        if !self.is_on() {
+    fn add_changes(&self, mut changes: ShardChanges) -> Vec<ReplicaConnection> {
+        if !self.has_streams() {
             return Vec::new();
         }
-        if part.commands.has_overflowed() {
+        if changes.commands.has_overflowed() {
             tracing::warn!("a script wrote more than can be buffered for replicas");
             self.force_full_resync();
-            part.commands.clear();
+            changes.commands.clear();
         }
-        let pieces = self.merger.borrow_mut().add(part);
-        if pieces.is_empty() {
+        let chunks = self.merger.borrow_mut().add(changes);
+        if chunks.is_empty() {
             return Vec::new();
         }
-        pieces.into_iter().for_each(|piece| self.append(piece));
+        chunks.into_iter().for_each(|chunk| self.append(chunk));
         let streams = self.streams.borrow();
-        streams.iter().flat_map(|one| one.1.waiting()).collect()
+        streams
+            .iter()
+            .flat_map(|entry| entry.1.connections_with_unsent_data())
+            .collect()
     }
 
     /// Called about ten times a second: sends pings, disconnects idle or slow replicas, and drops streams whose backlog
     /// TTL has passed. Returns whether any stream remains, and the connections that have data to send.
     fn tick(&self, config: &Config, now_ms: u64) -> (bool, Vec<ReplicaConnection>) {
         let limit = config.output_limits().replica;
-        let backlog = Backlog {
+        let backlog = BacklogLimits {
             bytes: config.backlog_bytes(),
             ttl_ms: config.backlog_ttl_ms(),
         };
@@ -164,17 +168,19 @@ impl Replicas {
         let mut waiting = Vec::new();
         self.streams.borrow_mut().retain(|(_, stream)| {
             if stream.tick(backlog, limit, now_ms) {
-                waiting.extend(stream.waiting());
+                waiting.extend(stream.connections_with_unsent_data());
             }
-            stream.is_on()
+            stream.is_active()
         });
-        (self.is_on(), waiting)
+        (self.has_streams(), waiting)
     }
 
     /// The replicas, for `INFO`. The last write is at log index `written_index`.
     fn views(&self, written_index: u64, now_ms: u64) -> Vec<ReplicaView> {
         let streams = self.streams.borrow();
-        let views = streams.iter().map(|one| one.1.views(written_index, now_ms));
+        let views = streams
+            .iter()
+            .map(|entry| entry.1.views(written_index, now_ms));
         views.flatten().collect()
     }
 }

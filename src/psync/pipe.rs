@@ -24,11 +24,11 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    pieces: VecDeque<Vec<u8>>,
+    chunks: VecDeque<Vec<u8>>,
     bytes: usize,
     has_started: bool,
     has_ended: bool,
-    is_dropped: bool,
+    is_reader_dropped: bool,
 }
 
 impl Shared {
@@ -49,69 +49,69 @@ impl Pipe {
         (Pipe(shared.clone()), PipeWriter(shared))
     }
 
-    /// Appends the next piece to `out`, if there is one. Returns whether the stream has ended.
+    /// Appends the next chunk to `out`, if there is one. Returns whether the stream has ended.
     pub fn take(&self, out: &mut Vec<u8>) -> bool {
         let mut state = self.0.state.lock();
-        if let Some(piece) = state.pieces.pop_front() {
-            state.bytes -= piece.len();
+        if let Some(chunk) = state.chunks.pop_front() {
+            state.bytes -= chunk.len();
             match out.is_empty() {
-                true => *out = piece,
-                false => out.extend_from_slice(&piece),
+                true => *out = chunk,
+                false => out.extend_from_slice(&chunk),
             }
             self.0.changed.notify_one();
         }
-        state.has_ended && state.pieces.is_empty()
+        state.has_ended && state.chunks.is_empty()
     }
 
-    /// Blocks until the next piece arrives. `None` at the end of the stream.
-    fn wait(&self) -> Option<Vec<u8>> {
+    /// Blocks until the next chunk arrives. `None` at the end of the stream.
+    fn next_chunk_blocking(&self) -> Option<Vec<u8>> {
         let mut state = self.0.state.lock();
-        while state.pieces.is_empty() && !state.has_ended {
+        while state.chunks.is_empty() && !state.has_ended {
             state = self.0.wait(state);
         }
-        let piece = state.pieces.pop_front()?;
-        state.bytes -= piece.len();
+        let chunk = state.chunks.pop_front()?;
+        state.bytes -= chunk.len();
         self.0.changed.notify_one();
-        Some(piece)
+        Some(chunk)
     }
 }
 
 /// A blocking reader, for threads.
 pub struct PipeReader {
     pipe: Pipe,
-    piece: Vec<u8>,
-    taken: usize,
+    chunk: Vec<u8>,
+    offset: usize,
 }
 
 impl From<Pipe> for PipeReader {
     fn from(pipe: Pipe) -> PipeReader {
         PipeReader {
             pipe,
-            piece: Vec::new(),
-            taken: 0,
+            chunk: Vec::new(),
+            offset: 0,
         }
     }
 }
 
 impl Read for PipeReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.taken == self.piece.len() {
-            match self.pipe.wait() {
-                Some(piece) => (self.piece, self.taken) = (piece, 0),
+        while self.offset == self.chunk.len() {
+            match self.pipe.next_chunk_blocking() {
+                Some(chunk) => (self.chunk, self.offset) = (chunk, 0),
                 None => return Ok(0),
             }
         }
-        let rest = &self.piece[self.taken..];
+        let rest = &self.chunk[self.offset..];
         let count = rest.len().min(buffer.len());
         buffer[..count].copy_from_slice(&rest[..count]);
-        self.taken += count;
+        self.offset += count;
         Ok(count)
     }
 }
 
 impl Drop for Pipe {
     fn drop(&mut self) {
-        self.0.state.lock().is_dropped = true;
+        self.0.state.lock().is_reader_dropped = true;
         self.0.changed.notify_one();
     }
 }
@@ -120,24 +120,24 @@ impl PipeWriter {
     /// Writes bytes, blocking while the pipe is full. Returns false if the reader was dropped.
     pub fn put(&self, bytes: Vec<u8>) -> bool {
         let mut state = self.0.state.lock();
-        while state.bytes > RDB_BUFFER_BYTES_MAX && !state.is_dropped {
+        while state.bytes > RDB_BUFFER_BYTES_MAX && !state.is_reader_dropped {
             state = self.0.wait(state);
         }
         state.has_started = true;
         state.bytes += bytes.len();
-        state.pieces.push_back(bytes);
+        state.chunks.push_back(bytes);
         self.0.changed.notify_one();
-        !state.is_dropped
+        !state.is_reader_dropped
     }
 
     /// Sends a newline, which a replica skips before its snapshot. Never blocks. Returns false, and sends nothing, once
     /// [`PipeWriter::put`] was called or the reader was dropped.
     pub fn keep_alive(&self) -> bool {
         let mut state = self.0.state.lock();
-        let is_preparing = !state.has_started && !state.is_dropped;
-        if is_preparing && state.pieces.is_empty() {
+        let is_preparing = !state.has_started && !state.is_reader_dropped;
+        if is_preparing && state.chunks.is_empty() {
             state.bytes += 1;
-            state.pieces.push_back(b"\n".to_vec());
+            state.chunks.push_back(b"\n".to_vec());
         }
         is_preparing
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::base::config::Config;
 use crate::catalog::Catalog;
-use crate::data::rdb::Receiver;
+use crate::data::rdb::TargetServer;
 use crate::net::resp::Error;
 use crate::rt::{self, mesh::Outbox};
 use crate::shard::Shard;
@@ -14,23 +14,23 @@ use crate::storage::checkpoint::Store;
 
 use super::commands::{SyncKind, SyncRequest};
 use super::full_sync::{Destination, Snapshot, check_complete};
-use super::merge::Part;
+use super::merge::ShardChanges;
 use super::pipe::{Pipe, PipeWriter};
 use super::stream::{Replica, ReplicaView};
 use super::{HasReplicas, ReplicaConnection, Replicas};
 
 /// How often a newline is sent while a snapshot is prepared.
-const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(1);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Replication traffic between two cores.
 pub enum Message {
     /// To the Raft core: the propagated commands of the sender's shard.
-    Part(Box<Part>),
+    Changes(Box<ShardChanges>),
     /// The stream has more data for this connection on the receiving core.
     HasMore(u64),
 }
 
-/// Where snapshots come from: the Raft core.
+/// The provider of the checkpoints that snapshots are made from. The Raft core implements it.
 pub trait Checkpoints {
     fn is_witness(&self) -> bool;
 
@@ -42,14 +42,14 @@ pub trait Checkpoints {
 
 /// What a connection is sent after `SYNC` or `PSYNC`: a snapshot, then the command stream. Either may be missing.
 #[derive(Debug)]
-pub struct Started {
+pub struct SyncOutput {
     pub snapshot: Option<Pipe>,
     pub replica: Option<Replica>,
 }
 
-impl Started {
+impl SyncOutput {
     /// The `+CONTINUE` line of a partial resync. Empty otherwise, since a snapshot has its own header.
-    pub fn head(&self) -> String {
+    pub fn header(&self) -> String {
         match (&self.snapshot, &self.replica) {
             (None, Some(replica)) => format!("+CONTINUE {}\r\n", replica.stream_id()),
             _ => String::new(),
@@ -62,8 +62,8 @@ pub struct Primary {
     has_replicas: HasReplicas,
     raft_core: usize,
     /// The log index up to which the Raft core has this shard's changes.
-    sent_upto: Option<u64>,
-    /// On the Raft core.
+    sent_index: Option<u64>,
+    /// The replication streams. Only the Raft core has them.
     replicas: Option<Rc<Replicas>>,
 }
 
@@ -76,7 +76,7 @@ impl Primary {
         Primary {
             has_replicas,
             raft_core,
-            sent_upto: None,
+            sent_index: None,
             replicas,
         }
     }
@@ -87,38 +87,38 @@ impl Primary {
         self.has_replicas.get()
     }
 
-    /// Sends the shard's changes to the Raft core. Once per iteration.
+    /// Sends the shard's changes to the Raft core. Called once per iteration.
     #[inline]
-    pub fn collect(&mut self, shard: &mut Shard, out: &mut impl Outbox<Message>) {
+    pub fn send_changes(&mut self, shard: &mut Shard, out: &mut impl Outbox<Message>) {
         if !self.is_active() {
-            if self.sent_upto.take().is_some() {
+            if self.sent_index.take().is_some() {
                 drop(shard.take_propagated());
             }
             return;
         }
-        let (upto, commands) = (shard.applied(), shard.take_propagated());
-        if commands.is_empty() && self.sent_upto == Some(upto) {
+        let (applied_index, commands) = (shard.applied_index(), shard.take_propagated());
+        if commands.is_empty() && self.sent_index == Some(applied_index) {
             return;
         }
-        self.sent_upto = Some(upto);
-        let part = Part {
+        self.sent_index = Some(applied_index);
+        let changes = ShardChanges {
             shard: shard.id(),
-            upto,
+            applied_index,
             commands,
         };
-        out.send(self.raft_core, Message::Part(part.into()));
+        out.send(self.raft_core, Message::Changes(changes.into()));
     }
 
     /// Handles a message of another core. Returns the connection that has more to send, if any.
     pub fn receive(&self, message: Message, out: &mut impl Outbox<Message>) -> Option<u64> {
         match message {
             Message::HasMore(client) => return Some(client),
-            Message::Part(part) => wake(self.replicas.as_ref()?.add_part(*part), out),
+            Message::Changes(changes) => wake(self.replicas.as_ref()?.add_changes(*changes), out),
         }
         None
     }
 
-    /// Pings replicas and disconnects slow ones. About ten times a second.
+    /// Pings replicas and disconnects slow ones. Called about ten times a second.
     pub fn tick(&self, config: &Config, now_ms: u64, out: &mut impl Outbox<Message>) {
         if let Some(replicas) = &self.replicas {
             let (has_replicas, waiting) = replicas.tick(config, now_ms);
@@ -133,24 +133,24 @@ impl Primary {
         replicas.map_or(Vec::new(), |replicas| replicas.views(written_index, now_ms))
     }
 
-    /// Raft core: starts a full or partial sync.
+    /// Starts a full or partial sync. Runs on the Raft core.
     ///
     /// # Errors
     /// This node is a witness, or its data is incomplete.
-    pub fn start(
+    pub fn start_sync(
         &self,
-        SyncRequest { mark, kind }: SyncRequest,
+        SyncRequest { eof_mark, kind }: SyncRequest,
         source: &impl Checkpoints,
         catalog: &Catalog,
         now_ms: u64,
-    ) -> Result<Started, Error> {
+    ) -> Result<SyncOutput, Error> {
         let (snapshot, replica, code) = match kind {
             SyncKind::Snapshot(receiver) => {
                 check_source(source, catalog)
                     .map_err(|error| Error::new(format!("ERR {error}")))?;
-                let destination = Destination::Client { mark };
+                let destination = Destination::Client { mark: eof_mark };
                 (
-                    Some(Snapshot::of(destination, receiver, catalog)),
+                    Some(Snapshot::new(destination, receiver, catalog)),
                     None,
                     "ERR",
                 )
@@ -166,16 +166,16 @@ impl Primary {
                 self.has_replicas.set(true);
                 let destination = Destination::Replica {
                     replica: replica.clone(),
-                    mark,
+                    mark: eof_mark,
                     knows_offsets,
                 };
-                let snapshot = (!is_partial).then(|| Snapshot::of(destination, receiver, catalog));
+                let snapshot = (!is_partial).then(|| Snapshot::new(destination, receiver, catalog));
                 // A replica retries after `LOADING`.
                 (snapshot, Some(replica), "LOADING")
             }
         };
         let snapshot = snapshot.map(|snapshot| send_snapshot(snapshot, source, code));
-        Ok(Started { snapshot, replica })
+        Ok(SyncOutput { snapshot, replica })
     }
 }
 
@@ -188,7 +188,7 @@ pub fn back_up(
     if let Err(error) = check_source(source, catalog) {
         return on_ready(Err(error));
     }
-    let snapshot = Snapshot::of(Destination::Backup, Receiver::Lossless, catalog);
+    let snapshot = Snapshot::new(Destination::Backup, TargetServer::Lossless, catalog);
     let store = source.store();
     source.save(move |saved| {
         let (pipe, writer) = Pipe::new();
@@ -224,7 +224,7 @@ fn keep_alive(writer: &Arc<PipeWriter>) {
     let writer = Arc::downgrade(writer);
     rt::spawn(async move {
         loop {
-            rt::sleep(KEEP_ALIVE_EVERY).await;
+            rt::sleep(KEEP_ALIVE_INTERVAL).await;
             if !writer.upgrade().is_some_and(|writer| writer.keep_alive()) {
                 return;
             }

@@ -13,27 +13,27 @@ use crate::base::limits::{
     BACKLOG_BLOCK_BYTES, BACKLOG_SEND_BYTES, REPLICA_PING_MS, REPLICA_TIMEOUT_MS,
 };
 use crate::base::sync::{Mutex, unpoisoned};
-use crate::data::rdb::{Loss, Receiver};
+use crate::data::rdb::{Loss, TargetServer};
 use crate::rt;
 
 use super::ReplicaConnection;
-use super::losses::Losses;
-use super::merge::{Piece, put};
+use super::losses::LossCounter;
+use super::merge::{StreamChunk, put_command};
 
 /// Blocks of at least this size are freed on another thread.
-const LARGE_BYTES: usize = 1 << 20;
+const BACKGROUND_FREE_BYTES_MIN: usize = 1 << 20;
 
 /// The number of checkpoint offsets retained. A checkpoint is sent soon or not at all, so a few suffice.
-const MARKS: usize = 16;
+const CHECKPOINT_OFFSETS_MAX: usize = 16;
 
 /// How long a full sync waits for all shards to report the changes before its checkpoint.
-const MARK_TIMEOUT: Duration = Duration::from_secs(30);
+const CHECKPOINT_OFFSET_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Limits of the backlog that is retained for partial resyncs.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Backlog {
+pub struct BacklogLimits {
     pub bytes: u64,
-    /// How long it is retained without any replica. `None` means forever.
+    /// How long the backlog is retained without any replica. `None` means forever.
     pub ttl_ms: Option<u64>,
 }
 
@@ -47,7 +47,7 @@ pub struct StreamRequest {
     pub port: u16,
     /// The replica sent `PSYNC`, so it tracks offsets.
     pub knows_offsets: bool,
-    pub receiver: Receiver,
+    pub receiver: TargetServer,
     pub connection: ReplicaConnection,
 }
 
@@ -58,20 +58,21 @@ pub struct ReplicaView {
     pub port: u16,
     pub state: &'static str,
     /// The log index that the replica has acknowledged. `None` if it is fully caught up.
-    pub index: Option<u64>,
+    pub acked_index: Option<u64>,
     /// Time since the replica was last active.
     pub idle_ms: u64,
-    /// Values not sent in full, plus eventual databases. An upper bound after a partial resync.
-    pub omitted: u64,
+    /// The number of values that were not sent in full, plus the number of eventual databases, which are never sent.
+    /// After a partial resync this is an upper bound.
+    pub omitted_count: u64,
 }
 
 #[derive(Default)]
-pub(super) struct Stream(Arc<Shared>);
+pub(super) struct ReplicationStream(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
     state: Mutex<State>,
-    marked: Condvar,
+    checkpoint_marked: Condvar,
 }
 
 #[derive(Default)]
@@ -80,26 +81,26 @@ struct State {
     id: String,
     blocks: VecDeque<Block>,
     /// The stream's end offset, and the end offset of the last command that is not a ping.
-    end: u64,
-    commands_end: u64,
+    end_offset: u64,
+    commands_end_offset: u64,
     /// The stream is complete up to this log index.
     index: u64,
     /// Checkpoints' log indexes, each with the offset at which the stream continues after it.
-    marks: VecDeque<(u64, u64)>,
+    checkpoint_offsets: VecDeque<(u64, u64)>,
     replicas: Vec<ReplicaState>,
-    next_number: u64,
-    backlog: Backlog,
+    next_replica_id: u64,
+    backlog: BacklogLimits,
     limit: OutputLimit,
-    pinged_ms: u64,
+    last_ping_ms: u64,
     /// When the stream last had a replica.
     last_attached_ms: u64,
-    /// Data omitted from the commands, and the most omissions in any snapshot.
-    losses: Losses,
+    /// Counts the data omitted from the commands because the replicas cannot store it.
+    losses: LossCounter,
     snapshot_omitted_max: u64,
 }
 
 struct Block {
-    start: u64,
+    start_offset: u64,
     bytes: Vec<u8>,
     /// At the block's end, the stream is complete up to this log index.
     index: u64,
@@ -117,56 +118,58 @@ enum Stage {
 }
 
 struct ReplicaState {
-    number: u64,
+    id: u64,
     request: StreamRequest,
     stage: Stage,
     /// The offset sent so far; later bytes are retained. Until the checkpoint is ready, the stream's end at attach
     /// time.
-    sent: u64,
+    sent_offset: u64,
     /// Whether the starting offset is known, from a checkpoint or a partial resync.
-    has_started: bool,
-    acknowledged: u64,
+    has_start_offset: bool,
+    acked_offset: u64,
     last_active_ms: u64,
-    over_soft_since_ms: Option<u64>,
-    omitted: u64,
+    over_soft_limit_since_ms: Option<u64>,
+    omitted_count: u64,
 }
 
 impl Block {
-    fn end(&self) -> u64 {
-        self.start + self.bytes.len() as u64
+    fn end_offset(&self) -> u64 {
+        self.start_offset + self.bytes.len() as u64
     }
 }
 
 impl State {
-    fn start(&self) -> u64 {
-        self.blocks.front().map_or(self.end, |block| block.start)
+    fn start_offset(&self) -> u64 {
+        self.blocks
+            .front()
+            .map_or(self.end_offset, |block| block.start_offset)
     }
 
-    fn find(&mut self, number: u64) -> Option<&mut ReplicaState> {
+    fn connected_replica(&mut self, replica_id: u64) -> Option<&mut ReplicaState> {
         let mut replicas = self.replicas.iter_mut();
-        replicas.find(|one| one.number == number && one.stage != Stage::Disconnected)
+        replicas.find(|replica| replica.id == replica_id && replica.stage != Stage::Disconnected)
     }
 
     fn append(&mut self, bytes: Vec<u8>, index: u64) {
-        let start = self.end;
-        self.end += bytes.len() as u64;
+        let start_offset = self.end_offset;
+        self.end_offset += bytes.len() as u64;
         match self.blocks.back_mut() {
             Some(last) if last.bytes.len().max(bytes.len()) < BACKLOG_BLOCK_BYTES => {
                 last.bytes.extend_from_slice(&bytes);
                 last.index = index;
             }
-            // Large pieces become their own block, without a copy.
+            // A large chunk becomes its own block, without a copy.
             _ => self.blocks.push_back(Block {
-                start,
+                start_offset,
                 bytes,
                 index,
             }),
         }
-        let (end, limit) = (self.end, self.limit);
-        for one in &mut self.replicas {
-            let lag_bytes = end - one.needed_from(&self.marks, end);
-            if one.stage != Stage::Disconnected && limit.is_exceeded(lag_bytes as usize) {
-                one.disconnect("client-output-buffer-limit exceeded (hard limit)");
+        let (end, limit) = (self.end_offset, self.limit);
+        for replica in &mut self.replicas {
+            let lag_bytes = end - replica.first_needed_offset(&self.checkpoint_offsets, end);
+            if replica.stage != Stage::Disconnected && limit.is_exceeded(lag_bytes as usize) {
+                replica.disconnect("client-output-buffer-limit exceeded (hard limit)");
             }
         }
         self.trim();
@@ -177,15 +180,16 @@ impl State {
         let connected = self
             .replicas
             .iter()
-            .filter(|one| one.stage != Stage::Disconnected);
-        let backlog = self.end.saturating_sub(self.backlog.bytes);
-        let needed = connected.map(|one| one.needed_from(&self.marks, self.end));
-        let retain_from = needed.chain([backlog]).min().unwrap_or(self.end);
+            .filter(|replica| replica.stage != Stage::Disconnected);
+        let backlog = self.end_offset.saturating_sub(self.backlog.bytes);
+        let needed = connected
+            .map(|replica| replica.first_needed_offset(&self.checkpoint_offsets, self.end_offset));
+        let retain_from = needed.chain([backlog]).min().unwrap_or(self.end_offset);
         let obsolete = self
             .blocks
-            .partition_point(|block| block.end() <= retain_from);
+            .partition_point(|block| block.end_offset() <= retain_from);
         let obsolete = self.blocks.drain(..obsolete);
-        let large = obsolete.filter(|block| block.bytes.len() >= LARGE_BYTES);
+        let large = obsolete.filter(|block| block.bytes.len() >= BACKGROUND_FREE_BYTES_MIN);
         let large: Vec<Block> = large.collect();
         if !large.is_empty() {
             rt::discard(large);
@@ -195,10 +199,12 @@ impl State {
     /// A lower bound of the log index that is complete at `offset`. `None` if `offset` covers everything up to the last
     /// write, at `written_index`.
     fn index_at(&self, offset: u64, written_index: u64) -> Option<u64> {
-        if offset >= self.commands_end {
+        if offset >= self.commands_end_offset {
             return (self.index < written_index).then_some(self.index);
         }
-        let next_block = self.blocks.partition_point(|block| block.end() <= offset);
+        let next_block = self
+            .blocks
+            .partition_point(|block| block.end_offset() <= offset);
         let last = next_block.checked_sub(1).and_then(|at| self.blocks.get(at));
         Some(last.map_or(0, |block| block.index))
     }
@@ -207,11 +213,13 @@ impl State {
 impl ReplicaState {
     /// The first offset that this replica still needs. A waiting replica uses the first checkpoint that starts after it
     /// attached.
-    fn needed_from(&self, marks: &VecDeque<(u64, u64)>, end: u64) -> u64 {
-        if self.has_started {
-            return self.sent;
+    fn first_needed_offset(&self, checkpoint_offsets: &VecDeque<(u64, u64)>, end: u64) -> u64 {
+        if self.has_start_offset {
+            return self.sent_offset;
         }
-        let mark = marks.iter().find(|(_, offset)| *offset >= self.sent);
+        let mark = checkpoint_offsets
+            .iter()
+            .find(|(_, offset)| *offset >= self.sent_offset);
         mark.map_or(end, |(_, offset)| *offset)
     }
 
@@ -224,24 +232,24 @@ impl ReplicaState {
     /// Enforces the soft output limit and the replication timeout.
     fn check_timeouts(&mut self, lag_bytes: u64, limit: OutputLimit, now_ms: u64) {
         if limit.soft_bytes == 0 || lag_bytes <= limit.soft_bytes {
-            self.over_soft_since_ms = None;
+            self.over_soft_limit_since_ms = None;
         } else {
-            let since_ms = *self.over_soft_since_ms.get_or_insert(now_ms);
+            let since_ms = *self.over_soft_limit_since_ms.get_or_insert(now_ms);
             if now_ms.saturating_sub(since_ms) > limit.soft_seconds * 1000 {
                 return self.disconnect("client-output-buffer-limit exceeded (soft limit)");
             }
         }
         let idle_ms = now_ms.saturating_sub(self.last_active_ms);
         // Reading the snapshot counts as activity, and a replica sends keepalives while loading it.
-        if self.has_started && idle_ms > REPLICA_TIMEOUT_MS {
+        if self.has_start_offset && idle_ms > REPLICA_TIMEOUT_MS {
             self.disconnect("replication timeout");
         }
     }
 }
 
-impl Stream {
+impl ReplicationStream {
     /// Whether the stream has a replica, or had one within the backlog TTL.
-    pub fn is_on(&self) -> bool {
+    pub fn is_active(&self) -> bool {
         !self.0.state.lock().id.is_empty()
     }
 
@@ -251,14 +259,14 @@ impl Stream {
         let state = &mut *state;
         state.id = format!("{:040x}", rand::random::<u128>());
         state.blocks.clear();
-        state.marks.clear();
+        state.checkpoint_offsets.clear();
         state.last_attached_ms = clock::now_ms();
-        for one in &mut state.replicas {
-            one.disconnect(
+        for replica in &mut state.replicas {
+            replica.disconnect(
                 "a snapshot, a split or a large script has left a gap; full resync required",
             );
         }
-        self.0.marked.notify_all();
+        self.0.checkpoint_marked.notify_all();
     }
 
     /// See [`Replicas::attach`](super::Replicas::attach).
@@ -267,68 +275,73 @@ impl Stream {
         let wanted = request.resume_from.as_ref();
         let wanted = wanted.filter(|(id, _)| *id == state.id);
         let wanted = wanted.and_then(|(_, next)| next.checked_sub(1));
-        let retained = state.start()..=state.end;
+        let retained = state.start_offset()..=state.end_offset;
         let resume_offset = wanted.filter(|offset| retained.contains(offset));
-        let number = state.next_number;
-        state.next_number += 1;
-        let sent = resume_offset.unwrap_or(state.end);
-        let omitted =
+        let replica_id = state.next_replica_id;
+        state.next_replica_id += 1;
+        let sent_offset = resume_offset.unwrap_or(state.end_offset);
+        let omitted_count =
             resume_offset.map_or(0, |_| state.snapshot_omitted_max + state.losses.count());
         state.replicas.push(ReplicaState {
-            number,
+            id: replica_id,
             request,
             stage: match resume_offset {
                 Some(_) => Stage::Online,
                 None => Stage::AwaitingSnapshot,
             },
-            sent,
-            has_started: resume_offset.is_some(),
-            acknowledged: sent,
+            sent_offset,
+            has_start_offset: resume_offset.is_some(),
+            acked_offset: sent_offset,
             last_active_ms: now_ms,
-            over_soft_since_ms: None,
-            omitted,
+            over_soft_limit_since_ms: None,
+            omitted_count,
         });
         let handle = Handle {
             shared: self.0.clone(),
-            number,
+            number: replica_id,
         };
         (Replica(handle.into()), resume_offset.is_some())
     }
 
-    pub fn append(&self, piece: Piece) {
+    pub fn append(&self, chunk: StreamChunk) {
         let mut state = self.0.state.lock();
-        state.index = piece.index;
-        if !piece.bytes.is_empty() {
-            state.append(piece.bytes, piece.index);
-            state.commands_end = state.end;
+        state.index = chunk.index;
+        if !chunk.bytes.is_empty() {
+            state.append(chunk.bytes, chunk.index);
+            state.commands_end_offset = state.end_offset;
         }
-        if piece.is_mark {
-            let end = state.end;
-            state.marks.push_back((piece.index, end));
-            if state.marks.len() > MARKS {
-                state.marks.pop_front();
+        if chunk.ends_at_checkpoint {
+            let end = state.end_offset;
+            state.checkpoint_offsets.push_back((chunk.index, end));
+            if state.checkpoint_offsets.len() > CHECKPOINT_OFFSETS_MAX {
+                state.checkpoint_offsets.pop_front();
             }
-            self.0.marked.notify_all();
+            self.0.checkpoint_marked.notify_all();
         }
     }
 
-    /// Records that the next piece omits data of a key.
+    /// Records that the next chunk omits data of a key.
     pub fn record_loss(&self, loss: Loss, key: &[u8]) {
         let mut state = self.0.state.lock();
         state.losses.add("a replica", loss, key);
-        state.replicas.iter_mut().for_each(|one| one.omitted += 1);
+        state
+            .replicas
+            .iter_mut()
+            .for_each(|replica| replica.omitted_count += 1);
     }
 
     /// The connections that have something to send.
-    pub fn waiting(&self) -> Vec<ReplicaConnection> {
+    pub fn connections_with_unsent_data(&self) -> Vec<ReplicaConnection> {
         let state = self.0.state.lock();
         let waiting = state.replicas.iter();
-        let waiting = waiting.filter(|one| one.stage == Stage::Online && one.sent < state.end);
-        waiting.map(|one| one.request.connection).collect()
+        let waiting = waiting.filter(|replica| {
+            replica.stage == Stage::Online && replica.sent_offset < state.end_offset
+        });
+        waiting.map(|replica| replica.request.connection).collect()
     }
 
     /// See [`Replicas::tick`](super::Replicas::tick). Returns whether a ping was appended.
-    pub fn tick(&self, backlog: Backlog, mut limit: OutputLimit, now_ms: u64) -> bool {
+    pub fn tick(&self, backlog: BacklogLimits, mut limit: OutputLimit, now_ms: u64) -> bool {
         let mut state = self.0.state.lock();
         let state = &mut *state;
         if limit.hard_bytes > 0 {
@@ -339,10 +352,11 @@ impl Stream {
         if state.id.is_empty() {
             return false;
         }
-        for one in &mut state.replicas {
-            if one.stage != Stage::Disconnected {
-                let lag_bytes = state.end - one.needed_from(&state.marks, state.end);
-                one.check_timeouts(lag_bytes, limit, now_ms);
+        for replica in &mut state.replicas {
+            if replica.stage != Stage::Disconnected {
+                let lag_bytes = state.end_offset
+                    - replica.first_needed_offset(&state.checkpoint_offsets, state.end_offset);
+                replica.check_timeouts(lag_bytes, limit, now_ms);
             }
         }
         if !state.replicas.is_empty() {
@@ -355,11 +369,11 @@ impl Stream {
             return false;
         }
         let pings =
-            now_ms.abs_diff(state.pinged_ms) > REPLICA_PING_MS && !state.replicas.is_empty();
+            now_ms.abs_diff(state.last_ping_ms) > REPLICA_PING_MS && !state.replicas.is_empty();
         if pings {
-            state.pinged_ms = now_ms;
+            state.last_ping_ms = now_ms;
             let mut ping = Vec::new();
-            put(&[b"PING"], &mut ping);
+            put_command(&[b"PING"], &mut ping);
             state.append(ping, state.index);
         }
         state.trim();
@@ -372,21 +386,21 @@ impl Stream {
         let connected = state
             .replicas
             .iter()
-            .filter(|one| one.stage != Stage::Disconnected);
-        let views = connected.map(|one| ReplicaView {
-            address: one.request.address.clone(),
-            port: one.request.port,
-            state: match one.stage {
+            .filter(|replica| replica.stage != Stage::Disconnected);
+        let views = connected.map(|replica| ReplicaView {
+            address: replica.request.address.clone(),
+            port: replica.request.port,
+            state: match replica.stage {
                 Stage::AwaitingSnapshot => "wait_bgsave",
                 Stage::Loading => "send_bulk",
                 _ => "online",
             },
-            index: match one.stage {
-                Stage::Online => state.index_at(one.acknowledged, written_index),
+            acked_index: match replica.stage {
+                Stage::Online => state.index_at(replica.acked_offset, written_index),
                 _ => Some(0),
             },
-            idle_ms: now_ms.saturating_sub(one.last_active_ms),
-            omitted: one.omitted,
+            idle_ms: now_ms.saturating_sub(replica.last_active_ms),
+            omitted_count: replica.omitted_count,
         });
         views.collect()
     }
@@ -418,64 +432,74 @@ impl Replica {
     pub fn start_at(&self, index: u64) -> Option<(String, u64)> {
         let shared = &self.0.shared;
         let is_missing = |state: &mut State| {
-            let is_attached = state.find(self.0.number).is_some();
-            is_attached && !state.marks.iter().any(|mark| mark.0 == index)
+            let is_attached = state.connected_replica(self.0.number).is_some();
+            is_attached && !state.checkpoint_offsets.iter().any(|mark| mark.0 == index)
         };
-        let waited =
-            shared
-                .marked
-                .wait_timeout_while(shared.state.lock(), MARK_TIMEOUT, is_missing);
+        let waited = shared.checkpoint_marked.wait_timeout_while(
+            shared.state.lock(),
+            CHECKPOINT_OFFSET_TIMEOUT,
+            is_missing,
+        );
         let mut state = unpoisoned(waited).0;
-        let offset = state.marks.iter().find(|mark| mark.0 == index)?.1;
-        if offset < state.start() {
+        let offset = state
+            .checkpoint_offsets
+            .iter()
+            .find(|mark| mark.0 == index)?
+            .1;
+        if offset < state.start_offset() {
             return None;
         }
         let id = state.id.clone();
-        let replica = state.find(self.0.number)?;
-        (replica.sent, replica.acknowledged) = (offset, offset);
-        (replica.has_started, replica.last_active_ms) = (true, clock::now_ms());
+        let replica = state.connected_replica(self.0.number)?;
+        (replica.sent_offset, replica.acked_offset) = (offset, offset);
+        (replica.has_start_offset, replica.last_active_ms) = (true, clock::now_ms());
         Some((id, offset))
     }
 
     /// Records that the whole snapshot was written, with this many omissions.
-    pub fn snapshot_sent(&self, omitted: u64) {
+    pub fn mark_snapshot_sent(&self, omitted: u64) {
         let mut state = self.0.shared.state.lock();
         state.snapshot_omitted_max = state.snapshot_omitted_max.max(omitted);
-        if let Some(replica) = state.find(self.0.number) {
+        if let Some(replica) = state.connected_replica(self.0.number) {
             replica.stage = Stage::Loading;
-            replica.omitted += omitted;
+            replica.omitted_count += omitted;
         }
     }
 
     /// Whether the replica is past its snapshot transfer.
-    pub fn has_checkpoint(&self) -> bool {
+    pub fn is_snapshot_sent(&self) -> bool {
         let mut state = self.0.shared.state.lock();
-        let replica = state.find(self.0.number);
+        let replica = state.connected_replica(self.0.number);
         replica.is_some_and(|one| one.stage != Stage::AwaitingSnapshot)
     }
 
     pub fn is_disconnected(&self) -> bool {
-        self.0.shared.state.lock().find(self.0.number).is_none()
+        self.0
+            .shared
+            .state
+            .lock()
+            .connected_replica(self.0.number)
+            .is_none()
     }
 
     /// Appends a bounded amount of unsent stream data to `out`.
-    pub fn take(&self, out: &mut Vec<u8>) {
+    pub fn take_unsent(&self, out: &mut Vec<u8>) {
         let mut state = self.0.shared.state.lock();
         let state = &mut *state;
         let replicas = state.replicas.iter_mut();
         let mut replicas = replicas.filter(|one| one.stage == Stage::Online);
-        let Some(replica) = replicas.find(|one| one.number == self.0.number) else {
+        let Some(replica) = replicas.find(|one| one.id == self.0.number) else {
             return;
         };
         let first = state
             .blocks
-            .partition_point(|block| block.end() <= replica.sent);
+            .partition_point(|block| block.end_offset() <= replica.sent_offset);
         for block in state.blocks.range(first..) {
             let remaining = BACKLOG_SEND_BYTES.saturating_sub(out.len());
-            let rest = &block.bytes[(replica.sent - block.start) as usize..];
+            let rest = &block.bytes[(replica.sent_offset - block.start_offset) as usize..];
             let taken = &rest[..rest.len().min(remaining)];
             out.extend_from_slice(taken);
-            replica.sent += taken.len() as u64;
+            replica.sent_offset += taken.len() as u64;
             if taken.len() < rest.len() {
                 return;
             }
@@ -484,15 +508,15 @@ impl Replica {
 
     /// Records activity: the replica has read data, or sent a keepalive while loading.
     pub fn mark_active(&self, now_ms: u64) {
-        if let Some(replica) = self.0.shared.state.lock().find(self.0.number) {
+        if let Some(replica) = self.0.shared.state.lock().connected_replica(self.0.number) {
             replica.last_active_ms = now_ms;
         }
     }
 
     /// Handles `REPLCONF ACK`. The first one also signals that the snapshot is loaded.
     pub fn acknowledge(&self, offset: u64, now_ms: u64) {
-        if let Some(replica) = self.0.shared.state.lock().find(self.0.number) {
-            replica.acknowledged = offset.min(replica.sent);
+        if let Some(replica) = self.0.shared.state.lock().connected_replica(self.0.number) {
+            replica.acked_offset = offset.min(replica.sent_offset);
             replica.last_active_ms = now_ms;
             if replica.stage == Stage::Loading {
                 replica.stage = Stage::Online;
@@ -504,7 +528,7 @@ impl Replica {
 impl Drop for Handle {
     fn drop(&mut self) {
         let mut state = self.shared.state.lock();
-        state.replicas.retain(|one| one.number != self.number);
+        state.replicas.retain(|replica| replica.id != self.number);
     }
 }
 

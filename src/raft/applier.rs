@@ -24,24 +24,25 @@ pub struct CheckpointMeta {
 
 /// Applies a group's committed entries. Runs on the group's executor; nothing here is `Send`.
 ///
-/// Every committed index is seen exactly once and in order, by [`apply`](Applier::apply), [`part`](Applier::part)
-/// or [`skip`](Applier::skip), starting after the checkpoint that the group was started from.
+/// Every committed index is seen exactly once and in order, by [`apply`](Applier::apply),
+/// [`on_fragment`](Applier::on_fragment) or [`skip`](Applier::skip), starting after the checkpoint that the group was
+/// started from.
 pub trait Applier {
     /// Applies the committed normal entry at `position`. `tag` is set if this member proposed the entry since it
     /// started. Nothing may be awaited here. A panic stops the group as a storage failure does, and does not reach the
     /// executor.
     fn apply(&self, position: Position, tag: Option<u64>, payload: Bytes);
 
-    /// Reports a non-final part of a large payload at `position`. The payload is applied with its last part; until
-    /// then, checkpoints end before the first part.
-    fn part(&self, _position: Position) {}
+    /// Reports a non-final fragment of a large payload at `position`. The payload is applied with its last fragment;
+    /// until then, checkpoints end before the first fragment.
+    fn on_fragment(&self, _position: Position) {}
 
     /// Reports a blank or membership entry at `position`. The newest `membership`, which is opaque, must be stored with
     /// the next checkpoint.
     fn skip(&self, position: Position, membership: Option<Bytes>);
 
     /// As [`skip`](Applier::skip), for a change of membership that is a step of a split.
-    fn split(&self, position: Position, membership: Bytes, _split: Split) {
+    fn on_split(&self, position: Position, membership: Bytes, _split: Split) {
         self.skip(position, Some(membership));
     }
 
@@ -104,7 +105,7 @@ pub trait Applier {
     /// ([`Unavailable::NoLeader`]), or its outcome is not known ([`Unavailable::Uncertain`]).
     /// Called once at most for a tag, and never for one that [`apply`](Applier::apply) has seen.
     /// It must not panic.
-    fn failed(&self, tag: u64, reason: Unavailable);
+    fn on_proposal_failed(&self, tag: u64, reason: Unavailable);
 }
 
 /// Persists a node's vote: the term, the candidate, and whether that candidate was elected.

@@ -17,15 +17,15 @@ use std::io;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::lineage::{Destination, EPOCH_MAX};
+use super::lineage::{EPOCH_MAX, SplitTarget};
 use super::types::{LeaderId, Membership, Node, StoredMembership, Vote};
 use crate::storage::log::Position;
 
 const VERSION: u8 = 2;
 
-/// The kinds of a node that leaves in a split.
-const LEAVES: u8 = 2;
-const LEAVES_IN_EPOCH: u8 = 3;
+/// Values of the `kind` byte for a node that leaves in a split.
+const KIND_LEAVING: u8 = 2;
+const KIND_LEAVING_IN_EPOCH: u8 = 3;
 
 pub(super) fn encode_vote(vote: &Vote) -> Bytes {
     let mut out = BytesMut::with_capacity(18);
@@ -39,13 +39,13 @@ pub(super) fn encode_vote(vote: &Vote) -> Bytes {
 /// # Errors
 /// `InvalidData` if the bytes are not a vote.
 pub(super) fn decode_vote(bytes: &[u8]) -> io::Result<Vote> {
-    let mut fields = Fields::versioned(bytes, "vote")?;
+    let mut fields = FieldReader::versioned(bytes, "vote")?;
     let leader_id = LeaderId {
         term: fields.u64()?,
         node_id: fields.u64()?,
     };
     let committed = fields.u8()? != 0;
-    fields.end()?;
+    fields.expect_end()?;
     Ok(Vote {
         leader_id,
         committed,
@@ -71,10 +71,10 @@ fn put_membership(out: &mut BytesMut, membership: &Membership) {
         out.put_u64_le(*id);
         put_text(out, &node.addr);
         put_text(out, &node.zone);
-        match node.leaves_for {
+        match node.split_target {
             None => out.put_u8(node.is_witness.into()),
-            Some(Destination { group, epoch }) => {
-                out.put_u8(epoch.map_or(LEAVES, |_| LEAVES_IN_EPOCH));
+            Some(SplitTarget { group, epoch }) => {
+                out.put_u8(epoch.map_or(KIND_LEAVING, |_| KIND_LEAVING_IN_EPOCH));
                 out.put_u16_le(group);
                 epoch.into_iter().for_each(|epoch| out.put_u32_le(epoch));
             }
@@ -92,7 +92,7 @@ fn put_text(out: &mut BytesMut, text: &str) {
 /// # Errors
 /// `InvalidData` if the bytes are not a membership, or a voter is missing from its nodes.
 pub(super) fn decode_membership(bytes: &[u8]) -> io::Result<Membership> {
-    let mut fields = Fields::versioned(bytes, "membership")?;
+    let mut fields = FieldReader::versioned(bytes, "membership")?;
     let mut configs = Vec::new();
     for _ in 0..fields.u16()? {
         let mut config = BTreeSet::new();
@@ -105,33 +105,33 @@ pub(super) fn decode_membership(bytes: &[u8]) -> io::Result<Membership> {
     for _ in 0..fields.u16()? {
         let id = fields.u64()?;
         let (addr, zone) = (fields.text()?, fields.text()?);
-        let (is_witness, leaves_for) = match fields.u8()? {
+        let (is_witness, split_target) = match fields.u8()? {
             kind @ (0 | 1) => (kind == 1, None),
-            kind @ (LEAVES | LEAVES_IN_EPOCH) => {
+            kind @ (KIND_LEAVING | KIND_LEAVING_IN_EPOCH) => {
                 let group = fields.u16()?;
-                let epoch = (kind == LEAVES_IN_EPOCH)
+                let epoch = (kind == KIND_LEAVING_IN_EPOCH)
                     .then(|| fields.u32())
                     .transpose()?;
                 if epoch > Some(EPOCH_MAX) {
-                    return Err(fields.invalid());
+                    return Err(fields.invalid_data_error());
                 }
-                (false, Some(Destination { group, epoch }))
+                (false, Some(SplitTarget { group, epoch }))
             }
-            _ => return Err(fields.invalid()),
+            _ => return Err(fields.invalid_data_error()),
         };
         let node = Node {
             addr,
             zone,
             is_witness,
-            leaves_for,
+            split_target,
         };
         nodes.insert(id, node);
     }
-    fields.end()?;
+    fields.expect_end()?;
     if configs.is_empty() && nodes.is_empty() {
         return Ok(Membership::default());
     }
-    Membership::new(configs, nodes).map_err(|_| fields.invalid())
+    Membership::new(configs, nodes).map_err(|_| fields.invalid_data_error())
 }
 
 pub(super) fn encode_stored_membership(stored: &StoredMembership) -> Bytes {
@@ -154,7 +154,7 @@ pub(super) fn decode_stored_membership(bytes: &[u8]) -> io::Result<StoredMembers
     if bytes.is_empty() {
         return Ok(StoredMembership::default());
     }
-    let mut fields = Fields::versioned(bytes, "stored membership")?;
+    let mut fields = FieldReader::versioned(bytes, "stored membership")?;
     let known = fields.u8()? != 0;
     let position = Position {
         term: fields.u64()?,
@@ -169,29 +169,29 @@ pub(super) fn decode_stored_membership(bytes: &[u8]) -> io::Result<StoredMembers
 }
 
 /// Reads fields off the front of bytes that came from a disk or a peer.
-pub(super) struct Fields<'a> {
+pub(super) struct FieldReader<'a> {
     bytes: &'a [u8],
-    what: &'static str,
+    format_name: &'static str,
 }
 
-impl<'a> Fields<'a> {
+impl<'a> FieldReader<'a> {
     /// A reader for bytes without a version prefix.
-    pub(super) fn new(bytes: &'a [u8], what: &'static str) -> Self {
-        Fields { bytes, what }
+    pub(super) fn new(bytes: &'a [u8], format_name: &'static str) -> Self {
+        FieldReader { bytes, format_name }
     }
 
-    fn versioned(bytes: &'a [u8], what: &'static str) -> io::Result<Self> {
-        let mut fields = Fields { bytes, what };
+    fn versioned(bytes: &'a [u8], format_name: &'static str) -> io::Result<Self> {
+        let mut fields = FieldReader { bytes, format_name };
         match fields.u8()? {
             VERSION => Ok(fields),
-            _ => Err(fields.invalid()),
+            _ => Err(fields.invalid_data_error()),
         }
     }
 
-    pub(super) fn invalid(&self) -> io::Error {
+    pub(super) fn invalid_data_error(&self) -> io::Error {
         io::Error::new(
             io::ErrorKind::InvalidData,
-            format!("malformed {}", self.what),
+            format!("malformed {}", self.format_name),
         )
     }
 
@@ -199,14 +199,14 @@ impl<'a> Fields<'a> {
         let (front, rest) = self
             .bytes
             .split_at_checked(count)
-            .ok_or_else(|| self.invalid())?;
+            .ok_or_else(|| self.invalid_data_error())?;
         self.bytes = rest;
         Ok(front)
     }
 
     pub(super) fn array<const N: usize>(&mut self) -> io::Result<[u8; N]> {
         let front = self.take(N)?;
-        front.try_into().map_err(|_| self.invalid())
+        front.try_into().map_err(|_| self.invalid_data_error())
     }
 
     pub(super) fn u8(&mut self) -> io::Result<u8> {
@@ -220,7 +220,7 @@ impl<'a> Fields<'a> {
     fn text(&mut self) -> io::Result<String> {
         let length = self.u16()?;
         let text = self.take(usize::from(length))?.to_vec();
-        String::from_utf8(text).map_err(|_| self.invalid())
+        String::from_utf8(text).map_err(|_| self.invalid_data_error())
     }
 
     pub(super) fn u32(&mut self) -> io::Result<u32> {
@@ -232,7 +232,7 @@ impl<'a> Fields<'a> {
         match self.u8()? {
             0 => Ok(false),
             1 => Ok(true),
-            _ => Err(self.invalid()),
+            _ => Err(self.invalid_data_error()),
         }
     }
 
@@ -245,11 +245,11 @@ impl<'a> Fields<'a> {
         self.array().map(u64::from_le_bytes)
     }
 
-    pub(super) fn end(&self) -> io::Result<()> {
+    pub(super) fn expect_end(&self) -> io::Result<()> {
         if self.bytes.is_empty() {
             Ok(())
         } else {
-            Err(self.invalid())
+            Err(self.invalid_data_error())
         }
     }
 }
@@ -265,7 +265,7 @@ mod tests {
             addr: format!("host-{id}:7000"),
             zone: ["", "east"][id as usize % 2].to_string(),
             is_witness: id == 4,
-            leaves_for: (id >= 5).then_some(Destination {
+            split_target: (id >= 5).then_some(SplitTarget {
                 group: 8192,
                 epoch: (id == 6).then_some(7),
             }),

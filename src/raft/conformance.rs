@@ -10,12 +10,12 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{AsyncRuntime, StorageError};
 
 use super::VoteStore;
-use super::machine::Machine;
 use super::proposals::Proposals;
 use super::runtime::Glommio;
+use super::state_machine::StateMachine;
 use super::store::LogStore;
 use super::tests::{MemoryLog, MemoryVotes, TestApplier};
-use super::types::Types;
+use super::types::TypeConfig;
 use crate::storage::log::{Backend, Log, Options};
 
 /// A resource that must outlive a store's test, such as a temporary directory.
@@ -26,11 +26,11 @@ pub type TestStores = (Guard, Rc<dyn Log>, Rc<dyn VoteStore>);
 
 struct Builder<F>(F);
 
-impl<F> StoreBuilder<Types, LogStore, Machine, Guard> for Builder<F>
+impl<F> StoreBuilder<TypeConfig, LogStore, StateMachine, Guard> for Builder<F>
 where
     F: Fn() -> LocalBoxFuture<'static, TestStores> + Send + Sync,
 {
-    async fn build(&self) -> Result<(Guard, LogStore, Machine), StorageError<Types>> {
+    async fn build(&self) -> Result<(Guard, LogStore, StateMachine), StorageError<TypeConfig>> {
         let (guard, log, votes) = (self.0)().await;
         let applier = TestApplier::new();
         applier.holes_allowed.set(true);
@@ -38,7 +38,7 @@ where
         let store = LogStore::open(log, votes, proposals.clone(), false).await;
         let store =
             store.map_err(|error| StorageError::read_logs(BoxedErrorSource::from_error(&error)))?;
-        let machine = Machine::open(applier, proposals);
+        let machine = StateMachine::open(applier, proposals);
         let machine = machine.map_err(|error| {
             StorageError::read_state_machine(BoxedErrorSource::from_error(&error))
         })?;
@@ -50,7 +50,7 @@ where
 ///
 /// # Panics
 /// If a test fails.
-pub fn log_suite<F>(make: F)
+pub fn run_log_suite<F>(make: F)
 where
     F: Fn() -> LocalBoxFuture<'static, TestStores> + Send + Sync,
 {
@@ -61,8 +61,8 @@ where
 }
 
 #[test]
-fn the_memory_log_passes() {
-    log_suite(|| {
+fn memory_log_passes_openraft_suite() {
+    run_log_suite(|| {
         Box::pin(async {
             let guard: Guard = Box::new(());
             let log: Rc<dyn Log> = MemoryLog::new();
@@ -73,7 +73,7 @@ fn the_memory_log_passes() {
 }
 
 /// A fresh log of a backend on disk, with segments small enough for the suite to fill some.
-async fn on_disk(backend: Backend) -> TestStores {
+async fn open_disk_stores(backend: Backend) -> TestStores {
     let directory = tempfile::tempdir().expect("a directory for the log");
     let options = Options {
         segment_bytes: 1 << 20,
@@ -86,11 +86,11 @@ async fn on_disk(backend: Backend) -> TestStores {
 }
 
 #[test]
-fn the_segment_log_passes() {
-    log_suite(|| Box::pin(on_disk(Backend::Segment)));
+fn segment_log_passes_openraft_suite() {
+    run_log_suite(|| Box::pin(open_disk_stores(Backend::Segment)));
 }
 
 #[test]
-fn the_fjall_log_passes() {
-    log_suite(|| Box::pin(on_disk(Backend::Fjall)));
+fn fjall_log_passes_openraft_suite() {
+    run_log_suite(|| Box::pin(open_disk_stores(Backend::Fjall)));
 }

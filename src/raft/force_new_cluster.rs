@@ -16,9 +16,9 @@ use crate::storage::log::{Log, Position, Record};
 use super::applier::{CheckpointMeta, VoteStore};
 use super::codec;
 use super::group::{Member, append, write_membership};
-use super::lineage::{Destination, epoch_of, group_of, term_in};
+use super::lineage::{SplitTarget, encode_term, epoch_of, group_of};
 use super::types::{
-    KIND_FIRST, KIND_LAST, KIND_MEMBERSHIP, KIND_NEXT, KIND_NORMAL, LeaderId, StoredMembership,
+    KIND_FIRST, KIND_LAST, KIND_MEMBERSHIP, KIND_MIDDLE, KIND_NORMAL, LeaderId, StoredMembership,
     Vote,
 };
 
@@ -26,7 +26,7 @@ use super::types::{
 #[derive(Debug, Clone)]
 pub struct SurvivorState {
     /// The last entry; `None` if there never was one.
-    pub end: Option<Position>,
+    pub last_position: Option<Position>,
     /// The last proposed payload, if the log still has it.
     pub last_payload: Option<Bytes>,
     membership: StoredMembership,
@@ -54,7 +54,7 @@ impl SurvivorState {
     ) -> io::Result<SurvivorState> {
         let stored = checkpoint.map(|meta| codec::decode_stored_membership(&meta.membership));
         let mut state = SurvivorState {
-            end: log.last().max(checkpoint.map(|meta| meta.position)),
+            last_position: log.last().max(checkpoint.map(|meta| meta.position)),
             last_payload: None,
             membership: stored.transpose()?.unwrap_or_default(),
             addresses: BTreeSet::new(),
@@ -71,15 +71,15 @@ impl SurvivorState {
                 match record.kind {
                     KIND_NORMAL => state.last_payload = Some(record.payload),
                     KIND_MEMBERSHIP => {
-                        let at = record.position.into();
+                        let log_id = record.position.into();
                         let membership = codec::decode_membership(&record.payload)?;
                         state
                             .addresses
                             .extend(membership.nodes().map(|(_, node)| node.addr.clone()));
                         // The checkpoint's membership may be newer, if the log ends before the checkpoint.
                         let known = *state.membership.log_id();
-                        if known.is_none_or(|known| known < at) {
-                            state.membership = StoredMembership::new(Some(at), membership);
+                        if known.is_none_or(|known| known < log_id) {
+                            state.membership = StoredMembership::new(Some(log_id), membership);
                         }
                     }
                     _ => {}
@@ -93,17 +93,17 @@ impl SurvivorState {
     pub fn voters(&self) -> Vec<Member> {
         let voters = self.membership.voter_ids().map(|id| {
             let node = self.membership.get_node(&id);
-            node.map_or_else(|| Member::new(id, ""), |node| node.member(id))
+            node.map_or_else(|| Member::new(id, ""), |node| node.to_member(id))
         });
         voters.collect()
     }
 
     /// The members without a vote, each with the group that it leaves for.
-    pub fn learners(&self) -> Vec<(Member, Option<Destination>)> {
+    pub fn learners(&self) -> Vec<(Member, Option<SplitTarget>)> {
         let is_learner = |id: u64| self.membership.voter_ids().all(|voter| voter != id);
         let learners = self.membership.nodes().filter(|(id, _)| is_learner(**id));
         learners
-            .map(|(id, node)| (node.member(*id), node.leaves_for))
+            .map(|(id, node)| (node.to_member(*id), node.split_target))
             .collect()
     }
 
@@ -115,7 +115,7 @@ impl SurvivorState {
         !configs.is_empty() && configs.iter().all(has_majority)
     }
 
-    /// Makes `member`, which must have a new id, the only voter of a group with all of this node's data. If
+    /// Makes `to_member`, which must have a new id, the only voter of a group with all of this node's data. If
     /// interrupted, it can be repeated with another id.
     ///
     /// # Errors
@@ -127,7 +127,7 @@ impl SurvivorState {
         member: &Member,
         plan: RecoveryPlan,
     ) -> io::Result<()> {
-        if let Some(end) = self.end
+        if let Some(end) = self.last_position
             && log.last() < Some(end)
         {
             log.purge(end).await?;
@@ -135,8 +135,8 @@ impl SurvivorState {
         let vote = votes.read().await?;
         let vote = vote.map(|bytes| codec::decode_vote(&bytes)).transpose()?;
         let voted = vote.map_or(0, |vote| vote.leader_id.term);
-        let last = self.end.map_or(0, |end| end.term).max(voted);
-        let term = 1 + term_in(plan.group, plan.epoch, last);
+        let last = self.last_position.map_or(0, |end| end.term).max(voted);
+        let term = 1 + encode_term(plan.group, plan.epoch, last);
         if term <= last {
             return Err(io::Error::other(format!(
                 "this node has begun to follow group {} in epoch {}: use another one",
@@ -147,7 +147,7 @@ impl SurvivorState {
         let position = Position {
             term,
             leader: member.id,
-            index: self.end.map_or(0, |end| end.index + 1),
+            index: self.last_position.map_or(0, |end| end.index + 1),
         };
         // Leave the disk like that of an elected leader that has written one entry.
         let vote = Vote {
@@ -169,15 +169,15 @@ impl SurvivorState {
 /// Appends `payload` after `position`, in parts as `Group::propose` does.
 async fn write_after(log: &dyn Log, position: Position, payload: Bytes) -> io::Result<()> {
     let count = payload.len().div_ceil(PROPOSAL_PART_BYTES);
-    let record = |(at, part): (usize, &[u8])| Record {
+    let record = |(index, part): (usize, &[u8])| Record {
         position: Position {
-            index: position.index + 1 + at as u64,
+            index: position.index + 1 + index as u64,
             ..position
         },
-        kind: match (at == 0, at + 1 == count) {
+        kind: match (index == 0, index + 1 == count) {
             (true, true) => KIND_NORMAL,
             (true, false) => KIND_FIRST,
-            (false, false) => KIND_NEXT,
+            (false, false) => KIND_MIDDLE,
             (false, true) => KIND_LAST,
         },
         sync: true,

@@ -30,25 +30,25 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::Fatal as RaftFatal;
 
 use super::applier::{Applier, CheckpointMeta};
-use super::machine::Machine;
 pub use super::member::Member;
+use super::state_machine::StateMachine;
 use crate::base::error::Unavailable;
 use crate::base::limits::PROPOSAL_PART_BYTES;
 use crate::storage::log::Log;
 
 use super::pending_io::PendingIo;
 use super::proposals::Proposals;
-use super::types::{LeaderId, PayloadPart, Proposal, ProposalResponder, Types};
+use super::types::{LeaderId, PayloadPart, Proposal, ProposalResponder, TypeConfig};
 
 pub use confirm_leader::CurrentVote;
-use confirm_leader::Voters;
+use confirm_leader::VoterClient;
 pub use followers::MemberProgress;
-pub use membership::{ChangeError, too_many_witnesses};
+pub use membership::{ChangeError, witness_ratio_error};
 pub use options::GroupOptions;
 pub use quorum::Leadership;
 pub(super) use start::{append, write_membership};
-pub use state::{MemberState, Role, State};
-pub use status::Status;
+pub use state::{GroupState, MemberState, Role};
+pub use status::GroupStatus;
 use vote_state::VoteState;
 
 /// Why a node that has not joined a cluster cannot write a checkpoint.
@@ -59,45 +59,45 @@ pub const NOTHING_APPLIED: &str = "nothing is applied yet";
 /// Clones share it. It runs until [`stop`](Group::stop); dropping every clone does not end it.
 #[derive(Clone)]
 pub struct Group {
-    pub(super) raft: Raft<Types, Machine>,
+    pub(super) raft: Raft<TypeConfig, StateMachine>,
     applier: Rc<dyn Applier>,
     proposals: Rc<Proposals>,
     /// Weak, so that a handle that outlives the group does not keep the directory locked.
     log: Weak<dyn Log>,
-    pending: Rc<PendingIo>,
-    stopping: Rc<Cell<bool>>,
+    pending_io: Rc<PendingIo>,
+    is_stopping: Rc<Cell<bool>>,
     vote_state: Rc<VoteState>,
-    voters: Rc<Voters>,
+    voter_client: Rc<VoterClient>,
 }
 
 impl Group {
     /// Proposes `payload` and returns immediately.
     ///
-    /// After `Ok`, either [`Applier::apply`] or [`Applier::failed`] is called with `tag`, which should be unique among
-    /// the proposals in flight. Proposals are logged in order. With `sync`, this node counts the entry only once it is
-    /// on disk. A payload larger than [`PROPOSAL_PART_BYTES`] is split over several entries, so that no step has to
-    /// wait for all of it.
+    /// After `Ok`, either [`Applier::apply`] or [`Applier::on_proposal_failed`] is called with `tag`, which should be
+    /// unique among the proposals in flight. Proposals are logged in order. With `sync`, this node counts the entry
+    /// only once it is on disk. A payload larger than [`PROPOSAL_PART_BYTES`] is split over several entries, so that no
+    /// step has to wait for all of it.
     ///
     /// # Errors
     /// Nothing was proposed and the applier will not see `tag`. [`Unavailable::Busy`] when
     /// too many are in flight, [`Unavailable::NoLeader`] while leadership is transferred,
     /// [`Unavailable::Poisoned`] after a storage failure, [`Unavailable::Stopping`].
     pub fn propose(&self, tag: u64, payload: Bytes, sync: bool) -> Result<(), Unavailable> {
-        self.propose_in(self.leadership().term, tag, payload, sync)
+        self.propose_in_term(self.leadership().term, tag, payload, sync)
     }
 
     /// As [`propose`](Group::propose), but the entry is logged in `term` or not at all.
     ///
     /// # Errors
     /// As [`propose`](Group::propose).
-    pub fn propose_in(
+    pub fn propose_in_term(
         &self,
         term: u64,
         tag: u64,
         payload: Bytes,
         sync: bool,
     ) -> Result<(), Unavailable> {
-        if self.stopping.get() {
+        if self.is_stopping.get() {
             return Err(Unavailable::Stopping);
         }
         if self.proposals.is_poisoned() {
@@ -110,14 +110,14 @@ impl Group {
         while payload.len() > PROPOSAL_PART_BYTES {
             kind = match kind {
                 PayloadPart::Unsplit => PayloadPart::First,
-                _ => PayloadPart::Next,
+                _ => PayloadPart::Middle,
             };
             let part = Proposal {
                 payload: payload.split_to(PROPOSAL_PART_BYTES),
                 sync,
                 part: kind,
             };
-            self.submit_part(term, part, ProposalResponder::for_part())?;
+            self.submit_part(term, part, ProposalResponder::for_non_final_part())?;
         }
         let last = Proposal {
             payload,
@@ -185,7 +185,7 @@ impl Group {
     /// If the checkpoint could not be completed. The log is kept, and the group keeps running.
     pub async fn checkpoint(&self) -> io::Result<CheckpointMeta> {
         let applied = self.raft.metrics().borrow_watched().last_applied;
-        let applied = self.proposals.last_complete.get().or(applied);
+        let applied = self.proposals.last_complete_entry.get().or(applied);
         let applied = applied.ok_or_else(|| io::Error::other(NOTHING_APPLIED))?;
         let meta = self.applier.build_checkpoint(applied.into()).await?;
         // If the group has stopped meanwhile, nothing is purged, but the checkpoint is valid.
@@ -196,14 +196,14 @@ impl Group {
 
     /// Why this group no longer works, if so: the first storage failure, or a panic.
     pub fn failure(&self) -> Option<String> {
-        if let Some(poison) = self.proposals.poisoned() {
+        if let Some(poison) = self.proposals.poison_reason() {
             return Some(poison);
         }
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         match &metrics.running_state {
             Ok(()) | Err(RaftFatal::Stopped) => None,
-            Err(_) if self.pending.is_aborted() => None,
+            Err(_) if self.pending_io.is_aborted() => None,
             Err(fatal) => Some(fatal.to_string()),
         }
     }
@@ -211,8 +211,8 @@ impl Group {
     /// Stops this member. Proposals in flight fail as uncertain. The log and the vote store are
     /// no longer used once this resolves; syncing the log is left to its owner.
     pub async fn stop(&self) {
-        self.stopping.set(true);
-        self.voters.close();
+        self.is_stopping.set(true);
+        self.voter_client.close();
         self.shut_down_core().await;
     }
 
@@ -224,8 +224,8 @@ impl Group {
         }
     }
 
-    fn map_fatal(&self, fatal: &RaftFatal<Types>) -> Unavailable {
-        match (self.proposals.poisoned(), fatal) {
+    fn map_fatal(&self, fatal: &RaftFatal<TypeConfig>) -> Unavailable {
+        match (self.proposals.poison_reason(), fatal) {
             (Some(reason), _) => Unavailable::Poisoned(reason),
             (None, RaftFatal::Stopped) => Unavailable::Stopping,
             (None, fatal) => Unavailable::Poisoned(fatal.to_string()),

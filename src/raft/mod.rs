@@ -39,7 +39,6 @@ pub mod conformance;
 mod force_new_cluster;
 mod group;
 mod lineage;
-mod machine;
 mod member;
 mod network;
 mod peers;
@@ -48,6 +47,7 @@ mod pending_io;
 pub mod probe;
 mod proposals;
 mod runtime;
+mod state_machine;
 mod store;
 #[cfg(test)]
 pub mod tests;
@@ -57,11 +57,11 @@ mod wire;
 pub use applier::{Applier, CheckpointMeta, Chunks, VoteStore};
 pub use force_new_cluster::{RecoveryPlan, SurvivorState};
 pub use group::{
-    ChangeError, CurrentVote, Group, GroupOptions, Leadership, Member, MemberProgress, MemberState,
-    NOTHING_APPLIED, Role, State, Status, too_many_witnesses,
+    ChangeError, CurrentVote, Group, GroupOptions, GroupState, GroupStatus, Leadership, Member,
+    MemberProgress, MemberState, NOTHING_APPLIED, Role, witness_ratio_error,
 };
 pub use lineage::{
-    Destination, EPOCH_MAX, Split, display_term, epoch_of, group_of, is_splitting, term_in,
+    EPOCH_MAX, Split, SplitTarget, display_term, encode_term, epoch_of, group_of, is_splitting,
 };
 pub use network::{
     Admission, Architecture, CallError, PeerCall, PeerCertificates, PeerConnection, PeerHandler,

@@ -1,8 +1,8 @@
 //! Storage writes that openraft has submitted and that have not completed.
 //!
-//! openraft keeps one flush watermark for votes and entries, and a new vote sorts after every earlier
-//! append. A vote that completed first would make it acknowledge entries that are on no disk, so the
-//! log store waits here before it saves one.
+//! openraft keeps one flush watermark for votes and entries, and a new vote sorts after every earlier append. If the
+//! vote's write completed first, openraft would acknowledge entries that are not on disk. So the log store waits here
+//! for pending appends before it saves a vote.
 //!
 //! openraft's core task awaits votes, truncations and purges inline. On a full or stalled disk it is
 //! therefore *blocked*: it handles no message and its metrics freeze. See `group/stall.rs`.
@@ -22,38 +22,43 @@ use crate::rt::CoreInstant;
 #[derive(Default)]
 pub(super) struct PendingIo {
     /// Oldest first, which is the order in which they complete.
-    appends: RefCell<VecDeque<Append>>,
+    appends: RefCell<VecDeque<PendingAppend>>,
     /// When storage last made progress; `None` while nothing is pending.
-    progress: Cell<Option<CoreInstant>>,
+    last_progress: Cell<Option<CoreInstant>>,
     is_blocked: Cell<bool>,
     is_aborted: Cell<bool>,
-    core: Cell<Option<Waker>>,
+    core_waker: Cell<Option<Waker>>,
     /// Counts truncations and purges, so that a read can tell that it overlapped one.
-    pub(super) removals: Cell<u64>,
+    pub(super) removal_count: Cell<u64>,
 }
 
-struct Append {
+struct PendingAppend {
     /// The saved vote at the time of submission.
     vote: Option<Vote>,
-    first: LogId,
+    first_log_id: LogId,
 }
 
 impl PendingIo {
-    /// Registers an append that starts at `first`.
-    pub(super) fn submit(&self, vote: Option<Vote>, first: LogId) {
-        self.appends.borrow_mut().push_back(Append { vote, first });
-        self.start_clock();
+    /// Registers an append that starts at `first_log_id`.
+    pub(super) fn submit(&self, vote: Option<Vote>, first_log_id: LogId) {
+        self.appends
+            .borrow_mut()
+            .push_back(PendingAppend { vote, first_log_id });
+        self.start_stall_timer();
     }
 
-    /// The append that starts at `first` has completed or failed.
+    /// Records that the append starting at `first_log_id` has completed or failed.
     pub(super) fn complete(&self, first: LogId) {
         let mut appends = self.appends.borrow_mut();
         // A poisoned log rejects a new append before it fails the queued ones.
-        if let Some(at) = appends.iter().position(|append| append.first == first) {
-            appends.remove(at);
+        if let Some(index) = appends
+            .iter()
+            .position(|append| append.first_log_id == first)
+        {
+            appends.remove(index);
         }
         drop(appends);
-        self.restart_clock();
+        self.restart_stall_timer();
         self.wake_core();
     }
 
@@ -61,16 +66,16 @@ impl PendingIo {
     pub(super) fn is_writing(&self, vote: Vote, last: LogId) -> bool {
         let appends = self.appends.borrow();
         let oldest = appends.front();
-        oldest.is_some_and(|oldest| oldest.vote <= Some(vote) && oldest.first <= last)
+        oldest.is_some_and(|oldest| oldest.vote <= Some(vote) && oldest.first_log_id <= last)
     }
 
     /// Resolves once no append is pending. Only the core task may call this.
-    pub(super) async fn drained(&self) {
+    pub(super) async fn wait_drained(&self) {
         poll_fn(|context| {
             if self.appends.borrow().is_empty() {
                 return Poll::Ready(());
             }
-            self.core.set(Some(context.waker().clone()));
+            self.core_waker.set(Some(context.waker().clone()));
             Poll::Pending
         })
         .await;
@@ -79,26 +84,26 @@ impl PendingIo {
     /// Runs a write that the core task awaits inline.
     ///
     /// # Errors
-    /// The write's own, or `Interrupted` after [`abort`](Self::abort).
+    /// The write's error, or `Interrupted` after [`abort`](Self::abort).
     pub(super) async fn block_on(
         &self,
         write: impl Future<Output = io::Result<()>>,
     ) -> io::Result<()> {
         self.is_blocked.set(true);
-        self.start_clock();
+        self.start_stall_timer();
         let mut write = pin!(write);
         let result = poll_fn(|context| {
             if self.is_aborted.get() {
                 let reason = "shut down while waiting for the disk";
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::Interrupted, reason)));
             }
-            self.core.set(Some(context.waker().clone()));
+            self.core_waker.set(Some(context.waker().clone()));
             write.as_mut().poll(context)
         })
         .await;
-        self.core.take();
+        self.core_waker.take();
         self.is_blocked.set(false);
-        self.restart_clock();
+        self.restart_stall_timer();
         result
     }
 
@@ -119,23 +124,23 @@ impl PendingIo {
 
     /// For how long writes have been pending without any of them completing.
     pub(super) fn stalled_for(&self) -> Duration {
-        let progress = self.progress.get();
-        progress.map_or(Duration::ZERO, |at| at.elapsed())
+        let progress = self.last_progress.get();
+        progress.map_or(Duration::ZERO, |index| index.elapsed())
     }
 
-    fn start_clock(&self) {
-        if self.progress.get().is_none() {
-            self.progress.set(Some(CoreInstant::now()));
+    fn start_stall_timer(&self) {
+        if self.last_progress.get().is_none() {
+            self.last_progress.set(Some(CoreInstant::now()));
         }
     }
 
-    fn restart_clock(&self) {
+    fn restart_stall_timer(&self) {
         let is_busy = self.is_blocked.get() || !self.appends.borrow().is_empty();
-        self.progress.set(is_busy.then(CoreInstant::now));
+        self.last_progress.set(is_busy.then(CoreInstant::now));
     }
 
     fn wake_core(&self) {
-        if let Some(core) = self.core.take() {
+        if let Some(core) = self.core_waker.take() {
             core.wake();
         }
     }

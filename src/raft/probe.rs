@@ -1,4 +1,4 @@
-//! Reports a node's promises to the simulator at the moment they are made (feature `sim` only).
+//! Reports a node's votes, acks, commits and read indexes to the simulator as they happen (feature `sim` only).
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -6,24 +6,24 @@ use std::collections::BTreeMap;
 use openraft::EntryPayload;
 use openraft::raft::VoteRequest;
 
-use super::types::{self, LogId, Types, Vote};
+use super::types::{self, LogId, TypeConfig, Vote};
 use super::{codec, epoch_of, group_of};
 use crate::rt::sim::{self, Bug};
 use crate::storage::log::{Position, Record};
 
 /// A guarantee that the current node is about to give to a peer or client.
 #[derive(Debug, Clone, Copy)]
-pub enum Promise {
+pub enum Guarantee {
     /// The node has granted this vote, or follows this leader: term and node id.
     Vote((u64, u64)),
-    /// The node has the leader's log up to here.
+    /// The node has the leader's log up to this position.
     Replicated(Position),
-    /// The log is committed up to here, so clients may be answered.
+    /// The log is committed up to this position, so clients may get replies.
     Committed(Position),
-    /// Reads that arrived when `committed` was committed somewhere may run at `index`.
+    /// Reads may run at `index`. `committed` was the group's highest commit on any node when they arrived.
     ReadIndex { committed: Position, index: u64 },
-    /// A shard that has applied the log up to `index` runs a command on `slot`, in the name of `group`.
-    Serves { group: u16, slot: u16, index: u64 },
+    /// A shard that has applied the log up to `index` runs a command on `slot`, as a member of `group`.
+    ServesSlot { group: u16, slot: u16, index: u64 },
 }
 
 /// The contents of a membership entry, by address.
@@ -32,26 +32,26 @@ pub struct Members {
     /// Two sets in a joint configuration.
     pub voters: Vec<Vec<String>>,
     /// The learners that leave in a split, each with its new group.
-    pub leaving: Vec<(String, super::Destination)>,
+    pub leaving: Vec<(String, super::SplitTarget)>,
 }
 
-/// A group's id and epoch, which name one log.
-pub type Lineage = (u16, u32);
+/// A group's id and epoch, which together identify one log.
+pub type GroupEpoch = (u16, u32);
 
-pub fn lineage_of(term: u64) -> Lineage {
+pub fn group_epoch_of(term: u64) -> GroupEpoch {
     (group_of(term), epoch_of(term))
 }
 
-type Observer = Box<dyn Fn(Promise)>;
+type Observer = Box<dyn Fn(Guarantee)>;
 
 thread_local! {
-    static COMMITTED: RefCell<BTreeMap<Lineage, Position>> = const { RefCell::new(BTreeMap::new()) };
+    static COMMITTED: RefCell<BTreeMap<GroupEpoch, Position>> = const { RefCell::new(BTreeMap::new()) };
     static NEWEST: Cell<Option<Position>> = const { Cell::new(None) };
     static OBSERVER: RefCell<Option<Observer>> = const { RefCell::new(None) };
 }
 
-/// Calls `observer` for every promise in this thread's simulation.
-pub fn observe(observer: impl Fn(Promise) + 'static) {
+/// Calls `observer` for every guarantee reported in this thread's simulation.
+pub fn set_observer(observer: impl Fn(Guarantee) + 'static) {
     OBSERVER.set(Some(Box::new(observer)));
 }
 
@@ -63,13 +63,14 @@ pub fn decode_vote(stored: &[u8]) -> Option<(u64, u64)> {
 
 /// `None` unless `record` is a membership entry.
 pub fn decode_members(record: &Record) -> Option<Members> {
-    let EntryPayload::Membership(membership) = types::entry(record.clone()).ok()?.payload else {
+    let EntryPayload::Membership(membership) = types::record_to_entry(record.clone()).ok()?.payload
+    else {
         return None;
     };
     let address = |id| Some(membership.get_node(id)?.addr.clone());
     let sets = membership.get_joint_config().iter();
     let nodes = membership.nodes();
-    let leaving = nodes.filter_map(|(_, node)| Some((node.addr.clone(), node.leaves_for?)));
+    let leaving = nodes.filter_map(|(_, node)| Some((node.addr.clone(), node.split_target?)));
     Some(Members {
         voters: sets
             .map(|ids| ids.iter().filter_map(address).collect())
@@ -78,8 +79,9 @@ pub fn decode_members(record: &Record) -> Option<Members> {
     })
 }
 
-/// The proposal that the first of `records` completes, given a log from there backward. Empty if it completes none.
-pub fn proposal_ending<'r>(mut records: impl Iterator<Item = &'r Record>) -> Vec<u8> {
+/// Reassembles the proposal that ends in the first of `records`, which iterates the log backward. Empty if no proposal
+/// ends there.
+pub fn reassemble_proposal<'r>(mut records: impl Iterator<Item = &'r Record>) -> Vec<u8> {
     let Some(last) = records.next() else {
         return Vec::new();
     };
@@ -99,41 +101,47 @@ pub fn proposal_ending<'r>(mut records: impl Iterator<Item = &'r Record>) -> Vec
 
 /// Runs `round`, which asks the leader of `term` for a read index, and reports its result. Around a split that
 /// leader may belong to another group than the node's log or saved vote.
-pub async fn read_round(term: u64, round: impl Future<Output = Option<u64>>) -> Option<u64> {
-    let committed = COMMITTED.with_borrow(|all| all.get(&lineage_of(term)).copied());
+pub async fn observe_read_index(
+    term: u64,
+    round: impl Future<Output = Option<u64>>,
+) -> Option<u64> {
+    let committed = COMMITTED.with_borrow(|all| all.get(&group_epoch_of(term)).copied());
     let index = round.await?;
     if let Some(committed) = committed {
-        report(Promise::ReadIndex { committed, index });
+        report(Guarantee::ReadIndex { committed, index });
     }
     Some(index)
 }
 
-pub(crate) fn report(promise: Promise) {
-    if let Promise::Committed(last) = promise {
+pub(crate) fn report(guarantee: Guarantee) {
+    if let Guarantee::Committed(last) = guarantee {
         COMMITTED.with_borrow_mut(|all| {
-            let newest = all.entry(lineage_of(last.term)).or_insert(last);
+            let newest = all.entry(group_epoch_of(last.term)).or_insert(last);
             *newest = last.max(*newest);
         });
     }
-    OBSERVER.with_borrow(|observer| observer.as_ref().map(|observer| observer(promise)));
+    OBSERVER.with_borrow(|observer| observer.as_ref().map(|observer| observer(guarantee)));
 }
 
 /// Reports an ack to the sender of `vote`, for its log up to `last`.
 pub(super) fn report_ack(vote: Vote, last: Option<LogId>) {
-    report(Promise::Vote((vote.leader_id.term, vote.leader_id.node_id)));
+    report(Guarantee::Vote((
+        vote.leader_id.term,
+        vote.leader_id.node_id,
+    )));
     if let Some(last) = last {
-        report(Promise::Replicated(last.into()));
+        report(Guarantee::Replicated(last.into()));
     }
 }
 
-/// Whether this is the first append of `records` on any node, and so their leader's.
+/// Whether no node has appended `records` before, which means that the caller is their leader.
 pub(super) fn is_first_append(records: &[Record]) -> bool {
     let last = records.last().map(|record| record.position);
     NEWEST.replace(NEWEST.get().max(last)) < last
 }
 
-/// The request as a voter sees it: with [`Bug::VoteForShorterLog`], from the longest possible log.
-pub(super) fn vote_request(mut request: VoteRequest<Types>) -> VoteRequest<Types> {
+/// If [`Bug::VoteForShorterLog`] is planted, makes the candidate's log look up to date to any voter.
+pub(super) fn inject_vote_bug(mut request: VoteRequest<TypeConfig>) -> VoteRequest<TypeConfig> {
     if sim::has_bug(Bug::VoteForShorterLog) {
         request.last_log_id = Some(LogId::new(request.vote.leader_id, 0));
     }

@@ -13,10 +13,10 @@ pub(super) struct Proposals {
     applier: Rc<dyn Applier>,
     /// Log index and tag of local proposals that are committed and not applied yet, in log order.
     committed: RefCell<VecDeque<(u64, u64)>>,
-    /// Why storage can no longer be trusted, from the first failure on.
-    poison: RefCell<Option<String>>,
+    /// The first storage failure, after which storage can no longer be trusted.
+    poison_reason: RefCell<Option<String>>,
     /// The last applied entry that is not in the middle of a multi-part payload.
-    pub(super) last_complete: Cell<Option<LogId>>,
+    pub(super) last_complete_entry: Cell<Option<LogId>>,
     /// Set while a proposal is being submitted. A failure is then returned to the caller, not to the applier.
     is_submitting: Cell<bool>,
 }
@@ -26,26 +26,26 @@ impl Proposals {
         Rc::new(Proposals {
             applier,
             committed: RefCell::new(VecDeque::new()),
-            poison: RefCell::new(None),
-            last_complete: Cell::new(None),
+            poison_reason: RefCell::new(None),
+            last_complete_entry: Cell::new(None),
             is_submitting: Cell::new(false),
         })
     }
 
-    /// The proposal `tag` is committed at `index` and about to be applied.
-    pub(super) fn committed(&self, index: u64, tag: u64) {
+    /// Records that the proposal `tag` is committed at `index` and about to be applied.
+    pub(super) fn record_commit(&self, index: u64, tag: u64) {
         self.committed.borrow_mut().push_back((index, tag));
     }
 
     /// Takes the tag of the local proposal at `index`. Must be called with increasing indexes.
     pub(super) fn take_committed(&self, index: u64) -> Option<u64> {
         let mut committed = self.committed.borrow_mut();
-        while let Some((at, tag)) = committed.front().copied() {
-            if at > index {
+        while let Some((committed_index, tag)) = committed.front().copied() {
+            if committed_index > index {
                 return None;
             }
             committed.pop_front();
-            if at == index {
+            if committed_index == index {
                 return Some(tag);
             }
         }
@@ -53,9 +53,9 @@ impl Proposals {
     }
 
     /// Notifies the applier that `tag` was rejected, or that its outcome is unknown.
-    pub(super) fn failed(&self, tag: u64, reason: Unavailable) {
+    pub(super) fn report_failure(&self, tag: u64, reason: Unavailable) {
         if !self.is_submitting.get() {
-            self.applier.failed(tag, reason);
+            self.applier.on_proposal_failed(tag, reason);
         }
     }
 
@@ -69,18 +69,18 @@ impl Proposals {
 
     /// Remembers the first reason for which storage failed.
     pub(super) fn poison(&self, reason: &dyn std::fmt::Display) {
-        let mut poison = self.poison.borrow_mut();
+        let mut poison = self.poison_reason.borrow_mut();
         if poison.is_none() {
             tracing::error!("the log can no longer be trusted: {reason}");
             *poison = Some(reason.to_string());
         }
     }
 
-    pub(super) fn poisoned(&self) -> Option<String> {
-        self.poison.borrow().clone()
+    pub(super) fn poison_reason(&self) -> Option<String> {
+        self.poison_reason.borrow().clone()
     }
 
     pub(super) fn is_poisoned(&self) -> bool {
-        self.poison.borrow().is_some()
+        self.poison_reason.borrow().is_some()
     }
 }

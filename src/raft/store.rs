@@ -1,7 +1,7 @@
 //! openraft's log storage over a [`Log`] and a [`VoteStore`].
 //!
 //! - Entries become records and back; payloads are shared, never copied.
-//! - Writes complete in order. The log orders its own; a vote waits for the appends before it.
+//! - Writes complete in order. The log orders its own writes, and a vote waits for the appends before it.
 //! - Every storage failure poisons the group before openraft sees it.
 //! - The commit index is not persisted. After a restart, the next leader commits the entries after the checkpoint
 //!   again, and [`Group::wait_leader_and_recovered`] waits for that.
@@ -23,7 +23,7 @@ use super::codec;
 use super::pending_io::PendingIo;
 use super::proposals::Proposals;
 use super::runtime;
-use super::types::{self, Entry, LogId, Types, Vote};
+use super::types::{self, Entry, LogId, TypeConfig, Vote};
 use crate::base::limits::{APPLY_READ_BYTES, REPLICATE_BYTES_MAX};
 use crate::storage::log::{Log, Record};
 
@@ -36,7 +36,7 @@ pub(super) struct LogStore {
     vote: Rc<Cell<Option<Vote>>>,
     proposals: Rc<Proposals>,
     pending: Rc<PendingIo>,
-    /// The last entry known to be committed since this start. Only the core's clone has it.
+    /// The last entry known to be committed since startup. Set only in the clone that openraft's core task owns.
     committed: Option<LogId>,
     /// Entries are stored without their payloads.
     is_witness: bool,
@@ -68,12 +68,12 @@ impl LogStore {
         self.vote.get()
     }
 
-    /// A shared handle to the last saved vote. No peer has seen a later one.
+    /// A shared handle to the last saved vote. This node has sent no later vote to any peer.
     pub(super) fn saved_vote(&self) -> Rc<Cell<Option<Vote>>> {
         self.vote.clone()
     }
 
-    pub(super) fn pending(&self) -> Rc<PendingIo> {
+    pub(super) fn pending_io(&self) -> Rc<PendingIo> {
         self.pending.clone()
     }
 
@@ -86,10 +86,10 @@ impl LogStore {
             return Ok(Vec::new());
         }
         loop {
-            let removals = self.pending.removals.get();
+            let removals = self.pending.removal_count.get();
             let records = self.log.read(range.clone(), bytes_max).await;
             // A read from disk that overlaps a truncation or purge may fail, or mix two logs.
-            if self.pending.removals.get() == removals {
+            if self.pending.removal_count.get() == removals {
                 return self.poison_on_error(records);
             }
         }
@@ -98,10 +98,10 @@ impl LogStore {
     /// Waits for all earlier appends.
     ///
     /// # Errors
-    /// If one failed: a later write that succeeded would move the flush watermark past it.
+    /// If an append failed: a later successful write would move the flush watermark past it.
     async fn drain_appends(&self) -> io::Result<()> {
-        self.pending.drained().await;
-        match self.proposals.poisoned() {
+        self.pending.wait_drained().await;
+        match self.proposals.poison_reason() {
             Some(reason) => Err(io::Error::other(reason)),
             None => Ok(()),
         }
@@ -109,7 +109,7 @@ impl LogStore {
 
     /// The error for a `range` that extends past the log's `end`, if storage has failed.
     fn error_past_end(&self, end: u64, range: &Range<u64>) -> Option<io::Error> {
-        let reason = self.proposals.poisoned()?;
+        let reason = self.proposals.poison_reason()?;
         let text = format!(
             "the log ends before {} and accepts no writes: {reason}",
             range.end
@@ -117,27 +117,27 @@ impl LogStore {
         (end < range.end && !range.is_empty()).then(|| io::Error::other(text))
     }
 
-    async fn entries(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
+    async fn read_entries(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let records = self.read(range, bytes_max).await?;
-        let entries = records.into_iter().map(types::entry).collect();
+        let entries = records.into_iter().map(types::record_to_entry).collect();
         self.poison_on_error(entries)
     }
 }
 
-impl RaftLogReader<Types> for LogStore {
+impl RaftLogReader<TypeConfig> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
     ) -> io::Result<Vec<Entry>> {
         let range = half_open(&range);
-        let (mut entries, mut removals) = (Vec::<Entry>::new(), self.pending.removals.get());
+        let (mut entries, mut removals) = (Vec::<Entry>::new(), self.pending.removal_count.get());
         // One read may stop early, where the log's cache begins.
         loop {
             let next = entries.last().map(|last| last.log_id.index + 1);
             let rest = next.unwrap_or(range.start)..range.end;
-            let more = self.entries(rest, usize::MAX).await?;
-            if self.pending.removals.get() != removals {
-                (entries, removals) = (Vec::new(), self.pending.removals.get());
+            let more = self.read_entries(rest, usize::MAX).await?;
+            if self.pending.removal_count.get() != removals {
+                (entries, removals) = (Vec::new(), self.pending.removal_count.get());
             } else if more.is_empty() {
                 return Ok(entries);
             } else {
@@ -149,12 +149,14 @@ impl RaftLogReader<Types> for LogStore {
     /// Empty if `start` is purged. openraft purges under a replication stream that it has abandoned,
     /// and that stream would send later entries as if they began at `start`.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        let entries = self.entries(start..end, REPLICATE_BYTES_MAX).await?;
-        let begins = entries.first().is_some_and(|one| one.log_id.index == start);
-        Ok(if begins { entries } else { Vec::new() })
+        let entries = self.read_entries(start..end, REPLICATE_BYTES_MAX).await?;
+        let is_at_start = entries
+            .first()
+            .is_some_and(|entry| entry.log_id.index == start);
+        Ok(if is_at_start { entries } else { Vec::new() })
     }
 
-    /// Reads in slices, because after a restart the range is the entire log. A gap is an error. So is a range past the
+    /// Reads in batches, because after a restart the range is the entire log. A gap is an error. So is a range past the
     /// end of a log that has rejected entries: a quorum may have committed them, and openraft treats entries missing
     /// from the stream as applied.
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>>
@@ -178,7 +180,7 @@ impl RaftLogReader<Types> for LogStore {
             },
         );
         slices
-            .map_ok(|records| stream::iter(records).map(types::entry))
+            .map_ok(|records| stream::iter(records).map(types::record_to_entry))
             .try_flatten()
             .chain(stream::iter(refused.map(Err)))
     }
@@ -188,10 +190,10 @@ impl RaftLogReader<Types> for LogStore {
     }
 }
 
-impl RaftLogStorage<Types> for LogStore {
+impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = LogStore;
 
-    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
         Ok(LogState {
             last_purged_log_id: self.log.purged().map(LogId::from),
             last_log_id: self.log.last().map(LogId::from),
@@ -230,12 +232,12 @@ impl RaftLogStorage<Types> for LogStore {
         self.committed = committed;
         #[cfg(feature = "sim")]
         if let Some(last) = committed {
-            super::probe::report(super::probe::Promise::Committed(last.into()));
+            super::probe::report(super::probe::Guarantee::Committed(last.into()));
         }
         Ok(())
     }
 
-    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -246,7 +248,7 @@ impl RaftLogStorage<Types> for LogStore {
             }
             entry
         });
-        let records: Vec<Record> = entries.map(types::record).collect();
+        let records: Vec<Record> = entries.map(types::entry_to_record).collect();
         let Some(first) = records.first().map(|first| LogId::from(first.position)) else {
             callback.io_completed(self.drain_appends().await);
             return Ok(());
@@ -281,7 +283,7 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let index = |id: Option<LogId>| id.map(|id| id.index);
-        let committed = self.committed.max(self.proposals.last_complete.get());
+        let committed = self.committed.max(self.proposals.last_complete_entry.get());
         assert!(
             index(last) >= index(committed),
             "truncation after {last:?} would remove committed entry {committed:?}: the leader lacks \
@@ -289,14 +291,14 @@ impl RaftLogStorage<Types> for LogStore {
         );
         let truncate = async {
             self.drain_appends().await?;
-            self.pending.removals.update(|count| count + 1);
+            self.pending.removal_count.update(|count| count + 1);
             self.poison_on_error(self.log.truncate_after(last.map(Into::into)).await)
         };
         self.pending.block_on(truncate).await
     }
 
     async fn purge(&mut self, through: LogId) -> io::Result<()> {
-        self.pending.removals.update(|count| count + 1);
+        self.pending.removal_count.update(|count| count + 1);
         let purge = async { self.poison_on_error(self.log.purge(through.into()).await) };
         self.pending.block_on(purge).await
     }

@@ -31,13 +31,13 @@ pub(super) type StoredMembership = openraft::StoredMembership<LeaderId, u64, Nod
 
 /// A blank record: a new leader's first entry.
 pub(super) const KIND_BLANK: u8 = 0;
-/// A record whose payload was proposed.
+/// A record with a proposed payload that is not split.
 pub(super) const KIND_NORMAL: u8 = 1;
 /// A membership change.
 pub(super) const KIND_MEMBERSHIP: u8 = 2;
 /// The first, middle and last parts of a payload that is too large for one record.
 pub(super) const KIND_FIRST: u8 = 30;
-pub(super) const KIND_NEXT: u8 = 31;
+pub(super) const KIND_MIDDLE: u8 = 31;
 pub(super) const KIND_LAST: u8 = 32;
 /// A proposal as a witness stores it: the log id without the payload.
 pub(super) const KIND_ID_ONLY: u8 = 52;
@@ -48,13 +48,13 @@ pub(super) struct Node {
     pub addr: String,
     pub zone: String,
     pub is_witness: bool,
-    /// The group that this learner leaves for, see `group/split.rs`.
-    pub leaves_for: Option<super::lineage::Destination>,
+    /// The new group that this learner moves to in a split; see `group/split.rs`.
+    pub split_target: Option<super::lineage::SplitTarget>,
 }
 
 impl Node {
     /// This node as the member `id`.
-    pub(super) fn member(&self, id: u64) -> Member {
+    pub(super) fn to_member(&self, id: u64) -> Member {
         Member {
             id,
             address: self.addr.clone(),
@@ -70,7 +70,7 @@ impl From<&Member> for Node {
             addr: member.address.clone(),
             zone: member.zone.clone(),
             is_witness: member.is_witness,
-            leaves_for: None,
+            split_target: None,
         }
     }
 }
@@ -79,9 +79,9 @@ impl From<&Member> for Node {
 ///
 /// The leader id is the pair of term and node, so that a log id is exactly a [`Position`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Types;
+pub(super) struct TypeConfig;
 
-impl RaftTypeConfig for Types {
+impl RaftTypeConfig for TypeConfig {
     type D = Proposal;
     type R = ();
     type NodeId = u64;
@@ -97,7 +97,7 @@ impl RaftTypeConfig for Types {
     type ErrorSource = BoxedErrorSource;
 }
 
-/// Opaque bytes on their way into the log.
+/// An opaque payload that is proposed for the log.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Proposal {
     pub payload: Bytes,
@@ -111,7 +111,7 @@ pub(super) struct Proposal {
 pub(super) enum PayloadPart {
     Unsplit,
     First,
-    Next,
+    Middle,
     Last,
     /// No payload: a witness stores only the log id.
     IdOnly,
@@ -163,14 +163,14 @@ pub(super) fn is_stripped(entry: &Entry) -> bool {
 }
 
 /// Converts an entry to a log record. The payload is shared, not copied.
-pub(super) fn record(entry: Entry) -> Record {
+pub(super) fn entry_to_record(entry: Entry) -> Record {
     let (kind, sync, payload) = match entry.payload {
         EntryPayload::Blank => (KIND_BLANK, true, Bytes::new()),
         EntryPayload::Normal(proposal) => {
             let kind = match proposal.part {
                 PayloadPart::Unsplit => KIND_NORMAL,
                 PayloadPart::First => KIND_FIRST,
-                PayloadPart::Next => KIND_NEXT,
+                PayloadPart::Middle => KIND_MIDDLE,
                 PayloadPart::Last => KIND_LAST,
                 PayloadPart::IdOnly => KIND_ID_ONLY,
             };
@@ -192,7 +192,7 @@ pub(super) fn record(entry: Entry) -> Record {
 ///
 /// # Errors
 /// `InvalidData` if the kind is unknown or the membership is malformed.
-pub(super) fn entry(record: Record) -> io::Result<Entry> {
+pub(super) fn record_to_entry(record: Record) -> io::Result<Entry> {
     let normal = |part| {
         EntryPayload::Normal(Proposal {
             payload: record.payload.clone(),
@@ -204,7 +204,7 @@ pub(super) fn entry(record: Record) -> io::Result<Entry> {
         KIND_BLANK => EntryPayload::Blank,
         KIND_NORMAL => normal(PayloadPart::Unsplit),
         KIND_FIRST => normal(PayloadPart::First),
-        KIND_NEXT => normal(PayloadPart::Next),
+        KIND_MIDDLE => normal(PayloadPart::Middle),
         KIND_LAST => normal(PayloadPart::Last),
         KIND_ID_ONLY => normal(PayloadPart::IdOnly),
         KIND_MEMBERSHIP => EntryPayload::Membership(codec::decode_membership(&record.payload)?),
@@ -221,7 +221,7 @@ pub(super) fn entry(record: Record) -> io::Result<Entry> {
 
 /// Receives the outcome of one proposal from openraft: committed, rejected or unknown.
 ///
-/// Exactly one of two things happens: the tag is passed on with the applied entry, or [`Proposals::failed`] is called.
+/// Exactly one of two things happens: the tag is passed on with the applied entry, or [`Proposals::report_failure`] is called.
 /// If it is dropped without a result, as when the core stops, the outcome is unknown.
 pub(super) struct ProposalResponder {
     tag: u64,
@@ -238,7 +238,7 @@ impl ProposalResponder {
     }
 
     /// A no-op responder for a non-final part. The last part reports the outcome.
-    pub(super) fn for_part() -> Self {
+    pub(super) fn for_non_final_part() -> Self {
         ProposalResponder {
             tag: 0,
             proposals: None,
@@ -246,10 +246,10 @@ impl ProposalResponder {
     }
 }
 
-impl<T: 'static> Responder<Types, T> for ProposalResponder {
+impl<T: 'static> Responder<TypeConfig, T> for ProposalResponder {
     fn on_commit(&mut self, id: LogId) {
         if let Some(proposals) = &self.proposals {
-            proposals.committed(id.index, self.tag);
+            proposals.record_commit(id.index, self.tag);
         }
     }
 
@@ -258,10 +258,10 @@ impl<T: 'static> Responder<Types, T> for ProposalResponder {
             return;
         };
         let result: &dyn Any = &result;
-        match result.downcast_ref::<ClientWriteResult<Types>>() {
+        match result.downcast_ref::<ClientWriteResult<TypeConfig>>() {
             Some(Ok(_applied)) => {}
-            Some(Err(error)) => proposals.failed(self.tag, unavailable(error)),
-            None => proposals.failed(self.tag, Unavailable::Uncertain),
+            Some(Err(error)) => proposals.report_failure(self.tag, classify_write_error(error)),
+            None => proposals.report_failure(self.tag, Unavailable::Uncertain),
         }
     }
 }
@@ -269,17 +269,17 @@ impl<T: 'static> Responder<Types, T> for ProposalResponder {
 impl Drop for ProposalResponder {
     fn drop(&mut self) {
         if let Some(proposals) = self.proposals.take() {
-            proposals.failed(self.tag, Unavailable::Uncertain);
+            proposals.report_failure(self.tag, Unavailable::Uncertain);
         }
     }
 }
 
 /// Classifies a failed write as certainly rejected or as uncertain.
-fn unavailable(error: &ClientWriteError<Types>) -> Unavailable {
+fn classify_write_error(error: &ClientWriteError<TypeConfig>) -> Unavailable {
     match error {
         // The entry was truncated here, but may survive in a future leader's log.
         ClientWriteError::LogEntryDiscarded(_) => Unavailable::Uncertain,
-        ClientWriteError::ForwardToLeader(forward) => not_leader(forward),
+        ClientWriteError::ForwardToLeader(forward) => not_leader_error(forward),
         ClientWriteError::ChangeMembershipError(_) | ClientWriteError::PreconditionFailed(_) => {
             Unavailable::NoLeader
         }
@@ -287,7 +287,7 @@ fn unavailable(error: &ClientWriteError<Types>) -> Unavailable {
 }
 
 /// The error that redirects to the leader. The target of a leadership transfer does not count as leader yet.
-pub(super) fn not_leader(forward: &ForwardToLeader<Types>) -> Unavailable {
+pub(super) fn not_leader_error(forward: &ForwardToLeader<TypeConfig>) -> Unavailable {
     match (&forward.reason, forward.leader_id, &forward.leader_node) {
         (ForwardReason::NotLeader, Some(leader), Some(node)) => Unavailable::NotLeader {
             leader,

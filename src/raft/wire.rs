@@ -28,8 +28,8 @@ use openraft::raft::{
 };
 use openraft::storage::SnapshotMeta;
 
-use super::codec::{self, Fields};
-use super::types::{self, Entry, LeaderId, LogId, Node, Types, Vote};
+use super::codec::{self, FieldReader};
+use super::types::{self, Entry, LeaderId, LogId, Node, TypeConfig, Vote};
 use crate::storage::log::{Position, Record};
 
 /// The metadata that identifies a checkpoint between nodes.
@@ -54,7 +54,7 @@ pub(super) fn put_vote(out: &mut Vec<u8>, vote: &Vote) {
     out.put_u8(vote.committed.into());
 }
 
-fn log_id(fields: &mut Fields) -> io::Result<LogId> {
+fn read_log_id(fields: &mut FieldReader) -> io::Result<LogId> {
     let leader_id = LeaderId {
         term: fields.u64()?,
         node_id: fields.u64()?,
@@ -62,11 +62,11 @@ fn log_id(fields: &mut Fields) -> io::Result<LogId> {
     Ok(LogId::new(leader_id, fields.u64()?))
 }
 
-fn optional_log_id(fields: &mut Fields) -> io::Result<Option<LogId>> {
-    fields.flag()?.then(|| log_id(fields)).transpose()
+fn read_optional_log_id(fields: &mut FieldReader) -> io::Result<Option<LogId>> {
+    fields.flag()?.then(|| read_log_id(fields)).transpose()
 }
 
-fn vote(fields: &mut Fields) -> io::Result<Vote> {
+fn read_vote(fields: &mut FieldReader) -> io::Result<Vote> {
     let leader_id = LeaderId {
         term: fields.u64()?,
         node_id: fields.u64()?,
@@ -78,14 +78,14 @@ fn vote(fields: &mut Fields) -> io::Result<Vote> {
     })
 }
 
-pub(super) fn put_append(out: &mut Vec<u8>, request: &AppendEntriesRequest<Types>) {
+pub(super) fn put_append(out: &mut Vec<u8>, request: &AppendEntriesRequest<TypeConfig>) {
     put_vote(out, &request.vote);
     put_optional_log_id(out, request.prev_log_id);
     put_optional_log_id(out, request.leader_commit);
     out.put_u32_le(request.entries.len() as u32);
     for entry in &request.entries {
         put_log_id(out, entry.log_id);
-        let record = types::record(entry.clone());
+        let record = types::entry_to_record(entry.clone());
         out.put_u8(record.kind);
         out.put_u8(record.sync.into());
         out.put_u32_le(record.payload.len() as u32);
@@ -107,29 +107,29 @@ pub(super) fn entry_bytes(entry: &Entry) -> usize {
 ///
 /// # Errors
 /// `InvalidData` if the request is malformed.
-pub(super) fn decode_append(bytes: &Bytes) -> io::Result<AppendEntriesRequest<Types>> {
-    let mut fields = Fields::new(bytes, "append request");
-    let vote = vote(&mut fields)?;
-    let prev_log_id = optional_log_id(&mut fields)?;
-    let leader_commit = optional_log_id(&mut fields)?;
+pub(super) fn decode_append(bytes: &Bytes) -> io::Result<AppendEntriesRequest<TypeConfig>> {
+    let mut fields = FieldReader::new(bytes, "append request");
+    let vote = read_vote(&mut fields)?;
+    let prev_log_id = read_optional_log_id(&mut fields)?;
+    let leader_commit = read_optional_log_id(&mut fields)?;
     let count = fields.u32()?;
     let mut entries = Vec::new();
     let mut last = prev_log_id;
     for _ in 0..count {
-        let id = log_id(&mut fields)?;
+        let id = read_log_id(&mut fields)?;
         let follows = match last {
             Some(last) => last.index.checked_add(1) == Some(id.index) && last < id,
             None => id.index == 0,
         };
         if !follows || id.leader_id > vote.leader_id {
-            return Err(fields.invalid());
+            return Err(fields.invalid_data_error());
         }
         last = Some(id);
-        entries.push(entry(&mut fields, bytes, id)?);
+        entries.push(read_entry(&mut fields, bytes, id)?);
     }
-    fields.end()?;
+    fields.expect_end()?;
     if !vote.committed || prev_log_id.is_some_and(|id| id.leader_id > vote.leader_id) {
-        return Err(fields.invalid());
+        return Err(fields.invalid_data_error());
     }
     Ok(AppendEntriesRequest {
         vote,
@@ -139,11 +139,11 @@ pub(super) fn decode_append(bytes: &Bytes) -> io::Result<AppendEntriesRequest<Ty
     })
 }
 
-fn entry(fields: &mut Fields, bytes: &Bytes, id: LogId) -> io::Result<Entry> {
+fn read_entry(fields: &mut FieldReader, bytes: &Bytes, id: LogId) -> io::Result<Entry> {
     let (kind, sync) = (fields.u8()?, fields.flag()?);
     let length = fields.u32()? as usize;
     let payload = bytes.slice_ref(fields.take(length)?);
-    types::entry(Record {
+    types::record_to_entry(Record {
         position: Position::from(id),
         kind,
         sync,
@@ -151,7 +151,7 @@ fn entry(fields: &mut Fields, bytes: &Bytes, id: LogId) -> io::Result<Entry> {
     })
 }
 
-pub(super) fn put_append_response(out: &mut Vec<u8>, response: &AppendEntriesResponse<Types>) {
+pub(super) fn put_append_response(out: &mut Vec<u8>, response: &AppendEntriesResponse<TypeConfig>) {
     match response {
         AppendEntriesResponse::Success => out.put_u8(0),
         AppendEntriesResponse::PartialSuccess(id) => {
@@ -168,20 +168,22 @@ pub(super) fn put_append_response(out: &mut Vec<u8>, response: &AppendEntriesRes
 
 /// # Errors
 /// `InvalidData` if the response is malformed.
-pub(super) fn decode_append_response(bytes: &[u8]) -> io::Result<AppendEntriesResponse<Types>> {
-    let mut fields = Fields::new(bytes, "append reply");
+pub(super) fn decode_append_response(
+    bytes: &[u8],
+) -> io::Result<AppendEntriesResponse<TypeConfig>> {
+    let mut fields = FieldReader::new(bytes, "append reply");
     let response = match fields.u8()? {
         0 => AppendEntriesResponse::Success,
-        1 => AppendEntriesResponse::PartialSuccess(optional_log_id(&mut fields)?),
+        1 => AppendEntriesResponse::PartialSuccess(read_optional_log_id(&mut fields)?),
         2 => AppendEntriesResponse::Conflict,
-        3 => AppendEntriesResponse::HigherVote(vote(&mut fields)?),
-        _ => return Err(fields.invalid()),
+        3 => AppendEntriesResponse::HigherVote(read_vote(&mut fields)?),
+        _ => return Err(fields.invalid_data_error()),
     };
-    fields.end()?;
+    fields.expect_end()?;
     Ok(response)
 }
 
-pub(super) fn put_vote_request(out: &mut Vec<u8>, request: &VoteRequest<Types>) {
+pub(super) fn put_vote_request(out: &mut Vec<u8>, request: &VoteRequest<TypeConfig>) {
     put_vote(out, &request.vote);
     put_optional_log_id(out, request.last_log_id);
     out.put_u8(request.leadership_transfer.into());
@@ -189,15 +191,15 @@ pub(super) fn put_vote_request(out: &mut Vec<u8>, request: &VoteRequest<Types>) 
 
 /// # Errors
 /// `InvalidData` if the request is malformed.
-pub(super) fn decode_vote_request(bytes: &[u8]) -> io::Result<VoteRequest<Types>> {
-    let mut fields = Fields::new(bytes, "vote request");
-    let mut request = VoteRequest::new(vote(&mut fields)?, optional_log_id(&mut fields)?);
+pub(super) fn decode_vote_request(bytes: &[u8]) -> io::Result<VoteRequest<TypeConfig>> {
+    let mut fields = FieldReader::new(bytes, "vote request");
+    let mut request = VoteRequest::new(read_vote(&mut fields)?, read_optional_log_id(&mut fields)?);
     request.leadership_transfer = fields.flag()?;
-    fields.end()?;
+    fields.expect_end()?;
     Ok(request)
 }
 
-pub(super) fn put_vote_response(out: &mut Vec<u8>, response: &VoteResponse<Types>) {
+pub(super) fn put_vote_response(out: &mut Vec<u8>, response: &VoteResponse<TypeConfig>) {
     put_vote(out, &response.vote);
     out.put_u8(response.vote_granted.into());
     put_optional_log_id(out, response.last_log_id);
@@ -205,33 +207,33 @@ pub(super) fn put_vote_response(out: &mut Vec<u8>, response: &VoteResponse<Types
 
 /// # Errors
 /// `InvalidData` if the response is malformed.
-pub(super) fn decode_vote_response(bytes: &[u8]) -> io::Result<VoteResponse<Types>> {
-    let mut fields = Fields::new(bytes, "vote reply");
-    let (vote, granted) = (vote(&mut fields)?, fields.flag()?);
-    let response = VoteResponse::new(vote, optional_log_id(&mut fields)?, granted);
-    fields.end()?;
+pub(super) fn decode_vote_response(bytes: &[u8]) -> io::Result<VoteResponse<TypeConfig>> {
+    let mut fields = FieldReader::new(bytes, "vote reply");
+    let (vote, granted) = (read_vote(&mut fields)?, fields.flag()?);
+    let response = VoteResponse::new(vote, read_optional_log_id(&mut fields)?, granted);
+    fields.expect_end()?;
     Ok(response)
 }
 
 /// # Errors
 /// `InvalidData` unless the bytes are exactly one vote.
 pub(super) fn decode_leader_query(bytes: &[u8]) -> io::Result<Vote> {
-    let mut fields = Fields::new(bytes, "leader query");
-    let vote = vote(&mut fields)?;
-    fields.end()?;
+    let mut fields = FieldReader::new(bytes, "leader query");
+    let vote = read_vote(&mut fields)?;
+    fields.expect_end()?;
     Ok(vote)
 }
 
 /// # Errors
 /// `InvalidData` unless the input is a single 0 or 1.
 pub(super) fn decode_bool(bytes: &[u8]) -> io::Result<bool> {
-    let mut fields = Fields::new(bytes, "boolean reply");
+    let mut fields = FieldReader::new(bytes, "boolean reply");
     let value = fields.flag()?;
-    fields.end()?;
+    fields.expect_end()?;
     Ok(value)
 }
 
-pub(super) fn put_transfer(out: &mut Vec<u8>, request: &TransferLeaderRequest<Types>) {
+pub(super) fn put_transfer(out: &mut Vec<u8>, request: &TransferLeaderRequest<TypeConfig>) {
     put_vote(out, request.from_leader());
     out.put_u64_le(*request.to_node_id());
     put_optional_log_id(out, request.last_log_id().copied());
@@ -239,15 +241,18 @@ pub(super) fn put_transfer(out: &mut Vec<u8>, request: &TransferLeaderRequest<Ty
 
 /// # Errors
 /// `InvalidData` if the request is malformed.
-pub(super) fn decode_transfer(bytes: &[u8]) -> io::Result<TransferLeaderRequest<Types>> {
-    let mut fields = Fields::new(bytes, "transfer request");
-    let (from, to) = (vote(&mut fields)?, fields.u64()?);
-    let request = TransferLeaderRequest::new(from, to, optional_log_id(&mut fields)?);
-    fields.end()?;
+pub(super) fn decode_transfer(bytes: &[u8]) -> io::Result<TransferLeaderRequest<TypeConfig>> {
+    let mut fields = FieldReader::new(bytes, "transfer request");
+    let (from, to) = (read_vote(&mut fields)?, fields.u64()?);
+    let request = TransferLeaderRequest::new(from, to, read_optional_log_id(&mut fields)?);
+    fields.expect_end()?;
     Ok(request)
 }
 
-pub(super) fn put_transfer_response(out: &mut Vec<u8>, response: &TransferLeaderResponse<Types>) {
+pub(super) fn put_transfer_response(
+    out: &mut Vec<u8>,
+    response: &TransferLeaderResponse<TypeConfig>,
+) {
     match response {
         Ok(()) => out.put_u8(0),
         Err(TransferLeaderError::VoteChanged { expected, actual }) => {
@@ -265,21 +270,23 @@ pub(super) fn put_transfer_response(out: &mut Vec<u8>, response: &TransferLeader
 
 /// # Errors
 /// `InvalidData` if the response is malformed.
-pub(super) fn decode_transfer_response(bytes: &[u8]) -> io::Result<TransferLeaderResponse<Types>> {
-    let mut fields = Fields::new(bytes, "transfer reply");
+pub(super) fn decode_transfer_response(
+    bytes: &[u8],
+) -> io::Result<TransferLeaderResponse<TypeConfig>> {
+    let mut fields = FieldReader::new(bytes, "transfer reply");
     let response = match fields.u8()? {
         0 => Ok(()),
         1 => Err(TransferLeaderError::VoteChanged {
-            expected: vote(&mut fields)?,
-            actual: vote(&mut fields)?,
+            expected: read_vote(&mut fields)?,
+            actual: read_vote(&mut fields)?,
         }),
         2 => Err(TransferLeaderError::LogNotFlushed {
-            expected: optional_log_id(&mut fields)?,
-            actual: optional_log_id(&mut fields)?,
+            expected: read_optional_log_id(&mut fields)?,
+            actual: read_optional_log_id(&mut fields)?,
         }),
-        _ => return Err(fields.invalid()),
+        _ => return Err(fields.invalid_data_error()),
     };
-    fields.end()?;
+    fields.expect_end()?;
     Ok(response)
 }
 
@@ -292,12 +299,12 @@ pub(super) fn put_checkpoint(out: &mut Vec<u8>, vote: &Vote, meta: &Meta) {
 /// # Errors
 /// `InvalidData` if the announcement is malformed, or the checkpoint is newer than the leader's vote.
 pub(super) fn decode_checkpoint(bytes: &[u8]) -> io::Result<(Vote, Meta)> {
-    let mut fields = Fields::new(bytes, "checkpoint announcement");
-    let (vote, last_log_id) = (vote(&mut fields)?, optional_log_id(&mut fields)?);
+    let mut fields = FieldReader::new(bytes, "checkpoint announcement");
+    let (vote, last_log_id) = (read_vote(&mut fields)?, read_optional_log_id(&mut fields)?);
     // An empty stored membership is valid on disk, but not on the wire.
     let newer = last_log_id.is_some_and(|id| id.leader_id > vote.leader_id);
     if !vote.committed || newer || fields.rest().is_empty() {
-        return Err(fields.invalid());
+        return Err(fields.invalid_data_error());
     }
     let last_membership = codec::decode_stored_membership(fields.rest())?;
     let meta = Meta {
@@ -307,16 +314,16 @@ pub(super) fn decode_checkpoint(bytes: &[u8]) -> io::Result<(Vote, Meta)> {
     Ok((vote, meta))
 }
 
-pub(super) fn put_install_response(out: &mut Vec<u8>, response: &SnapshotResponse<Types>) {
+pub(super) fn put_install_response(out: &mut Vec<u8>, response: &SnapshotResponse<TypeConfig>) {
     put_vote(out, &response.vote);
 }
 
 /// # Errors
 /// `InvalidData` if the response is malformed.
-pub(super) fn decode_install_response(bytes: &[u8]) -> io::Result<SnapshotResponse<Types>> {
-    let mut fields = Fields::new(bytes, "checkpoint reply");
-    let response = SnapshotResponse::new(vote(&mut fields)?);
-    fields.end()?;
+pub(super) fn decode_install_response(bytes: &[u8]) -> io::Result<SnapshotResponse<TypeConfig>> {
+    let mut fields = FieldReader::new(bytes, "checkpoint reply");
+    let response = SnapshotResponse::new(read_vote(&mut fields)?);
+    fields.expect_end()?;
     Ok(response)
 }
 

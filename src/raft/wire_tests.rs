@@ -32,7 +32,7 @@ fn membership() -> Membership {
     Membership::new(configs, nodes).unwrap()
 }
 
-fn append_request() -> AppendEntriesRequest<Types> {
+fn append_request() -> AppendEntriesRequest<TypeConfig> {
     let payloads = [
         EntryPayload::Blank,
         EntryPayload::Normal(Proposal {
@@ -133,14 +133,14 @@ fn requests_round_trip() {
     assert_eq!(read.leader_commit, request.leader_commit);
     assert_eq!(read.entries, request.entries);
 
-    let mut request = VoteRequest::<Types>::new(committed_vote(), None);
+    let mut request = VoteRequest::<TypeConfig>::new(committed_vote(), None);
     request.leadership_transfer = true;
     assert_eq!(
         decode_vote_request(&encoded(|out| put_vote_request(out, &request))).unwrap(),
         request
     );
 
-    let request = TransferLeaderRequest::<Types>::new(committed_vote(), 9, Some(id(3, 4)));
+    let request = TransferLeaderRequest::<TypeConfig>::new(committed_vote(), 9, Some(id(3, 4)));
     let read = decode_transfer(&encoded(|out| put_transfer(out, &request))).unwrap();
     assert_eq!(read, request);
 
@@ -164,7 +164,7 @@ fn responses_round_trip() {
         let bytes = encoded(|out| put_append_response(out, &response));
         assert_eq!(decode_append_response(&bytes).unwrap(), response);
     }
-    let response = VoteResponse::<Types>::new(committed_vote(), Some(id(1, 1)), false);
+    let response = VoteResponse::<TypeConfig>::new(committed_vote(), Some(id(1, 1)), false);
     let bytes = encoded(|out| put_vote_response(out, &response));
     assert_eq!(decode_vote_response(&bytes).unwrap(), response);
     for response in [
@@ -181,7 +181,7 @@ fn responses_round_trip() {
         let bytes = encoded(|out| put_transfer_response(out, &response));
         assert_eq!(decode_transfer_response(&bytes).unwrap(), response);
     }
-    let response = SnapshotResponse::<Types>::new(committed_vote());
+    let response = SnapshotResponse::<TypeConfig>::new(committed_vote());
     let bytes = encoded(|out| put_install_response(out, &response));
     assert_eq!(decode_install_response(&bytes).unwrap(), response);
 }
@@ -200,8 +200,8 @@ fn truncated_messages_are_rejected_and_random_input_does_not_panic() {
         for _ in 0..5000 {
             let mut changed = bytes.to_vec();
             for _ in 0..rng.random_range(1..4) {
-                let at = rng.random_range(0..changed.len());
-                changed[at] = rng.random();
+                let offset = rng.random_range(0..changed.len());
+                changed[offset] = rng.random();
             }
             decodes(&Bytes::from(changed));
             let noise: Vec<u8> = (0..rng.random_range(0..80)).map(|_| rng.random()).collect();
@@ -212,7 +212,7 @@ fn truncated_messages_are_rejected_and_random_input_does_not_panic() {
 
 #[test]
 fn appends_with_inconsistent_log_ids_are_rejected() {
-    let refused = |change: fn(&mut AppendEntriesRequest<Types>)| {
+    let refused = |change: fn(&mut AppendEntriesRequest<TypeConfig>)| {
         let mut request = append_request();
         change(&mut request);
         decode_append(&encoded(|out| put_append(out, &request))).is_err()

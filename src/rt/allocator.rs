@@ -28,7 +28,7 @@ pub fn allocated_bytes() -> Option<u64> {
 
 /// Runs `allocate` and excludes its memory, which must never be freed, from [`allocated_bytes`]. Call it before other
 /// threads start.
-pub fn uncounted(allocate: impl FnOnce()) {
+pub fn allocate_uncounted(allocate: impl FnOnce()) {
     let before = (ALLOCATED.load(Relaxed), UNFLUSHED.get());
     allocate();
     ALLOCATED.store(before.0, Relaxed);
@@ -44,7 +44,7 @@ pub fn uncounted(allocate: impl FnOnce()) {
 pub struct Counted<A>(pub A);
 
 #[inline]
-fn count(bytes: isize) {
+fn adjust_allocated(bytes: isize) {
     // The thread-local may already be destroyed during thread exit.
     let _ = UNFLUSHED.try_with(|unflushed| {
         let sum = unflushed.get() + bytes;
@@ -61,28 +61,28 @@ fn count(bytes: isize) {
 unsafe impl<A: GlobalAlloc> GlobalAlloc for Counted<A> {
     #[inline(never)]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        count(good_size(layout.size()) as isize);
+        adjust_allocated(good_size(layout.size()) as isize);
         // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { self.0.alloc(layout) }
     }
 
     #[inline(never)]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        count(good_size(layout.size()) as isize);
+        adjust_allocated(good_size(layout.size()) as isize);
         // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { self.0.alloc_zeroed(layout) }
     }
 
     #[inline(never)]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        count(-(good_size(layout.size()) as isize));
+        adjust_allocated(-(good_size(layout.size()) as isize));
         // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { self.0.dealloc(block, layout) }
     }
 
     #[inline(never)]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
-        count(good_size(bytes) as isize - good_size(layout.size()) as isize);
+        adjust_allocated(good_size(bytes) as isize - good_size(layout.size()) as isize);
         // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { self.0.realloc(block, layout, bytes) }
     }
@@ -102,7 +102,7 @@ static HOOKS: OnceLock<AllocatorHooks> = OnceLock::new();
 /// The memory usage above which huge pages are worth their overhead.
 const HUGE_PAGES_BYTES_MIN: u64 = 256 << 20;
 
-/// Less than this is not worth a collection.
+/// The least freed memory that makes a collection worthwhile.
 const COLLECTED_BYTES_MIN: u64 = 1 << 20;
 
 thread_local! {
@@ -134,7 +134,7 @@ pub fn maintain() {
     let freed = high.saturating_sub(now);
     if freed > (high / 4).max(COLLECTED_BYTES_MIN) {
         (hooks.collect)(false);
-        discard(Purge(hooks.collect));
+        discard(PurgeOnDrop(hooks.collect));
         HIGH_WATER.set(now);
     } else {
         HIGH_WATER.set(high.max(now));
@@ -145,7 +145,7 @@ pub fn maintain() {
 }
 
 /// Returns the calling thread's unused memory to the OS. Called when a core becomes idle.
-pub fn release() {
+pub fn release_unused_memory() {
     if let Some(hooks) = HOOKS.get() {
         (hooks.collect)(true);
     }
@@ -154,14 +154,14 @@ pub fn release() {
 /// Whether an allocation should be moved, because it keeps an underused page from being released. O(1), with a cache
 /// miss or two.
 #[inline]
-pub fn is_sparse(at: *const u8) -> bool {
-    HOOKS.get().is_some_and(|hooks| (hooks.is_sparse)(at))
+pub fn is_in_sparse_page(pointer: *const u8) -> bool {
+    HOOKS.get().is_some_and(|hooks| (hooks.is_sparse)(pointer))
 }
 
 /// Returns free memory to the OS when dropped.
-struct Purge(fn(bool));
+struct PurgeOnDrop(fn(bool));
 
-impl Drop for Purge {
+impl Drop for PurgeOnDrop {
     fn drop(&mut self) {
         (self.0)(true);
     }

@@ -34,7 +34,7 @@ impl Backend {
     }
 
     /// The name of the kernel API.
-    pub fn api(self) -> &'static str {
+    pub fn kernel_api_name(self) -> &'static str {
         match self {
             Backend::Uring => "io_uring",
             Backend::Epoll => "epoll",
@@ -44,11 +44,11 @@ impl Backend {
 
 /// A backend that the kernel refused. Its text has the cause and the remedy.
 #[derive(Debug)]
-pub struct Unavailable(pub(super) Backend, pub(super) io::Error);
+pub struct BackendUnavailable(pub(super) Backend, pub(super) io::Error);
 
-impl fmt::Display for Unavailable {
+impl fmt::Display for BackendUnavailable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Unavailable(backend, error) = self;
+        let BackendUnavailable(backend, error) = self;
         let advice = match (backend, error.raw_os_error()) {
             (_, Some(libc::EMFILE | libc::ENFILE)) => "too few file descriptors: raise ulimit -n",
             (_, Some(libc::EAGAIN)) => {
@@ -84,12 +84,12 @@ pub struct Runtime {
 impl Runtime {
     /// # Errors
     /// When the kernel refuses the backend.
-    pub fn new(backend: Backend, doorbell: Doorbell) -> Result<Runtime, Unavailable> {
-        let unavailable = |error| Unavailable(backend, error);
+    pub fn new(backend: Backend, doorbell: Doorbell) -> Result<Runtime, BackendUnavailable> {
+        let unavailable = |error| BackendUnavailable(backend, error);
         if backend == Backend::Uring {
             check_uring().map_err(unavailable)?;
         }
-        // The ring first: glommio panics on some kernels that are too old for it.
+        // Create the ring first, to get an error on old kernels on which glommio would panic.
         let ring = retry_on_enomem(|| Ring::new(backend, Parker::new(doorbell.clone())));
         let ring = ring.map_err(unavailable)?;
         let executor = retry_on_enomem(|| Executor::new(backend)).map_err(unavailable)?;
@@ -108,20 +108,21 @@ impl Runtime {
     }
 }
 
-/// Calls `start` with the `wanted` backend. Without one it tries io_uring, then epoll, and logs why.
+/// Calls `start` with the `wanted` backend. If there is none, tries io_uring, then falls back to epoll and logs the
+/// reason.
 ///
 /// # Errors
 /// When the last backend that was tried is unavailable.
-pub fn choose<T>(
+pub fn start_with_fallback<T>(
     wanted: Option<Backend>,
-    mut start: impl FnMut(Backend) -> Result<T, Unavailable>,
+    mut start: impl FnMut(Backend) -> Result<T, BackendUnavailable>,
 ) -> Result<T, String> {
     let first = match wanted {
         Some(backend) => start(backend),
         // If the seccomp probe fails, trying io_uring could kill the process. Only an explicit choice takes that risk.
-        None => is_uring_fatal()
+        None => seccomp_kills_uring()
             .map_err(|error| io::Error::other(format!("cannot probe the seccomp filter: {error}")))
-            .map_err(|error| Unavailable(Backend::Uring, error))
+            .map_err(|error| BackendUnavailable(Backend::Uring, error))
             .and_then(|_| start(Backend::Uring)),
     };
     let started = match (wanted, first) {
@@ -154,7 +155,7 @@ fn retry_on_enomem<T>(make: impl Fn() -> io::Result<T>) -> io::Result<T> {
 
 /// Detects the cases in which trying io_uring would kill the process, or retry in vain.
 fn check_uring() -> io::Result<()> {
-    if is_uring_fatal().unwrap_or(false) {
+    if seccomp_kills_uring().unwrap_or(false) {
         return Err(io::Error::from_raw_os_error(libc::EPERM));
     }
     if rlimits::locked_bytes_max() < MEMLOCK_BYTES_MIN {
@@ -168,7 +169,7 @@ fn check_uring() -> io::Result<()> {
 ///
 /// # Errors
 /// The child process cannot be created.
-fn is_uring_fatal() -> io::Result<bool> {
+fn seccomp_kills_uring() -> io::Result<bool> {
     static IS_FATAL: std::sync::OnceLock<bool> = std::sync::OnceLock::new();
     // SAFETY: the child makes only system calls, which are async-signal-safe, with invalid arguments
     // that have no effect. The parent passes a pointer to a local.

@@ -33,7 +33,7 @@ thread_local! {
     static ALLOWED: Cell<bool> = const { Cell::new(false) };
     /// The moving average of this core's durable write latency.
     static TYPICAL_LATENCY: Cell<Duration> = const { Cell::new(Duration::ZERO) };
-    static WAITING: RefCell<VecDeque<QueuedWrite>> = const { RefCell::new(VecDeque::new()) };
+    static QUEUED_WRITES: RefCell<VecDeque<QueuedWrite>> = const { RefCell::new(VecDeque::new()) };
 }
 
 /// Sets whether this core may sync inline, until the next call.
@@ -61,19 +61,19 @@ pub async fn write(fd: RawFd, buffer: AlignedBuffer, offset: u64) -> WriteResult
         offset,
         done,
     };
-    WAITING.with_borrow_mut(|queue| queue.push_back(waiting));
+    QUEUED_WRITES.with_borrow_mut(|queue| queue.push_back(waiting));
     let cancelled = |_| (Err(io::ErrorKind::Interrupted.into()), AlignedBuffer::new());
     written.await.unwrap_or_else(cancelled)
 }
 
 /// Whether a write waits for the main task.
-pub(super) fn has_waiting() -> bool {
-    WAITING.with_borrow(|queue| !queue.is_empty())
+pub(super) fn has_queued_writes() -> bool {
+    QUEUED_WRITES.with_borrow(|queue| !queue.is_empty())
 }
 
 /// Performs the queued writes.
-pub(super) fn run() {
-    while let Some(next) = WAITING.with_borrow_mut(VecDeque::pop_front) {
+pub(super) fn run_queued_writes() {
+    while let Some(next) = QUEUED_WRITES.with_borrow_mut(VecDeque::pop_front) {
         let written = file::write_blocking(next.fd, &next.buffer, next.offset, libc::RWF_DSYNC);
         // The requesting future may have been dropped.
         let _ = next.done.send((written, next.buffer));
@@ -83,7 +83,7 @@ pub(super) fn run() {
 /// Called when the event loop exits: disables inline syncs and performs the queued writes.
 pub fn shutdown() {
     allow(false);
-    run();
+    run_queued_writes();
 }
 
 #[cfg(test)]

@@ -6,51 +6,56 @@ use std::fs;
 use std::path::{Component, Path, PathBuf};
 
 /// The memory limit in bytes, if there is one.
-pub fn memory_bytes() -> Option<u64> {
-    Membership::current().memory_bytes()
+pub fn memory_limit_bytes() -> Option<u64> {
+    CgroupMembership::current().memory_limit_bytes()
 }
 
 /// The CPU quota in CPUs, if there is one.
 pub fn cpu_quota() -> Option<f64> {
-    Membership::current().cpu_quota()
+    CgroupMembership::current().cpu_quota()
 }
 
 /// The texts of `/proc/self/cgroup` and `/proc/self/mountinfo`.
-struct Membership {
+struct CgroupMembership {
     cgroups: String,
     mounts: String,
 }
 
-impl Membership {
-    fn current() -> Membership {
-        Membership {
-            cgroups: read(Path::new("/proc/self/cgroup")),
-            mounts: read(Path::new("/proc/self/mountinfo")),
+impl CgroupMembership {
+    fn current() -> CgroupMembership {
+        CgroupMembership {
+            cgroups: read_or_empty(Path::new("/proc/self/cgroup")),
+            mounts: read_or_empty(Path::new("/proc/self/mountinfo")),
         }
     }
 
-    fn memory_bytes(&self) -> Option<u64> {
-        let groups = self.groups("memory");
+    fn memory_limit_bytes(&self) -> Option<u64> {
+        let groups = self.cgroup_dirs("memory");
         let files = groups
             .iter()
             .flat_map(|group| ["memory.max", "memory.limit_in_bytes"].map(|name| group.join(name)));
-        files.filter_map(|file| number(&read(&file))).min()
+        files
+            .filter_map(|file| parse_number(&read_or_empty(&file)))
+            .min()
     }
 
     fn cpu_quota(&self) -> Option<f64> {
         let quota = |group: &PathBuf| {
             let [both, quota, period] = ["cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us"]
-                .map(|name| read(&group.join(name)));
+                .map(|name| read_or_empty(&group.join(name)));
             // "max" and -1 mean no quota.
             let (quota, period) = both.split_once(' ').unwrap_or((&quota, &period));
-            Some(number(quota)? as f64 / number(period)?.max(1) as f64)
+            Some(parse_number(quota)? as f64 / parse_number(period)?.max(1) as f64)
         };
-        self.groups("cpu").iter().filter_map(quota).reduce(f64::min)
+        self.cgroup_dirs("cpu")
+            .iter()
+            .filter_map(quota)
+            .reduce(f64::min)
     }
 
     /// The directories of the process' group and of its visible ancestors, in each hierarchy that
     /// can have `controller`.
-    fn groups(&self, controller: &str) -> Vec<PathBuf> {
+    fn cgroup_dirs(&self, controller: &str) -> Vec<PathBuf> {
         let has = |list: &str| list.split(',').any(|name| name == controller);
         let mut groups = Vec::new();
         for mount in self.mounts.lines().filter_map(Mount::parse) {
@@ -63,7 +68,8 @@ impl Membership {
                 };
                 is_match.then_some(Path::new(path))
             });
-            // A container mounts only its own part of the hierarchy. `..` leaves the namespace.
+            // A container mounts only its own part of the hierarchy. A path with `..` lies outside its cgroup
+            // namespace.
             let below = cgroup.and_then(|cgroup| cgroup.strip_prefix(&mount.root).ok());
             let is_visible = |below: &&Path| !below.components().any(|c| c == Component::ParentDir);
             if let Some(below) = below.filter(is_visible) {
@@ -101,11 +107,11 @@ fn unescape(path: &str) -> PathBuf {
 }
 
 /// Reads a file; empty if it is missing.
-fn read(file: &Path) -> String {
+fn read_or_empty(file: &Path) -> String {
     String::from_utf8_lossy(&fs::read(file).unwrap_or_default()).into_owned()
 }
 
-fn number(text: &str) -> Option<u64> {
+fn parse_number(text: &str) -> Option<u64> {
     text.trim().parse().ok()
 }
 
@@ -113,7 +119,8 @@ fn number(text: &str) -> Option<u64> {
 mod tests {
     use super::*;
 
-    /// The limits, with `files` in a directory that `@` stands for in `mounts`.
+    /// Creates `files` in a temporary directory, and returns the memory and CPU limits. In `mounts`, `@` stands for
+    /// that directory.
     fn limits(cgroups: &str, mounts: &str, files: &[(&str, &str)]) -> (Option<u64>, Option<f64>) {
         let root = tempfile::Builder::new().prefix("a b").tempdir().unwrap();
         for (name, text) in files {
@@ -122,11 +129,11 @@ mod tests {
             fs::write(file, format!("{text}\n")).unwrap();
         }
         let escaped = root.path().to_str().unwrap().replace(' ', "\\040");
-        let membership = Membership {
+        let membership = CgroupMembership {
             cgroups: cgroups.into(),
             mounts: mounts.replace('@', &escaped),
         };
-        (membership.memory_bytes(), membership.cpu_quota())
+        (membership.memory_limit_bytes(), membership.cpu_quota())
     }
 
     const UNIFIED: &str = "22 1 8:1 / / rw - ext4 /dev/sda1 rw\n\
@@ -155,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn version_1_in_a_container_that_mounts_its_own_group() {
+    fn cgroup_v1_limits_are_found_in_a_container() {
         let cgroup = "5:cpuset:/\n4:cpu,cpuacct:/pods/x\n3:memory:/pods/x/sub\n0::/\n";
         let mounts = "31 30 0:27 /pods/x @/cpu rw - cgroup cgroup rw,cpu,cpuacct\n\
                       32 30 0:28 /pods/x @/memory rw - cgroup cgroup rw,memory\n";

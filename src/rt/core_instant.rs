@@ -18,14 +18,14 @@ use super::timer;
 pub struct CoreInstant {
     /// The same instant on the system's monotonic clock.
     pub real: Instant,
-    local: Instant,
+    core_time: Instant,
 }
 
 impl CoreInstant {
     pub fn now() -> CoreInstant {
         let real = Instant::now();
-        let local = real - timer::stall_time(real);
-        CoreInstant { real, local }
+        let core_time = real - timer::stall_time(real);
+        CoreInstant { real, core_time }
     }
 
     /// The time elapsed on the core's clock.
@@ -36,7 +36,7 @@ impl CoreInstant {
 
 impl PartialEq for CoreInstant {
     fn eq(&self, other: &CoreInstant) -> bool {
-        self.local == other.local
+        self.core_time == other.core_time
     }
 }
 
@@ -50,7 +50,7 @@ impl PartialOrd for CoreInstant {
 
 impl Ord for CoreInstant {
     fn cmp(&self, other: &CoreInstant) -> Ordering {
-        self.local.cmp(&other.local)
+        self.core_time.cmp(&other.core_time)
     }
 }
 
@@ -58,7 +58,7 @@ impl Sub for CoreInstant {
     type Output = Duration;
 
     fn sub(self, earlier: CoreInstant) -> Duration {
-        self.local.saturating_duration_since(earlier.local)
+        self.core_time.saturating_duration_since(earlier.core_time)
     }
 }
 
@@ -68,7 +68,7 @@ impl Add<Duration> for CoreInstant {
     fn add(self, duration: Duration) -> CoreInstant {
         CoreInstant {
             real: self.real + duration,
-            local: self.local + duration,
+            core_time: self.core_time + duration,
         }
     }
 }
@@ -79,7 +79,7 @@ impl Sub<Duration> for CoreInstant {
     fn sub(self, duration: Duration) -> CoreInstant {
         CoreInstant {
             real: self.real - duration,
-            local: self.local - duration,
+            core_time: self.core_time - duration,
         }
     }
 }

@@ -35,7 +35,7 @@ pub(super) fn unpin() {
         libc::sched_getaffinity(0, size_of::<Mask>(), mask.as_mut_ptr().cast())
     };
     let mut inherited: Mask = [0; _];
-    // A seccomp filter may forbid the call, so it is made only where pinning has succeeded.
+    // A seccomp filter may forbid `sched_setaffinity`, so it is called only if the thread really is pinned.
     if let Some(mask) = process_mask()
         && get_affinity(&mut inherited) == 0
         && inherited != mask

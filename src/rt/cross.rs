@@ -1,7 +1,8 @@
 //! Wakes tasks from other threads.
 //!
-//! glommio delivers cross-thread wakes through its reactor, which never runs on a core that sleeps in our ring. So the
-//! other thread only queues a task id and rings the core's doorbell, and the core's main task wakes the task.
+//! glommio delivers cross-thread wakes through its reactor, which never runs on a core that sleeps in its own ring. So
+//! the other thread only queues a task id and signals the core's doorbell (an eventfd), and the core's main task wakes
+//! the task.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -13,18 +14,18 @@ use super::park::Doorbell;
 use super::ring::Ring;
 
 #[derive(Default)]
-struct Tasks {
-    waiting: BTreeMap<u64, Waker>,
-    next_number: u64,
+struct WaitingTasks {
+    wakers: BTreeMap<u64, Waker>,
+    last_task_id: u64,
 }
 
 thread_local! {
-    static TASKS: RefCell<Tasks> = RefCell::default();
+    static TASKS: RefCell<WaitingTasks> = RefCell::default();
 }
 
 /// The waker that another thread holds.
 struct RemoteWaker {
-    number: u64,
+    task_id: u64,
     doorbell: Doorbell,
 }
 
@@ -34,7 +35,7 @@ impl Wake for RemoteWaker {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        self.doorbell.wake_task(self.number);
+        self.doorbell.wake_task(self.task_id);
     }
 }
 
@@ -49,19 +50,19 @@ impl WakeRegistration {
             // Without a ring, the executor handles cross-thread wakes itself.
             return context.waker().clone();
         };
-        let (number, waker) = self.0.get_or_insert_with(|| {
-            let number = TASKS.with_borrow_mut(|tasks| {
-                tasks.next_number += 1;
-                tasks.next_number
+        let (task_id, waker) = self.0.get_or_insert_with(|| {
+            let task_id = TASKS.with_borrow_mut(|tasks| {
+                tasks.last_task_id += 1;
+                tasks.last_task_id
             });
             let doorbell = ring.doorbell().clone();
             (
-                number,
-                Waker::from(Arc::new(RemoteWaker { number, doorbell })),
+                task_id,
+                Waker::from(Arc::new(RemoteWaker { task_id, doorbell })),
             )
         });
         let task = context.waker().clone();
-        let before = TASKS.with_borrow_mut(|tasks| tasks.waiting.insert(*number, task));
+        let before = TASKS.with_borrow_mut(|tasks| tasks.wakers.insert(*task_id, task));
         drop(before);
         waker.clone()
     }
@@ -69,9 +70,9 @@ impl WakeRegistration {
 
 impl Drop for WakeRegistration {
     fn drop(&mut self) {
-        if let Some((number, _)) = self.0.take() {
+        if let Some((task_id, _)) = self.0.take() {
             // The thread-local may already be destroyed during thread exit.
-            let removed = TASKS.try_with(|tasks| tasks.borrow_mut().waiting.remove(&number));
+            let removed = TASKS.try_with(|tasks| tasks.borrow_mut().wakers.remove(&task_id));
             drop(removed);
         }
     }
@@ -79,8 +80,8 @@ impl Drop for WakeRegistration {
 
 /// Wakes the tasks for which other threads have queued a wake.
 pub(super) fn wake_queued(doorbell: &Doorbell) {
-    for number in doorbell.take_task_wakes() {
-        let waker = TASKS.with_borrow(|tasks| tasks.waiting.get(&number).cloned());
+    for task_id in doorbell.take_task_wakes() {
+        let waker = TASKS.with_borrow(|tasks| tasks.wakers.get(&task_id).cloned());
         if let Some(waker) = waker {
             waker.wake();
         }

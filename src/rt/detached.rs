@@ -11,12 +11,12 @@ use std::task::Poll;
 
 type Task = Pin<Box<dyn Future<Output = ()>>>;
 
-/// `None` once cancelled.
-type Slot = RefCell<Option<Task>>;
+/// Holds a task, or `None` once it is cancelled.
+type TaskSlot = RefCell<Option<Task>>;
 
 thread_local! {
     /// Finished tasks are removed when the list is full.
-    static TASKS: RefCell<Vec<Weak<Slot>>> = const { RefCell::new(Vec::new()) };
+    static TASKS: RefCell<Vec<Weak<TaskSlot>>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Runs `task` until it returns or [`cancel_spawned`] drops it.

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crossbeam::channel::{Sender, bounded};
 
 /// The queue length. When the queue is full, the caller frees the value itself, so freeing keeps up with allocation.
-const WAITING_MAX: usize = 1024;
+const QUEUE_LEN_MAX: usize = 1024;
 
 /// The nice(1) value of background threads.
 const NICENESS: i32 = 10;
@@ -19,7 +19,7 @@ const NICENESS: i32 = 10;
 static PENDING: AtomicUsize = AtomicUsize::new(0);
 
 static SENDER: LazyLock<Option<Sender<Box<dyn Send>>>> = LazyLock::new(|| {
-    let (sender, receiver) = bounded::<Box<dyn Send>>(WAITING_MAX);
+    let (sender, receiver) = bounded::<Box<dyn Send>>(QUEUE_LEN_MAX);
     let free = move || {
         lower_priority();
         for garbage in receiver {
@@ -43,7 +43,7 @@ pub fn discard(garbage: impl Send + 'static) {
     }
 }
 
-/// Whether memory is still being freed. Never in a simulation, which must not depend on a real thread.
+/// Whether memory is still being freed. Always false in a simulation, which must not depend on a real thread.
 pub fn is_discarding() -> bool {
     !cfg!(feature = "sim") && PENDING.load(Ordering::Acquire) > 0
 }

@@ -23,7 +23,7 @@ const RING_DEPTH: usize = 128;
 /// Effectively disables glommio's preemption. If its timer fires between being armed and first checked, glommio treats
 /// its ready queue as empty and sleeps. (On a loaded machine this happens in one run of five at 1 ms, and never at 100
 /// ms or more.) A core's main task always yields or sleeps by itself, so glommio never sleeps while it exists.
-const PREEMPT: Duration = Duration::from_secs(3600);
+const PREEMPT_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The task executor of one thread.
 pub struct Executor(Option<LocalExecutor>);
@@ -42,14 +42,14 @@ impl Executor {
         let made = LocalExecutorBuilder::default()
             .io_memory(IO_MEMORY_BYTES)
             .ring_depth(RING_DEPTH)
-            .preempt_timer(PREEMPT)
+            .preempt_timer(PREEMPT_INTERVAL)
             .make()?;
         Ok(Executor(Some(made)))
     }
 
     /// Runs `future`, and the tasks that it spawns, until it ends.
     pub fn run<T>(&self, future: impl Future<Output = T>) -> T {
-        // One copy of the future's code for both executors.
+        // Erase the future's type, so that its code is not compiled once for each executor.
         let future: Pin<&mut dyn Future<Output = T>> = std::pin::pin!(future);
         match &self.0 {
             Some(glommio) => glommio.run(future),
@@ -63,7 +63,7 @@ thread_local! {
 }
 
 /// The number of task polls on this thread. If it is unchanged, no task was ready in between.
-pub(super) fn polls() -> u64 {
+pub(super) fn poll_count() -> u64 {
     POLLS.get()
 }
 
@@ -113,15 +113,15 @@ pub fn spawn_joinable<T: 'static>(future: impl Future<Output = T> + 'static) -> 
     // Boxed, so that neither executor's task code is compiled again for each kind of future.
     let future: Pin<Box<dyn Future<Output = T>>> = Box::pin(future);
     JoinHandle(match local::is_current() {
-        true => Joined::Local(Some(local::spawn(counted(future)).fallible())),
-        false => Joined::Glommio(glommio::spawn_local(counted(future)).detach()),
+        true => BackendTask::Local(Some(local::spawn(counted(future)).fallible())),
+        false => BackendTask::Glommio(glommio::spawn_local(counted(future)).detach()),
     })
 }
 
 /// A task's value, or `None` if its executor dropped it. Dropping the handle leaves the task running.
-pub struct JoinHandle<T>(Joined<T>);
+pub struct JoinHandle<T>(BackendTask<T>);
 
-enum Joined<T> {
+enum BackendTask<T> {
     Glommio(glommio::task::JoinHandle<T>),
     Local(Option<async_task::FallibleTask<T>>),
 }
@@ -131,16 +131,16 @@ impl<T> Future for JoinHandle<T> {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<T>> {
         match &mut self.0 {
-            Joined::Glommio(task) => Pin::new(task).poll(context),
-            Joined::Local(Some(task)) => Pin::new(task).poll(context),
-            Joined::Local(None) => unreachable!("taken only when it is dropped"),
+            BackendTask::Glommio(task) => Pin::new(task).poll(context),
+            BackendTask::Local(Some(task)) => Pin::new(task).poll(context),
+            BackendTask::Local(None) => unreachable!("taken only when it is dropped"),
         }
     }
 }
 
 impl<T> Drop for JoinHandle<T> {
     fn drop(&mut self) {
-        if let Joined::Local(task) = &mut self.0
+        if let BackendTask::Local(task) = &mut self.0
             && let Some(task) = task.take()
         {
             task.detach();

@@ -15,22 +15,22 @@ use std::sync::Mutex;
 /// The offset of a node's peer port from its client port.
 pub const PEER_OFFSET: u16 = 10_000;
 
-const FIRST: u16 = 10_000;
+const FIRST_PORT: u16 = 10_000;
 const BLOCK_PORTS: u16 = 600;
 /// The last block must end below the peer ports of the first.
-const BLOCKS: u16 = PEER_OFFSET / BLOCK_PORTS;
+const BLOCK_COUNT: u16 = PEER_OFFSET / BLOCK_PORTS;
 
 /// A block of ports, locked for the life of the process by binding an abstract Unix socket.
-struct Block {
+struct PortBlock {
     unused: Range<u16>,
     _lock: UnixListener,
 }
 
-impl Block {
-    fn claim(number: u16) -> Option<Block> {
+impl PortBlock {
+    fn claim(number: u16) -> Option<PortBlock> {
         let name = SocketAddr::from_abstract_name(format!("quorate-test-ports-{number}")).ok()?;
-        let first = FIRST + number * BLOCK_PORTS;
-        Some(Block {
+        let first = FIRST_PORT + number * BLOCK_PORTS;
+        Some(PortBlock {
             unused: first..first + BLOCK_PORTS,
             _lock: UnixListener::bind_addr(&name).ok()?,
         })
@@ -39,14 +39,14 @@ impl Block {
 
 /// Returns a free port whose peer port is free too.
 pub fn free_port() -> u16 {
-    static CLAIMED: Mutex<Vec<Block>> = Mutex::new(Vec::new());
+    static CLAIMED: Mutex<Vec<PortBlock>> = Mutex::new(Vec::new());
     let mut claimed = CLAIMED.lock().expect("no earlier allocation failed");
     loop {
         let mut unused = claimed.iter_mut().flat_map(|block| &mut block.unused);
         if let Some(port) = unused.find(|port| is_free(*port)) {
             return port;
         }
-        let block = (0..BLOCKS).find_map(Block::claim);
+        let block = (0..BLOCK_COUNT).find_map(PortBlock::claim);
         claimed.push(block.expect("a block of ports: too many test processes"));
     }
 }
@@ -57,7 +57,7 @@ pub fn is_free(port: u16) -> bool {
         TcpListener::bind(("0.0.0.0", port)).is_ok_and(|listener| {
             // A child that another thread has just forked holds a copy until its exec. Closing ours
             // would leave that copy listening; a shutdown ends both.
-            // SAFETY: a plain call on a descriptor that is open.
+            // SAFETY: `shutdown` takes no pointers, and the descriptor is open.
             unsafe { libc::shutdown(listener.as_raw_fd(), libc::SHUT_RDWR) == 0 }
         })
     })

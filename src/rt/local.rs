@@ -16,20 +16,20 @@ use super::timer;
 use crate::base::sync::Mutex;
 
 /// The executor state through which other threads wake tasks.
-struct Remote {
+struct RemoteWakeQueue {
     thread: Thread,
-    /// `None` once the executor has ended.
+    /// The tasks that other threads have woken. `None` once the executor has ended.
     woken: Mutex<Option<Vec<Runnable>>>,
     any_woken: AtomicBool,
 }
 
-struct Local {
-    remote: Arc<Remote>,
+struct ExecutorState {
+    remote: Arc<RemoteWakeQueue>,
     ready: VecDeque<Runnable>,
 }
 
 thread_local! {
-    static LOCAL: RefCell<Option<Local>> = const { RefCell::new(None) };
+    static LOCAL: RefCell<Option<ExecutorState>> = const { RefCell::new(None) };
 }
 
 /// Whether this executor runs on the calling thread.
@@ -40,13 +40,13 @@ pub(super) fn is_current() -> bool {
 
 /// Runs `future`, and the tasks that it spawns, until it ends.
 pub(super) fn run<T>(future: impl Future<Output = T>) -> T {
-    let remote = Arc::new(Remote {
+    let remote = Arc::new(RemoteWakeQueue {
         thread: thread::current(),
         woken: Mutex::new(Some(Vec::new())),
         any_woken: AtomicBool::new(false),
     });
     assert!(!is_current(), "one executor for each thread");
-    LOCAL.set(Some(Local {
+    LOCAL.set(Some(ExecutorState {
         remote: remote.clone(),
         ready: VecDeque::new(),
     }));
@@ -65,9 +65,9 @@ pub(super) fn run<T>(future: impl Future<Output = T>) -> T {
         {
             return output;
         }
-        match next(&remote) {
+        match next_runnable(&remote) {
             Some(runnable) => drop(runnable.run()),
-            None => idle(),
+            None => park_until_ready(),
         }
     }
 }
@@ -85,7 +85,7 @@ pub(super) fn spawn<T: 'static>(future: impl Future<Output = T> + 'static) -> Ta
     task
 }
 
-fn schedule(remote: &Arc<Remote>, runnable: Runnable) {
+fn schedule(remote: &Arc<RemoteWakeQueue>, runnable: Runnable) {
     let mut runnable = Some(runnable);
     // The thread-local may already be destroyed during thread exit.
     let _ = LOCAL.try_with(|local| match &mut *local.borrow_mut() {
@@ -103,7 +103,7 @@ fn schedule(remote: &Arc<Remote>, runnable: Runnable) {
     std::mem::forget(runnable);
 }
 
-fn next(remote: &Remote) -> Option<Runnable> {
+fn next_runnable(remote: &RemoteWakeQueue) -> Option<Runnable> {
     LOCAL.with_borrow_mut(|local| {
         let ready = &mut local.as_mut()?.ready;
         if remote.any_woken.load(Ordering::Acquire) {
@@ -117,7 +117,7 @@ fn next(remote: &Remote) -> Option<Runnable> {
 
 /// Parks the thread while no task is ready. Reached only without a ring: a core's main task is always ready, and sleeps
 /// in its ring.
-fn idle() {
+fn park_until_ready() {
     match timer::until_next() {
         Some(due) => thread::park_timeout(due),
         None => thread::park(),
@@ -126,12 +126,12 @@ fn idle() {
 }
 
 /// Ends the executor, also after a panic, and drops the tasks that are ready.
-struct ExecutorGuard(Arc<Remote>);
+struct ExecutorGuard(Arc<RemoteWakeQueue>);
 
 impl Drop for ExecutorGuard {
     fn drop(&mut self) {
         // Dropping one task may wake others.
-        while let Some(runnable) = next(&self.0) {
+        while let Some(runnable) = next_runnable(&self.0) {
             drop(runnable);
         }
         let late = self.0.woken.lock().take();

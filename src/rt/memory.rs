@@ -5,18 +5,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 static PEAK_BYTES: AtomicU64 = AtomicU64::new(0);
 
-static WASTED_BYTES: AtomicU64 = AtomicU64::new(0);
+static FRAGMENTED_BYTES: AtomicU64 = AtomicU64::new(0);
 
-/// The lowest sample since [`WASTED_BYTES`] was last updated.
-static LOWEST_WASTED: AtomicU64 = AtomicU64::new(u64::MAX);
+/// The lowest sample since [`FRAGMENTED_BYTES`] was last updated.
+static LOWEST_FRAGMENTED_BYTES: AtomicU64 = AtomicU64::new(u64::MAX);
 
 /// The constant memory usage in the simulator. With this as its `maxmemory`, a node must evict for every write.
 const SIMULATED_BYTES: u64 = 1 << 30;
 
-static SAMPLES: AtomicU64 = AtomicU64::new(0);
+static SAMPLE_COUNT: AtomicU64 = AtomicU64::new(0);
 
-/// Memory counts as wasted only if it stays free for this many samples. Until then it may still be returned to the OS.
-const WASTED_WINDOW_SAMPLES: u64 = 10;
+/// Memory counts as fragmented only if it stays free for this many samples. Until then it may still be returned to the OS.
+const FRAGMENTATION_WINDOW_SAMPLES: u64 = 10;
 
 /// The machine's memory, or the cgroup's limit if that is lower. Read once; 0 if unknown.
 pub fn total_bytes() -> u64 {
@@ -25,7 +25,10 @@ pub fn total_bytes() -> u64 {
         let machine = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
         let kib = machine.split_whitespace().nth(1);
         let kib = kib.and_then(|kib| kib.parse::<u64>().ok());
-        let limits = [kib.map(|kib| kib * 1024), super::cgroup::memory_bytes()];
+        let limits = [
+            kib.map(|kib| kib * 1024),
+            super::cgroup::memory_limit_bytes(),
+        ];
         limits.into_iter().flatten().min().unwrap_or(0)
     })
 }
@@ -54,14 +57,14 @@ pub fn resident_bytes() -> u64 {
     kib.unwrap_or(0) * 1024
 }
 
-/// Whether [`in_use`] is one node's memory: true in the server and in a simulation, false in an application.
+/// Whether [`used_bytes`] is one node's memory: true in the server and in a simulation, false in an application.
 pub fn is_process_counted() -> bool {
     cfg!(feature = "sim") || super::allocator::has_hooks()
 }
 
 /// The bytes currently allocated, or 0 if the allocator is not [`Counted`](super::Counted). O(1).
 #[inline]
-pub fn in_use() -> u64 {
+pub fn used_bytes() -> u64 {
     if cfg!(feature = "sim") {
         return SIMULATED_BYTES;
     }
@@ -69,28 +72,29 @@ pub fn in_use() -> u64 {
 }
 
 /// The highest usage that [`sample`] has seen.
-pub fn in_use_peak() -> u64 {
+pub fn peak_used_bytes() -> u64 {
     PEAK_BYTES.load(Ordering::Relaxed)
 }
 
-/// Samples allocated and resident memory for [`in_use_peak`] and [`wasted`]. Called about ten times a second.
+/// Samples allocated and resident memory for [`peak_used_bytes`] and [`fragmented_bytes`]. Called about ten times a
+/// second.
 pub fn sample() {
-    let in_use = in_use();
+    let in_use = used_bytes();
     PEAK_BYTES.fetch_max(in_use, Ordering::Relaxed);
     let wasted = private_pages().map_or(0, |pages| (pages * page_bytes()).saturating_sub(in_use));
-    let samples = SAMPLES.fetch_add(1, Ordering::Relaxed);
-    let lowest = LOWEST_WASTED
+    let samples = SAMPLE_COUNT.fetch_add(1, Ordering::Relaxed);
+    let lowest = LOWEST_FRAGMENTED_BYTES
         .fetch_min(wasted, Ordering::Relaxed)
         .min(wasted);
-    if samples.is_multiple_of(WASTED_WINDOW_SAMPLES) {
-        WASTED_BYTES.store(lowest, Ordering::Relaxed);
-        LOWEST_WASTED.store(u64::MAX, Ordering::Relaxed);
+    if samples.is_multiple_of(FRAGMENTATION_WINDOW_SAMPLES) {
+        FRAGMENTED_BYTES.store(lowest, Ordering::Relaxed);
+        LOWEST_FRAGMENTED_BYTES.store(u64::MAX, Ordering::Relaxed);
     }
 }
 
 /// Fragmentation: resident bytes that have been free for at least a second. O(1).
-pub fn wasted() -> u64 {
-    WASTED_BYTES.load(Ordering::Relaxed)
+pub fn fragmented_bytes() -> u64 {
+    FRAGMENTED_BYTES.load(Ordering::Relaxed)
 }
 
 /// The kernel's page size: 16 or 64 KiB on some Arm and POWER systems.
@@ -122,28 +126,28 @@ pub fn prefetch<T>(at: *const T) {
     let _ = at;
 }
 
-/// Size classes are [`STEP`] apart up to this size. Above it, there are four classes per power of two.
-const FINE_MAX: usize = 64;
+/// Size classes are [`SMALL_STEP_BYTES`] apart up to this size. Above it, there are four classes per power of two.
+const SMALL_BYTES_MAX: usize = 64;
 
 /// The spacing of mimalloc's smallest size classes, as `build.rs` compiles it.
-const STEP: usize = 8;
+const SMALL_STEP_BYTES: usize = 8;
 
-/// The rounding of allocations above the largest class. Not the kernel's page size, because all replicas must count the
-/// same.
-const LARGE_STEP: usize = 4096;
+/// Allocations above the largest class are rounded up to a multiple of this. It is a constant, not the kernel's page
+/// size, because all replicas must count the same sizes.
+const LARGE_STEP_BYTES: usize = 4096;
 
 /// The largest size class. Larger allocations get dedicated pages.
-const CLASS_MAX: usize = 512 * 1024;
+const SIZE_CLASS_BYTES_MAX: usize = 512 * 1024;
 
 /// Rounds `bytes` up to its size class in mimalloc, the server's allocator; 0 stays 0. This also approximates an
 /// embedding application's allocator. O(1).
 #[inline]
 pub const fn good_size(bytes: usize) -> usize {
-    if bytes <= FINE_MAX {
-        return bytes.next_multiple_of(STEP);
+    if bytes <= SMALL_BYTES_MAX {
+        return bytes.next_multiple_of(SMALL_STEP_BYTES);
     }
-    if bytes > CLASS_MAX {
-        return bytes.next_multiple_of(LARGE_STEP);
+    if bytes > SIZE_CLASS_BYTES_MAX {
+        return bytes.next_multiple_of(LARGE_STEP_BYTES);
     }
     let step = 1 << ((bytes - 1).ilog2() - 2);
     bytes.next_multiple_of(step)

@@ -31,11 +31,11 @@ struct Sender<M> {
     /// which are not read while their requests wait here.
     overflow: VecDeque<M>,
     doorbell: Doorbell,
-    dirty: bool,
+    needs_flush: bool,
 }
 
 /// Makes the queues of `doorbells.len()` cores.
-pub fn mesh<M>(doorbells: &[Doorbell]) -> Vec<Mesh<M>> {
+pub fn create_mesh<M>(doorbells: &[Doorbell]) -> Vec<Mesh<M>> {
     let count = doorbells.len();
     let capacity = MESSAGES_PER_SENDER * count.saturating_sub(1).max(1);
     let queues: Vec<Queue<M>> = (0..count)
@@ -45,7 +45,7 @@ pub fn mesh<M>(doorbells: &[Doorbell]) -> Vec<Mesh<M>> {
         queue: queues[to].clone(),
         overflow: VecDeque::new(),
         doorbell: doorbells[to].clone(),
-        dirty: false,
+        needs_flush: false,
     };
     (0..count)
         .map(|core| Mesh {
@@ -72,7 +72,7 @@ impl<M> Mesh<M> {
         let sender = self.senders[to]
             .as_mut()
             .expect("a core does not send to itself");
-        sender.dirty = true;
+        sender.needs_flush = true;
         if !sender.overflow.is_empty() {
             sender.overflow.push_back(message);
         } else if let Err((_, message)) = sender.queue.push((self.core, message)) {
@@ -86,7 +86,7 @@ impl<M> Mesh<M> {
             .senders
             .iter_mut()
             .flatten()
-            .filter(|sender| sender.dirty)
+            .filter(|sender| sender.needs_flush)
         {
             while let Some(message) = sender.overflow.pop_front() {
                 if let Err((_, message)) = sender.queue.push((self.core, message)) {
@@ -94,13 +94,13 @@ impl<M> Mesh<M> {
                     break;
                 }
             }
-            sender.dirty = !sender.overflow.is_empty();
+            sender.needs_flush = !sender.overflow.is_empty();
             sender.doorbell.ring();
         }
     }
 
     /// Whether overflowed messages remain, so that [`Mesh::flush`] must be called again.
-    pub fn is_backed_up(&self) -> bool {
+    pub fn has_overflow(&self) -> bool {
         self.senders
             .iter()
             .flatten()

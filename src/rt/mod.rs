@@ -1,8 +1,8 @@
 //! The runtime: executors, timers, each core's ring, cross-core queues, wakes, and the host's limits.
 //!
 //! Each core runs one [`Runtime`]: an executor for its tasks, and a [`ring`] for sockets and files. With io_uring the
-//! executor is glommio's, but the ring is ours: glommio's lacks COOP_TASKRUN, and its TCP streams cost a poll and two
-//! system calls per request. With epoll both are ours ([`backend`]).
+//! executor is glommio's, but the ring is quorate's own, because glommio's lacks COOP_TASKRUN, and its TCP streams cost
+//! a poll and two system calls per request. With epoll, both are quorate's own ([`backend`]).
 //!
 //! The core's main task ends each iteration in the ring ([`Ring::submit_and_wait`]). There the other tasks run and timers fire
 //! ([`timer`]). If no work is left, the thread sleeps until the kernel or its doorbell, an eventfd ([`park`]), wakes
@@ -67,7 +67,7 @@ pub use executor::{counted, sleep, spawn, spawn_uncancellable, yield_now};
 pub use failpoint::failpoint;
 pub use park::{Doorbell, Parker};
 pub use ring::{Completion, Ring};
-pub use rlimits::{descriptor_budget, descriptors_max, raise_soft_limits};
+pub use rlimits::{descriptor_budget, raise_descriptor_limit, raise_soft_limits};
 #[cfg(feature = "sim")]
 pub use sim::{net, park, scratch};
 pub use threads::CoreThread;

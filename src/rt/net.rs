@@ -17,7 +17,7 @@ use socket2::{Domain, SockAddr, SockRef, Socket, Type};
 use super::driver::{Action, Op};
 use super::ring::Ring;
 use super::socket;
-use crate::base::limits::{LOOKUPS_MAX, PEER_BACKLOG};
+use crate::base::limits::{DNS_LOOKUPS_MAX, PEER_BACKLOG};
 
 /// A TCP connection, shared by its clones. It is closed once all clones are dropped and all operations have completed.
 #[derive(Clone)]
@@ -40,7 +40,7 @@ impl Stream {
     ///
     /// # Safety
     /// The same as for [`Ring::run_op`], except that this function keeps the socket open.
-    async unsafe fn operate<K: 'static>(
+    async unsafe fn run_op<K: 'static>(
         &self,
         ring: &Ring,
         action: Action,
@@ -60,13 +60,13 @@ impl Stream {
     /// # Errors
     /// As connect(2), or if this core has no ring.
     pub async fn connect(address: SocketAddr) -> io::Result<Stream> {
-        let ring = ring()?;
+        let ring = current_ring()?;
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
         let stream = Stream(Rc::new(socket.into()));
         let raw = Box::new(SockAddr::from(address));
         let action = Action::Connect(raw.as_ptr().cast(), raw.len());
         // SAFETY: the address is on the heap and kept until the operation ends.
-        unsafe { stream.operate(&ring, action, raw) }.await.0?;
+        unsafe { stream.run_op(&ring, action, raw) }.await.0?;
         stream.0.set_nodelay(true)?;
         Ok(stream)
     }
@@ -85,7 +85,7 @@ impl Stream {
     /// # Errors
     /// As recv(2), or if this core has no ring.
     pub async fn receive(&self, buffer: Vec<u8>) -> (io::Result<usize>, Vec<u8>) {
-        let ring = match ring() {
+        let ring = match current_ring() {
             Ok(ring) => ring,
             Err(error) => return (Err(error), buffer),
         };
@@ -94,7 +94,7 @@ impl Stream {
         let action = Action::Receive(buffer.as_mut_ptr(), length);
         // SAFETY: the bytes are on the heap and kept until the operation ends; moving the vector
         // does not move them.
-        unsafe { self.operate(&ring, action, buffer) }.await
+        unsafe { self.run_op(&ring, action, buffer) }.await
     }
 
     /// Sends all of `bytes`. Dropping the future ends the connection; any part of them may have been
@@ -103,7 +103,7 @@ impl Stream {
     /// # Errors
     /// As send(2), or if this core has no ring. Part of the data may have been sent.
     pub async fn send(&self, bytes: Vec<u8>) -> (io::Result<()>, Vec<u8>) {
-        let ring = match ring() {
+        let ring = match current_ring() {
             Ok(ring) => ring,
             Err(error) => return (Err(error), bytes),
         };
@@ -113,7 +113,7 @@ impl Stream {
             let length = rest.len().min(i32::MAX as usize) as u32;
             let action = Action::Send(rest.as_ptr(), length);
             // SAFETY: as in `receive`.
-            let (result, returned) = unsafe { self.operate(&ring, action, bytes) }.await;
+            let (result, returned) = unsafe { self.run_op(&ring, action, bytes) }.await;
             bytes = returned;
             match result {
                 Ok(0) => return (Err(io::ErrorKind::WriteZero.into()), bytes),
@@ -166,7 +166,7 @@ impl Listener {
     /// As bind(2) and listen(2), `AddrInUse` among them.
     pub fn bind(address: SocketAddr) -> io::Result<Listener> {
         if address.port() != 0 {
-            socket::probe(address)?;
+            socket::check_port_free(address)?;
         }
         Listener::share(address)
     }
@@ -191,12 +191,12 @@ impl Listener {
     /// The next connection.
     ///
     /// # Errors
-    /// As accept(2); `EINVAL` once it was closed.
+    /// The errors of accept(2), including `EINVAL` once the listener is closed.
     pub async fn accept(&self) -> io::Result<Stream> {
         let (fd, action) = (self.0.as_raw_fd(), Action::Accept(libc::SOCK_CLOEXEC));
         let op = Op { fd, action };
         // SAFETY: no memory is passed; the listener is kept until the operation ends.
-        let (accepted, _listener) = unsafe { ring()?.run_op(op, self.clone()) }.await;
+        let (accepted, _listener) = unsafe { current_ring()?.run_op(op, self.clone()) }.await;
         let fd = accepted? as i32;
         // SAFETY: the descriptor is new and has no other owner.
         let stream = Stream(Rc::new(unsafe { TcpStream::from_raw_fd(fd) }));
@@ -225,7 +225,7 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         return Ok(vec![SocketAddr::new(address, port)]);
     }
     let lookup = LOOKUPS.with(Arc::clone);
-    if Arc::strong_count(&lookup) > 1 + LOOKUPS_MAX {
+    if Arc::strong_count(&lookup) > 1 + DNS_LOOKUPS_MAX {
         let reason = "too many concurrent DNS lookups";
         return Err(io::Error::new(io::ErrorKind::WouldBlock, reason));
     }
@@ -260,7 +260,7 @@ pub async fn with_timeout<T>(duration: Duration, future: impl Future<Output = T>
     }
 }
 
-fn ring() -> io::Result<Ring> {
+fn current_ring() -> io::Result<Ring> {
     Ring::current().ok_or_else(|| io::Error::other("this core has no ring"))
 }
 
@@ -330,7 +330,9 @@ mod tests {
     #[test]
     fn concurrent_lookups_are_limited() {
         on_each_backend(async || {
-            let mut slow: Vec<_> = (0..LOOKUPS_MAX).map(|_| LOOKUPS.with(Arc::clone)).collect();
+            let mut slow: Vec<_> = (0..DNS_LOOKUPS_MAX)
+                .map(|_| LOOKUPS.with(Arc::clone))
+                .collect();
             let refused = resolve("localhost", 1).await.unwrap_err();
             assert_eq!(refused.kind(), io::ErrorKind::WouldBlock);
             assert!(resolve("127.0.0.1", 1).await.is_ok(), "no lookup");
@@ -396,7 +398,7 @@ mod tests {
             }
             // An operation holds its socket.
             let ended = async {
-                while ring().unwrap().operations_in_flight() > 0 {
+                while current_ring().unwrap().operations_in_flight() > 0 {
                     super::super::sleep(Duration::from_millis(1)).await;
                 }
             };

@@ -55,8 +55,8 @@ impl Doorbell {
     }
 
     /// Queues a wake for the task with this id, and wakes the core.
-    pub(super) fn wake_task(&self, number: u64) {
-        self.0.wakes.lock().push(number);
+    pub(super) fn wake_task(&self, task_id: u64) {
+        self.0.wakes.lock().push(task_id);
         self.0.has_wakes.store(true, Ordering::Release);
         self.ring();
     }

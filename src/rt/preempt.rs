@@ -1,11 +1,11 @@
 //! Preemption of a core's main task, for synchronous code that runs for seconds: a script.
 //!
-//! The task is polled on a separate stack. At a [`point`], that stack is suspended, the executor's other tasks run
+//! The task is polled on a separate stack. At a [`yield_point`], that stack is suspended, the executor's other tasks run
 //! once, and the task resumes. This lets Raft keep sending heartbeats, voting and replicating on a core that it shares
 //! with a shard.
 //!
 //! Invariants
-//! - The suspended task keeps all its borrows. Code that reaches a [`point`] holds no `RefCell` borrow
+//! - The suspended task keeps all its borrows. Code that reaches a [`yield_point`] holds no `RefCell` borrow
 //!   that another task or [`Ring::submit_and_wait`](super::Ring::submit_and_wait) needs.
 //! - The task is not polled, and so not re-entered, while it is suspended.
 
@@ -20,13 +20,13 @@ use std::time::{Duration, Instant};
 use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, CoroutineResult, Yielder};
 
-/// Four times a thread's default. Only the pages that are touched use memory.
+/// The size of the task's stack: four times a thread's default. Only the pages that are touched use memory.
 const STACK_BYTES: usize = 8 * 1024 * 1024;
 
 /// How long the task runs between two rounds of the other tasks: a tenth of a heartbeat interval.
 const TIME_SLICE: Duration = Duration::from_millis(5);
 
-enum Suspended {
+enum SuspendReason {
     /// The task awaits something.
     Pending,
     Preempted,
@@ -34,18 +34,18 @@ enum Suspended {
 
 thread_local! {
     /// Set while the preemptible task runs.
-    static YIELDER: Cell<Option<NonNull<Yielder<(), Suspended>>>> = const { Cell::new(None) };
-    static RESUMED: Cell<Option<Instant>> = const { Cell::new(None) };
+    static YIELDER: Cell<Option<NonNull<Yielder<(), SuspendReason>>>> = const { Cell::new(None) };
+    static RESUMED_AT: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
-/// Runs `task`, and `meanwhile` whenever it is preempted. For the root future of an executor: the
-/// waker must not change, and the future must be polled to its end.
+/// Runs `task`, and calls `on_preempt` whenever the task is preempted. Use it only as the root future of an executor,
+/// because the waker must not change, and the future must be polled to its end.
 ///
 /// # Errors
 /// If the stack cannot be mapped.
 pub async fn run<T: 'static>(
     task: impl Future<Output = T>,
-    mut meanwhile: impl AsyncFnMut(),
+    mut on_preempt: impl AsyncFnMut(),
 ) -> io::Result<T> {
     /// Clears `YIELDER` on drop, including after a panic.
     struct YielderGuard;
@@ -58,7 +58,7 @@ pub async fn run<T: 'static>(
     let mut task = pin!(task);
     let mut poll = || task.as_mut().poll(&mut Context::from_waker(&waker));
     let poll: &mut dyn FnMut() -> Poll<T> = &mut poll;
-    let body = move |yielder: &Yielder<(), Suspended>, ()| {
+    let body = move |yielder: &Yielder<(), SuspendReason>, ()| {
         loop {
             YIELDER.set(Some(NonNull::from(yielder)));
             let guard = YielderGuard;
@@ -66,7 +66,7 @@ pub async fn run<T: 'static>(
             drop(guard);
             match polled {
                 Poll::Ready(output) => return output,
-                Poll::Pending => yielder.suspend(Suspended::Pending),
+                Poll::Pending => yielder.suspend(SuspendReason::Pending),
             }
         }
     };
@@ -76,12 +76,12 @@ pub async fn run<T: 'static>(
     loop {
         let resumed = poll_fn(|_| match coroutine.resume(()) {
             CoroutineResult::Return(output) => Poll::Ready(Some(output)),
-            CoroutineResult::Yield(Suspended::Preempted) => Poll::Ready(None),
-            CoroutineResult::Yield(Suspended::Pending) => Poll::Pending,
+            CoroutineResult::Yield(SuspendReason::Preempted) => Poll::Ready(None),
+            CoroutineResult::Yield(SuspendReason::Pending) => Poll::Pending,
         });
         match resumed.await {
             Some(output) => return Ok(output),
-            None => meanwhile().await,
+            None => on_preempt().await,
         }
     }
 }
@@ -92,18 +92,18 @@ pub fn is_preemptible() -> bool {
 }
 
 /// Suspends the caller if it runs inside [`run`] and has used up its time slice.
-pub fn point() {
+pub fn yield_point() {
     let Some(yielder) = YIELDER.get() else {
         return;
     };
-    if RESUMED.get().is_some_and(|at| at.elapsed() < TIME_SLICE) {
+    if RESUMED_AT.get().is_some_and(|at| at.elapsed() < TIME_SLICE) {
         return;
     }
     YIELDER.set(None);
     // SAFETY: `YIELDER` is set only while its coroutine runs, so this code is on that coroutine's stack.
-    unsafe { yielder.as_ref() }.suspend(Suspended::Preempted);
+    unsafe { yielder.as_ref() }.suspend(SuspendReason::Preempted);
     YIELDER.set(Some(yielder));
-    RESUMED.set(Some(Instant::now()));
+    RESUMED_AT.set(Some(Instant::now()));
 }
 
 #[cfg(test)]
@@ -121,7 +121,7 @@ mod tests {
             yield_now().await;
             let mut seen = Vec::new();
             while rounds.get() < 3 {
-                point();
+                yield_point();
                 if seen.last() != Some(&rounds.get()) {
                     seen.push(rounds.get());
                 }
@@ -129,12 +129,12 @@ mod tests {
             yield_now().await;
             seen
         };
-        let meanwhile = async || {
+        let on_preempt = async || {
             assert!(!is_preemptible());
             yield_now().await;
             rounds.update(|rounds| rounds + 1);
         };
-        let seen = block_on(run(task, meanwhile)).unwrap();
+        let seen = block_on(run(task, on_preempt)).unwrap();
         assert_eq!(seen, [1, 2, 3]);
     }
 

@@ -16,7 +16,8 @@ use std::time::Duration;
 
 use super::backend::Backend;
 use super::driver::{
-    Action, Buffers, CompletionAction, Driver, Epoll, Event, Op, Operations, Spin, Uring, outcome,
+    Action, Buffers, BusyPoller, CompletionAction, Driver, Epoll, Event, Op, Operations, Uring,
+    to_io_result,
 };
 use super::park::{Doorbell, Parker};
 use super::{blocking, cross, executor, timer};
@@ -26,7 +27,7 @@ const SLEEP_MAX: Duration = Duration::from_secs(1);
 
 /// Maximum number of yields to the executor's other tasks per iteration. Tasks wake each other, and the operations that
 /// they start are submitted together.
-const ROUNDS_MAX: usize = 4;
+const YIELDS_PER_ITERATION_MAX: usize = 4;
 
 /// Matches a completion to its socket operation: 56 bits of the caller's choice.
 pub type Token = u64;
@@ -69,12 +70,12 @@ impl Default for VectoredSend {
     }
 }
 
-const ACCEPT: u64 = 1 << 56;
-const RECEIVE: u64 = 2 << 56;
-const SEND: u64 = 3 << 56;
-const FILE: u64 = 4 << 56;
-const IGNORE: u64 = 5 << 56;
-const AWAITED: u64 = 6 << 56;
+const TAG_ACCEPT: u64 = 1 << 56;
+const TAG_RECEIVE: u64 = 2 << 56;
+const TAG_SEND: u64 = 3 << 56;
+const TAG_FILE: u64 = 4 << 56;
+const TAG_IGNORE: u64 = 5 << 56;
+const TAG_AWAITED: u64 = 6 << 56;
 const KIND_MASK: u64 = 0xFF << 56;
 
 /// One core's ring. Cheap to clone; not `Send`.
@@ -82,12 +83,12 @@ const KIND_MASK: u64 = 0xFF << 56;
 pub struct Ring(Rc<Inner>);
 
 struct Inner {
-    // Dropped first: that ends the use of the buffers, the operations' memory and the doorbell.
+    // The driver must be dropped first, because it uses the buffers, the operations' memory and the doorbell.
     driver: RefCell<Driver>,
     buffers: RefCell<Buffers>,
     operations: RefCell<Operations>,
     parker: Parker,
-    spin: Spin,
+    spin: BusyPoller,
 }
 
 thread_local! {
@@ -113,7 +114,7 @@ impl Ring {
             buffers: RefCell::new(buffers),
             operations: RefCell::default(),
             parker,
-            spin: Spin::new(),
+            spin: BusyPoller::new(),
         })))
     }
 
@@ -132,7 +133,7 @@ impl Ring {
     }
 
     /// Lets this core busy-poll for up to `limit` before it sleeps, as long as spinning pays off.
-    pub fn spin_before_sleep(&self, limit: Duration) {
+    pub fn set_spin_limit(&self, limit: Duration) {
         self.0.spin.set_limit(limit);
     }
 
@@ -165,10 +166,10 @@ impl Ring {
         cross::wake_queued(parker.doorbell());
         timer::fire();
         let mut is_idle = false;
-        for _ in 0..ROUNDS_MAX {
-            let polls = executor::polls();
+        for _ in 0..YIELDS_PER_ITERATION_MAX {
+            let polls = executor::poll_count();
             executor::yield_now().await;
-            is_idle = executor::polls() == polls;
+            is_idle = executor::poll_count() == polls;
             if busy || is_idle || parker.is_notified() {
                 break;
             }
@@ -192,10 +193,10 @@ impl Ring {
     /// # Errors
     /// See [`Ring::submit_and_wait`].
     pub fn run_inline_writes(&self, completions: &mut Vec<Completion>) -> io::Result<bool> {
-        let any = blocking::has_waiting();
+        let any = blocking::has_queued_writes();
         if any {
             self.enter(completions, None)?;
-            blocking::run();
+            blocking::run_queued_writes();
         }
         Ok(any)
     }
@@ -208,18 +209,18 @@ impl Ring {
         sleep: Option<Duration>,
     ) -> io::Result<bool> {
         let mut driver = self.0.driver.borrow_mut();
-        self.push_waiting(&mut driver);
+        self.push_unsubmitted(&mut driver);
         // Do not sleep while operations are unsubmitted, as after a full ring: they could not wake the core.
-        let sleep = sleep.filter(|sleep| !sleep.is_zero() && !self.has_file_to_submit());
+        let sleep = sleep.filter(|sleep| !sleep.is_zero() && !self.has_unsubmitted_ops());
         let (mut any, mut arrivals) = (false, 0);
         let on_event = |event: Event| {
-            match (decode(event), event.tag & KIND_MASK) {
+            match (to_completion(event), event.tag & KIND_MASK) {
                 (Some(completion), _) => completions.push(completion),
-                (None, FILE | AWAITED) => self.complete_operation(event),
+                (None, TAG_FILE | TAG_AWAITED) => self.complete_operation(event),
                 (None, _) => {}
             }
             any = true;
-            arrivals += u32::from(event.tag & KIND_MASK != SEND);
+            arrivals += u32::from(event.tag & KIND_MASK != TAG_SEND);
         };
         match &mut *driver {
             Driver::Uring(uring) => uring.enter(sleep, &self.0.spin, on_event)?,
@@ -243,8 +244,8 @@ impl Ring {
 
     /// Whether a file or peer socket operation is queued for the end of this iteration.
     #[inline]
-    pub fn has_file_to_submit(&self) -> bool {
-        !self.0.operations.borrow().waiting.is_empty() || blocking::has_waiting()
+    pub fn has_unsubmitted_ops(&self) -> bool {
+        !self.0.operations.borrow().unsubmitted.is_empty() || blocking::has_queued_writes()
     }
 
     /// Returns a receive buffer to the pool after its bytes were consumed.
@@ -277,16 +278,16 @@ impl Ring {
         use_bytes(self.0.buffers.borrow_mut().bytes_mut(buffer, len))
     }
 
-    /// Accepts one connection on `listener`, as a non-blocking socket. Not multishot: the kernel would go on
-    /// taking descriptors while the core is busy.
+    /// Accepts one connection on `listener`, as a non-blocking socket. The accept is not multishot, because the kernel
+    /// would keep allocating descriptors while the core is busy.
     pub fn accept(&self, listener: RawFd, token: Token) {
         let flags = libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC;
-        self.push(listener, Action::Accept(flags), ACCEPT | token);
+        self.push(listener, Action::Accept(flags), TAG_ACCEPT | token);
     }
 
     /// Starts a multishot receive. It stops (`more` is false) at EOF, on an error, or when buffers run out.
     pub fn receive(&self, socket: RawFd, token: Token) {
-        self.push(socket, Action::ReceiveMulti, RECEIVE | token);
+        self.push(socket, Action::ReceiveMulti, TAG_RECEIVE | token);
     }
 
     /// Sends `bytes`; the send may be partial.
@@ -295,7 +296,11 @@ impl Ring {
     /// `bytes` must stay in place and unchanged until the send's completion was seen.
     pub unsafe fn send(&self, socket: RawFd, bytes: &[u8], token: Token) {
         let length = bytes.len().min(i32::MAX as usize) as u32;
-        self.push(socket, Action::Send(bytes.as_ptr(), length), SEND | token);
+        self.push(
+            socket,
+            Action::Send(bytes.as_ptr(), length),
+            TAG_SEND | token,
+        );
     }
 
     /// As [`Ring::send`], for the first 1024 of these slices.
@@ -321,7 +326,7 @@ impl Ring {
         gather.header.msg_iov = gather.slices.as_mut_ptr();
         gather.header.msg_iovlen = gather.slices.len() as _;
         let action = Action::SendMessage(&raw const gather.header);
-        self.push(socket, action, SEND | token);
+        self.push(socket, action, TAG_SEND | token);
     }
 
     /// Gives the memory of the receive buffers back to the system. The caller must have processed every completion that it
@@ -332,18 +337,18 @@ impl Ring {
             Driver::Epoll(_) => true,
         };
         if is_drained {
-            self.0.buffers.borrow_mut().release();
+            self.0.buffers.borrow_mut().release_pages();
         }
     }
 
     /// Cancels the accept with `token`; unless it has a connection already, it completes with an error.
     pub fn cancel_accept(&self, listener: RawFd, token: Token) {
-        self.push(listener, Action::Cancel(ACCEPT | token), IGNORE);
+        self.push(listener, Action::Cancel(TAG_ACCEPT | token), TAG_IGNORE);
     }
 
     /// Cancels the receive with `token`; it completes once more, with `ECANCELED`.
     pub fn cancel_receive(&self, socket: RawFd, token: Token) {
-        self.push(socket, Action::Cancel(RECEIVE | token), IGNORE);
+        self.push(socket, Action::Cancel(TAG_RECEIVE | token), TAG_IGNORE);
     }
 
     #[inline(always)]
@@ -367,7 +372,7 @@ impl Ring {
         op: Op,
         resources: K,
     ) -> impl Future<Output = (io::Result<usize>, K)> + use<K> {
-        self.start_op(op, resources, FILE)
+        self.start_op(op, resources, TAG_FILE)
     }
 
     /// Runs an operation that only its caller awaits. The main task submits it, but is not notified of its completion.
@@ -382,7 +387,7 @@ impl Ring {
         op: Op,
         resources: K,
     ) -> impl Future<Output = (io::Result<usize>, K)> + use<K> {
-        self.start_op(op, resources, AWAITED)
+        self.start_op(op, resources, TAG_AWAITED)
     }
 
     fn start_op<K: 'static>(
@@ -407,7 +412,7 @@ impl Ring {
                 handle.done = true;
                 let resources = resources.downcast::<K>();
                 let resources = resources.unwrap_or_else(|_| unreachable!("stored as K above"));
-                (outcome(result), *resources)
+                (to_io_result(result), *resources)
             })
         })
     }
@@ -432,9 +437,9 @@ impl Ring {
         }
     }
 
-    fn push_waiting(&self, driver: &mut Driver) {
+    fn push_unsubmitted(&self, driver: &mut Driver) {
         let mut operations = self.0.operations.borrow_mut();
-        while let Some(&(op, tag)) = operations.waiting.front() {
+        while let Some(&(op, tag)) = operations.unsubmitted.front() {
             match driver {
                 Driver::Uring(uring) => {
                     if !uring.try_push(op, tag) {
@@ -443,13 +448,13 @@ impl Ring {
                 }
                 Driver::Epoll(epoll) => epoll.push(op, tag),
             }
-            operations.waiting.pop_front();
+            operations.unsubmitted.pop_front();
         }
     }
 
     fn complete_operation(&self, event: Event) {
         let mut operations = self.0.operations.borrow_mut();
-        operations.file_completed |= event.tag & KIND_MASK == FILE;
+        operations.file_completed |= event.tag & KIND_MASK == TAG_FILE;
         let completed = operations.complete((event.tag & !KIND_MASK) as u32, event.result);
         drop(operations);
         match completed {
@@ -489,21 +494,23 @@ impl Drop for OperationHandle {
 }
 
 #[inline]
-fn decode(event: Event) -> Option<Completion> {
-    let (token, result) = (event.tag & !KIND_MASK, outcome(event.result));
-    let Event { more, buffer, .. } = event;
+fn to_completion(event: Event) -> Option<Completion> {
+    let (token, result) = (event.tag & !KIND_MASK, to_io_result(event.result));
+    let Event {
+        has_more, buffer, ..
+    } = event;
     match event.tag & KIND_MASK {
-        ACCEPT => Some(Completion::Accepted {
+        TAG_ACCEPT => Some(Completion::Accepted {
             token,
             result: result.map(|fd| fd as RawFd),
         }),
-        RECEIVE => Some(Completion::Received {
+        TAG_RECEIVE => Some(Completion::Received {
             token,
             result,
             buffer,
-            more,
+            more: has_more,
         }),
-        SEND => Some(Completion::Sent { token, result }),
+        TAG_SEND => Some(Completion::Sent { token, result }),
         _ => None,
     }
 }

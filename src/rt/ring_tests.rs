@@ -8,7 +8,7 @@ use std::os::unix::net::UnixStream;
 use std::time::Instant;
 
 use super::*;
-use crate::rt::driver::buffers::{BUFFER_BYTES, BUFFERS};
+use crate::rt::driver::buffers::{BUFFER_BYTES, BUFFER_COUNT};
 use crate::rt::file::{self, AlignedBuffer};
 use crate::rt::net::on_each_backend;
 
@@ -20,8 +20,8 @@ fn as_main_task(test: impl AsyncFn(&Ring)) {
     }
 }
 
-/// The next completions; at least one.
-async fn next(ring: &Ring) -> Vec<Completion> {
+/// Waits for at least one completion.
+async fn next_completions(ring: &Ring) -> Vec<Completion> {
     let (mut completions, started) = (Vec::new(), Instant::now());
     while completions.is_empty() {
         assert!(started.elapsed() < Duration::from_secs(60), "a completion");
@@ -32,8 +32,8 @@ async fn next(ring: &Ring) -> Vec<Completion> {
 }
 
 /// The errno of the only pending operation, which must fail.
-async fn failure(ring: &Ring) -> i32 {
-    let errno = match &next(ring).await[..] {
+async fn expect_errno(ring: &Ring) -> i32 {
+    let errno = match &next_completions(ring).await[..] {
         [Completion::Sent { result, .. }]
         | [
             Completion::Received {
@@ -56,7 +56,7 @@ fn an_accept_takes_one_connection_or_is_cancelled() {
         let clients: Vec<_> = (0..100).map(connect).collect();
         for _ in &clients {
             ring.accept(listener.as_raw_fd(), 7);
-            match next(ring).await[..] {
+            match next_completions(ring).await[..] {
                 [
                     Completion::Accepted {
                         token: 7,
@@ -69,22 +69,22 @@ fn an_accept_takes_one_connection_or_is_cancelled() {
         }
         ring.accept(listener.as_raw_fd(), 7);
         ring.cancel_accept(listener.as_raw_fd(), 7);
-        assert_eq!(failure(ring).await, libc::ECANCELED);
+        assert_eq!(expect_errno(ring).await, libc::ECANCELED);
     });
 }
 
 #[test]
 fn a_stream_arrives_intact_when_receive_buffers_run_out() {
     as_main_task(async |ring| {
-        let (ours, mut theirs) = UnixStream::pair().unwrap();
-        let length = usize::from(BUFFERS) * BUFFER_BYTES + 100_000;
+        let (local, mut remote) = UnixStream::pair().unwrap();
+        let length = usize::from(BUFFER_COUNT) * BUFFER_BYTES + 100_000;
         let sent: Vec<u8> = (0..=250).collect::<Vec<u8>>().repeat(length / 251);
         let copy = sent.clone();
-        let writer = std::thread::spawn(move || theirs.write_all(&copy).unwrap());
+        let writer = std::thread::spawn(move || remote.write_all(&copy).unwrap());
         let (mut received, mut held, mut ran_out) = (Vec::new(), Vec::new(), 0);
-        ring.receive(ours.as_raw_fd(), 1);
+        ring.receive(local.as_raw_fd(), 1);
         'stream: loop {
-            for completion in next(ring).await {
+            for completion in next_completions(ring).await {
                 let Completion::Received {
                     result,
                     buffer,
@@ -108,7 +108,7 @@ fn a_stream_arrives_intact_when_receive_buffers_run_out() {
                     }
                 }
                 if !more {
-                    ring.receive(ours.as_raw_fd(), 1);
+                    ring.receive(local.as_raw_fd(), 1);
                 }
             }
         }
@@ -120,16 +120,16 @@ fn a_stream_arrives_intact_when_receive_buffers_run_out() {
 #[test]
 fn a_cancelled_receive_leaves_the_bytes_in_the_socket() {
     as_main_task(async |ring| {
-        let (mut ours, mut theirs) = UnixStream::pair().unwrap();
-        ring.receive(ours.as_raw_fd(), 1);
-        ring.cancel_receive(ours.as_raw_fd(), 1);
-        assert_eq!(failure(ring).await, libc::ECANCELED);
-        theirs.write_all(b"x").unwrap();
+        let (mut local, mut remote) = UnixStream::pair().unwrap();
+        ring.receive(local.as_raw_fd(), 1);
+        ring.cancel_receive(local.as_raw_fd(), 1);
+        assert_eq!(expect_errno(ring).await, libc::ECANCELED);
+        remote.write_all(b"x").unwrap();
         let mut completions = Vec::new();
         let short = Duration::from_micros(500);
         let submitted = ring.submit_and_wait(&mut completions, false, short, || false);
         assert!(!submitted.await.unwrap());
-        assert_eq!(ours.read(&mut [0; 2]).unwrap(), 1);
+        assert_eq!(local.read(&mut [0; 2]).unwrap(), 1);
     });
 }
 
@@ -137,27 +137,27 @@ fn a_cancelled_receive_leaves_the_bytes_in_the_socket() {
 fn a_send_to_a_full_socket_waits_until_the_peer_reads_or_closes() {
     as_main_task(async |ring| {
         for peer_reads in [true, false] {
-            let (mut ours, mut theirs) = UnixStream::pair().unwrap();
-            ours.set_nonblocking(true).unwrap();
+            let (mut local, mut remote) = UnixStream::pair().unwrap();
+            local.set_nonblocking(true).unwrap();
             let mut queued = 0;
-            while let Ok(count) = ours.write(&[0; 4096]) {
+            while let Ok(count) = local.write(&[0; 4096]) {
                 queued += count;
             }
             // SAFETY: the bytes are static.
-            unsafe { ring.send(ours.as_raw_fd(), b"last", 3) };
+            unsafe { ring.send(local.as_raw_fd(), b"last", 3) };
             let mut completions = Vec::new();
             let submitted = ring.submit_and_wait(&mut completions, true, Duration::ZERO, || true);
             assert!(!submitted.await.unwrap());
             if !peer_reads {
-                drop(theirs);
+                drop(remote);
                 assert!(matches!(
-                    failure(ring).await,
+                    expect_errno(ring).await,
                     libc::EPIPE | libc::ECONNRESET
                 ));
                 continue;
             }
-            theirs.read_exact(&mut vec![0; queued]).unwrap();
-            let sent = next(ring).await;
+            remote.read_exact(&mut vec![0; queued]).unwrap();
+            let sent = next_completions(ring).await;
             assert!(matches!(sent[..], [Completion::Sent { result: Ok(4), .. }]));
         }
     });
@@ -166,23 +166,23 @@ fn a_send_to_a_full_socket_waits_until_the_peer_reads_or_closes() {
 #[test]
 fn a_peer_receive_is_not_starved_by_many_ready_clients() {
     const READY: usize = 300;
-    crate::rt::descriptors_max();
+    crate::rt::raise_descriptor_limit();
     let runtime = crate::rt::Runtime::new(Backend::Epoll, Doorbell::new().unwrap());
     runtime.unwrap().run(async |ring| {
         let pair = |_| {
-            let (ours, mut theirs) = UnixStream::pair().unwrap();
-            theirs.write_all(b"x").unwrap();
-            (ours, theirs)
+            let (local, mut remote) = UnixStream::pair().unwrap();
+            remote.write_all(b"x").unwrap();
+            (local, remote)
         };
         let (clients, peer) = (Vec::from_iter((0..READY).map(pair)), pair(0));
-        for (token, (ours, _)) in (0..).zip(&clients) {
-            ring.receive(ours.as_raw_fd(), token);
+        for (token, (local, _)) in (0..).zip(&clients) {
+            ring.receive(local.as_raw_fd(), token);
         }
         let mut byte = Box::new(0);
         let (fd, action) = (peer.0.as_raw_fd(), Action::Receive(&raw mut *byte, 1));
         // SAFETY: the byte is on the heap, and the operation owns it.
         let received = unsafe { ring.run_op(Op { fd, action }, byte) };
-        assert!(next(&ring).await.len() < clients.len());
+        assert!(next_completions(&ring).await.len() < clients.len());
         let (count, byte) = futures::FutureExt::now_or_never(received).unwrap();
         assert_eq!((count.unwrap(), *byte), (1, b'x'));
     });

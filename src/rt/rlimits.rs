@@ -4,46 +4,47 @@ use crate::base::limits::DescriptorBudget;
 
 /// Raises the soft limits of open files and locked memory to the hard ones, because shell defaults are low.
 pub fn raise_soft_limits() {
-    descriptors_max();
-    raise(libc::RLIMIT_MEMLOCK as i32);
+    raise_descriptor_limit();
+    raise_soft_limit(libc::RLIMIT_MEMLOCK as i32);
 }
 
 /// Raises the soft limit of open files to the hard one, and returns it.
-pub fn descriptors_max() -> usize {
-    raise(libc::RLIMIT_NOFILE as i32)
+pub fn raise_descriptor_limit() -> usize {
+    raise_soft_limit(libc::RLIMIT_NOFILE as i32)
 }
 
 /// The descriptor budget under the current soft `RLIMIT_NOFILE`. One system call; a simulation has a fixed limit.
 pub fn descriptor_budget() -> DescriptorBudget {
     let limit = match cfg!(feature = "sim") {
         true => 1 << 20,
-        false => soft(get(libc::RLIMIT_NOFILE as i32)),
+        false => soft_limit(get_rlimit(libc::RLIMIT_NOFILE as i32)),
     };
     DescriptorBudget { limit }
 }
 
 /// The soft limit of locked memory.
 pub(super) fn locked_bytes_max() -> usize {
-    soft(get(libc::RLIMIT_MEMLOCK as i32))
+    soft_limit(get_rlimit(libc::RLIMIT_MEMLOCK as i32))
 }
 
 /// The soft `RLIMIT_AS` and `RLIMIT_DATA` in bytes; `None` if unlimited.
 pub(super) fn mapped_bytes_max() -> [Option<u64>; 2] {
-    let limits = [libc::RLIMIT_AS, libc::RLIMIT_DATA].map(|resource| get(resource as i32).rlim_cur);
+    let limits =
+        [libc::RLIMIT_AS, libc::RLIMIT_DATA].map(|resource| get_rlimit(resource as i32).rlim_cur);
     limits.map(|limit| (limit != libc::RLIM_INFINITY).then_some(limit))
 }
 
-fn raise(resource: i32) -> usize {
-    let mut limit = get(resource);
+fn raise_soft_limit(resource: i32) -> usize {
+    let mut limit = get_rlimit(resource);
     if limit.rlim_cur < limit.rlim_max {
         limit.rlim_cur = limit.rlim_max;
         // SAFETY: the call reads a local.
         unsafe { libc::setrlimit(resource as _, &limit) };
     }
-    soft(get(resource))
+    soft_limit(get_rlimit(resource))
 }
 
-fn get(resource: i32) -> libc::rlimit {
+fn get_rlimit(resource: i32) -> libc::rlimit {
     let mut limit = libc::rlimit {
         rlim_cur: 0,
         rlim_max: 0,
@@ -53,7 +54,7 @@ fn get(resource: i32) -> libc::rlimit {
     limit
 }
 
-fn soft(limit: libc::rlimit) -> usize {
+fn soft_limit(limit: libc::rlimit) -> usize {
     limit.rlim_cur.try_into().unwrap_or(usize::MAX)
 }
 
@@ -63,7 +64,7 @@ mod tests {
 
     #[test]
     fn raising_twice_changes_nothing() {
-        assert!(descriptors_max() > 2);
-        assert_eq!(descriptors_max(), descriptors_max());
+        assert!(raise_descriptor_limit() > 2);
+        assert_eq!(raise_descriptor_limit(), raise_descriptor_limit());
     }
 }

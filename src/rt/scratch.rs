@@ -28,13 +28,15 @@ impl Scratch {
             .custom_flags(libc::O_TMPFILE)
             .open(folder);
         match unnamed {
-            Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => Self::unlinked(folder),
+            Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {
+                Self::create_unlinked(folder)
+            }
             opened => opened.map(|file| Scratch(Rc::new(file))),
         }
     }
 
     /// Fallback for file systems without `O_TMPFILE`: creates a file and unlinks it.
-    fn unlinked(folder: &Path) -> io::Result<Scratch> {
+    fn create_unlinked(folder: &Path) -> io::Result<Scratch> {
         let path = folder.join(format!("scratch-{}", std::process::id()));
         let file = OpenOptions::new()
             .read(true)
@@ -128,7 +130,7 @@ mod tests {
             let inner = folder.path().join("receiving");
             for scratch in [
                 Scratch::create(&inner).unwrap(),
-                Scratch::unlinked(&inner).unwrap(),
+                Scratch::create_unlinked(&inner).unwrap(),
             ] {
                 scratch.write(vec![1; 5000], 0).await.0.unwrap();
                 scratch.write(vec![2; 300_000], 5000).await.0.unwrap();

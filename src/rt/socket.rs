@@ -22,7 +22,7 @@ const PORT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// # Errors
 /// As bind(2) and listen(2), `AddrInUse` among them.
 pub fn listen(address: SocketAddr, backlog: i32) -> io::Result<TcpListener> {
-    let socket = reusable(address)?;
+    let socket = reusable_socket(address)?;
     socket.set_reuse_port(true)?;
     if address.is_ipv6() {
         socket.set_only_v6(true)?;
@@ -43,7 +43,8 @@ pub fn accept_queued(listener: &OwnedFd) -> io::Result<OwnedFd> {
         events: libc::POLLIN,
         revents: 0,
     };
-    // Cheaper than a failing accept, which allocates a socket first; and the listener may be a blocking one.
+    // Polling first is cheaper than a failing accept, which allocates a socket. It also avoids waiting on a blocking
+    // listener.
     // SAFETY: the pointer is to one local.
     if unsafe { libc::poll(&mut watched, 1, 0) } != 1 {
         return Err(io::ErrorKind::WouldBlock.into());
@@ -53,7 +54,7 @@ pub fn accept_queued(listener: &OwnedFd) -> io::Result<OwnedFd> {
 }
 
 /// An unbound TCP socket for `address`, with SO_REUSEADDR.
-fn reusable(address: SocketAddr) -> io::Result<socket2::Socket> {
+fn reusable_socket(address: SocketAddr) -> io::Result<socket2::Socket> {
     let socket = socket2::Socket::new(Domain::for_address(address), Type::STREAM, None)?;
     socket.set_reuse_address(true)?;
     Ok(socket)
@@ -118,7 +119,7 @@ pub fn listen_unix(
 ///
 /// # Errors
 /// `AddrInUse`, or as bind(2).
-pub fn probe(address: SocketAddr) -> io::Result<()> {
+pub fn check_port_free(address: SocketAddr) -> io::Result<()> {
     let started = Instant::now();
     loop {
         match probe_socket(address) {
@@ -133,10 +134,10 @@ pub fn probe(address: SocketAddr) -> io::Result<()> {
     }
 }
 
-/// Binds without SO_REUSEPORT, which fails where anyone listens. The socket itself must not listen:
-/// a child that another thread forks holds a copy until its exec, and would block the real listener.
+/// Binds without SO_REUSEPORT, which fails if another socket listens on the address. This socket must not listen: a
+/// child that another thread forks holds a copy until its exec, and would block the real listener.
 fn probe_socket(address: SocketAddr) -> io::Result<socket2::Socket> {
-    let socket = reusable(address)?;
+    let socket = reusable_socket(address)?;
     socket.bind(&address.into())?;
     Ok(socket)
 }
@@ -147,13 +148,13 @@ pub struct Socket(TcpStream);
 impl Socket {
     /// Takes ownership of an accepted descriptor and configures it as Redis does: no Nagle, and keepalive probes after
     /// `keepalive_s` idle seconds (0 = none).
-    pub fn accepted(socket: OwnedFd, keepalive_s: u32) -> Socket {
+    pub fn from_accepted(socket: OwnedFd, keepalive_s: u32) -> Socket {
         let socket = Socket(socket.into());
         // These calls fail if the client has already disconnected, which the first receive reports, and on Unix
         // sockets, which do not need them.
         let _ = socket.0.set_nodelay(true);
         if keepalive_s > 0 {
-            let _ = keep_alive(
+            let _ = set_keepalive(
                 &socket.0,
                 keepalive_s.into(),
                 (keepalive_s / 3).max(1).into(),
@@ -163,12 +164,12 @@ impl Socket {
     }
 
     /// The client's address.
-    pub fn peer(&self) -> Option<SocketAddr> {
+    pub fn peer_address(&self) -> Option<SocketAddr> {
         self.0.peer_addr().ok()
     }
 
     /// The address the client connected to.
-    pub fn local(&self) -> Option<SocketAddr> {
+    pub fn local_address(&self) -> Option<SocketAddr> {
         self.0.local_addr().ok()
     }
 
@@ -185,7 +186,7 @@ impl Socket {
 
     /// Makes closing send a reset and discard unsent data, so that the client notices at once, even while it is
     /// sending.
-    pub fn abort(&self) {
+    pub fn reset_on_close(&self) {
         let _ = SockRef::from(&self.0).set_linger(Some(Duration::ZERO));
     }
 
@@ -208,12 +209,12 @@ impl AsRawFd for Socket {
 /// As setsockopt(2).
 pub fn set_timeout(socket: &impl AsFd, timeout: Duration) -> io::Result<()> {
     let third_s = (timeout.as_secs() / 3).max(1);
-    keep_alive(socket, third_s, third_s)?;
+    set_keepalive(socket, third_s, third_s)?;
     SockRef::from(socket).set_tcp_user_timeout(Some(timeout))
 }
 
 /// Sends up to three probes, `interval_s` apart, after `idle_s` without traffic.
-fn keep_alive(socket: &impl AsFd, idle_s: u64, interval_s: u64) -> io::Result<()> {
+fn set_keepalive(socket: &impl AsFd, idle_s: u64, interval_s: u64) -> io::Result<()> {
     let probes = TcpKeepalive::new()
         .with_time(Duration::from_secs(idle_s))
         .with_interval(Duration::from_secs(interval_s))
@@ -240,14 +241,14 @@ mod tests {
         let holder = TcpListener::bind(("127.0.0.1", free_port())).unwrap();
         let address = holder.local_addr().unwrap();
         let started = Instant::now();
-        let refused = probe(address).unwrap_err();
+        let refused = check_port_free(address).unwrap_err();
         assert_eq!(refused.kind(), io::ErrorKind::AddrInUse);
         assert!(started.elapsed() >= PORT_RELEASE_TIMEOUT);
         let freeing = std::thread::spawn(move || {
             std::thread::sleep(PORT_RELEASE_TIMEOUT / 5);
             drop(holder);
         });
-        probe(address).unwrap();
+        check_port_free(address).unwrap();
         freeing.join().unwrap();
     }
 }

@@ -6,19 +6,19 @@ use std::thread::JoinHandle;
 
 use crossbeam::channel::{Sender, bounded};
 
-use super::backend::{Backend, Runtime, Unavailable, choose};
+use super::backend::{Backend, BackendUnavailable, Runtime, start_with_fallback};
 use super::park::Doorbell;
 
 type Work = Box<dyn FnOnce(Runtime) + Send>;
 
-/// A thread that has a runtime, and waits for work. It ends if this is dropped.
+/// A thread that has a runtime and waits for work. The thread exits if this handle is dropped.
 pub struct CoreThread {
     work: Sender<Work>,
     thread: JoinHandle<()>,
 }
 
 impl CoreThread {
-    /// Starts a thread for each doorbell, on the backend that [`choose`] picks.
+    /// Starts a thread for each doorbell, on the backend that [`start_with_fallback`] picks.
     ///
     /// # Errors
     /// When no backend is available, or the process can have no more threads.
@@ -26,13 +26,14 @@ impl CoreThread {
         wanted: Option<Backend>,
         doorbells: &[Doorbell],
     ) -> Result<(Backend, Vec<CoreThread>), String> {
-        choose(wanted, |backend| {
+        start_with_fallback(wanted, |backend| {
             let mut started = Vec::new();
             for (core, doorbell) in doorbells.iter().enumerate() {
                 match CoreThread::start(core, backend, doorbell.clone()) {
                     Ok(thread) => started.push(thread),
                     Err(reason) => {
-                        // The next backend may need their threads and descriptors.
+                        // Stop the cores that have started, because the next backend may need their threads and
+                        // descriptors.
                         started.into_iter().for_each(CoreThread::stop);
                         return Err(reason);
                     }
@@ -49,7 +50,11 @@ impl CoreThread {
         self.thread
     }
 
-    fn start(core: usize, backend: Backend, doorbell: Doorbell) -> Result<CoreThread, Unavailable> {
+    fn start(
+        core: usize,
+        backend: Backend,
+        doorbell: Doorbell,
+    ) -> Result<CoreThread, BackendUnavailable> {
         let (result_tx, result_rx) = bounded(1);
         let (work, work_rx) = bounded::<Work>(1);
         let main = move || match Runtime::new(backend, doorbell) {
@@ -64,8 +69,8 @@ impl CoreThread {
         };
         let thread = std::thread::Builder::new().name(format!("core-{core}"));
         let thread = thread.spawn(main);
-        let thread = thread.map_err(|error| Unavailable(backend, error))?;
-        let panicked = |_| Unavailable(backend, io::Error::other("its thread panicked"));
+        let thread = thread.map_err(|error| BackendUnavailable(backend, error))?;
+        let panicked = |_| BackendUnavailable(backend, io::Error::other("its thread panicked"));
         let thread = CoreThread { work, thread };
         match result_rx.recv().map_err(panicked).flatten() {
             Ok(()) => Ok(thread),

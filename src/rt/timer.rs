@@ -19,7 +19,7 @@ use crate::base::limits::CORE_STALL_MS;
 #[derive(Default)]
 struct Timers {
     pending: BTreeMap<(Instant, u64), Waker>,
-    next_number: u64,
+    last_sequence: u64,
 }
 
 /// Total time that the core was stalled: a timer was overdue by more than load explains.
@@ -51,15 +51,18 @@ pub enum Sleep {
 }
 
 pub struct CoreTimer {
-    due: Instant,
-    number: Option<u64>,
+    deadline: Instant,
+    sequence: Option<u64>,
 }
 
 impl Sleep {
     pub fn new(duration: Duration) -> Sleep {
         if Ring::has_current() || super::local::is_current() {
-            let due = Instant::now() + duration;
-            Sleep::Core(CoreTimer { due, number: None })
+            let deadline = Instant::now() + duration;
+            Sleep::Core(CoreTimer {
+                deadline,
+                sequence: None,
+            })
         } else {
             Sleep::Glommio(Timer::new(duration))
         }
@@ -79,16 +82,16 @@ impl Future for Sleep {
 
 impl CoreTimer {
     fn poll_due(&mut self, context: &Context<'_>) -> Poll<()> {
-        if Instant::now() >= self.due {
+        if Instant::now() >= self.deadline {
             return Poll::Ready(());
         }
         let replaced = TIMERS.with_borrow_mut(|timers| {
-            let number = *self.number.get_or_insert_with(|| {
-                timers.next_number += 1;
-                timers.next_number
+            let sequence = *self.sequence.get_or_insert_with(|| {
+                timers.last_sequence += 1;
+                timers.last_sequence
             });
             let waker = context.waker().clone();
-            timers.pending.insert((self.due, number), waker)
+            timers.pending.insert((self.deadline, sequence), waker)
         });
         drop(replaced);
         Poll::Pending
@@ -97,8 +100,8 @@ impl CoreTimer {
 
 impl Drop for CoreTimer {
     fn drop(&mut self) {
-        if let Some(number) = self.number {
-            let key = (self.due, number);
+        if let Some(sequence) = self.sequence {
+            let key = (self.deadline, sequence);
             // On thread exit, `TIMERS` may already be destroyed.
             let removed = TIMERS.try_with(|timers| timers.borrow_mut().pending.remove(&key));
             drop(removed);
@@ -127,8 +130,8 @@ pub(super) fn fire() {
     }
 }
 
-/// Total time that this core was stalled until `now`, see [`Moment`](super::Moment). Monotonic, and grows no faster
-/// than real time.
+/// The total time that this core was stalled until `now`: see [`CoreInstant`](super::CoreInstant). It is monotonic, and
+/// grows no faster than real time.
 pub(super) fn stall_time(now: Instant) -> Duration {
     let first = TIMERS.with_borrow(|timers| Some(timers.pending.first_key_value()?.0.0));
     let late = first.map_or(Duration::ZERO, |due| now.saturating_duration_since(due));

@@ -4,5 +4,5 @@ pub(crate) mod assembly;
 pub(crate) mod inprocess;
 pub mod socket;
 
-// Released paths.
+// These paths are part of the released API.
 pub use socket::{Listening, Service};

@@ -1,4 +1,7 @@
 //! Applies blocking commands, and the writes that unblock clients.
+//!
+//! A *waiter* is a blocked client. A *hold* delays a command's reply until the waiters that it woke are served. A
+//! *lender* is a shard that has moved keys here for a cross-shard command.
 
 use std::sync::Arc;
 
@@ -6,7 +9,7 @@ use crate::base::clock;
 use crate::base::config::Durability;
 use crate::base::key_version::Version;
 use crate::base::metrics::Timing;
-use crate::command::{Context, Group, Rng, Route, mutation, replica_refusal};
+use crate::command::{Context, Group, Rng, Route, mutation, read_only_error};
 use crate::data::keyspace::Keyspace;
 use crate::data::value::Stream;
 use crate::net::resp::{Args, Reply, encode_error};
@@ -45,11 +48,11 @@ impl Shard {
         if !spec.writes() || !self.waiting.may_have_group_readers() {
             return false;
         }
-        let database = self.keyspace.db(command.head.db.into());
+        let database = self.keyspace.db(command.header.db.into());
         let mut may_remove_stream = false;
-        if let Some(args) = mutation::args(command.bytes, command.head, &mut self.spans) {
-            spec.each_key(args, |at| {
-                let entry = database.peek(args.get(at), 0);
+        if let Some(args) = mutation::parse_args(command.bytes, command.header, &mut self.spans) {
+            spec.for_each_key(args, |index| {
+                let entry = database.peek(args.get(index), 0);
                 may_remove_stream |= entry.is_some_and(|entry| {
                     entry.read::<Stream>().is_some()
                         && (spec.group != Group::Stream || entry.is_expired(command.now_ms))
@@ -74,17 +77,17 @@ impl Shard {
             self.run_command(command, others, &mut recorder);
         }
         let waits = is_probe || recorder.has_to_wait();
-        let (reply, ready) = (recorder.reply, recorder.ready);
+        let (reply, ready_keys) = (recorder.reply, recorder.ready_keys);
         let waiter = command.caller.and_then(Caller::waiter);
         let (position, held_reply) = match (waiter, request) {
             (Some(id), _) if waits => self.keep_waiting(id, command, host),
-            (Some(id), _) => self.serve(id, command, reply, host),
+            (Some(id), _) => self.complete_waiter(id, command, reply, host),
             (None, Some(request)) if waits => (self.start_wait(command, request, host), None),
             (None, _) => (None, to_held_reply(command, reply)),
         };
         let update = WaitUpdate {
             position,
-            ready,
+            ready_keys,
             hold: None,
         };
         self.wake_and_reply(waiter.unwrap_or(command.id), update, held_reply, host);
@@ -93,14 +96,14 @@ impl Shard {
     /// Rejects a client's write because the cluster now replicates from another server; its node accepted it before
     /// learning that. If the write is a waiter's retry, the wait ends.
     #[cold]
-    pub(super) fn refuse(&mut self, command: &Command<'_>, host: &mut impl Host) {
+    pub(super) fn reject_write_on_replica(&mut self, command: &Command<'_>, host: &mut impl Host) {
         let Some(caller) = command.caller else {
             return;
         };
         if let Some(id) = caller.waiter() {
             return self.cancel_retry(id, command, UnblockReason::Failed(DEMOTED), host);
         }
-        let error = replica_refusal(command.spec, self.catalog.version());
+        let error = read_only_error(command.spec, self.catalog.version());
         host.reply(command.origin, caller, &mut |out| encode_error(&error, out));
     }
 
@@ -125,24 +128,24 @@ impl Shard {
 
     /// The blocking parameters, if the command may block and its client is on this node.
     fn blocking_request(&self, command: &Command<'_>) -> Option<BlockingRequest> {
-        let (caller, waits) = (command.caller?, command.spec.waits?);
+        let (caller, waits) = (command.caller?, command.spec.blocking?);
         let mut spans = Vec::new();
-        let args = mutation::args(command.bytes, command.head, &mut spans)?;
+        let args = mutation::parse_args(command.bytes, command.header, &mut spans)?;
         let timeout_ms = (waits.timeout_ms)(args)?;
         let mut keys = Vec::new();
-        command.spec.each_key(args, |at| {
-            if keys.len() < waits.keys {
-                keys.push((command.head.db, args.get(at).to_vec()));
+        command.spec.for_each_key(args, |index| {
+            if keys.len() < waits.key_count {
+                keys.push((command.header.db, args.get(index).to_vec()));
             }
         });
         let reader = waits.group_reader.as_ref();
         Some(BlockingRequest {
             caller: *caller,
             keys: keys.into(),
-            queue_name: (waits.queue)(args),
+            queue_name: (waits.queue_name)(args),
             min_idle_ms: reader.and_then(|reader| (reader.min_idle_ms)(args)),
             timeout_ms,
-            is_probe: caller.read && command.spec.route == Route::Write,
+            is_probe: caller.is_read && command.spec.route == Route::Write,
         })
     }
 
@@ -157,7 +160,7 @@ impl Shard {
         // Any existing key triggers a retry: the command itself reports a wrong type.
         let exists = |key: &Key| self.keyspace.db(key.0 as usize).peek(&key.1, 0).is_some();
         let may_end_now = request.is_probe && request.keys.iter().any(exists);
-        if !host.blocked(command.origin, &request.caller, id, may_end_now) {
+        if !host.on_blocked(command.origin, &request.caller, id, may_end_now) {
             return None;
         }
         // Round up, so that the timeout never fires early.
@@ -171,8 +174,8 @@ impl Shard {
             queue_name: request.queue_name.into(),
             min_idle_ms: request.min_idle_ms,
             started_on_primary: !self.catalog.has_active_source(),
-            level: match command.local {
-                Some(local) if !request.caller.read => Some(level_of(local)),
+            durability: match command.local {
+                Some(local) if !request.caller.is_read => Some(batch_durability(local)),
                 _ => None,
             },
             deadline_ms: (request.timeout_ms > 0).then_some(deadline_ms),
@@ -180,7 +183,7 @@ impl Shard {
             stage: WaiterStage::Blocked,
             holds: Vec::new(),
             unblock_reason: None,
-            unconfirmed: 0,
+            pending_acks: 0,
             ack_error: None,
         };
         let position = waiter.position(id, self.id, true);
@@ -193,21 +196,21 @@ impl Shard {
 
     /// The command to retry for a waiter, with state-dependent arguments resolved at this position.
     fn retry_command(&mut self, command: &Command<'_>) -> Arc<[u8]> {
-        let head = command.head;
-        let retry_args = command.spec.waits.and_then(|waits| waits.retry_args);
+        let header = command.header;
+        let retry_args = command.spec.blocking.and_then(|waits| waits.retry_args);
         let args = retry_args.and_then(|retry_args| self.with_context(command, retry_args));
         let Some(args) = args else {
-            return command.bytes[..head.length].into();
+            return command.bytes[..header.length].into();
         };
         let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
         let mut bytes = Vec::new();
-        mutation::write_slices(&mut bytes, head.id, head.slot, head.db, &args);
+        mutation::write_slices(&mut bytes, header.id, header.slot, header.db, &args);
         bytes.into()
     }
 
-    /// When to retry a command that found nothing even if no key changes, on the steady clock.
+    /// When to retry a blocked command even if no key changes, on the monotonic clock.
     fn retry_at_ms(&mut self, command: &Command<'_>) -> Option<u64> {
-        let due_at = command.spec.waits?.group_reader.as_ref()?.retry_at_ms;
+        let due_at = command.spec.blocking?.group_reader.as_ref()?.retry_at_ms;
         let delay_ms = self.with_context(command, |context, args| {
             Some(due_at(context, args)?.saturating_sub(context.now_ms))
         });
@@ -226,7 +229,7 @@ impl Shard {
         query: impl FnOnce(&Context<'_>, Args<'_>) -> R,
     ) -> Option<R> {
         let mut spans = Vec::new();
-        let args = mutation::args(command.bytes, command.head, &mut spans)?;
+        let args = mutation::parse_args(command.bytes, command.header, &mut spans)?;
         let resources = ExecResources {
             others: &mut [],
             catalog: &self.catalog,
@@ -250,7 +253,7 @@ impl Shard {
         let Some(waiter) = self.waiting.waiters.get_mut(id) else {
             return (None, None);
         };
-        waiter.unconfirmed += isize::from(needs_all_voters(command));
+        waiter.pending_acks += isize::from(needs_all_voters(command));
         let Some(reason) = waiter.take_unblock_reason(clock::monotonic_ms()) else {
             waiter.stage = WaiterStage::Blocked;
             let position = waiter.position(id, self.id, true);
@@ -267,7 +270,7 @@ impl Shard {
     }
 
     /// Completes a waiter whose retry returned a value or an error.
-    fn serve(
+    fn complete_waiter(
         &mut self,
         id: WaiterId,
         command: &Command<'_>,
@@ -278,7 +281,7 @@ impl Shard {
             return (None, None);
         };
         if let Some(UnblockReason::Unblocked(_, requester)) = waiter.unblock_reason {
-            host.unblocked(requester, false);
+            host.on_unblock_result(requester, false);
         }
         let position = waiter.position(id, self.id, false);
         let mut bytes = reply.unwrap_or_default();
@@ -286,14 +289,14 @@ impl Shard {
             bytes.clear();
             encode_error(&error, &mut bytes);
         }
-        for _ in 0..waiter.unconfirmed + isize::from(needs_all_voters(command)) {
-            self.waiting.holds.add(id);
+        for _ in 0..waiter.pending_acks + isize::from(needs_all_voters(command)) {
+            self.waiting.holds.acquire(id);
         }
         let held_reply = HeldReply {
             origin: waiter.origin,
             caller: waiter.caller,
             bytes,
-            index: (!command.caller.is_some_and(|caller| caller.read))
+            index: (!command.caller.is_some_and(|caller| caller.is_read))
                 .then_some(Version(command.version).index()),
             holds: waiter.holds,
         };
@@ -301,9 +304,14 @@ impl Shard {
     }
 
     /// Wakes the waiters that can be served after this shard's part of a command that every shard runs.
-    pub(super) fn wake_for(&mut self, id: CommandId, ready: Vec<ReadyKeys>, host: &mut impl Host) {
+    pub(super) fn wake_for(
+        &mut self,
+        id: CommandId,
+        ready_keys: Vec<ReadyKeys>,
+        host: &mut impl Host,
+    ) {
         let update = WaitUpdate {
-            ready,
+            ready_keys,
             ..WaitUpdate::default()
         };
         self.apply_wait_update(&update, Some(id), host);
@@ -311,11 +319,15 @@ impl Shard {
 
     /// Returns whether command `id` woke any waiter here. If so, shard 0, which replies, is notified when they are
     /// served.
-    pub(super) fn seal_participant_hold(&mut self, id: CommandId, host: &mut impl Host) -> bool {
-        let woke_waiters = self.waiting.holds.has(id);
+    pub(super) fn notify_coordinator_when_served(
+        &mut self,
+        id: CommandId,
+        host: &mut impl Host,
+    ) -> bool {
+        let woke_waiters = self.waiting.holds.contains(id);
         if woke_waiters {
-            self.waiting.holds.add(id);
-            self.seal_hold(id, OnRelease::Notify(0), host);
+            self.waiting.holds.acquire(id);
+            self.release_hold_with(id, OnRelease::Notify(0), host);
         }
         woke_waiters
     }
@@ -332,13 +344,13 @@ impl Shard {
         let mut recorder = RecordingHost::new(host, false);
         finish_command(command, args, timing, reply, &mut recorder);
         if let Some(held_reply) = to_held_reply(command, recorder.reply) {
-            self.waiting.holds.add(command.id);
-            self.seal_hold(command.id, OnRelease::Reply(held_reply), host);
+            self.waiting.holds.acquire(command.id);
+            self.release_hold_with(command.id, OnRelease::Reply(held_reply), host);
         }
     }
 
     /// Wakes the waiters that can be served after command `id`, on this shard and on the lenders. The command's reply
-    /// is held until they have theirs.
+    /// is held until those waiters have their replies.
     fn wake_and_reply(
         &mut self,
         id: CommandId,
@@ -349,27 +361,27 @@ impl Shard {
         let lenders = std::mem::take(&mut self.waiting.lenders);
         let hold = held_reply.as_ref().map(|_| id);
         if hold.is_some() {
-            self.waiting.holds.add(id);
+            self.waiting.holds.acquire(id);
         }
         self.apply_wait_update(&update, hold, host);
-        let has_waiters = !update.ready.is_empty() && lenders.iter().any(|lender| lender.1);
+        let has_waiters = !update.ready_keys.is_empty() && lenders.iter().any(|lender| lender.1);
         if !lenders.is_empty() && (update.position.is_some() || has_waiters) {
             update.hold = hold.map(|id| HoldId { shard: self.id, id });
-            // Each lender releases one count.
+            // Add one reference to the hold for each lender, which releases it.
             for id in lenders.iter().filter_map(|_| hold) {
-                self.waiting.holds.add(id);
+                self.waiting.holds.acquire(id);
             }
             self.waiting.update = Some(Arc::new(update));
         }
         if let Some(held_reply) = held_reply {
-            self.seal_hold(id, OnRelease::Reply(held_reply), host);
+            self.release_hold_with(id, OnRelease::Reply(held_reply), host);
         }
     }
 }
 
 /// The durability level of a batch of writes.
-pub(super) fn level_of(local: &BatchOrigin) -> Durability {
-    match (local.all, local.sync) {
+pub(super) fn batch_durability(local: &BatchOrigin) -> Durability {
+    match (local.needs_all_voters, local.sync) {
         (true, _) => Durability::All,
         (false, true) => Durability::High,
         (false, false) => Durability::Low,
@@ -378,7 +390,7 @@ pub(super) fn level_of(local: &BatchOrigin) -> Durability {
 
 /// Whether every voter must persist the command before its reply is sent.
 fn needs_all_voters(command: &Command<'_>) -> bool {
-    command.local.is_some_and(|local| local.all)
+    command.local.is_some_and(|local| local.needs_all_voters)
 }
 
 /// Wraps the reply of a command, if its client is on this node.

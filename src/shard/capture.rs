@@ -3,19 +3,19 @@
 use std::time::{Duration, Instant};
 
 use crate::base::key_version::Version;
-use crate::base::limits::CAPTURE_EARLY_BYTES;
+use crate::base::limits::CAPTURE_PRE_IMAGE_BYTES_MAX;
 use crate::base::slot::slots_of;
-use crate::data::keyspace::Slice;
+use crate::data::keyspace::CaptureProgress;
 use crate::data::value::chunk::{self, InheritedRange};
 use crate::storage::checkpoint::{ChunkSink, PutError};
 
 use super::delivery::Delivery;
 use super::worker::Shard;
 
-/// A capture may take 1/n of a shard's time.
-const TIME_SHARE: u32 = 4;
+/// A capture may use at most one in this many parts of a shard's time.
+const TIME_SHARE_DIVISOR: u32 = 4;
 
-/// The maximum delay that a capture makes up for after its shard was held.
+/// The maximum delay that a capture makes up for after a cross-shard command has suspended its shard.
 const CATCH_UP_MAX: Duration = Duration::from_millis(8);
 
 /// The slice size while catching up.
@@ -25,10 +25,10 @@ const CATCH_UP_SLICE_BYTES: usize = 64 << 10;
 pub struct Capture {
     sink: ChunkSink,
     /// A slice that the full sink did not accept.
-    pending: Option<Vec<u8>>,
+    pending_chunk: Option<Vec<u8>>,
     scan_done: bool,
     /// The earliest time for the next slice.
-    next: Instant,
+    next_slice_at: Instant,
 }
 
 /// The result of [`Shard::capture_step`].
@@ -44,37 +44,40 @@ pub enum CaptureStep {
 }
 
 impl Shard {
-    /// Starts capturing the current state. Returns false while keys are lent, since they belong to that state.
+    /// Starts capturing the current state. Returns false while another shard has borrowed keys, since they belong to
+    /// that state.
     pub(super) fn start_capture(&mut self, delivery: &Delivery) -> bool {
-        if !self.lent.is_empty() {
+        if !self.lent_keys.is_empty() {
             return false;
         }
         if let (Some(sink), None) = (&delivery.capture, &self.capture) {
-            let since_version = sink.since().map(|index| Version::last_of(index).0);
-            let upto_version = Version::last_of(delivery.index).0;
+            let since_version = sink
+                .previous_index()
+                .map(|index| Version::last_in_entry(index).0);
+            let upto_version = Version::last_in_entry(delivery.index).0;
             let databases = self.keyspace.start_capture(since_version, upto_version);
             self.capture = Some(Capture {
                 sink: sink.clone(),
-                pending: self.first_chunk(databases),
+                pending_chunk: self.first_chunk(databases),
                 scan_done: false,
-                next: Instant::now(),
+                next_slice_at: Instant::now(),
             });
         }
         true
     }
 
-    /// The chunk that precedes the keys. It holds the catalog (shard 0 only), and the `databases` (bit n for database
+    /// The chunk that precedes the keys. It holds the catalog (shard 0 only), and the `database_mask` (bit n for database
     /// n) for which the previous checkpoint remains valid.
-    pub(super) fn first_chunk(&self, databases: u16) -> Option<Vec<u8>> {
+    pub(super) fn first_chunk(&self, database_mask: u16) -> Option<Vec<u8>> {
         let mut chunk = Vec::new();
         chunk::start_chunk(&mut chunk);
         if self.id == 0 {
-            chunk::put_catalog(&mut chunk, self.catalog().image());
+            chunk::put_catalog(&mut chunk, self.catalog().as_bytes());
         }
-        if databases != 0 {
+        if database_mask != 0 {
             for slots in slots_of(self.id, self.shards) {
                 let kept = InheritedRange {
-                    databases,
+                    database_mask,
                     slot_first: slots.start,
                     slot_end: slots.end,
                 };
@@ -86,50 +89,55 @@ impl Shard {
 
     /// Records that the shard has loaded its part of the checkpoint at log `index`, so that the next checkpoint can be
     /// a layer on it.
-    pub fn loaded(&mut self, index: u64) {
-        self.keyspace.mark_loaded(Version::last_of(index).0);
+    pub fn mark_loaded(&mut self, index: u64) {
+        self.keyspace.mark_loaded(Version::last_in_entry(index).0);
         self.advance_applied(index);
     }
 
     /// Whether deliveries must wait until the saved pre-images of changed keys are written out.
     pub(super) fn is_capture_lagging(&self) -> bool {
-        self.capture.is_some() && self.keyspace.capture_early_bytes() > CAPTURE_EARLY_BYTES
+        self.capture.is_some() && self.keyspace.pre_image_bytes() > CAPTURE_PRE_IMAGE_BYTES_MAX
     }
 
     /// Whether a capture is in progress.
     pub fn is_capturing(&self) -> bool {
-        self.capture.is_some() || self.capture_end.is_some()
+        self.capture.is_some() || self.capture_result.is_some()
     }
 
-    /// The time until the next slice; `None` without a capture, or while the shard is held.
-    pub fn next_slice_in(&self) -> Option<Duration> {
-        if self.capture_end.is_some() {
+    /// The time until the next slice; `NotRunning` without a capture, or while a cross-shard command suspends the shard.
+    pub fn next_capture_delay(&self) -> Option<Duration> {
+        if self.capture_result.is_some() {
             return Some(Duration::ZERO);
         }
-        let capture = self.capture.as_ref().filter(|_| self.held.is_none())?;
-        Some(match self.keyspace.capture_early_bytes() {
-            0 => capture.next.saturating_duration_since(Instant::now()),
+        let capture = self
+            .capture
+            .as_ref()
+            .filter(|_| self.suspended_by.is_none())?;
+        Some(match self.keyspace.pre_image_bytes() {
+            0 => capture
+                .next_slice_at
+                .saturating_duration_since(Instant::now()),
             _ => Duration::ZERO,
         })
     }
 
-    /// Writes the slices that were due while the shard was held. The next command may hold it again before the core
-    /// gets to [`Shard::capture_step`], so a stream of such commands would starve the checkpoint.
+    /// Writes the slices that fell due while a cross-shard command suspended the shard. The next such command may
+    /// suspend it again before the core calls [`Shard::capture_step`], so a stream of them would starve the checkpoint.
     pub(super) fn catch_up_capture(&mut self) {
         let Some(capture) = &self.capture else {
             return;
         };
         let started = Instant::now();
-        let late = started.saturating_duration_since(capture.next);
+        let late = started.saturating_duration_since(capture.next_slice_at);
         loop {
             match self.capture_step(CATCH_UP_SLICE_BYTES) {
                 CaptureStep::Slice => {}
-                CaptureStep::End(result) => return self.capture_end = Some(result),
+                CaptureStep::End(result) => return self.capture_result = Some(result),
                 CaptureStep::Idle | CaptureStep::Full(..) => return,
             }
-            let has_caught_up = started.elapsed() * TIME_SHARE >= late.min(CATCH_UP_MAX);
+            let has_caught_up = started.elapsed() * TIME_SHARE_DIVISOR >= late.min(CATCH_UP_MAX);
             match &mut self.capture {
-                Some(capture) if !has_caught_up => capture.next = started,
+                Some(capture) if !has_caught_up => capture.next_slice_at = started,
                 _ => return,
             }
         }
@@ -137,29 +145,29 @@ impl Shard {
 
     /// Writes the next slice of about `slice_bytes`, if one is due.
     pub fn capture_step(&mut self, slice_bytes: usize) -> CaptureStep {
-        if let Some(result) = self.capture_end.take() {
+        if let Some(result) = self.capture_result.take() {
             return CaptureStep::End(result);
         }
-        // A lent keyspace takes its capture state with it.
-        if self.held.is_some() {
+        // While another shard has borrowed the keyspace, the capture state is there too.
+        if self.suspended_by.is_some() {
             return CaptureStep::Idle;
         }
         let Some(capture) = &mut self.capture else {
             return CaptureStep::Idle;
         };
         let started = Instant::now();
-        if started < capture.next && self.keyspace.capture_early_bytes() == 0 {
+        if started < capture.next_slice_at && self.keyspace.pre_image_bytes() == 0 {
             return CaptureStep::Idle;
         }
-        let chunk = match capture.pending.take() {
+        let chunk = match capture.pending_chunk.take() {
             Some(chunk) => chunk,
             None if capture.scan_done => return self.end_capture(Ok(())),
             None => {
                 let mut chunk = Vec::with_capacity(slice_bytes + slice_bytes / 8);
-                match self.keyspace.capture_slice(slice_bytes, &mut chunk) {
-                    Slice::None => return CaptureStep::Idle,
-                    Slice::Last => capture.scan_done = true,
-                    Slice::More => {}
+                match self.keyspace.capture_next_chunk(slice_bytes, &mut chunk) {
+                    CaptureProgress::NotRunning => return CaptureStep::Idle,
+                    CaptureProgress::Done => capture.scan_done = true,
+                    CaptureProgress::More => {}
                 }
                 chunk
             }
@@ -167,12 +175,12 @@ impl Shard {
         let bytes = chunk.len();
         match capture.sink.try_put(chunk) {
             Ok(()) => {
-                capture.next =
-                    started + started.elapsed().max(Duration::from_micros(1)) * TIME_SHARE;
+                capture.next_slice_at =
+                    started + started.elapsed().max(Duration::from_micros(1)) * TIME_SHARE_DIVISOR;
                 CaptureStep::Slice
             }
             Err(PutError::Full(chunk)) => {
-                capture.pending = Some(chunk);
+                capture.pending_chunk = Some(chunk);
                 CaptureStep::Full(capture.sink.clone(), bytes)
             }
             Err(PutError::Failed(error)) => self.end_capture(Err(error.to_string())),

@@ -12,8 +12,8 @@ use super::unowned::DropProgress;
 use super::worker::Shard;
 
 /// Adds the numbers of keys that a chunk announces before its first entry. Returns whether it has an entry.
-fn add_counts(chunk: &[u8], counts: &mut [usize; DATABASES]) -> bool {
-    // Damage is reported when the chunk is installed.
+fn add_key_counts(chunk: &[u8], counts: &mut [usize; DATABASES]) -> bool {
+    // Corruption is reported when the chunk is installed.
     let Ok(mut reader) = ChunkReader::new(chunk) else {
         return false;
     };
@@ -38,7 +38,9 @@ impl Shard {
 
     /// A log index that covers every change in the current catalog, even in the middle of a delivery.
     pub fn catalog_index(&self) -> u64 {
-        self.stream.front().map_or(self.applied, |next| next.index)
+        self.deliveries
+            .front()
+            .map_or(self.applied_index, |next| next.index)
     }
 
     /// Loads this shard's entire part of a checkpoint. If the key counts precede the entries, the tables are sized up
@@ -49,7 +51,7 @@ impl Shard {
     pub fn install_all(&mut self, chunks: impl IntoIterator<Item = Vec<u8>>) -> Result<(), String> {
         let mut counts = Some([0; DATABASES]);
         for chunk in chunks {
-            if let Some(counts) = counts.take_if(|counts| add_counts(&chunk, counts)) {
+            if let Some(counts) = counts.take_if(|counts| add_key_counts(&chunk, counts)) {
                 for (db, keys) in counts.into_iter().enumerate() {
                     self.keyspace.reserve(db, keys / self.shards);
                 }
@@ -68,7 +70,7 @@ impl Shard {
     pub fn install_chunk(&mut self, bytes: &[u8]) -> Result<(), String> {
         let catalog = self.keyspace.install_chunk(bytes);
         if let Some(image) = catalog.map_err(|error| error.0.to_string())? {
-            self.catalog = Arc::new(Catalog::from_image(image)?);
+            self.catalog = Arc::new(Catalog::from_bytes(image)?);
         }
         Ok(())
     }
@@ -84,19 +86,19 @@ impl Shard {
         if let Some(catalog) = self.changed_catalog.take() {
             let (before, after) = (self.catalog.slots(), catalog.slots());
             if before != after {
-                host.slots_changed((version, self.id), before, after);
+                host.on_slots_changed((version, self.id), before, after);
             }
             if catalog.generation() != self.catalog.generation() {
-                host.recovered((version, self.id), catalog.generation());
+                host.on_forced_recovery((version, self.id), catalog.generation());
             }
-            if before != after || !catalog.allows_drop() {
+            if before != after || !catalog.may_drop_unowned() {
                 self.drop_progress = DropProgress::default();
             }
             self.catalog = catalog;
         }
     }
 
-    /// Applies the [`CATALOG`](crate::command::CATALOG) mutation. The shard faults if this build does not understand
+    /// Applies the [catalog change](crate::command::CATALOG_CHANGE_ID) mutation. The shard faults if this build does not understand
     /// it.
     #[cold]
     pub(super) fn change_catalog(&mut self, args: Args<'_>) -> Reply<'static> {

@@ -1,12 +1,14 @@
-//! Cross-shard commands: either keys are lent to a coordinator and returned, or every shard runs its part.
+//! Cross-shard commands. Either the shards move the keys to a coordinator shard for the duration of the command (a
+//! *loan*), or every shard runs its own part.
 
 use crate::base::limits::CROSS_SHARD_KEY_NS;
 use crate::base::slot::{ShardSet, shard_of, slot_of};
-use crate::command::group_split::DROPPED;
+use crate::command::group_split::FINISH_DROP_ID;
 use crate::command::{
-    CATALOG, Combine, KeyScope, Rng, Route, combined, each_db_key, mutation, run_owned,
+    CATALOG_CHANGE_ID, Combine, KeyScope, Rng, Route, combine_replies, for_each_db_key, mutation,
+    run_owned,
 };
-use crate::data::keyspace::{Keyspace, Lent};
+use crate::data::keyspace::{Keyspace, LentKey};
 use crate::net::resp::{Args, Reply};
 
 use super::execute::{CallerListener, Command, ExecResources, Host, finish_command};
@@ -16,11 +18,11 @@ use super::recording_host::RecordingHost;
 use super::worker::{Shard, Step};
 
 /// A key and its database.
-type NamedKey = (u8, Vec<u8>);
+type DbKey = (u8, Vec<u8>);
 
 impl Shard {
-    /// Advances a command that needs loans, or whose shards are known only at its log position. The plan may have
-    /// chosen the `coordinator`.
+    /// Advances a command whose keys span shards or are resolved at apply time. `coordinator` defaults to the first
+    /// key's shard.
     pub(super) fn step_cross_shard(
         &mut self,
         command: &Command<'_>,
@@ -28,7 +30,7 @@ impl Shard {
         host: &mut impl Host,
     ) -> Step {
         let mut spans = Vec::new();
-        let Some(args) = mutation::args(command.bytes, command.head, &mut spans) else {
+        let Some(args) = mutation::parse_args(command.bytes, command.header, &mut spans) else {
             self.fault = Some(
                 "data corruption: the log contains a command with truncated arguments".to_string(),
             );
@@ -39,12 +41,12 @@ impl Shard {
             return self.step_all_shards(command, args, combine, host);
         }
         if self.gathered.is_some() && runs_anywhere(command.spec) {
-            return self.run_on_all(command, host);
+            return self.run_on_all_keyspaces(command, host);
         }
         let (mut involved, mut first) = (ShardSet::default(), None);
-        let (mut local_keys, mut keys): (Vec<NamedKey>, u64) = (Vec::new(), 0);
-        let (db, catalog) = (command.head.db, &self.catalog);
-        let scope = each_db_key(catalog, command.spec, db, args, &mut |db, key| {
+        let (mut local_keys, mut keys): (Vec<DbKey>, u64) = (Vec::new(), 0);
+        let (db, catalog) = (command.header.db, &self.catalog);
+        let scope = for_each_db_key(catalog, command.spec, db, args, &mut |db, key| {
             let shard = shard_of(slot_of(key), self.shards);
             involved.insert(shard);
             first.get_or_insert(shard);
@@ -70,27 +72,28 @@ impl Shard {
         if !involved.contains(self.id) {
             return Step::Done;
         }
-        if !self.lent.is_empty()
-            && (scope > KeyScope::Named || local_keys.iter().any(|key| self.lent.contains(key)))
+        if !self.lent_keys.is_empty()
+            && (scope > KeyScope::Named
+                || local_keys.iter().any(|key| self.lent_keys.contains(key)))
         {
             return Step::Stalled;
         }
         if self.id == coordinator {
             return match all {
-                true => self.run_on_all(command, host),
+                true => self.run_on_all_keyspaces(command, host),
                 false => self.coordinate(command, involved.len() - 1, host),
             };
         }
         let loan = if all {
-            self.held = Some(command.id);
+            self.suspended_by = Some(command.id);
             let empty = Keyspace::new(0);
             Loan::Keyspace(Box::new(std::mem::replace(&mut self.keyspace, empty)))
         } else {
-            let mut lent: Vec<Lent> = Vec::new();
+            let mut lent: Vec<LentKey> = Vec::new();
             for key in local_keys {
-                if !self.lent.contains(&key) {
-                    lent.push(Lent::take(&mut self.keyspace, key.0, &key.1));
-                    self.lent.insert(key);
+                if !self.lent_keys.contains(&key) {
+                    lent.push(LentKey::take_from(&mut self.keyspace, key.0, &key.1));
+                    self.lent_keys.insert(key);
                 }
             }
             Loan::Keys(lent)
@@ -115,13 +118,13 @@ impl Shard {
         let loans = self.loans.remove(&command.id).unwrap_or_default();
         let lenders = loans.iter().map(|loan| (loan.0, loan.2)).collect();
         self.waiting.set_lenders(lenders);
-        let mut borrowed: Vec<(usize, Vec<NamedKey>)> = Vec::new();
+        let mut borrowed: Vec<(usize, Vec<DbKey>)> = Vec::new();
         for (from, loan, _) in loans {
             let Loan::Keys(lent) = loan else { continue };
             let mut names = Vec::with_capacity(lent.len());
-            for one in lent {
-                names.push((one.db, one.key.clone()));
-                one.put(&mut self.keyspace);
+            for lent_key in lent {
+                names.push((lent_key.db, lent_key.key.clone()));
+                lent_key.put_into(&mut self.keyspace);
             }
             borrowed.push((from, names));
         }
@@ -130,7 +133,7 @@ impl Shard {
         for (from, names) in borrowed {
             let lent = names
                 .into_iter()
-                .map(|(db, key)| Lent::take(&mut self.keyspace, db, &key))
+                .map(|(db, key)| LentKey::take_from(&mut self.keyspace, db, &key))
                 .collect();
             host.send(
                 from,
@@ -148,16 +151,16 @@ impl Shard {
     pub(super) fn restore_loan(&mut self, id: LoanId, through: LoanId, loan: Loan) {
         match loan {
             Loan::Keys(lent) => {
-                for one in lent {
-                    self.lent.remove(&KeyRef(one.db, &one.key));
-                    one.put(&mut self.keyspace);
+                for lent_key in lent {
+                    self.lent_keys.remove(&KeyRef(lent_key.db, &lent_key.key));
+                    lent_key.put_into(&mut self.keyspace);
                 }
             }
             Loan::Keyspace(keyspace) => {
                 self.keyspace = *keyspace;
                 self.skip_through = Some(through);
-                if self.held == Some(id) {
-                    self.held = None;
+                if self.suspended_by == Some(id) {
+                    self.suspended_by = None;
                 }
             }
         }
@@ -176,14 +179,14 @@ impl Shard {
     ) -> Step {
         let cursor_shard = |args: Args<'_>| {
             let cursor = args
-                .at(1)
+                .try_get(1)
                 .and_then(crate::net::resp::parse_int)
                 .unwrap_or(0);
             crate::command::cursor_shard(cursor as u64, self.shards)
         };
         if combine == Combine::Cursor {
             if cursor_shard(args) == self.id {
-                if !self.lent.is_empty() {
+                if !self.lent_keys.is_empty() {
                     return Step::Stalled;
                 }
                 self.execute(command, &mut [], host);
@@ -191,15 +194,15 @@ impl Shard {
             return Step::Done;
         }
         // A lent key would be missed, or would be returned after a flush.
-        if !self.lent.is_empty() {
+        if !self.lent_keys.is_empty() {
             return Step::Stalled;
         }
-        if command.spec.id == DROPPED && !self.finish_drop(host) {
+        if command.spec.id == FINISH_DROP_ID && !self.finish_drop(host) {
             return Step::Stalled;
         }
         if self.id != 0 {
             let reply = self.run_local_part(command, args, host);
-            let woke_waiters = self.seal_participant_hold(command.id, host);
+            let woke_waiters = self.notify_coordinator_when_served(command.id, host);
             host.send(
                 0,
                 ShardMessage::PartialReply {
@@ -208,26 +211,26 @@ impl Shard {
                     woke_waiters,
                 },
             );
-            self.held = Some(command.id);
+            self.suspended_by = Some(command.id);
             return Step::Done;
         }
-        if !self.cursor.ran {
+        if !self.cursor.has_run_locally {
             let reply = self.run_local_part(command, args, host);
             self.partial_replies
                 .entry(command.id)
                 .or_default()
                 .push(reply);
-            self.cursor.ran = true;
+            self.cursor.has_run_locally = true;
         }
         if self.partial_replies.get(&command.id).map_or(0, Vec::len) < self.shards {
             return Step::Stalled;
         }
         let partial_replies = self.partial_replies.remove(&command.id).unwrap_or_default();
-        let timing = host.time(command.spec, args);
+        let timing = host.start_timing(command.spec, args);
         let mut log_rng = Rng::new(command.seed);
         let rng = command.rng(&mut self.rng, &mut log_rng);
-        let reply = combined(combine, partial_replies, rng);
-        match self.waiting.holds.has(command.id) {
+        let reply = combine_replies(combine, partial_replies, rng);
+        match self.waiting.holds.contains(command.id) {
             true => self.reply_after_waiters(command, args, timing, &reply, host),
             false => finish_command(command, args, timing, &reply, host),
         }
@@ -244,7 +247,7 @@ impl Shard {
         args: Args<'_>,
         host: &mut impl Host,
     ) -> Reply<'static> {
-        if command.spec.id == CATALOG {
+        if command.spec.id == CATALOG_CHANGE_ID {
             return self.change_catalog(args);
         }
         let mut log_rng = Rng::new(command.seed);
@@ -275,7 +278,7 @@ impl Shard {
             caller,
         };
         let reply = run_owned(command.spec, &mut context, args, &mut listener);
-        let ready = recorder.ready;
+        let ready = recorder.ready_keys;
         self.adopt_changed_catalog(version, host);
         self.wake_for(command.id, ready, host);
         reply

@@ -6,16 +6,16 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 
 use crate::base::limits::CORES_MAX;
-use crate::command::{EXEC, Group, Spec, VERSION};
-use crate::data::keyspace::OrderSlice;
+use crate::command::{EXEC_ID, Group, KEY_VERSION_ID, Spec};
+use crate::data::keyspace::ScanOrderRange;
 use crate::net::resp::{Args, Protocol};
 use crate::storage::checkpoint::{ChunkSink, SnapshotReader};
 
-use super::plan::{Plan, Routing};
+use super::plan::{Plan, PlanOptions};
 
 /// One committed entry, or a position between two entries at which reads run.
 pub struct Delivery {
-    /// Sequence number of the delivery on this node; part of a loan's id.
+    /// Sequence number of the delivery on this node; part of a [`CommandId`].
     pub id: u64,
     /// The entry's log index, or the previous entry's if this delivery has none.
     pub index: u64,
@@ -25,21 +25,21 @@ pub struct Delivery {
     pub seed: u64,
     /// The entry's bytes.
     pub payload: Bytes,
-    /// One for each core that contributed.
-    pub parts: Vec<Part>,
+    /// The entry's batches, and the read-only batches ordered among them.
+    pub parts: Vec<DeliveredBatch>,
     /// Requests a capture of the keyspace at this position, into this checkpoint sink.
     pub capture: Option<ChunkSink>,
-    /// Requests the digest of this slice of the keyspace, taken after this delivery ([`Host::digested`]).
+    /// Requests the digest of this slice of the keyspace, taken after this delivery ([`Host::report_digest`]).
     ///
-    /// [`Host::digested`]: super::Host::digested
-    pub digest: Option<OrderSlice>,
+    /// [`Host::report_digest`]: super::Host::report_digest
+    pub digest: Option<ScanOrderRange>,
     /// Replaces the keyspace with this checkpoint: another node's state at `index`.
-    pub replace: Option<Arc<SnapshotReader>>,
+    pub replacement: Option<Arc<SnapshotReader>>,
 }
 
-/// The commands of one core in an entry.
+/// One batch in a delivery: the commands that one core submitted together.
 #[derive(Debug)]
-pub struct Part {
+pub struct DeliveredBatch {
     /// The commands' byte range in the payload.
     pub commands: Range<usize>,
     /// Set only on the node that proposed the commands.
@@ -48,9 +48,9 @@ pub struct Part {
     plan: OnceLock<Box<Plan>>,
 }
 
-impl Part {
-    pub fn new(commands: Range<usize>, local: Option<Arc<BatchOrigin>>) -> Part {
-        Part {
+impl DeliveredBatch {
+    pub fn new(commands: Range<usize>, local: Option<Arc<BatchOrigin>>) -> DeliveredBatch {
+        DeliveredBatch {
             commands,
             local,
             plan: OnceLock::new(),
@@ -59,7 +59,7 @@ impl Part {
 
     /// The part's plan, built on first use unless the origin core built it. `payload` is the entry's.
     #[inline]
-    pub(super) fn plan(&self, payload: &[u8], routing: Routing) -> &Plan {
+    pub(super) fn plan(&self, payload: &[u8], routing: PlanOptions) -> &Plan {
         let local = self.local.as_deref();
         let make = || Box::new(Plan::new(&payload[self.commands.clone()], local, routing));
         match local.and_then(|local| local.plan.as_deref()) {
@@ -73,11 +73,11 @@ impl Part {
 #[derive(Debug, Default)]
 pub struct BatchOrigin {
     /// Core that holds the connections.
-    pub origin: usize,
+    pub core: usize,
     /// Sequence number of the batch on that core.
-    pub number: u64,
+    pub sequence: u64,
     /// The replies to its writes wait until every voter has them on disk.
-    pub all: bool,
+    pub needs_all_voters: bool,
     /// At least one write must be on disk before it is acknowledged.
     pub sync: bool,
     /// Size of the writes and reads. The origin core counts it as in flight until the batch is delivered or rejected.
@@ -94,15 +94,15 @@ impl BatchOrigin {
     /// A copy without the writes.
     pub fn only_reads(&self) -> BatchOrigin {
         BatchOrigin {
-            origin: self.origin,
-            number: self.number,
-            all: false,
+            core: self.core,
+            sequence: self.sequence,
+            needs_all_voters: false,
             sync: false,
             bytes: self.reads.len(),
             callers: self
                 .callers
                 .iter()
-                .filter(|caller| caller.read)
+                .filter(|caller| caller.is_read)
                 .copied()
                 .collect(),
             reads: self.reads.clone(),
@@ -124,12 +124,12 @@ pub struct Caller {
     pub client: u64,
     /// Position among the connection's outstanding replies.
     pub seq: u32,
-    /// Core that holds the connection, encoded by [`Caller::core`].
+    /// The core that owns the connection, and the tracking flag, encoded by [`Caller::pack_core`].
     pub core: u8,
-    /// A read, from [`BatchOrigin::reads`]; else a write, from the payload.
-    pub read: bool,
-    /// Part of a batch, in the order of the log; else a read that was sent to the shard directly.
-    pub ordered: bool,
+    /// True for a read, from [`BatchOrigin::reads`]; false for a write, from the payload.
+    pub is_read: bool,
+    /// True if the command runs in log order; false for a read that was sent directly to the shard.
+    pub is_ordered: bool,
     pub protocol: Protocol,
 }
 
@@ -147,7 +147,7 @@ const _: () = assert!(CORES_MAX <= TRACKING_BIT as usize);
 impl Caller {
     /// Packs a connection's core and whether its reads are tracked (`CLIENT TRACKING`).
     #[inline]
-    pub fn core(core: usize, tracks: bool) -> u8 {
+    pub fn pack_core(core: usize, tracks: bool) -> u8 {
         core as u8 | u8::from(tracks) << 7
     }
 
@@ -160,16 +160,16 @@ impl Caller {
     /// Whether a command cannot be forwarded to another group: it blocks, or what it reads is tracked. Both need state
     /// on a node that applies that group's log.
     pub fn needs_own_group(&self, spec: &Spec, args: Args<'_>) -> bool {
-        let may_read = !spec.writes() && spec.id != VERSION
-            || spec.id == EXEC
+        let may_read = !spec.writes() && spec.id != KEY_VERSION_ID
+            || spec.id == EXEC_ID
             || spec.has_keys() && spec.group == Group::Scripting;
         spec.blocks(args) || self.is_tracked() && may_read
     }
 
     /// The caller for a retry of this client's blocked command, which `core` proposes as a read or a write.
-    pub fn for_waiter(self, waiter: WaiterId, core: usize, read: bool) -> Caller {
+    pub fn for_waiter(self, waiter: WaiterId, core: usize, is_read: bool) -> Caller {
         Caller {
-            read,
+            is_read,
             client: waiter.0 | WAITER_BIT,
             seq: waiter.1,
             core: core as u8,

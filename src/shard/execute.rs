@@ -10,17 +10,17 @@ use crate::base::slot::SlotRange;
 use crate::catalog::Catalog;
 use crate::command::mutation::Trailer;
 use crate::command::{
-    CATALOG, ChangeOrigin, Context, Denied, Fanout, Listener, Rng, Spec, mutation, run,
+    CATALOG_CHANGE_ID, ChangeOrigin, Context, Denied, Fanout, Listener, Rng, Spec, mutation, run,
     user_or_deny_all,
 };
 use crate::data::acl::User;
-use crate::data::keyspace::{Change, ChangeSink, Events, Keyspace, OrderSlice};
+use crate::data::keyspace::{Change, ChangeSink, EventSet, Keyspace, ScanOrderRange};
 use crate::data::value::Digest;
 use crate::net::resp::{Args, Protocol, Reply, encode, encode_bulk};
 
-use super::delivery::{BatchOrigin, Caller, Delivery, Part, WaiterId};
+use super::delivery::{BatchOrigin, Caller, DeliveredBatch, Delivery, WaiterId};
 use super::loan::{LoanId, ShardMessage};
-use super::ownership::Forward;
+use super::ownership::ForwardedCommand;
 use super::worker::Shard;
 
 /// A shard's environment, which receives its replies, messages, changes and statistics.
@@ -28,25 +28,25 @@ pub trait Host: Listener {
     /// Replies to `caller` of a batch that core `origin` proposed. `write` appends the encoded reply.
     fn reply(&mut self, origin: usize, caller: &Caller, write: &mut dyn FnMut(&mut Vec<u8>));
 
-    /// As [`Host::reply`], with a bulk string that may be sent by reference.
+    /// Like [`Host::reply`], for a bulk string that may be sent without copying.
     fn reply_shared(&mut self, origin: usize, caller: &Caller, value: &Bytes) {
         self.reply(origin, caller, &mut |out| encode_bulk(value, out));
     }
 
-    /// A command has not run, because another group serves its slot. The reply will come from there.
-    fn misrouted(&mut self, _origin: usize, _forward: Forward) {}
+    /// Forwards a command that did not run because another group serves its slot. That group will reply.
+    fn forward_misrouted(&mut self, _origin: usize, _forward: ForwardedCommand) {}
 
-    /// A step of a split has changed the slots that this node serves.
-    fn slots_changed(&mut self, _at: ChangeOrigin, _before: SlotRange, _after: SlotRange) {}
+    /// Called when a split changes the slots that this node serves.
+    fn on_slots_changed(&mut self, _at: ChangeOrigin, _before: SlotRange, _after: SlotRange) {}
 
-    /// The entry of a forced recovery has started this [generation](Catalog::generation).
-    fn recovered(&mut self, _at: ChangeOrigin, _generation: u32) {}
+    /// Called when the entry of a forced recovery starts a new [generation](Catalog::generation).
+    fn on_forced_recovery(&mut self, _at: ChangeOrigin, _generation: u32) {}
 
     /// Sends to another shard.
     fn send(&mut self, shard: usize, message: ShardMessage);
 
     /// Receives this shard's part of the digest of `slice` after log `index`, which took `us` microseconds to compute.
-    fn digested(&mut self, index: u64, slice: OrderSlice, digest: Digest, us: u64);
+    fn report_digest(&mut self, index: u64, slice: ScanOrderRange, digest: Digest, us: u64);
 
     /// Sets the delivery that subsequent commands belong to, if any.
     fn set_delivery(&mut self, _delivery: Option<&Delivery>) {}
@@ -58,22 +58,22 @@ pub trait Host: Listener {
     fn charge(&mut self, _ns: u64) {}
 
     /// Starts timing a command, unless it is short.
-    fn time(&mut self, spec: &Spec, args: Args<'_>) -> Timing;
+    fn start_timing(&mut self, spec: &Spec, args: Args<'_>) -> Timing;
 
-    /// As [`Listener::changed`], with the command's caller.
-    fn changed_by(
+    /// As [`Listener::on_changes`], with the command's caller.
+    fn on_changes_by(
         &mut self,
         _caller: Option<&Caller>,
-        at: ChangeOrigin,
+        origin: ChangeOrigin,
         spec: &Spec,
         args: Args<'_>,
         changes: Vec<Change>,
     ) {
-        self.changed(at, spec, args, changes);
+        self.on_changes(origin, spec, args, changes);
     }
 
-    /// As [`Listener::denied`], with the script's caller.
-    fn denied_to(
+    /// As [`Listener::on_acl_denial`], with the script's caller.
+    fn on_denied_to(
         &mut self,
         _caller: Option<&Caller>,
         user: &User,
@@ -81,7 +81,7 @@ pub trait Host: Listener {
         spec: &'static Spec,
         args: Args<'_>,
     ) {
-        self.denied(user, denied, spec, args);
+        self.on_acl_denial(user, denied, spec, args);
     }
 
     /// Records statistics for a command that ran.
@@ -94,8 +94,8 @@ pub trait Host: Listener {
         reply: &Reply<'_>,
     );
 
-    /// This shard has run its piece of a command, with these arguments. Returns the nanoseconds that it took.
-    fn ran_piece(
+    /// Records that this shard ran its share, `parse_args`, of a multi-shard command. Returns the nanoseconds that it took.
+    fn record_piece(
         &mut self,
         _spec: &Spec,
         _args: Args<'_>,
@@ -105,15 +105,22 @@ pub trait Host: Listener {
         0
     }
 
-    /// Counts the command at the start of `bytes`, whose pieces took `ns` together.
-    fn ran_split(&mut self, _spec: &Spec, _bytes: &[u8], _caller: Option<&Caller>, _ns: u64) {}
+    /// Records the multi-shard command at the start of `bytes`, which took `ns` on all shards together.
+    fn record_split_command(
+        &mut self,
+        _spec: &Spec,
+        _bytes: &[u8],
+        _caller: Option<&Caller>,
+        _ns: u64,
+    ) {
+    }
 
     /// Counts reply bytes that did not go through [`Host::reply`] toward [`Host::should_yield`].
-    fn wrote_bytes(&mut self, _bytes: usize) {}
+    fn charge_reply_bytes(&mut self, _bytes: usize) {}
 
     /// Reports that `caller` is now blocked, as `waiter` of this shard. Returns false if the client has disconnected,
     /// and must not be queued. `may_end_now`: the command is retried immediately.
-    fn blocked(
+    fn on_blocked(
         &mut self,
         origin: usize,
         caller: &Caller,
@@ -122,17 +129,17 @@ pub trait Host: Listener {
     ) -> bool;
 
     /// Reports the log index of the write that served the blocked `caller`, just before its reply.
-    fn served_at(&mut self, origin: usize, caller: &Caller, index: u64);
+    fn on_waiter_served(&mut self, origin: usize, caller: &Caller, index: u64);
 
     /// Reports the result of a `CLIENT UNBLOCK` ([`UnblockReason::Unblocked`](super::UnblockReason::Unblocked)) to
     /// `requester`.
-    fn unblocked(&mut self, requester: (usize, u64), was_unblocked: bool);
+    fn on_unblock_result(&mut self, requester: (usize, u64), was_unblocked: bool);
 }
 
 /// A command with its log position and caller.
 pub(super) struct Command<'d> {
     pub spec: &'static Spec,
-    pub head: mutation::Head,
+    pub header: mutation::MutationHeader,
     pub bytes: &'d [u8],
     pub caller: Option<&'d Caller>,
     pub origin: usize,
@@ -148,7 +155,7 @@ pub(super) struct Command<'d> {
 
 /// The state that a command uses besides its keyspace.
 pub(super) struct ExecResources<'c> {
-    /// See [`Context::others`].
+    /// See [`Context::other_keyspaces`].
     pub others: &'c mut [Keyspace],
     pub catalog: &'c Catalog,
     pub changed_catalog: &'c mut Option<Arc<Catalog>>,
@@ -163,7 +170,7 @@ pub(super) struct CallerListener<'h, H> {
 
 impl<H: Host> Listener for CallerListener<'_, H> {
     #[inline]
-    fn wanted_events(&self) -> Events {
+    fn wanted_events(&self) -> EventSet {
         self.host.wanted_events()
     }
 
@@ -171,23 +178,30 @@ impl<H: Host> Listener for CallerListener<'_, H> {
         self.host.publish(spec, args, fanout);
     }
 
-    fn script_calls(&mut self, db: u8, spec: &Spec, args: Args<'_>) {
+    fn on_script_call(&mut self, db: u8, spec: &Spec, args: Args<'_>) {
         // Every replica runs the script, but only the client's node shows it in MONITOR.
         if self.caller.is_some() {
-            self.host.script_calls(db, spec, args);
+            self.host.on_script_call(db, spec, args);
         }
     }
 
-    fn crosses_slots(&mut self) {
-        self.host.crosses_slots();
+    fn on_cross_slot_access(&mut self) {
+        self.host.on_cross_slot_access();
     }
 
-    fn changed(&mut self, at: ChangeOrigin, spec: &Spec, args: Args<'_>, changes: Vec<Change>) {
-        self.host.changed_by(self.caller, at, spec, args, changes);
+    fn on_changes(
+        &mut self,
+        origin: ChangeOrigin,
+        spec: &Spec,
+        args: Args<'_>,
+        changes: Vec<Change>,
+    ) {
+        self.host
+            .on_changes_by(self.caller, origin, spec, args, changes);
     }
 
     fn start_nested(&mut self, spec: &Spec, args: Args<'_>) -> Timing {
-        self.host.time(spec, args)
+        self.host.start_timing(spec, args)
     }
 
     fn finish_nested(&mut self, spec: &Spec, args: Args<'_>, timing: Timing, reply: &Reply<'_>) {
@@ -195,32 +209,33 @@ impl<H: Host> Listener for CallerListener<'_, H> {
             .record_command(spec, args, self.caller, timing, reply);
     }
 
-    fn denied(&mut self, user: &User, denied: Denied, spec: &'static Spec, args: Args<'_>) {
-        self.host.denied_to(self.caller, user, denied, spec, args);
+    fn on_acl_denial(&mut self, user: &User, denied: Denied, spec: &'static Spec, args: Args<'_>) {
+        self.host
+            .on_denied_to(self.caller, user, denied, spec, args);
     }
 }
 
 impl<'d> Command<'d> {
-    /// A command of a delivery, after `ordinal` others of which `writes` are in the log.
+    /// Builds a command of a delivery. `ordinal` commands precede it there, `writes` of them logged.
     #[inline]
-    pub fn logged(
+    pub fn from_delivery(
         delivery: &Delivery,
-        part: &'d Part,
+        part: &'d DeliveredBatch,
         (ordinal, writes): (u32, u32),
         caller: Option<&'d Caller>,
-        (head, spec, bytes): (mutation::Head, &'static Spec, &'d [u8]),
+        (header, spec, bytes): (mutation::MutationHeader, &'static Spec, &'d [u8]),
     ) -> Command<'d> {
         let local = part.local.as_deref();
         Command {
             spec,
-            head,
+            header,
             bytes,
             caller,
-            origin: local.map_or(0, |local| local.origin),
+            origin: local.map_or(0, |local| local.core),
             local,
             id: (delivery.id, ordinal),
             now_ms: delivery.now_ms,
-            is_legacy: crate::base::legacy::raft::is_entry(&delivery.payload),
+            is_legacy: crate::base::legacy::raft::is_legacy_entry(&delivery.payload),
             seed: delivery.seed ^ u64::from(writes) << 32,
             version: Version::new(delivery.index, writes.into()).0,
         }
@@ -231,7 +246,7 @@ impl<'d> Command<'d> {
     #[inline]
     pub fn rng<'r>(&self, shard_rng: &'r mut Rng, log_rng: &'r mut Rng) -> &'r mut Rng {
         match self.caller {
-            Some(caller) if caller.read => shard_rng,
+            Some(caller) if caller.is_read => shard_rng,
             _ => log_rng,
         }
     }
@@ -245,37 +260,41 @@ impl<'d> Command<'d> {
         rng: &'c mut Rng,
         shard_position: (usize, usize),
     ) -> Context<'c> {
-        let user = mutation::user(self.bytes, self.head);
+        let user = mutation::user(self.bytes, self.header);
         Context {
             user: user.map(|name| user_or_deny_all(resources.catalog, name)),
             keyspace,
-            others: resources.others,
+            other_keyspaces: resources.others,
             catalog: resources.catalog,
             changed_catalog: resources.changed_catalog,
             sink: resources.sink,
-            db: self.head.db as usize,
+            db: self.header.db as usize,
             now_ms: self.now_ms,
             expiry_cutoff_ms: self.now_ms,
             version: self.version,
             rng,
             shard: shard_position.0,
-            shards: shard_position.1,
+            shard_count: shard_position.1,
             resp3: self
                 .caller
                 .is_some_and(|caller| caller.protocol == Protocol::Resp3),
-            is_memory_full: self.head.is_memory_full,
+            is_memory_full: self.header.is_memory_full,
             is_legacy: self.is_legacy,
             is_origin: self.caller.is_some(),
             in_script: false,
             reply_bytes_max: None,
-            subscriber_counts: mutation::trailer(self.bytes, self.head, Trailer::SubscriberCounts),
+            subscriber_counts: mutation::trailer(
+                self.bytes,
+                self.header,
+                Trailer::SubscriberCounts,
+            ),
         }
     }
 }
 
 impl Shard {
     /// Runs a command on this keyspace and replies. `others` are the other shards' keyspaces, if the command may touch
-    /// any key ([`Context::others`]).
+    /// any key ([`Context::other_keyspaces`]).
     #[inline]
     pub(super) fn execute(
         &mut self,
@@ -286,7 +305,7 @@ impl Shard {
         #[cfg(feature = "sim")]
         self.report_served(command);
         let spec = command.spec;
-        match spec.waits.is_some()
+        match spec.blocking.is_some()
             || (self.waiting.may_have_waiters() && self.may_end_waits(command))
         {
             true => self.execute_with_waiters(command, others, host),
@@ -302,15 +321,15 @@ impl Shard {
         host: &mut impl Host,
     ) {
         let mut spans = std::mem::take(&mut self.spans);
-        let Some(args) = mutation::args(command.bytes, command.head, &mut spans) else {
+        let Some(args) = mutation::parse_args(command.bytes, command.header, &mut spans) else {
             self.fault = Some(
                 "data corruption: the log contains a command with truncated arguments".to_string(),
             );
             return;
         };
         let shard_position = (self.id, self.shards);
-        let timing = host.time(command.spec, args);
-        if command.spec.id == CATALOG {
+        let timing = host.start_timing(command.spec, args);
+        if command.spec.id == CATALOG_CHANGE_ID {
             let reply = self.change_catalog(args);
             finish_command(command, args, timing, &reply, host);
             self.spans = spans;
@@ -352,7 +371,7 @@ pub(super) fn finish_command(
     host: &mut impl Host,
 ) {
     // Encoding a long reply counts toward the command's duration.
-    let timing = timing.or_now(reply.is_long());
+    let timing = timing.or_start_if(reply.is_long());
     match (command.caller, reply) {
         (Some(caller), Reply::Shared(value)) => host.reply_shared(command.origin, caller, value),
         (Some(caller), _) => host.reply(command.origin, caller, &mut |out| {

@@ -1,13 +1,13 @@
 //! Gathers all keyspaces on one shard, once for a run of consecutive commands that may touch any key.
 //!
 //! Scripts, and transactions with scripts, look up their keys in any keyspace
-//! ([`Context::others`](crate::command::Context::others)). So shard 0 can run all of them, and runs consecutive ones
+//! ([`Context::other_keyspaces`](crate::command::Context::other_keyspaces)). So shard 0 can run all of them, and runs consecutive ones
 //! before it returns the keyspaces. The other shards then skip those commands.
 
 use std::sync::Arc;
 
 use crate::catalog::Catalog;
-use crate::command::{EXEC, Group, Spec, is_replicaof_command};
+use crate::command::{EXEC_ID, Group, Spec, is_replicaof_command};
 use crate::data::keyspace::Keyspace;
 
 use super::execute::{Command, Host};
@@ -16,33 +16,37 @@ use super::waiting::WaitUpdate;
 use super::worker::{Shard, Step};
 
 /// Every shard's keyspace, at the shard that runs commands on them.
-pub(super) struct Gathered {
+pub(super) struct GatheredKeyspaces {
     /// Indexed by shard. This shard's own element is a placeholder.
     others: Vec<Keyspace>,
     /// The lending shards, and whether each has waiters.
     lenders: Vec<(usize, bool)>,
-    /// The command they were lent for, and the last one that has run on them.
-    lent_for: LoanId,
-    through: LoanId,
+    /// The command for which the keyspaces were moved here, and the last command that has run on them.
+    first_command: LoanId,
+    last_command: LoanId,
     /// The catalog that the other shards still have.
     catalog: Arc<Catalog>,
 }
 
 /// Whether the command looks up its keys itself, so that any shard that holds all keyspaces can run it.
 pub(super) fn runs_anywhere(spec: &Spec) -> bool {
-    spec.id == EXEC || spec.group == Group::Scripting || is_replicaof_command(spec)
+    spec.id == EXEC_ID || spec.group == Group::Scripting || is_replicaof_command(spec)
 }
 
 impl Shard {
     /// Whether all keyspaces are here, and no other command comes between the last one that ran on them and `id`.
     #[inline]
     pub(super) fn continues_gathered(&self, id: LoanId) -> bool {
-        let through = self.gathered.as_ref().map(|gathered| gathered.through);
+        let through = self.gathered.as_ref().map(|gathered| gathered.last_command);
         through.is_some_and(|through| id == (through.0, through.1 + 1))
     }
 
     /// Runs a command that may touch any key, once every keyspace is here.
-    pub(super) fn run_on_all(&mut self, command: &Command<'_>, host: &mut impl Host) -> Step {
+    pub(super) fn run_on_all_keyspaces(
+        &mut self,
+        command: &Command<'_>,
+        host: &mut impl Host,
+    ) -> Step {
         let mut gathered = match self.gathered.take() {
             Some(gathered) => gathered,
             None if self.loans.get(&command.id).map_or(0, Vec::len) < self.shards - 1 => {
@@ -52,7 +56,7 @@ impl Shard {
         };
         self.waiting.set_lenders(gathered.lenders.clone());
         self.execute(command, &mut gathered.others, host);
-        gathered.through = command.id;
+        gathered.last_command = command.id;
         self.gathered = Some(gathered);
         let update = self.waiting.take_update();
         if update.is_some() || !runs_anywhere(command.spec) {
@@ -62,7 +66,7 @@ impl Shard {
     }
 
     /// Collects the keyspaces lent for command `id`.
-    fn gather(&mut self, id: LoanId) -> Gathered {
+    fn gather(&mut self, id: LoanId) -> GatheredKeyspaces {
         let mut others: Vec<Keyspace> = (0..self.shards).map(|_| Keyspace::placeholder()).collect();
         let mut lenders = Vec::with_capacity(self.shards);
         for (from, loan, has_waiters) in self.loans.remove(&id).unwrap_or_default() {
@@ -71,11 +75,11 @@ impl Shard {
             }
             lenders.push((from, has_waiters));
         }
-        Gathered {
+        GatheredKeyspaces {
             others,
             lenders,
-            lent_for: id,
-            through: id,
+            first_command: id,
+            last_command: id,
             catalog: self.catalog.clone(),
         }
     }
@@ -100,8 +104,8 @@ impl Shard {
             host.send(
                 shard,
                 ShardMessage::Return {
-                    id: gathered.lent_for,
-                    through: gathered.through,
+                    id: gathered.first_command,
+                    through: gathered.last_command,
                     loan: Loan::Keyspace(Box::new(keyspace)),
                     update: update.clone(),
                 },

@@ -1,19 +1,20 @@
-//! Keys that one shard lends another while a command runs over both.
+//! Messages between shards, and *loans*: keys that a participant shard moves to the coordinator shard for the duration
+//! of a cross-shard command.
 
 use std::sync::Arc;
 
 use crate::catalog::Catalog;
-use crate::data::keyspace::{Keyspace, Lent};
+use crate::data::keyspace::{Keyspace, LentKey};
 use crate::net::resp::Reply;
 
 use super::delivery::CommandId;
-use super::pieces::Results;
+use super::pieces::PieceResults;
 use super::waiting::{WaitMessage, WaitUpdate};
 
 /// Identifies a loan by the command that needs it.
 pub type LoanId = CommandId;
 
-/// A database and a key, to look up a lent one without a copy.
+/// A borrowed database and key, for lookups in the set of lent keys without a copy.
 #[derive(Hash)]
 pub(super) struct KeyRef<'k>(pub u8, pub &'k [u8]);
 
@@ -23,10 +24,10 @@ impl hashbrown::Equivalent<(u8, Vec<u8>)> for KeyRef<'_> {
     }
 }
 
-/// What a participant lends.
+/// The data that a participant moves to the coordinator.
 pub enum Loan {
     /// Some keys.
-    Keys(Vec<Lent>),
+    Keys(Vec<LentKey>),
     /// Its entire keyspace, for a command that may touch any key.
     Keyspace(Box<Keyspace>),
 }
@@ -58,8 +59,8 @@ pub enum ShardMessage {
     },
     /// Coordinator to participants: all shards have run the command, so they may resume.
     Release { id: LoanId },
-    /// To a batch's collector: the results of the sender's pieces.
-    Results(Box<Results>),
+    /// To the shard that combines a batch's replies: the sender's results for the batch's multi-shard commands.
+    PieceResults(Box<PieceResults>),
     /// A message about blocked clients.
     Waiting(WaitMessage),
 }

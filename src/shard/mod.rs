@@ -1,10 +1,12 @@
 //! A shard: hosts a keyspace on a core and runs commands on it in the order of the log.
 //!
-//! Deliveries come in log order. With several shards, each batch has a plan (`plan.rs`), and a shard runs only its own
-//! worklist of it (`worklist.rs`). A command whose keys lie on several shards runs in one of three ways:
-//! - **In pieces** (`pieces.rs`), if the keys are independent: `MGET`, `MSET`, `DEL`, most transactions.
-//! - **On lent keys** (`cross_shard.rs`), if they are not. When the other shards reach its position, they move the
-//!   keys' entries to one shard, the coordinator, and get them back afterwards.
+//! A *delivery* is a committed entry, or reads ordered between entries. Deliveries arrive in log order. With several
+//! shards, each batch has a plan (`plan.rs`), and a shard runs only its own worklist of it (`worklist.rs`). A command
+//! whose keys lie on several shards runs in one of three ways:
+//! - **In pieces** (`pieces.rs`): each shard runs the command on its own keys, if the keys are independent. This covers
+//!   `MGET`, `MSET`, `DEL` and most transactions.
+//! - **On lent keys** (`cross_shard.rs`), if the keys depend on each other. When the other shards reach the command,
+//!   they move the keys to one shard, the coordinator, and get them back afterwards. Such a move is a *loan*.
 //! - **On all keyspaces** (`gathered.rs`), if its keys are known only at run time. Only a pointer moves, and the other
 //!   shards serve nothing meanwhile. Consecutive scripts share one such loan.
 //!
@@ -44,11 +46,13 @@ mod worklist;
 mod tests;
 
 pub use capture::CaptureStep;
-pub use delivery::{BatchOrigin, Caller, CommandId, Delivery, INTERNAL_CLIENT, Part, WaiterId};
+pub use delivery::{
+    BatchOrigin, Caller, CommandId, DeliveredBatch, Delivery, INTERNAL_CLIENT, WaiterId,
+};
 pub use execute::Host;
 pub use loan::{Loan, LoanId, ShardMessage};
-pub use ownership::Forward;
-pub use plan::{Plan, Routing};
+pub use ownership::ForwardedCommand;
+pub use plan::{Plan, PlanOptions};
 pub use replace::ReplaceStep;
 pub use router::{Fences, Router};
 pub use waiting::{DEMOTED, UnblockReason, WaiterRetry};

@@ -9,7 +9,7 @@ use crate::base::slot::{Placement, SlotRange, slot_of};
 use crate::command::{mutation, placement, placement_error};
 use crate::net::resp::encode_error;
 
-use super::blocking::level_of;
+use super::blocking::batch_durability;
 use super::delivery::{Caller, INTERNAL_CLIENT};
 use super::execute::{Command, Host};
 use super::waiting::{UnblockReason, Waiter};
@@ -17,97 +17,100 @@ use super::worker::Shard;
 
 /// A command on its way to another group.
 #[derive(Debug)]
-pub struct Forward {
+pub struct ForwardedCommand {
     pub caller: Caller,
     /// Determines the target slot.
     pub placement: Placement,
-    /// As a mutation. Empty for a command that cannot be forwarded: its client gets `MOVED`.
+    /// The command, encoded as a mutation. Empty if it cannot be forwarded, in which case its client gets `MOVED`.
     pub command: Vec<u8>,
-    pub level: Durability,
+    pub durability: Durability,
     /// The group that returned the command during an undecided split. The command must not run there after an abort,
     /// because its connection's later commands may already have.
-    pub frozen_in: Option<u16>,
+    pub returned_by_group: Option<u16>,
 }
 
-impl Forward {
+impl ForwardedCommand {
     /// Tells the client of a blocking command where its slot is.
-    fn redirect(caller: Caller, placement: Placement) -> Forward {
-        Forward {
+    fn redirect(caller: Caller, placement: Placement) -> ForwardedCommand {
+        ForwardedCommand {
             caller,
             placement,
             command: Vec::new(),
-            level: Durability::Low,
-            frozen_in: None,
+            durability: Durability::Low,
+            returned_by_group: None,
         }
     }
 }
 
 impl Shard {
-    /// The placement of a command, unless the group that serves `slots` runs it.
+    /// Returns the command's placement if it lies outside `slots`.
     #[inline]
-    pub(super) fn misplaced(
+    pub(super) fn placement_outside(
         &mut self,
         command: &Command<'_>,
         slots: SlotRange,
     ) -> Option<Placement> {
-        let placed = match command.spec.is_single_key() {
+        let target = match command.spec.is_single_key() {
             true => Placement::Slot(slot_of(mutation::first_argument(command.bytes)?)),
             false => {
-                let args = mutation::args(command.bytes, command.head, &mut self.spans)?;
+                let args = mutation::parse_args(command.bytes, command.header, &mut self.spans)?;
                 placement(command.spec, args)
             }
         };
-        (!placed.is_within(slots)).then_some(placed)
+        (!target.is_within(slots)).then_some(target)
     }
 
-    /// Rejects a [misplaced](Shard::misplaced) command, or has it forwarded.
+    /// Rejects or forwards a command whose keys lie outside this group's slots.
     #[cold]
     pub(super) fn reject_misplaced(
         &mut self,
         command: &Command<'_>,
-        placed: Placement,
+        target: Placement,
         host: &mut impl Host,
     ) {
         let Some(caller) = command.caller else {
             return;
         };
         if let Some(id) = caller.waiter() {
-            return self.cancel_retry(id, command, unblock_reason(placed), host);
+            return self.cancel_retry(id, command, unblock_reason(target), host);
         }
-        if placed.is_refused() {
-            let error = placement_error(placed);
+        if target.is_refused() {
+            let error = placement_error(target);
             return host.reply(command.origin, caller, &mut |out| encode_error(&error, out));
         }
         // Each group expires and evicts its own keys.
-        if caller.client == INTERNAL_CLIENT && placed != Placement::Shared {
+        if caller.client == INTERNAL_CLIENT && target != Placement::Shared {
             return;
         }
-        let args = mutation::args(command.bytes, command.head, &mut self.spans);
+        let args = mutation::parse_args(command.bytes, command.header, &mut self.spans);
         let is_local = args.is_some_and(|args| caller.needs_own_group(command.spec, args));
         let forward = match is_local {
-            true => Forward::redirect(*caller, placed),
-            false => Forward {
+            true => ForwardedCommand::redirect(*caller, target),
+            false => ForwardedCommand {
                 caller: *caller,
-                placement: placed,
-                command: command.bytes[..command.head.length].to_vec(),
-                level: command.local.map_or(Durability::Low, level_of),
-                frozen_in: self.catalog.undecided().map(|_| self.catalog.slots().start),
+                placement: target,
+                command: command.bytes[..command.header.length].to_vec(),
+                durability: command.local.map_or(Durability::Low, batch_durability),
+                returned_by_group: self
+                    .catalog
+                    .undecided_split()
+                    .map(|_| self.catalog.slots().start),
             },
         };
-        host.misrouted(command.origin, forward);
+        host.forward_misrouted(command.origin, forward);
     }
 
     /// Ends the waits for keys that this group no longer serves.
     pub fn end_misplaced_waits(&mut self, host: &mut impl Host) {
         let slots = self.catalog.slots();
         let misplaced = |(id, waiter): (_, &Waiter)| {
-            let placed = placement_of(waiter);
-            (!placed.is_within(slots)).then_some((id, placed))
+            let target = placement_of(waiter);
+            (!target.is_within(slots)).then_some((id, target))
         };
         let mut ended: Vec<_> = self.waiting.waiters.iter().filter_map(misplaced).collect();
         ended.sort_unstable_by_key(|(id, _)| *id);
-        for (id, placed) in ended {
-            self.end_wait(id, unblock_reason(placed), host);
+        for (id, target) in ended {
+            self.end_wait(id, unblock_reason(target), host);
         }
     }
 }
@@ -116,11 +119,11 @@ impl Shard {
 impl Shard {
     /// Tells the simulator the slot of a command that is about to run.
     pub(super) fn report_served(&mut self, command: &Command<'_>) {
-        use crate::raft::probe::{Promise, report};
+        use crate::raft::probe::{Guarantee, report};
         let none = SlotRange { start: 0, end: 0 };
-        if let Some(Placement::Slot(slot)) = self.misplaced(command, none) {
-            let (group, index) = (self.catalog.slots().start, self.applied);
-            report(Promise::Serves { group, slot, index });
+        if let Some(Placement::Slot(slot)) = self.placement_outside(command, none) {
+            let (group, index) = (self.catalog.slots().start, self.applied_index);
+            report(Guarantee::ServesSlot { group, slot, index });
         }
     }
 
@@ -135,20 +138,23 @@ impl Shard {
 
 fn placement_of(waiter: &Waiter) -> Placement {
     let mut spans = Vec::new();
-    let head = mutation::head(&waiter.command);
-    let args = head.and_then(|head| mutation::args(&waiter.command, head, &mut spans));
+    let header = mutation::parse_header(&waiter.command);
+    let args = header.and_then(|header| mutation::parse_args(&waiter.command, header, &mut spans));
     args.map_or(Placement::Anywhere, |args| placement(waiter.spec, args))
 }
 
-fn unblock_reason(placed: Placement) -> UnblockReason {
-    match placed.is_refused() {
-        true => UnblockReason::Failed(placement_error(placed)),
-        false => UnblockReason::Moved(placed),
+fn unblock_reason(target: Placement) -> UnblockReason {
+    match target.is_refused() {
+        true => UnblockReason::Failed(placement_error(target)),
+        false => UnblockReason::Moved(target),
     }
 }
 
 /// Redirects a waiter's client, and marks the caller as internal so that the shard's reply is discarded.
-pub(super) fn redirect(waiter: &mut Waiter, placed: Placement, host: &mut impl Host) {
-    host.misrouted(waiter.origin, Forward::redirect(waiter.caller, placed));
+pub(super) fn redirect(waiter: &mut Waiter, target: Placement, host: &mut impl Host) {
+    host.forward_misrouted(
+        waiter.origin,
+        ForwardedCommand::redirect(waiter.caller, target),
+    );
     waiter.caller.client = INTERNAL_CLIENT;
 }

@@ -1,4 +1,5 @@
-//! Commands that run in pieces: each shard runs its own keys at the command's log position, and waits for no other.
+//! Multi-shard commands with independent keys, such as `MGET`. They are *split* into *pieces*: each shard runs its own
+//! keys at the command's log position, and waits for no other shard.
 //!
 //! A shard sends the results of all its pieces of a batch in one message to the batch's *collector*, which combines
 //! them by the plan and replies. `router.rs` keeps such a command atomic for direct reads.
@@ -6,7 +7,7 @@
 use std::sync::Arc;
 
 use crate::base::metrics::Timing;
-use crate::command::{Rng, Split, by_id, mutation, queued_command, run, run_queued};
+use crate::command::{Rng, ShardSplit, by_id, decode_queued, mutation, run, run_queued};
 use crate::net::resp::{Args, Reply, encode, encode_array_header};
 
 use super::delivery::Delivery;
@@ -16,40 +17,41 @@ use super::plan::{Plan, SplitCommand};
 use super::recording_host::RecordingHost;
 use super::waiting::{HeldReply, OnRelease, WaitUpdate};
 use super::worker::Shard;
-use super::worklist::locate;
+use super::worklist::locate_command;
 
 /// One shard's results for the split commands of a batch, in their order.
 #[derive(Default)]
-pub struct Pieces {
+pub struct PieceOutputs {
     /// For each piece: its count, or the length of each of its replies; then its time in ns.
     numbers: Vec<u64>,
     replies: Vec<u8>,
-    /// Ordinals in the batch of the commands that a replica refused. They have no results.
-    pub(super) refused: Vec<u32>,
-    /// Ordinals in the delivery of the commands that woke a blocked client. Their replies wait for that client's.
-    woke: Vec<u32>,
+    /// Ordinals in the batch of the commands that were rejected. They have no results.
+    pub(super) rejected_ordinals: Vec<u32>,
+    /// Ordinals in the delivery of the commands that woke a blocked client. Their replies wait until that client is
+    /// served.
+    waking_ordinals: Vec<u32>,
 }
 
-/// [`Pieces`] on their way to the collector.
-pub struct Results {
+/// [`PieceOutputs`] on their way to the collector.
+pub struct PieceResults {
     delivery: Arc<Delivery>,
     /// The batch's index among the delivery's parts, and the number of commands before it.
-    part: usize,
+    batch_index: usize,
     ordinal: u32,
-    from: usize,
-    pieces: Pieces,
+    from_shard: usize,
+    pieces: PieceOutputs,
 }
 
-/// Reads one shard's [`Pieces`].
+/// Reads one shard's [`PieceOutputs`].
 #[derive(Clone, Copy, Default)]
-struct Reader<'p> {
+struct OutputReader<'p> {
     numbers: &'p [u64],
     replies: &'p [u8],
 }
 
-impl<'p> Reader<'p> {
+impl<'p> OutputReader<'p> {
     #[inline]
-    fn number(&mut self) -> u64 {
+    fn next_number(&mut self) -> u64 {
         *self
             .numbers
             .split_off_first()
@@ -57,8 +59,8 @@ impl<'p> Reader<'p> {
     }
 
     #[inline]
-    fn reply(&mut self) -> &'p [u8] {
-        let length = self.number() as usize;
+    fn next_reply(&mut self) -> &'p [u8] {
+        let length = self.next_number() as usize;
         self.replies
             .split_off(..length)
             .expect("a reply for each length")
@@ -81,23 +83,23 @@ impl Shard {
             let mut recorder = RecordingHost::new(host, false);
             self.run_units(command, split.kind, owners, args, &mut recorder);
             let update = WaitUpdate {
-                ready: recorder.ready,
+                ready_keys: recorder.ready_keys,
                 ..WaitUpdate::default()
             };
             self.apply_wait_update(&update, command.caller.map(|_| command.id), host);
-            if self.waiting.holds.has(command.id) {
-                // Keep the hold open until the collector knows about it.
-                self.waiting.holds.add(command.id);
-                self.pieces.woke.push(command.id.1);
+            if self.waiting.holds.contains(command.id) {
+                // Keep the reply held until the collector knows about the woken waiter.
+                self.waiting.holds.acquire(command.id);
+                self.piece_outputs.waking_ordinals.push(command.id.1);
             }
         } else {
             self.run_units(command, split.kind, owners, args, host);
         }
-        let ns = host.ran_piece(command.spec, args, command.caller, timing);
+        let ns = host.record_piece(command.spec, args, command.caller, timing);
         match command.caller {
-            Some(_) => self.pieces.numbers.push(ns),
+            Some(_) => self.piece_outputs.numbers.push(ns),
             None if usize::from(owners[0]) == self.id => {
-                host.ran_split(command.spec, command.bytes, None, ns)
+                host.record_split_command(command.spec, command.bytes, None, ns)
             }
             None => {}
         }
@@ -106,7 +108,7 @@ impl Shard {
     fn run_units(
         &mut self,
         command: &Command<'_>,
-        kind: Split,
+        kind: ShardSplit,
         owners: &[u8],
         args: Args<'_>,
         host: &mut impl Host,
@@ -121,11 +123,11 @@ impl Shard {
         };
         let mut context =
             command.context(&mut self.keyspace, resources, rng, (self.id, self.shards));
-        let (caller, pieces) = (command.caller, &mut self.pieces);
+        let (caller, pieces) = (command.caller, &mut self.piece_outputs);
         let before = pieces.replies.len();
         let mut keep = |reply: &Reply<'_>| match (caller, kind, reply) {
-            (None, ..) | (_, Split::Pairs, _) => {}
-            (_, Split::Sum, Reply::Int(count)) => pieces.numbers.push(*count as u64),
+            (None, ..) | (_, ShardSplit::Pairs, _) => {}
+            (_, ShardSplit::Sum, Reply::Int(count)) => pieces.numbers.push(*count as u64),
             (Some(caller), ..) => {
                 let start = pieces.replies.len();
                 encode(reply, caller.protocol, &mut pieces.replies);
@@ -133,18 +135,18 @@ impl Shard {
             }
         };
         let mut listener = CallerListener { host, caller };
-        if kind == Split::Queued {
+        if kind == ShardSplit::Queued {
             let mut local_args = args.iter_from(1);
             for owner in owners {
                 let queued = (usize::from(*owner) == self.id)
                     .then(|| local_args.next())
                     .flatten();
-                match queued.and_then(|queued| queued_command(queued, &mut self.spans)) {
+                match queued.and_then(|queued| decode_queued(queued, &mut self.spans)) {
                     Some((spec, db, args)) => {
                         keep(&run_queued(&mut context, spec, db, args, &mut listener))
                     }
                     // Each queued command consumes one random number, wherever it runs.
-                    None => drop(context.rng.number()),
+                    None => drop(context.rng.next_u64()),
                 }
             }
         } else {
@@ -159,7 +161,7 @@ impl Shard {
                 },
             );
         }
-        host.wrote_bytes(self.pieces.replies.len() - before);
+        host.charge_reply_bytes(self.piece_outputs.replies.len() - before);
     }
 
     /// Sends the results to the collector, after this shard has run its worklist for the current part.
@@ -169,79 +171,83 @@ impl Shard {
         plan: &Plan,
         host: &mut impl Host,
     ) {
-        let pieces = std::mem::take(&mut self.pieces);
-        let woke = pieces.woke.clone();
-        let results = Box::new(Results {
+        let pieces = std::mem::take(&mut self.piece_outputs);
+        let woke = pieces.waking_ordinals.clone();
+        let results = Box::new(PieceResults {
             delivery: delivery.clone(),
-            part: self.cursor.part,
+            batch_index: self.cursor.part,
             ordinal: self.cursor.ordinal,
-            from: self.id,
+            from_shard: self.id,
             pieces,
         });
         if plan.collector == self.id {
-            self.take_results(*results);
+            self.collect_results(*results);
             self.reply_to_splits(host);
         } else {
-            host.send(plan.collector, ShardMessage::Results(results));
+            host.send(plan.collector, ShardMessage::PieceResults(results));
         }
         for ordinal in woke {
             let id = (delivery.id, ordinal);
             match plan.collector == self.id {
                 true => self.release_hold(id, host),
-                false => self.seal_hold(id, OnRelease::Notify(plan.collector), host),
+                false => self.release_hold_with(id, OnRelease::Notify(plan.collector), host),
             }
         }
     }
 
     /// Collector: keeps a shard's results until the batch is complete.
-    pub(super) fn take_results(&mut self, results: Results) {
-        let (delivery, part) = (&results.delivery, results.part);
-        if results.from != self.id {
-            for ordinal in &results.pieces.woke {
-                self.waiting.holds.add((delivery.id, *ordinal));
+    pub(super) fn collect_results(&mut self, results: PieceResults) {
+        let (delivery, part) = (&results.delivery, results.batch_index);
+        if results.from_shard != self.id {
+            for ordinal in &results.pieces.waking_ordinals {
+                self.waiting.holds.acquire((delivery.id, *ordinal));
             }
         }
         let expected = self
             .plan_of(delivery, &delivery.parts[part])
-            .with_pieces
+            .piece_shards
             .len();
         let batch = (delivery.id, part);
         let arrived = self
-            .results
+            .pending_results
             .entry(batch)
             .or_insert_with(|| Vec::with_capacity(expected));
         arrived.push(results);
         if arrived.len() == expected {
-            self.complete.extend(self.results.remove(&batch));
+            self.complete_results
+                .extend(self.pending_results.remove(&batch));
         }
     }
 
     /// Collector: replies to the split commands of the complete batches.
     #[inline]
     pub(super) fn reply_to_splits(&mut self, host: &mut impl Host) {
-        while let Some(results) = self.complete.pop_front() {
+        while let Some(results) = self.complete_results.pop_front() {
             self.reply_to_batch(&results, host);
         }
     }
 
-    fn reply_to_batch(&mut self, results: &[Results], host: &mut impl Host) {
-        let Results {
+    fn reply_to_batch(&mut self, results: &[PieceResults], host: &mut impl Host) {
+        let PieceResults {
             delivery,
-            part,
+            batch_index,
             ordinal,
             ..
         } = &results[0];
-        let part = &delivery.parts[*part];
-        let origin = part.local.as_ref().map_or(0, |local| local.origin);
-        let plan = self.plan_of(delivery, part);
-        let mut readers = vec![Reader::default(); self.shards];
+        let batch_index = &delivery.parts[*batch_index];
+        let origin = batch_index.local.as_ref().map_or(0, |local| local.core);
+        let plan = self.plan_of(delivery, batch_index);
+        let mut readers = vec![OutputReader::default(); self.shards];
         let mut refused: Vec<u32> = Vec::new();
-        for Results { from, pieces, .. } in results {
-            readers[*from] = Reader {
+        for PieceResults {
+            from_shard, pieces, ..
+        } in results
+        {
+            readers[*from_shard] = OutputReader {
                 numbers: &pieces.numbers,
                 replies: &pieces.replies,
             };
-            refused.extend(&pieces.refused);
+            refused.extend(&pieces.rejected_ordinals);
         }
         refused.sort_unstable();
         let mut values = Vec::new();
@@ -250,37 +256,38 @@ impl Shard {
             .iter()
             .filter(|split| refused.binary_search(&split.ordinal).is_err())
         {
-            let (caller, bytes) = locate(delivery, part, split.ordinal, split.at);
-            let spec = mutation::head(bytes).and_then(|head| by_id(head.id));
+            let (caller, bytes) =
+                locate_command(delivery, batch_index, split.ordinal, split.offset);
+            let spec = mutation::parse_header(bytes).and_then(|head| by_id(head.id));
             let (caller, spec) = caller
                 .zip(spec)
                 .expect("planned with a caller and a command");
             let (mut sum, mut ns) = (0, 0);
             values.clear();
-            if matches!(split.kind, Split::Values | Split::Queued) {
+            if matches!(split.kind, ShardSplit::Values | ShardSplit::Queued) {
                 let owners = plan.owners(split).iter();
-                values.extend(owners.map(|owner| readers[usize::from(*owner)].reply()));
+                values.extend(owners.map(|owner| readers[usize::from(*owner)].next_reply()));
             }
             for shard in split.shards.iter() {
-                if split.kind == Split::Sum {
-                    sum += readers[shard].number();
+                if split.kind == ShardSplit::Sum {
+                    sum += readers[shard].next_number();
                 }
-                ns += readers[shard].number();
+                ns += readers[shard].next_number();
             }
             let mut write = |out: &mut Vec<u8>| match split.kind {
-                Split::Pairs => encode(&Reply::Ok, caller.protocol, out),
-                Split::Sum => encode(&Reply::Int(sum as i64), caller.protocol, out),
-                Split::Values | Split::Queued => {
+                ShardSplit::Pairs => encode(&Reply::Ok, caller.protocol, out),
+                ShardSplit::Sum => encode(&Reply::Int(sum as i64), caller.protocol, out),
+                ShardSplit::Values | ShardSplit::Queued => {
                     encode_array_header(values.len(), out);
                     out.reserve(values.iter().map(|value| value.len()).sum());
                     values.iter().for_each(|value| out.extend_from_slice(value));
                 }
             };
             let id = (delivery.id, ordinal + split.ordinal);
-            if self.waiting.holds.has(id) {
+            if self.waiting.holds.contains(id) {
                 let mut bytes = Vec::new();
                 write(&mut bytes);
-                self.waiting.holds.add(id);
+                self.waiting.holds.acquire(id);
                 let held_reply = HeldReply {
                     origin,
                     caller: *caller,
@@ -288,11 +295,11 @@ impl Shard {
                     index: None,
                     holds: Vec::new(),
                 };
-                self.seal_hold(id, OnRelease::Reply(held_reply), host);
+                self.release_hold_with(id, OnRelease::Reply(held_reply), host);
             } else {
                 host.reply(origin, caller, &mut write);
             }
-            host.ran_split(spec, bytes, Some(caller), ns);
+            host.record_split_command(spec, bytes, Some(caller), ns);
         }
     }
 }

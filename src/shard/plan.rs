@@ -1,32 +1,36 @@
 //! Routing: one pass over a batch gives each shard the list of its own commands, its *worklist*.
 //!
-//! The core that took the batch makes the plan, and the Raft core does for batches of other nodes. A plan depends on
-//! the node's number of shards and is never logged. It does not depend on the log position: commands whose shards
-//! follow from the catalog are in every worklist.
+//! The core that accepted the batch builds the plan; the Raft core builds it for batches of other nodes. A plan depends
+//! on the node's number of shards and is never logged. It does not depend on the log position: commands whose shards
+//! depend on the catalog are in every worklist.
+//!
+//! A command with independent keys is *split* into one *piece* per shard. Its *units* are its keys, key-value pairs or
+//! queued commands.
 
 use std::ops::Range;
 
 use crate::base::layout::Layout;
 use crate::base::slot::{SLOTS, ShardSet, shard_of, slot_of};
 use crate::command::{
-    KeyScope, ScriptName, Spec, Split, by_id, each_db_key_without_catalog, mutation, queued_command,
+    KeyScope, ScriptName, ShardSplit, Spec, by_id, decode_queued, for_each_db_key_without_catalog,
+    mutation,
 };
 use crate::net::resp::{Args, Span};
 
 use super::delivery::BatchOrigin;
 
-/// What a plan depends on besides its batch.
+/// The node's settings that a plan depends on.
 #[derive(Debug, Clone, Copy)]
-pub struct Routing {
+pub struct PlanOptions {
     pub layout: Layout,
     /// The order of a command's changes is observed, so no write runs in pieces.
     pub keeps_change_order: bool,
 }
 
-impl Routing {
+impl PlanOptions {
     /// Routing for a node on which nothing observes changes.
-    pub fn unobserved(layout: Layout) -> Routing {
-        Routing {
+    pub fn unobserved(layout: Layout) -> PlanOptions {
+        PlanOptions {
             layout,
             keeps_change_order: false,
         }
@@ -37,33 +41,33 @@ impl Routing {
 #[derive(Debug, Default)]
 pub struct Plan {
     /// Grouped by shard, and in the batch's order within each.
-    items: Vec<Item>,
+    items: Vec<WorkItem>,
     /// Where each shard's items end.
-    ends: Vec<u32>,
+    worklist_ends: Vec<u32>,
     /// The arguments of the pieces.
     spans: Vec<Span>,
     pub(super) splits: Vec<SplitCommand>,
     /// The shard of each unit of the split commands.
     owners: Vec<u8>,
     scripts: Vec<ScriptName>,
-    /// Commands of the batch, with and without the reads.
-    pub(super) commands: u32,
-    pub(super) writes: u32,
-    /// Shards with a worklist, and those of them with a piece.
-    pub(super) involved: ShardSet,
-    pub(super) with_pieces: ShardSet,
+    /// The number of commands in the batch. `write_count` excludes the reads.
+    pub(super) command_count: u32,
+    pub(super) write_count: u32,
+    /// The shards that have a worklist, and the subset that has a piece.
+    pub(super) involved_shards: ShardSet,
+    pub(super) piece_shards: ShardSet,
     /// The shard that combines the replies of pieces: the one on the clients' core, if that has one.
     pub(super) collector: usize,
 }
 
 /// A command in a worklist.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Item {
+pub(super) struct WorkItem {
     /// Byte offset into the batch's writes, or into its reads.
-    pub at: u32,
-    /// Commands before it in the batch, with and without the reads.
+    pub offset: u32,
+    /// The number of earlier commands in the batch. `writes_before` excludes the reads.
     pub ordinal: u32,
-    pub writes: u32,
+    pub writes_before: u32,
     pub work: Work,
 }
 
@@ -85,19 +89,19 @@ pub(super) enum Work {
 /// A command that runs in pieces.
 #[derive(Debug)]
 pub(super) struct SplitCommand {
-    pub kind: Split,
-    /// As in [`Item`].
-    pub at: u32,
+    pub kind: ShardSplit,
+    /// `offset` and `ordinal` are as in [`WorkItem`].
+    pub offset: u32,
     pub ordinal: u32,
     pub shards: ShardSet,
     owners: Range<usize>,
 }
 
 impl Plan {
-    /// Routes the writes in `commands`, and the reads between them that `local` has. O(commands + keys).
-    pub fn new(commands: &[u8], local: Option<&BatchOrigin>, routing: Routing) -> Plan {
+    /// Routes the writes in `command_count`, and the reads between them that `local` has. O(commands + keys).
+    pub fn new(commands: &[u8], local: Option<&BatchOrigin>, routing: PlanOptions) -> Plan {
         let layout = routing.layout;
-        let origin = local.and_then(|local| layout.shard_on(local.origin));
+        let origin = local.and_then(|local| layout.shard_on(local.core));
         let mut planner = Planner {
             plan: Plan {
                 collector: origin.filter(|shard| *shard < layout.shards).unwrap_or(0),
@@ -107,24 +111,24 @@ impl Plan {
             items: Vec::with_capacity(local.map_or(0, |local| local.callers.len())),
             coordinator: None,
             units: Vec::new(),
-            inner: Vec::new(),
+            queued_spans: Vec::new(),
         };
         let (mut write_at, mut read_at, mut spans) = (0, 0, Vec::new());
         loop {
-            let ordinal = planner.plan.commands;
+            let ordinal = planner.plan.command_count;
             let (is_read, bytes, at) =
                 match local.map(|local| (local, local.callers.get(ordinal as usize))) {
                     Some((_, None)) => break,
                     None if write_at >= commands.len() => break,
-                    Some((local, Some(caller))) if caller.read => {
+                    Some((local, Some(caller))) if caller.is_read => {
                         (true, &local.reads[..], &mut read_at)
                     }
                     _ => (false, commands, &mut write_at),
                 };
-            let item = Item {
-                at: *at as u32,
+            let item = WorkItem {
+                offset: *at as u32,
                 ordinal,
-                writes: planner.plan.writes,
+                writes_before: planner.plan.write_count,
                 work: Work::Unplanned,
             };
             let Some(length) = planner.route(
@@ -138,16 +142,18 @@ impl Plan {
                 break;
             };
             *at += length;
-            planner.plan.commands += 1;
-            planner.plan.writes += u32::from(!is_read);
+            planner.plan.command_count += 1;
+            planner.plan.write_count += u32::from(!is_read);
         }
         planner.finish()
     }
 
     #[inline]
-    pub(super) fn worklist(&self, shard: usize) -> &[Item] {
-        let start = shard.checked_sub(1).map_or(0, |before| self.ends[before]);
-        &self.items[start as usize..self.ends[shard] as usize]
+    pub(super) fn worklist(&self, shard: usize) -> &[WorkItem] {
+        let start = shard
+            .checked_sub(1)
+            .map_or(0, |before| self.worklist_ends[before]);
+        &self.items[start as usize..self.worklist_ends[shard] as usize]
     }
 
     /// The arguments of a piece of the command at the start of `bytes`.
@@ -172,13 +178,13 @@ struct Planner {
     plan: Plan,
     shards: usize,
     /// In the batch's order, each with its shard.
-    items: Vec<(u8, Item)>,
-    /// Runs the batch's commands that need loans. With one shard for all of them, the lenders run ahead and it does
-    /// not wait for each loan.
+    items: Vec<(u8, WorkItem)>,
+    /// The shard that runs all of the batch's commands that borrow keys. With a single coordinator, the other shards
+    /// can run ahead, so it does not wait for each loan separately.
     coordinator: Option<usize>,
     /// Scratch space: the shard and the first argument of each unit; the arguments of a queued command.
     units: Vec<(u8, u32)>,
-    inner: Vec<Span>,
+    queued_spans: Vec<Span>,
 }
 
 impl Planner {
@@ -186,18 +192,21 @@ impl Planner {
     #[inline]
     fn route(
         &mut self,
-        item: Item,
+        item: WorkItem,
         bytes: &[u8],
         may_split: bool,
         spans: &mut Vec<Span>,
     ) -> Option<usize> {
-        let head = mutation::head(bytes)?;
-        if usize::from(head.slot) < SLOTS {
-            self.push(shard_of(head.slot, self.shards), item, Work::Unsplit);
-            return Some(head.length);
+        let header = mutation::parse_header(bytes)?;
+        if usize::from(header.slot) < SLOTS {
+            self.push(shard_of(header.slot, self.shards), item, Work::Unsplit);
+            return Some(header.length);
         }
-        let (spec, args) = (by_id(head.id)?, mutation::args(bytes, head, spans)?);
-        if let Some((name, slot)) = ScriptName::of(spec, args) {
+        let (spec, args) = (
+            by_id(header.id)?,
+            mutation::parse_args(bytes, header, spans)?,
+        );
+        if let Some((name, slot)) = ScriptName::from_request(spec, args) {
             if self.plan.scripts.last() != Some(&name) {
                 self.plan.scripts.push(name);
             }
@@ -205,22 +214,22 @@ impl Planner {
                 name: self.plan.scripts.len() as u32 - 1,
                 home: shard_of(slot, self.shards) as u8,
             };
-            self.push_all(Item { work, ..item });
+            self.push_all(WorkItem { work, ..item });
         } else if !may_split || self.split(item, spec, args).is_none() {
-            self.route_by_keys(item, spec, head.db, args);
+            self.route_by_keys(item, spec, header.db, args);
         }
-        Some(head.length)
+        Some(header.length)
     }
 
     /// Routes a command in pieces, or unsplit if one shard has all its keys. `None` if it cannot be split.
-    fn split(&mut self, item: Item, spec: &Spec, args: Args<'_>) -> Option<()> {
-        let kind = Split::of(spec, args)?;
-        let (first, step) = kind.units();
+    fn split(&mut self, item: WorkItem, spec: &Spec, args: Args<'_>) -> Option<()> {
+        let kind = ShardSplit::for_request(spec, args)?;
+        let (first, step) = kind.unit_layout();
         let mut shards = ShardSet::default();
         self.units.clear();
         for at in (first..args.len()).step_by(step) {
             let shard = match kind {
-                Split::Queued => self.shard_of_queued(args.get(at))?,
+                ShardSplit::Queued => self.shard_of_queued(args.get(at))?,
                 _ => shard_of(slot_of(args.get(at)), self.shards),
             };
             shards.insert(shard);
@@ -233,10 +242,10 @@ impl Planner {
         let plan = &mut self.plan;
         let (split, begin) = (plan.splits.len() as u32, plan.owners.len());
         plan.owners.extend(self.units.iter().map(|unit| unit.0));
-        plan.with_pieces.extend(shards);
+        plan.piece_shards.extend(shards);
         plan.splits.push(SplitCommand {
             kind,
-            at: item.at,
+            offset: item.offset,
             ordinal: item.ordinal,
             shards,
             owners: begin..plan.owners.len(),
@@ -250,27 +259,27 @@ impl Planner {
             }
             let end = plan.spans.len() as u32;
             let work = Work::Piece { split, start, end };
-            self.items.push((units[0].0, Item { work, ..item }));
+            self.items.push((units[0].0, WorkItem { work, ..item }));
         }
         Some(())
     }
 
     /// The one shard that a queued command needs.
     fn shard_of_queued(&mut self, queued: &[u8]) -> Option<usize> {
-        let (spec, db, args) = queued_command(queued, &mut self.inner)?;
-        let (shards, first) = named_shards(spec, db, args, self.shards)?;
-        (Split::is_independent(spec) && shards.len() == 1).then_some(first)
+        let (spec, db, args) = decode_queued(queued, &mut self.queued_spans)?;
+        let (shards, first) = key_shards(spec, db, args, self.shards)?;
+        (ShardSplit::is_independent(spec) && shards.len() == 1).then_some(first)
     }
 
-    fn route_by_keys(&mut self, item: Item, spec: &Spec, db: u8, args: Args<'_>) {
-        let Some((mut shards, first)) = named_shards(spec, db, args, self.shards) else {
+    fn route_by_keys(&mut self, item: WorkItem, spec: &Spec, db: u8, args: Args<'_>) {
+        let Some((mut shards, first)) = key_shards(spec, db, args, self.shards) else {
             return self.push_all(item);
         };
         if shards.len() < 2 {
             return self.push(first, item, Work::Unsplit);
         }
         // A blocked client's command must run on the same shard each time.
-        let coordinator = match spec.waits {
+        let coordinator = match spec.blocking {
             Some(_) => first,
             None => *self.coordinator.get_or_insert(first),
         };
@@ -282,11 +291,11 @@ impl Planner {
     }
 
     #[inline]
-    fn push(&mut self, shard: usize, item: Item, work: Work) {
-        self.items.push((shard as u8, Item { work, ..item }));
+    fn push(&mut self, shard: usize, item: WorkItem, work: Work) {
+        self.items.push((shard as u8, WorkItem { work, ..item }));
     }
 
-    fn push_all(&mut self, item: Item) {
+    fn push_all(&mut self, item: WorkItem) {
         self.items
             .extend((0..self.shards).map(|shard| (shard as u8, item)));
     }
@@ -299,20 +308,20 @@ impl Planner {
             shards,
             ..
         } = self;
-        plan.ends = vec![0; shards];
+        plan.worklist_ends = vec![0; shards];
         for (shard, _) in &items {
-            plan.ends[usize::from(*shard)] += 1;
+            plan.worklist_ends[usize::from(*shard)] += 1;
         }
         let mut start = 0;
-        for (shard, end) in plan.ends.iter_mut().enumerate() {
+        for (shard, end) in plan.worklist_ends.iter_mut().enumerate() {
             if *end > 0 {
-                plan.involved.insert(shard);
+                plan.involved_shards.insert(shard);
             }
             start += std::mem::replace(end, start);
         }
         plan.items = items.iter().map(|(_, item)| *item).collect();
         for (shard, item) in items {
-            let end = &mut plan.ends[usize::from(shard)];
+            let end = &mut plan.worklist_ends[usize::from(shard)];
             plan.items[*end as usize] = item;
             *end += 1;
         }
@@ -321,9 +330,9 @@ impl Planner {
 }
 
 /// The shards of a command's keys, and that of the first key: 0 without keys. `None` if it may touch other keys.
-fn named_shards(spec: &Spec, db: u8, args: Args<'_>, count: usize) -> Option<(ShardSet, usize)> {
+fn key_shards(spec: &Spec, db: u8, args: Args<'_>, count: usize) -> Option<(ShardSet, usize)> {
     let (mut shards, mut first) = (ShardSet::default(), None);
-    let scope = each_db_key_without_catalog(spec, db, args, &mut |_, key| {
+    let scope = for_each_db_key_without_catalog(spec, db, args, &mut |_, key| {
         let shard = shard_of(slot_of(key), count);
         shards.insert(shard);
         first.get_or_insert(shard);

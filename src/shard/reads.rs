@@ -1,4 +1,5 @@
-//! Direct reads: those that bypass the log. They wait for the shard's fence (`router.rs`), and for lent keys.
+//! Direct reads, which bypass the log. Such a read waits until the shard has finished the delivery named by its *fence*
+//! (`router.rs`), and for any of its keys that another shard has borrowed.
 
 use super::delivery::Caller;
 use super::execute::{Command, Host};
@@ -6,7 +7,7 @@ use super::router::Fences;
 use super::worker::Shard;
 
 /// A direct read that waits for a fence or a lent key.
-pub(super) struct HeldRead {
+pub(super) struct DeferredRead {
     origin: usize,
     caller: Caller,
     bytes: Vec<u8>,
@@ -22,27 +23,28 @@ impl Shard {
     /// Whether a new read must wait for a delivery, or queue after reads that do.
     #[inline]
     pub fn is_fenced(&self) -> bool {
-        self.fences.of(self.id) > self.finished || !self.fenced_reads.is_empty()
+        self.fences.get(self.id) > self.finished_delivery || !self.fenced_reads.is_empty()
     }
 
     /// The delivery that a read which starts now must wait for.
     pub fn fence(&self) -> u64 {
-        self.fences.of(self.id)
+        self.fences.get(self.id)
     }
 
-    pub fn has_passed(&self, fence: u64) -> bool {
-        fence <= self.finished
+    pub fn has_passed_fence(&self, fence: u64) -> bool {
+        fence <= self.finished_delivery
     }
 
-    /// Holds a read until the shard has passed its present fence. Only after [`Shard::is_fenced`].
+    /// Defers a read until the shard has passed its current fence. Call it only if [`Shard::is_fenced`].
     pub fn fence_read(&mut self, origin: usize, caller: Caller, bytes: Vec<u8>, now_ms: u64) {
-        let read = HeldRead {
+        let read = DeferredRead {
             origin,
             caller,
             bytes,
             now_ms,
         };
-        self.fenced_reads.push_back((self.fences.of(self.id), read));
+        self.fenced_reads
+            .push_back((self.fences.get(self.id), read));
     }
 
     /// Runs a direct read immediately, or holds it.
@@ -64,7 +66,7 @@ impl Shard {
     #[inline]
     pub(super) fn run_fenced_reads(&mut self, host: &mut impl Host) {
         while let Some((fence, _)) = self.fenced_reads.front()
-            && *fence <= self.finished
+            && *fence <= self.finished_delivery
             && let Some((_, read)) = self.fenced_reads.pop_front()
         {
             self.read_unfenced(read.origin, read.caller, &read.bytes, read.now_ms, host);
@@ -89,8 +91,8 @@ impl Shard {
         now_ms: u64,
         host: &mut impl Host,
     ) {
-        if !self.is_free() && self.touches_lent(bytes) {
-            self.held_reads.push_back(HeldRead {
+        if !self.is_readable() && self.touches_lent(bytes) {
+            self.held_reads.push_back(DeferredRead {
                 origin,
                 caller,
                 bytes: bytes.to_vec(),
@@ -98,12 +100,12 @@ impl Shard {
             });
             return;
         }
-        let Some((head, spec)) = self.decode(bytes) else {
+        let Some((header, spec)) = self.decode(bytes) else {
             return;
         };
         let command = Command {
             spec,
-            head,
+            header,
             bytes,
             caller: Some(&caller),
             origin,
@@ -115,9 +117,9 @@ impl Shard {
             version: 0,
         };
         if self.catalog.is_partitioned()
-            && let Some(placed) = self.misplaced(&command, self.catalog.slots())
+            && let Some(placement) = self.placement_outside(&command, self.catalog.slots())
         {
-            return self.reject_misplaced(&command, placed, host);
+            return self.reject_misplaced(&command, placement, host);
         }
         self.execute(&command, &mut [], host);
     }

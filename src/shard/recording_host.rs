@@ -4,7 +4,7 @@ use crate::base::metrics::Timing;
 use crate::base::slot::SlotRange;
 use crate::command::{ChangeOrigin, Denied, Fanout, Group, Listener, Spec};
 use crate::data::acl::User;
-use crate::data::keyspace::{Change, Event, Events, OrderSlice};
+use crate::data::keyspace::{Change, Event, EventSet, ScanOrderRange};
 use crate::data::value::Digest;
 use crate::net::resp::{Args, Reply};
 
@@ -15,7 +15,7 @@ use super::waiting::ReadyKeys;
 
 /// The events that can unblock a waiter. Deletions are included because a consumer group's reader gets an error when
 /// its stream is deleted.
-const MAKES_READY: Events = Events::of(&[
+const UNBLOCKING_EVENTS: EventSet = EventSet::from_events(&[
     Event::Created,
     Event::Written,
     Event::Removed,
@@ -31,7 +31,7 @@ pub(super) struct RecordingHost<'h, H> {
     /// A null reply means that the command blocks. Its statistics are then recorded when the wait ends.
     may_wait: bool,
     pub reply: Option<Vec<u8>>,
-    pub ready: Vec<ReadyKeys>,
+    pub ready_keys: Vec<ReadyKeys>,
 }
 
 impl<'h, H: Host> RecordingHost<'h, H> {
@@ -40,7 +40,7 @@ impl<'h, H: Host> RecordingHost<'h, H> {
             host,
             may_wait,
             reply: None,
-            ready: Vec::new(),
+            ready_keys: Vec::new(),
         }
     }
 
@@ -53,32 +53,38 @@ impl<'h, H: Host> RecordingHost<'h, H> {
 }
 
 impl<H: Host> Listener for RecordingHost<'_, H> {
-    fn wanted_events(&self) -> Events {
-        self.host.wanted_events().or(MAKES_READY)
+    fn wanted_events(&self) -> EventSet {
+        self.host.wanted_events().union(UNBLOCKING_EVENTS)
     }
 
     fn publish(&mut self, spec: &'static Spec, args: Args<'_>, fanout: Fanout) {
         self.host.publish(spec, args, fanout);
     }
 
-    fn script_calls(&mut self, db: u8, spec: &Spec, args: Args<'_>) {
-        self.host.script_calls(db, spec, args);
+    fn on_script_call(&mut self, db: u8, spec: &Spec, args: Args<'_>) {
+        self.host.on_script_call(db, spec, args);
     }
 
-    fn crosses_slots(&mut self) {
-        self.host.crosses_slots();
+    fn on_cross_slot_access(&mut self) {
+        self.host.on_cross_slot_access();
     }
 
-    fn changed(&mut self, at: ChangeOrigin, spec: &Spec, args: Args<'_>, changes: Vec<Change>) {
-        self.changed_by(None, at, spec, args, changes);
+    fn on_changes(
+        &mut self,
+        origin: ChangeOrigin,
+        spec: &Spec,
+        args: Args<'_>,
+        changes: Vec<Change>,
+    ) {
+        self.on_changes_by(None, origin, spec, args, changes);
     }
 }
 
 impl<H: Host> Host for RecordingHost<'_, H> {
-    fn changed_by(
+    fn on_changes_by(
         &mut self,
         caller: Option<&Caller>,
-        at: ChangeOrigin,
+        origin: ChangeOrigin,
         spec: &Spec,
         args: Args<'_>,
         mut changes: Vec<Change>,
@@ -93,23 +99,23 @@ impl<H: Host> Host for RecordingHost<'_, H> {
         for change in changes.iter().filter(may_end_wait) {
             let ready = match change.event {
                 Event::Flushed | Event::Swapped => ReadyKeys::Database(change.db),
-                event if MAKES_READY.has(event) => {
+                event if UNBLOCKING_EVENTS.contains(event) => {
                     ReadyKeys::Key(change.db, change.key.as_bytes().into_owned())
                 }
                 _ => continue,
             };
-            if self.ready.last() != Some(&ready) {
-                self.ready.push(ready);
+            if self.ready_keys.last() != Some(&ready) {
+                self.ready_keys.push(ready);
             }
         }
         let wanted = self.host.wanted_events();
-        changes.retain(|change| wanted.has(change.event));
+        changes.retain(|change| wanted.contains(change.event));
         if !changes.is_empty() {
-            self.host.changed_by(caller, at, spec, args, changes);
+            self.host.on_changes_by(caller, origin, spec, args, changes);
         }
     }
 
-    fn denied_to(
+    fn on_denied_to(
         &mut self,
         caller: Option<&Caller>,
         user: &User,
@@ -117,7 +123,7 @@ impl<H: Host> Host for RecordingHost<'_, H> {
         spec: &'static Spec,
         args: Args<'_>,
     ) {
-        self.host.denied_to(caller, user, denied, spec, args);
+        self.host.on_denied_to(caller, user, denied, spec, args);
     }
 
     fn reply(&mut self, _origin: usize, _caller: &Caller, write: &mut dyn FnMut(&mut Vec<u8>)) {
@@ -139,45 +145,45 @@ impl<H: Host> Host for RecordingHost<'_, H> {
         }
     }
 
-    fn slots_changed(&mut self, at: ChangeOrigin, before: SlotRange, after: SlotRange) {
-        self.host.slots_changed(at, before, after);
+    fn on_slots_changed(&mut self, origin: ChangeOrigin, before: SlotRange, after: SlotRange) {
+        self.host.on_slots_changed(origin, before, after);
     }
 
-    fn recovered(&mut self, at: ChangeOrigin, generation: u32) {
-        self.host.recovered(at, generation);
+    fn on_forced_recovery(&mut self, origin: ChangeOrigin, generation: u32) {
+        self.host.on_forced_recovery(origin, generation);
     }
 
     fn send(&mut self, shard: usize, message: ShardMessage) {
         self.host.send(shard, message);
     }
 
-    fn digested(&mut self, index: u64, slice: OrderSlice, digest: Digest, us: u64) {
-        self.host.digested(index, slice, digest, us);
+    fn report_digest(&mut self, index: u64, slice: ScanOrderRange, digest: Digest, us: u64) {
+        self.host.report_digest(index, slice, digest, us);
     }
 
     fn should_yield(&self) -> bool {
         self.host.should_yield()
     }
 
-    fn time(&mut self, spec: &Spec, args: Args<'_>) -> Timing {
-        self.host.time(spec, args)
+    fn start_timing(&mut self, spec: &Spec, args: Args<'_>) -> Timing {
+        self.host.start_timing(spec, args)
     }
 
-    fn blocked(
+    fn on_blocked(
         &mut self,
         origin: usize,
         caller: &Caller,
         waiter: WaiterId,
         may_end_now: bool,
     ) -> bool {
-        self.host.blocked(origin, caller, waiter, may_end_now)
+        self.host.on_blocked(origin, caller, waiter, may_end_now)
     }
 
-    fn served_at(&mut self, origin: usize, caller: &Caller, index: u64) {
-        self.host.served_at(origin, caller, index);
+    fn on_waiter_served(&mut self, origin: usize, caller: &Caller, index: u64) {
+        self.host.on_waiter_served(origin, caller, index);
     }
 
-    fn unblocked(&mut self, requester: (usize, u64), was_unblocked: bool) {
-        self.host.unblocked(requester, was_unblocked);
+    fn on_unblock_result(&mut self, requester: (usize, u64), was_unblocked: bool) {
+        self.host.on_unblock_result(requester, was_unblocked);
     }
 }

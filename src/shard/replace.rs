@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use crate::storage::checkpoint::{SnapshotPart, SnapshotReader};
+use crate::storage::checkpoint::{SnapshotPoll, SnapshotReader};
 
 use super::execute::Host;
 use super::unowned::DropProgress;
@@ -27,10 +27,10 @@ impl Shard {
     /// Drops the old keyspace and blocks all work. Does nothing if already started, or while keys are lent: they would
     /// be returned into the new keyspace.
     pub(super) fn start_replace(&mut self) {
-        if self.replacing || !self.lent.is_empty() {
+        if self.is_replacing || !self.lent_keys.is_empty() {
             return;
         }
-        self.replacing = true;
+        self.is_replacing = true;
         // The checkpoint being captured was abandoned for the newer incoming one.
         self.capture = None;
         self.drop_progress = DropProgress::default();
@@ -39,26 +39,30 @@ impl Shard {
 
     /// Whether the keyspace is being replaced.
     pub fn is_replacing(&self) -> bool {
-        self.replacing
+        self.is_replacing
     }
 
     /// The log index of the checkpoint being installed.
-    pub fn replaced_at(&self) -> Option<u64> {
-        let front = self.stream.front().filter(|_| self.replacing);
+    pub fn replacement_index(&self) -> Option<u64> {
+        let front = self.deliveries.front().filter(|_| self.is_replacing);
         front.map(|delivery| delivery.index)
     }
 
     /// Loads the next chunk, if one is available. Resumes the blocked work once all shards are done.
     pub fn replace_step(&mut self, now_ms: u64, host: &mut impl Host) -> ReplaceStep {
-        if !self.replacing || self.fault.is_some() {
+        if !self.is_replacing || self.fault.is_some() {
             return ReplaceStep::Idle;
         }
-        let Some(reader) = self.stream.front().and_then(|front| front.replace.clone()) else {
+        let Some(reader) = self
+            .deliveries
+            .front()
+            .and_then(|front| front.replacement.clone())
+        else {
             return ReplaceStep::Idle;
         };
-        match reader.take(self.id) {
-            SnapshotPart::Pending => return ReplaceStep::Pending(reader),
-            SnapshotPart::Chunk(chunk) => match self.install_chunk(&chunk) {
+        match reader.poll_chunk(self.id) {
+            SnapshotPoll::Pending => return ReplaceStep::Pending(reader),
+            SnapshotPoll::Chunk(chunk) => match self.install_chunk(&chunk) {
                 Ok(()) => return ReplaceStep::Chunk,
                 Err(error) => {
                     let reason = format!("cannot load the received checkpoint: {error}");
@@ -66,12 +70,12 @@ impl Shard {
                     self.fault = Some(reason);
                 }
             },
-            SnapshotPart::Failed(reason) => self.fault = Some(reason),
-            SnapshotPart::Complete => {
-                self.replacing = false;
-                if let Some(delivery) = self.stream.front() {
+            SnapshotPoll::Failed(reason) => self.fault = Some(reason),
+            SnapshotPoll::Complete => {
+                self.is_replacing = false;
+                if let Some(delivery) = self.deliveries.front() {
                     let index = delivery.index;
-                    self.loaded(index);
+                    self.mark_loaded(index);
                 }
                 self.end_delivery();
                 self.check_all_keys(host);

@@ -1,4 +1,5 @@
-//! Decides which shards get a delivery, and makes direct reads wait for the commands that run in pieces.
+//! Decides which shards get a delivery, and makes direct reads wait for multi-shard commands that each shard runs
+//! separately, in *pieces*.
 //!
 //! The shards run their pieces of a command at different times and lock nothing. A read that bypasses the log could
 //! therefore see one half of an `MSET`, or contradict the order that an `MGET` has seen. So before any shard gets such
@@ -13,7 +14,7 @@ use crossbeam::utils::CachePadded;
 use crate::base::slot::ShardSet;
 
 use super::delivery::Delivery;
-use super::plan::Routing;
+use super::plan::PlanOptions;
 
 /// For each shard, the id of the delivery that it must finish before it serves a direct read.
 #[derive(Clone)]
@@ -25,7 +26,7 @@ impl Fences {
     }
 
     #[inline]
-    pub(super) fn of(&self, shard: usize) -> u64 {
+    pub(super) fn get(&self, shard: usize) -> u64 {
         self.0[shard].load(Ordering::SeqCst)
     }
 }
@@ -35,8 +36,8 @@ pub struct Router {
     shards: usize,
     fences: Fences,
     /// For each shard, the id of the last delivery with work for it.
-    last: Vec<u64>,
-    /// Shards whose fence is before that delivery.
+    last_delivery: Vec<u64>,
+    /// Shards whose fence is older than their `last_delivery`.
     unfenced: ShardSet,
 }
 
@@ -45,37 +46,38 @@ impl Router {
         Router {
             shards,
             fences,
-            last: vec![0; shards],
+            last_delivery: vec![0; shards],
             unfenced: ShardSet::default(),
         }
     }
 
     /// Returns the shards that need `delivery`: those with work in it, and those on a core that submitted a part of
     /// it. Must be called before any shard gets it.
-    pub fn publish(&mut self, delivery: &Delivery, routing: Routing) -> ShardSet {
+    pub fn publish(&mut self, delivery: &Delivery, routing: PlanOptions) -> ShardSet {
         let all = ShardSet::all(self.shards);
         if self.shards == 1 {
             return all;
         }
-        let is_for_all =
-            delivery.capture.is_some() || delivery.digest.is_some() || delivery.replace.is_some();
+        let is_for_all = delivery.capture.is_some()
+            || delivery.digest.is_some()
+            || delivery.replacement.is_some();
         let mut involved = if is_for_all { all } else { ShardSet::default() };
         let (mut origins, mut has_pieces) = (ShardSet::default(), false);
         for part in &delivery.parts {
             let plan = part.plan(&delivery.payload, routing);
-            involved.extend(plan.involved);
-            has_pieces |= !plan.with_pieces.is_empty();
+            involved.extend(plan.involved_shards);
+            has_pieces |= !plan.piece_shards.is_empty();
             if part.local.is_some() {
                 origins.insert(plan.collector);
             }
         }
         for shard in involved.iter() {
-            self.last[shard] = delivery.id;
+            self.last_delivery[shard] = delivery.id;
         }
         self.unfenced.extend(involved);
         if has_pieces {
             for shard in std::mem::take(&mut self.unfenced).iter() {
-                self.fences.0[shard].store(self.last[shard], Ordering::SeqCst);
+                self.fences.0[shard].store(self.last_delivery[shard], Ordering::SeqCst);
             }
         }
         involved.extend(origins);

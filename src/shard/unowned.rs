@@ -10,7 +10,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::base::limits::{DROP_CATCH_UP_US_MAX, DROP_KEY_NS, DROP_SHARE, DROP_STEP_KEYS};
+use crate::base::limits::{DROP_CATCH_UP_US_MAX, DROP_KEY_NS, DROP_STEP_KEYS, DROP_TIME_DIVISOR};
 use crate::base::slot::SlotRange;
 use crate::data::keyspace::DropCursor;
 
@@ -22,14 +22,14 @@ use super::worker::Shard;
 pub(super) struct DropProgress {
     cursor: DropCursor,
     /// When the next step is due; `None` before the first.
-    due: Option<Instant>,
+    next_step_at: Option<Instant>,
 }
 
 impl Shard {
     /// Whether a drop is allowed and unfinished.
     #[inline]
     pub(super) fn is_dropping(&self) -> bool {
-        self.catalog.allows_drop() && !self.drop_progress.cursor.is_at_end()
+        self.catalog.may_drop_unowned() && !self.drop_progress.cursor.is_at_end()
     }
 
     /// The group's slots, if this shard has no keys outside them.
@@ -40,29 +40,34 @@ impl Shard {
 
     /// The time until the next step; `None` if there is no drop, or it is blocked.
     #[inline]
-    pub fn next_drop_in(&self) -> Option<Duration> {
-        if !self.is_dropping() || self.is_lent() || self.replacing || self.is_capture_lagging() {
+    pub fn next_drop_delay(&self) -> Option<Duration> {
+        if !self.is_dropping() || self.is_lent() || self.is_replacing || self.is_capture_lagging() {
             return None;
         }
         let remaining = |due: Instant| due.saturating_duration_since(Instant::now());
-        Some(self.drop_progress.due.map_or(Duration::ZERO, remaining))
+        Some(
+            self.drop_progress
+                .next_step_at
+                .map_or(Duration::ZERO, remaining),
+        )
     }
 
     /// Takes a step if one is due, and more if it is overdue. Returns whether it did.
     #[inline]
     pub fn poll_drop(&mut self) -> bool {
-        if self.next_drop_in() != Some(Duration::ZERO) {
+        if self.next_drop_delay() != Some(Duration::ZERO) {
             return false;
         }
         let started = Instant::now();
-        let late = started.saturating_duration_since(self.drop_progress.due.unwrap_or(started));
-        let budget = (late / DROP_SHARE).min(Duration::from_micros(DROP_CATCH_UP_US_MAX));
+        let late =
+            started.saturating_duration_since(self.drop_progress.next_step_at.unwrap_or(started));
+        let budget = (late / DROP_TIME_DIVISOR).min(Duration::from_micros(DROP_CATCH_UP_US_MAX));
         self.drop_step();
         let step = started.elapsed().max(Duration::from_micros(1));
-        while self.next_drop_in().is_some() && started.elapsed() + step < budget {
+        while self.next_drop_delay().is_some() && started.elapsed() + step < budget {
             self.drop_step();
         }
-        self.drop_progress.due = Some(Instant::now() + step * (DROP_SHARE - 1));
+        self.drop_progress.next_step_at = Some(Instant::now() + step * (DROP_TIME_DIVISOR - 1));
         true
     }
 
@@ -73,7 +78,7 @@ impl Shard {
             self.drop_step();
             host.charge(DROP_STEP_KEYS as u64 * DROP_KEY_NS);
             if host.should_yield() {
-                self.interrupted = true;
+                self.is_interrupted = true;
                 return false;
             }
         }

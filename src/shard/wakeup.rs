@@ -1,8 +1,10 @@
 //! Wakes blocked clients, and ends their waits on timeout, disconnect or `CLIENT UNBLOCK`.
+//!
+//! A *hold* is a reference count that delays a command's reply until the waiters that it woke have been served.
 
 use crate::base::clock;
 use crate::base::slot::{shard_of, slot_of};
-use crate::command::{mutation, permits};
+use crate::command::{check_permission, mutation};
 use crate::data::acl::User;
 use crate::net::resp::{Error, Reply, encode};
 
@@ -30,7 +32,7 @@ impl Shard {
         let (queues, mut keys) = (&mut self.waiting.queues, Vec::new());
         if let Some(position) = &update.position {
             for key in position.keys.iter().filter(|key| is_local(&key.1)) {
-                match position.spec.waits {
+                match position.spec.blocking {
                     Some(waits) if position.is_queued => {
                         queues.enqueue(key, position, waits);
                     }
@@ -39,7 +41,7 @@ impl Shard {
                 }
             }
         }
-        for ready in &update.ready {
+        for ready in &update.ready_keys {
             match ready {
                 ReadyKeys::Key(db, key) if is_local(key) => keys.push((*db, key.clone())),
                 ReadyKeys::Key(..) => {}
@@ -47,24 +49,24 @@ impl Shard {
             }
         }
         for key in keys {
-            self.check_key(key, hold, host);
+            self.wake_key_waiters(key, hold, host);
         }
     }
 
     /// Wakes as many of a key's waiters as its value can serve.
-    fn check_key(&mut self, key: Key, hold: Option<CommandId>, host: &mut impl Host) {
+    fn wake_key_waiters(&mut self, key: Key, hold: Option<CommandId>, host: &mut impl Host) {
         if self.waiting.queues.is_empty() {
             return;
         }
-        if self.replacing || self.held.is_some() || self.lent.contains(&key) {
-            return self.waiting.unchecked.push(key);
+        if self.is_replacing || self.suspended_by.is_some() || self.lent_keys.contains(&key) {
+            return self.waiting.unchecked_keys.push(key);
         }
         let entry = self.keyspace.db(key.0 as usize).peek(&key.1, 0);
         let value = entry.map(|entry| entry.value());
         for (waiter, home, wake) in self.waiting.queues.wake(&key, value) {
             let hold = hold.filter(|_| !matches!(wake, Wake::After(_)));
             let hold = hold.map(|id| {
-                self.waiting.holds.add(id);
+                self.waiting.holds.acquire(id);
                 HoldId { shard: self.id, id }
             });
             match home == self.id {
@@ -100,7 +102,12 @@ impl Shard {
 
     /// Drops the caller's count on the hold `id`, after all woken waiters were added to it. `on_release` runs when the
     /// count reaches zero, which may be now.
-    pub(super) fn seal_hold(&mut self, id: CommandId, on_release: OnRelease, host: &mut impl Host) {
+    pub(super) fn release_hold_with(
+        &mut self,
+        id: CommandId,
+        on_release: OnRelease,
+        host: &mut impl Host,
+    ) {
         self.waiting.holds.set_on_release(id, on_release);
         self.release_hold(id, host);
     }
@@ -129,9 +136,9 @@ impl Shard {
 
     /// Checks every key that has waiters, after the keyspace was replaced.
     pub(super) fn check_all_keys(&mut self, host: &mut impl Host) {
-        self.waiting.unchecked.clear();
+        self.waiting.unchecked_keys.clear();
         for key in self.waiting.queues.keys(None) {
-            self.check_key(key, None, host);
+            self.wake_key_waiters(key, None, host);
         }
     }
 
@@ -142,11 +149,11 @@ impl Shard {
                 WaitMessage::Update(update) => {
                     let hold = update.hold.map(|hold| hold.id);
                     if let Some(id) = hold {
-                        self.waiting.holds.add(id);
+                        self.waiting.holds.acquire(id);
                     }
                     self.apply_wait_update(&update, hold, host);
                     if let Some(HoldId { shard, id }) = update.hold {
-                        self.seal_hold(id, OnRelease::Notify(shard), host);
+                        self.release_hold_with(id, OnRelease::Notify(shard), host);
                     }
                 }
                 WaitMessage::Dequeue(position) => {
@@ -162,27 +169,27 @@ impl Shard {
                 }
             }
         }
-        for key in std::mem::take(&mut self.waiting.unchecked) {
-            self.check_key(key, None, host);
+        for key in std::mem::take(&mut self.waiting.unchecked_keys) {
+            self.wake_key_waiters(key, None, host);
         }
     }
 
     /// The next command to propose for a woken waiter. The caller must get it delivered, or call
-    /// [`Shard::retry_rejected`].
+    /// [`Shard::on_retry_rejected`].
     pub fn next_retry(&mut self, is_paused: bool) -> Option<WaiterRetry> {
         self.waiting.waiters.next_retry(is_paused)
     }
 
     /// Handles the rejection of a waiter's retry. Without an `error`, the command is certainly not in the log and will
     /// be proposed again.
-    pub fn retry_rejected(&mut self, id: WaiterId, error: Option<Error>, host: &mut impl Host) {
+    pub fn on_retry_rejected(&mut self, id: WaiterId, error: Option<Error>, host: &mut impl Host) {
         let Some(waiter) = self.waiting.waiters.get_mut(id) else {
             return;
         };
         waiter.stage = WaiterStage::Blocked;
         if let Some(error) = error {
             if let Some(UnblockReason::Unblocked(_, requester)) = waiter.unblock_reason.take() {
-                host.unblocked(requester, false);
+                host.on_unblock_result(requester, false);
             }
             return self.remove_waiter(id, &UnblockReason::Failed(error), host);
         }
@@ -196,14 +203,14 @@ impl Shard {
     }
 
     /// Records that every voter has persisted a waiter's retry or, with an `error`, that this is uncertain.
-    pub fn retry_acked_by_all(
+    pub fn on_retry_acked_by_all(
         &mut self,
         id: WaiterId,
         error: Option<&Error>,
         host: &mut impl Host,
     ) {
         if let Some(waiter) = self.waiting.waiters.get_mut(id) {
-            waiter.unconfirmed -= 1;
+            waiter.pending_acks -= 1;
             waiter.ack_error = error.cloned();
             return;
         }
@@ -223,13 +230,13 @@ impl Shard {
                     _ => Some(reason),
                 };
                 if let Some(UnblockReason::Unblocked(_, requester)) = first {
-                    host.unblocked(requester, false);
+                    host.on_unblock_result(requester, false);
                 }
             }
             Some(_) => self.remove_waiter(id, &reason, host),
             None => {
                 if let UnblockReason::Unblocked(_, requester) = reason {
-                    host.unblocked(requester, false);
+                    host.on_unblock_result(requester, false);
                 }
             }
         }
@@ -241,10 +248,10 @@ impl Shard {
             return;
         };
         let mut spans = Vec::new();
-        let args = mutation::head(&waiter.command)
-            .and_then(|head| mutation::args(&waiter.command, head, &mut spans));
+        let args = mutation::parse_header(&waiter.command)
+            .and_then(|header| mutation::parse_args(&waiter.command, header, &mut spans));
         if let Some(args) = args
-            && let Err(denied) = permits(user, waiter.spec, args)
+            && let Err(denied) = check_permission(user, waiter.spec, args)
         {
             let error = denied.error(user, waiter.spec);
             self.end_wait(id, UnblockReason::Failed(error), host);
@@ -252,7 +259,7 @@ impl Shard {
     }
 
     /// Ends the waits that have timed out, and wakes the waiters whose retry timer is due.
-    pub fn end_waits_due(&mut self, host: &mut impl Host) {
+    pub fn expire_waits(&mut self, host: &mut impl Host) {
         if self.is_demoted() {
             for id in self.waiting.waiters.take_demoted() {
                 self.end_wait(id, UnblockReason::Failed(DEMOTED), host);
@@ -269,7 +276,7 @@ impl Shard {
         }
     }
 
-    /// The next wait timeout or retry time, on the steady clock.
+    /// The next wait timeout or retry time, on the monotonic clock.
     #[inline]
     pub fn next_wait_due_ms(&self) -> Option<u64> {
         match self.is_demoted() {
@@ -288,7 +295,7 @@ impl Shard {
     pub fn wait_counts(&self) -> (usize, usize) {
         (
             self.waiting.queues.len(),
-            self.waiting.waiters.with_timeout(),
+            self.waiting.waiters.count_with_timeout(),
         )
     }
 
@@ -324,7 +331,7 @@ impl Shard {
 /// Sends a held reply. Returns the holds that waited for it.
 fn send_held_reply(held_reply: HeldReply, host: &mut impl Host) -> Vec<HoldId> {
     if let Some(index) = held_reply.index {
-        host.served_at(held_reply.origin, &held_reply.caller, index);
+        host.on_waiter_served(held_reply.origin, &held_reply.caller, index);
     }
     host.reply(held_reply.origin, &held_reply.caller, &mut |out| {
         out.extend_from_slice(&held_reply.bytes);
@@ -346,7 +353,7 @@ pub(super) fn unserved_reply(
     host: &mut impl Host,
 ) -> HeldReply {
     match reason {
-        UnblockReason::Unblocked(_, requester) => host.unblocked(*requester, true),
+        UnblockReason::Unblocked(_, requester) => host.on_unblock_result(*requester, true),
         UnblockReason::Moved(placement) => redirect(&mut waiter, *placement, host),
         _ => {}
     }
@@ -367,9 +374,11 @@ pub(super) fn unserved_reply(
 /// Records command statistics for a blocking command that was never served.
 fn record_stats(waiter: &Waiter, reply: &Reply<'_>, host: &mut impl Host) {
     let mut spans = Vec::new();
-    let head = mutation::head(&waiter.command);
-    if let Some(args) = head.and_then(|head| mutation::args(&waiter.command, head, &mut spans)) {
-        let timing = host.time(waiter.spec, args);
+    let header = mutation::parse_header(&waiter.command);
+    if let Some(args) =
+        header.and_then(|header| mutation::parse_args(&waiter.command, header, &mut spans))
+    {
+        let timing = host.start_timing(waiter.spec, args);
         host.record_command(waiter.spec, args, Some(&waiter.caller), timing, reply);
     }
 }

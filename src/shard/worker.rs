@@ -1,4 +1,5 @@
-//! The shard and its delivery queue: deliveries run in order, and stall while a loan is outstanding.
+//! The shard and its delivery queue. Deliveries run in order, and stall while they need keys that are *lent*: moved to
+//! another shard for a cross-shard command.
 //!
 //! The queue is bounded by what connections may submit, and by back-pressure on the log. An entry counts until every
 //! shard has dropped its payload, so nothing may keep a slice of it.
@@ -15,14 +16,14 @@ use crate::base::clock;
 use crate::base::config::EvictionOrder;
 use crate::base::slot::SlotRange;
 use crate::catalog::Catalog;
-use crate::command::group_split::DROPPED;
+use crate::command::group_split::FINISH_DROP_ID;
 use crate::command::{
-    Confinement, Context, KeyScope, Rng, Spec, by_id, custom, each_db_key, is_refused_by_replica,
-    mutation,
+    ConfinementCache, Context, KeyScope, Rng, Spec, by_id, custom, for_each_db_key,
+    is_rejected_while_replicating, mutation,
 };
 use crate::data::keyspace::{
-    AccessTracking, ChangeSink, Compaction, EvictionPool, Keyspace, OrderSlice, PREFETCH_BATCH,
-    Propagated, Victims,
+    AccessTracking, ChangeSink, Compaction, EvictionPool, Keyspace, PREFETCH_BATCH,
+    PropagationBuffer, ScanOrderRange, Victims,
 };
 use crate::net::resp::{Reply, Span};
 use crate::rt::allocator;
@@ -30,10 +31,10 @@ use crate::rt::allocator;
 use super::capture::Capture;
 use super::delivery::{BatchOrigin, Caller, Delivery};
 use super::execute::{Command, Host};
-use super::gathered::Gathered;
+use super::gathered::GatheredKeyspaces;
 use super::loan::{KeyRef, Loan, LoanId, ShardMessage};
-use super::pieces::{Pieces, Results};
-use super::reads::HeldRead;
+use super::pieces::{PieceOutputs, PieceResults};
+use super::reads::DeferredRead;
 use super::router::Fences;
 use super::unowned::DropProgress;
 use super::waiting::WaitState;
@@ -49,46 +50,47 @@ pub struct Shard {
     pub(super) sink: ChangeSink,
     /// The random generator for reads.
     pub(super) rng: Rng,
-    pub(super) stream: VecDeque<Arc<Delivery>>,
-    /// Where the first delivery of the stream stopped.
+    pub(super) deliveries: VecDeque<Arc<Delivery>>,
+    /// The position at which the first queued delivery resumes.
     pub(super) cursor: Cursor,
     /// Log index up to which everything has run.
-    pub(super) applied: u64,
-    pub(super) lent: HashSet<(u8, Vec<u8>), RandomState>,
+    pub(super) applied_index: u64,
+    pub(super) lent_keys: HashSet<(u8, Vec<u8>), RandomState>,
     /// The command that blocks the whole shard: it borrowed the keyspace, or it runs on every shard.
-    pub(super) held: Option<LoanId>,
+    pub(super) suspended_by: Option<LoanId>,
     /// Received loans by command, each with its lender and whether that has waiters.
     pub(super) loans: HashMap<LoanId, Vec<(usize, Loan, bool)>>,
     /// Set while this shard holds all keyspaces, for consecutive commands that may touch any key.
-    pub(super) gathered: Option<Gathered>,
+    pub(super) gathered: Option<GatheredKeyspaces>,
     /// Commands up to this one already ran on the shard that borrowed this keyspace.
     pub(super) skip_through: Option<LoanId>,
     pub(super) partial_replies: HashMap<LoanId, Vec<Reply<'static>>>,
-    /// The results of this shard's pieces of the part at the cursor.
-    pub(super) pieces: Pieces,
-    /// As a collector: results by delivery and part while some are missing, and the complete ones.
-    pub(super) results: HashMap<(u64, usize), Vec<Results>>,
-    pub(super) complete: VecDeque<Vec<Results>>,
-    pub(super) confinement: Confinement,
+    /// This shard's results for the multi-shard commands of the batch at the cursor.
+    pub(super) piece_outputs: PieceOutputs,
+    /// The shards' results that this shard combines into replies, by delivery and batch. They move to
+    /// `complete_results` once all have arrived.
+    pub(super) pending_results: HashMap<(u64, usize), Vec<PieceResults>>,
+    pub(super) complete_results: VecDeque<Vec<PieceResults>>,
+    pub(super) confinement: ConfinementCache,
     /// Direct reads that wait for a lent key.
-    pub(super) held_reads: VecDeque<HeldRead>,
+    pub(super) held_reads: VecDeque<DeferredRead>,
     /// Direct reads that wait for a delivery, each with its id.
-    pub(super) fenced_reads: VecDeque<(u64, HeldRead)>,
+    pub(super) fenced_reads: VecDeque<(u64, DeferredRead)>,
     pub(super) fences: Fences,
     /// Id of the last delivery that has run.
-    pub(super) finished: u64,
+    pub(super) finished_delivery: u64,
     pub(super) waiting: WaitState,
     /// Eviction candidates sampled earlier.
-    pool: EvictionPool,
+    eviction_pool: EvictionPool,
     compaction: Compaction,
     pub(super) drop_progress: DropProgress,
     pub(super) capture: Option<Capture>,
     /// The outcome of a capture that ended while it caught up, until the core collects it.
-    pub(super) capture_end: Option<Result<(), String>>,
+    pub(super) capture_result: Option<Result<(), String>>,
     /// The keyspace is being replaced: it is neither the old one nor the new.
-    pub(super) replacing: bool,
+    pub(super) is_replacing: bool,
     /// The iteration's budget ran out with deliveries left.
-    pub(super) interrupted: bool,
+    pub(super) is_interrupted: bool,
     pub(super) spans: Vec<Span>,
     /// Set if the cluster is a replica during the current delivery. Client writes are then rejected by the rules of
     /// this cluster version.
@@ -107,14 +109,14 @@ pub(super) struct Cursor {
     pub(super) item: usize,
     pub(super) prefetched: usize,
     /// With one shard: byte offsets into the part's commands and reads.
-    pub(super) command: usize,
-    pub(super) read: usize,
+    pub(super) write_offset: usize,
+    pub(super) read_offset: usize,
     /// The number of the delivery's commands, and of its writes, before this command (with worklists: before this
     /// part).
     pub(super) ordinal: u32,
     pub(super) writes: u32,
     /// The command at the cursor ran here already and waits for the other shards.
-    pub(super) ran: bool,
+    pub(super) has_run_locally: bool,
 }
 
 /// The result of trying to run a command.
@@ -136,31 +138,31 @@ impl Shard {
             changed_catalog: None,
             sink: ChangeSink::default(),
             rng: Rng::new(clock::now_us().wrapping_add(id as u64)),
-            stream: VecDeque::new(),
+            deliveries: VecDeque::new(),
             cursor: Cursor::default(),
-            applied: 0,
-            lent: HashSet::default(),
-            held: None,
+            applied_index: 0,
+            lent_keys: HashSet::default(),
+            suspended_by: None,
             loans: HashMap::default(),
             gathered: None,
             skip_through: None,
             partial_replies: HashMap::default(),
-            pieces: Pieces::default(),
-            results: HashMap::default(),
-            complete: VecDeque::new(),
-            confinement: Confinement::default(),
+            piece_outputs: PieceOutputs::default(),
+            pending_results: HashMap::default(),
+            complete_results: VecDeque::new(),
+            confinement: ConfinementCache::default(),
             held_reads: VecDeque::new(),
             fenced_reads: VecDeque::new(),
             fences: Fences::new(shards),
-            finished: 0,
+            finished_delivery: 0,
             waiting: WaitState::default(),
-            pool: EvictionPool::default(),
+            eviction_pool: EvictionPool::default(),
             compaction: Compaction::default(),
             drop_progress: DropProgress::default(),
             capture: None,
-            capture_end: None,
-            replacing: false,
-            interrupted: false,
+            capture_result: None,
+            is_replacing: false,
+            is_interrupted: false,
             spans: Vec::new(),
             read_only_version: None,
             served_slots: None,
@@ -180,15 +182,14 @@ impl Shard {
         &self.keyspace
     }
 
-    /// The keyspace, for recovery and checkpoints only: nothing but deliveries changes what it
-    /// holds.
+    /// Mutable access to the keyspace, for recovery and checkpoints only. Only deliveries may change its contents.
     pub fn keyspace_mut(&mut self) -> &mut Keyspace {
         &mut self.keyspace
     }
 
     /// Log index up to which everything has run here.
-    pub fn applied(&self) -> u64 {
-        self.applied
+    pub fn applied_index(&self) -> u64 {
+        self.applied_index
     }
 
     /// The fatal error that stopped the shard, if any.
@@ -198,52 +199,53 @@ impl Shard {
 
     /// The number of unfinished deliveries.
     pub fn backlog(&self) -> usize {
-        self.stream.len()
+        self.deliveries.len()
     }
 
     /// Whether deliveries are ready to continue in the next iteration.
     #[inline]
     pub fn is_interrupted(&self) -> bool {
-        self.interrupted
+        self.is_interrupted
     }
 
     /// Whether reads may run at once, whatever their keys.
     #[inline]
-    pub fn is_free(&self) -> bool {
-        self.lent.is_empty() && !self.is_held()
+    pub fn is_readable(&self) -> bool {
+        self.lent_keys.is_empty() && !self.is_suspended()
     }
 
     /// Whether the keyspace is with another shard, or may be.
     #[inline]
     pub fn is_lent(&self) -> bool {
-        self.held.is_some()
+        self.suspended_by.is_some()
     }
 
     /// Whether all keys are blocked: an all-shard command has run here but not on every shard, or the keyspace is lent
     /// or being replaced.
     #[inline]
-    pub(super) fn is_held(&self) -> bool {
-        self.held.is_some() || self.cursor.ran || self.replacing
+    pub(super) fn is_suspended(&self) -> bool {
+        self.suspended_by.is_some() || self.cursor.has_run_locally || self.is_replacing
     }
 
-    /// As [`Shard::run`], which runs at least one command, unless this iteration has interrupted it already.
+    /// Like [`Shard::run`], which always runs at least one command, but does nothing if this iteration's budget has
+    /// already interrupted the shard.
     pub fn run_within_budget(&mut self, host: &mut impl Host) {
-        if !(self.interrupted && host.should_yield()) {
+        if !(self.is_interrupted && host.should_yield()) {
             self.run(host);
         }
     }
 
     /// Runs deliveries until all are done, one waits for another shard, or the iteration's budget is spent.
     pub fn run(&mut self, host: &mut impl Host) {
-        self.interrupted = false;
-        while let Some(delivery) = self.stream.front().cloned() {
-            if self.held.is_some() || self.fault.is_some() || self.is_capture_lagging() {
+        self.is_interrupted = false;
+        while let Some(delivery) = self.deliveries.front().cloned() {
+            if self.suspended_by.is_some() || self.fault.is_some() || self.is_capture_lagging() {
                 return;
             }
             if delivery.capture.is_some() && !self.start_capture(&delivery) {
                 return;
             }
-            if delivery.replace.is_some() {
+            if delivery.replacement.is_some() {
                 // `replace_step` completes this delivery.
                 return self.start_replace();
             }
@@ -266,31 +268,31 @@ impl Shard {
 
     /// Removes the first delivery, which has run, and advances the applied index.
     pub(super) fn end_delivery(&mut self) {
-        if let Some(delivery) = self.stream.pop_front() {
+        if let Some(delivery) = self.deliveries.pop_front() {
             self.advance_applied(delivery.index);
-            self.finished = delivery.id;
+            self.finished_delivery = delivery.id;
         }
         self.cursor = Cursor::default();
     }
 
     /// Reports the digest of a slice of the keyspace. Returns false while keys are lent, since it must include them.
-    fn report_digest(&mut self, index: u64, slice: OrderSlice, host: &mut impl Host) -> bool {
-        if !self.lent.is_empty() {
+    fn report_digest(&mut self, index: u64, slice: ScanOrderRange, host: &mut impl Host) -> bool {
+        if !self.lent_keys.is_empty() {
             return false;
         }
         let started = Instant::now();
         let slots = self.catalog.compared_slots();
-        let mut digest = self.keyspace.digest_of(slice, slots, index);
+        let mut digest = self.keyspace.sampled_digest(slice, slots, index);
         if self.id == 0 {
             digest += self.catalog.digest();
         }
-        host.digested(index, slice, digest, started.elapsed().as_micros() as u64);
+        host.report_digest(index, slice, digest, started.elapsed().as_micros() as u64);
         true
     }
 
     /// Configures access recording for the eviction policy. If the keyspace is lent, the next call takes effect
     /// instead.
-    pub fn record_accesses(&mut self) {
+    pub fn configure_access_tracking(&mut self) {
         let eviction = self.catalog.eviction();
         let recording = match eviction.policy.map(|policy| policy.order) {
             Some(EvictionOrder::LeastRecentlyUsed) => AccessTracking::Recency,
@@ -300,35 +302,39 @@ impl Shard {
             },
             _ => AccessTracking::Off,
         };
-        self.keyspace.record_accesses(recording);
+        self.keyspace.set_access_tracking(recording);
     }
 
     /// Takes the sample of keys read since the last call, with their databases. `enabled` turns further sampling on or
     /// off.
     pub fn take_reads(&mut self, enabled: bool) -> Vec<(u8, Box<[u8]>)> {
-        self.sink.reads.is_enabled = enabled;
-        self.sink.reads.take()
+        self.sink.read_sample.is_enabled = enabled;
+        self.sink.read_sample.take()
     }
 
     /// Selects keys to evict by the policy, to free `bytes` bytes. Selects none while the keyspace is lent or being
     /// replaced.
     pub fn find_victims(&mut self, bytes: u64, now_ms: u64) -> Victims {
-        if self.is_lent() || self.replacing {
+        if self.is_lent() || self.is_replacing {
             return Victims::default();
         }
         let eviction = self.catalog.eviction();
         let rng = &mut self.rng;
-        let next_seed = || rng.number();
+        let next_seed = || rng.next_u64();
         self.keyspace
-            .find_victims(&mut self.pool, eviction, bytes, now_ms, next_seed)
+            .find_victims(&mut self.eviction_pool, eviction, bytes, now_ms, next_seed)
     }
 
     /// Defragments keys in sparsely used memory. Takes about 0.1 ms for each of `parts`.
     pub fn compact(&mut self, now_ms: u64, parts: usize) {
-        // A drop would free what was moved, and leave new holes.
-        if !self.is_lent() && !self.replacing && !self.catalog.allows_drop() {
-            self.keyspace
-                .compact(&mut self.compaction, now_ms, parts, allocator::is_sparse);
+        // Skip this while unowned keys are being dropped, which would free the moved keys and fragment memory again.
+        if !self.is_lent() && !self.is_replacing && !self.catalog.may_drop_unowned() {
+            self.keyspace.compact(
+                &mut self.compaction,
+                now_ms,
+                parts,
+                allocator::is_in_sparse_page,
+            );
         }
     }
 
@@ -337,7 +343,7 @@ impl Shard {
     pub fn context(&mut self, db: usize, now_ms: u64, resp3: bool) -> Context<'_> {
         Context {
             keyspace: &mut self.keyspace,
-            others: &mut [],
+            other_keyspaces: &mut [],
             catalog: &self.catalog,
             changed_catalog: &mut self.changed_catalog,
             user: None,
@@ -348,7 +354,7 @@ impl Shard {
             version: 0,
             rng: &mut self.rng,
             shard: self.id,
-            shards: self.shards,
+            shard_count: self.shards,
             resp3,
             is_memory_full: false,
             is_legacy: false,
@@ -361,7 +367,7 @@ impl Shard {
 
     /// Receives a message from another shard. [`Shard::resume`] runs the work that it unblocks.
     pub fn receive(&mut self, message: ShardMessage) {
-        let was_held = self.held.is_some();
+        let was_held = self.suspended_by.is_some();
         match message {
             ShardMessage::Lend {
                 id,
@@ -381,7 +387,7 @@ impl Shard {
                 self.restore_loan(id, through, loan);
                 self.waiting.receive_update(update);
             }
-            ShardMessage::Results(results) => self.take_results(*results),
+            ShardMessage::PieceResults(results) => self.collect_results(*results),
             ShardMessage::Waiting(wait_message) => self.waiting.receive(wait_message),
             ShardMessage::PartialReply {
                 id,
@@ -390,17 +396,17 @@ impl Shard {
             } => {
                 self.partial_replies.entry(id).or_default().push(reply);
                 if woke_waiters {
-                    self.waiting.holds.add(id);
+                    self.waiting.holds.acquire(id);
                 }
             }
             ShardMessage::CatalogChanged(catalog) => self.catalog = catalog,
             ShardMessage::Release { id } => {
-                if self.held == Some(id) {
-                    self.held = None;
+                if self.suspended_by == Some(id) {
+                    self.suspended_by = None;
                 }
             }
         }
-        if was_held && self.held.is_none() {
+        if was_held && self.suspended_by.is_none() {
             self.catch_up_capture();
         }
     }
@@ -416,8 +422,12 @@ impl Shard {
     }
 
     #[inline]
-    pub(super) fn decode(&mut self, bytes: &[u8]) -> Option<(mutation::Head, &'static Spec)> {
-        let found = mutation::head(bytes).and_then(|head| Some((head, by_id(head.id)?)));
+    pub(super) fn decode(
+        &mut self,
+        bytes: &[u8],
+    ) -> Option<(mutation::MutationHeader, &'static Spec)> {
+        let found =
+            mutation::parse_header(bytes).and_then(|header| Some((header, by_id(header.id)?)));
         if found.is_none() {
             self.fault = Some(
                 "the log contains a command unknown to this version: run the version that wrote it, or a later \
@@ -437,7 +447,7 @@ impl Shard {
         found
     }
 
-    /// Runs what is left of `delivery`. False when it waits for another shard.
+    /// Runs the rest of `delivery`. Returns false if it must wait for another shard or the next iteration.
     fn run_delivery(&mut self, delivery: &Arc<Delivery>, host: &mut impl Host) -> bool {
         if !std::mem::replace(&mut self.cursor.has_started, true) {
             // Fixed per delivery so that all shards agree: a catalog change takes effect with the next delivery.
@@ -452,30 +462,34 @@ impl Shard {
         }
         while let Some(part) = delivery.parts.get(self.cursor.part) {
             let commands = &delivery.payload[part.commands.clone()];
-            while let Some((caller, bytes)) = self.next(commands, part.local.as_deref()) {
+            while let Some((caller, bytes)) =
+                self.command_at_cursor(commands, part.local.as_deref())
+            {
                 if self.cursor.item.is_multiple_of(PREFETCH_BATCH) {
                     self.prefetch(bytes);
                 }
-                let Some((head, spec)) = self.decode(bytes) else {
+                let Some((header, spec)) = self.decode(bytes) else {
                     return false;
                 };
-                if spec.id == DROPPED && !self.finish_drop(host) {
+                if spec.id == FINISH_DROP_ID && !self.finish_drop(host) {
                     return false;
                 }
                 let ordinals = (self.cursor.ordinal, self.cursor.writes);
                 let command =
-                    Command::logged(delivery, part, ordinals, caller, (head, spec, bytes));
+                    Command::from_delivery(delivery, part, ordinals, caller, (header, spec, bytes));
                 match self
                     .served_slots
-                    .and_then(|slots| self.misplaced(&command, slots))
+                    .and_then(|slots| self.placement_outside(&command, slots))
                 {
                     Some(placement) => self.reject_misplaced(&command, placement, host),
-                    None if self.is_refused(&command) => self.refuse(&command, host),
+                    None if self.is_write_on_replica(&command) => {
+                        self.reject_write_on_replica(&command, host)
+                    }
                     None => self.execute(&command, &mut [], host),
                 }
-                self.advance(head.length, caller.is_some_and(|caller| caller.read));
+                self.advance(header.length, caller.is_some_and(|caller| caller.is_read));
                 if host.should_yield() {
-                    self.interrupted = true;
+                    self.is_interrupted = true;
                     return false;
                 }
             }
@@ -493,16 +507,16 @@ impl Shard {
     /// Prefetches the first key of each of the next few commands.
     pub fn prefetch(&self, mut commands: &[u8]) {
         self.keyspace.prefetch(std::iter::from_fn(|| {
-            let head = mutation::head(commands)?;
+            let header = mutation::parse_header(commands)?;
             let key = mutation::first_argument(commands).unwrap_or_default();
-            commands = &commands[head.length..];
-            Some((head.db, key))
+            commands = &commands[header.length..];
+            Some((header.db, key))
         }));
     }
 
     /// The command at the cursor.
     #[inline]
-    fn next<'d>(
+    fn command_at_cursor<'d>(
         &self,
         commands: &'d [u8],
         local: Option<&'d BatchOrigin>,
@@ -511,14 +525,15 @@ impl Shard {
         match local {
             Some(local) => {
                 let caller = local.callers.get(cursor.item)?;
-                let bytes = if caller.read {
-                    &local.reads[cursor.read..]
+                let bytes = if caller.is_read {
+                    &local.reads[cursor.read_offset..]
                 } else {
-                    &commands[cursor.command..]
+                    &commands[cursor.write_offset..]
                 };
                 Some((Some(caller), bytes))
             }
-            None => (cursor.command < commands.len()).then(|| (None, &commands[cursor.command..])),
+            None => (cursor.write_offset < commands.len())
+                .then(|| (None, &commands[cursor.write_offset..])),
         }
     }
 
@@ -527,37 +542,37 @@ impl Shard {
         let cursor = &mut self.cursor;
         cursor.item += 1;
         cursor.ordinal += 1;
-        cursor.ran = false;
+        cursor.has_run_locally = false;
         if read {
-            cursor.read += length;
+            cursor.read_offset += length;
         } else {
-            cursor.command += length;
+            cursor.write_offset += length;
             cursor.writes += 1;
         }
     }
 
     /// Whether the command is a client's write while the cluster is a replica of another server.
     #[inline]
-    pub(super) fn is_refused(&self, command: &Command<'_>) -> bool {
+    pub(super) fn is_write_on_replica(&self, command: &Command<'_>) -> bool {
         self.read_only_version.is_some_and(|version| {
-            !command.caller.is_some_and(|caller| caller.read)
-                && is_refused_by_replica(command.spec, command.bytes, version)
+            !command.caller.is_some_and(|caller| caller.is_read)
+                && is_rejected_while_replicating(command.spec, command.bytes, version)
         })
     }
 
-    /// Whether the command touches a key that is lent, or everything is held.
+    /// Whether the command touches a lent key, or the whole shard is suspended.
     pub(super) fn touches_lent(&mut self, bytes: &[u8]) -> bool {
-        if self.is_held() {
+        if self.is_suspended() {
             return true;
         }
-        let Some((head, spec)) = self.decode(bytes) else {
+        let Some((header, spec)) = self.decode(bytes) else {
             return false;
         };
         let mut spans = std::mem::take(&mut self.spans);
-        let lent = mutation::args(bytes, head, &mut spans).is_some_and(|args| {
+        let lent = mutation::parse_args(bytes, header, &mut spans).is_some_and(|args| {
             let mut lent = false;
-            let scope = each_db_key(&self.catalog, spec, head.db, args, &mut |db, key| {
-                lent |= self.lent.contains(&KeyRef(db, key));
+            let scope = for_each_db_key(&self.catalog, spec, header.db, args, &mut |db, key| {
+                lent |= self.lent_keys.contains(&KeyRef(db, key));
             });
             lent || scope > KeyScope::Named
         });
@@ -577,25 +592,28 @@ impl Shard {
     /// If its index is lower than that of the previous delivery or of the loaded checkpoint.
     pub fn deliver(&mut self, delivery: Arc<Delivery>) {
         let index = delivery.index;
-        let last = self.stream.back().map_or(self.applied, |last| last.index);
+        let last = self
+            .deliveries
+            .back()
+            .map_or(self.applied_index, |last| last.index);
         assert!(index >= last, "log index {index} delivered after {last}");
-        self.stream.push_back(delivery);
+        self.deliveries.push_back(delivery);
     }
 
     pub(super) fn advance_applied(&mut self, index: u64) {
-        let applied = self.applied;
+        let applied = self.applied_index;
         assert!(
             index >= applied,
             "applied index moves back from {applied} to {index}"
         );
-        self.applied = index;
+        self.applied_index = index;
     }
 }
 
 impl Shard {
     /// Takes the commands recorded for Redis replicas since the last call. They are recorded only at the host's
     /// request.
-    pub fn take_propagated(&mut self) -> Propagated {
+    pub fn take_propagated(&mut self) -> PropagationBuffer {
         std::mem::take(&mut self.sink.propagated)
     }
 }

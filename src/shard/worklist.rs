@@ -1,44 +1,44 @@
-//! Runs a shard's worklists of a delivery, on a node with several shards.
+//! On a node with several shards: runs this shard's *worklists*, its own commands from each batch of a delivery.
 
 use std::sync::Arc;
 
 use crate::base::layout::Layout;
 use crate::base::slot::{Placement, shard_of};
-use crate::command::{Split, mutation};
+use crate::command::{ShardSplit, mutation};
 use crate::data::keyspace::PREFETCH_BATCH;
 
-use super::delivery::{Caller, Delivery, Part};
+use super::delivery::{Caller, DeliveredBatch, Delivery};
 use super::execute::{Command, Host};
-use super::plan::{Item, Plan, Routing, Work};
+use super::plan::{Plan, PlanOptions, Work, WorkItem};
 use super::worker::{Cursor, Shard, Step};
 
-/// The keys of a piece that the worklist prefetches. A handler does so itself if it has more.
-const PIECE_KEYS_AHEAD: usize = 2;
+/// How many keys of a multi-shard command the worklist prefetches. The handler prefetches any further keys.
+const PIECE_PREFETCH_KEYS: usize = 2;
 
-/// The caller of a command of a part, and the bytes that begin with the command.
+/// Returns the caller of a command in a batch, and the batch's bytes from that command on.
 #[inline]
-pub(super) fn locate<'d>(
+pub(super) fn locate_command<'d>(
     delivery: &'d Delivery,
-    part: &'d Part,
+    part: &'d DeliveredBatch,
     ordinal: u32,
-    at: u32,
+    offset: u32,
 ) -> (Option<&'d Caller>, &'d [u8]) {
     let local = part.local.as_deref();
     let caller = local.and_then(|local| local.callers.get(ordinal as usize));
     let bytes = match (local, caller) {
-        (Some(local), Some(caller)) if caller.read => &local.reads,
+        (Some(local), Some(caller)) if caller.is_read => &local.reads,
         _ => &delivery.payload[part.commands.clone()],
     };
-    (caller, &bytes[at as usize..])
+    (caller, &bytes[offset as usize..])
 }
 
 impl Shard {
-    /// The plan of a part. The router has made it, unless the delivery came without one.
+    /// The plan of a batch. Normally the router has built it; otherwise it is built here.
     #[inline]
-    pub(super) fn plan_of<'d>(&self, delivery: &Delivery, part: &'d Part) -> &'d Plan {
+    pub(super) fn plan_of<'d>(&self, delivery: &Delivery, part: &'d DeliveredBatch) -> &'d Plan {
         part.plan(
             &delivery.payload,
-            Routing::unobserved(Layout::new(self.shards, false)),
+            PlanOptions::unobserved(Layout::new(self.shards, false)),
         )
     }
 
@@ -56,22 +56,22 @@ impl Shard {
                     return false;
                 }
                 self.cursor.item += 1;
-                self.cursor.ran = false;
-                if self.held.is_some() {
+                self.cursor.has_run_locally = false;
+                if self.suspended_by.is_some() {
                     return false;
                 }
                 if host.should_yield() {
-                    self.interrupted = true;
+                    self.is_interrupted = true;
                     return false;
                 }
             }
-            if part.local.is_some() && plan.with_pieces.contains(self.id) {
+            if part.local.is_some() && plan.piece_shards.contains(self.id) {
                 self.send_pieces(delivery, plan, host);
             }
             self.cursor = Cursor {
                 part: self.cursor.part + 1,
-                ordinal: self.cursor.ordinal + plan.commands,
-                writes: self.cursor.writes + plan.writes,
+                ordinal: self.cursor.ordinal + plan.command_count,
+                writes: self.cursor.writes + plan.write_count,
                 has_started: true,
                 ..Cursor::default()
             };
@@ -80,19 +80,22 @@ impl Shard {
     }
 
     /// Prefetches the keys of the next items. Returns the number of items covered.
-    fn prefetch_worklist(&self, delivery: &Delivery, part: &Part, plan: &Plan) -> usize {
+    fn prefetch_worklist(&self, delivery: &Delivery, part: &DeliveredBatch, plan: &Plan) -> usize {
         let (mut keys, mut count, mut items) = ([(0, &[][..]); PREFETCH_BATCH], 0, 0);
         for item in &plan.worklist(self.id)[self.cursor.item..] {
-            if count + PIECE_KEYS_AHEAD > PREFETCH_BATCH {
+            if count + PIECE_PREFETCH_KEYS > PREFETCH_BATCH {
                 break;
             }
             items += 1;
             if !matches!(item.work, Work::Unsplit | Work::Piece { .. }) {
                 continue;
             }
-            let (_, bytes) = locate(delivery, part, item.ordinal, item.at);
+            let (_, bytes) = locate_command(delivery, part, item.ordinal, item.offset);
             let mut push = |command: &[u8], key| {
-                keys[count] = (mutation::head(command).map_or(0, |head| head.db), key);
+                keys[count] = (
+                    mutation::parse_header(command).map_or(0, |header| header.db),
+                    key,
+                );
                 count += 1;
             };
             let Work::Piece { split, start, end } = item.work else {
@@ -103,10 +106,12 @@ impl Shard {
             let units = plan
                 .args(bytes, start, end)
                 .iter_from(1)
-                .step_by(kind.units().1);
-            for unit in units.take(PIECE_KEYS_AHEAD) {
+                .step_by(kind.unit_layout().1);
+            for unit in units.take(PIECE_PREFETCH_KEYS) {
                 match kind {
-                    Split::Queued => push(unit, mutation::first_argument(unit).unwrap_or_default()),
+                    ShardSplit::Queued => {
+                        push(unit, mutation::first_argument(unit).unwrap_or_default())
+                    }
                     _ => push(bytes, unit),
                 }
             }
@@ -119,9 +124,9 @@ impl Shard {
     fn step_item(
         &mut self,
         delivery: &Delivery,
-        part: &Part,
+        part: &DeliveredBatch,
         plan: &Plan,
-        item: &Item,
+        item: &WorkItem,
         host: &mut impl Host,
     ) -> Step {
         let id = (delivery.id, self.cursor.ordinal + item.ordinal);
@@ -131,7 +136,9 @@ impl Shard {
         let is_confined = match item.work {
             // If all keyspaces are here already, the script runs on them.
             Work::Script { .. } if self.continues_gathered(id) => false,
-            Work::Script { name, .. } => self.confinement.holds(&self.catalog, plan.script(name)),
+            Work::Script { name, .. } => self
+                .confinement
+                .is_confined(&self.catalog, plan.script(name)),
             _ => false,
         };
         let may_need_all =
@@ -150,17 +157,18 @@ impl Shard {
         if is_confined && replier != self.id {
             return Step::Done;
         }
-        let (caller, bytes) = locate(delivery, part, item.ordinal, item.at);
-        let Some((head, spec)) = self.decode(bytes) else {
+        let (caller, bytes) = locate_command(delivery, part, item.ordinal, item.offset);
+        let Some((header, spec)) = self.decode(bytes) else {
             return Step::Stalled;
         };
-        let ordinals = (id.1, self.cursor.writes + item.writes);
-        let command = Command::logged(delivery, part, ordinals, caller, (head, spec, bytes));
+        let ordinals = (id.1, self.cursor.writes + item.writes_before);
+        let command =
+            Command::from_delivery(delivery, part, ordinals, caller, (header, spec, bytes));
         let misplaced = self
             .served_slots
-            .and_then(|slots| self.misplaced(&command, slots));
-        if misplaced.is_some() || self.is_refused(&command) {
-            // One shard hands back all commands of a slot, so that they stay in order.
+            .and_then(|slots| self.placement_outside(&command, slots));
+        if misplaced.is_some() || self.is_write_on_replica(&command) {
+            // A single shard reroutes all commands of a slot, so that they stay in order.
             let replier = match misplaced {
                 Some(Placement::Slot(slot)) => shard_of(slot, self.shards),
                 _ => replier,
@@ -168,17 +176,17 @@ impl Shard {
             match misplaced {
                 _ if replier != self.id => {}
                 Some(placement) => self.reject_misplaced(&command, placement, host),
-                None => self.refuse(&command, host),
+                None => self.reject_write_on_replica(&command, host),
             }
             if matches!(item.work, Work::Piece { .. }) && caller.is_some() {
-                self.pieces.refused.push(item.ordinal);
+                self.piece_outputs.rejected_ordinals.push(item.ordinal);
             }
             return Step::Done;
         }
         match item.work {
             _ if may_need_all => return self.step_cross_shard(&command, None, host),
             Work::Loan { .. } => return self.step_cross_shard(&command, Some(replier), host),
-            _ if !self.lent.is_empty() && self.touches_lent(bytes) => return Step::Stalled,
+            _ if !self.lent_keys.is_empty() && self.touches_lent(bytes) => return Step::Stalled,
             Work::Piece { split, start, end } => {
                 let split = &plan.splits[split as usize];
                 let args = plan.args(bytes, start, end);

@@ -15,7 +15,7 @@ use std::time::Duration;
 use fjall::{Database, DatabaseBuilder, Keyspace, PersistMode};
 
 use crate::base::disk;
-use crate::base::error::{Fatal, system_error};
+use crate::base::error::{Fatal, find_os_error};
 
 /// Opens or creates the database in `path`. Blocks.
 ///
@@ -31,12 +31,12 @@ pub fn open(
     let open = |path: &Path| {
         configure(Database::builder(path))
             .open()
-            .map_err(|error| fatal(path, error))
+            .map_err(|error| to_fatal(path, error))
     };
-    guarded(path, || {
+    catch_corruption_panic(path, || {
         if is_missing(path).map_err(|error| Fatal::io("reading", path, error))? {
             let temp = temp_path(path);
-            clear(&temp).map_err(|error| Fatal::io("removing", &temp, error))?;
+            remove_dir_if_exists(&temp).map_err(|error| Fatal::io("removing", &temp, error))?;
             drop(open(&temp)?);
             publish(&temp, path).map_err(|error| Fatal::io("making", path, error))?;
         } else {
@@ -64,8 +64,8 @@ pub fn flush(database: &Database, keyspace: &Keyspace) -> fjall::Result<()> {
 }
 
 /// Returns the underlying OS error, if any, so that a shortage can be recognized.
-pub fn io_error(error: fjall::Error) -> io::Error {
-    system_error(&error).unwrap_or_else(|| io::Error::other(error))
+pub fn to_io_error(error: fjall::Error) -> io::Error {
+    find_os_error(&error).unwrap_or_else(|| io::Error::other(error))
 }
 
 /// A failure to reopen a database, as an I/O error. A shortage keeps its error number.
@@ -80,8 +80,11 @@ pub fn reopen_error(error: Fatal) -> io::Error {
 ///
 /// # Errors
 /// The error of `work`, or `Fatal::Corrupt` if it panics.
-pub fn guarded<T>(path: &Path, work: impl FnOnce() -> Result<T, Fatal>) -> Result<T, Fatal> {
-    let guarded = Guarded {
+pub fn catch_corruption_panic<T>(
+    path: &Path,
+    work: impl FnOnce() -> Result<T, Fatal>,
+) -> Result<T, Fatal> {
+    let guarded = PanicContext {
         path: path.to_owned(),
         message: String::new(),
     };
@@ -94,14 +97,14 @@ pub fn guarded<T>(path: &Path, work: impl FnOnce() -> Result<T, Fatal>) -> Resul
             if guarded.message.is_empty() {
                 guarded.message = panic_message(&*panic).to_owned();
             }
-            Err(guarded.fatal())
+            Err(guarded.to_fatal())
         }
         (Err(panic), None) => resume_unwind(panic),
     }
 }
 
 /// Converts a storage engine error to a [`Fatal`].
-pub fn fatal(path: &Path, error: fjall::Error) -> Fatal {
+pub fn to_fatal(path: &Path, error: fjall::Error) -> Fatal {
     match error {
         fjall::Error::Io(error) => Fatal::io("using the database in", path, error),
         fjall::Error::Locked => Fatal::Setup(format!(
@@ -112,7 +115,7 @@ pub fn fatal(path: &Path, error: fjall::Error) -> Fatal {
             "the database in {} was written by another release of fjall: start the release that wrote it",
             path.display()
         )),
-        other => match system_error(&other) {
+        other => match find_os_error(&other) {
             Some(error) => Fatal::io("using the database in", path, error),
             None => Fatal::Corrupt {
                 what: format!("the database in {}: {other}", path.display()),
@@ -122,18 +125,18 @@ pub fn fatal(path: &Path, error: fjall::Error) -> Fatal {
 }
 
 thread_local! {
-    /// The database path and panic message of this thread's current [`guarded`] call.
-    static GUARDED: RefCell<Option<Guarded>> = const { RefCell::new(None) };
+    /// The database path and panic message of this thread's current [`catch_corruption_panic`] call.
+    static GUARDED: RefCell<Option<PanicContext>> = const { RefCell::new(None) };
 }
 
-struct Guarded {
+struct PanicContext {
     path: PathBuf,
     /// Empty before a panic.
     message: String,
 }
 
-impl Guarded {
-    fn fatal(&self) -> Fatal {
+impl PanicContext {
+    fn to_fatal(&self) -> Fatal {
         Fatal::Corrupt {
             what: format!("the database in {}: {}", self.path.display(), self.message),
         }
@@ -146,9 +149,9 @@ fn panic_message(payload: &dyn Any) -> &str {
     text.or(owned).unwrap_or("the storage engine panicked")
 }
 
-/// Installs a panic hook that records panics inside [`guarded`], with their location, instead of printing them. Other
-/// panics go to the previous hook. The hook is process-wide, so only a binary should install it.
-pub fn quiet_panics() {
+/// Installs a panic hook that records panics inside [`catch_corruption_panic`], with their location, instead of
+/// printing them. Other panics go to the previous hook. The hook is process-wide, so only a binary should install it.
+pub fn install_panic_hook() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         let previous_hook = std::panic::take_hook();
@@ -164,17 +167,17 @@ pub fn quiet_panics() {
     });
 }
 
-fn record_panic(guarded: &mut Guarded, panic: &PanicHookInfo<'_>) {
+fn record_panic(guarded: &mut PanicContext, panic: &PanicHookInfo<'_>) {
     if !guarded.message.is_empty() {
         // While unwinding, fjall 3.1.13 unwraps a lock that its first panic poisoned, so Rust is about to abort. Report
         // the corruption and exit instead.
-        eprintln!("quorate: {}", guarded.fatal());
+        eprintln!("quorate: {}", guarded.to_fatal());
         // SAFETY: `_exit` terminates the process without running any more of its code.
         unsafe { libc::_exit(1) };
     }
     let message = panic_message(panic.payload());
     guarded.message = match panic.location() {
-        Some(at) => format!("{message} ({}:{})", at.file(), at.line()),
+        Some(location) => format!("{message} ({}:{})", location.file(), location.line()),
         None => message.to_owned(),
     };
 }
@@ -195,7 +198,7 @@ fn temp_path(path: &Path) -> PathBuf {
     path.with_file_name(name)
 }
 
-fn clear(temp: &Path) -> io::Result<()> {
+fn remove_dir_if_exists(temp: &Path) -> io::Result<()> {
     match fs::remove_dir_all(temp) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
@@ -203,11 +206,11 @@ fn clear(temp: &Path) -> io::Result<()> {
 }
 
 /// Syncs a directory, and all that is in it.
-fn sync_all(directory: &Path) -> io::Result<()> {
+fn sync_recursively(directory: &Path) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         match entry.file_type()?.is_dir() {
-            true => sync_all(&entry.path())?,
+            true => sync_recursively(&entry.path())?,
             false => fs::File::open(entry.path())?.sync_all()?,
         }
     }
@@ -217,7 +220,7 @@ fn sync_all(directory: &Path) -> io::Result<()> {
 /// Durably renames a complete database to its final path.
 fn publish(temp: &Path, path: &Path) -> io::Result<()> {
     // fjall does not sync everything when it closes.
-    sync_all(temp)?;
+    sync_recursively(temp)?;
     // The target is missing or an empty directory.
     fs::rename(temp, path)?;
     let parent = path
@@ -236,7 +239,7 @@ mod tests {
     fn an_interrupted_creation_is_restarted() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("rows");
-        // As fjall leaves it before it writes its version.
+        // Recreate the state that fjall leaves if it is killed before it writes its version marker.
         fs::create_dir_all(temp_path(&path)).unwrap();
         fs::write(temp_path(&path).join("version"), b"").unwrap();
         let database = open(&path, |builder| builder).unwrap();
@@ -268,12 +271,13 @@ mod tests {
     #[test]
     fn a_storage_engine_panic_is_reported_as_corruption() {
         let fail = || -> String {
-            let result: Result<(), Fatal> = guarded(Path::new("/data"), || panic!("level count"));
+            let result: Result<(), Fatal> =
+                catch_corruption_panic(Path::new("/data"), || panic!("level count"));
             result.unwrap_err().to_string()
         };
         assert!(fail().starts_with("data corruption: the database in /data: level count"));
-        quiet_panics();
+        install_panic_hook();
         assert!(fail().starts_with("data corruption: the database in /data: level count (src/"));
-        guarded(Path::new("/data"), || Ok(())).unwrap();
+        catch_corruption_panic(Path::new("/data"), || Ok(())).unwrap();
     }
 }

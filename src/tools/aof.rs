@@ -1,4 +1,4 @@
-//! The commands of an AOF. A transaction counts only once its `EXEC` has been read.
+//! Reads the commands of an AOF. A transaction counts only once its `EXEC` has been read.
 
 use std::io::Read;
 
@@ -9,21 +9,21 @@ use super::records::{InputRecord, RecordVisitor};
 /// Bytes that are read at a time.
 const READ_BYTES: usize = 1 << 20;
 
-/// Calls `visit` with each command, except `MULTI` and `EXEC`. `position` is the offset at which `file` starts. Returns
+/// Calls `visit` with each command, except `MULTI` and `EXEC`. `file_offset` is the offset at which `file` starts. Returns
 /// the end offset.
 ///
 /// # Errors
 /// If the file is corrupt (with the offset), or `visit` fails.
 pub fn each_command(
     file: impl Read,
-    position: u64,
+    file_offset: u64,
     visit: &mut RecordVisitor<'_>,
 ) -> Result<u64, String> {
-    let mut reader = Reader {
+    let mut reader = AofReader {
         file,
         buffer: Vec::new(),
         start: 0,
-        position,
+        file_offset,
         decoder: Decoder::default(),
     };
     let truncation = loop {
@@ -31,43 +31,43 @@ pub fn each_command(
             break "unexpected end of file inside a command";
         };
         match reader.args(0) {
-            Some(args) if args.is(0, "multi") => match reader.find_end(length)? {
+            Some(args) if args.is(0, "multi") => match reader.find_transaction_end(length)? {
                 None => break "unexpected end of file inside a transaction",
                 Some((_, true)) => {}
                 Some((end, false)) => length = end,
             },
             Some(args) if !args.is(0, "exec") => {
-                visit(InputRecord::Command(args), reader.position)?
+                visit(InputRecord::Command(args), reader.file_offset)?
             }
             _ => {}
         }
         reader.start += length;
-        reader.position += length as u64;
+        reader.file_offset += length as u64;
     };
     if reader.start < reader.buffer.len() {
-        visit(InputRecord::Truncated(truncation), reader.position)?;
+        visit(InputRecord::Truncated(truncation), reader.file_offset)?;
     }
-    Ok(reader.position)
+    Ok(reader.file_offset)
 }
 
-struct Reader<R> {
+struct AofReader<R> {
     file: R,
     buffer: Vec<u8>,
-    /// Where the unconsumed bytes begin, in the buffer and in the file.
+    /// The offset of the first unconsumed byte in `buffer`. `file_offset` is its offset in the file.
     start: usize,
-    position: u64,
+    file_offset: u64,
     decoder: Decoder,
 }
 
-impl<R: Read> Reader<R> {
+impl<R: Read> AofReader<R> {
     /// Decodes the command or annotation at `ahead` bytes after the start. Returns its length, or `None` if the
     /// file ends first.
     fn decode(&mut self, ahead: usize) -> Result<Option<usize>, String> {
         loop {
             let rest = &self.buffer[self.start + ahead..];
             let corrupt = |reason: &str| {
-                let at = self.position + ahead as u64;
-                format!("corrupt at byte {at}: {reason}")
+                let offset = self.file_offset + ahead as u64;
+                format!("corrupt at byte {offset}: {reason}")
             };
             let length = match rest.first() {
                 None => None,
@@ -94,16 +94,18 @@ impl<R: Read> Reader<R> {
         (rest[0] == b'*' && !spans.is_empty()).then(|| Args::new(rest, spans))
     }
 
-    /// Where the open transaction ends, and whether with `EXEC`.
-    fn find_end(&mut self, mut ahead: usize) -> Result<Option<(usize, bool)>, String> {
+    /// Finds the end of the open transaction. Returns its offset, and whether it ends with `EXEC` instead of `DISCARD`.
+    fn find_transaction_end(&mut self, mut ahead: usize) -> Result<Option<(usize, bool)>, String> {
         while let Some(length) = self.decode(ahead)? {
             let is = |name| self.args(ahead).is_some_and(|args| args.is(0, name));
             if is("exec") || is("discard") {
                 return Ok(Some((ahead + length, is("exec"))));
             }
             if is("multi") {
-                let at = self.position + ahead as u64;
-                return Err(format!("corrupt at byte {at}: MULTI inside a transaction"));
+                let offset = self.file_offset + ahead as u64;
+                return Err(format!(
+                    "corrupt at byte {offset}: MULTI inside a transaction"
+                ));
             }
             ahead += length;
         }

@@ -18,12 +18,12 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    /// Parses a tool's arguments. `None`: they ask for its help.
+    /// Parses a tool's arguments. Returns `None` if they ask for help.
     ///
     /// # Errors
     /// A message with the usage, if the arguments are invalid.
-    pub fn read(mut command: Command, args: &[String]) -> Result<Option<Arguments>, String> {
-        let (options, positional) = separate(&command, args);
+    pub fn parse(mut command: Command, args: &[String]) -> Result<Option<Arguments>, String> {
+        let (options, positional) = split_options(&command, args);
         let line = options.iter().map(String::as_str).chain(["--"]);
         let line = [command.get_name().to_string()].into_iter().chain(
             line.chain(positional.iter().map(String::as_str))
@@ -32,7 +32,7 @@ impl Arguments {
         let matches = match command.try_get_matches_from_mut(line.collect::<Vec<_>>()) {
             Ok(matches) => matches,
             Err(error) if error.kind() == ErrorKind::DisplayHelp => return Ok(None),
-            Err(error) => return Err(explain(error, &positional)),
+            Err(error) => return Err(format_clap_error(error, &positional)),
         };
         let mut options = Vec::new();
         for option in command.get_arguments().filter(|arg| !arg.is_positional()) {
@@ -86,8 +86,8 @@ impl Arguments {
     ///
     /// # Errors
     /// As [`Arguments::endpoint`].
-    pub fn source(&self, text: &str) -> Result<Endpoint, String> {
-        self.server(text, SOURCE_PREFIX, SOURCE_PASSWORD_ENV)
+    pub fn source_endpoint(&self, text: &str) -> Result<Endpoint, String> {
+        self.parse_endpoint(text, SOURCE_PREFIX, SOURCE_PASSWORD_ENV)
     }
 
     /// Parses a server address, and applies the authentication and TLS options.
@@ -95,10 +95,10 @@ impl Arguments {
     /// # Errors
     /// If the address or a TLS file is invalid.
     pub fn endpoint(&self, text: &str) -> Result<Endpoint, String> {
-        self.server(text, "--", PASSWORD_ENV)
+        self.parse_endpoint(text, "--", PASSWORD_ENV)
     }
 
-    fn server(&self, text: &str, prefix: &str, variable: &str) -> Result<Endpoint, String> {
+    fn parse_endpoint(&self, text: &str, prefix: &str, variable: &str) -> Result<Endpoint, String> {
         let url = Url::parse(text)?;
         if url
             .as_ref()
@@ -128,24 +128,25 @@ impl Arguments {
             (None, Some(_)) => return Err(format!("{identity}key needs {identity}cert")),
             (Some(certificate), key) => Some(ClientIdentity {
                 certificate,
-                // One PEM file may hold both.
+                // One PEM file may hold both the certificate and the key.
                 key: key.unwrap_or(certificate),
                 password: value(identity, "key-pass"),
             }),
         };
         let (file, folder) = (path(trust, "cacert"), path(trust, "cacertdir"));
-        endpoint.tls = Some(tls::client(file, folder, client_identity)?);
+        endpoint.tls = Some(tls::client_config(file, folder, client_identity)?);
         Ok(endpoint)
     }
 }
 
 /// Separates options, each joined with its value, from positional arguments. Left to itself, `clap` would take a
 /// file such as `-old.rdb` for short options, and `--` after `--pass` for the end of the options.
-fn separate(command: &Command, args: &[String]) -> (Vec<String>, Vec<String>) {
+fn split_options(command: &Command, args: &[String]) -> (Vec<String>, Vec<String>) {
     let (mut options, mut positional) = (Vec::new(), Vec::new());
     let mut args = args.iter();
     while let Some(arg) = args.next() {
-        let takes_value = |one: &Arg| one.get_id() == arg && one.get_action().takes_values();
+        let takes_value =
+            |option: &Arg| option.get_id() == arg && option.get_action().takes_values();
         if arg == "--" {
             positional.extend(args.by_ref().cloned());
         } else if !arg.starts_with("--") && arg != "-h" {
@@ -162,9 +163,9 @@ fn separate(command: &Command, args: &[String]) -> (Vec<String>, Vec<String>) {
 }
 
 /// The message of `clap`, without the arguments that may be a misplaced password.
-fn explain(mut error: clap::Error, positional: &[String]) -> String {
+fn format_clap_error(mut error: clap::Error, positional: &[String]) -> String {
     let hidden = |text: &str| ContextValue::String(text.into());
-    // This tip repeats the argument.
+    // Remove the tip, which would repeat the argument.
     error.remove(ContextKind::Suggested);
     match (error.kind(), error.get(ContextKind::InvalidArg)) {
         (ErrorKind::UnknownArgument, Some(ContextValue::String(arg)))
@@ -203,11 +204,11 @@ mod tests {
 
     fn read(line: &str) -> Result<Option<Arguments>, String> {
         let args = split(line).unwrap();
-        Arguments::read(Tool::named(&args[0]).unwrap().command(), &args[1..])
+        Arguments::parse(Tool::by_name(&args[0]).unwrap().command(), &args[1..])
     }
 
     #[test]
-    fn definitions_are_consistent() {
+    fn clap_definitions_are_valid() {
         TOOLS.iter().for_each(|tool| tool.command().debug_assert());
     }
 

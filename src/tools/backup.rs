@@ -8,11 +8,11 @@ use crate::net::resp_client::Info;
 use crate::storage::backup_store::{Location, Metadata, WRITE_FAILED};
 
 use super::arguments::Arguments;
-use super::export::copy;
+use super::export::copy_snapshot;
 use super::options::{option, positional, with_server};
 use super::outcome::{Failure, Omissions};
 use super::output::outln;
-use super::snapshot::{NO_GROUP, Source, omit_group};
+use super::snapshot::{NO_GROUP_ERROR, SnapshotSource, omit_group};
 use super::{Run, Tool};
 
 pub const TOOL: Tool = Tool {
@@ -32,7 +32,7 @@ For scheduled backups, set backup-dir on a node.",
 };
 
 /// The first major version of Redis with users.
-const ACL_SINCE: u32 = 6;
+const ACL_MAJOR_VERSION_MIN: u32 = 6;
 
 fn define(command: Command) -> Command {
     let folder = "A folder, or s3://bucket/folder, configured by the standard AWS variables\n\
@@ -55,21 +55,25 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     let mut omissions = Omissions::default();
     let mut written = Vec::new();
     let from = arguments.endpoint(from)?;
-    for mut source in Source::connect_all(&from, arguments, &mut omissions)? {
+    for mut source in SnapshotSource::connect_all(&from, arguments, &mut omissions)? {
         let slots = source.group.slots;
-        match write(&mut source, &location.of_group(slots), &mut omissions) {
+        match write_group_backup(&mut source, &location.for_group(slots), &mut omissions) {
             Ok(name) => written.push((slots, name, source.may_lag)),
-            Err(Fault::Source(reason)) => omit_group(slots, reason, arguments, &mut omissions)?,
-            Err(Fault::Target(reason)) => return Err(source.group.add_context(reason).into()),
+            Err(BackupError::Source(reason)) => {
+                omit_group(slots, reason, arguments, &mut omissions)?
+            }
+            Err(BackupError::Target(reason)) => {
+                return Err(source.group.add_context(reason).into());
+            }
         }
     }
-    // An incomplete backup displaces no older one, unless the user accepts it.
+    // Older backups are not pruned after an incomplete one, unless `--allow-partial` is given.
     omissions.finish(arguments)?;
     if written.is_empty() {
-        return Err(NO_GROUP.into());
+        return Err(NO_GROUP_ERROR.into());
     }
     for (slots, name, may_lag) in written {
-        // The copy of a node without a quorum may be older than the backups that it would displace.
+        // A node without a quorum may have older data than the backups that pruning would remove.
         if let Some(keep) = keep.filter(|_| !may_lag) {
             location.prune(slots, keep as usize, &name)?;
         }
@@ -77,30 +81,30 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The side on which a backup failed, and why. Only the source's failure can be accepted.
-enum Fault {
+/// The side on which a backup failed, and why. `--allow-partial` tolerates only failures of the source.
+enum BackupError {
     Source(String),
     Target(String),
 }
 
 /// Writes the backup of one group, and returns its name.
-fn write(
-    source: &mut Source,
+fn write_group_backup(
+    source: &mut SnapshotSource,
     location: &Location,
     omissions: &mut Omissions,
-) -> Result<String, Fault> {
-    let metadata = metadata(source, omissions).map_err(Fault::Source)?;
-    let (name, mut target) = location.start_backup().map_err(Fault::Target)?;
+) -> Result<String, BackupError> {
+    let metadata = fetch_metadata(source, omissions).map_err(BackupError::Source)?;
+    let (name, mut target) = location.start_backup().map_err(BackupError::Target)?;
     let path = location.path(&name);
     let version = source.sync(source.may_need_valkey_dialect());
-    if version.map_err(Fault::Source)? >= AUX_VERSION {
+    if version.map_err(BackupError::Source)? >= AUX_VERSION {
         target = metadata.annotate(target);
     }
-    let copied = copy(source, target, omissions).map_err(|reason| {
+    let copied = copy_snapshot(source, target, omissions).map_err(|reason| {
         let named = format!("{}: {reason}", path.display());
         match reason.starts_with(WRITE_FAILED) {
-            true => Fault::Target(named),
-            false => Fault::Source(named),
+            true => BackupError::Target(named),
+            false => BackupError::Source(named),
         }
     })?;
     let users = metadata.users.len();
@@ -108,10 +112,13 @@ fn write(
     Ok(name)
 }
 
-/// Asks for the users and the cluster-wide settings. A refusal is an omission.
-fn metadata(source: &mut Source, omissions: &mut Omissions) -> Result<Metadata, String> {
+/// Fetches the users and the cluster-wide settings. If the server refuses either, that is recorded in `omissions`.
+fn fetch_metadata(
+    source: &mut SnapshotSource,
+    omissions: &mut Omissions,
+) -> Result<Metadata, String> {
     let mut metadata = Metadata::default();
-    match source.link.call(&["ACL", "LIST"])?.ok() {
+    match source.link.call(&["ACL", "LIST"])?.into_result() {
         Ok(lines) => {
             for line in lines.items() {
                 metadata.add_listed_user(line.bytes());
@@ -120,13 +127,13 @@ fn metadata(source: &mut Source, omissions: &mut Omissions) -> Result<Metadata, 
         Err(_)
             if source
                 .major_version()
-                .is_some_and(|major| major < ACL_SINCE) => {}
+                .is_some_and(|major| major < ACL_MAJOR_VERSION_MIN) => {}
         Err(reason) => omissions.add("list of users", || reason),
     }
-    match source.link.call(&["CONFIG", "GET", "*"])?.ok() {
+    match source.link.call(&["CONFIG", "GET", "*"])?.into_result() {
         Ok(pairs) => {
             // After a rollback, the older release would report newer settings as left out.
-            let info = Info::of(&source.link.call(&["INFO", "raft"])?);
+            let info = Info::from_reply(&source.link.call(&["INFO", "raft"])?);
             let version = info
                 .text("raft_cluster_version")
                 .parse()

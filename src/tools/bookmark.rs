@@ -9,14 +9,14 @@ use crate::data::rdb::Item;
 
 use super::arguments::Arguments;
 use super::difference::{Verdict, compare_dumps};
-use super::dump::{Dump, Fetched};
+use super::dump::{Dump, FetchResult};
 use super::input::Input;
 use super::loader::Loader;
 use super::output::errln;
 use super::records::{InputRecord, each_record};
 
 /// Keys that are checked in one round trip.
-const CHECKED_KEYS: usize = 100;
+const CHECK_BATCH_KEYS: usize = 100;
 
 pub struct Bookmark {
     path: PathBuf,
@@ -25,8 +25,8 @@ pub struct Bookmark {
 }
 
 impl Bookmark {
-    /// `None` for a pipe or a bucket.
-    pub fn of(input: &Input, target: &str, arguments: &Arguments) -> Option<Bookmark> {
+    /// Returns `None` for a pipe or a bucket, whose import cannot be resumed.
+    pub fn for_input(input: &Input, target: &str, arguments: &Arguments) -> Option<Bookmark> {
         let (file, metadata) = input.regular_file()?;
         let mut name = file.file_name()?.to_os_string();
         name.push(".importing");
@@ -48,7 +48,7 @@ impl Bookmark {
     ///
     /// # Errors
     /// If the file or the connection fails.
-    pub fn resume_at(&self, input: &Input, loader: &mut Loader) -> Result<u64, String> {
+    pub fn resume_offset(&self, input: &Input, loader: &mut Loader) -> Result<u64, String> {
         let text = fs::read_to_string(&self.path).unwrap_or_default();
         let position = text
             .split_once('\n')
@@ -58,21 +58,21 @@ impl Bookmark {
             return Ok(0);
         };
         let (mut db, mut keys, mut is_intact, mut was_split) = (0, Vec::new(), true, false);
-        each_record(input, &mut |record, at| {
+        each_record(input, &mut |record, offset| {
             if let InputRecord::Item(Item::Entry(entry), dialect) = record
                 && is_intact
-                && at < position
+                && offset < position
                 && (entry.expires_at_ms == 0 || entry.expires_at_ms > clock::now_ms())
-                && loader.filter.wants(entry.db, entry.key)?
+                && loader.filter.matches(entry.db, entry.key)?
             {
                 if std::mem::replace(&mut was_split, entry.has_more) || entry.has_more {
                     return Ok(());
                 }
-                if entry.db != db || keys.len() == CHECKED_KEYS {
-                    is_intact = has_all(loader, db, std::mem::take(&mut keys))?;
+                if entry.db != db || keys.len() == CHECK_BATCH_KEYS {
+                    is_intact = target_has_all(loader, db, std::mem::take(&mut keys))?;
                 }
                 // In JSON lines the first part does not say that more follow, so it would be skipped.
-                is_intact &= !entry.continues;
+                is_intact &= !entry.is_continuation;
                 db = entry.db;
                 let dump = Dump {
                     content: entry.content.to_vec(),
@@ -80,11 +80,11 @@ impl Bookmark {
                     expires_at_ms: entry.expires_at_ms,
                     is_expiry_estimated: false,
                 };
-                keys.push((entry.key.to_vec(), Fetched::Key(dump)));
+                keys.push((entry.key.to_vec(), FetchResult::Key(dump)));
             }
             Ok(())
         })?;
-        if is_intact && has_all(loader, db, keys)? {
+        if is_intact && target_has_all(loader, db, keys)? {
             errln!(
                 "an earlier import was interrupted: resuming at byte {position} (--restart starts over)"
             );
@@ -106,7 +106,11 @@ impl Bookmark {
     }
 }
 
-fn has_all(loader: &mut Loader, db: u64, keys: Vec<(Vec<u8>, Fetched)>) -> Result<bool, String> {
+fn target_has_all(
+    loader: &mut Loader,
+    db: u64,
+    keys: Vec<(Vec<u8>, FetchResult)>,
+) -> Result<bool, String> {
     if !loader.pipeline.select(db)? {
         return Ok(false);
     }
@@ -120,7 +124,7 @@ fn has_all(loader: &mut Loader, db: u64, keys: Vec<(Vec<u8>, Fetched)>) -> Resul
             .zip(replies.next())
             .is_some_and(|(payload, expiry)| {
                 matches!(
-                    compare_dumps(expected, &Dump::read(payload, &expiry, None), None),
+                    compare_dumps(expected, &Dump::from_replies(payload, &expiry, None), None),
                     Verdict::Same
                 )
             })

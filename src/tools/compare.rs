@@ -30,14 +30,14 @@ const RETRIES: usize = 20;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Differences that are printed. Further ones are only counted.
-const PRINTED_MAX: u64 = 20;
+const PRINTED_DIFFERENCES_MAX: u64 = 20;
 
 struct Comparison {
     first: Servers,
     second: Servers,
     tolerance_ms: Option<u64>,
-    keys: u64,
-    differences: u64,
+    key_count: u64,
+    difference_count: u64,
     omissions: Omissions,
 }
 
@@ -59,10 +59,10 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     let sample = arguments.number("--sample")?.unwrap_or(u64::MAX);
     let mut comparison = Comparison {
         tolerance_ms: arguments.number("--ttl-tolerance")?,
-        first: Servers::connect(&arguments.source(&arguments.positional[0])?)?,
+        first: Servers::connect(&arguments.source_endpoint(&arguments.positional[0])?)?,
         second: Servers::connect(&arguments.endpoint(&arguments.positional[1])?)?,
-        keys: 0,
-        differences: 0,
+        key_count: 0,
+        difference_count: 0,
         omissions: Omissions::default(),
     };
     comparison.check_coverage()?;
@@ -80,7 +80,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
         comparison.compare_database(db, sample, &mut progress)?;
     }
     comparison.check_coverage()?;
-    let (keys, differences) = (comparison.keys, comparison.differences);
+    let (keys, differences) = (comparison.key_count, comparison.difference_count);
     progress.finish(keys, 0);
     let result = comparison.omissions.finish(arguments);
     if differences > 0 {
@@ -102,9 +102,9 @@ impl Comparison {
         self.second.check_coverage(&mut self.omissions)
     }
 
-    fn report(&mut self, subject: &str, difference: &str) {
-        self.differences += 1;
-        if self.differences <= PRINTED_MAX {
+    fn report_difference(&mut self, subject: &str, difference: &str) {
+        self.difference_count += 1;
+        if self.difference_count <= PRINTED_DIFFERENCES_MAX {
             outln!("{subject} differs: {difference}");
         }
     }
@@ -122,7 +122,7 @@ impl Comparison {
                 (None, _) => "only on the second server",
                 _ => "code",
             };
-            self.report(&format!("function library '{name}'"), difference);
+            self.report_difference(&format!("function library '{name}'"), difference);
         }
         Ok(())
     }
@@ -136,21 +136,21 @@ impl Comparison {
         let mut scan = Scan::new(db, None, sample);
         while let Some(keys) = self.first.next_keys(&mut scan)? {
             self.compare_keys(db, keys)?;
-            progress.update_batch(self.keys, 0);
+            progress.update_batch(self.key_count, 0);
         }
         let mut scan = Scan::new(db, None, sample);
         while let Some(mut keys) = self.second.next_keys(&mut scan)? {
-            let mut exist = self.first.exist(db, &keys)?.into_iter();
+            let mut exist = self.first.keys_exist(db, &keys)?.into_iter();
             keys.retain(|_| exist.next() == Some(false));
             self.compare_keys(db, keys)?;
-            progress.update_batch(self.keys, 0);
+            progress.update_batch(self.key_count, 0);
         }
         Ok(())
     }
 
     fn compare_keys(&mut self, db: u64, mut keys: Vec<Vec<u8>>) -> Result<(), String> {
-        self.keys += keys.len() as u64;
-        let has_difference = self.differences > 0;
+        self.key_count += keys.len() as u64;
+        let has_difference = self.difference_count > 0;
         let mut retries = if has_difference { 1 } else { RETRIES };
         while !keys.is_empty() {
             let pairs = self.first.fetch(db, &keys)?.into_iter();
@@ -159,12 +159,12 @@ impl Comparison {
                 match compare_dumps(&one, &other, self.tolerance_ms) {
                     Verdict::Same => {}
                     Verdict::Unknown(reason) => {
-                        self.keys -= 1;
+                        self.key_count -= 1;
                         self.omissions
                             .add_key(&format!("not compared: {reason}"), db, &key);
                     }
                     Verdict::Differs(difference) if retries == 0 => {
-                        self.report(&format_key(db, &key), difference)
+                        self.report_difference(&format_key(db, &key), difference)
                     }
                     Verdict::Differs(_) => keys.push(key),
                 }

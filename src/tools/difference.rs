@@ -5,18 +5,18 @@
 
 use crate::base::clock;
 use crate::command::hll_registers;
-use crate::data::value::{Group, Hash, IdempotencyWindow, Stream, StreamId, ValueRef};
+use crate::data::value::{ConsumerGroup, Hash, IdempotencyWindow, Stream, StreamId, ValueRef};
 
-use super::dump::{Dump, Fetched};
+use super::dump::{Dump, FetchResult};
 
-/// For an expiry that was computed from a time to live: clocks differ, and replies take time.
+/// The tolerance for an expiry that was computed from a TTL, because clocks differ and replies take time.
 const ESTIMATE_TOLERANCE_MS: u64 = 2000;
 
 pub enum Verdict {
     Same,
     /// The aspect that differs.
     Differs(&'static str),
-    /// Why they cannot be compared.
+    /// The keys cannot be compared, for this reason.
     Unknown(String),
 }
 
@@ -27,45 +27,49 @@ fn require(is_same: bool, aspect: &'static str) -> Check {
     is_same.then_some(()).ok_or(aspect)
 }
 
-struct Rules {
+struct Comparator {
     now_ms: u64,
     tolerance_ms: u64,
     has_stream_counters: bool,
 }
 
-pub fn compare_dumps(one: &Fetched, other: &Fetched, tolerance_ms: Option<u64>) -> Verdict {
+pub fn compare_dumps(
+    left: &FetchResult,
+    right: &FetchResult,
+    tolerance_ms: Option<u64>,
+) -> Verdict {
     let now_ms = clock::now_ms();
-    let (one, other) = match (one, other) {
-        (Fetched::Unreadable(reason), _) | (_, Fetched::Unreadable(reason)) => {
+    let (left, right) = match (left, right) {
+        (FetchResult::Unreadable(reason), _) | (_, FetchResult::Unreadable(reason)) => {
             return Verdict::Unknown(reason.clone());
         }
-        (Fetched::Key(one), Fetched::Key(other)) => (one, other),
-        (Fetched::Key(one), _) if !is_fully_expired(one, now_ms) => {
+        (FetchResult::Key(left), FetchResult::Key(right)) => (left, right),
+        (FetchResult::Key(left), _) if !is_fully_expired(left, now_ms) => {
             return Verdict::Differs("only on the first server");
         }
-        (_, Fetched::Key(other)) if !is_fully_expired(other, now_ms) => {
+        (_, FetchResult::Key(right)) if !is_fully_expired(right, now_ms) => {
             return Verdict::Differs("only on the second server");
         }
         _ => return Verdict::Same,
     };
-    let is_estimated = one.is_expiry_estimated || other.is_expiry_estimated;
-    let rules = Rules {
+    let is_estimated = left.is_expiry_estimated || right.is_expiry_estimated;
+    let rules = Comparator {
         now_ms,
         tolerance_ms: tolerance_ms.unwrap_or(if is_estimated {
             ESTIMATE_TOLERANCE_MS
         } else {
             0
         }),
-        has_stream_counters: !one.lacks_stream_counters() && !other.lacks_stream_counters(),
+        has_stream_counters: !left.lacks_stream_counters() && !right.lacks_stream_counters(),
     };
-    if !rules.is_same_expiry(one.expires_at_ms, other.expires_at_ms) {
+    if !rules.is_same_expiry(left.expires_at_ms, right.expires_at_ms) {
         return Verdict::Differs("expiry");
     }
-    if one.content == other.content {
+    if left.content == right.content {
         return Verdict::Same;
     }
-    match (one.value(), other.value()) {
-        (Some(one), Some(other)) => match rules.values(one.view(), other.view()) {
+    match (left.value(), right.value()) {
+        (Some(left), Some(right)) => match rules.compare_values(left.view(), right.view()) {
             Ok(()) => Verdict::Same,
             Err(aspect) => Verdict::Differs(aspect),
         },
@@ -81,86 +85,95 @@ fn is_fully_expired(dump: &Dump, now_ms: u64) -> bool {
     )
 }
 
-impl Rules {
+impl Comparator {
     /// 0 means no expiry.
-    fn is_same_expiry(&self, one_ms: u64, other_ms: u64) -> bool {
-        (one_ms == 0) == (other_ms == 0) && one_ms.abs_diff(other_ms) <= self.tolerance_ms
+    fn is_same_expiry(&self, left_ms: u64, right_ms: u64) -> bool {
+        (left_ms == 0) == (right_ms == 0) && left_ms.abs_diff(right_ms) <= self.tolerance_ms
     }
 
-    fn values(&self, one: ValueRef<'_>, other: ValueRef<'_>) -> Check {
-        let is_same = match (one, other) {
-            (ValueRef::String(one), ValueRef::String(other)) => {
-                let (one, other) = (one.as_bytes(), other.as_bytes());
-                let registers = || hll_registers(&one).zip(hll_registers(&other));
-                one == other || registers().is_some_and(|(one, other)| one == other)
+    fn compare_values(&self, left: ValueRef<'_>, right: ValueRef<'_>) -> Check {
+        let is_same = match (left, right) {
+            (ValueRef::String(left), ValueRef::String(right)) => {
+                let (left, right) = (left.as_bytes(), right.as_bytes());
+                let registers = || hll_registers(&left).zip(hll_registers(&right));
+                left == right || registers().is_some_and(|(left, right)| left == right)
             }
-            (ValueRef::List(one), ValueRef::List(other)) => one.iter().eq(other.iter()),
-            (ValueRef::Set(one), ValueRef::Set(other)) => {
-                one.len() == other.len() && one.iter().all(|member| other.contains_member(member))
+            (ValueRef::List(left), ValueRef::List(right)) => left.iter().eq(right.iter()),
+            (ValueRef::Set(left), ValueRef::Set(right)) => {
+                left.len() == right.len() && left.iter().all(|member| right.contains_member(member))
             }
-            (ValueRef::SortedSet(one), ValueRef::SortedSet(other)) => {
-                let mut members = one.iter();
-                one.len() == other.len()
-                    && members.all(|(member, score)| other.score(member) == Some(score))
+            (ValueRef::SortedSet(left), ValueRef::SortedSet(right)) => {
+                let mut members = left.iter();
+                left.len() == right.len()
+                    && members.all(|(member, score)| right.score(member) == Some(score))
             }
-            (ValueRef::Hash(one), ValueRef::Hash(other)) => return self.hashes(one, other),
-            (ValueRef::Stream(one), ValueRef::Stream(other)) => return self.streams(one, other),
+            (ValueRef::Hash(left), ValueRef::Hash(right)) => {
+                return self.compare_hashes(left, right);
+            }
+            (ValueRef::Stream(left), ValueRef::Stream(right)) => {
+                return self.compare_streams(left, right);
+            }
             // Equal custom values have equal dumps, which were already compared.
-            (ValueRef::Custom(one), ValueRef::Custom(other)) if one.name() == other.name() => false,
+            (ValueRef::Custom(left), ValueRef::Custom(right)) if left.name() == right.name() => {
+                false
+            }
             _ => return Err("type"),
         };
         require(is_same, "value")
     }
 
-    fn hashes(&self, one: &Hash, other: &Hash) -> Check {
-        let (fields, others) = (one.fields_at(self.now_ms), other.fields_at(self.now_ms));
+    fn compare_hashes(&self, left: &Hash, right: &Hash) -> Check {
+        let (fields, others) = (left.fields_at(self.now_ms), right.fields_at(self.now_ms));
         require(fields.len() == others.len(), "value")?;
         fields.iter().try_for_each(|(field, value)| {
             require(others.get(field) == Some(value), "value")?;
-            let [one_ms, other_ms] = [one, other].map(|hash| hash.expiry_ms(field).unwrap_or(0));
-            require(self.is_same_expiry(one_ms, other_ms), "expiry of a field")
+            let [left_ms, right_ms] = [left, right].map(|hash| hash.expiry_ms(field).unwrap_or(0));
+            require(self.is_same_expiry(left_ms, right_ms), "expiry of a field")
         })
     }
 
-    fn streams(&self, one: &Stream, other: &Stream) -> Check {
+    fn compare_streams(&self, left: &Stream, right: &Stream) -> Check {
         let [entries, others] =
-            [one, other].map(|stream| stream.range(StreamId::MIN, StreamId::MAX));
+            [left, right].map(|stream| stream.range(StreamId::MIN, StreamId::MAX));
         let mut pairs = entries.zip(others);
         let is_same =
-            pairs.all(|(one, other)| one.id == other.id && one.fields().eq(other.fields()));
-        require(is_same && one.len() == other.len(), "entries")?;
-        require(one.last_id() == other.last_id(), "last-generated-id")?;
+            pairs.all(|(left, right)| left.id == right.id && left.fields().eq(right.fields()));
+        require(is_same && left.len() == right.len(), "entries")?;
+        require(left.last_id() == right.last_id(), "last-generated-id")?;
         if self.has_stream_counters {
             require(
-                one.entries_added() == other.entries_added(),
+                left.entries_added() == right.entries_added(),
                 "entries-added",
             )?;
             require(
-                one.max_deleted_id() == other.max_deleted_id(),
+                left.max_deleted_id() == right.max_deleted_id(),
                 "max-deleted-entry-id",
             )?;
         }
         require(
-            one.groups().len() == other.groups().len(),
+            left.groups().len() == right.groups().len(),
             "consumer groups",
         )?;
-        for (name, group) in one.groups() {
-            self.groups(group, other.group(name).ok_or("consumer groups")?)?;
+        for (name, group) in left.groups() {
+            self.compare_groups(group, right.group(name).ok_or("consumer groups")?)?;
         }
         require(
-            self.idempotency(one) == self.idempotency(other),
+            self.idempotency_state(left) == self.idempotency_state(right),
             "idempotent producers",
         )
     }
 
-    fn groups(&self, one: &Group, other: &Group) -> Check {
-        require(one.last_id == other.last_id, "last-delivered-id of a group")?;
-        let [pending, others] = [one, other].map(|group| {
+    fn compare_groups(&self, left: &ConsumerGroup, right: &ConsumerGroup) -> Check {
+        require(
+            left.last_id == right.last_id,
+            "last-delivered-id of a group",
+        )?;
+        let [pending, others] = [left, right].map(|group| {
             let all = group.pending_from(StreamId::MIN);
             all.map(move |entry| {
                 (
                     entry.id,
-                    entry.deliveries,
+                    entry.delivery_count,
                     entry.is_released(),
                     group.consumer_of(entry),
                 )
@@ -168,14 +181,14 @@ impl Rules {
         });
         require(pending.eq(others), "pending entries of a group")?;
         let [names, others] =
-            [one, other].map(|group| group.consumers().map(|consumer| &consumer.name));
+            [left, right].map(|group| group.consumers().map(|consumer| &consumer.name));
         require(names.eq(others), "consumers of a group")?;
-        let is_same = !self.has_stream_counters || one.entries_read == other.entries_read;
+        let is_same = !self.has_stream_counters || left.entries_read == right.entries_read;
         require(is_same, "entries-read of a group")
     }
 
-    /// The window, and the messages that would still be recognized as duplicates.
-    fn idempotency<'s>(&self, stream: &'s Stream) -> impl PartialEq + use<'s> {
+    /// A stream's idempotency window, and the messages that would still be recognized as duplicates.
+    fn idempotency_state<'s>(&self, stream: &'s Stream) -> impl PartialEq + use<'s> {
         let mut messages = Vec::new();
         let idempotency = stream.idempotency();
         for (producer, queue) in idempotency.iter().flat_map(|state| state.producers()) {

@@ -1,19 +1,19 @@
 //! One key of a live server, as `DUMP` and the commands around it describe it.
 
-use crate::data::rdb::{Dialect, RdbFormat, read_value, unseal, write_value};
+use crate::data::rdb::{Dialect, RdbFormat, read_value, strip_footer, write_value};
 use crate::data::value::{EncodingLimits, StreamId, Value};
 use crate::net::resp_client::Reply;
 
 use super::json_read::parse_id;
 
 /// RDB type of a stream without `entries-added`, `max-deleted-entry-id` and `entries-read`.
-const STREAM_WITHOUT_COUNTERS: u8 = 15;
+const STREAM_LISTPACKS: u8 = 15;
 
 /// The result of fetching a key.
-pub enum Fetched {
+pub enum FetchResult {
     Absent,
     Key(Dump),
-    /// Holds the reason.
+    /// The key cannot be read, for this reason.
     Unreadable(String),
 }
 
@@ -28,30 +28,34 @@ pub struct Dump {
 }
 
 impl Dump {
-    /// From the replies to `DUMP` and `PEXPIRETIME`; or to `PTTL`, which counts from `ttl_base_ms`.
-    pub fn read(payload: Reply, expiry: &Reply, ttl_base_ms: Option<u64>) -> Fetched {
+    /// Parses the replies to `DUMP` and `PEXPIRETIME`. If `ttl_base_ms` is given, `expiry` is instead a `PTTL` reply
+    /// that counts from that time.
+    pub fn from_replies(payload: Reply, expiry: &Reply, ttl_base_ms: Option<u64>) -> FetchResult {
         let mut content = match payload {
-            Reply::Nil => return Fetched::Absent,
+            Reply::Nil => return FetchResult::Absent,
             Reply::Bytes(payload) => payload,
-            other => return Fetched::Unreadable(format!("DUMP failed: {}", other.text())),
+            other => return FetchResult::Unreadable(format!("DUMP failed: {}", other.text())),
         };
         let expires_at_ms = match expiry.as_int() {
             None => {
-                return Fetched::Unreadable(format!("its expiry is unknown: {}", expiry.text()));
+                return FetchResult::Unreadable(format!(
+                    "its expiry is unknown: {}",
+                    expiry.text()
+                ));
             }
             Some(-1) => 0,
-            Some(..0) => return Fetched::Absent,
+            Some(..0) => return FetchResult::Absent,
             Some(time_ms) => (time_ms as u64 + ttl_base_ms.unwrap_or(0)).max(1),
         };
         let Some((length, dialect)) =
-            unseal(&content).map(|(value, dialect)| (value.len(), dialect))
+            strip_footer(&content).map(|(value, dialect)| (value.len(), dialect))
         else {
-            return Fetched::Unreadable(
+            return FetchResult::Unreadable(
                 "its DUMP payload has an unknown version or a bad checksum".into(),
             );
         };
         content.truncate(length);
-        Fetched::Key(Dump {
+        FetchResult::Key(Dump {
             content,
             dialect,
             expires_at_ms,
@@ -59,14 +63,14 @@ impl Dump {
         })
     }
 
-    /// `None` for a type that quorate does not have.
+    /// Decodes the value. Returns `None` for a type that quorate does not have.
     pub fn value(&self) -> Option<Value> {
         read_value(&self.content, self.dialect, &EncodingLimits::default())
     }
 
     /// Redis before 7.0 has no stream counters. quorate has them, but dumps the format that every Redis reads.
     pub fn lacks_stream_counters(&self) -> bool {
-        self.content.first() == Some(&STREAM_WITHOUT_COUNTERS)
+        self.content.first() == Some(&STREAM_LISTPACKS)
     }
 
     /// Completes a stream from the replies to `XINFO STREAM` and `XINFO GROUPS`.
@@ -95,7 +99,7 @@ impl Dump {
         stream.set_ids(last_id, id(&info, "max-deleted-entry-id"), Some(added));
         for listed in groups.items() {
             let name = listed.field("name").map_or(&[][..], Reply::bytes);
-            stream.change_group(name, |group| {
+            stream.update_group(name, |group| {
                 if id(listed, "last-delivered-id") == Some(group.last_id) {
                     group.entries_read = count(listed, "entries-read");
                 }
@@ -104,7 +108,7 @@ impl Dump {
         self.content.clear();
         write_value(
             Value::Stream(stream).view(),
-            RdbFormat::Exact,
+            RdbFormat::Redis72,
             &mut self.content,
         );
         self.dialect = Dialect::Redis;

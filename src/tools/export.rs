@@ -9,10 +9,10 @@ use clap::Command;
 
 use crate::base::limits::RDB_PART_BYTES;
 use crate::base::slot::SlotRange;
-use crate::data::rdb::{Converter, Dialect, FileReader, Item, RdbError, Receiver};
+use crate::data::rdb::{Converter, Dialect, FileReader, Item, RdbError, TargetServer};
 use crate::net::resp_client::RespClient;
 use crate::storage::backup_store::{
-    self, Copied, MISSING_SLOTS_FIELD, Output, SLOTS_FIELD, Target, slots_without,
+    self, BackupWriter, CopyStats, MISSING_SLOTS_FIELD, Output, SLOTS_FIELD, subtract_slots,
 };
 
 use super::arguments::Arguments;
@@ -21,7 +21,7 @@ use super::options::{Choices, option, positional, with_server};
 use super::outcome::{Failure, Omissions};
 use super::output::{errln, outln};
 use super::progress::Progress;
-use super::snapshot::{NO_GROUP, Product, Source, omit_group};
+use super::snapshot::{NO_GROUP_ERROR, Product, SnapshotSource, omit_group};
 use super::{Run, Tool};
 
 pub const TOOL: Tool = Tool {
@@ -39,7 +39,7 @@ group that is down is left out, and the file records its slots as missing.",
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Format {
     /// An RDB file: converted for the given server, or as the source sends it.
-    Rdb(Option<Receiver>),
+    Rdb(Option<TargetServer>),
     Jsonl,
 }
 
@@ -61,14 +61,14 @@ fn define(command: Command) -> Command {
 fn run(arguments: &Arguments) -> Result<(), Failure> {
     let from = arguments.required("--from")?;
     let (from, path) = (arguments.endpoint(from)?, &arguments.positional[0]);
-    let format = format(arguments)?;
+    let format = parse_format(arguments)?;
     let Output { target, is_stream } = Output::create(path)?;
     let mut omissions = Omissions::default();
-    let mut sources = Source::connect_all(&from, arguments, &mut omissions)?;
+    let mut sources = SnapshotSource::connect_all(&from, arguments, &mut omissions)?;
     let version = loop {
         let Some(source) = sources.first_mut() else {
             omissions.print();
-            return Err(NO_GROUP.into());
+            return Err(NO_GROUP_ERROR.into());
         };
         // Unless the tool announces Valkey support, a Valkey writes the dialect that Redis loads too.
         match source.sync(format != Format::Rdb(None) || source.may_need_valkey_dialect()) {
@@ -84,21 +84,22 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     let source = &mut sources[0];
     let is_partitioned = source.group.slots != SlotRange::ALL;
     // The RDB version in quorate's header does not limit the types in the file.
-    let loads_unchanged =
-        |receiver: Receiver| source.product == Product::Other && receiver.reads_version(version);
+    let loads_unchanged = |receiver: TargetServer| {
+        source.product == Product::Other && receiver.reads_version(version)
+    };
     let exported = match format {
         Format::Jsonl => write_jsonl(&mut sources, target, arguments, &mut omissions),
         Format::Rdb(Some(receiver)) if !loads_unchanged(receiver) => {
-            convert(&mut sources, receiver, target, arguments, &mut omissions)
+            write_converted_rdb(&mut sources, receiver, target, arguments, &mut omissions)
         }
-        Format::Rdb(None) if is_partitioned => convert(
+        Format::Rdb(None) if is_partitioned => write_converted_rdb(
             &mut sources,
-            Receiver::Lossless,
+            TargetServer::Lossless,
             target,
             arguments,
             &mut omissions,
         ),
-        Format::Rdb(_) => copy(source, target, &mut omissions),
+        Format::Rdb(_) => copy_snapshot(source, target, &mut omissions),
     };
     let exported = exported.map_err(|reason| format!("{path}: {reason}"))?;
     match is_stream {
@@ -108,9 +109,9 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     omissions.finish(arguments)
 }
 
-fn format(arguments: &Arguments) -> Result<Format, String> {
+fn parse_format(arguments: &Arguments) -> Result<Format, String> {
     let receiver = arguments.value("--target").map(|name| {
-        Receiver::from_name(name).ok_or_else(|| {
+        TargetServer::from_name(name).ok_or_else(|| {
             format!(
                 "--target {name}: expected redis, valkey, redis-X[.Y] from 5 or valkey-X[.Y] from 7"
             )
@@ -128,29 +129,29 @@ fn format(arguments: &Arguments) -> Result<Format, String> {
 ///
 /// # Errors
 /// Which side failed, and why. The target is not finished then.
-pub fn copy(
-    source: &mut Source,
-    target: Box<dyn Target>,
+pub fn copy_snapshot(
+    source: &mut SnapshotSource,
+    target: Box<dyn BackupWriter>,
     omissions: &mut Omissions,
-) -> Result<Copied, String> {
+) -> Result<CopyStats, String> {
     let (product, mut progress) = (source.product, Progress::start("exporting", 0));
-    let copied = backup_store::copy(&mut source.link.remote, target, &mut |item, copied| {
-        product.check(item, omissions);
+    let copied = backup_store::copy(&mut source.link.client, target, &mut |item, copied| {
+        product.record_if_incomplete(item, omissions);
         progress.update(copied.keys, copied.bytes);
     })?;
     progress.finish(copied.keys, copied.bytes);
     Ok(copied)
 }
 
-fn convert(
-    sources: &mut [Source],
-    receiver: Receiver,
-    target: Box<dyn Target>,
+fn write_converted_rdb(
+    sources: &mut [SnapshotSource],
+    receiver: TargetServer,
+    target: Box<dyn BackupWriter>,
     arguments: &Arguments,
     omissions: &mut Omissions,
-) -> Result<Copied, String> {
+) -> Result<CopyStats, String> {
     let mut converter = None;
-    rewrite(
+    transcode_snapshots(
         sources,
         target,
         arguments,
@@ -180,13 +181,13 @@ fn first_line(code: &[u8]) -> String {
 }
 
 fn write_jsonl(
-    sources: &mut [Source],
-    target: Box<dyn Target>,
+    sources: &mut [SnapshotSource],
+    target: Box<dyn BackupWriter>,
     arguments: &Arguments,
     omissions: &mut Omissions,
-) -> Result<Copied, String> {
+) -> Result<CopyStats, String> {
     let mut writer = JsonWriter::default();
-    rewrite(
+    transcode_snapshots(
         sources,
         target,
         arguments,
@@ -198,17 +199,17 @@ fn write_jsonl(
 /// Writes the output of `encode` for each item of the snapshots, as if they were one, [`Item::End`] included. The first
 /// snapshot must already be requested. Values that the reader cannot decode, such as those of modules, are omissions.
 /// Slots that no snapshot covers are recorded in the file.
-fn rewrite(
-    sources: &mut [Source],
-    mut target: Box<dyn Target>,
+fn transcode_snapshots(
+    sources: &mut [SnapshotSource],
+    mut target: Box<dyn BackupWriter>,
     arguments: &Arguments,
     omissions: &mut Omissions,
     mut encode: impl FnMut(&Item<'_>, Dialect, &mut Vec<u8>, &mut Omissions) -> Result<(), String>,
-) -> Result<Copied, String> {
+) -> Result<CopyStats, String> {
     let corrupt = |damage: RdbError| format!("the server's snapshot: {damage}");
     let unwritable = |error: std::io::Error| format!("write failed: {error}");
     let mut progress = Progress::start("exporting", 0);
-    let (mut out, mut written) = (Vec::new(), Copied::default());
+    let (mut out, mut written) = (Vec::new(), CopyStats::default());
     let (mut covered, mut dialect) = (Vec::new(), Dialect::Redis);
     for (index, source) in sources.iter_mut().enumerate() {
         if index > 0
@@ -220,15 +221,15 @@ fn rewrite(
         covered.push(source.group.slots);
         let corrupt = |damage| source.group.add_context(corrupt(damage));
         let mut reader: FileReader<&mut RespClient> =
-            FileReader::new(&mut source.link.remote).map_err(corrupt)?;
+            FileReader::new(&mut source.link.client).map_err(corrupt)?;
         dialect = reader.dialect();
         loop {
             let item = reader.next_item().map_err(corrupt)?;
-            source.product.check(&item, omissions);
+            source.product.record_if_incomplete(&item, omissions);
             match item {
-                Item::Entry(entry) => written.keys += u64::from(!entry.continues),
-                Item::Skipped(left_out) => {
-                    omissions.add_key(left_out.description, left_out.db, left_out.key)
+                Item::Entry(entry) => written.keys += u64::from(!entry.is_continuation),
+                Item::Skipped(skipped) => {
+                    omissions.add_key(skipped.description, skipped.db, skipped.key)
                 }
                 Item::Aux(name, _) if name == SLOTS_FIELD.as_bytes() => continue,
                 // The other groups have copies of the first group's functions.
@@ -245,7 +246,7 @@ fn rewrite(
             progress.update(written.keys, written.bytes);
         }
     }
-    for slots in slots_without(SlotRange::ALL, &covered) {
+    for slots in subtract_slots(SlotRange::ALL, &covered) {
         let slots = slots.to_string();
         let missing = Item::Aux(MISSING_SLOTS_FIELD.as_bytes(), slots.as_bytes());
         encode(&missing, dialect, &mut out, omissions)?;

@@ -1,4 +1,4 @@
-//! `--db`, `--match` and `--slots`: which keys an import takes. It touches no others.
+//! Selects the keys to import by `--db`, `--match` and `--slots`. An import touches no other keys.
 
 use crate::base::glob::Pattern;
 use crate::base::slot::{SlotRange, slot_of};
@@ -6,7 +6,7 @@ use crate::base::slot::{SlotRange, slot_of};
 use super::arguments::Arguments;
 
 pub struct Filter {
-    /// Empty for all.
+    /// The databases to import. Empty means all.
     databases: Vec<u64>,
     pattern: Option<(String, Pattern)>,
     /// The slots to import from the current file.
@@ -16,7 +16,7 @@ pub struct Filter {
 impl Filter {
     /// # Errors
     /// An option is invalid.
-    pub fn of(arguments: &Arguments) -> Result<Filter, String> {
+    pub fn from_arguments(arguments: &Arguments) -> Result<Filter, String> {
         let number = |text: &str| {
             text.parse()
                 .map_err(|_| format!("--db {text}: not a number"))
@@ -27,7 +27,7 @@ impl Filter {
         }
         let prepared = |text: &str| match Pattern::new(text.as_bytes(), false) {
             Ok(pattern) => Ok((text.to_string(), pattern)),
-            Err(refused) => Err(refused.0.to_string()),
+            Err(error) => Err(error.0.to_string()),
         };
         Ok(Filter {
             databases: databases?,
@@ -42,7 +42,7 @@ impl Filter {
     }
 
     /// Whether neither `--db` nor `--match` was given.
-    pub fn wants_all(&self) -> bool {
+    pub fn is_unfiltered(&self) -> bool {
         self.databases.is_empty() && self.pattern.is_none()
     }
 
@@ -51,21 +51,19 @@ impl Filter {
     }
 
     #[inline]
-    pub fn wants_database(&self, db: u64) -> bool {
+    pub fn matches_database(&self, db: u64) -> bool {
         self.databases.is_empty() || self.databases.contains(&db)
     }
 
     /// # Errors
     /// The pattern is too expensive for this key.
     #[inline]
-    pub fn wants(&self, db: u64, key: &[u8]) -> Result<bool, String> {
+    pub fn matches(&self, db: u64, key: &[u8]) -> Result<bool, String> {
         match &self.pattern {
-            _ if !self.wants_database(db) => Ok(false),
+            _ if !self.matches_database(db) => Ok(false),
             _ if self.slots != SlotRange::ALL && !self.slots.contains(slot_of(key)) => Ok(false),
             None => Ok(true),
-            Some((_, pattern)) => pattern
-                .matches(key)
-                .map_err(|refused| refused.0.to_string()),
+            Some((_, pattern)) => pattern.matches(key).map_err(|error| error.0.to_string()),
         }
     }
 }

@@ -34,11 +34,11 @@ impl Group {
         let (groups, missing) = Group::list_known(link)?;
         match missing.first() {
             None => Ok(groups),
-            Some(slots) => Err(unknown_owner(&link.endpoint, *slots)),
+            Some(slots) => Err(unknown_owner_error(&link.endpoint, *slots)),
         }
     }
 
-    /// As [`Group::list`], and the slots for which the node knows no group.
+    /// Like [`Group::list`], but also returns the slots for which the node knows no group, instead of failing.
     ///
     /// # Errors
     /// If the node refuses, or reports two groups for a slot.
@@ -58,7 +58,7 @@ impl Group {
         });
         let groups: Vec<Group> = groups.collect();
         let ranges: Vec<SlotRange> = groups.iter().map(|group| group.slots).collect();
-        let missing = missing_slots(&ranges).map_err(|twice| unknown_owner(&seed, twice))?;
+        let missing = missing_slots(&ranges).map_err(|twice| unknown_owner_error(&seed, twice))?;
         Ok((groups, missing))
     }
 
@@ -66,8 +66,8 @@ impl Group {
     ///
     /// # Errors
     /// The server may be partitioned, and its groups cannot be listed.
-    pub fn of_target(link: &mut Link) -> Result<Vec<Group>, String> {
-        let info = Info::of(&link.call(&["INFO", "cluster"])?);
+    pub fn list_for_import(link: &mut Link) -> Result<Vec<Group>, String> {
+        let info = Info::from_reply(&link.call(&["INFO", "cluster"])?);
         if info.field("cluster_forming") == Some("1") {
             let reason = "the cluster is still forming its groups; try again";
             return Err(format!("{}: {reason}", link.endpoint));
@@ -109,7 +109,7 @@ impl Group {
 }
 
 /// The error for slots that a node's map gives to no group, or to two.
-pub fn unknown_owner(node: &Endpoint, slots: SlotRange) -> String {
+pub fn unknown_owner_error(node: &Endpoint, slots: SlotRange) -> String {
     format!("{node} does not know which group serves slots {slots}: {SLOTS_CHANGED}")
 }
 

@@ -158,7 +158,7 @@ pub fn into_directory(
     let loaded = load();
     let stopped = node.stop().wait().map_err(|error| with_path(&error));
     if loaded.is_err() {
-        clear(path, has_existed);
+        remove_failed_import(path, has_existed);
     }
     let omissions = loaded?;
     stopped?;
@@ -167,7 +167,7 @@ pub fn into_directory(
 }
 
 /// Removes what a failed import has written. A directory that the user made stays, with its owner and mode.
-fn clear(directory: &Path, keeps_directory: bool) {
+fn remove_failed_import(directory: &Path, keeps_directory: bool) {
     for item in fs::read_dir(directory).into_iter().flatten().flatten() {
         let _ = fs::remove_file(item.path()).or_else(|_| fs::remove_dir_all(item.path()));
     }
@@ -184,7 +184,7 @@ pub enum Source {
 
 impl Source {
     fn open(arguments: &Arguments, path: &Path) -> Result<(Source, Filter), String> {
-        let mut filter = Filter::of(arguments)?;
+        let mut filter = Filter::from_arguments(arguments)?;
         let text = path.to_str().unwrap_or_default();
         if let Some(url) = Url::parse(text)? {
             let mut server = text;
@@ -196,7 +196,7 @@ impl Source {
                 server = text.rsplit_once('/').map_or(text, |(server, _)| server);
             }
             return Ok((
-                Source::Live(Servers::connect(&arguments.source(server)?)?),
+                Source::Live(Servers::connect(&arguments.source_endpoint(server)?)?),
                 filter,
             ));
         }
@@ -205,14 +205,14 @@ impl Source {
             return Err(format!("{text}: no such file; a server is redis://{text}"));
         }
         let parts = [(path.into(), SlotRange::ALL)];
-        Ok((Source::of_files(arguments, &parts)?, filter))
+        Ok((Source::from_files(arguments, &parts)?, filter))
     }
 
     /// Opens files and validates them to the end. Each comes with the slots to import from it.
     ///
     /// # Errors
     /// If a file is missing, corrupt or truncated.
-    pub fn of_files(
+    pub fn from_files(
         arguments: &Arguments,
         parts: &[(PathBuf, SlotRange)],
     ) -> Result<Source, String> {
@@ -223,7 +223,7 @@ impl Source {
                 inputs.push(input);
             }
         }
-        let prescan = Prescan::of(&inputs)?;
+        let prescan = Prescan::scan(&inputs)?;
         match &prescan.truncation {
             Some(truncation) if !arguments.has(ALLOW_PARTIAL) => Err(format!(
                 "{truncation}; nothing was imported. {ALLOW_PARTIAL} imports what precedes it"
@@ -251,13 +251,13 @@ impl Source {
     fn bookmark(&self, arguments: &Arguments, target: &Endpoint) -> Option<Bookmark> {
         match self {
             Source::Files(inputs, prescan) if !prescan.has_commands => {
-                Bookmark::of(&inputs[0], &target.to_string(), arguments)
+                Bookmark::for_input(&inputs[0], &target.to_string(), arguments)
             }
             _ => None,
         }
     }
 
-    /// Writes its keys and functions to the target.
+    /// Writes the source's keys and functions to the target.
     ///
     /// # Errors
     /// If reading or loading fails. The target may then have some of the keys.
@@ -276,11 +276,11 @@ impl Source {
         };
         let resume_at = match &bookmark {
             Some(bookmark) if !arguments.has("--restart") => {
-                bookmark.resume_at(&inputs[0], &mut loader)?
+                bookmark.resume_offset(&inputs[0], &mut loader)?
             }
             _ => 0,
         };
-        for (db, is_flushed) in (0..).zip(prescan.flushed) {
+        for (db, is_flushed) in (0..).zip(prescan.flushed_databases) {
             if is_flushed && arguments.has("--flush") {
                 loader.flush(db)?;
             }
@@ -292,7 +292,7 @@ impl Source {
                 Ok(omissions)
             }
             (Err(reason), Some(bookmark)) => {
-                bookmark.write(loader.pipeline.confirmed);
+                bookmark.write(loader.pipeline.confirmed_offset);
                 Err(format!(
                     "{reason}\ninterrupted: run the same command to resume"
                 ))
@@ -304,7 +304,8 @@ impl Source {
     }
 }
 
-/// Keys that no command touches go straight to the target. The others wait for the replay.
+/// Loads the files. Keys that no AOF command touches go straight to the target. The others are sent after the commands
+/// have been replayed locally.
 fn load_files(
     inputs: &[Input],
     prescan: &Prescan,
@@ -313,29 +314,31 @@ fn load_files(
     resume_at: u64,
 ) -> Result<(), String> {
     let mut replay = Replay::new()?;
-    let mut progress = Progress::start("importing", prescan.bytes);
+    let mut progress = Progress::start("importing", prescan.total_bytes);
     let (mut records, mut base_offset, mut confirmed) = (0u64, 0, 0);
     for (file, input) in inputs.iter().enumerate() {
         replay.start_file();
         loader.filter.slots = input.slots;
-        base_offset += each_record(input, &mut |record, at| {
+        base_offset += each_record(input, &mut |record, offset| {
             records += u64::from(record.is_counted());
-            progress.update(records, base_offset + at);
+            progress.update(records, base_offset + offset);
             if let Some(bookmark) = bookmark
-                && loader.pipeline.confirmed != confirmed
+                && loader.pipeline.confirmed_offset != confirmed
             {
-                confirmed = loader.pipeline.confirmed;
+                confirmed = loader.pipeline.confirmed_offset;
                 bookmark.write(confirmed);
             }
             match record {
                 InputRecord::Item(Item::Entry(entry), dialect) => {
-                    if !entry.continues {
-                        loader.pipeline.set_position(base_offset + at);
+                    if !entry.is_continuation {
+                        loader.pipeline.set_input_offset(base_offset + offset);
                     }
                     if prescan.is_replayed(entry.db, entry.key) {
                         replay.load_entry(&entry, dialect)?;
                     } else if let Some(db) = prescan.destination(entry.db)
-                        && (base_offset + at >= resume_at || entry.has_more || entry.continues)
+                        && (base_offset + offset >= resume_at
+                            || entry.has_more
+                            || entry.is_continuation)
                     {
                         loader.load_entry(&Entry { db, ..entry }, dialect)?;
                     }
@@ -355,9 +358,9 @@ fn load_files(
                     "{input} does not state its format, so truncation cannot be detected. If release 1286908 \
                      wrote it, it has no field expiries, consumer groups or functions."
                 ),
-                InputRecord::Command(args) => replay.command(args, loader),
+                InputRecord::Command(args) => replay.apply_command(args, loader),
                 InputRecord::Truncated(reason) => {
-                    let example = || format!("{input}, byte {at}: {reason}");
+                    let example = || format!("{input}, byte {offset}: {reason}");
                     loader
                         .omissions()
                         .add("the rest of a truncated file", example);
@@ -367,6 +370,6 @@ fn load_files(
         })?;
     }
     replay.finish(loader)?;
-    progress.finish(loader.keys, prescan.bytes);
+    progress.finish(loader.sent_keys, prescan.total_bytes);
     Ok(())
 }

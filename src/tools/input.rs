@@ -1,4 +1,4 @@
-//! The files that a tool reads: local or in a bucket, a pipe, compressed or not.
+//! A tool's input: a local file, an object in a bucket or a pipe, optionally compressed.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -24,10 +24,11 @@ const ZSTD_WINDOW_LOG_MAX: u32 = 31;
 /// A file that can be read more than once, with the same content each time.
 pub struct Input {
     path: PathBuf,
-    /// The open file and its length at that time: a server may still append to an AOF. `None` in a bucket.
+    /// The open file and its length when opened, because a server may still append to an AOF. `None` for an object in a
+    /// bucket.
     local: Option<(File, u64)>,
-    is_copy: bool,
-    /// Only an AOF that a manifest names is valid without content.
+    is_buffered_pipe: bool,
+    /// Set for an AOF that a manifest lists. Any other empty input is an error.
     pub may_be_empty: bool,
     /// Keys of other slots are not loaded.
     pub slots: SlotRange,
@@ -42,7 +43,7 @@ impl fmt::Display for Input {
     }
 }
 
-/// The files that a path stands for, in order: itself, or those of a multi-part AOF.
+/// Opens the file at `path` or, for a multi-part AOF, all its files in order.
 ///
 /// # Errors
 /// A file is missing, or the manifest is invalid.
@@ -56,7 +57,10 @@ pub fn open_all(path: &Path) -> Result<Vec<Input>, String> {
             ..Input::open(path)?
         })
     };
-    manifest::files(&manifest)?.iter().map(open).collect()
+    manifest::listed_files(&manifest)?
+        .iter()
+        .map(open)
+        .collect()
 }
 
 impl Input {
@@ -64,7 +68,7 @@ impl Input {
         let mut input = Input {
             path: path.into(),
             local: None,
-            is_copy: false,
+            is_buffered_pipe: false,
             may_be_empty: false,
             slots: SlotRange::ALL,
         };
@@ -101,13 +105,13 @@ impl Input {
             let folder = folder.display();
             io::Error::other(format!("cannot buffer it in {folder} (TMPDIR): {error}"))
         };
-        (self.local, self.is_copy) = (Some(copied.map_err(failed)?), true);
+        (self.local, self.is_buffered_pipe) = (Some(copied.map_err(failed)?), true);
         Ok(())
     }
 
     /// The path and metadata of a regular local file.
     pub fn regular_file(&self) -> Option<(&Path, fs::Metadata)> {
-        let (file, _) = self.local.as_ref().filter(|_| !self.is_copy)?;
+        let (file, _) = self.local.as_ref().filter(|_| !self.is_buffered_pipe)?;
         Some((&self.path, file.metadata().ok()?))
     }
 
@@ -145,8 +149,8 @@ fn decompress<'r>(raw: Box<dyn Read + 'r>) -> io::Result<Box<dyn Read + 'r>> {
 ///
 /// # Errors
 /// If the read fails.
-pub fn peek<R: Read>(mut from: R, count: usize) -> io::Result<(Vec<u8>, impl Read + use<R>)> {
+pub fn peek<R: Read>(mut reader: R, count: usize) -> io::Result<(Vec<u8>, impl Read + use<R>)> {
     let mut head = Vec::new();
-    from.by_ref().take(count as u64).read_to_end(&mut head)?;
-    Ok((head.clone(), Cursor::new(head).chain(from)))
+    reader.by_ref().take(count as u64).read_to_end(&mut head)?;
+    Ok((head.clone(), Cursor::new(head).chain(reader)))
 }

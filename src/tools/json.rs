@@ -2,12 +2,12 @@
 
 use crate::data::rdb::{Dialect, Entry, Item, read_value};
 use crate::data::value::{
-    EncodingLimits, Group, Hash, Idempotency, Stream, StreamId, Value, ValueRef,
+    ConsumerGroup, EncodingLimits, Hash, Idempotency, Stream, StreamId, Value, ValueRef,
 };
 use crate::net::resp::format_double;
 use crate::storage::backup_store::MISSING_SLOTS_FIELD;
 
-use super::loader::corrupt_value;
+use super::loader::corrupt_value_error;
 
 /// The format version in the first line. A file that states it must have a last line with `"end"`.
 pub const FORMAT: u64 = 2;
@@ -17,7 +17,7 @@ pub const FORMAT: u64 = 2;
 #[derive(Default)]
 pub struct JsonWriter {
     /// Whether the last line still lacks its closing brace.
-    is_open: bool,
+    is_line_open: bool,
     libraries: Vec<Vec<u8>>,
     missing_slots: Vec<Vec<u8>>,
 }
@@ -35,10 +35,10 @@ impl JsonWriter {
     ) -> Result<(), String> {
         match item {
             Item::Entry(entry) => {
-                put(out, if self.is_open { "}\n{" } else { "{" });
+                push_str(out, if self.is_line_open { "}\n{" } else { "{" });
                 write_entry(entry, dialect, out)?;
-                if !std::mem::replace(&mut self.is_open, true) {
-                    put(out, &format!(",\"format\":{FORMAT}"));
+                if !std::mem::replace(&mut self.is_line_open, true) {
+                    push_str(out, &format!(",\"format\":{FORMAT}"));
                 }
             }
             Item::Library(code) => self.libraries.push(code.to_vec()),
@@ -46,20 +46,20 @@ impl JsonWriter {
                 self.missing_slots.push(slots.to_vec())
             }
             Item::End => {
-                if !self.is_open {
-                    put(out, &format!("{{\"format\":{FORMAT}"));
+                if !self.is_line_open {
+                    push_str(out, &format!("{{\"format\":{FORMAT}"));
                 }
-                put(out, ",\"end\":{\"functions\":");
+                push_str(out, ",\"end\":{\"functions\":");
                 write_joined(*b"[]", self.libraries.iter(), out, |code, out| {
-                    write_text(code, out)
+                    write_bytes(code, out)
                 });
                 if !self.missing_slots.is_empty() {
-                    put(out, ",\"missing_slots\":");
+                    push_str(out, ",\"missing_slots\":");
                     write_joined(*b"[]", self.missing_slots.iter(), out, |slots, out| {
-                        write_text(slots, out)
+                        write_bytes(slots, out)
                     });
                 }
-                put(out, "}}\n");
+                push_str(out, "}}\n");
             }
             Item::Aux(..) | Item::Skipped(_) => {}
         }
@@ -69,18 +69,18 @@ impl JsonWriter {
 
 fn write_entry(entry: &Entry<'_>, dialect: Dialect, out: &mut Vec<u8>) -> Result<(), String> {
     let value = read_value(entry.content, dialect, &EncodingLimits::default());
-    let value = value.ok_or_else(|| corrupt_value(entry.db, entry.key))?;
-    put(out, "\"db\":");
-    put(out, itoa::Buffer::new().format(entry.db));
-    put(out, ",\"key\":");
-    write_text(entry.key, out);
-    put(out, ",\"type\":");
-    write_text(value.type_name().as_bytes(), out);
+    let value = value.ok_or_else(|| corrupt_value_error(entry.db, entry.key))?;
+    push_str(out, "\"db\":");
+    push_str(out, itoa::Buffer::new().format(entry.db));
+    push_str(out, ",\"key\":");
+    write_bytes(entry.key, out);
+    push_str(out, ",\"type\":");
+    write_bytes(value.type_name().as_bytes(), out);
     if entry.expires_at_ms != 0 {
-        put(out, &format!(",\"expires_at_ms\":{}", entry.expires_at_ms));
+        push_str(out, &format!(",\"expires_at_ms\":{}", entry.expires_at_ms));
     }
-    if entry.continues {
-        put(out, ",\"continues\":true");
+    if entry.is_continuation {
+        push_str(out, ",\"continues\":true");
     }
     let is_binary = |name: &[u8]| std::str::from_utf8(name).is_err();
     let escapes = match value.view() {
@@ -89,18 +89,18 @@ fn write_entry(entry: &Entry<'_>, dialect: Dialect, out: &mut Vec<u8>) -> Result
         _ => false,
     };
     if escapes {
-        put(out, ",\"escaped\":true");
+        push_str(out, ",\"escaped\":true");
     }
-    put(out, ",\"value\":");
+    push_str(out, ",\"value\":");
     write_value(&value, escapes, out);
     Ok(())
 }
 
-fn put(out: &mut Vec<u8>, text: &str) {
+fn push_str(out: &mut Vec<u8>, text: &str) {
     out.extend_from_slice(text.as_bytes());
 }
 
-fn write_text(bytes: &[u8], out: &mut Vec<u8>) {
+fn write_bytes(bytes: &[u8], out: &mut Vec<u8>) {
     let is_plain = |byte: &u8| matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\');
     if bytes.iter().all(is_plain) {
         out.push(b'"');
@@ -108,31 +108,32 @@ fn write_text(bytes: &[u8], out: &mut Vec<u8>) {
         return out.push(b'"');
     }
     let Ok(text) = std::str::from_utf8(bytes) else {
-        put(out, "{\"hex\":\"");
+        push_str(out, "{\"hex\":\"");
         bytes
             .iter()
-            .for_each(|byte| put(out, &format!("{byte:02x}")));
-        return put(out, "\"}");
+            .for_each(|byte| push_str(out, &format!("{byte:02x}")));
+        return push_str(out, "\"}");
     };
     out.push(b'"');
     for character in text.chars() {
         match character {
-            '"' => put(out, "\\\""),
-            '\\' => put(out, "\\\\"),
-            '\n' => put(out, "\\n"),
-            '\0'..' ' | '\u{7f}' => put(out, &format!("\\u{:04x}", character as u32)),
-            _ => put(out, character.encode_utf8(&mut [0; 4])),
+            '"' => push_str(out, "\\\""),
+            '\\' => push_str(out, "\\\\"),
+            '\n' => push_str(out, "\\n"),
+            '\0'..' ' | '\u{7f}' => push_str(out, &format!("\\u{:04x}", character as u32)),
+            _ => push_str(out, character.encode_utf8(&mut [0; 4])),
         }
     }
     out.push(b'"');
 }
 
-/// A JSON member's name must be text, so a binary one is escaped. In a line that `escapes`, a backslash is too.
+/// Writes a JSON member name. Names must be text, so binary ones are escaped. With `escapes`, backslashes are escaped
+/// too.
 fn write_name(bytes: &[u8], escapes: bool, out: &mut Vec<u8>) {
     match std::str::from_utf8(bytes) {
-        Ok(name) if escapes => write_text(name.replace('\\', "\\\\").as_bytes(), out),
-        Ok(_) => write_text(bytes, out),
-        Err(_) => write_text(bytes.escape_ascii().to_string().as_bytes(), out),
+        Ok(name) if escapes => write_bytes(name.replace('\\', "\\\\").as_bytes(), out),
+        Ok(_) => write_bytes(bytes, out),
+        Err(_) => write_bytes(bytes.escape_ascii().to_string().as_bytes(), out),
     }
     out.push(b':');
 }
@@ -145,8 +146,8 @@ fn write_joined<T>(
     mut write: impl FnMut(T, &mut Vec<u8>),
 ) {
     out.push(brackets[0]);
-    for (number, item) in items.enumerate() {
-        if number > 0 {
+    for (index, item) in items.enumerate() {
+        if index > 0 {
             out.push(b',');
         }
         write(item, out);
@@ -156,10 +157,10 @@ fn write_joined<T>(
 
 fn write_value(value: &Value, escapes: bool, out: &mut Vec<u8>) {
     match value.view() {
-        ValueRef::String(string) => write_text(&string.as_bytes(), out),
-        ValueRef::List(list) => write_joined(*b"[]", list.iter(), out, write_text),
+        ValueRef::String(string) => write_bytes(&string.as_bytes(), out),
+        ValueRef::List(list) => write_joined(*b"[]", list.iter(), out, write_bytes),
         ValueRef::Set(set) => write_joined(*b"[]", set.iter(), out, |one, out| {
-            write_text(&one.to_bytes(), out)
+            write_bytes(&one.to_bytes(), out)
         }),
         ValueRef::Hash(hash) => write_hash(hash, escapes, out),
         ValueRef::SortedSet(set) => {
@@ -170,8 +171,8 @@ fn write_value(value: &Value, escapes: bool, out: &mut Vec<u8>) {
                 |(member, score), out| {
                     write_name(member, escapes, out);
                     match score.is_finite() {
-                        true => put(out, &format_double(score)),
-                        false => put(out, &format!("\"{}\"", format_double(score))),
+                        true => push_str(out, &format_double(score)),
+                        false => push_str(out, &format!("\"{}\"", format_double(score))),
                     }
                 },
             );
@@ -180,11 +181,11 @@ fn write_value(value: &Value, escapes: bool, out: &mut Vec<u8>) {
         ValueRef::Custom(custom) => {
             let mut content = Vec::new();
             custom.write(&mut content);
-            put(
+            push_str(
                 out,
                 &format!("{{\"version\":{},\"content\":", custom.version()),
             );
-            write_text(&content, out);
+            write_bytes(&content, out);
             out.push(b'}');
         }
     }
@@ -193,16 +194,16 @@ fn write_value(value: &Value, escapes: bool, out: &mut Vec<u8>) {
 fn write_hash(hash: &Hash, escapes: bool, out: &mut Vec<u8>) {
     write_joined(*b"{}", hash.iter(), out, |(field, value), out| {
         write_name(field, escapes, out);
-        write_text(value, out);
+        write_bytes(value, out);
     });
     if hash.next_expiry_ms().is_some() {
-        put(out, ",\"field_expires_at_ms\":");
+        push_str(out, ",\"field_expires_at_ms\":");
         let expiries = hash
             .iter()
             .filter_map(|(field, _)| Some((field, hash.expiry_ms(field)?)));
         write_joined(*b"{}", expiries, out, |(field, at_ms), out| {
             write_name(field, escapes, out);
-            put(out, &at_ms.to_string());
+            push_str(out, &at_ms.to_string());
         });
     }
 }
@@ -211,20 +212,20 @@ fn format_id(id: StreamId) -> String {
     format!("\"{}-{}\"", id.ms, id.seq)
 }
 
-fn optional(number: Option<u64>) -> String {
+fn number_or_null(number: Option<u64>) -> String {
     number.map_or("null".into(), |number| number.to_string())
 }
 
 fn write_stream(stream: &Stream, out: &mut Vec<u8>) {
     let entries = stream.range(StreamId::MIN, StreamId::MAX);
     write_joined(*b"[]", entries, out, |entry, out| {
-        put(
+        push_str(
             out,
             &format!("{{\"id\":\"{}-{}\",\"fields\":", entry.id.ms, entry.id.seq),
         );
         // An array of pairs, because a field name may repeat.
         write_joined(*b"[]", entry.fields(), out, |(field, value), out| {
-            write_joined(*b"[]", [field, value].into_iter(), out, write_text);
+            write_joined(*b"[]", [field, value].into_iter(), out, write_bytes);
         });
         out.push(b'}');
     });
@@ -232,11 +233,11 @@ fn write_stream(stream: &Stream, out: &mut Vec<u8>) {
         format_id(stream.last_id()),
         format_id(stream.max_deleted_id()),
     );
-    put(
+    push_str(
         out,
         &format!(r#","stream":{{"last_id":{last},"max_deleted_id":{deleted}"#),
     );
-    put(
+    push_str(
         out,
         &format!(r#","entries_added":{},"groups":"#, stream.entries_added()),
     );
@@ -249,19 +250,19 @@ fn write_stream(stream: &Stream, out: &mut Vec<u8>) {
     out.push(b'}');
 }
 
-fn write_group(name: &[u8], group: &Group, out: &mut Vec<u8>) {
-    put(out, r#"{"name":"#);
-    write_text(name, out);
-    let (last, read) = (format_id(group.last_id), optional(group.entries_read));
-    put(
+fn write_group(name: &[u8], group: &ConsumerGroup, out: &mut Vec<u8>) {
+    push_str(out, r#"{"name":"#);
+    write_bytes(name, out);
+    let (last, read) = (format_id(group.last_id), number_or_null(group.entries_read));
+    push_str(
         out,
         &format!(r#","last_id":{last},"entries_read":{read},"consumers":"#),
     );
     write_joined(*b"[]", group.consumers(), out, |consumer, out| {
-        put(out, r#"{"name":"#);
-        write_text(&consumer.name, out);
-        let (seen, active) = (consumer.seen_ms, optional(consumer.active_ms));
-        put(
+        push_str(out, r#"{"name":"#);
+        write_bytes(&consumer.name, out);
+        let (seen, active) = (consumer.seen_ms, number_or_null(consumer.active_ms));
+        push_str(
             out,
             &format!(r#","seen_ms":{seen},"active_ms":{active},"pending":"#),
         );
@@ -270,8 +271,12 @@ fn write_group(name: &[u8], group: &Group, out: &mut Vec<u8>) {
             group.pending_of(consumer, StreamId::MIN),
             out,
             |entry, out| {
-                let (id, at, count) = (format_id(entry.id), entry.delivered_ms, entry.deliveries);
-                put(
+                let (id, at, count) = (
+                    format_id(entry.id),
+                    entry.delivered_ms,
+                    entry.delivery_count,
+                );
+                push_str(
                     out,
                     &format!(r#"{{"id":{id},"delivered_ms":{at},"deliveries":{count}}}"#),
                 );
@@ -279,15 +284,15 @@ fn write_group(name: &[u8], group: &Group, out: &mut Vec<u8>) {
         );
         out.push(b'}');
     });
-    put(out, r#","released":"#);
-    let released = group.released().filter_map(|id| group.pending_at(id));
+    push_str(out, r#","released":"#);
+    let released = group.released().filter_map(|id| group.pending_entry(id));
     write_joined(*b"[]", released, out, |entry, out| {
-        put(
+        push_str(
             out,
             &format!(
                 r#"{{"id":{},"deliveries":{}}}"#,
                 format_id(entry.id),
-                entry.deliveries
+                entry.delivery_count
             ),
         );
     });
@@ -297,15 +302,15 @@ fn write_group(name: &[u8], group: &Group, out: &mut Vec<u8>) {
 fn write_idempotency(idempotency: &Idempotency, out: &mut Vec<u8>) {
     let (window, added, duplicates) = (
         idempotency.window(),
-        idempotency.added,
-        idempotency.duplicates,
+        idempotency.added_count,
+        idempotency.duplicate_count,
     );
     let (duration, max) = (window.duration_s, window.messages_max);
-    put(
+    push_str(
         out,
         &format!(r#","idempotency":{{"duration_s":{duration},"messages_max":{max}"#),
     );
-    put(
+    push_str(
         out,
         &format!(r#","added":{added},"duplicates":{duplicates},"messages":"#),
     );
@@ -313,11 +318,11 @@ fn write_idempotency(idempotency: &Idempotency, out: &mut Vec<u8>) {
     let messages =
         producers.flat_map(|(producer, queue)| queue.map(move |message| (producer, message)));
     write_joined(*b"[]", messages, out, |(producer, (iid, entry)), out| {
-        put(out, r#"{"producer":"#);
-        write_text(producer, out);
-        put(out, r#","iid":"#);
-        write_text(iid, out);
-        put(out, &format!(r#","id":{}}}"#, format_id(entry)));
+        push_str(out, r#"{"producer":"#);
+        write_bytes(producer, out);
+        push_str(out, r#","iid":"#);
+        write_bytes(iid, out);
+        push_str(out, &format!(r#","id":{}}}"#, format_id(entry)));
     });
     out.push(b'}');
 }
@@ -334,7 +339,7 @@ mod tests {
                 key,
                 expires_at_ms: 7,
                 content,
-                continues: false,
+                is_continuation: false,
                 has_more: false,
             };
             let (mut writer, mut out) = (JsonWriter::default(), Vec::new());

@@ -7,8 +7,8 @@ use serde_json::Value as Json;
 use crate::base::limits::{EXPIRY_MS_MAX, STREAM_IDMP_DURATION_S_MAX, STREAM_IDMP_MESSAGES_MAX};
 use crate::data::rdb::{Dialect, Entry, Item, RdbFormat, write_value};
 use crate::data::value::{
-    Custom, EncodingLimits, Group, Hash, Idempotency, IdempotencyWindow, Kind, List, Set,
-    SortedSet, Stream, StreamId, Text, Value,
+    ConsumerGroup, Custom, EncodingLimits, Hash, Idempotency, IdempotencyWindow, List, Set,
+    SortedSet, Stream, StreamId, Text, Value, ValueKind,
 };
 use crate::net::resp::parse_double;
 use crate::storage::backup_store::MISSING_SLOTS_FIELD;
@@ -42,7 +42,7 @@ pub fn each_line(file: impl Read, visit: &mut RecordVisitor<'_>) -> Result<u64, 
     let mut file = BufReader::with_capacity(1 << 20, file);
     let (mut bytes, mut position, mut previous) = (Vec::new(), 0, None);
     let (mut awaits_end, mut is_empty, mut has_format) = (false, true, false);
-    for number in 1u64.. {
+    for line_number in 1u64.. {
         bytes.clear();
         let length = file
             .read_until(b'\n', &mut bytes)
@@ -50,7 +50,7 @@ pub fn each_line(file: impl Read, visit: &mut RecordVisitor<'_>) -> Result<u64, 
         if length == 0 {
             break;
         }
-        let at = position;
+        let line_offset = position;
         position += length as u64;
         let text = bytes
             .strip_prefix(b"\xEF\xBB\xBF")
@@ -60,16 +60,17 @@ pub fn each_line(file: impl Read, visit: &mut RecordVisitor<'_>) -> Result<u64, 
             continue;
         }
         is_empty = false;
-        let invalid =
-            |reason: &dyn std::fmt::Display| format!("line {number}, at byte {at}: {reason}");
+        let invalid = |reason: &dyn std::fmt::Display| {
+            format!("line {line_number}, at byte {line_offset}: {reason}")
+        };
         let mut line: Json = match serde_json::from_slice(text) {
             Ok(line) => line,
             Err(error) if error.is_eof() && !bytes.ends_with(b"\n") => {
                 return visit(
                     InputRecord::Truncated("unexpected end of file inside a line"),
-                    at,
+                    line_offset,
                 )
-                .map(|()| at);
+                .map(|()| line_offset);
             }
             Err(error) => return Err(invalid(&error)),
         };
@@ -89,24 +90,28 @@ pub fn each_line(file: impl Read, visit: &mut RecordVisitor<'_>) -> Result<u64, 
         }
         let end = line.get("end");
         if end.is_none() || line.get("type").is_some() || line.get("key").is_some() {
-            let key = Key::read(&line, &previous).map_err(|reason| invalid(&reason))?;
+            let key = ParsedKey::parse(&line, &previous).map_err(|reason| invalid(&reason))?;
             visit(
                 InputRecord::Item(Item::Entry(key.entry()), Dialect::Redis),
-                at,
+                line_offset,
             )?;
             previous = Some(key);
         }
         if let Some(end) = end {
-            let libraries =
-                list(&end["functions"], bytes_of).ok_or_else(|| invalid(&"invalid \"end\""))?;
+            let libraries = parse_array(&end["functions"], parse_bytes)
+                .ok_or_else(|| invalid(&"invalid \"end\""))?;
             for code in libraries {
-                visit(InputRecord::Item(Item::Library(&code), Dialect::Redis), at)?;
+                visit(
+                    InputRecord::Item(Item::Library(&code), Dialect::Redis),
+                    line_offset,
+                )?;
             }
-            let missing = optional(&end["missing_slots"], |all| list(all, bytes_of));
+            let missing =
+                parse_optional(&end["missing_slots"], |all| parse_array(all, parse_bytes));
             let missing = missing.ok_or_else(|| invalid(&"invalid \"end\""))?;
             for slots in missing.unwrap_or_default() {
                 let field = Item::Aux(MISSING_SLOTS_FIELD.as_bytes(), &slots);
-                visit(InputRecord::Item(field, Dialect::Redis), at)?;
+                visit(InputRecord::Item(field, Dialect::Redis), line_offset)?;
             }
             awaits_end = !bytes.ends_with(b"\n");
         }
@@ -127,7 +132,7 @@ pub fn each_line(file: impl Read, visit: &mut RecordVisitor<'_>) -> Result<u64, 
 }
 
 /// A line's key, with its value in RDB form.
-struct Key {
+struct ParsedKey {
     db: u64,
     name: Vec<u8>,
     expires_at_ms: u64,
@@ -135,29 +140,29 @@ struct Key {
     continues: bool,
 }
 
-impl Key {
-    fn read(line: &Json, previous: &Option<Key>) -> Result<Key, String> {
+impl ParsedKey {
+    fn parse(line: &Json, previous: &Option<ParsedKey>) -> Result<ParsedKey, String> {
         let invalid = |member: &str| format!("\"{member}\" is missing or invalid");
         let mut members = line.as_object().ok_or("expected an object")?.keys();
         if let Some(unknown) = members.find(|member| !MEMBERS.contains(&member.as_str())) {
             return Err(format!("unknown member \"{unknown}\""));
         }
-        let name = bytes_of(&line["key"]).ok_or_else(|| invalid("key"))?;
-        let db = optional(&line["db"], Json::as_u64).ok_or_else(|| invalid("db"))?;
-        let expiry =
-            optional(&line["expires_at_ms"], deadline).ok_or_else(|| invalid("expires_at_ms"))?;
+        let name = parse_bytes(&line["key"]).ok_or_else(|| invalid("key"))?;
+        let db = parse_optional(&line["db"], Json::as_u64).ok_or_else(|| invalid("db"))?;
+        let expiry = parse_optional(&line["expires_at_ms"], parse_expiry_ms)
+            .ok_or_else(|| invalid("expires_at_ms"))?;
         let kind = line["type"].as_str().ok_or_else(|| invalid("type"))?;
-        let value = value(kind, line).filter(|value| !value.is_empty_collection());
+        let value = parse_value(kind, line).filter(|value| !value.is_empty_collection());
         let value = value.ok_or_else(|| format!("invalid value for the type \"{kind}\""))?;
-        let mut key = Key {
+        let mut key = ParsedKey {
             db: db.unwrap_or(0),
             name,
             expires_at_ms: expiry.unwrap_or(0),
             content: Vec::new(),
             continues: line["continues"] == true,
         };
-        write_value(value.view(), RdbFormat::Exact, &mut key.content);
-        let is_continued = |before: &Key| (before.db, &before.name) == (key.db, &key.name);
+        write_value(value.view(), RdbFormat::Redis72, &mut key.content);
+        let is_continued = |before: &ParsedKey| (before.db, &before.name) == (key.db, &key.name);
         let is_divisible = ["list", "set", "hash", "zset"].contains(&kind);
         match !key.continues || is_divisible && previous.as_ref().is_some_and(is_continued) {
             true => Ok(key),
@@ -171,25 +176,25 @@ impl Key {
             key: &self.name,
             expires_at_ms: self.expires_at_ms,
             content: &self.content,
-            continues: self.continues,
+            is_continuation: self.continues,
             has_more: false,
         }
     }
 }
 
-/// `None`, here and below: the JSON is invalid. `Some(None)`: the member is absent.
-fn optional<T>(json: &Json, read: impl Fn(&Json) -> Option<T>) -> Option<Option<T>> {
+/// Parses an optional member; `Some(None)` if it is absent. Like all parsers below, returns `None` for invalid input.
+fn parse_optional<T>(json: &Json, read: impl Fn(&Json) -> Option<T>) -> Option<Option<T>> {
     match json {
         Json::Null => Some(None),
         _ => read(json).map(Some),
     }
 }
 
-fn list<T>(json: &Json, read: impl Fn(&Json) -> Option<T>) -> Option<Vec<T>> {
+fn parse_array<T>(json: &Json, read: impl Fn(&Json) -> Option<T>) -> Option<Vec<T>> {
     json.as_array()?.iter().map(read).collect()
 }
 
-fn deadline(json: &Json) -> Option<u64> {
+fn parse_expiry_ms(json: &Json) -> Option<u64> {
     json.as_u64()
         .filter(|at_ms| (1..=EXPIRY_MS_MAX).contains(at_ms))
 }
@@ -199,7 +204,7 @@ fn hex_byte(digits: &[u8]) -> Option<u8> {
     Some((digit(0)? * 16 + digit(1)?) as u8)
 }
 
-fn bytes_of(json: &Json) -> Option<Vec<u8>> {
+fn parse_bytes(json: &Json) -> Option<Vec<u8>> {
     match json {
         Json::String(text) => Some(text.clone().into_bytes()),
         _ => json["hex"]
@@ -211,7 +216,7 @@ fn bytes_of(json: &Json) -> Option<Vec<u8>> {
     }
 }
 
-/// Release 1286908 escaped names that are not UTF-8 without saying so, and left all others as they are.
+/// Decodes a name exported by release 1286908, which escaped only non-UTF-8 names and did not set `"escaped"`.
 fn legacy_name(name: &str) -> Option<Vec<u8>> {
     let bytes = unescape(name)?;
     (std::str::from_utf8(&bytes).is_err() && bytes.escape_ascii().to_string() == name)
@@ -226,8 +231,8 @@ fn has_legacy_escapes(line: &Json) -> bool {
     line.get("escaped").is_none() && names.any(|name| legacy_name(name).is_some())
 }
 
-/// The name of a field or member.
-fn name_of(name: &str, line: &Json) -> Option<Vec<u8>> {
+/// Decodes the name of a hash field or sorted set member.
+fn decode_name(name: &str, line: &Json) -> Option<Vec<u8>> {
     match &line["escaped"] {
         Json::Bool(true) => unescape(name),
         escaped if *escaped == LEGACY_ESCAPES => legacy_name(name).or(Some(name.into())),
@@ -252,19 +257,19 @@ fn unescape(name: &str) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-fn value(kind: &str, line: &Json) -> Option<Value> {
+fn parse_value(kind: &str, line: &Json) -> Option<Value> {
     let (json, limits) = (&line["value"], &EncodingLimits::default());
     Some(match kind {
-        "string" => Text::value(&bytes_of(json)?).into_value(),
+        "string" => Text::from_value(&parse_bytes(json)?).into_value(),
         "list" => {
             let mut elements = List::default();
-            list(json, bytes_of)?
+            parse_array(json, parse_bytes)?
                 .iter()
                 .for_each(|element| elements.push_back(element));
             elements.into_value()
         }
         "set" => {
-            let members = list(json, bytes_of)?;
+            let members = parse_array(json, parse_bytes)?;
             let mut set = Set::with_size_hint(1, members.first()?, limits);
             for member in members {
                 set.insert(&member, limits);
@@ -274,11 +279,11 @@ fn value(kind: &str, line: &Json) -> Option<Value> {
         "hash" => {
             let mut hash = Hash::default();
             for (field, value) in json.as_object()? {
-                hash.insert(&name_of(field, line)?, &bytes_of(value)?, limits);
+                hash.insert(&decode_name(field, line)?, &parse_bytes(value)?, limits);
             }
             if let Some(expiries) = line.get("field_expires_at_ms") {
                 for (field, at_ms) in expiries.as_object()? {
-                    hash.set_expiry(&name_of(field, line)?, Some(deadline(at_ms)?));
+                    hash.set_expiry(&decode_name(field, line)?, Some(parse_expiry_ms(at_ms)?));
                 }
             }
             hash.into_value()
@@ -290,24 +295,24 @@ fn value(kind: &str, line: &Json) -> Option<Value> {
                     .as_f64()
                     .or_else(|| parse_double(score.as_str()?.as_bytes()));
                 set.insert(
-                    &name_of(member, line)?,
+                    &decode_name(member, line)?,
                     score.filter(|score| !score.is_nan())?,
                     limits,
                 );
             }
             set.into_value()
         }
-        "stream" => stream(json, line.get("stream"), limits)?.into_value(),
+        "stream" => parse_stream(json, line.get("stream"), limits)?.into_value(),
         _ => {
             let version = u32::try_from(json["version"].as_u64()?).ok()?;
-            Custom::read(kind.as_bytes(), version, &bytes_of(&json["content"])?)
+            Custom::read(kind.as_bytes(), version, &parse_bytes(&json["content"])?)
                 .ok()?
                 .into_value()
         }
     })
 }
 
-/// `MS-SEQ`.
+/// Parses a stream id of the form `MS-SEQ`.
 pub fn parse_id(text: &str) -> Option<StreamId> {
     let (ms, seq) = text.split_once('-')?;
     Some(StreamId {
@@ -316,16 +321,16 @@ pub fn parse_id(text: &str) -> Option<StreamId> {
     })
 }
 
-fn id(json: &Json) -> Option<StreamId> {
+fn parse_json_id(json: &Json) -> Option<StreamId> {
     parse_id(json.as_str()?)
 }
 
-fn stream(entries: &Json, state: Option<&Json>, limits: &EncodingLimits) -> Option<Stream> {
+fn parse_stream(entries: &Json, state: Option<&Json>, limits: &EncodingLimits) -> Option<Stream> {
     let mut stream = Stream::new(limits);
     for entry in entries.as_array()? {
-        let id = id(&entry["id"]).filter(|id| *id > stream.last_id())?;
-        let pair = |pair: &Json| <[Vec<u8>; 2]>::try_from(list(pair, bytes_of)?).ok();
-        let fields = list(&entry["fields"], pair).filter(|fields| !fields.is_empty())?;
+        let id = parse_json_id(&entry["id"]).filter(|id| *id > stream.last_id())?;
+        let pair = |pair: &Json| <[Vec<u8>; 2]>::try_from(parse_array(pair, parse_bytes)?).ok();
+        let fields = parse_array(&entry["fields"], pair).filter(|fields| !fields.is_empty())?;
         stream.append(
             id,
             fields.iter().map(|[name, value]| (&name[..], &value[..])),
@@ -335,43 +340,56 @@ fn stream(entries: &Json, state: Option<&Json>, limits: &EncodingLimits) -> Opti
     let Some(state) = state else {
         return Some(stream);
     };
-    let last_id = id(&state["last_id"]).filter(|id| *id >= stream.last_id())?;
+    let last_id = parse_json_id(&state["last_id"]).filter(|id| *id >= stream.last_id())?;
     let added = state["entries_added"]
         .as_u64()
         .filter(|added| *added >= stream.len() as u64)?;
-    stream.set_ids(last_id, Some(id(&state["max_deleted_id"])?), Some(added));
+    stream.set_ids(
+        last_id,
+        Some(parse_json_id(&state["max_deleted_id"])?),
+        Some(added),
+    );
     for json in state["groups"].as_array()? {
-        let name = bytes_of(&json["name"]).filter(|name| stream.group(name).is_none())?;
-        stream.put_group(&name, group(json)?);
+        let name = parse_bytes(&json["name"]).filter(|name| stream.group(name).is_none())?;
+        stream.put_group(&name, parse_group(json)?);
     }
     if let Some(json) = state.get("idempotency") {
-        stream.set_idempotency(idempotency(json)?);
+        stream.set_idempotency(parse_idempotency(json)?);
     }
     Some(stream)
 }
 
-fn group(json: &Json) -> Option<Group> {
-    let entries_read = optional(&json["entries_read"], Json::as_u64)?;
-    let mut group = Group::new(id(&json["last_id"])?, entries_read);
+fn parse_group(json: &Json) -> Option<ConsumerGroup> {
+    let entries_read = parse_optional(&json["entries_read"], Json::as_u64)?;
+    let mut group = ConsumerGroup::new(parse_json_id(&json["last_id"])?, entries_read);
     for consumer in json["consumers"].as_array()? {
-        let (name, seen_ms) = (bytes_of(&consumer["name"])?, consumer["seen_ms"].as_u64()?);
+        let (name, seen_ms) = (
+            parse_bytes(&consumer["name"])?,
+            consumer["seen_ms"].as_u64()?,
+        );
         group.touch_consumer(&name, seen_ms);
         for entry in consumer["pending"].as_array()? {
             let (delivered_ms, deliveries) = (
                 entry["delivered_ms"].as_u64()?,
                 entry["deliveries"].as_u64()?,
             );
-            group.assign(&name, id(&entry["id"])?, delivered_ms, deliveries, seen_ms);
+            group.assign(
+                &name,
+                parse_json_id(&entry["id"])?,
+                delivered_ms,
+                deliveries,
+                seen_ms,
+            );
         }
-        group.set_active(&name, optional(&consumer["active_ms"], Json::as_u64)?);
+        group.set_active(&name, parse_optional(&consumer["active_ms"], Json::as_u64)?);
     }
     for entry in json["released"].as_array()? {
-        group.release(id(&entry["id"])?, entry["deliveries"].as_u64()?);
+        group.release(parse_json_id(&entry["id"])?, entry["deliveries"].as_u64()?);
     }
     Some(group)
 }
 
-fn idempotency(json: &Json) -> Option<Idempotency> {
+fn parse_idempotency(json: &Json) -> Option<Idempotency> {
     let setting = |name: &str, max: u32| {
         u32::try_from(json[name].as_u64()?)
             .ok()
@@ -382,10 +400,14 @@ fn idempotency(json: &Json) -> Option<Idempotency> {
         messages_max: setting("messages_max", STREAM_IDMP_MESSAGES_MAX)?,
     });
     for message in json["messages"].as_array()? {
-        let producer = bytes_of(&message["producer"]).filter(|name| !name.is_empty())?;
-        idempotency.record(&producer, &bytes_of(&message["iid"])?, id(&message["id"])?);
+        let producer = parse_bytes(&message["producer"]).filter(|name| !name.is_empty())?;
+        idempotency.record(
+            &producer,
+            &parse_bytes(&message["iid"])?,
+            parse_json_id(&message["id"])?,
+        );
     }
-    idempotency.added = json["added"].as_u64()?;
-    idempotency.duplicates = json["duplicates"].as_u64()?;
+    idempotency.added_count = json["added"].as_u64()?;
+    idempotency.duplicate_count = json["duplicates"].as_u64()?;
     Some(idempotency)
 }

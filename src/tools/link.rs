@@ -11,33 +11,33 @@ pub type SlotOwner = (usize, usize, String, u16);
 
 pub struct Link {
     pub endpoint: Endpoint,
-    pub remote: RespClient,
+    pub client: RespClient,
 }
 
 impl Link {
     pub fn connect(endpoint: Endpoint, timeout: Duration) -> Result<Link, String> {
-        let remote = endpoint.connect(timeout)?;
-        let mut link = Link { endpoint, remote };
-        // Unlike `CLIENT SETNAME`, every user may send it. A server that refuses it does not need the name.
+        let client = endpoint.connect(timeout)?;
+        let mut link = Link { endpoint, client };
+        // Every user may send `HELLO`, unlike `CLIENT SETNAME`. A server that rejects it does not need the name.
         link.call(&["HELLO", "2", "SETNAME", TOOL_NAME])?;
         Ok(link)
     }
 
     /// Sends a command. An error reply is a [`Reply`].
     pub fn call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Result<Reply, String> {
-        let reply = self.remote.call(args);
+        let reply = self.client.call(args);
         reply.map_err(|error| format!("{}: {error}", self.endpoint))
     }
 
     /// Sends a command and returns the text of its reply. An error reply is an `Err`.
     pub fn call_text(&mut self, args: &[&str]) -> Result<String, String> {
-        let reply = self.call(args)?.ok();
+        let reply = self.call(args)?.into_result();
         let reply = reply.map_err(|error| format!("{}: {}: {error}", self.endpoint, args[0]))?;
         Ok(reply.text())
     }
 
-    /// Whether the server is a Redis Cluster node. `from_info` is unknown if `INFO` is forbidden; every user may
-    /// send `HELLO`, which came with Redis 6.
+    /// Whether the server is a Redis Cluster node. `from_info` is `None` if the user may not run `INFO`. The fallback
+    /// is `HELLO` (Redis 6 and later), which every user may send.
     pub fn is_cluster_node(&mut self, from_info: Option<bool>) -> Result<bool, String> {
         if let Some(is_cluster) = from_info {
             return Ok(is_cluster);
@@ -46,17 +46,20 @@ impl Link {
         Ok(hello.field("mode").map(Reply::bytes) == Some(b"cluster"))
     }
 
-    /// A section of `INFO`. A refusal is an `Err`.
+    /// Fetches a section of `INFO`. An error reply is an `Err`.
     pub fn info(&mut self, section: &str) -> Result<Info, String> {
         self.call_text(&["INFO", section]).map(Info)
     }
 
     /// `CLUSTER SLOTS`, sorted by slot.
     pub fn slot_ranges(&mut self, seed: &Endpoint) -> Result<Vec<SlotOwner>, String> {
-        let slots = self.call(&["CLUSTER", "SLOTS"])?.ok();
+        let slots = self.call(&["CLUSTER", "SLOTS"])?.into_result();
         let slots =
             slots.map_err(|reason| format!("{}: CLUSTER SLOTS failed: {reason}", self.endpoint))?;
-        let ranges = slots.items().iter().map(|range| slot_range(range, seed));
+        let ranges = slots
+            .items()
+            .iter()
+            .map(|range| parse_slot_range(range, seed));
         let ranges: Option<Vec<SlotOwner>> = ranges.collect();
         let mut ranges =
             ranges.ok_or_else(|| format!("{}: invalid reply to CLUSTER SLOTS", self.endpoint))?;
@@ -65,7 +68,7 @@ impl Link {
     }
 }
 
-fn slot_range(range: &Reply, seed: &Endpoint) -> Option<SlotOwner> {
+fn parse_slot_range(range: &Reply, seed: &Endpoint) -> Option<SlotOwner> {
     let [start, end, master, ..] = range.items() else {
         return None;
     };

@@ -5,10 +5,11 @@
 use crate::base::clock;
 use crate::base::limits::RDB_PART_BYTES;
 use crate::data::rdb::{
-    Dialect, Entry, RdbFormat, SkippedEntry, read_value, seal, version_for, write_value,
+    Dialect, Entry, RdbFormat, SkippedEntry, append_footer, read_value, version_for_dialect,
+    write_value,
 };
 use crate::data::value::{EncodingLimits, Value, ValueRef};
-use crate::features::replicaof::append;
+use crate::features::replicaof::emit_append_commands;
 use crate::net::resp_client::{Info, Reply};
 
 use super::filter::Filter;
@@ -17,18 +18,17 @@ use super::output::outln;
 use super::pipeline::Pipeline;
 
 /// RDB type of a string.
-const STRING: u8 = 0;
+const RDB_TYPE_STRING: u8 = 0;
 
 pub struct Loader {
     pub pipeline: Pipeline,
     pub filter: Filter,
-    /// Keys sent so far.
-    pub keys: u64,
-    expired: u64,
-    filtered: u64,
-    /// Whether the first part of the current key was sent.
-    is_admitted: bool,
-    evicted_before: Option<u64>,
+    pub sent_keys: u64,
+    expired_keys: u64,
+    filtered_keys: u64,
+    /// Whether the current key is being imported. A large key arrives in several parts, and the first one decides.
+    is_key_admitted: bool,
+    evicted_keys_at_start: Option<u64>,
     payload: Vec<u8>,
 }
 
@@ -37,13 +37,13 @@ impl Loader {
     /// If the connection fails.
     pub fn new(mut pipeline: Pipeline, filter: Filter) -> Result<Loader, String> {
         Ok(Loader {
-            evicted_before: evicted_keys(&mut pipeline)?,
+            evicted_keys_at_start: evicted_keys(&mut pipeline)?,
             pipeline,
             filter,
-            keys: 0,
-            expired: 0,
-            filtered: 0,
-            is_admitted: false,
+            sent_keys: 0,
+            expired_keys: 0,
+            filtered_keys: 0,
+            is_key_admitted: false,
             payload: Vec::new(),
         })
     }
@@ -54,12 +54,12 @@ impl Loader {
 
     /// Whether a key is to be written. If so, its database is selected.
     fn admit(&mut self, db: u64, key: &[u8], expires_at_ms: u64) -> Result<bool, String> {
-        if !self.filter.wants(db, key)? {
-            self.filtered += 1;
+        if !self.filter.matches(db, key)? {
+            self.filtered_keys += 1;
         } else if expires_at_ms != 0 && expires_at_ms <= clock::now_ms() {
-            self.expired += 1;
+            self.expired_keys += 1;
         } else if self.pipeline.select(db)? {
-            self.keys += 1;
+            self.sent_keys += 1;
             return Ok(true);
         } else {
             let reason = format!("key of database {db}, which the target does not have");
@@ -73,39 +73,39 @@ impl Loader {
     /// # Errors
     /// If the value is corrupt, or the pipeline fails.
     pub fn load_entry(&mut self, entry: &Entry<'_>, dialect: Dialect) -> Result<(), String> {
-        if !entry.continues {
-            self.is_admitted = self.admit(entry.db, entry.key, entry.expires_at_ms)?;
+        if !entry.is_continuation {
+            self.is_key_admitted = self.admit(entry.db, entry.key, entry.expires_at_ms)?;
         }
-        if !self.is_admitted {
+        if !self.is_key_admitted {
             return Ok(());
         }
         // The key must not expire between two parts.
-        let at_ms = if entry.has_more {
+        let expires_at_ms = if entry.has_more {
             0
         } else {
             entry.expires_at_ms
         };
         let value = || {
             let value = read_value(entry.content, dialect, &EncodingLimits::default());
-            value.ok_or_else(|| corrupt_value(entry.db, entry.key))
+            value.ok_or_else(|| corrupt_value_error(entry.db, entry.key))
         };
-        if entry.continues {
-            return self.append(entry.key, at_ms, &value()?);
+        if entry.is_continuation {
+            return self.append(entry.key, expires_at_ms, &value()?);
         }
         // A short string needs no decoding: its first byte is its length.
-        if let [STRING, length @ ..64, text @ ..] = entry.content
+        if let [RDB_TYPE_STRING, length @ ..64, text @ ..] = entry.content
             && usize::from(*length) == text.len()
         {
-            return self.set(entry.key, at_ms, text);
+            return self.set(entry.key, expires_at_ms, text);
         }
-        if entry.content.first() == Some(&STRING)
+        if entry.content.first() == Some(&RDB_TYPE_STRING)
             && let Value::String(text) = value()?
         {
-            return self.set(entry.key, at_ms, &text.as_bytes());
+            return self.set(entry.key, expires_at_ms, &text.as_bytes());
         }
         self.payload.clear();
         self.payload.extend_from_slice(entry.content);
-        self.restore(entry.key, at_ms, dialect)
+        self.restore(entry.key, expires_at_ms, dialect)
     }
 
     /// Loads a complete, decoded key.
@@ -116,54 +116,65 @@ impl Loader {
         &mut self,
         db: u64,
         key: &[u8],
-        at_ms: u64,
+        expires_at_ms: u64,
         value: ValueRef<'_>,
     ) -> Result<(), String> {
-        if !self.admit(db, key, at_ms)? {
+        if !self.admit(db, key, expires_at_ms)? {
             return Ok(());
         }
         if let ValueRef::String(string) = value {
-            return self.set(key, at_ms, &string.as_bytes());
+            return self.set(key, expires_at_ms, &string.as_bytes());
         }
         self.payload.clear();
-        write_value(value, RdbFormat::Exact, &mut self.payload);
+        write_value(value, RdbFormat::Redis72, &mut self.payload);
         let is_divisible = !matches!(value, ValueRef::Stream(_) | ValueRef::Custom(_));
         if is_divisible && self.payload.len() > RDB_PART_BYTES {
             self.payload = Vec::new();
             self.pipeline.push(&[b"UNLINK", key])?;
-            return self.append(key, at_ms, &value.to_value());
+            return self.append(key, expires_at_ms, &value.to_value());
         }
-        self.restore(key, at_ms, Dialect::Redis)
+        self.restore(key, expires_at_ms, Dialect::Redis)
     }
 
     /// Most keys are strings, and `SET` is cheaper than `RESTORE`.
-    fn set(&mut self, key: &[u8], at_ms: u64, text: &[u8]) -> Result<(), String> {
+    fn set(&mut self, key: &[u8], expires_at_ms: u64, text: &[u8]) -> Result<(), String> {
         let mut digits = itoa::Buffer::new();
-        match at_ms {
+        match expires_at_ms {
             0 => self.pipeline.push(&[b"SET", key, text]),
-            _ => self
-                .pipeline
-                .push(&[b"SET", key, text, b"PXAT", digits.format(at_ms).as_bytes()]),
+            _ => self.pipeline.push(&[
+                b"SET",
+                key,
+                text,
+                b"PXAT",
+                digits.format(expires_at_ms).as_bytes(),
+            ]),
         }
     }
 
     /// Sends the value that is in `self.payload`.
-    fn restore(&mut self, key: &[u8], at_ms: u64, dialect: Dialect) -> Result<(), String> {
-        let version = version_for(&self.payload, dialect);
-        seal(&mut self.payload, version);
+    fn restore(&mut self, key: &[u8], expires_at_ms: u64, dialect: Dialect) -> Result<(), String> {
+        let version = version_for_dialect(&self.payload, dialect);
+        append_footer(&mut self.payload, version);
         let mut digits = itoa::Buffer::new();
-        let at_ms = digits.format(at_ms).as_bytes();
-        let command = [b"RESTORE", key, at_ms, &self.payload, b"REPLACE", b"ABSTTL"];
+        let expires_at_ms = digits.format(expires_at_ms).as_bytes();
+        let command = [
+            b"RESTORE",
+            key,
+            expires_at_ms,
+            &self.payload,
+            b"REPLACE",
+            b"ABSTTL",
+        ];
         self.pipeline.push(&command)
     }
 
-    fn append(&mut self, key: &[u8], at_ms: u64, value: &Value) -> Result<(), String> {
-        append(key, value, &mut |args| self.pipeline.push(args))?;
-        match at_ms {
+    fn append(&mut self, key: &[u8], expires_at_ms: u64, value: &Value) -> Result<(), String> {
+        emit_append_commands(key, value, &mut |args| self.pipeline.push(args))?;
+        match expires_at_ms {
             0 => Ok(()),
             _ => self
                 .pipeline
-                .push(&[b"PEXPIREAT", key, at_ms.to_string().as_bytes()]),
+                .push(&[b"PEXPIREAT", key, expires_at_ms.to_string().as_bytes()]),
         }
     }
 
@@ -172,7 +183,7 @@ impl Loader {
     /// # Errors
     /// If the pipeline fails.
     pub fn load_library(&mut self, code: &[u8]) -> Result<(), String> {
-        let reply = match self.filter.wants_all() {
+        let reply = match self.filter.is_unfiltered() {
             true => self
                 .pipeline
                 .call(&[&b"FUNCTION"[..], b"LOAD", b"REPLACE", code])?,
@@ -181,13 +192,13 @@ impl Loader {
         let header = code.split(|byte| *byte == b'\n').next().unwrap_or_default();
         let header = String::from_utf8_lossy(header.trim_ascii());
         match reply {
-            Reply::Error(why)
-                if why.starts_with("ERR Library") && why.ends_with("already exists") =>
+            Reply::Error(error)
+                if error.starts_with("ERR Library") && error.ends_with("already exists") =>
             {
                 outln!("the target keeps its own function library: {header}");
             }
-            Reply::Error(why) => {
-                let reason = format!("function library rejected by the target: {why}");
+            Reply::Error(error) => {
+                let reason = format!("function library rejected by the target: {error}");
                 self.omissions().add(&reason, || header.into());
             }
             _ => {}
@@ -205,7 +216,7 @@ impl Loader {
             key,
             description,
         } = *skipped;
-        if is_loss(skipped) && (key.is_empty() || self.filter.wants(db, key)?) {
+        if is_loss(skipped) && (key.is_empty() || self.filter.matches(db, key)?) {
             self.omissions()
                 .add(description, || format_skipped(skipped));
         }
@@ -217,7 +228,7 @@ impl Loader {
     /// # Errors
     /// If the target refuses, or the pipeline fails.
     pub fn flush(&mut self, db: u64) -> Result<(), String> {
-        if !self.filter.wants_database(db) || !self.pipeline.select(db)? {
+        if !self.filter.matches_database(db) || !self.pipeline.select(db)? {
             return Ok(());
         }
         for group in 0..self.pipeline.group_count() {
@@ -229,12 +240,12 @@ impl Loader {
     fn flush_group(&mut self, group: usize) -> Result<(), String> {
         let Some(pattern) = self.filter.pattern() else {
             let flushed = self.pipeline.call_group(group, &["FLUSHDB"])?;
-            return flushed.ok().map(drop);
+            return flushed.into_result().map(drop);
         };
         let mut cursor = "0".to_string();
         loop {
             let scan = ["SCAN", &cursor, "MATCH", pattern, "COUNT", "1000"];
-            let page = self.pipeline.call_group(group, &scan)?.ok()?;
+            let page = self.pipeline.call_group(group, &scan)?.into_result()?;
             let [next, keys] = page.items() else {
                 return Err("unexpected reply to SCAN".into());
             };
@@ -253,18 +264,19 @@ impl Loader {
     /// # Errors
     /// If the pipeline fails.
     pub fn finish(&mut self) -> Result<Omissions, String> {
-        if let Some((now, before)) = evicted_keys(&mut self.pipeline)?.zip(self.evicted_before)
+        if let Some((now, before)) =
+            evicted_keys(&mut self.pipeline)?.zip(self.evicted_keys_at_start)
             && now > before
         {
             let example = || format!("{} keys, to stay below maxmemory", now - before);
             self.omissions()
                 .add("eviction at the target during the import", example);
         }
-        let imported = self.keys.saturating_sub(self.pipeline.refused_keys);
+        let imported = self.sent_keys.saturating_sub(self.pipeline.rejected_keys);
         outln!("{imported} keys imported");
         for (count, what) in [
-            (self.expired, "had expired"),
-            (self.filtered, "were not asked for"),
+            (self.expired_keys, "had expired"),
+            (self.filtered_keys, "were not asked for"),
         ] {
             if count > 0 {
                 outln!("{count} {what}");
@@ -277,7 +289,7 @@ impl Loader {
 /// The target's `evicted_keys`; `None` if the user may not run `INFO`.
 fn evicted_keys(pipeline: &mut Pipeline) -> Result<Option<u64>, String> {
     let infos = pipeline.call_groups(&["INFO", "stats"])?;
-    let count = |info| Info::of(info).number("evicted_keys").ok();
+    let count = |info| Info::from_reply(info).number("evicted_keys").ok();
     Ok(infos.iter().map(count).sum())
 }
 
@@ -294,6 +306,6 @@ pub fn format_skipped(skipped: &SkippedEntry<'_>) -> String {
     }
 }
 
-pub fn corrupt_value(db: u64, key: &[u8]) -> String {
+pub fn corrupt_value_error(db: u64, key: &[u8]) -> String {
     format!("corrupt value in {}", format_key(db, key))
 }

@@ -38,11 +38,11 @@ pub fn find(path: &Path) -> Result<Option<PathBuf>, String> {
     }
 }
 
-/// The base file, then the increments.
+/// Returns the paths of the base file and the incremental files, in load order.
 ///
 /// # Errors
 /// The manifest is invalid or truncated.
-pub fn files(manifest: &Path) -> Result<Vec<PathBuf>, String> {
+pub fn listed_files(manifest: &Path) -> Result<Vec<PathBuf>, String> {
     let with_path = |reason: &dyn std::fmt::Display| format!("{}: {reason}", manifest.display());
     let mut text = String::new();
     let file = backup_store::open(manifest).map_err(|reason| with_path(&reason))?;
@@ -64,7 +64,9 @@ pub fn files(manifest: &Path) -> Result<Vec<PathBuf>, String> {
             "truncated or outdated: it lacks {name}"
         )));
     }
-    let current = listed.iter().filter(|file| file.kind != Kind::History);
+    let current = listed
+        .iter()
+        .filter(|file| file.kind != AofFileKind::History);
     let paths: Vec<PathBuf> = current
         .map(|file| manifest.with_file_name(&file.name))
         .collect();
@@ -75,7 +77,7 @@ pub fn files(manifest: &Path) -> Result<Vec<PathBuf>, String> {
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Kind {
+enum AofFileKind {
     /// Replaced by a rewrite, and about to be deleted.
     History,
     Base,
@@ -84,7 +86,7 @@ enum Kind {
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct ManifestEntry {
-    kind: Kind,
+    kind: AofFileKind,
     sequence: u64,
     name: String,
 }
@@ -96,16 +98,18 @@ impl ManifestEntry {
         let Ok(Decoded::Inline(_)) = decoder.decode(format!("{line}\n").as_bytes()) else {
             return None;
         };
-        let words = Args::new(decoder.inline(), decoder.spans());
+        let words = Args::new(decoder.inline_buffer(), decoder.spans());
         let value = |name: &str| {
-            let at = (0..words.len()).step_by(2).find(|at| words.is(*at, name))?;
-            std::str::from_utf8(words.at(at + 1)?).ok()
+            let index = (0..words.len())
+                .step_by(2)
+                .find(|index| words.is(*index, name))?;
+            std::str::from_utf8(words.try_get(index + 1)?).ok()
         };
         Some(ManifestEntry {
             kind: match value("type")? {
-                "h" => Kind::History,
-                "b" => Kind::Base,
-                "i" => Kind::Increment,
+                "h" => AofFileKind::History,
+                "b" => AofFileKind::Base,
+                "i" => AofFileKind::Increment,
                 _ => return None,
             },
             sequence: value("seq")?.parse().ok()?,

@@ -15,14 +15,14 @@ use crate::base::config::{VERSION, help};
 use super::arguments::Arguments;
 use super::options::{Choices, flag, option};
 use super::outcome::Failure;
-use super::output::out;
+use super::output::write_stdout;
 use super::{Run, TOOLS, Tool};
 
 pub const HELP: Tool = Tool {
     name: "help",
     summary: "Print this help, or that of a tool",
     details: "Prints the help of the server, with every directive, or that of a tool.",
-    define: |command| command.arg(tool_name()),
+    define: |command| command.arg(tool_name_arg()),
     run: Run::Parsed(print_help),
 };
 
@@ -43,24 +43,24 @@ pub const MAN: Tool = Tool {
     details: "Prints the man page of the server, or that of a tool. To read it: quorate man | man -l -",
     define: |command| {
         let all = option("--dir", "DIRECTORY", "Write all pages into this directory");
-        command.arg(tool_name()).arg(all.conflicts_with("TOOL"))
+        command.arg(tool_name_arg()).arg(all.conflicts_with("TOOL"))
     },
     run: Run::Parsed(print_man),
 };
 
-fn tool_name() -> Arg {
+fn tool_name_arg() -> Arg {
     let names = PossibleValuesParser::new(TOOLS.iter().map(|tool| tool.name));
     Arg::new("TOOL").help("A tool").value_parser(names)
 }
 
 fn named_tool(arguments: &Arguments) -> Option<&'static Tool> {
-    Tool::named(arguments.positional.first()?)
+    Tool::by_name(arguments.positional.first()?)
 }
 
 /// The output of `quorate --help`.
 pub fn server_help() -> String {
     let line = |tool: &Tool| format!("  {:<16}{}\n", tool.name, tool.summary);
-    help::text(&TOOLS.iter().map(line).collect::<String>())
+    help::help_text(&TOOLS.iter().map(line).collect::<String>())
 }
 
 /// The output of `quorate TOOL --help`.
@@ -71,12 +71,12 @@ pub fn tool_help(tool: &Tool) -> String {
 
 fn print_help(arguments: &Arguments) -> Result<(), Failure> {
     let text = named_tool(arguments).map_or_else(server_help, tool_help);
-    out(text.as_bytes());
+    write_stdout(text.as_bytes());
     Ok(())
 }
 
-/// The server's command line. It is never parsed with this: `config` reads it, by Redis' rules.
-fn server() -> Command {
+/// Describes the server's command line for help and completion only: `config` parses it, by Redis' rules.
+fn server_command() -> Command {
     let flags = help::FLAGS.iter();
     let flags = flags.map(|(short, name, text)| flag(name, text).short(*short));
     Command::new("quorate")
@@ -89,14 +89,14 @@ fn server() -> Command {
         .args(flags)
 }
 
-fn directive(entry: &help::Entry, text: &str) -> Arg {
+fn directive_arg(entry: &help::DirectiveHelp, text: &str) -> Arg {
     let option = option(&format!("--{}", entry.name), &entry.range, text);
     option.help_heading(entry.section)
 }
 
 fn print_completions(arguments: &Arguments) -> Result<(), Failure> {
-    let completed = |entry: &help::Entry| {
-        let option = directive(entry, entry.summary).value_name("VALUE");
+    let completed = |entry: &help::DirectiveHelp| {
+        let option = directive_arg(entry, entry.summary).value_name("VALUE");
         match &entry.choices[..] {
             [] if entry.is_path => option.value_hint(ValueHint::AnyPath),
             [] => option,
@@ -111,18 +111,18 @@ fn print_completions(arguments: &Arguments) -> Result<(), Failure> {
         Run::Parsed(_) => tool.command(),
         Run::ServerArguments(_) => tool.command().args(&directives),
     });
-    let mut command = server().args(&directives).subcommands(tools);
+    let mut command = server_command().args(&directives).subcommands(tools);
     let shell: Shell = arguments.positional[0].parse()?;
     // The generator panics if a write fails.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut command, "quorate", &mut script);
-    out(adapt(shell, &String::from_utf8_lossy(&script)).as_bytes());
+    write_stdout(adapt_completions(shell, &String::from_utf8_lossy(&script)).as_bytes());
     Ok(())
 }
 
 /// Adapts a generated script to the server's syntax: the first argument may be a configuration file instead of a tool,
 /// and a directive takes no `=`.
-fn adapt(shell: Shell, script: &str) -> String {
+fn adapt_completions(shell: Shell, script: &str) -> String {
     match shell {
         Shell::Zsh => script
             .replace("=[", "[")
@@ -147,12 +147,12 @@ fn adapt(shell: Shell, script: &str) -> String {
 
 fn print_man(arguments: &Arguments) -> Result<(), Failure> {
     let Some(directory) = arguments.value("--dir") else {
-        out(&page(named_tool(arguments)).map_err(|error| error.to_string())?);
+        write_stdout(&render_man_page(named_tool(arguments)).map_err(|error| error.to_string())?);
         return Ok(());
     };
     let write = |name: String, tool| {
         fs::create_dir_all(directory)?;
-        fs::write(Path::new(directory).join(name), page(tool)?)
+        fs::write(Path::new(directory).join(name), render_man_page(tool)?)
     };
     let written = write("quorate.1".into(), None).and_then(|()| {
         let mut tools = TOOLS.iter();
@@ -162,7 +162,7 @@ fn print_man(arguments: &Arguments) -> Result<(), Failure> {
 }
 
 /// The man page of a tool, or of the server, in roff.
-fn page(tool: Option<&Tool>) -> io::Result<Vec<u8>> {
+fn render_man_page(tool: Option<&Tool>) -> io::Result<Vec<u8>> {
     let command = match tool {
         Some(tool) => {
             let command = tool.command().long_about(tool.details);
@@ -172,10 +172,10 @@ fn page(tool: Option<&Tool>) -> io::Result<Vec<u8>> {
             let entries = help::entries();
             let directives = entries.iter().map(|entry| {
                 let mark = if entry.is_live { "* " } else { "" };
-                directive(entry, &format!("{mark}{}", entry.description))
+                directive_arg(entry, &format!("{mark}{}", entry.description))
             });
             let tools = TOOLS.iter().map(Tool::command);
-            server().args(directives).subcommands(tools)
+            server_command().args(directives).subcommands(tools)
         }
     };
     let mut page = Vec::new();

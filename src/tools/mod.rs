@@ -71,21 +71,21 @@ use std::process::ExitCode;
 use clap::Command;
 use clap::error::{ContextKind, ContextValue};
 
-use crate::base::config::help::{self, Query};
+use crate::base::config::help::{self, InfoFlag};
 use crate::data::value::custom::allow_unknown_types;
 
 use arguments::Arguments;
 use outcome::Failure;
-use output::{errln, out};
+use output::{errln, write_stdout};
 
 /// A subcommand.
 struct Tool {
     name: &'static str,
     /// One line for the list of tools.
     summary: &'static str,
-    /// The start of its own help.
+    /// The description at the start of the tool's help.
     details: &'static str,
-    /// Adds its arguments.
+    /// Adds the tool's arguments to its `clap` command.
     define: fn(Command) -> Command,
     run: Run,
 }
@@ -111,14 +111,14 @@ const TOOLS: &[Tool] = &[
     manual::HELP,
 ];
 
-/// Names that never meant a configuration file. Any other tool yields to a file of its name, so a new tool breaks
-/// no command line.
-const RESERVED: [&str; 7] = [
+/// Tool names that are never taken as a configuration file. For any other tool, an existing file of the same name wins,
+/// so that adding a tool breaks no server command line.
+const RESERVED_NAMES: [&str; 7] = [
     "import", "export", "compare", "cutover", "backup", "verify", "restore",
 ];
 
 impl Tool {
-    fn named(name: &str) -> Option<&'static Tool> {
+    fn by_name(name: &str) -> Option<&'static Tool> {
         TOOLS.iter().find(|tool| tool.name == name)
     }
 
@@ -132,41 +132,43 @@ impl Tool {
         allow_unknown_types();
         match self.run {
             Run::Parsed(run) => {
-                if let Some(arguments) = Arguments::read(self.command(), args)? {
+                if let Some(arguments) = Arguments::parse(self.command(), args)? {
                     return run(&arguments);
                 }
             }
-            Run::ServerArguments(run) if Query::of(args) != Some(Query::Help) => return run(args),
+            Run::ServerArguments(run) if InfoFlag::from_args(args) != Some(InfoFlag::Help) => {
+                return run(args);
+            }
             Run::ServerArguments(_) => {}
         }
-        out(manual::tool_help(self).as_bytes());
+        write_stdout(manual::tool_help(self).as_bytes());
         Ok(())
     }
 }
 
-/// Runs the tool that the first argument names, or answers `--help` or `--version`. `None`: the arguments are the
-/// server's.
+/// Runs the tool that the first argument names, or answers `--help` or `--version`. Returns `None` if the arguments are
+/// meant for the server.
 pub fn run(args: &[String]) -> Option<ExitCode> {
     let (word, rest) = args.split_first()?;
     output::redact_passwords_of(args);
-    let is_file = !RESERVED.contains(&word.as_str()) && is_config_file(word, rest);
-    if let Some(tool) = Tool::named(word).filter(|_| !is_file) {
+    let is_file = !RESERVED_NAMES.contains(&word.as_str()) && is_config_file(word, rest);
+    if let Some(tool) = Tool::by_name(word).filter(|_| !is_file) {
         return Some(exit_code(&format!("quorate {word}"), tool.run(rest)));
     }
     let similar = if is_file { None } else { similar_tool(word) };
     if let Some(name) = &similar {
         errln!("quorate: no tool or configuration file '{word}'; did you mean '{name}'?");
     }
-    match Query::of(args) {
-        Some(Query::Help) => out(manual::server_help().as_bytes()),
-        Some(Query::Version) => out(help::version().as_bytes()),
+    match InfoFlag::from_args(args) {
+        Some(InfoFlag::Help) => write_stdout(manual::server_help().as_bytes()),
+        Some(InfoFlag::Version) => write_stdout(help::version_text().as_bytes()),
         None => return similar.map(|_| ExitCode::FAILURE),
     }
     Some(exit_code("quorate", Ok(())))
 }
 
 fn exit_code(program: &str, result: Result<(), Failure>) -> ExitCode {
-    match result.and_then(|()| output::failure().map_or(Ok(()), |reason| Err(reason.into()))) {
+    match result.and_then(|()| output::stdout_error().map_or(Ok(()), |reason| Err(reason.into()))) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             if let Some(message) = failure.message() {
@@ -182,13 +184,13 @@ fn is_config_file(word: &str, rest: &[String]) -> bool {
     let Ok(file) = fs::metadata(word) else {
         return false;
     };
-    // In `quorate man > man`, the shell has just created it.
+    // Ignore the file if it is standard output, as in `quorate man > man`.
     let is_output = fs::metadata("/proc/self/fd/1")
         .is_ok_and(|output| (output.dev(), output.ino()) == (file.dev(), file.ino()));
     !file.is_dir() && !is_output && rest.first().is_none_or(|next| next.starts_with('-'))
 }
 
-/// The tool of which `word` may be a misspelling. A path or an existing file is none.
+/// The tool whose name `word` may be a misspelling of. `None` if `word` is a path or an existing file.
 fn similar_tool(word: &str) -> Option<String> {
     let is_file = fs::metadata(word).is_ok_and(|found| !found.is_dir());
     if is_file || word.starts_with('-') || word.contains(['/', '.', ':']) {

@@ -20,7 +20,7 @@ A server is HOST:PORT, the path of a Unix socket, or redis://[USER:PASSWORD@]HOS
 pub const EXIT_NOTE: &str = "Exit status: 0 if everything arrived, 1 on failure, 3 if the tool finished but left something out.";
 
 /// Connection options that take a value: name, value and help.
-const CONNECTION: [(&str, &str, &str); 7] = [
+const CONNECTION_OPTIONS: [(&str, &str, &str); 7] = [
     ("user", "USER", "ACL user"),
     ("pass", "PASSWORD", "Password"),
     ("cacert", "FILE", "CA certificates; the system's by default"),
@@ -36,7 +36,7 @@ pub fn positional(name: &'static str, help: &'static str) -> Arg {
     arg.value_hint(ValueHint::AnyPath)
 }
 
-/// An option without a value. `name` has its dashes, and is also the id.
+/// An option without a value. `name` includes the leading dashes, and is also the `clap` id.
 pub fn flag(name: &str, help: &str) -> Arg {
     let long = name.trim_start_matches('-').to_string();
     let flag = Arg::new(name.to_string()).long(long).help(help.to_string());
@@ -55,13 +55,13 @@ pub fn option(name: &str, value: &str, help: &str) -> Arg {
 }
 
 /// `--tls`, `--user` and so on.
-pub fn connection() -> Vec<Arg> {
+pub fn connection_args() -> Vec<Arg> {
     connection_options("--", PASSWORD_ENV, "Connection")
 }
 
 /// Adds the options and notes of a tool that moves data from or to one server.
 pub fn with_server(command: Command) -> Command {
-    let command = command.arg(allow_partial()).args(connection());
+    let command = command.arg(allow_partial()).args(connection_args());
     command.after_help(format!("{SERVER_NOTE}\n\n{EXIT_NOTE}"))
 }
 
@@ -79,7 +79,9 @@ pub fn with_two_servers(command: Command) -> Command {
 
 /// As [`with_server`], for files. Scripts pass the same connection options to every tool, so they are accepted.
 pub fn without_server(command: Command) -> Command {
-    let unused = connection().into_iter().map(|option| option.hide(true));
+    let unused = connection_args()
+        .into_iter()
+        .map(|option| option.hide(true));
     let command = command.arg(allow_partial()).args(unused);
     command.after_help(EXIT_NOTE)
 }
@@ -91,7 +93,7 @@ fn allow_partial() -> Arg {
 
 fn connection_options(prefix: &str, variable: &str, heading: &'static str) -> Vec<Arg> {
     let mut options = vec![flag(&format!("{prefix}tls"), "Connect with TLS")];
-    for (name, value, help) in CONNECTION {
+    for (name, value, help) in CONNECTION_OPTIONS {
         let help = match name {
             "pass" => format!("{help}; also {variable} in the environment"),
             _ => help.into(),

@@ -25,7 +25,7 @@ pub enum Failure {
     Error(String),
     /// Status 3: the tool ran to the end, but left something out.
     Incomplete(String),
-    /// This status, for a reason that the tool has printed.
+    /// Exit with this status. The tool has already printed the reason.
     Reported(u8),
 }
 

@@ -13,19 +13,19 @@ use crate::base::config::redact_arguments;
 static ARGS: OnceLock<Vec<String>> = OnceLock::new();
 
 /// The first write to standard output that failed, other than on a closed pipe.
-static FAILURE: OnceLock<String> = OnceLock::new();
+static STDOUT_ERROR: OnceLock<String> = OnceLock::new();
 
 /// `println!` for the tools.
 macro_rules! outln {
     ($($part:tt)*) => {
-        $crate::tools::output::out(format!("{}\n", format_args!($($part)*)).as_bytes())
+        $crate::tools::output::write_stdout(format!("{}\n", format_args!($($part)*)).as_bytes())
     };
 }
 
 /// `eprintln!` for the tools.
 macro_rules! errln {
     ($($part:tt)*) => {
-        $crate::tools::output::err(format_args!("{}\n", format_args!($($part)*)))
+        $crate::tools::output::write_stderr(format_args!("{}\n", format_args!($($part)*)))
     };
 }
 
@@ -41,21 +41,21 @@ pub fn redacted(text: &str) -> String {
     redact_arguments(text, ARGS.get().map_or(&[], Vec::as_slice))
 }
 
-pub fn out(bytes: &[u8]) {
+pub fn write_stdout(bytes: &[u8]) {
     let mut stdout = stdout().lock();
     if let Err(error) = stdout.write_all(bytes).and_then(|()| stdout.flush())
         && error.kind() != ErrorKind::BrokenPipe
     {
-        FAILURE.get_or_init(|| format!("cannot write to standard output: {error}"));
+        STDOUT_ERROR.get_or_init(|| format!("cannot write to standard output: {error}"));
     }
 }
 
-pub fn err(text: fmt::Arguments<'_>) {
+pub fn write_stderr(text: fmt::Arguments<'_>) {
     // There is nowhere left to report this failure.
     let _ = stderr().write_all(redacted(&text.to_string()).as_bytes());
 }
 
-/// The error that lost output, such as a full disk.
-pub fn failure() -> Option<&'static str> {
-    FAILURE.get().map(String::as_str)
+/// The first error, such as a full disk, that caused standard output to be lost.
+pub fn stdout_error() -> Option<&'static str> {
+    STDOUT_ERROR.get().map(String::as_str)
 }

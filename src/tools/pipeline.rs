@@ -19,7 +19,7 @@ use super::outcome::Omissions;
 const IN_FLIGHT_MAX: usize = 2;
 
 /// Errors that all later commands would get too.
-const FATAL: &[&str] = &[
+const FATAL_ERRORS: &[&str] = &[
     "CLUSTERDOWN",
     "LOADING",
     "MISCONF",
@@ -36,27 +36,27 @@ const FATAL: &[&str] = &[
 #[derive(Clone, Default)]
 struct GroupBatch {
     bytes: Vec<u8>,
-    commands: usize,
+    command_count: usize,
 }
 
 struct Batch {
-    /// By group.
-    parts: Vec<GroupBatch>,
-    /// The database that is selected at its start.
+    /// Indexed like `Pipeline::groups`.
+    group_batches: Vec<GroupBatch>,
+    /// The database that is selected at the start of the batch.
     db: u64,
-    /// The input offset that is confirmed once all its replies have arrived.
-    position: u64,
+    /// The input offset that is confirmed once all replies to the batch have arrived.
+    input_offset: u64,
 }
 
 /// Sends commands in batches.
 pub struct Pipeline {
-    /// In slot order. `remotes` and `parts` have an element for each.
+    /// The target's Raft groups in slot order. `clients` and `group_batches` have one element per group.
     groups: Vec<Group>,
-    remotes: Vec<RespClient>,
-    parts: Vec<GroupBatch>,
-    /// Total size of `parts`.
-    bytes: usize,
-    position: u64,
+    clients: Vec<RespClient>,
+    group_batches: Vec<GroupBatch>,
+    /// Total size of `group_batches`.
+    batch_bytes: usize,
+    input_offset: u64,
     in_flight: VecDeque<Batch>,
     /// The selected database: now, and at the start of the batch that is being filled.
     db: u64,
@@ -65,8 +65,8 @@ pub struct Pipeline {
     databases: BTreeMap<u64, bool>,
     /// The input offset up to which the server has acknowledged everything. It never passes an omission, so that a
     /// resumed import reports it again.
-    pub confirmed: u64,
-    pub refused_keys: u64,
+    pub confirmed_offset: u64,
+    pub rejected_keys: u64,
     pub omissions: Omissions,
 }
 
@@ -77,13 +77,13 @@ impl Pipeline {
     /// If a server is unreachable, or the groups cannot be listed.
     pub fn connect(seed: &Endpoint, timeout: Duration) -> Result<Pipeline, String> {
         let mut link = Link::connect(seed.clone(), timeout)?;
-        let groups = Group::of_target(&mut link)?;
+        let groups = Group::list_for_import(&mut link)?;
         if groups.len() == 1 {
-            return Ok(Pipeline::new(groups, vec![link.remote]));
+            return Ok(Pipeline::new(groups, vec![link.client]));
         }
         let connect = |group: &Group| {
             let link = Link::connect(group.endpoint.clone(), timeout);
-            link.map(|link| link.remote)
+            link.map(|link| link.client)
                 .map_err(|reason| group.add_context(reason))
         };
         let remotes = groups.iter().map(connect).collect::<Result<_, _>>()?;
@@ -92,19 +92,19 @@ impl Pipeline {
         Ok(pipeline)
     }
 
-    fn new(groups: Vec<Group>, remotes: Vec<RespClient>) -> Pipeline {
+    fn new(groups: Vec<Group>, clients: Vec<RespClient>) -> Pipeline {
         Pipeline {
-            parts: vec![GroupBatch::default(); groups.len()],
+            group_batches: vec![GroupBatch::default(); groups.len()],
             groups,
-            remotes,
-            bytes: 0,
-            position: 0,
+            clients,
+            batch_bytes: 0,
+            input_offset: 0,
             in_flight: VecDeque::new(),
             db: 0,
             batch_db: 0,
             databases: BTreeMap::new(),
-            confirmed: 0,
-            refused_keys: 0,
+            confirmed_offset: 0,
+            rejected_keys: 0,
             omissions: Omissions::default(),
         }
     }
@@ -121,7 +121,7 @@ impl Pipeline {
         let infos = self.call_groups(&["INFO", "cluster"])?;
         let mut groups = self.groups.iter().zip(infos);
         groups.try_for_each(|(group, info)| {
-            local_slots(&Info::of(&info)).map_or(Ok(()), |slots| group.check_slots(slots))
+            local_slots(&Info::from_reply(&info)).map_or(Ok(()), |slots| group.check_slots(slots))
         })
     }
 
@@ -154,7 +154,7 @@ impl Pipeline {
             // Not pipelined: after a refusal, the next commands would run in another database.
             None => {
                 let replies = self.call_groups(&select)?.into_iter();
-                let accepted = replies.filter_map(|reply| reply.ok().ok()).count();
+                let accepted = replies.filter_map(|reply| reply.into_result().ok()).count();
                 let exists = accepted == self.groups.len();
                 if accepted > 0 && !exists {
                     return Err(format!("SELECT {db} failed in some groups"));
@@ -168,8 +168,8 @@ impl Pipeline {
         Ok(db == self.db)
     }
 
-    /// Runs a command after all that were pushed, and returns its reply. It goes to the first group, which has the
-    /// catalog that all share.
+    /// Runs a command after all queued ones, and returns its reply. The command goes to the first group, which owns the
+    /// cluster's catalog.
     ///
     /// # Errors
     /// As [`Pipeline::push`].
@@ -186,8 +186,8 @@ impl Pipeline {
         group: usize,
         args: &[A],
     ) -> Result<Reply, String> {
-        self.finish()?;
-        let reply = self.remotes[group].call(args);
+        self.flush()?;
+        let reply = self.clients[group].call(args);
         reply.map_err(|error| self.groups[group].add_context(connection_lost(error)))
     }
 
@@ -208,28 +208,28 @@ impl Pipeline {
         &mut self,
         commands: impl Iterator<Item = [&'w [u8]; 2]>,
     ) -> Result<Vec<Reply>, String> {
-        self.finish()?;
+        self.flush()?;
         let (mut requests, mut order) = (vec![Vec::new(); self.groups.len()], Vec::new());
         for words in commands {
             let group = self.group_of(words[1]);
             encode_command(&words, &mut requests[group]);
             order.push(group);
         }
-        for (remote, requests) in self.remotes.iter_mut().zip(requests) {
+        for (remote, requests) in self.clients.iter_mut().zip(requests) {
             remote.send(&requests).map_err(connection_lost)?;
         }
-        let reply = |group: usize| self.remotes[group].reply().map_err(connection_lost);
+        let reply = |group: usize| self.clients[group].read_reply().map_err(connection_lost);
         order.into_iter().map(reply).collect()
     }
 
-    /// Sends a command whose first argument is its only key, at the latest with the next [`Pipeline::call`].
+    /// Queues a command whose first argument is its only key. The next [`Pipeline::call`] at the latest sends it.
     ///
     /// # Errors
-    /// If the connection fails, or the server replies with one of the `FATAL` errors.
+    /// If the connection fails, or the server replies with one of the `FATAL_ERRORS`.
     #[inline]
     pub fn push<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Result<(), String> {
         self.append(self.group_of(args[1].as_ref()), args);
-        match self.bytes < RDB_PART_BYTES {
+        match self.batch_bytes < RDB_PART_BYTES {
             true => Ok(()),
             false => self.send(),
         }
@@ -237,24 +237,24 @@ impl Pipeline {
 
     #[inline]
     fn append<A: AsRef<[u8]>>(&mut self, group: usize, args: &[A]) {
-        let part = &mut self.parts[group];
+        let part = &mut self.group_batches[group];
         let before = part.bytes.len();
         encode_command(args, &mut part.bytes);
-        part.commands += 1;
-        self.bytes += part.bytes.len() - before;
+        part.command_count += 1;
+        self.batch_bytes += part.bytes.len() - before;
     }
 
     /// Records that all input up to this offset was pushed.
     #[inline]
-    pub fn set_position(&mut self, position: u64) {
-        self.position = position;
+    pub fn set_input_offset(&mut self, position: u64) {
+        self.input_offset = position;
     }
 
     /// Sends the current batch and waits for all replies.
     ///
     /// # Errors
     /// As [`Pipeline::push`].
-    fn finish(&mut self) -> Result<(), String> {
+    fn flush(&mut self) -> Result<(), String> {
         self.send()?;
         while !self.in_flight.is_empty() {
             self.read_replies()?;
@@ -263,16 +263,16 @@ impl Pipeline {
     }
 
     fn send(&mut self) -> Result<(), String> {
-        if std::mem::take(&mut self.bytes) == 0 {
+        if std::mem::take(&mut self.batch_bytes) == 0 {
             return Ok(());
         }
         let batch = Batch {
-            parts: self.parts.iter_mut().map(std::mem::take).collect(),
+            group_batches: self.group_batches.iter_mut().map(std::mem::take).collect(),
             db: std::mem::replace(&mut self.batch_db, self.db),
-            position: self.position,
+            input_offset: self.input_offset,
         };
-        for (group, part) in batch.parts.iter().enumerate() {
-            let sent = self.remotes[group].send(&part.bytes);
+        for (group, part) in batch.group_batches.iter().enumerate() {
+            let sent = self.clients[group].send(&part.bytes);
             sent.map_err(|error| self.groups[group].add_context(connection_lost(error)))?;
         }
         self.in_flight.push_back(batch);
@@ -286,13 +286,13 @@ impl Pipeline {
         let Some(batch) = self.in_flight.pop_front() else {
             return Ok(());
         };
-        for (group, part) in batch.parts.iter().enumerate() {
-            let errors = self.read_errors(group, part.commands);
+        for (group, part) in batch.group_batches.iter().enumerate() {
+            let errors = self.read_errors(group, part.command_count);
             let errors = errors.map_err(|reason| self.groups[group].add_context(reason))?;
             self.record_errors(part, batch.db, &errors)?;
         }
         if self.omissions.is_empty() {
-            self.confirmed = batch.position;
+            self.confirmed_offset = batch.input_offset;
         }
         Ok(())
     }
@@ -300,14 +300,14 @@ impl Pipeline {
     /// Reads `count` replies of a group, and returns the errors with their indexes.
     fn read_errors(&mut self, group: usize, count: usize) -> Result<Vec<(usize, String)>, String> {
         let mut errors = Vec::new();
-        for number in 0..count {
-            let Some(error) = self.remotes[group].skip_reply().map_err(connection_lost)? else {
+        for index in 0..count {
+            let Some(error) = self.clients[group].skip_reply().map_err(connection_lost)? else {
                 continue;
             };
-            if FATAL.iter().any(|code| error.starts_with(code)) {
+            if FATAL_ERRORS.iter().any(|code| error.starts_with(code)) {
                 return Err(format!("the server rejected the request: {error}"));
             }
-            errors.push((number, error));
+            errors.push((index, error));
         }
         Ok(errors)
     }
@@ -321,7 +321,7 @@ impl Pipeline {
     ) -> Result<(), String> {
         let (mut decoder, mut rest) = (Decoder::default(), &part.bytes[..]);
         let mut errors = errors.iter().peekable();
-        for number in 0.. {
+        for index in 0.. {
             let Some((_, next)) = errors.peek() else {
                 break;
             };
@@ -329,12 +329,12 @@ impl Pipeline {
                 return Err(format!("the server rejected the request: {next}"));
             };
             let args = Args::new(rest, decoder.spans());
-            match errors.next_if(|(refused, _)| *refused == number) {
+            match errors.next_if(|(refused, _)| *refused == index) {
                 Some((_, error)) if args.is(0, "select") => {
                     return Err(format!("SELECT failed: {error}"));
                 }
                 Some((_, error)) => {
-                    self.refused_keys += u64::from(args.is(0, "set") || args.is(0, "restore"));
+                    self.rejected_keys += u64::from(args.is(0, "set") || args.is(0, "restore"));
                     let reason = format!("key rejected by the target: {error}");
                     self.omissions.add_key(&reason, db, args.get(1));
                 }

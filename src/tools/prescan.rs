@@ -10,32 +10,32 @@ use crate::data::rdb::{Item, read_value};
 use crate::data::value::EncodingLimits;
 use crate::net::resp::{Args, parse_int};
 use crate::storage::backup_store::{
-    MISSING_SLOTS_FIELD, SLOTS_FIELD, common_slots, parse_slots, slots_without,
+    MISSING_SLOTS_FIELD, SLOTS_FIELD, common_slots, parse_slots, subtract_slots,
 };
 
 use super::input::Input;
-use super::loader::corrupt_value;
+use super::loader::corrupt_value_error;
 use super::progress::Progress;
 use super::records::{InputRecord, each_record};
 
 /// A summary of the input files.
 #[derive(Default)]
 pub struct Prescan {
-    pub bytes: u64,
+    pub total_bytes: u64,
     /// The auxiliary fields of the file for which [`Prescan::has_catalog`] is true.
     pub aux: Vec<(Vec<u8>, Vec<u8>)>,
-    /// For each file, in order, the requested slots that it holds. Only a group's snapshot and a partial export lack
-    /// any.
+    /// For each file, in order, the requested slots that it contains. Slots are missing only from a single group's
+    /// snapshot or a partial export.
     pub slots: Vec<Vec<SlotRange>>,
     pub has_commands: bool,
     /// Set if the last file is truncated.
     pub truncation: Option<String>,
     /// The databases that a `FLUSHDB` or `FLUSHALL` empties.
-    pub flushed: [bool; DATABASES],
+    pub flushed_databases: [bool; DATABASES],
     has_snapshot: bool,
     /// Hashes of the keys that commands name, in any database.
     touched_keys: HashSet<u64>,
-    /// Some command finds its keys only as it runs: a script, `SORT .. BY`.
+    /// Whether some command determines its keys only at run time, as scripts and `SORT .. BY` do.
     touches_any_key: bool,
     /// For each database, which database of the snapshot it holds after all `SWAPDB`s. `None` after a flush.
     origins: [Option<usize>; DATABASES],
@@ -47,7 +47,7 @@ impl Prescan {
     ///
     /// # Errors
     /// If a file is corrupt.
-    pub fn of(inputs: &[Input]) -> Result<Prescan, String> {
+    pub fn scan(inputs: &[Input]) -> Result<Prescan, String> {
         let mut prescan = Prescan {
             origins: std::array::from_fn(Some),
             ..Prescan::default()
@@ -60,9 +60,9 @@ impl Prescan {
             prescan.db = 0;
             let (mut has_checksum, mut aux, mut slots) = (true, Vec::new(), SlotRange::ALL);
             let mut missing = Vec::new();
-            prescan.bytes += each_record(input, &mut |record, at| {
+            prescan.total_bytes += each_record(input, &mut |record, offset| {
                 records += u64::from(record.is_counted());
-                progress.update(records, prescan.bytes + at);
+                progress.update(records, prescan.total_bytes + offset);
                 match record {
                     InputRecord::Item(..) if prescan.has_commands => {
                         return Err(format!("{input}: a snapshot after the commands of an AOF"));
@@ -82,12 +82,12 @@ impl Prescan {
                     InputRecord::Command(args) => prescan.record_command(args),
                     InputRecord::Truncated(reason) => {
                         prescan.truncation =
-                            Some(format!("{input}: truncated at byte {at}: {reason}"));
+                            Some(format!("{input}: truncated at byte {offset}: {reason}"));
                     }
                 }
                 Ok(())
             })?;
-            let held = common_slots(slots, input.slots).map(|held| slots_without(held, &missing));
+            let held = common_slots(slots, input.slots).map(|held| subtract_slots(held, &missing));
             prescan.slots.push(held.unwrap_or_default());
             if !aux.is_empty() && prescan.has_catalog(prescan.slots.len() - 1) {
                 prescan.aux = aux;
@@ -96,12 +96,12 @@ impl Prescan {
                 decode_values(input)?;
             }
         }
-        progress.finish(records, prescan.bytes);
+        progress.finish(records, prescan.total_bytes);
         Ok(prescan)
     }
 
-    /// Whether the functions, users and settings of the file with this index count. Of several groups, the first has
-    /// the originals.
+    /// Whether to import the functions, users and settings of the file with this index. With one file per group, only
+    /// the first group's are authoritative.
     pub fn has_catalog(&self, file: usize) -> bool {
         let start = |held: &[SlotRange]| held.first().map_or(u16::MAX, |slots| slots.start);
         let first_slot = start(&self.slots[file]);
@@ -117,10 +117,12 @@ impl Prescan {
         let known = |db: u64| (db < DATABASES as u64).then_some(db as usize);
         match spec.name {
             "select" => self.db = number(1),
-            "flushall" => (self.flushed, self.origins) = ([true; DATABASES], [None; DATABASES]),
+            "flushall" => {
+                (self.flushed_databases, self.origins) = ([true; DATABASES], [None; DATABASES])
+            }
             "flushdb" => {
                 if let Some(db) = known(self.db) {
-                    (self.flushed[db], self.origins[db]) = (true, None);
+                    (self.flushed_databases[db], self.origins[db]) = (true, None);
                 }
             }
             "swapdb" => {
@@ -129,7 +131,7 @@ impl Prescan {
                 }
             }
             _ if self.has_snapshot && !self.touches_any_key => {
-                let scope = spec.each_key(args, |at| {
+                let scope = spec.for_each_key(args, |at| {
                     self.touched_keys.insert(xxh3_64(args.get(at)));
                 });
                 self.touches_any_key = scope != KeyScope::Named || runs_script(spec);
@@ -167,7 +169,7 @@ fn decode_values(input: &Input) -> Result<u64, String> {
             let invalid = || {
                 format!(
                     "{input}: at byte {at}: {}",
-                    corrupt_value(entry.db, entry.key)
+                    corrupt_value_error(entry.db, entry.key)
                 )
             };
             value.map(drop).ok_or_else(invalid)

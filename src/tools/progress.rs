@@ -49,15 +49,15 @@ impl Progress {
         };
         if self.printed_at.elapsed() >= interval {
             self.printed_at = Instant::now();
-            let line = self.line(keys, bytes);
+            let line = self.format_line(keys, bytes);
             match self.is_terminal {
-                true => output::err(format_args!("\r{line}\x1b[K")),
+                true => output::write_stderr(format_args!("\r{line}\x1b[K")),
                 false => errln!("{line}"),
             }
         }
     }
 
-    fn line(&self, keys: u64, bytes: u64) -> String {
+    fn format_line(&self, keys: u64, bytes: u64) -> String {
         let seconds = self.started.elapsed().as_secs_f64().max(0.001);
         let rate = format!("{keys} keys, {:.0} per second", keys as f64 / seconds);
         let megabytes = bytes / 1_000_000;
@@ -74,7 +74,7 @@ impl Progress {
 
     /// Prints the final line.
     pub fn finish(self, keys: u64, bytes: u64) {
-        let line = self.line(keys, bytes);
+        let line = self.format_line(keys, bytes);
         let start = if self.is_terminal { "\r" } else { "" };
         let end = if self.is_terminal { "\x1b[K" } else { "" };
         errln!("{start}{line}{end}");

@@ -17,7 +17,7 @@ pub enum InputRecord<'p> {
     Item(Item<'p>, Dialect),
     /// A command, its name first. The commands of a transaction appear only if it is complete.
     Command(Args<'p>),
-    /// The file ends too early, but what came before is usable. The text says how it ends.
+    /// The file ends too early, but the preceding records are usable. The text describes the truncation.
     Truncated(&'p str),
     /// The RDB file that has just ended has no checksum.
     NoChecksum,
@@ -26,11 +26,11 @@ pub enum InputRecord<'p> {
 }
 
 impl InputRecord<'_> {
-    /// Whether progress counts it: a key or a command.
+    /// Whether the progress output counts this record: true for keys and commands.
     #[inline]
     pub fn is_counted(&self) -> bool {
         match self {
-            InputRecord::Item(Item::Entry(entry), _) => !entry.continues,
+            InputRecord::Item(Item::Entry(entry), _) => !entry.is_continuation,
             record => matches!(record, InputRecord::Command(_)),
         }
     }
@@ -45,8 +45,8 @@ pub type RecordVisitor<'e> = dyn FnMut(InputRecord<'_>, u64) -> Result<(), Strin
 /// If the file is corrupt (with the offset), or `visit` fails.
 pub fn each_record(input: &Input, visit: &mut RecordVisitor<'_>) -> Result<u64, String> {
     let mut is_visitor_error = false;
-    let read = read(input, &mut |record, at| {
-        visit(record, at).inspect_err(|_| is_visitor_error = true)
+    let read = read_records(input, &mut |record, offset| {
+        visit(record, offset).inspect_err(|_| is_visitor_error = true)
     });
     read.map_err(|reason| match is_visitor_error {
         true => reason,
@@ -54,7 +54,7 @@ pub fn each_record(input: &Input, visit: &mut RecordVisitor<'_>) -> Result<u64, 
     })
 }
 
-fn read(input: &Input, visit: &mut RecordVisitor<'_>) -> Result<u64, String> {
+fn read_records(input: &Input, visit: &mut RecordVisitor<'_>) -> Result<u64, String> {
     let (magic, file) = peek(input.read()?, 6).map_err(|error| error.to_string())?;
     match magic.first() {
         None if input.may_be_empty => Ok(0),

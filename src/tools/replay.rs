@@ -10,14 +10,14 @@ use crate::catalog::{Catalog, Change, version};
 use crate::command::{Context, Flags, Group, Rng, Route, Spec, resolve, run, runs_script};
 use crate::data::keyspace::{ChangeSink, Keyspace};
 use crate::data::rdb::{Dialect, Entry, read_value};
-use crate::features::replicaof::{append, with_absolute_expiry};
+use crate::features::replicaof::{emit_append_commands, with_absolute_expiry};
 use crate::net::resp::{Args, OwnedArgs, Reply, parse_int};
 
-use super::loader::{Loader, corrupt_value};
+use super::loader::{Loader, corrupt_value_error};
 use super::outcome::format_key;
 
-/// Commands that may have a time to live, for which [`with_absolute_expiry`] knows the form with a deadline.
-const MAY_BE_RELATIVE: [&str; 9] = [
+/// Commands that may carry a relative TTL, which [`with_absolute_expiry`] rewrites to an absolute time.
+const RELATIVE_TTL_COMMANDS: [&str; 9] = [
     "set", "expire", "pexpire", "setex", "psetex", "getex", "msetex", "increx", "restore",
 ];
 
@@ -28,7 +28,7 @@ pub struct Replay {
     sink: ChangeSink,
     db: u64,
     now_ms: u64,
-    version: u64,
+    key_version: u64,
 }
 
 impl Replay {
@@ -36,14 +36,14 @@ impl Replay {
     /// If the catalog rejects the cluster version.
     pub fn new() -> Result<Replay, String> {
         let mut catalog = Catalog::default();
-        catalog.apply_change(Change::of_settings(&[]).with_version(version::supported()))?;
+        catalog.apply_change(Change::from_settings(&[]).with_version(version::supported()))?;
         Ok(Replay {
             keyspace: Keyspace::new(rand::random()),
             catalog: Arc::new(catalog),
             sink: ChangeSink::default(),
             db: 0,
             now_ms: clock::now_ms(),
-            version: 0,
+            key_version: 0,
         })
     }
 
@@ -58,9 +58,9 @@ impl Replay {
     /// If the value is corrupt.
     pub fn load_entry(&mut self, entry: &Entry<'_>, dialect: Dialect) -> Result<(), String> {
         let value = read_value(entry.content, dialect, self.catalog.encodings());
-        let value = value.ok_or_else(|| corrupt_value(entry.db, entry.key))?;
-        if entry.continues {
-            return append(entry.key, &value, &mut |words| {
+        let value = value.ok_or_else(|| corrupt_value_error(entry.db, entry.key))?;
+        if entry.is_continuation {
+            return emit_append_commands(entry.key, &value, &mut |words| {
                 self.run_words(entry.db, words)
             });
         }
@@ -72,17 +72,17 @@ impl Replay {
 
     /// Loads a function library of the snapshot.
     pub fn load_library(&mut self, code: &[u8], loader: &mut Loader) {
-        if let Err(why) = self.run_words(0, &[&b"FUNCTION"[..], b"LOAD", b"REPLACE", code]) {
-            let reason = format!("function library that does not load: {why}");
+        if let Err(error) = self.run_words(0, &[&b"FUNCTION"[..], b"LOAD", b"REPLACE", code]) {
+            let reason = format!("function library that does not load: {error}");
             loader.omissions().add(&reason, String::new);
         }
     }
 
     /// Replays a command. A failure is an omission, because Redis logs only commands that succeeded.
-    pub fn command(&mut self, args: Args<'_>, loader: &mut Loader) {
+    pub fn apply_command(&mut self, args: Args<'_>, loader: &mut Loader) {
         let is = |name| args.is(0, name);
         if is("select") {
-            let db = args.at(1).and_then(parse_int);
+            let db = args.try_get(1).and_then(parse_int);
             self.db = db.map_or(u64::MAX, |db| db as u64);
             return;
         }
@@ -95,8 +95,8 @@ impl Replay {
         let Err(reason) = self.run(if is_global { 0 } else { self.db }, args) else {
             return;
         };
-        if is_global || is("move") || is("copy") || loader.filter.wants_database(self.db) {
-            let key = args.at(1).unwrap_or_default();
+        if is_global || is("move") || is("copy") || loader.filter.matches_database(self.db) {
+            let key = args.try_get(1).unwrap_or_default();
             loader.omissions().add(&reason, || format_key(self.db, key));
         }
     }
@@ -108,7 +108,7 @@ impl Replay {
     fn run(&mut self, db: u64, args: Args<'_>) -> Result<(), String> {
         let spec = resolve_logged(db, args)?;
         let has_options = spec.name != "set" || args.len() > 3;
-        if has_options && MAY_BE_RELATIVE.contains(&spec.name) {
+        if has_options && RELATIVE_TTL_COMMANDS.contains(&spec.name) {
             let words: Vec<&[u8]> = args.iter_from(0).collect();
             if let Some(words) = with_absolute_expiry(&words, self.now_ms) {
                 return self.run_words(db, &words);
@@ -131,11 +131,11 @@ impl Replay {
     }
 
     fn with_context(&mut self, db: u64, now_ms: u64, action: impl FnOnce(&mut Context<'_>)) {
-        self.version += 1;
+        self.key_version += 1;
         let mut changed_catalog = None;
         action(&mut Context {
             keyspace: &mut self.keyspace,
-            others: &mut [],
+            other_keyspaces: &mut [],
             catalog: &self.catalog,
             changed_catalog: &mut changed_catalog,
             user: None,
@@ -143,10 +143,10 @@ impl Replay {
             db: db as usize,
             now_ms,
             expiry_cutoff_ms: 0,
-            version: self.version,
-            rng: &mut Rng::new(self.version),
+            version: self.key_version,
+            rng: &mut Rng::new(self.key_version),
             shard: 0,
-            shards: 1,
+            shard_count: 1,
             resp3: false,
             is_memory_full: false,
             is_legacy: false,
@@ -177,7 +177,7 @@ impl Replay {
     }
 }
 
-/// Commands that change no data. A saved replication stream has them.
+/// Whether the command is one that changes no data but occurs in a saved replication stream.
 pub fn is_ignored(args: Args<'_>) -> bool {
     let names = ["ping", "echo", "replconf", "publish", "spublish"];
     names.iter().any(|name| args.is(0, name))
@@ -208,8 +208,8 @@ fn needs_clock(spec: &Spec, args: Args<'_>) -> bool {
     match spec.name {
         "hexpire" | "hpexpire" => true,
         "hsetex" | "hgetex" => (2..args.len())
-            .take_while(|at| !args.is(*at, "fields"))
-            .any(|at| args.is(at, "ex") || args.is(at, "px")),
+            .take_while(|index| !args.is(*index, "fields"))
+            .any(|index| args.is(index, "ex") || args.is(index, "px")),
         _ => spec.group == Group::Stream || runs_script(spec),
     }
 }

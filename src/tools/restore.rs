@@ -11,7 +11,9 @@ use crate::base::slot::SlotRange;
 use crate::catalog::Catalog;
 use crate::catalog::directory::RESTORED_SLOTS_FILE;
 use crate::net::resp_client::{Endpoint, Reply};
-use crate::storage::backup_store::{Location, Metadata, missing_slots, parse_slots, slots_without};
+use crate::storage::backup_store::{
+    Location, Metadata, missing_slots, parse_slots, subtract_slots,
+};
 use crate::storage::log::directory::replace_file;
 
 use super::arguments::Arguments;
@@ -58,22 +60,22 @@ fn define(command: Command) -> Command {
 }
 
 fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let wanted = wanted_slots(arguments)?;
+    let wanted = requested_slots(arguments)?;
     let open = || {
-        let mut parts = Vec::new();
-        for word in &arguments.positional {
-            parts.extend(locate(word, wanted)?);
+        let mut backups = Vec::new();
+        for argument in &arguments.positional {
+            backups.extend(locate_backups(argument, wanted)?);
         }
-        let source = Source::of_files(arguments, &parts)?;
+        let source = Source::from_files(arguments, &backups)?;
         // The files of a multi-part AOF are one backup.
-        let files = if parts.len() == 1 {
+        let files = if backups.len() == 1 {
             1
         } else {
             source.slots().len()
         };
         let held = source.slots()[..files].concat();
         check_coverage(&held, wanted.unwrap_or_default(), arguments)?;
-        Ok((source, Filter::of(arguments)?))
+        Ok((source, Filter::from_arguments(arguments)?))
     };
     match (arguments.value("--to"), arguments.value("--dir")) {
         (None, Some(directory)) => {
@@ -105,7 +107,7 @@ fn record_slots(directory: &str, slots: SlotRange) -> Result<(), String> {
         .map_err(|error| format!("{directory}: {error}"))
 }
 
-fn wanted_slots(arguments: &Arguments) -> Result<Option<SlotRange>, String> {
+fn requested_slots(arguments: &Arguments) -> Result<Option<SlotRange>, String> {
     let Some(text) = arguments.value("--slots") else {
         return Ok(None);
     };
@@ -120,7 +122,7 @@ fn wanted_slots(arguments: &Arguments) -> Result<Option<SlotRange>, String> {
     slots.map(Some).map_err(expected)
 }
 
-/// Checks that the ranges `held` by the backups have every `wanted` slot once.
+/// Checks that the backups' slot ranges (`held`) cover every `wanted` slot exactly once.
 fn check_coverage(
     held: &[SlotRange],
     wanted: SlotRange,
@@ -134,7 +136,7 @@ fn check_coverage(
             "no backup holds slots {wanted}; nothing was restored"
         ));
     }
-    for slots in slots_without(wanted, held) {
+    for slots in subtract_slots(wanted, held) {
         if !arguments.has(ALLOW_PARTIAL) {
             return Err(format!(
                 "no backup holds slots {slots}; nothing was restored. Name a file for each group, or one from \
@@ -152,7 +154,7 @@ fn check_empty(pipeline: &mut Pipeline) -> Result<(), String> {
             continue;
         }
         for size in pipeline.call_groups(&["DBSIZE"])? {
-            if size.ok()?.as_int() != Some(0) {
+            if size.into_result()?.as_int() != Some(0) {
                 return Err(format!(
                     "database {db} is not empty; nothing was restored. `quorate import` adds to a cluster's keys"
                 ));
@@ -162,37 +164,40 @@ fn check_empty(pipeline: &mut Pipeline) -> Result<(), String> {
     pipeline.check_groups()
 }
 
-/// The file itself, or the newest backups in a folder, with the slots to take from each.
-fn locate(word: &str, wanted: Option<SlotRange>) -> Result<Vec<(PathBuf, SlotRange)>, String> {
-    let is_file = match Path::new(word).metadata() {
+/// Resolves an argument to the file it names, or to the newest backups in a folder, with the slots to load from each.
+fn locate_backups(
+    argument: &str,
+    wanted: Option<SlotRange>,
+) -> Result<Vec<(PathBuf, SlotRange)>, String> {
+    let is_file = match Path::new(argument).metadata() {
         Ok(found) => !found.is_dir(),
         Err(_) => FILE_EXTENSIONS
             .iter()
-            .any(|extension| word.ends_with(extension)),
+            .any(|extension| argument.ends_with(extension)),
     };
-    if is_file || word == "-" {
-        return Ok(vec![(word.into(), wanted.unwrap_or_default())]);
+    if is_file || argument == "-" {
+        return Ok(vec![(argument.into(), wanted.unwrap_or_default())]);
     }
-    let location = Location::parse(word)?;
-    let newest = location.newest(wanted, clock::now_ms() / 1000)?;
-    if newest.parts.is_empty() {
+    let location = Location::parse(argument)?;
+    let newest = location.plan_restore(wanted, clock::now_ms() / 1000)?;
+    if newest.files.is_empty() {
         let qualifier = wanted.map_or(String::new(), |slots| format!(" of slots {slots}"));
-        return Err(format!("{word}: no backup{qualifier} found"));
+        return Err(format!("{argument}: no backup{qualifier} found"));
     }
-    for path in &newest.future {
+    for path in &newest.future_dated {
         let path = path.display();
         errln!("skipping {path}: it is dated in the future; name the file to restore it");
     }
-    for (path, slots) in &newest.parts {
+    for (path, slots) in &newest.files {
         let name = path.strip_prefix(location.path("")).unwrap_or(path);
         match wanted {
             Some(_) => outln!("restoring slots {slots} from {}", name.display()),
             None => outln!("restoring {}", name.display()),
         }
     }
-    // The slots recorded in a file count, not its folder's name.
+    // The slots recorded in a file take precedence over its folder's name.
     let part = |(path, slots)| (path, wanted.map_or(SlotRange::ALL, |_| slots));
-    Ok(newest.parts.into_iter().map(part).collect())
+    Ok(newest.files.into_iter().map(part).collect())
 }
 
 fn apply_metadata(
@@ -208,16 +213,16 @@ fn apply_metadata(
     let defaults = Catalog::default();
     for (name, value) in &settings {
         let mut known = defaults.settings();
-        // A file must not set anything else, such as a path.
+        // Only cluster-wide settings are accepted: a backup must not be able to set a path, for example.
         let refused = match known.find(|(known, _)| known.as_bytes() == name) {
             None => Some("this build has no such cluster-wide setting".into()),
-            // Setting this default would replace the limit that is fitted to the members' memory.
+            // Setting the default explicitly would override the limit derived from the members' memory.
             Some(("script-max-memory", default)) if default.as_bytes() == value => None,
             Some((_, default)) if has_setting(node, name, value, &default)? => None,
-            Some(_) => error_reply(node, &[b"CONFIG", b"SET", name, value])?,
+            Some(_) => call_for_error(node, &[b"CONFIG", b"SET", name, value])?,
         };
-        if let Some(why) = refused {
-            omissions.add("setting", || format!("{}: {why}", name.escape_ascii()));
+        if let Some(error) = refused {
+            omissions.add("setting", || format!("{}: {error}", name.escape_ascii()));
         }
     }
     // Restore the connection's own user last: its restored rules may forbid further commands.
@@ -227,16 +232,16 @@ fn apply_metadata(
         let reset = [&b"ACL"[..], b"SETUSER", name, b"reset"];
         let rules = rules.split(|byte| *byte == b' ');
         let command: Vec<&[u8]> = reset.into_iter().chain(rules).collect();
-        if let Some(why) = error_reply(node, &command)? {
-            // Otherwise the default user would stay as a new node has it: open to everybody.
-            if let Some(why) = error_reply(node, &reset)? {
+        if let Some(error) = call_for_error(node, &command)? {
+            // Disable the user. Otherwise the default user would keep a new node's unrestricted access.
+            if let Some(error) = call_for_error(node, &reset)? {
                 let name = name.escape_ascii();
                 return Err(format!(
-                    "the keys are restored, but user {name} is not: {why}"
+                    "the keys are restored, but user {name} is not: {error}"
                 ));
             }
             let reason = "rules of a user, who is disabled instead";
-            omissions.add(reason, || format!("{}: {why}", name.escape_ascii()));
+            omissions.add(reason, || format!("{}: {error}", name.escape_ascii()));
         }
     }
     match users.len() {
@@ -261,6 +266,6 @@ fn has_setting(
 }
 
 /// Runs a command, and returns its error reply if it has one.
-fn error_reply(node: &mut Pipeline, command: &[&[u8]]) -> Result<Option<String>, String> {
-    Ok(node.call(command)?.ok().err())
+fn call_for_error(node: &mut Pipeline, command: &[&[u8]]) -> Result<Option<String>, String> {
+    Ok(node.call(command)?.into_result().err())
 }

@@ -7,14 +7,14 @@ use crate::data::rdb::{
     Dialect, Entry, FileReader, Item, REDIS_VERSION_MAX, VALKEY_VERSION_MAX, put_string,
 };
 
-use super::dump::{Dump, Fetched};
+use super::dump::{Dump, FetchResult};
 use super::loader::Loader;
 use super::output::errln;
 use super::progress::Progress;
 use super::servers::{Scan, Servers};
 
 /// RDB type of a module's value.
-const MODULE: u8 = 7;
+const RDB_TYPE_MODULE: u8 = 7;
 
 /// Copies every key that exists during the whole scan, with the value it has when the scan reaches it.
 ///
@@ -41,51 +41,52 @@ pub fn copy(source: &mut Servers, loader: &mut Loader) -> Result<(), String> {
     }
     let pattern = loader.filter.pattern().map(str::to_string);
     let (mut progress, mut bytes) = (Progress::start("copying", 0), 0);
-    let wants = |db| loader.filter.wants_database(db);
+    let wants = |db| loader.filter.matches_database(db);
     for db in source.databases(&wants, &mut loader.pipeline.omissions)? {
         let mut scan = Scan::new(db, pattern.as_deref(), u64::MAX);
         while let Some(keys) = source.next_keys(&mut scan)? {
             for (key, found) in keys.iter().zip(source.fetch(db, &keys)?) {
                 match found {
-                    Fetched::Absent => {}
-                    Fetched::Unreadable(reason) => loader.omissions().add_key(&reason, db, key),
-                    Fetched::Key(dump) => {
+                    FetchResult::Absent => {}
+                    FetchResult::Unreadable(reason) => loader.omissions().add_key(&reason, db, key),
+                    FetchResult::Key(dump) => {
                         bytes += dump.content.len() as u64;
-                        load(db, key, &dump, loader)?;
+                        load_dump(db, key, &dump, loader)?;
                     }
                 }
             }
-            progress.update_batch(loader.keys, bytes);
+            progress.update_batch(loader.sent_keys, bytes);
         }
     }
-    progress.finish(loader.keys, bytes);
+    progress.finish(loader.sent_keys, bytes);
     source.check_coverage(loader.omissions())
 }
 
-fn load(db: u64, key: &[u8], dump: &Dump, loader: &mut Loader) -> Result<(), String> {
+fn load_dump(db: u64, key: &[u8], dump: &Dump, loader: &mut Loader) -> Result<(), String> {
     let (content, dialect, expires_at_ms) = (&dump.content[..], dump.dialect, dump.expires_at_ms);
     let entry = Entry {
         db,
         key,
         expires_at_ms,
         content,
-        continues: false,
+        is_continuation: false,
         has_more: false,
     };
-    let is_special = |(kind, _): &(&u8, &[u8])| **kind == MODULE || content.len() > RDB_PART_BYTES;
+    let is_special =
+        |(kind, _): &(&u8, &[u8])| **kind == RDB_TYPE_MODULE || content.len() > RDB_PART_BYTES;
     let Some((kind, value)) = content.split_first().filter(is_special) else {
         return loader.load_entry(&entry, dialect);
     };
     // Wrap the dump as a one-key RDB file: the file reader splits a large collection, and identifies a module.
-    let mut head = match dialect {
+    let mut header = match dialect {
         Dialect::Redis => format!("REDIS{REDIS_VERSION_MAX:04}").into_bytes(),
         Dialect::Valkey => format!("VALKEY{VALKEY_VERSION_MAX:03}").into_bytes(),
     };
-    head.push(*kind);
-    put_string(b"", &mut head);
+    header.push(*kind);
+    put_string(b"", &mut header);
     let end_without_checksum: &[u8] = &[255, 0, 0, 0, 0, 0, 0, 0, 0];
-    let file = head.as_slice().chain(value).chain(end_without_checksum);
-    let mut reader = FileReader::new(file).map_err(|damage| damage.to_string())?;
+    let file = header.as_slice().chain(value).chain(end_without_checksum);
+    let mut reader = FileReader::new(file).map_err(|error| error.to_string())?;
     loop {
         let reason = match reader.next_item() {
             Ok(Item::Entry(part)) => {
@@ -102,7 +103,7 @@ fn load(db: u64, key: &[u8], dump: &Dump, loader: &mut Loader) -> Result<(), Str
             }
             Ok(Item::Skipped(skipped)) => skipped.description.to_string(),
             Ok(_) => return Ok(()),
-            Err(damage) => format!("unreadable DUMP payload: {damage}"),
+            Err(error) => format!("unreadable DUMP payload: {error}"),
         };
         loader.omissions().add_key(&reason, db, key);
         return Ok(());

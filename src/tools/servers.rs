@@ -10,7 +10,7 @@ use crate::base::slot::{SLOTS, slot_of};
 use crate::net::resp::encode_command;
 use crate::net::resp_client::{Endpoint, Info, Reply};
 
-use super::dump::{Dump, Fetched};
+use super::dump::{Dump, FetchResult};
 use super::groups::local_slots;
 use super::link::{Link, SlotOwner};
 use super::outcome::Omissions;
@@ -18,7 +18,7 @@ use super::outcome::Omissions;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Keys per round trip, initially and at most, and the target size of their values.
-const BATCH_KEYS_FIRST: usize = 8;
+const BATCH_KEYS_INITIAL: usize = 8;
 const BATCH_KEYS_MAX: usize = 500;
 const BATCH_BYTES: usize = 4 << 20;
 
@@ -41,14 +41,14 @@ pub struct Servers {
 struct Master {
     link: Link,
     db: u64,
-    /// `PEXPIRETIME` came with Redis 7.0.
+    /// `PEXPIRETIME` requires Redis 7.0.
     has_pexpiretime: bool,
 }
 
-enum Selected {
-    Yes,
+enum SelectOutcome {
+    Selected,
     NoSuchDatabase,
-    Refused,
+    Rejected,
 }
 
 /// The position of a scan of one database, over all masters.
@@ -57,9 +57,9 @@ pub struct Scan<'p> {
     pattern: Option<&'p str>,
     /// The scan of a master stops after about this many keys.
     keys_max: u64,
-    master: usize,
+    master_index: usize,
     cursor: String,
-    keys: u64,
+    scanned_keys: u64,
 }
 
 impl Servers {
@@ -74,9 +74,9 @@ impl Servers {
             masters: Vec::new(),
             ranges: Vec::new(),
             owners: vec![Some(0); SLOTS],
-            batch_keys: BATCH_KEYS_FIRST,
+            batch_keys: BATCH_KEYS_INITIAL,
         };
-        let info = Info::of(&first.link.call(&["INFO", "cluster"])?);
+        let info = Info::from_reply(&first.link.call(&["INFO", "cluster"])?);
         if !first.link.is_cluster_node(info.is_cluster())? {
             servers.masters.push(first);
             return Ok(servers);
@@ -116,7 +116,7 @@ impl Servers {
         }
     }
 
-    /// Records why a scan may miss keys. To be called before and after it.
+    /// Records as omissions the conditions under which a scan may miss keys. Call it before and after the scan.
     ///
     /// # Errors
     /// If a connection fails.
@@ -124,7 +124,7 @@ impl Servers {
         let (seed, mut problems) = (&self.seed, BTreeSet::new());
         if self.ranges.is_empty() {
             let link = &mut self.masters[0].link;
-            let info = Info::of(&link.call(&["INFO", "cluster"])?);
+            let info = Info::from_reply(&link.call(&["INFO", "cluster"])?);
             if link.is_cluster_node(info.is_cluster())? {
                 omissions.add_once(&format!("possibly keys of {seed}: it was split meanwhile"));
             }
@@ -136,7 +136,7 @@ impl Servers {
         }
         for (index, master) in self.masters.iter_mut().enumerate() {
             // A quorate node knows of its own group's split before the other groups do.
-            let local = local_slots(&Info::of(&master.link.call(&["INFO", "cluster"])?));
+            let local = local_slots(&Info::from_reply(&master.link.call(&["INFO", "cluster"])?));
             let mut owners = (0..).zip(&self.owners);
             if local.is_some_and(|local| {
                 owners.any(|(slot, owner)| local.contains(slot) != (*owner == Some(index)))
@@ -165,7 +165,7 @@ impl Servers {
     /// If the connection fails.
     pub fn is_stale_replica(&mut self) -> Result<bool, String> {
         let info = self.masters[0].link.call(&["INFO", "replication"])?;
-        Ok(Info::of(&info).text("master_link_status") == "down")
+        Ok(Info::from_reply(&info).text("master_link_status") == "down")
     }
 
     /// The databases that may hold keys and that `wants` selects. An unreadable one is an omission.
@@ -179,7 +179,7 @@ impl Servers {
     ) -> Result<BTreeSet<u64>, String> {
         let mut databases = BTreeSet::new();
         for master in &mut self.masters {
-            let info = master.link.call(&["INFO", "keyspace"])?.ok().ok();
+            let info = master.link.call(&["INFO", "keyspace"])?.into_result().ok();
             let text = info.as_ref().map(Reply::text).unwrap_or_default();
             let number = |line: &str| line.strip_prefix("db")?.split_once(':')?.0.parse().ok();
             let listed: BTreeSet<u64> = text.lines().filter_map(number).collect();
@@ -195,10 +195,10 @@ impl Servers {
                 .filter(|db| wants(*db))
             {
                 match master.try_select(db)? {
-                    Selected::Yes => drop(databases.insert(db)),
+                    SelectOutcome::Selected => drop(databases.insert(db)),
                     _ if listed.contains(&db) => refused.push(db),
-                    Selected::Refused if info.is_none() => refused.push(db),
-                    Selected::NoSuchDatabase if info.is_none() => break,
+                    SelectOutcome::Rejected if info.is_none() => refused.push(db),
+                    SelectOutcome::NoSuchDatabase if info.is_none() => break,
                     _ => {}
                 }
                 if info.is_none() && refused.len() >= DATABASES {
@@ -224,7 +224,7 @@ impl Servers {
         let mut libraries = BTreeMap::new();
         for master in &mut self.masters {
             let listed = master.link.call(&["FUNCTION", "LIST", "WITHCODE"])?;
-            // Functions came with Redis 7.0. If a later server does not know the command, it was renamed.
+            // Functions require Redis 7.0. If such a server does not know the command, the command was renamed.
             if let Reply::Error(reason) = &listed
                 && (master.has_pexpiretime || !reason.starts_with("ERR unknown command"))
             {
@@ -253,13 +253,13 @@ impl Servers {
         Ok(Some(libraries))
     }
 
-    /// The next keys of a scan, or `None` at its end. A key may come twice.
+    /// The next keys of a scan, or `None` at its end. A key may be returned twice.
     ///
     /// # Errors
     /// If `SCAN` is refused, or a connection fails.
     pub fn next_keys(&mut self, scan: &mut Scan<'_>) -> Result<Option<Vec<Vec<u8>>>, String> {
-        let Some(master) = self.masters.get_mut(scan.master) else {
-            self.batch_keys = BATCH_KEYS_FIRST;
+        let Some(master) = self.masters.get_mut(scan.master_index) else {
+            self.batch_keys = BATCH_KEYS_INITIAL;
             return Ok(None);
         };
         let (mut keys, mut cursor) = (Vec::new(), "0".to_string());
@@ -278,25 +278,27 @@ impl Servers {
             keys.extend(names.items().iter().map(|name| name.bytes().to_vec()));
             cursor = next.text();
         }
-        // `fetch` lowers it again if the values are large.
+        // `fetch` shrinks the batch again if the values are large.
         self.batch_keys = (self.batch_keys * 2).min(BATCH_KEYS_MAX);
-        (scan.keys, scan.cursor) = (scan.keys + keys.len() as u64, cursor);
-        if scan.cursor == "0" || scan.keys >= scan.keys_max {
-            (scan.master, scan.cursor, scan.keys) = (scan.master + 1, "0".into(), 0);
+        (scan.scanned_keys, scan.cursor) = (scan.scanned_keys + keys.len() as u64, cursor);
+        if scan.cursor == "0" || scan.scanned_keys >= scan.keys_max {
+            (scan.master_index, scan.cursor, scan.scanned_keys) =
+                (scan.master_index + 1, "0".into(), 0);
         }
         Ok(Some(keys))
     }
 
-    /// Which of these keys certainly exist.
+    /// For each key, whether `EXISTS` confirms it.
     ///
     /// # Errors
     /// If a connection fails.
-    pub fn exist(&mut self, db: u64, keys: &[Vec<u8>]) -> Result<Vec<bool>, String> {
+    pub fn keys_exist(&mut self, db: u64, keys: &[Vec<u8>]) -> Result<Vec<bool>, String> {
         let mut found = vec![false; keys.len()];
-        self.by_master(db, keys, |master, indexes| {
-            let replies = master.call_each(&["EXISTS"], indexes.iter().map(|at| &keys[*at]))?;
-            for (at, reply) in indexes.iter().zip(replies) {
-                found[*at] = reply.as_int() == Some(1);
+        self.for_each_master(db, keys, |master, indexes| {
+            let replies =
+                master.call_each(&["EXISTS"], indexes.iter().map(|index| &keys[*index]))?;
+            for (index, reply) in indexes.iter().zip(replies) {
+                found[*index] = reply.as_int() == Some(1);
             }
             Ok(())
         })?;
@@ -307,32 +309,36 @@ impl Servers {
     ///
     /// # Errors
     /// If a connection fails.
-    pub fn fetch(&mut self, db: u64, keys: &[Vec<u8>]) -> Result<Vec<Fetched>, String> {
-        let mut found: Vec<Fetched> = keys.iter().map(|_| Fetched::Absent).collect();
+    pub fn fetch(&mut self, db: u64, keys: &[Vec<u8>]) -> Result<Vec<FetchResult>, String> {
+        let mut found: Vec<FetchResult> = keys.iter().map(|_| FetchResult::Absent).collect();
         let mut bytes = 0;
-        self.by_master(db, keys, |master, indexes| {
+        self.for_each_master(db, keys, |master, indexes| {
             let expiry = if master.has_pexpiretime {
                 "PEXPIRETIME"
             } else {
                 "PTTL"
             };
             let replies =
-                master.call_each(&["DUMP", expiry], indexes.iter().map(|at| &keys[*at]))?;
+                master.call_each(&["DUMP", expiry], indexes.iter().map(|index| &keys[*index]))?;
             let (mut replies, now_ms) = (replies.into_iter(), clock::now_ms());
             let ttl_base_ms = (!master.has_pexpiretime).then_some(now_ms);
-            for &at in indexes {
+            for &index in indexes {
                 let (Some(payload), Some(expiry)) = (replies.next(), replies.next()) else {
                     break;
                 };
                 bytes += payload.bytes().len();
-                found[at] = Dump::read(payload, &expiry, ttl_base_ms);
-                if let Fetched::Key(dump) = &mut found[at]
+                found[index] = Dump::from_replies(payload, &expiry, ttl_base_ms);
+                if let FetchResult::Key(dump) = &mut found[index]
                     && dump.lacks_stream_counters()
                 {
-                    let stream = master.link.call(&[b"XINFO", &b"STREAM"[..], &keys[at]])?;
-                    let groups = master.link.call(&[b"XINFO", &b"GROUPS"[..], &keys[at]])?;
+                    let stream = master
+                        .link
+                        .call(&[b"XINFO", &b"STREAM"[..], &keys[index]])?;
+                    let groups = master
+                        .link
+                        .call(&[b"XINFO", &b"GROUPS"[..], &keys[index]])?;
                     if let Err(reason) = dump.add_stream_counters(stream, groups) {
-                        found[at] = Fetched::Unreadable(reason);
+                        found[index] = FetchResult::Unreadable(reason);
                     }
                 }
             }
@@ -345,16 +351,16 @@ impl Servers {
     }
 
     /// Calls `visit` with every master that has the database and some of the keys, and with their indexes.
-    fn by_master(
+    fn for_each_master(
         &mut self,
         db: u64,
         keys: &[Vec<u8>],
         mut visit: impl FnMut(&mut Master, &[usize]) -> Result<(), String>,
     ) -> Result<(), String> {
         let mut per_master = vec![Vec::new(); self.masters.len()];
-        for (at, key) in keys.iter().enumerate() {
+        for (index, key) in keys.iter().enumerate() {
             if let Some(owner) = self.owners[usize::from(slot_of(key))] {
-                per_master[owner].push(at);
+                per_master[owner].push(index);
             }
         }
         for (master, indexes) in self.masters.iter_mut().zip(per_master) {
@@ -372,9 +378,9 @@ impl<'p> Scan<'p> {
             db,
             pattern,
             keys_max,
-            master: 0,
+            master_index: 0,
             cursor: "0".into(),
-            keys: 0,
+            scanned_keys: 0,
         }
     }
 }
@@ -393,7 +399,8 @@ impl Master {
                 master.link.endpoint
             ));
         }
-        // Only an error about the command counts: the key may be forbidden, or on another node.
+        // Only an error that names the command shows that it is missing: the key may just be forbidden, or on another
+        // node.
         master.has_pexpiretime = !probe.to_ascii_lowercase().contains("pexpiretime");
         Ok(master)
     }
@@ -410,32 +417,33 @@ impl Master {
                 encode_command(&[command.as_bytes(), key], &mut requests);
             }
         }
-        let sent = self.link.remote.send(&requests);
-        let replies = sent.and_then(|()| (0..count).map(|_| self.link.remote.reply()).collect());
+        let sent = self.link.client.send(&requests);
+        let replies =
+            sent.and_then(|()| (0..count).map(|_| self.link.client.read_reply()).collect());
         replies.map_err(|error| format!("{}: {error}", self.link.endpoint))
     }
 
     fn select(&mut self, db: u64) -> Result<bool, String> {
-        Ok(matches!(self.try_select(db)?, Selected::Yes))
+        Ok(matches!(self.try_select(db)?, SelectOutcome::Selected))
     }
 
-    fn try_select(&mut self, db: u64) -> Result<Selected, String> {
+    fn try_select(&mut self, db: u64) -> Result<SelectOutcome, String> {
         if db != self.db
-            && let Err(reason) = self.link.call(&["SELECT", &db.to_string()])?.ok()
+            && let Err(reason) = self.link.call(&["SELECT", &db.to_string()])?.into_result()
         {
             if !reason.starts_with("ERR") && !reason.starts_with("NOPERM") {
                 return Err(format!("{}: {reason}", self.link.endpoint));
             }
             if reason.contains("out of range") || reason.contains("cluster mode") {
-                return Ok(Selected::NoSuchDatabase);
+                return Ok(SelectOutcome::NoSuchDatabase);
             }
             if db != 0 {
-                return Ok(Selected::Refused);
+                return Ok(SelectOutcome::Rejected);
             }
             // A new connection starts in database 0, without `SELECT`.
             self.link = Link::connect(self.link.endpoint.clone(), TIMEOUT)?;
         }
         self.db = db;
-        Ok(Selected::Yes)
+        Ok(SelectOutcome::Selected)
     }
 }

@@ -8,12 +8,12 @@ use std::time::Duration;
 use crate::base::slot::SlotRange;
 use crate::command::session::EVENTUAL_DATABASES_QUERY;
 use crate::data::rdb::{FileReader, Item};
-use crate::net::resp_client::{Endpoint, Info, Reply, synchronize};
+use crate::net::resp_client::{Endpoint, Info, Reply, request_full_sync};
 use crate::psync::SLOTS_QUERY;
 use crate::storage::backup_store::{SLOTS_FIELD, parse_slots};
 
 use super::arguments::Arguments;
-use super::groups::{Group, unknown_owner};
+use super::groups::{Group, unknown_owner_error};
 use super::link::{Link, other_masters};
 use super::outcome::{ALLOW_PARTIAL, Omissions};
 
@@ -24,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 const GROUP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The error of a tool that has left out every group.
-pub const NO_GROUP: &str = "no group could be read";
+pub const NO_GROUP_ERROR: &str = "no group could be read";
 
 /// The newest Valkey whose files are read.
 const VALKEY_RELEASE: &str = "9.2.0";
@@ -32,28 +32,28 @@ const VALKEY_RELEASE: &str = "9.2.0";
 /// Bytes of an RDB file's magic and version.
 const HEADER_BYTES: usize = 9;
 
-/// Bytes within which [`SLOTS_FIELD`] ends. Every snapshot of a quorate node is longer.
-const SLOTS_HEAD_BYTES: usize = 48;
+/// A prefix of this length contains the whole [`SLOTS_FIELD`]. Every snapshot of a quorate node is longer.
+const SLOTS_HEADER_BYTES: usize = 48;
 
 /// The RDB type of a stream without counters and active times.
-const PLAIN_STREAM: u8 = 15;
+const STREAM_LISTPACKS: u8 = 15;
 
 /// The kind of server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Product {
     Quorate,
-    /// A release that writes every stream as [`PLAIN_STREAM`].
+    /// A release that writes every stream as [`STREAM_LISTPACKS`].
     OlderQuorate,
     /// Redis or Valkey.
     Other,
 }
 
 impl Product {
-    /// Records an item that this server did not write in full.
-    pub fn check(self, item: &Item<'_>, omissions: &mut Omissions) {
+    /// Records an omission if this kind of server writes `item` incompletely.
+    pub fn record_if_incomplete(self, item: &Item<'_>, omissions: &mut Omissions) {
         if self == Product::OlderQuorate
             && let Item::Entry(entry) = item
-            && entry.content.first() == Some(&PLAIN_STREAM)
+            && entry.content.first() == Some(&STREAM_LISTPACKS)
         {
             let reason = "counters and consumers' active times of a stream (this older release does not send them)";
             omissions.add_key(reason, entry.db, entry.key);
@@ -61,10 +61,10 @@ impl Product {
     }
 }
 
-/// Records a group that cannot be read, if the user accepts that.
+/// Records an unreadable group as an omission.
 ///
 /// # Errors
-/// Returns `reason` if the user does not, or if this is the only group.
+/// Returns `reason` if `--allow-partial` was not given, or if this is the only group.
 pub fn omit_group(
     slots: SlotRange,
     reason: String,
@@ -85,7 +85,7 @@ pub fn omit_group(
 }
 
 /// A connection to the server whose data is copied.
-pub struct Source {
+pub struct SnapshotSource {
     pub link: Link,
     pub product: Product,
     pub group: Group,
@@ -95,7 +95,7 @@ pub struct Source {
     info: Option<Info>,
 }
 
-impl Source {
+impl SnapshotSource {
     /// Connects to the server, or to the leader of each group if it is a node of a partitioned cluster, in slot order.
     /// Records the keys that their snapshots will not have.
     ///
@@ -105,11 +105,11 @@ impl Source {
         seed: &Endpoint,
         arguments: &Arguments,
         omissions: &mut Omissions,
-    ) -> Result<Vec<Source>, String> {
+    ) -> Result<Vec<SnapshotSource>, String> {
         let mut link = Link::connect(seed.clone(), TIMEOUT)?;
         let slots = parse_slots(link.call(&["REPLCONF", SLOTS_QUERY, "?"])?.bytes());
         if slots.unwrap_or_default() == SlotRange::ALL {
-            return Ok(vec![Source::new(
+            return Ok(vec![SnapshotSource::new(
                 link,
                 Group::with_all_slots(seed),
                 omissions,
@@ -117,11 +117,16 @@ impl Source {
         }
         let (groups, missing) = Group::list_known(&mut link)?;
         for slots in missing {
-            omit_group(slots, unknown_owner(seed, slots), arguments, omissions)?;
+            omit_group(
+                slots,
+                unknown_owner_error(seed, slots),
+                arguments,
+                omissions,
+            )?;
         }
         let mut sources = Vec::new();
         for group in groups {
-            match Source::of_group(&group, omissions) {
+            match SnapshotSource::connect_to_group(&group, omissions) {
                 Ok(source) => sources.push(source),
                 Err(reason) => omit_group(group.slots, reason, arguments, omissions)?,
             }
@@ -129,16 +134,19 @@ impl Source {
         Ok(sources)
     }
 
-    fn of_group(group: &Group, omissions: &mut Omissions) -> Result<Source, String> {
+    fn connect_to_group(
+        group: &Group,
+        omissions: &mut Omissions,
+    ) -> Result<SnapshotSource, String> {
         let link = Link::connect(group.endpoint.clone(), GROUP_TIMEOUT)?;
-        let source = Source::new(link, group.clone(), omissions)?;
-        let result = source.link.remote.set_timeout(Some(TIMEOUT));
+        let source = SnapshotSource::new(link, group.clone(), omissions)?;
+        let result = source.link.client.set_timeout(Some(TIMEOUT));
         result.map_err(|error| format!("{}: {error}", group.endpoint))?;
         Ok(source)
     }
 
-    fn new(link: Link, group: Group, omissions: &mut Omissions) -> Result<Source, String> {
-        let mut source = Source {
+    fn new(link: Link, group: Group, omissions: &mut Omissions) -> Result<SnapshotSource, String> {
+        let mut source = SnapshotSource {
             link,
             group,
             product: Product::Other,
@@ -162,24 +170,25 @@ impl Source {
             }
         };
         if source.product != Product::Other {
-            source.check_current(omissions)?;
+            source.check_up_to_date(omissions)?;
         }
         source.info = source
             .link
             .call(&["INFO"])?
-            .ok()
+            .into_result()
             .ok()
             .as_ref()
-            .map(Info::of);
-        source.check_eventual(&eventual, omissions);
+            .map(Info::from_reply);
+        source.record_eventual_databases(&eventual, omissions);
         if source.product == Product::Other {
-            source.check_cluster(omissions)?;
+            source.record_other_shards(omissions)?;
         }
         Ok(source)
     }
 
-    /// A node answers a read once it has applied every acknowledged write, so the snapshot then has them all.
-    fn check_current(&mut self, omissions: &mut Omissions) -> Result<(), String> {
+    /// Sends a read as a barrier: the node replies once it has applied every acknowledged write, so the snapshot
+    /// includes them all.
+    fn check_up_to_date(&mut self, omissions: &mut Omissions) -> Result<(), String> {
         if let Reply::Error(reason) = self.link.call(&["DBSIZE"])?
             && !reason.starts_with("NOPERM")
         {
@@ -191,7 +200,7 @@ impl Source {
         Ok(())
     }
 
-    fn check_eventual(&self, databases: &str, omissions: &mut Omissions) {
+    fn record_eventual_databases(&self, databases: &str, omissions: &mut Omissions) {
         for db in databases.split_whitespace() {
             let keys = match &self.info {
                 None => Some("keys=unknown"),
@@ -206,21 +215,21 @@ impl Source {
         }
     }
 
-    /// A node of a Redis Cluster has only the keys of its shard.
-    fn check_cluster(&mut self, omissions: &mut Omissions) -> Result<(), String> {
+    /// Records the other shards as omissions: a Redis Cluster node has only its own shard's keys.
+    fn record_other_shards(&mut self, omissions: &mut Omissions) -> Result<(), String> {
         let from_info = self
             .info
             .as_ref()
             .map(|info| info.is_cluster() == Some(true));
         if self.link.is_cluster_node(from_info)? {
             let reason = "other shard of this Redis Cluster";
-            match self.link.call(&["CLUSTER", "NODES"])?.ok() {
+            match self.link.call(&["CLUSTER", "NODES"])?.into_result() {
                 Ok(nodes) => {
                     for address in other_masters(&nodes.text()) {
                         omissions.add(reason, || address.into());
                     }
                 }
-                Err(why) => omissions.add(reason, || format!("cannot list them: {why}")),
+                Err(error) => omissions.add(reason, || format!("cannot list them: {error}")),
             }
         }
         Ok(())
@@ -254,24 +263,24 @@ impl Source {
         }
         let with_endpoint =
             |reason: &dyn std::fmt::Display| format!("{}: {reason}", self.link.endpoint);
-        synchronize(&mut self.link.remote).map_err(|reason| with_endpoint(&reason))?;
-        let head_bytes = match self.product {
-            Product::Quorate => SLOTS_HEAD_BYTES,
+        request_full_sync(&mut self.link.client).map_err(|reason| with_endpoint(&reason))?;
+        let header_bytes = match self.product {
+            Product::Quorate => SLOTS_HEADER_BYTES,
             _ => HEADER_BYTES,
         };
-        while self.link.remote.pending().len() < head_bytes {
+        while self.link.client.pending().len() < header_bytes {
             self.link
-                .remote
+                .client
                 .fill()
                 .map_err(|error| with_endpoint(&error))?;
         }
-        let head = FileReader::new(&self.link.remote.pending()[..head_bytes]);
-        let mut head = head.map_err(|damage| with_endpoint(&damage))?;
-        let slots = match head.next_item() {
+        let header = FileReader::new(&self.link.client.pending()[..header_bytes]);
+        let mut header = header.map_err(|damage| with_endpoint(&damage))?;
+        let slots = match header.next_item() {
             Ok(Item::Aux(name, slots)) if name == SLOTS_FIELD.as_bytes() => parse_slots(slots)?,
             _ => SlotRange::ALL,
         };
         self.group.check_slots(slots)?;
-        Ok(head.version())
+        Ok(header.version())
     }
 }

@@ -14,7 +14,7 @@ use crate::storage::backup_store::SLOTS_FIELD;
 use super::arguments::Arguments;
 use super::groups::record_missing_slots;
 use super::input::open_all;
-use super::loader::{corrupt_value, format_skipped, is_loss};
+use super::loader::{corrupt_value_error, format_skipped, is_loss};
 use super::options::{positional, without_server};
 use super::outcome::{Failure, Omissions};
 use super::output::outln;
@@ -41,10 +41,10 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     let mut omissions = Omissions::default();
     for input in open_all(Path::new(&arguments.positional[0]))? {
         let mut db = 0;
-        let length = each_record(&input, &mut |record, at| {
-            let category = check(record, &mut db, &mut omissions);
+        let length = each_record(&input, &mut |record, offset| {
+            let category = check_record(record, &mut db, &mut omissions);
             if let Some(category) =
-                category.map_err(|reason| format!("{input}: at byte {at}: {reason}"))?
+                category.map_err(|reason| format!("{input}: at byte {offset}: {reason}"))?
             {
                 *counts.entry(category).or_default() += 1;
             }
@@ -59,7 +59,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
 }
 
 /// Validates a record, and returns the category to count it in. `db` is the database that an AOF has selected.
-fn check(
+fn check_record(
     record: InputRecord<'_>,
     db: &mut u64,
     omissions: &mut Omissions,
@@ -67,12 +67,12 @@ fn check(
     match record {
         InputRecord::Item(Item::Entry(entry), dialect) => {
             let value = read_value(entry.content, dialect, &EncodingLimits::default());
-            let value = value.ok_or_else(|| corrupt_value(entry.db, entry.key))?;
-            if entry.db >= DATABASES as u64 && !entry.continues {
+            let value = value.ok_or_else(|| corrupt_value_error(entry.db, entry.key))?;
+            if entry.db >= DATABASES as u64 && !entry.is_continuation {
                 let reason = format!("key of database {}; there are {DATABASES}", entry.db);
                 omissions.add_key(&reason, entry.db, entry.key);
             }
-            Ok((!entry.continues).then(|| value.type_name()))
+            Ok((!entry.is_continuation).then(|| value.type_name()))
         }
         InputRecord::Item(Item::Skipped(skipped), _) if is_loss(&skipped) => {
             omissions.add(skipped.description, || format_skipped(&skipped));
@@ -92,13 +92,13 @@ fn check(
         InputRecord::Command(args) => {
             if args.is(0, "select") {
                 *db = args
-                    .at(1)
+                    .try_get(1)
                     .and_then(parse_int)
                     .map_or(u64::MAX, |db| db as u64);
             } else if !is_ignored(args)
                 && let Err(why) = resolve_logged(*db, args)
             {
-                omissions.add_key(&why, *db, args.at(1).unwrap_or_default());
+                omissions.add_key(&why, *db, args.try_get(1).unwrap_or_default());
             }
             Ok(Some("command"))
         }

@@ -1,4 +1,4 @@
-//! A bank of three processes that never loses a cent.
+//! A bank ledger, replicated over three processes, that loses no money when they are killed.
 //!
 //! Each process is a cluster member. It moves money between accounts with a custom command, `TRANSFER`, which also
 //! updates a journal, a custom type. Meanwhile each process in turn is killed with a transfer in flight, and restarted.
@@ -26,8 +26,10 @@ const OPENING_BALANCE: i64 = 100;
 fn main() -> AppResult<()> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     match &args[..] {
-        [number, folder, addresses @ ..] => member(number.parse()?, Path::new(folder), addresses),
-        _ => bank(),
+        [number, folder, addresses @ ..] => {
+            run_member(number.parse()?, Path::new(folder), addresses)
+        }
+        _ => run_bank(),
     }
 }
 
@@ -82,12 +84,12 @@ fn register() -> Result<(), quorate::Error> {
     .register()
 }
 
-fn accounts() -> Vec<String> {
+fn account_keys() -> Vec<String> {
     (0..ACCOUNTS).map(|n| format!("account:{n}")).collect()
 }
 
 /// A member process: runs each line of stdin as a command, and prints the result.
-fn member(number: usize, folder: &Path, addresses: &[String]) -> AppResult<()> {
+fn run_member(number: usize, folder: &Path, addresses: &[String]) -> AppResult<()> {
     register()?;
     let node = Node::builder()
         .dir(folder.join(number.to_string()))
@@ -98,7 +100,7 @@ fn member(number: usize, folder: &Path, addresses: &[String]) -> AppResult<()> {
     node.ready().wait()?;
     // The first member to get here opens all accounts atomically.
     let opening = OPENING_BALANCE.to_string();
-    let open = accounts()
+    let open = account_keys()
         .into_iter()
         .flat_map(|name| [name, opening.clone()]);
     let open: Vec<String> = std::iter::once("MSETNX".into()).chain(open).collect();
@@ -229,14 +231,14 @@ const OPS_PER_KILL: usize = 40;
 
 /// Drives one process, and kills it periodically. Returns the history and the running process, which the others still
 /// need for their quorum.
-fn work(
+fn drive_member(
     number: usize,
     start: &dyn Fn() -> AppResult<Member>,
     started: Instant,
     one_at_a_time: &Mutex<()>,
 ) -> AppResult<(Vec<Operation<Ledger>>, Member)> {
     let (mut member, mut done) = (start()?, Vec::new());
-    let read = format!("BALANCES journal {}", accounts().join(" "));
+    let read = format!("BALANCES journal {}", account_keys().join(" "));
     let mut random = number as u64 + 1;
     let mut below = |bound: usize| {
         random = random
@@ -292,7 +294,7 @@ fn work(
     Ok((done, member))
 }
 
-fn bank() -> AppResult<()> {
+fn run_bank() -> AppResult<()> {
     let folder = std::env::temp_dir().join(format!("ledger-{}", std::process::id()));
     let listeners: Vec<TcpListener> = (0..6)
         .map(|_| TcpListener::bind("127.0.0.1:0"))
@@ -311,7 +313,7 @@ fn bank() -> AppResult<()> {
         let (folder, addresses, one_at_a_time) = (&folder, &addresses, &one_at_a_time);
         let work = |number| {
             let start = move || Member::start(number, folder, addresses);
-            scope.spawn(move || work(number, &start, started, one_at_a_time))
+            scope.spawn(move || drive_member(number, &start, started, one_at_a_time))
         };
         let running = [0, 1, 2].map(work);
         let done = running.map(|one| one.join().map_err(|_| "a thread panicked")?);

@@ -5,10 +5,12 @@
 
 use std::collections::HashMap;
 
-use quorate::data::value::{EncodingLimits, Hash, ImageReader, Kind, List, Set, SortedSet, Value};
+use quorate::data::value::{
+    EncodingLimits, Hash, ImageReader, List, Set, SortedSet, Value, ValueKind,
+};
 
 /// The most members that one step adds or removes: enough to cross every encoding threshold.
-const RUN_MAX: usize = 400;
+const MEMBERS_PER_STEP_MAX: usize = 400;
 
 /// Name-value pairs, in the order that insertions and `swap_remove` produce.
 #[derive(Default)]
@@ -41,7 +43,7 @@ impl Model {
 }
 
 /// A collection under test.
-trait Subject: Kind + Clone + Default + 'static {
+trait TestedCollection: ValueKind + Clone + Default + 'static {
     fn put(&mut self, name: &[u8], value: &[u8]) -> bool;
     fn remove(&mut self, name: &[u8]) -> bool;
     fn members(&self) -> Vec<(Vec<u8>, Vec<u8>)>;
@@ -58,7 +60,7 @@ fn score(value: &[u8]) -> f64 {
     f64::from(number) / if number % 3 == 0 { 4.0 } else { 1.0 } - 2000.0
 }
 
-impl Subject for Hash {
+impl TestedCollection for Hash {
     fn put(&mut self, name: &[u8], value: &[u8]) -> bool {
         self.insert(name, value, &EncodingLimits::default())
     }
@@ -82,11 +84,14 @@ impl Subject for Hash {
         assert_eq!(self.len(), model.members.len());
         let last = model.members.last();
         let last = last.map(|(name, value)| (&name[..], &value[..]));
-        assert_eq!(self.len().checked_sub(1).and_then(|at| self.at(at)), last);
+        assert_eq!(
+            self.len().checked_sub(1).and_then(|at| self.get_index(at)),
+            last
+        );
     }
 }
 
-impl Subject for Set {
+impl TestedCollection for Set {
     fn put(&mut self, name: &[u8], _: &[u8]) -> bool {
         self.insert(name, &EncodingLimits::default())
     }
@@ -109,13 +114,13 @@ impl Subject for Set {
     fn check(&self, model: &Model) {
         assert_eq!(self.len(), model.members.len());
         for (index, (name, _)) in model.members.iter().enumerate().step_by(7) {
-            let member = self.at(index).map(|member| member.to_bytes());
+            let member = self.get_index(index).map(|member| member.to_bytes());
             assert_eq!(member.as_deref(), Some(&name[..]));
         }
     }
 }
 
-impl Subject for SortedSet {
+impl TestedCollection for SortedSet {
     fn put(&mut self, name: &[u8], value: &[u8]) -> bool {
         self.insert(name, score(value), &EncodingLimits::default())
             .is_none()
@@ -152,7 +157,7 @@ impl Subject for SortedSet {
 }
 
 /// The member name for `number`: an integer, a short string or a long one, depending on `kind`.
-fn name(kind: u8, number: usize) -> Vec<u8> {
+fn member_name(kind: u8, number: usize) -> Vec<u8> {
     match kind % 8 {
         0..4 => format!("{}", number as i64 * 37 - 5000).into_bytes(),
         4..7 => format!("name{number}").into_bytes(),
@@ -176,11 +181,11 @@ pub fn check(data: &[u8]) {
     }
 }
 
-fn round_trip<K: Kind + Clone + 'static>(collection: &K) -> K {
-    let mut image = Vec::new();
+fn round_trip<K: ValueKind + Clone + 'static>(collection: &K) -> K {
+    let mut encoded = Vec::new();
     let value = collection.clone().into_value();
-    value.write_image(&mut image);
-    let decoded = Value::read_image(&mut ImageReader::new(&image)).unwrap();
+    value.write_image(&mut encoded);
+    let decoded = Value::read_image(&mut ImageReader::new(&encoded)).unwrap();
     assert_eq!(decoded.view().encoding(), value.view().encoding());
     let decoded: &dyn std::any::Any = match &decoded {
         Value::List(list) => list,
@@ -192,17 +197,17 @@ fn round_trip<K: Kind + Clone + 'static>(collection: &K) -> K {
     decoded.downcast_ref::<K>().unwrap().clone()
 }
 
-fn check_members<S: Subject>(kind: u8, steps: &[u8]) {
+fn check_members<S: TestedCollection>(kind: u8, steps: &[u8]) {
     let (mut live, mut replica, mut model) = (S::default(), S::default(), Model::default());
     for [action, low, high, length] in steps.as_chunks::<4>().0 {
         let start = usize::from(*low) + usize::from(*high) % 8 * 256;
         let run = match action % 8 {
             0..5 => 1,
-            _ => usize::from(*length) * RUN_MAX / 255,
+            _ => usize::from(*length) * MEMBERS_PER_STEP_MAX / 255,
         };
         let removes = action / 8 % 5 < 2;
         for number in start..start + run {
-            let name = name(kind / 4, number);
+            let name = member_name(kind / 4, number);
             let value = vec![*length; usize::from(*length) % 70];
             if removes {
                 let existed = model.remove(&name);

@@ -33,12 +33,14 @@ fn decode(bytes: &[u8], step: usize) -> DecodedStream {
     let mut buffer = Vec::new();
     for piece in bytes.chunks(step.min(bytes.len().max(1))) {
         buffer.extend_from_slice(piece);
-        let mut at = 0;
+        let mut offset = 0;
         loop {
-            let rest = &buffer[at..];
+            let rest = &buffer[offset..];
             let (used, args) = match decoder.decode(rest) {
                 Ok(Decoded::Request(used)) => (used, Args::new(rest, decoder.spans())),
-                Ok(Decoded::Inline(used)) => (used, Args::new(decoder.inline(), decoder.spans())),
+                Ok(Decoded::Inline(used)) => {
+                    (used, Args::new(decoder.inline_buffer(), decoder.spans()))
+                }
                 Ok(Decoded::Incomplete) => break,
                 Err(error) => {
                     return DecodedStream {
@@ -49,11 +51,15 @@ fn decode(bytes: &[u8], step: usize) -> DecodedStream {
             };
             assert!(used > 0 && used <= rest.len());
             if !args.is_empty() {
-                requests.push((0..args.len()).map(|at| args.get(at).to_vec()).collect());
+                requests.push(
+                    (0..args.len())
+                        .map(|offset| args.get(offset).to_vec())
+                        .collect(),
+                );
             }
-            at += used;
+            offset += used;
         }
-        buffer.drain(..at);
+        buffer.drain(..offset);
     }
     DecodedStream {
         requests,

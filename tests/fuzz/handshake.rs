@@ -30,7 +30,9 @@ static CONFIGS: LazyLock<(Arc<ServerConfig>, Arc<ClientConfig>)> = LazyLock::new
     ];
     let pairs = pairs.map(|(name, value)| (name.to_string(), value.to_string()));
     let config = Config::from_pairs(&pairs).expect("settings");
-    let server = Settings::of(&config).server().expect("a server");
+    let server = Settings::from_config(&config)
+        .load_server_config()
+        .expect("a server");
     files.iter().for_each(|path| drop(fs::remove_file(path)));
     let mut roots = RootCertStore::empty();
     roots

@@ -7,11 +7,11 @@ use quorate::data::value::{EncodingLimits, Value};
 
 /// Heap bytes that a value may use per input byte, besides a constant. LZF expands by a factor of up to 88, and each
 /// element needs a table slot.
-const GROWTH_MAX: usize = 400;
+const HEAP_BYTES_PER_INPUT_BYTE_MAX: usize = 400;
 
 fn serialize(value: &Value) -> Vec<u8> {
     let mut out = Vec::new();
-    write_value(value.view(), RdbFormat::Exact, &mut out);
+    write_value(value.view(), RdbFormat::Redis72, &mut out);
     out
 }
 
@@ -42,7 +42,7 @@ pub fn check(version: u8, data: &[u8]) {
                 let Some(value) = read_value(entry.content, dialect, &limits) else {
                     continue;
                 };
-                assert!(value.heap_bytes() <= file.len() * GROWTH_MAX + 4096);
+                assert!(value.heap_bytes() <= file.len() * HEAP_BYTES_PER_INPUT_BYTE_MAX + 4096);
                 let first = serialize(&value);
                 let again = read_value(&first, Dialect::Redis, &limits).expect("what was written");
                 assert!(

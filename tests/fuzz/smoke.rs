@@ -28,7 +28,7 @@ fn env_number(variable: &str, default: u64) -> u64 {
     text.and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
-fn seeds(target: &str) -> Vec<Vec<u8>> {
+fn seed_inputs(target: &str) -> Vec<Vec<u8>> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/fuzz/seeds")
         .join(target);
@@ -44,27 +44,27 @@ fn seeds(target: &str) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn decoder() {
-    let seeds = seeds("decode");
+fn the_request_decoder_survives_mutated_input() {
+    let seeds = seed_inputs("decode");
     assert!(seeds.len() >= 8);
-    run(&seeds, ROUNDS, decode::check);
+    run_target(&seeds, ROUNDS, decode::check);
 }
 
 #[test]
-fn handshakes() {
+fn the_tls_handshake_survives_mutated_input() {
     // Fewer rounds, because each computes two signatures.
-    run(&seeds("handshake"), ROUNDS / 60, handshake::check);
+    run_target(&seed_inputs("handshake"), ROUNDS / 60, handshake::check);
 }
 
 #[test]
-fn rdb_files() {
-    let seeds = seeds("rdb");
+fn the_rdb_reader_survives_mutated_input() {
+    let seeds = seed_inputs("rdb");
     assert!(seeds.len() >= 4);
-    run(&seeds, ROUNDS / 2, rdb::check);
+    run_target(&seeds, ROUNDS / 2, rdb::check);
 }
 
 /// Checks each seed input with every `split` value, then `rounds` mutations.
-fn run(seeds: &[Vec<u8>], rounds: u64, check: fn(u8, &[u8])) {
+fn run_target(seeds: &[Vec<u8>], rounds: u64, check: fn(u8, &[u8])) {
     for seed in seeds {
         for split in 0..=u8::MAX {
             check(split, seed);
@@ -72,8 +72,8 @@ fn run(seeds: &[Vec<u8>], rounds: u64, check: fn(u8, &[u8])) {
     }
     let seed = env_number("QUORATE_FUZZ_SEED", 20_261_120);
     for round in 0..env_number("QUORATE_FUZZ_ROUNDS", rounds) {
-        let mut random = StdRng::seed_from_u64(seed.wrapping_add(round));
-        let (split, data) = (random.random(), mutated(seeds, &mut random));
+        let mut rng = StdRng::seed_from_u64(seed.wrapping_add(round));
+        let (split, data) = (rng.random(), mutated_input(seeds, &mut rng));
         if let Err(cause) = std::panic::catch_unwind(|| check(split, &data)) {
             eprintln!(
                 "QUORATE_FUZZ_SEED={} fails on {:?}, cut by {split}",
@@ -86,12 +86,12 @@ fn run(seeds: &[Vec<u8>], rounds: u64, check: fn(u8, &[u8])) {
 }
 
 #[test]
-fn collections() {
+fn collections_match_their_model() {
     let seed = env_number("QUORATE_FUZZ_SEED", 20_261_221);
     for round in 0..env_number("QUORATE_FUZZ_ROUNDS", COLLECTION_ROUNDS) {
-        let mut random = StdRng::seed_from_u64(seed.wrapping_add(round));
-        let mut data = vec![0; random.random_range(1..COLLECTION_BYTES_MAX)];
-        random.fill_bytes(&mut data);
+        let mut rng = StdRng::seed_from_u64(seed.wrapping_add(round));
+        let mut data = vec![0; rng.random_range(1..COLLECTION_BYTES_MAX)];
+        rng.fill_bytes(&mut data);
         if let Err(cause) = std::panic::catch_unwind(|| collections::check(&data)) {
             eprintln!("QUORATE_FUZZ_SEED={} fails", seed.wrapping_add(round));
             std::panic::resume_unwind(cause);
@@ -131,32 +131,32 @@ const TOKENS: &[&[u8]] = &[
     b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n",
 ];
 
-fn mutated(seeds: &[Vec<u8>], random: &mut StdRng) -> Vec<u8> {
+fn mutated_input(seeds: &[Vec<u8>], rng: &mut StdRng) -> Vec<u8> {
     let mut data = Vec::new();
-    for _ in 0..random.random_range(1..4) {
-        data.extend_from_slice(&seeds[random.random_range(0..seeds.len())]);
+    for _ in 0..rng.random_range(1..4) {
+        data.extend_from_slice(&seeds[rng.random_range(0..seeds.len())]);
     }
-    for _ in 0..random.random_range(0..8) {
-        let at = random.random_range(0..=data.len());
-        match random.random_range(0..5) {
-            0 if at < data.len() => data[at] = random.random(),
-            1 if at < data.len() => {
-                let end = (at + random.random_range(1..16)).min(data.len());
-                data.drain(at..end);
+    for _ in 0..rng.random_range(0..8) {
+        let offset = rng.random_range(0..=data.len());
+        match rng.random_range(0..5) {
+            0 if offset < data.len() => data[offset] = rng.random(),
+            1 if offset < data.len() => {
+                let end = (offset + rng.random_range(1..16)).min(data.len());
+                data.drain(offset..end);
             }
             2 => {
                 let mut bytes = [0; 4];
-                random.fill_bytes(&mut bytes);
-                data.splice(at..at, bytes);
+                rng.fill_bytes(&mut bytes);
+                data.splice(offset..offset, bytes);
             }
-            3 if at < data.len() => {
-                let end = (at + random.random_range(1..64)).min(data.len());
-                let copy = data[at..end].to_vec();
-                data.splice(at..at, copy);
+            3 if offset < data.len() => {
+                let end = (offset + rng.random_range(1..64)).min(data.len());
+                let copy = data[offset..end].to_vec();
+                data.splice(offset..offset, copy);
             }
             _ => {
-                let word = TOKENS[random.random_range(0..TOKENS.len())];
-                data.splice(at..at, word.iter().copied());
+                let word = TOKENS[rng.random_range(0..TOKENS.len())];
+                data.splice(offset..offset, word.iter().copied());
             }
         }
     }

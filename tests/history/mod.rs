@@ -9,12 +9,12 @@ use adya::{History, Opts, Report, Workload};
 pub enum MicroOp {
     Append(u64, u64),
     Write(u64, u64),
-    List(u64, Vec<u64>),
+    ReadList(u64, Vec<u64>),
     Read(u64, Option<u64>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Kind {
+pub enum EventKind {
     Invoke,
     Ok,
     Fail,
@@ -25,24 +25,24 @@ pub enum Kind {
 #[derive(Clone, Debug)]
 pub struct Event {
     pub process: u64,
-    pub kind: Kind,
-    pub parts: Vec<MicroOp>,
+    pub kind: EventKind,
+    pub ops: Vec<MicroOp>,
 }
 
 /// Formats a history for adya, with one JSON line per event.
 pub fn to_json_lines(events: &[Event]) -> String {
-    let part = |part: &MicroOp, kind: Kind| match part {
+    let part = |part: &MicroOp, kind: EventKind| match part {
         MicroOp::Append(key, value) => format!("[\"append\",{key},{value}]"),
         MicroOp::Write(key, value) => format!("[\"w\",{key},{value}]"),
-        MicroOp::List(key, _) | MicroOp::Read(key, _) if kind != Kind::Ok => {
+        MicroOp::ReadList(key, _) | MicroOp::Read(key, _) if kind != EventKind::Ok => {
             format!("[\"r\",{key},null]")
         }
-        MicroOp::List(key, values) => format!("[\"r\",{key},{values:?}]"),
+        MicroOp::ReadList(key, values) => format!("[\"r\",{key},{values:?}]"),
         MicroOp::Read(key, None) => format!("[\"r\",{key},null]"),
         MicroOp::Read(key, Some(value)) => format!("[\"r\",{key},{value}]"),
     };
     let line = |(index, event): (usize, &Event)| {
-        let parts = event.parts.iter().map(|one| part(one, event.kind));
+        let parts = event.ops.iter().map(|one| part(one, event.kind));
         let parts: Vec<String> = parts.collect();
         let kind = format!("{:?}", event.kind).to_lowercase();
         format!(

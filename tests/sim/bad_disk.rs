@@ -1,4 +1,4 @@
-//! One full or stalled disk: the cluster elects and serves, also through the node that has it.
+//! With one full or stalled disk, the cluster must still elect a leader and serve clients, even on the affected node.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -7,18 +7,18 @@ use quorate::rt::sim;
 use quorate::rt::sim::storage::{Device, Health};
 
 use crate::cluster::Cluster;
-use crate::nemesis::{Fault, all_are_voters, pause, transfer};
+use crate::nemesis::{Fault, all_are_voters, sleep_random_ms, transfer_leadership};
 use crate::outages;
 use crate::run::Plan;
 use crate::workload::Worker;
 
 /// Simulated time within which every node has to serve again.
-const RECOVERY: Duration = Duration::from_secs(12);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// Degrades all stores of one machine, then restarts whoever leads, while the disk stays as it is.
+/// Degrades all stores of one machine, then restarts the leader while that disk is still degraded.
 pub async fn scenario(cluster: &Rc<Cluster>, client: &impl Fn(u64) -> Worker) -> Option<()> {
-    let leader = || cluster.machines.iter().find(|one| one.is_leader());
-    let victim = [leader()?, cluster.any()][sim::below(2) as usize];
+    let leader = || cluster.machines.iter().find(|machine| machine.is_leader());
+    let victim = [leader()?, cluster.random_machine()][sim::below(2) as usize];
     if !all_are_voters(cluster) {
         return None;
     }
@@ -26,47 +26,49 @@ pub async fn scenario(cluster: &Rc<Cluster>, client: &impl Fn(u64) -> Worker) ->
     if sim::below(2) == 0 {
         // The successor may be the victim, which accepts and then cannot save its vote.
         Device::Votes.set(victim.number, health);
-        transfer(cluster);
-        pause(200, 300).await;
+        transfer_leadership(cluster);
+        sleep_random_ms(200, 300).await;
     }
     for device in Device::ALL {
         device.set(victim.number, health);
     }
-    let what = format!("disk {} is {health:?}", victim.number);
-    expect_service(cluster, client, &what).await;
-    pause(5000, 5500).await;
-    expect_service(cluster, client, &what).await;
+    let condition = format!("disk {} is {health:?}", victim.number);
+    expect_service(cluster, client, &condition).await;
+    sleep_random_ms(5000, 5500).await;
+    expect_service(cluster, client, &condition).await;
     match leader().filter(|leader| leader.number != victim.number) {
         Some(leader) => {
             cluster.kill(leader);
             cluster.start(leader);
-            expect_service(cluster, client, &what).await;
+            expect_service(cluster, client, &condition).await;
         }
-        None => cluster.alarm(format!("{what} and no other node leads")),
+        None => cluster.report_violation(format!("{condition} and no other node leads")),
     }
     if sim::below(3) == 0 {
-        // Whatever queues up at a blocked core must not keep it from recovering.
-        pause(60_000, 90_000).await;
+        // The backlog that builds up on a blocked core must not prevent its recovery.
+        sleep_random_ms(60_000, 90_000).await;
     }
-    outages::end(victim);
+    outages::end_all(victim);
     Some(())
 }
 
-async fn expect_service(cluster: &Rc<Cluster>, client: &impl Fn(u64) -> Worker, what: &str) {
+async fn expect_service(cluster: &Rc<Cluster>, client: &impl Fn(u64) -> Worker, condition: &str) {
     let started = Instant::now();
-    for machine in cluster.with_data() {
+    for machine in cluster.data_machines() {
         loop {
             let (client, session) = (client(machine.number), machine.connect().unwrap());
             let served = async {
-                client.write_last(&session).await?;
+                client.final_write(&session).await?;
                 client.read_register(&session, 0).await
             };
-            let Err(refusal) = served.await else { break };
-            if started.elapsed() > RECOVERY {
-                let (node, reason) = (machine.number, refusal.reason);
-                return cluster.alarm(format!("{what} and node {node} does not serve: {reason}"));
+            let Err(error) = served.await else { break };
+            if started.elapsed() > RECOVERY_TIMEOUT {
+                let (node, reason) = (machine.number, error.reason);
+                return cluster.report_violation(format!(
+                    "{condition} and node {node} does not serve: {reason}"
+                ));
             }
-            pause(50, 100).await;
+            sleep_random_ms(50, 100).await;
         }
     }
 }

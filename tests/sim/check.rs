@@ -6,9 +6,9 @@ use std::time::Duration;
 use adya::{Valid, Workload};
 use porcupine_rs::{CheckResult, Model, Operation, check_operations_timeout};
 
-use crate::history::{Event, Kind, check, to_json_lines};
+use crate::history::{Event, EventKind, check, to_json_lines};
 use crate::pipelines;
-use crate::record::{History, KeyOp, KeyRequest, Popped, StreamDelivery};
+use crate::record::{History, KeyOp, KeyRequest, PopResult, StreamDelivery};
 
 /// The model of one key: a string, or a queue represented by its concatenated elements.
 #[derive(Clone, Debug)]
@@ -37,49 +37,49 @@ impl Model for KeyModel {
                 let (first, rest) = text.split_at(text.find(';').map_or(0, |end| end + 1));
                 let rest = Some(rest.to_string()).filter(|rest| !rest.is_empty());
                 match popped {
-                    Popped::Unknown => (true, rest),
-                    Popped::Nothing => (first.is_empty(), None),
-                    Popped::One(one) => (one == first, rest),
+                    PopResult::Unknown => (true, rest),
+                    PopResult::Nothing => (first.is_empty(), None),
+                    PopResult::Element(element) => (element == first, rest),
                 }
             }
         }
     }
 }
 
-/// A stricter history that is much faster to decide: an uncertain write ends with the first reply that shows it, and
-/// is left out if none does.
-fn likely_history(ops: &[&KeyRequest]) -> Vec<KeyRequest> {
-    let shows = |one: &KeyRequest, value: &str| match &one.op {
-        KeyOp::Get(Some(text)) | KeyOp::Pop(Popped::One(text)) => {
+/// Builds a stricter history that is much faster to check: a write with an unknown outcome ends with the first reply
+/// that observes it, and is dropped if none does.
+fn narrowed_history(ops: &[&KeyRequest]) -> Vec<KeyRequest> {
+    let shows = |request: &KeyRequest, value: &str| match &request.op {
+        KeyOp::Get(Some(text)) | KeyOp::Pop(PopResult::Element(text)) => {
             let mut shown = text.split_inclusive(';');
             shown.any(|part| value.split_inclusive(';').any(|own| own == part))
         }
         _ => false,
     };
-    let narrowed = |one: &&KeyRequest| match &one.op {
-        KeyOp::Set(value) | KeyOp::Append(value, _) if one.ended == u64::MAX => {
+    let narrowed = |request: &&KeyRequest| match &request.op {
+        KeyOp::Set(value) | KeyOp::Append(value, _) if request.ended == u64::MAX => {
             let showing = ops.iter().filter(|other| shows(other, value));
-            let ended = showing.map(|other| other.ended).min()?.max(one.started);
+            let ended = showing.map(|other| other.ended).min()?.max(request.started);
             Some(KeyRequest {
                 ended,
-                ..(*one).clone()
+                ..(*request).clone()
             })
         }
-        _ => Some((*one).clone()),
+        _ => Some((*request).clone()),
     };
     ops.iter().filter_map(narrowed).collect()
 }
 
-fn key_is_linearizable(key: u64, ops: &[&KeyRequest]) -> Result<(), String> {
-    let operation = |one: &&KeyRequest| Operation::<KeyModel> {
-        client_id: Some(one.client as u32),
-        call_time: one.started as i64,
-        return_time: one.ended.min(i64::MAX as u64) as i64,
-        op: one.op.clone(),
+fn check_key(key: u64, ops: &[&KeyRequest]) -> Result<(), String> {
+    let operation = |request: &&KeyRequest| Operation::<KeyModel> {
+        client_id: Some(request.client as u32),
+        call_time: request.started as i64,
+        return_time: request.ended.min(i64::MAX as u64) as i64,
+        op: request.op.clone(),
         metadata: None,
     };
-    let likely = likely_history(ops);
-    let history: Vec<_> = likely.iter().map(|one| operation(&one)).collect();
+    let likely = narrowed_history(ops);
+    let history: Vec<_> = likely.iter().map(|request| operation(&request)).collect();
     if check_operations_timeout(&history, Duration::from_secs(10)) == CheckResult::Ok {
         return Ok(());
     }
@@ -88,18 +88,18 @@ fn key_is_linearizable(key: u64, ops: &[&KeyRequest]) -> Result<(), String> {
         CheckResult::Ok => Ok(()),
         CheckResult::Illegal => {
             let mut lines: Vec<&&KeyRequest> = ops.iter().collect();
-            lines.sort_by_key(|one| one.started);
-            let lines = lines.iter().map(|one| {
+            lines.sort_by_key(|request| request.started);
+            let lines = lines.iter().map(|request| {
                 format!(
                     "{:>12} {:>12} client {} {:?}",
-                    one.started / 1000,
-                    if one.ended == u64::MAX {
+                    request.started / 1000,
+                    if request.ended == u64::MAX {
                         0
                     } else {
-                        one.ended / 1000
+                        request.ended / 1000
                     },
-                    one.client,
-                    one.op
+                    request.client,
+                    request.op
                 )
             });
             let lines: Vec<String> = lines.collect();
@@ -113,23 +113,31 @@ fn key_is_linearizable(key: u64, ops: &[&KeyRequest]) -> Result<(), String> {
 }
 
 /// Checks that every key is linearizable.
-pub fn single_keys(ops: &[KeyRequest]) -> Result<(), String> {
+pub fn linearizable_keys(ops: &[KeyRequest]) -> Result<(), String> {
     let mut keys: BTreeMap<u64, Vec<&KeyRequest>> = BTreeMap::new();
-    for one in ops {
+    for request in ops {
         // A read without a reply constrains nothing.
-        if one.ended != u64::MAX || !matches!(one.op, KeyOp::Get(_)) {
-            keys.entry(one.key).or_default().push(one);
+        if request.ended != u64::MAX || !matches!(request.op, KeyOp::Get(_)) {
+            keys.entry(request.key).or_default().push(request);
         }
     }
     for (key, ops) in keys {
-        // A read can take effect together with an equal one that lies within it. Each such read would double the search.
+        // Drop a read whose interval contains an equal read: both can linearize at the same point, and each one kept
+        // would double the search.
         let is_implied = |read: &KeyRequest| {
-            let is_within = |one: &KeyRequest| read.started < one.started && one.ended < read.ended;
+            let is_within =
+                |request: &KeyRequest| read.started < request.started && request.ended < read.ended;
             matches!(read.op, KeyOp::Get(_))
-                && ops.iter().any(|one| is_within(one) && one.op == read.op)
+                && ops
+                    .iter()
+                    .any(|request| is_within(request) && request.op == read.op)
         };
-        let needed: Vec<&KeyRequest> = ops.iter().copied().filter(|one| !is_implied(one)).collect();
-        key_is_linearizable(key, &needed)?;
+        let needed: Vec<&KeyRequest> = ops
+            .iter()
+            .copied()
+            .filter(|request| !is_implied(request))
+            .collect();
+        check_key(key, &needed)?;
     }
     Ok(())
 }
@@ -139,7 +147,7 @@ fn serializable(events: &[Event], workload: Workload) -> Result<(), String> {
     match report.valid {
         Valid::True => Ok(()),
         // No transaction succeeded, so there is nothing to check.
-        Valid::Unknown if events.iter().all(|one| one.kind != Kind::Ok) => Ok(()),
+        Valid::Unknown if events.iter().all(|event| event.kind != EventKind::Ok) => Ok(()),
         _ => Err(format!(
             "not strictly serializable: {:?} {:?}\n{}",
             report.anomaly_types,
@@ -152,18 +160,20 @@ fn serializable(events: &[Event], workload: Workload) -> Result<(), String> {
 /// Checks that each stream entry went to one consumer of its group, and was not redelivered after `XACK`.
 pub fn stream_deliveries(deliveries: &[StreamDelivery]) -> Result<(), String> {
     let mut owners: BTreeMap<(u64, &str), u64> = BTreeMap::new();
-    for one in deliveries {
-        let owner = *owners.entry((one.key, &one.id)).or_insert(one.client);
-        if owner != one.client || one.was_acked {
+    for delivery in deliveries {
+        let owner = *owners
+            .entry((delivery.key, &delivery.id))
+            .or_insert(delivery.client);
+        if owner != delivery.client || delivery.was_acked {
             return Err(format!(
-                "a group gave an entry twice: {one:?}, first to {owner}"
+                "a group gave an entry twice: {delivery:?}, first to {owner}"
             ));
         }
     }
     Ok(())
 }
 
-/// The part of [`all`] that is quick even where a run has ended with requests in flight.
+/// Checks only the pipelined requests. Unlike [`all`], this is fast even if the run ended with requests in flight.
 pub fn pipelined(history: &History) -> Result<(), String> {
     pipelines::check(
         &history.pipelined.borrow(),
@@ -174,8 +184,8 @@ pub fn pipelined(history: &History) -> Result<(), String> {
 /// Runs every checker on the history.
 pub fn all(history: &History) -> Result<(), String> {
     pipelined(history)?;
-    single_keys(&history.registers.borrow())?;
-    single_keys(&history.queues.borrow()).map_err(|reason| format!("a queue: {reason}"))?;
+    linearizable_keys(&history.registers.borrow())?;
+    linearizable_keys(&history.queues.borrow()).map_err(|reason| format!("a queue: {reason}"))?;
     stream_deliveries(&history.deliveries.borrow())?;
     serializable(&history.lists.borrow(), Workload::ListAppend)?;
     serializable(&history.strings.borrow(), Workload::RwRegister)

@@ -9,7 +9,7 @@ use futures::channel::oneshot;
 use quorate::base::config::{Config, Name};
 use quorate::base::metrics::Counters;
 use quorate::client::Flow;
-use quorate::client::{Client, ClientView, Clients, Wait};
+use quorate::client::{Client, ClientView, Clients, WaitHandle};
 use quorate::net::resp::{Args, Decoded, Decoder};
 use quorate::node::Engine;
 use quorate::node::simulated::SimulatedFront;
@@ -20,10 +20,10 @@ use crate::reply::Reply;
 #[derive(Default)]
 pub struct SimConnections {
     connections: BTreeMap<u64, Connection>,
-    next: u64,
-    open: bool,
+    last_id: u64,
+    is_open: bool,
     /// The waits of blocked connections that have closed.
-    abandoned_waits: Vec<Wait>,
+    abandoned_waits: Vec<WaitHandle>,
 }
 
 #[derive(Default)]
@@ -42,11 +42,11 @@ impl SimConnections {
 
     /// Opens a connection and returns its id.
     pub fn connect(&mut self) -> u64 {
-        self.next += 1;
+        self.last_id += 1;
         let mut connection = Connection::default();
-        connection.client.session.id = self.next;
-        self.connections.insert(self.next, connection);
-        self.next
+        connection.client.session.id = self.last_id;
+        self.connections.insert(self.last_id, connection);
+        self.last_id
     }
 
     pub fn close(&mut self, id: u64) {
@@ -61,11 +61,11 @@ impl SimConnections {
         if let Some(connection) = self.connections.get_mut(&id) {
             connection.requests.push_back(format!("{request}\r\n"));
         }
-        self.listen(id)
+        self.next_reply(id)
     }
 
-    /// Awaits one more reply.
-    pub fn listen(&mut self, id: u64) -> oneshot::Receiver<Reply> {
+    /// Returns a receiver for one more reply, without sending a request.
+    pub fn next_reply(&mut self, id: u64) -> oneshot::Receiver<Reply> {
         let (sender, receiver) = oneshot::channel();
         if let Some(connection) = self.connections.get_mut(&id) {
             connection.reply_senders.push_back(sender);
@@ -79,34 +79,36 @@ fn with_args<R>(request: &str, run: impl FnOnce(Args<'_>) -> R) -> R {
     let mut decoder = Decoder::default();
     let decoded = decoder.decode(request.as_bytes());
     assert!(matches!(decoded, Ok(Decoded::Inline(_))), "{request}");
-    run(Args::new(decoder.inline(), decoder.spans()))
+    run(Args::new(decoder.inline_buffer(), decoder.spans()))
 }
 
 impl Clients for SimConnections {
     fn client(&mut self, id: u64) -> Option<&mut Client> {
-        self.connections.get_mut(&id).map(|one| &mut one.client)
+        self.connections
+            .get_mut(&id)
+            .map(|connection| &mut connection.client)
     }
 
-    fn each(&mut self, visit: &mut dyn FnMut(ClientView<'_>)) {
-        for (id, one) in &self.connections {
+    fn for_each(&mut self, visit: &mut dyn FnMut(ClientView<'_>)) {
+        for (id, connection) in &self.connections {
             visit(ClientView {
                 id: *id,
-                session: &one.client.session,
+                session: &connection.client.session,
                 descriptor: 0,
                 input_bytes: 0,
                 output_bytes: 0,
-                is_blocked: one.client.is_blocked(),
+                is_blocked: connection.client.is_blocked(),
             });
         }
     }
 
-    fn count(&self, _counters: &mut Counters) {}
+    fn add_counters(&self, _counters: &mut Counters) {}
 
     fn kill(&mut self, id: u64) {
         self.close(id);
     }
 
-    fn take_cancelled_waits(&mut self) -> Vec<Wait> {
+    fn take_cancelled_waits(&mut self) -> Vec<WaitHandle> {
         std::mem::take(&mut self.abandoned_waits)
     }
 
@@ -115,41 +117,41 @@ impl Clients for SimConnections {
 
 impl SimulatedFront for SimConnections {
     fn open(&mut self) {
-        self.open = true;
+        self.is_open = true;
     }
 
     fn resume(&mut self, engine: &mut Engine) -> bool {
-        let mut any = false;
-        if !self.open {
+        let mut made_progress = false;
+        if !self.is_open {
             return false;
         }
-        for (id, one) in &mut self.connections {
+        for (id, connection) in &mut self.connections {
             while engine.has_capacity()
-                && let Some(request) = one.requests.front()
+                && let Some(request) = connection.requests.front()
             {
                 let flow = with_args(request, |args| {
-                    let resolved = engine.resolve(&one.client, args);
-                    engine.dispatch(&mut one.client, *id, &resolved, args)
+                    let resolved = engine.resolve(&connection.client, args);
+                    engine.dispatch(&mut connection.client, *id, &resolved, args)
                 });
                 if flow == Flow::Wait {
                     break;
                 }
-                any = true;
-                one.requests.pop_front();
+                made_progress = true;
+                connection.requests.pop_front();
             }
         }
-        any
+        made_progress
     }
 
     fn flush(&mut self) {
-        for one in self.connections.values_mut() {
-            while let Some((reply, length)) = Reply::read(&one.client.out) {
-                one.client.out.drain(..length);
-                if let Some(sender) = one.reply_senders.pop_front() {
+        for connection in self.connections.values_mut() {
+            while let Some((reply, length)) = Reply::parse(&connection.client.out) {
+                connection.client.out.drain(..length);
+                if let Some(sender) = connection.reply_senders.pop_front() {
                     // The client may have timed out.
                     let _ = sender.send(reply);
                 }
-                if one.client.out.is_empty() {
+                if connection.client.out.is_empty() {
                     break;
                 }
             }

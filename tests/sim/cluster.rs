@@ -20,23 +20,23 @@ use quorate::storage::log::meta::MetaDisk;
 
 use crate::client::SimConnections;
 use crate::disk::{Disk, DiskLog};
-use crate::durability::{self, Entries};
+use crate::durability::{self, EntryTracker};
 use crate::reply::Reply;
 
-/// How a run is set up.
+/// The cluster configuration of a simulation run.
 #[derive(Debug, Clone)]
 pub struct Setup {
     /// The number of machines: the bootstrap nodes, then three for each split.
     pub nodes: u64,
     /// The number of groups at bootstrap.
     pub groups: u64,
-    /// For each split, the cohort whose group it splits. The bootstrap nodes are cohort 0, the first split's learners
-    /// cohort 1, and so on.
+    /// For each split, the cohort whose group it splits. A cohort is a set of machines that join together: the
+    /// bootstrap nodes are cohort 0, the first split's learners cohort 1, and so on.
     pub splits: &'static [usize],
     pub cores: usize,
-    pub dedicated: bool,
+    pub has_dedicated_raft_core: bool,
     pub durability: &'static str,
-    pub votes_unsynced: bool,
+    pub skips_vote_sync: bool,
     pub reads_by_lease: bool,
     /// Memory is full from the start, so writes evict keys with a TTL.
     pub is_memory_full: bool,
@@ -45,12 +45,13 @@ pub struct Setup {
     /// A majority of the bootstrap nodes is in one zone, and the rest in another.
     pub has_zones: bool,
     /// Database 14 is eventual.
-    pub is_eventual: bool,
+    pub has_eventual_db: bool,
     /// How many synced entries the log keeps in memory.
     pub log_cache_entries: usize,
     /// Some writes ask for a higher level than `durability`.
-    pub mixes_levels: bool,
-    /// Off only to test that the history checkers find a bug by themselves.
+    pub mixes_durability_levels: bool,
+    /// Whether acknowledgements are checked against the disks. Off only to test that the history checkers find a bug by
+    /// themselves.
     pub checks_disks: bool,
 }
 
@@ -76,7 +77,9 @@ pub fn address(machine: u64) -> String {
 /// The number of the machine at an address.
 pub fn machine_number(address: &str) -> u64 {
     let number = address.split(['.', ':']).nth(3);
-    number.and_then(|one| one.parse().ok()).expect(address)
+    number
+        .and_then(|digits| digits.parse().ok())
+        .expect(address)
 }
 
 /// A simulated machine with its disks and, while it is up, its node's process.
@@ -94,13 +97,12 @@ pub struct Machine {
     process: Cell<Option<Process>>,
     running: RefCell<Option<Rc<Running>>>,
     connections: RefCell<Vec<Rc<RefCell<SimConnections>>>>,
-    /// Counts the starts.
-    pub starts: Cell<u64>,
+    pub start_count: Cell<u64>,
     /// The node joins an existing cluster instead of bootstrapping one.
-    pub joins: Cell<bool>,
+    pub should_join: Cell<bool>,
     /// Overrides the cohort's options for finding the cluster.
     pub options: RefCell<Option<String>>,
-    /// Its data must not be served again, so its node may stop and refuse to start.
+    /// A forced recovery has superseded this machine's data, so its node may stop and refuse to start.
     pub is_superseded: Cell<bool>,
     /// The node has stopped or refused to start because it was fenced.
     pub is_fenced: Cell<bool>,
@@ -111,7 +113,7 @@ pub struct Machine {
     pub is_witness: bool,
     pub is_powered_off: Cell<bool>,
     /// How often its process was suspended.
-    pub pauses: Cell<u64>,
+    pub pause_count: Cell<u64>,
     /// The newest checkpoint that was lost with a disk.
     wiped_checkpoint: Cell<Option<Position>>,
 }
@@ -120,21 +122,21 @@ pub struct Cluster {
     pub setup: Setup,
     pub machines: Vec<Rc<Machine>>,
     /// Membership changes that are in flight or were interrupted.
-    pub changes: Cell<u64>,
+    pub pending_membership_changes: Cell<u64>,
     /// Some machine may not have been a voter for the whole run.
     pub has_changed_voters: Cell<bool>,
-    pub entries: Rc<Entries>,
+    pub entries: Rc<EntryTracker>,
     /// The first invariant violation, which fails the run.
-    pub alarm: RefCell<Option<String>>,
+    pub violation: RefCell<Option<String>>,
 }
 
 impl Cluster {
     pub fn new(setup: Setup) -> Rc<Cluster> {
-        let entries = Rc::new(Entries::default());
+        let entries = Rc::new(EntryTracker::default());
         let machine = |number: u64| {
             let disk = Disk::new(entries.clone(), setup.log_cache_entries);
             let meta = Rc::new(MetaDisk::default());
-            meta.is_unsynced.set(setup.votes_unsynced);
+            meta.skips_vote_sync.set(setup.skips_vote_sync);
             Rc::new(Machine {
                 number,
                 cohort: number.saturating_sub(setup.bootstrap_nodes()).div_ceil(3) as usize,
@@ -146,8 +148,8 @@ impl Cluster {
                 process: Cell::new(None),
                 running: RefCell::new(None),
                 connections: RefCell::default(),
-                starts: Cell::new(0),
-                joins: Cell::new(false),
+                start_count: Cell::new(0),
+                should_join: Cell::new(false),
                 options: RefCell::new(None),
                 is_superseded: Cell::new(false),
                 is_fenced: Cell::new(false),
@@ -155,17 +157,17 @@ impl Cluster {
                 aborts_seen: Cell::new(0),
                 is_witness: setup.has_witness && number == setup.bootstrap_nodes(),
                 is_powered_off: Cell::new(false),
-                pauses: Cell::new(0),
+                pause_count: Cell::new(0),
                 wiped_checkpoint: Cell::new(None),
             })
         };
         Rc::new(Cluster {
             machines: (1..=setup.nodes).map(machine).collect(),
             setup,
-            changes: Cell::new(0),
+            pending_membership_changes: Cell::new(0),
             has_changed_voters: Cell::new(false),
             entries,
-            alarm: RefCell::new(None),
+            violation: RefCell::new(None),
         })
     }
 
@@ -174,17 +176,20 @@ impl Cluster {
     }
 
     /// All machines except the witness.
-    pub fn with_data(&self) -> impl Iterator<Item = &Rc<Machine>> {
-        self.machines.iter().filter(|one| !one.is_witness)
+    pub fn data_machines(&self) -> impl Iterator<Item = &Rc<Machine>> {
+        self.machines.iter().filter(|machine| !machine.is_witness)
     }
 
-    pub fn any(&self) -> &Rc<Machine> {
+    pub fn random_machine(&self) -> &Rc<Machine> {
         let index = sim::below(self.machines.len() as u64) as usize;
         &self.machines[index]
     }
 
     pub fn cohort(&self, cohort: usize) -> Vec<Rc<Machine>> {
-        let machines = self.machines.iter().filter(|one| one.cohort == cohort);
+        let machines = self
+            .machines
+            .iter()
+            .filter(|machine| machine.cohort == cohort);
         machines.cloned().collect()
     }
 
@@ -192,16 +197,16 @@ impl Cluster {
     pub fn group_voters(&self, machine: &Machine) -> Vec<Rc<Machine>> {
         let mut voters = self.cohort(machine.cohort);
         if self.setup.groups > 1 {
-            let group = |one: &Machine| self.entries.splits.destination(one.number);
-            voters.retain(|one| group(one) == group(machine));
+            let group = |other: &Machine| self.entries.splits.destination(other.number);
+            voters.retain(|other| group(other) == group(machine));
         }
         voters
     }
 
     /// The [voters](Cluster::group_voters) of a random group.
-    pub fn any_group(&self) -> Vec<Rc<Machine>> {
+    pub fn random_group(&self) -> Vec<Rc<Machine>> {
         match self.setup.is_partitioned() {
-            true => self.group_voters(self.any()),
+            true => self.group_voters(self.random_machine()),
             false => self.machines.clone(),
         }
     }
@@ -211,13 +216,14 @@ impl Cluster {
         machine.cohort > 0 && !self.entries.splits.has_forked(machine.number)
     }
 
-    pub fn alarm(&self, reason: String) {
-        self.alarm.borrow_mut().get_or_insert(reason);
+    pub fn report_violation(&self, reason: String) {
+        self.violation.borrow_mut().get_or_insert(reason);
     }
 
     /// Whether the node's stop `reason` is fencing that the simulation expects. Updates `is_fenced`.
     fn is_expected_fencing(&self, machine: &Machine, reason: &str) -> bool {
-        let is_aborted = self.entries.splits.aborts(machine.number) > machine.aborts_seen.get();
+        let is_aborted =
+            self.entries.splits.abort_count(machine.number) > machine.aborts_seen.get();
         // A learner of an aborted split may learn of the next attempt before it learns of the abort.
         let is_expected = reason.contains("was aborted") && is_aborted
             || reason.contains("without this node") && (is_aborted || machine.is_superseded.get());
@@ -237,7 +243,7 @@ impl Cluster {
         if self.setup.is_memory_full {
             line += " --maxmemory 1gb --maxmemory-policy volatile-random";
         }
-        if self.setup.is_eventual {
+        if self.setup.has_eventual_db {
             line += " --eventual-databases 14";
         }
         if machine.is_witness {
@@ -255,10 +261,12 @@ impl Cluster {
             line += options;
         } else if machine.cohort > 0 {
             let parent = self.cohort(self.setup.splits[machine.cohort - 1]);
-            let members: Vec<String> = parent.iter().map(|one| address(one.number)).collect();
+            let members: Vec<String> = parent.iter().map(|member| address(member.number)).collect();
             line += &format!(" --join {} --join-as learner", members.join(","));
-        } else if machine.joins.get() {
-            let others = all.iter().filter(|one| **one != address(machine.number));
+        } else if machine.should_join.get() {
+            let others = all
+                .iter()
+                .filter(|member| **member != address(machine.number));
             line += &format!(" --join {}", others.cloned().collect::<Vec<_>>().join(","));
         } else {
             line += &format!(" --cluster-peers {} --expect {}", all.join(","), all.len());
@@ -278,25 +286,24 @@ impl Cluster {
         }
         assert!(machine.process.get().is_none());
         let (cluster, started) = (self.clone(), machine.clone());
-        machine.starts.set(machine.starts.get() + 1);
-        let start = machine.starts.get();
+        machine.start_count.set(machine.start_count.get() + 1);
+        let start = machine.start_count.get();
         let config = self.config(machine);
-        let layout = Layout::new(self.setup.cores, self.setup.dedicated);
+        let layout = Layout::new(self.setup.cores, self.setup.has_dedicated_raft_core);
         let core_connections: Vec<_> = (0..layout.cores).map(|_| SimConnections::new()).collect();
         *machine.connections.borrow_mut() = core_connections.clone();
         let process = sim::start_process(machine.number, async move {
             let machine = started;
-            let disks = machine.disks();
+            let disks = machine.open_disks();
             match Running::start(config, layout, disks, |core| core_connections[core].clone()).await
             {
-                Ok(running) if machine.starts.get() == start => {
+                Ok(running) if machine.start_count.get() == start => {
                     *machine.running.borrow_mut() = Some(Rc::new(running));
                 }
                 Ok(_) => {}
                 Err(error) if cluster.is_expected_fencing(&machine, &error.to_string()) => {}
-                Err(error) => {
-                    cluster.alarm(format!("node {} did not start: {error}", machine.number))
-                }
+                Err(error) => cluster
+                    .report_violation(format!("node {} did not start: {error}", machine.number)),
             }
         });
         machine.process.set(Some(process));
@@ -310,13 +317,13 @@ impl Cluster {
         assert!(machine.process.get().is_none());
         self.entries.is_recovering.set(true);
         // Invalidates existing sessions.
-        machine.starts.set(machine.starts.get() + 1);
+        machine.start_count.set(machine.start_count.get() + 1);
         let (sender, outcome) = oneshot::channel();
         let (config, survivor) = (self.config(machine), machine.clone());
         let process = sim::start_process(machine.number, async move {
             let recovered = simulated::recover(
                 &config,
-                survivor.disks(),
+                survivor.open_disks(),
                 &Recovery {
                     is_confirmed: true,
                     ..recovery
@@ -350,7 +357,7 @@ impl Cluster {
         machine.meta.crash();
         if self.setup.is_durable() && machine.disk.may_have_lost() {
             let number = machine.number;
-            self.alarm(format!(
+            self.report_violation(format!(
                 "node {number} acknowledged an unsynced entry, though no client wrote below high"
             ));
         }
@@ -379,17 +386,17 @@ impl Cluster {
     pub fn wipe(&self, machine: &Rc<Machine>) {
         self.crash(machine);
         self.has_changed_voters.set(true);
-        let checkpoint = machine.checkpoint_end();
+        let checkpoint = machine.checkpoint_position();
         machine.wiped_checkpoint.update(|old| old.max(checkpoint));
         machine.disk.wipe();
         machine.checkpoint_db.take();
         machine.meta.wipe();
-        machine.joins.set(true);
+        machine.should_join.set(true);
         machine.is_superseded.set(false);
         machine.is_fenced.set(false);
     }
 
-    /// Raises an alarm if the machine's node has failed or violates an invariant.
+    /// Reports a violation if the machine's node has failed or breaks an invariant.
     pub fn check_invariants(&self, machine: &Machine) {
         let Some(running) = machine.running() else {
             return;
@@ -408,14 +415,14 @@ impl Cluster {
         let disks = durability::check_disks(self, machine).err();
         let disks = disks.filter(|_| self.setup.checks_disks);
         if let Some(reason) = running.fault().or(failure).or(disks) {
-            self.alarm(format!("node {}: {reason}", machine.number));
+            self.report_violation(format!("node {}: {reason}", machine.number));
         }
     }
 }
 
 impl Machine {
     /// Opens the stores for a starting process.
-    fn disks(&self) -> Disks {
+    fn open_disks(&self) -> Disks {
         let write_ended = Rc::new(Cell::new(false));
         Disks {
             log: DiskLog::open(&self.disk, write_ended.clone()),
@@ -427,17 +434,19 @@ impl Machine {
     }
 
     /// The last entry on the machine's disks.
-    pub fn end(&self) -> Option<Position> {
-        self.disk.end().max(self.checkpoint_end())
+    pub fn last_position(&self) -> Option<Position> {
+        self.disk.last_position().max(self.checkpoint_position())
     }
 
     /// The last entry that would survive a power failure.
-    pub fn synced_end(&self) -> Option<Position> {
-        self.disk.synced_end().max(self.checkpoint_end())
+    pub fn last_synced_position(&self) -> Option<Position> {
+        self.disk
+            .last_synced_position()
+            .max(self.checkpoint_position())
     }
 
-    fn checkpoint_end(&self) -> Option<Position> {
-        let newest = Store::on(self.checkpoint_db.borrow().clone()).newest();
+    fn checkpoint_position(&self) -> Option<Position> {
+        let newest = Store::with_database(self.checkpoint_db.borrow().clone()).newest();
         newest.map(|meta| Position {
             term: meta.origin.term,
             leader: meta.origin.leader,
@@ -445,23 +454,23 @@ impl Machine {
         })
     }
 
-    /// Whether its log or its checkpoint has the entry, see [`Disk::has`].
-    pub fn has(&self, at: Position, synced: bool) -> bool {
-        let covers = |end: Position| self.disk.entries.is_covered(at, end);
-        self.disk.has(at, synced)
-            || self.checkpoint_end().is_some_and(covers)
+    /// Whether its log or its checkpoint has the entry, see [`Disk::has_entry`].
+    pub fn has_entry(&self, position: Position, synced: bool) -> bool {
+        let covers = |end: Position| self.disk.entries.is_covered(position, end);
+        self.disk.has_entry(position, synced)
+            || self.checkpoint_position().is_some_and(covers)
             || self.wiped_checkpoint.get().is_some_and(covers)
     }
 
-    /// Index of its newest checkpoint, unless another node sent that.
-    pub fn own_checkpoint_index(&self) -> Option<u64> {
-        let newest = Store::on(self.checkpoint_db.borrow().clone()).newest()?;
-        (!newest.received).then_some(newest.origin.index)
+    /// The index of the newest checkpoint, unless it was received from another node.
+    pub fn local_checkpoint_index(&self) -> Option<u64> {
+        let newest = Store::with_database(self.checkpoint_db.borrow().clone()).newest()?;
+        (!newest.is_ahead_of_log).then_some(newest.origin.index)
     }
 
     /// Term and node id of the vote that would survive a crash.
     pub fn durable_vote(&self) -> Option<(u64, u64)> {
-        probe::decode_vote(&self.meta.durable("vote")?)
+        probe::decode_vote(&self.meta.durable_value("vote")?)
     }
 
     pub fn process(&self) -> Option<Process> {
@@ -508,7 +517,7 @@ impl Machine {
         let id = connections.borrow_mut().connect();
         Some(Session {
             machine: self.clone(),
-            start: self.starts.get(),
+            start_count: self.start_count.get(),
             core,
             connections: Rc::downgrade(&connections),
             id,
@@ -519,7 +528,7 @@ impl Machine {
 /// A client's connection to a process.
 pub struct Session {
     pub machine: Rc<Machine>,
-    start: u64,
+    start_count: u64,
     core: usize,
     connections: std::rc::Weak<RefCell<SimConnections>>,
     id: u64,
@@ -538,7 +547,7 @@ impl Session {
     pub fn is_alive(&self) -> bool {
         self.machine.is_up()
             && !self.machine.is_fenced.get()
-            && self.machine.starts.get() == self.start
+            && self.machine.start_count.get() == self.start_count
     }
 
     /// Sends all of `requests` and waits for the last one's reply.
@@ -561,7 +570,7 @@ impl Session {
         };
         let send = |request: &String| connections.borrow_mut().send(self.id, request);
         let replies = requests.iter().map(send).collect();
-        if self.machine.starts.get() == self.start
+        if self.machine.start_count.get() == self.start_count
             && let Some(running) = self.machine.running()
         {
             running.wake(self.core);
@@ -570,10 +579,10 @@ impl Session {
     }
 
     /// The next unsolicited message, such as a subscriber gets. Messages that arrived before this call are dropped.
-    pub fn listen(&self) -> oneshot::Receiver<Reply> {
+    pub fn next_message(&self) -> oneshot::Receiver<Reply> {
         let connections = self.connections.upgrade();
         connections.map_or(oneshot::channel().1, |connections| {
-            connections.borrow_mut().listen(self.id)
+            connections.borrow_mut().next_reply(self.id)
         })
     }
 
@@ -590,7 +599,7 @@ impl Session {
         // The timeout restarts if the process was suspended meanwhile.
         let timer = std::pin::pin!(async {
             let mut pauses = None;
-            while pauses.replace(self.machine.pauses.get()) != pauses {
+            while pauses.replace(self.machine.pause_count.get()) != pauses {
                 rt::sleep(timeout).await;
             }
         });

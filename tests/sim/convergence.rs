@@ -10,7 +10,7 @@ use quorate::data::value::Digest;
 use quorate::rt;
 
 use crate::cluster::{Cluster, Machine, Session};
-use crate::history::Kind;
+use crate::history::EventKind;
 use crate::nemesis;
 use crate::outages;
 use crate::pipelines;
@@ -33,7 +33,7 @@ pub async fn converge(cluster: &Rc<Cluster>, clients: &Cell<u64>) -> Result<Stri
     for machine in &cluster.machines {
         machine.disk.sync_us_max.set(2000);
         machine.disk.is_stalled.set(false);
-        outages::end(machine);
+        outages::end_all(machine);
     }
     let (mut groups, mut complete) = (BTreeMap::new(), Ok(()));
     let started = Instant::now();
@@ -42,7 +42,7 @@ pub async fn converge(cluster: &Rc<Cluster>, clients: &Cell<u64>) -> Result<Stri
         start_all(cluster)?;
         let digest = |one: &Rc<Machine>| one.running()?.digest();
         groups.clear();
-        for machine in cluster.with_data() {
+        for machine in cluster.data_machines() {
             let digests: &mut Vec<_> = groups.entry(machine.group.get()).or_default();
             digests.push(digest(machine));
         }
@@ -75,7 +75,7 @@ pub async fn converge(cluster: &Rc<Cluster>, clients: &Cell<u64>) -> Result<Stri
     Err(format!(
         "no agreement {CONVERGE_TIMEOUT:?} after all was healed, {} clients wait: {complete:?} {groups:?}\n{}",
         clients.get(),
-        states(cluster)
+        format_states(cluster)
     ))
 }
 
@@ -90,14 +90,14 @@ fn start_all(cluster: &Rc<Cluster>) -> Result<(), String> {
             cluster.start(machine);
         }
     }
-    cluster.alarm.take().map_or(Ok(()), Err)
+    cluster.violation.take().map_or(Ok(()), Err)
 }
 
 /// The state of every node, one per line.
-fn states(cluster: &Cluster) -> String {
-    let state = |one: &Rc<Machine>| {
-        let state = one.running().map(|running| running.state());
-        format!("{}: {state:?}", one.number)
+fn format_states(cluster: &Cluster) -> String {
+    let state = |machine: &Rc<Machine>| {
+        let state = machine.running().map(|running| running.state());
+        format!("{}: {state:?}", machine.number)
     };
     let states: Vec<String> = cluster.machines.iter().map(state).collect();
     states.join("\n")
@@ -133,7 +133,7 @@ impl FinalRequest {
 
     async fn send(self, worker: &Worker, session: &Session) -> Result<(), RequestError> {
         match self {
-            FinalRequest::Write => worker.write_last(session).await,
+            FinalRequest::Write => worker.final_write(session).await,
             FinalRequest::Register(key) => worker.read_register(session, key).await,
             FinalRequest::List(key) => worker.read_list(session, key).await,
             FinalRequest::Strings(generation) => worker.read_strings(session, generation).await,
@@ -170,10 +170,10 @@ pub async fn check_service(
     converged: Result<(), String>,
 ) -> Result<(), String> {
     let mut served = converged;
-    for machine in cluster.with_data() {
-        let one =
+    for machine in cluster.data_machines() {
+        let result =
             check_service_on(machine, worker(machine.number), generations, served.is_ok()).await;
-        served = served.and(one);
+        served = served.and(result);
     }
     served
 }
@@ -192,19 +192,19 @@ async fn check_service_on(
         let mut reason = "no node runs there".to_string();
         loop {
             if let Some(open) = &session {
-                let Err(refusal) = request.send(&worker, open).await else {
+                let Err(error) = request.send(&worker, open).await else {
                     break;
                 };
-                if refusal.kind == Kind::Info {
+                if error.kind == EventKind::Info {
                     worker.take_new_id();
                 }
-                reason = refusal.reason;
+                reason = error.reason;
             }
             if !retries || started.elapsed() > CONVERGE_TIMEOUT {
                 let number = machine.number;
                 return Err(format!(
                     "node {number} does not serve within {CONVERGE_TIMEOUT:?}: {request}: {reason}\n{}",
-                    states(&cluster)
+                    format_states(&cluster)
                 ));
             }
             rt::sleep(RETRY_INTERVAL).await;

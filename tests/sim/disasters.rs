@@ -17,7 +17,7 @@ use quorate::rt::sim::{self, Bug};
 use crate::cluster::{Cluster, Machine, Setup, address};
 use crate::durability;
 use crate::global_clients::GlobalClients;
-use crate::nemesis::{heal_cuts, isolate, pause, restart_later};
+use crate::nemesis::{heal_cuts, isolate, restart_later, sleep_random_ms};
 use crate::record::History;
 use crate::run::{Outcome, Plan};
 use crate::seeds::{env_number, run_all};
@@ -34,10 +34,10 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Disaster {
     /// The cohort whose group fails: 0 or 1.
     cohort: usize,
-    /// One voter survives, which has been down since this many splits were complete. `None`: all disks are lost.
-    survivor_has_seen: Option<usize>,
+    /// One voter survives; it has been down since this many splits were complete. `None` if all disks are lost.
+    splits_seen_by_survivor: Option<usize>,
     /// The other voters come back with their data after the recovery.
-    has_zombies: bool,
+    old_voters_return: bool,
     /// The last cohort is down during the recovery.
     has_offline_cohort: bool,
 }
@@ -51,28 +51,31 @@ pub fn plan(seed: u64) -> Plan {
     (plan.setup.cores, plan.setup.reads_by_lease) = (if bit(1) { 3 } else { 1 }, bit(2));
     plan.disaster = Some(Disaster {
         cohort,
-        survivor_has_seen: [Some(0), Some(1), Some(2), None][seed as usize % 4]
+        splits_seen_by_survivor: [Some(0), Some(1), Some(2), None][seed as usize % 4]
             .map(|seen| seen.max(cohort)),
-        has_zombies: bit(3),
+        old_voters_return: bit(3),
         has_offline_cohort: bit(4),
     });
     plan
 }
 
 /// Waits until `check` succeeds.
-async fn until(cluster: &Cluster, check: impl Fn() -> Result<(), String>) -> Result<(), String> {
+async fn wait_until(
+    cluster: &Cluster,
+    check: impl Fn() -> Result<(), String>,
+) -> Result<(), String> {
     let started = Instant::now();
     loop {
         cluster
             .machines
             .iter()
-            .for_each(|one| cluster.check_invariants(one));
-        if let Some(reason) = cluster.alarm.take() {
+            .for_each(|machine| cluster.check_invariants(machine));
+        if let Some(reason) = cluster.violation.take() {
             return Err(reason);
         }
         match check() {
             Err(reason) if started.elapsed() > TIMEOUT => return Err(reason),
-            Err(_) => pause(20, 80).await,
+            Err(_) => sleep_random_ms(20, 80).await,
             Ok(()) => return Ok(()),
         }
     }
@@ -81,7 +84,7 @@ async fn until(cluster: &Cluster, check: impl Fn() -> Result<(), String>) -> Res
 /// Lets the clients run for about `seconds`, while checking invariants.
 async fn run_for(cluster: &Cluster, seconds: u64) -> Result<(), String> {
     let end = Instant::now() + Duration::from_secs(seconds);
-    until(cluster, || {
+    wait_until(cluster, || {
         (Instant::now() > end).then_some(()).ok_or(String::new())
     })
     .await
@@ -93,7 +96,7 @@ fn converged_slots(cluster: &Cluster, cohort: usize) -> Result<SlotRange, String
     for running in cluster
         .cohort(cohort)
         .iter()
-        .filter_map(|one| one.running())
+        .filter_map(|machine| machine.running())
     {
         let state = running.state();
         if !state.has_quorum || state.voters.len() != 3 || state.members.len() != 3 {
@@ -110,10 +113,10 @@ fn converged_slots(cluster: &Cluster, cohort: usize) -> Result<SlotRange, String
 
 async fn write_markers(worker: Worker) {
     while !worker.stop.get() {
-        if let Some(session) = worker.cluster.machine(worker.home).connect() {
+        if let Some(session) = worker.cluster.machine(worker.home_machine).connect() {
             drop(worker.write_marker(&session).await);
         }
-        pause(0, 120).await;
+        sleep_random_ms(0, 120).await;
     }
 }
 
@@ -122,30 +125,33 @@ impl Disaster {
     /// The check that failed.
     pub async fn run(self, setup: Setup, history: Rc<History>) -> Result<Outcome, String> {
         let (cluster, stop) = (Cluster::new(setup), Rc::new(Cell::new(false)));
-        cluster.entries.has_disasters.set(true);
-        durability::watch(&cluster);
-        cluster.machines.iter().for_each(|one| cluster.start(one));
+        cluster.entries.allows_data_loss.set(true);
+        durability::install_checks(&cluster);
+        cluster
+            .machines
+            .iter()
+            .for_each(|machine| cluster.start(machine));
         let shared = (cluster.clone(), history.clone(), stop.clone());
-        let worker = move |home| Worker {
+        let worker = move |home_machine| Worker {
             cluster: shared.0.clone(),
             history: shared.1.clone(),
-            home,
+            home_machine,
             stop: shared.2.clone(),
-            id: home,
+            id: home_machine,
         };
         let global_clients = GlobalClients::new(worker(1));
         let writers = join_all(
             cluster
                 .machines
                 .iter()
-                .map(|one| write_markers(worker(one.number))),
+                .map(|machine| write_markers(worker(machine.number))),
         );
         let splitter = Rc::new(Splitter {
             cluster: cluster.clone(),
             faults: Vec::new(),
             stop: stop.clone(),
-            clients: Rc::default(),
-            worker: Box::new(worker),
+            active_tasks: Rc::default(),
+            new_worker: Box::new(worker),
             global_clients: global_clients.clone(),
         });
         let scenario = async {
@@ -157,7 +163,7 @@ impl Disaster {
             .await
             .0?;
         global_clients.check().await?;
-        cluster.alarm.take().map_or(Ok(()), Err)?;
+        cluster.violation.take().map_or(Ok(()), Err)?;
         Ok(Outcome {
             steps: sim::steps(),
             virtual_ms: History::now() / 1_000_000,
@@ -179,17 +185,17 @@ impl Disaster {
         };
         let victims = cluster.cohort(self.cohort);
         for seen in 0..3 {
-            until(cluster, || {
+            wait_until(cluster, || {
                 (0..=seen).try_for_each(|cohort| converged_slots(cluster, cohort).map(drop))
             })
             .await?;
             run_for(cluster, 1).await?;
-            if self.survivor_has_seen == Some(seen) {
+            if self.splits_seen_by_survivor == Some(seen) {
                 cluster.kill(&victims[0]);
             }
             if seen < 2 {
                 let split =
-                    rt::net::with_timeout(TIMEOUT, splitter.clone().operate(seen + 1)).await;
+                    rt::net::with_timeout(TIMEOUT, splitter.clone().run_operator(seen + 1)).await;
                 split.ok_or("a split does not end")?;
             }
         }
@@ -197,7 +203,7 @@ impl Disaster {
         run_for(cluster, 3).await?;
         let before = all()?;
         self.fail_and_recover(splitter, &victims, &before).await?;
-        until(cluster, || all().map(drop)).await?;
+        wait_until(cluster, || all().map(drop)).await?;
         splitter.global_clients.may_lose_users.set(false);
         run_for(cluster, 3).await?;
         match all()? {
@@ -231,7 +237,7 @@ impl Disaster {
             // A user change may have reached only the offline cohort.
             splitter.global_clients.allow_user_loss();
         }
-        if self.survivor_has_seen.is_none() {
+        if self.splits_seen_by_survivor.is_none() {
             recovery.as_group = Some(slots[self.cohort].start);
             self.lose_all_disks(cluster, victims).await?;
         }
@@ -242,13 +248,13 @@ impl Disaster {
             .iter()
             .for_each(|one| restart_later(cluster, one, 3000));
         run_for(cluster, 2).await?;
-        if self.has_zombies && self.survivor_has_seen.is_some() {
+        if self.old_voters_return && self.splits_seen_by_survivor.is_some() {
             for zombie in &victims[1..] {
                 zombie.is_superseded.set(true);
                 restart_later(cluster, zombie, 100);
             }
             let are_fenced = || victims[1..].iter().all(|one| one.is_fenced.get());
-            until(cluster, || {
+            wait_until(cluster, || {
                 are_fenced()
                     .then_some(())
                     .ok_or("an old voter still runs".into())
@@ -275,7 +281,7 @@ impl Disaster {
         victims.iter().for_each(|one| cluster.wipe(one));
         run_for(cluster, 2).await?;
         for machine in victims {
-            machine.joins.set(false);
+            machine.should_join.set(false);
             restart_later(cluster, machine, 100);
         }
         run_for(cluster, 3).await?;

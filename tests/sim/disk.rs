@@ -14,13 +14,13 @@ use futures::future::LocalBoxFuture;
 
 use quorate::rt::sim::storage::{Device, Health};
 use quorate::rt::{self, sim};
-use quorate::storage::log::{Done, Log, Position, Record};
+use quorate::storage::log::{AppendCallback, Log, Position, Record};
 
-use crate::durability::Entries;
+use crate::durability::EntryTracker;
 
 /// A log's records, and the position up to which it was purged.
 #[derive(Clone, Default)]
-struct Content {
+struct LogContent {
     records: VecDeque<Record>,
     purged: Option<Position>,
 }
@@ -32,7 +32,7 @@ enum Change {
     Purge(Position),
 }
 
-impl Content {
+impl LogContent {
     fn last(&self) -> Option<Position> {
         let last = self.records.back().map(|record| record.position);
         last.or(self.purged)
@@ -64,40 +64,40 @@ impl Content {
 }
 
 /// A log change that is not durable yet.
-struct Unsynced {
+struct UnsyncedChange {
     change: Change,
     /// The change is in the page cache, so only a power failure can lose it.
-    written: bool,
+    is_in_page_cache: bool,
 }
 
 /// A machine's disk. It outlives processes.
 #[derive(Default)]
 pub struct Disk {
-    durable: RefCell<Content>,
-    unsynced: RefCell<VecDeque<Unsynced>>,
+    durable: RefCell<LogContent>,
+    unsynced: RefCell<VecDeque<UnsyncedChange>>,
     /// Models the shutdown marker: unsynced records were acknowledged recently.
     has_unsynced_acks: Cell<bool>,
     /// Acknowledged records may have been lost, and no process has persisted that fact yet.
-    lost: Cell<bool>,
+    may_have_lost: Cell<bool>,
     /// How long a sync takes at most, in us.
     pub sync_us_max: Cell<u64>,
-    /// No sync completes.
+    /// While set, no sync completes.
     pub is_stalled: Cell<bool>,
-    /// Every write fails.
+    /// While set, every write fails.
     pub is_broken: Cell<bool>,
     /// A write has failed since the last start.
-    failed: Cell<bool>,
-    /// Entries that were written and not truncated, and whether they were synced. What a purge, a
-    /// crash or a wipe removes stays here: an acknowledgement of it may still be in flight.
+    has_failed: Cell<bool>,
+    /// Entries that were written and not truncated, and whether they were synced. Entries removed by a purge, crash or
+    /// wipe stay here, because their acknowledgements may still be in flight.
     stored: RefCell<BTreeMap<Position, bool>>,
     truncated: RefCell<BTreeSet<Position>>,
-    pub entries: Rc<Entries>,
+    pub entries: Rc<EntryTracker>,
     /// How many written entries a log keeps in memory; older ones are read from disk.
     cache_entries: usize,
 }
 
 impl Disk {
-    pub fn new(entries: Rc<Entries>, cache_entries: usize) -> Rc<Disk> {
+    pub fn new(entries: Rc<EntryTracker>, cache_entries: usize) -> Rc<Disk> {
         let disk = Disk {
             entries,
             cache_entries,
@@ -108,13 +108,13 @@ impl Disk {
     }
 
     /// Whether the entry reached the operating system or, with `synced`, the disk itself.
-    pub fn has(&self, at: Position, synced: bool) -> bool {
-        self.stored.borrow().get(&at) >= Some(&synced)
+    pub fn has_entry(&self, position: Position, synced: bool) -> bool {
+        self.stored.borrow().get(&position) >= Some(&synced)
     }
 
     /// Whether the entry reached the disk and was truncated later.
-    pub fn has_truncated(&self, at: Position) -> bool {
-        self.truncated.borrow().contains(&at)
+    pub fn has_truncated(&self, position: Position) -> bool {
+        self.truncated.borrow().contains(&position)
     }
 
     fn track(&self, change: &Change, synced: bool) {
@@ -146,30 +146,33 @@ impl Disk {
     /// Models a killed process: a random suffix of the changes that had not reached the page cache is lost.
     pub fn on_process_kill(&self) {
         let unsynced = self.unsynced.take();
-        let written_count = unsynced.iter().rposition(|one| one.written);
+        let written_count = unsynced
+            .iter()
+            .rposition(|pending| pending.is_in_page_cache);
         let written_count = written_count.map_or(0, |last| last + 1);
         let kept = written_count + sim::below((unsynced.len() - written_count) as u64 + 1) as usize;
         let mut changes = Vec::from(unsynced);
         let torn = changes.split_off(kept);
-        let mut kept: VecDeque<Unsynced> = changes.into();
-        if let Some(Unsynced {
+        let mut kept: VecDeque<UnsyncedChange> = changes.into();
+        if let Some(UnsyncedChange {
             change: Change::Append(records),
             ..
         }) = torn.into_iter().next()
         {
             kept.push_back(torn_append(records));
         }
-        kept.iter_mut().for_each(|one| one.written = true);
+        kept.iter_mut()
+            .for_each(|pending| pending.is_in_page_cache = true);
         *self.unsynced.borrow_mut() = kept;
     }
 
     /// The last position that a newly opened log would have.
-    pub fn end(&self) -> Option<Position> {
-        self.all().last()
+    pub fn last_position(&self) -> Option<Position> {
+        self.content_with_unsynced().last()
     }
 
     /// The last position that would survive a power failure.
-    pub fn synced_end(&self) -> Option<Position> {
+    pub fn last_synced_position(&self) -> Option<Position> {
         self.durable.borrow().last()
     }
 
@@ -177,25 +180,25 @@ impl Disk {
     pub fn on_power_loss(&self) {
         let unsynced = self.unsynced.take();
         let kept = sim::below(unsynced.len() as u64 + 1) as usize;
-        for (index, one) in unsynced.into_iter().enumerate() {
+        for (index, pending) in unsynced.into_iter().enumerate() {
             if index < kept {
-                self.persist(&one.change);
-            } else if let (true, Change::Append(records)) = (index == kept, one.change) {
+                self.persist(&pending.change);
+            } else if let (true, Change::Append(records)) = (index == kept, pending.change) {
                 self.persist(&torn_append(records).change);
             }
         }
-        self.lost
-            .set(self.lost.get() | self.has_unsynced_acks.replace(false));
+        self.may_have_lost
+            .set(self.may_have_lost.get() | self.has_unsynced_acks.replace(false));
     }
 
     /// Whether a newly opened log reports that acknowledged records may be lost.
     pub fn may_have_lost(&self) -> bool {
-        self.lost.get()
+        self.may_have_lost.get()
     }
 
     /// Whether a write has failed since the last start.
     pub fn has_failed(&self) -> bool {
-        self.failed.get()
+        self.has_failed.get()
     }
 
     /// Erases the log.
@@ -203,24 +206,24 @@ impl Disk {
         self.durable.take();
         self.unsynced.take();
         self.has_unsynced_acks.set(false);
-        self.lost.set(false);
+        self.may_have_lost.set(false);
     }
 
-    fn all(&self) -> Content {
+    fn content_with_unsynced(&self) -> LogContent {
         let mut content = self.durable.borrow().clone();
-        for one in &*self.unsynced.borrow() {
-            content.apply(&one.change);
+        for pending in &*self.unsynced.borrow() {
+            content.apply(&pending.change);
         }
         content
     }
 }
 
 /// Models a torn write by keeping a random prefix of `records`.
-fn torn_append(mut records: Vec<Record>) -> Unsynced {
+fn torn_append(mut records: Vec<Record>) -> UnsyncedChange {
     records.truncate(sim::below(records.len() as u64 + 1) as usize);
-    Unsynced {
+    UnsyncedChange {
         change: Change::Append(records),
-        written: true,
+        is_in_page_cache: true,
     }
 }
 
@@ -230,10 +233,10 @@ pub struct DiskLog(Rc<Inner>);
 struct Inner {
     disk: Rc<Disk>,
     /// The content that readers see, including unsynced changes.
-    visible: RefCell<Content>,
+    visible: RefCell<LogContent>,
     /// Callbacks that wait for a given number of changes to be synced.
-    waiting: RefCell<VecDeque<SyncWaiter>>,
-    changes: Cell<u64>,
+    sync_waiters: RefCell<VecDeque<SyncWaiter>>,
+    change_count: Cell<u64>,
     synced_changes: Cell<u64>,
     synced_index: Cell<u64>,
     sync_target: Cell<u64>,
@@ -246,26 +249,26 @@ struct Inner {
 }
 
 struct SyncWaiter {
-    changes: u64,
-    done: Done,
+    change_count: u64,
+    done: AppendCallback,
 }
 
 impl DiskLog {
     /// Opens the log on `disk`. `write_ended` is set whenever a sync completes.
     pub fn open(disk: &Rc<Disk>, write_ended: Rc<Cell<bool>>) -> Rc<DiskLog> {
-        let content = disk.all();
+        let content = disk.content_with_unsynced();
         // Recovery makes everything that it finds durable.
-        for one in disk.unsynced.take() {
-            disk.persist(&one.change);
+        for pending in disk.unsynced.take() {
+            disk.persist(&pending.change);
         }
         disk.has_unsynced_acks.set(false);
-        disk.failed.set(false);
+        disk.has_failed.set(false);
         let inner = Rc::new(Inner {
             disk: disk.clone(),
             synced_index: Cell::new(content.last().map_or(0, |last| last.index)),
             visible: RefCell::new(content),
-            waiting: RefCell::default(),
-            changes: Cell::new(0),
+            sync_waiters: RefCell::default(),
+            change_count: Cell::new(0),
             synced_changes: Cell::new(0),
             sync_target: Cell::new(0),
             cache_start: Cell::new(u64::MAX),
@@ -274,42 +277,45 @@ impl DiskLog {
             poison: RefCell::new(None),
             write_ended,
         });
-        rt::spawn(inner.clone().write());
+        rt::spawn(inner.clone().run_writer());
         Rc::new(DiskLog(inner))
     }
 }
 
 impl Inner {
-    fn poisoned(&self) -> Option<io::Error> {
+    fn poison_error(&self) -> Option<io::Error> {
         let poison = self.poison.borrow();
         poison
             .as_ref()
             .map(|reason| io::Error::other(reason.clone()))
     }
 
-    fn push(&self, change: Change, written: bool) {
+    fn push(&self, change: Change, is_in_page_cache: bool) {
         self.visible.borrow_mut().apply(&change);
-        if written {
+        if is_in_page_cache {
             self.disk.track(&change, false);
         }
         let mut unsynced = self.disk.unsynced.borrow_mut();
-        unsynced.push_back(Unsynced { change, written });
-        self.changes.set(self.changes.get() + 1);
+        unsynced.push_back(UnsyncedChange {
+            change,
+            is_in_page_cache,
+        });
+        self.change_count.set(self.change_count.get() + 1);
     }
 
-    fn request_sync(&self, done: Done) {
-        let changes = self.changes.get();
-        self.waiting
+    fn request_sync(&self, done: AppendCallback) {
+        let change_count = self.change_count.get();
+        self.sync_waiters
             .borrow_mut()
-            .push_back(SyncWaiter { changes, done });
-        self.sync_target.set(changes);
+            .push_back(SyncWaiter { change_count, done });
+        self.sync_target.set(change_count);
         if let Some(writer) = self.writer.take() {
             writer.wake();
         }
     }
 
     /// The writer task: syncs the accumulated changes, one sync at a time.
-    async fn write(self: Rc<Self>) {
+    async fn run_writer(self: Rc<Self>) {
         loop {
             poll_fn(|context| {
                 if self.sync_target.get() > self.synced_changes.get() {
@@ -319,7 +325,7 @@ impl Inner {
                 Poll::Pending
             })
             .await;
-            let change_count = self.changes.get();
+            let change_count = self.change_count.get();
             let us = 30 + sim::below(self.disk.sync_us_max.get());
             rt::sleep(Duration::from_micros(us)).await;
             while self.disk.is_stalled.get() {
@@ -331,31 +337,31 @@ impl Inner {
                 self.is_full.set(false);
             }
             if self.disk.is_broken.get() {
-                self.disk.failed.set(true);
+                self.disk.has_failed.set(true);
                 *self.poison.borrow_mut() = Some("input/output error".to_string());
-                for waiting in self.waiting.take() {
+                for waiting in self.sync_waiters.take() {
                     (waiting.done)(Err(io::Error::other("input/output error")));
                 }
                 return;
             }
-            self.synced(change_count);
+            self.complete_sync(change_count);
         }
     }
 
-    fn synced(&self, change_count: u64) {
+    fn complete_sync(&self, change_count: u64) {
         for _ in self.synced_changes.get()..change_count {
-            let one = self.disk.unsynced.borrow_mut().pop_front();
-            let one = one.expect("every change is there until it is synced");
-            self.disk.persist(&one.change);
+            let pending = self.disk.unsynced.borrow_mut().pop_front();
+            let pending = pending.expect("every change is there until it is synced");
+            self.disk.persist(&pending.change);
         }
         self.synced_changes.set(change_count);
         let last = self.disk.durable.borrow().last();
         self.synced_index.set(last.map_or(0, |last| last.index));
         self.write_ended.set(true);
         loop {
-            let mut waiting = self.waiting.borrow_mut();
+            let mut waiting = self.sync_waiters.borrow_mut();
             match waiting.front() {
-                Some(front) if front.changes <= change_count => {
+                Some(front) if front.change_count <= change_count => {
                     let front = waiting.pop_front().expect("it is there");
                     drop(waiting);
                     (front.done)(Ok(()));
@@ -365,14 +371,14 @@ impl Inner {
         }
     }
 
-    fn durable(&self, change: Option<Change>) -> LocalBoxFuture<'static, io::Result<()>> {
-        if let Some(error) = self.poisoned() {
+    fn push_and_sync(&self, change: Option<Change>) -> LocalBoxFuture<'static, io::Result<()>> {
+        if let Some(error) = self.poison_error() {
             return Box::pin(async { Err(error) });
         }
         if let Some(change) = change {
             self.push(change, false);
         }
-        if self.synced_changes.get() == self.changes.get() {
+        if self.synced_changes.get() == self.change_count.get() {
             return Box::pin(async { Ok(()) });
         }
         let (sender, receiver) = oneshot::channel();
@@ -389,17 +395,17 @@ impl Log for DiskLog {
 
     fn set_cache_limit(&self, _bytes_max: usize) {}
 
-    fn append(&self, records: Vec<Record>, done: Done) {
+    fn append(&self, records: Vec<Record>, done: AppendCallback) {
         let log = &self.0;
-        if let Some(error) = log.poisoned() {
+        if let Some(error) = log.poison_error() {
             return done(Err(error));
         }
         let sync = records.iter().any(|record| record.sync);
-        log.disk.entries.appended(self.last(), &records);
+        log.disk.entries.record_append(self.last(), &records);
         log.cache_start
             .update(|start| start.min(records[0].position.index));
         let acks_immediately =
-            !sync && log.waiting.borrow().is_empty() && Device::Log.health() != Health::Full;
+            !sync && log.sync_waiters.borrow().is_empty() && Device::Log.health() != Health::Full;
         log.push(Change::Append(records), acks_immediately);
         if acks_immediately {
             log.disk.has_unsynced_acks.set(true);
@@ -409,11 +415,11 @@ impl Log for DiskLog {
     }
 
     fn truncate_after(&self, last: Option<Position>) -> LocalBoxFuture<'_, io::Result<()>> {
-        self.0.durable(Some(Change::Truncate(last)))
+        self.0.push_and_sync(Some(Change::Truncate(last)))
     }
 
     fn purge(&self, through: Position) -> LocalBoxFuture<'_, io::Result<()>> {
-        self.0.durable(Some(Change::Purge(through)))
+        self.0.push_and_sync(Some(Change::Purge(through)))
     }
 
     fn read(
@@ -464,7 +470,7 @@ impl Log for DiskLog {
     }
 
     fn sync(&self) -> LocalBoxFuture<'_, io::Result<()>> {
-        self.0.durable(None)
+        self.0.push_and_sync(None)
     }
 
     /// Omits the real log's quiet period, which only widens the window in which a crash counts as a loss.
@@ -480,13 +486,16 @@ impl Log for DiskLog {
     }
 
     fn acknowledge_loss(&self) -> io::Result<()> {
-        self.0.disk.lost.set(false);
+        self.0.disk.may_have_lost.set(false);
         Ok(())
     }
 
     fn bytes(&self) -> u64 {
         let visible = self.0.visible.borrow();
-        let bytes = visible.records.iter().map(|one| one.payload.len() as u64);
+        let bytes = visible
+            .records
+            .iter()
+            .map(|record| record.payload.len() as u64);
         bytes.sum()
     }
 }

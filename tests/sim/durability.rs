@@ -8,69 +8,73 @@
 //! - no other entry is ever committed at the index of a durable one;
 //! - a read index covers every durable entry that was committed before the read.
 //!
-//! After a split, indexes repeat: each of these holds within a group, whose log begins with that of its parent.
+//! After a split, log indexes repeat across groups. Each rule therefore holds per group, and a group's log starts with
+//! its parent's.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use quorate::base::slot::slot_of;
-use quorate::node::simulated::{self, Decision, Handover};
-use quorate::raft::probe::{self, Lineage, Members, Promise, lineage_of};
+use quorate::node::simulated::{self, SplitAttempt, SplitDecision};
+use quorate::raft::probe::{self, GroupEpoch, Guarantee, Members, group_epoch_of};
 use quorate::rt::sim;
 use quorate::storage::log::{Position, Record};
 
 use crate::cluster::{Cluster, Machine, machine_number};
 use crate::nemesis::all_are_voters;
-use crate::ownership::{Owners, Split, Splits};
+use crate::ownership::{Owners, Split, SplitTracker};
 use crate::record::History;
 
 /// Every entry that any leader has created, and which of them are committed.
 #[derive(Default)]
-pub struct Entries {
-    created: RefCell<BTreeMap<Position, Entry>>,
-    /// By log and index.
-    committed: RefCell<BTreeMap<Lineage, Vec<Position>>>,
+pub struct EntryTracker {
+    created: RefCell<BTreeMap<Position, TrackedEntry>>,
+    /// The committed positions of each group's log, by log index.
+    committed: RefCell<BTreeMap<GroupEpoch, Vec<Position>>>,
     memberships: RefCell<BTreeMap<Position, Members>>,
-    pub splits: Splits,
+    pub splits: SplitTracker,
     owners: Owners,
     /// Groups lose their quorums or all their disks, and with them acknowledged entries.
-    pub has_disasters: Cell<bool>,
+    pub allows_data_loss: Cell<bool>,
     /// A forced recovery has shrunk the cluster, and it has not grown back yet.
     pub is_recovering: Cell<bool>,
 }
 
-struct Entry {
-    /// As its leader appended it.
+struct TrackedEntry {
+    /// The record as the leader appended it.
     record: Record,
     created_at: u64,
     previous: Option<Position>,
     /// The last entry up to this one that has to be synced.
-    last_synced: Option<Position>,
+    last_requiring_sync: Option<Position>,
     /// The last membership entry up to this one.
     membership: Option<Position>,
 }
 
-impl Entries {
+impl EntryTracker {
     /// Records an append to any log. The first append of an entry is its leader's.
-    pub fn appended(&self, mut previous: Option<Position>, records: &[Record]) {
+    pub fn record_append(&self, mut previous: Option<Position>, records: &[Record]) {
         let mut created = self.created.borrow_mut();
         for record in records {
-            let before = previous.and_then(|at| created.get(&at));
-            let inherited = before.and_then(|entry| entry.last_synced);
+            let before = previous.and_then(|position| created.get(&position));
+            let inherited = before.and_then(|entry| entry.last_requiring_sync);
             let membership = before.and_then(|entry| entry.membership);
-            created.entry(record.position).or_insert_with(|| Entry {
-                record: record.clone(),
-                created_at: History::now(),
-                previous,
-                last_synced: record.sync.then_some(record.position).or(inherited),
-                membership: self.record_members(previous, membership, record),
-            });
+            created
+                .entry(record.position)
+                .or_insert_with(|| TrackedEntry {
+                    record: record.clone(),
+                    created_at: History::now(),
+                    previous,
+                    last_requiring_sync: record.sync.then_some(record.position).or(inherited),
+                    membership: self.record_members(previous, membership, record),
+                });
             previous = Some(record.position);
         }
     }
 
-    /// The membership entry that is in effect from the new `record` on; `old` was until then.
+    /// Records `record` if it is a membership entry. Returns the position of the effective membership: `record`'s, or
+    /// else `old`.
     fn record_members(
         &self,
         previous: Option<Position>,
@@ -80,91 +84,102 @@ impl Entries {
         let Some(members) = probe::decode_members(record) else {
             return old;
         };
-        let (mut all, at) = (self.memberships.borrow_mut(), record.position);
+        let (mut all, position) = (self.memberships.borrow_mut(), record.position);
         if let Some((previous, old)) = previous.zip(old) {
-            self.splits.appended(previous, &all[&old], at, &members);
+            self.splits
+                .record_append(previous, &all[&old], position, &members);
         }
-        all.insert(at, members);
-        Some(at)
+        all.insert(position, members);
+        Some(position)
     }
 
     /// The entry at `index` of the log that ends at `last`.
     fn at_index(&self, last: Position, index: u64) -> Position {
         let created = self.created.borrow();
-        let mut log = std::iter::successors(Some(last), |at| created[at].previous);
-        log.find(|at| at.index == index)
+        let mut log = std::iter::successors(Some(last), |position| created[position].previous);
+        log.find(|position| position.index == index)
             .expect("a log has no holes")
     }
 
     /// The decisions on splits after `index` in the log that ends at `last`, with their indexes.
-    fn decisions(&self, last: Position, index: u64) -> Vec<(u64, Handover, Decision)> {
+    fn split_decisions(
+        &self,
+        last: Position,
+        index: u64,
+    ) -> Vec<(u64, SplitAttempt, SplitDecision)> {
         let created = self.created.borrow();
-        let log = std::iter::successors(Some(last), |at| created[at].previous);
-        let log: Vec<Position> = log.take_while(|at| at.index > index).collect();
-        let of = |at: Position| {
-            let log = std::iter::successors(Some(at), |at| created[at].previous);
-            let payload = probe::proposal_ending(log.map(|at| &created[&at].record));
+        let log = std::iter::successors(Some(last), |position| created[position].previous);
+        let log: Vec<Position> = log.take_while(|position| position.index > index).collect();
+        let of = |position: Position| {
+            let log = std::iter::successors(Some(position), |position| created[position].previous);
+            let payload =
+                probe::reassemble_proposal(log.map(|position| &created[&position].record));
             let found = simulated::decisions(&payload).into_iter();
-            found.map(move |(handover, decision)| (at.index, handover, decision))
+            found.map(move |(handover, decision)| (position.index, handover, decision))
         };
         log.into_iter().rev().flat_map(of).collect()
     }
 
-    /// Whether a checkpoint that ends at `end` includes the committed entry `at`.
-    pub fn is_covered(&self, at: Position, end: Position) -> bool {
-        let is_same_group = lineage_of(at.term) == lineage_of(end.term);
-        end.index >= at.index && (is_same_group || self.at_index(end, at.index) == at)
+    /// Whether a checkpoint that ends at `last_position` includes the committed entry at `position`.
+    pub fn is_covered(&self, position: Position, end: Position) -> bool {
+        let is_same_group = group_epoch_of(position.term) == group_epoch_of(end.term);
+        end.index >= position.index
+            && (is_same_group || self.at_index(end, position.index) == position)
     }
 
-    /// Whether `holders` are a quorum of a membership that may commit `at`: its own, or a later one of its group.
-    fn is_quorum(&self, at: Position, holders: &[u64]) -> bool {
-        let own = self.created.borrow()[&at].membership;
+    /// Whether `holders` form a quorum of a membership that may commit `position`: the one effective there, or a later
+    /// one of the same group.
+    fn is_quorum(&self, position: Position, holders: &[u64]) -> bool {
+        let effective = self.created.borrow()[&position].membership;
         let is_majority = |voters: &Vec<String>| {
             let have = voters
                 .iter()
-                .filter(|one| holders.contains(&machine_number(one)));
+                .filter(|voter| holders.contains(&machine_number(voter)));
             have.count() > voters.len() / 2
         };
         self.memberships.borrow().iter().any(|(from, members)| {
-            let is_later = *from > at && lineage_of(from.term) == lineage_of(at.term);
-            (Some(*from) == own || is_later) && members.voters.iter().all(is_majority)
+            let is_later =
+                *from > position && group_epoch_of(from.term) == group_epoch_of(position.term);
+            (Some(*from) == effective || is_later) && members.voters.iter().all(is_majority)
         })
     }
 
-    /// Whether `machine` is a voter from `at` on, for as long as the group of `at` has a log.
-    fn is_voter(&self, at: Position, machine: &Machine) -> bool {
-        let own = self.created.borrow()[&at].membership.unwrap_or(at);
+    /// Whether `machine` votes in the membership at `position` and in every later one of that group.
+    fn is_voter(&self, position: Position, machine: &Machine) -> bool {
+        let effective = self.created.borrow()[&position]
+            .membership
+            .unwrap_or(position);
         let memberships = self.memberships.borrow();
         let mut sets = memberships
-            .range(own..)
-            .filter(|(from, _)| lineage_of(from.term) == lineage_of(at.term))
+            .range(effective..)
+            .filter(|(from, _)| group_epoch_of(from.term) == group_epoch_of(position.term))
             .flat_map(|(_, members)| &members.voters);
         sets.all(|voters| {
             voters
                 .iter()
-                .any(|one| machine_number(one) == machine.number)
+                .any(|voter| machine_number(voter) == machine.number)
         })
     }
 
     /// The positions that a log must hold once it has acknowledged `last`, and whether each must be synced.
-    fn required(&self, last: Position) -> impl Iterator<Item = (Position, bool)> + use<> {
-        let synced = self.created.borrow()[&last].last_synced;
-        std::iter::once((last, false)).chain(synced.map(|at| (at, true)))
+    fn required_positions(&self, last: Position) -> impl Iterator<Item = (Position, bool)> + use<> {
+        let synced = self.created.borrow()[&last].last_requiring_sync;
+        std::iter::once((last, false)).chain(synced.map(|position| (position, true)))
     }
 
-    /// Extends the committed log to `last`. `Ok(false)` if it has that entry already.
+    /// Extends the committed log to `last`. Returns `Ok(false)` if `last` was already committed.
     fn commit(&self, last: Position) -> Result<bool, String> {
         let (created, mut committed) = (self.created.borrow(), self.committed.borrow_mut());
-        let committed = committed.entry(lineage_of(last.term)).or_default();
-        let is_new = |at: &Position| committed.get(at.index as usize) != Some(at);
-        let chain = std::iter::successors(Some(last), |at| created[at].previous);
+        let committed = committed.entry(group_epoch_of(last.term)).or_default();
+        let is_new = |position: &Position| committed.get(position.index as usize) != Some(position);
+        let chain = std::iter::successors(Some(last), |position| created[position].previous);
         let new: Vec<Position> = chain.take_while(is_new).collect();
         let Some(first) = new.last() else {
             return Ok(false);
         };
         // A crash of the majority may lose entries that needed no sync.
         let mut replaced = committed.drain(first.index as usize..);
-        if let Some(lost) = replaced.find(|at| created[at].record.sync) {
+        if let Some(lost) = replaced.find(|position| created[position].record.sync) {
             return Err(format!("committed {last:?} over the committed {lost:?}"));
         }
         drop(replaced);
@@ -172,11 +187,11 @@ impl Entries {
         Ok(true)
     }
 
-    /// The committed entry that contains the end of `marker`, which may span two of them and was sent at `sent`. A group
-    /// that hands a command back has logged it too, so this is the last one of any log.
-    pub fn find(&self, marker: &str, sent: u64) -> Option<Position> {
+    /// Finds the newest committed entry, in any group, in which `marker` ends. A marker may span two entries, and a
+    /// redirected command is logged in both groups. Entries created before `sent_at` are skipped.
+    pub fn find_marker(&self, marker: &str, sent_at: u64) -> Option<Position> {
         let (created, committed) = (self.created.borrow(), self.committed.borrow());
-        let payload = |at: Position| &created[&at].record.payload[..];
+        let payload = |position: Position| &created[&position].record.payload[..];
         let has_marker = |pair: &&[Position]| {
             let before = payload(pair[0]);
             let tail = &before[before.len().saturating_sub(marker.len() - 1)..];
@@ -187,20 +202,20 @@ impl Entries {
             let mut recent = log
                 .windows(2)
                 .rev()
-                .take_while(|pair| created[&pair[1]].created_at >= sent);
+                .take_while(|pair| created[&pair[1]].created_at >= sent_at);
             recent.find(has_marker).map(|pair| pair[1])
         };
         committed
             .values()
             .filter_map(last_of)
-            .max_by_key(|at| created[at].created_at)
+            .max_by_key(|position| created[position].created_at)
     }
 }
 
-/// Checks the promises of `cluster`'s nodes for the rest of the simulation.
-pub fn watch(cluster: &Rc<Cluster>) {
+/// Checks every vote, append ack, commit and read index for the rest of the simulation.
+pub fn install_checks(cluster: &Rc<Cluster>) {
     let cluster = Rc::downgrade(cluster);
-    probe::observe(move |promise| {
+    probe::set_observer(move |promise| {
         let Some(cluster) = cluster.upgrade() else {
             return;
         };
@@ -209,120 +224,128 @@ pub fn watch(cluster: &Rc<Cluster>) {
         if machine.is_scratch.get() {
             return;
         }
-        if let Promise::Committed(last) = promise {
+        if let Guarantee::Committed(last) = promise {
             let at_index = |index| entries.at_index(last, index);
-            entries
-                .splits
-                .commit(node, last, at_index, |index| entries.decisions(last, index));
+            entries.splits.record_commit(node, last, at_index, |index| {
+                entries.split_decisions(last, index)
+            });
         }
-        if entries.has_disasters.get() {
-            if let Promise::Committed(last) = promise
+        if entries.allows_data_loss.get() {
+            if let Guarantee::Committed(last) = promise
                 && let Err(reason) = entries.commit(last)
             {
-                cluster.alarm(format!(
+                cluster.report_violation(format!(
                     "ownership: node {node} has a second history: {reason}"
                 ));
             }
-        } else if let Promise::Serves { group, slot, index } = promise {
+        } else if let Guarantee::ServesSlot { group, slot, index } = promise {
             if let Err(reason) = entries.splits.check(node, group, slot, index) {
-                cluster.alarm(format!("ownership: node {node} {reason}"));
+                cluster.report_violation(format!("ownership: node {node} {reason}"));
             }
         } else if cluster.setup.checks_disks
             && let Err(reason) = check(&cluster, machine, promise)
         {
-            cluster.alarm(format!("durability: node {node} {reason}"));
+            cluster.report_violation(format!("durability: node {node} {reason}"));
         }
     });
 }
 
-fn check(cluster: &Cluster, machine: &Machine, promise: Promise) -> Result<(), String> {
+fn check(cluster: &Cluster, machine: &Machine, promise: Guarantee) -> Result<(), String> {
     let entries = &cluster.entries;
     match promise {
-        Promise::Vote(vote) if machine.durable_vote() < Some(vote) => {
+        Guarantee::Vote(vote) if machine.durable_vote() < Some(vote) => {
             Err(format!("answered for vote {vote:?} before saving it"))
         }
-        Promise::Vote(_) | Promise::Serves { .. } => Ok(()),
-        Promise::ReadIndex { committed, index } => {
+        Guarantee::Vote(_) | Guarantee::ServesSlot { .. } => Ok(()),
+        Guarantee::ReadIndex { committed, index } => {
             match entries
-                .required(committed)
-                .find(|(at, synced)| *synced && at.index > index)
+                .required_positions(committed)
+                .find(|(position, synced)| *synced && position.index > index)
             {
-                Some((at, _)) => Err(format!("got the stale read index {index} after {at:?}")),
+                Some((position, _)) => Err(format!(
+                    "got the stale read index {index} after {position:?}"
+                )),
                 None => Ok(()),
             }
         }
-        Promise::Replicated(last) => {
-            // A later leader may have truncated it while the answer was queued.
-            let lacks = |&(at, synced): &(Position, bool)| {
-                !machine.has(at, synced) && !machine.disk.has_truncated(at)
+        Guarantee::Replicated(last) => {
+            // A later leader may have truncated the entry while the response was queued.
+            let lacks = |&(position, synced): &(Position, bool)| {
+                !machine.has_entry(position, synced) && !machine.disk.has_truncated(position)
             };
-            match entries.required(last).find(lacks) {
-                Some((at, _)) => Err(format!("acknowledged {at:?}, which is not on its disk")),
+            match entries.required_positions(last).find(lacks) {
+                Some((position, _)) => Err(format!(
+                    "acknowledged {position:?}, which is not on its disk"
+                )),
                 None => Ok(()),
             }
         }
-        Promise::Committed(last) => {
+        Guarantee::Committed(last) => {
             if !entries.commit(last)? {
                 return Ok(());
             }
-            let mut required = entries.required(last);
-            let checked = required.try_for_each(|(at, synced)| check_quorum(cluster, at, synced));
+            let mut required = entries.required_positions(last);
+            let checked =
+                required.try_for_each(|(position, synced)| check_quorum(cluster, position, synced));
             checked.map_err(|reason| format!("committed {reason}"))
         }
     }
 }
 
-fn check_quorum(cluster: &Cluster, at: Position, synced: bool) -> Result<(), String> {
+fn check_quorum(cluster: &Cluster, position: Position, synced: bool) -> Result<(), String> {
     let quorum = match cluster.entries.is_recovering.get() {
         true => 1,
         false => cluster.machines.len() / 2 + 1,
     };
-    let holders = cluster.machines.iter().filter(|one| one.has(at, synced));
-    let holders: Vec<u64> = holders.map(|one| one.number).collect();
+    let holders = cluster
+        .machines
+        .iter()
+        .filter(|machine| machine.has_entry(position, synced));
+    let holders: Vec<u64> = holders.map(|machine| machine.number).collect();
     let is_quorum = match cluster.setup.is_partitioned() {
-        true => cluster.entries.is_quorum(at, &holders),
+        true => cluster.entries.is_quorum(position, &holders),
         false => holders.len() >= quorum,
     };
     match is_quorum {
         true => Ok(()),
-        false => Err(format!("{at:?}, which is only on disks {holders:?}")),
+        false => Err(format!("{position:?}, which is only on disks {holders:?}")),
     }
 }
 
-/// Checks the disks when a client gets the reply for writing `marker` to `key` at `level`. `sent` is the request's
-/// time.
-pub fn check_reply(cluster: &Cluster, key: &str, marker: &str, level: &str, sent: u64) {
+/// Checks the disks when a client gets the reply for writing `marker` to `key` at durability `level`. `sent_at` is the
+/// time of the request.
+pub fn check_reply(cluster: &Cluster, key: &str, marker: &str, level: &str, sent_at: u64) {
     let (slot, entries) = (slot_of(key.as_bytes()), &cluster.entries);
-    let checked = entries.find(marker, sent);
+    let checked = entries.find_marker(marker, sent_at);
     let checked = checked.ok_or_else(|| "no committed entry".to_string());
-    let checked = checked.and_then(|at| {
+    let checked = checked.and_then(|position| {
         entries
             .owners
-            .acknowledge(lineage_of(at.term), slot, sent)?;
-        if entries.has_disasters.get() {
+            .acknowledge(group_epoch_of(position.term), slot, sent_at)?;
+        if entries.allows_data_loss.get() {
             return Ok(());
         }
-        check_quorum(cluster, at, matches!(level, "high" | "all"))?;
+        check_quorum(cluster, position, matches!(level, "high" | "all"))?;
         let needs_all = level == "all" && !cluster.has_changed_voters.get();
-        // If the slot has moved since, the voters of its new group will do as well.
+        // If the slot has moved since, it is enough that the voters of its new group have the entry.
         let splits = cluster.entries.splits.completed();
         let has_taken_over = |split: &Split| {
             let slots = cluster.entries.splits.slots(split.group, u64::MAX);
-            let has = |number: &u64| cluster.machine(*number).has(at, true);
+            let has = |number: &u64| cluster.machine(*number).has_entry(position, true);
             let is_owner = slots.is_some_and(|slots| slots.contains(&slot));
-            is_owner && split.at.index > at.index && split.leaving.iter().all(has)
+            is_owner && split.position.index > position.index && split.leaving.iter().all(has)
         };
         let needs_all = needs_all && !splits.iter().any(has_taken_over);
         let mut voters = cluster
-            .with_data()
-            .filter(|one| cluster.entries.is_voter(at, one));
-        match voters.find(|one| !one.has(at, true)) {
-            Some(one) if needs_all => Err(format!("{at:?}, which disk {} lacks", one.number)),
+            .data_machines()
+            .filter(|one| cluster.entries.is_voter(position, one));
+        match voters.find(|one| !one.has_entry(position, true)) {
+            Some(one) if needs_all => Err(format!("{position:?}, which disk {} lacks", one.number)),
             _ => Ok(()),
         }
     });
     if let Err(reason) = checked {
-        cluster.alarm(format!(
+        cluster.report_violation(format!(
             "durability: +OK at {level} for {marker} in slot {slot}: {reason}"
         ));
     }
@@ -332,20 +355,24 @@ pub fn check_reply(cluster: &Cluster, key: &str, marker: &str, level: &str, sent
 pub fn check_disks(cluster: &Cluster, machine: &Machine) -> Result<(), String> {
     let entries = &cluster.entries;
     if entries.is_recovering.get() && all_are_voters(cluster) && machine.is_leader() {
-        let has_caught_up = |one: &Rc<Machine>| one.synced_end() >= machine.end();
+        let has_caught_up =
+            |one: &Rc<Machine>| one.last_synced_position() >= machine.last_position();
         let is_recovered = cluster.machines.iter().all(has_caught_up);
         entries.is_recovering.set(!is_recovered);
     }
     if machine.is_witness {
-        let had = |one: &Machine, at| one.has(at, true) || one.disk.has_truncated(at);
-        let is_witness_only = |at: &Position| !cluster.with_data().any(|one| had(one, *at));
-        return match machine.disk.end().filter(is_witness_only) {
-            Some(at) => Err(format!("only the witness has {at:?} on disk")),
+        let had = |one: &Machine, position| {
+            one.has_entry(position, true) || one.disk.has_truncated(position)
+        };
+        let is_witness_only =
+            |position: &Position| !cluster.data_machines().any(|one| had(one, *position));
+        return match machine.disk.last_position().filter(is_witness_only) {
+            Some(position) => Err(format!("only the witness has {position:?} on disk")),
             None => Ok(()),
         };
     }
-    let log_index = machine.disk.synced_end().map(|end| end.index);
-    match machine.own_checkpoint_index() {
+    let log_index = machine.disk.last_synced_position().map(|end| end.index);
+    match machine.local_checkpoint_index() {
         index if index > log_index => Err(format!("checkpoint {index:?} is ahead of the log")),
         _ => Ok(()),
     }

@@ -13,7 +13,7 @@ use quorate::rt;
 use quorate::rt::sim::{self, Bug};
 
 use crate::cluster::{Cluster, Machine};
-use crate::nemesis::{heal_all, isolate, pause};
+use crate::nemesis::{heal_all, isolate, sleep_random_ms};
 use crate::reply::Reply;
 use crate::run::Plan;
 
@@ -24,8 +24,7 @@ const CONVERGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum error of the nodes' shared clock. A write that is later by more than this must win.
 const CLOCK_ERROR_MS: u64 = 1000;
 
-/// Keys of each kind.
-const KEYS: u64 = 6;
+const KEYS_PER_KIND: u64 = 6;
 
 /// An acknowledged `SET`.
 struct AckedWrite {
@@ -39,7 +38,7 @@ struct Oracle {
     values: RefCell<BTreeMap<String, Vec<AckedWrite>>>,
     sums: RefCell<BTreeMap<String, i64>>,
     deleted: RefCell<Vec<String>>,
-    unique: Cell<u64>,
+    last_value: Cell<u64>,
 }
 
 async fn send(machine: &Rc<Machine>, request: &str) -> Result<Reply, String> {
@@ -66,12 +65,12 @@ async fn send_with_retries(machine: &Rc<Machine>, request: &str) -> Result<Reply
 
 impl Oracle {
     /// Writes to a node, until `stop`.
-    async fn write(self: Rc<Self>, machine: Rc<Machine>, stop: Rc<Cell<bool>>) {
+    async fn run_writer(self: Rc<Self>, machine: Rc<Machine>, stop: Rc<Cell<bool>>) {
         while !stop.get() {
-            let (key, started) = (sim::below(KEYS), Instant::now());
+            let (key, started) = (sim::below(KEYS_PER_KIND), Instant::now());
             let is_count = sim::below(2) == 0;
-            self.unique.set(self.unique.get() + 1);
-            let value = self.unique.get().to_string();
+            self.last_value.set(self.last_value.get() + 1);
+            let value = self.last_value.get().to_string();
             let request = match is_count {
                 true => format!("INCR count{key}"),
                 false => format!("SET key{key} {value}"),
@@ -96,13 +95,13 @@ impl Oracle {
                 }
                 other => panic!("{request}: {other:?}"),
             }
-            pause(5, 100).await;
+            sleep_random_ms(5, 100).await;
         }
     }
 
     /// Waits until all nodes agree, and returns the value of each key.
     async fn converge(&self, cluster: &Rc<Cluster>) -> Result<BTreeMap<String, Reply>, String> {
-        let keys = (0..KEYS).flat_map(|n| [format!("key{n}"), format!("count{n}")]);
+        let keys = (0..KEYS_PER_KIND).flat_map(|n| [format!("key{n}"), format!("count{n}")]);
         let keys: Vec<String> = keys.chain(self.deleted.borrow().iter().cloned()).collect();
         let (started, mut all, mut since) = (Instant::now(), Vec::new(), Instant::now());
         while started.elapsed() < CONVERGE_TIMEOUT {
@@ -168,7 +167,7 @@ enum Round {
 
 async fn run_rounds(seed: u64, rounds: &'static [Round]) -> Result<(), String> {
     let mut setup = Plan::three_nodes(seed, &[]).setup;
-    (setup.is_eventual, setup.cores) = (true, [1, 3][seed as usize % 2]);
+    (setup.has_eventual_db, setup.cores) = (true, [1, 3][seed as usize % 2]);
     let cluster = Cluster::new(setup);
     cluster.machines.iter().for_each(|one| cluster.start(one));
     let oracle = Rc::new(Oracle::default());
@@ -179,9 +178,11 @@ async fn run_rounds(seed: u64, rounds: &'static [Round]) -> Result<(), String> {
         // Only one clock is skewed: two of three would define the shared time.
         let off_ms = [0, 3_600_000, -3_600_000, 5000][sim::below(4) as usize];
         sim::set_clock(1 + seed % 3, off_ms);
-        let doomed: Vec<String> = (0..KEYS).map(|n| format!("gone{number}:{n}")).collect();
+        let doomed: Vec<String> = (0..KEYS_PER_KIND)
+            .map(|n| format!("gone{number}:{n}"))
+            .collect();
         for key in &doomed {
-            send_with_retries(cluster.any(), &format!("SET {key} 1")).await?;
+            send_with_retries(cluster.random_machine(), &format!("SET {key} 1")).await?;
         }
         for machine in &cluster.machines {
             for key in &doomed {
@@ -195,15 +196,15 @@ async fn run_rounds(seed: u64, rounds: &'static [Round]) -> Result<(), String> {
             }
         }
         // Resets some counters, so that all sides of the coming fault recreate them.
-        for key in (0..KEYS).map(|n| format!("count{n}")) {
+        for key in (0..KEYS_PER_KIND).map(|n| format!("count{n}")) {
             if sim::below(2) == 0 {
-                send_with_retries(cluster.any(), &format!("DEL {key}")).await?;
+                send_with_retries(cluster.random_machine(), &format!("DEL {key}")).await?;
                 oracle.sums.borrow_mut().remove(&key);
             }
         }
         // Waits until all increments have replicated, so that a crash loses none.
         oracle.converge(&cluster).await?;
-        let victim = cluster.any().clone();
+        let victim = cluster.random_machine().clone();
         match round {
             Round::Crash if sim::below(2) == 0 => cluster.wipe(&victim),
             Round::Crash => cluster.kill(&victim),
@@ -215,7 +216,7 @@ async fn run_rounds(seed: u64, rounds: &'static [Round]) -> Result<(), String> {
         let stop = Rc::new(Cell::new(false));
         for machine in &cluster.machines {
             if machine.number != victim.number || *round == Round::Partition {
-                let writing = oracle.clone().write(machine.clone(), stop.clone());
+                let writing = oracle.clone().run_writer(machine.clone(), stop.clone());
                 rt::spawn(writing);
             }
         }
@@ -229,18 +230,18 @@ async fn run_rounds(seed: u64, rounds: &'static [Round]) -> Result<(), String> {
             oracle.deleted.borrow_mut().push(key);
         }
         match round {
-            Round::LongOutage => pause(14_000, 16_000).await,
-            _ => pause(1000, 5000).await,
+            Round::LongOutage => sleep_random_ms(14_000, 16_000).await,
+            _ => sleep_random_ms(1000, 5000).await,
         }
         let jumps_ms = [0, 3_600_000, -3_600_000][sim::below(3) as usize];
         sim::set_clock(1 + seed % 3, jumps_ms);
-        pause(500, 1000).await;
+        sleep_random_ms(500, 1000).await;
         heal_all(&cluster);
         cluster.power_up(&victim);
         if !victim.is_up() {
             cluster.start(&victim);
         }
-        pause(100, 1000).await;
+        sleep_random_ms(100, 1000).await;
         stop.set(true);
         rt::sleep(Duration::from_secs(1)).await;
         let found = oracle.converge(&cluster).await?;
@@ -248,7 +249,7 @@ async fn run_rounds(seed: u64, rounds: &'static [Round]) -> Result<(), String> {
             .check(&found)
             .map_err(|reason| format!("round {number}: {reason}"))?;
     }
-    cluster.alarm.take().map_or(Ok(()), Err)
+    cluster.violation.take().map_or(Ok(()), Err)
 }
 
 fn run(seed: u64, rounds: &'static [Round], bug: Option<Bug>) -> Result<(), String> {
@@ -280,7 +281,7 @@ fn eventual_databases_converge_under_faults() {
     }
 }
 
-/// A planted bug.
+/// Plants the bug to show that the checks can fail.
 #[test]
 fn premature_tombstone_collection_is_found() {
     let found = (0..10)

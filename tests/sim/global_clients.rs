@@ -10,20 +10,20 @@ use futures::future::{join, join_all, join3};
 use quorate::rt::{self, sim};
 
 use crate::cluster::{Machine, Session};
-use crate::nemesis::pause;
+use crate::nemesis::sleep_random_ms;
 use crate::record::History;
 use crate::reply::Reply;
 use crate::workload::Worker;
 
 /// How long the groups may take to agree once all is healed.
-const AGREE_WITHIN: Duration = Duration::from_secs(20);
+const CONVERGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How often a subscriber checks whether the run has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub struct GlobalClients {
     worker: Worker,
-    /// Whether each user exists, if the last change of it was acknowledged.
+    /// Whether each user exists. Only users whose last change was acknowledged are listed.
     users: RefCell<BTreeMap<String, bool>>,
     /// Acknowledged changes of users may be lost for now.
     pub may_lose_users: Cell<bool>,
@@ -43,22 +43,22 @@ impl GlobalClients {
         let subscribers = self
             .worker
             .cluster
-            .with_data()
-            .map(|one| self.subscribe(one));
+            .data_machines()
+            .map(|machine| self.subscribe(machine));
         let clients = join3(
             self.repeat(Self::change_user),
             self.repeat(Self::publish),
-            self.repeat(Self::wait),
+            self.repeat(Self::check_wait),
         );
         join(clients, join_all(subscribers)).await;
     }
 
     async fn repeat(&self, once: impl AsyncFn(&Self, &Session) -> Option<()>) {
         while !self.worker.stop.get() {
-            if let Some(session) = self.worker.cluster.any().connect() {
+            if let Some(session) = self.worker.cluster.random_machine().connect() {
                 once(self, &session).await;
             }
-            pause(20, 400).await;
+            sleep_random_ms(20, 400).await;
         }
     }
 
@@ -66,7 +66,7 @@ impl GlobalClients {
         self.worker.request(session, &[request]).await.ok()
     }
 
-    /// Creates a user or deletes one. A name is not used again, since a change with an unknown outcome may come late.
+    /// Creates or deletes a user. Names are never reused, because a change with an unknown outcome may apply late.
     async fn change_user(&self, session: &Session) -> Option<()> {
         let existing = self
             .users
@@ -76,7 +76,7 @@ impl GlobalClients {
             .map(|(name, _)| name.clone());
         let (name, exists) = match existing.filter(|_| sim::below(2) == 0) {
             Some(name) => (name, false),
-            None => (format!("u{}", self.worker.history.unique()), true),
+            None => (format!("u{}", self.worker.history.next_unique()), true),
         };
         self.users.borrow_mut().remove(&name);
         let verb = if exists { "SETUSER" } else { "DELUSER" };
@@ -94,7 +94,7 @@ impl GlobalClients {
     }
 
     async fn publish(&self, session: &Session) -> Option<()> {
-        let message = self.worker.history.unique();
+        let message = self.worker.history.next_unique();
         self.request(session, format!("PUBLISH news {message}"))
             .await
             .map(drop)
@@ -103,13 +103,13 @@ impl GlobalClients {
     /// Checks that no message arrives twice.
     async fn subscribe(&self, machine: &Rc<Machine>) {
         while !self.worker.stop.get() {
-            pause(50, 300).await;
+            sleep_random_ms(50, 300).await;
             let Some(session) = machine.connect() else {
                 continue;
             };
             let (mut seen, mut next) = (BTreeSet::new(), session.send(&["SUBSCRIBE news".into()]));
             while session.is_alive() && !self.worker.stop.get() {
-                next.extend((next.len()..8).map(|_| session.listen()));
+                next.extend((next.len()..8).map(|_| session.next_message()));
                 let Some(reply) = rt::net::with_timeout(POLL_INTERVAL, &mut next[0]).await else {
                     continue;
                 };
@@ -121,19 +121,19 @@ impl GlobalClients {
                     && !seen.insert(parts[2].text().to_string())
                 {
                     let reason = format!("node {} delivered {:?} twice", machine.number, parts[2]);
-                    self.worker.cluster.alarm(reason);
+                    self.worker.cluster.report_violation(reason);
                 }
             }
         }
     }
 
     /// Checks that `WAIT` counts no more replicas than have the write.
-    async fn wait(&self, session: &Session) -> Option<()> {
+    async fn check_wait(&self, session: &Session) -> Option<()> {
         let (cluster, marker) = (
             &self.worker.cluster,
-            format!("<waited:{}>", self.worker.history.unique()),
+            format!("<waited:{}>", self.worker.history.next_unique()),
         );
-        let sent = History::now();
+        let sent_at = History::now();
         self.request(session, format!("SET waited{} {marker}", sim::below(8)))
             .await?;
         let Reply::Int(replicas) = self.request(session, "WAIT 2 200".into()).await? else {
@@ -143,40 +143,44 @@ impl GlobalClients {
         let is_checkable = cluster.setup.is_durable()
             && cluster.setup.checks_disks
             && !cluster.has_changed_voters.get();
-        let at = is_checkable.then(|| cluster.entries.find(&marker, sent))??;
+        let position = is_checkable.then(|| cluster.entries.find_marker(&marker, sent_at))??;
         let holders = cluster
             .machines
             .iter()
-            .filter(|one| one.has(at, false))
+            .filter(|machine| machine.has_entry(position, false))
             .count();
         // The leader's own append may still be in flight.
         if (holders as i64) < replicas {
-            cluster.alarm(format!(
-                "WAIT counted {replicas} replicas, but {holders} nodes have {at:?}"
+            cluster.report_violation(format!(
+                "WAIT counted {replicas} replicas, but {holders} nodes have {position:?}"
             ));
         }
         Some(())
     }
 
-    /// Once all is healed: a last change of users and a last message reach every node, and no change is lost.
+    /// After all faults are healed, checks that a final user change and a final message reach every node, and that no
+    /// change was lost.
     ///
     /// # Errors
-    /// The check that still fails after [`AGREE_WITHIN`].
+    /// The check that still fails after [`CONVERGE_TIMEOUT`].
     pub async fn check(&self) -> Result<(), String> {
         let (started, cluster) = (Instant::now(), &self.worker.cluster);
         loop {
-            let sessions: Vec<Session> = cluster.with_data().filter_map(Machine::connect).collect();
-            let checked = match sessions.len() == cluster.with_data().count() {
+            let sessions: Vec<Session> = cluster
+                .data_machines()
+                .filter_map(Machine::connect)
+                .collect();
+            let checked = match sessions.len() == cluster.data_machines().count() {
                 true => self
                     .check_users(&sessions)
                     .await
                     .and(self.check_messages(&sessions).await),
                 false => Err("a node is down".into()),
             };
-            if checked.is_ok() || started.elapsed() > AGREE_WITHIN {
+            if checked.is_ok() || started.elapsed() > CONVERGE_TIMEOUT {
                 return checked;
             }
-            pause(100, 300).await;
+            sleep_random_ms(100, 300).await;
         }
     }
 
@@ -211,7 +215,7 @@ impl GlobalClients {
         let mut messages = Vec::new();
         for session in sessions {
             self.request(session, "SUBSCRIBE last".into()).await;
-            messages.push((session.machine.number, session.listen()));
+            messages.push((session.machine.number, session.next_message()));
         }
         let publisher = sessions[sim::below(sessions.len() as u64) as usize]
             .machine

@@ -27,7 +27,7 @@ pub enum Fault {
     Kill,
     /// A graceful shutdown, which transfers leadership first.
     Stop,
-    /// Power failures, of a minority or, at `high`, of all.
+    /// A power failure of a minority or, with durability `high`, of all machines.
     Crash,
     /// A disk is slow, or fails until the next start.
     Disk,
@@ -45,7 +45,7 @@ pub enum Fault {
     ForgottenVote,
     /// The node that has acknowledged the most loses power, and restarts again before it has caught up.
     ForgottenTail,
-    /// A power failure of any subset at `high`, after which only a majority returns.
+    /// With durability `high`, any subset of machines loses power, and only a majority returns.
     PowerLoss,
     /// A deposed leader gets a delayed response from before the election, while it is serving reads.
     LateAnswer,
@@ -117,7 +117,7 @@ pub async fn inject_faults(
     let mut completed = 0;
     let mut count = |scenario: Option<()>| completed += u64::from(scenario.is_some());
     while !stop.get() {
-        pause(20, 600).await;
+        sleep_random_ms(20, 600).await;
         let fault = faults[sim::below(faults.len() as u64) as usize];
         if stop.get() {
             break;
@@ -129,11 +129,11 @@ pub async fn inject_faults(
             Fault::Kill => kill(cluster),
             Fault::Stop => stop_one(cluster),
             Fault::Crash => crash(cluster),
-            Fault::Disk => disk(cluster),
-            Fault::Clock => clock(cluster),
-            Fault::Checkpoint => checkpoint(cluster),
-            Fault::Transfer => transfer(cluster),
-            Fault::Members => members(cluster).await,
+            Fault::Disk => degrade_disk(cluster),
+            Fault::Clock => skew_clock(cluster),
+            Fault::Checkpoint => trigger_checkpoint(cluster),
+            Fault::Transfer => transfer_leadership(cluster),
+            Fault::Members => demote_and_promote(cluster).await,
             Fault::Wipe => wipe(cluster),
             Fault::Stall(device) => outages::degrade(cluster, device, Health::Stalled),
             Fault::Full(device) => outages::degrade(cluster, device, Health::Full),
@@ -151,7 +151,7 @@ pub async fn inject_faults(
     completed
 }
 
-pub async fn pause(ms_min: u64, ms_max: u64) {
+pub async fn sleep_random_ms(ms_min: u64, ms_max: u64) {
     let ms = ms_min + sim::below(ms_max - ms_min);
     rt::sleep(Duration::from_millis(ms)).await;
 }
@@ -162,22 +162,22 @@ pub fn update_link(from: u64, to: u64, change: impl Fn(&mut NetLink)) {
     net::set_net_link(from, to, link);
 }
 
-pub fn cut(from: u64, to: u64) {
+pub fn cut_link(from: u64, to: u64) {
     update_link(from, to, |link| link.is_partitioned = true);
 }
 
-pub fn heal(from: u64, to: u64) {
+pub fn heal_link(from: u64, to: u64) {
     update_link(from, to, |link| link.is_partitioned = false);
 }
 
-pub fn cut_between(one: u64, other: u64) {
-    cut(one, other);
-    cut(other, one);
+pub fn cut_between(first: u64, second: u64) {
+    cut_link(first, second);
+    cut_link(second, first);
 }
 
-pub fn heal_between(one: u64, other: u64) {
-    heal(one, other);
-    heal(other, one);
+pub fn heal_between(first: u64, second: u64) {
+    heal_link(first, second);
+    heal_link(second, first);
 }
 
 pub fn isolate(cluster: &Cluster, machine: u64) {
@@ -197,39 +197,39 @@ pub fn heal_all(cluster: &Cluster) {
 pub fn heal_cuts(cluster: &Cluster) {
     for from in 1..=cluster.setup.nodes {
         for to in 1..=cluster.setup.nodes {
-            heal(from, to);
+            heal_link(from, to);
         }
     }
 }
 
 async fn partition(cluster: &Cluster) {
     let nodes = cluster.setup.nodes;
-    let one = cluster.any().number;
+    let victim = cluster.random_machine().number;
     match sim::below(5) {
         // One machine cannot receive, cannot send, or both.
         0 => (1..=nodes)
-            .filter(|other| *other != one)
-            .for_each(|other| cut(other, one)),
+            .filter(|other| *other != victim)
+            .for_each(|other| cut_link(other, victim)),
         1 => (1..=nodes)
-            .filter(|other| *other != one)
-            .for_each(|other| cut(one, other)),
-        2 => isolate(cluster, one),
+            .filter(|other| *other != victim)
+            .for_each(|other| cut_link(victim, other)),
+        2 => isolate(cluster, victim),
         // Two machines reach all others, but not each other.
         3 => {
-            cut_between(one, 1 + one % nodes);
+            cut_between(victim, 1 + victim % nodes);
         }
         _ => {
             for from in 1..=nodes {
                 for to in 1..=nodes {
-                    let sides = ((from * 7 + one) % 2, (to * 7 + one) % 2);
+                    let sides = ((from * 7 + victim) % 2, (to * 7 + victim) % 2);
                     if sides.0 != sides.1 {
-                        cut(from, to);
+                        cut_link(from, to);
                     }
                 }
             }
         }
     }
-    pause(50, 2500).await;
+    sleep_random_ms(50, 2500).await;
     heal_cuts(cluster);
 }
 
@@ -244,15 +244,18 @@ fn degrade_link(cluster: &Cluster) {
 }
 
 fn break_connections(cluster: &Cluster) {
-    let (one, other) = (cluster.any().number, cluster.any().number);
-    net::reset_between(one, other);
+    let (first, second) = (
+        cluster.random_machine().number,
+        cluster.random_machine().number,
+    );
+    net::reset_between(first, second);
 }
 
 /// Restarts the machine's node after a random delay, whatever happens meanwhile.
 pub fn restart_later(cluster: &Rc<Cluster>, machine: &Rc<Machine>, ms_max: u64) {
     let (cluster, machine) = (cluster.clone(), machine.clone());
     rt::spawn(async move {
-        pause(20, ms_max).await;
+        sleep_random_ms(20, ms_max).await;
         cluster.power_up(&machine);
         machine.disk.is_broken.set(false);
         if !machine.is_up() {
@@ -270,7 +273,7 @@ fn kill(cluster: &Rc<Cluster>) {
             .filter(|one| one.is_leader())
             .cloned()
             .collect(),
-        _ => vec![cluster.any().clone()],
+        _ => vec![cluster.random_machine().clone()],
     };
     for machine in machines.iter().filter(|one| one.is_up()) {
         cluster.kill(machine);
@@ -280,28 +283,28 @@ fn kill(cluster: &Rc<Cluster>) {
 
 /// Shuts a node down gracefully, usually the leader.
 fn stop_one(cluster: &Rc<Cluster>) {
-    let group = cluster.any_group();
+    let group = cluster.random_group();
     let leader = group.iter().find(|one| one.is_leader());
     let machine = match leader {
         Some(leader) if sim::below(4) > 0 => leader,
-        _ => cluster.any(),
+        _ => cluster.random_machine(),
     };
     let (shared, stopped) = (cluster.clone(), machine.clone());
-    let start = machine.starts.get();
+    let start = machine.start_count.get();
     let (left, has_left) = oneshot::channel();
-    on_node(machine, move |running| async move {
+    spawn_on_node(machine, move |running| async move {
         running.leave().await;
         let _ = left.send(());
     });
     rt::spawn(async move {
-        if has_left.await.is_ok() && stopped.is_up() && stopped.starts.get() == start {
+        if has_left.await.is_ok() && stopped.is_up() && stopped.start_count.get() == start {
             shared.kill(&stopped);
             restart_later(&shared, &stopped, 500);
         }
     });
 }
 
-/// Whether `victim` may lose what it did not sync: the rest is a majority that has everything.
+/// Whether `victim` may safely lose its unsynced writes, because none was acknowledged or the other voters have them.
 pub fn may_crash(cluster: &Cluster, victim: &Machine) -> bool {
     cluster.setup.is_durable()
         || cluster.is_learner(victim)
@@ -316,7 +319,7 @@ fn crash(cluster: &Rc<Cluster>) {
     let all = sim::below(4) == 0 && cluster.setup.is_durable();
     let machines = match all {
         true => cluster.machines.clone(),
-        false => vec![cluster.any().clone()],
+        false => vec![cluster.random_machine().clone()],
     };
     for machine in machines.iter().filter(|one| one.is_up()) {
         if may_crash(cluster, machine) {
@@ -326,14 +329,14 @@ fn crash(cluster: &Rc<Cluster>) {
     }
 }
 
-fn disk(cluster: &Rc<Cluster>) {
-    let machine = cluster.any();
+fn degrade_disk(cluster: &Rc<Cluster>) {
+    let machine = cluster.random_machine();
     match sim::below(5) {
         0 => {
             machine.disk.is_broken.set(true);
             let (cluster, machine) = (cluster.clone(), machine.clone());
             rt::spawn(async move {
-                pause(100, 1500).await;
+                sleep_random_ms(100, 1500).await;
                 cluster.kill(&machine);
                 restart_later(&cluster, &machine, 500);
             });
@@ -344,13 +347,13 @@ fn disk(cluster: &Rc<Cluster>) {
     }
 }
 
-fn clock(cluster: &Cluster) {
-    let off_ms = [0, 5000, -5000, 3_600_000, -3_600_000, 40, -40][sim::below(7) as usize];
-    sim::set_clock(cluster.any().number, off_ms);
+fn skew_clock(cluster: &Cluster) {
+    let offset_ms = [0, 5000, -5000, 3_600_000, -3_600_000, 40, -40][sim::below(7) as usize];
+    sim::set_clock(cluster.random_machine().number, offset_ms);
 }
 
 /// Spawns `task` in the node's process, if it is up. The task may never finish.
-pub fn on_node<F>(
+pub fn spawn_on_node<F>(
     machine: &Rc<Machine>,
     task: impl FnOnce(Rc<quorate::node::simulated::Running>) -> F,
 ) where
@@ -361,55 +364,61 @@ pub fn on_node<F>(
     }
 }
 
-fn checkpoint(cluster: &Cluster) {
-    on_node(cluster.any(), |running| async move {
+fn trigger_checkpoint(cluster: &Cluster) {
+    spawn_on_node(cluster.random_machine(), |running| async move {
         // May fail if a checkpoint is in progress or the node stops.
         let _ = running.checkpoint().await;
     });
 }
 
-pub fn transfer(cluster: &Cluster) {
+pub fn transfer_leadership(cluster: &Cluster) {
     for machine in cluster.machines.iter().filter(|one| one.is_leader()) {
-        on_node(machine, |running| async move {
+        spawn_on_node(machine, |running| async move {
             let _ = running.transfer().await;
         });
     }
 }
 
-async fn members(cluster: &Rc<Cluster>) {
+async fn demote_and_promote(cluster: &Rc<Cluster>) {
     // Two voters tolerate no failure, so membership changes must not overlap.
-    let group = cluster.any_group();
-    if !are_voters(&group) || cluster.changes.get() > 0 {
+    let group = cluster.random_group();
+    if !are_voters(&group) || cluster.pending_membership_changes.get() > 0 {
         return;
     }
-    cluster.changes.set(cluster.changes.get() + 1);
+    cluster
+        .pending_membership_changes
+        .set(cluster.pending_membership_changes.get() + 1);
     cluster.has_changed_voters.set(true);
     let shared = cluster.clone();
     let any = || &group[sim::below(group.len() as u64) as usize];
     let id = any().node_id();
     let target = any().clone();
-    on_node(&target, move |running| async move {
+    spawn_on_node(&target, move |running| async move {
         let _ = running.change(&format!("DEMOTE {id}")).await;
-        pause(100, 2000).await;
+        sleep_random_ms(100, 2000).await;
         let promoted = running.change(&format!("PROMOTE {id}")).await;
         // After a failure, the state of the change is unknown.
         if promoted.is_ok() {
-            shared.changes.set(shared.changes.get() - 1);
+            shared
+                .pending_membership_changes
+                .set(shared.pending_membership_changes.get() - 1);
         }
     });
 }
 
 fn wipe(cluster: &Rc<Cluster>) {
-    let victim = cluster.any().clone();
+    let victim = cluster.random_machine().clone();
     let group = cluster.group_voters(&victim);
-    if !victim.is_up() || !are_voters(&group) || cluster.changes.get() > 0 {
+    if !victim.is_up() || !are_voters(&group) || cluster.pending_membership_changes.get() > 0 {
         return;
     }
     // With a witness, another data node must have everything that is on this disk.
     let mut others = group
         .iter()
         .filter(|one| !one.is_witness && one.number != victim.number);
-    if cluster.setup.has_witness && !others.any(|other| other.synced_end() >= victim.end()) {
+    if cluster.setup.has_witness
+        && !others.any(|other| other.last_synced_position() >= victim.last_position())
+    {
         return;
     }
     cluster.wipe(&victim);
@@ -431,6 +440,6 @@ fn are_voters(machines: &[Rc<Machine>]) -> bool {
         let id = machine.node_id();
         machine.is_healthy_voter() && state.voters.iter().any(|voter| voter.id == id)
     };
-    let is_stable = state.has_quorum && !state.is_changing;
+    let is_stable = state.has_quorum && !state.is_joint;
     is_stable && machines.iter().all(is_voter) && state.voters.len() == machines.len()
 }

@@ -1,4 +1,5 @@
-//! Faults that last for a while in the background, so that they overlap with each other and with the rest.
+//! Faults that last for a while in the background, so that they overlap with each other and with the nemesis' other
+//! faults.
 
 use std::rc::Rc;
 
@@ -6,73 +7,81 @@ use quorate::rt::sim::storage::{Device, Health};
 use quorate::rt::{self, sim};
 
 use crate::cluster::{Cluster, Machine};
-use crate::nemesis::{cut, heal, pause};
+use crate::nemesis::{cut_link, heal_link, sleep_random_ms};
 
 /// The leader, its followers, one machine or a random subset: faults are often correlated.
-fn victims(cluster: &Cluster) -> Vec<Rc<Machine>> {
-    let (kind, one) = (sim::below(5), cluster.any().number);
+fn pick_victims(cluster: &Cluster) -> Vec<Rc<Machine>> {
+    let (kind, number) = (sim::below(5), cluster.random_machine().number);
     let is_victim = |machine: &&Rc<Machine>| match kind {
         0 => machine.is_leader(),
         1 => !machine.is_leader(),
         2 => sim::below(2) == 0,
-        _ => machine.number == one,
+        _ => machine.number == number,
     };
     cluster.machines.iter().filter(is_victim).cloned().collect()
 }
 
-/// Calls `end` after less than an election timeout, after several, or after a stall is detected.
-pub fn later(end: impl FnOnce() + 'static) {
+/// Calls `end_all` after a random delay: shorter than an election timeout, several timeouts long, or long enough for a
+/// stall to be detected.
+pub fn schedule_end(end: impl FnOnce() + 'static) {
     rt::spawn(async move {
         let (ms_min, ms_max) =
             [(5, 300), (300, 2000), (300, 2000), (2000, 4500)][sim::below(4) as usize];
-        pause(ms_min, ms_max).await;
+        sleep_random_ms(ms_min, ms_max).await;
         end();
     });
 }
 
-/// Stalls or fills `device` on some machines. Each recovers at a time of its own.
+/// Stalls or fills `device` on some machines. Each recovers independently.
 pub fn degrade(cluster: &Cluster, device: Device, health: Health) {
-    for machine in victims(cluster) {
+    for machine in pick_victims(cluster) {
         device.set(machine.number, health);
-        later(move || device.set(machine.number, Health::Healthy));
+        schedule_end(move || device.set(machine.number, Health::Healthy));
     }
 }
 
-/// SIGSTOP and SIGCONT.
+/// Suspends some processes for a while, as SIGSTOP and SIGCONT do.
 pub fn suspend(cluster: &Cluster) {
-    for machine in victims(cluster) {
+    for machine in pick_victims(cluster) {
         if let Some(process) = machine.process() {
-            machine.pauses.update(|count| count + 1);
+            machine.pause_count.update(|count| count + 1);
             sim::suspend(process);
-            later(move || sim::resume(process));
+            schedule_end(move || sim::resume(process));
         }
     }
 }
 
 /// Drops what some machines send, or what they receive.
 pub fn cut_one_way(cluster: &Cluster) {
-    for machine in victims(cluster) {
-        let (one, outbound) = (machine.number, sim::below(2) == 0);
-        let others = (1..=cluster.setup.nodes).filter(|other| *other != one && sim::below(4) > 0);
-        let link = |other| if outbound { (one, other) } else { (other, one) };
+    for machine in pick_victims(cluster) {
+        let (number, outbound) = (machine.number, sim::below(2) == 0);
+        let others =
+            (1..=cluster.setup.nodes).filter(|other| *other != number && sim::below(4) > 0);
+        let link = |other| {
+            if outbound {
+                (number, other)
+            } else {
+                (other, number)
+            }
+        };
         let links: Vec<(u64, u64)> = others.map(link).collect();
-        links.iter().for_each(|(from, to)| cut(*from, *to));
-        later(move || links.iter().for_each(|(from, to)| heal(*from, *to)));
+        links.iter().for_each(|(from, to)| cut_link(*from, *to));
+        schedule_end(move || links.iter().for_each(|(from, to)| heal_link(*from, *to)));
     }
 }
 
-/// Some machines can open no socket, and need some: their connections to another machine break.
+/// Makes some machines run out of descriptors, and resets some of their connections so that they need new sockets.
 pub fn exhaust_descriptors(cluster: &Cluster) {
-    for machine in victims(cluster) {
-        let one = machine.number;
-        sim::net::set_out_of_descriptors(one, true);
-        sim::net::reset_between(one, cluster.any().number);
-        later(move || sim::net::set_out_of_descriptors(one, false));
+    for machine in pick_victims(cluster) {
+        let number = machine.number;
+        sim::net::set_out_of_descriptors(number, true);
+        sim::net::reset_between(number, cluster.random_machine().number);
+        schedule_end(move || sim::net::set_out_of_descriptors(number, false));
     }
 }
 
 /// Ends the pause, the descriptor shortage and the disk faults of `machine`.
-pub fn end(machine: &Machine) {
+pub fn end_all(machine: &Machine) {
     sim::net::set_out_of_descriptors(machine.number, false);
     for device in Device::ALL {
         device.set(machine.number, Health::Healthy);

@@ -1,4 +1,4 @@
-//! Single ownership, checked for every command that any shard runs.
+//! Checks, for every command that any shard runs, that its slot has a single owning group.
 //!
 //! The simulator keeps its own record of the splits and their decisions, from the logs and from the commits of the nodes
 //! that stay. A shard may run a command on a slot only if that record gives the slot to its group at its position in the
@@ -11,9 +11,9 @@ use std::ops::Range;
 use futures::channel::mpsc::UnboundedSender;
 
 use quorate::base::slot::SlotRange;
-use quorate::node::simulated::{Decision, Handover};
-use quorate::raft::probe::{Lineage, Members, lineage_of};
-use quorate::raft::{Destination, group_of};
+use quorate::node::simulated::{SplitAttempt, SplitDecision};
+use quorate::raft::probe::{GroupEpoch, Members, group_epoch_of};
+use quorate::raft::{SplitTarget, group_of};
 use quorate::rt::sim;
 use quorate::storage::log::Position;
 
@@ -22,37 +22,37 @@ use crate::record::History;
 
 #[derive(Debug, Clone)]
 pub struct Split {
-    /// The split entry.
-    pub at: Position,
+    /// The position of the split entry.
+    pub position: Position,
     pub group: u16,
     /// The numbers of the machines that move to the new group.
     pub leaving: Vec<u64>,
-    /// `None` if the split entry is final.
+    /// The epoch of this split attempt. `None` if the split needs no later decision.
     epoch: Option<u32>,
     /// The first decision in the parent's committed log, with its index.
-    decision: Option<(Decision, u64)>,
-    /// How far that log has been searched for it.
-    searched: u64,
+    decision: Option<(SplitDecision, u64)>,
+    /// The index up to which the parent's log has been searched for the decision.
+    searched_index: u64,
 }
 
 impl Split {
     fn parent(&self) -> u16 {
-        group_of(self.at.term)
+        group_of(self.position.term)
     }
 
     fn is_final(&self) -> bool {
-        self.epoch.is_none() || matches!(self.decision, Some((Decision::Given, _)))
+        self.epoch.is_none() || matches!(self.decision, Some((SplitDecision::Committed, _)))
     }
 
     /// Whether the parent has its slots back when it runs the entry after `index`.
     fn is_aborted_by(&self, index: u64) -> bool {
-        matches!(self.decision, Some((Decision::Aborted, at)) if at <= index.saturating_add(1))
+        matches!(self.decision, Some((SplitDecision::Aborted, at)) if at <= index.saturating_add(1))
     }
 }
 
 /// The stages of a split at which a fault does most harm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stage {
+pub enum SplitStage {
     Proposed,
     Committed,
     Forked,
@@ -62,24 +62,30 @@ pub enum Stage {
 }
 
 /// A split has reached a stage on a machine.
-pub type SplitEvent = (Stage, u64, Split);
+pub type SplitEvent = (SplitStage, u64, Split);
 
 #[derive(Default)]
-pub struct Splits {
+pub struct SplitTracker {
     /// Every split that any leader has appended.
     proposed: RefCell<Vec<Split>>,
     /// Splits that their group has neither committed nor overwritten.
     pending: RefCell<Vec<Split>>,
     committed: RefCell<Vec<Split>>,
     /// Machines that are voters in some fork entry.
-    forked: RefCell<Vec<u64>>,
+    forked_machines: RefCell<Vec<u64>>,
     pub listener: RefCell<Option<UnboundedSender<SplitEvent>>>,
 }
 
-impl Splits {
+impl SplitTracker {
     /// Records the first append of a membership entry, which follows `previous` and replaces `before`.
-    pub fn appended(&self, previous: Position, before: &Members, at: Position, after: &Members) {
-        let Some(&(_, Destination { group, epoch })) =
+    pub fn record_append(
+        &self,
+        previous: Position,
+        before: &Members,
+        position: Position,
+        after: &Members,
+    ) {
+        let Some(&(_, SplitTarget { group, epoch })) =
             before.leaving.first().or(after.leaving.first())
         else {
             return;
@@ -91,74 +97,74 @@ impl Splits {
                 .map(|one| machine_number(&one.0))
                 .collect();
             let split = Split {
-                at,
+                position,
                 group,
                 leaving,
                 epoch,
                 decision: None,
-                searched: at.index,
+                searched_index: position.index,
             };
             self.proposed.borrow_mut().push(split.clone());
             self.pending.borrow_mut().push(split.clone());
-            return self.announce(Stage::Proposed, &split);
+            return self.notify_listener(SplitStage::Proposed, &split);
         }
         let proposed = self.proposed.borrow();
         let split = proposed
             .iter()
             .rfind(|one| (one.group, one.epoch) == (group, epoch));
         let split = split.expect("every mark comes from a split entry");
-        if group_of(at.term) == group && group_of(previous.term) != group {
-            self.forked.borrow_mut().extend(&split.leaving);
-            self.announce(Stage::Forked, split);
+        if group_of(position.term) == group && group_of(previous.term) != group {
+            self.forked_machines.borrow_mut().extend(&split.leaving);
+            self.notify_listener(SplitStage::Forked, split);
         } else if after.leaving.len() < before.leaving.len() {
-            self.announce(Stage::Released, split);
+            self.notify_listener(SplitStage::Released, split);
         }
     }
 
     /// Records that `machine` has committed the log up to `last`. `at_index` looks up an entry of that log, and
     /// `decisions` lists its split decisions after an index.
-    pub fn commit(
+    pub fn record_commit(
         &self,
         machine: u64,
         last: Position,
         at_index: impl Fn(u64) -> Position,
-        decisions: impl Fn(u64) -> Vec<(u64, Handover, Decision)>,
+        decisions: impl Fn(u64) -> Vec<(u64, SplitAttempt, SplitDecision)>,
     ) {
         let is_decided = |one: &mut Split| {
-            let is_past = group_of(last.term) == one.parent() && last.index >= one.at.index;
+            let is_past = group_of(last.term) == one.parent() && last.index >= one.position.index;
             is_past && !one.leaving.contains(&machine)
         };
         for split in self.pending.borrow_mut().extract_if(.., is_decided) {
-            if at_index(split.at.index) == split.at {
-                self.announce(Stage::Committed, &split);
+            if at_index(split.position.index) == split.position {
+                self.notify_listener(SplitStage::Committed, &split);
                 self.committed.borrow_mut().push(split);
             }
         }
         for split in self.committed.borrow_mut().iter_mut() {
-            let is_open =
-                split.decision.is_none() && lineage_of(last.term) == lineage_of(split.at.term);
+            let is_open = split.decision.is_none()
+                && group_epoch_of(last.term) == group_epoch_of(split.position.term);
             let Some(epoch) = split
                 .epoch
-                .filter(|_| is_open && last.index > split.searched)
+                .filter(|_| is_open && last.index > split.searched_index)
             else {
                 continue;
             };
-            let handover = Handover {
+            let handover = SplitAttempt {
                 group: split.group,
                 epoch,
             };
-            let mut found = decisions(split.searched).into_iter();
+            let mut found = decisions(split.searched_index).into_iter();
             split.decision = found
                 .find(|(_, of, _)| *of == handover)
                 .map(|(index, _, decision)| (decision, index));
-            split.searched = last.index;
+            split.searched_index = last.index;
             if split.decision.is_some() {
-                self.announce(Stage::Decided, split);
+                self.notify_listener(SplitStage::Decided, split);
             }
         }
     }
 
-    fn announce(&self, stage: Stage, split: &Split) {
+    fn notify_listener(&self, stage: SplitStage, split: &Split) {
         if let Some(listener) = &*self.listener.borrow() {
             // The receiver is dropped once fault injection has ended.
             drop(listener.unbounded_send((stage, sim::current().machine, split.clone())));
@@ -170,7 +176,7 @@ impl Splits {
         let committed = self.committed.borrow();
         committed
             .iter()
-            .filter(|one| one.is_final())
+            .filter(|split| split.is_final())
             .cloned()
             .collect()
     }
@@ -185,20 +191,22 @@ impl Splits {
     }
 
     /// How many splits that named `machine` were aborted.
-    pub fn aborts(&self, machine: u64) -> usize {
+    pub fn abort_count(&self, machine: u64) -> usize {
         let committed = self.committed.borrow();
         let is_aborted =
-            |one: &&Split| one.is_aborted_by(u64::MAX) && one.leaving.contains(&machine);
+            |split: &&Split| split.is_aborted_by(u64::MAX) && split.leaving.contains(&machine);
         committed.iter().filter(is_aborted).count()
     }
 
     pub fn has_forked(&self, machine: u64) -> bool {
-        self.forked.borrow().contains(&machine)
+        self.forked_machines.borrow().contains(&machine)
     }
 
     /// Call when `machine` has been wiped after an abort.
     pub fn clear_fork(&self, machine: u64) {
-        self.forked.borrow_mut().retain(|one| *one != machine);
+        self.forked_machines
+            .borrow_mut()
+            .retain(|one| *one != machine);
     }
 
     /// The slots of `group` once its log is applied up to `index`. `None` if there is no such group by then.
@@ -206,12 +214,12 @@ impl Splits {
         let committed = self.committed.borrow();
         let applied = committed
             .iter()
-            .filter(|one| one.at.index <= index && !one.is_aborted_by(index));
+            .filter(|one| one.position.index <= index && !one.is_aborted_by(index));
         let first_end = match applied
             .clone()
             .find(|one| one.group == group && one.is_final())
         {
-            Some(birth) => self.slots(birth.parent(), birth.at.index - 1)?.end,
+            Some(birth) => self.slots(birth.parent(), birth.position.index - 1)?.end,
             None if group == 0 => SlotRange::ALL.end,
             None => return None,
         };
@@ -225,7 +233,7 @@ impl Splits {
         let has_left = |one: &&Split| {
             one.is_final()
                 && one.parent() == group
-                && one.at.index < index
+                && one.position.index < index
                 && one.leaving.contains(&machine)
         };
         let reason = match (self.slots(group, index), committed.iter().find(has_left)) {
@@ -240,18 +248,19 @@ impl Splits {
     }
 }
 
-/// When each log first acknowledged a write, in virtual time.
+/// The virtual time at which each log (a group and epoch) first acknowledged a write.
 #[derive(Default)]
-pub struct Owners(RefCell<BTreeMap<Lineage, u64>>);
+pub struct Owners(RefCell<BTreeMap<GroupEpoch, u64>>);
 
 impl Owners {
-    /// The log `owner` has acknowledged a write to `slot` that was sent at `sent`. Nothing may have taken over the slot
-    /// before that: neither a group that is nearer to it, nor a later epoch of the same group.
-    pub fn acknowledge(&self, owner: Lineage, slot: u16, sent: u64) -> Result<(), String> {
+    /// Records that the log `owner` acknowledged a write to `slot`, sent at `sent_at`. Fails if the slot had been taken
+    /// over before then, by a group split off from `owner` or by a later epoch of the same group.
+    pub fn acknowledge(&self, owner: GroupEpoch, slot: u16, sent_at: u64) -> Result<(), String> {
         let mut first = self.0.borrow_mut();
         first.entry(owner).or_insert_with(History::now);
         let mut others = first.iter();
-        match others.find(|(other, since)| **other > owner && other.0 <= slot && **since < sent) {
+        match others.find(|(other, since)| **other > owner && other.0 <= slot && **since < sent_at)
+        {
             Some((other, _)) => Err(format!(
                 "slot {slot} has two owners: {owner:?} serves it after {other:?}"
             )),

@@ -9,13 +9,13 @@ use std::rc::Rc;
 use quorate::rt::sim;
 
 use crate::cluster::Session;
-use crate::history::Kind;
-use crate::nemesis::pause;
+use crate::history::EventKind;
+use crate::nemesis::sleep_random_ms;
 use crate::record::History;
 use crate::reply::Reply;
 use crate::workload::{REPLY_TIMEOUT, RequestError, Worker, classify};
 
-/// Keys `p0` and on. Each quarter of the slots has at least one.
+/// The number of keys, named `p0`, `p1` and so on. Each quarter of the slots has at least one.
 pub const KEYS: u64 = 12;
 
 /// One recorded command.
@@ -25,31 +25,32 @@ pub struct PipelinedOp {
     /// The appended value; `None` for a read.
     value: Option<String>,
     /// Identifies the pipeline. Its commands are recorded in order.
-    pipeline: u64,
+    pipeline_id: u64,
     started: u64,
     ended: u64,
     /// The key's length after the command.
-    length: Result<usize, Kind>,
+    length: Result<usize, EventKind>,
 }
 
 impl Worker {
-    /// Sends up to `count` pipelines to the worker's node, with pauses below `think_ms`, until the run stops.
+    /// Sends up to `count_outcome` pipelines to the worker's node, with pauses below `think_ms`, until the run stops.
     pub async fn run_pipelines(self: Rc<Self>, count: u64, think_ms: u64) {
         let mut session = None;
         for _ in (0..count).take_while(|_| !self.stop.get()) {
             let open = session.take().filter(Session::is_alive);
-            session = open.or_else(|| self.cluster.machine(self.home).connect());
+            session = open.or_else(|| self.cluster.machine(self.home_machine).connect());
             if let Some(session) = &session {
-                self.pipeline(session).await;
+                self.send_pipeline(session).await;
             }
-            pause(0, think_ms).await;
+            sleep_random_ms(0, think_ms).await;
         }
     }
 
-    async fn pipeline(&self, session: &Session) {
-        let (pipeline, started, first) = (self.history.unique(), History::now(), sim::below(KEYS));
+    async fn send_pipeline(&self, session: &Session) {
+        let (pipeline_id, started, first) =
+            (self.history.next_unique(), History::now(), sim::below(KEYS));
         let random_command = |_| {
-            let value = (sim::below(3) > 0).then(|| format!("{};", self.history.unique()));
+            let value = (sim::below(3) > 0).then(|| format!("{};", self.history.next_unique()));
             ((first + sim::below(3)) % KEYS, value)
         };
         let commands: Vec<(u64, Option<String>)> =
@@ -66,13 +67,14 @@ impl Worker {
             let length = match classify(&self.cluster, reply, request) {
                 Ok(Reply::Int(length)) => Ok(length as usize),
                 Ok(other) => panic!("{request}: {other:?}"),
-                Err(refusal) => Err(refusal.kind),
+                Err(error) => Err(error.kind),
             };
-            self.history.count(length.err().unwrap_or(Kind::Ok));
+            self.history
+                .count_outcome(length.err().unwrap_or(EventKind::Ok));
             self.history.pipelined.borrow_mut().push(PipelinedOp {
                 key,
                 value,
-                pipeline,
+                pipeline_id,
                 started,
                 ended: History::now(),
                 length,
@@ -102,7 +104,7 @@ pub fn check(ops: &[PipelinedOp], texts: &[(u64, usize, String)]) -> Result<(), 
     texts.dedup();
     texts.iter().try_for_each(|(key, known, text)| {
         let commands: Vec<&PipelinedOp> =
-            ops[..*known].iter().filter(|one| one.key == *key).collect();
+            ops[..*known].iter().filter(|op| op.key == *key).collect();
         check_key(&commands, text).map_err(|reason| format!("p{key} is not linearizable: {reason}"))
     })
 }
@@ -115,29 +117,29 @@ fn check_key(commands: &[&PipelinedOp], text: &str) -> Result<(), String> {
             return Err(format!("{value} was applied twice"));
         }
     }
-    for (index, one) in commands.iter().enumerate() {
-        let found = one.value.as_deref().map(|value| ends.get(value).copied());
-        let at = match (one.length, found) {
+    for (index, op) in commands.iter().enumerate() {
+        let found = op.value.as_deref().map(|value| ends.get(value).copied());
+        let end_offset = match (op.length, found) {
             (Ok(length), Some(found)) if found != Some(length) => {
-                return Err(format!("{one:?} was acknowledged, and ends at {found:?}"));
+                return Err(format!("{op:?} was acknowledged, and ends at {found:?}"));
             }
             (Ok(length), None) if length > text.len() => {
-                return Err(format!("{one:?} has read what is lost"));
+                return Err(format!("{op:?} has read what is lost"));
             }
-            (Err(Kind::Fail), Some(Some(_))) => {
-                return Err(format!("{one:?} was refused, and applied"));
+            (Err(EventKind::Fail), Some(Some(_))) => {
+                return Err(format!("{op:?} was refused, and applied"));
             }
-            (Ok(at), _) | (Err(_), Some(Some(at))) => at,
+            (Ok(end_offset), _) | (Err(_), Some(Some(end_offset))) => end_offset,
             (Err(_), _) => continue,
         };
-        let start = at - one.value.as_ref().map_or(0, String::len);
+        let start = end_offset - op.value.as_ref().map_or(0, String::len);
         // Commands are recorded on completion, so every predecessor has a lower index.
         let precedes =
-            |other: &PipelinedOp| other.ended < one.started || other.pipeline == one.pipeline;
+            |other: &PipelinedOp| other.ended < op.started || other.pipeline_id == op.pipeline_id;
         let is_later = |other: &PipelinedOp| other.length.is_ok_and(|length| length > start);
         let mut earlier = commands[..index].iter();
         if let Some(other) = earlier.find(|other| precedes(other) && is_later(other)) {
-            return Err(format!("{one:?} has overtaken {other:?}"));
+            return Err(format!("{op:?} has overtaken {other:?}"));
         }
     }
     Ok(())
@@ -145,21 +147,25 @@ fn check_key(commands: &[&PipelinedOp], text: &str) -> Result<(), String> {
 
 #[test]
 fn a_corrupt_history_is_rejected() {
-    let command = |value: Option<&str>, pipeline, length| PipelinedOp {
+    let command = |value: Option<&str>, pipeline_id, length| PipelinedOp {
         key: 0,
         value: value.map(str::to_string),
-        pipeline,
-        started: pipeline * 10,
-        ended: pipeline * 10 + 5,
+        pipeline_id,
+        started: pipeline_id * 10,
+        ended: pipeline_id * 10 + 5,
         length,
     };
     let first = command(Some("1;"), 1, Ok(2));
     for (second, text, symptom) in [
         (command(Some("2;"), 1, Ok(4)), "1;2;", ""),
-        (command(Some("2;"), 1, Err(Kind::Info)), "1;", ""),
+        (command(Some("2;"), 1, Err(EventKind::Info)), "1;", ""),
         (command(Some("2;"), 1, Ok(4)), "1;2;2;", "applied twice"),
         (command(Some("2;"), 1, Ok(4)), "1;", "was acknowledged"),
-        (command(Some("2;"), 1, Err(Kind::Fail)), "1;2;", "refused"),
+        (
+            command(Some("2;"), 1, Err(EventKind::Fail)),
+            "1;2;",
+            "refused",
+        ),
         (command(None, 1, Ok(0)), "1;", "overtaken"),
         (command(None, 2, Ok(0)), "1;", "overtaken"),
         (command(None, 2, Ok(4)), "1;", "what is lost"),

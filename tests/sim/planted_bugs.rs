@@ -102,7 +102,7 @@ fn a_read_confirmed_by_a_stale_response_is_found() {
 fn a_vote_that_is_not_synced_is_found() {
     let broken = |seed| {
         let mut plan = Plan::three_nodes(seed, &[Fault::ForgottenVote]);
-        plan.setup.votes_unsynced = true;
+        plan.setup.skips_vote_sync = true;
         plan
     };
     // Two leaders then overwrite each other's committed entries, which can make openraft panic.
@@ -113,7 +113,7 @@ fn a_vote_that_is_not_synced_is_found() {
         broken,
         is_symptom,
         |mut plan| {
-            plan.setup.votes_unsynced = false;
+            plan.setup.skips_vote_sync = false;
             plan
         },
     );

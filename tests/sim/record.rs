@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use quorate::rt::sim;
 
-use crate::history::{Event, Kind};
+use crate::history::{Event, EventKind};
 use crate::pipelines::PipelinedOp;
 
 /// Keys of each kind in use at a time. After `OPS_PER_GENERATION` requests, a new generation of keys replaces them.
@@ -35,13 +35,13 @@ pub enum KeyOp {
     /// The appended value, and the resulting length if known.
     Append(String, Option<i64>),
     Get(Option<String>),
-    Pop(Popped),
+    Pop(PopResult),
 }
 
 /// The result of a pop from the front of a queue.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Popped {
-    One(String),
+pub enum PopResult {
+    Element(String),
     Nothing,
     /// The outcome is unknown: at most one element was removed.
     Unknown,
@@ -69,7 +69,7 @@ pub struct StreamDelivery {
 
 /// Request counts by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct RequestCounts {
     pub acknowledged: u64,
     pub refused: u64,
     pub uncertain: u64,
@@ -77,14 +77,14 @@ pub struct Counts {
     pub evicted: u64,
 }
 
-impl Counts {
+impl RequestCounts {
     /// Whether any requests were acknowledged, and at least `percent` of all.
     pub fn has_acknowledged(&self, percent: u64) -> bool {
         let total = self.acknowledged + self.refused + self.uncertain;
         self.acknowledged > 0 && self.acknowledged * 100 >= total * percent
     }
 
-    pub fn add(&mut self, other: Counts) {
+    pub fn add(&mut self, other: RequestCounts) {
         self.acknowledged += other.acknowledged;
         self.refused += other.refused;
         self.uncertain += other.uncertain;
@@ -92,7 +92,7 @@ impl Counts {
     }
 }
 
-/// Everything that was recorded.
+/// All client operations of a run, by kind of key.
 #[derive(Default)]
 pub struct History {
     pub registers: RefCell<Vec<KeyRequest>>,
@@ -102,14 +102,14 @@ pub struct History {
     pub queues: RefCell<Vec<KeyRequest>>,
     /// Stream deliveries, and the keys and ids that consumers have acknowledged.
     pub deliveries: RefCell<Vec<StreamDelivery>>,
-    pub acknowledged: RefCell<BTreeSet<(u64, String)>>,
+    pub acked_stream_entries: RefCell<BTreeSet<(u64, String)>>,
     /// The numbers of the evictable keys whose writes were acknowledged.
-    pub cached: RefCell<Vec<u64>>,
+    pub evictable_keys: RefCell<Vec<u64>>,
     /// The commands of `pipelines`, and the final values of their keys.
     pub pipelined: RefCell<Vec<PipelinedOp>>,
     pub pipelined_values: RefCell<Vec<(u64, usize, String)>>,
-    pub counts: Cell<Counts>,
-    next: Cell<u64>,
+    pub counts: Cell<RequestCounts>,
+    last_unique: Cell<u64>,
 }
 
 impl History {
@@ -118,9 +118,9 @@ impl History {
     }
 
     /// Returns a number that is unique in this run.
-    pub fn unique(&self) -> u64 {
-        self.next.set(self.next.get() + 1);
-        self.next.get()
+    pub fn next_unique(&self) -> u64 {
+        self.last_unique.set(self.last_unique.get() + 1);
+        self.last_unique.get()
     }
 
     pub fn generations(&self) -> Generations {
@@ -144,12 +144,12 @@ impl History {
         self.counts.set(counts);
     }
 
-    pub fn count(&self, kind: Kind) {
+    pub fn count_outcome(&self, kind: EventKind) {
         let mut counts = self.counts.get();
         match kind {
-            Kind::Ok => counts.acknowledged += 1,
-            Kind::Fail => counts.refused += 1,
-            Kind::Info | Kind::Invoke => counts.uncertain += 1,
+            EventKind::Ok => counts.acknowledged += 1,
+            EventKind::Fail => counts.refused += 1,
+            EventKind::Info | EventKind::Invoke => counts.uncertain += 1,
         }
         self.counts.set(counts);
     }

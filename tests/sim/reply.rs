@@ -11,7 +11,7 @@ pub enum Reply {
 
 impl Reply {
     /// Parses the first reply in `bytes`, and returns it with its length; `None` if it is incomplete.
-    pub fn read(bytes: &[u8]) -> Option<(Reply, usize)> {
+    pub fn parse(bytes: &[u8]) -> Option<(Reply, usize)> {
         if bytes.is_empty() {
             return None;
         }
@@ -34,7 +34,7 @@ impl Reply {
                 let count: usize = line.parse().expect("a count");
                 let mut elements = Vec::new();
                 for _ in 0..count {
-                    let (element, length) = Reply::read(&bytes[consumed..])?;
+                    let (element, length) = Reply::parse(&bytes[consumed..])?;
                     elements.push(element);
                     consumed += length;
                 }

@@ -17,7 +17,7 @@ use crate::disasters::Disaster;
 use crate::durability;
 use crate::global_clients::GlobalClients;
 use crate::nemesis::{self, Fault};
-use crate::record::{Counts, History};
+use crate::record::{History, RequestCounts};
 use crate::splitting::{SplitFault, Splitter};
 use crate::workload::Worker;
 
@@ -29,7 +29,7 @@ pub struct Plan {
     pub faults: Vec<Fault>,
     /// Faults that are aimed at the steps of splits.
     pub split_faults: Vec<SplitFault>,
-    /// Each node also has a client that only reads: the others are soon stuck in a write on a deposed leader.
+    /// Each node also has a read-only client, because on a deposed leader the other clients soon block in a write.
     pub has_readers: bool,
     /// How many nemeses draw from `faults` concurrently.
     pub nemeses: usize,
@@ -46,7 +46,7 @@ pub struct Outcome {
     pub steps: u64,
     pub virtual_ms: u64,
     /// Request counts, excluding the final requests.
-    pub requests: Counts,
+    pub requests: RequestCounts,
     pub digest: String,
     pub elections: u64,
     /// The number of scripted scenarios that ran to completion.
@@ -65,22 +65,23 @@ impl Plan {
                 .wrapping_add(1442695040888963407);
             (state >> 33) % bound
         };
-        let (cores, dedicated) = [(1, false), (1, false), (3, false), (4, true)][below(4) as usize];
+        let (cores, has_dedicated_raft_core) =
+            [(1, false), (1, false), (3, false), (4, true)][below(4) as usize];
         let setup = Setup {
             nodes: [3, 3, 3, 5][below(4) as usize],
             groups: 1,
             splits: &[],
             cores,
-            dedicated,
+            has_dedicated_raft_core,
             durability: ["high", "high", "low", "medium"][below(4) as usize],
-            votes_unsynced: false,
+            skips_vote_sync: false,
             reads_by_lease: false,
             is_memory_full: seed % 3 == 0,
             has_witness: false,
             has_zones: false,
-            is_eventual: false,
+            has_eventual_db: false,
             log_cache_entries: usize::MAX,
-            mixes_levels: false,
+            mixes_durability_levels: false,
             checks_disks: true,
         };
         let mut faults: Vec<Fault> = nemesis::ALL.to_vec();
@@ -110,16 +111,16 @@ impl Plan {
                 groups: 1,
                 splits: &[],
                 cores: 1,
-                dedicated: false,
+                has_dedicated_raft_core: false,
                 durability: "high",
-                votes_unsynced: false,
+                skips_vote_sync: false,
                 reads_by_lease: false,
                 is_memory_full: false,
                 has_witness: false,
                 has_zones: false,
-                is_eventual: false,
+                has_eventual_db: false,
                 log_cache_entries: usize::MAX,
-                mixes_levels: false,
+                mixes_durability_levels: false,
                 checks_disks: true,
             },
             faults: faults.to_vec(),
@@ -141,7 +142,9 @@ impl Plan {
         let thread = std::thread::Builder::new()
             .name(format!("seed {}", self.seed))
             .stack_size(16 * 1024 * 1024);
-        let running = thread.spawn(move || plan.run_here()).expect("a thread");
+        let running = thread
+            .spawn(move || plan.run_on_this_thread())
+            .expect("a thread");
         match running.join() {
             Ok(outcome) => outcome,
             Err(panic) => {
@@ -152,7 +155,7 @@ impl Plan {
         }
     }
 
-    fn run_here(&self) -> Result<Outcome, String> {
+    fn run_on_this_thread(&self) -> Result<Outcome, String> {
         let plan = self.clone();
         let slot = Rc::new(RefCell::new(None));
         let shared_slot = slot.clone();
@@ -183,16 +186,16 @@ and: {other}"
 
     async fn simulate(self, history: Rc<History>) -> Result<Outcome, String> {
         let cluster = Cluster::new(self.setup.clone());
-        durability::watch(&cluster);
+        durability::install_checks(&cluster);
         let stop = Rc::new(Cell::new(false));
         for machine in &cluster.machines {
             cluster.start(machine);
         }
         let shared = (cluster.clone(), history.clone(), stop.clone());
-        let worker = move |home, id| Worker {
+        let worker = move |home_machine, id| Worker {
             cluster: shared.0.clone(),
             history: shared.1.clone(),
-            home,
+            home_machine,
             stop: shared.2.clone(),
             id,
         };
@@ -208,8 +211,8 @@ and: {other}"
             clients.set(clients.get() + 1);
             rt::spawn(async move {
                 match is_reader {
-                    true => worker.read().await,
-                    false => worker.work().await,
+                    true => worker.run_read_workload().await,
+                    false => worker.run_mixed_workload().await,
                 }
                 clients.set(clients.get() - 1);
             });
@@ -221,8 +224,8 @@ and: {other}"
                 cluster: cluster.clone(),
                 faults: self.split_faults.clone(),
                 stop: stop.clone(),
-                clients: clients.clone(),
-                worker: Box::new(move |home| worker(home, 0)),
+                active_tasks: clients.clone(),
+                new_worker: Box::new(move |home_machine| worker(home_machine, 0)),
                 global_clients: global_clients.clone(),
             };
             Rc::new(splitter).start();
@@ -232,7 +235,7 @@ and: {other}"
         rt::sleep(Duration::from_millis(warmup_ms)).await;
         let watched = async {
             let started = Instant::now();
-            while started.elapsed() < self.duration && cluster.alarm.borrow().is_none() {
+            while started.elapsed() < self.duration && cluster.violation.borrow().is_none() {
                 rt::sleep(Duration::from_millis(50)).await;
                 cluster
                     .machines
@@ -241,7 +244,7 @@ and: {other}"
             }
             stop.set(true);
         };
-        let reader = |home| worker(home, 1000 + history.unique());
+        let reader = |home_machine| worker(home_machine, 1000 + history.next_unique());
         let run_nemesis = |_| nemesis::inject_faults(&cluster, &self.faults, &stop, &reader);
         // Healing waits until the last fault has finished.
         let (scenarios, ()) = join(join_all((0..self.nemeses).map(run_nemesis)), watched).await;

@@ -8,7 +8,8 @@ use quorate::rt::{self, sim};
 
 use crate::cluster::{Cluster, Machine};
 use crate::nemesis::{
-    all_are_voters, cut, cut_between, heal, heal_between, heal_cuts, isolate, pause, restart_later,
+    all_are_voters, cut_between, cut_link, heal_between, heal_cuts, heal_link, isolate,
+    restart_later, sleep_random_ms,
 };
 use crate::workload::Worker;
 
@@ -23,7 +24,7 @@ pub async fn forgotten_vote(cluster: &Rc<Cluster>) -> Option<()> {
     cut_between(leader.number, next.number);
     let mut completed = None;
     for _ in 0..4000 {
-        pause(0, 2).await;
+        sleep_random_ms(0, 2).await;
         let elected = [&voter, &next]
             .into_iter()
             .find(|one| one.is_leader())
@@ -36,24 +37,24 @@ pub async fn forgotten_vote(cluster: &Rc<Cluster>) -> Option<()> {
         };
         isolate(cluster, elected.number);
         cluster.crash(granter);
-        pause(50, 300).await;
+        sleep_random_ms(50, 300).await;
         cluster.power_up(granter);
         if !granter.is_up() {
             cluster.start(granter);
         }
         // The old leader took no part in the election, so its term is older.
         heal_between(leader.number, granter.number);
-        pause(1500, 4000).await;
+        sleep_random_ms(1500, 4000).await;
         completed = Some(());
         break;
     }
     heal_cuts(cluster);
-    pause(500, 2000).await;
+    sleep_random_ms(500, 2000).await;
     completed
 }
 
-/// The leader and one follower acknowledge entries that the third node lacks. That follower loses power and starts
-/// three times without the leader. It must not elect the third node.
+/// The leader and one follower acknowledge entries that the third node lacks. That follower loses power and restarts
+/// three times while the leader is isolated. The follower must not help elect the third node.
 pub async fn forgotten_tail(cluster: &Rc<Cluster>) -> Option<()> {
     let leader = leader(cluster)?;
     let holder = cluster.machine(1 + leader.number % 3).clone();
@@ -62,7 +63,7 @@ pub async fn forgotten_tail(cluster: &Rc<Cluster>) -> Option<()> {
         return None;
     }
     isolate(cluster, third.number);
-    pause(300, 900).await;
+    sleep_random_ms(300, 900).await;
     isolate(cluster, leader.number);
     cluster.crash(&holder);
     let completed = holder.disk.may_have_lost().then_some(());
@@ -71,7 +72,7 @@ pub async fn forgotten_tail(cluster: &Rc<Cluster>) -> Option<()> {
         // Some starts are interrupted just as they record the loss.
         match sim::below(2) {
             0 => rt::sleep(Duration::from_micros(sim::below(3000))).await,
-            _ => pause(20, 100).await,
+            _ => sleep_random_ms(20, 100).await,
         }
         cluster.power_up(&holder);
         if holder.is_up() {
@@ -79,9 +80,9 @@ pub async fn forgotten_tail(cluster: &Rc<Cluster>) -> Option<()> {
         }
         cluster.start(&holder);
     }
-    pause(2000, 4000).await;
+    sleep_random_ms(2000, 4000).await;
     heal_cuts(cluster);
-    pause(500, 1500).await;
+    sleep_random_ms(500, 1500).await;
     completed
 }
 
@@ -90,7 +91,7 @@ pub async fn power_loss(cluster: &Rc<Cluster>) -> Option<()> {
     if !all_are_voters(cluster) {
         return None;
     }
-    let down = cluster.any().clone();
+    let down = cluster.random_machine().clone();
     cluster.crash(&down);
     let rest = || { cluster.machines.iter() }.filter(|one| one.number != down.number);
     let rebooted = 1 + sim::below(3);
@@ -102,10 +103,10 @@ pub async fn power_loss(cluster: &Rc<Cluster>) -> Option<()> {
     let deadline = Instant::now() + Duration::from_secs(20);
     while !(rest().all(has_quorum) && rest().any(|one| one.is_leader())) {
         if Instant::now() > deadline {
-            cluster.alarm("a majority with complete logs elects no leader".into());
+            cluster.report_violation("a majority with complete logs elects no leader".into());
             break;
         }
-        pause(20, 100).await;
+        sleep_random_ms(20, 100).await;
     }
     restart_later(cluster, &down, 500);
     Some(())
@@ -123,37 +124,40 @@ pub async fn late_response(cluster: &Rc<Cluster>, reader: &impl Fn(u64) -> Worke
         .machine(1 + (leader.number + sim::below(2)) % 3)
         .clone();
     let next = cluster.machine(6 - leader.number - late.number).clone();
-    cut(late.number, leader.number);
+    cut_link(late.number, leader.number);
     leader.disk.is_stalled.set(true);
-    pause(20, 150).await;
+    sleep_random_ms(20, 150).await;
     isolate(cluster, leader.number);
     for _ in 0..200 {
         if next.is_leader() || late.is_leader() {
             break;
         }
-        pause(5, 15).await;
+        sleep_random_ms(5, 15).await;
     }
     let completed = (next.is_leader() || late.is_leader()).then_some(());
-    pause(100, 400).await;
-    read_at(&leader, reader);
-    pause(20, 60).await;
+    sleep_random_ms(100, 400).await;
+    read_recent_keys(&leader, reader);
+    sleep_random_ms(20, 60).await;
     leader.disk.is_stalled.set(false);
-    pause(2, 10).await;
-    heal(late.number, leader.number);
-    pause(5, 30).await;
+    sleep_random_ms(2, 10).await;
+    heal_link(late.number, leader.number);
+    sleep_random_ms(5, 30).await;
     heal_cuts(cluster);
-    pause(300, 1000).await;
+    sleep_random_ms(300, 1000).await;
     completed
 }
 
-/// Wipes all nodes but two at once. The most up-to-date one runs a forced recovery. The other returns with its old
-/// data, and must have no influence on the new cluster.
+/// Kills all nodes and wipes all but two. The most up-to-date node runs a forced recovery. The other survivor returns
+/// with its old data, and must not influence the new cluster.
 pub async fn lost_majority(cluster: &Rc<Cluster>) -> Option<()> {
     if !all_are_voters(cluster) {
         return None;
     }
     cluster.machines.iter().for_each(|one| cluster.kill(one));
-    let survivor = cluster.machines.iter().max_by_key(|one| one.end())?;
+    let survivor = cluster
+        .machines
+        .iter()
+        .max_by_key(|one| one.last_position())?;
     let others = cluster.machines.iter();
     let mut others = others.filter(|one| one.number != survivor.number);
     let old = others.next()?;
@@ -170,14 +174,14 @@ pub async fn lost_majority(cluster: &Rc<Cluster>) -> Option<()> {
     lost.into_iter().for_each(restart);
     // Recovery is refused if another node came back early, so that the two formed a majority.
     recovered.ok()?;
-    pause(1000, 4000).await;
+    sleep_random_ms(1000, 4000).await;
     if old.is_leader() {
         let reason = format!("node {} leads, which is of the old cluster", old.number);
-        cluster.alarm(reason);
+        cluster.report_violation(reason);
     }
     cluster.wipe(old);
     restart_later(cluster, old, 1000);
-    pause(500, 2000).await;
+    sleep_random_ms(500, 2000).await;
     Some(())
 }
 
@@ -186,7 +190,7 @@ fn leader(cluster: &Cluster) -> Option<Rc<Machine>> {
 }
 
 /// Reads the most recently used keys, each over its own connection.
-fn read_at(machine: &Rc<Machine>, reader: &impl Fn(u64) -> Worker) {
+fn read_recent_keys(machine: &Rc<Machine>, reader: &impl Fn(u64) -> Worker) {
     let history = reader(machine.number).history;
     let registers = history.registers.borrow();
     let keys: BTreeSet<u64> = registers.iter().rev().map(|one| one.key).take(8).collect();

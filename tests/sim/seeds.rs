@@ -10,7 +10,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::nemesis::{ALL, Fault, OUTAGES, SCENARIOS};
-use crate::record::Counts;
+use crate::record::RequestCounts;
 use crate::run::{Outcome, Plan};
 use crate::{disasters, splits, swarm};
 
@@ -69,7 +69,7 @@ pub fn with_env_overrides(mut plan: Plan) -> Plan {
 /// Runs seeds on all CPUs; each must pass. Also checks overall availability, unless there are too few seeds or the
 /// environment selects the faults.
 fn run_seeds(seeds: std::ops::Range<u64>, steps_max: u64, plan: impl Fn(u64) -> Plan + Sync) {
-    let (passed, requests) = run_all(seeds, steps_max, plan, serves_under_faults);
+    let (passed, requests) = run_all(seeds, steps_max, plan, check_availability);
     let is_significant = passed >= LEASE_SEEDS && std::env::var_os("QUORATE_SIM_FAULTS").is_none();
     let is_available = requests.has_acknowledged(ACKNOWLEDGED_PERCENT);
     assert!(
@@ -88,9 +88,9 @@ pub fn run_all(
     steps_max: u64,
     plan: impl Fn(u64) -> Plan + Sync,
     judge: fn(Outcome) -> Result<Outcome, String>,
-) -> (u64, Counts) {
+) -> (u64, RequestCounts) {
     let (next, steps) = (AtomicU64::new(seeds.start), AtomicU64::new(0));
-    let requests = Mutex::new(Counts::default());
+    let requests = Mutex::new(RequestCounts::default());
     let (passed, failures) = (AtomicU64::new(0), AtomicU64::new(0));
     let threads = std::thread::available_parallelism().map_or(2, usize::from);
     std::thread::scope(|scope| {
@@ -128,7 +128,7 @@ pub fn run_all(
 }
 
 /// Faults may delay requests, but most must still succeed.
-fn serves_under_faults(outcome: Outcome) -> Result<Outcome, String> {
+fn check_availability(outcome: Outcome) -> Result<Outcome, String> {
     let requests = outcome.requests;
     let is_available = requests.has_acknowledged(SEED_ACKNOWLEDGED_PERCENT)
         && requests.acknowledged >= SEED_ACKNOWLEDGED_MIN;
@@ -194,9 +194,9 @@ fn a_late_response_confirms_no_read() {
     }
 }
 
-/// A node that lost what it had acknowledged below `high` starts three times.
+/// A node that lost entries it had acknowledged below durability `high` restarts three times.
 #[test]
-fn a_lost_tail_is_not_forgotten_by_a_second_restart() {
+fn a_lost_log_tail_is_remembered_across_restarts() {
     for seed in 0..20 {
         let mut plan = Plan::three_nodes(seed, &[Fault::ForgottenTail]);
         plan.setup.durability = "low";
@@ -217,7 +217,7 @@ fn a_majority_elects_a_leader_after_any_reboot_at_high() {
 
 /// Acknowledged writes survive as long as one surviving node has them, and former members cannot interfere.
 #[test]
-fn a_majority_lost_for_good_is_recovered() {
+fn forced_recovery_restores_a_cluster_that_lost_its_majority() {
     let recovered = |(seed, nodes, durability)| {
         let mut plan = Plan::three_nodes(seed, &[Fault::LostMajority]);
         plan.setup.nodes = nodes;

@@ -18,7 +18,7 @@ const SEEDS: u64 = 12;
 const BUG_SEEDS: u64 = 20;
 
 /// The groups at bootstrap, and [`Setup::splits`](crate::cluster::Setup::splits).
-const SHAPES: &[(u64, &[usize])] = &[
+const TOPOLOGIES: &[(u64, &[usize])] = &[
     (1, &[0]),
     (1, &[0, 1]),
     (1, &[0]),
@@ -33,7 +33,7 @@ const SHAPES: &[(u64, &[usize])] = &[
 pub fn plan(seed: u64) -> Plan {
     let (mut plan, mut rng) = (swarm::plan(seed), StdRng::seed_from_u64(!seed));
     let setup = &mut plan.setup;
-    (setup.groups, setup.splits) = SHAPES[seed as usize % SHAPES.len()];
+    (setup.groups, setup.splits) = TOPOLOGIES[seed as usize % TOPOLOGIES.len()];
     if setup.groups > 1 {
         (setup.nodes, setup.has_witness) = (3 * setup.groups, false);
     }
@@ -71,7 +71,7 @@ fn one_split(seed: u64, split_faults: &[SplitFault]) -> Plan {
     plan
 }
 
-/// Without faults, a split costs no request an error, except for the `MOVED` of blocking commands.
+/// Without faults, no request fails during a split, except that blocking commands get `MOVED`.
 #[test]
 fn a_fault_free_split_leaves_no_request_uncertain() {
     for seed in 0..3 {
@@ -97,7 +97,7 @@ fn expect_found(bug: Bug, plan: impl Fn(u64) -> Plan, symptom: &str) {
 
 #[test]
 fn finds_a_group_that_serves_before_its_split_is_committed() {
-    // Only a bootstrap's split is final at once: any other new group waits for the old one's decision.
+    // Only a split at bootstrap is final immediately: any other new group waits for the parent's decision.
     let plan = |seed| {
         let mut plan = one_split(seed, &[SplitFault::Minority]);
         (plan.setup.groups, plan.setup.splits) = (2, &[]);

@@ -11,9 +11,9 @@ use quorate::rt::{self, sim};
 
 use crate::cluster::{Cluster, Machine, address};
 use crate::global_clients::GlobalClients;
-use crate::nemesis::{self, cut, heal, on_node, pause, restart_later};
-use crate::outages::later;
-use crate::ownership::{SplitEvent, Stage};
+use crate::nemesis::{self, cut_link, heal_link, restart_later, sleep_random_ms, spawn_on_node};
+use crate::outages::schedule_end;
+use crate::ownership::{SplitEvent, SplitStage};
 use crate::workload::Worker;
 
 /// A fault injected at a stage of a split.
@@ -62,9 +62,9 @@ pub struct Splitter {
     pub faults: Vec<SplitFault>,
     pub stop: Rc<Cell<bool>>,
     /// Counts the tasks that the end of a run waits for.
-    pub clients: Rc<Cell<u64>>,
+    pub active_tasks: Rc<Cell<u64>>,
     /// Creates a client for a machine.
-    pub worker: Box<dyn Fn(u64) -> Worker>,
+    pub new_worker: Box<dyn Fn(u64) -> Worker>,
     pub global_clients: Rc<GlobalClients>,
 }
 
@@ -73,9 +73,9 @@ impl Splitter {
     /// machine.
     pub fn start(self: Rc<Self>) {
         for cohort in 1..=self.cluster.setup.splits.len() {
-            self.spawn(self.clone().operate(cohort));
+            self.spawn(self.clone().run_operator(cohort));
         }
-        for machine in self.cluster.with_data() {
+        for machine in self.cluster.data_machines() {
             self.spawn_pipelines(machine.number, u64::MAX, 800);
         }
         self.spawn(self.global_clients.clone().run());
@@ -89,7 +89,7 @@ impl Splitter {
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + 'static) {
-        let clients = self.clients.clone();
+        let clients = self.active_tasks.clone();
         clients.update(|count| count + 1);
         rt::spawn(async move {
             task.await;
@@ -98,30 +98,30 @@ impl Splitter {
     }
 
     fn spawn_pipelines(&self, machine: u64, count: u64, think_ms: u64) {
-        self.spawn(Rc::new((self.worker)(machine)).run_pipelines(count, think_ms));
+        self.spawn(Rc::new((self.new_worker)(machine)).run_pipelines(count, think_ms));
     }
 
     /// Starts the machines of `cohort` once their parent group exists, and retries their split until they own their
     /// slots.
-    pub async fn operate(self: Rc<Self>, cohort: usize) {
+    pub async fn run_operator(self: Rc<Self>, cohort: usize) {
         let cluster = &self.cluster;
         let splits = &cluster.entries.splits;
         let (leaving, parent) = (cluster.cohort(cohort), cluster.setup.splits[cohort - 1]);
         let staying = cluster.cohort(parent);
         let has_left = |one: &Rc<Machine>| splits.destination(one.number) == Some(one.group.get());
         while parent > 0 && !staying.iter().all(has_left) {
-            pause(50, 100).await;
+            sleep_random_ms(50, 100).await;
         }
-        pause(0, 1000).await;
+        sleep_random_ms(0, 1000).await;
         for machine in &leaving {
             machine.is_spare.set(false);
             restart_later(cluster, machine, 300);
         }
-        pause(300, 1800).await;
+        sleep_random_ms(300, 1800).await;
         let addresses: Vec<String> = leaving.iter().map(|one| address(one.number)).collect();
         while splits.destination(leaving[0].number).is_none() {
-            if splits.aborts(leaving[0].number) > leaving[0].aborts_seen.get() {
-                start_over(cluster, &leaving).await;
+            if splits.abort_count(leaving[0].number) > leaving[0].aborts_seen.get() {
+                wipe_and_rejoin(cluster, &leaving).await;
             }
             let mut change = format!("SPLIT {}", addresses.join(" "));
             let slots = splits.slots(staying[0].group.get(), u64::MAX);
@@ -136,26 +136,27 @@ impl Splitter {
                 self.spawn_pipelines(machine.number, 12, 6);
             }
             let (sender, outcome) = oneshot::channel();
-            on_node(target, |running| async move {
+            spawn_on_node(target, |running| async move {
                 drop(sender.send(running.change(&format!("{change} FORCE")).await));
             });
             match outcome.await {
                 Ok(Ok(())) if splits.destination(leaving[0].number).is_none() => {
-                    cluster
-                        .alarm("ownership: RAFT SPLIT answered OK before it gave the slots".into());
+                    cluster.report_violation(
+                        "ownership: RAFT SPLIT answered OK before it gave the slots".into(),
+                    );
                 }
                 Ok(Err(reason)) if reason.contains("differs") || reason.contains("diverged") => {
-                    cluster.alarm(reason);
+                    cluster.report_violation(reason);
                 }
                 outcome => tracing::info!("the split of cohort {cohort}: {outcome:?}"),
             }
-            pause(100, 600).await;
+            sleep_random_ms(100, 600).await;
         }
     }
 
-    async fn maybe_inject_fault(self: Rc<Self>, (stage, at, split): SplitEvent) {
+    async fn maybe_inject_fault(self: Rc<Self>, (stage, origin, split): SplitEvent) {
         let cluster = &self.cluster;
-        if stage != Stage::Released {
+        if stage != SplitStage::Released {
             for machine in &split.leaving {
                 self.spawn_pipelines(*machine, 6, 4);
             }
@@ -180,51 +181,51 @@ impl Splitter {
         let cohort = cluster.machine(one).cohort;
         let parent = cohort
             .checked_sub(1)
-            .map_or(0, |at| cluster.setup.splits[at]);
+            .map_or(0, |origin| cluster.setup.splits[origin]);
         let leaves = |machine: &Machine| split.leaving.contains(&machine.number);
         let is_victim = |machine: &&Rc<Machine>| match (fault, kind) {
-            (SplitFault::Minority, _) => machine.number != at && !leaves(machine),
+            (SplitFault::Minority, _) => machine.number != origin && !leaves(machine),
             (SplitFault::Abort, _) => machine.number == cluster.cohort(parent)[0].number + kind % 2,
             (SplitFault::Abandon, _) => leaves(machine),
             (SplitFault::Wipe | SplitFault::Remove, _) | (_, 0) => machine.number == one,
             (_, 1) => leaves(machine) && machine.number != one,
             (_, 2) => leaves(machine),
-            (_, 3) => machine.number == at,
+            (_, 3) => machine.number == origin,
             (_, 4) => !leaves(machine),
             _ => sim::below(2) == 0,
         };
         let victims: Vec<&Rc<Machine>> = cluster.machines.iter().filter(is_victim).collect();
         let numbers: Vec<u64> = victims.iter().map(|one| one.number).collect();
-        tracing::info!("split fault: {fault:?} of {numbers:?}, {stage:?} on {at}: {split:?}");
+        tracing::info!("split fault: {fault:?} of {numbers:?}, {stage:?} on {origin}: {split:?}");
         for victim in victims {
-            inject(cluster, fault, victim, at);
+            inject(cluster, fault, victim, origin);
         }
     }
 }
 
 /// Lets the nodes of an aborted split run for a while, then wipes them and has them rejoin.
-async fn start_over(cluster: &Rc<Cluster>, cohort: &[Rc<Machine>]) {
-    pause(0, 3000).await;
+async fn wipe_and_rejoin(cluster: &Rc<Cluster>, cohort: &[Rc<Machine>]) {
+    sleep_random_ms(0, 3000).await;
     let splits = &cluster.entries.splits;
     for machine in cohort {
         cluster.wipe(machine);
-        machine.joins.set(false);
+        machine.should_join.set(false);
         machine.group.set(0);
-        machine.aborts_seen.set(splits.aborts(machine.number));
+        machine.aborts_seen.set(splits.abort_count(machine.number));
         splits.clear_fork(machine.number);
         restart_later(cluster, machine, 300);
     }
-    pause(300, 1000).await;
+    sleep_random_ms(300, 1000).await;
 }
 
-/// Injects `fault` on `victim`. `at` is the machine on which the split reached its stage.
-fn inject(cluster: &Rc<Cluster>, fault: SplitFault, victim: &Rc<Machine>, at: u64) {
+/// Injects `fault` on `victim`. `origin` is the machine on which the split reached its stage.
+fn inject(cluster: &Rc<Cluster>, fault: SplitFault, victim: &Rc<Machine>, origin: u64) {
     let (number, Some(process)) = (victim.number, victim.process()) else {
         return;
     };
     let cut_for_a_while = |links: Vec<(u64, u64)>| {
-        links.iter().for_each(|(from, to)| cut(*from, *to));
-        later(move || links.iter().for_each(|(from, to)| heal(*from, *to)));
+        links.iter().for_each(|(from, to)| cut_link(*from, *to));
+        schedule_end(move || links.iter().for_each(|(from, to)| heal_link(*from, *to)));
     };
     match fault {
         SplitFault::Kill => cluster.kill(victim),
@@ -237,17 +238,17 @@ fn inject(cluster: &Rc<Cluster>, fault: SplitFault, victim: &Rc<Machine>, at: u6
             let links = |other| [(number, other), (other, number)][directions.clone()].to_vec();
             cut_for_a_while(others.flat_map(links).collect());
         }
-        SplitFault::Minority => cut_for_a_while(vec![(at, number), (number, at)]),
+        SplitFault::Minority => cut_for_a_while(vec![(origin, number), (number, origin)]),
         SplitFault::Stall(device) => {
             device.set(number, Health::Stalled);
-            later(move || device.set(number, Health::Healthy));
+            schedule_end(move || device.set(number, Health::Healthy));
         }
         SplitFault::Pause => {
-            victim.pauses.update(|count| count + 1);
+            victim.pause_count.update(|count| count + 1);
             sim::suspend(process);
-            later(move || sim::resume(process));
+            schedule_end(move || sim::resume(process));
         }
-        SplitFault::Abort => on_node(victim, |running| async move {
+        SplitFault::Abort => spawn_on_node(victim, |running| async move {
             drop(running.change("SPLIT ABORT").await);
         }),
         SplitFault::Abandon => {
@@ -256,7 +257,7 @@ fn inject(cluster: &Rc<Cluster>, fault: SplitFault, victim: &Rc<Machine>, at: u6
             victim.is_spare.set(true);
             let (cluster, victim) = (cluster.clone(), victim.clone());
             return rt::spawn(async move {
-                pause(9000, 12_000).await;
+                sleep_random_ms(9000, 12_000).await;
                 victim.is_spare.set(false);
                 restart_later(&cluster, &victim, 100);
             });
@@ -264,24 +265,29 @@ fn inject(cluster: &Rc<Cluster>, fault: SplitFault, victim: &Rc<Machine>, at: u6
         // Only while the leader has the node marked as leaving: otherwise it is an ordinary removal, and succeeds.
         SplitFault::Remove => {
             let (cluster, id) = (cluster.clone(), victim.node_id());
-            on_node(&cluster.machine(at).clone(), move |running| async move {
-                let state = running.state();
-                let is_marked = state
-                    .members
-                    .iter()
-                    .any(|one| one.member.id == id && one.leaves_for.is_some());
-                if is_marked
-                    && state.leader == Some(state.node_id)
-                    && running.try_change(&format!("REMOVEPEER {id}")).await
-                {
-                    cluster.alarm(format!("node {number} was removed while it was leaving"));
-                }
-            });
+            spawn_on_node(
+                &cluster.machine(origin).clone(),
+                move |running| async move {
+                    let state = running.state();
+                    let is_marked = state
+                        .members
+                        .iter()
+                        .any(|one| one.member.id == id && one.destination_group.is_some());
+                    if is_marked
+                        && state.leader == Some(state.node_id)
+                        && running.try_change(&format!("REMOVEPEER {id}")).await
+                    {
+                        cluster.report_violation(format!(
+                            "node {number} was removed while it was leaving"
+                        ));
+                    }
+                },
+            );
         }
-        SplitFault::Checkpoint => on_node(victim, |running| async move {
+        SplitFault::Checkpoint => spawn_on_node(victim, |running| async move {
             drop(running.checkpoint().await);
         }),
-        SplitFault::Transfer => on_node(victim, |running| async move {
+        SplitFault::Transfer => spawn_on_node(victim, |running| async move {
             drop(running.transfer().await);
         }),
     }
@@ -290,12 +296,12 @@ fn inject(cluster: &Rc<Cluster>, fault: SplitFault, victim: &Rc<Machine>, at: u6
     }
 }
 
-/// One learner of a cohort may lose its disk, as long as it has promised nothing to the new group.
+/// At most one learner of a cohort may lose its disk, and only before the new group has started.
 fn may_wipe(cluster: &Cluster, victim: &Machine) -> bool {
     let is_first = cluster
         .group_voters(victim)
         .iter()
-        .all(|one| !one.joins.get());
+        .all(|one| !one.should_join.get());
     cluster.setup.is_durable() && is_first && cluster.is_learner(victim)
 }
 
@@ -312,7 +318,10 @@ pub fn check_complete(cluster: &Cluster) -> Result<(), String> {
             .members
             .iter()
             .any(|one| one.member.id == state.node_id);
-        let is_splitting = state.members.iter().any(|one| one.leaves_for.is_some());
+        let is_splitting = state
+            .members
+            .iter()
+            .any(|one| one.destination_group.is_some());
         if running.group_id() != group || !is_member || is_splitting || !state.has_quorum {
             return Err(format!("node {number} has not settled in group {group}"));
         }

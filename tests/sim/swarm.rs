@@ -20,21 +20,21 @@ const SEEDS: u64 = 200;
 /// Derives a plan from `seed`.
 pub fn plan(seed: u64) -> Plan {
     let mut rng = StdRng::seed_from_u64(seed);
-    let (shards, dedicated) = (rng.random_range(1..=4), rng.random_ratio(1, 3));
+    let (shards, has_dedicated_raft_core) = (rng.random_range(1..=4), rng.random_ratio(1, 3));
     let setup = Setup {
         nodes: [3, 3, 3, 5][rng.random_range(0..4)],
-        cores: shards + usize::from(dedicated),
-        dedicated,
+        cores: shards + usize::from(has_dedicated_raft_core),
+        has_dedicated_raft_core,
         durability: ["low", "medium", "high", "high", "high", "all"][rng.random_range(0..6)],
         reads_by_lease: rng.random_ratio(1, 3),
         is_memory_full: rng.random_ratio(1, 4),
         has_witness: rng.random_ratio(1, 4),
         has_zones: rng.random_ratio(1, 4),
         log_cache_entries: [0, 8, usize::MAX][rng.random_range(0..3)],
-        mixes_levels: true,
+        mixes_durability_levels: true,
         ..Plan::three_nodes(seed, &[]).setup
     };
-    // Drawn with replacement: a kind that comes twice is twice as frequent.
+    // Sampled with replacement: a fault that is drawn twice is injected twice as often.
     let mut faults = vec![Fault::Checkpoint; rng.random_range(0..3)];
     for kinds in [ALL, OUTAGES] {
         for _ in 0..rng.random_range(1..=4) {

@@ -8,18 +8,18 @@ use quorate::rt::{self, sim};
 
 use crate::cluster::{Cluster, Session};
 use crate::durability;
-use crate::history::{Event, Kind, MicroOp};
-use crate::record::{Generations, History, KEYS, KeyOp, KeyRequest, Popped, StreamDelivery};
+use crate::history::{Event, EventKind, MicroOp};
+use crate::record::{Generations, History, KEYS, KeyOp, KeyRequest, PopResult, StreamDelivery};
 use crate::reply::Reply;
 
 /// A running node must reply within this time, if only with `UNCERTAIN`.
 pub const REPLY_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// A client that sends requests until `stop`, mostly to the machine `home`.
+/// A client that sends requests until `stop`, mostly to `home_machine`.
 pub struct Worker {
     pub cluster: Rc<Cluster>,
     pub history: Rc<History>,
-    pub home: u64,
+    pub home_machine: u64,
     pub stop: Rc<Cell<bool>>,
     /// The client's id in the history. It changes after each request with an unknown outcome.
     pub id: u64,
@@ -27,7 +27,7 @@ pub struct Worker {
 
 /// A request that failed (`Fail`) or whose outcome is unknown (`Info`).
 pub struct RequestError {
-    pub kind: Kind,
+    pub kind: EventKind,
     pub reason: String,
 }
 
@@ -40,7 +40,7 @@ impl RequestError {
     }
 }
 
-/// Classifies a reply as success, definite failure or unknown outcome. An unexpected error raises an alarm.
+/// Classifies a reply as success, definite failure or unknown outcome. An unexpected error fails the run.
 pub fn classify(
     cluster: &Cluster,
     reply: Result<Reply, String>,
@@ -51,19 +51,19 @@ pub fn classify(
         Err(RequestError { kind, reason })
     };
     match reply {
-        Err(reason) => refused(Kind::Info, reason),
+        Err(reason) => refused(EventKind::Info, reason),
         Ok(Reply::Error(error)) => {
             let word = error.split(' ').next().unwrap_or_default();
             match word {
-                "UNCERTAIN" => refused(Kind::Info, error),
+                "UNCERTAIN" => refused(EventKind::Info, error),
                 "CLUSTERDOWN" | "LOADING" | "BUSY" | "SHUTDOWN" | "MISCONF" | "TRYAGAIN"
-                | "NOREPLICAS" | "EXECABORT" => refused(Kind::Fail, error),
-                "MOVED" if cluster.setup.is_partitioned() && blocks(request) => {
-                    refused(Kind::Fail, error)
+                | "NOREPLICAS" | "EXECABORT" => refused(EventKind::Fail, error),
+                "MOVED" if cluster.setup.is_partitioned() && is_blocking(request) => {
+                    refused(EventKind::Fail, error)
                 }
                 _ => {
-                    cluster.alarm(format!("{request}: {error}"));
-                    refused(Kind::Info, error)
+                    cluster.report_violation(format!("{request}: {error}"));
+                    refused(EventKind::Info, error)
                 }
             }
         }
@@ -72,51 +72,52 @@ pub fn classify(
 }
 
 /// Blocking commands are not forwarded to another group.
-fn blocks(request: &str) -> bool {
+fn is_blocking(request: &str) -> bool {
     request.starts_with("BLPOP") || request.contains(" BLOCK ")
 }
 
-fn kind_of<T>(result: &Result<T, RequestError>) -> Kind {
+fn outcome_kind<T>(result: &Result<T, RequestError>) -> EventKind {
     result
         .as_ref()
-        .map_or_else(|failure| failure.kind, |_| Kind::Ok)
+        .map_or_else(|failure| failure.kind, |_| EventKind::Ok)
 }
 
-fn number(reply: &Reply) -> u64 {
+fn parse_number(reply: &Reply) -> u64 {
     reply.text().parse().expect("a number that we wrote")
 }
 
 impl Worker {
-    pub async fn work(mut self) {
+    pub async fn run_mixed_workload(mut self) {
         while !self.stop.get() {
             let is_remote = sim::below(5) == 0;
             let machine = match is_remote {
-                true => self.cluster.any().clone(),
-                false => self.cluster.machine(self.home).clone(),
+                true => self.cluster.random_machine().clone(),
+                false => self.cluster.machine(self.home_machine).clone(),
             };
             if let Some(session) = machine.connect() {
-                let mut known = true;
-                while known && !self.stop.get() && sim::below(40) > 0 {
+                let mut is_outcome_known = true;
+                while is_outcome_known && !self.stop.get() && sim::below(40) > 0 {
                     let result = self.random_request(&session).await;
                     if result.as_ref().is_err_and(RequestError::is_disk_failure) {
                         rt::sleep(FAILED_DISK_BACKOFF).await;
                     }
-                    known = !result.is_err_and(|failure| failure.kind == Kind::Info);
-                    self.think().await;
+                    is_outcome_known =
+                        !result.is_err_and(|failure| failure.kind == EventKind::Info);
+                    self.sleep_think_time().await;
                 }
-                if !known {
+                if !is_outcome_known {
                     self.take_new_id();
                 }
             }
-            self.think().await;
+            self.sleep_think_time().await;
         }
     }
 
-    /// Starts a read on its own node now and then, whether or not the earlier ones were answered.
-    pub async fn read(self) {
+    /// Sends reads to its home machine at random intervals, without waiting for earlier replies.
+    pub async fn run_read_workload(self) {
         let reader = Rc::new(self);
         while !reader.stop.get() {
-            if let Some(session) = reader.cluster.machine(reader.home).connect() {
+            if let Some(session) = reader.cluster.machine(reader.home_machine).connect() {
                 let (reader, generation) = (reader.clone(), reader.history.generations().registers);
                 rt::spawn(async move {
                     drop(
@@ -132,10 +133,10 @@ impl Worker {
 
     /// Takes a new id, because a client whose request has an unknown outcome may not issue another in the history.
     pub fn take_new_id(&mut self) {
-        self.id = 1000 + self.history.unique();
+        self.id = 1000 + self.history.next_unique();
     }
 
-    async fn think(&self) {
+    async fn sleep_think_time(&self) {
         let ms = match sim::below(10) {
             0 => 20 + sim::below(400),
             1..8 => sim::below(80),
@@ -156,14 +157,14 @@ impl Worker {
         classify(&self.cluster, reply, request)
     }
 
-    /// Raises an alarm if a running node did not reply.
+    /// Fails the run if a running node did not reply.
     pub fn expect_reply(&self, session: &Session, request: &str, reply: &Result<Reply, String>) {
         if let Err(reason) = reply
             && session.is_alive()
         {
             let node = session.machine.number;
             self.cluster
-                .alarm(format!("{request} on node {node}: {reason}"));
+                .report_violation(format!("{request} on node {node}: {reason}"));
         }
     }
 
@@ -190,19 +191,19 @@ impl Worker {
     /// Writes a value that can be found in the log, and checks the disks when the reply comes.
     pub async fn write_marker(&self, session: &Session) -> Result<(), RequestError> {
         let setup = &self.cluster.setup;
-        let marker = format!("<marker:{}>", self.history.unique());
+        let marker = format!("<marker:{}>", self.history.next_unique());
         let key = match setup.is_partitioned() {
             true => format!("marker{}", sim::below(8)),
             false => "marker".to_string(),
         };
         let (mut request, mut level) = (format!("SET {key} {marker}"), setup.durability);
-        if setup.mixes_levels && sim::below(2) == 0 {
+        if setup.mixes_durability_levels && sim::below(2) == 0 {
             level = ["high", "high", "all"][sim::below(3) as usize];
             request = format!("WITH DURABILITY {level} {request}");
         }
         let sent = History::now();
         let reply = self.request(session, &[request]).await;
-        self.history.count(kind_of(&reply));
+        self.history.count_outcome(outcome_kind(&reply));
         if reply.is_ok() && setup.checks_disks {
             durability::check_reply(&self.cluster, &key, &marker, level, sent);
         }
@@ -216,7 +217,7 @@ impl Worker {
 
     async fn register_op(&self, session: &Session) -> Result<(), RequestError> {
         let key = Self::random_key(self.history.generations().registers);
-        let value = format!("{};", self.history.unique());
+        let value = format!("{};", self.history.next_unique());
         let (request, op) = match sim::below(10) {
             0..3 => (format!("SET k{key} {value}"), KeyOp::Set(value)),
             3..5 => (format!("APPEND k{key} {value}"), KeyOp::Append(value, None)),
@@ -235,9 +236,9 @@ impl Worker {
     ) -> Result<(), RequestError> {
         let started = History::now();
         let reply = self.request(session, &[request.to_string()]).await;
-        self.history.count(kind_of(&reply));
+        self.history.count_outcome(outcome_kind(&reply));
         let (op, ended, result) = match (reply, op) {
-            (Err(failure), _) if failure.kind == Kind::Fail => return Err(failure),
+            (Err(failure), _) if failure.kind == EventKind::Fail => return Err(failure),
             (Err(failure), op) => (op, u64::MAX, Err(failure)),
             (Ok(Reply::Int(length)), KeyOp::Append(value, _)) => {
                 (KeyOp::Append(value, Some(length)), History::now(), Ok(()))
@@ -260,44 +261,44 @@ impl Worker {
     async fn list_transaction(&self, session: &Session) -> Result<(), RequestError> {
         let generation = self.history.generations().lists;
         let count = 1 + sim::below(3);
-        let parts: Vec<MicroOp> = (0..count)
+        let ops: Vec<MicroOp> = (0..count)
             .map(|_| {
                 let key = Self::random_key(generation);
                 match sim::below(2) {
-                    0 => MicroOp::Append(key, self.history.unique()),
-                    _ => MicroOp::List(key, Vec::new()),
+                    0 => MicroOp::Append(key, self.history.next_unique()),
+                    _ => MicroOp::ReadList(key, Vec::new()),
                 }
             })
             .collect();
         let words = |part: &MicroOp| match part {
             MicroOp::Append(key, value) => format!("RPUSH {} {value}", self.key_name('l', *key)),
-            MicroOp::List(key, _) => format!("LRANGE {} 0 -1", self.key_name('l', *key)),
+            MicroOp::ReadList(key, _) => format!("LRANGE {} 0 -1", self.key_name('l', *key)),
             _ => unreachable!("lists only"),
         };
         let with_result = |part: &MicroOp, reply: &Reply| match part {
-            MicroOp::List(key, _) => {
-                MicroOp::List(*key, reply.elements().iter().map(number).collect())
+            MicroOp::ReadList(key, _) => {
+                MicroOp::ReadList(*key, reply.elements().iter().map(parse_number).collect())
             }
             part => part.clone(),
         };
-        let mut requests: Vec<String> = parts.iter().map(words).collect();
+        let mut requests: Vec<String> = ops.iter().map(words).collect();
         if let [request] = &mut requests[..] {
             if sim::below(3) == 0 {
                 let is_confined = sim::below(2) == 0 || self.cluster.setup.is_partitioned();
                 *request = as_script(request, is_confined);
             }
             return self
-                .transaction(false, session, &requests, &parts, |reply| {
-                    Some(vec![with_result(&parts[0], reply)])
+                .record_transaction(false, session, &requests, &ops, |reply| {
+                    Some(vec![with_result(&ops[0], reply)])
                 })
                 .await;
         }
         requests.insert(0, "MULTI".to_string());
         requests.push("EXEC".to_string());
-        self.transaction(false, session, &requests, &parts, |reply| match reply {
+        self.record_transaction(false, session, &requests, &ops, |reply| match reply {
             Reply::Nil => None,
             reply => {
-                let replies = parts.iter().zip(reply.elements());
+                let replies = ops.iter().zip(reply.elements());
                 Some(
                     replies
                         .map(|(part, reply)| with_result(part, reply))
@@ -313,7 +314,7 @@ impl Worker {
         let generation = self.history.generations().queues;
         let (one, other) = (Self::random_key(generation), Self::random_key(generation));
         if sim::below(2) == 0 {
-            let values = (0..1 + sim::below(2)).map(|_| format!("{};", self.history.unique()));
+            let values = (0..1 + sim::below(2)).map(|_| format!("{};", self.history.next_unique()));
             let values: Vec<String> = values.collect();
             let request = format!("RPUSH {} {}", self.key_name('q', one), values.join(" "));
             let op = KeyOp::Append(values.concat(), None);
@@ -331,9 +332,9 @@ impl Worker {
         let request = format!("BLPOP {} {}", names.join(" "), ms as f64 / 1000.0);
         self.record_queue(session, &keys, &request, |reply| {
             KeyOp::Pop(match reply {
-                None => Popped::Unknown,
-                Some(Reply::Nil) => Popped::Nothing,
-                Some(reply) => Popped::One(reply.elements()[1].text().to_string()),
+                None => PopResult::Unknown,
+                Some(Reply::Nil) => PopResult::Nothing,
+                Some(reply) => PopResult::Element(reply.elements()[1].text().to_string()),
             })
         })
         .await
@@ -349,9 +350,9 @@ impl Worker {
     ) -> Result<(), RequestError> {
         let started = History::now();
         let reply = self.request(session, &[request.to_string()]).await;
-        self.history.count(kind_of(&reply));
+        self.history.count_outcome(outcome_kind(&reply));
         let ended = match &reply {
-            Err(failure) if failure.kind == Kind::Fail => return reply.map(drop),
+            Err(failure) if failure.kind == EventKind::Fail => return reply.map(drop),
             Err(_) => u64::MAX,
             Ok(_) => History::now(),
         };
@@ -382,7 +383,7 @@ impl Worker {
         let key = sim::below(KEYS);
         let consumer = format!("GROUP g c{}", self.id);
         let request = match sim::below(5) {
-            0..2 => format!("XADD x{key} * v {}", self.history.unique()),
+            0..2 => format!("XADD x{key} * v {}", self.history.next_unique()),
             2 => format!("XREADGROUP {consumer} STREAMS x{key} 0"),
             _ => {
                 let ms = 1 + sim::below(300);
@@ -391,7 +392,7 @@ impl Worker {
         };
         let create = format!("XGROUP CREATE x{key} g 0 MKSTREAM");
         let reply = self.request(session, &[create, request.clone()]).await;
-        self.history.count(kind_of(&reply));
+        self.history.count_outcome(outcome_kind(&reply));
         let reply = reply?;
         let Reply::Array(streams) = &reply else {
             return Ok(());
@@ -400,7 +401,11 @@ impl Worker {
         let ids = entries.map(|entry| entry.elements()[0].text().to_string());
         for id in ids.collect::<Vec<String>>() {
             let entry_id = (key, id.clone());
-            let was_acked = self.history.acknowledged.borrow().contains(&entry_id);
+            let was_acked = self
+                .history
+                .acked_stream_entries
+                .borrow()
+                .contains(&entry_id);
             self.history.deliveries.borrow_mut().push(StreamDelivery {
                 key,
                 id: id.clone(),
@@ -410,25 +415,29 @@ impl Worker {
             if sim::below(3) > 0 {
                 self.request(session, &[format!("XACK x{key} g {id}")])
                     .await?;
-                self.history.acknowledged.borrow_mut().insert(entry_id);
+                self.history
+                    .acked_stream_entries
+                    .borrow_mut()
+                    .insert(entry_id);
             }
         }
         Ok(())
     }
 
-    /// Only the reply for the last of a number's keys is checked. It implies the others only if they share its slot.
-    fn cache_key(&self, number: u64, part: u64) -> String {
+    /// The name of key `index` in batch `number`. Only the reply to a batch's last `SET` is checked, which implies the
+    /// others only if all keys share a slot.
+    fn cache_key(&self, number: u64, index: u64) -> String {
         match self.cluster.setup.is_partitioned() {
-            true => format!("{{c{number}}}:{part}"),
-            false => format!("c{number}:{part}"),
+            true => format!("{{c{number}}}:{index}"),
+            false => format!("c{number}:{index}"),
         }
     }
 
     /// Sets evictable keys, or reads one that was set.
     async fn cache_op(&self, session: &Session) -> Result<(), RequestError> {
-        let cached = self.history.cached.borrow().last().copied();
+        let cached = self.history.evictable_keys.borrow().last().copied();
         let (Some(number), true) = (cached, sim::below(2) == 0) else {
-            let number = self.history.unique();
+            let number = self.history.next_unique();
             let requests: Vec<String> = (0..20)
                 .map(|part| {
                     format!(
@@ -438,20 +447,22 @@ impl Worker {
                 })
                 .collect();
             let reply = self.request(session, &requests).await;
-            self.history.count(kind_of(&reply));
+            self.history.count_outcome(outcome_kind(&reply));
             reply?;
-            self.history.cached.borrow_mut().push(number);
+            self.history.evictable_keys.borrow_mut().push(number);
             return Ok(());
         };
         let request = format!("GET {}", self.cache_key(number, sim::below(20)));
         let reply = self.request(session, &[request.clone()]).await;
-        self.history.count(kind_of(&reply));
+        self.history.count_outcome(outcome_kind(&reply));
         match reply? {
             Reply::Nil if self.cluster.setup.is_memory_full => self.history.record_eviction(),
             // The key may have been lost in a power failure.
             Reply::Nil if !self.cluster.setup.is_durable() => {}
             Reply::Text(text) if text == number.to_string() => {}
-            other => self.cluster.alarm(format!("{request}: {other:?}")),
+            other => self
+                .cluster
+                .report_violation(format!("{request}: {other:?}")),
         }
         Ok(())
     }
@@ -461,7 +472,7 @@ impl Worker {
         let (writes, first) = (sim::below(2) == 0, sim::below(KEYS));
         let keys = (0..1 + sim::below(KEYS)).map(|n| generation * KEYS + (first + n) % KEYS);
         let part = |key| match writes {
-            true => MicroOp::Write(key, self.history.unique()),
+            true => MicroOp::Write(key, self.history.next_unique()),
             false => MicroOp::Read(key, None),
         };
         self.record_strings(session, keys.map(part).collect()).await
@@ -471,11 +482,11 @@ impl Worker {
     async fn record_strings(
         &self,
         session: &Session,
-        parts: Vec<MicroOp>,
+        ops: Vec<MicroOp>,
     ) -> Result<(), RequestError> {
-        let writes = matches!(parts[..], [MicroOp::Write(..), ..]);
+        let writes = matches!(ops[..], [MicroOp::Write(..), ..]);
         let mut request = if writes { "MSET" } else { "MGET" }.to_string();
-        for part in &parts {
+        for part in &ops {
             match part {
                 MicroOp::Write(key, value) => {
                     request += &format!(" {} {value}", self.key_name('t', *key))
@@ -486,54 +497,54 @@ impl Worker {
         }
         let with_result = |reply: &Reply| {
             if writes {
-                return Some(parts.clone());
+                return Some(ops.clone());
             }
             let read = |(part, reply): (&MicroOp, &Reply)| match (part, reply) {
                 (MicroOp::Read(key, _), Reply::Nil) => MicroOp::Read(*key, None),
-                (MicroOp::Read(key, _), reply) => MicroOp::Read(*key, Some(number(reply))),
+                (MicroOp::Read(key, _), reply) => MicroOp::Read(*key, Some(parse_number(reply))),
                 (part, _) => part.clone(),
             };
-            Some(parts.iter().zip(reply.elements()).map(read).collect())
+            Some(ops.iter().zip(reply.elements()).map(read).collect())
         };
-        self.transaction(true, session, &[request], &parts, with_result)
+        self.record_transaction(true, session, &[request], &ops, with_result)
             .await
     }
 
-    async fn transaction(
+    async fn record_transaction(
         &self,
         is_strings: bool,
         session: &Session,
         requests: &[String],
-        parts: &[MicroOp],
+        ops: &[MicroOp],
         with_result: impl Fn(&Reply) -> Option<Vec<MicroOp>>,
     ) -> Result<(), RequestError> {
         let events = match is_strings {
             true => &self.history.strings,
             false => &self.history.lists,
         };
-        let record = |kind, parts: &[MicroOp]| {
+        let record = |kind, ops: &[MicroOp]| {
             events.borrow_mut().push(Event {
                 process: self.id,
                 kind,
-                parts: parts.to_vec(),
+                ops: ops.to_vec(),
             });
         };
-        record(Kind::Invoke, parts);
+        record(EventKind::Invoke, ops);
         let done = self.request(session, requests).await.and_then(|reply| {
             with_result(&reply).ok_or_else(|| RequestError {
-                kind: Kind::Fail,
+                kind: EventKind::Fail,
                 reason: "a watched key has changed".to_string(),
             })
         });
-        let kind = kind_of(&done);
-        record(kind, done.as_deref().unwrap_or(parts));
-        self.history.count(kind);
+        let kind = outcome_kind(&done);
+        record(kind, done.as_deref().unwrap_or(ops));
+        self.history.count_outcome(kind);
         done.map(drop)
     }
 
     /// Writes a key that will be read at the end.
-    pub async fn write_last(&self, session: &Session) -> Result<(), RequestError> {
-        let value = format!("{};", self.history.unique());
+    pub async fn final_write(&self, session: &Session) -> Result<(), RequestError> {
+        let value = format!("{};", self.history.next_unique());
         let request = format!("APPEND k0 {value}");
         self.record_register(session, 0, &request, KeyOp::Append(value, None))
             .await
@@ -557,12 +568,12 @@ impl Worker {
 
     pub async fn read_list(&self, session: &Session, key: u64) -> Result<(), RequestError> {
         let with_result = |reply: &Reply| {
-            let values = reply.elements().iter().map(number).collect();
-            Some(vec![MicroOp::List(key, values)])
+            let values = reply.elements().iter().map(parse_number).collect();
+            Some(vec![MicroOp::ReadList(key, values)])
         };
         let request = format!("LRANGE {} 0 -1", self.key_name('l', key));
-        let parts = [MicroOp::List(key, Vec::new())];
-        self.transaction(false, session, &[request], &parts, with_result)
+        let parts = [MicroOp::ReadList(key, Vec::new())];
+        self.record_transaction(false, session, &[request], &parts, with_result)
             .await
     }
 
@@ -578,7 +589,7 @@ impl Worker {
     }
 }
 
-/// The same command from a script: one that is confined to its key's shard, or one that needs all shards.
+/// Wraps a command in a script that either declares its key, and so runs on one shard, or needs all shards.
 fn as_script(request: &str, is_confined: bool) -> String {
     let (name, rest) = request.split_once(' ').expect("a command with a key");
     match is_confined {

@@ -5,13 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::source::{Source, report, sources};
+use crate::source::{SourceFile, assert_no_violations, sources};
 
 /// The imports among the entries of one folder.
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
 /// The module path of a file below `src/`. A folder's module file has the folder's path.
-fn module_path(file: &Source) -> Vec<String> {
+fn module_path(file: &SourceFile) -> Vec<String> {
     let path = file.path.trim_start_matches("src/").trim_end_matches(".rs");
     let mut parts: Vec<String> = path.split('/').map(String::from).collect();
     parts.pop_if(|last| last == "mod" || last == "lib");
@@ -19,7 +19,7 @@ fn module_path(file: &Source) -> Vec<String> {
 }
 
 /// The paths that a file refers to, from the crate root, with `{..}` groups expanded.
-fn referenced_paths(file: &Source) -> Vec<Vec<String>> {
+fn referenced_paths(file: &SourceFile) -> Vec<Vec<String>> {
     let module = module_path(file);
     let text: Vec<&str> = file
         .lines()
@@ -73,7 +73,7 @@ fn expand_group(rest: &str) -> Vec<Vec<String>> {
 }
 
 /// Maps a folder's re-exports to their modules: `pub use queue::Queue` gives `Queue` -> `queue`.
-fn reexports(folder: &Source) -> BTreeMap<String, String> {
+fn reexports(folder: &SourceFile) -> BTreeMap<String, String> {
     let text: Vec<&str> = folder.lines().map(|(_, line)| line.trim()).collect();
     let text = text.join(" ");
     let mut from = BTreeMap::new();
@@ -112,7 +112,7 @@ fn no_import_cycle_crosses_a_folder() {
         .collect();
     let mut violations = Vec::new();
     for folder in &folders {
-        let inside = |file: &&Source| module_path(file).starts_with(folder);
+        let inside = |file: &&SourceFile| module_path(file).starts_with(folder);
         let mod_file = files.iter().find(|file| module_path(file) == *folder);
         let origins = mod_file.map(reexports).unwrap_or_default();
         let mut graph = Graph::new();
@@ -144,5 +144,5 @@ fn no_import_cycle_crosses_a_folder() {
             }
         }
     }
-    report("import cycles that cross a folder", violations);
+    assert_no_violations("import cycles that cross a folder", violations);
 }

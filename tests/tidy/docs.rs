@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
-use crate::source::{report, sources};
+use crate::source::{assert_no_violations, sources};
 
 /// The documents outside `docs/`.
 const OTHER_DOCUMENTS: &[&str] = &[
@@ -28,12 +28,12 @@ fn read(path: impl AsRef<Path>) -> String {
 }
 
 /// Every Markdown file below a folder, by its path from the root.
-fn pages(folder: &str) -> Vec<String> {
+fn markdown_files(folder: &str) -> Vec<String> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(root().join(folder)).unwrap() {
         let path = format!("{folder}/{}", entry.unwrap().file_name().display());
         if root().join(&path).is_dir() {
-            found.extend(pages(&path));
+            found.extend(markdown_files(&path));
         } else if path.ends_with(".md") {
             found.push(path);
         }
@@ -43,7 +43,7 @@ fn pages(folder: &str) -> Vec<String> {
 
 fn documents() -> impl Iterator<Item = String> {
     let others = OTHER_DOCUMENTS.iter().map(|path| path.to_string());
-    others.chain(pages("docs"))
+    others.chain(markdown_files("docs"))
 }
 
 #[test]
@@ -52,38 +52,38 @@ fn files_named_in_documents_exist() {
     for document in documents() {
         let folder = root().join(&document).with_file_name("");
         let bases = [root().to_path_buf(), folder];
-        for (at, line) in prose(&read(&document)) {
-            for path in quoted(line).filter(|word| is_path(word, &bases)) {
+        for (line_number, line) in prose_lines(&read(&document)) {
+            for path in code_spans(line).filter(|word| is_path(word, &bases)) {
                 if !bases.iter().any(|base| base.join(path).exists()) {
-                    violations.push(format!("{document}:{at}: {path}"));
+                    violations.push(format!("{document}:{line_number}: {path}"));
                 }
             }
         }
     }
-    report("documents mention missing files", violations);
+    assert_no_violations("documents mention missing files", violations);
 }
 
 #[test]
 fn links_resolve() {
     let mut violations = Vec::new();
     for document in documents() {
-        for (at, line) in prose(&read(&document)) {
-            for link in linked(line).filter(|link| !resolves(&document, link)) {
-                violations.push(format!("{document}:{at}: {link}"));
+        for (line_number, line) in prose_lines(&read(&document)) {
+            for link in link_targets(line).filter(|link| !resolves(&document, link)) {
+                violations.push(format!("{document}:{line_number}: {link}"));
             }
         }
     }
-    report("broken links", violations);
+    assert_no_violations("broken links", violations);
 }
 
 #[test]
 fn the_readme_lists_every_page() {
     let readme = read("README.md");
-    let rows = prose(&readme).filter(|(_, line)| line.starts_with('|'));
-    let listed: Vec<&str> = rows.flat_map(|(_, line)| linked(line)).collect();
-    let mut missing = pages("docs");
+    let rows = prose_lines(&readme).filter(|(_, line)| line.starts_with('|'));
+    let listed: Vec<&str> = rows.flat_map(|(_, line)| link_targets(line)).collect();
+    let mut missing = markdown_files("docs");
     missing.retain(|page| !listed.contains(&page.as_str()));
-    report("pages that the README's table lacks", missing);
+    assert_no_violations("pages that the README's table lacks", missing);
 }
 
 #[test]
@@ -95,11 +95,11 @@ fn documents_keep_their_word_limits() {
             violations.push(format!("{document}: {words} words, at most {limit}"));
         }
     }
-    report("too long; move details to docs/", violations);
+    assert_no_violations("too long; move details to docs/", violations);
 }
 
 #[test]
-fn anchors_are_those_of_github() {
+fn anchors_are_derived_as_on_github() {
     let text = "# Pub/sub\n## Live, with `SCAN`\n```\n# code\n```\n#no\n### [Pub](a.md)/sub\n";
     assert_eq!(anchors(text), ["pubsub", "live-with-scan", "pubsub-1"]);
 }
@@ -107,7 +107,7 @@ fn anchors_are_those_of_github() {
 #[test]
 fn a_link_is_relative_to_its_page_and_needs_its_heading() {
     let line = "[a](a.md#b) `[c](d)` [`e`](#f) [g](https://example.com)";
-    assert_eq!(linked(line).collect::<Vec<_>>(), ["a.md#b", "#f"]);
+    assert_eq!(link_targets(line).collect::<Vec<_>>(), ["a.md#b", "#f"]);
     assert!(resolves("docs/install.md", "../README.md#license"));
     assert!(resolves("README.md", "#license"));
     assert!(!resolves("docs/install.md", "README.md"));
@@ -128,25 +128,25 @@ fn files_named_in_comments_exist() {
             let comments = file
                 .lines()
                 .filter(|(_, line)| line.trim_start().starts_with("//"));
-            for (at, line) in comments {
-                for path in quoted(line).filter(|word| word.ends_with(".rs")) {
+            for (line_number, line) in comments {
+                for path in code_spans(line).filter(|word| word.ends_with(".rs")) {
                     if !bases.iter().any(|base| base.join(path).exists()) {
-                        violations.push(format!("{}:{at}: {path}", file.path));
+                        violations.push(format!("{}:{line_number}: {path}", file.path));
                     }
                 }
             }
         }
     }
-    report("comments mention missing files", violations);
+    assert_no_violations("comments mention missing files", violations);
 }
 
 /// The spans between backticks in a line.
-fn quoted(line: &str) -> impl Iterator<Item = &str> {
+fn code_spans(line: &str) -> impl Iterator<Item = &str> {
     line.split('`').skip(1).step_by(2)
 }
 
 /// The lines outside fenced code, with their numbers from 1.
-fn prose(text: &str) -> impl Iterator<Item = (usize, &str)> {
+fn prose_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let mut is_code = false;
     (1..).zip(text.lines()).filter(move |(_, line)| {
         let is_fence = line.trim_start().starts_with("```");
@@ -156,7 +156,7 @@ fn prose(text: &str) -> impl Iterator<Item = (usize, &str)> {
 }
 
 /// The targets of a line's links within the repository, with their anchors.
-fn linked(line: &str) -> impl Iterator<Item = &str> {
+fn link_targets(line: &str) -> impl Iterator<Item = &str> {
     let outside_code = line.split('`').step_by(2);
     outside_code
         .flat_map(|text| text.split("](").skip(1))
@@ -182,12 +182,12 @@ fn resolves(document: &str, link: &str) -> bool {
 fn anchors(text: &str) -> Vec<String> {
     let mut seen = HashMap::new();
     let mut found = Vec::new();
-    for (_, line) in prose(text).filter(|(_, line)| line.starts_with('#')) {
+    for (_, line) in prose_lines(text).filter(|(_, line)| line.starts_with('#')) {
         let Some(title) = line.trim_start_matches('#').strip_prefix(' ') else {
             continue;
         };
         let without_target = |title: String, link| title.replace(&format!("]({link})"), "");
-        let title = linked(title).fold(title.trim().to_string(), without_target);
+        let title = link_targets(title).fold(title.trim().to_string(), without_target);
         let mut anchor = title.to_lowercase().replace(' ', "-");
         anchor.retain(|c| c.is_alphanumeric() || "-_".contains(c));
         let earlier = seen.entry(anchor.clone()).or_insert(0);

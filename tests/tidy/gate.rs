@@ -2,10 +2,10 @@
 
 use std::process::Command;
 
-use crate::source::{report, sources};
+use crate::source::{assert_no_violations, sources};
 
-/// Runs `steps` as `scripts/test` does. Returns whether the gate passed, and its summary.
-fn gate(ci: &str, steps: &str) -> (bool, String) {
+/// Runs `steps` as `scripts/test` does. Returns whether the run passed, and its summary.
+fn run_steps(ci: &str, steps: &str) -> (bool, String) {
     let script = format!(
         "set -uo pipefail; source scripts/lib/steps.sh; steps_begin; {{ {steps}; }} >&2; steps_end"
     );
@@ -17,24 +17,24 @@ fn gate(ci: &str, steps: &str) -> (bool, String) {
 }
 
 /// Three tests, of which one reports a skip twice.
-const SKIPPING: &str = r#"tests unit 60 sh -c '
+const STEP_WITH_SKIP: &str = r#"tests unit 60 sh -c '
     printf "a::b: needs root\na::b: needs root\n" >>"$QUORATE_SKIPS"
     echo "test result: ok. 3 passed; 0 failed"'"#;
 
 #[test]
 fn a_skip_is_counted_once_and_not_as_a_pass() {
     let next = "tests next 60 echo 'test result: ok. 1 passed; 0 failed'";
-    let steps = format!("{SKIPPING}; {next}; skip valkey 'not installed'");
+    let steps = format!("{STEP_WITH_SKIP}; {next}; skip valkey 'not installed'");
     let summary = "skipped: unit: a::b: needs root\nskipped: valkey: not installed\n\
                    3 passed, 0 failed, 2 skipped\n";
-    assert_eq!(gate("", &steps), (true, summary.into()));
+    assert_eq!(run_steps("", &steps), (true, summary.into()));
 }
 
 #[test]
 fn a_skip_fails_in_ci() {
-    let (passed, summary) = gate("true", SKIPPING);
+    let (passed, summary) = run_steps("true", STEP_WITH_SKIP);
     assert!(!passed && summary.ends_with("2 passed, 1 failed, 1 skipped\n"));
-    assert!(gate("true", "step fine 60 true").0);
+    assert!(run_steps("true", "step fine 60 true").0);
 }
 
 #[test]
@@ -44,7 +44,7 @@ fn the_summary_says_why_a_test_failed() {
         "test result: FAILED. 0 passed; 1 failed"; exit 101'"#;
     let summary = "thread a panicked at a.rs:1:1:\nno reply\nfailed: unit: a \n\
                    0 passed, 1 failed, 0 skipped\n";
-    assert_eq!(gate("", steps), (false, summary.into()));
+    assert_eq!(run_steps("", steps), (false, summary.into()));
 }
 
 #[test]
@@ -54,23 +54,23 @@ fn a_run_without_tests_fails() {
         "false",
         "echo 'test result: ok. 0 passed; 0 failed'",
     ] {
-        let (passed, summary) = gate("", &format!("tests unit 60 {command}"));
+        let (passed, summary) = run_steps("", &format!("tests unit 60 {command}"));
         assert!(!passed && summary.ends_with("0 passed, 1 failed, 0 skipped\n"));
     }
 }
 
 #[test]
-fn a_lane_runs_in_order_and_concurrently_with_other_steps() {
+fn queued_steps_run_in_order_and_concurrently_with_other_steps() {
     let steps = r#"cd "$steps_dir"
         enqueue lane step first 60 sh -c 'until [ -e go ]; do sleep 0.05; done; sleep 0.5; touch first'
         enqueue lane step second 60 test -e first
         step beside 60 touch go"#;
     let summary = "3 passed, 0 failed, 0 skipped\n";
-    assert_eq!(gate("", steps), (true, summary.into()));
+    assert_eq!(run_steps("", steps), (true, summary.into()));
 }
 
 #[test]
-fn a_failure_a_timeout_or_a_crash_in_a_lane_fails_the_gate() {
+fn a_failure_timeout_or_crash_of_a_queued_step_fails_the_run() {
     for (job, reason) in [
         ("step lint 60 false", "failed: lint"),
         (
@@ -82,7 +82,7 @@ fn a_failure_a_timeout_or_a_crash_in_a_lane_fails_the_gate() {
     ] {
         let steps = format!("enqueue lane {job}; enqueue lane step next 60 true");
         let summary = format!("{reason}\n1 passed, 1 failed, 0 skipped\n");
-        assert_eq!(gate("", &steps), (false, summary));
+        assert_eq!(run_steps("", &steps), (false, summary));
     }
 }
 
@@ -90,18 +90,18 @@ fn a_failure_a_timeout_or_a_crash_in_a_lane_fails_the_gate() {
 fn a_step_is_timed() {
     let steps = r#"step nap 60 sleep 1
         step timed 60 test "$(steps_times | awk '$4 == "nap" { print $2 }')" -ge 1"#;
-    assert!(gate("", steps).0);
+    assert!(run_steps("", steps).0);
 }
 
 #[test]
 fn no_test_only_prints_that_it_skips() {
     let mut violations = Vec::new();
     for file in ["src", "tests/it", "perf"].into_iter().flat_map(sources) {
-        for (at, line) in file.lines() {
+        for (line_number, line) in file.lines() {
             if line.contains("println!(\"skip") {
-                violations.push(format!("{}:{at}", file.path));
+                violations.push(format!("{}:{line_number}", file.path));
             }
         }
     }
-    report("uncounted skips; call `skip` instead", violations);
+    assert_no_violations("uncounted skips; call `skip` instead", violations);
 }

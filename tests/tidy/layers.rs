@@ -1,6 +1,6 @@
 //! Modules import only from lower layers, and some libraries are confined to specific modules.
 
-use crate::source::{report, sources};
+use crate::source::{assert_no_violations, sources};
 
 /// The layers of a folder, from the bottom up. A module imports only from lower layers, not from its own.
 type Layers = &'static [&'static str];
@@ -124,7 +124,7 @@ fn modules_import_downward() {
             }
         }
     }
-    report("upward imports", violations);
+    assert_no_violations("upward imports", violations);
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn independent_modules_stay_independent() {
             }
         }
     }
-    report("forbidden imports", violations);
+    assert_no_violations("forbidden imports", violations);
 }
 
 #[test]
@@ -160,7 +160,7 @@ fn libraries_are_confined_to_their_modules() {
             }
         }
     }
-    report("libraries named outside their modules", violations);
+    assert_no_violations("libraries named outside their modules", violations);
 }
 
 /// Whether the line has a path that starts with `library::`.

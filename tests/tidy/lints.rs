@@ -1,7 +1,7 @@
 //! Banned names and constructs, and required comments.
 
 use crate::layers::LAYERS;
-use crate::source::{report, sources};
+use crate::source::{assert_no_violations, sources};
 
 /// Words that say nothing about the domain.
 const BANNED_NAMES: &[&str] = &[
@@ -31,24 +31,24 @@ fn no_file_has_a_generic_name() {
             }
         }
     }
-    report("generic file names", violations);
+    assert_no_violations("generic file names", violations);
 }
 
 #[test]
 fn product_code_has_no_unreviewed_panics() {
     let mut violations = Vec::new();
     for file in sources("src") {
-        for (at, line) in file.product_lines() {
+        for (line_number, line) in file.product_lines() {
             let reviewed =
                 |(path, part, _): &(&str, &str, &str)| file.path == *path && line.contains(part);
             if PANICS.iter().any(|word| line.contains(word))
                 && !PANICS_REVIEWED.iter().any(reviewed)
             {
-                violations.push(format!("{}:{at}: {}", file.path, line.trim()));
+                violations.push(format!("{}:{line_number}: {}", file.path, line.trim()));
             }
         }
     }
-    report("panics in the product", violations);
+    assert_no_violations("panics in the product", violations);
 }
 
 /// The only file that may call a command's handler.
@@ -69,14 +69,14 @@ fn only_the_runner_calls_handlers() {
         let uses = file
             .product_lines()
             .filter(|(_, line)| line.contains(".handler"));
-        for (at, line) in uses {
+        for (line_number, line) in uses {
             match file.path == RUNNER {
                 true => calls += 1,
-                false => violations.push(format!("{}:{at}: {}", file.path, line.trim())),
+                false => violations.push(format!("{}:{line_number}: {}", file.path, line.trim())),
             }
         }
     }
-    report("handlers called outside the runner", violations);
+    assert_no_violations("handlers called outside the runner", violations);
     assert_eq!(calls, 1, "{RUNNER} calls it in one place");
 }
 
@@ -88,7 +88,7 @@ fn reviewed_panics_are_still_there() {
             .iter()
             .any(|file| file.path == *path && file.text.contains(part))
     });
-    report(
+    assert_no_violations(
         "no longer there",
         stale
             .map(|(path, part, _)| format!("{path}: {part}"))
@@ -101,22 +101,22 @@ fn unsafe_code_has_a_safety_comment() {
     let mut violations = Vec::new();
     for file in sources("src") {
         let lines: Vec<&str> = file.text.lines().collect();
-        for (at, line) in file.product_lines() {
-            if needs_reason(line) && !has_reason(&lines[..at - 1]) {
-                violations.push(format!("{}:{at}: {}", file.path, line.trim()));
+        for (line_number, line) in file.product_lines() {
+            if needs_safety_comment(line) && !has_safety_comment(&lines[..line_number - 1]) {
+                violations.push(format!("{}:{line_number}: {}", file.path, line.trim()));
             }
         }
     }
-    report("unsafe without // SAFETY:", violations);
+    assert_no_violations("unsafe without // SAFETY:", violations);
 }
 
-fn needs_reason(line: &str) -> bool {
+fn needs_safety_comment(line: &str) -> bool {
     let code = line.split("//").next().unwrap_or_default();
     code.contains("unsafe {") || code.contains("unsafe impl") || code.trim_end().ends_with("unsafe")
 }
 
 /// Whether a `SAFETY:` comment precedes the line, with at most four lines of the statement in between.
-fn has_reason(above: &[&str]) -> bool {
+fn has_safety_comment(above: &[&str]) -> bool {
     let mut between = 0;
     for line in above.iter().rev() {
         let line = line.trim();
@@ -151,7 +151,7 @@ fn every_mod_rs_has_a_header_comment() {
             violations.push(format!("{}: {prose} lines of prose", file.path));
         }
     }
-    report("mod.rs without its purpose", violations);
+    assert_no_violations("mod.rs without its purpose", violations);
 }
 
 /// Whether a module is one of the layers of `src/`, or of a folder that only groups modules.
@@ -172,14 +172,14 @@ fn is_component(module: &str) -> bool {
 fn source_has_no_todo_markers() {
     let mut violations = Vec::new();
     for file in sources("src") {
-        for (at, line) in file.lines() {
+        for (line_number, line) in file.lines() {
             if ["TODO", "FIXME", "XXX:", "HACK"]
                 .iter()
                 .any(|word| line.contains(word))
             {
-                violations.push(format!("{}:{at}: {}", file.path, line.trim()));
+                violations.push(format!("{}:{line_number}: {}", file.path, line.trim()));
             }
         }
     }
-    report("leftover markers", violations);
+    assert_no_violations("leftover markers", violations);
 }

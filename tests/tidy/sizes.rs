@@ -1,6 +1,6 @@
 //! Length limits for files and functions.
 
-use crate::source::{report, sources};
+use crate::source::{assert_no_violations, sources};
 
 /// Lines of a file, its tests included.
 const FILE_LINES_MAX: usize = 1000;
@@ -22,43 +22,47 @@ fn files_are_short() {
             }
         }
     }
-    report(
+    assert_no_violations(
         &format!("files over {FILE_LINES_MAX} lines: split them by job"),
         violations,
     );
 }
 
 #[test]
-fn functions_fit_a_screen() {
+fn functions_are_short() {
     let mut violations = Vec::new();
     for file in sources("src") {
         let lines: Vec<&str> = file.text.lines().collect();
-        for (at, line) in lines.iter().enumerate() {
+        for (index, line) in lines.iter().enumerate() {
             let Some(name) = function_name(line) else {
                 continue;
             };
             let indent = &line[..line.len() - line.trim_start().len()];
             let close = format!("{indent}}}");
             // Where the signature ends: at the body, or at the `;` of a trait's method.
-            let signature = lines[at..]
+            let signature = lines[index..]
                 .iter()
                 .find(|line| line.ends_with('{') || line.ends_with(';'));
             if signature.is_some_and(|line| line.ends_with(';')) {
                 continue;
             }
-            // rustfmt puts the closing brace under the first word.
-            let length = lines[at..]
+            // rustfmt indents the closing brace like the signature.
+            let length = lines[index..]
                 .iter()
                 .position(|line| *line == close)
                 .unwrap_or(0);
             let one_line = line.ends_with('}');
             let listed = LONG_FUNCTIONS.contains(&(file.path.as_str(), name));
             if !one_line && length > FUNCTION_LINES_MAX && !listed {
-                violations.push(format!("{}:{}: {name}, {length} lines", file.path, at + 1));
+                violations.push(format!(
+                    "{}:{}: {name}, {length} lines",
+                    file.path,
+                    index + 1
+                ));
             }
         }
     }
-    report(
+    assert_no_violations(
         &format!("functions over {FUNCTION_LINES_MAX} lines"),
         violations,
     );

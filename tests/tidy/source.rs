@@ -3,13 +3,13 @@
 use std::path::{Path, PathBuf};
 
 /// One source file.
-pub struct Source {
+pub struct SourceFile {
     /// Relative to the repository root, with `/` as separator.
     pub path: String,
     pub text: String,
 }
 
-impl Source {
+impl SourceFile {
     /// The file's lines with their numbers, from 1.
     pub fn lines(&self) -> impl Iterator<Item = (usize, &str)> {
         self.text
@@ -71,12 +71,12 @@ const TEST_FOLDERS: &[&str] = &[
 ];
 
 /// Every Rust file below this folder of the repository.
-pub fn sources(folder: &str) -> Vec<Source> {
+pub fn sources(folder: &str) -> Vec<SourceFile> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut paths = Vec::new();
     walk(&root.join(folder), &mut paths);
     paths.sort();
-    let read = |path: &PathBuf| Source {
+    let read = |path: &PathBuf| SourceFile {
         path: path
             .strip_prefix(root)
             .unwrap()
@@ -84,7 +84,7 @@ pub fn sources(folder: &str) -> Vec<Source> {
             .into_owned(),
         text: std::fs::read_to_string(path).unwrap(),
     };
-    let found: Vec<Source> = paths.iter().map(read).collect();
+    let found: Vec<SourceFile> = paths.iter().map(read).collect();
     assert!(!found.is_empty(), "nothing below {folder}");
     found
 }
@@ -104,7 +104,7 @@ fn walk(folder: &Path, paths: &mut Vec<PathBuf>) {
 }
 
 /// Fails with one line for each violation of `rule`.
-pub fn report(rule: &str, mut violations: Vec<String>) {
+pub fn assert_no_violations(rule: &str, mut violations: Vec<String>) {
     violations.sort();
     assert!(
         violations.is_empty(),

@@ -11,7 +11,7 @@ use prost::Message;
 use tokio::net::TcpStream;
 
 /// The gRPC message prefix: a compression flag and the length.
-const HEAD_BYTES: usize = 5;
+const PREFIX_BYTES: usize = 5;
 /// Larger than all responses in flight, so that no call waits for flow control.
 const WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 
@@ -114,7 +114,7 @@ impl Endpoint {
         if !head.status.is_success() {
             return Err(format!("HTTP status {}", head.status));
         }
-        let payload = read(&mut body).await?;
+        let payload = read_body(&mut body).await?;
         let trailers = body.trailers().await.map_err(|error| error.to_string())?;
         // An error without a body has its status in the headers.
         check_status(trailers.as_ref().unwrap_or(&head.headers))?;
@@ -122,7 +122,7 @@ impl Endpoint {
     }
 }
 
-async fn read(body: &mut RecvStream) -> Result<Bytes, String> {
+async fn read_body(body: &mut RecvStream) -> Result<Bytes, String> {
     let mut whole = Bytes::new();
     while let Some(part) = body.data().await {
         let part = part.map_err(|error| error.to_string())?;
@@ -156,7 +156,7 @@ fn check_status(headers: &HeaderMap) -> Result<(), String> {
 /// Encodes `message` with its gRPC prefix.
 pub(super) fn frame(message: &impl Message) -> Bytes {
     let length = message.encoded_len();
-    let mut framed = BytesMut::with_capacity(HEAD_BYTES + length);
+    let mut framed = BytesMut::with_capacity(PREFIX_BYTES + length);
     framed.put_u8(0);
     framed.put_u32(length as u32);
     message
@@ -167,7 +167,7 @@ pub(super) fn frame(message: &impl Message) -> Bytes {
 
 fn unframe<Answer: Message + Default>(mut framed: &[u8]) -> Result<Answer, String> {
     let whole = framed.len();
-    if whole < HEAD_BYTES || framed.get_u8() != 0 || framed.get_u32() as usize != framed.len() {
+    if whole < PREFIX_BYTES || framed.get_u8() != 0 || framed.get_u32() as usize != framed.len() {
         return Err(format!("{whole} bytes that are not one plain message"));
     }
     Answer::decode(framed).map_err(|error| error.to_string())

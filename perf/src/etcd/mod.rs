@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 use tokio::task::{JoinHandle, LocalSet};
 
-use crate::command::{text_key, value_of};
+use crate::command::{key_name, value_of};
 use crate::latency;
 use crate::random::Random;
 use crate::server_cpu::CpuMeter;
@@ -112,14 +112,14 @@ pub fn run(plan: &Plan) -> Result<Outcome, String> {
 
 async fn load(plan: &Plan) -> Result<Outcome, String> {
     let shared = Rc::new(Shared::new(plan)?);
-    let workers = start(plan, &shared).await?;
+    let workers = spawn_workers(plan, &shared).await?;
     if plan.command != Command::Preload {
         tokio::time::sleep(plan.warm_up).await;
     }
     let cpu = CpuMeter::start(&plan.server_pids)?;
     let started = Instant::now();
     if plan.command == Command::Preload {
-        finish(workers, None).await?;
+        join_workers(workers, None).await?;
         return shared.outcome(started.elapsed(), cpu.end(&plan.server_pids)?);
     }
     shared.replies.set(0);
@@ -127,11 +127,11 @@ async fn load(plan: &Plan) -> Result<Outcome, String> {
     tokio::time::sleep(plan.window).await;
     let outcome = shared.outcome(started.elapsed(), cpu.end(&plan.server_pids)?);
     shared.stopped.set(true);
-    finish(workers, Some(DRAIN_TIMEOUT)).await?;
+    join_workers(workers, Some(DRAIN_TIMEOUT)).await?;
     outcome
 }
 
-async fn start(
+async fn spawn_workers(
     plan: &Plan,
     shared: &Rc<Shared>,
 ) -> Result<Vec<JoinHandle<Result<(), String>>>, String> {
@@ -140,14 +140,15 @@ async fn start(
         let connection = Connection::open(plan.address).await?;
         endpoints.push(connection.endpoint(plan.command.path())?);
     }
-    let worker =
-        |endpoint: &Endpoint| tokio::task::spawn_local(work(endpoint.clone(), Rc::clone(shared)));
+    let worker = |endpoint: &Endpoint| {
+        tokio::task::spawn_local(run_worker(endpoint.clone(), Rc::clone(shared)))
+    };
     let spread = endpoints.iter().cycle().take(plan.calls);
     Ok(spread.map(worker).collect())
 }
 
 /// Waits for the workers, for at most `limit` if given.
-async fn finish(
+async fn join_workers(
     workers: Vec<JoinHandle<Result<(), String>>>,
     limit: Option<Duration>,
 ) -> Result<(), String> {
@@ -167,8 +168,8 @@ async fn finish(
     }
 }
 
-/// One call after another, until the end of the run.
-async fn work(mut endpoint: Endpoint, shared: Rc<Shared>) -> Result<(), String> {
+/// Makes calls one at a time until the run ends.
+async fn run_worker(mut endpoint: Endpoint, shared: Rc<Shared>) -> Result<(), String> {
     while let Some(key) = shared.next_key() {
         let sent = Instant::now();
         match shared.command {
@@ -205,7 +206,7 @@ async fn put_all(
 
 async fn get(endpoint: &mut Endpoint, key: u64, value_bytes: usize) -> Result<(), String> {
     let request = RangeRequest {
-        key: text_key("key", key),
+        key: key_name("key", key),
     };
     let response: RangeResponse = endpoint.call(&request).await?;
     match &response.kvs[..] {
@@ -216,7 +217,7 @@ async fn get(endpoint: &mut Endpoint, key: u64, value_bytes: usize) -> Result<()
 
 fn put_request(key: u64, value_bytes: usize) -> PutRequest {
     PutRequest {
-        key: text_key("key", key),
+        key: key_name("key", key),
         value: value_of(key, value_bytes),
     }
 }
@@ -235,7 +236,7 @@ struct Shared {
     value_bytes: usize,
     random: RefCell<Random>,
     /// The next key of a preload.
-    next: Cell<u64>,
+    next_preload_key: Cell<u64>,
     stopped: Cell<bool>,
     replies: Cell<u64>,
     window_start: Cell<Option<Instant>>,
@@ -249,7 +250,7 @@ impl Shared {
             keys: plan.keys,
             value_bytes: plan.value_bytes,
             random: RefCell::new(Random::new(plan.seed)),
-            next: Cell::new(0),
+            next_preload_key: Cell::new(0),
             stopped: Cell::new(false),
             replies: Cell::new(0),
             window_start: Cell::new(None),
@@ -264,8 +265,8 @@ impl Shared {
         if self.command != Command::Preload {
             return Some(self.random.borrow_mut().below(self.keys));
         }
-        let key = self.next.get();
-        self.next.set(key + PRELOAD_KEYS);
+        let key = self.next_preload_key.get();
+        self.next_preload_key.set(key + PRELOAD_KEYS);
         (key < self.keys).then_some(key)
     }
 

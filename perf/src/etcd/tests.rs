@@ -37,7 +37,7 @@ async fn serve(listener: TcpListener, message: Option<Bytes>, status: &'static s
     }
 }
 
-fn outcome_of(
+fn run_against_mock(
     command: Command,
     message: Option<Bytes>,
     status: &'static str,
@@ -91,17 +91,17 @@ fn get_response(value: Vec<u8>) -> Option<Bytes> {
 
 #[test]
 fn correct_responses_are_counted() {
-    assert!(outcome_of(Command::Put, put_response(2), "0").unwrap() > 5);
-    assert!(outcome_of(Command::Get, get_response(value_of(0, 4)), "0").unwrap() > 5);
+    assert!(run_against_mock(Command::Put, put_response(2), "0").unwrap() > 5);
+    assert!(run_against_mock(Command::Get, get_response(value_of(0, 4)), "0").unwrap() > 5);
     // One key is one transaction.
-    let loaded = outcome_of(Command::Preload, put_response(2), "0");
+    let loaded = run_against_mock(Command::Preload, put_response(2), "0");
     assert_eq!(loaded, Ok(1));
 }
 
 #[test]
 fn wrong_responses_and_errors_end_the_run() {
     let refused = |command, message, status, reason: &str| {
-        let error = outcome_of(command, message, status).unwrap_err();
+        let error = run_against_mock(command, message, status).unwrap_err();
         assert!(error.contains(reason), "{error}");
     };
     refused(Command::Put, put_response(0), "0", "without a revision");

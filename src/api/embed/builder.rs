@@ -7,7 +7,7 @@ use crossbeam::channel::bounded;
 
 use crate::base::address::NodeAddress;
 use crate::base::config::{Config, Consistency, Durability};
-use crate::base::error::{Fatal, advice};
+use crate::base::error::{Fatal, os_error_hint};
 use crate::net::discovery::{self, Discover};
 use crate::server::assembly::Parts;
 use crate::server::assembly::placement;
@@ -62,7 +62,7 @@ impl Builder {
     where
         I: IntoIterator<Item: AsRef<str>>,
     {
-        self.setting("cluster-peers", &joined(peers))
+        self.setting("cluster-peers", &join_addresses(peers))
     }
 
     /// Sets how many of the [`peers`](Builder::peers) must be present to bootstrap. The default is all of them.
@@ -75,7 +75,7 @@ impl Builder {
     where
         I: IntoIterator<Item: AsRef<str>>,
     {
-        self.setting("join", &joined(members))
+        self.setting("join", &join_addresses(members))
     }
 
     /// Bootstraps a cluster with the nodes that `source` finds, once [`expect`](Builder::expect) of them are present,
@@ -189,7 +189,7 @@ impl fmt::Debug for Builder {
     }
 }
 
-fn joined<I>(addresses: I) -> String
+fn join_addresses<I>(addresses: I) -> String
 where
     I: IntoIterator<Item: AsRef<str>>,
 {
@@ -217,7 +217,7 @@ fn supervise(parts: Parts) -> Result<Node, Fatal> {
     std::thread::Builder::new()
         .name("node".into())
         .spawn(supervisor)
-        .map_err(|error| Fatal::Setup(format!("cannot start: {error}{}", advice(&error))))?;
+        .map_err(|error| Fatal::Setup(format!("cannot start: {error}{}", os_error_hint(&error))))?;
     let died = || Fatal::Setup("the node's startup thread panicked".into());
     outcome.recv().map_err(|_| died())?
 }

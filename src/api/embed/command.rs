@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::command::custom::Function;
+use crate::command::custom::CustomHandler;
 use crate::command::{Flags, Keys, custom};
 use crate::net::resp::{self, Protocol, encode};
 use crate::server::inprocess::{Error, Reply, parse};
@@ -50,15 +50,15 @@ use crate::server::inprocess::{Error, Reply, parse};
 /// process, it does so on every node and at every restart, until `skip-scripts-of-entry` names its log entry.
 pub struct Command {
     name: String,
-    args: (usize, bool),
+    arity: (usize, bool),
     keys: Keys,
     flags: Flags,
     summary: String,
-    function: Function,
+    callback: CustomHandler,
 }
 
 /// The execution context of a custom command.
-pub struct Replica<'r>(pub(super) &'r mut dyn custom::Replica);
+pub struct Replica<'r>(pub(super) &'r mut dyn custom::CommandContext);
 
 impl Replica<'_> {
     /// Executes a command as part of this one. Any command that a script may call is allowed, except custom commands.
@@ -71,7 +71,7 @@ impl Replica<'_> {
         I: IntoIterator<Item: AsRef<[u8]>>,
     {
         let request = crate::server::inprocess::Request::new(args)?;
-        reply_of(&self.0.call(request.args()))
+        to_public_reply(&self.0.call(request.args()))
     }
 
     /// The Unix time in milliseconds at which the leader accepted the command. It never decreases.
@@ -109,11 +109,11 @@ impl Command {
     {
         Command {
             name: name.to_lowercase(),
-            args: (0, true),
+            arity: (0, true),
             keys: Keys::None,
             flags,
             summary: "A command of the application.".into(),
-            function: Box::new(move |replica, args| {
+            callback: Box::new(move |replica, args| {
                 let args: Vec<&[u8]> = args.iter_from(0).collect();
                 let reply = run(&mut Replica(replica), &args);
                 reply
@@ -125,13 +125,13 @@ impl Command {
 
     /// Requires exactly `count` arguments after the name. By default any number is accepted.
     pub fn args(mut self, count: usize) -> Command {
-        self.args = (count, false);
+        self.arity = (count, false);
         self
     }
 
     /// Requires at least `count` arguments after the name.
     pub fn at_least(mut self, count: usize) -> Command {
-        self.args = (count, true);
+        self.arity = (count, true);
         self
     }
 
@@ -170,11 +170,11 @@ impl Command {
             return refuse(format!("the command '{}' already exists", self.name));
         }
         // The arity includes the command name.
-        let count = self.args.0.min(i32::MAX as usize - 1) as i32 + 1;
-        let arity = if self.args.1 { -count } else { count };
+        let count = self.arity.0.min(i32::MAX as usize - 1) as i32 + 1;
+        let arity = if self.arity.1 { -count } else { count };
         let (name, summary) = (self.name.leak(), self.summary.leak());
         let spec = custom::spec(name, arity, self.flags, self.keys, summary);
-        custom::register(spec, self.function).or_else(refuse)
+        custom::register(spec, self.callback).or_else(refuse)
     }
 }
 
@@ -186,7 +186,7 @@ impl fmt::Debug for Command {
     }
 }
 
-fn reply_of(reply: &resp::Reply<'_>) -> Result<Reply, Error> {
+fn to_public_reply(reply: &resp::Reply<'_>) -> Result<Reply, Error> {
     let mut bytes = Vec::new();
     encode(reply, Protocol::Resp3, &mut bytes);
     match parse(&bytes) {

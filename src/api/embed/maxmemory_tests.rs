@@ -28,7 +28,7 @@ fn start(directory: &Path, cores: usize, settings: &[(&str, &str)]) -> Node {
 }
 
 /// Runs `command key value` for each key.
-fn write(node: &Node, command: &[&str], keys: Range<u64>) -> Result<(), Error> {
+fn write_keys(node: &Node, command: &[&str], keys: Range<u64>) -> Result<(), Error> {
     let value = "v".repeat(VALUE_BYTES as usize);
     for key in keys {
         let key = format!("key:{key}");
@@ -41,7 +41,7 @@ fn key_count(node: &Node) -> u64 {
     node.execute(["DBSIZE"]).wait().unwrap().as_int().unwrap() as u64
 }
 
-fn info(node: &Node, field: &str) -> u64 {
+fn memory_info_field(node: &Node, field: &str) -> u64 {
     let reply = node.execute(["INFO", "memory"]).wait().unwrap();
     let mut lines = reply.as_str().unwrap().lines();
     let value = lines.find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
@@ -67,7 +67,7 @@ fn is_oom(result: Result<(), Error>) -> bool {
 }
 
 #[test]
-fn eviction_keeps_the_dataset_at_the_limit_without_info() {
+fn eviction_enforces_maxmemory_without_any_info_call() {
     for (cores, eventual) in [(1, "1"), (4, "1"), (2, "0")] {
         let folder = tempfile::tempdir().unwrap();
         let settings = [
@@ -75,7 +75,7 @@ fn eviction_keeps_the_dataset_at_the_limit_without_info() {
             ("eventual-databases", eventual),
         ];
         let node = start(folder.path(), cores, &settings);
-        write(&node, &["SET"], 0..3 * KEYS_AT_LIMIT).unwrap();
+        write_keys(&node, &["SET"], 0..3 * KEYS_AT_LIMIT).unwrap();
         assert_evicted_to_limit(&node);
         node.stop().wait().unwrap();
     }
@@ -91,12 +91,12 @@ fn memory_of_the_application_and_of_another_node_does_not_count() {
         2,
         &[("maxmemory-policy", "allkeys-lru")],
     );
-    write(&large, &["SET"], 0..2 * KEYS_AT_LIMIT).unwrap();
-    assert!(info(&large, "used_memory") > LIMIT_BYTES);
-    write(&small, &["SET"], 0..KEYS_AT_LIMIT / 2).unwrap();
+    write_keys(&large, &["SET"], 0..2 * KEYS_AT_LIMIT).unwrap();
+    assert!(memory_info_field(&large, "used_memory") > LIMIT_BYTES);
+    write_keys(&small, &["SET"], 0..KEYS_AT_LIMIT / 2).unwrap();
     assert_eq!(key_count(&small), KEYS_AT_LIMIT / 2);
     for field in ["used_memory", "used_memory_peak"] {
-        let bytes = info(&small, field);
+        let bytes = memory_info_field(&small, field);
         assert!(
             (LIMIT_BYTES / 3..LIMIT_BYTES).contains(&bytes),
             "{field}: {bytes}"
@@ -107,19 +107,19 @@ fn memory_of_the_application_and_of_another_node_does_not_count() {
     large.stop().wait().unwrap();
 }
 
-/// A script borrows the keyspaces of all shards.
+/// The script case matters because a script temporarily takes over the keyspaces of all shards.
 #[test]
 fn noeviction_rejects_writes_at_the_limit_and_after_a_restart() {
     let script = ["EVAL", "return redis.call('SET', ARGV[1], ARGV[2])", "0"];
     for (cores, command) in [(1, &["SET"][..]), (4, &script)] {
         let folder = tempfile::tempdir().unwrap();
         let node = start(folder.path(), cores, &[]);
-        assert!(is_oom(write(&node, command, 0..2 * KEYS_AT_LIMIT)));
+        assert!(is_oom(write_keys(&node, command, 0..2 * KEYS_AT_LIMIT)));
         assert!(key_count(&node) > KEYS_AT_LIMIT * 3 / 4);
         node.stop().wait().unwrap();
 
         let node = start(folder.path(), cores, &[]);
-        assert!(is_oom(write(
+        assert!(is_oom(write_keys(
             &node,
             command,
             1000..1000 + KEYS_AT_LIMIT / 2
@@ -131,7 +131,7 @@ fn noeviction_rejects_writes_at_the_limit_and_after_a_restart() {
                 .is_ok_and(Reply::is_ok)
         );
         eventually("a write is accepted", || {
-            write(&node, command, 0..1).is_ok()
+            write_keys(&node, command, 0..1).is_ok()
         });
         node.stop().wait().unwrap();
     }

@@ -66,12 +66,12 @@ impl Node {
         I: IntoIterator<Item: AsRef<[u8]>>,
     {
         let checked = Request::new(args).and_then(|request| {
-            let spec = request.check(false)?;
+            let spec = request.validate(false)?;
             Ok((request, spec))
         });
         match checked {
             Ok((request, spec)) => {
-                let queue = self.queue_of(&request, spec).clone();
+                let queue = self.queue_for(&request, spec).clone();
                 Call::new(Origin::Standalone(queue), request)
             }
             Err(error) => Call::refused(error),
@@ -88,7 +88,7 @@ impl Node {
     }
 
     /// Picks the queue of the core that owns the command's key, so that a read needs no cross-core hop.
-    fn queue_of(&self, request: &Request, spec: Option<&Spec>) -> &Arc<CallQueue> {
+    fn queue_for(&self, request: &Request, spec: Option<&Spec>) -> &Arc<CallQueue> {
         let shards = self.0.layout.shards;
         let shard = match spec {
             _ if shards == 1 => 0,
@@ -99,7 +99,7 @@ impl Node {
     }
 
     fn next_shard(&self) -> usize {
-        self.0.shard_next.fetch_add(1, Ordering::Relaxed) % self.0.layout.shards
+        self.0.next_shard.fetch_add(1, Ordering::Relaxed) % self.0.layout.shards
     }
 
     /// Opens a session, which provides ordered calls, transactions and per-session levels.
@@ -146,7 +146,7 @@ impl Node {
 
     /// Why the node has failed, if it has.
     pub(super) fn failure(&self) -> Option<Error> {
-        self.0.lifecycle.ended().and_then(Result::err)
+        self.0.lifecycle.exit_result().and_then(Result::err)
     }
 
     /// Whether this node is the leader and in contact with a quorum. The result may be slightly stale, so use a write
@@ -196,8 +196,8 @@ impl Node {
         Ok(Changes::new(changes.consumer(from.checked_sub(1))))
     }
 
-    pub(super) fn wake_at_next_view(&self, waker: &Waker) {
-        self.0.node_state.wake_at_next(waker);
+    pub(super) fn wake_on_cluster_view(&self, waker: &Waker) {
+        self.0.node_state.wake_on_publish(waker);
     }
 
     /// Stops the node. Queued and new calls are rejected, and calls in flight get two seconds to finish. Every future
@@ -210,12 +210,12 @@ impl Node {
 
     /// Whether the node has stopped or failed.
     pub fn has_ended(&self) -> bool {
-        self.0.lifecycle.ended().is_some()
+        self.0.lifecycle.exit_result().is_some()
     }
 
     /// Resolves when the node exits for any reason. Use it to detect a failure.
     pub fn ended(&self) -> Ending {
-        Ending::of(self.0.lifecycle.clone())
+        Ending::new(self.0.lifecycle.clone())
     }
 }
 

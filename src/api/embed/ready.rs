@@ -45,14 +45,15 @@ impl Future for Ready {
 }
 
 impl Node {
-    /// Reads in a replicated database at `level`, and in an eventual one if there is any.
+    /// Checks readiness with a read at `level` in a replicated database, and with a read in an eventual database if
+    /// there is one.
     ///
     /// # Errors
     /// Returns the first error of a read.
     pub(crate) async fn probe(&self, level: Consistency) -> Result<(), Error> {
         let mut eventual = self.eventual_databases().await?;
         while let Some(db) = (0..DATABASES).find(|db| !eventual.contains(db)) {
-            read_in(&self.session().at(level), db).await?;
+            probe_database(&self.session().at(level), db).await?;
             // A restarted node may have learned the setting only during that read.
             eventual = self.eventual_databases().await?;
             if !eventual.contains(&db) {
@@ -62,7 +63,7 @@ impl Node {
         if let Some(db) = eventual.first() {
             // Each core is notified separately that the initial sync has ended.
             for session in self.session_per_shard() {
-                read_in(&session, *db).await?;
+                probe_database(&session, *db).await?;
             }
         }
         Ok(())
@@ -87,27 +88,29 @@ impl Node {
                 // it.
                 Err(Error::Uncertain(_)) => {}
                 Err(error) if error.text().starts_with("CLUSTERDOWN") => {}
-                Err(error) if error.text().starts_with("LOADING") => self.next_view().await,
+                Err(error) if error.text().starts_with("LOADING") => {
+                    self.await_cluster_view().await
+                }
                 Err(error) => return Err(self.failure().unwrap_or(error)),
             }
         }
     }
 
     /// Waits until the node next publishes its view of the cluster, or has ended.
-    async fn next_view(&self) {
+    async fn await_cluster_view(&self) {
         let (mut ended, mut is_registered) = (self.ended(), false);
         poll_fn(|context| {
             if std::mem::replace(&mut is_registered, true) {
                 return Poll::Ready(());
             }
-            self.wake_at_next_view(context.waker());
+            self.wake_on_cluster_view(context.waker());
             Pin::new(&mut ended).poll(context).map(drop)
         })
         .await;
     }
 }
 
-async fn read_in(session: &Session, db: usize) -> Result<(), Error> {
+async fn probe_database(session: &Session, db: usize) -> Result<(), Error> {
     let select = session.execute(["SELECT", &db.to_string()]);
     select.ignoring_renames().await?;
     session.execute(["DBSIZE"]).ignoring_renames().await?;

@@ -6,9 +6,9 @@ use futures::future::join_all;
 use crate::base::config::Durability;
 use crate::base::sync::block_on;
 use crate::command::Rng;
-use crate::command::golden::differences::Differences;
-use crate::command::golden::fuzz::{agree_apart_from, rounds};
-use crate::command::golden::grammar::{COLLECTIONS, NAMES, STRINGS, generate, pick, with_args};
+use crate::command::golden::differences::KnownDifferences;
+use crate::command::golden::fuzz::{replies_match_except, round_count};
+use crate::command::golden::grammar::{COLLECTIONS, KEY_NAMES, STRINGS, generate, pick, with_args};
 use crate::command::golden::redis::{Connection, Redis};
 use crate::server::inprocess::parse;
 
@@ -46,11 +46,11 @@ impl ClientPair {
         for words in commands {
             with_args(words, |args| self.connection.send(args));
         }
-        let theirs = commands.iter().map(|_| {
-            let bytes = self.connection.reply();
+        let redis_replies = commands.iter().map(|_| {
+            let bytes = self.connection.read_reply();
             parse(&bytes).expect("a reply")
         });
-        ours.into_iter().zip(theirs).collect()
+        ours.into_iter().zip(redis_replies).collect()
     }
 }
 
@@ -74,31 +74,36 @@ fn format_reply(reply: &Reply) -> String {
 }
 
 /// Describes the first mismatch between our replies and Redis' replies.
-fn difference(
-    known: &Differences,
+fn first_mismatch(
+    known: &KnownDifferences,
     commands: &[Words],
     replies: &[(Reply, Reply)],
 ) -> Option<String> {
     let mut queued: &[Words] = &[];
-    for (at, (words, (ours, theirs))) in commands.iter().zip(replies).enumerate() {
+    for (index, (words, (ours, redis_reply))) in commands.iter().zip(replies).enumerate() {
         if words[0] == "MULTI" {
-            queued = &commands[at + 1..];
+            queued = &commands[index + 1..];
         }
-        let is_same = match (&words[0][..], ours, theirs) {
-            ("EXEC", Reply::Array(ours), Reply::Array(theirs)) => {
-                let mut replies = queued.iter().zip(ours.iter().zip(theirs));
-                ours.len() == theirs.len()
+        let is_same = match (&words[0][..], ours, redis_reply) {
+            ("EXEC", Reply::Array(ours), Reply::Array(redis_reply)) => {
+                let mut replies = queued.iter().zip(ours.iter().zip(redis_reply));
+                ours.len() == redis_reply.len()
                     && replies.all(|(words, (a, b))| {
-                        agree_apart_from(known, words, &format_reply(a), &format_reply(b))
+                        replies_match_except(known, words, &format_reply(a), &format_reply(b))
                     })
             }
-            (_, ours, theirs) => {
-                agree_apart_from(known, words, &format_reply(ours), &format_reply(theirs))
-            }
+            (_, ours, redis_reply) => replies_match_except(
+                known,
+                words,
+                &format_reply(ours),
+                &format_reply(redis_reply),
+            ),
         };
         if !is_same {
-            let (ours, theirs) = (format_reply(ours), format_reply(theirs));
-            return Some(format!("{words:?}\n  ours   {ours}\n  redis  {theirs}"));
+            let (ours, redis_reply) = (format_reply(ours), format_reply(redis_reply));
+            return Some(format!(
+                "{words:?}\n  ours   {ours}\n  redis  {redis_reply}"
+            ));
         }
     }
     None
@@ -113,37 +118,37 @@ fn random_commands(rng: &mut Rng, vocabulary: &[&str], count: usize) -> Vec<Word
 }
 
 /// Runs a random pipeline, or a transaction in which `other` may write between `WATCH` and `MULTI`.
-fn step(
-    known: &Differences,
+fn run_random_step(
+    known: &KnownDifferences,
     rng: &mut Rng,
     vocabulary: &[&str],
-    one: &mut ClientPair,
+    client: &mut ClientPair,
     other: &mut ClientPair,
 ) -> Option<String> {
     let count = 1 + rng.below(12);
     let commands = random_commands(rng, vocabulary, count);
     if rng.below(2) == 0 {
-        let replies = one.run(&commands);
-        return difference(known, &commands, &replies);
+        let replies = client.run(&commands);
+        return first_mismatch(known, &commands, &replies);
     }
     let mut between = Vec::new();
     if rng.below(3) > 0 {
-        let watch = format!("WATCH {} {}", pick(rng, NAMES), pick(rng, NAMES));
+        let watch = format!("WATCH {} {}", pick(rng, KEY_NAMES), pick(rng, KEY_NAMES));
         let watch = words(&watch);
-        one.run(std::slice::from_ref(&watch));
+        client.run(std::slice::from_ref(&watch));
         let count = 1 + rng.below(2);
         between = random_commands(rng, vocabulary, count);
         // Unlike in Redis, `SWAPDB` also invalidates watched keys that exist in neither database.
         between.retain(|words| words[0] != "SWAPDB" && words[0] != "SELECT");
         let replies = other.run(&between);
-        if let Some(text) = difference(known, &between, &replies) {
+        if let Some(text) = first_mismatch(known, &between, &replies) {
             return Some(text);
         }
         between.insert(0, watch);
     }
     let transaction = [vec![words("MULTI")], commands, vec![words("EXEC")]].concat();
-    let replies = one.run(&transaction);
-    difference(known, &transaction, &replies)
+    let replies = client.run(&transaction);
+    first_mismatch(known, &transaction, &replies)
         .map(|text| format!("after {between:?}, in {transaction:?}\n{text}"))
 }
 
@@ -151,7 +156,7 @@ fn step(
 #[ignore = "starts a redis-server"]
 fn redis_replies_match_for_pipelines_and_transactions() {
     let mut redis = Redis::start();
-    let known = redis.differences();
+    let known = redis.known_differences();
     // A single core, then four shards with a dedicated Raft core.
     for cores in [1, 5] {
         let folder = tempfile::tempdir().unwrap();
@@ -159,16 +164,17 @@ fn redis_replies_match_for_pipelines_and_transactions() {
         let node = node.unwrap();
         node.ready().wait().unwrap();
         let mut differing = Vec::new();
-        for seed in 0..rounds() {
+        for seed in 0..round_count() {
             let mut rng = Rng::new(seed);
             let vocabulary = [STRINGS, COLLECTIONS][(seed % 2) as usize];
-            let (mut one, mut other) = (
+            let (mut client, mut other) = (
                 ClientPair::new(&node, &redis),
                 ClientPair::new(&node, &redis),
             );
-            one.run(&[words("FLUSHALL")]);
-            let found =
-                (0..10).find_map(|_| step(&known, &mut rng, vocabulary, &mut one, &mut other));
+            client.run(&[words("FLUSHALL")]);
+            let found = (0..10).find_map(|_| {
+                run_random_step(&known, &mut rng, vocabulary, &mut client, &mut other)
+            });
             differing.extend(found.map(|text| format!("{cores} cores, seed {seed}: {text}")));
         }
         node.stop().wait().unwrap();

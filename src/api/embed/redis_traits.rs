@@ -5,7 +5,7 @@ use futures::future::FutureExt;
 use redis::{Cmd, ErrorKind, Pipeline, RedisError, RedisFuture, RedisResult, Value};
 
 use crate::base::sync::block_on;
-use crate::net::resp::reply_bytes;
+use crate::net::resp::reply_len;
 use crate::server::inprocess::{Error, Reply, parse};
 
 use super::session::Session;
@@ -15,7 +15,7 @@ impl Session {
     ///
     /// # Errors
     /// Fails if the bytes are invalid, or with the first error among the skipped replies, which aborts a transaction.
-    fn exchange<'s>(
+    fn execute_packed<'s>(
         &'s mut self,
         packed: &[u8],
         offset: usize,
@@ -24,7 +24,7 @@ impl Session {
         let calls = commands.as_ref().map(|commands| self.execute_all(commands));
         let calls = calls.ok_or_else(|| RedisError::from((ErrorKind::Client, "invalid command")));
         async move {
-            let replies: Vec<Value> = calls?.await.into_iter().map(value).collect();
+            let replies: Vec<Value> = calls?.await.into_iter().map(to_redis_value).collect();
             for (args, reply) in commands.iter().flatten().zip(&replies) {
                 self.track_select(args, reply);
             }
@@ -50,7 +50,7 @@ impl Session {
 /// Blocks. In async code, use [`redis::aio::ConnectionLike`].
 impl redis::ConnectionLike for Session {
     fn req_packed_command(&mut self, command: &[u8]) -> RedisResult<Value> {
-        first(block_on(self.exchange(command, 0)))
+        first_reply(block_on(self.execute_packed(command, 0)))
     }
 
     fn req_packed_commands(
@@ -59,7 +59,7 @@ impl redis::ConnectionLike for Session {
         offset: usize,
         _count: usize,
     ) -> RedisResult<Vec<Value>> {
-        block_on(self.exchange(commands, offset))
+        block_on(self.execute_packed(commands, offset))
     }
 
     fn get_db(&self) -> i64 {
@@ -78,8 +78,8 @@ impl redis::ConnectionLike for Session {
 /// Works on any executor.
 impl redis::aio::ConnectionLike for Session {
     fn req_packed_command<'a>(&'a mut self, command: &'a Cmd) -> RedisFuture<'a, Value> {
-        let replies = self.exchange(&command.get_packed_command(), 0);
-        replies.map(first).boxed()
+        let replies = self.execute_packed(&command.get_packed_command(), 0);
+        replies.map(first_reply).boxed()
     }
 
     fn req_packed_commands<'a>(
@@ -89,7 +89,7 @@ impl redis::aio::ConnectionLike for Session {
         _count: usize,
     ) -> RedisFuture<'a, Vec<Value>> {
         let packed = pipeline.get_packed_pipeline();
-        self.exchange(&packed, offset).boxed()
+        self.execute_packed(&packed, offset).boxed()
     }
 
     fn get_db(&self) -> i64 {
@@ -97,7 +97,7 @@ impl redis::aio::ConnectionLike for Session {
     }
 }
 
-fn first(replies: RedisResult<Vec<Value>>) -> RedisResult<Value> {
+fn first_reply(replies: RedisResult<Vec<Value>>) -> RedisResult<Value> {
     let first = replies?.into_iter().next();
     first.ok_or_else(|| RedisError::from((ErrorKind::Client, "empty request")))
 }
@@ -106,7 +106,7 @@ fn first(replies: RedisResult<Vec<Value>>) -> RedisResult<Value> {
 fn unpack(mut packed: &[u8]) -> Option<Vec<Vec<Vec<u8>>>> {
     let mut commands = Vec::new();
     while !packed.is_empty() {
-        let (command, rest) = packed.split_at_checked(reply_bytes(packed)?)?;
+        let (command, rest) = packed.split_at_checked(reply_len(packed)?)?;
         let Reply::Array(args) = parse(command)? else {
             return None;
         };
@@ -120,7 +120,7 @@ fn unpack(mut packed: &[u8]) -> Option<Vec<Vec<Vec<u8>>>> {
     Some(commands)
 }
 
-fn value(result: Result<Reply, Error>) -> Value {
+fn to_redis_value(result: Result<Reply, Error>) -> Value {
     match result {
         Ok(reply) => reply.into(),
         Err(error) => Reply::Error(error.text().into()).into(),
@@ -163,7 +163,7 @@ mod tests {
     use super::*;
     use crate::api::embed::Node;
 
-    fn node() -> (tempfile::TempDir, Node) {
+    fn start_node() -> (tempfile::TempDir, Node) {
         let folder = tempfile::tempdir().unwrap();
         let node = Node::builder().dir(folder.path()).start().unwrap();
         node.ready().wait().unwrap();
@@ -174,7 +174,7 @@ mod tests {
     fn typed_commands_pipelines_and_scripts_run_in_process() {
         use redis::Commands;
 
-        let (_folder, node) = node();
+        let (_folder, node) = start_node();
         let mut connection = node.session();
         let () = connection.set("a", 42).unwrap();
         assert_eq!(connection.get::<_, u32>("a").unwrap(), 42);
@@ -215,7 +215,7 @@ mod tests {
     fn errors_match_those_of_a_server_connection() {
         use redis::Commands;
 
-        let (_folder, node) = node();
+        let (_folder, node) = start_node();
         let mut connection = node.session();
         let () = connection.set("a", "text").unwrap();
         let error = connection.lpush::<_, _, i64>("a", 1).unwrap_err();
@@ -235,7 +235,7 @@ mod tests {
     fn async_commands_and_pipelines_run_in_process() {
         use redis::AsyncCommands;
 
-        let (_folder, node) = node();
+        let (_folder, node) = start_node();
         block_on(async {
             let mut connection = node.session();
             let _: () = connection.set("a", "b").await.unwrap();

@@ -30,7 +30,7 @@ pub struct Session {
     key: Arc<SessionKey>,
     consistency: Option<Consistency>,
     durability: Option<Durability>,
-    proxied: Option<Arc<str>>,
+    remote_address: Option<Arc<str>>,
     /// The database selected through the `redis` crate's traits.
     #[cfg(feature = "redis")]
     pub(super) database: i64,
@@ -39,12 +39,12 @@ pub struct Session {
 
 impl Session {
     pub(super) fn new(node: Node, queue: Arc<CallQueue>) -> Session {
-        let number = queue.open_session();
+        let id = queue.open_session();
         Session {
-            key: Arc::new(SessionKey { queue, number }),
+            key: Arc::new(SessionKey { queue, id }),
             consistency: None,
             durability: None,
-            proxied: None,
+            remote_address: None,
             #[cfg(feature = "redis")]
             database: 0,
             node,
@@ -68,7 +68,7 @@ impl Session {
     /// Makes the session act for a remote client at `address` (`ip:port`). ACL rules then apply as on a client
     /// connection: the session starts as the default user, and `AUTH` switches users.
     pub fn of_guest(mut self, address: &str) -> Session {
-        self.proxied = Some(address.into());
+        self.remote_address = Some(address.into());
         self
     }
 
@@ -81,7 +81,7 @@ impl Session {
         self.call(args, true)
     }
 
-    /// Whether its node has stopped or failed.
+    /// Whether the session's node has stopped or failed.
     pub fn has_ended(&self) -> bool {
         self.node.has_ended()
     }
@@ -109,7 +109,7 @@ impl Session {
         I: IntoIterator<Item: AsRef<[u8]>>,
     {
         let checked = Request::new(args).and_then(|request| {
-            request.check(true)?;
+            request.validate(true)?;
             Ok(request)
         });
         match checked {
@@ -117,7 +117,7 @@ impl Session {
             Ok(mut request) => {
                 request.consistency = self.consistency;
                 request.durability = self.durability;
-                request.proxied = self.proxied.clone();
+                request.remote_address = self.remote_address.clone();
                 request.bypasses_acl = bypasses_acl;
                 Call::new(Origin::Session(self.key.clone()), request)
             }

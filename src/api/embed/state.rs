@@ -119,7 +119,9 @@ pub trait State: Default + Clone + Serialize + DeserializeOwned + Send + 'static
         };
         match () {
             () if !is_name => refuse("has an invalid name"),
-            () if is_taken || !type_of::<Self>().register() => refuse("is already registered"),
+            () if is_taken || !type_descriptor::<Self>().register() => {
+                refuse("is already registered")
+            }
             () => Ok(()),
         }
     }
@@ -128,7 +130,7 @@ pub trait State: Default + Clone + Serialize + DeserializeOwned + Send + 'static
 const BUILTIN_TYPES: [&str; 7] = ["none", "string", "list", "set", "zset", "hash", "stream"];
 
 /// The engine's descriptor of the type.
-fn type_of<T: State>() -> &'static CustomType {
+fn type_descriptor<T: State>() -> &'static CustomType {
     const {
         &CustomType {
             name: T::NAME,
@@ -170,7 +172,7 @@ impl<T: State> CustomData for StoredState<T> {
     }
 }
 
-fn error_of(error: resp::Error) -> Error {
+fn to_public_error(error: resp::Error) -> Error {
     Error::Command(error.0.into_owned())
 }
 
@@ -186,7 +188,7 @@ impl Replica<'_> {
         look: impl FnOnce(Option<&T>) -> R,
     ) -> Result<R, Error> {
         let (mut look, mut output) = (Some(look), None);
-        let result = self.0.look(key.as_ref(), &mut |custom| {
+        let result = self.0.read_value(key.as_ref(), &mut |custom| {
             let state = custom.map(Custom::get::<StoredState<T>>);
             // `Some(None)` means that the key holds another type.
             if state.is_none_or(|state| state.is_some())
@@ -195,8 +197,8 @@ impl Replica<'_> {
                 output = Some(look(state.flatten().map(|stored| &stored.0)));
             }
         });
-        result.map_err(error_of)?;
-        output.ok_or_else(|| error_of(resp::Error::WRONG_TYPE))
+        result.map_err(to_public_error)?;
+        output.ok_or_else(|| to_public_error(resp::Error::WRONG_TYPE))
     }
 
     /// Calls `change` with the state under `key`, creating the default state if the key is absent. The key is
@@ -215,15 +217,18 @@ impl Replica<'_> {
             return Err(Error::Command(text));
         }
         let (mut change, mut output) = (Some(change), None);
-        let create = || Custom::new(type_of::<T>(), Box::new(StoredState(T::default())));
-        let changed = self
-            .0
-            .change(key.as_ref(), type_of::<T>(), &create, &mut |custom| {
+        let create = || Custom::new(type_descriptor::<T>(), Box::new(StoredState(T::default())));
+        let changed = self.0.update_value(
+            key.as_ref(),
+            type_descriptor::<T>(),
+            &create,
+            &mut |custom| {
                 if let Some(change) = change.take() {
                     output = custom.change(|stored: &mut StoredState<T>| change(&mut stored.0));
                 }
-            });
-        changed.map_err(error_of)?;
-        output.ok_or_else(|| error_of(resp::Error::WRONG_TYPE))
+            },
+        );
+        changed.map_err(to_public_error)?;
+        output.ok_or_else(|| to_public_error(resp::Error::WRONG_TYPE))
     }
 }

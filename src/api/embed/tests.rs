@@ -60,7 +60,7 @@ fn start_standalone(directory: &Path, cores: usize) -> Node {
     node
 }
 
-fn bytes(text: &str) -> Result<Reply, Error> {
+fn bytes_reply(text: &str) -> Result<Reply, Error> {
     Ok(Reply::Bytes(text.into()))
 }
 
@@ -68,7 +68,7 @@ fn poll_once(call: &mut Call) -> Poll<Result<Reply, Error>> {
     std::pin::Pin::new(call).poll(&mut Context::from_waker(Waker::noop()))
 }
 
-fn is_send_and_static<T: Send + 'static>(_: &T) {}
+fn assert_send_and_static<T: Send + 'static>(_: &T) {}
 
 #[test]
 fn a_standalone_node_keeps_its_data_across_a_restart() {
@@ -78,7 +78,7 @@ fn a_standalone_node_keeps_its_data_across_a_restart() {
     let cluster = node.cluster();
     assert!(cluster.node_id != 0 && cluster.role == Role::Leader);
     let call = node.execute(["SET", "a", "1"]);
-    is_send_and_static(&call);
+    assert_send_and_static(&call);
     assert!(call.wait().unwrap().is_ok());
     let low = node.execute(["INCR", "a"]).with(Durability::Low);
     assert_eq!(low.wait(), Ok(Reply::Int(2)));
@@ -107,7 +107,7 @@ fn a_standalone_node_keeps_its_data_across_a_restart() {
     ));
     let restarted = start_standalone(folder.path(), 1);
     assert_eq!(restarted.cluster().node_id, cluster.node_id);
-    assert_eq!(restarted.execute(["GET", "a"]).wait(), bytes("2"));
+    assert_eq!(restarted.execute(["GET", "a"]).wait(), bytes_reply("2"));
 }
 
 #[test]
@@ -163,9 +163,9 @@ fn a_session_orders_its_calls_and_keeps_its_state() {
         let call_level = session
             .execute(["CLIENT", "CONSISTENCY"])
             .at(Consistency::Stale);
-        assert_eq!(call_level.wait(), bytes("stale"));
+        assert_eq!(call_level.wait(), bytes_reply("stale"));
         let level = session.execute(["CLIENT", "CONSISTENCY"]).wait();
-        assert_eq!(level, bytes("linearizable"));
+        assert_eq!(level, bytes_reply("linearizable"));
     }
 }
 
@@ -260,9 +260,9 @@ fn dropping_queued_calls_removes_them_from_the_queue() {
     calls
         .iter_mut()
         .for_each(|call| assert!(poll_once(call).is_pending()));
-    assert_eq!(queue.queued(), 1000);
+    assert_eq!(queue.queued_count(), 1000);
     drop(calls.split_off(10));
-    assert!(queue.queued() < 200, "{}", queue.queued());
+    assert!(queue.queued_count() < 200, "{}", queue.queued_count());
     queue.close();
     for call in &mut calls {
         assert!(matches!(
@@ -380,7 +380,7 @@ fn three_embedded_nodes_replicate_and_fail_over() {
         let text = number.to_string();
         assert!(node.execute(["SET", "a", &text]).wait().unwrap().is_ok());
         for other in &nodes {
-            assert_eq!(other.execute(["GET", "a"]).wait(), bytes(&text));
+            assert_eq!(other.execute(["GET", "a"]).wait(), bytes_reply(&text));
         }
     }
     let all = nodes[1].execute(["INCR", "n"]).with(Durability::All);
@@ -409,16 +409,16 @@ fn three_embedded_nodes_replicate_and_fail_over() {
         "{written:?}"
     );
     assert!(nodes[0].execute(["SET", "b", "2"]).wait().unwrap().is_ok());
-    assert_eq!(nodes[1].execute(["GET", "b"]).wait(), bytes("2"));
+    assert_eq!(nodes[1].execute(["GET", "b"]).wait(), bytes_reply("2"));
     // The stopped node restarts as the same member.
     let restarted = cluster.builder(leader).start().unwrap();
     restarted.ready().wait().unwrap();
     assert_eq!(restarted.cluster().node_id, view.node_id);
-    assert_eq!(restarted.execute(["GET", "b"]).wait(), bytes("2"));
+    assert_eq!(restarted.execute(["GET", "b"]).wait(), bytes_reply("2"));
 }
 
 #[test]
-fn a_node_joins_another() {
+fn a_node_joins_an_existing_cluster_and_reads_its_data() {
     let cluster = Cluster::new(2);
     let build = |number: usize| {
         Node::builder()
@@ -429,7 +429,7 @@ fn a_node_joins_another() {
     assert!(first.execute(["SET", "a", "1"]).wait().unwrap().is_ok());
     let second = build(1).join([&cluster.addresses[0]]).start().unwrap();
     second.ready().wait().unwrap();
-    assert_eq!(second.execute(["GET", "a"]).wait(), bytes("1"));
+    assert_eq!(second.execute(["GET", "a"]).wait(), bytes_reply("1"));
 }
 
 #[test]
@@ -450,7 +450,7 @@ fn nodes_bootstrap_with_a_custom_discovery_source() {
         node.ready().wait().unwrap();
     }
     assert!(nodes[0].execute(["SET", "a", "1"]).wait().unwrap().is_ok());
-    assert_eq!(nodes[1].execute(["GET", "a"]).wait(), bytes("1"));
+    assert_eq!(nodes[1].execute(["GET", "a"]).wait(), bytes_reply("1"));
 }
 
 #[test]
@@ -502,7 +502,7 @@ fn ready_waits_for_eventual_databases() {
 
 /// Without a checkpoint, the restarted node learns from the log that database 0 is eventual.
 #[test]
-fn calls_made_before_a_restarted_node_has_a_leader_do_not_bypass_an_eventual_database() {
+fn calls_right_after_a_restart_do_not_bypass_an_eventual_database() {
     let cluster = Cluster::new(2);
     let start = |number| {
         let builder = cluster.builder(number).setting("eventual-databases", "0");

@@ -59,9 +59,9 @@ pub enum Event {
 pub struct Watch {
     node: Node,
     ended: Ending,
-    reported: ReportedView,
+    last_reported: ReportedView,
     events: VecDeque<Event>,
-    tick: Option<Duration>,
+    tick_interval: Option<Duration>,
     last_tick: Instant,
     connection_events: Option<Arc<ConnectionEvents>>,
 }
@@ -79,9 +79,9 @@ impl Watch {
         Watch {
             ended: node.ended(),
             node,
-            reported: ReportedView::default(),
+            last_reported: ReportedView::default(),
             events: VecDeque::new(),
-            tick: None,
+            tick_interval: None,
             last_tick: Instant::now(),
             connection_events: None,
         }
@@ -90,7 +90,7 @@ impl Watch {
     /// Also emits [`Event::Tick`] at this interval while this node is the leader, at most ten times a second. Missed
     /// ticks are skipped.
     pub fn every(mut self, time: Duration) -> Watch {
-        self.tick = Some(time);
+        self.tick_interval = Some(time);
         self
     }
 
@@ -109,7 +109,7 @@ impl Watch {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Event>> {
         if self.events.is_empty() {
             // Register the waker first, so that no update is missed.
-            self.node.wake_at_next_view(context.waker());
+            self.node.wake_on_cluster_view(context.waker());
             if Pin::new(&mut self.ended).poll(context).is_ready() {
                 return Poll::Ready(None);
             }
@@ -123,8 +123,9 @@ impl Watch {
 
     fn collect_events(&mut self) {
         let (view, is_leader) = (self.node.cluster(), self.node.is_leader());
-        self.reported.compare(is_leader, &view, &mut self.events);
-        if let Some(tick) = self.tick
+        self.last_reported
+            .update_and_emit_events(is_leader, &view, &mut self.events);
+        if let Some(tick) = self.tick_interval
             && is_leader
             && self.node.is_in_first_group()
             && self.last_tick.elapsed() >= tick
@@ -146,7 +147,12 @@ impl Watch {
 }
 
 impl ReportedView {
-    fn compare(&mut self, is_leader: bool, view: &ClusterView, events: &mut VecDeque<Event>) {
+    fn update_and_emit_events(
+        &mut self,
+        is_leader: bool,
+        view: &ClusterView,
+        events: &mut VecDeque<Event>,
+    ) {
         let address = |member: &MemberView| member.address.to_string();
         let leader = view
             .members

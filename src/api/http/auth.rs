@@ -4,7 +4,7 @@
 //! `Origin` reveal them, and `Host` reveals DNS rebinding. A page cannot send `PUT` or `DELETE` to another origin
 //! without a preflight, nor a JSON content type, which `POST` requires.
 //!
-//! A remote client, also through a proxy on this machine, must give a user name and a password.
+//! A remote client must give a user name and a password, even if it connects through a proxy on this machine.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -43,7 +43,7 @@ pub enum Credentials {
 
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 const FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
-const FORWARDED: [HeaderName; 3] = [
+const PROXY_HEADERS: [HeaderName; 3] = [
     header::FORWARDED,
     HeaderName::from_static("x-forwarded-for"),
     HeaderName::from_static("x-real-ip"),
@@ -60,8 +60,8 @@ pub fn check_request(
 ) -> Result<ClaimedIdentity, HttpError> {
     let headers = &request.headers;
     check_origin(connection, request)?;
-    let credentials = credentials(headers)?;
-    let is_proxied = FORWARDED.iter().any(|name| headers.contains_key(name));
+    let credentials = parse_credentials(headers)?;
+    let is_proxied = PROXY_HEADERS.iter().any(|name| headers.contains_key(name));
     let is_local = connection.address.ip().to_canonical().is_loopback() && !is_proxied;
     if credentials.is_none() {
         check_host(state, headers)?;
@@ -77,7 +77,7 @@ fn forbidden(text: &str) -> HttpError {
     HttpError::new(StatusCode::FORBIDDEN, format!("DENIED {text}"))
 }
 
-fn text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
+fn header_text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
     headers.get(name).map(|value| value.to_str().unwrap_or("?"))
 }
 
@@ -88,20 +88,20 @@ pub fn check_origin(connection: ConnectionInfo, request: &Parts) -> Result<(), H
     let headers = &request.headers;
     let is_navigation = request.method == Method::GET
         && request.uri.path() == "/"
-        && text(headers, FETCH_MODE) == Some("navigate");
-    match text(headers, FETCH_SITE) {
+        && header_text(headers, FETCH_MODE) == Some("navigate");
+    match header_text(headers, FETCH_SITE) {
         None | Some("same-origin" | "none") => {}
         // Allow following a link to the console.
         Some(_) if is_navigation => {}
         Some(_) => return Err(forbidden(CROSS_ORIGIN)),
     }
-    let Some(origin) = text(headers, header::ORIGIN) else {
+    let Some(origin) = header_text(headers, header::ORIGIN) else {
         return Ok(());
     };
     let (scheme, host) = origin.split_once("://").unwrap_or_default();
     // A proxy may have terminated TLS.
     let is_scheme = scheme == "https" || (scheme == "http" && !connection.is_tls);
-    let is_same_origin = is_scheme && text(headers, header::HOST) == Some(host);
+    let is_same_origin = is_scheme && header_text(headers, header::HOST) == Some(host);
     is_same_origin
         .then_some(())
         .ok_or_else(|| forbidden(CROSS_ORIGIN))
@@ -110,7 +110,7 @@ pub fn check_origin(connection: ConnectionInfo, request: &Parts) -> Result<(), H
 /// # Errors
 /// `Host` is not one of this node's names, which may mean DNS rebinding.
 fn check_host(state: &HttpState, headers: &HeaderMap) -> Result<(), HttpError> {
-    let host = text(headers, header::HOST).unwrap_or_default();
+    let host = header_text(headers, header::HOST).unwrap_or_default();
     let name = host_name(host).to_lowercase();
     let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
     if is_address || name.ends_with(".localhost") || state.host_names.contains(&name) {
@@ -132,7 +132,7 @@ fn host_name(host: &str) -> &str {
 
 /// # Errors
 /// `Authorization` is malformed.
-fn credentials(headers: &HeaderMap) -> Result<Option<Credentials>, HttpError> {
+fn parse_credentials(headers: &HeaderMap) -> Result<Option<Credentials>, HttpError> {
     let Some(value) = headers.get(header::AUTHORIZATION) else {
         return Ok(None);
     };
@@ -168,7 +168,7 @@ mod tests {
     use super::*;
     use hyper::Request;
 
-    fn parts(line: &str, headers: &[(&str, &str)]) -> Parts {
+    fn request_parts(line: &str, headers: &[(&str, &str)]) -> Parts {
         let (method, path) = line.split_once(' ').unwrap();
         let mut request = Request::builder().method(method).uri(path);
         for (name, value) in headers {
@@ -228,7 +228,7 @@ mod tests {
                 true,
             ),
         ] {
-            let result = check_origin(connection, &parts(line, &headers));
+            let result = check_origin(connection, &request_parts(line, &headers));
             assert_eq!(result.is_ok(), is_accepted, "{line} {headers:?}");
         }
     }
@@ -248,7 +248,9 @@ mod tests {
 
     #[test]
     fn basic_and_bearer_credentials_are_parsed() {
-        let read = |value: &str| credentials(&parts("GET /", &[("authorization", value)]).headers);
+        let read = |value: &str| {
+            parse_credentials(&request_parts("GET /", &[("authorization", value)]).headers)
+        };
         let basic =
             |name: &str, password: &str| Some(Credentials::Basic(name.into(), password.into()));
         assert_eq!(read("Basic YTpiOmM=").unwrap(), basic("a", "b:c"));

@@ -17,7 +17,7 @@ use super::response::HttpError;
 use super::state::{BodyBudget, BodyReservation};
 
 /// A response body.
-pub struct Payload {
+pub struct ResponseBody {
     content: Content,
     /// Counts against the memory budget until the body is sent.
     _reservation: Option<BodyReservation>,
@@ -32,7 +32,7 @@ enum Content {
 /// Polls for the next chunk of a streamed body.
 pub type ChunkSource = Box<dyn FnMut(&mut Context<'_>) -> Poll<Option<Bytes>>>;
 
-impl Payload {
+impl ResponseBody {
     /// Builds a body that holds `reservation`, which is grown to the body's size if necessary.
     ///
     /// # Errors
@@ -40,19 +40,19 @@ impl Payload {
     pub fn with_reservation(
         bytes: Vec<u8>,
         mut reservation: BodyReservation,
-    ) -> Result<Payload, HttpError> {
+    ) -> Result<ResponseBody, HttpError> {
         if !reservation.grow(bytes.len().saturating_sub(reservation.bytes())) {
-            return Err(busy());
+            return Err(busy_error());
         }
-        Ok(Payload {
+        Ok(ResponseBody {
             _reservation: Some(reservation),
             ..bytes.into()
         })
     }
 
     /// Keeps the request marked as active until the body is sent.
-    pub fn with_guard(self, request: RequestGuard) -> Payload {
-        Payload {
+    pub fn with_guard(self, request: RequestGuard) -> ResponseBody {
+        ResponseBody {
             _request: Some(request),
             ..self
         }
@@ -64,16 +64,16 @@ impl Payload {
 /// # Errors
 /// The memory budget is exhausted.
 pub fn reserve(budget: &BodyBudget, bytes: usize) -> Result<BodyReservation, HttpError> {
-    budget.reserve(bytes).ok_or_else(busy)
+    budget.reserve(bytes).ok_or_else(busy_error)
 }
 
-fn busy() -> HttpError {
+fn busy_error() -> HttpError {
     HttpError::from_message("BUSY the memory limit for request bodies is reached".into())
 }
 
-impl From<Content> for Payload {
-    fn from(content: Content) -> Payload {
-        Payload {
+impl From<Content> for ResponseBody {
+    fn from(content: Content) -> ResponseBody {
+        ResponseBody {
             content,
             _reservation: None,
             _request: None,
@@ -81,25 +81,25 @@ impl From<Content> for Payload {
     }
 }
 
-impl From<Vec<u8>> for Payload {
-    fn from(bytes: Vec<u8>) -> Payload {
+impl From<Vec<u8>> for ResponseBody {
+    fn from(bytes: Vec<u8>) -> ResponseBody {
         Content::Buffered(bytes.into()).into()
     }
 }
 
-impl From<&'static str> for Payload {
-    fn from(text: &'static str) -> Payload {
+impl From<&'static str> for ResponseBody {
+    fn from(text: &'static str) -> ResponseBody {
         Content::Buffered(text.into()).into()
     }
 }
 
-impl From<ChunkSource> for Payload {
-    fn from(chunks: ChunkSource) -> Payload {
+impl From<ChunkSource> for ResponseBody {
+    fn from(chunks: ChunkSource) -> ResponseBody {
         Content::Streamed(chunks).into()
     }
 }
 
-impl Body for Payload {
+impl Body for ResponseBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -148,7 +148,7 @@ impl Deref for RequestBody {
 ///
 /// # Errors
 /// The body is too large or incomplete, or it times out.
-pub async fn receive(mut body: Incoming, budget: &BodyBudget) -> Result<RequestBody, HttpError> {
+pub async fn read_body(mut body: Incoming, budget: &BodyBudget) -> Result<RequestBody, HttpError> {
     let too_large = || {
         let text = format!("request body too large: the limit is {HTTP_BODY_BYTES_MAX} bytes");
         HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, text)
@@ -168,7 +168,7 @@ pub async fn receive(mut body: Incoming, budget: &BodyBudget) -> Result<RequestB
                 return Err(too_large());
             }
             if !reservation.grow(chunk.len()) {
-                return Err(busy());
+                return Err(busy_error());
             }
             bytes.extend_from_slice(&chunk);
         }

@@ -10,11 +10,11 @@ use crate::base::config::Consistency;
 use crate::raft::Role;
 
 use super::query::Query;
-use super::response::{HttpResponse, HttpResult, with_type};
+use super::response::{HttpResponse, HttpResult, ok_response};
 use super::state::HttpState;
 
 fn text_response(status: StatusCode, text: &str) -> HttpResponse {
-    let mut response = with_type(
+    let mut response = ok_response(
         "text/plain; charset=utf-8",
         format!("{text}\n").into_bytes(),
     );
@@ -23,7 +23,7 @@ fn text_response(status: StatusCode, text: &str) -> HttpResponse {
 }
 
 /// `/healthz`: fails only if the node needs a restart. A node that is waiting for its cluster is healthy.
-pub fn alive(state: &HttpState) -> HttpResponse {
+pub fn liveness(state: &HttpState) -> HttpResponse {
     match state.node.cluster().failure {
         None => text_response(StatusCode::OK, "ok"),
         Some(reason) => text_response(
@@ -35,8 +35,8 @@ pub fn alive(state: &HttpState) -> HttpResponse {
 
 /// `/readyz`: whether the node can serve clients. `?leader` also requires it to be the leader, and `?linearizable`
 /// performs a read that needs a quorum.
-pub async fn ready(state: &HttpState, mut query: Query) -> HttpResult {
-    let (leader, linearizable) = (query.flag("leader")?, query.flag("linearizable")?);
+pub async fn readiness(state: &HttpState, mut query: Query) -> HttpResult {
+    let (leader, linearizable) = (query.take_flag("leader")?, query.take_flag("linearizable")?);
     query.finish()?;
     Ok(match not_ready_reason(state, leader, linearizable).await {
         None => text_response(StatusCode::OK, "ok"),

@@ -14,7 +14,7 @@ use serde_json::{Map, Number, Value, json};
 use crate::api::embed::Reply;
 use crate::net::resp::format_double;
 
-const BASE64: &str = "base64";
+const BASE64_KEY: &str = "base64";
 
 pub fn from_reply(reply: Reply) -> Value {
     match reply {
@@ -26,24 +26,24 @@ pub fn from_reply(reply: Reply) -> Value {
             Some(number) => Value::Number(number),
             None => Value::String(format_double(value)),
         },
-        Reply::Bytes(bytes) => text(bytes),
+        Reply::Bytes(bytes) => from_bytes(bytes),
         Reply::Array(items) | Reply::Set(items) => items.into_iter().map(from_reply).collect(),
-        Reply::Map(pairs) => map(pairs),
+        Reply::Map(pairs) => from_map(pairs),
         Reply::Error(text) => json!({ "error": text }),
     }
 }
 
 /// Converts bytes to a JSON string, or to a base64 object if they are not UTF-8.
-pub fn text(bytes: Vec<u8>) -> Value {
+pub fn from_bytes(bytes: Vec<u8>) -> Value {
     match String::from_utf8(bytes) {
         Ok(text) => Value::String(text),
-        Err(error) => json!({ BASE64: STANDARD.encode(error.as_bytes()) }),
+        Err(error) => json!({ BASE64_KEY: STANDARD.encode(error.as_bytes()) }),
     }
 }
 
-fn map(pairs: Vec<(Reply, Reply)>) -> Value {
+fn from_map(pairs: Vec<(Reply, Reply)>) -> Value {
     let names = pairs.iter().map(|(name, _)| name.as_str());
-    let is_plain = names.clone().all(|name| name.is_some()) && !names.eq([Some(BASE64)]);
+    let is_plain = names.clone().all(|name| name.is_some()) && !names.eq([Some(BASE64_KEY)]);
     let pairs = pairs
         .into_iter()
         .map(|(name, value)| (from_reply(name), from_reply(value)));
@@ -64,47 +64,54 @@ fn map(pairs: Vec<(Reply, Reply)>) -> Value {
         .collect()
 }
 
-/// The numbers of a valid JSON text as they were written, in order, except those inside objects. A parsed
-/// [`Number`] has at most the digits of a 64-bit value.
-pub struct Numbers<'j>(pub &'j [u8]);
+/// Iterates over the raw number literals of a valid JSON text, except those inside objects. Arguments use these,
+/// because a parsed [`Number`] loses precision beyond 64 bits.
+pub struct NumberLiterals<'j>(pub &'j [u8]);
 
-impl<'j> Iterator for Numbers<'j> {
+impl<'j> Iterator for NumberLiterals<'j> {
     type Item = &'j [u8];
 
     fn next(&mut self) -> Option<&'j [u8]> {
-        let (text, mut at) = (self.0, 0);
+        let (text, mut offset) = (self.0, 0);
         let (mut in_string, mut objects) = (false, 0usize);
         loop {
-            match *text.get(at)? {
+            match *text.get(offset)? {
                 b'"' => in_string = !in_string,
-                b'\\' => at += 1,
+                b'\\' => offset += 1,
                 _ if in_string => {}
                 b'{' => objects += 1,
                 b'}' => objects = objects.saturating_sub(1),
                 b'-' | b'0'..=b'9' if objects == 0 => break,
                 _ => {}
             }
-            at += 1;
+            offset += 1;
         }
         let in_number = |byte: &&u8| byte.is_ascii_digit() || b"+-.eE".contains(byte);
-        let length = text[at..].iter().take_while(in_number).count();
-        let (number, rest) = text[at..].split_at(length);
+        let length = text[offset..].iter().take_while(in_number).count();
+        let (number, rest) = text[offset..].split_at(length);
         self.0 = rest;
         Some(number)
     }
 }
 
-/// An argument of a command: a string, a number, or `{"base64": ".."}`. A number is the next of `numbers`.
+/// Converts a string, a number or `{"base64": ".."}` to a command argument. For a number, takes the next literal from
+/// `numbers`.
 ///
 /// # Errors
 /// The value has another type, or invalid base64.
-pub fn argument(value: &Value, numbers: &mut Numbers<'_>) -> Result<Vec<u8>, &'static str> {
+pub fn to_argument(
+    value: &Value,
+    numbers: &mut NumberLiterals<'_>,
+) -> Result<Vec<u8>, &'static str> {
     const INVALID: &str = "should be a string, a number, or {\"base64\": \"..\"}";
     match value {
         Value::String(text) => Ok(text.as_bytes().to_vec()),
         Value::Number(_) => numbers.next().map(<[u8]>::to_vec).ok_or(INVALID),
         Value::Object(object) if object.len() == 1 => {
-            let encoded = object.get(BASE64).and_then(Value::as_str).ok_or(INVALID)?;
+            let encoded = object
+                .get(BASE64_KEY)
+                .and_then(Value::as_str)
+                .ok_or(INVALID)?;
             let invalid = |_| "has invalid base64";
             STANDARD.decode(encoded).map_err(invalid)
         }
@@ -149,9 +156,9 @@ mod tests {
     #[test]
     fn json_arguments_convert_to_bytes() {
         let read = |text: &str| {
-            argument(
+            to_argument(
                 &serde_json::from_str(text).unwrap(),
-                &mut Numbers(text.as_bytes()),
+                &mut NumberLiterals(text.as_bytes()),
             )
         };
         assert_eq!(read("\"a\\u0000b\""), Ok(b"a\0b".to_vec()));

@@ -13,7 +13,7 @@ pub const HTTP_BODY_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub const HTTP_BODY_TIMEOUT_S: u64 = 120;
 
 /// The memory budget for all request and response bodies. A body may exceed it if it is the only one.
-pub const HTTP_BYTES_MAX: usize = 256 * 1024 * 1024;
+pub const HTTP_BODY_BUDGET_BYTES: usize = 256 * 1024 * 1024;
 
 /// The chunk size for sending a body.
 pub const HTTP_FRAME_BYTES: usize = 256 * 1024;
@@ -37,5 +37,5 @@ pub const HTTP_PIPELINE_MAX: usize = 10_000;
 /// Maximum `count` of `GET /v1/keys`.
 pub const HTTP_KEYS_MAX: usize = 10_000;
 
-const _: () = assert!(HTTP_BODY_BYTES_MAX <= HTTP_BYTES_MAX);
+const _: () = assert!(HTTP_BODY_BYTES_MAX <= HTTP_BODY_BUDGET_BYTES);
 const _: () = assert!(HTTP_KEEPALIVE_S < HTTP_TCP_TIMEOUT_S);

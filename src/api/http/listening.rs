@@ -5,11 +5,11 @@ use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 
 use socket2::{Domain, Socket, Type};
 
-use crate::base::error::{Fatal, advice};
+use crate::base::error::{Fatal, os_error_hint};
 
 const BACKLOG: i32 = 1024;
 
-/// Listens on each host. One with a leading `-` is skipped if this machine lacks it.
+/// Listens on each host. A host with a leading `-` is skipped if this machine lacks that address.
 ///
 /// # Errors
 /// An address cannot be resolved or bound.
@@ -21,11 +21,12 @@ pub fn listen(hosts: &[String], port: u16) -> Result<Vec<TcpListener>, Fatal> {
         let is_unknown = address.is_err();
         match address.and_then(|address| bind(address, has_ipv4)) {
             Ok(listener) => listeners.push(listener),
-            Err(error) if host.starts_with('-') && (is_unknown || is_missing(&error)) => {}
+            Err(error)
+                if host.starts_with('-') && (is_unknown || is_address_unavailable(&error)) => {}
             Err(error) => {
                 let hint = match error.kind() {
                     ErrorKind::AddrInUse => ": give another --http-port",
-                    _ => advice(&error),
+                    _ => os_error_hint(&error),
                 };
                 return Err(Fatal::Setup(format!(
                     "cannot listen for HTTP on {host}, port {port}: {error}{hint}"
@@ -63,7 +64,7 @@ fn bind(address: SocketAddr, has_ipv4: bool) -> io::Result<TcpListener> {
 }
 
 /// Whether this machine has no such address, or none of its family.
-fn is_missing(error: &io::Error) -> bool {
+fn is_address_unavailable(error: &io::Error) -> bool {
     let code = error.raw_os_error();
     matches!(code, Some(libc::EADDRNOTAVAIL | libc::EAFNOSUPPORT))
 }

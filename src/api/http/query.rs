@@ -10,27 +10,27 @@ pub struct Query(Vec<(Vec<u8>, Vec<u8>)>);
 
 impl Query {
     /// # Errors
-    /// A `%` without two digits.
+    /// A `%` is not followed by two hex digits.
     pub fn parse(text: Option<&str>) -> Result<Query, HttpError> {
         let pairs = text.unwrap_or_default().split('&');
         let pairs = pairs.filter(|pair| !pair.is_empty()).map(|pair| {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            let decode = |text: &str| decode(&text.replace('+', " "));
+            let decode = |text: &str| percent_decode(&text.replace('+', " "));
             Ok((decode(name)?, decode(value)?))
         });
         pairs.collect::<Result<_, HttpError>>().map(Query)
     }
 
     /// Removes and returns all values of a repeatable parameter.
-    pub fn all(&mut self, name: &str) -> Vec<Vec<u8>> {
+    pub fn take_all(&mut self, name: &str) -> Vec<Vec<u8>> {
         let taken = self.0.extract_if(.., |(other, _)| other == name.as_bytes());
         taken.map(|(_, value)| value).collect()
     }
 
     /// # Errors
     /// The parameter is repeated.
-    pub fn one(&mut self, name: &str) -> Result<Option<Vec<u8>>, HttpError> {
-        let mut values = self.all(name);
+    pub fn take_one(&mut self, name: &str) -> Result<Option<Vec<u8>>, HttpError> {
+        let mut values = self.take_all(name);
         match values.len() {
             0..=1 => Ok(values.pop()),
             _ => Err(HttpError::bad_request(format!(
@@ -43,28 +43,30 @@ impl Query {
     ///
     /// # Errors
     /// The value is invalid. `expected` describes valid values for the message.
-    pub fn read_one<T>(
+    pub fn take_parsed<T>(
         &mut self,
         name: &str,
         expected: &str,
-        read: impl FnOnce(&str) -> Option<T>,
+        parse: impl FnOnce(&str) -> Option<T>,
     ) -> Result<Option<T>, HttpError> {
-        let Some(value) = self.one(name)? else {
+        let Some(value) = self.take_one(name)? else {
             return Ok(None);
         };
-        let found = std::str::from_utf8(&value).ok().and_then(read);
+        let found = std::str::from_utf8(&value).ok().and_then(parse);
         let invalid = || HttpError::bad_request(format!("'{name}' should be {expected}"));
         found.map(Some).ok_or_else(invalid)
     }
 
     /// Parses `true` or `false`. A bare name means `true`.
-    pub fn flag(&mut self, name: &str) -> Result<bool, HttpError> {
-        let read = |text: &str| match text {
+    pub fn take_flag(&mut self, name: &str) -> Result<bool, HttpError> {
+        let parse = |text: &str| match text {
             "" | "true" => Some(true),
             "false" => Some(false),
             _ => None,
         };
-        Ok(self.read_one(name, "true or false", read)?.unwrap_or(false))
+        Ok(self
+            .take_parsed(name, "true or false", parse)?
+            .unwrap_or(false))
     }
 
     /// # Errors
@@ -82,7 +84,7 @@ impl Query {
     }
 }
 
-/// The database and the levels that a request's commands use.
+/// The database, consistency level and durability level of a request's commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RequestOptions {
     pub db: usize,
@@ -93,27 +95,27 @@ pub struct RequestOptions {
 impl RequestOptions {
     /// # Errors
     /// `db`, `consistency` or `durability` is invalid.
-    pub fn take(query: &mut Query) -> Result<RequestOptions, HttpError> {
+    pub fn take_from(query: &mut Query) -> Result<RequestOptions, HttpError> {
         let number = |text: &str| text.parse().ok().filter(|db| *db < DATABASES);
-        let db = query.read_one("db", &format!("0 to {}", DATABASES - 1), number)?;
+        let db = query.take_parsed("db", &format!("0 to {}", DATABASES - 1), number)?;
         let levels = "stale, bounded:<ms>, leader or linearizable";
-        let consistency = query.read_one("consistency", levels, |text| {
+        let consistency = query.take_parsed("consistency", levels, |text| {
             Consistency::parse(&text.split([':', ' ']).collect::<Vec<_>>())
         })?;
         let levels = "low, medium, high or all";
         Ok(RequestOptions {
             db: db.unwrap_or(0),
             consistency,
-            durability: query.read_one("durability", levels, Durability::parse)?,
+            durability: query.take_parsed("durability", levels, Durability::parse)?,
         })
     }
 }
 
-/// Percent-decodes `text`.
+/// Decodes the `%XX` escapes in `text`.
 ///
 /// # Errors
-/// A `%` without two digits.
-pub fn decode(text: &str) -> Result<Vec<u8>, HttpError> {
+/// A `%` is not followed by two hex digits.
+pub fn percent_decode(text: &str) -> Result<Vec<u8>, HttpError> {
     // The library would pass a malformed escape through.
     let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
     match text.split('%').skip(1).all(is_escape) {
@@ -132,20 +134,20 @@ mod tests {
     fn parameters_are_parsed_and_invalid_ones_rejected() {
         let mut query =
             Query::parse(Some("a=1&b=%41+%2B&b=&c&db=3&consistency=bounded:7")).unwrap();
-        assert_eq!(query.one("a").unwrap(), Some(b"1".to_vec()));
-        assert_eq!(query.all("b"), [b"A +".to_vec(), b"".to_vec()]);
-        assert!(query.flag("c").unwrap() && !query.flag("d").unwrap());
-        let options = RequestOptions::take(&mut query).unwrap();
+        assert_eq!(query.take_one("a").unwrap(), Some(b"1".to_vec()));
+        assert_eq!(query.take_all("b"), [b"A +".to_vec(), b"".to_vec()]);
+        assert!(query.take_flag("c").unwrap() && !query.take_flag("d").unwrap());
+        let options = RequestOptions::take_from(&mut query).unwrap();
         let consistency = Some(Consistency::Bounded(7));
         assert_eq!((options.db, options.consistency), (3, consistency));
         assert!(query.finish().is_ok());
         for invalid in ["db=16", "db=x", "db=1&db=1", "durability=hi", "x=1"] {
             let mut query = Query::parse(Some(invalid)).unwrap();
-            let taken = RequestOptions::take(&mut query).and_then(|_| query.finish());
+            let taken = RequestOptions::take_from(&mut query).and_then(|_| query.finish());
             assert!(taken.is_err(), "{invalid}");
         }
         for invalid in ["%", "%4", "%+1", "%zz", "a%C3%A"] {
-            assert!(decode(invalid).is_err(), "{invalid}");
+            assert!(percent_decode(invalid).is_err(), "{invalid}");
         }
     }
 }

@@ -6,13 +6,13 @@ use serde_json::{Value, json};
 
 use crate::api::embed::Error;
 
-use super::body::Payload;
+use super::body::ResponseBody;
 
-pub type HttpResponse = Response<Payload>;
+pub type HttpResponse = Response<ResponseBody>;
 pub type HttpResult = Result<HttpResponse, HttpError>;
 
 /// The header with the leader's address, sent with status 421.
-const LEADER: HeaderName = HeaderName::from_static("quorate-leader");
+const LEADER_HEADER: HeaderName = HeaderName::from_static("quorate-leader");
 
 /// The `WWW-Authenticate` challenge, which makes a browser prompt for credentials.
 const CHALLENGE: &str = "Basic realm=\"quorate\", charset=\"UTF-8\"";
@@ -21,7 +21,7 @@ const CHALLENGE: &str = "Basic realm=\"quorate\", charset=\"UTF-8\"";
 #[derive(Debug)]
 pub struct HttpError {
     pub status: StatusCode,
-    text: String,
+    message: String,
     headers: Vec<(HeaderName, HeaderValue)>,
 }
 
@@ -32,7 +32,7 @@ impl HttpError {
         let has_code = code_of(&text).is_some();
         HttpError {
             status,
-            text: if has_code {
+            message: if has_code {
                 text
             } else {
                 format!("ERR {text}")
@@ -52,8 +52,13 @@ impl HttpError {
             StatusCode::UNAUTHORIZED => error.with_header(header::WWW_AUTHENTICATE, CHALLENGE),
             StatusCode::SERVICE_UNAVAILABLE => error.with_header(header::RETRY_AFTER, "1"),
             StatusCode::MISDIRECTED_REQUEST => {
-                let leader = error.text.split(' ').nth(2).unwrap_or_default().to_string();
-                error.with_header(LEADER, &leader)
+                let leader = error
+                    .message
+                    .split(' ')
+                    .nth(2)
+                    .unwrap_or_default()
+                    .to_string();
+                error.with_header(LEADER_HEADER, &leader)
             }
             _ => error,
         }
@@ -68,11 +73,11 @@ impl HttpError {
 
     /// The error as JSON.
     pub fn json(&self) -> Value {
-        json!({ "code": code_of(&self.text), "error": self.text })
+        json!({ "code": code_of(&self.message), "error": self.message })
     }
 
     pub fn into_response(self) -> HttpResponse {
-        let mut response = with_json(&self.json());
+        let mut response = json_response(&self.json());
         *response.status_mut() = self.status;
         response.headers_mut().extend(self.headers);
         response
@@ -111,15 +116,17 @@ fn status_of(text: &str) -> StatusCode {
 }
 
 /// A 200 response with the given content type.
-pub fn with_type(kind: &'static str, body: impl Into<Payload>) -> HttpResponse {
+pub fn ok_response(content_type: &'static str, body: impl Into<ResponseBody>) -> HttpResponse {
     let mut response = Response::new(body.into());
-    let kind = HeaderValue::from_static(kind);
-    response.headers_mut().insert(header::CONTENT_TYPE, kind);
+    let content_type = HeaderValue::from_static(content_type);
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, content_type);
     response
 }
 
-pub fn with_json(value: &Value) -> HttpResponse {
-    with_type("application/json", value.to_string().into_bytes())
+pub fn json_response(value: &Value) -> HttpResponse {
+    ok_response("application/json", value.to_string().into_bytes())
 }
 
 #[cfg(test)]
@@ -136,7 +143,8 @@ mod tests {
                     .map_or("", |value| value.to_str().unwrap())
                     .to_string()
             };
-            let headers = [LEADER, header::RETRY_AFTER, header::WWW_AUTHENTICATE].map(header_text);
+            let headers =
+                [LEADER_HEADER, header::RETRY_AFTER, header::WWW_AUTHENTICATE].map(header_text);
             (response.status().as_u16(), headers.concat())
         };
         for (text, status, headers) in [

@@ -9,8 +9,8 @@ use hyper::{Method, Request, StatusCode};
 
 use super::api::{self, ApiRequest};
 use super::auth::ConnectionInfo;
-use super::body::Payload;
-use super::console::console;
+use super::body::ResponseBody;
+use super::console::serve_console;
 use super::query::Query;
 use super::response::{HttpError, HttpResponse, HttpResult};
 use super::state::HttpState;
@@ -48,7 +48,7 @@ enum Route {
 }
 
 impl Route {
-    fn of(path: &str) -> Option<Route> {
+    fn from_path(path: &str) -> Option<Route> {
         Some(match path {
             "/healthz" => Route::Alive,
             "/readyz" => Route::Ready,
@@ -75,7 +75,9 @@ impl Route {
     }
 
     fn allows(self, method: &Method) -> bool {
-        self.methods().split(", ").any(|one| one == method.as_str())
+        self.methods()
+            .split(", ")
+            .any(|allowed| allowed == method.as_str())
     }
 }
 
@@ -101,7 +103,7 @@ pub async fn handle(
         response
             .headers_mut()
             .insert(header::CONTENT_LENGTH, length.into());
-        *response.body_mut() = Payload::from("");
+        *response.body_mut() = ResponseBody::from("");
     }
     response
 }
@@ -113,7 +115,7 @@ async fn route(
     body: Incoming,
 ) -> HttpResult {
     let path = parts.uri.path();
-    let Some(endpoint) = Route::of(path) else {
+    let Some(endpoint) = Route::from_path(path) else {
         return Err(HttpError::new(
             StatusCode::NOT_FOUND,
             format!("not found: {path}"),
@@ -128,8 +130,8 @@ async fn route(
     if matches!(endpoint, Route::Alive | Route::Ready) {
         auth::check_origin(connection, &parts)?;
         return match endpoint {
-            Route::Alive => query.finish().map(|()| health::alive(state)),
-            _ => health::ready(state, query).await,
+            Route::Alive => query.finish().map(|()| health::liveness(state)),
+            _ => health::readiness(state, query).await,
         };
     }
     let identity = auth::check_request(state, connection, &parts)?;
@@ -143,13 +145,13 @@ async fn route(
     match endpoint {
         Route::Alive | Route::Ready => unreachable!("answered above"),
         Route::Metrics => api::metrics(request).await,
-        Route::Console => console(request).await,
+        Route::Console => serve_console(request).await,
         Route::OpenApi => api::openapi(request).await,
-        Route::Keys => api::keys(request).await,
-        Route::Key => api::key(request).await,
-        Route::Command => api::command(request).await,
+        Route::Keys => api::list_keys(request).await,
+        Route::Key => api::handle_key(request).await,
+        Route::Command => api::execute_commands(request).await,
         Route::Subscribe => api::subscribe(request).await,
-        Route::Changes => api::changes(request).await,
+        Route::Changes => api::stream_changes(request).await,
     }
 }
 
@@ -163,7 +165,7 @@ mod tests {
         let paths = described["paths"].as_object().unwrap();
         assert!(paths.contains_key("/v1/keys/{key}"));
         for (path, operations) in paths {
-            let endpoint = Route::of(path).unwrap_or_else(|| panic!("nothing is at {path}"));
+            let endpoint = Route::from_path(path).unwrap_or_else(|| panic!("nothing is at {path}"));
             let methods = operations.as_object().unwrap().keys();
             for method in methods.filter(|name| *name != "parameters") {
                 let method = method.to_uppercase().parse().unwrap();

@@ -23,7 +23,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::api::embed::Node;
 use crate::base::config::Config;
-use crate::base::error::{Fatal, advice};
+use crate::base::error::{Fatal, os_error_hint};
 use crate::net::tls::Settings;
 use crate::rt::socket::set_timeout;
 use crate::rt::{descriptor_budget, lower_priority};
@@ -41,8 +41,8 @@ const CERTIFICATE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// An HTTP server whose listeners are bound, but which is not serving yet.
 pub struct Server {
     listeners: Vec<TcpListener>,
-    certificate: Option<Certificate>,
-    names: Vec<String>,
+    certificate: Option<ReloadingTlsConfig>,
+    host_names: Vec<String>,
 }
 
 impl Server {
@@ -56,13 +56,13 @@ impl Server {
             return Ok(None);
         }
         let certificate = match config.http_tls() {
-            true => Some(Certificate::read(config).map_err(Fatal::Setup)?),
+            true => Some(ReloadingTlsConfig::load(config).map_err(Fatal::Setup)?),
             false => None,
         };
         Ok(Some(Server {
             listeners: listen(config.http_bind(), port)?,
             certificate,
-            names: host_names(config),
+            host_names: host_names(config),
         }))
     }
 
@@ -74,7 +74,7 @@ impl Server {
         let failed = |error: io::Error| {
             Fatal::Setup(format!(
                 "cannot spawn the HTTP thread: {error}{}",
-                advice(&error)
+                os_error_hint(&error)
             ))
         };
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -94,7 +94,7 @@ impl Server {
 
     async fn run(self, node: Node) {
         let ended = node.ended();
-        let state = Rc::new(HttpState::new(node, self.names));
+        let state = Rc::new(HttpState::new(node, self.host_names));
         let certificate = self.certificate.map(|one| Rc::new(RefCell::new(one)));
         let connections = ConnectionTable::new(descriptor_budget().http_connections());
         for listener in self.listeners {
@@ -113,7 +113,10 @@ impl Server {
 
 impl fmt::Display for Server {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let addresses = self.listeners.iter().flat_map(|one| one.local_addr());
+        let addresses = self
+            .listeners
+            .iter()
+            .flat_map(|listener| listener.local_addr());
         let texts: Vec<String> = addresses.map(|address| address.to_string()).collect();
         let secured = if self.certificate.is_some() {
             " (TLS)"
@@ -127,7 +130,7 @@ impl fmt::Display for Server {
 async fn accept(
     listener: tokio::net::TcpListener,
     state: Rc<HttpState>,
-    certificate: Option<Rc<RefCell<Certificate>>>,
+    certificate: Option<Rc<RefCell<ReloadingTlsConfig>>>,
     connections: Rc<ConnectionTable>,
 ) {
     let mut is_failing = false;
@@ -150,8 +153,8 @@ async fn accept(
         let (abort, registration) = AbortHandle::new_pair();
         // A connection that is not admitted is closed.
         if let Some(entry) = connections.admit(abort) {
-            let server = certificate.as_ref().map(|one| one.borrow_mut().current());
-            let task = handle_connection(socket, address, server, state.clone(), entry);
+            let tls_config = certificate.as_ref().map(|one| one.borrow_mut().current());
+            let task = handle_connection(socket, address, tls_config, state.clone(), entry);
             spawn_local(Abortable::new(task, registration));
             // An evicted connection closes its socket only when its task runs.
             tokio::task::yield_now().await;
@@ -163,7 +166,7 @@ async fn accept(
 async fn handle_connection(
     socket: TcpStream,
     address: SocketAddr,
-    server: Option<Arc<ServerConfig>>,
+    tls_config: Option<Arc<ServerConfig>>,
     state: Rc<HttpState>,
     entry: Rc<ConnectionEntry>,
 ) {
@@ -172,12 +175,12 @@ async fn handle_connection(
     let _ = set_timeout(&socket, Duration::from_secs(HTTP_TCP_TIMEOUT_S));
     let connection = ConnectionInfo {
         address,
-        is_tls: server.is_some(),
+        is_tls: tls_config.is_some(),
     };
-    let Some(server) = server else {
+    let Some(tls_config) = tls_config else {
         return serve_http(socket, connection, state, entry).await;
     };
-    let handshake = TlsAcceptor::from(server).accept(socket);
+    let handshake = TlsAcceptor::from(tls_config).accept(socket);
     match timeout(Duration::from_secs(HTTP_HEADER_TIMEOUT_S), handshake).await {
         Ok(Ok(stream)) => serve_http(stream, connection, state, entry).await,
         Ok(Err(error)) => tracing::debug!("HTTP: the TLS handshake of {address} failed: {error}"),
@@ -210,19 +213,19 @@ async fn serve_http(
 }
 
 /// The server's TLS configuration, reloaded when its files change.
-struct Certificate {
+struct ReloadingTlsConfig {
     settings: Settings,
-    server: Arc<ServerConfig>,
-    modified: [Option<SystemTime>; 2],
+    tls_config: Arc<ServerConfig>,
+    modified_times: [Option<SystemTime>; 2],
     last_poll: Instant,
 }
 
-impl Certificate {
-    fn read(config: &Config) -> Result<Certificate, String> {
-        let settings = Settings::of(config).without_client_certificates();
-        Ok(Certificate {
-            modified: settings.modified_times(),
-            server: server(&settings)?,
+impl ReloadingTlsConfig {
+    fn load(config: &Config) -> Result<ReloadingTlsConfig, String> {
+        let settings = Settings::from_config(config).without_client_certificates();
+        Ok(ReloadingTlsConfig {
+            modified_times: settings.modified_times(),
+            tls_config: load_tls_config(&settings)?,
             settings,
             last_poll: Instant::now(),
         })
@@ -233,10 +236,10 @@ impl Certificate {
         if self.last_poll.elapsed() > CERTIFICATE_POLL_INTERVAL {
             self.last_poll = Instant::now();
             let changed = self.settings.modified_times();
-            if changed != self.modified {
-                self.modified = changed;
-                match server(&self.settings) {
-                    Ok(server) => self.server = server,
+            if changed != self.modified_times {
+                self.modified_times = changed;
+                match load_tls_config(&self.settings) {
+                    Ok(server) => self.tls_config = server,
                     Err(reason) => {
                         tracing::error!(
                             "HTTPS reload failed; keeping the old certificate: {reason}"
@@ -245,12 +248,12 @@ impl Certificate {
                 }
             }
         }
-        self.server.clone()
+        self.tls_config.clone()
     }
 }
 
-fn server(settings: &Settings) -> Result<Arc<ServerConfig>, String> {
-    let mut server = ServerConfig::clone(&*settings.server()?);
+fn load_tls_config(settings: &Settings) -> Result<Arc<ServerConfig>, String> {
+    let mut server = ServerConfig::clone(&*settings.load_server_config()?);
     server.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(server.into())
 }

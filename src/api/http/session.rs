@@ -27,7 +27,7 @@ pub struct HttpSession<'s> {
 }
 
 /// One command of a transaction.
-pub enum Step<'a> {
+pub enum TransactionStep<'a> {
     /// The client's command, subject to its ACL rules.
     User(Vec<&'a [u8]>),
     /// A command that the server adds to build the response. It bypasses ACL rules.
@@ -57,7 +57,7 @@ impl<'s> HttpSession<'s> {
             }
             None if identity.is_local => None,
             None => {
-                return Err(no_auth(
+                return Err(noauth_error(
                     "remote clients must authenticate as a user with a password",
                 ));
             }
@@ -68,7 +68,7 @@ impl<'s> HttpSession<'s> {
             // A user that is not in this node's snapshot yet may be `nopass`.
             let is_nopass = users.get(name).is_none_or(|user| user.takes_any());
             if is_nopass && !identity.is_local {
-                return Err(no_auth(
+                return Err(noauth_error(
                     "this user has no password, which remote clients need",
                 ));
             }
@@ -81,11 +81,13 @@ impl<'s> HttpSession<'s> {
         };
         if let Some(level) = options.consistency {
             session
-                .check_level("CONSISTENCY", &level.to_string())
+                .check_level_permission("CONSISTENCY", &level.to_string())
                 .await?;
         }
         if let Some(level) = options.durability {
-            session.check_level("DURABILITY", level.name()).await?;
+            session
+                .check_level_permission("DURABILITY", level.name())
+                .await?;
         }
         if options.db != 0 {
             session.call(&["SELECT", &options.db.to_string()]).await?;
@@ -94,7 +96,7 @@ impl<'s> HttpSession<'s> {
     }
 
     /// Checks that the user could choose this level over RESP: by `WITH`, or by the subcommand `kind` of `CLIENT`.
-    async fn check_level(&self, kind: &str, level: &str) -> Result<(), HttpError> {
+    async fn check_level_permission(&self, kind: &str, level: &str) -> Result<(), HttpError> {
         let words = || {
             std::iter::once(kind)
                 .chain(level.split(' '))
@@ -129,8 +131,9 @@ impl<'s> HttpSession<'s> {
         }
     }
 
-    /// Names the client as a tool, so that its commands are not counted as incompatible with a group split.
-    pub async fn name_as_tool(&self) {
+    /// Sets the client name that quorate's tools use, so that this session's commands are not counted among those that
+    /// splitting the Raft group would break.
+    pub async fn identify_as_tool(&self) {
         let name = self
             .session
             .execute_freely(["CLIENT", "SETNAME", TOOL_NAME]);
@@ -157,8 +160,11 @@ impl<'s> HttpSession<'s> {
     ///
     /// # Errors
     /// A step is denied or invalid. Nothing is executed then.
-    pub async fn transaction(&self, steps: &[Step<'_>]) -> Result<Vec<Reply>, HttpError> {
-        self.queue(steps).await?;
+    pub async fn transaction(
+        &self,
+        steps: &[TransactionStep<'_>],
+    ) -> Result<Vec<Reply>, HttpError> {
+        self.queue_transaction(steps).await?;
         let replies = self.exec().await?;
         replies
             .ok_or_else(|| HttpError::from_message("TRYAGAIN the transaction was aborted".into()))
@@ -168,10 +174,10 @@ impl<'s> HttpSession<'s> {
     ///
     /// # Errors
     /// The same as for [`HttpSession::transaction`].
-    pub async fn queue(&self, steps: &[Step<'_>]) -> Result<(), HttpError> {
+    pub async fn queue_transaction(&self, steps: &[TransactionStep<'_>]) -> Result<(), HttpError> {
         let steps = steps.iter().map(|step| match step {
-            Step::User(args) => self.call(args),
-            Step::Internal(args) => self.call_without_acl(args),
+            TransactionStep::User(args) => self.call(args),
+            TransactionStep::Internal(args) => self.call_without_acl(args),
         });
         let multi = std::iter::once(self.call_without_acl(&["MULTI"]));
         let queued = join_all(multi.chain(steps)).await;
@@ -236,11 +242,12 @@ impl<'s> HttpSession<'s> {
 /// Whether the user may read or write this key.
 pub fn may_access(user: &User, key: &[u8]) -> bool {
     let selectors = user.selectors().iter();
-    let mut kinds = selectors.flat_map(|one| [(one, Permission::READ), (one, Permission::WRITE)]);
-    kinds.any(|(one, permission)| one.may_touch(key, permission))
+    let mut kinds = selectors
+        .flat_map(|selector| [(selector, Permission::READ), (selector, Permission::WRITE)]);
+    kinds.any(|(selector, permission)| selector.may_touch(key, permission))
 }
 
-fn no_auth(text: &str) -> HttpError {
+fn noauth_error(text: &str) -> HttpError {
     HttpError::from_message(format!("NOAUTH {text}"))
 }
 
@@ -261,7 +268,7 @@ async fn resolve_token(
     match (token_owner(state, token), auth_result) {
         (Some(name), _) => Ok(name),
         (None, Err(error)) => Err(error.into()),
-        (None, Ok(_)) => Err(no_auth("the token matches no user's password")),
+        (None, Ok(_)) => Err(noauth_error("the token matches no user's password")),
     }
 }
 

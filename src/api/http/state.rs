@@ -6,7 +6,7 @@ use std::rc::Rc;
 use tokio::sync::Semaphore;
 
 use crate::api::embed::Node;
-use crate::api::http::limits::{HTTP_BYTES_MAX, HTTP_CONCURRENCY_MAX};
+use crate::api::http::limits::{HTTP_BODY_BUDGET_BYTES, HTTP_CONCURRENCY_MAX};
 use crate::base::config::Config;
 
 /// The HTTP server's node handle and resource limits.
@@ -16,7 +16,7 @@ pub struct HttpState {
     pub host_names: Vec<String>,
     pub budget: BodyBudget,
     /// Limits how many requests execute commands concurrently.
-    pub permits: Semaphore,
+    pub command_permits: Semaphore,
     /// A linearizable readiness probe has succeeded since the start.
     pub has_caught_up: Cell<bool>,
 }
@@ -27,7 +27,7 @@ impl HttpState {
             node,
             host_names,
             budget: BodyBudget::default(),
-            permits: Semaphore::new(HTTP_CONCURRENCY_MAX),
+            command_permits: Semaphore::new(HTTP_CONCURRENCY_MAX),
             has_caught_up: Cell::new(false),
         }
     }
@@ -51,7 +51,7 @@ impl BodyBudget {
     /// Reserves `bytes`. Returns `None` if that exceeds the budget, unless nothing else is reserved.
     pub fn reserve(&self, bytes: usize) -> Option<BodyReservation> {
         let reserved = self.0.get();
-        if reserved > 0 && reserved + bytes > HTTP_BYTES_MAX {
+        if reserved > 0 && reserved + bytes > HTTP_BODY_BUDGET_BYTES {
             return None;
         }
         self.0.set(reserved + bytes);
@@ -77,7 +77,7 @@ impl BodyReservation {
     pub fn grow(&mut self, bytes: usize) -> bool {
         let reserved = self.budget.0.get();
         let is_sole_holder = reserved == self.bytes;
-        if !is_sole_holder && reserved + bytes > HTTP_BYTES_MAX {
+        if !is_sole_holder && reserved + bytes > HTTP_BODY_BUDGET_BYTES {
             return false;
         }
         self.budget.0.set(reserved + bytes);
@@ -99,15 +99,15 @@ mod tests {
     #[test]
     fn only_a_sole_reservation_may_exceed_the_budget() {
         let budget = BodyBudget::default();
-        let mut large = budget.reserve(HTTP_BYTES_MAX).unwrap();
+        let mut large = budget.reserve(HTTP_BODY_BUDGET_BYTES).unwrap();
         assert!(large.grow(7));
         assert!(budget.reserve(1).is_none());
         drop(large);
         let mut small = budget.reserve(1).unwrap();
         let other = budget.reserve(1).unwrap();
-        assert!(!small.grow(HTTP_BYTES_MAX));
+        assert!(!small.grow(HTTP_BODY_BUDGET_BYTES));
         drop(other);
-        assert!(small.grow(HTTP_BYTES_MAX));
+        assert!(small.grow(HTTP_BODY_BUDGET_BYTES));
         drop(small);
         assert_eq!(budget.0.get(), 0);
     }

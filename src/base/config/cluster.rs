@@ -14,7 +14,7 @@ use super::value::Value;
 /// How a follower handles a command that needs the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FollowerMode {
-    /// Forwards it to the leader, and replies itself.
+    /// The follower forwards the command to the leader, and sends the reply itself.
     Forward,
     /// Replies `-MOVED` with the leader's address. Without a known leader it acts like [`FollowerMode::Forward`],
     /// because an error would make a cluster client wait and retry.
@@ -190,7 +190,7 @@ impl Config {
         if self.is_witness() && (groups > 1 || self.joins_as_learner()) {
             return Err("a witness cannot be combined with groups or join-as learner: add it to its group with join".into());
         }
-        // With `join`, the rest of a shared file is ignored.
+        // A node with `join` ignores `groups`, so it can share a configuration file with the bootstrap nodes.
         if groups > 1 && self.join().is_empty() && (expected == 0 || expected % groups != 0) {
             return Err(format!(
                 "groups {groups} requires cluster-peers or discover with a multiple of {groups} nodes in expect"
@@ -286,7 +286,7 @@ impl Config {
 ///
 /// # Errors
 /// An invalid or duplicate address.
-pub(super) fn read_addresses(words: &[String]) -> Result<Vec<String>, String> {
+pub(super) fn parse_addresses(words: &[String]) -> Result<Vec<String>, String> {
     let is_address = |text: &str| text.is_empty() || text.parse::<NodeAddress>().is_ok();
     let is_valid = |word: &String| word.split(',').map(str::trim).all(is_address);
     if words
@@ -315,7 +315,7 @@ mod tests {
     use super::*;
     use crate::base::config::Startup;
 
-    fn started(line: &str) -> Result<Config, String> {
+    fn parse_command_line(line: &str) -> Result<Config, String> {
         let args: Vec<String> = line.split(' ').map(String::from).collect();
         match Config::from_args(&args) {
             Ok(Startup::Run(config)) => Ok(config),
@@ -351,7 +351,7 @@ mod tests {
         let line = "--port 7001 --cluster-peers a:7000,a:7001,b:7002@9000 --expect 2 \
                     --cluster-secret s3 --follower-mode REDIRECT --announce-address a:7001@8001 \
                     --peer-port 8001 --cluster-heartbeat-ms 100 --cluster-election-ms 1000";
-        let config = started(line).unwrap();
+        let config = parse_command_line(line).unwrap();
         let peers = ["a:7000", "a:7001", "b:7002@9000"].map(address);
         assert_eq!(config.cluster_peers(), peers);
         assert_eq!(config.expected_peers(), 2);
@@ -361,10 +361,10 @@ mod tests {
         assert_eq!(config.peer_port(), Some(8001));
         assert_eq!(config.cluster_heartbeat(), Duration::from_millis(100));
         assert_eq!(config.cluster_election(), Duration::from_secs(1));
-        let spread = started("--cluster-peers a:7000 a:7001, b:7002@9000").unwrap();
+        let spread = parse_command_line("--cluster-peers a:7000 a:7001, b:7002@9000").unwrap();
         assert_eq!(spread.cluster_peers(), peers);
         assert_eq!(spread.expected_peers(), 3);
-        let joining = started("--join [::1]:7000 --port 7001").unwrap();
+        let joining = parse_command_line("--join [::1]:7000 --port 7001").unwrap();
         assert_eq!(joining.join(), [address("[::1]:7000")]);
     }
 
@@ -409,8 +409,8 @@ mod tests {
                 "port 60000 is too high for the default peer port (port + 10000): set peer-port",
             ),
         ] {
-            assert_eq!(started(line).unwrap_err(), expected, "{line}");
+            assert_eq!(parse_command_line(line).unwrap_err(), expected, "{line}");
         }
-        assert!(started("--port 60000").is_ok());
+        assert!(parse_command_line("--port 60000").is_ok());
     }
 }

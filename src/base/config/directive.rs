@@ -4,7 +4,7 @@ use super::table::Name;
 
 /// The type of a directive's value.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Kind {
+pub(super) enum ValueKind {
     /// An integer in an inclusive range.
     Int {
         min: i64,
@@ -16,10 +16,10 @@ pub(super) enum Kind {
         max: i64,
     },
     /// A byte size, or a percentage of the available memory such as `5%`.
-    MemoryShare,
+    MemoryOrPercent,
     /// `yes` or `no`.
     Flag,
-    /// One of these.
+    /// One of the listed words.
     Word(&'static [&'static str]),
     /// Any one word.
     Text,
@@ -73,7 +73,7 @@ pub(super) struct Directive {
     pub name: &'static str,
     /// In configuration file syntax.
     pub default: &'static str,
-    pub kind: Kind,
+    pub kind: ValueKind,
     pub effect: Effect,
     /// One line for `--help`.
     pub help: &'static str,
@@ -81,40 +81,40 @@ pub(super) struct Directive {
 
 impl Directive {
     /// Whether the directive takes several arguments.
-    pub fn takes_many(&self) -> bool {
+    pub fn is_variadic(&self) -> bool {
         matches!(
             self.kind,
-            Kind::List
-                | Kind::Lines
-                | Kind::Addresses(_)
-                | Kind::Databases
-                | Kind::SavePoints
-                | Kind::Consistency
-                | Kind::OutputLimits
+            ValueKind::List
+                | ValueKind::Lines
+                | ValueKind::Addresses(_)
+                | ValueKind::Databases
+                | ValueKind::SavePoints
+                | ValueKind::Consistency
+                | ValueKind::OutputLimits
         )
     }
 
     /// The accepted values, for `--help`.
-    pub fn range(&self) -> String {
+    pub fn accepted_values(&self) -> String {
         match self.kind {
-            Kind::Int { min, max } if max == i64::MAX => format!("{min}.."),
-            Kind::Int { min, max } => format!("{min}..{max}"),
-            Kind::Memory { .. } => "bytes".into(),
-            Kind::MemoryShare => "bytes, or 0%..100%".into(),
-            Kind::Flag => "yes|no".into(),
-            Kind::Word(choices) => choices.join("|"),
-            Kind::Text => "text".into(),
-            Kind::List | Kind::Lines => "words".into(),
-            Kind::Addresses(1) => "host:port".into(),
-            Kind::Addresses(_) => "host:port,..".into(),
-            Kind::Databases => "0..15 ..".into(),
-            Kind::CoreList => "0-3,8".into(),
-            Kind::Permissions => "700".into(),
-            Kind::SavePoints => "seconds changes ..".into(),
-            Kind::Durability => super::level::Durability::NAMES.join("|"),
-            Kind::Consistency => super::level::Consistency::NAMES.join("|"),
-            Kind::OutputLimits => "class hard soft seconds ..".into(),
-            Kind::KeyspaceEvents => "letters".into(),
+            ValueKind::Int { min, max } if max == i64::MAX => format!("{min}.."),
+            ValueKind::Int { min, max } => format!("{min}..{max}"),
+            ValueKind::Memory { .. } => "bytes".into(),
+            ValueKind::MemoryOrPercent => "bytes, or 0%..100%".into(),
+            ValueKind::Flag => "yes|no".into(),
+            ValueKind::Word(choices) => choices.join("|"),
+            ValueKind::Text => "text".into(),
+            ValueKind::List | ValueKind::Lines => "words".into(),
+            ValueKind::Addresses(1) => "host:port".into(),
+            ValueKind::Addresses(_) => "host:port,..".into(),
+            ValueKind::Databases => "0..15 ..".into(),
+            ValueKind::CoreList => "0-3,8".into(),
+            ValueKind::Permissions => "700".into(),
+            ValueKind::SavePoints => "seconds changes ..".into(),
+            ValueKind::Durability => super::level::Durability::NAMES.join("|"),
+            ValueKind::Consistency => super::level::Consistency::NAMES.join("|"),
+            ValueKind::OutputLimits => "class hard soft seconds ..".into(),
+            ValueKind::KeyspaceEvents => "letters".into(),
         }
     }
 }

@@ -13,7 +13,7 @@ pub struct Eviction {
     pub lfu_decay_minutes: u32,
 }
 
-/// One of Redis' policies.
+/// An eviction policy, as set by `maxmemory-policy`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Policy {
     /// Only keys with an expiry are evicted.
@@ -27,7 +27,7 @@ pub enum EvictionOrder {
     LeastRecentlyUsed,
     LeastFrequentlyUsed,
     Random,
-    /// Those that expire soonest.
+    /// The keys that expire soonest.
     ShortestLived,
 }
 
@@ -36,7 +36,7 @@ const fn policy(volatile: bool, order: EvictionOrder) -> Option<Policy> {
 }
 
 /// The policies by their names.
-const NAMED: [(&str, Option<Policy>); 8] = [
+const POLICIES_BY_NAME: [(&str, Option<Policy>); 8] = [
     (
         "volatile-lru",
         policy(true, EvictionOrder::LeastRecentlyUsed),
@@ -60,12 +60,12 @@ const NAMED: [(&str, Option<Policy>); 8] = [
 ];
 
 /// The policy names, in Redis' order.
-pub(super) const POLICIES: &[&str] = &{
-    let mut names = [""; NAMED.len()];
-    let mut at = 0;
-    while at < names.len() {
-        names[at] = NAMED[at].0;
-        at += 1;
+pub(super) const POLICY_NAMES: &[&str] = &{
+    let mut names = [""; POLICIES_BY_NAME.len()];
+    let mut index = 0;
+    while index < names.len() {
+        names[index] = POLICIES_BY_NAME[index].0;
+        index += 1;
     }
     names
 };
@@ -84,13 +84,15 @@ impl Default for Eviction {
 impl Eviction {
     /// The policy's name.
     pub fn name(&self) -> &'static str {
-        let found = NAMED.iter().find(|(_, policy)| *policy == self.policy);
+        let found = POLICIES_BY_NAME
+            .iter()
+            .find(|(_, policy)| *policy == self.policy);
         found.map_or("noeviction", |(name, _)| name)
     }
 
     /// Sets the policy by name. Returns false if the name is unknown.
     pub fn set_policy(&mut self, name: &str) -> bool {
-        let found = NAMED.iter().find(|(known, _)| *known == name);
+        let found = POLICIES_BY_NAME.iter().find(|(known, _)| *known == name);
         found.inspect(|(_, policy)| self.policy = *policy).is_some()
     }
 }

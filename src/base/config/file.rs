@@ -19,7 +19,7 @@ use super::{ignored, modules, words};
 pub type Rename = fn(&str, &str) -> Result<(), String>;
 
 /// Applies lines to a `Config`, and collects all errors.
-pub(super) struct Reader {
+pub(super) struct ConfigReader {
     pub config: Config,
     rename: Rename,
     /// The location and reason of each rejected line.
@@ -31,7 +31,8 @@ pub(super) struct Reader {
 
 /// A `user` line.
 struct UserLine {
-    /// 0 for the command line, 1 for the main file, more for included files.
+    /// The line's precedence, where the lowest wins: 0 for the command line, 1 for the main file, and more for included
+    /// files.
     rank: usize,
     /// The name, then the rules.
     words: Vec<Vec<u8>>,
@@ -40,9 +41,9 @@ struct UserLine {
 /// The UTF-8 byte order mark, which some editors write.
 pub(super) const BOM: &[u8] = "\u{feff}".as_bytes();
 
-impl Reader {
-    pub fn new(rename: Rename) -> Reader {
-        Reader {
+impl ConfigReader {
+    pub fn new(rename: Rename) -> ConfigReader {
+        ConfigReader {
             config: Config::default(),
             rename,
             errors: Vec::new(),
@@ -125,7 +126,7 @@ impl Reader {
                     self.config.add_notice(notice);
                 }
                 let values: Vec<String> = values.iter().map(|word| words::to_text(word)).collect();
-                self.apply_at(&name, &values, location, depth);
+                self.apply_directive(&name, &values, location, depth);
             }
         }
     }
@@ -134,12 +135,12 @@ impl Reader {
     pub fn apply(&mut self, name: &str, values: &[String], location: &str) {
         match name.eq_ignore_ascii_case(Name::User.as_str()) {
             true => self.add_user(values.iter().cloned().map(Vec::from).collect(), location, 0),
-            false => self.apply_at(name, values, location, 0),
+            false => self.apply_directive(name, values, location, 0),
         }
     }
 
     fn add_user(&mut self, values: Vec<Vec<u8>>, location: &str, rank: usize) {
-        // Several words may come as one: `--user "alice on"`.
+        // One quoted argument may hold several words: `--user "alice on"`.
         let words = match values.as_slice() {
             [one] => words::split_bytes(one),
             _ => Some(values),
@@ -169,7 +170,7 @@ impl Reader {
         self.config.set_value(Name::User, Value::List(lines));
     }
 
-    fn apply_at(&mut self, name: &str, values: &[String], location: &str, depth: usize) {
+    fn apply_directive(&mut self, name: &str, values: &[String], location: &str, depth: usize) {
         if name.eq_ignore_ascii_case("include") {
             return self.include(values, location, depth);
         }
@@ -178,7 +179,7 @@ impl Reader {
                 [old, new] => (self.rename)(old, new),
                 _ => Err("expected a command name and its new name".into()),
             };
-            return self.check(renamed, name, values, location);
+            return self.reject_if_error(renamed, name, values, location);
         }
         if name.eq_ignore_ascii_case("loadmodule") {
             return self.skip_module(values, location);
@@ -187,9 +188,9 @@ impl Reader {
             return self.apply_unknown(name, location);
         };
         let directive = found.directive();
-        // As in Redis: several words may come as one, `--save "900 1"`.
+        // As in Redis, one quoted argument may hold several words: `--save "900 1"`.
         let split = match values {
-            [one] if directive.takes_many() && !one.is_empty() => {
+            [one] if directive.is_variadic() && !one.is_empty() => {
                 let Some(words) = words::split(one) else {
                     return self.reject(
                         location,
@@ -203,15 +204,15 @@ impl Reader {
         let substitute = self.substitute(directive.id, values);
         let values = split.as_deref().or(substitute.as_deref()).unwrap_or(values);
         let assigned = self.config.assign(found, values);
-        self.check(assigned, directive.name, values, location);
+        self.reject_if_error(assigned, directive.name, values, location);
     }
 
-    /// Replaces a value that only Redis has, with a notice.
+    /// Replaces a value that only Redis supports with the nearest supported one, and records a notice.
     fn substitute(&mut self, name: Option<Name>, values: &[String]) -> Option<Vec<String>> {
         let (Some(name), [value]) = (name, values) else {
             return None;
         };
-        let (nearest, reason) = ignored::substitute(name, value)?;
+        let (nearest, reason) = ignored::nearest_supported_value(name, value)?;
         let notice = format!("{name} is '{nearest}' instead of '{value}': {reason}");
         self.config.add_notice(notice);
         Some(vec![nearest])
@@ -227,7 +228,7 @@ impl Reader {
     }
 
     fn apply_unknown(&mut self, name: &str, location: &str) {
-        if ignored::is_retired(name) {
+        if ignored::is_obsolete(name) {
             let name = name.to_ascii_lowercase();
             let notice = format!("{name} has no effect: only older versions of Redis have it");
             return self.config.add_notice(notice);
@@ -248,9 +249,15 @@ impl Reader {
         self.reject(location, &reason);
     }
 
-    fn check(&mut self, result: Result<(), String>, name: &str, values: &[String], location: &str) {
+    fn reject_if_error(
+        &mut self,
+        result: Result<(), String>,
+        name: &str,
+        values: &[String],
+        location: &str,
+    ) {
         if let Err(reason) = result {
-            let line = redact::line(name, values);
+            let line = redact::redacted_line(name, values);
             self.reject(location, &format!("'{line}': {reason}"));
         }
     }
@@ -262,7 +269,7 @@ impl Reader {
     fn include(&mut self, paths: &[String], location: &str, depth: usize) {
         match paths {
             [path] if depth < INCLUDE_DEPTH_MAX => {
-                for path in expand(path) {
+                for path in expand_glob(path) {
                     self.read_file(&path, depth + 1);
                 }
             }
@@ -284,7 +291,7 @@ fn name_prefix(word: &str) -> &str {
 
 /// Expands a glob in the last path component to a sorted, possibly empty list of files. Any other path is returned
 /// unchanged.
-fn expand(path: &str) -> Vec<PathBuf> {
+fn expand_glob(path: &str) -> Vec<PathBuf> {
     let path = Path::new(path);
     let pattern = path.file_name().and_then(|name| name.to_str());
     let Some(pattern) = pattern.filter(|name| name.contains(['*', '?', '['])) else {
@@ -303,7 +310,7 @@ fn expand(path: &str) -> Vec<PathBuf> {
         .filter_map(|entry| Some(entry.ok()?.path()))
         .filter(|path| {
             let name = path.file_name().map(|name| name.as_encoded_bytes());
-            // As the shell: a leading dot is not matched by a pattern.
+            // As in a shell, a pattern does not match a leading dot.
             name.is_some_and(|name| !name.starts_with(b".") && pattern.matches(name) == Ok(true))
         })
         .collect();
@@ -316,7 +323,7 @@ fn suggestion(name: &str) -> String {
     let lower = name.to_ascii_lowercase();
     DirectiveIndex::all()
         .map(|entry| entry.directive().name)
-        .map(|name| (distance(&lower, name), name))
+        .map(|name| (edit_distance(&lower, name), name))
         .min()
         .filter(|(distance, _)| *distance <= lower.len().div_ceil(2))
         .map_or_else(
@@ -326,7 +333,7 @@ fn suggestion(name: &str) -> String {
 }
 
 /// The Levenshtein distance in bytes.
-fn distance(a: &str, b: &str) -> usize {
+fn edit_distance(a: &str, b: &str) -> usize {
     let b = b.as_bytes();
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, x) in a.bytes().enumerate() {
@@ -345,7 +352,7 @@ fn distance(a: &str, b: &str) -> usize {
 impl Config {
     /// Applies `text` as if it were a file.
     pub(super) fn read_text(&mut self, text: &str) -> Result<(), Fatal> {
-        let mut reader = Reader::new(|_, _| Ok(()));
+        let mut reader = ConfigReader::new(|_, _| Ok(()));
         reader.config = self.clone();
         reader.read_text(text.as_bytes(), "f", 0);
         *self = reader.finish()?;
@@ -360,7 +367,7 @@ mod tests {
 
     #[test]
     fn the_closest_name_is_suggested() {
-        assert_eq!(distance("kitten", "sitting"), 3);
+        assert_eq!(edit_distance("kitten", "sitting"), 3);
         assert_eq!(suggestion("durabilty"), "; did you mean 'durability'?");
         assert_eq!(suggestion("prot"), "; did you mean 'port'?");
         assert_eq!(suggestion("zzzzzzzz"), "; see --help");
@@ -398,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn no_message_holds_a_secret() {
+    fn error_messages_contain_no_secrets() {
         for line in [
             "requirepass s3cret more",
             "requirepass \"s3cret",
@@ -437,7 +444,7 @@ mod tests {
         fs::write(folder.join("parts/b.conf"), "port 3\ndurability medium").unwrap();
         fs::write(folder.join("parts/c.txt"), "nonsense").unwrap();
         let read = |path: &Path| {
-            let mut reader = Reader::new(|_, _| Ok(()));
+            let mut reader = ConfigReader::new(|_, _| Ok(()));
             reader.read_file(path, 0);
             reader.finish()
         };

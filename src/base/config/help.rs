@@ -1,12 +1,12 @@
-//! The server's command line as `--help`, the man page and shell completions describe it, from the table.
+//! The descriptions for `--help`, the man page and shell completions, generated from the table of directives.
 
 use crate::base::build_info::{self, COMMIT, VERSION};
 
-use super::directive::{Directive, Effect, Kind};
+use super::directive::{Directive, Effect, ValueKind};
 use super::level::{Consistency, Durability};
 use super::table::{DIRECTIVES, SECTIONS};
 
-pub use super::startup::Query;
+pub use super::startup::InfoFlag;
 
 pub const SUMMARY: &str =
     "a Redis-protocol server in which an acknowledged write is on a quorum's disks";
@@ -46,8 +46,8 @@ pub const FLAGS: [(Option<char>, &str, &str); 6] = [
     ),
 ];
 
-/// Directives that the reader handles itself: name, range and help.
-const UNLISTED: [(&str, &str, &str); 2] = [
+/// Directives that the configuration parser handles outside the table: name, accepted values and help.
+const PARSER_DIRECTIVES: [(&str, &str, &str); 2] = [
     (
         "include",
         "path",
@@ -61,28 +61,28 @@ const UNLISTED: [(&str, &str, &str); 2] = [
 ];
 
 /// The documentation of a directive.
-pub struct Entry {
+pub struct DirectiveHelp {
     pub name: &'static str,
     pub section: &'static str,
     /// The accepted values.
     pub range: String,
-    /// The values, if they are few.
+    /// The values to offer in shell completions. Empty unless they form a small fixed set.
     pub choices: Vec<&'static str>,
     pub is_path: bool,
-    /// `CONFIG SET` can change it.
+    /// Whether `CONFIG SET` can change the directive.
     pub is_live: bool,
     pub summary: &'static str,
-    /// The summary with the default, or with why it has no effect.
+    /// The summary, followed by the default or by the reason why the directive has no effect.
     pub description: String,
 }
 
 /// The output of `--version`.
-pub fn version() -> String {
-    format!("quorate {}\n", build_info::label(VERSION, COMMIT))
+pub fn version_text() -> String {
+    format!("quorate {}\n", build_info::version_label(VERSION, COMMIT))
 }
 
 /// The output of `--help`: the usage, the lines of `tools`, then every directive with range and default.
-pub fn text(tools: &str) -> String {
+pub fn help_text(tools: &str) -> String {
     let mut out = format!("quorate {VERSION}: {SUMMARY}\n\nUsage: {USAGE}\n\n");
     if !tools.is_empty() {
         out += &format!("Tools (see `quorate help TOOL`)\n{tools}\n");
@@ -107,54 +107,62 @@ pub fn text(tools: &str) -> String {
 }
 
 /// Every directive, by section.
-pub fn entries() -> Vec<Entry> {
+pub fn entries() -> Vec<DirectiveHelp> {
     let (mut entries, mut section) = (Vec::new(), "");
     for directive in DIRECTIVES {
         let new_section = SECTIONS
             .iter()
             .find(|(_, first)| Some(*first) == directive.id);
         section = new_section.map_or(section, |(heading, _)| heading);
-        entries.push(entry(directive, section));
+        entries.push(directive_help(directive, section));
     }
-    entries.extend(UNLISTED.map(|(name, range, summary)| Entry {
-        name,
-        section,
-        range: range.into(),
-        choices: Vec::new(),
-        is_path: range == "path",
-        is_live: false,
-        summary,
-        description: summary.into(),
-    }));
+    entries.extend(
+        PARSER_DIRECTIVES.map(|(name, range, summary)| DirectiveHelp {
+            name,
+            section,
+            range: range.into(),
+            choices: Vec::new(),
+            is_path: range == "path",
+            is_live: false,
+            summary,
+            description: summary.into(),
+        }),
+    );
     entries
 }
 
-fn entry(directive: &Directive, section: &'static str) -> Entry {
+fn directive_help(directive: &Directive, section: &'static str) -> DirectiveHelp {
     let (name, default, help) = (directive.name, directive.default, directive.help);
     let choices = match (directive.effect, directive.kind) {
         (Effect::Only(_) | Effect::Fixed(_), _) if default == "\"\"" => Vec::new(),
         (Effect::Only(_) | Effect::Fixed(_), _) => vec![default],
-        (_, Kind::Flag) => vec!["yes", "no"],
-        (_, Kind::Word(choices)) => choices.to_vec(),
-        (_, Kind::Durability) => Durability::NAMES.to_vec(),
-        (_, Kind::Consistency) => Consistency::NAMES.to_vec(),
+        (_, ValueKind::Flag) => vec!["yes", "no"],
+        (_, ValueKind::Word(choices)) => choices.to_vec(),
+        (_, ValueKind::Durability) => Durability::NAMES.to_vec(),
+        (_, ValueKind::Consistency) => Consistency::NAMES.to_vec(),
         _ => Vec::new(),
     };
     let (range, description) = match directive.effect {
         Effect::Only(reason) | Effect::Fixed(reason) => {
             (default.into(), format!("{help} Fixed: {reason}."))
         }
-        Effect::Ignored(reason) => (directive.range(), format!("{help} No effect: {reason}.")),
-        _ => (directive.range(), format!("{help} Default: {default}")),
+        Effect::Ignored(reason) => (
+            directive.accepted_values(),
+            format!("{help} No effect: {reason}."),
+        ),
+        _ => (
+            directive.accepted_values(),
+            format!("{help} Default: {default}"),
+        ),
     };
-    Entry {
+    DirectiveHelp {
         name,
         section,
         range,
         // `bounded <ms>` completes to its first word.
         choices: choices
             .iter()
-            .filter_map(|one| one.split(' ').next())
+            .filter_map(|choice| choice.split(' ').next())
             .collect(),
         is_path: ["file", "dir", "socket"]
             .iter()

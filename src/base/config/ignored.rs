@@ -2,30 +2,30 @@
 //!
 //! The defaults are Redis 7.2's, or those of Redis 8.8 or Valkey 9.1 for later directives.
 
-use super::directive::{Directive, Effect, Kind};
+use super::directive::{Directive, Effect, ValueKind};
 use super::keyspace_events::UNSUPPORTED_CLASSES;
 use super::table::{Name, int, memory};
 
 use Effect::{Fixed, Ignored, Only};
-use Kind::{Flag, List, Text, Word};
+use ValueKind::{Flag, List, Text, Word};
 
-const NUMBER: Kind = int(i64::MIN, i64::MAX);
-const BYTES: Kind = memory(0, i64::MAX);
+const NUMBER: ValueKind = int(i64::MIN, i64::MAX);
+const BYTES: ValueKind = memory(0, i64::MAX);
 
-const CLIENT_TLS: Effect = Ignored("the client's preference among the supported ciphers is used");
+const TLS_CIPHERS: Effect = Ignored("the client's preference among the supported ciphers is used");
 const TLS_SESSIONS: Effect = Ignored("sessions resume by tickets, which clients keep for hours");
 const TLS_OUTGOING: Effect = Ignored("outgoing connections to peers present tls-cert-file");
 const REPLICAS: Effect = Ignored("replicas are members of the Raft group");
-const AS_REDIS: Effect = Ignored("Redis replicas are served with Redis' default");
-const ANNOUNCED: Effect = Ignored("see announce-address");
-const ACKNOWLEDGED: Effect =
+const REPLICATION_DEFAULTS: Effect = Ignored("Redis replicas are served with Redis' default");
+const ANNOUNCE_ADDRESS: Effect = Ignored("see announce-address");
+const MIN_REPLICAS: Effect =
     Ignored("every acknowledged write is on a quorum, or on all voters with durability all");
 const CLUSTER: Effect =
     Ignored("Raft manages membership and failover; see cluster-peers, join and announce-address");
 const AOF: Effect = Ignored("there is no AOF; see log-backend and checkpoint-log-size");
 const RDB: Effect = Ignored("there is no RDB file");
 const WRITE_ERRORS: Effect = Fixed("a log write failure always stops writes");
-const FREEING: Effect = Ignored("lazy freeing is not configurable");
+const LAZY_FREE: Effect = Ignored("lazy freeing is not configurable");
 const MEMORY: Effect = Ignored("memory management differs from Redis'");
 const ENCODINGS: Effect = Ignored("this encoding does not exist here");
 const CPUS: Effect = Ignored("see core-list");
@@ -41,19 +41,19 @@ const IMPORT: Effect = Ignored("keys always expire; use REPLICAOF or quorate imp
 const ZONE: Effect = Ignored("see zone");
 const SLOTS: Effect =
     Ignored("slots move only by RAFT SPLIT, and there are no per-slot statistics");
-const TYPES: Effect = Ignored("arrays and vector sets are not supported");
+const UNSUPPORTED_TYPES: Effect = Ignored("arrays and vector sets are not supported");
 const EVENT_LOOP: Effect = Ignored("each core schedules its own I/O");
 const TRANSPORTS: Effect = Ignored("Multipath TCP and RDMA are not supported");
 const LOG_FORMAT: Effect = Ignored("the log has one format");
 const USER_DATA: Effect =
     Ignored("the log always includes keys that REPLICAOF skips and the output of redis.log");
 const COMMAND_LOG: Effect = Ignored("only slow commands are logged; see SLOWLOG");
-const OTHER: Effect = Ignored("the feature does not exist here");
+const MISSING_FEATURE: Effect = Ignored("the feature does not exist here");
 
 const fn ignored(
     name: &'static str,
     default: &'static str,
-    kind: Kind,
+    kind: ValueKind,
     effect: Effect,
 ) -> Directive {
     Directive {
@@ -66,25 +66,25 @@ const fn ignored(
     }
 }
 
-/// Grouped by reason.
+/// The ignored directives, grouped by the reason why they have no effect.
 #[rustfmt::skip]
 pub(super) const IGNORED: &[Directive] = &[
-    ignored("tls-prefer-server-ciphers", "no", Flag, CLIENT_TLS),
+    ignored("tls-prefer-server-ciphers", "no", Flag, TLS_CIPHERS),
     ignored("tls-session-cache-size", "20480", NUMBER, TLS_SESSIONS),
     ignored("tls-session-cache-timeout", "300", NUMBER, TLS_SESSIONS),
-    ignored("tls-dh-params-file", "\"\"", Text, CLIENT_TLS),
+    ignored("tls-dh-params-file", "\"\"", Text, TLS_CIPHERS),
     ignored("tls-client-cert-file", "\"\"", Text, TLS_OUTGOING),
     ignored("tls-client-key-file", "\"\"", Text, TLS_OUTGOING),
     ignored("tls-client-key-file-pass", "\"\"", Text, TLS_OUTGOING),
     ignored("tls-auth-clients-user", "off", Word(&["off", "CN", "URI"]), CERTIFICATE_USERS),
     ignored("tls-auto-reload-interval", "0", NUMBER, TLS_RELOAD),
-    ignored("repl-disable-tcp-nodelay", "no", Flag, AS_REDIS),
+    ignored("repl-disable-tcp-nodelay", "no", Flag, REPLICATION_DEFAULTS),
     ignored("repl-diskless-load", "disabled", Word(&["disabled", "on-empty-db", "swapdb", "flushdb", "flush-before-load"]), REPLICAS),
-    ignored("repl-diskless-sync", "yes", Flag, AS_REDIS),
-    ignored("repl-diskless-sync-delay", "5", NUMBER, AS_REDIS),
-    ignored("repl-diskless-sync-max-replicas", "0", NUMBER, AS_REDIS),
-    ignored("repl-ping-replica-period", "10", NUMBER, AS_REDIS),
-    ignored("repl-timeout", "60", NUMBER, AS_REDIS),
+    ignored("repl-diskless-sync", "yes", Flag, REPLICATION_DEFAULTS),
+    ignored("repl-diskless-sync-delay", "5", NUMBER, REPLICATION_DEFAULTS),
+    ignored("repl-diskless-sync-max-replicas", "0", NUMBER, REPLICATION_DEFAULTS),
+    ignored("repl-ping-replica-period", "10", NUMBER, REPLICATION_DEFAULTS),
+    ignored("repl-timeout", "60", NUMBER, REPLICATION_DEFAULTS),
     ignored("replica-announced", "yes", Flag, REPLICAS),
     ignored("replica-ignore-disk-write-errors", "no", Flag, REPLICAS),
     ignored("replica-ignore-maxmemory", "yes", Flag, REPLICAS),
@@ -97,11 +97,11 @@ pub(super) const IGNORED: &[Directive] = &[
     ignored("repl-rdb-channel", "yes", Flag, REPLICAS),
     ignored("replica-full-sync-buffer-limit", "0", BYTES, REPLICAS),
     ignored("import-mode", "no", Flag, IMPORT),
-    ignored("replica-announce-ip", "\"\"", Text, ANNOUNCED),
-    ignored("replica-announce-port", "0", NUMBER, ANNOUNCED),
+    ignored("replica-announce-ip", "\"\"", Text, ANNOUNCE_ADDRESS),
+    ignored("replica-announce-port", "0", NUMBER, ANNOUNCE_ADDRESS),
     ignored("availability-zone", "\"\"", Text, ZONE),
-    ignored("min-replicas-max-lag", "10", NUMBER, ACKNOWLEDGED),
-    ignored("min-replicas-to-write", "0", NUMBER, ACKNOWLEDGED),
+    ignored("min-replicas-max-lag", "10", NUMBER, MIN_REPLICAS),
+    ignored("min-replicas-to-write", "0", NUMBER, MIN_REPLICAS),
     ignored("cluster-allow-pubsubshard-when-down", "yes", Flag, CLUSTER),
     ignored("cluster-allow-reads-when-down", "no", Flag, CLUSTER),
     ignored("cluster-allow-replica-migration", "yes", Flag, CLUSTER),
@@ -160,12 +160,12 @@ pub(super) const IGNORED: &[Directive] = &[
     ignored("loading-process-events-interval-bytes", "2097152", BYTES, RDB),
     ignored("sanitize-dump-payload", "no", Word(&["no", "yes", "clients"]), RDB),
     ignored("stop-writes-on-bgsave-error", "yes", Flag, WRITE_ERRORS),
-    ignored("lazyfree-lazy-eviction", "no", Flag, FREEING),
-    ignored("lazyfree-lazy-expire", "no", Flag, FREEING),
-    ignored("lazyfree-lazy-server-del", "no", Flag, FREEING),
-    ignored("lazyfree-lazy-user-del", "no", Flag, FREEING),
-    ignored("lazyfree-lazy-user-flush", "no", Flag, FREEING),
-    ignored("lazyexpire-nested-arbitrary-keys", "yes", Flag, FREEING),
+    ignored("lazyfree-lazy-eviction", "no", Flag, LAZY_FREE),
+    ignored("lazyfree-lazy-expire", "no", Flag, LAZY_FREE),
+    ignored("lazyfree-lazy-server-del", "no", Flag, LAZY_FREE),
+    ignored("lazyfree-lazy-user-del", "no", Flag, LAZY_FREE),
+    ignored("lazyfree-lazy-user-flush", "no", Flag, LAZY_FREE),
+    ignored("lazyexpire-nested-arbitrary-keys", "yes", Flag, LAZY_FREE),
     ignored("active-defrag-cycle-max", "25", NUMBER, MEMORY),
     ignored("active-defrag-cycle-min", "1", NUMBER, MEMORY),
     ignored("active-defrag-cycle-us", "500", NUMBER, MEMORY),
@@ -182,10 +182,10 @@ pub(super) const IGNORED: &[Directive] = &[
     ignored("hash-seed", "\"\"", Text, MEMORY),
     ignored("key-memory-histograms", "no", Flag, MEMORY),
     ignored("list-compress-depth", "0", NUMBER, ENCODINGS),
-    ignored("array-slice-size", "4096", NUMBER, TYPES),
-    ignored("array-sparse-kmax", "10", NUMBER, TYPES),
-    ignored("array-sparse-kmin", "5", NUMBER, TYPES),
-    ignored("vset-force-single-threaded-execution", "no", Flag, TYPES),
+    ignored("array-slice-size", "4096", NUMBER, UNSUPPORTED_TYPES),
+    ignored("array-sparse-kmax", "10", NUMBER, UNSUPPORTED_TYPES),
+    ignored("array-sparse-kmin", "5", NUMBER, UNSUPPORTED_TYPES),
+    ignored("vset-force-single-threaded-execution", "no", Flag, UNSUPPORTED_TYPES),
     ignored("aof_rewrite_cpulist", "\"\"", Text, CPUS),
     ignored("bgsave_cpulist", "\"\"", Text, CPUS),
     ignored("bio_cpulist", "\"\"", Text, CPUS),
@@ -220,25 +220,25 @@ pub(super) const IGNORED: &[Directive] = &[
     ignored("shutdown-on-sigint", "default", List, SHUTDOWN),
     ignored("shutdown-on-sigterm", "default", List, SHUTDOWN),
     ignored("shutdown-timeout", "10", NUMBER, SHUTDOWN),
-    ignored("always-show-logo", "no", Flag, OTHER),
-    ignored("crash-log-enabled", "yes", Flag, OTHER),
-    ignored("crash-memcheck-enabled", "yes", Flag, OTHER),
-    ignored("disable-thp", "yes", Flag, OTHER),
-    ignored("enable-module-command", "no", Word(&["no", "yes", "local"]), OTHER),
-    ignored("enable-protected-configs", "no", Word(&["no", "yes", "local"]), OTHER),
-    ignored("ignore-warnings", "\"\"", Text, OTHER),
-    ignored("latency-tracking-info-percentiles", "50 99 99.9", List, OTHER),
-    ignored("locale-collate", "\"\"", Text, OTHER),
-    ignored("oom-score-adj", "no", Word(&["no", "yes", "relative", "absolute"]), OTHER),
-    ignored("oom-score-adj-values", "0 200 800", List, OTHER),
-    ignored("proc-title-template", "\"{title} {listen-addr} {server-mode}\"", Text, OTHER),
-    ignored("set-proc-title", "yes", Flag, OTHER),
-    ignored("debug-context", "\"\"", Text, OTHER),
-    ignored("enable-debug-assert", "no", Flag, OTHER),
-    ignored("extended-redis-compatibility", "no", Flag, OTHER),
-    ignored("lua-enable-insecure-api", "no", Flag, OTHER),
-    ignored("use-exit-on-panic", "no", Flag, OTHER),
-    ignored("watchdog-period", "0", NUMBER, OTHER),
+    ignored("always-show-logo", "no", Flag, MISSING_FEATURE),
+    ignored("crash-log-enabled", "yes", Flag, MISSING_FEATURE),
+    ignored("crash-memcheck-enabled", "yes", Flag, MISSING_FEATURE),
+    ignored("disable-thp", "yes", Flag, MISSING_FEATURE),
+    ignored("enable-module-command", "no", Word(&["no", "yes", "local"]), MISSING_FEATURE),
+    ignored("enable-protected-configs", "no", Word(&["no", "yes", "local"]), MISSING_FEATURE),
+    ignored("ignore-warnings", "\"\"", Text, MISSING_FEATURE),
+    ignored("latency-tracking-info-percentiles", "50 99 99.9", List, MISSING_FEATURE),
+    ignored("locale-collate", "\"\"", Text, MISSING_FEATURE),
+    ignored("oom-score-adj", "no", Word(&["no", "yes", "relative", "absolute"]), MISSING_FEATURE),
+    ignored("oom-score-adj-values", "0 200 800", List, MISSING_FEATURE),
+    ignored("proc-title-template", "\"{title} {listen-addr} {server-mode}\"", Text, MISSING_FEATURE),
+    ignored("set-proc-title", "yes", Flag, MISSING_FEATURE),
+    ignored("debug-context", "\"\"", Text, MISSING_FEATURE),
+    ignored("enable-debug-assert", "no", Flag, MISSING_FEATURE),
+    ignored("extended-redis-compatibility", "no", Flag, MISSING_FEATURE),
+    ignored("lua-enable-insecure-api", "no", Flag, MISSING_FEATURE),
+    ignored("use-exit-on-panic", "no", Flag, MISSING_FEATURE),
+    ignored("watchdog-period", "0", NUMBER, MISSING_FEATURE),
 ];
 
 /// Pairs of an alias and its canonical name. Both are shown, as in Redis.
@@ -280,7 +280,7 @@ pub(super) const ALIASES: &[(&str, &str)] = &[
 ];
 
 /// Obsolete directives that Redis ignores or has removed.
-const RETIRED: &[&str] = &[
+const OBSOLETE: &[&str] = &[
     "events-per-io-thread",
     "gopher-enabled",
     "list-max-ziplist-entries",
@@ -297,13 +297,13 @@ pub(super) fn canonical_name(name: &str) -> Option<&'static str> {
 }
 
 /// Whether `name` is an obsolete Redis directive, ignoring case.
-pub(super) fn is_retired(name: &str) -> bool {
-    RETIRED.iter().any(|old| old.eq_ignore_ascii_case(name))
+pub(super) fn is_obsolete(name: &str) -> bool {
+    OBSOLETE.iter().any(|old| old.eq_ignore_ascii_case(name))
 }
 
-/// For a value that Redis accepts and this server lacks: the nearest one that it has, and why. For files only,
-/// so that a node starts; `CONFIG SET` refuses such a value.
-pub(super) fn substitute(name: Name, value: &str) -> Option<(String, &'static str)> {
+/// Maps a value that only Redis supports to the nearest supported value and the reason for the change. Only
+/// configuration files get this substitution, so that a node starts; `CONFIG SET` rejects such a value.
+pub(super) fn nearest_supported_value(name: Name, value: &str) -> Option<(String, &'static str)> {
     match name {
         Name::MaxmemoryPolicy => {
             let value = value.to_ascii_lowercase();

@@ -37,7 +37,7 @@ pub enum EventClass {
     Miss = 1 << 13,
 }
 
-/// In the order in which Redis shows them.
+/// Each class with its letter, in the order in which Redis prints them.
 const LETTERS: [(char, EventClass); 14] = [
     ('g', EventClass::Generic),
     ('$', EventClass::String),

@@ -1,18 +1,18 @@
-//! Levels: how durable a write is before it is acknowledged, how fresh a read must be.
+//! Durability levels of writes, and consistency levels of reads.
 
 use std::fmt;
 
-/// What must have happened to a write before its reply goes out. Ordered from weak to strong.
+/// How durable a write must be before it is acknowledged. The levels are ordered from weak to strong.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub enum Durability {
     /// A quorum has written it to the page cache; no fsync is promised.
     Low,
-    /// As `Low`, and synced at least every second.
+    /// Like `Low`, but the log is synced at least once a second.
     Medium,
-    /// A quorum has synced it.
+    /// A quorum has synced the write to disk.
     #[default]
     High,
-    /// Every voter has synced it.
+    /// Every voter has synced the write to disk.
     All,
 }
 

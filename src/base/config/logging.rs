@@ -23,7 +23,7 @@ use crate::base::escape;
 use super::settings::Config;
 use super::typed::LogLevel;
 
-const VARIABLE: &str = "QUORATE_LOG";
+const FILTER_ENV_VAR: &str = "QUORATE_LOG";
 
 /// The handle of the process-wide `tracing` subscriber.
 static GLOBAL: OnceLock<Logging> = OnceLock::new();
@@ -31,7 +31,7 @@ static GLOBAL: OnceLock<Logging> = OnceLock::new();
 /// A handle to the installed logger, for changing its level.
 pub struct Logging {
     filter: reload::Handle<Targets, Registry>,
-    overridden: bool,
+    has_env_override: bool,
 }
 
 impl Logging {
@@ -40,13 +40,13 @@ impl Logging {
     /// # Errors
     /// When `logfile` cannot be opened or a log is installed already.
     pub fn install(config: &Config) -> Result<Logging, Fatal> {
-        let variable = std::env::var(VARIABLE).ok();
+        let variable = std::env::var(FILTER_ENV_VAR).ok();
         let directives = variable
             .clone()
             .unwrap_or_else(|| filter_of(config.log_level()).into());
         let filter = directives
             .parse::<Targets>()
-            .map_err(|error| Fatal::Setup(format!("{VARIABLE}={directives}: {error}")))?;
+            .map_err(|error| Fatal::Setup(format!("{FILTER_ENV_VAR}={directives}: {error}")))?;
         let (filter, handle) = reload::Layer::new(filter);
         let lines = fmt::layer().with_target(false);
         let registry = tracing_subscriber::registry().with(filter);
@@ -58,7 +58,7 @@ impl Logging {
                     .with(
                         lines
                             .with_ansi(false)
-                            .with_writer(Mutex::new(OneLine(file))),
+                            .with_writer(Mutex::new(SingleLineWriter(file))),
                     )
                     .try_init()
             }
@@ -68,7 +68,7 @@ impl Logging {
                     .with(
                         lines
                             .with_ansi(colour)
-                            .with_writer(|| OneLine(io::stderr())),
+                            .with_writer(|| SingleLineWriter(io::stderr())),
                     )
                     .try_init()
             }
@@ -76,7 +76,7 @@ impl Logging {
         installed.map_err(|error| Fatal::Setup(format!("initializing logging: {error}")))?;
         Ok(Logging {
             filter: handle,
-            overridden: variable.is_some(),
+            has_env_override: variable.is_some(),
         })
     }
 
@@ -95,7 +95,7 @@ impl Logging {
 
     /// Applies `CONFIG SET loglevel`, unless `QUORATE_LOG` is set.
     pub fn set_level(&self, level: LogLevel) {
-        if !self.overridden {
+        if !self.has_env_override {
             // Fails only if the subscriber was dropped, and then nothing is logged anyway.
             let _ = filter_of(level)
                 .parse()
@@ -104,14 +104,15 @@ impl Logging {
     }
 }
 
-/// Keeps each event on one line, whatever text of users or peers it quotes. Each write is one event.
-struct OneLine<W>(W);
+/// Escapes control characters, so that a log event stays on one line even if it quotes text from clients or peers. Each
+/// write must be one event.
+struct SingleLineWriter<W>(W);
 
-impl<W: Write> Write for OneLine<W> {
+impl<W: Write> Write for SingleLineWriter<W> {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(event.strip_suffix(b"\n").unwrap_or(event));
-        // ESC starts the formatter's colours.
-        let line = escape::escaped(&text, |c| c != '\x1b' && escape::is_control(c));
+        // Keep ESC, which starts the formatter's ANSI colour codes.
+        let line = escape::escape_where(&text, |c| c != '\x1b' && escape::is_control(c));
         self.0.write_all(format!("{line}\n").as_bytes())?;
         Ok(event.len())
     }
@@ -133,7 +134,7 @@ struct LogFile {
 impl LogFile {
     fn open(path: &Path) -> io::Result<LogFile> {
         let file = OpenOptions::new().create(true).append(true).open(path)?;
-        let id = id(&file.metadata()?);
+        let id = file_id(&file.metadata()?);
         let path = path.to_path_buf();
         Ok(LogFile { path, file, id })
     }
@@ -142,7 +143,7 @@ impl LogFile {
 impl Write for LogFile {
     /// Called once per line. The `stat` costs less than the write.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let is_current = fs::metadata(&self.path).is_ok_and(|found| id(&found) == self.id);
+        let is_current = fs::metadata(&self.path).is_ok_and(|found| file_id(&found) == self.id);
         // If reopening fails, keep writing to the old file.
         if !is_current && let Ok(reopened) = LogFile::open(&self.path) {
             *self = reopened;
@@ -155,7 +156,7 @@ impl Write for LogFile {
     }
 }
 
-fn id(metadata: &Metadata) -> (u64, u64) {
+fn file_id(metadata: &Metadata) -> (u64, u64) {
     (metadata.dev(), metadata.ino())
 }
 
@@ -202,7 +203,7 @@ mod tests {
             (read(&moved), read(&path)),
             ("one\n".into(), "two\n".into())
         );
-        // As `copytruncate` does.
+        // Truncate the file, as logrotate's `copytruncate` does.
         File::options()
             .write(true)
             .open(&path)

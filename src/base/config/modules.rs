@@ -18,8 +18,8 @@ const BUNDLED: &[&str] = &[
     "valkeylua",
 ];
 
-/// Prefixes of their settings. `ts-` alone would also match a mistyped `tls-`.
-const SETTINGS: &[&str] = &[
+/// Prefixes of the bundled modules' settings. `ts-` alone would also match a mistyped `tls-`.
+const SETTING_PREFIXES: &[&str] = &[
     "bf-",
     "cf-",
     "search-",
@@ -45,5 +45,7 @@ pub(super) fn is_bundled(path: &str) -> bool {
 
 /// Whether `name`, in lower case, is a setting of a bundled module.
 pub(super) fn is_setting(name: &str) -> bool {
-    SETTINGS.iter().any(|prefix| name.starts_with(prefix))
+    SETTING_PREFIXES
+        .iter()
+        .any(|prefix| name.starts_with(prefix))
 }

@@ -31,9 +31,10 @@ pub struct OutputLimits {
     pub pubsub: OutputLimit,
 }
 
-const CLASS: &str = "Invalid client class specified in buffer limit configuration.";
-const COUNT: &str = "Wrong number of arguments in buffer limit configuration.";
-const NUMBER: &str = "Error in hard, soft or soft_seconds setting in buffer limit configuration.";
+const INVALID_CLASS_ERROR: &str = "Invalid client class specified in buffer limit configuration.";
+const ARGUMENT_COUNT_ERROR: &str = "Wrong number of arguments in buffer limit configuration.";
+const INVALID_NUMBER_ERROR: &str =
+    "Error in hard, soft or soft_seconds setting in buffer limit configuration.";
 
 impl OutputLimits {
     /// Returns these limits updated from `words`, which are groups of class, hard, soft and seconds.
@@ -42,20 +43,22 @@ impl OutputLimits {
     /// Invalid arguments, with Redis' message. Nothing is changed then.
     pub fn with(mut self, words: &[String]) -> Result<OutputLimits, String> {
         if words.is_empty() || !words.len().is_multiple_of(4) {
-            return Err(COUNT.into());
+            return Err(ARGUMENT_COUNT_ERROR.into());
         }
         for group in words.chunks_exact(4) {
             let class = match group[0].to_ascii_lowercase().as_str() {
                 "normal" => &mut self.normal,
                 "replica" | "slave" => &mut self.replica,
                 "pubsub" => &mut self.pubsub,
-                _ => return Err(CLASS.into()),
+                _ => return Err(INVALID_CLASS_ERROR.into()),
             };
-            let bytes = |word: &String| parse_memory(word).ok_or(NUMBER.to_string());
+            let bytes = |word: &String| parse_memory(word).ok_or(INVALID_NUMBER_ERROR.to_string());
             *class = OutputLimit {
                 hard_bytes: bytes(&group[1])?,
                 soft_bytes: bytes(&group[2])?,
-                soft_seconds: group[3].parse().map_err(|_| NUMBER.to_string())?,
+                soft_seconds: group[3]
+                    .parse()
+                    .map_err(|_| INVALID_NUMBER_ERROR.to_string())?,
             };
         }
         Ok(self)
@@ -85,11 +88,11 @@ impl OutputLimits {
     }
 }
 
-/// As `CONFIG GET` shows them, in Redis' old class names.
+/// Formats the limits for `CONFIG GET`, which calls the replica class `slave`.
 impl fmt::Display for OutputLimits {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, (class, limit)) in self.classes().into_iter().enumerate() {
-            let blank = if at == 0 { "" } else { " " };
+        for (index, (class, limit)) in self.classes().into_iter().enumerate() {
+            let blank = if index == 0 { "" } else { " " };
             let OutputLimit {
                 hard_bytes,
                 soft_bytes,
@@ -105,21 +108,27 @@ impl fmt::Display for OutputLimits {
 mod tests {
     use super::*;
 
-    fn with(text: &str) -> Result<OutputLimits, String> {
+    fn parse_limits(text: &str) -> Result<OutputLimits, String> {
         let words: Vec<String> = text.split(' ').map(String::from).collect();
         OutputLimits::default().with(&words)
     }
 
     #[test]
-    fn groups_change_their_class_only() {
-        let limits = with("normal 1mb 512kb 10 PUBSUB 1 2 3").unwrap();
+    fn setting_a_class_leaves_the_other_classes_unchanged() {
+        let limits = parse_limits("normal 1mb 512kb 10 PUBSUB 1 2 3").unwrap();
         assert_eq!(
             limits.to_string(),
             "normal 1048576 524288 10 slave 0 0 0 pubsub 1 2 3"
         );
         assert_eq!(limits.lines()[0], "normal 1mb 512kb 10");
-        assert_eq!(with("normal 1 2").unwrap_err(), COUNT);
-        assert_eq!(with("foo 1 2 3").unwrap_err(), CLASS);
-        assert_eq!(with("normal 1 -2 3").unwrap_err(), NUMBER);
+        assert_eq!(
+            parse_limits("normal 1 2").unwrap_err(),
+            ARGUMENT_COUNT_ERROR
+        );
+        assert_eq!(parse_limits("foo 1 2 3").unwrap_err(), INVALID_CLASS_ERROR);
+        assert_eq!(
+            parse_limits("normal 1 -2 3").unwrap_err(),
+            INVALID_NUMBER_ERROR
+        );
     }
 }

@@ -8,7 +8,7 @@ use super::words;
 const REDACTED: &str = "(redacted)";
 
 /// Directives whose whole value is a secret: `CONFIG GET` shows an empty string.
-const HIDDEN: &[&str] = &[
+const SECRET_DIRECTIVES: &[&str] = &[
     "cluster-secret",
     "cluster-secret-old",
     "masterauth",
@@ -22,24 +22,24 @@ const HIDDEN: &[&str] = &[
 ];
 
 /// Directives that take URLs: `CONFIG GET` shows them without credentials.
-const WITH_URLS: &[&str] = &["backup-dir", "discover"];
+const URL_DIRECTIVES: &[&str] = &["backup-dir", "discover"];
 
 fn contains_name(names: &[&str], name: &[u8]) -> bool {
     let mut names = names.iter();
-    names.any(|one| one.as_bytes().eq_ignore_ascii_case(name))
+    names.any(|known| known.as_bytes().eq_ignore_ascii_case(name))
 }
 
 pub(super) fn is_hidden(name: &str) -> bool {
-    contains_name(HIDDEN, name.as_bytes())
+    contains_name(SECRET_DIRECTIVES, name.as_bytes())
 }
 
 pub(super) fn takes_urls(name: &str) -> bool {
-    contains_name(WITH_URLS, name.as_bytes())
+    contains_name(URL_DIRECTIVES, name.as_bytes())
 }
 
-/// Whether the value of a directive of this name, in any case, may hold a secret.
+/// Whether the directive's value may hold a secret. The name is case-insensitive.
 pub fn is_secret(name: &[u8]) -> bool {
-    contains_name(HIDDEN, name) || contains_name(WITH_URLS, name)
+    contains_name(SECRET_DIRECTIVES, name) || contains_name(URL_DIRECTIVES, name)
 }
 
 /// A URL without its credentials and query, or an `exec:` source without arguments. Other text is unchanged.
@@ -84,12 +84,12 @@ fn without_query(text: &str) -> Cow<'_, str> {
 }
 
 /// Formats a rejected configuration line for its error message, truncated where a secret may start.
-pub(super) fn line(name: &str, values: &[String]) -> String {
+pub(super) fn redacted_line(name: &str, values: &[String]) -> String {
     let mut line = name.to_string();
-    // A renamed command is protected by its new name.
+    // The new name of a renamed command is a secret.
     let is_renamed = name.eq_ignore_ascii_case("rename-command");
-    for (at, value) in values.iter().enumerate() {
-        if is_secret(name.as_bytes()) || (is_renamed && at > 0) || may_start_secret(value) {
+    for (index, value) in values.iter().enumerate() {
+        if is_secret(name.as_bytes()) || (is_renamed && index > 0) || may_start_secret(value) {
             return format!("{line} {REDACTED}");
         }
         line = format!("{line} {}", words::quote(value));
@@ -117,7 +117,7 @@ pub fn redact_arguments(message: &str, args: &[String]) -> String {
             }
         }
     };
-    for (at, arg) in args.iter().enumerate() {
+    for (index, arg) in args.iter().enumerate() {
         if let Some(password) = url_password(arg) {
             hide("", password, "@");
             // A path collapses repeated slashes.
@@ -137,7 +137,7 @@ pub fn redact_arguments(message: &str, args: &[String]) -> String {
                 "",
             );
         }
-        if let (Some(name), Some(value)) = (arg.strip_prefix("--"), args.get(at + 1))
+        if let (Some(name), Some(value)) = (arg.strip_prefix("--"), args.get(index + 1))
             && (name.ends_with("pass") || is_secret(name.as_bytes()))
         {
             hide(&format!("{arg} "), value, "");
@@ -158,7 +158,7 @@ fn url_password(arg: &str) -> Option<&str> {
                     .map_or(login, |(_, password)| password),
             )
         }
-        // `host:port@peerport` has none.
+        // `host:port@peerport` has no password.
         None if host.split([',', ' ']).next()?.parse::<u16>().is_ok() => None,
         None => Some(head.split_once(':')?.1),
     }

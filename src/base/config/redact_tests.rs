@@ -1,6 +1,6 @@
 use super::*;
 use crate::base::config::Config;
-use crate::base::config::directive::Kind;
+use crate::base::config::directive::ValueKind;
 use crate::base::config::ignored::ALIASES;
 use crate::base::config::table::DirectiveIndex;
 
@@ -23,7 +23,7 @@ const URLS: &[&str] = &[
 ];
 
 /// Free-text directives that are known to hold no secret. Add a new one here or to a list in `redact.rs`.
-const PUBLIC: &str = "\
+const NON_SECRET_DIRECTIVES: &str = "\
     bind unixsocket unixsocketgroup tls-cert-file tls-key-file tls-ca-cert-file tls-ca-cert-dir tls-protocols \
     tls-ciphers tls-ciphersuites http-bind aclfile dir sentinel-master-name zone logfile pidfile replicaof \
     tls-dh-params-file tls-client-cert-file tls-client-key-file replica-announce-ip availability-zone \
@@ -34,7 +34,7 @@ const PUBLIC: &str = "\
     ignore-warnings latency-tracking-info-percentiles locale-collate oom-score-adj-values proc-title-template \
     debug-context";
 
-fn names() -> impl Iterator<Item = &'static str> {
+fn directive_names() -> impl Iterator<Item = &'static str> {
     let aliases = ALIASES.iter().map(|(alias, _)| *alias);
     DirectiveIndex::all()
         .map(|one| one.directive().name)
@@ -42,7 +42,7 @@ fn names() -> impl Iterator<Item = &'static str> {
 }
 
 /// All user-visible output of parsing a directive and of setting it at runtime.
-fn outputs(name: &str, value: &str) -> String {
+fn visible_output(name: &str, value: &str) -> String {
     let mut config = Config::default();
     let set = config.clone().set(&[(name, value)]).err();
     let read = config.read_text(&format!("{name} {value}")).err();
@@ -54,12 +54,15 @@ fn outputs(name: &str, value: &str) -> String {
 }
 
 #[test]
-fn every_text_setting_is_classified() {
-    let is_text = |kind| matches!(kind, Kind::Text | Kind::List | Kind::Lines);
+fn every_text_setting_is_classified_as_secret_or_public() {
+    let is_text = |kind| matches!(kind, ValueKind::Text | ValueKind::List | ValueKind::Lines);
     let texts = DirectiveIndex::all().map(DirectiveIndex::directive);
     let texts = texts.filter(|one| is_text(one.kind)).map(|one| one.name);
     let public: Vec<&str> = texts.filter(|name| !is_secret(name.as_bytes())).collect();
-    assert_eq!(public, Vec::from_iter(PUBLIC.split_whitespace()));
+    assert_eq!(
+        public,
+        Vec::from_iter(NON_SECRET_DIRECTIVES.split_whitespace())
+    );
     for (alias, name) in ALIASES {
         assert_eq!(is_hidden(alias), is_hidden(name), "{alias}");
         assert_eq!(takes_urls(alias), takes_urls(name), "{alias}");
@@ -68,7 +71,7 @@ fn every_text_setting_is_classified() {
 
 #[test]
 fn no_setting_shows_a_secret() {
-    for name in names() {
+    for name in directive_names() {
         let mut values = vec![
             format!("1 requirepass {SECRET}"),
             format!("1 -masterauth={SECRET}"),
@@ -79,14 +82,14 @@ fn no_setting_shows_a_secret() {
         if is_hidden(name) {
             values.extend([SECRET, "s3cret s3cret", "\"s3cret"].map(String::from));
         }
-        let is_free = |kind| matches!(kind, Kind::Addresses(_)) || is_secret(name.as_bytes());
+        let is_free = |kind| matches!(kind, ValueKind::Addresses(_)) || is_secret(name.as_bytes());
         let urls = match is_free(DirectiveIndex::find(name).unwrap().directive().kind) {
             true => URLS,
             false => &URLS[..1],
         };
         values.extend(urls.iter().map(ToString::to_string));
         for value in values {
-            let output = outputs(name, &value);
+            let output = visible_output(name, &value);
             assert!(!output.contains(SECRET), "{name} {value}: {output}");
         }
     }

@@ -1,6 +1,6 @@
 //! Renders `docs/configuration.md` from the table of directives.
 
-use super::directive::{Directive, Effect, Kind};
+use super::directive::{Directive, Effect, ValueKind};
 use super::ignored::{ALIASES, IGNORED};
 use super::table::{DIRECTIVES, SECTIONS};
 use super::value::format_memory;
@@ -47,7 +47,7 @@ These directives are accepted and shown by `CONFIG GET`, but change nothing:
 ";
 
 /// Compares a committed page with its rendering, or rewrites it if `GOLDEN_UPDATE` is set.
-pub(crate) fn expect_page(name: &str, rendered: &str) {
+pub(crate) fn assert_page_is_current(name: &str, rendered: &str) {
     let path = format!("{}/docs/{name}", env!("CARGO_MANIFEST_DIR"));
     if std::env::var_os("GOLDEN_UPDATE").is_some() {
         std::fs::write(&path, rendered).unwrap();
@@ -56,24 +56,29 @@ pub(crate) fn expect_page(name: &str, rendered: &str) {
     assert!(is_current, "docs/{name} is out of date: run scripts/fix");
 }
 
-fn values(directive: &Directive) -> String {
+fn format_accepted_values(directive: &Directive) -> String {
     let size = |bytes| format_memory(bytes as u64);
     match directive.kind {
-        Kind::Memory {
+        ValueKind::Memory {
             min: 0,
             max: i64::MAX,
         } => "size".into(),
-        Kind::Memory { min, max: i64::MAX } => format!("size from {}", size(min)),
-        Kind::Memory { min, max } => format!("size, {}..{}", size(min), size(max)),
-        Kind::MemoryShare => "size, or 0%..100% of the machine's or container's memory".into(),
-        Kind::CoreList => "CPU list, such as 0-3,8".into(),
-        Kind::Permissions => "0..777".into(),
-        _ => directive.range().replace('|', ", ").replace('<', "\\<"),
+        ValueKind::Memory { min, max: i64::MAX } => format!("size from {}", size(min)),
+        ValueKind::Memory { min, max } => format!("size, {}..{}", size(min), size(max)),
+        ValueKind::MemoryOrPercent => {
+            "size, or 0%..100% of the machine's or container's memory".into()
+        }
+        ValueKind::CoreList => "CPU list, such as 0-3,8".into(),
+        ValueKind::Permissions => "0..777".into(),
+        _ => directive
+            .accepted_values()
+            .replace('|', ", ")
+            .replace('<', "\\<"),
     }
 }
 
 /// The reason why a directive has no effect; `None` if it has one.
-fn reason(directive: &Directive) -> Option<String> {
+fn no_effect_reason(directive: &Directive) -> Option<String> {
     match directive.effect {
         Effect::Only(explanation) => Some(format!("Other values are refused: {explanation}.")),
         Effect::Fixed(explanation) => Some(format!("Fixed: {explanation}.")),
@@ -82,9 +87,9 @@ fn reason(directive: &Directive) -> Option<String> {
     }
 }
 
-fn row(directive: &Directive) -> String {
+fn table_row(directive: &Directive) -> String {
     let (name, default, help) = (directive.name, directive.default, directive.help);
-    if let Some(reason) = reason(directive) {
+    if let Some(reason) = no_effect_reason(directive) {
         return format!("| `{name}` | `{default}` | | | | {help} {reason} |\n");
     }
     let (when, scope) = match directive.effect {
@@ -92,7 +97,7 @@ fn row(directive: &Directive) -> String {
         Effect::Live => ("runtime", "node"),
         _ => ("runtime", "cluster"),
     };
-    let values = values(directive);
+    let values = format_accepted_values(directive);
     format!("| `{name}` | `{default}` | {values} | {when} | {scope} | {help} |\n")
 }
 
@@ -105,12 +110,12 @@ fn golden_page_is_current() {
             page += "| Directive | Default | Values | Set at | Scope | Meaning |\n";
             page += "|---|---|---|---|---|---|\n";
         }
-        page += &row(directive);
+        page += &table_row(directive);
     }
     page += REDIS_FILES;
     let mut groups: Vec<(String, Vec<&str>)> = Vec::new();
     for directive in IGNORED {
-        let explanation = reason(directive).unwrap();
+        let explanation = no_effect_reason(directive).unwrap();
         match groups.iter_mut().find(|group| group.0 == explanation) {
             Some(group) => group.1.push(directive.name),
             None => groups.push((explanation, vec![directive.name])),
@@ -123,5 +128,5 @@ fn golden_page_is_current() {
     for (alias, name) in ALIASES {
         page += &format!("| `{alias}` | `{name}` |\n");
     }
-    expect_page("configuration.md", &page);
+    assert_page_is_current("configuration.md", &page);
 }

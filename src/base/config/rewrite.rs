@@ -42,7 +42,7 @@ impl Config {
             let line = line.strip_suffix(b"\r").unwrap_or(line);
             has_signature |= line == SIGNATURE.as_bytes();
             match directive_of_line(line).filter(|name| is_rewritable(*name)) {
-                Some(name) if self.is_dropped(name) => {}
+                Some(name) if self.is_omitted_from_rewrite(name) => {}
                 Some(name) if done.insert(name) => self.write_lines(name, &mut out),
                 Some(_) => {}
                 None => {
@@ -56,7 +56,7 @@ impl Config {
             let Some(name) = directive.id else {
                 continue;
             };
-            let is_handled = done.contains(&name) || self.is_dropped(name);
+            let is_handled = done.contains(&name) || self.is_omitted_from_rewrite(name);
             if is_handled || !is_rewritable(name) || self.value(name) == defaults.value(name) {
                 continue;
             }
@@ -72,7 +72,7 @@ impl Config {
 
     /// Whether the rewrite omits a directive, because it overlaps with another one and could contradict it, or because
     /// it applies to a single start.
-    fn is_dropped(&self, name: Name) -> bool {
+    fn is_omitted_from_rewrite(&self, name: Name) -> bool {
         match name {
             Name::Appendfsync | Name::ResetDefaultUser => true,
             Name::Requirepass => !self.user_lines().is_empty(),
@@ -101,7 +101,7 @@ pub fn replace_file(path: &Path, text: &[u8]) -> io::Result<()> {
     let written = options
         .open(&temp_path)
         .and_then(|mut file| {
-            // Only root may give a file away, but its owner may choose any of its own groups.
+            // Only root may change a file's owner, so fall back to changing only its group.
             if let Some(old) = old
                 && (fchown(&file, Some(old.uid()), Some(old.gid())).is_ok()
                     || fchown(&file, None, Some(old.gid())).is_ok())

@@ -3,36 +3,36 @@
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::directive::Kind;
-use super::file::Reader;
+use super::directive::ValueKind;
+use super::file::ConfigReader;
 use super::table::{DIRECTIVES, Name};
 use super::{Config, Startup, words};
 
-fn read(text: &[u8]) -> Result<Config, String> {
-    let mut reader = Reader::new(|_, _| Ok(()));
+fn parse_config(text: &[u8]) -> Result<Config, String> {
+    let mut reader = ConfigReader::new(|_, _| Ok(()));
     reader.read_text(text, "f", 0);
     reader.finish().map_err(|error| error.to_string())
 }
 
 /// Random bytes, biased towards characters that are special in a configuration file.
-fn arbitrary(random: &mut StdRng) -> Vec<u8> {
+fn random_bytes(rng: &mut StdRng) -> Vec<u8> {
     let special: Vec<&str> =
         " |\n|\r|\t|\"|'|\\|#|\\x41|\0|\x0b|ü|\u{85}|\u{a0}|\u{2028}|\u{fffd}|\u{feff}|a"
             .split('|')
             .collect();
-    let piece = |random: &mut StdRng| match random.random_range(0..5) {
-        0 => vec![random.random()],
-        _ => special[random.random_range(0..special.len())].into(),
+    let piece = |rng: &mut StdRng| match rng.random_range(0..5) {
+        0 => vec![rng.random()],
+        _ => special[rng.random_range(0..special.len())].into(),
     };
-    let count = random.random_range(0..6);
-    (0..count).flat_map(|_| piece(random)).collect()
+    let count = rng.random_range(0..6);
+    (0..count).flat_map(|_| piece(rng)).collect()
 }
 
 #[test]
 fn any_bytes_are_quoted_into_one_word() {
-    let mut random = StdRng::seed_from_u64(1);
+    let mut rng = StdRng::seed_from_u64(1);
     for _ in 0..20_000 {
-        let word = arbitrary(&mut random);
+        let word = random_bytes(&mut rng);
         let quoted = words::quote(&word);
         assert!(
             !quoted.contains(crate::base::escape::is_control),
@@ -45,18 +45,18 @@ fn any_bytes_are_quoted_into_one_word() {
 #[test]
 fn arbitrary_accepted_values_round_trip() {
     for seed in 0..100 {
-        let mut random = StdRng::seed_from_u64(seed);
-        let password = words::quote(arbitrary(&mut random));
+        let mut rng = StdRng::seed_from_u64(seed);
+        let password = words::quote(random_bytes(&mut rng));
         let old = [b"# \xff\nrequirepass ", password.as_bytes()].concat();
-        let mut config = read(&old).unwrap();
+        let mut config = parse_config(&old).unwrap();
         let mut names = Vec::new();
         for directive in DIRECTIVES {
             let count = match directive.kind {
-                Kind::Text => 1,
-                Kind::List => random.random_range(0..3),
+                ValueKind::Text => 1,
+                ValueKind::List => rng.random_range(0..3),
                 _ => continue,
             };
-            let values = (0..count).map(|_| words::to_text(&arbitrary(&mut random)));
+            let values = (0..count).map(|_| words::to_text(&random_bytes(&mut rng)));
             let (name, values) = (directive.id.unwrap(), values.collect::<Vec<_>>());
             if name == Name::Requirepass || config.assign(name.into(), &values).is_ok() {
                 names.push(name);
@@ -64,7 +64,8 @@ fn arbitrary_accepted_values_round_trip() {
         }
         assert!(names.len() > 20);
         let written = config.rewritten_bytes(&old);
-        let reparsed = read(&written).unwrap_or_else(|reason| panic!("seed {seed}: {reason}"));
+        let reparsed =
+            parse_config(&written).unwrap_or_else(|reason| panic!("seed {seed}: {reason}"));
         for name in names {
             assert_eq!(
                 reparsed.value(name),
@@ -78,14 +79,14 @@ fn arbitrary_accepted_values_round_trip() {
 
 #[test]
 fn hex_escapes_are_bytes() {
-    let config = read(br#"requirepass "gr\xc3\xbcn""#).unwrap();
+    let config = parse_config(br#"requirepass "gr\xc3\xbcn""#).unwrap();
     assert_eq!(config.password(), Some("grün".as_bytes()));
-    let config = read(br#"requirepass "\xff""#).unwrap();
+    let config = parse_config(br#"requirepass "\xff""#).unwrap();
     assert_eq!(config.password(), Some(&b"\xff"[..]));
-    let config = read(br#"cluster-secret "\xfc""#).unwrap();
+    let config = parse_config(br#"cluster-secret "\xfc""#).unwrap();
     assert_eq!((config.cluster_secret(), config.notices().len()), ("ü", 1));
     assert_eq!(
-        read(b"dir \xfc").unwrap_err(),
+        parse_config(b"dir \xfc").unwrap_err(),
         "f:1: the line is not valid UTF-8"
     );
 }
@@ -108,7 +109,7 @@ fn rewritten_users_replace_included_ones_and_yield_to_the_command_line() {
 fn aliases_of_valkey_are_the_same_settings() {
     let text = b"primaryuser u\nprimaryauth s3cret\ncommandlog-execution-slower-than 5\n\
                  commandlog-slow-execution-max-len 1000000";
-    let config = read(text).unwrap();
+    let config = parse_config(text).unwrap();
     assert_eq!(config.source_login(), (Some("u"), Some("s3cret")));
     assert_eq!(config.slowlog_us_min(), Some(5));
     assert_eq!(config.slowlog_len_max(), 1_000_000);
@@ -138,7 +139,7 @@ fn harmless_unsupported_directives_produce_a_notice() {
         ("cluster-slot-stats-enabled cpu net", "has no effect"),
         ("watchdog-period 200", "has no effect"),
     ] {
-        let config = read(line.as_bytes()).unwrap();
+        let config = parse_config(line.as_bytes()).unwrap();
         let notices = config.notices().join("\n");
         assert!(notices.contains(notice), "{line}: {notices}");
     }
@@ -158,7 +159,7 @@ fn unenforced_access_restrictions_are_rejected() {
         ),
         ("ts-port 6380", "did you mean 'tls-port'"),
     ] {
-        let error = read(line.as_bytes()).unwrap_err();
+        let error = parse_config(line.as_bytes()).unwrap_err();
         assert!(error.contains(reason), "{line}: {error}");
     }
     let result = Config::default().set(&[("tls-auth-clients-user", "CN")]);
@@ -167,6 +168,6 @@ fn unenforced_access_restrictions_are_rejected() {
 
 #[test]
 fn an_address_with_a_separator_character_is_rejected() {
-    let error = read(br#"announce-address "a\x1cb:1""#).unwrap_err();
+    let error = parse_config(br#"announce-address "a\x1cb:1""#).unwrap_err();
     assert!(error.contains("cannot contain whitespace"), "{error}");
 }

@@ -71,7 +71,7 @@ const RELOAD_ON_SET: [Name; 5] = [
 ];
 
 impl fmt::Debug for Config {
-    /// As `CONFIG GET *`, so without secrets.
+    /// Prints the output of `CONFIG GET *`, which has no secrets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_map().entries(self.get("*")).finish()
     }
@@ -214,7 +214,7 @@ impl Config {
             .collect()
     }
 
-    /// As [`Config::get`] for several patterns, each directive once.
+    /// Like [`Config::get`] for several patterns. Each name is returned once.
     pub fn get_any<'p>(
         &self,
         patterns: impl IntoIterator<Item = &'p str>,
@@ -256,7 +256,7 @@ impl Config {
                 // The client wrote back the redacted value from `CONFIG GET`.
                 continue;
             }
-            let words = if directive.takes_many() {
+            let words = if directive.is_variadic() {
                 words::split(text).ok_or_else(|| refused("unbalanced quotes".into()))?
             } else {
                 vec![text.to_string()]

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use crate::base::error::Fatal;
 use crate::base::slot::SlotRange;
 
-use super::file::{Reader, Rename};
+use super::file::{ConfigReader, Rename};
 use super::help;
 use super::redact::redact_arguments;
 use super::settings::Config;
@@ -26,7 +26,7 @@ pub enum Startup {
 /// The flags after `--cluster-recover`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Recovery {
-    /// `--yes`. Otherwise it is a dry run.
+    /// Whether `--yes` was given. Without it, the recovery is a dry run.
     pub is_confirmed: bool,
     /// `--as-group`: the lost group that this node replaces.
     pub as_group: Option<u16>,
@@ -35,7 +35,7 @@ pub struct Recovery {
 }
 
 /// The group ids in the value of a flag, separated by commas.
-fn group_ids(flag: &str, value: Option<&String>) -> Result<Vec<u16>, Fatal> {
+fn parse_group_ids(flag: &str, value: Option<&String>) -> Result<Vec<u16>, Fatal> {
     let id = |id: &str| {
         id.trim()
             .parse()
@@ -53,15 +53,16 @@ fn group_ids(flag: &str, value: Option<&String>) -> Result<Vec<u16>, Fatal> {
 
 /// An option that prints information instead of starting a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Query {
+pub enum InfoFlag {
     Help,
     Version,
 }
 
-impl Query {
-    /// Reads no file. `None` also if the arguments are invalid.
-    pub fn of(args: &[String]) -> Option<Query> {
-        CommandLine::read(args).ok()?.query
+impl InfoFlag {
+    /// Finds `--help` or `--version` without reading any file. Returns `None` if there is neither, or if the arguments
+    /// are invalid.
+    pub fn from_args(args: &[String]) -> Option<InfoFlag> {
+        CommandLine::parse(args).ok()?.info_flag
     }
 }
 
@@ -69,11 +70,11 @@ impl Query {
 #[derive(Debug, Default, PartialEq)]
 struct CommandLine {
     file: Option<PathBuf>,
-    stdin: bool,
-    /// Name and values, in order.
+    reads_stdin: bool,
+    /// Each option's name and values, in command-line order.
     options: Vec<(String, Vec<String>)>,
-    query: Option<Query>,
-    recovers: bool,
+    info_flag: Option<InfoFlag>,
+    is_recovery: bool,
     recovery: Recovery,
 }
 
@@ -117,7 +118,7 @@ impl Config {
     /// Returns a [`Fatal::Setup`] that lists every error.
     pub fn from_pairs(pairs: &[(String, String)]) -> Result<Config, Fatal> {
         const LOCATION: &str = "settings";
-        let mut reader = Reader::new(reject_rename);
+        let mut reader = ConfigReader::new(reject_rename);
         for (name, text) in pairs {
             reader.apply(name, std::slice::from_ref(text), LOCATION);
         }
@@ -131,19 +132,19 @@ impl Config {
         rename: Rename,
         stdin: impl FnOnce() -> Result<String, Fatal>,
     ) -> Result<Startup, Fatal> {
-        let line = CommandLine::read(args)?;
-        match line.query {
-            Some(Query::Help) => return Ok(Startup::Print(help::text(""))),
-            Some(Query::Version) => return Ok(Startup::Print(help::version())),
+        let line = CommandLine::parse(args)?;
+        match line.info_flag {
+            Some(InfoFlag::Help) => return Ok(Startup::Print(help::help_text(""))),
+            Some(InfoFlag::Version) => return Ok(Startup::Print(help::version_text())),
             None => {}
         }
-        let mut reader = Reader::new(rename);
+        let mut reader = ConfigReader::new(rename);
         if let Some(file) = &line.file {
             let path = absolute(file)?;
             reader.read_file(&path, 0);
             reader.config.set_file(path);
         }
-        if line.stdin {
+        if line.reads_stdin {
             reader.read_text(stdin()?.as_bytes(), "stdin", 0);
         }
         for (name, values) in &line.options {
@@ -151,7 +152,7 @@ impl Config {
         }
         let config = reader.finish()?;
         config.check_cluster().map_err(Fatal::Setup)?;
-        Ok(match line.recovers {
+        Ok(match line.is_recovery {
             false => Startup::Run(config),
             true => Startup::Recover {
                 config,
@@ -162,39 +163,43 @@ impl Config {
 }
 
 impl CommandLine {
-    fn read(args: &[String]) -> Result<CommandLine, Fatal> {
+    fn parse(args: &[String]) -> Result<CommandLine, Fatal> {
         let mut line = CommandLine::default();
-        let mut at = 0;
+        let mut index = 0;
         if let Some(first) = args.first().filter(|arg| !arg.starts_with('-')) {
             line.file = Some(PathBuf::from(first));
-            at = 1;
+            index = 1;
         }
         // Whether the last option still lacks its first value.
-        let mut pending = false;
-        while let Some(arg) = args.get(at) {
-            let last = at + 1 == args.len();
+        let mut expects_value = false;
+        while let Some(arg) = args.get(index) {
+            let last = index + 1 == args.len();
             match arg.as_str() {
-                "-" if at == 0 || last => line.stdin = true,
-                "-h" | "--help" if !pending => line.query = Some(Query::Help),
-                "-v" | "--version" if !pending => line.query = Some(Query::Version),
+                "-" if index == 0 || last => line.reads_stdin = true,
+                "-h" | "--help" if !expects_value => line.info_flag = Some(InfoFlag::Help),
+                "-v" | "--version" if !expects_value => line.info_flag = Some(InfoFlag::Version),
                 // A one-time action, so it is a flag and not a directive.
-                "--cluster-recover" if !pending => line.recovers = true,
-                "--yes" if !pending && line.recovers => line.recovery.is_confirmed = true,
-                "--as-group" | "--assume-down" if !pending && line.recovers => {
-                    at += 1;
-                    let ids = group_ids(arg, args.get(at))?;
+                "--cluster-recover" if !expects_value => line.is_recovery = true,
+                "--yes" if !expects_value && line.is_recovery => line.recovery.is_confirmed = true,
+                "--as-group" | "--assume-down" if !expects_value && line.is_recovery => {
+                    index += 1;
+                    let ids = parse_group_ids(arg, args.get(index))?;
                     match arg == "--as-group" {
                         true => line.recovery.as_group = Some(ids[0]),
                         false => line.recovery.down.extend(ids),
                     }
                 }
-                option if option.starts_with("--") && !pending => {
-                    pending = line.option(&option[2..])?;
-                    let bare_save = pending && option.eq_ignore_ascii_case("--save");
+                option if option.starts_with("--") && !expects_value => {
+                    expects_value = line.push_option(&option[2..])?;
+                    let bare_save = expects_value && option.eq_ignore_ascii_case("--save");
                     // As in Redis: `--save` alone means no snapshots.
-                    if bare_save && args.get(at + 1).is_none_or(|next| next.starts_with("--")) {
-                        line.value("");
-                        pending = false;
+                    if bare_save
+                        && args
+                            .get(index + 1)
+                            .is_none_or(|next| next.starts_with("--"))
+                    {
+                        line.push_value("");
+                        expects_value = false;
                     }
                 }
                 value if line.options.is_empty() => {
@@ -204,17 +209,17 @@ impl CommandLine {
                     )));
                 }
                 value => {
-                    line.value(value);
-                    pending = false;
+                    line.push_value(value);
+                    expects_value = false;
                 }
             }
-            at += 1;
+            index += 1;
         }
         Ok(line)
     }
 
     /// Parses `name` or `name value ..`. Returns whether a value is still expected.
-    fn option(&mut self, text: &str) -> Result<bool, Fatal> {
+    fn push_option(&mut self, text: &str) -> Result<bool, Fatal> {
         let words = words::split(text).filter(|words| !words.is_empty());
         let Some(words) = words else {
             // Report only the name: the rest may hold a secret.
@@ -229,7 +234,7 @@ impl CommandLine {
         Ok(words.len() == 1)
     }
 
-    fn value(&mut self, word: &str) {
+    fn push_value(&mut self, word: &str) {
         if let Some((_, values)) = self.options.last_mut() {
             values.push(word.into());
         }
@@ -255,7 +260,7 @@ mod tests {
         words::split(line).unwrap()
     }
 
-    fn run(line: &str) -> Result<Config, String> {
+    fn parse_config(line: &str) -> Result<Config, String> {
         let stdin = || Ok("timeout 3\nport 4\n".to_string());
         match Config::from_args_and_stdin(&args(line), reject_rename, stdin) {
             Ok(Startup::Run(config)) => Ok(config),
@@ -270,7 +275,7 @@ mod tests {
 
     #[test]
     fn cluster_recover_flags_are_parsed() {
-        let refused = |line: &str| run(line).unwrap_err();
+        let refused = |line: &str| parse_config(line).unwrap_err();
         assert_eq!(
             refused("--port 1 --cluster-recover"),
             "recover false None []"
@@ -290,20 +295,20 @@ mod tests {
             assert!(refused(&format!("--cluster-recover {flag}")).contains("expects a group's id"));
         }
         assert!(refused("--yes").contains("unknown directive 'yes'"));
-        let config = run("--dir --cluster-recover").unwrap();
+        let config = parse_config("--dir --cluster-recover").unwrap();
         assert_eq!(config.dir(), Path::new("--cluster-recover"));
     }
 
     #[test]
     fn options_are_read_as_redis_reads_them() {
-        let read = |line: &str| CommandLine::read(&args(line)).unwrap();
+        let read = |line: &str| CommandLine::parse(&args(line)).unwrap();
         let option = |name: &str, values: &[&str]| {
             (
                 name.to_string(),
                 values.iter().map(|v| v.to_string()).collect::<Vec<_>>(),
             )
         };
-        for (line, file, stdin, options) in [
+        for (line, file, reads_stdin, options) in [
             ("", None, false, vec![]),
             ("--port 7000", None, false, vec![option("port", &["7000"])]),
             (
@@ -348,7 +353,7 @@ mod tests {
         ] {
             let expected = CommandLine {
                 file: file.map(PathBuf::from),
-                stdin,
+                reads_stdin,
                 options,
                 ..CommandLine::default()
             };
@@ -358,11 +363,11 @@ mod tests {
 
     #[test]
     fn the_command_line_overrides_stdin() {
-        let config = run("- --port 5 --durability low").unwrap();
+        let config = parse_config("- --port 5 --durability low").unwrap();
         assert_eq!((config.port(), config.durability()), (5, Durability::Low));
         assert_eq!(config.timeout().unwrap().as_secs(), 3);
-        assert_eq!(run("--port 9 -").unwrap().port(), 9);
-        assert_eq!(run("").unwrap(), Config::default());
+        assert_eq!(parse_config("--port 9 -").unwrap().port(), 9);
+        assert_eq!(parse_config("").unwrap(), Config::default());
     }
 
     #[test]
@@ -416,11 +421,11 @@ mod tests {
                 "reading the configuration file /no/such/file.conf: No such file or directory (os error 2)",
             ),
         ] {
-            assert_eq!(run(line).unwrap_err(), expected, "{line}");
+            assert_eq!(parse_config(line).unwrap_err(), expected, "{line}");
         }
-        assert!(run("--help").unwrap_err().contains("--durability"));
+        assert!(parse_config("--help").unwrap_err().contains("--durability"));
         assert!(
-            run("-v")
+            parse_config("-v")
                 .unwrap_err()
                 .contains(crate::base::build_info::VERSION)
         );

@@ -2,13 +2,13 @@
 
 use crate::base::limits::{CORES_MAX, MEMBERS_MAX};
 
-use super::directive::{Directive, Effect, Kind};
-use super::eviction::POLICIES;
+use super::directive::{Directive, Effect, ValueKind};
+use super::eviction::POLICY_NAMES;
 use super::ignored::{self, IGNORED};
 use super::value::Value;
 
 use Effect::{Cluster, Fixed, Ignored, Live, Only, Start, Users};
-use Kind::{Addresses, CoreList, Flag, Lines, List, SavePoints, Text, Word};
+use ValueKind::{Addresses, CoreList, Flag, Lines, List, SavePoints, Text, Word};
 
 /// Identifies a directive. The discriminant is its index in the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -194,19 +194,19 @@ impl std::fmt::Display for Name {
     }
 }
 
-pub(super) const fn int(min: i64, max: i64) -> Kind {
-    Kind::Int { min, max }
+pub(super) const fn int(min: i64, max: i64) -> ValueKind {
+    ValueKind::Int { min, max }
 }
 
-pub(super) const fn memory(min: i64, max: i64) -> Kind {
-    Kind::Memory { min, max }
+pub(super) const fn memory(min: i64, max: i64) -> ValueKind {
+    ValueKind::Memory { min, max }
 }
 
 const fn directive(
     id: Name,
     name: &'static str,
     default: &'static str,
-    kind: Kind,
+    kind: ValueKind,
     effect: Effect,
     help: &'static str,
 ) -> Directive {
@@ -221,7 +221,7 @@ const fn directive(
 }
 
 /// A number of elements or bytes.
-const LENGTH: Kind = int(0, i64::MAX);
+const LENGTH: ValueKind = int(0, i64::MAX);
 
 /// Headings of `--help`, each with the first directive under it.
 pub(super) const SECTIONS: &[(&str, Name)] = &[
@@ -238,7 +238,7 @@ pub(super) const SECTIONS: &[(&str, Name)] = &[
     ("Redis compatibility", Name::Databases),
 ];
 
-/// In the order of [`Name`], and of `--help`.
+/// All directives, in the order of [`Name`], which is also that of `--help`.
 #[rustfmt::skip]
 pub(super) const DIRECTIVES: &[Directive] = &[
     directive(Name::Port, "port", "6379", int(0, 65535), Start, "TCP port for clients; 0 disables it."),
@@ -248,12 +248,12 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     directive(Name::TcpKeepalive, "tcp-keepalive", "300", int(0, i32::MAX as i64), Live, "TCP keepalive interval in seconds; 0 disables it."),
     directive(Name::Timeout, "timeout", "0", int(0, i32::MAX as i64), Live, "Idle client timeout in seconds; 0 disables it."),
     directive(Name::Maxclients, "maxclients", "10000", int(1, u32::MAX as i64), Live, "Maximum number of connected clients. Lowered at startup to fit ulimit -n."),
-    directive(Name::ClientOutputBufferLimit, "client-output-buffer-limit", "normal 1gb 0 0 replica 256mb 64mb 60 pubsub 32mb 8mb 60", Kind::OutputLimits, Live, "Output buffer size at which a slow client is disconnected; 0: no limit."),
+    directive(Name::ClientOutputBufferLimit, "client-output-buffer-limit", "normal 1gb 0 0 replica 256mb 64mb 60 pubsub 32mb 8mb 60", ValueKind::OutputLimits, Live, "Output buffer size at which a slow client is disconnected; 0: no limit."),
     directive(Name::ClientQueryBufferLimit, "client-query-buffer-limit", "1gb", memory(1 << 20, i64::MAX), Live, "Query buffer size at which a client is disconnected."),
-    directive(Name::MaxmemoryClients, "maxmemory-clients", "25%", Kind::MemoryShare, Live, "Total client buffer memory at which the largest client is evicted; 0: no limit."),
+    directive(Name::MaxmemoryClients, "maxmemory-clients", "25%", ValueKind::MemoryOrPercent, Live, "Total client buffer memory at which the largest client is evicted; 0: no limit."),
     directive(Name::ProtoMaxBulkLen, "proto-max-bulk-len", "512mb", memory(1 << 20, i64::MAX), Fixed("the parser's limit is a constant"), "Maximum size of an argument."),
     directive(Name::Unixsocket, "unixsocket", "\"\"", Text, Start, "Path of a Unix socket for local clients; empty: none."),
-    directive(Name::Unixsocketperm, "unixsocketperm", "0", Kind::Permissions, Start, "Permissions of the Unix socket, in octal; 0: use the umask."),
+    directive(Name::Unixsocketperm, "unixsocketperm", "0", ValueKind::Permissions, Start, "Permissions of the Unix socket, in octal; 0: use the umask."),
     directive(Name::Unixsocketgroup, "unixsocketgroup", "\"\"", Text, Start, "Group that owns the Unix socket; empty: the process' group."),
     directive(Name::TlsPort, "tls-port", "0", int(0, 65535), Start, "TLS port for clients; 0 disables it. Set port 0 to require TLS."),
     directive(Name::TlsCertFile, "tls-cert-file", "\"\"", Text, Live, "Server certificate and chain, PEM."),
@@ -280,9 +280,9 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     directive(Name::RaftCore, "raft-core", "auto", Word(&["auto", "shared", "dedicated"]), Start, "Whether Raft has a dedicated core; auto: with three or more cores."),
     directive(Name::IoBackend, "io-backend", "auto", Word(&["auto", "uring", "epoll"]), Start, "How cores do I/O; auto: io_uring, or epoll where the kernel refuses it."),
     directive(Name::SpinUs, "spin-us", "50", int(0, 1_000_000), Start, "Microseconds that a core under load busy-polls before it sleeps."),
-    directive(Name::Durability, "durability", "high", Kind::Durability, Live, "low: page cache; medium: fsync each second; high: fsync on a quorum; all: on all voters."),
-    directive(Name::MinDurability, "min-durability", "low", Kind::Durability, Cluster, "Lowest durability of any write to a replicated database; a lower level is raised to it."),
-    directive(Name::Consistency, "consistency", "linearizable", Kind::Consistency, Live, "Default consistency level of reads."),
+    directive(Name::Durability, "durability", "high", ValueKind::Durability, Live, "low: page cache; medium: fsync each second; high: fsync on a quorum; all: on all voters."),
+    directive(Name::MinDurability, "min-durability", "low", ValueKind::Durability, Cluster, "Lowest durability of any write to a replicated database; a lower level is raised to it."),
+    directive(Name::Consistency, "consistency", "linearizable", ValueKind::Consistency, Live, "Default consistency level of reads."),
     directive(Name::Dir, "dir", "./quorate-data", Text, Start, "Data directory; one per node."),
     directive(Name::LogBackend, "log-backend", "segment", Word(&["segment", "fjall"]), Start, "Storage backend of the Raft log."),
     directive(Name::LogSegmentSize, "log-segment-size", "64mb", memory(1 << 20, 1 << 30), Start, "Size of a log segment file."),
@@ -324,7 +324,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     directive(Name::SlowlogMaxLen, "slowlog-max-len", "128", LENGTH, Live, "Maximum number of slow log entries."),
     directive(Name::SlowlogEntryMaxArgc, "slowlog-entry-max-argc", "32", int(2, i32::MAX as i64), Live, "Maximum number of arguments in a slow log entry."),
     directive(Name::SlowlogEntryMaxStringLen, "slowlog-entry-max-string-len", "128", memory(1, i64::MAX), Live, "Maximum length of an argument in a slow log entry."),
-    directive(Name::Maxmemory, "maxmemory", "0", Kind::MemoryShare, Live, "Memory limit for eviction or OOM errors; the lowest among voters applies; 0: no limit."),
+    directive(Name::Maxmemory, "maxmemory", "0", ValueKind::MemoryOrPercent, Live, "Memory limit for eviction or OOM errors; the lowest among voters applies; 0: no limit."),
     directive(Name::HashMaxListpackEntries, "hash-max-listpack-entries", "512", LENGTH, Cluster, "Maximum number of fields in a listpack hash."),
     directive(Name::HashMaxListpackValue, "hash-max-listpack-value", "64", memory(0, i64::MAX), Cluster, "Maximum size of a field or value in a listpack hash."),
     directive(Name::HllSparseMaxBytes, "hll-sparse-max-bytes", "3000", memory(0, i64::MAX), Cluster, "Maximum size of a sparse HyperLogLog."),
@@ -342,11 +342,11 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     directive(Name::ScriptMaxMemory, "script-max-memory", "2gb", memory(1 << 20, crate::base::limits::SCRIPT_MEMORY_BYTES_MAX as i64), Cluster, "Lua memory limit of a script, including garbage. Unless set, fitted to the members."),
     directive(Name::ScriptMaxWork, "script-max-work", "20000000000", int(1_000_000, i64::MAX), Cluster, "Work limit of a script; one unit is about a nanosecond."),
     directive(Name::ScriptUndeclaredKeys, "script-undeclared-keys", "yes", Word(&["yes", "slot", "no"]), Cluster, "Undeclared keys that a script may access: any, those in its declared slots, or none."),
-    directive(Name::MaxmemoryPolicy, "maxmemory-policy", "noeviction", Word(POLICIES), Cluster, "Eviction policy at maxmemory."),
+    directive(Name::MaxmemoryPolicy, "maxmemory-policy", "noeviction", Word(POLICY_NAMES), Cluster, "Eviction policy at maxmemory."),
     directive(Name::MaxmemorySamples, "maxmemory-samples", "5", int(1, 64), Cluster, "Keys sampled per eviction."),
     directive(Name::LfuLogFactor, "lfu-log-factor", "10", int(0, i32::MAX as i64), Cluster, "Logarithmic factor of the LFU counter."),
     directive(Name::LfuDecayTime, "lfu-decay-time", "1", int(0, i32::MAX as i64), Cluster, "Minutes per decrement of the LFU counter; 0: no decay."),
-    directive(Name::EventualDatabases, "eventual-databases", "\"\"", Kind::Databases, Cluster, "Databases that bypass the Raft log: any node accepts writes, and the last write wins."),
+    directive(Name::EventualDatabases, "eventual-databases", "\"\"", ValueKind::Databases, Cluster, "Databases that bypass the Raft log: any node accepts writes, and the last write wins."),
     directive(Name::Databases, "databases", "16", int(1, i32::MAX as i64), Fixed("there are always 16"), "Number of databases."),
     directive(Name::Save, "save", "\"\"", SavePoints, Fixed("every write is logged, and checkpoint-log-size triggers checkpoints"), "RDB save points."),
     directive(Name::Appendonly, "appendonly", "yes", Flag, Fixed("every write is logged; for the lowest latency use durability low"), "Whether writes are logged."),
@@ -362,7 +362,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     directive(Name::Hz, "hz", "10", int(0, i32::MAX as i64), Ignored("background tasks have their own intervals"), "Frequency of Redis' background tasks."),
     directive(Name::LatencyMonitorThreshold, "latency-monitor-threshold", "0", int(0, i64::MAX), Live, "Threshold of the latency monitor (LATENCY LATEST) in milliseconds; 0 disables it."),
     directive(Name::LatencyTracking, "latency-tracking", "yes", Flag, Fixed("it is always on"), "Per-command latency histograms."),
-    directive(Name::NotifyKeyspaceEvents, "notify-keyspace-events", "\"\"", Kind::KeyspaceEvents, Live, "Keyspace notification classes, in Redis' letters; empty: none."),
+    directive(Name::NotifyKeyspaceEvents, "notify-keyspace-events", "\"\"", ValueKind::KeyspaceEvents, Live, "Keyspace notification classes, in Redis' letters; empty: none."),
     directive(Name::TrackingTableMaxKeys, "tracking-table-max-keys", "1000000", int(0, i64::MAX), Live, "Maximum number of keys tracked for client-side caching; 0: no limit."),
     directive(Name::EnableDebugCommand, "enable-debug-command", "yes", Word(&["no", "yes", "local"]), Start, "Who may use DEBUG; local: clients on loopback or the Unix socket."),
 ];

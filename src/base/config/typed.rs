@@ -90,7 +90,7 @@ impl Config {
         self.int(Name::Port) as u16
     }
 
-    /// Addresses to listen on, `*` and a leading `-` as in Redis.
+    /// The addresses to listen on. `*` is the wildcard, and a leading `-` makes an address optional.
     pub fn bind(&self) -> &[String] {
         match self.value(Name::Bind) {
             Value::List(items) => items,

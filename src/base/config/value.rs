@@ -1,7 +1,7 @@
 //! Parsing and formatting of directive values.
 
-use super::cluster::read_addresses;
-use super::directive::{Directive, Kind};
+use super::cluster::parse_addresses;
+use super::directive::{Directive, ValueKind};
 use super::keyspace_events::KeyspaceEvents;
 use super::level::{Consistency, Durability};
 use super::output_limit::OutputLimits;
@@ -47,15 +47,17 @@ impl Value {
     }
 
     /// The arguments of each line that sets this value in a file. Most values need one line.
-    pub fn lines(&self, kind: Kind) -> Vec<String> {
+    pub fn lines(&self, kind: ValueKind) -> Vec<String> {
         match self {
-            Value::Int(bytes) if matches!(kind, Kind::Memory { .. } | Kind::MemoryShare) => {
+            Value::Int(bytes)
+                if matches!(kind, ValueKind::Memory { .. } | ValueKind::MemoryOrPercent) =>
+            {
                 vec![format_memory(*bytes as u64)]
             }
             Value::Text(text) => vec![words::quote(text)],
             Value::Bytes(bytes) => vec![words::quote(bytes)],
             Value::KeyspaceEvents(events) => vec![words::quote(events.to_string())],
-            Value::List(lines) if matches!(kind, Kind::Lines) => lines.clone(),
+            Value::List(lines) if matches!(kind, ValueKind::Lines) => lines.clone(),
             Value::List(items) if items.is_empty() => vec!["\"\"".into()],
             // A single word is split once more when it is read.
             Value::List(items) if items.len() == 1 => vec![words::quote(words::quote(&items[0]))],
@@ -80,14 +82,14 @@ impl Directive {
     /// Describes the invalid value, with Redis' message if there is one.
     pub(super) fn parse(&self, words: &[String], current: &Value) -> Result<Value, String> {
         match (self.kind, words) {
-            (Kind::List, words) => Ok(Value::List(
+            (ValueKind::List, words) => Ok(Value::List(
                 words
                     .iter()
                     .filter(|word| !word.is_empty())
                     .cloned()
                     .collect(),
             )),
-            (Kind::Lines, line) => {
+            (ValueKind::Lines, line) => {
                 let mut lines = match current {
                     Value::List(lines) => lines.clone(),
                     _ => Vec::new(),
@@ -97,21 +99,21 @@ impl Directive {
                 lines.extend((!line.is_empty()).then(|| line.join(" ")));
                 Ok(Value::List(lines))
             }
-            (Kind::Addresses(count_max), words) => {
-                let addresses = read_addresses(words)?;
+            (ValueKind::Addresses(count_max), words) => {
+                let addresses = parse_addresses(words)?;
                 match addresses.len() <= count_max {
                     true => Ok(Value::List(addresses)),
                     false if count_max == 1 => Err("only one address is allowed".into()),
                     false => Err(format!("more than {count_max} addresses")),
                 }
             }
-            (Kind::Databases, words) => parse_databases(words),
-            (Kind::SavePoints, words) => parse_save_points(words),
-            (Kind::OutputLimits, words) => match current {
+            (ValueKind::Databases, words) => parse_databases(words),
+            (ValueKind::SavePoints, words) => parse_save_points(words),
+            (ValueKind::OutputLimits, words) => match current {
                 Value::OutputLimits(limits) => limits.with(words).map(Value::OutputLimits),
                 other => Ok(other.clone()),
             },
-            (Kind::Consistency, words) => Consistency::parse(words)
+            (ValueKind::Consistency, words) => Consistency::parse(words)
                 .map(Value::Consistency)
                 .ok_or_else(|| choices_error(&Consistency::NAMES)),
             (kind, [word]) => parse_word(kind, word),
@@ -141,23 +143,23 @@ fn parse_databases(words: &[String]) -> Result<Value, String> {
     Ok(Value::List(numbers.collect()))
 }
 
-fn parse_word(kind: Kind, word: &str) -> Result<Value, String> {
+fn parse_word(kind: ValueKind, word: &str) -> Result<Value, String> {
     match kind {
-        Kind::Int { min, max } => {
+        ValueKind::Int { min, max } => {
             let value = word
                 .parse()
                 .map_err(|_| "argument couldn't be parsed into an integer")?;
             check_range(value, min, max)
         }
-        Kind::Memory { min, max } => {
+        ValueKind::Memory { min, max } => {
             let bytes = parse_memory(word)
                 .and_then(|bytes| i64::try_from(bytes).ok())
                 .ok_or("argument must be a memory value")?;
             check_range(bytes, min, max)
         }
-        Kind::MemoryShare => match word.strip_suffix('%') {
+        ValueKind::MemoryOrPercent => match word.strip_suffix('%') {
             None => parse_word(
-                Kind::Memory {
+                ValueKind::Memory {
                     min: 0,
                     max: i64::MAX,
                 },
@@ -168,25 +170,25 @@ fn parse_word(kind: Kind, word: &str) -> Result<Value, String> {
                 _ => Err("argument must be a memory or percent value".into()),
             },
         },
-        Kind::Flag => match word.to_ascii_lowercase().as_str() {
+        ValueKind::Flag => match word.to_ascii_lowercase().as_str() {
             "yes" => Ok(Value::Flag(true)),
             "no" => Ok(Value::Flag(false)),
             _ => Err("argument must be 'yes' or 'no'".into()),
         },
-        Kind::Word(choices) => choices
+        ValueKind::Word(choices) => choices
             .iter()
             .find(|choice| choice.eq_ignore_ascii_case(word))
             .map(|choice| Value::Word(choice))
             .ok_or_else(|| choices_error(choices)),
-        Kind::Durability => Durability::parse(word)
+        ValueKind::Durability => Durability::parse(word)
             .map(Value::Durability)
             .ok_or_else(|| choices_error(&Durability::NAMES)),
-        Kind::KeyspaceEvents => word.parse().map(Value::KeyspaceEvents),
-        Kind::CoreList => match parse_core_list(word) {
+        ValueKind::KeyspaceEvents => word.parse().map(Value::KeyspaceEvents),
+        ValueKind::CoreList => match parse_core_list(word) {
             Some(_) => Ok(Value::Text(word.into())),
             None => Err("argument must be a list of CPUs, such as 0-3,8".into()),
         },
-        Kind::Permissions => match u32::from_str_radix(word, 8) {
+        ValueKind::Permissions => match u32::from_str_radix(word, 8) {
             Ok(0..=0o777) => Ok(Value::Text(word.into())),
             _ => Err("argument must be an octal value between 0 and 777".into()),
         },

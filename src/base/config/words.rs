@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use crate::base::escape::is_control;
 
-/// As C's `isspace`.
+/// Whether the byte is whitespace according to C's `isspace`.
 fn is_blank(byte: u8) -> bool {
     matches!(byte, 9..=13 | b' ')
 }
@@ -35,7 +35,7 @@ pub fn split_bytes(mut line: &[u8]) -> Option<Vec<Vec<u8>>> {
     }
 }
 
-/// As [`split_bytes`], with each word as `to_text` decodes it.
+/// Like [`split_bytes`], but decodes each word with `to_text`.
 pub fn split(line: &str) -> Option<Vec<String>> {
     let words = split_bytes(line.as_bytes())?;
     Some(words.iter().map(|word| to_text(word)).collect())

@@ -18,7 +18,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// The interval between attempts to open a file while no descriptor is free.
-const OPEN_RETRY: Duration = Duration::from_millis(50);
+const OPEN_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The size of a file system, in bytes.
 #[derive(Debug, Clone, Copy)]
@@ -31,7 +31,7 @@ pub struct Capacity {
 /// The capacity of the file system that holds `path`.
 ///
 /// # Errors
-/// As statvfs(3).
+/// Returns the error of statvfs(3).
 pub fn capacity(path: &Path) -> io::Result<Capacity> {
     let name = CString::new(path.as_os_str().as_bytes())?;
     // SAFETY: all zeros is a valid `statvfs`, and both pointers outlive the call.
@@ -60,7 +60,7 @@ pub fn free_bytes(path: &Path) -> u64 {
 /// Checks that `bytes` are free on the file system that holds `path`.
 ///
 /// # Errors
-/// `ENOSPC` if they are not.
+/// Returns `ENOSPC` if less space is free.
 pub fn require_free(path: &Path, bytes: u64) -> io::Result<()> {
     match free_bytes(path) < bytes {
         true => Err(io::Error::from_raw_os_error(libc::ENOSPC)),
@@ -99,7 +99,7 @@ pub fn retry_open<T>(path: &Path, mut open: impl FnMut() -> io::Result<T>) -> io
                     let path = path.display();
                     tracing::warn!("waiting for a file descriptor to open {path}: {error}");
                 }
-                std::thread::sleep(OPEN_RETRY);
+                std::thread::sleep(OPEN_RETRY_INTERVAL);
             }
             result => return result,
         }

@@ -1,4 +1,4 @@
-//! Makes recovery read what the disk holds.
+//! Evicts files from the page cache, so that recovery reads what the disk really holds.
 //!
 //! After a failed writeback Linux marks the pages clean and keeps them. Reads then return data that is not on the
 //! disk, and a later fsync succeeds without writing it.
@@ -19,7 +19,7 @@ const BLOCK_BYTES: u64 = 1024;
 /// for every such failure: the kernel reports an error to one process only.
 ///
 /// # Errors
-/// If a file cannot be synced, or as `on_lost_write`.
+/// Fails if a file cannot be synced, or if `on_lost_write` fails.
 pub fn drop_cache(
     path: &Path,
     on_lost_write: &mut dyn FnMut() -> io::Result<()>,
@@ -46,7 +46,7 @@ pub fn drop_cache(
     }
     // SAFETY: the call takes no pointers, and `file` is open.
     match unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) } {
-        // Without the call there is nothing more to be done.
+        // A kernel without `posix_fadvise` cannot evict the file, so `ENOSYS` is ignored.
         0 | libc::ENOSYS => {}
         code => return Err(io::Error::from_raw_os_error(code)),
     }
@@ -96,7 +96,7 @@ struct ExtentMap {
     start: u64,
     length: u64,
     flags: u32,
-    mapped: u32,
+    mapped_extents: u32,
     capacity: u32,
     reserved: u32,
     extents: [Extent; 32],
@@ -130,13 +130,13 @@ fn delayed_extents(file: &File) -> Vec<Range<u64>> {
         if unsafe { libc::ioctl(file.as_raw_fd(), FS_IOC_FIEMAP as _, &mut map) } != 0 {
             return delayed;
         }
-        for extent in map.extents.iter().take(map.mapped as usize) {
+        for extent in map.extents.iter().take(map.mapped_extents as usize) {
             start = extent.logical + extent.length;
             if extent.flags & FIEMAP_EXTENT_DELALLOC != 0 {
                 delayed.push(extent.logical..start);
             }
         }
-        if map.mapped < map.capacity {
+        if map.mapped_extents < map.capacity {
             return delayed;
         }
     }

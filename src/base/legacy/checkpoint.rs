@@ -1,4 +1,5 @@
-//! Legacy checkpoints: a manifest, and one image whose rows hold chunk records in today's layout.
+//! Legacy checkpoints: a manifest, and one layer of key-value rows that hold records in the current chunk format. A
+//! row's *form* is its type tag.
 //!
 //! ```text
 //! manifest    version 1 or 2 | 1 | generation, term, leader, index, seed u64 | digest 24 | bytes u64
@@ -12,9 +13,9 @@
 use bytes::Buf;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::raft::stored_membership;
+use super::raft::convert_stored_membership;
 
-const FORM_PART: u8 = 1;
+const MULTIPART_ROW_TAG: u8 = 1;
 
 /// A legacy manifest.
 pub struct Manifest {
@@ -26,14 +27,14 @@ pub struct Manifest {
     /// Digest and count of all entries.
     pub digest: [u8; 24],
     /// Whether the checkpoint came from another node.
-    pub received: bool,
+    pub is_from_peer: bool,
     /// The membership, converted to the current format.
     pub membership: Vec<u8>,
 }
 
 impl Manifest {
-    /// `None` unless the bytes are an intact legacy manifest.
-    pub fn read(bytes: &[u8]) -> Option<Manifest> {
+    /// Returns `None` unless the bytes are an intact legacy manifest.
+    pub fn decode(bytes: &[u8]) -> Option<Manifest> {
         let (content, checksum) = bytes.split_last_chunk()?;
         let (&[version @ (1 | 2), 1], mut rest) = content.split_first_chunk()? else {
             return None;
@@ -44,7 +45,7 @@ impl Manifest {
         let [generation, term, leader, index, seed] = [(); 5].map(|()| rest.try_get_u64_le().ok());
         let digest = rest.split_off(..24)?.try_into().ok()?;
         let _row_bytes = rest.try_get_u64_le().ok()?;
-        let received = version == 2 && rest.try_get_u8().ok()? == 1;
+        let is_from_peer = version == 2 && rest.try_get_u8().ok()? == 1;
         let length = rest.try_get_u32_le().ok()? as usize;
         Some(Manifest {
             generation: generation?,
@@ -53,13 +54,13 @@ impl Manifest {
             index: index?,
             seed: seed?,
             digest,
-            received,
-            membership: stored_membership(rest.get(..length)?)?,
+            is_from_peer,
+            membership: convert_stored_membership(rest.get(..length)?)?,
         })
     }
 }
 
-/// Reassembles records from the rows of an image, in key order.
+/// Reassembles records from a checkpoint's rows, which must be given in key order.
 #[derive(Default)]
 pub struct RowReader {
     /// Bytes that the current record still lacks.
@@ -72,7 +73,7 @@ impl RowReader {
     ///
     /// # Errors
     /// If the row is damaged, or a part before it is missing.
-    pub fn read(
+    pub fn append_row(
         &mut self,
         key: &[u8],
         mut value: &[u8],
@@ -82,7 +83,9 @@ impl RowReader {
         if xxh3_64_with_seed(value, xxh3_64(key)) != checksum {
             return Err("checksum mismatch");
         }
-        let part = key.last_chunk().filter(|_| key.get(3) == Some(&FORM_PART));
+        let part = key
+            .last_chunk()
+            .filter(|_| key.get(3) == Some(&MULTIPART_ROW_TAG));
         let part = part.map(|part| u32::from_be_bytes(*part));
         if part.unwrap_or(0) != self.next_part {
             return Err("a part of a record is missing");

@@ -4,16 +4,16 @@
 //!
 //! | stored data | difference | converted |
 //! |---|---|---|
-//! | log frames and rows, mutations, command ids, value images | none | |
+//! | log frames and rows, mutations, command ids, serialized values | none | |
 //! | vote | version byte 1 | at the first start (`node/raft_core/migration.rs`) |
-//! | checkpoint | one layer; other rows for long keys and values | at the first start (`storage/checkpoint/migration.rs`) |
+//! | checkpoint | one layer; different rows for long keys and values | at the first start (`storage/checkpoint/migration.rs`) |
 //! | membership | no zones or witnesses | when read from the log; with the checkpoint |
-//! | log entry | same bytes, other results | tagged when read from the log ([`raft::ENTRY_VERSION`]) |
-//! | `DUMP` payload | a value image, not RDB | before `RESTORE` is logged (`command/families/keys/dump.rs`) |
+//! | log entry | same bytes, different results | tagged when read from the log ([`raft::ENTRY_VERSION`]) |
+//! | `DUMP` payload | the checkpoint encoding, not RDB | before `RESTORE` is logged (`command/families/keys/dump.rs`) |
 //!
 //! # Replay
-//! The tag is replicated with the entry, so every node runs its commands with `Context::is_legacy`.
-//! That restores these results, bugs included, because another node's checkpoint may hold them:
+//! The legacy tag is replicated with the entry, so every node runs its commands with `Context::is_legacy`. The flag
+//! restores the following behaviour, bugs included, because another node's checkpoint may hold its results:
 //!
 //! | command | in a legacy entry |
 //! |---|---|

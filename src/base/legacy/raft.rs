@@ -12,57 +12,66 @@ pub const VOTE_KEY: &str = "vote";
 /// Key in the meta store of the first log index that the legacy release did not write on this node.
 pub const LOG_END_KEY: &str = "legacy-log-end";
 
-/// Version byte that tags a legacy entry. On disk it has version 2, like an entry of 1286908.
+/// The version byte that tags a legacy entry once it is read. On disk such an entry has version 2, like an entry of
+/// release 1286908.
 pub const ENTRY_VERSION: u8 = 1;
 
-const OLD: u8 = 1;
-const NEW: u8 = 2;
+const LEGACY_VERSION: u8 = 1;
+const CONVERTED_VERSION: u8 = 2;
 
 const KIND_NORMAL: u8 = 1;
 const KIND_MEMBERSHIP: u8 = 2;
 
 /// Whether an entry's commands replay with their legacy results.
 #[inline]
-pub fn is_entry(payload: &[u8]) -> bool {
+pub fn is_legacy_entry(payload: &[u8]) -> bool {
     payload.first() == Some(&ENTRY_VERSION)
 }
 
 /// Converts a vote; `None` if it is not a legacy one.
-pub fn vote(bytes: &[u8]) -> Option<Vec<u8>> {
-    Some([&[NEW][..], bytes.strip_prefix(&[OLD])?].concat())
+pub fn convert_vote(bytes: &[u8]) -> Option<Vec<u8>> {
+    Some(
+        [
+            &[CONVERTED_VERSION][..],
+            bytes.strip_prefix(&[LEGACY_VERSION])?,
+        ]
+        .concat(),
+    )
 }
 
 /// Converts the payload of a log record. `None` if it needs no change, or is malformed: the current
 /// decoder then rejects it.
-pub fn record(kind: u8, payload: &[u8]) -> Option<Vec<u8>> {
+pub fn convert_record(kind: u8, payload: &[u8]) -> Option<Vec<u8>> {
     match (kind, payload) {
         (KIND_NORMAL, [2, rest @ ..]) => Some([&[ENTRY_VERSION], rest].concat()),
-        (KIND_MEMBERSHIP, _) => membership(payload),
+        (KIND_MEMBERSHIP, _) => convert_membership(payload),
         _ => None,
     }
 }
 
 /// Converts the membership stored with a checkpoint; `None` if it is malformed.
-pub(super) fn stored_membership(bytes: &[u8]) -> Option<Vec<u8>> {
+pub(super) fn convert_stored_membership(bytes: &[u8]) -> Option<Vec<u8>> {
     if bytes.is_empty() {
         return Some(Vec::new());
     }
-    let (log_id, rest) = bytes.strip_prefix(&[OLD])?.split_at_checked(1 + 3 * 8)?;
-    Some([&[NEW][..], log_id, &membership(rest)?].concat())
+    let (log_id, rest) = bytes
+        .strip_prefix(&[LEGACY_VERSION])?
+        .split_at_checked(1 + 3 * 8)?;
+    Some([&[CONVERTED_VERSION][..], log_id, &convert_membership(rest)?].concat())
 }
 
-fn membership(bytes: &[u8]) -> Option<Vec<u8>> {
+fn convert_membership(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut copier = Copier {
-        rest: bytes.strip_prefix(&[OLD])?,
-        out: vec![NEW],
+        rest: bytes.strip_prefix(&[LEGACY_VERSION])?,
+        out: vec![CONVERTED_VERSION],
     };
-    for _ in 0..copier.count()? {
-        let voters = copier.count()?;
+    for _ in 0..copier.copy_count()? {
+        let voters = copier.copy_count()?;
         copier.copy(8 * voters)?;
     }
-    for _ in 0..copier.count()? {
+    for _ in 0..copier.copy_count()? {
         copier.copy(8)?;
-        let address_bytes = copier.count()?;
+        let address_bytes = copier.copy_count()?;
         copier.copy(address_bytes)?;
         // An empty zone, and not a witness.
         copier.out.extend([0, 0, 0]);
@@ -83,7 +92,7 @@ impl<'a> Copier<'a> {
         Some(field)
     }
 
-    fn count(&mut self) -> Option<usize> {
+    fn copy_count(&mut self) -> Option<usize> {
         Some(u16::from_le_bytes(self.copy(2)?.try_into().ok()?).into())
     }
 }
@@ -101,10 +110,10 @@ mod tests {
             [configs, nodes].concat()
         };
         let (old, new) = (encode(1, &[]), encode(2, &[0; 3]));
-        assert_eq!(membership(&new), None);
-        assert_eq!(membership(&old), Some(new));
+        assert_eq!(convert_membership(&new), None);
+        assert_eq!(convert_membership(&old), Some(new));
         for length in 0..old.len() {
-            assert_eq!(membership(&old[..length]), None, "{length}");
+            assert_eq!(convert_membership(&old[..length]), None, "{length}");
         }
     }
 }

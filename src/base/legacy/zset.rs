@@ -5,7 +5,7 @@
 
 const LEAF_MAX: usize = 64;
 
-/// Members up to which the tree has at most two levels.
+/// The member count up to which the tree has at most two levels.
 pub const MEMBERS_MAX: usize = LEAF_MAX * LEAF_MAX / 2;
 
 /// The leaves that the legacy release built when it inserted or loaded a set's members.
@@ -17,12 +17,12 @@ impl<'a> Leaves<'a> {
         let mut leaves: Vec<Vec<(f64, &[u8])>> = vec![Vec::new()];
         for (member, score) in members {
             let item = (score, member);
-            let at = leaves[1..].partition_point(|leaf| leaf[0] <= item);
-            let leaf = &mut leaves[at];
+            let leaf_index = leaves[1..].partition_point(|leaf| leaf[0] <= item);
+            let leaf = &mut leaves[leaf_index];
             leaf.insert(leaf.partition_point(|other| *other < item), item);
             if leaf.len() > LEAF_MAX {
                 let right = leaf.split_off(leaf.len() / 2);
-                leaves.insert(at + 1, right);
+                leaves.insert(leaf_index + 1, right);
             }
         }
         Leaves(leaves)
@@ -30,8 +30,8 @@ impl<'a> Leaves<'a> {
 
     /// The rank at which the legacy binary search finds the first member for which `before` is false.
     pub fn partition_point(&self, before: impl Fn(&[u8]) -> bool) -> usize {
-        let at = self.0[1..].partition_point(|leaf| before(leaf[0].1));
-        let skipped: usize = self.0[..at].iter().map(Vec::len).sum();
-        skipped + self.0[at].partition_point(|item| before(item.1))
+        let leaf_index = self.0[1..].partition_point(|leaf| before(leaf[0].1));
+        let skipped: usize = self.0[..leaf_index].iter().map(Vec::len).sum();
+        skipped + self.0[leaf_index].partition_point(|item| before(item.1))
     }
 }

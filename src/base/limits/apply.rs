@@ -1,9 +1,9 @@
-//! Bounds between the log and the shards.
+//! Limits of the backlog between the log and the shards.
 
 use super::APPLY_READ_BYTES;
 
-/// Bytes of committed entries that some shard has not applied, at which the log is no longer read: enough to
-/// keep the shards busy during the next read.
+/// The bytes of committed but unapplied entries at which reading the log pauses. This is enough to keep the shards busy
+/// during the next read.
 pub const APPLY_BACKLOG_BYTES_MAX: usize = APPLY_READ_BYTES;
 
 /// The size charged to the backlog per entry besides its payload: its delivery, and a queue slot on each shard.
@@ -16,7 +16,7 @@ pub const APPLY_ENTRY_BYTES_MAX: usize = APPLY_BACKLOG_BYTES_MAX / 2;
 /// of that index would queue a command for the state machine.
 pub const APPLY_LAG_ENTRIES_MAX: u64 = 2048;
 
-/// Estimated time that a shard spends on routing and lending one key of a cross-shard command, in nanoseconds.
+/// Estimated time that a shard spends routing one key of a cross-shard command and moving it to the executing shard.
 pub const CROSS_SHARD_KEY_NS: u64 = 250;
 
 /// Messages queued for the change feed's thread, at which shards postpone those that only report progress.

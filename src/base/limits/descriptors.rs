@@ -5,8 +5,8 @@
 //! no counting, and holds with several nodes in a process and beside an application's descriptors. The shares
 //! below the reserve keep one listener from starving another.
 
-/// The reserve is an eighth of the limit, within these bounds: from the links of five nodes and the files of a
-/// checkpoint, to fjall's file cache and the links of the largest partitioned cluster.
+/// The reserve is an eighth of the limit, within these bounds. The minimum covers the links of five nodes and the files
+/// of a checkpoint. The maximum covers fjall's file cache and the links of the largest partitioned cluster.
 pub const DESCRIPTORS_RESERVED_MIN: usize = 32;
 pub const DESCRIPTORS_RESERVED_MAX: usize = 4096;
 
@@ -23,9 +23,9 @@ pub const DESCRIPTORS_FOR_PROBES: usize = 4;
 pub const HTTP_CONNECTIONS_MAX: usize = 1024;
 
 /// Connections that one listener accepts per iteration: a reconnecting fleet is served within a few iterations.
-pub const ACCEPTS_MAX: usize = 256;
+pub const ACCEPTS_PER_ITERATION_MAX: usize = 256;
 
-/// The division of one limit of open files.
+/// Divides the limit of open files among the node's listeners and files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DescriptorBudget {
     pub limit: usize,
@@ -42,17 +42,18 @@ impl DescriptorBudget {
         descriptor as usize + spare + self.reserved() < self.limit
     }
 
-    /// HTTP connections at a time.
+    /// Maximum number of concurrent HTTP connections.
     pub fn http_connections(self) -> usize {
         HTTP_CONNECTIONS_MAX.min(self.limit / 8)
     }
 
-    /// Descriptors of those connections. A subscriber also has a socket pair, whose other end counts as a client.
+    /// Descriptors that HTTP connections may use. A subscriber also has a socket pair, whose other end counts as a
+    /// client.
     pub fn http_descriptors(self) -> usize {
         2 * self.http_connections()
     }
 
-    /// Clients' TLS handshakes at a time.
+    /// Maximum number of concurrent TLS handshakes with clients.
     pub fn tls_handshakes(self) -> usize {
         (self.limit / 8).clamp(1, super::TLS_HANDSHAKES_MAX)
     }
@@ -69,7 +70,7 @@ impl DescriptorBudget {
         (self.reserved() / 4).clamp(10, 900)
     }
 
-    /// The largest `maxclients` of a node whose other listeners take `shares`. It may be 0.
+    /// The largest `maxclients` of a node whose other listeners take `shares` descriptors. The result may be 0.
     pub fn clients(self, cores: usize, shares: usize) -> usize {
         let fixed = DESCRIPTORS_PER_NODE + DESCRIPTORS_PER_CORE * cores;
         self.limit.saturating_sub(self.reserved() + fixed + shares)

@@ -18,7 +18,8 @@ pub const META_WRITE_BYTES: u64 = 32 * 1024;
 /// How often a checkpoint store that failed is reopened, and an installation retried, in ms.
 pub const CHECKPOINT_REOPEN_MS: u64 = 500;
 
-/// How often a log that waits for a checkpoint checks its allowance, in ms: this adds to the latency of writes.
+/// How often a log that is throttled until a checkpoint completes checks whether it may grow. The interval adds to the
+/// latency of writes.
 pub const LOG_THROTTLE_POLL_MS: u64 = 10;
 
 /// A new segment takes at most the free space divided by this. Only whole segments are deleted, so a small disk
@@ -44,10 +45,11 @@ const _: () = assert!(2 * CHECKPOINT_RESERVE_BYTES <= super::LOG_RESERVE_BYTES);
 pub const CHECKPOINT_NO_SPACE_RETRY_MS: u64 = 5000;
 
 /// Free space below which the fjall log may be opened without background flushes. It bounds the memtable meanwhile.
-pub const ROWS_PAUSE_FREE_BYTES: u64 = 256 * 1024 * 1024;
+pub const FJALL_LOG_PAUSE_FREE_BYTES: u64 = 256 * 1024 * 1024;
 
-/// How often the fjall log is reopened after a background failure that no shortage explains, before the log fails.
-pub const ROWS_REOPENS_MAX: u32 = 3;
+/// How many times the fjall log is reopened after a background failure that is not a lack of space or descriptors.
+/// After that, the log fails.
+pub const FJALL_LOG_REOPENS_MAX: u32 = 3;
 
-/// After this long without such a failure the count restarts, in ms.
-pub const ROWS_REOPENS_WINDOW_MS: u64 = 60_000;
+/// The reopen count is reset after this long without such a failure.
+pub const FJALL_LOG_REOPENS_WINDOW_MS: u64 = 60_000;

@@ -1,4 +1,6 @@
-//! Bounds of eventual databases.
+//! Limits of eventual databases, which bypass the Raft log.
+//!
+//! A *stamp* is a write's hybrid timestamp. Keys with a stamp below a *floor stamp* are removed.
 
 /// Maximum size of a write request. Each value is sent to every node unsplit, which delays other changes.
 pub const EVENTUAL_REQUEST_BYTES_MAX: usize = 8 * 1024 * 1024;
@@ -27,10 +29,10 @@ pub const EVENTUAL_TOMBSTONE_AGE_MS_MIN: u64 = if cfg!(feature = "sim") { 500 } 
 pub const EVENTUAL_FLUSH_BYTES: usize = 128 * 1024;
 
 /// Bytes of changes queued for one peer. Anti-entropy repairs any beyond that.
-pub const EVENTUAL_WAITING_BYTES_MAX: usize = 4 * 1024 * 1024;
+pub const EVENTUAL_PEER_QUEUE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Bytes of records in one RPC. A single larger record is sent by itself.
-pub const EVENTUAL_CALL_BYTES_SOFT: usize = 256 * 1024;
+pub const EVENTUAL_RPC_BYTES_SOFT: usize = 256 * 1024;
 
 /// The interval of heartbeats, which carry the node's clock.
 pub const EVENTUAL_HEARTBEAT_MS: u64 = 500;

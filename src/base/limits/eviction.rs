@@ -8,12 +8,12 @@ pub const EVICTION_SCAN_KEYS: usize = 2048;
 
 /// Key reads per shard that a follower reports to the leader for LRU and LFU, ten times a second. Under relevant load,
 /// the leader itself serves a hundred times as many.
-pub const READS_REPORTED: usize = 512;
+pub const READ_REPORT_KEYS_MAX: usize = 512;
 
 /// Read reports queued for the leader's event loop.
 pub const READ_REPORTS_QUEUED_MAX: usize = 64;
 
-/// How long chosen victims may wait for their log entry. They may be accessed meanwhile.
+/// How long the keys chosen for eviction may wait for their log entry. Clients may access them meanwhile.
 pub const VICTIMS_VALID_MS: u64 = 100;
 
 /// The retry delay after none of the leader's shards found an evictable key.

@@ -38,7 +38,7 @@ pub const FORWARD_DEPOSED_MS: u64 = 1000;
 pub const SHARED_CATALOG_WAIT_MS: u64 = 2000;
 
 /// Keys that one step of a walk over the keyspace visits, at most: about a millisecond.
-pub const WALK_KEYS_MAX: u64 = 2000;
+pub const WALK_STEP_KEYS_MAX: u64 = 2000;
 
 /// Keys visited per step when dropping the moved slots after a split: about 50 us, which a request may have to wait.
 pub const DROP_STEP_KEYS: usize = 256;
@@ -47,7 +47,7 @@ pub const DROP_STEP_KEYS: usize = 256;
 pub const DROP_KEY_NS: u64 = 200;
 
 /// Dropping uses a shard's time divided by this. All replicas drop at once, and may share CPUs.
-pub const DROP_SHARE: u32 = 16;
+pub const DROP_TIME_DIVISOR: u32 = 16;
 
 /// The longest that a shard drops keys without a pause, to catch up with that share.
 pub const DROP_CATCH_UP_US_MAX: u64 = 500;
@@ -74,18 +74,18 @@ pub const CLAIM_VALID_MS: u64 = 3000;
 pub const RECENT_BOOTSTRAP_MS: u64 = 30_000;
 
 /// A forced recovery raises the epoch to a multiple of this, past those of any splits that its log has lost.
-pub const RECOVERY_EPOCHS: u32 = 100;
+pub const RECOVERY_EPOCH_STEP: u32 = 100;
 
-/// A forced recovery also adds a node-specific offset. There are this many for the group's former members, and as many
-/// for other nodes.
+/// A forced recovery also adds a node-specific offset to the epoch. There are this many offsets for the group's former
+/// members, and as many for other nodes.
 pub const RECOVERY_OFFSETS: u32 = 32;
-const _: () = assert!(2 * RECOVERY_OFFSETS < RECOVERY_EPOCHS);
+const _: () = assert!(2 * RECOVERY_OFFSETS < RECOVERY_EPOCH_STEP);
 
 /// How long `--cluster-recover` listens for groups that it does not know of, and how long it tries to reach the others.
 pub const SURVEY_LISTEN_MS: u64 = GOSSIP_MS + CLAIM_LISTEN_MS;
 pub const SURVEY_MS_MAX: u64 = GROUP_DOWN_AFTER_MS + GOSSIP_MS;
 
-/// For how long after a command that is incompatible with partitioning `RAFT SPLIT` requires `FORCE`.
+/// How long `RAFT SPLIT` requires `FORCE` after a client used a command that is incompatible with partitioning.
 pub const INCOMPATIBLE_USE_WINDOW_MS: u64 = 10 * 60 * 1000;
 
 /// Names of such commands that `INFO` shows, of each kind.

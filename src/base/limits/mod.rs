@@ -65,8 +65,8 @@ pub const ARGS_MAX_VERSION_1: usize = 1024 * 1024;
 /// room for what a mutation adds to each argument.
 pub const REQUEST_BYTES_MAX: usize = 2 * 1024 * 1024 * 1024;
 
-/// Maximum number of ACL users, because each change scans them all on every shard. Maximum size of one user's rules:
-/// about a thousand key patterns.
+/// Maximum number of ACL users, because each change scans them all on every shard. [`USER_BYTES_MAX`] limits one user's
+/// rules to about a thousand key patterns.
 pub const USERS_MAX: usize = 10_000;
 pub const USER_BYTES_MAX: usize = 64 * 1024;
 
@@ -103,7 +103,8 @@ pub const RANDOM_MEMBERS_MAX: u64 = 4 * 1024 * 1024;
 /// The latest expiry, in Unix ms: replies and RDB files have signed 64 bits for it.
 pub const EXPIRY_MS_MAX: u64 = i64::MAX as u64;
 
-/// Most cores (executors, shards) of one node. Shard ids fit a byte with room for markers.
+/// Maximum number of cores, and so of shards, in one node. A shard id must fit in a byte, with values to spare for
+/// markers.
 pub const CORES_MAX: usize = 128;
 
 /// Entries that the Raft core keeps in flight. One more is allowed once the last local write has finished and its
@@ -135,7 +136,7 @@ pub const LARGE_VALUE_BYTES_PER_MS: u64 = 4096;
 
 /// Maximum number of batches in one entry. The log stores the count in 16 bits, and far more can accumulate while a
 /// disk stalls for seconds.
-pub const ENTRY_PARTS_MAX: usize = 4096;
+pub const ENTRY_BATCHES_MAX: usize = 4096;
 
 /// How long a batch or read waits for a leader, a quorum or its outcome before its clients get an error: several
 /// elections.
@@ -163,7 +164,8 @@ pub const BATCH_INDEXES_MAX: usize = 1024;
 /// Maximum number of entries in one request for acks to the leader. The rest go into the next request.
 pub const ACK_REQUEST_ENTRIES_MAX: usize = 64;
 
-/// How long the leader holds such a request while acks are missing. Entries added meanwhile go into the next request.
+/// How long the leader delays its response to a request for acks while some are missing. Entries added meanwhile go
+/// into the next request.
 pub const ACK_LONG_POLL_MS: u64 = 50;
 
 /// The retry delay after a rejected RPC to the leader, or a failed read index round.
@@ -176,8 +178,8 @@ pub const FRESHNESS_BROADCAST_MS: u64 = 10;
 /// Bytes of one log segment file.
 pub const SEGMENT_BYTES: u64 = 64 * 1024 * 1024;
 
-/// Bytes per durable write from which a new segment is not filled with zeros first: writing them would cost more than
-/// the file system's journal commits that they save.
+/// The bytes per durable write from which new segments are no longer zero-filled in advance. Writing the zeros would
+/// cost more than the file system journal commits that they avoid.
 pub const LOG_UNZEROED_BYTES_PER_SYNC: u64 = 256 * 1024;
 
 /// Size of the in-memory cache of recent log payloads, for replication and apply: enough to serve a follower that lags
@@ -220,7 +222,7 @@ pub const LOG_RESERVE_BYTES: u64 = 1024 * 1024;
 pub const LOG_FREE_SPACE_POLL_MS: u64 = 250;
 
 /// Emptied segment files kept for reuse; further ones are deleted.
-pub const LOG_SPARES_MAX: usize = 4;
+pub const LOG_SPARE_SEGMENTS_MAX: usize = 4;
 
 /// Bytes read from a segment at once for records that are no longer in memory.
 pub const LOG_READ_BYTES: usize = 256 * 1024;
@@ -229,7 +231,7 @@ pub const LOG_READ_BYTES: usize = 256 * 1024;
 pub const META_REQUESTS_MAX: usize = 256;
 
 const _: () = assert!(ENTRY_BYTES_SOFT as u64 * 4 <= SEGMENT_BYTES);
-const _: () = assert!(ENTRY_PARTS_MAX <= u16::MAX as usize);
+const _: () = assert!(ENTRY_BATCHES_MAX <= u16::MAX as usize);
 
 /// Outstanding replies at which a connection's input is paused: enough for any pipeline to fill a batch, and few enough
 /// to keep its bookkeeping under 2 MiB. `WATCH` counts once per key.
@@ -272,9 +274,9 @@ pub const LINGER_IDLE_MS: u64 = 2000;
 /// once.
 pub const REJECTED_LINGERING_MAX: usize = 128;
 
-/// Bytes of a string from which `GET` sends it from the keyspace, without a copy: below, a copy costs less than the
+/// The smallest string that `GET` sends zero-copy from the keyspace. For a smaller string, a copy costs less than the
 /// reference and the vectored send.
-pub const SHARED_BYTES_MIN: usize = 8 * 1024;
+pub const ZERO_COPY_BYTES_MIN: usize = 8 * 1024;
 
 /// The idle time after which a connection's buffers are freed.
 pub const BUFFER_IDLE_MS: u64 = 2000;
@@ -303,7 +305,8 @@ pub const SESSION_CALLS_DEQUEUED_MAX: usize = 1024;
 /// each take well under a millisecond.
 pub const EXPIRE_SCAN_KEYS: usize = 512;
 
-/// The upper bound during a backlog, when the count grows with the commands since the last scan.
+/// The upper bound of that scan during an expiry backlog, when the scan grows with the number of commands since the
+/// last one.
 pub const EXPIRE_SCAN_KEYS_MAX: usize = 8192;
 
 /// The delay before the removal of an expired key is proposed again. The first proposal may have been rejected, for
@@ -330,7 +333,8 @@ pub const STREAM_ENTRY_BYTES_MAX: usize = 1024 * 1024 * 1024;
 pub const STREAM_TRIM_BLOCKS_MAX: usize = 100;
 pub const STREAM_TRIM_ENTRIES_MAX: usize = 1_000_000;
 
-/// Deliveries queued for the shards at which the Raft core stops proposing and applying.
+/// The number of deliveries (batches of committed writes and ordered reads) queued for the shards at which the Raft
+/// core stops proposing and applying.
 pub const DELIVERIES_WAITING_MAX: usize = 64;
 
 /// One-second samples that the latency monitor keeps per event, as in Redis.
@@ -427,14 +431,14 @@ const _: () = assert!(ENTRY_BYTES_SOFT <= LOG_FRAME_BYTES_SOFT);
 const _: () = assert!(LOG_FRAME_BYTES_SOFT < LOG_FRAME_BYTES_LARGE);
 const _: () = assert!((LOG_FRAME_BYTES_LARGE as u64) < SEGMENT_BYTES);
 
-/// Serialized bytes per checkpoint slice: 0.1 to 0.2 ms of a shard's time.
+/// Bytes that a shard serializes in one checkpoint step: 0.1 to 0.2 ms of its time.
 pub const CAPTURE_SLICE_BYTES: usize = 64 * 1024;
 
-/// Bytes of keys serialized early, because they were about to change, above which a shard stops applying until slices
-/// have flushed them.
-pub const CAPTURE_EARLY_BYTES: usize = 4 * 1024 * 1024;
+/// Limit on buffered pre-images, which are keys serialized for a checkpoint just before they change. Above it, a shard
+/// stops applying until they are flushed.
+pub const CAPTURE_PRE_IMAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Bytes of chunks queued for the checkpoint thread, from all shards. This throttles the slices to the disk's speed.
+/// Bytes of chunks queued for the checkpoint thread, from all shards. This throttles serialization to the disk's speed.
 pub const CHECKPOINT_QUEUE_BYTES: usize = 4 * 1024 * 1024;
 
 /// Size of one checkpoint row. Larger entries are split, so that the storage engine never handles much more at once.
@@ -442,11 +446,11 @@ pub const CHECKPOINT_ROW_BYTES: usize = 1024 * 1024;
 
 /// Bounds of the checkpoint thread's sort buffer. It counts as used memory, so its size is a fraction of that. Each
 /// sorted run is read separately, so a few large runs are best.
-pub const CHECKPOINT_RUN_BYTES_MIN: usize = 4 * 1024 * 1024;
-pub const CHECKPOINT_RUN_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub const CHECKPOINT_SORT_BYTES_MIN: usize = 4 * 1024 * 1024;
+pub const CHECKPOINT_SORT_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The sort buffer's size is the used memory divided by this.
-pub const CHECKPOINT_RUN_DIVISOR: u64 = 32;
+pub const CHECKPOINT_SORT_DIVISOR: u64 = 32;
 
 /// Maximum number of incremental layers on a checkpoint's base. Loading reads them all in parallel, and removing them
 /// must fit in the reserve that the store keeps for it (`storage/checkpoint/database.rs`).
@@ -458,7 +462,7 @@ pub const CHECKPOINT_LAYERS_DIVISOR: u64 = 2;
 
 /// Bytes of deleted keys that one database of a shard tracks for the next checkpoint: about 400,000 keys. Beyond that,
 /// the checkpoint is a full one.
-pub const REMOVED_BYTES_MAX: usize = 8 * 1024 * 1024;
+pub const DELETED_KEYS_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// Changed keys that one database of a shard tracks for the next checkpoint, at 8 bytes each. Beyond that, the
 /// checkpoint scans all keys.
@@ -466,15 +470,14 @@ pub const CHANGED_KEYS_MAX: usize = 1 << 20;
 
 /// The largest record that is packed with others into one row, and the size of such a row. Above these, the per-row
 /// overhead no longer matters.
-pub const CHECKPOINT_PACKED_BYTES_MAX: usize = 2048;
-pub const CHECKPOINT_PACK_BYTES: usize = 32 * 1024;
+pub const CHECKPOINT_PACKED_RECORD_BYTES_MAX: usize = 2048;
+pub const CHECKPOINT_PACKED_ROW_BYTES: usize = 32 * 1024;
 
 /// The chunk size for reading a checkpoint.
 pub const CHECKPOINT_READ_BYTES: usize = 256 * 1024;
 
-/// Payload size of one piece of a checkpoint transfer: a complete chunk unless it has large values, and small enough
-/// for one message.
-pub const CHECKPOINT_PIECE_BYTES: usize = 512 * 1024;
+/// Payload size of one message of a checkpoint transfer. It fits a complete chunk, unless the chunk has large values.
+pub const CHECKPOINT_MESSAGE_BYTES: usize = 512 * 1024;
 
 /// Chunks queued per shard while a running node installs a checkpoint, so that reading and loading overlap.
 pub const CHECKPOINT_INSTALL_CHUNKS: usize = 4;
@@ -484,7 +487,7 @@ pub const CONNECTION_EVENTS_MAX: usize = 100_000;
 
 /// Bytes of changes queued for the change feed's thread. If a slow disk or a single entry exceeds this, the feed
 /// restarts after that point and reports a gap.
-pub const CHANGES_WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub const CHANGES_QUEUED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Size of one change feed file: an eighth of `change-feed-size`, within these bounds. One file is read completely at
 /// startup.
@@ -507,10 +510,10 @@ pub const BACKLOG_SEND_BYTES: usize = 256 * 1024;
 pub const REPLICA_PING_MS: u64 = 10_000;
 pub const REPLICA_TIMEOUT_MS: u64 = 60_000;
 
-/// Checkpoint pieces queued for a follower, so that reading and sending overlap.
-pub const CHECKPOINT_EXPORT_PIECES: usize = 4;
+/// Messages of a checkpoint transfer that are queued for a follower, so that reading and sending overlap.
+pub const CHECKPOINT_EXPORT_MESSAGES: usize = 4;
 
-const _: () = assert!(CHECKPOINT_READ_BYTES < CHECKPOINT_PIECE_BYTES);
+const _: () = assert!(CHECKPOINT_READ_BYTES < CHECKPOINT_MESSAGE_BYTES);
 const _: () = assert!(CAPTURE_SLICE_BYTES * 8 <= CHECKPOINT_QUEUE_BYTES);
 
 /// How long a follower waits for the leader to report which members are reachable: about an election.
@@ -521,7 +524,7 @@ pub const CLEANUP_PER_ITERATION_MAX: usize = 1024;
 
 /// Memory limit of the `CLIENT TRACKING` table: several readers for each of a million keys, the default of
 /// `tracking-table-max-keys`. That setting counts neither readers nor key lengths.
-pub const TRACKED_BYTES_MAX: usize = 512 * 1024 * 1024;
+pub const TRACKING_TABLE_BYTES_MAX: usize = 512 * 1024 * 1024;
 
 /// How often tracking clients get a full invalidation while their node has no contact with a leader, so that their
 /// caches are never much staler than the node's replies would be.
@@ -537,10 +540,10 @@ pub const DIGEST_SLICE_US: u64 = 300;
 
 /// Collection elements and string bytes that one digest covers. Successive digests cover different parts of a larger
 /// value.
-pub const SAMPLE_ELEMENTS: usize = 1024;
-pub const SAMPLE_BYTES: usize = 128 * 1024;
+pub const DIGEST_SAMPLE_ELEMENTS: usize = 1024;
+pub const DIGEST_SAMPLE_BYTES: usize = 128 * 1024;
 
-const _: () = assert!(SAMPLE_BYTES.is_multiple_of(SAMPLE_ELEMENTS));
+const _: () = assert!(DIGEST_SAMPLE_BYTES.is_multiple_of(DIGEST_SAMPLE_ELEMENTS));
 
 /// The minimum interval between the starts of two digest sweeps. A small keyspace would otherwise be digested
 /// needlessly often.

@@ -46,11 +46,11 @@ pub const PEER_AWAITS_COMMITS_MS: u64 = 100;
 
 /// Concurrent requests per connection, and their total size. At either limit, reading is paused. Both exceed what one
 /// sender keeps in flight.
-pub const PEER_SERVED_MAX: usize = 1024;
-pub const PEER_SERVED_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub const PEER_CONCURRENT_REQUESTS_MAX: usize = 1024;
+pub const PEER_CONCURRENT_REQUEST_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-const _: () = assert!(PEER_APPENDS_IN_FLIGHT < PEER_SERVED_MAX);
-const _: () = assert!(PEER_APPEND_BYTES_IN_FLIGHT <= PEER_SERVED_BYTES_MAX);
+const _: () = assert!(PEER_APPENDS_IN_FLIGHT < PEER_CONCURRENT_REQUESTS_MAX);
+const _: () = assert!(PEER_APPEND_BYTES_IN_FLIGHT <= PEER_CONCURRENT_REQUEST_BYTES_MAX);
 
 /// The window of unacknowledged checkpoint bytes: enough to fill a 10 Gbit/s link with a 3 ms round trip.
 pub const PEER_CHECKPOINT_WINDOW_BYTES: usize = 4 * 1024 * 1024;
@@ -58,7 +58,7 @@ pub const PEER_CHECKPOINT_WINDOW_BYTES: usize = 4 * 1024 * 1024;
 /// How long a partly received checkpoint is retained, so that its sender can resume.
 pub const PEER_CHECKPOINT_RESUME_MS: u64 = 10 * 60 * 1000;
 
-/// Concurrent connections from peers: a few lanes per member, plus stale connections after a restart.
+/// Concurrent connections from peers: a few per member, plus stale connections after a restart.
 pub const PEER_CONNECTIONS_MAX: usize = 512;
 
 /// Unauthenticated peer connections; further ones are dropped. Known member addresses have a separate quota of the same
@@ -77,11 +77,11 @@ pub const PEER_PRECONNECT_MS: u64 = 1000;
 
 /// Concurrent DNS lookups per core, each on a thread. While DNS is unresponsive, every connection attempt would
 /// otherwise leave another blocked thread.
-pub const LOOKUPS_MAX: usize = 16;
+pub const DNS_LOOKUPS_MAX: usize = 16;
 
 /// The timeouts for connecting to a peer, and for authenticating a new connection.
-pub const PEER_CONNECT_MS: u64 = 1000;
-pub const PEER_HANDSHAKE_MS: u64 = 2000;
+pub const PEER_CONNECT_TIMEOUT_MS: u64 = 1000;
+pub const PEER_HANDSHAKE_TIMEOUT_MS: u64 = 2000;
 
 /// The TCP timeout for unacknowledged data. After a longer partition, reconnecting is faster than waiting for
 /// retransmissions.

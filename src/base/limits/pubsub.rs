@@ -2,15 +2,15 @@
 
 use super::SUBMITTED_BYTES_MAX;
 
-/// Bytes of messages that one core has in flight to other nodes, to other cores, or for its own connections,
-/// before its publishers wait: as for writes. Scripts and notifications cannot wait: theirs are dropped.
-pub const PUBLISHED_BYTES_MAX: usize = SUBMITTED_BYTES_MAX;
+/// Per-core limit on undelivered message bytes, applied separately to other nodes, other cores and local connections.
+/// Above it `PUBLISH` blocks, and messages from scripts and keyspace notifications are dropped.
+pub const PUBSUB_IN_FLIGHT_BYTES_MAX: usize = SUBMITTED_BYTES_MAX;
 
 /// Bytes of messages queued for an unresponsive node; further ones are dropped. Twice Redis' limit for a subscriber.
-pub const PUBLISHED_WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub const PUBSUB_PEER_QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Bytes of messages in one RPC. Forwarded batches and reads share the same lane.
-pub const PUBLISHED_CALL_BYTES_SOFT: usize = 512 * 1024;
+/// Soft limit on the message bytes per RPC. It is small because forwarded writes and reads share the connection.
+pub const PUBSUB_RPC_BYTES_SOFT: usize = 512 * 1024;
 
 /// How long `PUBLISH` and `PUBSUB` wait for another node's count: about an election. After a timeout, that node is not
 /// waited for until it responds again.
@@ -27,15 +27,15 @@ pub const PUBLISH_THROTTLE_MS: u64 = 3000;
 /// reconnect backoffs.
 pub const PUBLISH_RETRY_MS: u64 = 1000;
 
-/// How long a node holds other nodes' messages until it has run the script that published before them, in ms.
-pub const PUBLISH_ORDER_MS: u64 = 250;
+/// The longest that a peer's message is delayed while this node applies an earlier script that also published.
+pub const PUBLISH_REORDER_TIMEOUT_MS: u64 = 250;
 
-const _: () = assert!(PUBLISH_ORDER_MS < PUBLISH_TIMEOUT_MS);
+const _: () = assert!(PUBLISH_REORDER_TIMEOUT_MS < PUBLISH_TIMEOUT_MS);
 
 /// Bytes of the channel names of dropped messages that are remembered. Beyond that, all channels count as
 /// affected.
-pub const GAP_BYTES_MAX: usize = 256 * 1024;
+pub const DROPPED_CHANNEL_NAMES_BYTES_MAX: usize = 256 * 1024;
 
 /// How long `SUBSCRIBE` on a newly started node waits for the leader to report where the log replay ends: a few
-/// elections. Also the clock skew that is tolerated when the replay is recognized without a leader.
+/// elections.
 pub const SUBSCRIBE_REPLAY_WAIT_MS: u64 = 2000;

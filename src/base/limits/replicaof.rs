@@ -5,7 +5,8 @@ use super::{ARGS_MAX_VERSION_1, RDB_PART_BYTES, REQUEST_BYTES_MAX};
 /// Largest command of a source, as RESP. It is logged inside another request, which adds some overhead.
 pub const SOURCE_COMMAND_BYTES_MAX: usize = REQUEST_BYTES_MAX - RDB_PART_BYTES;
 
-/// Commands in one batch at cluster version 1, where each is an argument, as is each reason for a dropped write.
+/// Maximum number of commands in one batch at cluster version 1. Each command and each reason for a dropped write
+/// counts against that version's argument limit.
 pub const SOURCE_BATCH_COMMANDS_MAX_VERSION_1: usize = ARGS_MAX_VERSION_1 - 2 * DROP_REASONS_MAX;
 
 /// Distinct reasons for dropped writes that the catalog stores, and the length of each. Both are part of cluster

@@ -1,7 +1,8 @@
 //! Crashes, restarts and clocks.
 
-/// Seconds without an unsynced record after which the shutdown marker is cleared, so that the node votes at once
-/// after a machine crash. It doubles from the minimum while such records return within the maximum.
+/// Bounds of the quiet period without unsynced log records after which the shutdown marker is cleared, so that the node
+/// votes at once after a machine crash. The period starts at the minimum, and doubles whenever unsynced records
+/// reappear within the maximum.
 pub const MARKER_QUIET_S_MIN: u32 = 2;
 pub const MARKER_QUIET_S_MAX: u32 = 60;
 
@@ -23,12 +24,13 @@ pub const CLOCK_POLL_MS: u64 = 1000;
 /// A smaller skew counts as none, in ms: it is within the error of the measurement.
 pub const CLOCK_SKEW_MS_MIN: u64 = 20;
 
-/// From this skew on, the log and `status` report it, in ms. `packaging/alerts.yml` has the same threshold.
+/// The clock skew from which the server log and `quorate status` report it. `packaging/alerts.yml` has the same
+/// threshold.
 pub const CLOCK_SKEW_WARN_MS: u64 = 1000;
 
-/// For how long a change of users holds back a core's replies until the users are on disk, in ms. A stalled disk
-/// must not silence the node.
-pub const USERS_SAVE_HOLD_MS: u64 = 1000;
+/// The longest that a core delays its replies until changed ACL users are on disk. The limit keeps the node responsive
+/// if the disk stalls.
+pub const USERS_SAVE_WAIT_MS_MAX: u64 = 1000;
 
 /// Pause before users that could not be saved are written again, in ms.
 pub const USERS_SAVE_RETRY_MS: u64 = 1000;

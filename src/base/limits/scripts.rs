@@ -37,7 +37,7 @@ pub const SCRIPT_MEMORY_BYTES_MAX: usize = 4095 * 1024 * 1024;
 pub const SCRIPT_COMPILE_WORK_MAX: u64 = 1_000_000_000;
 
 /// Bytes of a compiled script or a loaded library, and of the Lua memory that is always mapped.
-pub const SCRIPT_IMAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub const SCRIPT_COMPILED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Work between two preemption points of a script: about a millisecond.
 pub const SCRIPT_WORK_SLICE: u64 = 1_000_000;
@@ -67,10 +67,10 @@ pub const SCRIPT_SOURCE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Size of the cache of compiled scripts, which take about 50 KB or more each. Recompiling an evicted script takes
 /// about 0.1 ms.
-pub const SCRIPT_IMAGES_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub const SCRIPT_CACHE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Bytes of a script's reply, and of the arguments of one command that it calls: it can name a large
-/// value many times over. The limit is twice `script-max-memory`, within these bounds.
+/// Bounds of the size limit on a script's reply and on the arguments of one command that it calls. A limit is needed
+/// because a script can repeat a large value many times. It is twice `script-max-memory`, within these bounds.
 pub const SCRIPT_REPLY_BYTES_MIN: usize = 128 * 1024 * 1024;
 pub const SCRIPT_REPLY_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
@@ -78,7 +78,8 @@ pub const SCRIPT_REPLY_BYTES_MAX: usize = 1024 * 1024 * 1024;
 pub const SCRIPT_KEY_BYTES: u64 = 64;
 pub const SCRIPT_ELEMENT_BYTES: u64 = 32;
 
-/// Bytes that a script writes before each further write is measured by two lookups. Few scripts get there.
+/// Bytes that a script may write before the growth of each further write is measured, which costs two lookups. Few
+/// scripts write that much.
 pub const SCRIPT_UNMEASURED_BYTES: u64 = 4 * 1024 * 1024;
 
 /// Maximum nesting of a script's reply. A Lua table can contain itself.
@@ -88,7 +89,7 @@ pub const SCRIPT_REPLY_DEPTH_MAX: usize = 128;
 pub const SCRIPT_ANALYSED_BYTES_MAX: usize = 64 * 1024;
 
 /// Results of that analysis that a shard keeps: several times the scripts of an application.
-pub const SCRIPT_PROOFS_MAX: usize = 4096;
+pub const SCRIPT_ANALYSES_CACHED_MAX: usize = 4096;
 
-/// Lua VMs of a process, and so scripts that run at once. Each reserves 4 GiB of addresses.
-pub const SCRIPT_ENGINES_MAX: usize = 64;
+/// Maximum number of Lua VMs in a process, and so of concurrent scripts. Each VM reserves 4 GiB of address space.
+pub const SCRIPT_VMS_MAX: usize = 64;

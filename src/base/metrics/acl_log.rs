@@ -52,7 +52,7 @@ impl AclLogEntry {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct AclLog {
     entries: VecDeque<AclLogEntry>,
-    logged: u64,
+    created_count: u64,
 }
 
 impl AclLog {
@@ -61,15 +61,15 @@ impl AclLog {
         entry.object.truncate(OBJECT_BYTES_MAX);
         entry.user.truncate(OBJECT_BYTES_MAX);
         let mut newest = self.entries.iter().take(MERGE_SCAN_ENTRIES);
-        let existing = newest.position(|one| one.can_merge(&entry));
-        let entry = match existing.and_then(|at| self.entries.remove(at)) {
+        let existing = newest.position(|logged| logged.can_merge(&entry));
+        let entry = match existing.and_then(|index| self.entries.remove(index)) {
             Some(mut existing) => {
                 existing.merge(entry);
                 existing
             }
             None => {
-                entry.id = self.logged * cores as u64 + core as u64;
-                self.logged += 1;
+                entry.id = self.created_count * cores as u64 + core as u64;
+                self.created_count += 1;
                 entry
             }
         };
@@ -108,7 +108,9 @@ mod tests {
         for (object, at_ms) in [("a", 1), ("b", 2), ("a", 3), ("a", 70_000), ("c", 70_001)] {
             log.push(entry(object, at_ms), 1, 2, 3);
         }
-        let retained = log.entries().map(|one| (one.id, one.count, one.first_ms));
+        let retained = log
+            .entries()
+            .map(|logged| (logged.id, logged.count, logged.first_ms));
         assert_eq!(
             retained.collect::<Vec<_>>(),
             [(7, 1, 70_001), (5, 1, 70_000), (1, 2, 1)]

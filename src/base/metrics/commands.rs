@@ -8,11 +8,11 @@ pub struct CommandStats {
     /// Number of executions.
     pub calls: u64,
     /// Total execution time.
-    pub ns: u64,
+    pub total_ns: u64,
     /// Calls rejected before execution, for example for their arity or the node's state.
-    pub rejected: u64,
+    pub rejected_calls: u64,
     /// Executions that returned an error.
-    pub failed: u64,
+    pub failed_calls: u64,
     /// The latency histogram, allocated at the first timed execution.
     pub latency: Option<Box<Histogram>>,
 }
@@ -21,16 +21,16 @@ impl CommandStats {
     /// Adds another core's statistics for the same command.
     pub fn merge(&mut self, other: &CommandStats) {
         self.calls += other.calls;
-        self.ns = self.ns.saturating_add(other.ns);
-        self.rejected += other.rejected;
-        self.failed += other.failed;
+        self.total_ns = self.total_ns.saturating_add(other.total_ns);
+        self.rejected_calls += other.rejected_calls;
+        self.failed_calls += other.failed_calls;
         if let Some(latency) = &other.latency {
             self.latency.get_or_insert_default().merge(latency);
         }
     }
 
     fn is_empty(&self) -> bool {
-        self.calls == 0 && self.rejected == 0
+        self.calls == 0 && self.rejected_calls == 0
     }
 }
 
@@ -46,9 +46,9 @@ impl CommandMetrics {
     pub fn record_call(&mut self, id: u16, failed: bool, time: Option<(u64, u64)>) {
         let stats = self.stats_mut(id);
         stats.calls += 1;
-        stats.failed += failed as u64;
+        stats.failed_calls += failed as u64;
         if let Some((ns, weight)) = time {
-            stats.ns += ns * weight;
+            stats.total_ns += ns * weight;
             stats
                 .latency
                 .get_or_insert_default()
@@ -59,27 +59,27 @@ impl CommandMetrics {
     /// Counts a call that was rejected before execution.
     #[inline]
     pub fn record_rejected(&mut self, id: u16) {
-        self.stats_mut(id).rejected += 1;
+        self.stats_mut(id).rejected_calls += 1;
     }
 
     /// Moves the statistics of `id` to `other`.
-    pub fn rename(&mut self, id: u16, other: u16) {
+    pub fn move_stats(&mut self, id: u16, other: u16) {
         let stats = std::mem::take(self.stats_mut(id));
         self.stats_mut(other).merge(&stats);
     }
 
     #[inline]
     fn stats_mut(&mut self, id: u16) -> &mut CommandStats {
-        let at = id as usize;
-        if at >= self.by_id.len() {
-            self.grow(at);
+        let index = id as usize;
+        if index >= self.by_id.len() {
+            self.grow(index);
         }
-        &mut self.by_id[at]
+        &mut self.by_id[index]
     }
 
     #[cold]
-    fn grow(&mut self, at: usize) {
-        self.by_id.resize_with(at + 1, CommandStats::default);
+    fn grow(&mut self, index: usize) {
+        self.by_id.resize_with(index + 1, CommandStats::default);
     }
 
     /// The ids and statistics of all commands that were called, in id order.
@@ -122,9 +122,12 @@ mod tests {
         let seen: Vec<_> = core.iter().map(|(id, stats)| (id, stats.clone())).collect();
         assert_eq!(seen.len(), 2);
         let (id, get) = &seen[0];
-        assert_eq!((*id, get.calls, get.ns, get.failed), (7, 6, 12_000, 1));
+        assert_eq!(
+            (*id, get.calls, get.total_ns, get.failed_calls),
+            (7, 6, 12_000, 1)
+        );
         assert_eq!(get.latency.as_ref().unwrap().count(), 6);
-        assert_eq!((seen[1].0, seen[1].1.rejected), (400, 1));
+        assert_eq!((seen[1].0, seen[1].1.rejected_calls), (400, 1));
         core.reset_latencies();
         assert!(core.iter().all(|(_, stats)| stats.latency.is_none()));
     }

@@ -10,14 +10,14 @@ use super::commands::CommandMetrics;
 use super::events::LatencyEvents;
 use super::iteration::IterationBudget;
 use super::slowlog::SlowLog;
-use super::stages::Stages;
+use super::stages::StageLatencies;
 use super::timing::Timing;
 
 /// Plain counters, since the start or `CONFIG RESETSTAT`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counters {
     pub connections_received: u64,
-    /// Refused for `maxclients` or protected mode.
+    /// Connections rejected because of `maxclients` or protected mode.
     pub connections_rejected: u64,
     /// Clients closed for exceeding `client-output-buffer-limit`.
     pub output_limit_disconnections: u64,
@@ -175,20 +175,20 @@ pub struct CoreMetrics {
     pub counters: Counters,
     pub commands: CommandMetrics,
     pub errors: ErrorCounts,
-    pub stages: Stages,
-    pub slow: SlowLog,
+    pub stage_latencies: StageLatencies,
+    pub slow_log: SlowLog,
     pub acl_log: AclLog,
-    pub iteration: IterationBudget,
-    pub events: LatencyEvents,
+    pub iteration_budget: IterationBudget,
+    pub latency_events: LatencyEvents,
     /// The number of short commands, from which [`Timing`] samples.
-    sampled: u32,
+    short_command_count: u32,
 }
 
 impl CoreMetrics {
     /// Starts timing a command, unless it is short and not sampled.
     #[inline]
-    pub fn time(&mut self, short: bool) -> Timing {
-        Timing::start(short, &mut self.sampled)
+    pub fn start_timing(&mut self, short: bool) -> Timing {
+        Timing::start(short, &mut self.short_command_count)
     }
 
     /// Counts an executed command, and its error if it failed. Returns its duration in microseconds if it was timed.
@@ -198,15 +198,15 @@ impl CoreMetrics {
         self.counters.commands_processed += 1;
         self.commands.record_call(id, error.is_some(), time);
         if let Some(error) = error {
-            self.error_replied(error);
+            self.record_error_reply(error);
         }
         time.map(|(ns, weight)| {
-            self.iteration.spend(ns * weight);
+            self.iteration_budget.charge_measured(ns * weight);
             ns / 1000
         })
     }
 
-    /// Counts a command that was split across shards and took `ns` in total.
+    /// Counts a command that was split across shards and took `total_ns` in total.
     #[inline]
     pub fn record_split_call(&mut self, id: u16, ns: u64) {
         self.counters.commands_processed += 1;
@@ -218,13 +218,13 @@ impl CoreMetrics {
         self.counters.merge(&other.counters);
         self.commands.merge(&other.commands);
         self.errors.merge(&other.errors);
-        self.stages.merge(&other.stages);
-        self.events.merge(&other.events);
+        self.stage_latencies.merge(&other.stage_latencies);
+        self.latency_events.merge(&other.latency_events);
     }
 
     /// Counts an error reply.
     #[cold]
-    pub fn error_replied(&mut self, text: &str) {
+    pub fn record_error_reply(&mut self, text: &str) {
         self.counters.errors_replied += 1;
         self.errors.record(text);
     }
@@ -252,14 +252,14 @@ impl CoreMetrics {
     /// Resets the statistics (`CONFIG RESETSTAT`).
     pub fn reset(&mut self) {
         // As in Redis, these have separate reset commands.
-        let (slow, events, acl_log) = (
-            std::mem::take(&mut self.slow),
-            std::mem::take(&mut self.events),
+        let (slow_log, latency_events, acl_log) = (
+            std::mem::take(&mut self.slow_log),
+            std::mem::take(&mut self.latency_events),
             std::mem::take(&mut self.acl_log),
         );
         *self = CoreMetrics {
-            slow,
-            events,
+            slow_log,
+            latency_events,
             acl_log,
             ..CoreMetrics::default()
         };
@@ -281,8 +281,8 @@ mod tests {
             metrics
                 .commands
                 .record_call(1, false, Some((100 * core, 1)));
-            metrics.error_replied("WRONGTYPE Operation ..");
-            metrics.stages.record(Stage::Sync, core);
+            metrics.record_error_reply("WRONGTYPE Operation ..");
+            metrics.stage_latencies.record(Stage::Sync, core);
             sum.merge(&metrics);
         }
         assert_eq!(sum.counters.commands_processed, 6);
@@ -290,9 +290,9 @@ mod tests {
             (sum.counters.commands_sent, sum.counters.errors_replied),
             (60, 3)
         );
-        assert_eq!(sum.commands.iter().next().unwrap().1.ns, 600);
+        assert_eq!(sum.commands.iter().next().unwrap().1.total_ns, 600);
         assert_eq!(sum.errors.iter().collect::<Vec<_>>(), [("WRONGTYPE", 3)]);
-        assert_eq!(sum.stages.histogram(Stage::Sync).count(), 3);
+        assert_eq!(sum.stage_latencies.histogram(Stage::Sync).count(), 3);
         sum.reset();
         assert_eq!(sum, CoreMetrics::default());
     }

@@ -2,10 +2,10 @@
 
 use std::fmt::Write;
 
-use super::stages::{Stage, Stages};
+use super::stages::{Stage, StageLatencies};
 
 /// Renders each stage's latency and share of the total, and the usual cause for the slowest stage.
-pub fn doctor(stages: &Stages) -> String {
+pub fn doctor_report(stages: &StageLatencies) -> String {
     let sum_ns: u64 = stages.iter().map(|(_, stage)| stage.mean_ns()).sum();
     let Some((largest, _)) = stages
         .iter()
@@ -39,12 +39,12 @@ pub fn doctor(stages: &Stages) -> String {
         text,
         "\nThe slowest stage is {}: {}",
         largest.name(),
-        advice(largest)
+        likely_cause(largest)
     );
     text
 }
 
-fn advice(stage: Stage) -> &'static str {
+fn likely_cause(stage: Stage) -> &'static str {
     match stage {
         Stage::Queue => {
             "writes queue while earlier entries commit. Under load this is normal batching; otherwise the core \
@@ -74,11 +74,11 @@ mod tests {
 
     #[test]
     fn doctor_names_the_slowest_stage() {
-        let mut stages = Stages::default();
-        assert!(doctor(&stages).starts_with("No write"));
+        let mut stages = StageLatencies::default();
+        assert!(doctor_report(&stages).starts_with("No write"));
         stages.record(Stage::Queue, 1_000);
         stages.record(Stage::Sync, 99_000);
-        let text = doctor(&stages);
+        let text = doctor_report(&stages);
         assert!(
             text.contains("The slowest stage is sync: the disk."),
             "{text}"

@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 use crate::base::limits::LATENCY_SAMPLES_MAX;
 
 /// The event names for ordinary commands and for commands flagged as fast.
-pub const COMMAND: &str = "command";
-pub const FAST_COMMAND: &str = "fast-command";
+pub const COMMAND_EVENT: &str = "command";
+pub const FAST_COMMAND_EVENT: &str = "fast-command";
 /// The event name for log writes, including the fsync if one is awaited.
-pub const LOG_WRITE: &str = "aof-write";
+pub const LOG_WRITE_EVENT: &str = "aof-write";
 
 /// The latency history of one event name.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -81,19 +81,22 @@ mod tests {
     fn each_second_keeps_its_maximum_and_history_is_bounded() {
         let mut events = LatencyEvents::default();
         for (second, ms) in [(5, 10), (5, 30), (5, 20), (7, 15)] {
-            events.record(COMMAND, second, ms);
+            events.record(COMMAND_EVENT, second, ms);
         }
         let mut others = LatencyEvents::default();
-        others.record(COMMAND, 6, 99);
-        others.record(COMMAND, 7, 11);
-        others.record(LOG_WRITE, 7, 1);
+        others.record(COMMAND_EVENT, 6, 99);
+        others.record(COMMAND_EVENT, 7, 11);
+        others.record(LOG_WRITE_EVENT, 7, 1);
         events.merge(&others);
         let command = events.iter().next().unwrap();
         assert_eq!(command.samples, [(5, 30), (6, 99), (7, 15)]);
         assert_eq!(command.ms_max, 99);
-        assert_eq!(events.remove_if(|name| name == COMMAND), [COMMAND]);
+        assert_eq!(
+            events.remove_if(|name| name == COMMAND_EVENT),
+            [COMMAND_EVENT]
+        );
         for second in 0..1000 {
-            events.record(LOG_WRITE, second, 2);
+            events.record(LOG_WRITE_EVENT, second, 2);
         }
         let retained = events.iter().next().unwrap();
         assert_eq!(retained.samples.len(), LATENCY_SAMPLES_MAX);

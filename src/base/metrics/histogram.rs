@@ -81,7 +81,7 @@ impl Histogram {
 
     /// Cumulative `(bound, count)` pairs for the bounds 1024, 2048, 4096 .. ns. Bounds at which the count does not rise
     /// are omitted. O(buckets).
-    pub fn cumulative(&self) -> Vec<(u64, u64)> {
+    pub fn cumulative_counts(&self) -> Vec<(u64, u64)> {
         let mut steps: Vec<(u64, u64)> = Vec::new();
         let mut seen = 0;
         for bucket in self.counts.iter_recorded() {
@@ -152,6 +152,9 @@ mod tests {
         for ns in [5, 1023, 1024, 1500, 9_000_000] {
             histogram.record(ns);
         }
-        assert_eq!(histogram.cumulative(), [(1024, 2), (2048, 4), (1 << 24, 5)]);
+        assert_eq!(
+            histogram.cumulative_counts(),
+            [(1024, 2), (2048, 4), (1 << 24, 5)]
+        );
     }
 }

@@ -4,43 +4,49 @@ use std::fmt::{Display, Write};
 
 use crate::base::escape;
 
-use super::exposition::exposition;
+use super::exposition::render_prometheus;
 use super::sections::{
-    clients, cluster, commandstats, cpu, errorstats, eventual, keyspace, latencystats, memory,
-    persistence, raft, replication, server, stats,
+    write_clients, write_cluster, write_commandstats, write_cpu, write_errorstats, write_eventual,
+    write_keyspace, write_latencystats, write_memory, write_persistence, write_raft,
+    write_replication, write_server, write_stats,
 };
 use super::snapshot::Snapshot;
 
 /// A section's argument name, its heading, whether it is a default section, and its renderer.
-type Section = (&'static str, &'static str, bool, fn(&Snapshot, &mut Lines));
+type Section = (
+    &'static str,
+    &'static str,
+    bool,
+    fn(&Snapshot, &mut InfoWriter),
+);
 
 const SECTIONS: &[Section] = &[
-    ("server", "Server", true, server),
-    ("clients", "Clients", true, clients),
-    ("memory", "Memory", true, memory),
-    ("persistence", "Persistence", true, persistence),
-    ("stats", "Stats", true, stats),
-    ("replication", "Replication", true, replication),
-    ("raft", "Raft", true, raft),
-    ("eventual", "Eventual", false, eventual),
-    ("cpu", "CPU", true, cpu),
+    ("server", "Server", true, write_server),
+    ("clients", "Clients", true, write_clients),
+    ("memory", "Memory", true, write_memory),
+    ("persistence", "Persistence", true, write_persistence),
+    ("stats", "Stats", true, write_stats),
+    ("replication", "Replication", true, write_replication),
+    ("raft", "Raft", true, write_raft),
+    ("eventual", "Eventual", false, write_eventual),
+    ("cpu", "CPU", true, write_cpu),
     ("modules", "Modules", true, |_, _| {}),
-    ("commandstats", "Commandstats", false, commandstats),
-    ("errorstats", "Errorstats", true, errorstats),
-    ("latencystats", "Latencystats", false, latencystats),
-    ("cluster", "Cluster", true, cluster),
-    ("keyspace", "Keyspace", true, keyspace),
+    ("commandstats", "Commandstats", false, write_commandstats),
+    ("errorstats", "Errorstats", true, write_errorstats),
+    ("latencystats", "Latencystats", false, write_latencystats),
+    ("cluster", "Cluster", true, write_cluster),
+    ("keyspace", "Keyspace", true, write_keyspace),
 ];
 
 /// Renders `INFO` for the case-insensitive section names; no name means `default`. `everything` selects all sections,
 /// and `all` omits only the modules, as in Redis. Unknown names are ignored.
 ///
 /// `prometheus` as the only name selects Prometheus' text format instead.
-pub fn info<S: AsRef<str>>(sections: &[S], snapshot: &Snapshot) -> String {
+pub fn render_info<S: AsRef<str>>(sections: &[S], snapshot: &Snapshot) -> String {
     if let [name] = sections
         && name.as_ref().eq_ignore_ascii_case("prometheus")
     {
-        return exposition(snapshot);
+        return render_prometheus(snapshot);
     }
     let named = |wanted: &str| {
         sections
@@ -50,7 +56,7 @@ pub fn info<S: AsRef<str>>(sections: &[S], snapshot: &Snapshot) -> String {
     let default = sections.is_empty() || named("default");
     let everything = named("everything");
     let all = everything || named("all");
-    let mut lines = Lines(String::new());
+    let mut lines = InfoWriter(String::new());
     for &(name, heading, in_default, write) in SECTIONS {
         let is_selected =
             named(name) || (default && in_default) || (all && (everything || name != "modules"));
@@ -65,8 +71,8 @@ pub fn info<S: AsRef<str>>(sections: &[S], snapshot: &Snapshot) -> String {
     lines.0
 }
 
-/// Whether [`info`] reads [`Snapshot::commands`] for these lower-case section names.
-pub fn shows_commands(sections: &[String]) -> bool {
+/// Whether [`render_info`] reads [`Snapshot::commands`] for these lower-case section names.
+pub fn needs_command_stats(sections: &[String]) -> bool {
     let names = [
         "all",
         "commandstats",
@@ -77,10 +83,10 @@ pub fn shows_commands(sections: &[String]) -> bool {
     sections.iter().any(|name| names.contains(&name.as_str()))
 }
 
-/// `name:value` lines.
-pub(super) struct Lines(String);
+/// A buffer of `name:value` lines.
+pub(super) struct InfoWriter(String);
 
-impl Lines {
+impl InfoWriter {
     pub fn add(&mut self, name: &str, value: impl Display) -> &mut Self {
         let value = value.to_string();
         let (name, value) = (escape::line(name), escape::line(&value));
@@ -92,7 +98,7 @@ impl Lines {
     /// Adds a byte count and its `_human` variant.
     pub fn add_bytes(&mut self, name: &str, bytes: u64) -> &mut Self {
         self.add(name, bytes);
-        self.add(&format!("{name}_human"), human(bytes))
+        self.add(&format!("{name}_human"), format_human_bytes(bytes))
     }
 
     /// Adds Redis fields that are always 0 in this server.
@@ -100,13 +106,13 @@ impl Lines {
         names.iter().fold(self, |lines, name| lines.add(name, 0))
     }
 
-    pub fn flag(&mut self, name: &str, value: bool) -> &mut Self {
+    pub fn add_flag(&mut self, name: &str, value: bool) -> &mut Self {
         self.add(name, value as u8)
     }
 }
 
 /// Formats a size in Redis' human-readable form: `512B`, `1.50K`, `2.00M`.
-fn human(bytes: u64) -> String {
+fn format_human_bytes(bytes: u64) -> String {
     let mut value = bytes as f64;
     if bytes < 1024 {
         return format!("{bytes}B");

@@ -11,13 +11,13 @@ fn snapshot() -> Snapshot {
     snapshot.errors.record("WRONGTYPE Operation");
     let mut get = CommandStats {
         calls: 4,
-        ns: 10_000,
-        rejected: 1,
+        total_ns: 10_000,
+        rejected_calls: 1,
         ..CommandStats::default()
     };
     get.latency.get_or_insert_default().record(2_500);
     snapshot.commands = vec![("get", get)];
-    snapshot.stages.record(Stage::Sync, 90_000);
+    snapshot.stage_latencies.record(Stage::Sync, 90_000);
     snapshot.keyspace = vec![
         KeyspaceInfo {
             database: 0,
@@ -34,7 +34,7 @@ fn snapshot() -> Snapshot {
 }
 
 fn headings(sections: &[&str]) -> Vec<String> {
-    info(sections, &snapshot())
+    render_info(sections, &snapshot())
         .lines()
         .filter_map(|line| line.strip_prefix("# ").map(String::from))
         .collect()
@@ -61,12 +61,12 @@ fn info_selects_sections_by_name() {
     assert_eq!(headings(&["everything"]).len(), SECTIONS.len());
     assert_eq!(headings(&["all"]).len(), SECTIONS.len() - 1);
     assert_eq!(headings(&["keyspace", "Server"]), ["Server", "Keyspace"]);
-    assert_eq!(info(&["nosuch"], &snapshot()), "");
+    assert_eq!(render_info(&["nosuch"], &snapshot()), "");
 }
 
 #[test]
 fn every_line_is_a_heading_a_field_or_empty() {
-    let text = info(&["everything"], &snapshot());
+    let text = render_info(&["everything"], &snapshot());
     assert!(text.ends_with("\r\n") && !text.contains("\r\n\r\n\r\n"));
     let mut names = std::collections::HashSet::new();
     for line in text
@@ -110,7 +110,7 @@ fn every_line_is_a_heading_a_field_or_empty() {
 
 #[test]
 fn info_formats_the_snapshot_values() {
-    let text = info(&["everything"], &snapshot());
+    let text = render_info(&["everything"], &snapshot());
     for line in [
         "tcp_port:7000",
         "uptime_in_seconds:1000",
@@ -141,6 +141,6 @@ fn human_sizes_use_binary_units() {
         (1_385_368, "1.32M"),
         (25_276_514_304, "23.54G"),
     ] {
-        assert_eq!(human(bytes), text);
+        assert_eq!(format_human_bytes(bytes), text);
     }
 }

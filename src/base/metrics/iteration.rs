@@ -12,8 +12,8 @@ use crate::base::limits::{ITERATION_BUDGET_NS, REPLY_BYTES_PER_US};
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct IterationBudget {
     spent_ns: u64,
-    /// When the first entry was applied whose replies are not sent yet.
-    applied: Option<Instant>,
+    /// When the oldest entry with unsent replies was applied.
+    first_applied_at: Option<Instant>,
 }
 
 impl IterationBudget {
@@ -25,7 +25,7 @@ impl IterationBudget {
 
     /// Charges measured command time. The simulator charges a constant, so that runs are deterministic.
     #[inline]
-    pub fn spend(&mut self, ns: u64) {
+    pub fn charge_measured(&mut self, ns: u64) {
         let ns = match cfg!(feature = "sim") {
             true => ITERATION_BUDGET_NS / 16,
             false => ns,
@@ -35,7 +35,7 @@ impl IterationBudget {
 
     /// Charges the estimated time of untimed work.
     #[inline]
-    pub fn charge(&mut self, ns: u64) {
+    pub fn charge_estimated(&mut self, ns: u64) {
         self.spent_ns = self.spent_ns.saturating_add(ns);
     }
 
@@ -48,12 +48,12 @@ impl IterationBudget {
 
     /// Records that an entry was applied.
     pub fn record_applied(&mut self) {
-        self.applied.get_or_insert_with(Instant::now);
+        self.first_applied_at.get_or_insert_with(Instant::now);
     }
 
     /// Called when replies are sent. Returns when the first entry since the last call was applied.
-    pub fn take_applied(&mut self) -> Option<Instant> {
-        self.applied.take()
+    pub fn take_first_applied_at(&mut self) -> Option<Instant> {
+        self.first_applied_at.take()
     }
 
     /// Whether further commands must wait for the next iteration.
@@ -70,9 +70,9 @@ mod tests {
     #[test]
     fn the_budget_is_exhausted_at_the_limit_until_reset() {
         let mut budget = IterationBudget::default();
-        budget.spend(ITERATION_BUDGET_NS - 1);
+        budget.charge_measured(ITERATION_BUDGET_NS - 1);
         assert!(!budget.is_exhausted());
-        budget.spend(u64::MAX);
+        budget.charge_measured(u64::MAX);
         assert!(budget.is_exhausted());
         budget.reset();
         assert!(!budget.is_exhausted());

@@ -28,11 +28,11 @@ mod timing;
 pub use acl_log::{AclLog, AclLogEntry};
 pub use commands::{CommandMetrics, CommandStats};
 pub use counters::{CoreMetrics, Counters, ErrorCounts};
-pub use doctor::doctor;
-pub use events::{COMMAND, FAST_COMMAND, LOG_WRITE, LatencyEvent, LatencyEvents};
-pub use exposition::exposition;
+pub use doctor::doctor_report;
+pub use events::{COMMAND_EVENT, FAST_COMMAND_EVENT, LOG_WRITE_EVENT, LatencyEvent, LatencyEvents};
+pub use exposition::render_prometheus;
 pub use histogram::Histogram;
-pub use info::{info, shows_commands};
+pub use info::{needs_command_stats, render_info};
 pub use iteration::IterationBudget;
 pub use rate::Rate;
 pub use slowlog::{SlowEntry, SlowLog};
@@ -40,5 +40,5 @@ pub use snapshot::{
     BackupInfo, ClientsInfo, CpuInfo, Fields, KeyspaceInfo, MemoryInfo, PersistenceInfo,
     ServerInfo, Snapshot, StatsInfo, mode,
 };
-pub use stages::{Stage, Stages};
-pub use timing::{Timing, short_bytes_max};
+pub use stages::{Stage, StageLatencies};
+pub use timing::{Timing, short_request_bytes_max};

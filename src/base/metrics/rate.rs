@@ -14,7 +14,7 @@ pub struct Rate {
 impl Rate {
     /// Records the counter's current total. Ignored unless `now_ms` is later than the last sample.
     pub fn sample(&mut self, now_ms: u64, total: u64) {
-        if self.count > 0 && now_ms <= self.at(self.count - 1).0 {
+        if self.count > 0 && now_ms <= self.sample_at(self.count - 1).0 {
             return;
         }
         self.samples[self.count % SAMPLES] = (now_ms, total);
@@ -27,12 +27,12 @@ impl Rate {
         if self.count < 2 {
             return 0.0;
         }
-        let (from_ms, from) = self.at(self.count.saturating_sub(SAMPLES));
-        let (to_ms, to) = self.at(self.count - 1);
+        let (from_ms, from) = self.sample_at(self.count.saturating_sub(SAMPLES));
+        let (to_ms, to) = self.sample_at(self.count - 1);
         to.saturating_sub(from) as f64 * 1000.0 / (to_ms - from_ms).max(1) as f64
     }
 
-    fn at(&self, sample: usize) -> (u64, u64) {
+    fn sample_at(&self, sample: usize) -> (u64, u64) {
         self.samples[sample % SAMPLES]
     }
 }

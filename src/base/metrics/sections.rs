@@ -11,13 +11,13 @@ use crate::base::build_info::{COMMIT, VERSION};
 use crate::base::compat::REDIS_VERSION;
 
 use super::histogram::Histogram;
-use super::info::Lines;
+use super::info::InfoWriter;
 use super::snapshot::Snapshot;
 
 /// The frequency of a core's background tasks, reported as `hz`.
 const TICKS_PER_SECOND: u32 = 10;
 
-pub(super) fn server(snapshot: &Snapshot, lines: &mut Lines) {
+pub(super) fn write_server(snapshot: &Snapshot, lines: &mut InfoWriter) {
     let server = &snapshot.server;
     let uptime_s = (server.now_us / 1000).saturating_sub(server.started_ms) / 1000;
     lines
@@ -46,12 +46,12 @@ pub(super) fn server(snapshot: &Snapshot, lines: &mut Lines) {
             format_args!("name=tcp,bind={},port={}", server.bind, server.port),
         )
         .add("cores", server.cores)
-        .flag("raft_core_dedicated", server.raft_core_dedicated)
+        .add_flag("raft_core_dedicated", server.raft_core_dedicated)
         .add("durability", &server.durability)
         .add("consistency", &server.consistency);
 }
 
-pub(super) fn clients(snapshot: &Snapshot, lines: &mut Lines) {
+pub(super) fn write_clients(snapshot: &Snapshot, lines: &mut InfoWriter) {
     let clients = &snapshot.clients;
     lines
         .add("connected_clients", clients.connected)
@@ -63,12 +63,12 @@ pub(super) fn clients(snapshot: &Snapshot, lines: &mut Lines) {
         .add("watching_clients", clients.watching)
         .add("total_watched_keys", clients.watched_keys)
         .add("tracking_clients", clients.tracking)
-        .add("clients_in_timeout_table", clients.timeouts)
+        .add("clients_in_timeout_table", clients.blocked_with_timeout)
         .add("total_blocking_keys", clients.blocking_keys)
         .add_zeros(&["total_blocking_keys_on_nokey"]);
 }
 
-pub(super) fn memory(snapshot: &Snapshot, lines: &mut Lines) {
+pub(super) fn write_memory(snapshot: &Snapshot, lines: &mut InfoWriter) {
     let memory = &snapshot.memory;
     // Without allocator statistics, fall back to the dataset size.
     let used = memory.used_bytes.max(memory.dataset_bytes);
@@ -134,7 +134,7 @@ pub(super) fn memory(snapshot: &Snapshot, lines: &mut Lines) {
         ]);
 }
 
-pub(super) fn persistence(snapshot: &Snapshot, lines: &mut Lines) {
+pub(super) fn write_persistence(snapshot: &Snapshot, lines: &mut InfoWriter) {
     let persistence = &snapshot.persistence;
     let now_ms = snapshot.server.now_us / 1000;
     let seconds = |ms: Option<u64>| ms.map_or(-1, |ms| (ms / 1000) as i64);
@@ -145,13 +145,13 @@ pub(super) fn persistence(snapshot: &Snapshot, lines: &mut Lines) {
     let duration_s = seconds(persistence.checkpoint_last_duration_ms);
     let running_s = seconds(running);
     lines
-        .flag("loading", persistence.loading)
+        .add_flag("loading", persistence.loading)
         .add("async_loading", 0)
         .add(
             "rdb_changes_since_last_save",
             persistence.entries_since_checkpoint,
         )
-        .flag(
+        .add_flag(
             "rdb_bgsave_in_progress",
             persistence.checkpoint_started_ms.is_some(),
         )
@@ -162,10 +162,10 @@ pub(super) fn persistence(snapshot: &Snapshot, lines: &mut Lines) {
         )
         .add("rdb_last_bgsave_time_sec", duration_s)
         .add("rdb_current_bgsave_time_sec", running_s)
-        .add("rdb_saves", persistence.checkpoints)
-        .flag("aof_enabled", true)
-        .flag("aof_rewrite_in_progress", persistence.rewriting)
-        .flag("aof_rewrite_scheduled", persistence.checkpoint_scheduled)
+        .add("rdb_saves", persistence.checkpoint_count)
+        .add_flag("aof_enabled", true)
+        .add_flag("aof_rewrite_in_progress", persistence.rewriting)
+        .add_flag("aof_rewrite_scheduled", persistence.checkpoint_scheduled)
         // A checkpoint also corresponds to an AOF rewrite.
         .add("aof_last_rewrite_time_sec", duration_s)
         .add("aof_current_rewrite_time_sec", running_s)
@@ -173,7 +173,7 @@ pub(super) fn persistence(snapshot: &Snapshot, lines: &mut Lines) {
             "aof_last_bgrewrite_status",
             ok(persistence.checkpoint_last_failed),
         )
-        .add("aof_rewrites", persistence.checkpoints)
+        .add("aof_rewrites", persistence.checkpoint_count)
         .add(
             "aof_last_write_status",
             ok(persistence.log_failure.is_some()),
@@ -193,7 +193,7 @@ pub(super) fn persistence(snapshot: &Snapshot, lines: &mut Lines) {
         ]);
     if let Some(backup) = &persistence.backup {
         lines
-            .flag("backup_in_progress", backup.is_running)
+            .add_flag("backup_in_progress", backup.is_running)
             .add("backup_last_time", backup.last_ms / 1000)
             .add("backup_last_bytes", backup.last_bytes)
             .add("backup_future_files", backup.future_files)
@@ -205,26 +205,26 @@ pub(super) fn persistence(snapshot: &Snapshot, lines: &mut Lines) {
     }
 }
 
-pub(super) fn stats(snapshot: &Snapshot, lines: &mut Lines) {
+pub(super) fn write_stats(snapshot: &Snapshot, lines: &mut InfoWriter) {
     let counters = &snapshot.counters;
-    let rates = &snapshot.stats;
+    let stats = &snapshot.stats;
     let kilobytes = |bytes: f64| format!("{:.2}", bytes / 1024.0);
     lines
         .add("total_connections_received", counters.connections_received)
         .add("total_commands_processed", counters.commands_processed)
         .add(
             "instantaneous_ops_per_sec",
-            rates.commands_per_second.round() as u64,
+            stats.commands_per_second.round() as u64,
         )
         .add("total_net_input_bytes", counters.input_bytes)
         .add("total_net_output_bytes", counters.output_bytes)
         .add(
             "instantaneous_input_kbps",
-            kilobytes(rates.input_bytes_per_second),
+            kilobytes(stats.input_bytes_per_second),
         )
         .add(
             "instantaneous_output_kbps",
-            kilobytes(rates.output_bytes_per_second),
+            kilobytes(stats.output_bytes_per_second),
         )
         .add("rejected_connections", counters.connections_rejected)
         .add(
@@ -246,17 +246,17 @@ pub(super) fn stats(snapshot: &Snapshot, lines: &mut Lines) {
         .add("total_reads_processed", counters.socket_reads)
         .add("total_writes_processed", counters.socket_writes)
         .add("total_core_messages", counters.core_messages)
-        .add("pubsub_channels", rates.subscribed[0])
-        .add("pubsub_patterns", rates.subscribed[1])
-        .add("pubsubshard_channels", rates.subscribed[2])
+        .add("pubsub_channels", stats.pubsub_counts[0])
+        .add("pubsub_patterns", stats.pubsub_counts[1])
+        .add("pubsubshard_channels", stats.pubsub_counts[2])
         .add("pubsub_dropped_messages", counters.messages_dropped)
         .add(
             "pubsub_gap_disconnections",
             counters.subscribers_disconnected,
         )
-        .add("tracking_total_keys", rates.tracked[0])
-        .add("tracking_total_items", rates.tracked[1])
-        .add("tracking_total_prefixes", rates.tracked[2])
+        .add("tracking_total_keys", stats.tracking_counts[0])
+        .add("tracking_total_items", stats.tracking_counts[1])
+        .add("tracking_total_prefixes", stats.tracking_counts[2])
         .add("acl_access_denied_auth", counters.refused_logins)
         .add("acl_access_denied_cmd", counters.refused_commands)
         .add("acl_access_denied_key", counters.refused_keys)
@@ -286,84 +286,84 @@ pub(super) fn stats(snapshot: &Snapshot, lines: &mut Lines) {
         ]);
 }
 
-pub(super) fn replication(snapshot: &Snapshot, lines: &mut Lines) {
+pub(super) fn write_replication(snapshot: &Snapshot, lines: &mut InfoWriter) {
     for (name, value) in &snapshot.replication {
         lines.add(name, value);
     }
 }
 
-pub(super) fn raft(snapshot: &Snapshot, lines: &mut Lines) {
+pub(super) fn write_raft(snapshot: &Snapshot, lines: &mut InfoWriter) {
     for (name, value) in &snapshot.raft {
         lines.add(name, value);
     }
-    for (stage, histogram) in snapshot.stages.iter() {
+    for (stage, histogram) in snapshot.stage_latencies.iter() {
         let name = format!("write_{}_usec", stage.name());
-        lines.add(&name, percentiles(histogram));
+        lines.add(&name, format_percentiles(histogram));
     }
 }
 
-pub(super) fn eventual(snapshot: &Snapshot, lines: &mut Lines) {
+pub(super) fn write_eventual(snapshot: &Snapshot, lines: &mut InfoWriter) {
     for (name, value) in &snapshot.eventual {
         lines.add(name, value);
     }
 }
 
-pub(super) fn cpu(snapshot: &Snapshot, lines: &mut Lines) {
+pub(super) fn write_cpu(snapshot: &Snapshot, lines: &mut InfoWriter) {
     lines
-        .add("used_cpu_sys", format!("{:.6}", snapshot.cpu.system))
-        .add("used_cpu_user", format!("{:.6}", snapshot.cpu.user))
+        .add("used_cpu_sys", format!("{:.6}", snapshot.cpu.system_s))
+        .add("used_cpu_user", format!("{:.6}", snapshot.cpu.user_s))
         .add_zeros(&["used_cpu_sys_children", "used_cpu_user_children"]);
 }
 
-pub(super) fn commandstats(snapshot: &Snapshot, lines: &mut Lines) {
+pub(super) fn write_commandstats(snapshot: &Snapshot, lines: &mut InfoWriter) {
     for (name, stats) in &snapshot.commands {
-        let mean = stats.ns as f64 / 1000.0 / stats.calls.max(1) as f64;
+        let mean = stats.total_ns as f64 / 1000.0 / stats.calls.max(1) as f64;
         lines.add(
             &format!("cmdstat_{name}"),
             format_args!(
                 "calls={},usec={},usec_per_call={mean:.2},rejected_calls={},failed_calls={}",
                 stats.calls,
-                stats.ns / 1000,
-                stats.rejected,
-                stats.failed
+                stats.total_ns / 1000,
+                stats.rejected_calls,
+                stats.failed_calls
             ),
         );
     }
 }
 
-pub(super) fn errorstats(snapshot: &Snapshot, lines: &mut Lines) {
+pub(super) fn write_errorstats(snapshot: &Snapshot, lines: &mut InfoWriter) {
     for (code, count) in snapshot.errors.iter() {
         lines.add(&format!("errorstat_{code}"), format_args!("count={count}"));
     }
 }
 
-pub(super) fn latencystats(snapshot: &Snapshot, lines: &mut Lines) {
+pub(super) fn write_latencystats(snapshot: &Snapshot, lines: &mut InfoWriter) {
     for (name, stats) in &snapshot.commands {
         if let Some(latency) = &stats.latency {
             lines.add(
                 &format!("latency_percentiles_usec_{name}"),
-                percentiles(latency),
+                format_percentiles(latency),
             );
         }
     }
 }
 
-/// Percentiles in microseconds, as Redis' `latencystats`.
-fn percentiles(histogram: &Histogram) -> String {
+/// Percentiles in microseconds, as Redis' `write_latencystats`.
+fn format_percentiles(histogram: &Histogram) -> String {
     let us = |share: f64| histogram.quantile_ns(share) as f64 / 1000.0;
     let (p50, p99, p999) = (us(0.5), us(0.99), us(0.999));
     format!("p50={p50:.3},p99={p99:.3},p99.9={p999:.3}")
 }
 
-pub(super) fn cluster(snapshot: &Snapshot, lines: &mut Lines) {
+pub(super) fn write_cluster(snapshot: &Snapshot, lines: &mut InfoWriter) {
     let server = &snapshot.server;
-    lines.flag("cluster_enabled", server.redirects || server.is_partitioned);
+    lines.add_flag("cluster_enabled", server.redirects || server.is_multi_group);
     for (name, value) in &snapshot.cluster {
         lines.add(name, value);
     }
 }
 
-pub(super) fn keyspace(snapshot: &Snapshot, lines: &mut Lines) {
+pub(super) fn write_keyspace(snapshot: &Snapshot, lines: &mut InfoWriter) {
     for database in snapshot
         .keyspace
         .iter()

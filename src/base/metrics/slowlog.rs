@@ -8,11 +8,11 @@ pub struct SlowEntry {
     pub id: u64,
     /// Unix time in s.
     pub time_s: u64,
-    pub us: u64,
+    pub duration_us: u64,
     /// The command name and arguments, shortened by [`SlowEntry::truncate_args`].
     pub arguments: Vec<Vec<u8>>,
-    pub address: String,
-    pub name: Vec<u8>,
+    pub client_address: String,
+    pub client_name: Vec<u8>,
 }
 
 impl SlowEntry {
@@ -27,8 +27,8 @@ impl SlowEntry {
             true => arguments_max - 1,
             false => count,
         };
-        let cut = |at| {
-            let word = word(at);
+        let truncate = |index| {
+            let word = word(index);
             let Some((head, more)) = word.split_at_checked(bytes_max) else {
                 return word.to_vec();
             };
@@ -39,7 +39,7 @@ impl SlowEntry {
         };
         let more = count - retained;
         let marker = (more > 0).then(|| format!("... ({more} more arguments)").into_bytes());
-        (0..retained).map(cut).chain(marker).collect()
+        (0..retained).map(truncate).chain(marker).collect()
     }
 }
 
@@ -73,19 +73,22 @@ mod tests {
     #[test]
     fn the_slow_log_is_bounded_and_truncates_arguments() {
         let mut log = SlowLog::default();
-        for us in 0..5 {
+        for duration_us in 0..5 {
             let arguments = SlowEntry::truncate_args(40, (32, 128), |_| &[b'x'; 200]);
             let entry = SlowEntry {
-                id: us,
+                id: duration_us,
                 time_s: 1,
-                us,
+                duration_us,
                 arguments,
-                address: String::new(),
-                name: Vec::new(),
+                client_address: String::new(),
+                client_name: Vec::new(),
             };
             log.push(entry, 3);
         }
-        let retained: Vec<(u64, u64)> = log.entries().map(|entry| (entry.id, entry.us)).collect();
+        let retained: Vec<(u64, u64)> = log
+            .entries()
+            .map(|entry| (entry.id, entry.duration_us))
+            .collect();
         assert_eq!(retained, [(4, 4), (3, 3), (2, 2)]);
         let arguments = &log.entries().next().unwrap().arguments;
         assert_eq!(arguments.len(), 32);

@@ -6,7 +6,7 @@ use super::commands::CommandStats;
 use super::counters::{Counters, ErrorCounts};
 use super::events::LatencyEvents;
 use super::histogram::Histogram;
-use super::stages::Stages;
+use super::stages::StageLatencies;
 
 /// Names and values of a section.
 pub type Fields = Vec<(String, String)>;
@@ -28,14 +28,14 @@ pub struct Snapshot {
     /// All cores' counters together.
     pub counters: Counters,
     pub errors: ErrorCounts,
-    /// By name, `config|get` for subcommands.
+    /// Statistics by command name. A subcommand is named like `config|get`.
     pub commands: Vec<(&'static str, CommandStats)>,
-    pub stages: Stages,
+    pub stage_latencies: StageLatencies,
     /// Heartbeat round-trip times by node id.
     pub round_trips: Vec<(u64, Histogram)>,
     /// Whether writes can be acknowledged.
     pub has_quorum: bool,
-    pub events: LatencyEvents,
+    pub latency_events: LatencyEvents,
     /// Databases by number; empty ones are not shown.
     pub keyspace: Vec<KeyspaceInfo>,
 }
@@ -50,17 +50,17 @@ pub struct ServerInfo {
     pub bind: String,
     /// Followers redirect clients to the leader, so clients must be cluster-aware.
     pub redirects: bool,
-    pub is_partitioned: bool,
+    pub is_multi_group: bool,
     pub now_us: u64,
     pub started_ms: u64,
     pub executable: String,
-    /// Empty when there is none.
+    /// The path of the configuration file, or empty if there is none.
     pub config_file: String,
     /// The data directory.
     pub dir: PathBuf,
-    /// As `uname`: system, release, machine.
+    /// The system name, release and machine from `uname`.
     pub os: String,
-    /// The I/O backend in use: as `io-backend` names it, and as the kernel does.
+    /// The I/O backend in use, as the `io-backend` setting names it: `uring` or `epoll`.
     pub io_backend: &'static str,
     pub multiplexing_api: &'static str,
     /// The number of executors with a shard, and whether Raft has a dedicated one.
@@ -71,7 +71,7 @@ pub struct ServerInfo {
 }
 
 impl ServerInfo {
-    /// `redis_mode`
+    /// The `redis_mode` field of `INFO`.
     pub fn mode(&self) -> &'static str {
         mode(self.redirects)
     }
@@ -87,9 +87,9 @@ pub struct ClientsInfo {
     pub connected: usize,
     pub clients_max: usize,
     pub blocked: usize,
-    /// Keys that clients are blocked on, and blocked clients that have a timeout.
+    /// The number of keys that clients are blocked on.
     pub blocking_keys: usize,
-    pub timeouts: usize,
+    pub blocked_with_timeout: usize,
     /// Clients that `WATCH`, and the distinct keys that they watch.
     pub watching: usize,
     pub watched_keys: usize,
@@ -104,7 +104,7 @@ pub struct ClientsInfo {
 
 #[derive(Debug, Clone, Default)]
 pub struct MemoryInfo {
-    /// Bytes of keys, values and tables, as counted.
+    /// Bytes of keys, values and tables, from the keyspace's own accounting and not the allocator's.
     pub dataset_bytes: u64,
     /// Bytes that the allocator has handed out; 0 when it is not known.
     pub used_bytes: u64,
@@ -118,7 +118,7 @@ pub struct MemoryInfo {
     pub clients_bytes: u64,
     /// Bytes of log entries kept in memory for followers.
     pub log_bytes: u64,
-    /// `maxmemory` of this node; 0: it has none.
+    /// This node's `maxmemory`, or 0 if it has no limit.
     pub limit_bytes: u64,
     /// The lowest `maxmemory` among the voters, and that node's id.
     pub effective_limit: (u64, u64),
@@ -138,7 +138,7 @@ pub struct MemoryInfo {
 pub struct PersistenceInfo {
     /// Whether the data is still being read.
     pub loading: bool,
-    /// Log entries since the last checkpoint's.
+    /// Log entries written since the last checkpoint.
     pub entries_since_checkpoint: u64,
     /// The start time of the running checkpoint, if any.
     pub checkpoint_started_ms: Option<u64>,
@@ -151,7 +151,7 @@ pub struct PersistenceInfo {
     pub checkpoint_last_duration_ms: Option<u64>,
     pub checkpoint_last_failed: bool,
     /// Checkpoints completed since startup.
-    pub checkpoints: u64,
+    pub checkpoint_count: u64,
     /// Bytes of the log on disk.
     pub log_bytes: u64,
     /// Bytes of the log's tail that are cached in memory.
@@ -182,23 +182,23 @@ pub struct BackupInfo {
     pub error: Option<String>,
 }
 
-/// Rates over the last second or two.
+/// The values of `INFO stats` that are not counters: recent rates, and pub/sub and tracking counts.
 #[derive(Debug, Clone, Default)]
 pub struct StatsInfo {
     pub commands_per_second: f64,
     pub input_bytes_per_second: f64,
     pub output_bytes_per_second: f64,
     /// The numbers of channels, patterns and shard channels with subscribers.
-    pub subscribed: [usize; 3],
+    pub pubsub_counts: [usize; 3],
     /// The numbers of tracked keys, of their readers, and of tracked prefixes.
-    pub tracked: [usize; 3],
+    pub tracking_counts: [usize; 3],
 }
 
 /// Processor time in seconds.
 #[derive(Debug, Clone, Default)]
 pub struct CpuInfo {
-    pub system: f64,
-    pub user: f64,
+    pub system_s: f64,
+    pub user_s: f64,
 }
 
 #[derive(Debug, Clone, Copy, Default)]

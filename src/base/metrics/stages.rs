@@ -45,15 +45,15 @@ impl Stage {
 
 /// How long each stage took, per batch.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Stages {
-    stages: [Histogram; 6],
+pub struct StageLatencies {
+    histograms: [Histogram; 6],
 }
 
-impl Stages {
+impl StageLatencies {
     /// Records one duration of a stage.
     #[inline]
     pub fn record(&mut self, stage: Stage, ns: u64) {
-        self.stages[stage as usize].record(ns);
+        self.histograms[stage as usize].record(ns);
     }
 
     /// Records the time elapsed since `since`.
@@ -62,20 +62,20 @@ impl Stages {
     }
 
     pub fn histogram(&self, stage: Stage) -> &Histogram {
-        &self.stages[stage as usize]
+        &self.histograms[stage as usize]
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (Stage, &Histogram)> {
-        Stage::ALL.into_iter().zip(&self.stages)
+        Stage::ALL.into_iter().zip(&self.histograms)
     }
 
-    pub fn merge(&mut self, other: &Stages) {
-        for (to, from) in self.stages.iter_mut().zip(&other.stages) {
+    pub fn merge(&mut self, other: &StageLatencies) {
+        for (to, from) in self.histograms.iter_mut().zip(&other.histograms) {
             to.merge(from);
         }
     }
 
     pub fn reset(&mut self) {
-        self.stages.iter_mut().for_each(Histogram::reset);
+        self.histograms.iter_mut().for_each(Histogram::reset);
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 /// One in this many short commands is timed.
-const SAMPLE: u32 = 16;
+const SAMPLE_INTERVAL: u32 = 16;
 
 /// The worst-case model of a short command: a fixed time, plus a microsecond for every `BYTES_PER_US` of request. For
 /// example, `ZADD` of 100,000 members of 10 bytes takes 50 to 100 ms.
@@ -12,7 +12,7 @@ const BYTES_PER_US: u64 = 10;
 
 /// The largest request for which a command with little work per byte is certain to finish within `slow_us`.
 #[inline]
-pub fn short_bytes_max(slow_us: u64) -> usize {
+pub fn short_request_bytes_max(slow_us: u64) -> usize {
     slow_us.saturating_sub(BASE_US).saturating_mul(BYTES_PER_US) as usize
 }
 
@@ -36,16 +36,16 @@ impl Timing {
         Timing::start(false, &mut 0)
     }
 
-    /// Starts timing a command. Short commands are sampled, using the counter `number`; all others are always timed.
+    /// Starts timing a command. Short commands are sampled by means of `counter`; all others are always timed.
     #[inline]
-    pub fn start(short: bool, number: &mut u32) -> Timing {
+    pub fn start(short: bool, counter: &mut u32) -> Timing {
         if short {
-            *number = number.wrapping_add(1);
-            if !number.is_multiple_of(SAMPLE) {
+            *counter = counter.wrapping_add(1);
+            if !counter.is_multiple_of(SAMPLE_INTERVAL) {
                 return Timing::NONE;
             }
         }
-        let weight = if short { u64::from(SAMPLE) } else { 1 };
+        let weight = if short { u64::from(SAMPLE_INTERVAL) } else { 1 };
         Timing {
             since: Some(Instant::now()),
             weight,
@@ -54,7 +54,7 @@ impl Timing {
 
     /// Starts timing now if the command was not sampled but turns out to be long.
     #[inline]
-    pub fn or_now(self, takes_long: bool) -> Timing {
+    pub fn or_start_if(self, takes_long: bool) -> Timing {
         match self.since {
             None if takes_long => Timing {
                 since: Some(Instant::now()),

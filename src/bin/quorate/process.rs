@@ -58,7 +58,7 @@ pub fn main() -> ExitCode {
 fn recover(config: &Config, recovery: &Recovery) -> ExitCode {
     let recovered = Logging::install(config).and_then(|logging| {
         logging.make_global();
-        lsm::quiet_panics();
+        lsm::install_panic_hook();
         node::recover(config, recovery)
     });
     match recovered {
@@ -78,8 +78,8 @@ fn fail(error: &Fatal) -> ExitCode {
 
 fn run(config: Config) -> Result<(), Fatal> {
     Logging::install(&config)?.make_global();
-    lsm::quiet_panics();
-    rt::allocator::uncounted(quorate::raft::allocate_tables);
+    lsm::install_panic_hook();
+    rt::allocator::allocate_uncounted(quorate::raft::allocate_tables);
     let listening = Listening::of(&config)?;
     let http = http::Server::of(&config)?;
     let (layout, cpus) = embed::placement::of_server(&config);
@@ -87,7 +87,7 @@ fn run(config: Config) -> Result<(), Fatal> {
     let service = Arc::new(Service::begin(&config, layout.cores + 1)?);
     // A dedicated thread handles signals. All other threads inherit the blocked mask.
     let signals = block_signals();
-    announce(&config, layout, &cpus, &listening);
+    log_startup_summary(&config, layout, &cpus, &listening);
     if let Some(http) = &http {
         tracing::info!("HTTP on {http}");
     }
@@ -123,7 +123,7 @@ fn run(config: Config) -> Result<(), Fatal> {
 }
 
 /// Logs the startup summary.
-fn announce(config: &Config, layout: Layout, cpus: &[usize], listening: &Listening) {
+fn log_startup_summary(config: &Config, layout: Layout, cpus: &[usize], listening: &Listening) {
     tracing::info!("quorate {VERSION} on {listening}");
     let raft = if layout.dedicated {
         "one dedicated to Raft"

@@ -10,10 +10,16 @@
 
 use crate::command::spec::{Flags, Spec};
 
-use super::connection::{ADMIN, CONTAINER, PLAIN};
-use super::server::{help, spec};
+use super::connection::{ADMIN, SEE_SUBCOMMANDS, SESSION_FLAGS};
+use super::server::{help_spec, spec};
 
-const fn sub(id: u16, name: &'static str, arity: i32, flags: Flags, summary: &'static str) -> Spec {
+const fn subcommand(
+    id: u16,
+    name: &'static str,
+    arity: i32,
+    flags: Flags,
+    summary: &'static str,
+) -> Spec {
     Spec {
         since: "6.0.0",
         ..spec(id, name, arity, flags, summary)
@@ -22,7 +28,7 @@ const fn sub(id: u16, name: &'static str, arity: i32, flags: Flags, summary: &'s
 
 pub(in crate::command) const SPECS: &[Spec] = &[Spec {
     since: "6.0.0",
-    complexity: CONTAINER,
+    complexity: SEE_SUBCOMMANDS,
     subcommands: ACL,
     ..spec(
         700,
@@ -38,17 +44,17 @@ const PER_USER: &str = "O(N) for N users";
 const ACL: &[Spec] = &[
     Spec {
         complexity: "O(N) for N commands",
-        ..sub(
+        ..subcommand(
             701,
             "acl|cat",
             -2,
-            PLAIN,
+            SESSION_FLAGS,
             "Names the commands of a permission category, or all categories if none is given.",
         )
     },
     Spec {
         complexity: "O(N) for N users",
-        ..sub(
+        ..subcommand(
             702,
             "acl|deluser",
             -3,
@@ -59,7 +65,7 @@ const ACL: &[Spec] = &[
     Spec {
         since: "7.0.0",
         complexity: "O(N) for N arguments",
-        ..sub(
+        ..subcommand(
             703,
             "acl|dryrun",
             -4,
@@ -67,16 +73,16 @@ const ACL: &[Spec] = &[
             "Checks whether a user's rules would allow a given command.",
         )
     },
-    sub(
+    subcommand(
         704,
         "acl|genpass",
         -2,
-        PLAIN,
+        SESSION_FLAGS,
         "Returns random hex digits for use as a password.",
     ),
     Spec {
         complexity: "O(N) for N rules of the user",
-        ..sub(
+        ..subcommand(
             705,
             "acl|getuser",
             3,
@@ -86,11 +92,11 @@ const ACL: &[Spec] = &[
     },
     Spec {
         since: "6.0.0",
-        ..help(706, "acl|help")
+        ..help_spec(706, "acl|help")
     },
     Spec {
         complexity: PER_USER,
-        ..sub(
+        ..subcommand(
             707,
             "acl|list",
             2,
@@ -100,7 +106,7 @@ const ACL: &[Spec] = &[
     },
     Spec {
         complexity: PER_USER,
-        ..sub(
+        ..subcommand(
             708,
             "acl|load",
             2,
@@ -110,7 +116,7 @@ const ACL: &[Spec] = &[
     },
     Spec {
         complexity: "O(N) for N entries returned",
-        ..sub(
+        ..subcommand(
             709,
             "acl|log",
             -2,
@@ -120,7 +126,7 @@ const ACL: &[Spec] = &[
     },
     Spec {
         complexity: PER_USER,
-        ..sub(
+        ..subcommand(
             710,
             "acl|save",
             2,
@@ -130,7 +136,7 @@ const ACL: &[Spec] = &[
     },
     Spec {
         complexity: "O(N) for N rules",
-        ..sub(
+        ..subcommand(
             711,
             "acl|setuser",
             -3,
@@ -140,13 +146,13 @@ const ACL: &[Spec] = &[
     },
     Spec {
         complexity: PER_USER,
-        ..sub(712, "acl|users", 2, ADMIN, "Returns every user name.")
+        ..subcommand(712, "acl|users", 2, ADMIN, "Returns every user name.")
     },
-    sub(
+    subcommand(
         713,
         "acl|whoami",
         2,
-        PLAIN,
+        SESSION_FLAGS,
         "Names the user that this connection acts as.",
     ),
 ];

@@ -9,13 +9,13 @@ use crate::net::resp::{Args, Error, parse_double, parse_int};
 /// # Errors
 /// `ERR value is not an integer or out of range`
 #[inline]
-pub fn integer(argument: &[u8]) -> Result<i64, Error> {
+pub fn parse_integer(argument: &[u8]) -> Result<i64, Error> {
     parse_int(argument).ok_or(Error::NOT_INTEGER)
 }
 
 /// Parses an integer other than `i64::MIN`, so that it can be negated.
-pub fn negatable(argument: &[u8]) -> Result<i64, Error> {
-    match integer(argument)? {
+pub fn parse_negatable(argument: &[u8]) -> Result<i64, Error> {
+    match parse_integer(argument)? {
         i64::MIN => Err(Error::fixed(
             "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807",
         )),
@@ -23,32 +23,32 @@ pub fn negatable(argument: &[u8]) -> Result<i64, Error> {
     }
 }
 
-/// A count of 0 or more.
-pub fn count(argument: &[u8]) -> Result<usize, Error> {
-    at_least(0, argument, "ERR value is out of range, must be positive")
+/// Parses a non-negative count.
+pub fn parse_count(argument: &[u8]) -> Result<usize, Error> {
+    parse_at_least(0, argument, "ERR value is out of range, must be positive")
 }
 
 /// Parses an integer of at least `min`.
 ///
 /// # Errors
-/// `text` for anything else.
-pub fn at_least(min: i64, argument: &[u8], text: &'static str) -> Result<usize, Error> {
+/// `message`, if the argument is not an integer or is below `min`.
+pub fn parse_at_least(min: i64, argument: &[u8], message: &'static str) -> Result<usize, Error> {
     parse_int(argument)
         .filter(|number| *number >= min)
         .and_then(|number| usize::try_from(number).ok())
-        .ok_or(Error::fixed(text))
+        .ok_or(Error::fixed(message))
 }
 
-/// A float.
+/// Parses a float.
 ///
 /// # Errors
 /// `ERR value is not a valid float`
-pub fn float(argument: &[u8]) -> Result<f64, Error> {
+pub fn parse_float(argument: &[u8]) -> Result<f64, Error> {
     parse_double(argument).ok_or(Error::NOT_FLOAT)
 }
 
 /// Resolves the inclusive range `start..=end` over `len` elements. Negative indexes count from the end.
-pub fn slice(start: i64, end: i64, len: usize) -> Range<usize> {
+pub fn resolve_range(start: i64, end: i64, len: usize) -> Range<usize> {
     let len = len as i64;
     let from_start = |index: i64| {
         if index < 0 {
@@ -65,17 +65,24 @@ pub fn slice(start: i64, end: i64, len: usize) -> Range<usize> {
     start as usize..end as usize + 1
 }
 
-/// Parses `numkeys` at index `at`. Returns the keys and the index of the argument after them.
+/// Parses the `numkeys` argument. Returns the keys and the index of the argument after them.
 ///
 /// # Errors
-/// `ERR numkeys should be greater than 0`; a syntax error when there are fewer.
-pub fn counted_keys<'a>(args: Args<'a>, at: usize) -> Result<(Vec<&'a [u8]>, usize), Error> {
-    let count = at_least(1, args.get(at), "ERR numkeys should be greater than 0")?;
-    let end = (at + 1).saturating_add(count);
+/// `numkeys` is not positive, or exceeds the number of remaining arguments.
+pub fn parse_counted_keys<'a>(
+    args: Args<'a>,
+    numkeys_index: usize,
+) -> Result<(Vec<&'a [u8]>, usize), Error> {
+    let count = parse_at_least(
+        1,
+        args.get(numkeys_index),
+        "ERR numkeys should be greater than 0",
+    )?;
+    let end = (numkeys_index + 1).saturating_add(count);
     if end > args.len() {
         return Err(Error::SYNTAX);
     }
-    Ok((args.iter_from(at + 1).take(count).collect(), end))
+    Ok((args.iter_from(numkeys_index + 1).take(count).collect(), end))
 }
 
 #[cfg(test)]
@@ -83,15 +90,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slice_resolves_ranges_like_redis() {
-        assert_eq!(slice(0, -1, 5), 0..5);
-        assert_eq!(slice(-2, -1, 5), 3..5);
-        assert_eq!(slice(-100, 1, 5), 0..2);
-        assert_eq!(slice(3, 100, 5), 3..5);
-        assert_eq!(slice(5, 100, 5), 0..0);
-        assert_eq!(slice(2, 1, 5), 0..0);
-        assert_eq!(slice(0, -6, 5), 0..0);
-        assert_eq!(slice(i64::MIN, i64::MAX, 5), 0..5);
-        assert_eq!(slice(0, -1, 0), 0..0);
+    fn ranges_resolve_like_redis() {
+        assert_eq!(resolve_range(0, -1, 5), 0..5);
+        assert_eq!(resolve_range(-2, -1, 5), 3..5);
+        assert_eq!(resolve_range(-100, 1, 5), 0..2);
+        assert_eq!(resolve_range(3, 100, 5), 3..5);
+        assert_eq!(resolve_range(5, 100, 5), 0..0);
+        assert_eq!(resolve_range(2, 1, 5), 0..0);
+        assert_eq!(resolve_range(0, -6, 5), 0..0);
+        assert_eq!(resolve_range(i64::MIN, i64::MAX, 5), 0..5);
+        assert_eq!(resolve_range(0, -1, 0), 0..0);
     }
 }

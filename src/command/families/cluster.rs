@@ -3,8 +3,8 @@
 use crate::catalog::version;
 use crate::command::spec::{Category, Flags, Group, Spec};
 
-use super::connection::{ADMIN, CONTAINER, HELP, session};
-use super::server::help;
+use super::connection::{ADMIN, HELP_FLAGS, SEE_SUBCOMMANDS, session};
+use super::server::help_spec;
 
 /// A base spec in the cluster group.
 const fn spec(
@@ -31,7 +31,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         since: "3.0.0",
-        complexity: CONTAINER,
+        complexity: SEE_SUBCOMMANDS,
         subcommands: CLUSTER,
         ..spec(
             501,
@@ -42,7 +42,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         )
     },
     Spec {
-        complexity: CONTAINER,
+        complexity: SEE_SUBCOMMANDS,
         subcommands: RAFT,
         ..spec(
             520,
@@ -52,33 +52,36 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             "Groups the subcommands that inspect and administer Raft groups.",
         )
     },
-    raft(540, "raftaddpeer", -2, ADD_PEER),
-    raft(541, "raftremovepeer", 2, REMOVE_PEER),
-    query(542, "raftpeers", 1, PEERS),
-    query(543, "raftleader", 1, LEADER),
-    raft(544, "raftsnapshot", 1, SNAPSHOT),
-    query(545, "raftstate", 1, STATE),
-    query(546, "raftstats", 1, STATS),
+    admin_spec(540, "raftaddpeer", -2, ADD_PEER_SUMMARY),
+    admin_spec(541, "raftremovepeer", 2, REMOVE_PEER_SUMMARY),
+    query_spec(542, "raftpeers", 1, PEERS_SUMMARY),
+    query_spec(543, "raftleader", 1, LEADER_SUMMARY),
+    admin_spec(544, "raftsnapshot", 1, SNAPSHOT_SUMMARY),
+    query_spec(545, "raftstate", 1, STATE_SUMMARY),
+    query_spec(546, "raftstats", 1, STATS_SUMMARY),
 ];
 
-const ADD_PEER: &str = "Adds a running node as a learner, and promotes it once it has caught up.";
-const REMOVE_PEER: &str = "Removes a member from this Raft group.";
-const PEERS: &str = "Lists this Raft group's members with their roles and replication progress.";
-const LEADER: &str = "Returns the address of this group's leader, or null if it is unknown.";
-const SNAPSHOT: &str = "Takes a checkpoint on this node and waits for it.";
-const STATE: &str = "Returns this node's role: leader, follower, candidate, learner, down.";
-const STATS: &str = "Returns this node's view of the Raft group, as INFO raft.";
+const ADD_PEER_SUMMARY: &str =
+    "Adds a running node as a learner, and promotes it once it has caught up.";
+const REMOVE_PEER_SUMMARY: &str = "Removes a member from this Raft group.";
+const PEERS_SUMMARY: &str =
+    "Lists this Raft group's members with their roles and replication progress.";
+const LEADER_SUMMARY: &str =
+    "Returns the address of this group's leader, or null if it is unknown.";
+const SNAPSHOT_SUMMARY: &str = "Takes a checkpoint on this node and waits for it.";
+const STATE_SUMMARY: &str = "Returns this node's role: leader, follower, candidate, learner, down.";
+const STATS_SUMMARY: &str = "Returns this node's view of the Raft group, as INFO raft.";
 
 /// The spec of a read-only query.
-const fn query(id: u16, name: &'static str, arity: i32, summary: &'static str) -> Spec {
+const fn query_spec(id: u16, name: &'static str, arity: i32, summary: &'static str) -> Spec {
     Spec {
         complexity: "O(N) for N members",
-        ..spec(id, name, arity, HELP, summary)
+        ..spec(id, name, arity, HELP_FLAGS, summary)
     }
 }
 
 /// The spec of an administrative command: a membership change, a leadership transfer or a checkpoint.
-const fn raft(id: u16, name: &'static str, arity: i32, summary: &'static str) -> Spec {
+const fn admin_spec(id: u16, name: &'static str, arity: i32, summary: &'static str) -> Spec {
     Spec {
         complexity: "O(N) for N bytes to replicate or write",
         ..spec(id, name, arity, ADMIN.or(Flags::NO_MULTI), summary)
@@ -86,27 +89,27 @@ const fn raft(id: u16, name: &'static str, arity: i32, summary: &'static str) ->
 }
 
 const RAFT: &[Spec] = &[
-    query(521, "raft|leader", 2, LEADER),
-    query(522, "raft|state", 2, STATE),
-    query(523, "raft|stats", 2, STATS),
-    query(524, "raft|peers", 2, PEERS),
-    raft(525, "raft|addpeer", -3, ADD_PEER),
-    raft(526, "raft|removepeer", 3, REMOVE_PEER),
-    raft(
+    query_spec(521, "raft|leader", 2, LEADER_SUMMARY),
+    query_spec(522, "raft|state", 2, STATE_SUMMARY),
+    query_spec(523, "raft|stats", 2, STATS_SUMMARY),
+    query_spec(524, "raft|peers", 2, PEERS_SUMMARY),
+    admin_spec(525, "raft|addpeer", -3, ADD_PEER_SUMMARY),
+    admin_spec(526, "raft|removepeer", 3, REMOVE_PEER_SUMMARY),
+    admin_spec(
         527,
         "raft|promote",
         3,
         "Promotes a learner to voter once it has caught up.",
     ),
-    raft(528, "raft|demote", 3, "Demotes a voter to learner."),
-    raft(
+    admin_spec(528, "raft|demote", 3, "Demotes a voter to learner."),
+    admin_spec(
         529,
         "raft|transfer",
         -2,
         "Transfers leadership, by default to the most up-to-date voter.",
     ),
-    raft(530, "raft|snapshot", 2, SNAPSHOT),
-    query(
+    admin_spec(530, "raft|snapshot", 2, SNAPSHOT_SUMMARY),
+    query_spec(
         531,
         "raft|digest",
         2,
@@ -114,7 +117,7 @@ const RAFT: &[Spec] = &[
     ),
     Spec {
         version: version::SECOND,
-        ..raft(
+        ..admin_spec(
             533,
             "raft|split",
             -3,
@@ -123,43 +126,48 @@ const RAFT: &[Spec] = &[
     },
     Spec {
         version: version::SECOND,
-        ..query(
+        ..query_spec(
             534,
             "raft|groups",
             2,
             "Returns the groups of the cluster with their slots, members and sizes.",
         )
     },
-    help(532, "raft|help"),
+    help_spec(532, "raft|help"),
 ];
 
 /// A subcommand of `CLUSTER` that shows members.
-const fn cluster(id: u16, name: &'static str, since: &'static str, summary: &'static str) -> Spec {
+const fn cluster_spec(
+    id: u16,
+    name: &'static str,
+    since: &'static str,
+    summary: &'static str,
+) -> Spec {
     Spec {
         since,
         flags: Flags::STALE,
-        ..query(id, name, 2, summary)
+        ..query_spec(id, name, 2, summary)
     }
 }
 
-const fn replicas(id: u16, name: &'static str, since: &'static str) -> Spec {
+const fn replicas_spec(id: u16, name: &'static str, since: &'static str) -> Spec {
     Spec {
         arity: 3,
         flags: Flags::ADMIN.or(Flags::STALE),
-        ..cluster(id, name, since, "Lists the followers of the given leader.")
+        ..cluster_spec(id, name, since, "Lists the followers of the given leader.")
     }
 }
 
 const CLUSTER: &[Spec] = &[
-    cluster(
+    cluster_spec(
         502,
         "cluster|info",
         "3.0.0",
         "Reports cluster health, slot coverage and node count.",
     ),
     Spec {
-        flags: HELP,
-        ..cluster(
+        flags: HELP_FLAGS,
+        ..cluster_spec(
             503,
             "cluster|slots",
             "3.0.0",
@@ -167,22 +175,22 @@ const CLUSTER: &[Spec] = &[
         )
     },
     Spec {
-        flags: HELP,
-        ..cluster(
+        flags: HELP_FLAGS,
+        ..cluster_spec(
             504,
             "cluster|shards",
             "7.0.0",
             "Lists each Raft group with its slots and members.",
         )
     },
-    cluster(
+    cluster_spec(
         505,
         "cluster|nodes",
         "3.0.0",
         "Lists the nodes of all groups, one per line, in Redis Cluster's format.",
     ),
-    cluster(506, "cluster|myid", "3.0.0", "Returns this node's id."),
-    cluster(
+    cluster_spec(506, "cluster|myid", "3.0.0", "Returns this node's id."),
+    cluster_spec(
         507,
         "cluster|myshardid",
         "7.2.0",
@@ -221,16 +229,16 @@ const CLUSTER: &[Spec] = &[
             "Lists up to a given number of the keys that map to one slot.",
         )
     },
-    cluster(
+    cluster_spec(
         512,
         "cluster|links",
         "7.0.0",
         "Lists this node's inbound and outbound peer connections.",
     ),
-    replicas(513, "cluster|replicas", "5.0.0"),
-    replicas(514, "cluster|slaves", "3.0.0"),
+    replicas_spec(513, "cluster|replicas", "5.0.0"),
+    replicas_spec(514, "cluster|slaves", "3.0.0"),
     Spec {
         group: Group::Cluster,
-        ..help(511, "cluster|help")
+        ..help_spec(511, "cluster|help")
     },
 ];

@@ -45,19 +45,20 @@ pub fn set(args: Args<'_>, config: &mut Config) -> Result<Changes, Error> {
 mod tests {
     use super::*;
     use crate::base::config::Name;
-    use crate::command::golden::grammar::request;
+    use crate::command::golden::grammar::with_line_args;
 
     #[test]
     fn config_get_matches_patterns_and_config_set_validates() {
         let mut config = Config::default();
-        let reply = request("config get save APPENDonly appendfs*", |args| {
+        let reply = with_line_args("config get save APPENDonly appendfs*", |args| {
             get(args, &config)
         });
         let expected = ["save", "", "appendonly", "yes", "appendfsync", "always"];
         let expected = expected.map(Reply::bulk_owned).to_vec();
         assert_eq!(reply, Reply::Map(expected));
         let mut change = |line: &str| {
-            request(line, |args| set(args, &mut config)).map_err(|error| error.0.into_owned())
+            with_line_args(line, |args| set(args, &mut config))
+                .map_err(|error| error.0.into_owned())
         };
         assert_eq!(
             change("config set timeout 5 durability low"),

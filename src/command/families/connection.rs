@@ -30,21 +30,22 @@ const fn spec(
 }
 
 /// Flags of a cheap command that is allowed in any server state.
-pub(in crate::command) const QUICK: Flags = Flags::LOADING.or(Flags::STALE).or(Flags::FAST);
+pub(in crate::command) const FAST_FLAGS: Flags = Flags::LOADING.or(Flags::STALE).or(Flags::FAST);
 /// Flags of a subcommand that reads or changes connection state.
-pub(in crate::command) const PLAIN: Flags = Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE);
+pub(in crate::command) const SESSION_FLAGS: Flags =
+    Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE);
 /// Flags of an administrative subcommand.
-pub(in crate::command) const ADMIN: Flags = PLAIN.or(Flags::ADMIN);
-/// `HELP` of a container.
-pub(in crate::command) const HELP: Flags = Flags::LOADING.or(Flags::STALE);
+pub(in crate::command) const ADMIN: Flags = SESSION_FLAGS.or(Flags::ADMIN);
+/// Flags of a `HELP` subcommand.
+pub(in crate::command) const HELP_FLAGS: Flags = Flags::LOADING.or(Flags::STALE);
 
-const HANDSHAKE: Flags = QUICK
+const HANDSHAKE: Flags = FAST_FLAGS
     .or(Flags::NOSCRIPT)
     .or(Flags::NO_AUTH)
     .or(Flags::ALLOW_BUSY);
 
 pub(in crate::command) const HELP_SUMMARY: &str = "Lists the subcommands and their usage.";
-pub(in crate::command) const CONTAINER: &str = "See each subcommand";
+pub(in crate::command) const SEE_SUBCOMMANDS: &str = "See each subcommand";
 
 pub(in crate::command) const SPECS: &[Spec] = &[
     spec(
@@ -54,7 +55,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         Flags::FAST,
         "Replies with PONG, or with its argument.",
     ),
-    spec(401, "echo", 2, QUICK, "Replies with its argument."),
+    spec(401, "echo", 2, FAST_FLAGS, "Replies with its argument."),
     Spec {
         since: "6.0.0",
         ..spec(
@@ -69,7 +70,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         403,
         "select",
         2,
-        QUICK,
+        FAST_FLAGS,
         "Directs this connection's commands to another database.",
     ),
     spec(
@@ -101,7 +102,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         since: "2.4.0",
-        complexity: CONTAINER,
+        complexity: SEE_SUBCOMMANDS,
         subcommands: CLIENT,
         ..spec(
             407,
@@ -119,7 +120,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             430,
             "readonly",
             1,
-            QUICK,
+            FAST_FLAGS,
             "Switches this connection to stale reads, which any node can serve.",
         )
     },
@@ -131,7 +132,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             431,
             "readwrite",
             1,
-            QUICK,
+            FAST_FLAGS,
             "Restores the server's default read consistency for this connection.",
         )
     },
@@ -144,7 +145,7 @@ const CLIENT: &[Spec] = &[
             408,
             "client|id",
             2,
-            PLAIN,
+            SESSION_FLAGS,
             "Reports the number that identifies this connection on its node.",
         )
     },
@@ -154,7 +155,7 @@ const CLIENT: &[Spec] = &[
             409,
             "client|info",
             2,
-            PLAIN,
+            SESSION_FLAGS,
             "Returns this connection's line of CLIENT LIST.",
         )
     },
@@ -186,7 +187,7 @@ const CLIENT: &[Spec] = &[
             412,
             "client|setname",
             3,
-            PLAIN,
+            SESSION_FLAGS,
             "Labels this connection for CLIENT LIST.",
         )
     },
@@ -196,7 +197,7 @@ const CLIENT: &[Spec] = &[
             413,
             "client|getname",
             2,
-            PLAIN,
+            SESSION_FLAGS,
             "Reads the label given by CLIENT SETNAME.",
         )
     },
@@ -206,7 +207,7 @@ const CLIENT: &[Spec] = &[
             414,
             "client|setinfo",
             4,
-            PLAIN,
+            SESSION_FLAGS,
             "Records the client library's name or version.",
         )
     },
@@ -226,7 +227,7 @@ const CLIENT: &[Spec] = &[
             416,
             "client|no-touch",
             3,
-            PLAIN,
+            SESSION_FLAGS,
             "Accepts ON or OFF for compatibility, without effect.",
         )
     },
@@ -236,7 +237,7 @@ const CLIENT: &[Spec] = &[
             417,
             "client|reply",
             3,
-            PLAIN,
+            SESSION_FLAGS,
             "Turns this connection's replies on or off, or skips the next one.",
         )
     },
@@ -274,7 +275,7 @@ const CLIENT: &[Spec] = &[
     },
     Spec {
         since: "5.0.0",
-        ..spec(421, "client|help", 2, HELP, HELP_SUMMARY)
+        ..spec(421, "client|help", 2, HELP_FLAGS, HELP_SUMMARY)
     },
     Spec {
         since: "6.0.0",
@@ -283,7 +284,7 @@ const CLIENT: &[Spec] = &[
             424,
             "client|tracking",
             -3,
-            PLAIN,
+            SESSION_FLAGS,
             "Turns invalidation messages for a client's cache on or off.",
         )
     },
@@ -293,7 +294,7 @@ const CLIENT: &[Spec] = &[
             425,
             "client|caching",
             3,
-            PLAIN,
+            SESSION_FLAGS,
             "Opts the next command in to or out of key tracking.",
         )
     },
@@ -303,7 +304,7 @@ const CLIENT: &[Spec] = &[
             426,
             "client|getredir",
             2,
-            PLAIN,
+            SESSION_FLAGS,
             "Identifies the client that receives this connection's invalidation messages.",
         )
     },
@@ -313,7 +314,7 @@ const CLIENT: &[Spec] = &[
             427,
             "client|trackinginfo",
             2,
-            PLAIN,
+            SESSION_FLAGS,
             "Shows this connection's tracking flags, redirect target and prefixes.",
         )
     },
@@ -321,14 +322,14 @@ const CLIENT: &[Spec] = &[
         422,
         "client|consistency",
         -2,
-        PLAIN,
+        SESSION_FLAGS,
         "Returns or sets the consistency of the connection's reads.",
     ),
     spec(
         423,
         "client|durability",
         -2,
-        PLAIN,
+        SESSION_FLAGS,
         "Returns or sets the durability of the connection's writes.",
     ),
 ];

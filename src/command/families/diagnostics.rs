@@ -6,8 +6,8 @@ use crate::command::spec::{Flags, Group, Keys, Outcome, Route, Spec};
 use crate::data::value::Digest;
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
-use super::connection::{ADMIN, CONTAINER, HELP};
-use super::server::{help, spec};
+use super::connection::{ADMIN, HELP_FLAGS, SEE_SUBCOMMANDS};
+use super::server::{help_spec, spec};
 
 /// Ids of the internal commands that run `DEBUG OBJECT` and `DEBUG DIGEST-VALUE` on a shard.
 pub const DEBUG_OBJECT: u16 = 494;
@@ -33,7 +33,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         )
     },
     Spec {
-        complexity: CONTAINER,
+        complexity: SEE_SUBCOMMANDS,
         ..spec(
             463,
             "debug",
@@ -44,7 +44,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         since: "2.8.13",
-        complexity: CONTAINER,
+        complexity: SEE_SUBCOMMANDS,
         subcommands: LATENCY,
         ..spec(
             464,
@@ -56,7 +56,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         since: "4.0.0",
-        complexity: CONTAINER,
+        complexity: SEE_SUBCOMMANDS,
         subcommands: MEMORY,
         ..spec(
             470,
@@ -68,7 +68,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         since: "4.0.0",
-        complexity: CONTAINER,
+        complexity: SEE_SUBCOMMANDS,
         subcommands: MODULE,
         ..spec(
             491,
@@ -80,7 +80,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         since: "2.2.12",
-        complexity: CONTAINER,
+        complexity: SEE_SUBCOMMANDS,
         subcommands: SLOWLOG,
         ..spec(
             481,
@@ -163,7 +163,7 @@ const LATENCY: &[Spec] = &[
     },
     Spec {
         since: "2.8.13",
-        ..help(469, "latency|help")
+        ..help_spec(469, "latency|help")
     },
 ];
 
@@ -227,7 +227,7 @@ const MEMORY: &[Spec] = &[
     },
     Spec {
         since: "4.0.0",
-        ..help(474, "memory|help")
+        ..help_spec(474, "memory|help")
     },
 ];
 
@@ -242,14 +242,14 @@ const MODULE: &[Spec] = &[
             "Returns an empty list, because quorate loads no modules.",
         )
     },
-    help(493, "module|help"),
+    help_spec(493, "module|help"),
 ];
 
 /// A subcommand of `SLOWLOG`.
 const fn slowlog(id: u16, name: &'static str, arity: i32, summary: &'static str) -> Spec {
     Spec {
         since: "2.2.12",
-        ..spec(id, name, arity, HELP.or(Flags::ADMIN), summary)
+        ..spec(id, name, arity, HELP_FLAGS.or(Flags::ADMIN), summary)
     }
 }
 
@@ -275,46 +275,45 @@ const SLOWLOG: &[Spec] = &[
     },
     Spec {
         since: "6.2.0",
-        ..help(485, "slowlog|help")
+        ..help_spec(485, "slowlog|help")
     },
 ];
 
-/// A status line.
-fn line(text: String) -> Reply<'static> {
+fn status_reply(text: String) -> Reply<'static> {
     Reply::Raw(format!("+{text}\r\n").into_bytes().into())
 }
 
 /// Redis' LRU clock has 24 bits, in seconds.
 const LRU_MASK: u64 = (1 << 24) - 1;
 
-/// `DEBUG OBJECT key`. A value's length is that of its image in a checkpoint.
+/// `DEBUG OBJECT key`. `serializedlength` is the value's size in a checkpoint.
 fn debug_object<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let entry = context.peek_entry(args.get(1)).ok_or(Error::NO_SUCH_KEY)?;
-    let mut image = Vec::new();
-    entry.value().write_image(&mut image);
+    let mut serialized = Vec::new();
+    entry.value().write_image(&mut serialized);
     let (address, encoding) = (entry.address(), entry.value().encoding());
-    let length = image.len();
+    let length = serialized.len();
     let idle_s = entry
         .clock()
         .map_or(0, |clock| clock.idle_s(context.now_ms));
-    let touched_s = (context.now_ms / 1000).saturating_sub(idle_s);
-    Ok(line(format!(
+    let last_access_s = (context.now_ms / 1000).saturating_sub(idle_s);
+    Ok(status_reply(format!(
         "Value at:{address:#x} refcount:1 encoding:{encoding} serializedlength:{length} \
          lru:{} lru_seconds_idle:{idle_s}",
-        touched_s & LRU_MASK
+        last_access_s & LRU_MASK
     )))
 }
 
 /// `DEBUG DIGEST-VALUE key ..`. A missing key's digest is all zeros.
 fn value_digests<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let digests = args.iter_from(1).map(|key| {
-        let mut image = Vec::new();
+        let mut serialized = Vec::new();
         let entry = context.peek_entry(key);
-        line(
+        status_reply(
             entry
                 .map_or_else(Digest::default, |entry| {
-                    entry.value().write_image(&mut image);
-                    Digest::of_value(&image)
+                    entry.value().write_image(&mut serialized);
+                    Digest::of_value(&serialized)
                 })
                 .to_string(),
         )
@@ -322,7 +321,7 @@ fn value_digests<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k
     Ok(Reply::Array(digests.collect()))
 }
 
-/// `MEMORY USAGE key [SAMPLES count]`: nothing is sampled, since structures count their bytes.
+/// `MEMORY USAGE key [SAMPLES count]`. `SAMPLES` is ignored, since every data structure tracks its own size.
 fn memory_usage<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     match args.len() {
         3 => {}
@@ -336,7 +335,7 @@ fn memory_usage<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k>
     }
     let key = args.get(2);
     Ok(match context.peek_entry(key) {
-        Some(entry) => Reply::count(entry.bytes()),
+        Some(entry) => Reply::count(entry.allocated_bytes()),
         None => Reply::Null,
     })
 }

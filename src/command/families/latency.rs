@@ -1,6 +1,6 @@
 //! Replies of `LATENCY`, as pure functions of the measurements.
 
-use crate::base::metrics::{CommandStats, LatencyEvent, LatencyEvents, Stages};
+use crate::base::metrics::{CommandStats, LatencyEvent, LatencyEvents, StageLatencies};
 use crate::net::resp::{Args, Error, Reply};
 
 /// The height of a graph.
@@ -24,7 +24,7 @@ pub fn histogram(args: Args<'_>, commands: &[(&'static str, CommandStats)]) -> R
             .filter_map(|(name, stats)| Some((name, stats.latency.as_ref()?)))
             .flat_map(|(name, latency)| {
                 let counts = latency
-                    .cumulative()
+                    .cumulative_counts()
                     .into_iter()
                     .flat_map(|(bound_ns, count)| {
                         [
@@ -47,7 +47,7 @@ pub fn histogram(args: Args<'_>, commands: &[(&'static str, CommandStats)]) -> R
 
 /// `LATENCY STAGES`: for each stage of a write, the batch count and the mean, p50, p99, p99.9 and maximum in
 /// nanoseconds.
-pub fn stages(stages: &Stages) -> Reply<'static> {
+pub fn stages(stages: &StageLatencies) -> Reply<'static> {
     Reply::Map(
         stages
             .iter()
@@ -86,13 +86,13 @@ pub fn latest(events: &LatencyEvents) -> Reply<'static> {
     Reply::Array(events.collect())
 }
 
-fn find<'e>(events: &'e LatencyEvents, name: &[u8]) -> Option<&'e LatencyEvent> {
+fn find_event<'e>(events: &'e LatencyEvents, name: &[u8]) -> Option<&'e LatencyEvent> {
     events.iter().find(|event| event.name.as_bytes() == name)
 }
 
 /// `LATENCY HISTORY event`: (time, latency) pairs; empty for an unknown event.
 pub fn history(events: &LatencyEvents, name: &[u8]) -> Reply<'static> {
-    let samples = find(events, name)
+    let samples = find_event(events, name)
         .into_iter()
         .flat_map(|event| &event.samples);
     let pair = |&(time_s, ms): &(u64, u64)| {
@@ -104,7 +104,7 @@ pub fn history(events: &LatencyEvents, name: &[u8]) -> Reply<'static> {
 /// `LATENCY GRAPH event`: one column per sample, scaled between the lowest and the highest, with the sample's age below
 /// it.
 pub fn graph(events: &LatencyEvents, name: &[u8], now_s: u64) -> Reply<'static> {
-    let Some(event) = find(events, name) else {
+    let Some(event) = find_event(events, name) else {
         let name = String::from_utf8_lossy(name);
         let text = format!("ERR No samples available for event '{name}'");
         return Reply::Error(Error::new(text));
@@ -136,7 +136,7 @@ pub fn graph(events: &LatencyEvents, name: &[u8], now_s: u64) -> Reply<'static> 
     let ages: Vec<Vec<char>> = event
         .samples
         .iter()
-        .map(|(time_s, _)| age(now_s.saturating_sub(*time_s)).chars().collect())
+        .map(|(time_s, _)| format_age(now_s.saturating_sub(*time_s)).chars().collect())
         .collect();
     for line in 0..ages.iter().map(Vec::len).max().unwrap_or(0) {
         text.push('\n');
@@ -147,7 +147,7 @@ pub fn graph(events: &LatencyEvents, name: &[u8], now_s: u64) -> Reply<'static> 
 }
 
 /// Formats a duration in the largest unit that fits.
-fn age(seconds: u64) -> String {
+fn format_age(seconds: u64) -> String {
     match seconds {
         ..60 => format!("{seconds}s"),
         60..3600 => format!("{}m", seconds / 60),
@@ -159,18 +159,18 @@ fn age(seconds: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::metrics::{Stage, Stages};
-    use crate::command::golden::grammar::request;
+    use crate::base::metrics::{Stage, StageLatencies};
+    use crate::command::golden::grammar::with_line_args;
     use crate::net::resp::{Protocol, encode};
 
-    fn bytes(reply: &Reply<'_>, protocol: Protocol) -> String {
+    fn render(reply: &Reply<'_>, protocol: Protocol) -> String {
         let mut out = Vec::new();
         encode(reply, protocol, &mut out);
         String::from_utf8(out).unwrap().replace("\r\n", " ")
     }
 
     #[test]
-    fn histograms_have_redis_shape() {
+    fn latency_histogram_reply_matches_redis() {
         let stats = |latencies: &[u64]| {
             let mut stats = CommandStats::default();
             for ns in latencies {
@@ -184,7 +184,7 @@ mod tests {
             ("config|get", stats(&[7_000, 30_000])),
         ];
         let run = |line: &str, protocol| {
-            request(line, |args| bytes(&histogram(args, &commands), protocol))
+            with_line_args(line, |args| render(&histogram(args, &commands), protocol))
         };
         assert_eq!(
             run("latency histogram SET", Protocol::Resp2),
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_graph_has_a_column_for_each_second() {
+    fn latency_graph_has_one_column_per_sample() {
         let mut events = LatencyEvents::default();
         for (time_s, ms) in [(940, 34), (998, 50), (1000, 31)] {
             events.record("command", time_s, ms);
@@ -217,10 +217,10 @@ mod tests {
     }
 
     #[test]
-    fn stages_are_maps() {
-        let mut measured = Stages::default();
+    fn latency_stages_replies_with_a_map_per_stage() {
+        let mut measured = StageLatencies::default();
         measured.record(Stage::Queue, 1_000);
-        let text = bytes(&stages(&measured), Protocol::Resp3);
+        let text = render(&stages(&measured), Protocol::Resp3);
         assert!(
             text.starts_with("%6 $5 queue %6 $5 count :1 $7 mean_ns :1000 "),
             "{text}"

@@ -4,7 +4,7 @@ use crate::base::metrics::Snapshot;
 use crate::net::resp::Reply;
 
 /// Below this memory use, ratios are meaningless. Redis has the same threshold.
-const SMALL_BYTES: u64 = 5 * 1024 * 1024;
+const DOCTOR_BYTES_MIN: u64 = 5 * 1024 * 1024;
 
 /// `MEMORY STATS`: Redis' fields, plus the log entries cached for followers. Fields that do not apply are 0. The
 /// allocator's figures are those of the process, as in Redis without jemalloc.
@@ -17,7 +17,7 @@ pub fn stats(snapshot: &Snapshot) -> Reply<'static> {
     let startup = memory.startup_bytes.min(overhead);
     let (resident, dataset) = (memory.rss_bytes, memory.dataset_bytes);
     let int = |value: u64| Reply::Int(value as i64);
-    let excess = |than: u64| Reply::Int(resident as i64 - than as i64);
+    let excess = |baseline: u64| Reply::Int(resident as i64 - baseline as i64);
     let ratio = |part: u64, total: u64| Reply::Double(part as f64 / total.max(1) as f64);
     let percent = |part: u64, total: u64| Reply::Double(100.0 * part as f64 / total.max(1) as f64);
     let fields = [
@@ -65,7 +65,7 @@ pub fn stats(snapshot: &Snapshot) -> Reply<'static> {
 pub fn doctor(snapshot: &Snapshot) -> Reply<'static> {
     let memory = &snapshot.memory;
     let used = memory.used_bytes.max(memory.dataset_bytes);
-    if used < SMALL_BYTES {
+    if used < DOCTOR_BYTES_MIN {
         return Reply::Verbatim("Too little memory is in use for a diagnosis.\n".into());
     }
     let mut text = String::new();
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn stats_are_pairs() {
+    fn memory_stats_replies_with_a_map_of_all_fields() {
         let Reply::Map(fields) = stats(&Snapshot::default()) else {
             panic!("not a map")
         };

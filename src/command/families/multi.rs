@@ -1,8 +1,9 @@
-//! Specs of the transaction commands. The session queues, and the node proposes one mutation.
+//! Specs of the transaction commands. The session queues the commands after `MULTI`, and the node proposes them as one
+//! mutation.
 
 use crate::command::spec::{Flags, Group, Keys, Spec};
 
-use super::connection::{PLAIN, QUICK, session};
+use super::connection::{FAST_FLAGS, SESSION_FLAGS, session};
 
 const fn spec(
     id: u16,
@@ -14,7 +15,7 @@ const fn spec(
     session(id, name, arity, flags, Group::Transactions, summary)
 }
 
-const QUEUEING: Flags = QUICK.or(Flags::NOSCRIPT).or(Flags::ALLOW_BUSY);
+const TRANSACTION_FLAGS: Flags = FAST_FLAGS.or(Flags::NOSCRIPT).or(Flags::ALLOW_BUSY);
 
 pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
@@ -23,7 +24,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             320,
             "multi",
             1,
-            QUEUEING,
+            TRANSACTION_FLAGS,
             "Queues the following commands until EXEC or DISCARD.",
         )
     },
@@ -34,7 +35,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             321,
             "exec",
             1,
-            PLAIN.or(Flags::SKIP_SLOWLOG),
+            SESSION_FLAGS.or(Flags::SKIP_SLOWLOG),
             "Runs the queued commands atomically, unless a watched key has changed.",
         )
     },
@@ -45,7 +46,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             322,
             "discard",
             1,
-            QUEUEING,
+            TRANSACTION_FLAGS,
             "Drops the queued commands and leaves MULTI.",
         )
     },
@@ -61,7 +62,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             323,
             "watch",
             -2,
-            QUEUEING,
+            TRANSACTION_FLAGS,
             "Makes the next EXEC fail if any of these keys changes first.",
         )
     },
@@ -71,7 +72,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             324,
             "unwatch",
             1,
-            QUEUEING,
+            TRANSACTION_FLAGS,
             "Cancels every WATCH of this connection.",
         )
     },

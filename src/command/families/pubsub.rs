@@ -3,20 +3,20 @@
 
 use crate::command::spec::{Flags, Group, Keys, Spec};
 
-use super::connection::{CONTAINER, PLAIN, QUICK, session};
-use super::server::help;
+use super::connection::{FAST_FLAGS, SEE_SUBCOMMANDS, SESSION_FLAGS, session};
+use super::server::help_spec;
 
 /// Ids of the commands that publish.
-pub const PUBLISH: u16 = 576;
-pub const SPUBLISH: u16 = 577;
+pub const PUBLISH_ID: u16 = 576;
+pub const SPUBLISH_ID: u16 = 577;
 
-/// Who delivers a message that is published inside another command.
+/// How a message that a script or transaction publishes reaches the other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fanout {
-    /// This node alone publishes it, and sends it to the others.
+    /// Only this node runs the command, so it sends the message to all other nodes.
     Cluster,
-    /// Every replica publishes it to its own subscribers. Witnesses run no scripts, so the node that
-    /// took the command from its client sends it to them.
+    /// Every replica runs the command and delivers the message to its own subscribers. Witnesses run no scripts, so the
+    /// node that received the command from the client sends them the message.
     Replica { is_origin: bool },
 }
 
@@ -24,7 +24,7 @@ impl Spec {
     /// Whether this is `PUBLISH` or `SPUBLISH`: argument 1 is the channel, and argument 2 the message.
     #[inline]
     pub fn publishes(&self) -> bool {
-        matches!(self.id, PUBLISH | SPUBLISH)
+        matches!(self.id, PUBLISH_ID | SPUBLISH_ID)
     }
 }
 
@@ -52,7 +52,7 @@ const fn spec(
 }
 
 /// Declares shard channels as keys, so that cluster clients route by them.
-const fn sharded(last: i32, spec: Spec) -> Spec {
+const fn with_shard_channels(last: i32, spec: Spec) -> Spec {
     Spec {
         since: "7.0.0",
         keys: Keys::from_first(last, 1),
@@ -65,7 +65,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         570,
         "subscribe",
         -2,
-        PLAIN,
+        SESSION_FLAGS,
         "O(N) for N channels",
         "Starts delivery of the given channels' messages to this connection.",
     ),
@@ -73,17 +73,17 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         571,
         "psubscribe",
         -2,
-        PLAIN,
+        SESSION_FLAGS,
         "O(N) for N patterns",
         "Subscribes to every channel whose name fits one of the given globs.",
     ),
-    sharded(
+    with_shard_channels(
         -1,
         spec(
             572,
             "ssubscribe",
             -2,
-            PLAIN,
+            SESSION_FLAGS,
             "O(N) for N channels",
             "Subscribes to shard channels, which SPUBLISH sends to.",
         ),
@@ -92,7 +92,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         573,
         "unsubscribe",
         -1,
-        PLAIN,
+        SESSION_FLAGS,
         "O(N) for N channels",
         "Cancels the given channel subscriptions, or all of them.",
     ),
@@ -100,43 +100,43 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         574,
         "punsubscribe",
         -1,
-        PLAIN,
+        SESSION_FLAGS,
         "O(N) for N patterns",
         "Cancels the given pattern subscriptions, or all of them.",
     ),
-    sharded(
+    with_shard_channels(
         -1,
         spec(
             575,
             "sunsubscribe",
             -1,
-            PLAIN,
+            SESSION_FLAGS,
             "O(N) for N channels",
             "Cancels the given shard channel subscriptions, or all of them.",
         ),
     ),
     spec(
-        PUBLISH,
+        PUBLISH_ID,
         "publish",
         3,
-        QUICK,
+        FAST_FLAGS,
         "O(N + M) for N subscribers and M patterns with a matching prefix",
         "Delivers a message to a channel's subscribers on all nodes.",
     ),
-    sharded(
+    with_shard_channels(
         1,
         spec(
-            SPUBLISH,
+            SPUBLISH_ID,
             "spublish",
             3,
-            QUICK,
+            FAST_FLAGS,
             "O(N) for N subscribers",
             "Delivers a message to the clients that joined a channel with SSUBSCRIBE.",
         ),
     ),
     Spec {
         since: "2.8.0",
-        complexity: CONTAINER,
+        complexity: SEE_SUBCOMMANDS,
         subcommands: PUBSUB,
         ..session(
             578,
@@ -150,7 +150,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
 ];
 
 /// A subcommand of `PUBSUB`, which queries every reachable node.
-const fn query(
+const fn query_spec(
     id: u16,
     name: &'static str,
     arity: i32,
@@ -171,35 +171,35 @@ const fn query(
 }
 
 const PUBSUB: &[Spec] = &[
-    query(
+    query_spec(
         579,
         "pubsub|channels",
         -2,
         "2.8.0",
         "Lists the channels that have a subscriber.",
     ),
-    query(
+    query_spec(
         580,
         "pubsub|numpat",
         2,
         "2.8.0",
         "Reports how many distinct patterns have a subscriber.",
     ),
-    query(
+    query_spec(
         581,
         "pubsub|numsub",
         -2,
         "2.8.0",
         "Reports how many subscribers each given channel has.",
     ),
-    query(
+    query_spec(
         582,
         "pubsub|shardchannels",
         -2,
         "7.0.0",
         "Lists the shard channels that have a subscriber.",
     ),
-    query(
+    query_spec(
         583,
         "pubsub|shardnumsub",
         -2,
@@ -209,6 +209,6 @@ const PUBSUB: &[Spec] = &[
     Spec {
         since: "6.2.0",
         group: Group::PubSub,
-        ..help(584, "pubsub|help")
+        ..help_spec(584, "pubsub|help")
     },
 ];

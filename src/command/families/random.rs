@@ -11,9 +11,9 @@ use crate::net::resp::Error;
 ///
 /// # Errors
 /// `ERR value is out of range` if more than [`RANDOM_MEMBERS_MAX`] are sampled with replacement.
-pub fn indexes(len: usize, count: i64, rng: &mut Rng) -> Result<Vec<usize>, Error> {
+pub fn sample_indexes(len: usize, count: i64, rng: &mut Rng) -> Result<Vec<usize>, Error> {
     if count >= 0 {
-        return Ok(distinct(len, count as usize, rng));
+        return Ok(sample_distinct(len, count as usize, rng));
     }
     let wanted = count.unsigned_abs();
     if wanted > RANDOM_MEMBERS_MAX {
@@ -22,7 +22,7 @@ pub fn indexes(len: usize, count: i64, rng: &mut Rng) -> Result<Vec<usize>, Erro
     Ok((0..wanted).map(|_| rng.below(len)).collect())
 }
 
-fn distinct(len: usize, wanted: usize, rng: &mut Rng) -> Vec<usize> {
+fn sample_distinct(len: usize, wanted: usize, rng: &mut Rng) -> Vec<usize> {
     if wanted >= len {
         return (0..len).collect();
     }
@@ -55,14 +55,14 @@ mod tests {
         let mut rng = Rng::new(1);
         for len in [1, 2, 10, 100] {
             for count in [0, 1, 3, 9, 50, 99, 100, 200] {
-                let sampled = indexes(len, count, &mut rng).unwrap();
+                let sampled = sample_indexes(len, count, &mut rng).unwrap();
                 assert_eq!(sampled.len(), (count as usize).min(len));
                 assert_eq!(sampled.iter().collect::<HashSet<_>>().len(), sampled.len());
                 assert!(sampled.iter().all(|index| *index < len));
-                let repeated = indexes(len, -count, &mut rng).unwrap();
+                let repeated = sample_indexes(len, -count, &mut rng).unwrap();
                 assert_eq!(repeated.len(), count as usize);
             }
         }
-        assert!(indexes(3, i64::MIN, &mut rng).is_err());
+        assert!(sample_indexes(3, i64::MIN, &mut rng).is_err());
     }
 }

@@ -7,10 +7,10 @@ use crate::command::spec::Group;
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
 /// The default `COUNT`.
-const COUNT: usize = 10;
+const DEFAULT_COUNT: usize = 10;
 
 /// The options after the cursor.
-pub struct Options {
+pub struct ScanOptions {
     pattern: Option<glob::Pattern>,
     pub count: usize,
     /// `NOVALUES` of `HSCAN`, `NOSCORES` of `ZSCAN`.
@@ -18,55 +18,58 @@ pub struct Options {
 }
 
 /// The error for `NOVALUES` in any scan but `HSCAN`.
-pub const ONLY_HSCAN: Error = Error::fixed("ERR NOVALUES option can only be used in HSCAN");
+pub const NOVALUES_UNSUPPORTED: Error =
+    Error::fixed("ERR NOVALUES option can only be used in HSCAN");
 
-/// The cursor, argument 2.
+/// Parses the cursor in argument 2.
 ///
 /// # Errors
 /// `ERR invalid cursor`
-pub fn cursor(args: Args<'_>) -> Result<u64, Error> {
+pub fn parse_cursor(args: Args<'_>) -> Result<u64, Error> {
     std::str::from_utf8(args.get(2))
         .ok()
         .and_then(|text| text.parse().ok())
         .ok_or(Error::fixed("ERR invalid cursor"))
 }
 
-impl Options {
-    /// The options from argument 3 on, for a scan of a value of this type.
+impl ScanOptions {
+    /// Parses the options from argument 3 on. `group` identifies the scanned data type.
     ///
     /// # Errors
-    /// A syntax error, also for a count below 1; a pattern that is too long.
+    /// The syntax is invalid, `COUNT` is below 1, or the pattern is too long.
     pub fn parse(context: &Context<'_>, args: Args<'_>, group: Group) -> Result<Self, Error> {
-        let mut options = Options {
+        let mut options = ScanOptions {
             pattern: None,
-            count: COUNT,
+            count: DEFAULT_COUNT,
             names_only: false,
         };
-        let has_flags = context.since(version::SECOND);
-        let mut at = 3;
-        while at < args.len() {
-            let no_values = has_flags && args.is(at, "novalues");
+        let has_flags = context.version_at_least(version::SECOND);
+        let mut arg_index = 3;
+        while arg_index < args.len() {
+            let no_values = has_flags && args.is(arg_index, "novalues");
             if no_values && group != Group::Hash {
-                return Err(ONLY_HSCAN);
+                return Err(NOVALUES_UNSUPPORTED);
             }
-            if no_values || (has_flags && group == Group::SortedSet && args.is(at, "noscores")) {
+            if no_values
+                || (has_flags && group == Group::SortedSet && args.is(arg_index, "noscores"))
+            {
                 options.names_only = true;
-                at += 1;
+                arg_index += 1;
                 continue;
             }
-            let value = args.at(at + 1).ok_or(Error::SYNTAX)?;
-            if args.is(at, "count") {
+            let value = args.try_get(arg_index + 1).ok_or(Error::SYNTAX)?;
+            if args.is(arg_index, "count") {
                 let count = parse_int(value).ok_or(Error::NOT_INTEGER)?;
                 if count < 1 {
                     return Err(Error::SYNTAX);
                 }
                 options.count = usize::try_from(count).unwrap_or(usize::MAX);
-            } else if args.is(at, "match") {
+            } else if args.is(arg_index, "match") {
                 options.pattern = Some(glob::Pattern::new(value, false)?);
             } else {
                 return Err(Error::SYNTAX);
             }
-            at += 2;
+            arg_index += 2;
         }
         Ok(options)
     }
@@ -83,7 +86,7 @@ impl Options {
     }
 }
 
-/// The reply of a scan: the next cursor and what was found.
+/// Builds a scan's reply from the next cursor and the matching items.
 pub fn reply<'k>(next: u64, found: Vec<Reply<'k>>) -> Reply<'k> {
     Reply::Array(vec![
         Reply::bulk_owned(next.to_string()),

@@ -2,14 +2,14 @@
 
 use crate::command::spec::{Category, Combine, Flags, Group, Keys, Route, Spec};
 
-use super::connection::{CONTAINER, HELP, HELP_SUMMARY, session};
+use super::connection::{HELP_FLAGS, HELP_SUMMARY, SEE_SUBCOMMANDS, session};
 use super::script::{functions, scripts};
 
 /// Id of the mutation that caches a script sent with `EVAL_RO`.
-pub const CACHE_SCRIPT: u16 = 630;
+pub const CACHE_SCRIPT_ID: u16 = 630;
 
 /// Id of `EVAL_RO`, the only read command that carries a script body.
-pub(in crate::command) const EVAL_RO: u16 = 601;
+pub(in crate::command) const EVAL_RO_ID: u16 = 601;
 
 const EVAL_FLAGS: Flags = Flags::NOSCRIPT
     .or(Flags::STALE)
@@ -37,7 +37,10 @@ const fn spec(
 /// The spec of a command that runs a script. It has no handler: the runner executes it.
 const fn eval_spec(id: u16, name: &'static str, flags: Flags, summary: &'static str) -> Spec {
     Spec {
-        keys: Keys::Counted { at: 2, first: 0 },
+        keys: Keys::Counted {
+            numkeys_index: 2,
+            destination_index: 0,
+        },
         route: match flags.has(Flags::READONLY) {
             true => Route::Read,
             false => Route::Write,
@@ -85,7 +88,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         since: "7.0.0",
         ..eval_spec(
-            EVAL_RO,
+            EVAL_RO_ID,
             "eval_ro",
             EVAL_FLAGS.or(Flags::READONLY),
             "Works like EVAL, but the script may not write.",
@@ -127,7 +130,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         handler: Some(scripts::cache_evaluated),
         ..catalog_spec(
-            CACHE_SCRIPT,
+            CACHE_SCRIPT_ID,
             "__script",
             2,
             Flags::NONE,
@@ -135,7 +138,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         )
     },
     Spec {
-        complexity: CONTAINER,
+        complexity: SEE_SUBCOMMANDS,
         subcommands: SCRIPT,
         ..session_spec(
             610,
@@ -147,7 +150,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         since: "7.0.0",
-        complexity: CONTAINER,
+        complexity: SEE_SUBCOMMANDS,
         subcommands: FUNCTION,
         ..session_spec(
             620,
@@ -194,7 +197,7 @@ const SCRIPT: &[Spec] = &[
     },
     Spec {
         since: "5.0.0",
-        ..session_spec(614, "script|help", 2, HELP, HELP_SUMMARY)
+        ..session_spec(614, "script|help", 2, HELP_FLAGS, HELP_SUMMARY)
     },
     session_spec(
         615,
@@ -219,7 +222,7 @@ const SCRIPT: &[Spec] = &[
 const FUNCTION: &[Spec] = &[
     Spec {
         handler: Some(functions::delete),
-        ..function(catalog_spec(
+        ..function_subcommand(catalog_spec(
             621,
             "function|delete",
             3,
@@ -230,7 +233,7 @@ const FUNCTION: &[Spec] = &[
     Spec {
         handler: Some(functions::dump),
         complexity: "O(N) for N bytes of code",
-        ..function(spec(
+        ..function_subcommand(spec(
             622,
             "function|dump",
             2,
@@ -241,7 +244,7 @@ const FUNCTION: &[Spec] = &[
     Spec {
         handler: Some(functions::flush),
         complexity: "O(N) for N functions",
-        ..function(catalog_spec(
+        ..function_subcommand(catalog_spec(
             623,
             "function|flush",
             -2,
@@ -249,8 +252,14 @@ const FUNCTION: &[Spec] = &[
             "Unloads every library.",
         ))
     },
-    function(session_spec(624, "function|help", 2, HELP, HELP_SUMMARY)),
-    function(session_spec(
+    function_subcommand(session_spec(
+        624,
+        "function|help",
+        2,
+        HELP_FLAGS,
+        HELP_SUMMARY,
+    )),
+    function_subcommand(session_spec(
         625,
         "function|kill",
         2,
@@ -260,7 +269,7 @@ const FUNCTION: &[Spec] = &[
     Spec {
         handler: Some(functions::list),
         complexity: "O(N) for N functions",
-        ..function(spec(
+        ..function_subcommand(spec(
             626,
             "function|list",
             -2,
@@ -271,7 +280,7 @@ const FUNCTION: &[Spec] = &[
     Spec {
         handler: Some(functions::load),
         complexity: "O(N) for N bytes of code",
-        ..function(catalog_spec(
+        ..function_subcommand(catalog_spec(
             627,
             "function|load",
             -3,
@@ -282,7 +291,7 @@ const FUNCTION: &[Spec] = &[
     Spec {
         handler: Some(functions::restore),
         complexity: "O(N) for N bytes of code",
-        ..function(catalog_spec(
+        ..function_subcommand(catalog_spec(
             628,
             "function|restore",
             -3,
@@ -292,7 +301,7 @@ const FUNCTION: &[Spec] = &[
     },
     Spec {
         handler: Some(functions::stats),
-        ..function(spec(
+        ..function_subcommand(spec(
             629,
             "function|stats",
             2,
@@ -302,7 +311,7 @@ const FUNCTION: &[Spec] = &[
     },
 ];
 
-const fn function(spec: Spec) -> Spec {
+const fn function_subcommand(spec: Spec) -> Spec {
     Spec {
         since: "7.0.0",
         category: Category::NONE,

@@ -2,12 +2,12 @@
 
 use crate::command::spec::{Flags, Spec};
 
-use super::connection::{CONTAINER, HELP};
-use super::server::{help, spec};
+use super::connection::{HELP_FLAGS, SEE_SUBCOMMANDS};
+use super::server::{help_spec, spec};
 
 pub(in crate::command) const SPECS: &[Spec] = &[Spec {
     since: "2.8.4",
-    complexity: CONTAINER,
+    complexity: SEE_SUBCOMMANDS,
     subcommands: SENTINEL,
     ..spec(
         586,
@@ -18,49 +18,49 @@ pub(in crate::command) const SPECS: &[Spec] = &[Spec {
     )
 }];
 
-const fn query(id: u16, name: &'static str, arity: i32, summary: &'static str) -> Spec {
+const fn query_spec(id: u16, name: &'static str, arity: i32, summary: &'static str) -> Spec {
     Spec {
         since: "2.8.4",
         complexity: "O(N) for N members",
-        ..spec(id, name, arity, HELP, summary)
+        ..spec(id, name, arity, HELP_FLAGS, summary)
     }
 }
 
-const REPLICAS: &str = "Lists the followers in this Raft group.";
+const REPLICAS_SUMMARY: &str = "Lists the followers in this Raft group.";
 
 const SENTINEL: &[Spec] = &[
-    query(
+    query_spec(
         587,
         "sentinel|ckquorum",
         3,
         "Checks whether enough voters are reachable to commit writes.",
     ),
-    query(
+    query_spec(
         588,
         "sentinel|get-master-addr-by-name",
         3,
         "Returns the leader's client address, or null if it is unknown.",
     ),
-    query(
+    query_spec(
         589,
         "sentinel|master",
         3,
         "Describes this group's leader in Sentinel's format.",
     ),
-    query(
+    query_spec(
         590,
         "sentinel|masters",
         2,
         "Describes this group's leader, as a list of one.",
     ),
-    query(591, "sentinel|myid", 2, "Returns this node's id."),
-    query(592, "sentinel|replicas", 3, REPLICAS),
-    query(
+    query_spec(591, "sentinel|myid", 2, "Returns this node's id."),
+    query_spec(592, "sentinel|replicas", 3, REPLICAS_SUMMARY),
+    query_spec(
         593,
         "sentinel|sentinels",
         3,
         "Lists the other members, each of which also acts as a Sentinel.",
     ),
-    query(594, "sentinel|slaves", 3, REPLICAS),
-    help(595, "sentinel|help"),
+    query_spec(594, "sentinel|slaves", 3, REPLICAS_SUMMARY),
+    help_spec(595, "sentinel|help"),
 ];

@@ -2,7 +2,7 @@
 
 use crate::command::spec::{Category, Flags, Group, Spec};
 
-use super::connection::{ADMIN, CONTAINER, HELP, HELP_SUMMARY, QUICK, session};
+use super::connection::{ADMIN, FAST_FLAGS, HELP_FLAGS, HELP_SUMMARY, SEE_SUBCOMMANDS, session};
 
 /// A base spec in the server group.
 pub(in crate::command) const fn spec(
@@ -15,19 +15,19 @@ pub(in crate::command) const fn spec(
     session(id, name, arity, flags, Group::Server, summary)
 }
 
-/// `HELP` of a container.
-pub(in crate::command) const fn help(id: u16, name: &'static str) -> Spec {
+/// The spec of a `HELP` subcommand.
+pub(in crate::command) const fn help_spec(id: u16, name: &'static str) -> Spec {
     Spec {
         since: "5.0.0",
-        ..spec(id, name, 2, HELP, HELP_SUMMARY)
+        ..spec(id, name, 2, HELP_FLAGS, HELP_SUMMARY)
     }
 }
 
-/// Redis counts these as dangerous although their flags do not say admin.
-const GUARDED: Category = Category(Category::ADMIN.0 | Category::DANGEROUS.0);
+/// For commands that Redis puts in `@admin` and `@dangerous` although they lack the `admin` flag.
+const ADMIN_DANGEROUS: Category = Category(Category::ADMIN.0 | Category::DANGEROUS.0);
 
 /// Flags of a command that starts a checkpoint.
-const SAVES: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING);
+const SAVE_FLAGS: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING);
 
 pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
@@ -36,7 +36,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             440,
             "time",
             1,
-            QUICK,
+            FAST_FLAGS,
             "Reads this node's clock as Unix seconds and microseconds.",
         )
     },
@@ -46,13 +46,13 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             441,
             "info",
             -1,
-            HELP,
+            HELP_FLAGS,
             "Reports this node's state and counters as text, by section.",
         )
     },
     Spec {
         since: "2.0.0",
-        complexity: CONTAINER,
+        complexity: SEE_SUBCOMMANDS,
         subcommands: CONFIG,
         ..spec(
             442,
@@ -71,7 +71,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             450,
             "command",
             -1,
-            HELP,
+            HELP_FLAGS,
             "Lists every command with its arity, flags and key positions.",
         )
     },
@@ -125,12 +125,12 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         since: "2.8.12",
-        category: GUARDED,
+        category: ADMIN_DANGEROUS,
         ..spec(
             476,
             "role",
             1,
-            QUICK.or(Flags::NOSCRIPT),
+            FAST_FLAGS.or(Flags::NOSCRIPT),
             "Reports whether this node leads or follows, in Redis' replication terms.",
         )
     },
@@ -140,25 +140,25 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             477,
             "save",
             1,
-            SAVES.or(Flags::NO_MULTI),
+            SAVE_FLAGS.or(Flags::NO_MULTI),
             "Takes a checkpoint and waits for it.",
         )
     },
-    spec(478, "bgsave", -1, SAVES, "Starts a checkpoint."),
+    spec(478, "bgsave", -1, SAVE_FLAGS, "Starts a checkpoint."),
     spec(
         479,
         "bgrewriteaof",
         1,
-        SAVES,
+        SAVE_FLAGS,
         "Starts a checkpoint, after which the log is compacted.",
     ),
     Spec {
-        category: GUARDED,
+        category: ADMIN_DANGEROUS,
         ..spec(
             480,
             "lastsave",
             1,
-            QUICK,
+            FAST_FLAGS,
             "Reports when the latest checkpoint was taken, in Unix seconds.",
         )
     },
@@ -207,23 +207,28 @@ const CONFIG: &[Spec] = &[
             "Updates this node's config file with its current settings.",
         )
     },
-    help(447, "config|help"),
+    help_spec(447, "config|help"),
 ];
 
 /// A subcommand of `COMMAND`.
-const fn command(id: u16, name: &'static str, arity: i32, summary: &'static str) -> Spec {
+const fn command_subcommand(
+    id: u16,
+    name: &'static str,
+    arity: i32,
+    summary: &'static str,
+) -> Spec {
     Spec {
         since: "2.8.13",
         category: Category::CONNECTION,
         complexity: "O(N) for N commands",
-        ..spec(id, name, arity, HELP, summary)
+        ..spec(id, name, arity, HELP_FLAGS, summary)
     }
 }
 
 const COMMAND: &[Spec] = &[
     Spec {
         complexity: "O(1)",
-        ..command(
+        ..command_subcommand(
             451,
             "command|count",
             2,
@@ -232,14 +237,14 @@ const COMMAND: &[Spec] = &[
     },
     Spec {
         since: "7.0.0",
-        ..command(
+        ..command_subcommand(
             452,
             "command|docs",
             -2,
             "Shows the summary, complexity and arguments of commands.",
         )
     },
-    command(
+    command_subcommand(
         453,
         "command|info",
         -2,
@@ -248,7 +253,7 @@ const COMMAND: &[Spec] = &[
     Spec {
         since: "7.0.0",
         complexity: "O(N) for N commands",
-        ..command(
+        ..command_subcommand(
             454,
             "command|list",
             -2,
@@ -257,7 +262,7 @@ const COMMAND: &[Spec] = &[
     },
     Spec {
         complexity: "O(N) for N arguments",
-        ..command(
+        ..command_subcommand(
             455,
             "command|getkeys",
             -3,
@@ -267,7 +272,7 @@ const COMMAND: &[Spec] = &[
     Spec {
         since: "7.0.0",
         complexity: "O(N) for N arguments",
-        ..command(
+        ..command_subcommand(
             456,
             "command|getkeysandflags",
             -3,
@@ -276,6 +281,6 @@ const COMMAND: &[Spec] = &[
     },
     Spec {
         category: Category::CONNECTION,
-        ..help(457, "command|help")
+        ..help_spec(457, "command|help")
     },
 ];

@@ -8,13 +8,13 @@ use crate::command::{Combine, Flags, Group, Rng, Route, resolve, table};
 use crate::data::keyspace::{Event, Keyspace};
 
 use super::grammar::{
-    COLLECTIONS, FIELD_EXPIRY_AND_CLAIMS, GEO, GROUPS, HYPERLOGLOGS, NAMES, SORTS, STREAMS,
-    STRINGS, generate, with_args,
+    COLLECTIONS, CONSUMER_GROUPS, FIELD_EXPIRY_AND_CLAIMS, GEO, HYPERLOGLOGS, KEY_NAMES, SORTS,
+    STREAMS, STRINGS, generate, with_args,
 };
 use super::newer_commands::{REDIS_8, VALKEY_9};
 use super::replica::Replica;
-use super::streams::{IDEMPOTENCY, REFERENCES};
-use super::{Scene, keyspaces};
+use super::streams::{GROUP_REFERENCES, IDEMPOTENCY};
+use super::{Fixture, keyspaces};
 
 /// Write commands that the other grammars omit.
 pub const OTHER_WRITES: &[&str] = &[
@@ -61,47 +61,47 @@ pub const OTHER_WRITES: &[&str] = &[
 /// The value and expiry of every live key, by database and name.
 type LiveKeys = BTreeMap<(u8, Vec<u8>), (Vec<u8>, u64)>;
 
-fn live_keys(scene: &Scene) -> LiveKeys {
-    let databases = keyspaces(scene).flat_map(|keyspace| keyspace.databases().enumerate());
+fn live_keys(fixture: &Fixture) -> LiveKeys {
+    let databases = keyspaces(fixture).flat_map(|keyspace| keyspace.databases().enumerate());
     let entries = databases.flat_map(|(db, database)| {
         let live = database.table().iter();
-        let live = live.filter(|entry| !entry.is_expired(scene.now_ms));
+        let live = live.filter(|entry| !entry.is_expired(fixture.now_ms));
         live.map(move |entry| {
-            let mut image = Vec::new();
-            entry.value().write_image(&mut image);
+            let mut serialized = Vec::new();
+            entry.value().write_image(&mut serialized);
             let key = (db as u8, entry.key().to_vec());
-            (key, (image, entry.expires_at_ms()))
+            (key, (serialized, entry.expires_at_ms()))
         })
     });
     entries.collect()
 }
 
 /// The key version, which `WATCH` compares, of every key that the grammars use.
-fn versions(scene: &Scene) -> BTreeMap<(u8, Vec<u8>), u64> {
-    let names = NAMES.iter().chain(&["lex"]);
+fn key_versions(fixture: &Fixture) -> BTreeMap<(u8, Vec<u8>), u64> {
+    let names = KEY_NAMES.iter().chain(&["lex"]);
     let keys = (0..2).flat_map(|db| names.clone().map(move |name| (db, name.as_bytes())));
     let version = |(db, key): (u8, &[u8])| {
-        let keyspace = match shard_of(slot_of(key), scene.shards) {
-            0 => &scene.keyspace,
-            other => &scene.others[other],
+        let keyspace = match shard_of(slot_of(key), fixture.shard_count) {
+            0 => &fixture.keyspace,
+            other => &fixture.other_keyspaces[other],
         };
         let database = keyspace.db(db as usize);
-        ((db, key.to_vec()), database.version_of(key, scene.now_ms))
+        ((db, key.to_vec()), database.version_of(key, fixture.now_ms))
     };
     keys.map(version).collect()
 }
 
 /// Runs a command and checks its reported changes against the dataset before and after. Returns whether it reported any
 /// change.
-fn check(scene: &mut Scene, words: &[Vec<u8>]) -> bool {
-    let (before, versions_before) = (live_keys(scene), versions(scene));
-    with_args(words, |args| scene.run(args));
-    let (after, versions_after) = (live_keys(scene), versions(scene));
-    keyspaces(scene).for_each(Keyspace::check_bytes);
+fn run_and_check(fixture: &mut Fixture, words: &[Vec<u8>]) -> bool {
+    let (before, versions_before) = (live_keys(fixture), key_versions(fixture));
+    with_args(words, |args| fixture.run(args));
+    let (after, versions_after) = (live_keys(fixture), key_versions(fixture));
+    keyspaces(fixture).for_each(Keyspace::check_memory_accounting);
 
     let mut replaced_dbs = BTreeSet::new();
     let mut existence: BTreeMap<(u8, Vec<u8>), bool> = BTreeMap::new();
-    for change in &scene.changes {
+    for change in &fixture.changes {
         let key = (change.db, change.key.as_bytes().into_owned());
         let existed = existence.get(&key).copied();
         let existed = existed.unwrap_or_else(|| before.contains_key(&key));
@@ -113,7 +113,7 @@ fn check(scene: &mut Scene, words: &[Vec<u8>]) -> bool {
             // A miss changes nothing.
             Event::Missed => continue,
             Event::Created | Event::Expired => {
-                assert!(!existed, "{:?}", scene.changes);
+                assert!(!existed, "{:?}", fixture.changes);
                 change.event == Event::Created
             }
             Event::Written
@@ -122,7 +122,7 @@ fn check(scene: &mut Scene, words: &[Vec<u8>]) -> bool {
             | Event::ExpiryRemoved
             | Event::Removed
             | Event::Evicted => {
-                assert!(existed, "{:?}", scene.changes);
+                assert!(existed, "{:?}", fixture.changes);
                 !matches!(change.event, Event::Removed | Event::Evicted)
             }
         };
@@ -133,7 +133,7 @@ fn check(scene: &mut Scene, words: &[Vec<u8>]) -> bool {
         existence.insert(key, exists);
     }
     for (key, exists) in &existence {
-        assert_eq!(after.contains_key(key), *exists, "{:?}", scene.changes);
+        assert_eq!(after.contains_key(key), *exists, "{:?}", fixture.changes);
     }
     for key in before.keys().chain(after.keys()) {
         let is_reported = existence.contains_key(key) || replaced_dbs.contains(&key.0);
@@ -143,25 +143,25 @@ fn check(scene: &mut Scene, words: &[Vec<u8>]) -> bool {
 }
 
 /// Builds a command that evicts a random key at its current version.
-fn evict(scene: &Scene, rng: &mut Rng) -> Vec<Vec<u8>> {
-    let name = NAMES[rng.below(NAMES.len())].as_bytes().to_vec();
-    let version = versions(scene)[&(scene.db as u8, name.clone())];
+fn random_evict(fixture: &Fixture, rng: &mut Rng) -> Vec<Vec<u8>> {
+    let name = KEY_NAMES[rng.below(KEY_NAMES.len())].as_bytes().to_vec();
+    let version = key_versions(fixture)[&(fixture.db as u8, name.clone())];
     vec![b"__EVICT".to_vec(), name, version.to_le_bytes().to_vec()]
 }
 
 /// Builds a `DELIFEQ` for a random key and its current value.
-fn delete_equal(scene: &mut Scene, rng: &mut Rng) -> Vec<Vec<u8>> {
-    let name = NAMES[rng.below(NAMES.len())].as_bytes().to_vec();
-    let reply = with_args(&[b"GET", &name[..]], |args| scene.run(args));
+fn random_delifeq(fixture: &mut Fixture, rng: &mut Rng) -> Vec<Vec<u8>> {
+    let name = KEY_NAMES[rng.below(KEY_NAMES.len())].as_bytes().to_vec();
+    let reply = with_args(&[b"GET", &name[..]], |args| fixture.run(args));
     let start = reply.iter().position(|byte| *byte == b'\n').unwrap_or(0) + 1;
     let value = reply.get(start..reply.len() - 2).unwrap_or_default();
     vec![b"DELIFEQ".to_vec(), name, value.to_vec()]
 }
 
 /// Builds a `RESTORE` of one random key's `DUMP` payload to another.
-fn restore(scene: &mut Scene, rng: &mut Rng) -> Vec<Vec<u8>> {
-    let name = |rng: &mut Rng| NAMES[rng.below(NAMES.len())].as_bytes().to_vec();
-    let dumped = with_args(&[b"DUMP".to_vec(), name(rng)], |args| scene.run(args));
+fn random_restore(fixture: &mut Fixture, rng: &mut Rng) -> Vec<Vec<u8>> {
+    let name = |rng: &mut Rng| KEY_NAMES[rng.below(KEY_NAMES.len())].as_bytes().to_vec();
+    let dumped = with_args(&[b"DUMP".to_vec(), name(rng)], |args| fixture.run(args));
     let start = dumped.iter().position(|byte| *byte == b'\n').unwrap_or(0) + 1;
     let payload = dumped.get(start..dumped.len() - 2).unwrap_or_default();
     let ttl = rng.below(2) * 500;
@@ -172,8 +172,9 @@ fn restore(scene: &mut Scene, rng: &mut Rng) -> Vec<Vec<u8>> {
 }
 
 /// Checks writes whose preconditions random commands seldom meet. Returns the names of those that reported a change.
-fn rare_writes() -> BTreeSet<String> {
-    let (mut scene, mut replica, mut reported) = (Scene::new(), Replica::new(), BTreeSet::new());
+fn check_rare_writes() -> BTreeSet<String> {
+    let (mut fixture, mut replica, mut reported) =
+        (Fixture::new(), Replica::new(), BTreeSet::new());
     for line in [
         "SET a v EX 100",
         "PERSIST a",
@@ -185,39 +186,39 @@ fn rare_writes() -> BTreeSet<String> {
         "XACK ab g 1",
     ] {
         let words: Vec<Vec<u8>> = line.split(' ').map(Into::into).collect();
-        if check(&mut scene, &words) {
+        if run_and_check(&mut fixture, &words) {
             reported.insert(with_args(&words, resolve).unwrap().name.to_string());
         }
-        replica.replay(&scene, &words);
+        replica.replay(&fixture, &words);
     }
     reported
 }
 
 #[test]
 fn every_write_reports_exactly_its_changes() {
-    let mut reported = rare_writes();
+    let mut reported = check_rare_writes();
     let all = [
         STRINGS,
         COLLECTIONS,
         SORTS,
         STREAMS,
-        GROUPS,
+        CONSUMER_GROUPS,
         HYPERLOGLOGS,
         GEO,
         FIELD_EXPIRY_AND_CLAIMS,
         REDIS_8,
         VALKEY_9,
         OTHER_WRITES,
-        REFERENCES,
+        GROUP_REFERENCES,
         IDEMPOTENCY,
     ];
     let all = all.concat();
     let collections = all[STRINGS.len()..].iter().copied();
     for seed in 0..480 {
         let mut rng = Rng::new(seed);
-        let mut scene = match seed % 2 {
-            0 => Scene::new(),
-            _ => Scene::with_shards(3),
+        let mut fixture = match seed % 2 {
+            0 => Fixture::new(),
+            _ => Fixture::with_shards(3),
         };
         let mut replica = Replica::new();
         // Mostly commands of one family, so that they find keys of the right type.
@@ -233,14 +234,14 @@ fn every_write_reports_exactly_its_changes() {
         };
         for _ in 0..100 {
             let words = match rng.below(20) {
-                0 => restore(&mut scene, &mut rng),
+                0 => random_restore(&mut fixture, &mut rng),
                 1 => ["__EXPIRE"]
                     .iter()
-                    .chain(NAMES)
+                    .chain(KEY_NAMES)
                     .map(|&word| word.into())
                     .collect(),
-                2 => evict(&scene, &mut rng),
-                3 => delete_equal(&mut scene, &mut rng),
+                2 => random_evict(&fixture, &mut rng),
+                3 => random_delifeq(&mut fixture, &mut rng),
                 4..7 => generate(&mut rng, &all)
                     .into_iter()
                     .map(Into::into)
@@ -251,12 +252,12 @@ fn every_write_reports_exactly_its_changes() {
                     .collect(),
             };
             if words[0] == b"SELECT" {
-                scene.db = usize::from(words[1] == b"1");
+                fixture.db = usize::from(words[1] == b"1");
                 continue;
             }
-            scene.now_ms += rng.below(300_000) as u64;
-            let has_reported = check(&mut scene, &words);
-            replica.replay(&scene, &words);
+            fixture.now_ms += rng.below(300_000) as u64;
+            let has_reported = run_and_check(&mut fixture, &words);
+            replica.replay(&fixture, &words);
             if has_reported {
                 let name = with_args(&words, |args| resolve(args).map(|spec| spec.name));
                 let internal = String::from_utf8_lossy(&words[0]).to_lowercase();
@@ -272,7 +273,7 @@ fn every_write_reports_exactly_its_changes() {
         // Catalog changes touch no key.
         let affects_keys = !matches!(spec.route, Route::WriteAll(Combine::Catalog));
         // Keys that have moved to another group are dropped silently.
-        let is_silent = spec.id == crate::command::group_split::DROP;
+        let is_silent = spec.id == crate::command::group_split::DROP_UNOWNED_ID;
         let is_write = is_write && spec.handler.is_some() && affects_keys && !is_silent;
         reported.contains(spec.name) != is_write
     });

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use crate::command::{Flags, Rng, by_name};
 use crate::net::resp::Protocol;
 
-use super::fuzz::rounds;
+use super::fuzz::round_count;
 use super::grammar::{generate_with, pick, with_args};
 use super::redis::Redis;
-use super::{Scene, render};
+use super::{Fixture, render};
 
 /// Command templates. Placeholders: `l` `s` `h` `z` a key, usually of that type, `y` a sorted set whose scores are all
 /// 0, `m` a member, `n` a small number, `f` a score, `r` a score bound, `x` a lexical bound, `e` a list end, `a` an
@@ -141,7 +141,7 @@ const UNORDERED: &[&str] = &[
     "ZRANDMEMBER",
 ];
 
-fn argument(rng: &mut Rng, kind: &str) -> String {
+fn random_argument(rng: &mut Rng, kind: &str) -> String {
     let key = |rng: &mut Rng, keys: &[&str]| {
         let keys = if rng.below(40) == 0 {
             &["l1", "s1", "h1"]
@@ -197,7 +197,7 @@ fn argument(rng: &mut Rng, kind: &str) -> String {
     }
 }
 
-fn agree(command: &str, ours: &str, theirs: &str) -> bool {
+fn replies_match(command: &str, ours: &str, theirs: &str) -> bool {
     // Redis 7.0 has no listpack encoding for sets or lists.
     let is_listpack = command == "OBJECT" && ours == "\"listpack\"";
     let is_small = is_listpack && ["\"hashtable\"", "\"quicklist\""].contains(&theirs);
@@ -233,22 +233,22 @@ fn agree(command: &str, ours: &str, theirs: &str) -> bool {
 fn redis_matches_on_random_well_typed_collection_commands() {
     let mut redis = Redis::start();
     let mut differing = BTreeMap::new();
-    for seed in 0..rounds() {
+    for seed in 0..round_count() {
         let mut rng = Rng::new(seed);
-        let mut scene = Scene::new();
+        let mut fixture = Fixture::new();
         redis.reset();
         if seed % 2 == 1 {
-            scene.protocol = Protocol::Resp3;
+            fixture.protocol = Protocol::Resp3;
             redis.run_line("HELLO 3");
         }
         let mut history = Vec::new();
         for _ in 0..200 {
-            let words = generate_with(&mut rng, COMMANDS, argument);
+            let words = generate_with(&mut rng, COMMANDS, random_argument);
             history.push(words.join(" "));
             let theirs = with_args(&words, |args| redis.run(args));
-            let ours = with_args(&words, |args| scene.run(args));
+            let ours = with_args(&words, |args| fixture.run(args));
             let (ours, theirs) = (render::reply(&ours), render::reply(&theirs));
-            if !agree(&words[0], &ours, &theirs) {
+            if !replies_match(&words[0], &ours, &theirs) {
                 let tail = history[history.len().saturating_sub(12)..].join("\n    ");
                 differing.entry(words[0].clone()).or_insert_with(|| {
                     format!("seed {seed}\n    {tail}\n  ours   {ours}\n  redis  {theirs}")
@@ -281,8 +281,8 @@ const ALWAYS_CHANGE: &[&str] = &[
 ];
 
 /// The serialized value and the version of every key.
-fn state(scene: &Scene) -> BTreeMap<Vec<u8>, (Vec<u8>, u64)> {
-    let entries = scene.keyspace.db(0).table().iter();
+fn snapshot_keys(fixture: &Fixture) -> BTreeMap<Vec<u8>, (Vec<u8>, u64)> {
+    let entries = fixture.keyspace.db(0).table().iter();
     entries
         .map(|entry| {
             let mut image = Vec::new();
@@ -296,12 +296,12 @@ fn state(scene: &Scene) -> BTreeMap<Vec<u8>, (Vec<u8>, u64)> {
 fn key_version_changes_exactly_when_the_value_does() {
     for seed in 0..150 {
         let mut rng = Rng::new(seed);
-        let mut scene = Scene::new();
+        let mut fixture = Fixture::new();
         for _ in 0..150 {
-            let words = generate_with(&mut rng, COMMANDS, argument);
-            let before = state(&scene);
-            let reply = with_args(&words, |args| scene.run(args));
-            let after = state(&scene);
+            let words = generate_with(&mut rng, COMMANDS, random_argument);
+            let before = snapshot_keys(&fixture);
+            let reply = with_args(&words, |args| fixture.run(args));
+            let after = snapshot_keys(&fixture);
             let writes = by_name(words[0].as_bytes()).is_some_and(|s| s.flags.has(Flags::WRITE));
             // Two pairs may change a member's score and then restore it.
             let may_only_touch = ALWAYS_CHANGE.contains(&words[0].as_str())
@@ -325,16 +325,16 @@ fn key_version_changes_exactly_when_the_value_does() {
 }
 
 #[test]
-fn equal_histories_give_equal_images() {
+fn equal_command_histories_serialize_identically() {
     for seed in 0..30 {
         let run = || {
             let mut rng = Rng::new(seed);
-            let mut scene = Scene::new();
+            let mut fixture = Fixture::new();
             for _ in 0..400 {
-                let words = generate_with(&mut rng, COMMANDS, argument);
-                with_args(&words, |args| scene.run(args));
+                let words = generate_with(&mut rng, COMMANDS, random_argument);
+                with_args(&words, |args| fixture.run(args));
             }
-            state(&scene)
+            snapshot_keys(&fixture)
         };
         assert_eq!(run(), run());
     }

@@ -5,25 +5,25 @@
 use std::path::Path;
 
 enum Rule {
-    /// Patterns for our reply and for theirs.
+    /// The replies may differ if quorate's matches the first pattern and the reference server's matches the second.
     Differs(String, String),
-    /// The text from the first to the second string is not compared.
+    /// The text between the two markers, inclusive, is not compared.
     Ignore(String, String),
     /// Decimals are compared by value.
     Decimals,
 }
 
 /// Rules, each with the pattern of the commands that it applies to.
-pub struct Differences(Vec<(String, Rule)>);
+pub struct KnownDifferences(Vec<(String, Rule)>);
 
-impl Differences {
-    pub fn of(server: &str) -> Differences {
+impl KnownDifferences {
+    pub fn load(server: &str) -> KnownDifferences {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/differences");
         let text = std::fs::read_to_string(folder.join(format!("{server}.txt")));
-        Differences::parse(&text.expect("the list of known differences"))
+        KnownDifferences::parse(&text.expect("the list of known differences"))
     }
 
-    fn parse(text: &str) -> Differences {
+    fn parse(text: &str) -> KnownDifferences {
         let lines = text.lines();
         let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
         let rules = lines.map(|line| {
@@ -37,16 +37,16 @@ impl Differences {
             };
             (fields[1].to_string(), rule)
         });
-        Differences(rules.collect())
+        KnownDifferences(rules.collect())
     }
 
     /// Whether `subject` is listed as differing, regardless of the replies.
-    pub fn lists(&self, subject: &str) -> bool {
-        self.agree(subject, "", "", |_, _| false)
+    pub fn is_listed(&self, subject: &str) -> bool {
+        self.replies_match(subject, "", "", |_, _| false)
     }
 
     /// Whether two rendered replies to `subject` are the `same`, apart from known differences.
-    pub fn agree(
+    pub fn replies_match(
         &self,
         subject: &str,
         ours: &str,
@@ -63,11 +63,15 @@ impl Differences {
             .filter(|(pattern, _)| matches(pattern, subject))
         {
             match rule {
-                Rule::Differs(one, other) if matches(one, ours) && matches(other, theirs) => {
+                Rule::Differs(our_pattern, their_pattern)
+                    if matches(our_pattern, ours) && matches(their_pattern, theirs) =>
+                {
                     return true;
                 }
                 Rule::Differs(..) => {}
-                Rule::Ignore(from, to) => replies = replies.map(|reply| without(reply, from, to)),
+                Rule::Ignore(from, to) => {
+                    replies = replies.map(|reply| remove_between(reply, from, to))
+                }
                 Rule::Decimals => replies = replies.map(|reply| with_fixed_decimals(&reply)),
             }
         }
@@ -91,7 +95,7 @@ fn matches(pattern: &str, text: &str) -> bool {
     })
 }
 
-fn without(mut text: String, from: &str, to: &str) -> String {
+fn remove_between(mut text: String, from: &str, to: &str) -> String {
     while let Some(start) = text.find(from)
         && let Some(length) = text[start..].find(to)
     {
@@ -103,11 +107,11 @@ fn without(mut text: String, from: &str, to: &str) -> String {
 /// Prints every decimal with 17 places, the precision of Redis 7.
 fn with_fixed_decimals(text: &str) -> String {
     let ends = ['"', ',', ']'];
-    let pieces = text.split_inclusive(ends).map(|piece| {
-        let word = piece.trim_end_matches(ends);
+    let pieces = text.split_inclusive(ends).map(|token| {
+        let word = token.trim_end_matches(ends);
         match word.parse::<f64>() {
-            Ok(number) if word.contains('.') => format!("{number:.17}{}", &piece[word.len()..]),
-            _ => piece.to_string(),
+            Ok(number) if word.contains('.') => format!("{number:.17}{}", &token[word.len()..]),
+            _ => token.to_string(),
         }
     });
     pieces.collect()
@@ -116,7 +120,7 @@ fn with_fixed_decimals(text: &str) -> String {
 #[test]
 fn a_rule_allows_only_the_difference_it_describes() {
     let known =
-        Differences::parse("differs | A * | nil | -ERR *\nignore | B | < | >\ndecimals | C");
+        KnownDifferences::parse("differs | A * | nil | -ERR *\nignore | B | < | >\ndecimals | C");
     for (subject, ours, theirs, agrees) in [
         ("A key", "nil", "-ERR no", true),
         ("A key", ":1", "-ERR no", false),
@@ -127,12 +131,12 @@ fn a_rule_allows_only_the_difference_it_describes() {
         ("C", "[,0.50]", "[,0.51]", false),
     ] {
         assert_eq!(
-            known.agree(subject, ours, theirs, str::eq),
+            known.replies_match(subject, ours, theirs, str::eq),
             agrees,
             "{subject}: {theirs}"
         );
     }
-    assert!(!known.lists("A key"));
+    assert!(!known.is_listed("A key"));
 }
 
 /// One example for each rule about a reply: commands whose last reply differs from the server's. Rules about settings
@@ -168,8 +172,8 @@ const EXAMPLES: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn listed_differences_in_replies_exist() {
-    use super::{Scene, redis::Redis, render};
+fn every_listed_reply_difference_is_reproducible() {
+    use super::{Fixture, redis::Redis, render};
 
     for server in ["redis-8", "valkey-9"] {
         let Some(mut redis) = Redis::start_pinned(server) else {
@@ -177,27 +181,27 @@ fn listed_differences_in_replies_exist() {
         };
         let examples = EXAMPLES.iter().filter(|example| example.0 == server);
         let replies = examples.map(|(_, lines)| {
-            let mut scene = Scene::new();
+            let mut fixture = Fixture::new();
             redis.reset();
             let replies = lines.split("; ").map(|line| {
-                let replies = [scene.run_line(line), redis.run_line(line)];
+                let replies = [fixture.run_line(line), redis.run_line(line)];
                 (line, replies.map(|reply| render::reply(&reply)))
             });
             replies.collect::<Vec<_>>().pop().expect("a command")
         });
         let replies: Vec<(&str, [String; 2])> = replies.collect();
-        let known = Differences::of(server);
+        let known = KnownDifferences::load(server);
         for (line, [ours, theirs]) in &replies {
-            let is_listed = ours != theirs && known.agree(line, ours, theirs, str::eq);
+            let is_listed = ours != theirs && known.replies_match(line, ours, theirs, str::eq);
             assert!(is_listed, "{server}: {line}: {ours} and {theirs}");
         }
         for rule in known.0 {
             let subject = rule.0.clone();
             let is_command = subject.starts_with(|first: char| first.is_ascii_uppercase());
-            let rule = Differences(vec![rule]);
+            let rule = KnownDifferences(vec![rule]);
             let mut replies = replies.iter();
-            let has_example =
-                replies.any(|(line, [ours, theirs])| rule.agree(line, ours, theirs, str::eq));
+            let has_example = replies
+                .any(|(line, [ours, theirs])| rule.replies_match(line, ours, theirs, str::eq));
             let is_checked = is_command && !subject.starts_with("EVAL");
             assert!(
                 has_example || !is_checked,

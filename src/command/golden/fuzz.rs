@@ -8,17 +8,17 @@ use crate::catalog::Change;
 use crate::command::{Flags, Rng, resolve};
 use crate::data::keyspace::{Database, Keyspace};
 
-use super::differences::{Differences, has_diverged};
+use super::differences::{KnownDifferences, has_diverged};
 use super::grammar::{
-    COLLECTIONS, FIELD_EXPIRY_AND_CLAIMS, GEO, GROUPS, HYPERLOGLOGS, NAMES, SORTS, STREAMS,
-    STRINGS, generate, pick, with_args,
+    COLLECTIONS, CONSUMER_GROUPS, FIELD_EXPIRY_AND_CLAIMS, GEO, HYPERLOGLOGS, KEY_NAMES, SORTS,
+    STREAMS, STRINGS, generate, pick, with_args,
 };
 use super::newer_commands::{REDIS_8, VALKEY_9};
 use super::redis::{Connection, Redis};
-use super::{Scene, render};
+use super::{Fixture, render};
 
 /// Whether two rendered replies are equal, ignoring unspecified element order and elapsed time.
-pub fn agree(command: &str, ours: &str, theirs: &str) -> bool {
+pub fn replies_match(command: &str, ours: &str, theirs: &str) -> bool {
     let sorted = |text: &str| {
         let mut items: Vec<String> = text.split(", ").map(str::to_string).collect();
         items.iter_mut().for_each(|item| {
@@ -28,7 +28,7 @@ pub fn agree(command: &str, ours: &str, theirs: &str) -> bool {
         items
     };
     // Redis 7.2 prints the shortest form that round-trips; older servers print 17 digits.
-    let folded = |text: &str| -> Vec<String> {
+    let normalize_floats = |text: &str| -> Vec<String> {
         let items = text.split(['[', ']', '"', ',', ' ']);
         items
             .map(|item| match item.parse::<f64>() {
@@ -54,24 +54,31 @@ pub fn agree(command: &str, ours: &str, theirs: &str) -> bool {
             (Some(ours), Some(theirs)) => (ours - theirs).abs() <= 1 && (ours < 0) == (theirs < 0),
             _ => ours == theirs,
         },
-        "XINFO" => without_tree(ours) == without_tree(theirs),
+        "XINFO" => strip_xinfo_internals(ours) == strip_xinfo_internals(theirs),
         // Since 7.2 a read creates its consumer even if it returns nothing.
         "XGROUP" => ours == theirs || number(ours).is_some() && number(theirs).is_some(),
-        "XPENDING" => without_idle(ours) == without_idle(theirs),
+        "XPENDING" => strip_idle_times(ours) == strip_idle_times(theirs),
         "GEORADIUS" => ours == theirs || sorted(ours) == sorted(theirs),
-        _ if command.starts_with('Z') => ours == theirs || folded(ours) == folded(theirs),
+        _ if command.starts_with('Z') => {
+            ours == theirs || normalize_floats(ours) == normalize_floats(theirs)
+        }
         _ => ours == theirs,
     }
 }
 
-/// As [`agree`], apart from the known differences of a server.
-pub fn agree_apart_from(known: &Differences, words: &[String], ours: &str, theirs: &str) -> bool {
-    let same = |ours: &str, theirs: &str| agree(&words[0], ours, theirs);
-    ours == theirs || known.agree(&words.join(" "), ours, theirs, same)
+/// Like [`replies_match`], but tolerates the known differences from the reference server.
+pub fn replies_match_except(
+    known: &KnownDifferences,
+    words: &[String],
+    ours: &str,
+    theirs: &str,
+) -> bool {
+    let same = |ours: &str, theirs: &str| replies_match(&words[0], ours, theirs);
+    ours == theirs || known.replies_match(&words.join(" "), ours, theirs, same)
 }
 
 /// The number of rounds: `FUZZ_ROUNDS`, or a default that takes a few seconds.
-pub fn rounds() -> u64 {
+pub fn round_count() -> u64 {
     std::env::var("FUZZ_ROUNDS")
         .ok()
         .and_then(|rounds| rounds.parse().ok())
@@ -79,31 +86,31 @@ pub fn rounds() -> u64 {
 }
 
 /// An `XINFO` reply without the consumer counts and the size of Redis' radix tree, which may have empty nodes.
-fn without_tree<'i>(info: &'i str) -> Vec<&'i str> {
+fn strip_xinfo_internals<'i>(info: &'i str) -> Vec<&'i str> {
     // Before 7.2 a group could be ahead of its stream.
     let counted = |item: &'i str| match item.starts_with(":-") {
         true => ":0",
         false => item.trim_end_matches(']'),
     };
     let mut items: Vec<&str> = info.split(", ").map(counted).collect();
-    while let Some(at) = items.iter().position(|item| *item == "\"consumers\"") {
-        items.drain(at..at + 2);
+    while let Some(index) = items.iter().position(|item| *item == "\"consumers\"") {
+        items.drain(index..index + 2);
     }
-    if let Some(at) = items
+    if let Some(index) = items
         .iter()
         .position(|item| item.contains("radix-tree-keys"))
     {
-        items.drain(at..at + 4);
+        items.drain(index..index + 4);
     }
     items
 }
 
 /// An `XPENDING` reply without the idle times.
-fn without_idle(pending: &str) -> Vec<&str> {
+fn strip_idle_times(pending: &str) -> Vec<&str> {
     let items = pending.split(", ").enumerate();
-    let is_idle = |at: usize, item: &str| at % 4 == 2 && item.starts_with(':');
+    let is_idle = |index: usize, item: &str| index % 4 == 2 && item.starts_with(':');
     items
-        .filter(|(at, item)| !is_idle(*at, item))
+        .filter(|(index, item)| !is_idle(*index, item))
         .map(|(_, item)| item)
         .collect()
 }
@@ -111,21 +118,21 @@ fn without_idle(pending: &str) -> Vec<&str> {
 #[test]
 #[ignore = "starts a redis-server"]
 fn redis_matches_on_random_consumer_group_commands() {
-    compare(&mut Redis::start(), GROUPS, Scene::new);
+    compare(&mut Redis::start(), CONSUMER_GROUPS, Fixture::new);
 }
 
 #[test]
 #[ignore = "starts a redis-server"]
 fn redis_matches_on_random_hyperloglog_and_geo_commands() {
     let mut redis = Redis::start();
-    compare(&mut redis, HYPERLOGLOGS, Scene::new);
-    compare(&mut redis, GEO, Scene::new);
+    compare(&mut redis, HYPERLOGLOGS, Fixture::new);
+    compare(&mut redis, GEO, Fixture::new);
 }
 
 #[test]
 fn redis_matches_on_random_field_expiry_and_claim_commands() {
     if let Some(mut redis) = Redis::start_pinned("redis-8") {
-        compare(&mut redis, FIELD_EXPIRY_AND_CLAIMS, Scene::new);
+        compare(&mut redis, FIELD_EXPIRY_AND_CLAIMS, Fixture::new);
     }
 }
 
@@ -133,60 +140,60 @@ fn redis_matches_on_random_field_expiry_and_claim_commands() {
 #[ignore = "starts a redis-server"]
 fn redis_matches_on_random_sort_commands() {
     let mut redis = Redis::start();
-    compare(&mut redis, SORTS, Scene::new);
-    compare(&mut redis, SORTS, || Scene::with_shards(4));
+    compare(&mut redis, SORTS, Fixture::new);
+    compare(&mut redis, SORTS, || Fixture::with_shards(4));
 }
 
 #[test]
 #[ignore = "starts a redis-server"]
 fn redis_matches_on_random_string_commands() {
-    compare(&mut Redis::start(), STRINGS, Scene::new);
+    compare(&mut Redis::start(), STRINGS, Fixture::new);
 }
 
 #[test]
 #[ignore = "starts a redis-server"]
 fn redis_matches_on_random_collection_commands() {
-    compare(&mut Redis::start(), COLLECTIONS, Scene::new);
+    compare(&mut Redis::start(), COLLECTIONS, Fixture::new);
 }
 
 #[test]
 #[ignore = "starts a redis-server"]
 fn redis_matches_on_random_stream_commands() {
     let mut redis = Redis::start();
-    compare(&mut redis, STREAMS, Scene::new);
+    compare(&mut redis, STREAMS, Fixture::new);
     // Short blocks, so that approximate trimming has whole blocks to remove.
     redis.run_line("CONFIG SET stream-node-max-entries 3");
     compare(&mut redis, STREAMS, || {
-        let mut scene = Scene::new();
+        let mut fixture = Fixture::new();
         let blocks = ("stream-node-max-entries".to_string(), "3".to_string());
-        let change = Change::of_settings(&[blocks]).to_bytes();
-        Arc::make_mut(&mut scene.catalog).apply(&change).unwrap();
-        scene
+        let change = Change::from_settings(&[blocks]).to_bytes();
+        Arc::make_mut(&mut fixture.catalog).apply(&change).unwrap();
+        fixture
     });
 }
 
 /// Runs random commands on both servers and compares the replies, with a fresh keyspace for each seed.
-pub(super) fn compare(redis: &mut Redis, commands: &[&str], scene: impl Fn() -> Scene) {
-    let known = redis.differences();
+pub(super) fn compare(redis: &mut Redis, commands: &[&str], fixture: impl Fn() -> Fixture) {
+    let known = redis.known_differences();
     let mut differing = BTreeMap::new();
-    for seed in 0..rounds() {
+    for seed in 0..round_count() {
         let mut rng = Rng::new(seed);
-        let mut scene = scene();
+        let mut fixture = fixture();
         redis.reset();
         let mut history = Vec::new();
         for _ in 0..100 {
             let words = generate(&mut rng, commands);
             history.push(words.join(" "));
-            scene.now_ms = now_ms();
+            fixture.now_ms = now_ms();
             let theirs = with_args(&words, |args| redis.run(args));
             let ours = if words[0] == "SELECT" {
-                scene.db = words[1].parse().unwrap();
+                fixture.db = words[1].parse().unwrap();
                 b"+OK\r\n".to_vec()
             } else {
-                with_args(&words, |args| scene.run(args))
+                with_args(&words, |args| fixture.run(args))
             };
             let (ours, theirs) = (render::reply(&ours), render::reply(&theirs));
-            if !agree_apart_from(&known, &words, &ours, &theirs) {
+            if !replies_match_except(&known, &words, &ours, &theirs) {
                 let tail = history[history.len().saturating_sub(6)..].join("\n    ");
                 differing.entry(words[0].clone()).or_insert_with(|| {
                     format!("seed {seed}\n    {tail}\n  ours   {ours}\n  redis  {theirs}")
@@ -210,63 +217,63 @@ fn redis_matches_on_watch_aborts_and_hit_counts() {
     let mut redis = Redis::start();
     let mut watcher = redis.connect();
     let mut grammars = vec![STRINGS, COLLECTIONS, SORTS, STREAMS];
-    grammars.extend(redis.is("redis", 8).then_some(REDIS_8));
-    let known = redis.differences();
+    grammars.extend(redis.is_at_least("redis", 8).then_some(REDIS_8));
+    let known = redis.known_differences();
     let mut differing = BTreeMap::new();
-    for seed in 0..rounds() {
+    for seed in 0..round_count() {
         let mut rng = Rng::new(seed);
         let commands = grammars[seed as usize % grammars.len()];
-        let mut scene = Scene::new();
+        let mut fixture = Fixture::new();
         redis.reset();
         let mut history = Vec::new();
         for _ in 0..100 {
             let words = generate(&mut rng, commands);
             history.push(words.join(" "));
-            scene.now_ms = now_ms();
+            fixture.now_ms = now_ms();
             if ["SWAPDB", "XSETID"].contains(&&words[0][..]) {
                 // Unlike in Redis, `SWAPDB` changes the version of absent keys, and `XSETID` that of its stream.
                 continue;
             }
-            let named = words.iter().filter(|word| NAMES.contains(&&word[..]));
+            let named = words.iter().filter(|word| KEY_NAMES.contains(&&word[..]));
             let named: Vec<&str> = named.map(String::as_str).collect();
-            let watched = pick(&mut rng, if named.is_empty() { NAMES } else { &named });
-            watcher.run_line(&format!("SELECT {}", scene.db));
+            let watched = pick(&mut rng, if named.is_empty() { KEY_NAMES } else { &named });
+            watcher.run_line(&format!("SELECT {}", fixture.db));
             watcher.run_line(&format!("WATCH {watched}"));
-            let theirs_before = redis_lookups(&mut watcher);
+            let theirs_before = redis_lookup_counts(&mut watcher);
             let their_reply = render::reply(&with_args(&words, |args| redis.run(args)));
-            let theirs_after = redis_lookups(&mut watcher);
+            let theirs_after = redis_lookup_counts(&mut watcher);
             watcher.run_line("MULTI");
             let theirs = (
                 watcher.run_line("EXEC") == b"*-1\r\n",
                 theirs_after.0 - theirs_before.0,
                 theirs_after.1 - theirs_before.1,
             );
-            let (db, before) = (scene.db, lookups(&scene));
-            let version = |scene: &Scene| {
-                let database = scene.keyspace.db(db);
-                database.version_of(watched.as_bytes(), scene.now_ms)
+            let (db, before) = (fixture.db, lookup_counts(&fixture));
+            let version = |fixture: &Fixture| {
+                let database = fixture.keyspace.db(db);
+                database.version_of(watched.as_bytes(), fixture.now_ms)
             };
-            let version_before = version(&scene);
-            let our_reply = step(&mut scene, &words);
+            let version_before = version(&fixture);
+            let our_reply = run_generated(&mut fixture, &words);
             if words[0].starts_with("SORT") {
                 let our_reply = render::reply(&our_reply);
-                // Where only one side refuses, lookups and changes differ as a consequence.
+                // If only one server rejects the command, the lookups and changes differ too.
                 if our_reply != their_reply
-                    && agree_apart_from(&known, &words, &our_reply, &their_reply)
+                    && replies_match_except(&known, &words, &our_reply, &their_reply)
                 {
                     break;
                 }
             }
-            let after = lookups(&scene);
+            let after = lookup_counts(&fixture);
             let ours = (
-                version(&scene) != version_before,
+                version(&fixture) != version_before,
                 after.0 - before.0,
                 after.1 - before.1,
             );
             // Redis signals no change if the string grew but every operation failed.
             let is_longer = words[0] == "BITFIELD" && (ours.1, ours.2) == (theirs.1, theirs.2);
             let subject = format!("lookups of {}", words.join(" "));
-            let is_same = known.agree(
+            let is_same = known.replies_match(
                 &subject,
                 &format!("{ours:?}"),
                 &format!("{theirs:?}"),
@@ -288,12 +295,12 @@ fn redis_matches_on_watch_aborts_and_hit_counts() {
 }
 
 /// Keyspace hits and misses, as `INFO` reports them.
-fn lookups(scene: &Scene) -> (u64, u64) {
-    let databases = scene.keyspace.databases().map(Database::lookups);
-    databases.fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1))
+fn lookup_counts(fixture: &Fixture) -> (u64, u64) {
+    let databases = fixture.keyspace.databases().map(Database::hits_and_misses);
+    databases.fold((0, 0), |sum, counts| (sum.0 + counts.0, sum.1 + counts.1))
 }
 
-fn redis_lookups(connection: &mut Connection) -> (u64, u64) {
+fn redis_lookup_counts(connection: &mut Connection) -> (u64, u64) {
     let info = String::from_utf8(connection.run_line("INFO stats")).unwrap();
     let count = |name: &str| -> u64 {
         let line = info.lines().find_map(|line| line.strip_prefix(name));
@@ -307,7 +314,7 @@ fn reads_and_failed_writes_change_no_key_version() {
     (0..200).for_each(|seed| check_versions(seed, STRINGS));
     (200..400).for_each(|seed| check_versions(seed, COLLECTIONS));
     (400..600).for_each(|seed| check_versions(seed, STREAMS));
-    (600..800).for_each(|seed| check_versions(seed, GROUPS));
+    (600..800).for_each(|seed| check_versions(seed, CONSUMER_GROUPS));
     (800..900).for_each(|seed| check_versions(seed, HYPERLOGLOGS));
     (900..1000).for_each(|seed| check_versions(seed, GEO));
     (1000..1100).for_each(|seed| check_versions(seed, REDIS_8));
@@ -317,43 +324,43 @@ fn reads_and_failed_writes_change_no_key_version() {
 fn check_versions(seed: u64, commands: &[&str]) {
     {
         let mut rng = Rng::new(seed);
-        let mut scene = Scene::new();
+        let mut fixture = Fixture::new();
         for _ in 0..100 {
             let words = generate(&mut rng, commands);
-            let before = versions(&scene);
+            let before = key_versions(&fixture);
             if words[0] == "SELECT" {
-                scene.db = words[1].parse().unwrap();
+                fixture.db = words[1].parse().unwrap();
                 continue;
             }
-            let reply = with_args(&words, |args| scene.run(args));
+            let reply = with_args(&words, |args| fixture.run(args));
             let Ok(spec) = with_args(&words, resolve) else {
                 continue;
             };
             if !spec.flags.has(Flags::WRITE) || reply.starts_with(b"-") {
-                assert_eq!(before, versions(&scene), "seed {seed}: {words:?}");
+                assert_eq!(before, key_versions(&fixture), "seed {seed}: {words:?}");
             }
         }
     }
 }
 
 /// The key version, which `WATCH` compares, of every key that the grammars use, in both databases.
-fn versions(scene: &Scene) -> Vec<u64> {
+fn key_versions(fixture: &Fixture) -> Vec<u64> {
     (0..2)
-        .flat_map(|db| NAMES.iter().map(move |name| (db, name)))
+        .flat_map(|db| KEY_NAMES.iter().map(move |name| (db, name)))
         .map(|(db, name)| {
-            let database = scene.keyspace.db(db);
-            database.version_of(name.as_bytes(), scene.now_ms)
+            let database = fixture.keyspace.db(db);
+            database.version_of(name.as_bytes(), fixture.now_ms)
         })
         .collect()
 }
 
 /// Runs one generated command. `SELECT` sets the fixture's database directly.
-fn step(scene: &mut Scene, words: &[String]) -> Vec<u8> {
+fn run_generated(fixture: &mut Fixture, words: &[String]) -> Vec<u8> {
     if words[0] == "SELECT" {
-        scene.db = words[1].parse().unwrap();
+        fixture.db = words[1].parse().unwrap();
         return Vec::new();
     }
-    with_args(words, |args| scene.run(args))
+    with_args(words, |args| fixture.run(args))
 }
 
 /// Two replicas with different hash seeds have the same data and replies.
@@ -361,21 +368,30 @@ fn step(scene: &mut Scene, words: &[String]) -> Vec<u8> {
 fn results_do_not_depend_on_hash_table_order() {
     for seed in 0..200 {
         let mut rng = Rng::new(seed);
-        let grammars = [STRINGS, COLLECTIONS, STREAMS, GROUPS, HYPERLOGLOGS, GEO];
+        let grammars = [
+            STRINGS,
+            COLLECTIONS,
+            STREAMS,
+            CONSUMER_GROUPS,
+            HYPERLOGLOGS,
+            GEO,
+        ];
         let commands = grammars[seed as usize % grammars.len()];
-        let mut scenes = [1, 2].map(|order| Scene {
+        let mut fixtures = [1, 2].map(|order| Fixture {
             keyspace: Keyspace::new(order),
-            ..Scene::new()
+            ..Fixture::new()
         });
         for _ in 0..100 {
             let words = generate(&mut rng, commands);
-            let [first, second] = scenes.each_mut().map(|scene| step(scene, &words));
+            let [first, second] = fixtures
+                .each_mut()
+                .map(|fixture| run_generated(fixture, &words));
             assert!(
                 words[0] == "KEYS" || first == second,
                 "seed {seed}: {words:?}"
             );
         }
-        let [first, second] = scenes.map(|scene| contents(&scene));
+        let [first, second] = fixtures.map(|fixture| contents(&fixture));
         assert_eq!(first, second, "seed {seed}");
     }
 }
@@ -384,38 +400,38 @@ fn results_do_not_depend_on_hash_table_order() {
 type KeyState = (Vec<u8>, u64, u64);
 
 /// The state of every key in every database.
-fn contents(scene: &Scene) -> BTreeMap<(usize, Vec<u8>), KeyState> {
-    let databases = scene.keyspace.databases().enumerate();
+fn contents(fixture: &Fixture) -> BTreeMap<(usize, Vec<u8>), KeyState> {
+    let databases = fixture.keyspace.databases().enumerate();
     let entries = databases.flat_map(|(db, database)| {
         database.table().iter().map(move |entry| {
-            let mut image = Vec::new();
-            entry.value().write_image(&mut image);
+            let mut serialized = Vec::new();
+            entry.value().write_image(&mut serialized);
             let key = (db, entry.key().to_vec());
-            (key, (image, entry.expires_at_ms(), entry.version()))
+            (key, (serialized, entry.expires_at_ms(), entry.version()))
         })
     });
     entries.collect()
 }
 
-/// After any commands that set, move or clear expiries, exactly the keys with an expiry become due.
+/// After any commands that set, move or clear expiries, the expiry queue returns exactly the keys that have a TTL.
 #[test]
-fn exactly_the_volatile_keys_become_due() {
+fn exactly_the_keys_with_a_ttl_expire() {
     for seed in 0..300 {
         let mut rng = Rng::new(seed);
-        let mut scene = Scene::new();
+        let mut fixture = Fixture::new();
         for _ in 0..100 {
-            step(&mut scene, &generate(&mut rng, STRINGS));
-            scene.now_ms += rng.below(100_000) as u64;
+            run_generated(&mut fixture, &generate(&mut rng, STRINGS));
+            fixture.now_ms += rng.below(100_000) as u64;
         }
         for db in 0..2 {
-            let database = scene.keyspace.db_mut(db);
+            let database = fixture.keyspace.db_mut(db);
             let volatile = database
                 .table()
                 .iter()
                 .filter(|entry| entry.expires_at_ms() != 0);
             let mut expected: Vec<Vec<u8>> = volatile.map(|entry| entry.key().to_vec()).collect();
-            assert_eq!(expected.len(), database.volatile(), "seed {seed}");
-            let due = database.take_due(1 << 62, &mut 100_000);
+            assert_eq!(expected.len(), database.volatile_keys(), "seed {seed}");
+            let due = database.take_expired_keys(1 << 62, &mut 100_000);
             let mut due: Vec<Vec<u8>> = due.iter().map(|key| key.as_bytes().into_owned()).collect();
             expected.sort();
             due.sort();

@@ -213,7 +213,7 @@ pub const STREAMS: &[&str] = &[
 ];
 
 /// Consumer groups, on the same streams.
-pub const GROUPS: &[&str] = &[
+pub const CONSUMER_GROUPS: &[&str] = &[
     "XADD stream new m v",
     "XADD stream new event v job v",
     "XADD stream MAXLEN n new m v",
@@ -328,28 +328,28 @@ pub const GEO: &[&str] = &[
 ];
 
 /// The keys that generated commands use.
-pub const NAMES: &[&str] = &["a", "b", "c", "ab", "abc"];
+pub const KEY_NAMES: &[&str] = &["a", "b", "c", "ab", "abc"];
 
 pub fn pick<'a>(rng: &mut Rng, items: &[&'a str]) -> &'a str {
     items[rng.below(items.len())]
 }
 
-fn argument(rng: &mut Rng, kind: &str) -> String {
+fn random_argument(rng: &mut Rng, kind: &str) -> String {
     match kind {
-        "k" => pick(rng, NAMES).into(),
+        "k" => pick(rng, KEY_NAMES).into(),
         "v" => match rng.below(4) {
-            0 => (rng.number() as i64 >> rng.below(64)).to_string(),
+            0 => (rng.next_u64() as i64 >> rng.below(64)).to_string(),
             1 => "ab".repeat(rng.below(30)),
             2 => "".into(),
             _ => pick(rng, &["x", "hello", "01", " 1", "-0", "1.5", "3.0e3"]).into(),
         },
         "n" => (rng.below(41) as i64 - 20).to_string(),
-        "i" => (rng.number() as i64 >> rng.below(64)).to_string(),
+        "i" => (rng.next_u64() as i64 >> rng.below(64)).to_string(),
         "f" => {
-            let number = rng.number() as i64 >> rng.below(64);
+            let number = rng.next_u64() as i64 >> rng.below(64);
             let scale = rng.below(12);
             match rng.below(4) {
-                0 => format!("{number}.{}", rng.number() >> rng.below(64)),
+                0 => format!("{number}.{}", rng.next_u64() >> rng.below(64)),
                 1 => format!("{}e-{scale}", number % 1_000_000),
                 2 => format!("{}e{}", number % 1000, scale * 3),
                 _ => format!("0.{}", rng.below(100)),
@@ -406,9 +406,9 @@ fn argument(rng: &mut Rng, kind: &str) -> String {
 fn extended_argument(rng: &mut Rng, kind: &str) -> String {
     match kind {
         "stream" if rng.below(60) > 0 => pick(rng, &["a", "ab"]).into(),
-        "stream" => pick(rng, NAMES).into(),
+        "stream" => pick(rng, KEY_NAMES).into(),
         "sketch" | "place" if rng.below(60) > 0 => pick(rng, &["a", "ab", "abc"]).into(),
-        "sketch" | "place" => pick(rng, NAMES).into(),
+        "sketch" | "place" => pick(rng, KEY_NAMES).into(),
         "group" => pick(rng, &["g", "h", ""]).into(),
         "consumer" => pick(rng, &["one", "two", "three"]).into(),
         "lon" => match rng.below(30) {
@@ -431,7 +431,7 @@ fn extended_argument(rng: &mut Rng, kind: &str) -> String {
         "bound" => match rng.below(8) {
             0 => pick(rng, &["9223372036854775807", "-9223372036854775808", "x"]).into(),
             1 => pick(rng, &["inf", "-inf", "2.5", "-0.125"]).into(),
-            _ => argument(rng, "n"),
+            _ => random_argument(rng, "n"),
         },
         // Within one region, so that polygons contain members. Never on an edge, and never repeated.
         "east" => format!("{}.{}", rng.below(60) as i64 - 20, rng.below(1_000_000)),
@@ -451,15 +451,15 @@ fn extended_argument(rng: &mut Rng, kind: &str) -> String {
         },
         // Usually greater than the last id. The time part is fixed, so ids do not depend on the clock.
         "new" => match rng.below(20) {
-            0 => argument(rng, "id"),
+            0 => random_argument(rng, "id"),
             1..5 => format!("{}-*", pick(rng, &["7", "50"])),
             _ => "99-*".into(),
         },
         "end" => match rng.below(10) {
             0 => "-".into(),
             1 => "+".into(),
-            2 => format!("({}", argument(rng, "id")),
-            _ => argument(rng, "id"),
+            2 => format!("({}", random_argument(rng, "id")),
+            _ => random_argument(rng, "id"),
         },
         other => other.into(),
     }
@@ -467,7 +467,7 @@ fn extended_argument(rng: &mut Rng, kind: &str) -> String {
 
 /// Generates a command from a random template.
 pub fn generate(rng: &mut Rng, commands: &[&str]) -> Vec<String> {
-    generate_with(rng, commands, argument)
+    generate_with(rng, commands, random_argument)
 }
 
 /// Like [`generate`], with a custom generator for the placeholders.
@@ -499,7 +499,7 @@ pub fn with_args<W: AsRef<[u8]>, R>(words: &[W], run: impl FnOnce(Args<'_>) -> R
     run(OwnedArgs::new(words).args())
 }
 
-/// Calls `with` with the words of a line as a request.
-pub fn request<T>(line: &str, with: impl FnOnce(Args<'_>) -> T) -> T {
-    with_args(&line.split(' ').collect::<Vec<_>>(), with)
+/// Splits `line` at spaces, and calls `run` with the words as a request's arguments.
+pub fn with_line_args<T>(line: &str, run: impl FnOnce(Args<'_>) -> T) -> T {
+    with_args(&line.split(' ').collect::<Vec<_>>(), run)
 }

@@ -33,7 +33,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::catalog::{Catalog, version};
-use crate::data::keyspace::{Change, ChangeSink, Events, Keyspace, Propagated};
+use crate::data::keyspace::{Change, ChangeSink, EventSet, Keyspace, PropagationBuffer};
 use crate::net::resp::{Args, Decoded, Decoder, Error, Protocol, Reply, encode};
 
 use super::{Context, Listener, Rng, Spec, resolve, run_nested, run_owned, table};
@@ -42,36 +42,36 @@ use super::{Context, Listener, Rng, Spec, resolve, run_nested, run_owned, table}
 const NOW_MS: u64 = 1_700_000_000_000;
 
 /// A test fixture: a keyspace, with the state that a connection and the log would supply.
-pub(crate) struct Scene {
+pub(crate) struct Fixture {
     pub keyspace: Keyspace,
-    /// The other shards' keyspaces, as in `Context::others`.
-    others: Vec<Keyspace>,
+    /// The other shards' keyspaces, as in `Context::other_keyspaces`.
+    other_keyspaces: Vec<Keyspace>,
     pub catalog: Arc<Catalog>,
     pub db: usize,
     pub now_ms: u64,
-    /// Whether commands run as those of a replication stream or an AOF.
+    /// Whether commands run as if they came from a replication stream or an AOF.
     pub is_from_source: bool,
     pub version: u64,
     pub protocol: Protocol,
     pub shard: usize,
-    pub shards: usize,
+    pub shard_count: usize,
     /// What the last command changed.
     pub changes: Vec<Change>,
     /// The commands that the last command propagated to Redis replicas.
-    pub propagated: Propagated,
+    pub propagated: PropagationBuffer,
 }
 
 /// The keyspace of every shard.
-fn keyspaces(scene: &Scene) -> impl Iterator<Item = &Keyspace> {
-    std::iter::once(&scene.keyspace).chain(&scene.others)
+fn keyspaces(fixture: &Fixture) -> impl Iterator<Item = &Keyspace> {
+    std::iter::once(&fixture.keyspace).chain(&fixture.other_keyspaces)
 }
 
 impl Listener for Vec<Change> {
-    fn wanted_events(&self) -> Events {
-        Events::ALL
+    fn wanted_events(&self) -> EventSet {
+        EventSet::ALL
     }
 
-    fn changed(
+    fn on_changes(
         &mut self,
         _at: crate::command::ChangeOrigin,
         _spec: &Spec,
@@ -82,11 +82,11 @@ impl Listener for Vec<Change> {
     }
 }
 
-impl Scene {
-    pub fn new() -> Scene {
-        Scene {
+impl Fixture {
+    pub fn new() -> Fixture {
+        Fixture {
             keyspace: Keyspace::new(1),
-            others: Vec::new(),
+            other_keyspaces: Vec::new(),
             catalog: Arc::new(Catalog::at_version(version::NEWEST)),
             db: 0,
             now_ms: NOW_MS,
@@ -94,30 +94,30 @@ impl Scene {
             version: 0,
             protocol: Protocol::Resp2,
             shard: 0,
-            shards: 1,
+            shard_count: 1,
             changes: Vec::new(),
-            propagated: Propagated::default(),
+            propagated: PropagationBuffer::default(),
         }
     }
 
-    /// A scene at an earlier cluster version, for results that old log entries must keep.
-    pub fn at_version(version: u16) -> Scene {
-        Scene {
+    /// A fixture at an earlier cluster version, for results that old log entries must keep.
+    pub fn at_version(version: u16) -> Fixture {
+        Fixture {
             catalog: Arc::new(Catalog::at_version(version)),
-            ..Scene::new()
+            ..Fixture::new()
         }
     }
 
-    /// A scene with several shards. Commands run nested, as in a transaction or a script.
-    pub fn with_shards(shards: usize) -> Scene {
-        let others = (1..shards).map(|_| Keyspace::new(1));
-        Scene {
-            others: [Keyspace::placeholder()]
+    /// A fixture with several shards. Commands run nested, as in a transaction or a script.
+    pub fn with_shards(shard_count: usize) -> Fixture {
+        let others = (1..shard_count).map(|_| Keyspace::new(1));
+        Fixture {
+            other_keyspaces: [Keyspace::placeholder()]
                 .into_iter()
                 .chain(others)
                 .collect(),
-            shards,
-            ..Scene::new()
+            shard_count,
+            ..Fixture::new()
         }
     }
 
@@ -128,7 +128,7 @@ impl Scene {
         let (mut changed_catalog, mut sink) = (None, ChangeSink::default());
         let mut context = Context {
             keyspace: &mut self.keyspace,
-            others: &mut self.others,
+            other_keyspaces: &mut self.other_keyspaces,
             catalog: &self.catalog,
             changed_catalog: &mut changed_catalog,
             user: None,
@@ -139,7 +139,7 @@ impl Scene {
             version: self.version,
             rng: &mut Rng::new(self.version),
             shard: self.shard,
-            shards: self.shards,
+            shard_count: self.shard_count,
             resp3: self.protocol == Protocol::Resp3,
             is_memory_full: false,
             is_legacy: false,
@@ -148,9 +148,9 @@ impl Scene {
             reply_bytes_max: None,
             subscriber_counts: None,
         };
-        let reply = match command(args) {
+        let reply = match resolve_command(args) {
             Err(error) => Reply::Error(error),
-            Ok(spec) if !context.others.is_empty() => {
+            Ok(spec) if !context.other_keyspaces.is_empty() => {
                 run_nested(&mut context, spec, self.db as u8, args, &mut self.changes)
             }
             Ok(spec) => run_owned(spec, &mut context, args, &mut self.changes),
@@ -164,8 +164,8 @@ impl Scene {
 
     /// Runs a command given as words with redis-cli's quotes.
     pub fn run_line(&mut self, line: &str) -> Vec<u8> {
-        let decoder = words(line);
-        self.run(Args::new(decoder.inline(), decoder.spans()))
+        let decoder = split_words(line);
+        self.run(Args::new(decoder.inline_buffer(), decoder.spans()))
     }
 
     fn apply_directive(&mut self, directive: &str) {
@@ -184,7 +184,7 @@ impl Scene {
 }
 
 /// Resolves a command, including internal ones that clients cannot send.
-fn command(args: Args<'_>) -> Result<&'static Spec, Error> {
+fn resolve_command(args: Args<'_>) -> Result<&'static Spec, Error> {
     let mut internal = table().iter().filter(|spec| spec.name.starts_with("__"));
     match internal.find(|spec| args.is(0, spec.name)) {
         Some(spec) => Ok(spec),
@@ -193,7 +193,7 @@ fn command(args: Args<'_>) -> Result<&'static Spec, Error> {
 }
 
 /// Splits a line into words, which the returned decoder holds.
-fn words(line: &str) -> Decoder {
+fn split_words(line: &str) -> Decoder {
     let mut decoder = Decoder::default();
     let input = format!("{line}\r\n");
     let decoded = decoder.decode(input.as_bytes());
@@ -208,7 +208,7 @@ enum Step<'s> {
     Command { line: &'s str, comparable: bool },
 }
 
-fn steps(script: &str) -> impl Iterator<Item = (&str, Step<'_>)> {
+fn parse_steps(script: &str) -> impl Iterator<Item = (&str, Step<'_>)> {
     script.lines().filter_map(|line| {
         let step = match line.split_at_checked(1) {
             None => Step::Comment,
@@ -225,17 +225,17 @@ fn steps(script: &str) -> impl Iterator<Item = (&str, Step<'_>)> {
     })
 }
 
-/// The script with the replies that its commands get in `scene`.
-fn play(script: &str, mut scene: Scene) -> String {
+/// Runs a script on `fixture`, and returns it with the actual replies filled in.
+fn run_script(script: &str, mut fixture: Fixture) -> String {
     let mut played = String::new();
-    for (line, step) in steps(script) {
+    for (line, step) in parse_steps(script) {
         played.push_str(line);
         played.push('\n');
         match step {
             Step::Comment => {}
-            Step::Directive(directive) => scene.apply_directive(directive),
+            Step::Directive(directive) => fixture.apply_directive(directive),
             Step::Command { line, .. } => {
-                played.push_str(&render::reply(&scene.run_line(line)));
+                played.push_str(&render::reply(&fixture.run_line(line)));
                 played.push('\n');
             }
         }
@@ -244,7 +244,7 @@ fn play(script: &str, mut scene: Scene) -> String {
 }
 
 /// Every script, in order of its path.
-fn scripts() -> Vec<PathBuf> {
+fn script_paths() -> Vec<PathBuf> {
     fn collect(folder: &Path, found: &mut Vec<PathBuf>) {
         for item in fs::read_dir(folder).expect("the folder is there") {
             let path = item.expect("it can be read").path();
@@ -263,20 +263,20 @@ fn scripts() -> Vec<PathBuf> {
 }
 
 /// The first difference between a script and its actual output, ignoring commands for which `may_differ` is true.
-fn difference(
+fn first_difference(
     path: &Path,
     script: &str,
     played: &str,
     may_differ: impl Fn(&str) -> bool,
 ) -> Option<String> {
     let mut command = "";
-    for (number, (want, have)) in script.lines().zip(played.lines()).enumerate() {
-        if let Some(line) = want.strip_prefix(['>', '~']) {
+    for (number, (expected, actual)) in script.lines().zip(played.lines()).enumerate() {
+        if let Some(line) = expected.strip_prefix(['>', '~']) {
             command = line.trim_start().split(' ').next().unwrap_or_default();
         }
-        if want != have && !may_differ(command) {
+        if expected != actual && !may_differ(command) {
             return Some(format!(
-                "{}:{}\n  written {want}\n  played  {have}",
+                "{}:{}\n  written {expected}\n  played  {actual}",
                 path.display(),
                 number + 1
             ));
@@ -289,19 +289,19 @@ fn difference(
 fn golden_scripts_give_the_recorded_replies() {
     let update = std::env::var_os("GOLDEN_UPDATE").is_some();
     let mut differing = Vec::new();
-    for path in scripts() {
+    for path in script_paths() {
         let script = fs::read_to_string(&path).expect("a script is text");
         assert!(
             script.starts_with("# "),
             "{} must start with a comment",
             path.display()
         );
-        let played = play(&script, Scene::new());
+        let played = run_script(&script, Fixture::new());
         if update && played != script {
             fs::write(&path, played).expect("the script can be written");
             continue;
         }
-        differing.extend(difference(&path, &script, &played, |_| false));
+        differing.extend(first_difference(&path, &script, &played, |_| false));
     }
     assert!(differing.is_empty(), "{}", differing.join("\n"));
 }
@@ -315,11 +315,11 @@ fn golden_scripts_give_the_same_replies_on_several_shards() {
         random.contains(&command) || ["SCAN", "RANDOMKEY"].contains(&command)
     };
     let mut differing = Vec::new();
-    for path in scripts() {
+    for path in script_paths() {
         let script = fs::read_to_string(&path).expect("a script is text");
         for shards in [2, 5] {
-            let played = play(&script, Scene::with_shards(shards));
-            differing.extend(difference(&path, &script, &played, may_differ));
+            let played = run_script(&script, Fixture::with_shards(shards));
+            differing.extend(first_difference(&path, &script, &played, may_differ));
         }
     }
     assert!(differing.is_empty(), "{}", differing.join("\n"));

@@ -1,6 +1,6 @@
 //! Differential tests of commands added after Redis 7.2, except those for streams and field expiry.
 
-use super::Scene;
+use super::Fixture;
 use super::fuzz::compare;
 use super::redis::Redis;
 
@@ -75,14 +75,14 @@ pub const VALKEY_9: &[&str] = &[
 #[test]
 fn redis_8_matches_on_its_new_commands() {
     if let Some(mut redis) = Redis::start_pinned("redis-8") {
-        compare(&mut redis, REDIS_8, Scene::new);
-        compare(&mut redis, REDIS_8, || Scene::with_shards(3));
+        compare(&mut redis, REDIS_8, Fixture::new);
+        compare(&mut redis, REDIS_8, || Fixture::with_shards(3));
     }
 }
 
 #[test]
 fn valkey_9_matches_on_its_new_commands() {
     if let Some(mut valkey) = Redis::start_pinned("valkey-9") {
-        compare(&mut valkey, VALKEY_9, Scene::new);
+        compare(&mut valkey, VALKEY_9, Fixture::new);
     }
 }

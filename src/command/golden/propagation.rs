@@ -8,18 +8,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::base::clock::now_ms;
 use crate::command::Rng;
 use crate::command::families::keys::dump_payload_as;
-use crate::data::keyspace::Propagated;
-use crate::data::rdb::{RdbFormat, Receiver, read_value, unseal};
+use crate::data::keyspace::PropagationBuffer;
+use crate::data::rdb::{RdbFormat, TargetServer, read_value, strip_footer};
 use crate::net::resp::{Args, Decoder};
 
 use super::grammar::{
-    COLLECTIONS, GEO, GROUPS, HYPERLOGLOGS, STREAMS, STRINGS, generate, with_args,
+    COLLECTIONS, CONSUMER_GROUPS, GEO, HYPERLOGLOGS, STREAMS, STRINGS, generate, with_args,
 };
 use super::newer_commands::{REDIS_8, VALKEY_9};
 use super::redis::Redis;
 use super::replica::canonical_form;
-use super::streams::{IDEMPOTENCY, REFERENCES};
-use super::{Scene, changes, fuzz, render};
+use super::streams::{GROUP_REFERENCES, IDEMPOTENCY};
+use super::{Fixture, changes, fuzz, render};
 
 /// Sorted sets whose order by score, by member and by insertion all differ.
 const MIXED_SCORES: &[&str] = &[
@@ -36,17 +36,17 @@ const MIXED_SCORES: &[&str] = &[
 ];
 
 /// The value and the expiry of a key.
-fn state(scene: &Scene, db: u8, key: &[u8]) -> Option<(Vec<String>, u64)> {
-    let entry = scene.keyspace.db(db.into()).peek(key, 0)?;
+fn key_state(fixture: &Fixture, db: u8, key: &[u8]) -> Option<(Vec<String>, u64)> {
+    let entry = fixture.keyspace.db(db.into()).peek(key, 0)?;
     let texts = canonical_form(entry).into_iter();
     let texts = texts.map(|text| text.escape_ascii().to_string());
     Some((texts.collect(), entry.expires_at_ms()))
 }
 
-/// The server, and the database that its connection has selected.
-struct Replica(Redis, u8);
+/// A Redis server that acts as the replica, and the database that its connection has selected.
+struct RedisReplica(Redis, u8);
 
-impl Replica {
+impl RedisReplica {
     fn run(&mut self, db: u8, args: Args<'_>) -> Vec<u8> {
         if std::mem::replace(&mut self.1, db) != db {
             self.0.run_line(&format!("SELECT {db}"));
@@ -54,25 +54,25 @@ impl Replica {
         self.0.run(args)
     }
 
-    fn state(&mut self, db: u8, key: &[u8]) -> Option<(Vec<String>, u64)> {
+    fn key_state(&mut self, db: u8, key: &[u8]) -> Option<(Vec<String>, u64)> {
         let dump = with_args(&[b"DUMP", key], |args| self.run(db, args));
         let start = dump.iter().position(|byte| *byte == b'\n').unwrap() + 1;
         let payload = dump.get(start..dump.len() - 2)?;
-        let mut copy = Scene::new();
+        let mut copy = Fixture::new();
         let restored = with_args(&[b"RESTORE", key, b"0", payload], |args| copy.run(args));
         assert_eq!(render::reply(&restored), render::reply(b"+OK\r\n"));
         let expiry = with_args(&[b"PEXPIRETIME", key], |args| self.run(db, args));
         let expiry: i64 = render::reply(&expiry)[1..].parse().unwrap();
-        Some((state(&copy, 0, key)?.0, expiry.max(0) as u64))
+        Some((key_state(&copy, 0, key)?.0, expiry.max(0) as u64))
     }
 
     /// Runs what the last command propagated, and compares the keys that it changed.
-    fn replay(&mut self, scene: &Scene) -> Result<(), String> {
-        for (db, bytes) in scene.propagated.mutation_at(0) {
+    fn replay(&mut self, fixture: &Fixture) -> Result<(), String> {
+        for (db, bytes) in fixture.propagated.mutation_at(0) {
             let mut decoder = Decoder::default();
             decoder.decode(bytes).expect("a request");
             let args = Args::new(bytes, decoder.spans());
-            if args.get(0) == Propagated::LOSSLESS {
+            if args.get(0) == PropagationBuffer::LOSSLESS_PREFIX {
                 continue;
             }
             let reply = match args.is(0, "restore") {
@@ -92,10 +92,12 @@ impl Replica {
                 ));
             }
         }
-        let changes = scene.changes.iter();
-        let keys: BTreeSet<_> = changes.map(|one| (one.db, one.key.as_bytes())).collect();
+        let changes = fixture.changes.iter();
+        let keys: BTreeSet<_> = changes
+            .map(|change| (change.db, change.key.as_bytes()))
+            .collect();
         for (db, key) in keys {
-            let (ours, theirs) = (state(scene, db, &key), self.state(db, &key));
+            let (ours, theirs) = (key_state(fixture, db, &key), self.key_state(db, &key));
             if ours != theirs {
                 return Err(format!("ours   {ours:?}\n  redis  {theirs:?}"));
             }
@@ -106,15 +108,15 @@ impl Replica {
 
 /// Converts a `DUMP` payload to the form sent to a replica that announces no version.
 fn for_unknown_redis(payload: &[u8]) -> Vec<u8> {
-    let (content, dialect) = unseal(payload).expect("a payload");
+    let (content, dialect) = strip_footer(payload).expect("a payload");
     let value = read_value(content, dialect, &Default::default()).expect("a value");
-    dump_payload_as(value.view(), RdbFormat::For(Receiver::UnknownRedis))
+    dump_payload_as(value.view(), RdbFormat::For(TargetServer::UnknownRedis))
 }
 
 #[test]
 #[ignore = "starts a redis-server"]
 fn redis_has_equal_data_after_each_propagated_command() {
-    let mut replica = Replica(Redis::start(), 0);
+    let mut replica = RedisReplica(Redis::start(), 0);
     // Avoid short TTLs: this Redis is not a real replica, so it would expire keys on its own.
     let rest = changes::OTHER_WRITES.iter().copied();
     let rest = rest.filter(|line| !line.starts_with("PSETEX") && !line.starts_with("PEXPIRE "));
@@ -130,25 +132,25 @@ fn redis_has_equal_data_after_each_propagated_command() {
         STRINGS,
         COLLECTIONS,
         STREAMS,
-        GROUPS,
+        CONSUMER_GROUPS,
         HYPERLOGLOGS,
         GEO,
         &rest,
-        &[REFERENCES, IDEMPOTENCY].concat(),
+        &[GROUP_REFERENCES, IDEMPOTENCY].concat(),
     ];
     let mut differing = BTreeMap::new();
-    for seed in 0..fuzz::rounds() {
-        let (mut rng, mut scene) = (Rng::new(seed), Scene::new());
-        scene.now_ms = now_ms();
+    for seed in 0..fuzz::round_count() {
+        let (mut rng, mut fixture) = (Rng::new(seed), Fixture::new());
+        fixture.now_ms = now_ms();
         replica.0.run_line("FLUSHALL");
         for _ in 0..100 {
             let words = generate(&mut rng, grammars[seed as usize % grammars.len()]);
             if words[0] == "SELECT" {
-                scene.db = words[1].parse().unwrap();
+                fixture.db = words[1].parse().unwrap();
                 continue;
             }
-            with_args(&words, |args| scene.run(args));
-            if let Err(reason) = replica.replay(&scene) {
+            with_args(&words, |args| fixture.run(args));
+            if let Err(reason) = replica.replay(&fixture) {
                 let report = format!("seed {seed}: {words:?}\n  {reason}");
                 differing.entry(words[0].clone()).or_insert(report);
                 break;
@@ -161,18 +163,22 @@ fn redis_has_equal_data_after_each_propagated_command() {
 
 #[test]
 fn a_lexical_range_is_propagated_verbatim_only_where_all_scores_are_equal() {
-    // Both encodings, with the odd score at the first, a middle and the last insertion.
+    // Test both encodings, with the one different score inserted first, in the middle or last.
     for count in [3, 300] {
-        for odd in [None, Some(0), Some(1), Some(count - 1)] {
-            let mut scene = Scene::new();
+        for outlier in [None, Some(0), Some(1), Some(count - 1)] {
+            let mut fixture = Fixture::new();
             for member in 0..count {
-                let score = u8::from(odd == Some(member));
-                scene.run_line(&format!("ZADD key {score} {member}"));
+                let score = u8::from(outlier == Some(member));
+                fixture.run_line(&format!("ZADD key {score} {member}"));
             }
-            scene.run_line("ZREMRANGEBYLEX key - +");
-            let (_, sent) = scene.propagated.mutation_at(0).next().unwrap();
+            fixture.run_line("ZREMRANGEBYLEX key - +");
+            let (_, sent) = fixture.propagated.mutation_at(0).next().unwrap();
             let is_verbatim = String::from_utf8_lossy(sent).contains("zremrangebylex");
-            assert_eq!(is_verbatim, odd.is_none(), "{count} members, {odd:?}");
+            assert_eq!(
+                is_verbatim,
+                outlier.is_none(),
+                "{count} members, {outlier:?}"
+            );
         }
     }
 }

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use crate::base::config::Config;
 use crate::command::{Category, Flags, Keys, table};
-use crate::net::resp::{Args, Protocol, encode_command, reply_bytes};
+use crate::net::resp::{Args, Protocol, encode_command, reply_len};
 use crate::rt::free_port::free_port;
 use crate::rt::skip::skip;
 
-use super::differences::Differences;
-use super::{Scene, Step, render, scripts, steps, words};
+use super::differences::KnownDifferences;
+use super::{Fixture, Step, parse_steps, render, script_paths, split_words};
 
 /// A `redis-server` child process and a connection to it. The process is killed on drop.
 pub(crate) struct Redis {
@@ -34,7 +34,7 @@ impl Redis {
         Redis::spawn(Path::new(&program))
     }
 
-    /// Starts a server that `scripts/install` pins by this name. Skips the test where it is missing.
+    /// Starts the pinned server version that `scripts/install` installs under `name`. Skips the test if it is missing.
     pub fn start_pinned(name: &str) -> Option<Redis> {
         let servers = Path::new(env!("CARGO_MANIFEST_DIR")).join(".cache/servers");
         let program = servers.join(name).join("bin/redis-server");
@@ -72,7 +72,7 @@ impl Redis {
     }
 
     /// Whether the server is `name` (`redis` or `valkey`) with at least this major version.
-    pub fn is(&mut self, name: &str, version: u64) -> bool {
+    pub fn is_at_least(&mut self, name: &str, version: u64) -> bool {
         let info = render::reply(&self.run_line("INFO server"));
         // Valkey reports a `redis_version` too.
         let is_valkey = info.contains("valkey_version:");
@@ -82,14 +82,14 @@ impl Redis {
         is_valkey == (name == "valkey") && major.is_some_and(|major: u64| major >= version)
     }
 
-    /// Where this server is known to differ.
-    pub fn differences(&mut self) -> Differences {
-        if self.is("redis", 8) {
-            Differences::of("redis-8")
-        } else if self.is("valkey", 9) {
-            Differences::of("valkey-9")
+    /// The known differences between quorate and this server.
+    pub fn known_differences(&mut self) -> KnownDifferences {
+        if self.is_at_least("redis", 8) {
+            KnownDifferences::load("redis-8")
+        } else if self.is_at_least("valkey", 9) {
+            KnownDifferences::load("valkey-9")
         } else {
-            Differences::of("redis-7")
+            KnownDifferences::load("redis-7")
         }
     }
 
@@ -100,7 +100,7 @@ impl Redis {
             let is_server = matches!(name, "redis" | "valkey");
             is_server.then(|| (name, version.parse().expect("a version")))
         });
-        wanted.all(|(name, version)| self.is(name, version))
+        wanted.all(|(name, version)| self.is_at_least(name, version))
     }
 
     /// Opens another connection.
@@ -129,7 +129,7 @@ impl Connection {
     /// Runs one command and returns the raw reply.
     pub fn run(&mut self, args: Args<'_>) -> Vec<u8> {
         self.send(args);
-        self.reply()
+        self.read_reply()
     }
 
     /// Sends one command without reading its reply.
@@ -141,7 +141,7 @@ impl Connection {
     }
 
     /// The bytes of the next reply.
-    pub fn reply(&mut self) -> Vec<u8> {
+    pub fn read_reply(&mut self) -> Vec<u8> {
         let mut reply = Vec::new();
         loop {
             let (before, more) = (
@@ -150,7 +150,7 @@ impl Connection {
             );
             assert!(!more.is_empty(), "redis-server closed the connection");
             reply.extend_from_slice(more);
-            let length = reply_bytes(&reply);
+            let length = reply_len(&reply);
             self.0.consume(length.unwrap_or(reply.len()) - before);
             if let Some(length) = length {
                 reply.truncate(length);
@@ -160,8 +160,8 @@ impl Connection {
     }
 
     pub fn run_line(&mut self, line: &str) -> Vec<u8> {
-        let decoder = words(line);
-        self.run(Args::new(decoder.inline(), decoder.spans()))
+        let decoder = split_words(line);
+        self.run(Args::new(decoder.inline_buffer(), decoder.spans()))
     }
 }
 
@@ -176,28 +176,28 @@ impl Drop for Redis {
 #[ignore = "starts a redis-server"]
 fn redis_matches_on_the_golden_scripts() {
     let mut redis = Redis::start();
-    let known = redis.differences();
+    let known = redis.known_differences();
     let mut differing = Vec::new();
-    for path in scripts() {
+    for path in script_paths() {
         let script = fs::read_to_string(&path).expect("a script is text");
         if script.lines().any(|line| line.starts_with("!now")) || !redis.supports(&script) {
             continue;
         }
         redis.reset();
-        let mut scene = Scene::new();
-        for (_, step) in steps(&script) {
+        let mut fixture = Fixture::new();
+        for (_, step) in parse_steps(&script) {
             match step {
                 Step::Comment => {}
                 Step::Directive(directive) => {
-                    scene.apply_directive(directive);
+                    fixture.apply_directive(directive);
                     match directive.split_once(' ') {
                         Some(("advance", ms)) => {
                             std::thread::sleep(Duration::from_millis(ms.parse().unwrap()));
                         }
                         Some(("db", _)) => {
-                            redis.run_line(&format!("SELECT {}", scene.db));
+                            redis.run_line(&format!("SELECT {}", fixture.db));
                         }
-                        _ if scene.protocol == Protocol::Resp3 => {
+                        _ if fixture.protocol == Protocol::Resp3 => {
                             redis.run_line("HELLO 3");
                         }
                         _ => {
@@ -206,10 +206,10 @@ fn redis_matches_on_the_golden_scripts() {
                     }
                 }
                 Step::Command { line, comparable } => {
-                    let (ours, theirs) = (scene.run_line(line), redis.run_line(line));
+                    let (ours, theirs) = (fixture.run_line(line), redis.run_line(line));
                     let is_known = || {
                         let [ours, theirs] = [&ours, &theirs].map(|bytes| render::reply(bytes));
-                        ours != theirs && known.agree(line, &ours, &theirs, str::eq)
+                        ours != theirs && known.replies_match(line, &ours, &theirs, str::eq)
                     };
                     if comparable && ours != theirs && !is_known() {
                         differing.push(format!(
@@ -253,7 +253,7 @@ fn names_of(bits: u32, names: &[&str]) -> Vec<String> {
 }
 
 /// Commands whose arity or flags changed in Redis 7.2, and so differ on older reference servers.
-const EXTENDED: [&str; 3] = ["wait", "zrank", "zrevrank"];
+const CHANGED_IN_REDIS_7_2: [&str; 3] = ["wait", "zrank", "zrevrank"];
 
 /// Compares `COMMAND INFO` and `COMMAND DOCS` with the command table. Skips summaries and complexities, whose wording
 /// differs, and container commands, which here have their subcommands' keys and flags.
@@ -261,25 +261,36 @@ const EXTENDED: [&str; 3] = ["wait", "zrank", "zrevrank"];
 #[ignore = "starts a redis-server"]
 fn redis_matches_on_command_metadata() {
     let mut redis = Redis::start();
-    let known = redis.differences();
+    let known = redis.known_differences();
     let mut differing = Vec::new();
     for spec in table()
         .iter()
         .filter(|spec| !spec.name.starts_with("__") && spec.subcommands.is_empty())
-        .filter(|spec| !EXTENDED.contains(&spec.name))
+        .filter(|spec| !CHANGED_IN_REDIS_7_2.contains(&spec.name))
     {
         let info = render::reply(&redis.run_line(&format!("COMMAND INFO {}", spec.name)));
         if info == "[nil]" || info == "[nil-array]" {
             continue;
         }
-        let (first, last, step) = match spec.keys {
-            Keys::Range { first, last, step } => (first, last, step),
-            Keys::Counted { first: 0, .. } | Keys::Streams { .. } | Keys::None => (0, 0, 0),
+        let (destination_index, last, step) = match spec.keys {
+            Keys::Range {
+                first: destination_index,
+                last,
+                step,
+            } => (destination_index, last, step),
+            Keys::Counted {
+                destination_index: 0,
+                ..
+            }
+            | Keys::Streams { .. }
+            | Keys::None => (0, 0, 0),
             Keys::CountedPairs => (0, 0, 0),
             Keys::Custom(_) => (1, 1, 1),
-            Keys::Counted { first, .. } => (first as i32, first as i32, 1),
+            Keys::Counted {
+                destination_index, ..
+            } => (destination_index as i32, destination_index as i32, 1),
         };
-        let range = format!("], :{first}, :{last}, :{step}, [");
+        let range = format!("], :{destination_index}, :{last}, :{step}, [");
         let head = format!("[[\"{}\", :{}, [", spec.name, spec.arity);
         let flags = names_of(spec.flags.0, &Flags::NAMES);
         // We do not have the flags `skip_slowlog` and `no_async_loading`.
@@ -290,17 +301,17 @@ fn redis_matches_on_command_metadata() {
         let categories = names_of(spec.categories().0, &Category::NAMES);
         let docs = render::reply(&redis.run_line(&format!("COMMAND DOCS {}", spec.name)));
         let since = format!("\"since\", \"{}\"", spec.since);
-        for (what, is_same) in [
+        for (aspect, is_same) in [
             ("arity", info.starts_with(&head)),
             ("keys", info.contains(&range)),
             ("flags", theirs == flags),
             ("categories", words_after(&info, &range) == categories),
             ("since", docs.contains(&since)),
         ] {
-            // A difference that is listed has to exist.
-            if is_same == known.lists(&format!("{what} of {}", spec.name)) {
+            // A listed difference that no longer exists is an error too.
+            if is_same == known.is_listed(&format!("{aspect} of {}", spec.name)) {
                 differing.push(format!(
-                    "{what} of {}: {categories:?}\n  {info}\n  {docs}",
+                    "{aspect} of {}: {categories:?}\n  {info}\n  {docs}",
                     spec.name
                 ));
             }
@@ -312,9 +323,9 @@ fn redis_matches_on_command_metadata() {
 /// `CONFIG GET` knows every Redis setting, so that tools which query one keep working.
 #[test]
 #[ignore = "starts a redis-server"]
-fn redis_has_no_setting_that_is_unknown_here() {
+fn redis_settings_are_all_known_to_config_get() {
     let mut redis = Redis::start();
-    let known = redis.differences();
+    let known = redis.known_differences();
     let reply = redis.run_line("CONFIG GET *");
     let lines: Vec<&str> = std::str::from_utf8(&reply).unwrap().split("\r\n").collect();
     let config = Config::default();
@@ -322,7 +333,7 @@ fn redis_has_no_setting_that_is_unknown_here() {
     let unknown: Vec<&str> = lines[1..]
         .chunks_exact(4)
         .map(|pair| pair[1])
-        .filter(|name| config.get(name).is_empty() != known.lists(&format!("setting {name}")))
+        .filter(|name| config.get(name).is_empty() != known.is_listed(&format!("setting {name}")))
         .collect();
     assert_eq!(unknown, [""; 0], "unknown, or wrongly listed as such");
     assert!(lines.len() > 400);

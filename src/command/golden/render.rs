@@ -6,15 +6,15 @@ use crate::net::resp::Token;
 /// `~[..]` (set), `{..}` (map, keys and values alternating), `,1.5`.
 pub fn reply(bytes: &[u8]) -> String {
     let mut rest = bytes;
-    let text = take(&mut rest);
+    let text = render_next(&mut rest);
     assert!(rest.is_empty(), "{} bytes after the reply", rest.len());
     text
 }
 
-fn take(rest: &mut &[u8]) -> String {
+fn render_next(rest: &mut &[u8]) -> String {
     let token = Token::take(rest).expect("a whole reply");
     let line = |kind: char, text| format!("{kind}{}", String::from_utf8_lossy(text));
-    let mut items = |count: usize| Vec::from_iter((0..count).map(|_| take(rest))).join(", ");
+    let mut items = |count: usize| Vec::from_iter((0..count).map(|_| render_next(rest))).join(", ");
     match token {
         Token::Status(text) => line('+', text),
         Token::Error(text) => line('-', text),

@@ -3,38 +3,38 @@
 use std::collections::BTreeMap;
 
 use crate::command::resolve;
-use crate::data::keyspace::{EntryRef, Propagated};
+use crate::data::keyspace::{EntryRef, PropagationBuffer};
 use crate::data::value::{StreamId, ValueRef};
 use crate::net::resp::{Args, Decoded, Decoder};
 
-use super::{Scene, keyspaces};
+use super::{Fixture, keyspaces};
 
 /// A key's value in canonical form, and its expiry.
 type KeyState = (Vec<Vec<u8>>, u64);
 
-/// A replica of a [`Scene`].
-pub struct Replica(Scene);
+/// A replica of a [`Fixture`].
+pub struct Replica(Fixture);
 
 impl Replica {
     pub fn new() -> Replica {
-        Replica(Scene::new())
+        Replica(Fixture::new())
     }
 
     /// Applies the commands that the last command propagated.
     ///
     /// # Panics
     /// If one of them fails or is unknown to Redis 7, or if the data differs afterwards.
-    pub fn replay(&mut self, scene: &Scene, command: &[Vec<u8>]) {
+    pub fn replay(&mut self, fixture: &Fixture, command: &[Vec<u8>]) {
         let escaped = |words: &[Vec<u8>]| -> Vec<String> {
             let words = words.iter();
             words.map(|word| word.escape_ascii().to_string()).collect()
         };
         let mut propagated = Vec::new();
-        for (db, bytes) in scene.propagated.mutation_at(0) {
+        for (db, bytes) in fixture.propagated.mutation_at(0) {
             let mut decoder = Decoder::default();
             assert_eq!(decoder.decode(bytes), Ok(Decoded::Request(bytes.len())));
             let args = Args::new(bytes, decoder.spans());
-            if args.get(0) == Propagated::LOSSLESS {
+            if args.get(0) == PropagationBuffer::LOSSLESS_PREFIX {
                 continue;
             }
             propagated.push(args.iter_from(0).map(<[u8]>::to_vec).collect::<Vec<_>>());
@@ -42,7 +42,7 @@ impl Replica {
             let since: Vec<u32> = spec
                 .since
                 .split('.')
-                .map(|one| one.parse().unwrap())
+                .map(|component| component.parse().unwrap())
                 .collect();
             assert!(
                 since < vec![7, 1] || spec.name == "hpexpireat",
@@ -55,8 +55,10 @@ impl Replica {
             // A replica expires nothing while it applies its primary's commands. Stream commands need the real time for
             // consumer timestamps.
             let is_stream_command = spec.name.starts_with('x');
-            (self.0.db, self.0.now_ms) =
-                (db.into(), if is_stream_command { scene.now_ms } else { 0 });
+            (self.0.db, self.0.now_ms) = (
+                db.into(),
+                if is_stream_command { fixture.now_ms } else { 0 },
+            );
             let reply = self.0.run(args);
             assert!(
                 !reply.starts_with(b"-"),
@@ -64,12 +66,12 @@ impl Replica {
                 escaped(command),
                 propagated
                     .iter()
-                    .map(|one| escaped(one))
+                    .map(|component| escaped(component))
                     .collect::<Vec<_>>(),
                 reply.escape_ascii()
             );
         }
-        let (ours, theirs) = (key_states(scene), key_states(&self.0));
+        let (ours, theirs) = (key_states(fixture), key_states(&self.0));
         for key in ours.keys().chain(theirs.keys()) {
             assert_eq!(
                 ours.get(key),
@@ -78,15 +80,15 @@ impl Replica {
                 escaped(command),
                 propagated
                     .iter()
-                    .map(|one| escaped(one))
+                    .map(|component| escaped(component))
                     .collect::<Vec<_>>()
             );
         }
     }
 }
 
-fn key_states(scene: &Scene) -> BTreeMap<(usize, Vec<u8>), KeyState> {
-    let databases = keyspaces(scene).flat_map(|keyspace| keyspace.databases().enumerate());
+fn key_states(fixture: &Fixture) -> BTreeMap<(usize, Vec<u8>), KeyState> {
+    let databases = keyspaces(fixture).flat_map(|keyspace| keyspace.databases().enumerate());
     let entries = databases.flat_map(|(db, database)| {
         let entries = database.table().iter();
         entries.map(move |entry| {
@@ -98,15 +100,18 @@ fn key_states(scene: &Scene) -> BTreeMap<(usize, Vec<u8>), KeyState> {
 }
 
 pub fn canonical_form(entry: EntryRef<'_>) -> Vec<Vec<u8>> {
-    let pair = |one: &[u8], other: &[u8]| [one, b"\0", other].concat();
+    let pair = |left: &[u8], right: &[u8]| [left, b"\0", right].concat();
     let mut texts: Vec<Vec<u8>> = match entry.value() {
         ValueRef::String(string) => vec![string.as_bytes().into_owned()],
         ValueRef::List(list) => return list.iter().map(<[u8]>::to_vec).collect(),
-        ValueRef::Set(set) => set.iter().map(|one| one.to_bytes().into_owned()).collect(),
+        ValueRef::Set(set) => set
+            .iter()
+            .map(|left| left.to_bytes().into_owned())
+            .collect(),
         ValueRef::Hash(hash) => {
             let fields = hash.iter().map(|(field, value)| {
-                let at = hash.expiry_ms(field).unwrap_or(0).to_string();
-                pair(&pair(field, value), at.as_bytes())
+                let expiry = hash.expiry_ms(field).unwrap_or(0).to_string();
+                pair(&pair(field, value), expiry.as_bytes())
             });
             fields.collect()
         }
@@ -126,11 +131,14 @@ pub fn canonical_form(entry: EntryRef<'_>) -> Vec<Vec<u8>> {
             for (name, group) in stream.groups() {
                 texts.push(pair(name, &id(group.last_id)));
                 // A replica gives released entries to the consumer with the empty name.
-                let named = group.consumers().filter(|one| !one.name.is_empty());
-                texts.extend(named.map(|one| pair(name, &one.name)));
-                for one in group.pending_from(StreamId::MIN) {
-                    let what = format!("{:?} {} {}", one.id, one.delivered_ms, one.deliveries);
-                    texts.push(pair(group.consumer_of(one), what.as_bytes()));
+                let named = group.consumers().filter(|left| !left.name.is_empty());
+                texts.extend(named.map(|left| pair(name, &left.name)));
+                for left in group.pending_from(StreamId::MIN) {
+                    let description = format!(
+                        "{:?} {} {}",
+                        left.id, left.delivered_ms, left.delivery_count
+                    );
+                    texts.push(pair(group.consumer_of(left), description.as_bytes()));
                 }
             }
             return texts;

@@ -1,5 +1,5 @@
-//! Random stream commands of Redis 8.8, with the same replies as that server, the same `DUMP` payloads in both
-//! directions, and the same state after its AOF.
+//! Differential tests of Redis 8.8's stream commands: replies, `DUMP` payloads in both directions, and the state after
+//! replaying Redis' AOF.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,13 +9,13 @@ use crate::catalog::Change;
 use crate::command::Rng;
 use crate::net::resp::{Args, Decoded, Decoder};
 
-use super::fuzz::rounds;
+use super::fuzz::round_count;
 use super::grammar::{generate, generate_with, pick, with_args};
 use super::redis::Redis;
-use super::{Scene, render};
+use super::{Fixture, render};
 
 /// Templates for trimming that respects consumer groups, and for entries released by `XNACK`.
-pub const REFERENCES: &[&str] = &[
+pub const GROUP_REFERENCES: &[&str] = &[
     "XADD a 99-* x y",
     "XADD a 99-* x y",
     "XADD a 99-* x y",
@@ -99,30 +99,32 @@ type Grammar = fn(&mut Rng) -> Vec<String>;
 
 const GRAMMARS: [Grammar; 3] = [
     producer_command,
-    |rng| generate(rng, REFERENCES),
+    |rng| generate(rng, GROUP_REFERENCES),
     |rng| generate(rng, CLAIMS),
 ];
 
-/// A rendered reply without times, the radix tree, and the fields that are left out here while they have their
-/// defaults.
-fn comparable(command: &str, reply: &[u8]) -> String {
+/// Renders a reply without timestamps, radix tree sizes, and the fields that quorate omits while they have their
+/// default values.
+fn normalize_reply(command: &str, reply: &[u8]) -> String {
     const DEFAULTS: [&str; 2] = [
         ", \"idmp-duration\", :100, \"idmp-maxsize\", :100, \"pids-tracked\", :0, \"iids-tracked\", :0, \
          \"iids-added\", :0, \"iids-duplicates\", :0",
         ", \"nacked-count\", :0",
     ];
     let text = DEFAULTS.iter();
-    let text = text.fold(render::reply(reply), |text, one| text.replace(one, ""));
+    let text = text.fold(render::reply(reply), |text, default| {
+        text.replace(default, "")
+    });
     let items: Vec<&str> = text.split(", ").collect();
-    let normalized = items.iter().enumerate().map(|(at, item)| {
+    let normalized = items.iter().enumerate().map(|(index, item)| {
         let number = item
             .strip_prefix(':')
             .map(|item| item.trim_end_matches(']'));
         let Some(number) = number.and_then(|number| number.parse::<i64>().ok()) else {
             return item.to_string();
         };
-        let name = items[at.saturating_sub(1)];
-        let is_idle = command == "XPENDING" && at % 4 == 2 && number >= 0;
+        let name = items[index.saturating_sub(1)];
+        let is_idle = command == "XPENDING" && index % 4 == 2 && number >= 0;
         let is_time = number.abs_diff(now_ms() as i64) < 3_600_000 || name.ends_with("-time\"");
         match is_idle || is_time || name.contains("radix-tree") {
             true => "*".into(),
@@ -134,27 +136,27 @@ fn comparable(command: &str, reply: &[u8]) -> String {
     normalized.collect::<Vec<_>>().join(", ")
 }
 
-const STATE: &str = "XINFO STREAM a FULL COUNT 0";
+const STATE_QUERY: &str = "XINFO STREAM a FULL COUNT 0";
 
-fn state(reply: Vec<u8>) -> String {
-    comparable("XINFO", &reply)
+fn normalize_state(reply: Vec<u8>) -> String {
+    normalize_reply("XINFO", &reply)
 }
 
 /// Empties the server, and returns a fixture with the same stream block size.
-fn start_round(redis: &mut Redis, seed: u64) -> Scene {
+fn start_round(redis: &mut Redis, seed: u64) -> Fixture {
     let (name, entries) = ("stream-node-max-entries", ["3", "100"][seed as usize % 2]);
     redis.reset();
     redis.run_line(&format!("CONFIG SET {name} {entries}"));
-    let mut scene = Scene::new();
-    let change = Change::of_settings(&[(name.into(), entries.into())]);
-    Arc::make_mut(&mut scene.catalog)
+    let mut fixture = Fixture::new();
+    let change = Change::from_settings(&[(name.into(), entries.into())]);
+    Arc::make_mut(&mut fixture.catalog)
         .apply(&change.to_bytes())
         .unwrap();
-    scene.now_ms = now_ms();
-    scene
+    fixture.now_ms = now_ms();
+    fixture
 }
 
-fn bulk(reply: &[u8]) -> Option<&[u8]> {
+fn bulk_payload(reply: &[u8]) -> Option<&[u8]> {
     let start = reply.iter().position(|byte| *byte == b'\n')? + 1;
     reply.get(start..reply.len() - 2)
 }
@@ -163,7 +165,7 @@ fn bulk(reply: &[u8]) -> Option<&[u8]> {
 /// after it.
 fn compare_round(
     redis: &mut Redis,
-    scene: &mut Scene,
+    fixture: &mut Fixture,
     grammar: Grammar,
     seed: u64,
     is_wanted: fn(&str) -> bool,
@@ -175,10 +177,11 @@ fn compare_round(
             continue;
         }
         history.push(words.join(" "));
-        scene.now_ms = now_ms();
-        let replies = with_args(&words, |args| [scene.run(args), redis.run(args)]);
-        let replies = replies.map(|reply| comparable(&words[0], &reply));
-        let states = [scene.run_line(STATE), redis.run_line(STATE)].map(state);
+        fixture.now_ms = now_ms();
+        let replies = with_args(&words, |args| [fixture.run(args), redis.run(args)]);
+        let replies = replies.map(|reply| normalize_reply(&words[0], &reply));
+        let states =
+            [fixture.run_line(STATE_QUERY), redis.run_line(STATE_QUERY)].map(normalize_state);
         for [ours, theirs] in [replies, states] {
             if ours != theirs {
                 let tail = history[history.len().saturating_sub(4)..].join("\n    ");
@@ -195,42 +198,50 @@ fn redis_8_matches_on_random_stream_commands_and_exchanges_dumps() {
     let Some(mut redis) = Redis::start_pinned("redis-8") else {
         return;
     };
-    let rounds = rounds().div_ceil(20).max(4);
+    let rounds = round_count().div_ceil(20).max(4);
     let (mut differing, mut exchanged) = (BTreeMap::new(), 0);
     for (seed, grammar) in (0..rounds).flat_map(|seed| GRAMMARS.map(|one| (seed, one))) {
-        let mut scene = start_round(&mut redis, seed);
+        let mut fixture = start_round(&mut redis, seed);
         if let Err((command, report)) =
-            compare_round(&mut redis, &mut scene, grammar, seed, |_| true)
+            compare_round(&mut redis, &mut fixture, grammar, seed, |_| true)
         {
             differing.entry(command).or_insert(report);
             continue;
         }
-        let expected = state(scene.run_line(STATE));
-        let (ours, theirs) = (scene.run_line("DUMP a"), redis.run_line("DUMP a"));
-        let (Some(ours), Some(theirs)) = (bulk(&ours), bulk(&theirs)) else {
+        let expected = normalize_state(fixture.run_line(STATE_QUERY));
+        let (ours, theirs) = (fixture.run_line("DUMP a"), redis.run_line("DUMP a"));
+        let (Some(ours), Some(theirs)) = (bulk_payload(&ours), bulk_payload(&theirs)) else {
             continue;
         };
         let restore = |payload| [&b"RESTORE"[..], b"a", b"0", payload, b"REPLACE"];
         assert_eq!(
-            with_args(&restore(theirs), |args| scene.run(args)),
+            with_args(&restore(theirs), |args| fixture.run(args)),
             b"+OK\r\n"
         );
         assert_eq!(
             with_args(&restore(ours), |args| redis.run(args)),
             b"+OK\r\n"
         );
-        assert_eq!(state(scene.run_line(STATE)), expected, "seed {seed}");
+        assert_eq!(
+            normalize_state(fixture.run_line(STATE_QUERY)),
+            expected,
+            "seed {seed}"
+        );
         // Only the RDB type of Redis 8.8 stores all counters. From an older type, both servers derive the same ones.
         if ours[0] == 27 {
-            assert_eq!(state(redis.run_line(STATE)), expected, "seed {seed}");
+            assert_eq!(
+                normalize_state(redis.run_line(STATE_QUERY)),
+                expected,
+                "seed {seed}"
+            );
             exchanged += 1;
         }
-        with_args(&restore(ours), |args| scene.run(args));
+        with_args(&restore(ours), |args| fixture.run(args));
         // Idempotency ids and the order of released entries are visible only through further commands. Skip trims that
         // depend on block boundaries, which differ here after `RESTORE`.
         let is_wanted = |line: &str| !line.contains('~') && !line.contains("ACKED");
         if let Err((command, report)) =
-            compare_round(&mut redis, &mut scene, grammar, seed + 1, is_wanted)
+            compare_round(&mut redis, &mut fixture, grammar, seed + 1, is_wanted)
         {
             differing
                 .entry(command)
@@ -242,8 +253,8 @@ fn redis_8_matches_on_random_stream_commands_and_exchanges_dumps() {
     assert!(exchanged >= rounds);
 }
 
-/// Calls `each` with the commands of the AOF files that a server has now, the base first.
-fn each_in_aof(redis: &mut Redis, mut each: impl FnMut(Args<'_>)) {
+/// Calls `visit` with each command in the server's AOF files, starting with the base file.
+fn for_each_aof_command(redis: &mut Redis, mut visit: impl FnMut(Args<'_>)) {
     let reply = String::from_utf8(redis.run_line("CONFIG GET dir")).unwrap();
     let folder = std::path::Path::new(reply.lines().last().unwrap()).join("appendonlydir");
     let manifest = std::fs::read_to_string(folder.join("appendonly.aof.manifest")).unwrap();
@@ -260,7 +271,7 @@ fn each_in_aof(redis: &mut Redis, mut each: impl FnMut(Args<'_>)) {
                 .iter()
                 .any(|name| args.is(0, name))
             {
-                each(args);
+                visit(args);
             }
             rest = &rest[length..];
         }
@@ -269,12 +280,12 @@ fn each_in_aof(redis: &mut Redis, mut each: impl FnMut(Args<'_>)) {
 
 /// An AOF holds the commands of a rewrite, followed by the same commands that a replica receives.
 #[test]
-fn redis_8_is_replayed_from_its_aof() {
+fn replaying_a_redis_8_aof_gives_the_same_stream() {
     let Some(mut redis) = Redis::start_pinned("redis-8") else {
         return;
     };
-    let run = |scene: &mut Scene, args: Args<'_>| {
-        let reply = scene.run(args);
+    let run = |fixture: &mut Fixture, args: Args<'_>| {
+        let reply = fixture.run(args);
         let words: Vec<_> = args.iter_from(0).map(String::from_utf8_lossy).collect();
         assert!(
             !reply.starts_with(b"-"),
@@ -284,7 +295,7 @@ fn redis_8_is_replayed_from_its_aof() {
     };
     // A rewrite does not keep the counters.
     let without_counters = |reply| {
-        let text = state(reply);
+        let text = normalize_state(reply);
         let Some((head, tail)) = text.split_once(", \"iids-added\"") else {
             return text;
         };
@@ -316,10 +327,10 @@ fn redis_8_is_replayed_from_its_aof() {
             }
         }
         replica.now_ms = now_ms();
-        each_in_aof(&mut redis, |args| run(&mut replica, args));
+        for_each_aof_command(&mut redis, |args| run(&mut replica, args));
         assert_eq!(
-            without_counters(replica.run_line(STATE)),
-            without_counters(redis.run_line(STATE)),
+            without_counters(replica.run_line(STATE_QUERY)),
+            without_counters(redis.run_line(STATE_QUERY)),
             "seed {seed}"
         );
     }

@@ -1,16 +1,16 @@
 //! Behaviour that changed in cluster version 2: a version 1 log must still replay with its original replies.
 
 use crate::catalog::{Catalog, version};
-use crate::data::rdb::seal;
+use crate::data::rdb::append_footer;
 
 use super::grammar::with_args;
-use super::{Scene, render};
+use super::{Fixture, render};
 
 const SYNTAX: &str = "-ERR syntax error";
 const MAX_EXPIRY: &str = ":9223372036854775807";
 
-fn run(scene: &mut Scene, line: &str) -> String {
-    render::reply(&scene.run_line(line))
+fn run(fixture: &mut Fixture, line: &str) -> String {
+    render::reply(&fixture.run_line(line))
 }
 
 #[test]
@@ -39,11 +39,11 @@ fn new_options_are_refused_at_version_1() {
         ("GEOSEARCHSTORE d z BYPOLYGON 3 0 0 5 0 0 5", SYNTAX),
     ] {
         let [first, second] = [version::FIRST, version::SECOND].map(|version| {
-            let mut scene = Scene::at_version(version);
+            let mut fixture = Fixture::at_version(version);
             for line in ["SET s hello", "HSET h f v", "GEOADD z 1 1 a"] {
-                scene.run_line(line);
+                fixture.run_line(line);
             }
-            run(&mut scene, line)
+            run(&mut fixture, line)
         });
         assert_eq!(first, old, "{line}");
         assert_ne!(second, old, "{line}");
@@ -52,7 +52,7 @@ fn new_options_are_refused_at_version_1() {
 
 #[test]
 fn old_options_work_at_version_1() {
-    let mut scene = Scene::at_version(version::FIRST);
+    let mut fixture = Fixture::at_version(version::FIRST);
     for (line, expected) in [
         ("SET s a NX EX 100", "+OK"),
         ("SET s b IFEQ a GET KEEPTTL", "\"a\""),
@@ -61,46 +61,46 @@ fn old_options_work_at_version_1() {
         ("HSETEX h FNX KEEPTTL FIELDS 1 f v", ":1"),
         ("HSCAN h 0 MATCH novalues COUNT 5", "[\"0\", []]"),
     ] {
-        assert_eq!(run(&mut scene, line), expected, "{line}");
+        assert_eq!(run(&mut fixture, line), expected, "{line}");
     }
 }
 
-fn restore(scene: &mut Scene, ttl: &str, content: &[u8]) -> String {
+fn restore(fixture: &mut Fixture, ttl: &str, content: &[u8]) -> String {
     let mut payload = content.to_vec();
-    seal(&mut payload, 12);
+    append_footer(&mut payload, 12);
     let words: [&[u8]; 5] = [b"RESTORE", b"k", ttl.as_bytes(), &payload, b"REPLACE"];
-    render::reply(&with_args(&words, |args| scene.run(args)))
+    render::reply(&with_args(&words, |args| fixture.run(args)))
 }
 
 #[test]
 fn an_expiry_that_overflowed_at_version_1_saturates_at_version_2() {
     let (ttl, string) = (&MAX_EXPIRY[1..], b"\x00\x01v");
-    let mut scene = Scene::at_version(version::FIRST);
-    assert_eq!(restore(&mut scene, ttl, string), "+OK");
-    assert_eq!(run(&mut scene, "PEXPIRETIME k"), ":-9223370336854775809");
-    assert_eq!(run(&mut scene, "EXPIRE k 100 LT"), ":0");
-    scene.catalog = Catalog::at_version(version::SECOND).into();
-    assert_eq!(run(&mut scene, "PEXPIRETIME k"), MAX_EXPIRY);
-    assert_eq!(run(&mut scene, "EXPIRE k 100 GT"), ":0");
-    assert_eq!(run(&mut scene, "EXPIRE k 100 LT"), ":1");
+    let mut fixture = Fixture::at_version(version::FIRST);
+    assert_eq!(restore(&mut fixture, ttl, string), "+OK");
+    assert_eq!(run(&mut fixture, "PEXPIRETIME k"), ":-9223370336854775809");
+    assert_eq!(run(&mut fixture, "EXPIRE k 100 LT"), ":0");
+    fixture.catalog = Catalog::at_version(version::SECOND).into();
+    assert_eq!(run(&mut fixture, "PEXPIRETIME k"), MAX_EXPIRY);
+    assert_eq!(run(&mut fixture, "EXPIRE k 100 GT"), ":0");
+    assert_eq!(run(&mut fixture, "EXPIRE k 100 LT"), ":1");
     let refused = "-ERR invalid expire time in 'restore' command";
-    assert_eq!(restore(&mut scene, ttl, string), refused);
-    assert_eq!(run(&mut scene, "TTL k"), ":100");
-    let longest = (i64::MAX as u64 - scene.now_ms).to_string();
-    assert_eq!(restore(&mut scene, &longest, string), "+OK");
-    assert_eq!(run(&mut scene, "PEXPIRETIME k"), MAX_EXPIRY);
+    assert_eq!(restore(&mut fixture, ttl, string), refused);
+    assert_eq!(run(&mut fixture, "TTL k"), ":100");
+    let longest = (i64::MAX as u64 - fixture.now_ms).to_string();
+    assert_eq!(restore(&mut fixture, &longest, string), "+OK");
+    assert_eq!(run(&mut fixture, "PEXPIRETIME k"), MAX_EXPIRY);
 }
 
 #[test]
 fn a_field_expiry_that_overflows_is_refused_from_version_2() {
     // A hash with field expiry: the earliest time, a count, then offset + 1, field and value.
     let hash = [&[24][..], &u64::MAX.to_le_bytes(), b"\x01\x05\x01f\x01v"].concat();
-    let mut scene = Scene::at_version(version::FIRST);
-    assert_eq!(restore(&mut scene, "0", &hash), "+OK");
-    assert_eq!(run(&mut scene, "HPEXPIRETIME k FIELDS 1 f"), "[:-1]");
-    scene.catalog = Catalog::at_version(version::SECOND).into();
-    let time = run(&mut scene, "HPEXPIRETIME k FIELDS 1 f");
+    let mut fixture = Fixture::at_version(version::FIRST);
+    assert_eq!(restore(&mut fixture, "0", &hash), "+OK");
+    assert_eq!(run(&mut fixture, "HPEXPIRETIME k FIELDS 1 f"), "[:-1]");
+    fixture.catalog = Catalog::at_version(version::SECOND).into();
+    let time = run(&mut fixture, "HPEXPIRETIME k FIELDS 1 f");
     assert_eq!(time, format!("[{MAX_EXPIRY}]"));
-    assert_eq!(run(&mut scene, "HEXPIRE k 100 LT FIELDS 1 f"), "[:1]");
-    assert_eq!(restore(&mut scene, "0", &hash), "-ERR Bad data format");
+    assert_eq!(run(&mut fixture, "HEXPIRE k 100 LT FIELDS 1 f"), "[:1]");
+    assert_eq!(restore(&mut fixture, "0", &hash), "-ERR Bad data format");
 }

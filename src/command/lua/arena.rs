@@ -10,37 +10,37 @@
 //! Small blocks are bump-allocated from pages and have a free list per size class. Larger blocks are runs of pages,
 //! found by first fit. Pages of small blocks are never freed.
 //!
-//! An image fits the first [`PAGES`] pages. A script that needs more has them mapped on demand, and their
-//! bitmap lies outside the region, so that it is not copied with each image.
+//! An image fits in the first [`IMAGE_PAGES`] pages. If a script needs more, they are mapped on demand. Their bitmap
+//! lies outside the region, so that it is not copied with each image.
 
 use std::ffi::c_void;
 use std::ptr::NonNull;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::base::limits::{
-    SCRIPT_ENGINES_MAX, SCRIPT_IDLE_BYTES_MAX, SCRIPT_IMAGE_BYTES_MAX, SCRIPT_MEMORY_BYTES_MAX,
+    SCRIPT_COMPILED_BYTES_MAX, SCRIPT_IDLE_BYTES_MAX, SCRIPT_MEMORY_BYTES_MAX, SCRIPT_VMS_MAX,
 };
 use crate::net::resp::Error;
 
 use super::budget;
 
-/// 64 GiB: far above the low mappings of the program, and far below the kernel's mmap area.
-pub const BASE: usize = 0x10_0000_0000;
-const STRIDE: usize = 1 << 32;
-const PAGE: usize = 4096;
-const PAGES: usize = SCRIPT_IMAGE_BYTES_MAX / PAGE;
-const PAGES_MAX: usize = SCRIPT_MEMORY_BYTES_MAX / PAGE;
+/// The address of the first region, 64 GiB: far above the program's low mappings, and far below the kernel's mmap area.
+pub const BASE_ADDRESS: usize = 0x10_0000_0000;
+const REGION_STRIDE: usize = 1 << 32;
+const PAGE_BYTES: usize = 4096;
+const IMAGE_PAGES: usize = SCRIPT_COMPILED_BYTES_MAX / PAGE_BYTES;
+const PAGES_MAX: usize = SCRIPT_MEMORY_BYTES_MAX / PAGE_BYTES;
 
 /// Size classes of small blocks: steps of 16 bytes up to 512, then four per doubling.
 const LINEAR_CLASSES: usize = 512 / 16;
 const SIZE_CLASSES: usize = LINEAR_CLASSES + 12;
-const SMALL_MAX: usize = PAGE;
+const SMALL_MAX: usize = PAGE_BYTES;
 
 /// Pages added to the bump area at a time.
 const BUMP_PAGES: usize = 4;
 
-const _: () = assert!(size_of::<Header>() < PAGE && PAGES.is_multiple_of(64));
-const _: () = assert!(PAGES_MAX.is_multiple_of(64) && PAGES_MAX * PAGE <= u32::MAX as usize);
+const _: () = assert!(size_of::<Header>() < PAGE_BYTES && IMAGE_PAGES.is_multiple_of(64));
+const _: () = assert!(PAGES_MAX.is_multiple_of(64) && PAGES_MAX * PAGE_BYTES <= u32::MAX as usize);
 
 static MAPPED_BYTES: AtomicU64 = AtomicU64::new(0);
 
@@ -49,38 +49,43 @@ pub fn mapped_bytes() -> u64 {
     MAPPED_BYTES.load(Ordering::Relaxed)
 }
 
-/// The pages after the first [`PAGES`]. None is in use or mapped between scripts.
+/// The pages after the first [`IMAGE_PAGES`]. Between scripts they are unmapped.
 struct Extension {
     pages_mapped: usize,
-    /// Continues [`Header::pages`].
-    pages: [u64; (PAGES_MAX - PAGES) / 64],
+    /// The continuation of [`Header::used_bitmap`].
+    used_bitmap: [u64; (PAGES_MAX - IMAGE_PAGES) / 64],
 }
 
-static mut EXTENSIONS: [Extension; SCRIPT_ENGINES_MAX] = [const {
+static mut EXTENSIONS: [Extension; SCRIPT_VMS_MAX] = [const {
     Extension {
         pages_mapped: 0,
-        pages: [0; _],
+        used_bitmap: [0; _],
     }
 }; _];
 
 /// The extension of the region that begins at `start`.
 fn extension<'e>(start: usize) -> &'e mut Extension {
     // SAFETY: only the holder of that engine's lock gets here, and keeps no reference.
-    unsafe { &mut *std::ptr::addr_of_mut!(EXTENSIONS[(start - BASE) / STRIDE]) }
+    unsafe { &mut *std::ptr::addr_of_mut!(EXTENSIONS[(start - BASE_ADDRESS) / REGION_STRIDE]) }
 }
 
 impl Extension {
     /// Maps the region up to page `end`.
     #[cold]
     fn grow(&mut self, start: usize, end: usize) {
-        let pages = end.next_multiple_of(PAGES).min(PAGES_MAX) - PAGES;
-        let bytes = (pages - self.pages_mapped) * PAGE;
-        if map(start + (PAGES + self.pages_mapped) * PAGE, bytes).is_none() {
+        let pages = end.next_multiple_of(IMAGE_PAGES).min(PAGES_MAX) - IMAGE_PAGES;
+        let bytes = (pages - self.pages_mapped) * PAGE_BYTES;
+        if map_fixed(
+            start + (IMAGE_PAGES + self.pages_mapped) * PAGE_BYTES,
+            bytes,
+        )
+        .is_none()
+        {
             // Other replicas continue, so failing the script here would diverge from them.
             tracing::error!(
                 "out of memory: cannot map {} bytes for a script; raise this process' address \
                  space or overcommit limit, and lower script-max-memory once the node runs",
-                (PAGES + pages) * PAGE
+                (IMAGE_PAGES + pages) * PAGE_BYTES
             );
             std::process::abort();
         }
@@ -90,17 +95,17 @@ impl Extension {
     fn release(&mut self, start: usize) {
         let pages = std::mem::take(&mut self.pages_mapped);
         if pages > 0 {
-            self.pages[..pages / 64].fill(0);
-            let start = std::ptr::with_exposed_provenance_mut(start + PAGES * PAGE);
-            // SAFETY: `grow` mapped it, and no image refers to it.
-            unsafe { libc::munmap(start, pages * PAGE) };
-            MAPPED_BYTES.fetch_sub((pages * PAGE) as u64, Ordering::Relaxed);
+            self.used_bitmap[..pages / 64].fill(0);
+            let start = std::ptr::with_exposed_provenance_mut(start + IMAGE_PAGES * PAGE_BYTES);
+            // SAFETY: `grow` mapped this range, and no image refers to it.
+            unsafe { libc::munmap(start, pages * PAGE_BYTES) };
+            MAPPED_BYTES.fetch_sub((pages * PAGE_BYTES) as u64, Ordering::Relaxed);
         }
     }
 }
 
 /// Maps zeroed memory at exactly this address. `None` if it is taken, or the kernel refuses.
-fn map(address: usize, bytes: usize) -> Option<NonNull<c_void>> {
+fn map_fixed(address: usize, bytes: usize) -> Option<NonNull<c_void>> {
     let address = std::ptr::with_exposed_provenance_mut::<c_void>(address);
     let flags =
         libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE | libc::MAP_FIXED_NOREPLACE;
@@ -121,7 +126,7 @@ fn map(address: usize, bytes: usize) -> Option<NonNull<c_void>> {
 #[repr(C)]
 struct Header {
     /// The head of each size class's free list. A free block holds the offset of the next.
-    free: [u32; SIZE_CLASSES],
+    free_lists: [u32; SIZE_CLASSES],
     /// Start and end of the bump area for small blocks.
     bump: u32,
     bump_end: u32,
@@ -129,11 +134,11 @@ struct Header {
     pages_max: u32,
     pages_touched: u32,
     /// No page below this index is free.
-    pages_full: u32,
+    first_free_page_hint: u32,
     /// Whether an allocation has failed.
     is_full: bool,
     /// A bit for each page that is in use.
-    pages: [u64; PAGES / 64],
+    used_bitmap: [u64; IMAGE_PAGES / 64],
 }
 
 /// One engine's region.
@@ -148,8 +153,8 @@ impl Arena {
     /// # Errors
     /// The address range is in use.
     pub fn map(number: usize) -> Result<Arena, Error> {
-        let start = BASE + number * STRIDE;
-        let region = map(start, SCRIPT_IMAGE_BYTES_MAX).ok_or_else(|| {
+        let start = BASE_ADDRESS + number * REGION_STRIDE;
+        let region = map_fixed(start, SCRIPT_COMPILED_BYTES_MAX).ok_or_else(|| {
             Error::new(format!(
                 "ERR scripts cannot run in this process: the address {start:#x} of their memory is \
                  taken"
@@ -172,25 +177,27 @@ impl Arena {
     pub fn clear(&mut self) {
         let header = self.header();
         *header = Header {
-            free: [0; SIZE_CLASSES],
+            free_lists: [0; SIZE_CLASSES],
             bump: size_of::<Header>().next_multiple_of(16) as u32,
-            bump_end: PAGE as u32,
-            pages_max: PAGES as u32,
+            bump_end: PAGE_BYTES as u32,
+            pages_max: IMAGE_PAGES as u32,
             pages_touched: header.pages_touched,
-            pages_full: 1,
+            first_free_page_hint: 1,
             is_full: false,
-            pages: [0; PAGES / 64],
+            used_bitmap: [0; IMAGE_PAGES / 64],
         };
-        header.pages[0] = 1;
+        header.used_bitmap[0] = 1;
     }
 
     /// Copies the used part of the region.
-    pub fn copy(&mut self) -> Box<[u8]> {
-        let pages = &self.header().pages;
+    pub fn snapshot(&mut self) -> Box<[u8]> {
+        let pages = &self.header().used_bitmap;
         let last = pages.iter().rposition(|word| *word != 0).unwrap_or(0);
         let used = last * 64 + (64 - pages[last].leading_zeros() as usize);
         // SAFETY: the region is mapped and at least as long.
-        unsafe { std::slice::from_raw_parts(self.0.as_ptr().cast::<u8>(), used * PAGE).into() }
+        unsafe {
+            std::slice::from_raw_parts(self.0.as_ptr().cast::<u8>(), used * PAGE_BYTES).into()
+        }
     }
 
     /// Restores an image and limits the script to `bytes` of memory.
@@ -202,7 +209,7 @@ impl Arena {
             std::ptr::copy_nonoverlapping(copy.as_ptr(), start, copy.len());
         }
         let header = self.header();
-        header.pages_max = (bytes / PAGE).min(PAGES_MAX) as u32;
+        header.pages_max = (bytes / PAGE_BYTES).min(PAGES_MAX) as u32;
         header.pages_touched = touched;
     }
 
@@ -213,14 +220,14 @@ impl Arena {
 
     /// Returns memory above the idle size to the OS.
     pub fn trim(&mut self) {
-        let touched = self.header().pages_touched as usize * PAGE;
+        let touched = self.header().pages_touched as usize * PAGE_BYTES;
         if touched <= SCRIPT_IDLE_BYTES_MAX {
             return;
         }
         let start = self.header().start();
         extension(start).release(start);
-        let touched = touched.min(SCRIPT_IMAGE_BYTES_MAX);
-        self.header().pages_touched = (SCRIPT_IDLE_BYTES_MAX / PAGE) as u32;
+        let touched = touched.min(SCRIPT_COMPILED_BYTES_MAX);
+        self.header().pages_touched = (SCRIPT_IDLE_BYTES_MAX / PAGE_BYTES) as u32;
         // SAFETY: the range is within the region. Nothing reads it before an image is restored, and memory after the
         // image is written before it is read.
         unsafe {
@@ -253,29 +260,29 @@ fn class_bytes(class: usize) -> usize {
 }
 
 impl Header {
-    /// The address of its region.
+    /// The start address of this header's region.
     fn start(&self) -> usize {
         std::ptr::from_ref(self).addr()
     }
 
-    fn word(&mut self, offset: u32) -> *mut u32 {
+    fn free_link(&mut self, offset: u32) -> *mut u32 {
         let start = std::ptr::from_mut(self).cast::<u8>();
         // SAFETY: the offset is that of a block in this region, and blocks are 16-byte aligned.
         unsafe { start.add(offset as usize).cast() }
     }
 
-    fn put_free(&mut self, offset: u32, class: usize) {
-        let next = self.free[class];
+    fn push_free(&mut self, offset: u32, class: usize) {
+        let next = self.free_lists[class];
         // SAFETY: the block is free and has room for a word.
-        unsafe { *self.word(offset) = next };
-        self.free[class] = offset;
+        unsafe { *self.free_link(offset) = next };
+        self.free_lists[class] = offset;
     }
 
     fn alloc_small(&mut self, class: usize) -> Option<u32> {
-        let offset = self.free[class];
+        let offset = self.free_lists[class];
         if offset != 0 {
-            // SAFETY: every block in the free list was linked by `put_free`.
-            self.free[class] = unsafe { *self.word(offset) };
+            // SAFETY: every block in the free list was linked by `push_free`.
+            self.free_lists[class] = unsafe { *self.free_link(offset) };
             return Some(offset);
         }
         let bytes = class_bytes(class) as u32;
@@ -300,48 +307,48 @@ impl Header {
                 .find(|number| class_bytes(*number) <= rest)?;
             let offset = self.bump;
             self.bump += class_bytes(number) as u32;
-            self.put_free(offset, number);
+            self.push_free(offset, number);
         }
-        self.bump = (first * PAGE) as u32;
-        self.bump_end = ((first + pages) * PAGE) as u32;
+        self.bump = (first * PAGE_BYTES) as u32;
+        self.bump_end = ((first + pages) * PAGE_BYTES) as u32;
         Some(())
     }
 
     /// The word of the bitmap that has this page.
-    fn bits(&mut self, page: usize) -> &mut u64 {
-        match page.checked_sub(PAGES) {
-            None => &mut self.pages[page / 64],
-            Some(page) => &mut extension(self.start()).pages[page / 64],
+    fn bitmap_word(&mut self, page: usize) -> &mut u64 {
+        match page.checked_sub(IMAGE_PAGES) {
+            None => &mut self.used_bitmap[page / 64],
+            Some(page) => &mut extension(self.start()).used_bitmap[page / 64],
         }
     }
 
     fn set_used(&mut self, first: usize, count: usize, used: bool) {
         let end = first + count;
         let start = self.start();
-        if used && end > PAGES + extension(start).pages_mapped {
+        if used && end > IMAGE_PAGES + extension(start).pages_mapped {
             extension(start).grow(start, end);
         }
         for page in first..end {
             let bit = 1 << (page % 64);
             match used {
-                true => *self.bits(page) |= bit,
-                false => *self.bits(page) &= !bit,
+                true => *self.bitmap_word(page) |= bit,
+                false => *self.bitmap_word(page) &= !bit,
             }
         }
         if used {
             self.pages_touched = self.pages_touched.max(end as u32);
         } else {
-            self.pages_full = self.pages_full.min(first as u32);
+            self.first_free_page_hint = self.first_free_page_hint.min(first as u32);
         }
     }
 
     /// The first page in `from..end` whose state equals `used`, or `end` if there is none.
-    fn seek(&mut self, from: usize, end: usize, used: bool) -> usize {
+    fn find_page(&mut self, from: usize, end: usize, used: bool) -> usize {
         let mut page = from;
         while page < end {
             let word = match used {
-                true => *self.bits(page),
-                false => !*self.bits(page),
+                true => *self.bitmap_word(page),
+                false => !*self.bitmap_word(page),
             };
             match word >> (page % 64) {
                 0 => page = (page / 64 + 1) * 64,
@@ -352,16 +359,16 @@ impl Header {
     }
 
     fn alloc_pages(&mut self, count: usize) -> Option<usize> {
-        let mut first = self.seek(self.pages_full as usize, PAGES_MAX, false);
-        self.pages_full = first as u32;
+        let mut first = self.find_page(self.first_free_page_hint as usize, PAGES_MAX, false);
+        self.first_free_page_hint = first as u32;
         while first + count <= self.pages_max as usize {
-            let end = self.seek(first, first + count, true);
+            let end = self.find_page(first, first + count, true);
             if end == first + count {
                 self.set_used(first, count, true);
                 return Some(first);
             }
-            budget::spend(budget::version().costs().hole);
-            first = self.seek(end, PAGES_MAX, false);
+            budget::spend(budget::version().costs().skip_free_range);
+            first = self.find_page(end, PAGES_MAX, false);
         }
         None
     }
@@ -370,8 +377,8 @@ impl Header {
         let offset = match bytes <= SMALL_MAX {
             true => self.alloc_small(size_class(bytes)),
             false => {
-                let first = self.alloc_pages(bytes.div_ceil(PAGE));
-                first.map(|first| (first * PAGE) as u32)
+                let first = self.alloc_pages(bytes.div_ceil(PAGE_BYTES));
+                first.map(|first| (first * PAGE_BYTES) as u32)
             }
         };
         if offset.is_none() {
@@ -382,8 +389,12 @@ impl Header {
 
     fn dealloc(&mut self, offset: u32, bytes: usize) {
         match bytes <= SMALL_MAX {
-            true => self.put_free(offset, size_class(bytes)),
-            false => self.set_used(offset as usize / PAGE, bytes.div_ceil(PAGE), false),
+            true => self.push_free(offset, size_class(bytes)),
+            false => self.set_used(
+                offset as usize / PAGE_BYTES,
+                bytes.div_ceil(PAGE_BYTES),
+                false,
+            ),
         }
     }
 
@@ -392,14 +403,14 @@ impl Header {
         if old <= SMALL_MAX || new <= SMALL_MAX {
             return old.max(new) <= SMALL_MAX && size_class(old) == size_class(new);
         }
-        let first = offset as usize / PAGE;
-        let (old, new) = (old.div_ceil(PAGE), new.div_ceil(PAGE));
+        let first = offset as usize / PAGE_BYTES;
+        let (old, new) = (old.div_ceil(PAGE_BYTES), new.div_ceil(PAGE_BYTES));
         if new <= old {
             self.set_used(first + new, old - new, false);
             return true;
         }
         let fits = first + new <= self.pages_max as usize
-            && self.seek(first + old, first + new, true) == first + new;
+            && self.find_page(first + old, first + new, true) == first + new;
         if fits {
             self.set_used(first + old, new - old, true);
         }

@@ -2,7 +2,7 @@
 
 use super::budget;
 use super::buffer::Buffer;
-use super::ffi::{Function, Kind, Lua, MULTIPLE};
+use super::ffi::{Function, Kind, Lua, MULTRET};
 use super::setup::is_locked;
 
 pub const FUNCTIONS: [(&str, Function); 6] = [
@@ -21,7 +21,7 @@ pub const OS: [(&str, Function); 1] = [("clock", clock)];
 extern "C-unwind" fn clock(lua: Lua) -> i32 {
     // About the cost of the system call that this replaces.
     budget::spend(100);
-    lua.push_number(budget::spent() as f64 / 1e9);
+    lua.push_number(budget::work_spent() as f64 / 1e9);
     1
 }
 
@@ -32,7 +32,7 @@ extern "C-unwind" fn pcall(lua: Lua) -> i32 {
         lua.push_bytes(b"attempt to call a boolean value");
         return 2;
     }
-    let failed = lua.pcall(lua.top() - 1, MULTIPLE, 0) != 0;
+    let failed = lua.pcall(lua.top() - 1, MULTRET, 0) != 0;
     if failed && lua.kind(-1) == Kind::Table {
         lua.get_field(-1, c"err");
         match lua.kind(-1) {

@@ -18,7 +18,7 @@ pub const FUNCTIONS: [(&str, Function); 12] = [
 ];
 
 /// An argument's lowest 32 bits. Adding 2^52 + 2^51 moves them to the low bits of the mantissa.
-fn bits(lua: Lua, index: i32) -> u32 {
+fn to_u32(lua: Lua, index: i32) -> u32 {
     const SHIFT: f64 = 6_755_399_441_055_744.0;
     (lua.check_number(index) + SHIFT).to_bits() as u32
 }
@@ -30,8 +30,8 @@ fn push_result(lua: Lua, bits: u32) -> i32 {
 }
 
 fn fold(lua: Lua, join: fn(u32, u32) -> u32) -> i32 {
-    let first = bits(lua, 1);
-    let all = (2..=lua.top()).fold(first, |all, index| join(all, bits(lua, index)));
+    let first = to_u32(lua, 1);
+    let all = (2..=lua.top()).fold(first, |all, index| join(all, to_u32(lua, index)));
     push_result(lua, all)
 }
 
@@ -48,19 +48,19 @@ extern "C-unwind" fn xor(lua: Lua) -> i32 {
 }
 
 extern "C-unwind" fn to_bits(lua: Lua) -> i32 {
-    push_result(lua, bits(lua, 1))
+    push_result(lua, to_u32(lua, 1))
 }
 
 extern "C-unwind" fn not(lua: Lua) -> i32 {
-    push_result(lua, !bits(lua, 1))
+    push_result(lua, !to_u32(lua, 1))
 }
 
 extern "C-unwind" fn swap(lua: Lua) -> i32 {
-    push_result(lua, bits(lua, 1).swap_bytes())
+    push_result(lua, to_u32(lua, 1).swap_bytes())
 }
 
 fn shift(lua: Lua, shift: fn(u32, u32) -> u32) -> i32 {
-    let (value, by) = (bits(lua, 1), bits(lua, 2) & 31);
+    let (value, by) = (to_u32(lua, 1), to_u32(lua, 2) & 31);
     push_result(lua, shift(value, by))
 }
 
@@ -86,18 +86,18 @@ extern "C-unwind" fn rotate_right(lua: Lua) -> i32 {
 
 /// Formats eight digits, or the given number. A negative number selects upper case.
 extern "C-unwind" fn to_hex(lua: Lua) -> i32 {
-    let value = bits(lua, 1);
+    let value = to_u32(lua, 1);
     let digits = match lua.top() {
         1 => 8,
-        _ => bits(lua, 2) as i32,
+        _ => to_u32(lua, 2) as i32,
     };
     let alphabet = match digits < 0 {
         true => b"0123456789ABCDEF",
         false => b"0123456789abcdef",
     };
     let mut text = [0; 8];
-    for (at, digit) in text.iter_mut().rev().enumerate() {
-        *digit = alphabet[(value >> (4 * at) & 15) as usize];
+    for (index, digit) in text.iter_mut().rev().enumerate() {
+        *digit = alphabet[(value >> (4 * index) & 15) as usize];
     }
     let count = digits.unsigned_abs().min(8) as usize;
     lua.push_bytes(&text[8 - count..]);

@@ -1,6 +1,6 @@
 //! A script's remaining work budget. Lua's C code charges it too: see `guard.h`.
 //!
-//! The budget is granted in slices. The script can be preempted between them.
+//! The budget is granted in slices of `SCRIPT_WORK_SLICE` units. The script can be preempted between slices.
 
 use std::cell::UnsafeCell;
 
@@ -13,16 +13,17 @@ use super::version::Version;
 /// Instructions between two charges to the budget.
 pub const HOOK_INSTRUCTIONS: i32 = 1000;
 
-/// As `quorate_cached_bytes` in `guard.h`: larger copies go to main memory.
-const CACHED_BYTES: usize = 256 * 1024;
+/// Must equal `quorate_cached_bytes` in `guard.h`. Larger copies miss the CPU cache, and are charged at a different
+/// rate.
+const CPU_CACHE_BYTES: usize = 256 * 1024;
 
-/// As `struct quorate_ledger` in `guard.h`.
+/// The state shared with Lua's C code. Its layout must match `struct quorate_ledger` in `guard.h`.
 #[repr(C)]
 struct Meter {
     /// Work left in the current slice. Negative only if `reserve` is 0.
     left: i64,
     current: *mut State,
-    functions: [extern "C" fn(f64) -> f64; 12],
+    math_functions: [extern "C" fn(f64) -> f64; 12],
     pow: extern "C" fn(f64, f64) -> f64,
     atan2: extern "C" fn(f64, f64) -> f64,
     refill: extern "C" fn() -> i32,
@@ -111,7 +112,7 @@ pub fn open(work: u64, version: Version) {
         *meter() = Meter {
             left,
             current: std::ptr::null_mut(),
-            functions: functions!(
+            math_functions: functions!(
                 sin, cos, tan, asin, acos, atan, sinh, cosh, tanh, exp, log, log10
             ),
             pow,
@@ -148,7 +149,7 @@ extern "C" fn refill() -> i32 {
         (*meter()).left += taken;
     }
     activity::tick();
-    i32::from(!is_spent())
+    i32::from(!is_exhausted())
 }
 
 /// The engine version of the script that runs.
@@ -159,7 +160,7 @@ pub fn version() -> Version {
 }
 
 /// Work that the script has done.
-pub fn spent() -> u64 {
+pub fn work_spent() -> u64 {
     // SAFETY: as in `open`.
     unsafe { ((*budget()).granted - (*budget()).reserve).saturating_sub((*meter()).left) as u64 }
 }
@@ -172,7 +173,7 @@ pub fn spend(work: u64) {
         let left = (*meter()).left;
         (*meter()).left = left.saturating_sub(i64::try_from(work).unwrap_or(i64::MAX));
     }
-    if is_spent() {
+    if is_exhausted() {
         refill();
     }
 }
@@ -182,7 +183,7 @@ pub fn spend(work: u64) {
 pub fn spend_bytes(bytes: usize) {
     // SAFETY: as in `open`.
     let shifts = unsafe { (*meter()).byte_shifts };
-    spend(bytes as u64 >> shifts[usize::from(bytes > CACHED_BYTES)]);
+    spend(bytes as u64 >> shifts[usize::from(bytes > CPU_CACHE_BYTES)]);
 }
 
 /// Charges for searching `bytes` bytes, at the cached rate for any size.
@@ -198,7 +199,7 @@ pub fn spend_all() {
 
 /// Whether the budget is exhausted.
 #[inline]
-pub fn is_spent() -> bool {
+pub fn is_exhausted() -> bool {
     // SAFETY: as in `open`.
     unsafe { (*meter()).left < 0 }
 }

@@ -62,19 +62,19 @@ impl Buffer {
     }
 
     /// Repeats the last `period` bytes until the buffer has `length` bytes.
-    pub fn fill(&mut self, period: usize, length: usize) {
+    pub fn repeat_tail(&mut self, period: usize, length: usize) {
         self.reserve(length.saturating_sub(self.length));
         budget::spend_bytes(length - self.length);
-        let mut known = period.min(self.length);
-        while self.length < length && known > 0 {
-            let more = known.min(length - self.length);
+        let mut available = period.min(self.length);
+        while self.length < length && available > 0 {
+            let more = available.min(length - self.length);
             // SAFETY: the capacity was reserved, and the destination lies after the source.
             unsafe {
                 let end = self.start.add(self.length);
-                std::ptr::copy_nonoverlapping(end.sub(known), end, more);
+                std::ptr::copy_nonoverlapping(end.sub(available), end, more);
             }
             self.length += more;
-            known += more;
+            available += more;
         }
     }
 

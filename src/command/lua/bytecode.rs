@@ -1,13 +1,13 @@
-//! Reads what `lua_dump` writes for a function of this process' Lua 5.1: its instructions and string constants.
+//! Parses the output of `lua_dump` from the embedded Lua 5.1, extracting instructions and string constants.
 
 /// A compiled function.
 pub struct Prototype<'d> {
-    pub upvalues: usize,
-    pub registers: usize,
+    pub upvalue_count: usize,
+    pub register_count: usize,
     pub code: Vec<Instruction>,
     /// `None` for a constant that is not a string.
     pub strings: Vec<Option<&'d [u8]>>,
-    pub inner: Vec<Prototype<'d>>,
+    pub nested: Vec<Prototype<'d>>,
 }
 
 /// Fields as in Lua's `lopcodes.h`.
@@ -35,8 +35,8 @@ impl Instruction {
         (self.0 >> 14) as usize
     }
 
-    /// Where a jump leads; `next` is the instruction after it.
-    pub fn target(self, next: usize) -> Option<usize> {
+    /// The index of a jump's target. `next` is the index of the instruction after the jump.
+    pub fn jump_target(self, next: usize) -> Option<usize> {
         (next + self.bx()).checked_sub((1 << 17) - 1)
     }
 }
@@ -44,8 +44,8 @@ impl Instruction {
 const HEADER_BYTES: usize = 12;
 const INT_BYTES: usize = 4;
 
-/// The main function of a dump.
-pub fn read(dump: &[u8]) -> Option<Prototype<'_>> {
+/// Parses a dump and returns its main function.
+pub fn parse(dump: &[u8]) -> Option<Prototype<'_>> {
     let mut reader = Reader(dump.get(HEADER_BYTES..)?);
     reader.function().filter(|_| reader.0.is_empty())
 }
@@ -79,7 +79,7 @@ impl<'d> Reader<'d> {
         let [upvalues, _parameters, _is_vararg, registers] = self.array()?;
         let code = self.list(|reader| Some(Instruction(u32::from_ne_bytes(reader.array()?))))?;
         let strings = self.list(Reader::constant)?;
-        let inner = self.list(Reader::function)?;
+        let nested = self.list(Reader::function)?;
         // Debug information: lines, local variables, names of upvalues.
         self.list(|reader| reader.bytes(INT_BYTES).map(drop))?;
         self.list(|reader| {
@@ -90,11 +90,11 @@ impl<'d> Reader<'d> {
         })?;
         self.list(|reader| reader.string().map(drop))?;
         Some(Prototype {
-            upvalues: upvalues.into(),
-            registers: registers.into(),
+            upvalue_count: upvalues.into(),
+            register_count: registers.into(),
             code,
             strings,
-            inner,
+            nested,
         })
     }
 

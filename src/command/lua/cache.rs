@@ -1,16 +1,16 @@
-//! An LRU cache of VM images for compiled scripts and loaded libraries.
+//! An LRU cache of VM images (snapshots of Lua's memory) for compiled scripts and loaded libraries.
 
 use foldhash::fast::RandomState;
 use hashbrown::{Equivalent, HashMap};
 
-use crate::base::limits::SCRIPT_IMAGES_BYTES_MAX;
+use crate::base::limits::SCRIPT_CACHE_BYTES_MAX;
 
-use super::engine::{Base, Image};
+use super::engine::{BaseImageKey, Image};
 
 /// Identifies an image by its inputs.
 #[derive(Clone, Copy)]
-pub struct Key<'k> {
-    pub base: Base,
+pub struct CacheKey<'k> {
+    pub base: BaseImageKey,
     /// A library's name, or the SHA-1 of a script.
     pub name: &'k [u8],
     /// A library's source, since another library with the same name may replace it. Empty for a script, whose SHA-1
@@ -19,38 +19,38 @@ pub struct Key<'k> {
 }
 
 #[derive(PartialEq, Eq)]
-struct Name {
-    base: Base,
+struct OwnedKey {
+    base: BaseImageKey,
     name: Box<[u8]>,
 }
 
-impl std::hash::Hash for Name {
+impl std::hash::Hash for OwnedKey {
     fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
         (self.base, &*self.name).hash(state);
     }
 }
 
-impl std::hash::Hash for Key<'_> {
+impl std::hash::Hash for CacheKey<'_> {
     fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
         (self.base, self.name).hash(state);
     }
 }
 
-impl Equivalent<Name> for Key<'_> {
-    fn equivalent(&self, name: &Name) -> bool {
+impl Equivalent<OwnedKey> for CacheKey<'_> {
+    fn equivalent(&self, name: &OwnedKey) -> bool {
         self.base == name.base && *self.name == *name.name
     }
 }
 
-struct Slot {
+struct CacheEntry {
     image: Image,
     source: Box<[u8]>,
     /// The cache's use counter at the last access.
     used_at: u64,
 }
 
-impl Slot {
-    fn bytes(&self) -> usize {
+impl CacheEntry {
+    fn size_bytes(&self) -> usize {
         self.image.bytes.len() + self.source.len()
     }
 }
@@ -58,46 +58,46 @@ impl Slot {
 /// The contents affect only speed, never results, so they may differ between replicas.
 #[derive(Default)]
 pub struct Cache {
-    images: HashMap<Name, Slot, RandomState>,
+    images: HashMap<OwnedKey, CacheEntry, RandomState>,
     bytes: usize,
-    uses: u64,
+    use_counter: u64,
 }
 
 impl Cache {
-    pub fn get(&mut self, key: Key<'_>) -> Option<&Image> {
-        self.uses += 1;
-        let slot = self.images.get_mut(&key)?;
-        slot.used_at = self.uses;
-        (*slot.source == *key.source).then_some(&slot.image)
+    pub fn get(&mut self, key: CacheKey<'_>) -> Option<&Image> {
+        self.use_counter += 1;
+        let entry = self.images.get_mut(&key)?;
+        entry.used_at = self.use_counter;
+        (*entry.source == *key.source).then_some(&entry.image)
     }
 
     /// Inserts an image, evicting the least recently used ones to stay within the size limit.
-    pub fn put(&mut self, key: Key<'_>, image: Image) -> &Image {
-        let name = Name {
+    pub fn put(&mut self, key: CacheKey<'_>, image: Image) -> &Image {
+        let name = OwnedKey {
             base: key.base,
             name: key.name.into(),
         };
-        let slot = Slot {
+        let entry = CacheEntry {
             image,
             source: key.source.into(),
-            used_at: self.uses,
+            used_at: self.use_counter,
         };
         if let Some(old) = self.images.remove(&key) {
-            self.bytes -= old.bytes();
+            self.bytes -= old.size_bytes();
         }
-        self.bytes += slot.bytes();
-        while self.bytes > SCRIPT_IMAGES_BYTES_MAX {
-            let oldest = self.images.iter().min_by_key(|(_, slot)| slot.used_at);
+        self.bytes += entry.size_bytes();
+        while self.bytes > SCRIPT_CACHE_BYTES_MAX {
+            let oldest = self.images.iter().min_by_key(|(_, entry)| entry.used_at);
             let Some((name, _)) = oldest else { break };
-            let oldest = Key {
+            let oldest = CacheKey {
                 base: name.base,
                 name: &name.name.clone(),
                 source: &[],
             };
-            if let Some(slot) = self.images.remove(&oldest) {
-                self.bytes -= slot.bytes();
+            if let Some(entry) = self.images.remove(&oldest) {
+                self.bytes -= entry.size_bytes();
             }
         }
-        &self.images.entry(name).or_insert(slot).image
+        &self.images.entry(name).or_insert(entry).image
     }
 }

@@ -16,12 +16,12 @@ pub struct CallSite {
     pub command: Vec<u8>,
     /// For each argument, the command's name first: whether it is certainly an element of `KEYS`, or nil.
     pub is_key: Vec<bool>,
-    /// The number of arguments is known only at run time.
-    pub has_more: bool,
+    /// Whether the number of arguments is known only at run time.
+    pub is_variadic: bool,
 }
 
 /// Globals that lead neither to the tracked values nor to the table of globals.
-const HARMLESS: [&str; 20] = [
+const SAFE_GLOBALS: [&str; 20] = [
     "ARGV", "assert", "bit", "cjson", "cmsgpack", "error", "ipairs", "math", "next", "pairs",
     "pcall", "select", "string", "struct", "table", "tonumber", "tostring", "type", "unpack",
     "xpcall",
@@ -74,27 +74,27 @@ enum Value {
     /// None of the tracked values.
     #[default]
     Other,
-    /// This constant of the function.
+    /// The function's constant with this index.
     Constant(u32),
     /// An element of `KEYS`, or nil.
     Key,
-    Keys,
-    Api,
-    Call,
+    KeysTable,
+    RedisTable,
+    RedisCall,
     /// A tracked value on some paths only.
     Unknown,
 }
 
 impl Value {
     /// Whether the value may escape without defeating the analysis.
-    fn is_plain(self) -> bool {
+    fn may_escape(self) -> bool {
         matches!(self, Value::Other | Value::Constant(_) | Value::Key)
     }
 
     fn join(self, other: Value) -> Value {
         match self == other {
             true => self,
-            false if self.is_plain() && other.is_plain() => Value::Other,
+            false if self.may_escape() && other.may_escape() => Value::Other,
             false => Value::Unknown,
         }
     }
@@ -105,7 +105,7 @@ impl Value {
 enum Capture {
     #[default]
     None,
-    /// Either side may assign it, so nothing is known of its value.
+    /// The function or the closure may assign the register, so nothing is known about its value.
     Mutable,
     /// The closure relies on the register's value, so it must not be assigned.
     Frozen,
@@ -124,18 +124,18 @@ impl Registers {
         }
     }
 
-    fn require_plain(&self, operands: impl IntoIterator<Item = usize>) -> Option<()> {
+    fn require_may_escape(&self, operands: impl IntoIterator<Item = usize>) -> Option<()> {
         let mut operands = operands.into_iter();
         operands
-            .all(|at| self.get(at).is_some_and(Value::is_plain))
+            .all(|index| self.get(index).is_some_and(Value::may_escape))
             .then_some(())
     }
 
-    fn set(&mut self, at: usize, value: Value) -> Option<()> {
-        let register = self.0.get_mut(at)?;
+    fn set(&mut self, index: usize, value: Value) -> Option<()> {
+        let register = self.0.get_mut(index)?;
         register.0 = match register.1 {
             Capture::None => value,
-            Capture::Mutable if value.is_plain() => Value::Other,
+            Capture::Mutable if value.may_escape() => Value::Other,
             _ => return None,
         };
         Some(())
@@ -144,7 +144,7 @@ impl Registers {
     fn clear(&mut self, registers: Range<usize>) -> Option<()> {
         registers
             .into_iter()
-            .try_for_each(|at| self.set(at, Value::Other))
+            .try_for_each(|index| self.set(index, Value::Other))
     }
 
     /// `count` registers from `first`, or all remaining ones if the count is variable (`None`).
@@ -152,14 +152,14 @@ impl Registers {
         first..count.map_or(self.0.len(), |count| first + count)
     }
 
-    /// A closure captures a register. Returns what it may assume.
-    fn capture(&mut self, at: usize) -> Option<Value> {
-        let (value, capture) = match self.get(at)? {
+    /// Records that a closure captures a register. Returns the value that the closure may assume.
+    fn capture(&mut self, index: usize) -> Option<Value> {
+        let (value, capture) = match self.get(index)? {
             Value::Other | Value::Constant(_) => (Value::Other, Capture::Mutable),
             value => (value, Capture::Frozen),
         };
-        let register = self.0.get_mut(at)?;
-        // On another path, a closure relies on the value that this one could assign.
+        let register = self.0.get_mut(index)?;
+        // On another path a closure relies on the register's value, which this closure could overwrite.
         if register.1 > capture {
             return None;
         }
@@ -170,21 +170,21 @@ impl Registers {
     /// Adds the state of another path. Returns whether that changed anything.
     fn merge(&mut self, other: &Registers) -> bool {
         let mut is_changed = false;
-        for (own, other) in self.0.iter_mut().zip(&other.0) {
-            let joined = (own.0.join(other.0), own.1.max(other.1));
-            is_changed |= std::mem::replace(own, joined) != joined;
+        for (register, other) in self.0.iter_mut().zip(&other.0) {
+            let joined = (register.0.join(other.0), register.1.max(other.1));
+            is_changed |= std::mem::replace(register, joined) != joined;
         }
         is_changed
     }
 }
 
 /// All call sites of a script, possibly with duplicates. `None` if they cannot be determined.
-pub fn of(main: &Prototype<'_>) -> Option<Vec<CallSite>> {
+pub fn analyze(main: &Prototype<'_>) -> Option<Vec<CallSite>> {
     let mut analysis = Analysis {
         calls: Vec::new(),
         effort_left: EFFORT_MAX,
     };
-    analysis.function(main, &[])?;
+    analysis.analyze_function(main, &[])?;
     Some(analysis.calls)
 }
 
@@ -203,41 +203,43 @@ struct Scope<'s> {
 impl Scope<'_> {
     fn string(&self, value: Value) -> Option<&[u8]> {
         match value {
-            Value::Constant(at) => *self.function.strings.get(at as usize)?,
+            Value::Constant(index) => *self.function.strings.get(index as usize)?,
             _ => None,
         }
     }
 
     fn global(&self, constant: usize) -> Option<Value> {
         match str::from_utf8(self.string(Value::Constant(constant as u32))?).ok()? {
-            "KEYS" => Some(Value::Keys),
-            "redis" | "server" => Some(Value::Api),
-            name => HARMLESS.contains(&name).then_some(Value::Other),
+            "KEYS" => Some(Value::KeysTable),
+            "redis" | "server" => Some(Value::RedisTable),
+            name => SAFE_GLOBALS.contains(&name).then_some(Value::Other),
         }
     }
 
     fn field(&self, table: Value, key: Value) -> Option<Value> {
         match table {
-            _ if !key.is_plain() => None,
-            Value::Keys => Some(Value::Key),
-            Value::Api if matches!(self.string(key)?, b"call" | b"pcall") => Some(Value::Call),
-            Value::Api => Some(Value::Other),
-            table => table.is_plain().then_some(Value::Other),
+            _ if !key.may_escape() => None,
+            Value::KeysTable => Some(Value::Key),
+            Value::RedisTable if matches!(self.string(key)?, b"call" | b"pcall") => {
+                Some(Value::RedisCall)
+            }
+            Value::RedisTable => Some(Value::Other),
+            table => table.may_escape().then_some(Value::Other),
         }
     }
 }
 
 impl Analysis {
     /// Iterates until the state before each instruction covers all paths to it.
-    fn function(&mut self, function: &Prototype<'_>, upvalues: &[Value]) -> Option<()> {
+    fn analyze_function(&mut self, function: &Prototype<'_>, upvalues: &[Value]) -> Option<()> {
         let scope = Scope { function, upvalues };
         self.effort_left = self.effort_left.checked_sub(function.code.len())?;
         let mut states: Vec<Option<Registers>> = vec![None; function.code.len()];
-        *states.first_mut()? = Some(Registers(vec![Default::default(); function.registers]));
+        *states.first_mut()? = Some(Registers(vec![Default::default(); function.register_count]));
         let mut pending = BTreeSet::from([0]);
-        while let Some(at) = pending.pop_first() {
-            self.effort_left = self.effort_left.checked_sub(function.registers + 16)?;
-            for (next, registers) in self.step(scope, at, states[at].clone()?)? {
+        while let Some(index) = pending.pop_first() {
+            self.effort_left = self.effort_left.checked_sub(function.register_count + 16)?;
+            for (next, registers) in self.step(scope, index, states[index].clone()?)? {
                 let is_changed = match states.get_mut(next)? {
                     Some(known) => known.merge(&registers),
                     unvisited => unvisited.replace(registers).is_none(),
@@ -250,23 +252,23 @@ impl Analysis {
         Some(())
     }
 
-    /// The instructions that may follow the one `at`, each with its state.
+    /// Returns the possible successors of the instruction at `index`, each with its register state.
     fn step(
         &mut self,
         scope: Scope<'_>,
-        at: usize,
+        index: usize,
         mut registers: Registers,
     ) -> Option<Vec<(usize, Registers)>> {
-        let instruction = scope.function.code[at];
-        let (a, b, c, next) = (instruction.a(), instruction.b(), instruction.c(), at + 1);
+        let instruction = scope.function.code[index];
+        let (a, b, c, next) = (instruction.a(), instruction.b(), instruction.c(), index + 1);
         let successors = match instruction.opcode() {
-            op::JMP => vec![instruction.target(next)?],
+            op::JMP => vec![instruction.jump_target(next)?],
             op::LOADBOOL => {
                 registers.set(a, Value::Other)?;
                 vec![next + usize::from(c != 0)]
             }
             op::EQ..=op::LE => {
-                registers.require_plain([b, c])?;
+                registers.require_may_escape([b, c])?;
                 vec![next, next + 1]
             }
             op::TEST => vec![next, next + 1],
@@ -276,26 +278,26 @@ impl Analysis {
                 return Some(vec![(next, registers), (next + 1, skipped)]);
             }
             op::RETURN => {
-                registers.require_plain(registers.range(a, b.checked_sub(1)))?;
+                registers.require_may_escape(registers.range(a, b.checked_sub(1)))?;
                 Vec::new()
             }
             op::FORPREP | op::FORLOOP => {
-                registers.require_plain(a..a + 3)?;
+                registers.require_may_escape(a..a + 3)?;
                 registers.clear(a..a + 4)?;
-                vec![next, instruction.target(next)?]
+                vec![next, instruction.jump_target(next)?]
             }
             op::TFORLOOP => {
-                registers.require_plain(a..a + 3)?;
+                registers.require_may_escape(a..a + 3)?;
                 registers.clear(registers.range(a + 2, None))?;
                 vec![next, next + 1]
             }
             op::SETLIST => {
-                registers.require_plain(registers.range(a, (b != 0).then_some(b + 1)))?;
+                registers.require_may_escape(registers.range(a, (b != 0).then_some(b + 1)))?;
                 vec![next + usize::from(c == 0)]
             }
-            op::CLOSURE => vec![self.closure(scope, at, &mut registers)?],
+            op::CLOSURE => vec![self.analyze_closure(scope, index, &mut registers)?],
             op::CALL | op::TAILCALL => {
-                self.call(scope, instruction, &mut registers)?;
+                self.analyze_call(scope, instruction, &mut registers)?;
                 vec![next]
             }
             _ => {
@@ -311,7 +313,7 @@ impl Analysis {
         )
     }
 
-    fn call(
+    fn analyze_call(
         &mut self,
         scope: Scope<'_>,
         instruction: Instruction,
@@ -319,41 +321,46 @@ impl Analysis {
     ) -> Option<()> {
         let (function, count) = (instruction.a(), instruction.b().checked_sub(1));
         let arguments = registers.range(function + 1, count);
-        registers.require_plain(arguments.clone())?;
-        if registers.get(function)? == Value::Call {
+        registers.require_may_escape(arguments.clone())?;
+        if registers.get(function)? == Value::RedisCall {
             let name = registers.get(arguments.clone().next()?)?;
             self.calls.push(CallSite {
                 command: scope.string(name)?.to_vec(),
                 is_key: arguments
-                    .map(|at| registers.get(at) == Some(Value::Key))
+                    .map(|index| registers.get(index) == Some(Value::Key))
                     .collect(),
-                has_more: count.is_none(),
+                is_variadic: count.is_none(),
             });
         } else {
-            registers.require_plain([function])?;
+            registers.require_may_escape([function])?;
         }
         registers.clear(registers.range(function, None))
     }
 
     /// Analyses the function of a `CLOSURE`. Returns the instruction after the list of its upvalues.
-    fn closure(&mut self, scope: Scope<'_>, at: usize, registers: &mut Registers) -> Option<usize> {
+    fn analyze_closure(
+        &mut self,
+        scope: Scope<'_>,
+        index: usize,
+        registers: &mut Registers,
+    ) -> Option<usize> {
         let code = &scope.function.code;
-        let inner = scope.function.inner.get(code[at].bx())?;
-        registers.set(code[at].a(), Value::Other)?;
-        let end = at + 1 + inner.upvalues;
+        let inner = scope.function.nested.get(code[index].bx())?;
+        registers.set(code[index].a(), Value::Other)?;
+        let end = index + 1 + inner.upvalue_count;
         let upvalues = code
-            .get(at + 1..end)?
+            .get(index + 1..end)?
             .iter()
             .map(|source| match source.opcode() {
                 op::MOVE => registers.capture(source.b()),
                 _ => scope.upvalues.get(source.b()).copied(),
             });
-        self.function(inner, &upvalues.collect::<Option<Vec<Value>>>()?)?;
+        self.analyze_function(inner, &upvalues.collect::<Option<Vec<Value>>>()?)?;
         Some(end)
     }
 }
 
-/// An instruction that neither jumps nor calls.
+/// Updates the registers for an instruction that neither jumps nor calls.
 fn assign(scope: Scope<'_>, instruction: Instruction, registers: &mut Registers) -> Option<()> {
     let (a, b, c) = (instruction.a(), instruction.b(), instruction.c());
     let value = match instruction.opcode() {
@@ -363,23 +370,25 @@ fn assign(scope: Scope<'_>, instruction: Instruction, registers: &mut Registers)
         op::GETGLOBAL => scope.global(instruction.bx())?,
         op::GETTABLE => scope.field(registers.get(b)?, registers.get(c)?)?,
         op::NEWTABLE => Value::Other,
-        op::LEN if registers.get(b)? == Value::Keys => Value::Other,
-        op::UNM | op::NOT | op::LEN => registers.require_plain([b]).map(|()| Value::Other)?,
-        op::ADD..=op::POW => registers.require_plain([b, c]).map(|()| Value::Other)?,
+        op::LEN if registers.get(b)? == Value::KeysTable => Value::Other,
+        op::UNM | op::NOT | op::LEN => registers.require_may_escape([b]).map(|()| Value::Other)?,
+        op::ADD..=op::POW => registers
+            .require_may_escape([b, c])
+            .map(|()| Value::Other)?,
         op::SELF => {
-            registers.require_plain([b, c])?;
+            registers.require_may_escape([b, c])?;
             return registers.clear(a..a + 2);
         }
         op::CONCAT => {
-            registers.require_plain(b..=c)?;
+            registers.require_may_escape(b..=c)?;
             registers.clear(b..c + 1)?;
             Value::Other
         }
         op::LOADNIL => return registers.clear(a..b + 1),
         op::VARARG => return registers.clear(registers.range(a, b.checked_sub(1))),
-        op::SETTABLE => return registers.require_plain([a, b, c]),
+        op::SETTABLE => return registers.require_may_escape([a, b, c]),
         op::SETUPVAL if *scope.upvalues.get(b)? == Value::Other => {
-            return registers.require_plain([a]);
+            return registers.require_may_escape([a]);
         }
         op::CLOSE => {
             let closed = registers.0.iter_mut().skip(a);

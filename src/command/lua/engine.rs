@@ -1,7 +1,7 @@
-//! A Lua VM: builds the memory images that scripts start from, and runs them.
+//! A Lua VM. It builds the memory snapshots (*images*) that scripts start from, and runs the scripts.
 //!
-//! The process has a pool of them, which grows to the number of scripts that have run at once. A thread takes the one
-//! that it had last, or the first free one. Results do not depend on which it gets (`arena.rs`).
+//! The process has a pool of engines, which grows to the highest number of concurrent scripts. A thread takes the
+//! engine that it used last, or the first free one. Results do not depend on the engine (see `arena.rs`).
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -11,16 +11,16 @@ use std::time::{Duration, Instant};
 
 use crossbeam::utils::CachePadded;
 
-use crate::base::limits::{SCRIPT_ENGINES_MAX, SCRIPT_IMAGE_BYTES_MAX};
+use crate::base::limits::{SCRIPT_COMPILED_BYTES_MAX, SCRIPT_VMS_MAX};
 use crate::net::resp::{Error, Protocol, Reply};
 use crate::rt::preempt;
 
 use super::arena::{Arena, allocate};
-use super::cache::{Cache, Key};
+use super::cache::{Cache, CacheKey};
 use super::errors::{self, Failure};
-use super::ffi::{GLOBALS, Lua, MULTIPLE, Unprotected};
+use super::ffi::{GLOBALS, Lua, MULTRET, UnprotectedError};
 use super::interface::{Input, Library, Server};
-use super::run::{self, Run, enter};
+use super::run::{self, ScriptRun, enter};
 use super::version::Version;
 use super::{budget, reply, setup};
 
@@ -45,34 +45,34 @@ pub struct Image {
 // SAFETY: a `Lua` is an address in the region, used under the engine's lock.
 unsafe impl Send for Image {}
 
-/// Names the image that a script or a library is compiled onto.
+/// Identifies a base image: the sandbox into which a script or library is compiled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Base {
+pub struct BaseImageKey {
     pub version: Version,
     pub is_library: bool,
 }
 
 /// A library's engine version, source and load result.
-type Loaded = (Version, Box<[u8]>, Result<Library, Error>);
+type LoadedLibrary = (Version, Box<[u8]>, Result<Library, Error>);
 
 pub struct Engine {
     arena: Arena,
-    /// Made on first use.
-    bases: Vec<(Base, Image)>,
+    /// The base images, each built on first use.
+    base_images: Vec<(BaseImageKey, Image)>,
     cache: Cache,
-    /// The library that was loaded last, with the result: every shard loads the same one.
-    pub last_loaded: Option<Loaded>,
+    /// Caches the last library load, because every shard loads the same library.
+    pub last_loaded: Option<LoadedLibrary>,
 }
 
-static ENGINES: [CachePadded<Mutex<Option<Engine>>>; SCRIPT_ENGINES_MAX] =
+static ENGINES: [CachePadded<Mutex<Option<Engine>>>; SCRIPT_VMS_MAX] =
     [const { CachePadded::new(Mutex::new(None)) }; _];
 
 /// The number of usable engines: higher ones cannot be mapped.
-static USABLE: AtomicUsize = AtomicUsize::new(SCRIPT_ENGINES_MAX);
+static USABLE_ENGINES: AtomicUsize = AtomicUsize::new(SCRIPT_VMS_MAX);
 
 thread_local! {
     static IS_RUNNING: Cell<bool> = const { Cell::new(false) };
-    static LAST_USED: Cell<usize> = const { Cell::new(0) };
+    static LAST_ENGINE_INDEX: Cell<usize> = const { Cell::new(0) };
 }
 
 /// Runs `work` with an engine. Waits if all are in use.
@@ -81,8 +81,8 @@ thread_local! {
 /// This thread is already running a script, or Lua's memory cannot be mapped.
 pub fn with<R>(work: impl FnOnce(&mut Engine) -> Result<R, Error>) -> Result<R, Error> {
     /// Resets the thread's state on drop, even if a command panics.
-    struct Running;
-    impl Drop for Running {
+    struct RunningGuard;
+    impl Drop for RunningGuard {
         fn drop(&mut self) {
             budget::close();
             IS_RUNNING.set(false);
@@ -93,7 +93,7 @@ pub fn with<R>(work: impl FnOnce(&mut Engine) -> Result<R, Error>) -> Result<R, 
     }
     let mut engine = lock()?;
     IS_RUNNING.set(true);
-    let running = Running;
+    let running = RunningGuard;
     let engine = engine.as_mut().expect("`lock` creates the engine");
     let result = catch_unwind(AssertUnwindSafe(|| work(engine)));
     engine.arena.trim();
@@ -101,7 +101,9 @@ pub fn with<R>(work: impl FnOnce(&mut Engine) -> Result<R, Error>) -> Result<R, 
     match result {
         Ok(result) => result,
         // An error outside a protected call, on which stock Lua would exit the process.
-        Err(panic) if panic.is::<Unprotected>() => Err(Error::fixed("ERR the script was stopped")),
+        Err(panic) if panic.is::<UnprotectedError>() => {
+            Err(Error::fixed("ERR the script was stopped"))
+        }
         Err(panic) => resume_unwind(panic),
     }
 }
@@ -112,105 +114,110 @@ pub fn with<R>(work: impl FnOnce(&mut Engine) -> Result<R, Error>) -> Result<R, 
 /// Not even the first engine can be mapped.
 fn lock() -> Result<MutexGuard<'static, Option<Engine>>, Error> {
     /// How long to spin before assuming that all engines run long scripts.
-    const SPIN: Duration = Duration::from_millis(1);
-    let mut since = None;
+    const SPIN_TIMEOUT: Duration = Duration::from_millis(1);
+    let mut spin_start = None;
     loop {
-        for number in std::iter::once(LAST_USED.get()).chain(0..USABLE.load(Relaxed)) {
-            let mut engine = match ENGINES[number].try_lock() {
+        for index in std::iter::once(LAST_ENGINE_INDEX.get()).chain(0..USABLE_ENGINES.load(Relaxed))
+        {
+            let mut engine = match ENGINES[index].try_lock() {
                 Ok(engine) => engine,
                 // Whatever a panic left behind is overwritten by the next image.
                 Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
                 Err(TryLockError::WouldBlock) => continue,
             };
             if engine.is_none() {
-                match Engine::new(number) {
+                match Engine::new(index) {
                     Ok(new) => *engine = Some(new),
-                    Err(error) if number == 0 => return Err(error),
+                    Err(error) if index == 0 => return Err(error),
                     Err(_) => {
-                        USABLE.fetch_min(number, Relaxed);
+                        USABLE_ENGINES.fetch_min(index, Relaxed);
                         break;
                     }
                 }
             }
-            LAST_USED.set(number);
+            LAST_ENGINE_INDEX.set(index);
             return Ok(engine);
         }
-        if since.get_or_insert_with(Instant::now).elapsed() < SPIN {
+        if spin_start.get_or_insert_with(Instant::now).elapsed() < SPIN_TIMEOUT {
             std::thread::yield_now();
         } else {
-            preempt::point();
-            std::thread::sleep(SPIN);
+            preempt::yield_point();
+            std::thread::sleep(SPIN_TIMEOUT);
         }
     }
 }
 
 impl Engine {
-    fn new(number: usize) -> Result<Engine, Error> {
+    fn new(index: usize) -> Result<Engine, Error> {
         Ok(Engine {
-            arena: Arena::map(number)?,
-            bases: Vec::new(),
+            arena: Arena::map(index)?,
+            base_images: Vec::new(),
             cache: Cache::default(),
             last_loaded: None,
         })
     }
 
     /// Puts a base image into the arena.
-    fn restore(&mut self, base: Base) -> Result<Lua, Error> {
-        let known = self.bases.iter().position(|(known, _)| *known == base);
+    fn restore(&mut self, base: BaseImageKey) -> Result<Lua, Error> {
+        let known = self
+            .base_images
+            .iter()
+            .position(|(known, _)| *known == base);
         if known.is_none() {
             self.arena.clear();
             budget::open(u64::MAX, base.version);
-            // SAFETY: the arena's allocator, in a region that stays.
+            // SAFETY: `allocate` is the arena's allocator, and the region is never unmapped.
             let lua = unsafe { Lua::new(allocate, self.arena.start()) };
             let lua = lua.ok_or(Error::fixed("ERR Lua cannot be set up"))?;
             setup::prepare(lua, base.is_library)?;
-            self.bases.push((base, finish(lua, &mut self.arena)?));
+            self.base_images
+                .push((base, take_image(lua, &mut self.arena)?));
         }
-        let (_, image) = &self.bases[known.unwrap_or(self.bases.len() - 1)];
-        self.arena.restore(&image.bytes, SCRIPT_IMAGE_BYTES_MAX);
+        let (_, image) = &self.base_images[known.unwrap_or(self.base_images.len() - 1)];
+        self.arena.restore(&image.bytes, SCRIPT_COMPILED_BYTES_MAX);
         Ok(image.lua)
     }
 
-    /// Builds an image from a base. `add` pushes the script or library onto its stack.
+    /// Builds an image from a base. `push_code` pushes the script or library onto its stack.
     ///
     /// # Errors
-    /// `add` fails, or exceeds the work or memory limit.
+    /// `push_code` fails, or exceeds the work or memory limit.
     pub fn build_image<R>(
         &mut self,
-        base: Base,
-        add: impl FnOnce(Lua) -> Result<R, Error>,
+        base: BaseImageKey,
+        push_code: impl FnOnce(Lua) -> Result<R, Error>,
     ) -> Result<(Image, R), Error> {
         let lua = self.restore(base)?;
         budget::open(base.version.compile_work_max(), base.version);
         lua.set_hook(budget::hook, budget::HOOK_INSTRUCTIONS);
-        let added = add(lua);
-        let is_spent = budget::is_spent();
+        let added = push_code(lua);
+        let is_spent = budget::is_exhausted();
         budget::close();
         match added {
-            _ if self.arena.is_full() => Err(errors::MEMORY),
-            Err(_) if is_spent && !base.is_library => Err(errors::WORK),
+            _ if self.arena.is_full() => Err(errors::MEMORY_LIMIT_EXCEEDED),
+            Err(_) if is_spent && !base.is_library => Err(errors::WORK_LIMIT_EXCEEDED),
             Err(error) => Err(error),
-            Ok(added) => Ok((finish(lua, &mut self.arena)?, added)),
+            Ok(added) => Ok((take_image(lua, &mut self.arena)?, added)),
         }
     }
 
-    /// Runs the script or function for `key`, building its image with `add` if it is not cached. `name` appears in
-    /// errors.
+    /// Runs the script or function for `key`, building its image with `push_code` if it is not cached. `name` appears
+    /// in errors.
     ///
     /// # Errors
     /// The script fails, or its image cannot be built.
     pub fn run(
         &mut self,
-        key: Key<'_>,
+        key: CacheKey<'_>,
         name: &str,
         input: &Input<'_>,
         server: &mut dyn Server,
-        add: impl FnOnce(Lua) -> Result<(), Error>,
+        push_code: impl FnOnce(Lua) -> Result<(), Error>,
     ) -> Result<Reply<'static>, Error> {
         let image = match self.cache.get(key) {
             Some(image) => image,
             None => {
-                let (image, ()) = self.build_image(key.base, add)?;
+                let (image, ()) = self.build_image(key.base, push_code)?;
                 self.cache.put(key, image)
             }
         };
@@ -218,13 +225,13 @@ impl Engine {
         self.arena.restore(&image.bytes, input.limits.memory_bytes);
         budget::open(input.limits.work, input.limits.version);
         lua.set_hook(budget::hook, budget::HOOK_INSTRUCTIONS);
-        let mut run = Run {
+        let mut run = ScriptRun {
             server,
             input,
             name,
             protocol: Protocol::Resp2,
             seed: input.seed,
-            calls: 0,
+            call_count: 0,
             arguments: Vec::with_capacity(256),
             spans: Vec::with_capacity(16),
             reply: Reply::Null,
@@ -233,20 +240,20 @@ impl Engine {
             let top = lua.top();
             lua.push_value(stack::PREPARE);
             lua.push_value(stack::SCRIPT);
-            match lua.pcall(1, MULTIPLE, 0) {
+            match lua.pcall(1, MULTRET, 0) {
                 0 => lua.pcall(lua.top() - top - 1, 1, stack::HANDLER) != 0,
                 _ => true,
             }
         });
         let protocol = run.protocol;
-        let is_spent = budget::is_spent();
+        let is_spent = budget::is_exhausted();
         budget::close();
         if self.arena.is_full() {
             Err(errors::out_of_memory(&input.limits))
         } else if is_spent {
             Err(errors::out_of_work(&input.limits))
         } else if failed {
-            Err(Failure::read(lua, lua.top()).reply(name))
+            Err(Failure::read(lua, lua.top()).into_error(name))
         } else {
             Ok(reply::read(lua, lua.top(), protocol, input))
         }
@@ -254,13 +261,13 @@ impl Engine {
 }
 
 /// Collects garbage and takes an image.
-fn finish(lua: Lua, arena: &mut Arena) -> Result<Image, Error> {
-    match lua.protect(Lua::collect) {
+fn take_image(lua: Lua, arena: &mut Arena) -> Result<Image, Error> {
+    match lua.protect(Lua::collect_garbage) {
         true => Ok(Image {
-            bytes: arena.copy(),
+            bytes: arena.snapshot(),
             lua,
         }),
-        false => Err(errors::MEMORY),
+        false => Err(errors::MEMORY_LIMIT_EXCEEDED),
     }
 }
 

@@ -7,30 +7,30 @@ use super::interface::Limits;
 use super::reply::push_field;
 use super::version::Version;
 
-/// For the fixed limits: those of engine version 1, and those of compiling.
-pub const WORK: Error = Error::fixed(
+/// The errors for limits that are not configurable: those of engine version 1, and those for compilation.
+pub const WORK_LIMIT_EXCEEDED: Error = Error::fixed(
     "ERR the script was stopped: it did more work than one script may, do less at a time",
 );
-pub const MEMORY: Error =
+pub const MEMORY_LIMIT_EXCEEDED: Error =
     Error::fixed("ERR the script was stopped: it needs more memory than one script may have");
 
 /// The reply of a script that has used up its work.
 pub fn out_of_work(limits: &Limits) -> Error {
     match limits.version {
-        Version::V1 => WORK,
-        _ => exceeded("script-max-work", limits.work),
+        Version::V1 => WORK_LIMIT_EXCEEDED,
+        _ => limit_exceeded_error("script-max-work", limits.work),
     }
 }
 
 /// The reply of a script that has used up its memory.
 pub fn out_of_memory(limits: &Limits) -> Error {
     match limits.version {
-        Version::V1 => MEMORY,
-        _ => exceeded("script-max-memory", limits.memory_bytes as u64),
+        Version::V1 => MEMORY_LIMIT_EXCEEDED,
+        _ => limit_exceeded_error("script-max-memory", limits.memory_bytes as u64),
     }
 }
 
-fn exceeded(setting: &str, value: u64) -> Error {
+fn limit_exceeded_error(setting: &str, value: u64) -> Error {
     Error::new(format!(
         "ERR the script was stopped: it exceeded {setting} ({value}). Its earlier writes stay, \
          they are not rolled back"
@@ -111,18 +111,18 @@ pub enum Failure {
         location: Option<(String, String)>,
     },
     /// An error that the handler could not convert to a table.
-    Broken(String),
+    Unhandled(String),
 }
 
 impl Failure {
     pub fn read(lua: Lua, index: i32) -> Failure {
         let text = |index| match lua.kind(index) {
-            Kind::String => Some(lossy(lua.bytes(index).unwrap_or_default())),
+            Kind::String => Some(lossy_string(lua.bytes(index).unwrap_or_default())),
             Kind::Number => Some(format_double(lua.number(index))),
             _ => None,
         };
         if lua.kind(index) != Kind::Table {
-            return Failure::Broken(text(index).unwrap_or("execution failure".into()));
+            return Failure::Unhandled(text(index).unwrap_or("execution failure".into()));
         }
         let field = |name| {
             push_field(lua, index, name);
@@ -137,7 +137,7 @@ impl Failure {
     }
 
     /// The error reply for the script or function `name`.
-    pub fn reply(self, name: &str) -> Error {
+    pub fn into_error(self, name: &str) -> Error {
         match self {
             Failure::Raised {
                 text,
@@ -147,7 +147,7 @@ impl Failure {
                 text,
                 location: Some((source, line)),
             } => Error::new(format!("{text} script: {name}, on {source}:{line}.")),
-            Failure::Broken(text) => {
+            Failure::Unhandled(text) => {
                 let text: String = text.chars().take(100).collect();
                 Error::new(format!("ERR Error running script {name}, {text}"))
             }
@@ -155,6 +155,6 @@ impl Failure {
     }
 }
 
-pub fn lossy(text: &[u8]) -> String {
+pub fn lossy_string(text: &[u8]) -> String {
     String::from_utf8_lossy(text).into_owned()
 }

@@ -1,7 +1,7 @@
 //! Bindings for the parts of Lua's C API that we use.
 //!
 //! A Lua error jumps over the frames up to the protected call without running destructors. So code called from Lua must
-//! keep its allocations in Lua's heap or in the run ([`super::run::Run`]), and must own nothing that needs dropping
+//! keep its allocations in Lua's heap or in the run ([`super::run::ScriptRun`]), and must own nothing that needs dropping
 //! when it calls a function of this file. Outside a protected call, only functions that do not allocate may be used.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
@@ -32,7 +32,7 @@ pub const fn upvalue_index(number: c_int) -> c_int {
     GLOBALS - number
 }
 
-pub const MULTIPLE: c_int = -1;
+pub const MULTRET: c_int = -1;
 const HOOK_COUNT: c_int = 1 << 3;
 const GC_COLLECT: c_int = 2;
 const GC_KILOBYTES: c_int = 3;
@@ -199,11 +199,11 @@ impl Lua {
             unsafe { (*lua.pointer(1).cast_mut().cast::<W>())(lua) };
             0
         }
-        fn of<W: FnMut(Lua)>(_: &W) -> Function {
+        fn trampoline_for<W: FnMut(Lua)>(_: &W) -> Function {
             call::<W>
         }
-        // SAFETY: as for the functions above.
-        let status = unsafe { lua_cpcall(self.0, of(&work), (&raw mut work).cast()) };
+        // SAFETY: `self.0` is a live Lua state, and `work` outlives the call.
+        let status = unsafe { lua_cpcall(self.0, trampoline_for(&work), (&raw mut work).cast()) };
         if status != 0 {
             self.pop(1);
         }
@@ -234,25 +234,25 @@ impl Lua {
     }
 
     pub fn push_boolean(self, value: bool) {
-        // SAFETY: as for the functions above.
+        // SAFETY: `self.0` is a live Lua state.
         unsafe { lua_pushboolean(self.0, value.into()) }
     }
 
     pub fn push_bytes(self, bytes: &[u8]) {
-        // SAFETY: as for the functions above; Lua copies the bytes.
+        // SAFETY: `self.0` is a live Lua state, and Lua copies the bytes.
         unsafe { lua_pushlstring(self.0, bytes.as_ptr(), bytes.len()) }
     }
 
     /// Pushes a closure, popping `values` upvalues from the stack.
     pub fn push_function(self, function: Function, values: c_int) {
-        // SAFETY: as for the functions above.
+        // SAFETY: `self.0` is a live Lua state.
         unsafe { lua_pushcclosure(self.0, function, values) }
     }
 
     /// The bytes of a string; a number is converted in place. They are valid while the value is on the stack.
     pub fn bytes<'s>(self, index: c_int) -> Option<&'s [u8]> {
         let mut length = 0;
-        // SAFETY: as for the functions above. A string's bytes never move, and stay while it is used.
+        // SAFETY: `self.0` is a live Lua state. A string's bytes never move, and stay valid while it is on the stack.
         unsafe {
             let start = lua_tolstring(self.0, index, &mut length);
             (!start.is_null()).then(|| std::slice::from_raw_parts(start, length))
@@ -283,23 +283,23 @@ impl Lua {
 
     /// Raises an error unless the argument is a table.
     pub fn check_table(self, index: c_int) {
-        // SAFETY: as for the functions above.
+        // SAFETY: `self.0` is a live Lua state, and the caller passes a valid index.
         unsafe { luaL_checktype(self.0, index, 5) }
     }
 
     pub fn get_field(self, table: c_int, name: &CStr) {
-        // SAFETY: as for the functions above.
+        // SAFETY: `self.0` is a live Lua state, and the caller passes a valid index.
         unsafe { lua_getfield(self.0, table, name.as_ptr()) }
     }
 
     pub fn set_field(self, table: c_int, name: &CStr) {
-        // SAFETY: as for the functions above.
+        // SAFETY: `self.0` is a live Lua state, and the caller passes a valid index.
         unsafe { lua_setfield(self.0, table, name.as_ptr()) }
     }
 
     /// Raises the value on top of the stack.
     pub fn raise(self) -> ! {
-        // SAFETY: as for the functions above.
+        // SAFETY: `self.0` is a live Lua state.
         unsafe { lua_error(self.0) }
     }
 
@@ -322,25 +322,24 @@ impl Lua {
 
     /// Raises `bad argument #1 to 'name' (text)`.
     pub fn fail_argument(self, index: c_int, text: &CStr) -> ! {
-        // SAFETY: as for the functions above.
+        // SAFETY: `self.0` is a live Lua state, and `text` is NUL-terminated.
         unsafe { luaL_argerror(self.0, index, text.as_ptr()) }
     }
 
     /// Raises `bad argument #1 to 'name' (expected expected, got ..)`.
     pub fn fail_type(self, index: c_int, expected: &CStr) -> ! {
-        // SAFETY: as for the functions above.
+        // SAFETY: `self.0` is a live Lua state, and `expected` is NUL-terminated.
         unsafe { luaL_typerror(self.0, index, expected.as_ptr()) }
     }
 
-    /// Collects all garbage.
-    pub fn collect(self) {
-        // SAFETY: as for the functions above.
+    pub fn collect_garbage(self) {
+        // SAFETY: `self.0` is a live Lua state.
         unsafe { lua_gc(self.0, GC_COLLECT, 0) };
     }
 
     /// Bytes that Lua uses.
     pub fn used_bytes(self) -> usize {
-        // SAFETY: as for the functions above.
+        // SAFETY: `self.0` is a live Lua state.
         let (kilobytes, rest) =
             unsafe { (lua_gc(self.0, GC_KILOBYTES, 0), lua_gc(self.0, GC_BYTES, 0)) };
         kilobytes as usize * 1024 + rest as usize
@@ -349,7 +348,7 @@ impl Lua {
     /// Compiles source code, and pushes the function or the error message.
     pub fn load(self, source: &[u8], name: &CStr) -> bool {
         let mut rest = source;
-        // SAFETY: as for the functions above; `rest` outlives the call.
+        // SAFETY: `self.0` is a live Lua state, and `rest` outlives the call.
         unsafe { lua_load(self.0, read, (&raw mut rest).cast(), name.as_ptr()) == 0 }
     }
 
@@ -371,14 +370,14 @@ impl Lua {
             0
         }
         let mut bytes: Vec<u8> = Vec::new();
-        // SAFETY: as for the functions above; `bytes` outlives the call.
+        // SAFETY: `self.0` is a live Lua state, and `bytes` outlives the call.
         unsafe { lua_dump(self.0, write, (&raw mut bytes).cast()) };
         bytes
     }
 
     /// Installs `hook` to be called every `instructions` instructions.
     pub fn set_hook(self, hook: extern "C-unwind" fn(Lua, *mut DebugInfo), instructions: c_int) {
-        // SAFETY: as for the functions above.
+        // SAFETY: `self.0` is a live Lua state.
         unsafe { lua_sethook(self.0, hook, HOOK_COUNT, instructions) };
     }
 
@@ -400,22 +399,22 @@ impl Lua {
 impl DebugInfo {
     /// Whether the frame is a C function.
     pub fn is_native(&self) -> bool {
-        // SAFETY: `lua_getinfo` has set it to a static string.
+        // SAFETY: `lua_getinfo` has set `what` to a static string.
         unsafe { CStr::from_ptr(self.what) == c"C" }
     }
 
     /// The source name, prefixed with `@`. It is valid while the function exists.
     pub fn source<'s>(&self) -> &'s [u8] {
-        // SAFETY: as above.
+        // SAFETY: `lua_getinfo` has set `source` to a NUL-terminated string.
         unsafe { CStr::from_ptr(self.source).to_bytes() }
     }
 }
 
 /// The panic payload for an error outside a protected call, on which stock Lua would exit the process.
-pub struct Unprotected;
+pub struct UnprotectedError;
 
 extern "C-unwind" fn unprotected(_: Lua) -> c_int {
-    std::panic::resume_unwind(Box::new(Unprotected))
+    std::panic::resume_unwind(Box::new(UnprotectedError))
 }
 
 /// A `lua_Reader` that returns the source in one piece. `data` points to the unread slice.

@@ -15,9 +15,9 @@ pub trait Server {
     /// types.
     fn call(&mut self, args: Args<'_>, protocol: Protocol) -> Reply<'static>;
 
-    /// Work of the last call that its reply size does not reflect, such as elements scanned. It must be equal on all
-    /// replicas. It stops a script that calls an expensive command in a loop.
-    fn work(&mut self) -> u64 {
+    /// The cost of the last call that its reply size does not reflect, such as elements scanned. The result must be
+    /// equal on all replicas. Charging it stops a script that calls an expensive command in a loop.
+    fn last_call_work(&mut self) -> u64 {
         0
     }
 
@@ -50,7 +50,7 @@ impl Limits {
     };
 
     /// The size limit for the script's reply, and for the arguments of one call.
-    pub(super) fn reply_bytes(&self) -> usize {
+    pub(super) fn reply_bytes_max(&self) -> usize {
         let bytes = self.memory_bytes.saturating_mul(2);
         bytes.clamp(SCRIPT_REPLY_BYTES_MIN, SCRIPT_REPLY_BYTES_MAX)
     }

@@ -1,14 +1,15 @@
 //! Loads function libraries and records the functions that they register.
 //!
-//! The registrations are tables on the stack of the library's image. Every call starts from that image, so it does not
-//! see what earlier calls stored in the library's variables. In Redis it does, and that state differs between nodes.
+//! The registrations are tables on the stack of the library's VM snapshot (image). Every call starts from that image,
+//! so it cannot see what earlier calls stored in the library's variables. Redis keeps such state, but here it would
+//! differ between nodes.
 
 use crate::net::resp::Error;
 
 use super::errors::{self, Failure, raise};
 use super::ffi::{GLOBALS, Kind, Lua, upvalue_index};
 use super::interface::{Function, Library, ScriptFlags};
-use super::shebang::{BAD_NAME, is_name};
+use super::shebang::{BAD_NAME, is_valid_name};
 use super::{budget, redis, run};
 
 /// Stack offsets of a library's tables from `engine::stack::SCRIPT`, which holds the functions by name.
@@ -25,7 +26,7 @@ const FLAG_NAMES: [&[u8]; 5] = [
     b"allow-cross-slot-keys",
 ];
 
-/// Puts the tables on the stack that are filled while a library loads.
+/// Pushes the registration tables, which are filled while a library loads.
 pub fn push_tables(lua: Lua) {
     for _ in 0..=FLAGS {
         lua.new_table(0, 0);
@@ -38,16 +39,16 @@ pub fn push_loader(lua: Lua) {
     let tables = lua.top() - FLAGS;
     lua.new_table(0, 1);
     lua.new_table(0, 0);
-    redis::add_loading(lua);
+    redis::add_load_time_api(lua);
     lua.push_bytes(b"register_function");
     for table in tables..=tables + FLAGS {
         lua.push_value(table);
     }
     lua.push_function(register, FLAGS + 1);
     lua.raw_set(-3);
-    super::setup::refuse_unknown(lua);
+    super::setup::raise_on_missing_key(lua);
     super::setup::set_api(lua, lua.top() - 1);
-    super::setup::refuse_unknown(lua);
+    super::setup::raise_on_missing_key(lua);
 }
 
 /// `redis.register_function(name, callback)`, or with a table of named arguments.
@@ -69,7 +70,7 @@ extern "C-unwind" fn register(lua: Lua) -> i32 {
         ),
     }
     let name = lua.bytes(first).unwrap_or_default();
-    if !is_name(name) {
+    if !is_valid_name(name) {
         raise(lua, BAD_NAME);
     }
     if lua.kind(first + 2) == Kind::Number {
@@ -191,18 +192,18 @@ fn read_flags(lua: Lua) -> f64 {
         );
     }
     let mut flags = 0;
-    for at in 1.. {
-        lua.raw_get_at(-1, at);
+    for index in 1.. {
+        lua.raw_get_at(-1, index);
         let name = match lua.kind(-1) {
             Kind::Nil => break,
             Kind::String => lua.bytes(-1).unwrap_or_default(),
             _ => b"",
         };
-        let number = FLAG_NAMES
+        let bit = FLAG_NAMES
             .iter()
             .position(|flag| name.eq_ignore_ascii_case(flag));
-        match number {
-            Some(number) => flags |= 1 << number,
+        match bit {
+            Some(bit) => flags |= 1 << bit,
             None => raise(lua, "ERR unknown flag given"),
         }
         lua.pop(1);
@@ -218,24 +219,24 @@ fn read_flags(lua: Lua) -> f64 {
 pub fn load(lua: Lua, tables: i32, name: String, body: &[u8]) -> Result<Library, Error> {
     let top = lua.top();
     if !lua.load(body, c"@user_function") {
-        let text = errors::lossy(lua.bytes(-1).unwrap_or_default());
+        let text = errors::lossy_string(lua.bytes(-1).unwrap_or_default());
         return Err(Error::new(format!("ERR Error compiling function: {text}")));
     }
     if lua.pcall(0, 0, 0) != 0 {
         let text = match Failure::read(lua, lua.top()) {
-            _ if budget::is_spent() => "FUNCTION LOAD timeout".to_string(),
+            _ if budget::is_exhausted() => "FUNCTION LOAD timeout".to_string(),
             Failure::Raised { text, .. } => text,
-            Failure::Broken(text) => format!("ERR {text}"),
+            Failure::Unhandled(text) => format!("ERR {text}"),
         };
         return Err(Error::new(format!(
             "ERR Error registering functions: {text}"
         )));
     }
-    // From now on its functions have all globals.
+    // After loading, the library's functions can access all globals.
     lua.push_value(GLOBALS);
     lua.push_value(tables + METATABLE);
     lua.set_metatable(-2);
-    let functions = read(lua, tables);
+    let functions = read_functions(lua, tables);
     lua.set_top(top);
     if functions.is_empty() {
         return Err(Error::fixed("ERR No functions registered"));
@@ -244,7 +245,7 @@ pub fn load(lua: Lua, tables: i32, name: String, body: &[u8]) -> Result<Library,
 }
 
 /// Reads the registered functions without allocating in Lua.
-fn read(lua: Lua, tables: i32) -> Vec<Function> {
+fn read_functions(lua: Lua, tables: i32) -> Vec<Function> {
     let mut functions = Vec::new();
     let top = lua.top();
     lua.push_nil();
@@ -254,20 +255,20 @@ fn read(lua: Lua, tables: i32) -> Vec<Function> {
             lua.raw_get(tables + table);
         };
         push_entry(DESCRIPTIONS);
-        let description = lua.bytes(-1).map(errors::lossy);
+        let description = lua.bytes(-1).map(errors::lossy_string);
         push_entry(FLAGS);
         let bits = lua.number(-1) as u32;
         let mut flags = ScriptFlags {
             has_shebang: true,
             ..ScriptFlags::default()
         };
-        for (number, flag) in FLAG_NAMES.iter().enumerate() {
-            if bits >> number & 1 == 1 {
+        for (bit, flag) in FLAG_NAMES.iter().enumerate() {
+            if bits >> bit & 1 == 1 {
                 flags.set(flag);
             }
         }
         functions.push(Function {
-            name: errors::lossy(lua.bytes(top + 1).unwrap_or_default()),
+            name: errors::lossy_string(lua.bytes(top + 1).unwrap_or_default()),
             description,
             flags,
         });

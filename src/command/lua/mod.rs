@@ -40,17 +40,17 @@ mod version;
 
 use crate::net::resp::{Error, Reply};
 
-pub use activity::{is_busy, warn_after_ms};
+pub use activity::{is_busy, set_warn_after_ms};
 pub use arena::mapped_bytes;
-use cache::Key;
+use cache::CacheKey;
 pub use call_sites::CallSite;
-use engine::{Base, stack};
+use engine::{BaseImageKey, stack};
 use ffi::Lua;
 pub use interface::{Function, Input, Library, Limits, ScriptFlags, Server};
 pub use version::Version;
 
-fn base(version: Version, is_library: bool) -> Base {
-    Base {
+fn base_image_key(version: Version, is_library: bool) -> BaseImageKey {
+    BaseImageKey {
         version,
         is_library,
     }
@@ -61,29 +61,32 @@ fn base(version: Version, is_library: bool) -> Base {
 /// # Errors
 /// Redis' messages, such as `ERR Error compiling script (new function): user_script:1: ..`.
 pub fn check(source: &[u8], version: Version) -> Result<ScriptFlags, Error> {
-    let (flags, body) = shebang::of_script(source)?;
-    engine::with(|engine| engine.build_image(base(version, false), |lua| compile(lua, body)))?;
+    let (flags, body) = shebang::parse_script(source)?;
+    engine::with(|engine| {
+        engine.build_image(base_image_key(version, false), |lua| compile(lua, body))
+    })?;
     Ok(flags)
 }
 
 /// Every command that a script can call. `None` if static analysis cannot determine them, or the script does not
 /// compile.
-pub fn calls_of(source: &[u8], version: Version) -> Option<Vec<CallSite>> {
-    let (_, body) = shebang::of_script(source).ok()?;
+pub fn find_call_sites(source: &[u8], version: Version) -> Option<Vec<CallSite>> {
+    let (_, body) = shebang::parse_script(source).ok()?;
     let dump = |lua| compile(lua, body).map(|()| lua.dump());
-    let (_, dump) = engine::with(|engine| engine.build_image(base(version, false), dump)).ok()?;
-    call_sites::of(&bytecode::read(&dump)?)
+    let (_, dump) =
+        engine::with(|engine| engine.build_image(base_image_key(version, false), dump)).ok()?;
+    call_sites::analyze(&bytecode::parse(&dump)?)
 }
 
 /// Runs the body of an `EVAL`. `sha` is its SHA-1 in hex, which is the cache key and the script's name in errors.
 pub fn run(sha: &str, source: &[u8], input: &Input<'_>, server: &mut dyn Server) -> Reply<'static> {
-    let key = Key {
-        base: base(input.limits.version, false),
+    let key = CacheKey {
+        base: base_image_key(input.limits.version, false),
         name: sha.as_bytes(),
         source: &[],
     };
-    let add = |lua| compile(lua, shebang::of_script(source)?.1);
-    let reply = engine::with(|engine| engine.run(key, sha, input, server, add));
+    let push_code = |lua| compile(lua, shebang::parse_script(source)?.1);
+    let reply = engine::with(|engine| engine.run(key, sha, input, server, push_code));
     reply.unwrap_or_else(Reply::Error)
 }
 
@@ -98,8 +101,8 @@ pub fn load_library(source: &[u8], version: Version) -> Result<Library, Error> {
         {
             return loaded.clone();
         }
-        let made = engine.build_image(base(version, true), |lua| load(lua, source));
-        let loaded = made.map(|(_, library)| library);
+        let built = engine.build_image(base_image_key(version, true), |lua| load(lua, source));
+        let loaded = built.map(|(_, library)| library);
         let is_cached = source.len() <= version.source_bytes_max();
         engine.last_loaded = is_cached.then(|| (version, source.into(), loaded.clone()));
         loaded
@@ -114,14 +117,14 @@ pub fn call_function(
     input: &Input<'_>,
     server: &mut dyn Server,
 ) -> Reply<'static> {
-    let key = Key {
-        base: base(input.limits.version, true),
+    let key = CacheKey {
+        base: base_image_key(input.limits.version, true),
         name: library.as_bytes(),
         source,
     };
-    let name = errors::lossy(function);
-    let add = |lua| load(lua, source).map(drop);
-    let reply = engine::with(|engine| engine.run(key, &name, input, server, add));
+    let name = errors::lossy_string(function);
+    let push_code = |lua| load(lua, source).map(drop);
+    let reply = engine::with(|engine| engine.run(key, &name, input, server, push_code));
     reply.unwrap_or_else(Reply::Error)
 }
 
@@ -131,7 +134,7 @@ fn compile(lua: Lua, body: &[u8]) -> Result<(), Error> {
     if lua.load(body, c"@user_script") {
         return Ok(());
     }
-    let text = errors::lossy(lua.bytes(-1).unwrap_or_default());
+    let text = errors::lossy_string(lua.bytes(-1).unwrap_or_default());
     Err(Error::new(format!(
         "ERR Error compiling script (new function): {text}"
     )))
@@ -139,7 +142,7 @@ fn compile(lua: Lua, body: &[u8]) -> Result<(), Error> {
 
 fn load(lua: Lua, source: &[u8]) -> Result<Library, Error> {
     check_length(source)?;
-    let (name, body) = shebang::of_library(source)?;
+    let (name, body) = shebang::parse_library(source)?;
     library::load(lua, stack::SCRIPT, name, body)
 }
 

@@ -32,14 +32,14 @@ extern "C-unwind" fn pack(lua: Lua) -> i32 {
     let mut out = Buffer::new(lua);
     for index in 1..=count {
         lua.push_value(index);
-        put(lua, &mut out, 0);
+        put_value(lua, &mut out, 0);
     }
     out.push_string();
     1
 }
 
 /// Pops the top value and appends its encoding.
-fn put(lua: Lua, out: &mut Buffer, depth: i32) {
+fn put_value(lua: Lua, out: &mut Buffer, depth: i32) {
     if lua.check_stack(10) == 0 {
         lua.fail("stack overflow (in function mp_encode_lua_type)");
     }
@@ -58,10 +58,10 @@ fn put(lua: Lua, out: &mut Buffer, depth: i32) {
         Kind::Table if depth < PACK_DEPTH_MAX => match array_length(lua) {
             Some(length) => {
                 put_count(out, length as usize, 0x90, 0xDC);
-                for at in 1..=length {
-                    lua.push_number(at.into());
+                for index in 1..=length {
+                    lua.push_number(index.into());
                     lua.get(-2);
-                    put(lua, out, depth + 1);
+                    put_value(lua, out, depth + 1);
                 }
             }
             None => put_map(lua, out, depth),
@@ -159,29 +159,29 @@ fn put_map(lua: Lua, out: &mut Buffer, depth: i32) {
     lua.push_nil();
     while lua.next(table) != 0 {
         lua.push_value(-2);
-        put(lua, out, depth + 1);
-        put(lua, out, depth + 1);
+        put_value(lua, out, depth + 1);
+        put_value(lua, out, depth + 1);
     }
 }
 
 extern "C-unwind" fn unpack(lua: Lua) -> i32 {
-    read(lua, 0, 0)
+    unpack_values(lua, 0, 0)
 }
 
 extern "C-unwind" fn unpack_one(lua: Lua) -> i32 {
     let offset = lua.optional_integer(2, 0);
-    read(lua, 1, offset)
+    unpack_values(lua, 1, offset)
 }
 
 extern "C-unwind" fn unpack_limit(lua: Lua) -> i32 {
     let limit = lua.check_integer(2);
     let offset = lua.optional_integer(3, 0);
-    read(lua, limit, offset)
+    unpack_values(lua, limit, offset)
 }
 
 /// Unpacks up to `limit` values from `offset`, or all if both are 0. In the first case the results start with the next
 /// offset, or -1 at the end.
-fn read(lua: Lua, limit: isize, offset: isize) -> i32 {
+fn unpack_values(lua: Lua, limit: isize, offset: isize) -> i32 {
     let text = lua.check_bytes(1);
     lua.set_top(1);
     let is_all = limit == 0 && offset == 0;
@@ -227,10 +227,10 @@ struct Reader<'t> {
     rest: &'t [u8],
 }
 
-type Read<T> = Result<T, &'static str>;
+type ReadResult<T> = Result<T, &'static str>;
 
 impl<'t> Reader<'t> {
-    fn take(&mut self, length: usize) -> Read<&'t [u8]> {
+    fn take(&mut self, length: usize) -> ReadResult<&'t [u8]> {
         let split = self.rest.split_at_checked(length);
         let (taken, rest) = split.ok_or("Missing bytes in input.")?;
         self.rest = rest;
@@ -238,19 +238,19 @@ impl<'t> Reader<'t> {
     }
 
     /// Reads an unsigned integer of `length` bytes.
-    fn unsigned(&mut self, length: usize) -> Read<u64> {
+    fn unsigned(&mut self, length: usize) -> ReadResult<u64> {
         let bytes = self.take(length)?.iter();
         Ok(bytes.fold(0, |number, byte| number << 8 | u64::from(*byte)))
     }
 
     /// Reads a signed integer of `length` bytes.
-    fn signed(&mut self, length: usize) -> Read<f64> {
+    fn signed(&mut self, length: usize) -> ReadResult<f64> {
         let unused = 64 - 8 * length as u32;
         Ok((((self.unsigned(length)? << unused) as i64) >> unused) as f64)
     }
 
     /// Puts the next value on the stack.
-    fn value(&mut self, depth: i32) -> Read<()> {
+    fn value(&mut self, depth: i32) -> ReadResult<()> {
         let lua = self.lua;
         budget::spend(4);
         if depth == UNPACK_DEPTH_MAX || lua.check_stack(10) == 0 {
@@ -290,17 +290,17 @@ impl<'t> Reader<'t> {
         Ok(())
     }
 
-    fn array(&mut self, count: u64, depth: i32) -> Read<()> {
+    fn array(&mut self, count: u64, depth: i32) -> ReadResult<()> {
         self.lua.new_table(0, 0);
-        for at in 1..=count {
-            self.lua.push_number(at as f64);
+        for index in 1..=count {
+            self.lua.push_number(index as f64);
             self.value(depth + 1)?;
             self.lua.set(-3);
         }
         Ok(())
     }
 
-    fn map(&mut self, count: u64, depth: i32) -> Read<()> {
+    fn map(&mut self, count: u64, depth: i32) -> ReadResult<()> {
         self.lua.new_table(0, 0);
         for _ in 0..count {
             self.value(depth + 1)?;

@@ -2,30 +2,30 @@
 
 use std::ffi::c_char;
 
-/// Up to 64 bytes of text.
-pub struct Text {
+/// A formatted number, in a stack buffer.
+pub struct FormattedNumber {
     bytes: [u8; 64],
     length: usize,
 }
 
-impl Text {
+impl FormattedNumber {
     /// Formats like `printf("%.*g", digits, number)`.
-    pub fn new(number: f64, digits: i32) -> Text {
+    pub fn new(number: f64, digits: i32) -> FormattedNumber {
         let mut bytes = [0; 64];
         if digits == 14 && number.fract() == 0.0 && number.abs() < 1e14 && number != 0.0 {
             let mut buffer = itoa::Buffer::new();
             let text = buffer.format(number as i64);
             bytes[..text.len()].copy_from_slice(text.as_bytes());
             let length = text.len();
-            return Text { bytes, length };
+            return FormattedNumber { bytes, length };
         }
-        // SAFETY: it writes no more than the given length, and the arguments are of the format's types.
+        // SAFETY: `snprintf` writes at most the given length, and the arguments match the format.
         let length = unsafe {
             let start = bytes.as_mut_ptr().cast::<c_char>();
             libc::snprintf(start, bytes.len(), c"%.*g".as_ptr(), digits, number)
         };
         let length = usize::try_from(length).unwrap_or(0).min(bytes.len() - 1);
-        Text { bytes, length }
+        FormattedNumber { bytes, length }
     }
 
     pub fn bytes(&self) -> &[u8] {
@@ -33,18 +33,18 @@ impl Text {
     }
 }
 
-/// Parses a number at offset `at` of a Lua string with `strtod`, which also accepts hexadecimal, `inf` and `nan`.
+/// Parses a number at `offset` of a Lua string with `strtod`, which also accepts hexadecimal, `inf` and `nan`.
 /// Returns the number and its end offset.
-pub fn read(text: &[u8], at: usize) -> Option<(f64, usize)> {
-    debug_assert!(at <= text.len());
+pub fn parse(text: &[u8], offset: usize) -> Option<(f64, usize)> {
+    debug_assert!(offset <= text.len());
     let mut end = std::ptr::null_mut();
     // SAFETY: Lua ends each string with a zero, where `strtod` stops at the latest.
     let (number, read) = unsafe {
-        let start = text.as_ptr().add(at).cast::<c_char>();
+        let start = text.as_ptr().add(offset).cast::<c_char>();
         let number = libc::strtod(start, &mut end);
         (number, end.offset_from(start) as usize)
     };
-    (read > 0).then_some((number, at + read))
+    (read > 0).then_some((number, offset + read))
 }
 
 /// Truncates like a C cast to `int` on x86: an out-of-range value gives `i32::MIN`.

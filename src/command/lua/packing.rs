@@ -15,7 +15,7 @@
 use super::buffer::Buffer;
 use super::ffi::{Function, Kind, Lua};
 use super::number::truncate_u64;
-use super::pattern::until_zero;
+use super::pattern::until_nul;
 
 pub const FUNCTIONS: [(&str, Function); 3] = [("pack", pack), ("size", size), ("unpack", unpack)];
 
@@ -39,14 +39,14 @@ impl<'f> Format<'f> {
     fn new(lua: Lua) -> Format<'f> {
         Format {
             lua,
-            rest: until_zero(lua.check_bytes(1)),
+            rest: until_nul(lua.check_bytes(1)),
             is_big_endian: cfg!(target_endian = "big"),
             align: 1,
         }
     }
 
     /// Parses a number from the format, or returns `default` if there is none.
-    fn number(&mut self, default: usize) -> usize {
+    fn parse_number(&mut self, default: usize) -> usize {
         let digits = self.rest.iter().take_while(|byte| byte.is_ascii_digit());
         let (digits, rest) = self.rest.split_at(digits.count());
         if digits.is_empty() {
@@ -62,8 +62,8 @@ impl<'f> Format<'f> {
         }
     }
 
-    /// Parses the next item, aligned for byte offset `at`.
-    fn next(&mut self, at: usize) -> Option<Item> {
+    /// Parses the next item, and computes its padding at the byte `offset`.
+    fn next(&mut self, offset: usize) -> Option<Item> {
         let (&letter, rest) = self.rest.split_first()?;
         self.rest = rest;
         let size = match letter {
@@ -71,8 +71,8 @@ impl<'f> Format<'f> {
             b'h' | b'H' => 2,
             b'f' => 4,
             b'l' | b'L' | b'T' | b'd' => 8,
-            b'c' => self.number(1),
-            b'i' | b'I' => match self.number(4) {
+            b'c' => self.parse_number(1),
+            b'i' | b'I' => match self.parse_number(4) {
                 size if size > INTEGER_BYTES_MAX => self.lua.fail_with(format!(
                     "integral size {size} is larger than limit of {INTEGER_BYTES_MAX}"
                 )),
@@ -85,7 +85,7 @@ impl<'f> Format<'f> {
             _ if size == 0 => 0,
             _ => {
                 let size = size.min(self.align);
-                (size - (at & (size - 1))) & (size - 1)
+                (size - (offset & (size - 1))) & (size - 1)
             }
         };
         Some(Item {
@@ -96,12 +96,12 @@ impl<'f> Format<'f> {
     }
 
     /// Applies an endianness or alignment option.
-    fn control(&mut self, letter: u8) {
+    fn apply_option(&mut self, letter: u8) {
         match letter {
             b' ' => {}
             b'>' => self.is_big_endian = true,
             b'<' => self.is_big_endian = false,
-            b'!' => match self.number(8) {
+            b'!' => match self.parse_number(8) {
                 align if !align.is_power_of_two() => self
                     .lua
                     .fail_with(format!("alignment {align} is not a power of 2")),
@@ -118,7 +118,7 @@ impl<'f> Format<'f> {
     }
 
     /// Converts between the format's byte order and little-endian.
-    fn order(&self, bytes: &mut [u8]) {
+    fn convert_byte_order(&self, bytes: &mut [u8]) {
         if self.is_big_endian {
             bytes.reverse();
         }
@@ -140,19 +140,19 @@ extern "C-unwind" fn pack(lua: Lua) -> i32 {
                 let number = check_number(lua, index, count);
                 let mut bytes = [0; INTEGER_BYTES_MAX];
                 bytes[..8].copy_from_slice(&truncate_u64(number).to_le_bytes());
-                format.order(&mut bytes[..item.size]);
+                format.convert_byte_order(&mut bytes[..item.size]);
                 out.put(&bytes[..item.size]);
                 index += 1;
             }
             b'f' => {
                 let mut bytes = (check_number(lua, index, count) as f32).to_le_bytes();
-                format.order(&mut bytes);
+                format.convert_byte_order(&mut bytes);
                 out.put(&bytes);
                 index += 1;
             }
             b'd' => {
                 let mut bytes = check_number(lua, index, count).to_le_bytes();
-                format.order(&mut bytes);
+                format.convert_byte_order(&mut bytes);
                 out.put(&bytes);
                 index += 1;
             }
@@ -172,7 +172,7 @@ extern "C-unwind" fn pack(lua: Lua) -> i32 {
                     out.put_byte(0);
                 }
             }
-            letter => format.control(letter),
+            letter => format.apply_option(letter),
         }
     }
     out.push_string();
@@ -187,19 +187,21 @@ fn check_number(lua: Lua, index: i32, count: i32) -> f64 {
 extern "C-unwind" fn unpack(lua: Lua) -> i32 {
     let mut format = Format::new(lua);
     let data = lua.check_bytes(2);
-    let mut at = match lua.optional_integer(3, 1) {
+    let mut offset = match lua.optional_integer(3, 1) {
         0 => lua.fail_argument(3, c"offset must be 1 or greater"),
         from => (from as usize).wrapping_sub(1),
     };
     let mut count = 0;
-    let part = |at: usize, size: usize| match at.checked_add(size).and_then(|end| data.get(at..end))
+    let slice = |offset: usize, size: usize| match offset
+        .checked_add(size)
+        .and_then(|end| data.get(offset..end))
     {
-        Some(part) => part,
+        Some(slice) => slice,
         None => lua.fail_argument(2, c"data string too short"),
     };
-    while let Some(item) = format.next(at) {
-        at = at.wrapping_add(item.padding);
-        let bytes = part(at, item.size);
+    while let Some(item) = format.next(offset) {
+        offset = offset.wrapping_add(item.padding);
+        let bytes = slice(offset, item.size);
         if lua.check_stack(4) == 0 {
             lua.fail("stack overflow (too many results)");
         }
@@ -218,14 +220,14 @@ extern "C-unwind" fn unpack(lua: Lua) -> i32 {
             b'f' => {
                 let mut four = [0; 4];
                 four.copy_from_slice(bytes);
-                format.order(&mut four);
+                format.convert_byte_order(&mut four);
                 lua.push_number(f32::from_le_bytes(four).into());
                 count += 1;
             }
             b'd' => {
                 let mut eight = [0; 8];
                 eight.copy_from_slice(bytes);
-                format.order(&mut eight);
+                format.convert_byte_order(&mut eight);
                 lua.push_number(f64::from_le_bytes(eight));
                 count += 1;
             }
@@ -235,14 +237,14 @@ extern "C-unwind" fn unpack(lua: Lua) -> i32 {
                 }
                 size = truncate_u64(lua.number(-1)) as usize;
                 lua.pop(1);
-                lua.push_bytes(part(at, size));
+                lua.push_bytes(slice(offset, size));
             }
             b'c' => {
                 lua.push_bytes(bytes);
                 count += 1;
             }
             b's' => {
-                let rest = part(at, data.len() - at);
+                let rest = slice(offset, data.len() - offset);
                 let Some(length) = memchr::memchr(0, rest) else {
                     lua.fail("unfinished string in data");
                 };
@@ -250,11 +252,11 @@ extern "C-unwind" fn unpack(lua: Lua) -> i32 {
                 size = length + 1;
                 count += 1;
             }
-            letter => format.control(letter),
+            letter => format.apply_option(letter),
         }
-        at += size;
+        offset += size;
     }
-    lua.push_number((at + 1) as f64);
+    lua.push_number((offset + 1) as f64);
     count + 1
 }
 
@@ -277,16 +279,16 @@ fn decode_integer(bytes: &[u8], is_big_endian: bool, is_signed: bool) -> f64 {
 
 extern "C-unwind" fn size(lua: Lua) -> i32 {
     let mut format = Format::new(lua);
-    let mut at = 0usize;
-    while let Some(item) = format.next(at) {
+    let mut offset = 0usize;
+    while let Some(item) = format.next(offset) {
         match item.letter {
             b's' => lua.fail_argument(1, c"option 's' has no fixed size"),
             b'c' if item.size == 0 => lua.fail_argument(1, c"option 'c0' has no fixed size"),
-            letter if !letter.is_ascii_alphanumeric() => format.control(letter),
+            letter if !letter.is_ascii_alphanumeric() => format.apply_option(letter),
             _ => {}
         }
-        at = at.saturating_add(item.padding + item.size);
+        offset = offset.saturating_add(item.padding + item.size);
     }
-    lua.push_number(at as f64);
+    lua.push_number(offset as f64);
     1
 }

@@ -9,9 +9,9 @@ const CAPTURES_MAX: usize = 32;
 /// The maximum recursion depth, as in Lua 5.2 and later.
 const DEPTH_MAX: usize = 200;
 
-/// Steps between two budget checks, and the work charged per step.
-const STEPS: u64 = 256;
-const STEP_WORK: u64 = 4;
+/// The number of matching steps between two budget checks.
+const STEPS_PER_CHECK: u64 = 256;
+const WORK_PER_STEP: u64 = 4;
 
 /// Why matching was aborted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub struct Matcher<'t> {
     /// Truncated at the first NUL, as in Lua 5.1.
     pattern: &'t [u8],
     captures: [Capture; CAPTURES_MAX],
-    count: usize,
+    capture_count: usize,
     depth: usize,
     steps: u64,
 }
@@ -50,9 +50,9 @@ impl<'t> Matcher<'t> {
     pub fn new(text: &'t [u8], pattern: &'t [u8]) -> Matcher<'t> {
         Matcher {
             text,
-            pattern: until_zero(pattern),
+            pattern: until_nul(pattern),
             captures: [Capture::Open(0); CAPTURES_MAX],
-            count: 0,
+            capture_count: 0,
             depth: 0,
             steps: 0,
         }
@@ -60,144 +60,152 @@ impl<'t> Matcher<'t> {
 
     /// Returns the end of the match that starts at `from`.
     pub fn match_at(&mut self, from: usize) -> MatchResult {
-        (self.count, self.depth) = (0, 0);
+        (self.capture_count, self.depth) = (0, 0);
         let found = self.match_items(from, 0);
-        budget::spend(STEP_WORK * std::mem::take(&mut self.steps));
+        budget::spend(WORK_PER_STEP * std::mem::take(&mut self.steps));
         found
     }
 
     pub fn captures(&self) -> &[Capture] {
-        &self.captures[..self.count]
+        &self.captures[..self.capture_count]
     }
 
     /// A byte of the pattern, or 0 past its end.
-    fn item(&self, at: usize) -> u8 {
-        self.pattern.get(at).copied().unwrap_or(0)
+    fn pattern_byte(&self, position: usize) -> u8 {
+        self.pattern.get(position).copied().unwrap_or(0)
     }
 
     /// A byte of the text, or 0 past its end.
-    fn byte(&self, at: usize) -> u8 {
-        self.text.get(at).copied().unwrap_or(0)
+    fn text_byte(&self, position: usize) -> u8 {
+        self.text.get(position).copied().unwrap_or(0)
     }
 
-    fn step(&mut self) -> Result<(), MatchError> {
+    fn charge_step(&mut self) -> Result<(), MatchError> {
         self.steps += 1;
-        if self.steps < STEPS {
+        if self.steps < STEPS_PER_CHECK {
             return Ok(());
         }
-        budget::spend(STEP_WORK * std::mem::take(&mut self.steps));
-        match budget::is_spent() {
+        budget::spend(WORK_PER_STEP * std::mem::take(&mut self.steps));
+        match budget::is_exhausted() {
             true => Err(MatchError::OutOfBudget),
             false => Ok(()),
         }
     }
 
     /// Calls [`Matcher::match_items`] one level deeper, for a caller that may backtrack.
-    fn match_rest(&mut self, at: usize, item: usize) -> MatchResult {
+    fn match_rest(&mut self, position: usize, item: usize) -> MatchResult {
         if self.depth == DEPTH_MAX {
             return Err(Malformed("pattern too complex"));
         }
         self.depth += 1;
-        let found = self.match_items(at, item);
+        let found = self.match_items(position, item);
         self.depth -= 1;
         found
     }
 
-    /// Matches the pattern from `item` against the text from `at`, and returns the end of the match.
-    fn match_items(&mut self, mut at: usize, mut item: usize) -> MatchResult {
+    /// Matches the pattern from `pattern_byte` against the text from `position`, and returns the end of the match.
+    fn match_items(&mut self, mut position: usize, mut item: usize) -> MatchResult {
         loop {
-            self.step()?;
-            match (self.item(item), self.item(item + 1)) {
-                (0, _) => return Ok(Some(at)),
-                (b'(', b')') => return self.open(at, item + 2, Capture::Position(at)),
-                (b'(', _) => return self.open(at, item + 1, Capture::Open(at)),
-                (b')', _) => return self.close(at, item + 1),
-                (b'$', 0) => return Ok((at == self.text.len()).then_some(at)),
+            self.charge_step()?;
+            match (self.pattern_byte(item), self.pattern_byte(item + 1)) {
+                (0, _) => return Ok(Some(position)),
+                (b'(', b')') => {
+                    return self.open_capture(position, item + 2, Capture::Position(position));
+                }
+                (b'(', _) => return self.open_capture(position, item + 1, Capture::Open(position)),
+                (b')', _) => return self.close_capture(position, item + 1),
+                (b'$', 0) => return Ok((position == self.text.len()).then_some(position)),
                 (b'%', b'b') => {
-                    let Some(end) = self.balanced(at, item + 2)? else {
+                    let Some(end) = self.match_balanced(position, item + 2)? else {
                         return Ok(None);
                     };
-                    (at, item) = (end, item + 4);
+                    (position, item) = (end, item + 4);
                 }
                 (b'%', b'f') => {
                     let set = item + 2;
-                    if self.item(set) != b'[' {
+                    if self.pattern_byte(set) != b'[' {
                         return Err(Malformed("missing '[' after '%f' in pattern"));
                     }
                     let end = self.item_end(set)?;
-                    let before = at.checked_sub(1).map_or(0, |before| self.byte(before));
+                    let before = position
+                        .checked_sub(1)
+                        .map_or(0, |before| self.text_byte(before));
                     if self.is_in_set(before, set, end - 1)
-                        || !self.is_in_set(self.byte(at), set, end - 1)
+                        || !self.is_in_set(self.text_byte(position), set, end - 1)
                     {
                         return Ok(None);
                     }
                     item = end;
                 }
                 (b'%', digit @ b'0'..=b'9') => {
-                    let Some(end) = self.backreference(at, digit)? else {
+                    let Some(end) = self.backreference(position, digit)? else {
                         return Ok(None);
                     };
-                    (at, item) = (end, item + 2);
+                    (position, item) = (end, item + 2);
                 }
                 _ => {
                     let end = self.item_end(item)?;
-                    let is_match = self.is_match(at, item, end);
-                    match self.item(end) {
+                    let is_match = self.is_match(position, item, end);
+                    match self.pattern_byte(end) {
                         b'?' => {
-                            if is_match && let Some(found) = self.match_rest(at + 1, end + 1)? {
+                            if is_match
+                                && let Some(found) = self.match_rest(position + 1, end + 1)?
+                            {
                                 return Ok(Some(found));
                             }
                             item = end + 1;
                         }
-                        b'*' => return self.match_greedy(at, item, end),
-                        b'+' if is_match => return self.match_greedy(at + 1, item, end),
-                        b'-' => return self.match_lazy(at, item, end),
+                        b'*' => return self.match_greedy(position, item, end),
+                        b'+' if is_match => return self.match_greedy(position + 1, item, end),
+                        b'-' => return self.match_lazy(position, item, end),
                         b'+' => return Ok(None),
                         _ if !is_match => return Ok(None),
-                        _ => (at, item) = (at + 1, end),
+                        _ => (position, item) = (position + 1, end),
                     }
                 }
             }
         }
     }
 
-    /// The end of the single-character class that starts at `item`.
+    /// The end of the single-character class that starts at `pattern_byte`.
     fn item_end(&mut self, item: usize) -> Result<usize, MatchError> {
-        let mut at = item + 1;
-        match self.item(item) {
-            b'%' if self.item(at) == 0 => Err(Malformed("malformed pattern (ends with '%')")),
-            b'%' => Ok(at + 1),
+        let mut position = item + 1;
+        match self.pattern_byte(item) {
+            b'%' if self.pattern_byte(position) == 0 => {
+                Err(Malformed("malformed pattern (ends with '%')"))
+            }
+            b'%' => Ok(position + 1),
             b'[' => {
-                if self.item(at) == b'^' {
-                    at += 1;
+                if self.pattern_byte(position) == b'^' {
+                    position += 1;
                 }
                 loop {
-                    self.step()?;
-                    let byte = self.item(at);
+                    self.charge_step()?;
+                    let byte = self.pattern_byte(position);
                     if byte == 0 {
                         return Err(Malformed("malformed pattern (missing ']')"));
                     }
-                    at += 1;
-                    if byte == b'%' && self.item(at) != 0 {
-                        at += 1;
+                    position += 1;
+                    if byte == b'%' && self.pattern_byte(position) != 0 {
+                        position += 1;
                     }
-                    if self.item(at) == b']' {
-                        return Ok(at + 1);
+                    if self.pattern_byte(position) == b']' {
+                        return Ok(position + 1);
                     }
                 }
             }
-            _ => Ok(at),
+            _ => Ok(position),
         }
     }
 
-    /// Whether the byte at `at` matches the item.
-    fn is_match(&mut self, at: usize, item: usize, end: usize) -> bool {
-        let Some(&byte) = self.text.get(at) else {
+    /// Whether the byte at `position` matches the item.
+    fn is_match(&mut self, position: usize, item: usize, end: usize) -> bool {
+        let Some(&byte) = self.text.get(position) else {
             return false;
         };
-        match self.item(item) {
+        match self.pattern_byte(item) {
             b'.' => true,
-            b'%' => is_in_class(byte, self.item(item + 1)),
+            b'%' => is_in_class(byte, self.pattern_byte(item + 1)),
             b'[' => {
                 self.steps += (end - item) as u64 / 4;
                 self.is_in_set(byte, item, end - 1)
@@ -208,47 +216,47 @@ impl<'t> Matcher<'t> {
 
     /// Whether a byte is in the set that begins with `[` at `set` and ends with `]` at `end`.
     fn is_in_set(&self, byte: u8, set: usize, end: usize) -> bool {
-        let is_inverted = self.item(set + 1) == b'^';
-        let mut at = set + usize::from(is_inverted) + 1;
-        while at < end {
-            let item = self.item(at);
+        let is_inverted = self.pattern_byte(set + 1) == b'^';
+        let mut position = set + usize::from(is_inverted) + 1;
+        while position < end {
+            let item = self.pattern_byte(position);
             if item == b'%' {
-                if is_in_class(byte, self.item(at + 1)) {
+                if is_in_class(byte, self.pattern_byte(position + 1)) {
                     return !is_inverted;
                 }
-                at += 2;
-            } else if self.item(at + 1) == b'-' && at + 2 < end {
-                if (item..=self.item(at + 2)).contains(&byte) {
+                position += 2;
+            } else if self.pattern_byte(position + 1) == b'-' && position + 2 < end {
+                if (item..=self.pattern_byte(position + 2)).contains(&byte) {
                     return !is_inverted;
                 }
-                at += 3;
+                position += 3;
             } else {
                 if item == byte {
                     return !is_inverted;
                 }
-                at += 1;
+                position += 1;
             }
         }
         is_inverted
     }
 
     /// `%bxy`: from an `x` to the `y` that closes it.
-    fn balanced(&mut self, from: usize, pair: usize) -> MatchResult {
-        let (open, close) = (self.item(pair), self.item(pair + 1));
+    fn match_balanced(&mut self, from: usize, pair: usize) -> MatchResult {
+        let (open, close) = (self.pattern_byte(pair), self.pattern_byte(pair + 1));
         if open == 0 || close == 0 {
             return Err(Malformed("unbalanced pattern"));
         }
-        if self.byte(from) != open {
+        if self.text_byte(from) != open {
             return Ok(None);
         }
         let mut depth = 1;
-        for at in from + 1..self.text.len() {
-            self.step()?;
-            let byte = self.text[at];
+        for position in from + 1..self.text.len() {
+            self.charge_step()?;
+            let byte = self.text[position];
             if byte == close {
                 depth -= 1;
                 if depth == 0 {
-                    return Ok(Some(at + 1));
+                    return Ok(Some(position + 1));
                 }
             } else if byte == open {
                 depth += 1;
@@ -259,82 +267,82 @@ impl<'t> Matcher<'t> {
 
     /// Takes the longest repetition, and backtracks until the rest matches.
     fn match_greedy(&mut self, from: usize, item: usize, end: usize) -> MatchResult {
-        let mut at = from;
-        while self.is_match(at, item, end) {
-            self.step()?;
-            at += 1;
+        let mut position = from;
+        while self.is_match(position, item, end) {
+            self.charge_step()?;
+            position += 1;
         }
         loop {
-            if let Some(found) = self.match_rest(at, end + 1)? {
+            if let Some(found) = self.match_rest(position, end + 1)? {
                 return Ok(Some(found));
             }
-            if at == from {
+            if position == from {
                 return Ok(None);
             }
-            at -= 1;
+            position -= 1;
         }
     }
 
     /// Takes the shortest repetition after which the rest matches.
     fn match_lazy(&mut self, from: usize, item: usize, end: usize) -> MatchResult {
-        let mut at = from;
+        let mut position = from;
         loop {
-            if let Some(found) = self.match_rest(at, end + 1)? {
+            if let Some(found) = self.match_rest(position, end + 1)? {
                 return Ok(Some(found));
             }
-            if !self.is_match(at, item, end) {
+            if !self.is_match(position, item, end) {
                 return Ok(None);
             }
-            at += 1;
+            position += 1;
         }
     }
 
-    fn open(&mut self, at: usize, item: usize, capture: Capture) -> MatchResult {
-        if self.count == CAPTURES_MAX {
+    fn open_capture(&mut self, position: usize, item: usize, capture: Capture) -> MatchResult {
+        if self.capture_count == CAPTURES_MAX {
             return Err(Malformed("too many captures"));
         }
-        self.captures[self.count] = capture;
-        self.count += 1;
-        let found = self.match_rest(at, item)?;
+        self.captures[self.capture_count] = capture;
+        self.capture_count += 1;
+        let found = self.match_rest(position, item)?;
         if found.is_none() {
-            self.count -= 1;
+            self.capture_count -= 1;
         }
         Ok(found)
     }
 
-    fn close(&mut self, at: usize, item: usize) -> MatchResult {
+    fn close_capture(&mut self, position: usize, item: usize) -> MatchResult {
         let is_open = |capture: &Capture| matches!(capture, Capture::Open(_));
-        let Some(number) = self.captures().iter().rposition(is_open) else {
+        let Some(index) = self.captures().iter().rposition(is_open) else {
             return Err(Malformed("invalid pattern capture"));
         };
-        let open = self.captures[number];
+        let open = self.captures[index];
         if let Capture::Open(from) = open {
-            self.captures[number] = Capture::Closed(from, at);
+            self.captures[index] = Capture::Closed(from, position);
         }
-        let found = self.match_rest(at, item)?;
+        let found = self.match_rest(position, item)?;
         if found.is_none() {
-            self.captures[number] = open;
+            self.captures[index] = open;
         }
         Ok(found)
     }
 
     /// `%1`: matches the text of an earlier capture.
-    fn backreference(&mut self, at: usize, digit: u8) -> MatchResult {
-        let number = usize::from(digit).checked_sub(usize::from(b'1'));
-        match number.and_then(|number| self.captures().get(number).copied()) {
+    fn backreference(&mut self, position: usize, digit: u8) -> MatchResult {
+        let index = usize::from(digit).checked_sub(usize::from(b'1'));
+        match index.and_then(|index| self.captures().get(index).copied()) {
             None | Some(Capture::Open(_)) => Err(Malformed("invalid capture index")),
             Some(Capture::Position(_)) => Ok(None),
             Some(Capture::Closed(from, to)) => {
                 self.steps += (to - from) as u64 / 16;
-                let is_same = self.text[at..].starts_with(&self.text[from..to]);
-                Ok(is_same.then_some(at + to - from))
+                let is_same = self.text[position..].starts_with(&self.text[from..to]);
+                Ok(is_same.then_some(position + to - from))
             }
         }
     }
 }
 
 /// The bytes before the first NUL.
-pub fn until_zero(text: &[u8]) -> &[u8] {
+pub fn until_nul(text: &[u8]) -> &[u8] {
     &text[..memchr::memchr(0, text).unwrap_or(text.len())]
 }
 

@@ -1,4 +1,4 @@
-//! The table `redis`.
+//! The `redis` table that scripts use to call the server.
 
 use sha1::{Digest, Sha1};
 
@@ -6,7 +6,7 @@ use crate::net::resp::{Args, Error, Protocol, Reply, Span, format_double};
 
 use super::errors::{push as push_error, raise};
 use super::ffi::{Function, Kind, Lua};
-use super::run::{self, Run};
+use super::run::{self, ScriptRun};
 use super::{activity, budget, reply};
 
 /// The fixed work charged per call: roughly the dispatch overhead.
@@ -28,13 +28,13 @@ pub const FUNCTIONS: [(&str, Function); 8] = [
 ];
 
 /// The API available only to scripts: debugger stubs, and `replicate_commands`, which is always on.
-pub const FOR_SCRIPTS: [(&str, Function); 3] = [
+pub const SCRIPT_ONLY_FUNCTIONS: [(&str, Function); 3] = [
     ("breakpoint", breakpoint),
     ("debug", debug),
     ("replicate_commands", replicate_commands),
 ];
 
-const CONSTANTS: [(&str, f64); 5] = [
+const REPLICATION_FLAGS: [(&str, f64); 5] = [
     ("REPL_NONE", 0.0),
     ("REPL_AOF", 1.0),
     ("REPL_SLAVE", 2.0),
@@ -42,27 +42,27 @@ const CONSTANTS: [(&str, f64); 5] = [
     ("REPL_ALL", 3.0),
 ];
 
-const LEVELS: [(&str, f64); 4] = [
+const LOG_LEVELS: [(&str, f64); 4] = [
     ("LOG_DEBUG", 0.0),
     ("LOG_VERBOSE", 1.0),
     ("LOG_NOTICE", 2.0),
     ("LOG_WARNING", 3.0),
 ];
 
-/// Adds the API that is available while a library loads to the table on top of the stack.
-pub fn add_loading(lua: Lua) {
-    super::setup::add(lua, &[("log", log)]);
-    add_numbers(lua, &LEVELS);
+/// Fills the table on top of the stack with the API that is available while a library loads.
+pub fn add_load_time_api(lua: Lua) {
+    super::setup::add_functions(lua, &[("log", log)]);
+    add_numbers(lua, &LOG_LEVELS);
     let (version, number) = budget::version().redis_version();
     add_numbers(lua, &[("REDIS_VERSION_NUM", number.into())]);
     lua.push_bytes(version.as_bytes());
     lua.set_field(-2, c"REDIS_VERSION");
 }
 
-/// Like [`add_loading`], plus the replication constants.
-pub fn add_shared(lua: Lua) {
-    add_loading(lua);
-    add_numbers(lua, &CONSTANTS);
+/// Like [`add_load_time_api`], plus the replication constants.
+pub fn add_common_api(lua: Lua) {
+    add_load_time_api(lua);
+    add_numbers(lua, &REPLICATION_FLAGS);
 }
 
 fn add_numbers(lua: Lua, numbers: &[(&str, f64)]) {
@@ -73,8 +73,8 @@ fn add_numbers(lua: Lua, numbers: &[(&str, f64)]) {
     }
 }
 
-/// The current run. Raises an error if there is none.
-fn current<'r>(lua: Lua) -> &'r mut Run<'static> {
+/// The state of the running script. Raises an error if no script is running.
+fn current_run<'r>(lua: Lua) -> &'r mut ScriptRun<'static> {
     match run::current() {
         Some(run) => run,
         None => raise(
@@ -85,7 +85,7 @@ fn current<'r>(lua: Lua) -> &'r mut Run<'static> {
 }
 
 /// Copies a command's arguments into the run. Numbers are formatted at full precision.
-fn take_arguments(lua: Lua, run: &mut Run<'_>) -> Result<(), &'static str> {
+fn take_arguments(lua: Lua, run: &mut ScriptRun<'_>) -> Result<(), &'static str> {
     run.arguments.clear();
     run.spans.clear();
     let count = lua.top();
@@ -98,7 +98,7 @@ fn take_arguments(lua: Lua, run: &mut Run<'_>) -> Result<(), &'static str> {
             Kind::Number => put_number(&mut run.arguments, lua.number(index)),
             Kind::String => {
                 let bytes = lua.bytes(index).unwrap_or_default();
-                if start + bytes.len() > run.input.limits.reply_bytes() {
+                if start + bytes.len() > run.input.limits.reply_bytes_max() {
                     return Err("ERR the arguments of this command are too long");
                 }
                 run.arguments.extend_from_slice(bytes);
@@ -134,7 +134,7 @@ fn put_number(out: &mut Vec<u8>, number: f64) {
 
 /// Runs the command and pushes its reply. Returns whether the reply is an error.
 fn call_server(lua: Lua) -> bool {
-    let run = current(lua);
+    let run = current_run(lua);
     if let Err(text) = take_arguments(lua, run) {
         push_error(lua, text.as_bytes());
         return true;
@@ -143,9 +143,9 @@ fn call_server(lua: Lua) -> bool {
     run.reply = run
         .server
         .call(Args::new(&run.arguments, &run.spans), run.protocol);
-    budget::spend(run.server.work());
-    run.calls += 1;
-    if run.calls.is_multiple_of(CALLS_PER_TICK) {
+    budget::spend(run.server.last_call_work());
+    run.call_count += 1;
+    if run.call_count.is_multiple_of(CALLS_PER_TICK) {
         activity::tick();
     }
     reply::push(lua, &run.reply, run.protocol);
@@ -174,12 +174,12 @@ extern "C-unwind" fn pcall(lua: Lua) -> i32 {
 }
 
 extern "C-unwind" fn may_call(lua: Lua) -> i32 {
-    let run = current(lua);
+    let run = current_run(lua);
     if let Err(text) = take_arguments(lua, run) {
         raise(lua, text);
     }
     match run.server.may_call(Args::new(&run.arguments, &run.spans)) {
-        Ok(may) => lua.push_boolean(may),
+        Ok(is_allowed) => lua.push_boolean(is_allowed),
         Err(error) => {
             run.reply = error.into();
             if let Reply::Error(Error(text)) = &run.reply {
@@ -209,7 +209,7 @@ extern "C-unwind" fn log(lua: Lua) -> i32 {
             run.arguments.push(b' ');
         }
         let bytes = lua.bytes(index).unwrap_or_default();
-        if run.arguments.len() + bytes.len() > run.input.limits.reply_bytes() {
+        if run.arguments.len() + bytes.len() > run.input.limits.reply_bytes_max() {
             break;
         }
         run.arguments.extend_from_slice(bytes);
@@ -266,7 +266,7 @@ extern "C-unwind" fn set_protocol(lua: Lua) -> i32 {
         3 => Protocol::Resp3,
         _ => raise(lua, "ERR RESP version must be 2 or 3."),
     };
-    current(lua).protocol = protocol;
+    current_run(lua).protocol = protocol;
     0
 }
 

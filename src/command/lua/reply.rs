@@ -8,8 +8,8 @@ use super::ffi::{Kind, Lua};
 use super::interface::Input;
 use super::number::truncate_i64;
 
-/// Table fields with a special meaning. Their names are on the stack of every image, so that a result can be read
-/// without allocating.
+/// Table fields with a special meaning. Their names are always preallocated on the Lua stack, so that a result can be
+/// read without allocating.
 pub const FIELDS: [&str; 11] = [
     "err",
     "ok",
@@ -32,17 +32,17 @@ pub fn push_field(lua: Lua, table: i32, name: &str) -> Kind {
     lua.kind(-1)
 }
 
-/// Converts a script's result to a reply. `script` is the protocol set by `redis.setresp`.
-pub fn read(lua: Lua, index: i32, script: Protocol, input: &Input<'_>) -> Reply<'static> {
-    let bytes_max = input.limits.reply_bytes();
+/// Converts a script's result to a reply. `script_protocol` is the protocol set by `redis.setresp`.
+pub fn read(lua: Lua, index: i32, script_protocol: Protocol, input: &Input<'_>) -> Reply<'static> {
+    let bytes_max = input.limits.reply_bytes_max();
     let mut reader = Reader {
         lua,
-        script,
-        client: input.protocol,
+        script_protocol,
+        client_protocol: input.protocol,
         bytes_left: bytes_max,
     };
     lua.set_top(index);
-    match reader.take(SCRIPT_REPLY_DEPTH_MAX) {
+    match reader.pop_reply(SCRIPT_REPLY_DEPTH_MAX) {
         Some(reply) => reply,
         None => Error::new(format!(
             "ERR the script's reply has more than {bytes_max} bytes"
@@ -53,80 +53,85 @@ pub fn read(lua: Lua, index: i32, script: Protocol, input: &Input<'_>) -> Reply<
 
 struct Reader {
     lua: Lua,
-    script: Protocol,
-    client: Protocol,
+    script_protocol: Protocol,
+    client_protocol: Protocol,
     bytes_left: usize,
 }
 
 impl Reader {
     /// Pops and converts the top value. `None` if the reply exceeds its size limit.
-    fn take(&mut self, depth: usize) -> Option<Reply<'static>> {
+    fn pop_reply(&mut self, depth: usize) -> Option<Reply<'static>> {
         let lua = self.lua;
         let index = lua.top();
-        self.count(size_of::<Reply<'_>>())?;
+        self.charge_bytes(size_of::<Reply<'_>>())?;
         let reply = match lua.kind(index) {
             Kind::String => {
                 let bytes = lua.bytes(index).unwrap_or_default();
-                self.count(bytes.len())?;
+                self.charge_bytes(bytes.len())?;
                 Reply::bulk_owned(bytes)
             }
-            Kind::Boolean if self.script == Protocol::Resp3 => Reply::Bool(lua.is_true(index)),
+            Kind::Boolean if self.script_protocol == Protocol::Resp3 => {
+                Reply::Bool(lua.is_true(index))
+            }
             Kind::Boolean if lua.is_true(index) => Reply::Int(1),
             Kind::Number => Reply::Int(truncate_i64(lua.number(index))),
             Kind::Table if depth == 0 || lua.check_stack(8) == 0 => {
                 Error::fixed("ERR reached lua stack limit").into()
             }
-            Kind::Table => self.table(index, depth - 1)?,
+            Kind::Table => self.convert_table(index, depth - 1)?,
             _ => Reply::Null,
         };
         lua.set_top(index - 1);
         Some(reply)
     }
 
-    fn count(&mut self, bytes: usize) -> Option<()> {
+    fn charge_bytes(&mut self, bytes: usize) -> Option<()> {
         self.bytes_left = self.bytes_left.checked_sub(bytes)?;
         Some(())
     }
 
     /// The bytes of a field that is a string.
-    fn text<'s>(&mut self, table: i32, name: &str) -> Option<&'s [u8]> {
+    fn string_field<'s>(&mut self, table: i32, name: &str) -> Option<&'s [u8]> {
         let is_text = push_field(self.lua, table, name) == Kind::String;
         let text = self.lua.bytes(-1).filter(|_| is_text);
         self.lua.pop(1);
         text
     }
 
-    fn table(&mut self, index: i32, depth: usize) -> Option<Reply<'static>> {
+    fn convert_table(&mut self, index: i32, depth: usize) -> Option<Reply<'static>> {
         let lua = self.lua;
         // Allocation overhead.
-        self.count(64)?;
-        if let Some(text) = self.text(index, "err") {
-            self.count(text.len())?;
+        self.charge_bytes(64)?;
+        if let Some(text) = self.string_field(index, "err") {
+            self.charge_bytes(text.len())?;
             return Some(Error::new(String::from_utf8_lossy(text)).into());
         }
-        if let Some(text) = self.text(index, "ok") {
-            self.count(text.len())?;
+        if let Some(text) = self.string_field(index, "ok") {
+            self.charge_bytes(text.len())?;
             return Some(match text {
                 b"OK" => Reply::Ok,
-                text => encoded(b"+", &one_line(text)),
+                text => raw_reply(b"+", &one_line(text)),
             });
         }
         if push_field(lua, index, "double") == Kind::Number {
             return Some(Reply::Double(lua.number(-1)));
         }
         lua.pop(1);
-        if let Some(text) = self.text(index, "big_number") {
-            self.count(text.len())?;
-            return Some(match self.client {
+        if let Some(text) = self.string_field(index, "big_number") {
+            self.charge_bytes(text.len())?;
+            return Some(match self.client_protocol {
                 Protocol::Resp2 => Reply::bulk_owned(one_line(text)),
-                Protocol::Resp3 => encoded(b"(", &one_line(text)),
+                Protocol::Resp3 => raw_reply(b"(", &one_line(text)),
             });
         }
         if push_field(lua, index, "verbatim_string") == Kind::Table {
             let inner = lua.top();
-            let parts = (self.text(inner, "format"), self.text(inner, "string"));
+            let parts = (
+                self.string_field(inner, "format"),
+                self.string_field(inner, "string"),
+            );
             if let (Some(format), Some(text)) = parts {
-                self.count(text.len())?;
+                self.charge_bytes(text.len())?;
                 return Some(self.verbatim(format, text));
             }
         }
@@ -143,11 +148,11 @@ impl Reader {
     }
 
     fn verbatim(&self, format: &[u8], text: &[u8]) -> Reply<'static> {
-        if self.client == Protocol::Resp2 {
+        if self.client_protocol == Protocol::Resp2 {
             return Reply::bulk_owned(text);
         }
         let mut bytes = format!("={}\r\n", text.len() + 4).into_bytes();
-        bytes.extend((0..3).map(|at| format.get(at).copied().unwrap_or(0)));
+        bytes.extend((0..3).map(|index| format.get(index).copied().unwrap_or(0)));
         bytes.push(b':');
         bytes.extend_from_slice(text);
         bytes.extend_from_slice(b"\r\n");
@@ -163,9 +168,9 @@ impl Reader {
         while lua.next(table) != 0 {
             let value = lua.top();
             lua.push_value(value - 1);
-            items.push(self.take(depth)?);
+            items.push(self.pop_reply(depth)?);
             if with_values {
-                items.push(self.take(depth)?);
+                items.push(self.pop_reply(depth)?);
             } else {
                 lua.pop(1);
             }
@@ -175,12 +180,12 @@ impl Reader {
 
     fn items(&mut self, table: i32, depth: usize) -> Option<Vec<Reply<'static>>> {
         let mut items = Vec::new();
-        for at in 1.. {
-            self.lua.raw_get_at(table, at);
+        for index in 1.. {
+            self.lua.raw_get_at(table, index);
             if self.lua.kind(-1) == Kind::Nil {
                 break;
             }
-            items.push(self.take(depth)?);
+            items.push(self.pop_reply(depth)?);
         }
         Some(items)
     }
@@ -194,7 +199,7 @@ fn one_line(text: &[u8]) -> Vec<u8> {
         .collect()
 }
 
-fn encoded(kind: &[u8], text: &[u8]) -> Reply<'static> {
+fn raw_reply(kind: &[u8], text: &[u8]) -> Reply<'static> {
     Reply::Raw([kind, text, b"\r\n"].concat().into())
 }
 
@@ -205,19 +210,23 @@ pub fn push(lua: Lua, reply: &Reply<'_>, protocol: Protocol) {
     }
     let resp3 = protocol == Protocol::Resp3;
     match reply {
-        Reply::Ok => push_pair(lua, "ok", |lua| lua.push_bytes(b"OK")),
-        Reply::Simple(text) => push_pair(lua, "ok", |lua| lua.push_bytes(text.as_bytes())),
+        Reply::Ok => push_single_field_table(lua, "ok", |lua| lua.push_bytes(b"OK")),
+        Reply::Simple(text) => {
+            push_single_field_table(lua, "ok", |lua| lua.push_bytes(text.as_bytes()))
+        }
         Reply::Int(value) => lua.push_number(*value as f64),
         Reply::Bulk(bytes) => lua.push_bytes(bytes),
         Reply::Shared(bytes) => lua.push_bytes(bytes),
         Reply::BulkInt(value) => lua.push_bytes(itoa::Buffer::new().format(*value).as_bytes()),
-        Reply::Double(value) if resp3 => push_pair(lua, "double", |lua| lua.push_number(*value)),
+        Reply::Double(value) if resp3 => {
+            push_single_field_table(lua, "double", |lua| lua.push_number(*value))
+        }
         Reply::Double(value) => push_text(lua, format_double(*value)),
         Reply::Bool(value) if resp3 => lua.push_boolean(*value),
         Reply::Bool(value) => lua.push_number(f64::from(u8::from(*value))),
         Reply::Null | Reply::NullArray if resp3 => lua.push_nil(),
         Reply::Null | Reply::NullArray => lua.push_boolean(false),
-        Reply::Set(items) if resp3 => push_pair(lua, "set", |lua| {
+        Reply::Set(items) if resp3 => push_single_field_table(lua, "set", |lua| {
             lua.new_table(0, 0);
             for item in items {
                 push(lua, item, protocol);
@@ -225,7 +234,7 @@ pub fn push(lua: Lua, reply: &Reply<'_>, protocol: Protocol) {
                 lua.set(-3);
             }
         }),
-        Reply::Map(items) if resp3 => push_pair(lua, "map", |lua| {
+        Reply::Map(items) if resp3 => push_single_field_table(lua, "map", |lua| {
             lua.new_table(0, 0);
             for pair in items.chunks_exact(2) {
                 push(lua, &pair[0], protocol);
@@ -251,7 +260,7 @@ pub fn push(lua: Lua, reply: &Reply<'_>, protocol: Protocol) {
 }
 
 /// Pushes a table with one field.
-fn push_pair(lua: Lua, name: &str, push_value: impl FnOnce(Lua)) {
+fn push_single_field_table(lua: Lua, name: &str, push_value: impl FnOnce(Lua)) {
     lua.new_table(0, 1);
     lua.push_bytes(name.as_bytes());
     push_value(lua);
@@ -263,7 +272,7 @@ fn push_text(lua: Lua, text: String) {
 }
 
 fn push_verbatim(lua: Lua, format: &[u8], text: &[u8]) {
-    push_pair(lua, "verbatim_string", |lua| {
+    push_single_field_table(lua, "verbatim_string", |lua| {
         lua.new_table(0, 0);
         for (name, value) in [("string", text), ("format", format)] {
             lua.push_bytes(name.as_bytes());
@@ -287,9 +296,9 @@ pub fn push_items<I: ExactSizeIterator>(
         count => count.next_power_of_two(),
     };
     lua.new_table(i32::try_from(capacity).unwrap_or(0), 0);
-    for (at, item) in (1..).zip(items) {
+    for (index, item) in (1..).zip(items) {
         push(lua, item);
-        lua.raw_set_at(-2, at);
+        lua.raw_set_at(-2, index);
     }
 }
 
@@ -299,12 +308,14 @@ fn push_encoded(lua: Lua, rest: &mut &[u8]) {
         return lua.push_nil();
     }
     match Token::take(rest).unwrap_or(Token::Unknown) {
-        Token::Status(text) => push_pair(lua, "ok", |lua| lua.push_bytes(text)),
+        Token::Status(text) => push_single_field_table(lua, "ok", |lua| lua.push_bytes(text)),
         Token::Error(text) => super::errors::push(lua, text),
         Token::Int(text) => lua.push_number(parse_int(text).unwrap_or(0) as f64),
-        Token::BigNumber(text) => push_pair(lua, "big_number", |lua| lua.push_bytes(text)),
+        Token::BigNumber(text) => {
+            push_single_field_table(lua, "big_number", |lua| lua.push_bytes(text))
+        }
         Token::Bool(value) => lua.push_boolean(value),
-        Token::Double(text) => push_pair(lua, "double", |lua| {
+        Token::Double(text) => push_single_field_table(lua, "double", |lua| {
             lua.push_number(parse_double(text).unwrap_or(f64::NAN));
         }),
         Token::NullBulk | Token::NullArray => lua.push_boolean(false),
@@ -315,7 +326,7 @@ fn push_encoded(lua: Lua, rest: &mut &[u8]) {
                 push_encoded(lua, rest)
             });
         }
-        Token::Set(count) => push_pair(lua, "set", |lua| {
+        Token::Set(count) => push_single_field_table(lua, "set", |lua| {
             lua.new_table(0, 0);
             for _ in 0..count.min(rest.len()) {
                 push_encoded(lua, rest);
@@ -323,7 +334,7 @@ fn push_encoded(lua: Lua, rest: &mut &[u8]) {
                 lua.set(-3);
             }
         }),
-        Token::Map(count) => push_pair(lua, "map", |lua| {
+        Token::Map(count) => push_single_field_table(lua, "map", |lua| {
             lua.new_table(0, 0);
             for _ in 0..count.min(rest.len()) {
                 push_encoded(lua, rest);

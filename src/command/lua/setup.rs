@@ -15,8 +15,8 @@ use super::{
 const REMOVED_GLOBALS: [&std::ffi::CStr; 4] = [c"dofile", c"loadfile", c"newproxy", c"print"];
 
 /// The offset of a table's `marked` byte, after `next` and `tt`. It holds the `quorate_locked` bit of `guard.h`.
-const MARKED: usize = 9;
-const LOCKED: u8 = 0x80;
+const MARKED_OFFSET: usize = 9;
+const READONLY_BIT: u8 = 0x80;
 
 /// Sets up an empty Lua state as the base for all scripts, or for all libraries.
 ///
@@ -28,10 +28,10 @@ pub fn prepare(lua: Lua, is_library: bool) -> Result<(), Error> {
         false => for_scripts,
     };
     lua.push_function(set_up, 0);
-    match lua.pcall(0, super::ffi::MULTIPLE, 0) {
+    match lua.pcall(0, super::ffi::MULTRET, 0) {
         0 => Ok(()),
         _ => {
-            let text = errors::lossy(lua.bytes(-1).unwrap_or_default());
+            let text = errors::lossy_string(lua.bytes(-1).unwrap_or_default());
             Err(Error::new(format!("ERR Lua cannot be set up: {text}")))
         }
     }
@@ -41,18 +41,18 @@ pub fn prepare(lua: Lua, is_library: bool) -> Result<(), Error> {
 extern "C-unwind" fn for_scripts(lua: Lua) -> i32 {
     open_libraries(lua);
     lua.get_field(GLOBALS, c"redis");
-    add(lua, &redis::FOR_SCRIPTS);
+    add_functions(lua, &redis::SCRIPT_ONLY_FUNCTIONS);
     lua.pop(1);
-    // Create their slots before the globals are locked.
+    // Create `KEYS` and `ARGV` before the globals become read-only.
     for name in [c"KEYS", c"ARGV"] {
         lua.new_table(0, 0);
         lua.set_field(GLOBALS, name);
     }
     lua.push_value(GLOBALS);
-    refuse_unknown(lua);
-    lock(lua);
+    raise_on_missing_key(lua);
+    lock_recursively(lua);
     lua.pop(1);
-    push_fixtures(lua, engine::push_script);
+    push_fixed_stack(lua, engine::push_script);
     lua.top()
 }
 
@@ -61,16 +61,16 @@ extern "C-unwind" fn for_scripts(lua: Lua) -> i32 {
 extern "C-unwind" fn for_libraries(lua: Lua) -> i32 {
     open_libraries(lua);
     lua.push_value(GLOBALS);
-    refuse_unknown(lua);
-    lock(lua);
+    raise_on_missing_key(lua);
+    lock_recursively(lua);
     lua.pop(1);
-    push_fixtures(lua, engine::push_function);
+    push_fixed_stack(lua, engine::push_function);
     library::push_tables(lua);
 
     library::push_loader(lua);
-    push_index(lua);
+    wrap_in_index_metatable(lua);
     lua.push_value(GLOBALS);
-    push_index(lua);
+    wrap_in_index_metatable(lua);
     lua.insert(-2);
     // The run-time metatable stays on the stack; the load-time one is set on the new globals.
     lua.new_table(0, 0);
@@ -82,8 +82,8 @@ extern "C-unwind" fn for_libraries(lua: Lua) -> i32 {
 }
 
 /// Replaces the table on top of the stack with a metatable that has it as `__index`.
-fn push_index(lua: Lua) {
-    lock(lua);
+fn wrap_in_index_metatable(lua: Lua) {
+    lock_recursively(lua);
     lua.new_table(0, 1);
     lua.insert(-2);
     lua.set_field(-2, c"__index");
@@ -91,7 +91,7 @@ fn push_index(lua: Lua) {
 }
 
 /// Pushes the error handler, the function that prepares a run, and the field names.
-fn push_fixtures(lua: Lua, prepare: Function) {
+fn push_fixed_stack(lua: Lua, prepare: Function) {
     lua.check_stack(40);
     lua.push_function(errors::handler, 0);
     lua.push_function(prepare, 0);
@@ -111,35 +111,35 @@ fn open_libraries(lua: Lua) {
         lua.call(0, 0);
     }
     lua.push_value(GLOBALS);
-    add(lua, &base::FUNCTIONS);
+    add_functions(lua, &base::FUNCTIONS);
     for name in REMOVED_GLOBALS {
         lua.push_nil();
         lua.set_field(-2, name);
     }
     lua.pop(1);
     lua.get_field(GLOBALS, c"string");
-    add(lua, &strings::FUNCTIONS);
+    add_functions(lua, &strings::FUNCTIONS);
     lua.push_nil();
     lua.set_field(-2, c"dump");
     lua.pop(1);
     lua.get_field(GLOBALS, c"math");
-    add(lua, &random::FUNCTIONS);
+    add_functions(lua, &random::FUNCTIONS);
     lua.pop(1);
 
     lua.new_table(0, 0);
-    redis::add_shared(lua);
-    add(lua, &redis::FUNCTIONS);
+    redis::add_common_api(lua);
+    add_functions(lua, &redis::FUNCTIONS);
     set_api(lua, GLOBALS);
     if budget::version() != Version::V1 {
         lua.new_table(0, 1);
-        add(lua, &base::OS);
+        add_functions(lua, &base::OS);
         lua.set_field(GLOBALS, c"os");
     }
 
     json::new(lua);
     lua.set_field(GLOBALS, c"cjson");
     lua.new_table(0, 0);
-    add(lua, &msgpack::FUNCTIONS);
+    add_functions(lua, &msgpack::FUNCTIONS);
     for (name, text) in msgpack::METADATA {
         lua.push_bytes(name.as_bytes());
         lua.push_bytes(text.as_bytes());
@@ -151,14 +151,14 @@ fn open_libraries(lua: Lua) {
         (c"struct", &packing::FUNCTIONS),
     ] {
         lua.new_table(0, 0);
-        add(lua, functions);
+        add_functions(lua, functions);
         lua.set_field(GLOBALS, name);
     }
 
     // The string metatable is not reachable from the globals, so lock it separately.
     lua.push_bytes(b"");
     lua.get_metatable(-1);
-    lock(lua);
+    lock_recursively(lua);
     lua.pop(2);
 }
 
@@ -172,7 +172,7 @@ pub fn set_api(lua: Lua, globals: i32) {
 }
 
 /// Adds functions to the table on top of the stack.
-pub fn add(lua: Lua, functions: &[(&str, Function)]) {
+pub fn add_functions(lua: Lua, functions: &[(&str, Function)]) {
     for (name, function) in functions {
         lua.push_bytes(name.as_bytes());
         lua.push_function(*function, 0);
@@ -181,7 +181,7 @@ pub fn add(lua: Lua, functions: &[(&str, Function)]) {
 }
 
 /// Makes the table on top of the stack raise an error when a missing key is read.
-pub fn refuse_unknown(lua: Lua) {
+pub fn raise_on_missing_key(lua: Lua) {
     extern "C-unwind" fn refuse(lua: Lua) -> i32 {
         if lua.top() != 2 || lua.bytes(2).is_none() {
             lua.fail("Second argument to luaProtectedTableError must be a string or number");
@@ -200,7 +200,7 @@ pub fn refuse_unknown(lua: Lua) {
 }
 
 /// Makes the table on top of the stack read-only, recursively.
-fn lock(lua: Lua) {
+fn lock_recursively(lua: Lua) {
     if lua.kind(-1) != Kind::Table || is_locked(lua, -1) {
         return;
     }
@@ -208,36 +208,36 @@ fn lock(lua: Lua) {
     lua.check_stack(8);
     lua.push_nil();
     while lua.next(-2) != 0 {
-        lock(lua);
+        lock_recursively(lua);
         lua.pop(1);
     }
     if lua.get_metatable(-1) != 0 {
-        lock(lua);
+        lock_recursively(lua);
         lua.pop(1);
     }
 }
 
-fn mark(lua: Lua, table: i32) -> *mut u8 {
+fn marked_byte(lua: Lua, table: i32) -> *mut u8 {
     lua.pointer(table)
         .cast_mut()
         .cast::<u8>()
-        .wrapping_add(MARKED)
+        .wrapping_add(MARKED_OFFSET)
 }
 
 /// Whether a table is read-only. The value at `table` must be a table.
 pub fn is_locked(lua: Lua, table: i32) -> bool {
     // SAFETY: the value is a Lua table, which has this byte at this offset; see `guard.h`.
-    unsafe { *mark(lua, table) & LOCKED != 0 }
+    unsafe { *marked_byte(lua, table) & READONLY_BIT != 0 }
 }
 
 /// Sets or clears a table's read-only bit. The value at `table` must be a table.
 pub fn set_locked(lua: Lua, table: i32, locked: bool) {
     // SAFETY: as above.
     unsafe {
-        let mark = mark(lua, table);
+        let mark = marked_byte(lua, table);
         match locked {
-            true => *mark |= LOCKED,
-            false => *mark &= !LOCKED,
+            true => *mark |= READONLY_BIT,
+            false => *mark &= !READONLY_BIT,
         }
     }
 }

@@ -3,7 +3,7 @@
 use crate::base::config::words;
 use crate::net::resp::Error;
 
-use super::errors::lossy;
+use super::errors::lossy_string;
 use super::interface::ScriptFlags;
 
 pub const BAD_NAME: &str = "ERR Library names can only contain letters, numbers, or underscores(_) and \
@@ -31,14 +31,14 @@ fn split(source: &[u8]) -> Option<(Option<Vec<String>>, &[u8])> {
         return None;
     }
     let end = memchr::memchr(b'\n', source)?;
-    Some((words::split(&lossy(&source[..end])), &source[end..]))
+    Some((words::split(&lossy_string(&source[..end])), &source[end..]))
 }
 
 /// Parses a script into its flags and its body.
 ///
 /// # Errors
 /// An invalid shebang, with Redis' messages.
-pub fn of_script(source: &[u8]) -> Result<(ScriptFlags, &[u8]), Error> {
+pub fn parse_script(source: &[u8]) -> Result<(ScriptFlags, &[u8]), Error> {
     let mut flags = ScriptFlags::default();
     if !source.starts_with(b"#!") {
         return Ok((flags, source));
@@ -72,11 +72,11 @@ pub fn of_script(source: &[u8]) -> Result<(ScriptFlags, &[u8]), Error> {
     Ok((flags, body))
 }
 
-/// A library's name and its body.
+/// Parses a library into its name and its body.
 ///
 /// # Errors
 /// A missing or invalid shebang, with Redis' messages.
-pub fn of_library(source: &[u8]) -> Result<(String, &[u8]), Error> {
+pub fn parse_library(source: &[u8]) -> Result<(String, &[u8]), Error> {
     const INVALID: Error = Error::fixed("ERR Invalid library metadata");
     if !source.starts_with(b"#!") {
         return Err(Error::fixed("ERR Missing library metadata"));
@@ -101,7 +101,7 @@ pub fn of_library(source: &[u8]) -> Result<(String, &[u8]), Error> {
         }
     }
     let name = name.ok_or(Error::fixed("ERR Library name was not given"))?;
-    if !is_name(name.as_bytes()) {
+    if !is_valid_name(name.as_bytes()) {
         return Err(Error::fixed(BAD_NAME));
     }
     let engine = engine.trim_start_matches("#!");
@@ -112,7 +112,7 @@ pub fn of_library(source: &[u8]) -> Result<(String, &[u8]), Error> {
 }
 
 /// Whether a library or a function may have this name.
-pub fn is_name(name: &[u8]) -> bool {
+pub fn is_valid_name(name: &[u8]) -> bool {
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
     !name.is_empty() && name.iter().all(is_plain)
 }

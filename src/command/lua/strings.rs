@@ -5,7 +5,7 @@ use memchr::memmem;
 use super::budget;
 use super::buffer::Buffer;
 use super::ffi::{Function, Kind, Lua, upvalue_index};
-use super::pattern::{Capture, MatchError, Matcher, until_zero};
+use super::pattern::{Capture, MatchError, Matcher, until_nul};
 
 pub const FUNCTIONS: [(&str, Function); 6] = [
     ("find", find),
@@ -34,7 +34,7 @@ fn search(lua: Lua, is_find: bool) -> i32 {
         from => from.unsigned_abs().max(1),
     };
     let from = (from - 1).min(text.len());
-    let is_plain = || lua.is_true(4) || !until_zero(pattern).iter().any(|b| SPECIAL.contains(b));
+    let is_plain = || lua.is_true(4) || !until_nul(pattern).iter().any(|b| SPECIAL.contains(b));
     if is_find && is_plain() {
         let found = memmem::find(&text[from..], pattern);
         budget::spend_search(found.unwrap_or(text.len() - from));
@@ -42,9 +42,9 @@ fn search(lua: Lua, is_find: bool) -> i32 {
         budget::spend(pattern.len() as u64);
         match found {
             None => lua.push_nil(),
-            Some(at) => {
-                lua.push_number((from + at + 1) as f64);
-                lua.push_number((from + at + pattern.len()) as f64);
+            Some(position) => {
+                lua.push_number((from + position + 1) as f64);
+                lua.push_number((from + position + pattern.len()) as f64);
                 return 2;
             }
         }
@@ -52,12 +52,12 @@ fn search(lua: Lua, is_find: bool) -> i32 {
     }
     let is_anchored = pattern.first() == Some(&b'^');
     let mut matcher = Matcher::new(text, &pattern[usize::from(is_anchored)..]);
-    for at in from..=text.len() {
-        if let Some(end) = match_or_raise(lua, matcher.match_at(at)) {
+    for position in from..=text.len() {
+        if let Some(end) = match_or_raise(lua, matcher.match_at(position)) {
             if !is_find {
-                return push_captures(lua, &matcher, text, Some((at, end)));
+                return push_captures(lua, &matcher, text, Some((position, end)));
             }
-            lua.push_number((at + 1) as f64);
+            lua.push_number((position + 1) as f64);
             lua.push_number(end as f64);
             return 2 + push_captures(lua, &matcher, text, None);
         }
@@ -86,14 +86,14 @@ fn push_capture(
     lua: Lua,
     matcher: &Matcher<'_>,
     text: &[u8],
-    number: usize,
-    whole: (usize, usize),
+    index: usize,
+    full_match: (usize, usize),
 ) {
-    match matcher.captures().get(number) {
+    match matcher.captures().get(index) {
         Some(Capture::Closed(from, to)) => lua.push_bytes(&text[*from..*to]),
-        Some(Capture::Position(at)) => lua.push_number((at + 1) as f64),
+        Some(Capture::Position(position)) => lua.push_number((position + 1) as f64),
         Some(Capture::Open(_)) => lua.fail("unfinished capture"),
-        None if number == 0 => lua.push_bytes(&text[whole.0..whole.1]),
+        None if index == 0 => lua.push_bytes(&text[full_match.0..full_match.1]),
         None => lua.fail("invalid capture index"),
     }
 }
@@ -103,14 +103,17 @@ fn push_captures(
     lua: Lua,
     matcher: &Matcher<'_>,
     text: &[u8],
-    whole: Option<(usize, usize)>,
+    full_match: Option<(usize, usize)>,
 ) -> i32 {
-    let count = matcher.captures().len().max(usize::from(whole.is_some()));
+    let count = matcher
+        .captures()
+        .len()
+        .max(usize::from(full_match.is_some()));
     if lua.check_stack(count as i32) == 0 {
         lua.fail("stack overflow (too many captures)");
     }
-    for number in 0..count {
-        push_capture(lua, matcher, text, number, whole.unwrap_or_default());
+    for index in 0..count {
+        push_capture(lua, matcher, text, index, full_match.unwrap_or_default());
     }
     count as i32
 }
@@ -134,12 +137,12 @@ extern "C-unwind" fn match_next(lua: Lua) -> i32 {
     let pattern = lua.bytes(upvalue_index(2)).unwrap_or_default();
     let from = lua.number(upvalue_index(3)) as usize;
     let mut matcher = Matcher::new(text, pattern);
-    for at in from..=text.len() {
-        if let Some(end) = match_or_raise(lua, matcher.match_at(at)) {
+    for position in from..=text.len() {
+        if let Some(end) = match_or_raise(lua, matcher.match_at(position)) {
             // After an empty match, continue at the next byte.
-            lua.push_number((end + usize::from(end == at)) as f64);
+            lua.push_number((end + usize::from(end == position)) as f64);
             lua.replace(upvalue_index(3));
-            return push_captures(lua, &matcher, text, Some((at, end)));
+            return push_captures(lua, &matcher, text, Some((position, end)));
         }
     }
     0
@@ -157,18 +160,18 @@ extern "C-unwind" fn replace(lua: Lua) -> i32 {
     let is_anchored = pattern.first() == Some(&b'^');
     let mut matcher = Matcher::new(text, &pattern[usize::from(is_anchored)..]);
     let mut out = Buffer::new(lua);
-    let (mut at, mut count) = (0, 0);
+    let (mut position, mut count) = (0, 0);
     while count < max_count {
-        let end = match_or_raise(lua, matcher.match_at(at));
+        let end = match_or_raise(lua, matcher.match_at(position));
         if let Some(end) = end {
             count += 1;
-            put_replacement(lua, &mut out, &matcher, text, (at, end));
+            put_replacement(lua, &mut out, &matcher, text, (position, end));
         }
         match end {
-            Some(end) if end > at => at = end,
-            _ if at < text.len() => {
-                out.put_byte(text[at]);
-                at += 1;
+            Some(end) if end > position => position = end,
+            _ if position < text.len() => {
+                out.put_byte(text[position]);
+                position += 1;
             }
             _ => break,
         }
@@ -176,7 +179,7 @@ extern "C-unwind" fn replace(lua: Lua) -> i32 {
             break;
         }
     }
-    out.put(&text[at..]);
+    out.put(&text[position..]);
     out.push_string();
     lua.push_number(count.into());
     2
@@ -188,22 +191,22 @@ fn put_replacement(
     out: &mut Buffer,
     matcher: &Matcher<'_>,
     text: &[u8],
-    whole: (usize, usize),
+    full_match: (usize, usize),
 ) {
     match lua.kind(3) {
         Kind::Function => {
             lua.push_value(3);
-            let count = push_captures(lua, matcher, text, Some(whole));
+            let count = push_captures(lua, matcher, text, Some(full_match));
             lua.call(count, 1);
         }
         Kind::Table => {
-            push_capture(lua, matcher, text, 0, whole);
+            push_capture(lua, matcher, text, 0, full_match);
             lua.get(3);
         }
-        _ => return put_template(lua, out, matcher, text, whole),
+        _ => return put_template(lua, out, matcher, text, full_match),
     }
     if !lua.is_true(-1) {
-        out.put(&text[whole.0..whole.1]);
+        out.put(&text[full_match.0..full_match.1]);
     } else if matches!(lua.kind(-1), Kind::String | Kind::Number) {
         out.put(lua.bytes(-1).unwrap_or_default());
     } else {
@@ -224,22 +227,22 @@ fn put_template(
     out: &mut Buffer,
     matcher: &Matcher<'_>,
     text: &[u8],
-    whole: (usize, usize),
+    full_match: (usize, usize),
 ) {
     let template = lua.bytes(3).unwrap_or_default();
     let mut rest = template;
-    while let Some(at) = memchr::memchr(b'%', rest) {
-        out.put(&rest[..at]);
-        match rest.get(at + 1).copied().unwrap_or(0) {
-            b'0' => out.put(&text[whole.0..whole.1]),
+    while let Some(position) = memchr::memchr(b'%', rest) {
+        out.put(&rest[..position]);
+        match rest.get(position + 1).copied().unwrap_or(0) {
+            b'0' => out.put(&text[full_match.0..full_match.1]),
             digit @ b'1'..=b'9' => {
-                push_capture(lua, matcher, text, usize::from(digit - b'1'), whole);
+                push_capture(lua, matcher, text, usize::from(digit - b'1'), full_match);
                 out.put(lua.bytes(-1).unwrap_or_default());
                 lua.pop(1);
             }
             other => out.put_byte(other),
         }
-        rest = rest.get(at + 2..).unwrap_or_default();
+        rest = rest.get(position + 2..).unwrap_or_default();
     }
     out.put(rest);
 }
@@ -250,7 +253,7 @@ extern "C-unwind" fn repeat(lua: Lua) -> i32 {
     let mut out = Buffer::new(lua);
     if count > 0 {
         out.put(text);
-        out.fill(text.len(), text.len() * count as usize);
+        out.repeat_tail(text.len(), text.len() * count as usize);
     }
     out.push_string();
     1

@@ -32,8 +32,8 @@ pub(super) struct Costs {
     pub allocation: u64,
     /// A new coroutine, which may end before its instructions are counted.
     pub coroutine: u32,
-    /// Skipping a free page range that is too short.
-    pub hole: u64,
+    /// The allocator skipping a free page range that is too short.
+    pub skip_free_range: u64,
 }
 
 impl Version {
@@ -44,14 +44,14 @@ impl Version {
                 byte_shifts: [4, 4],
                 allocation: 8,
                 coroutine: 1000,
-                hole: 0,
+                skip_free_range: 0,
             },
             Version::V2 => Costs {
                 instruction: 5,
                 byte_shifts: [5, 3],
                 allocation: 40,
                 coroutine: 400,
-                hole: 4,
+                skip_free_range: 4,
             },
         }
     }

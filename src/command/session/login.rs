@@ -14,8 +14,8 @@ pub struct Login {
     /// The client has given a password, or needed none when it connected.
     is_authenticated: bool,
     /// When the client logged in, in Unix ms on the leader's clock.
-    since_ms: u64,
-    /// `None` before its first request.
+    login_ms: u64,
+    /// `None` before the connection's first request.
     user: Option<Arc<User>>,
 }
 
@@ -51,13 +51,13 @@ impl Login {
 
     /// Assigns the default user on the first request. That user may still require a password.
     pub fn start_as_default(&mut self, default: &Arc<User>, now_ms: u64) {
-        (self.is_authenticated, self.since_ms) = (default.is_open(), now_ms);
+        (self.is_authenticated, self.login_ms) = (default.is_open(), now_ms);
         self.update_user(default.clone());
     }
 
     /// Logs in as `user`, whose password the client has given.
     pub fn log_in(&mut self, user: Arc<User>, now_ms: u64) {
-        (self.is_authenticated, self.since_ms) = (true, now_ms);
+        (self.is_authenticated, self.login_ms) = (true, now_ms);
         self.update_user(user);
     }
 
@@ -65,7 +65,7 @@ impl Login {
     /// change after it.
     pub fn used_stale_rules(&self, user: &User) -> bool {
         let before = self.user.as_ref().map(|user| user.changed_ms());
-        before != Some(user.changed_ms()) && user.changed_ms() < self.since_ms
+        before != Some(user.changed_ms()) && user.changed_ms() < self.login_ms
     }
 
     /// Replaces the user's rules with a newer version.

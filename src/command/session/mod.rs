@@ -1,9 +1,9 @@
 //! One connection's state, independent of its transport: user, protocol, database, transaction, levels and names.
 //!
-//! - It lives on the core that accepted the connection, and no other core sees it.
-//! - It is not replicated: a command carries the parts that it needs.
+//! - A session lives on the core that accepted the connection, and no other core sees it.
+//! - Sessions are not replicated: a logged command carries the session state that it needs.
 //!
-//! Not done here: sockets (`server/`), and which commands change it (`node/`).
+//! Sockets are handled in `server/`, and the commands that change a session in `node/`.
 
 mod login;
 mod tracking;
@@ -28,8 +28,7 @@ pub struct Session {
     pub library_version: Vec<u8>,
     pub address: String,
     pub local_address: String,
-    /// The client connected through the Unix socket.
-    pub is_local: bool,
+    pub is_unix_socket: bool,
     /// Unix time in ms.
     pub connected_at_ms: u64,
     pub last_active_ms: u64,
@@ -38,7 +37,7 @@ pub struct Session {
     /// Set by `CLIENT REPLY`.
     pub reply_mode: ReplyMode,
     pub transaction: Option<Transaction>,
-    pub watched: Vec<Watched>,
+    pub watched: Vec<WatchedKey>,
     /// Bytes of the watched keys, including those whose version is still pending.
     pub watched_bytes: usize,
     /// Overrides the server's durability level.
@@ -48,12 +47,12 @@ pub struct Session {
     pub role: Role,
     pub subscriptions: SubscriptionUsage,
     pub tracking: Tracking,
-    pub replication: Replication,
+    pub replication: ReplconfOptions,
 }
 
 /// The options that a connection has set with `REPLCONF`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Replication {
+pub struct ReplconfOptions {
     /// `capa eof`: the client accepts a snapshot that ends with a marker instead of having a known length.
     pub supports_eof_mark: bool,
     /// The listening port that a replica announced.
@@ -66,12 +65,12 @@ pub struct Replication {
     pub is_quorate: bool,
 }
 
-/// The `REPLCONF` option that asks which databases are eventual, and so in no snapshot. Redis refuses it, and release
-/// 1286908 answers `OK`.
+/// The `REPLCONF` option that asks which databases are eventual, and therefore missing from snapshots. Redis rejects
+/// the option, and release 1286908 replies `OK`.
 pub const EVENTUAL_DATABASES_QUERY: &str = "quorate-eventual-databases";
 
-/// The connection name of quorate's own tools and console. They cope with a split, so their commands never make
-/// `RAFT SPLIT` require `FORCE`.
+/// The connection name of quorate's own tools and console. They support partitioned clusters, so their commands never
+/// make `RAFT SPLIT` require `FORCE`.
 pub const TOOL_NAME: &str = "quorate-tool";
 
 /// The mode of a connection.
@@ -99,7 +98,7 @@ pub struct SubscriptionUsage {
 
 /// A key that a connection watches, with the version it had then.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Watched {
+pub struct WatchedKey {
     pub db: u8,
     pub version: u64,
     pub key: Vec<u8>,
@@ -122,19 +121,18 @@ pub struct Transaction {
     pub db: u8,
     /// Commands as mutations, in order.
     pub queued: VecDeque<Vec<u8>>,
-    /// Bytes queued.
-    pub bytes: usize,
+    pub queued_bytes: usize,
     /// A command was rejected while queueing, so `EXEC` will abort.
-    pub broken: bool,
+    pub has_queue_error: bool,
     /// Whether any queued command writes.
-    pub writes: bool,
+    pub has_writes: bool,
     /// Whether any queued command may allocate memory.
-    pub grows: bool,
+    pub may_allocate: bool,
     /// Whether any queued command acts on the node or the connection rather than on keys.
     pub has_session_commands: bool,
-    /// The combined placement of the queued key commands.
+    /// Where a partitioned cluster must run the queued key commands, taken together.
     pub placement: crate::base::slot::Placement,
-    pub progress: ExecPhase,
+    pub phase: ExecPhase,
 }
 
 /// The phase of a transaction. A transaction without session commands is dropped at `EXEC`.
@@ -166,12 +164,12 @@ impl Session {
         self.role = Role::Normal;
         self.subscriptions = SubscriptionUsage::default();
         self.tracking = Tracking::default();
-        self.replication = Replication::default();
+        self.replication = ReplconfOptions::default();
     }
 
     /// Whether the next request can take the fast path: the role is normal and no `CLIENT CACHING` is pending.
     #[inline]
-    pub fn is_plain(&self) -> bool {
+    pub fn allows_fast_path(&self) -> bool {
         self.role as u8 | u8::from(self.tracking.has_override()) == 0
     }
 
@@ -180,48 +178,54 @@ impl Session {
     }
 
     /// Whether the next reply belongs to a transaction's key commands.
-    pub fn awaits_keys(&self) -> bool {
-        let progress = self.transaction.as_ref().map(|one| &one.progress);
-        matches!(progress, Some(ExecPhase::KeysInFlight))
+    pub fn awaits_keys_reply(&self) -> bool {
+        let phase = self
+            .transaction
+            .as_ref()
+            .map(|transaction| &transaction.phase);
+        matches!(phase, Some(ExecPhase::KeysInFlight))
     }
 
     /// Stores the reply of a transaction's key commands.
     pub fn set_keys_reply(&mut self, reply: Vec<u8>) {
         if let Some(transaction) = &mut self.transaction {
-            transaction.progress = ExecPhase::KeysReplied(reply);
+            transaction.phase = ExecPhase::KeysReplied(reply);
         }
     }
 
     /// Whether `EXEC` is in progress.
     pub fn is_executing(&self) -> bool {
-        let progress = self.transaction.as_ref().map(|one| &one.progress);
-        progress.is_some_and(|progress| !matches!(progress, ExecPhase::Queueing))
+        let phase = self
+            .transaction
+            .as_ref()
+            .map(|transaction| &transaction.phase);
+        phase.is_some_and(|phase| !matches!(phase, ExecPhase::Queueing))
     }
 
     /// Clears and returns the watched keys.
-    pub fn unwatch(&mut self) -> Vec<Watched> {
+    pub fn unwatch(&mut self) -> Vec<WatchedKey> {
         self.watched_bytes = 0;
         std::mem::take(&mut self.watched)
     }
 }
 
-impl Watched {
+impl WatchedKey {
     /// The memory that watching `key` takes, here and in the transaction.
     pub fn bytes_of(key: &[u8]) -> usize {
-        size_of::<Watched>() + key.len()
+        size_of::<WatchedKey>() + key.len()
     }
 }
 
 impl SubscriptionUsage {
     /// The overhead of one subscription in its core's tables.
-    const NAME_BYTES: usize = 160;
+    const OVERHEAD_BYTES: usize = 160;
 
-    pub fn is_any(&self) -> bool {
+    pub fn has_any(&self) -> bool {
         self.channels + self.patterns + self.shard_channels > 0
     }
 
     /// The memory that a subscription to `name` takes.
     pub fn bytes_of(name: &[u8]) -> usize {
-        SubscriptionUsage::NAME_BYTES + name.len()
+        SubscriptionUsage::OVERHEAD_BYTES + name.len()
     }
 }

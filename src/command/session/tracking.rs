@@ -5,21 +5,21 @@
 pub enum TrackingMode {
     #[default]
     Off,
-    /// Keys that it has read.
+    /// Keys that the connection has read.
     Reads,
-    /// Keys that it has read right after `CLIENT CACHING YES`.
+    /// Keys read right after `CLIENT CACHING YES`.
     OptIn,
-    /// Keys that it has read, except right after `CLIENT CACHING NO`.
+    /// All keys read, except right after `CLIENT CACHING NO`.
     OptOut,
-    /// All keys with its prefixes, read or not (`BCAST`).
+    /// All keys with a registered prefix, whether read or not (`BCAST`).
     Broadcast,
 }
 
 /// The connection that receives another's invalidations (`REDIRECT`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Redirect {
-    /// Its `CLIENT ID`.
-    pub session: u64,
+    /// The target's `CLIENT ID`.
+    pub session_id: u64,
     /// The target's core, and its client id on that core.
     pub core: usize,
     pub client: u64,
@@ -48,9 +48,9 @@ pub struct Tracking {
     /// The lookup of the `REDIRECT` target of a pending `CLIENT TRACKING`.
     pub redirect_lookup: Option<RedirectLookup>,
     /// A message could not be redirected because the target had disconnected.
-    pub is_broken: bool,
+    pub is_redirect_broken: bool,
     /// Approximate memory used by the prefixes.
-    pub bytes: usize,
+    pub prefix_bytes: usize,
 }
 
 impl Tracking {
@@ -77,7 +77,7 @@ impl Tracking {
     pub fn redirected_to(&self) -> i64 {
         match self.redirect {
             _ if !self.is_on() => -1,
-            redirect => redirect.map_or(0, |redirect| redirect.session as i64),
+            redirect => redirect.map_or(0, |redirect| redirect.session_id as i64),
         }
     }
 

@@ -1,18 +1,18 @@
 //! Valkey's rules for databases: `alldbs`, `resetdbs` and `db=`.
 //!
-//! Every user may use every database. A rule that says so is dropped before it is applied or logged, so nodes of
-//! earlier releases never see it. A rule that excludes a database cannot be enforced and is refused.
+//! Every user may use every database. A rule that allows all databases is stripped before it is applied or logged, so
+//! nodes of earlier releases never see it. A rule that excludes a database cannot be enforced and is rejected.
 
 use crate::base::limits::DATABASES;
 
 use super::RuleError;
-use super::user::words;
+use super::user::split_words;
 
 /// Strips database rules from a rule or a parenthesized selector. The result may be empty.
 ///
 /// # Errors
 /// A database rule excludes a database, or is malformed.
-pub fn without_databases(rule: &[u8]) -> Result<Vec<u8>, RuleError> {
+pub fn strip_database_rules(rule: &[u8]) -> Result<Vec<u8>, RuleError> {
     let [b'(', inner @ .., b')'] = rule else {
         return Ok(match allows_all(rule)? {
             true => Vec::new(),
@@ -20,7 +20,7 @@ pub fn without_databases(rule: &[u8]) -> Result<Vec<u8>, RuleError> {
         });
     };
     let mut kept = Vec::new();
-    for word in words(inner) {
+    for word in split_words(inner) {
         if !allows_all(word)? {
             kept.push(word);
         }

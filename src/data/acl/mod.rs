@@ -25,11 +25,11 @@ mod users;
 use std::fmt;
 
 pub use command_set::{CommandSet, IDS_MAX};
-pub use databases::without_databases;
+pub use databases::strip_database_rules;
 pub use password::Password;
 pub use pattern::Pattern;
 pub use selector::{Permission, Selector};
-pub use user::{User, is_name, join_selectors, without_clear_text};
+pub use user::{User, hash_password_rule, is_valid_user_name, join_selectors};
 pub use users::{DEFAULT, Users};
 
 /// The commands that a name after `+` or `-` refers to.
@@ -65,7 +65,7 @@ pub enum RuleError {
     InvalidHash,
     SubcommandFirstArg,
     DatabaseRestriction,
-    /// The user's rules, written out, would not read back as the same user.
+    /// The user's serialized rules would not parse back to the same user.
     Ambiguous,
 }
 

@@ -5,11 +5,11 @@ use std::hint::black_box;
 
 use sha2::{Digest, Sha256};
 
-const BYTES: usize = 32;
+const HASH_BYTES: usize = 32;
 
 /// The SHA-256 of a password.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Password([u8; BYTES]);
+pub struct Password([u8; HASH_BYTES]);
 
 impl Password {
     /// Hashes a plain-text password. O(bytes).
@@ -24,8 +24,8 @@ impl Password {
             b'a'..=b'f' => Some(digit - b'a' + 10),
             _ => None,
         };
-        let mut bytes = [0; BYTES];
-        if digits.len() != 2 * BYTES {
+        let mut bytes = [0; HASH_BYTES];
+        if digits.len() != 2 * HASH_BYTES {
             return None;
         }
         for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {

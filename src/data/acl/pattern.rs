@@ -8,11 +8,11 @@ use super::RuleError;
 #[derive(Debug, Clone)]
 pub struct Pattern {
     text: Box<[u8]>,
-    form: Form,
+    kind: PatternKind,
 }
 
 #[derive(Debug, Clone)]
-enum Form {
+enum PatternKind {
     /// No special characters.
     Literal,
     /// A literal followed by one `*`.
@@ -24,21 +24,21 @@ impl Pattern {
     /// # Errors
     /// [`RuleError::Syntax`] if the pattern contains whitespace or NUL, or is too long.
     pub fn new(text: &[u8]) -> Result<Pattern, RuleError> {
-        if has_blanks(text) {
+        if has_whitespace_or_nul(text) {
             return Err(RuleError::Syntax);
         }
         let special = text.iter().position(|byte| b"*?[\\".contains(byte));
-        let form = match special {
-            None => Form::Literal,
-            Some(at) if text[at] == b'*' && at + 1 == text.len() => Form::Prefix,
+        let kind = match special {
+            None => PatternKind::Literal,
+            Some(index) if text[index] == b'*' && index + 1 == text.len() => PatternKind::Prefix,
             Some(_) => {
                 let pattern = glob::Pattern::new(text, false).map_err(|_| RuleError::Syntax)?;
-                Form::Glob(pattern.into())
+                PatternKind::Glob(pattern.into())
             }
         };
         Ok(Pattern {
             text: text.into(),
-            form,
+            kind,
         })
     }
 
@@ -55,21 +55,21 @@ impl Pattern {
     /// Whether `name` matches. A match that exceeds the work limit counts as a mismatch.
     #[inline]
     pub fn matches(&self, name: &[u8]) -> bool {
-        match &self.form {
-            Form::Prefix => name.starts_with(self.prefix()),
-            Form::Literal => *self.text == *name,
-            Form::Glob(pattern) => pattern.matches(name) == Ok(true),
+        match &self.kind {
+            PatternKind::Prefix => name.starts_with(self.prefix()),
+            PatternKind::Literal => *self.text == *name,
+            PatternKind::Glob(pattern) => pattern.matches(name) == Ok(true),
         }
     }
 
     /// Whether every name with this prefix is known to match.
     pub fn covers(&self, prefix: &[u8]) -> bool {
-        matches!(self.form, Form::Prefix) && prefix.starts_with(self.prefix())
+        matches!(self.kind, PatternKind::Prefix) && prefix.starts_with(self.prefix())
     }
 }
 
 /// Whether `text` contains whitespace or NUL, which user names and patterns must not.
-pub(super) fn has_blanks(text: &[u8]) -> bool {
-    // As C's `isspace`.
+pub(super) fn has_whitespace_or_nul(text: &[u8]) -> bool {
+    // The bytes of C's `isspace`, and NUL.
     text.iter().any(|byte| matches!(byte, 0 | 9..=13 | b' '))
 }

@@ -33,21 +33,21 @@ struct KeyPattern {
 /// A `+name` or `-name` rule.
 #[derive(Debug, Clone)]
 struct CommandRule {
-    adds: bool,
-    /// In lower case.
+    allows: bool,
+    /// The command or category name, in lower case.
     name: Box<str>,
 }
 
 /// One set of permissions.
 #[derive(Debug, Clone)]
 pub struct Selector {
-    /// `None`: all.
+    /// The allowed key patterns; `None` allows all keys.
     keys: Option<Vec<KeyPattern>>,
-    /// `None`: all.
+    /// The allowed channel patterns; `None` allows all channels.
     channels: Option<Vec<Pattern>>,
     /// Whether the command rules start with `+@all` rather than `-@all`.
     starts_with_all: bool,
-    /// The command rules after that, in order.
+    /// The command rules after the initial `+@all` or `-@all`, in order.
     commands: Vec<CommandRule>,
     /// The resulting set of allowed commands.
     allowed: CommandSet,
@@ -85,12 +85,12 @@ impl Selector {
             // Redis reports this error before a syntax error.
             [b'%', ..] if self.keys.is_none() => return Err(RuleError::AfterAllKeys),
             [b'%', rest @ ..] => {
-                let (permission, pattern) = permission_of(rest)?;
+                let (permission, pattern) = parse_key_permission(rest)?;
                 self.add_keys(permission, pattern)?;
             }
             [b'&', channels @ ..] => self.add_channels(channels)?,
-            [b'+', name @ ..] => self.change_commands(true, name, options)?,
-            [b'-', name @ ..] => self.change_commands(false, name, options)?,
+            [b'+', name @ ..] => self.apply_command_rule(true, name, options)?,
+            [b'-', name @ ..] => self.apply_command_rule(false, name, options)?,
             _ => return Err(RuleError::Syntax),
         }
         Ok(())
@@ -100,7 +100,7 @@ impl Selector {
         let keys = self.keys.as_mut().ok_or(RuleError::AfterAllKeys)?;
         let pattern = Pattern::new(pattern)?;
         let mut known = keys.iter_mut();
-        match known.find(|one| one.pattern.text() == pattern.text()) {
+        match known.find(|rule| rule.pattern.text() == pattern.text()) {
             Some(known) => known.permission = known.permission.and(permission),
             None => keys.push(KeyPattern {
                 permission,
@@ -113,7 +113,7 @@ impl Selector {
     fn add_channels(&mut self, pattern: &[u8]) -> Result<(), RuleError> {
         let channels = self.channels.as_mut().ok_or(RuleError::AfterAllChannels)?;
         let pattern = Pattern::new(pattern)?;
-        if !channels.iter().any(|one| one.text() == pattern.text()) {
+        if !channels.iter().any(|rule| rule.text() == pattern.text()) {
             channels.push(pattern);
         }
         Ok(())
@@ -129,22 +129,22 @@ impl Selector {
         };
     }
 
-    fn change_commands(
+    fn apply_command_rule(
         &mut self,
-        adds: bool,
+        allows: bool,
         name: &[u8],
         options: &RuleOptions,
     ) -> Result<(), RuleError> {
         let name = std::str::from_utf8(name).map_err(|_| RuleError::UnknownName)?;
         let name = name.to_ascii_lowercase();
-        match look_up(&name, options.names) {
-            Ok(RuleTarget::FirstArgument(_)) if !adds => return Err(RuleError::UnknownName),
+        match resolve_name(&name, options.names) {
+            Ok(RuleTarget::FirstArgument(_)) if !allows => return Err(RuleError::UnknownName),
             Ok(RuleTarget::FirstArgument(id)) => {
                 let argument = name.rsplit('|').next().unwrap_or_default();
                 self.first_arguments.push((id, argument.into()));
             }
             Ok(RuleTarget::Commands(commands)) => {
-                self.allowed.change(&commands, adds);
+                self.allowed.change(&commands, allows);
                 self.first_arguments.retain(|(id, _)| !commands.has(*id));
             }
             Err(_) if options.keeps_unknown => {}
@@ -156,7 +156,7 @@ impl Selector {
             !suffix.is_some_and(|suffix| suffix.is_empty() || suffix.starts_with('|'))
         });
         let name = name.into();
-        self.commands.push(CommandRule { adds, name });
+        self.commands.push(CommandRule { allows, name });
         Ok(())
     }
 
@@ -173,11 +173,13 @@ impl Selector {
             return false;
         };
         let mut allowed = self.first_arguments.iter();
-        allowed.any(|(of, word)| *of == id && argument.eq_ignore_ascii_case(word.as_bytes()))
+        allowed.any(|(command_id, word)| {
+            *command_id == id && argument.eq_ignore_ascii_case(word.as_bytes())
+        })
     }
 
     /// Whether a rule such as `+select|0` has whitespace, which would split it when it is read back.
-    pub(super) fn has_blank_argument(&self) -> bool {
+    pub(super) fn has_whitespace_argument(&self) -> bool {
         let mut bytes = self.commands.iter().flat_map(|rule| rule.name.bytes());
         bytes.any(|byte| byte.is_ascii_whitespace())
     }
@@ -196,7 +198,7 @@ impl Selector {
     /// Whether `permission` is granted for every key.
     pub fn may_touch_all(&self, permission: Permission) -> bool {
         let is_all =
-            |one: &KeyPattern| one.permission.has(permission) && one.pattern.text() == b"*";
+            |rule: &KeyPattern| rule.permission.has(permission) && rule.pattern.text() == b"*";
         self.keys
             .as_ref()
             .is_none_or(|keys| keys.iter().any(is_all))
@@ -206,7 +208,7 @@ impl Selector {
     #[inline]
     pub fn may_touch(&self, key: &[u8], permission: Permission) -> bool {
         let is_allowed =
-            |one: &KeyPattern| one.permission.has(permission) && one.pattern.matches(key);
+            |rule: &KeyPattern| rule.permission.has(permission) && rule.pattern.matches(key);
         self.keys
             .as_ref()
             .is_none_or(|keys| keys.iter().any(is_allowed))
@@ -214,8 +216,9 @@ impl Selector {
 
     /// Whether every key with this prefix may be read.
     pub fn may_read_from(&self, prefix: &[u8]) -> bool {
-        let is_allowed =
-            |one: &KeyPattern| one.permission.has(Permission::READ) && one.pattern.covers(prefix);
+        let is_allowed = |rule: &KeyPattern| {
+            rule.permission.has(Permission::READ) && rule.pattern.covers(prefix)
+        };
         self.keys
             .as_ref()
             .is_none_or(|keys| keys.iter().any(is_allowed))
@@ -230,9 +233,9 @@ impl Selector {
         let Some(channels) = &self.channels else {
             return true;
         };
-        channels.iter().any(|one| match is_pattern {
-            true => one.text() == name,
-            false => one.matches(name),
+        channels.iter().any(|rule| match is_pattern {
+            true => rule.text() == name,
+            false => rule.matches(name),
         })
     }
 
@@ -241,13 +244,13 @@ impl Selector {
         let Some(keys) = &self.keys else {
             return b"~*".to_vec();
         };
-        let rules = keys.iter().map(|one| {
-            let mark: &[u8] = match one.permission {
+        let rules = keys.iter().map(|rule| {
+            let mark: &[u8] = match rule.permission {
                 Permission::READ => b"%R~",
                 Permission::WRITE => b"%W~",
                 _ => b"~",
             };
-            [mark, one.pattern.text()].concat()
+            [mark, rule.pattern.text()].concat()
         });
         rules.collect::<Vec<_>>().join(&b' ')
     }
@@ -257,7 +260,7 @@ impl Selector {
         let Some(channels) = &self.channels else {
             return b"&*".to_vec();
         };
-        let rules = channels.iter().map(|one| [b"&", one.text()].concat());
+        let rules = channels.iter().map(|rule| [b"&", rule.text()].concat());
         rules.collect::<Vec<_>>().join(&b' ')
     }
 
@@ -268,9 +271,9 @@ impl Selector {
         } else {
             "-@all"
         };
-        self.commands.iter().fold(first.to_string(), |rules, one| {
-            let mark = if one.adds { '+' } else { '-' };
-            format!("{rules} {mark}{}", one.name)
+        self.commands.iter().fold(first.to_string(), |rules, rule| {
+            let mark = if rule.allows { '+' } else { '-' };
+            format!("{rules} {mark}{}", rule.name)
         })
     }
 
@@ -294,7 +297,7 @@ impl Selector {
 }
 
 /// Resolves a command or category name, rejecting an empty one.
-fn look_up(name: &str, names: NameResolver) -> Result<RuleTarget, RuleError> {
+fn resolve_name(name: &str, names: NameResolver) -> Result<RuleTarget, RuleError> {
     match name {
         "" | "@" => Err(RuleError::UnknownName),
         name => names(name),
@@ -302,7 +305,7 @@ fn look_up(name: &str, names: NameResolver) -> Result<RuleTarget, RuleError> {
 }
 
 /// Parses the rest of a `%RW~pattern` rule into its permission and its pattern.
-fn permission_of(rule: &[u8]) -> Result<(Permission, &[u8]), RuleError> {
+fn parse_key_permission(rule: &[u8]) -> Result<(Permission, &[u8]), RuleError> {
     let end = rule.iter().position(|byte| *byte == b'~');
     let (letters, pattern) = match end {
         Some(end) => (&rule[..end], &rule[end + 1..]),

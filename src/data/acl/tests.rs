@@ -3,7 +3,7 @@ use std::sync::Arc;
 use super::*;
 
 /// A test command table: `get` is 1, `set` 2, `config` 3 with subcommands 4 and 5, and `select` 6.
-fn names(name: &str) -> Result<RuleTarget, RuleError> {
+fn resolve_name(name: &str) -> Result<RuleTarget, RuleError> {
     let ids: &[u16] = match name {
         "get" => &[1],
         "set" => &[2],
@@ -20,7 +20,7 @@ fn names(name: &str) -> Result<RuleTarget, RuleError> {
 }
 
 const OPTIONS: RuleOptions = RuleOptions {
-    names,
+    names: resolve_name,
     all_channels: false,
     keeps_unknown: false,
 };
@@ -180,11 +180,11 @@ fn only_the_password_hash_is_stored() {
     let shown = format!("{user:?}");
     assert!(!shown.contains("s3cret") && !shown.contains(&hash.to_string()[..8]));
     assert_eq!(
-        without_clear_text(b">s3cret"),
+        hash_password_rule(b">s3cret"),
         format!("#{hash}").as_bytes()
     );
     assert_eq!(
-        without_clear_text(b"<s3cret"),
+        hash_password_rule(b"<s3cret"),
         format!("!{hash}").as_bytes()
     );
     user.apply(b"off", &OPTIONS).unwrap();

@@ -2,14 +2,14 @@
 
 use std::borrow::Cow;
 
-use super::pattern::has_blanks;
+use super::pattern::has_whitespace_or_nul;
 use super::{Password, RuleError, RuleOptions, Selector};
 
 /// An ACL user: its passwords and permissions.
 #[derive(Debug, Clone)]
 pub struct User {
     name: Box<[u8]>,
-    /// The log position of its creation, which distinguishes it from a deleted user with the same name.
+    /// The log position at which the user was created, which distinguishes it from a deleted user with the same name.
     made_at: u64,
     /// When the rules last changed, in Unix ms.
     changed_ms: u64,
@@ -17,7 +17,7 @@ pub struct User {
     /// `nopass`: any password is accepted.
     nopass: bool,
     /// `skip-sanitize-payload`: stored and shown, but without effect. `RESTORE` payloads are always validated.
-    skips_checks: bool,
+    skip_sanitize_payload: bool,
     passwords: Vec<Password>,
     /// The root selector first, then those in parentheses.
     selectors: Vec<Selector>,
@@ -32,7 +32,7 @@ impl User {
             changed_ms: 0,
             is_on: false,
             nopass: false,
-            skips_checks: false,
+            skip_sanitize_payload: false,
             passwords: Vec::new(),
             selectors: vec![Selector::new(all_channels)],
         }
@@ -65,7 +65,7 @@ impl User {
         options: &RuleOptions,
     ) -> Result<User, RuleError> {
         let mut user = User::new(name, made_at, false);
-        let words: Vec<&[u8]> = words(rules).collect();
+        let words: Vec<&[u8]> = split_words(rules).collect();
         for rule in join_selectors(&words).map_err(|_| RuleError::Syntax)? {
             user.apply(&rule, options)?;
         }
@@ -82,28 +82,28 @@ impl User {
             [] => {}
             _ if is("on") => self.is_on = true,
             _ if is("off") => self.is_on = false,
-            _ if is("skip-sanitize-payload") => self.skips_checks = true,
-            _ if is("sanitize-payload") => self.skips_checks = false,
+            _ if is("skip-sanitize-payload") => self.skip_sanitize_payload = true,
+            _ if is("sanitize-payload") => self.skip_sanitize_payload = false,
             _ if is("nopass") || is("resetpass") => {
                 self.nopass = is("nopass");
                 self.passwords.clear();
             }
             [b'>' | b'#', ..] => {
-                let password = password_of(rule)?;
+                let password = parse_password_rule(rule)?;
                 if !self.passwords.contains(&password) {
                     self.passwords.push(password);
                 }
                 self.nopass = false;
             }
             [b'<' | b'!', ..] => {
-                let password = password_of(rule)?;
-                let known = self.passwords.iter().position(|one| *one == password);
+                let password = parse_password_rule(rule)?;
+                let known = self.passwords.iter().position(|stored| *stored == password);
                 self.passwords
                     .remove(known.ok_or(RuleError::NoSuchPassword)?);
             }
             [b'(', inner @ .., b')'] => {
                 let mut selector = Selector::new(options.all_channels);
-                words(inner).try_for_each(|rule| selector.apply(rule, options))?;
+                split_words(inner).try_for_each(|rule| selector.apply(rule, options))?;
                 self.selectors.push(selector);
             }
             _ if is("clearselectors") => self.selectors.truncate(1),
@@ -125,7 +125,7 @@ impl User {
             let rules = selector.rules();
             rules.windows(2).any(|pair| pair == b") ")
         };
-        let has_blanks = self.selectors.iter().any(Selector::has_blank_argument);
+        let has_blanks = self.selectors.iter().any(Selector::has_whitespace_argument);
         if has_blanks || self.selectors[1..].iter().any(closes_early) {
             return Err(RuleError::Ambiguous);
         }
@@ -169,7 +169,9 @@ impl User {
     /// Whether the user is enabled and accepts this password. Compares with each password in constant time.
     pub fn takes(&self, password: &Password) -> bool {
         let known = self.passwords.iter();
-        let is_known = known.fold(false, |found, one| found | one.constant_time_eq(password));
+        let is_known = known.fold(false, |found, stored| {
+            found | stored.constant_time_eq(password)
+        });
         self.is_on && (self.nopass || is_known)
     }
 
@@ -180,7 +182,9 @@ impl User {
     /// Whether the user may use all commands, keys and channels.
     pub fn is_unrestricted(&self) -> bool {
         let mut selectors = self.selectors.iter();
-        selectors.any(|one| one.may_run_all() && one.has_all_keys() && one.has_all_channels())
+        selectors.any(|selector| {
+            selector.may_run_all() && selector.has_all_keys() && selector.has_all_channels()
+        })
     }
 
     /// The flags, as `ACL GETUSER` shows them.
@@ -189,7 +193,7 @@ impl User {
         if self.nopass {
             flags.push("nopass");
         }
-        flags.push(match self.skips_checks {
+        flags.push(match self.skip_sanitize_payload {
             true => "skip-sanitize-payload",
             false => "sanitize-payload",
         });
@@ -206,10 +210,10 @@ impl User {
         for password in &self.passwords {
             rules.extend_from_slice(format!(" #{password}").as_bytes());
         }
-        for (at, selector) in self.selectors.iter().enumerate() {
+        for (index, selector) in self.selectors.iter().enumerate() {
             rules.push(b' ');
             let text = selector.rules();
-            match at {
+            match index {
                 0 => rules.extend_from_slice(&text),
                 _ => rules.extend_from_slice(&[b"(", &text[..], b")"].concat()),
             }
@@ -219,7 +223,7 @@ impl User {
 }
 
 /// Replaces a plain-text password in `rule` with its hash.
-pub fn without_clear_text(rule: &[u8]) -> Cow<'_, [u8]> {
+pub fn hash_password_rule(rule: &[u8]) -> Cow<'_, [u8]> {
     let (mark, text) = match rule {
         [b'>', text @ ..] => ('#', text),
         [b'<', text @ ..] => ('!', text),
@@ -228,19 +232,19 @@ pub fn without_clear_text(rule: &[u8]) -> Cow<'_, [u8]> {
     Cow::Owned(format!("{mark}{}", Password::of(text)).into_bytes())
 }
 
-fn password_of(rule: &[u8]) -> Result<Password, RuleError> {
-    let digits = without_clear_text(rule);
+fn parse_password_rule(rule: &[u8]) -> Result<Password, RuleError> {
+    let digits = hash_password_rule(rule);
     Password::from_hex(&digits[1..]).ok_or(RuleError::InvalidHash)
 }
 
-pub(super) fn words(rules: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(super) fn split_words(rules: &[u8]) -> impl Iterator<Item = &[u8]> {
     let words = rules.split(u8::is_ascii_whitespace);
     words.filter(|word| !word.is_empty())
 }
 
 /// Whether a user can have this name.
-pub fn is_name(name: &[u8]) -> bool {
-    !has_blanks(name)
+pub fn is_valid_user_name(name: &[u8]) -> bool {
+    !has_whitespace_or_nul(name)
 }
 
 /// Turns words into rules by joining the words of each parenthesized selector.

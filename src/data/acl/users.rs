@@ -11,7 +11,7 @@ pub const DEFAULT: &[u8] = b"default";
 /// The users of a cluster. There is always one called [`DEFAULT`].
 #[derive(Debug, Clone)]
 pub struct Users {
-    all: BTreeMap<Box<[u8]>, Entry>,
+    by_name: BTreeMap<Box<[u8]>, Entry>,
     default: Arc<User>,
 }
 
@@ -22,7 +22,7 @@ struct Entry {
     user: Arc<User>,
 }
 
-/// For rules that name no command.
+/// Options for parsing rules that contain no command names.
 const NO_COMMANDS: RuleOptions = RuleOptions {
     names: |_| Ok(RuleTarget::Commands(CommandSet::NONE)),
     all_channels: false,
@@ -37,7 +37,7 @@ impl Default for Users {
 }
 
 /// Bytes of a row before the rules.
-const HEAD_BYTES: usize = 16;
+const HEADER_BYTES: usize = 16;
 
 impl User {
     /// The user's catalog row, which excludes the name.
@@ -48,24 +48,23 @@ impl User {
     /// | 8 | time of the last rule change, Unix ms, little-endian |
     /// | .. | its rules, as `ACL LIST` shows them |
     pub fn row(&self) -> Vec<u8> {
-        let head = [self.made_at(), self.changed_ms()].map(u64::to_le_bytes);
-        [head.as_flattened(), &self.rules()[..]].concat()
+        let header = [self.made_at(), self.changed_ms()].map(u64::to_le_bytes);
+        [header.as_flattened(), &self.rules()[..]].concat()
     }
 
     /// Parses a row. A corrupt row gives a user without permissions.
-    fn of_row(name: &[u8], row: &[u8], options: &RuleOptions) -> User {
-        let Some((head, rules)) = row.split_first_chunk::<HEAD_BYTES>() else {
+    fn from_row(name: &[u8], row: &[u8], options: &RuleOptions) -> User {
+        let Some((header, rules)) = row.split_first_chunk::<HEADER_BYTES>() else {
             return User::new(name, 0, false);
         };
-        let (made_at, changed_ms) = (number(&head[..8]), number(&head[8..]));
+        let (made_at, changed_ms) = (read_u64_le(&header[..8]), read_u64_le(&header[8..]));
         let user = User::read(name, made_at, rules, options);
         let user = user.unwrap_or_else(|_| User::new(name, made_at, false));
         user.changed_at(changed_ms)
     }
 }
 
-/// Eight bytes as a number.
-fn number(bytes: &[u8]) -> u64 {
+fn read_u64_le(bytes: &[u8]) -> u64 {
     bytes.try_into().map_or(0, u64::from_le_bytes)
 }
 
@@ -78,33 +77,33 @@ impl Users {
         options: &RuleOptions,
     ) -> Users {
         let before = |name: &[u8], row: Option<&Arc<[u8]>>| {
-            let known = before?.all.get(name)?;
+            let known = before?.by_name.get(name)?;
             let is_same = match (&known.row, row) {
                 (Some(known), Some(row)) => Arc::ptr_eq(known, row),
                 (known, row) => known.is_none() && row.is_none(),
             };
             is_same.then(|| known.user.clone())
         };
-        let mut all = BTreeMap::new();
+        let mut by_name = BTreeMap::new();
         for (name, row) in rows {
-            let read = || User::of_row(name, row, options).into();
+            let read = || User::from_row(name, row, options).into();
             let user = before(name, Some(row)).unwrap_or_else(read);
             let row = Some(row.clone());
-            all.insert(name.into(), Entry { row, user });
+            by_name.insert(name.into(), Entry { row, user });
         }
         let first = || Entry {
             row: None,
             user: before(DEFAULT, None)
                 .unwrap_or_else(|| User::unrestricted(DEFAULT, options).into()),
         };
-        let default = all.entry(DEFAULT.into()).or_insert_with(first);
+        let default = by_name.entry(DEFAULT.into()).or_insert_with(first);
         let default = default.user.clone();
-        Users { all, default }
+        Users { by_name, default }
     }
 
     /// The user of this name. O(log n).
     pub fn get(&self, name: &[u8]) -> Option<&Arc<User>> {
-        self.all.get(name).map(|entry| &entry.user)
+        self.by_name.get(name).map(|entry| &entry.user)
     }
 
     /// The user that every connection starts as.
@@ -115,6 +114,6 @@ impl Users {
 
     /// All users, sorted by name.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Arc<User>> {
-        self.all.values().map(|entry| &entry.user)
+        self.by_name.values().map(|entry| &entry.user)
     }
 }

@@ -8,8 +8,8 @@
 //! - An entry gets a clock only when it is accessed under an LRU or LFU policy. Otherwise clocks cost no memory or
 //!   time.
 
-use super::entry::Clock;
-use super::table::Slot;
+use super::entry::AccessClock;
+use super::table::OccupiedSlot;
 
 /// The LFU counter of a new key, which keeps it from being evicted immediately.
 const COUNTER_INITIAL: u8 = 5;
@@ -36,7 +36,7 @@ pub enum AccessTracking {
 pub(super) struct AccessTracker {
     tracking: AccessTracking,
     /// The random state for probabilistic increments.
-    seed: u64,
+    rng_state: u64,
 }
 
 impl AccessTracker {
@@ -55,10 +55,14 @@ impl AccessTracker {
 
     /// Returns a key's clock after an access at `now_ms`. `before` is `None` for a new key.
     #[inline]
-    pub fn next(&mut self, before: Option<Clock>, now_ms: u64) -> Option<Clock> {
+    pub fn clock_after_access(
+        &mut self,
+        before: Option<AccessClock>,
+        now_ms: u64,
+    ) -> Option<AccessClock> {
         match self.tracking {
             AccessTracking::Off => None,
-            AccessTracking::Recency => Some(Clock::idle_since(now_ms, 0)),
+            AccessTracking::Recency => Some(AccessClock::from_idle_time(now_ms, 0)),
             AccessTracking::Frequency {
                 log_factor,
                 decay_minutes,
@@ -69,22 +73,27 @@ impl AccessTracker {
                         self.increment(clock.frequency(now_ms, decay_minutes), log_factor)
                     }
                 };
-                Some(Clock::of_frequency(now_ms, counter))
+                Some(AccessClock::from_frequency(now_ms, counter))
             }
         }
     }
 
     /// Records an access in `entry`. Returns the change in its size, in bytes.
     #[inline]
-    pub fn touch(&mut self, entry: &mut Slot<'_>, now_ms: u64) -> isize {
-        let clock = self.next(entry.view().clock(), now_ms);
-        clock.map_or(0, |clock| entry.change(|entry| entry.set_clock(clock)))
+    pub fn touch(&mut self, entry: &mut OccupiedSlot<'_>, now_ms: u64) -> isize {
+        let clock = self.clock_after_access(entry.view().clock(), now_ms);
+        clock.map_or(0, |clock| entry.modify(|entry| entry.set_clock(clock)))
     }
 
     /// Like [`AccessTracker::touch`], and also sets the entry's version.
     #[inline]
-    pub fn stamp(&mut self, entry: &mut Slot<'_>, version: u64, now_ms: u64) -> isize {
-        let grown = entry.change(|entry| entry.set_version(version));
+    pub fn touch_with_version(
+        &mut self,
+        entry: &mut OccupiedSlot<'_>,
+        version: u64,
+        now_ms: u64,
+    ) -> isize {
+        let grown = entry.modify(|entry| entry.set_version(version));
         match self.is_off() {
             true => grown,
             false => grown + self.touch(entry, now_ms),
@@ -94,8 +103,8 @@ impl AccessTracker {
     /// Increments the counter with a probability that falls as it grows.
     fn increment(&mut self, counter: u8, log_factor: u32) -> u8 {
         // SplitMix64 (Steele et al., OOPSLA 2014), shortened: only the upper half is used.
-        self.seed = self.seed.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mixed = (self.seed ^ self.seed >> 30).wrapping_mul(0xBF58_476D_1CE4_E5B9);
+        self.rng_state = self.rng_state.wrapping_add(0x9E37_79B9_7F4A_7C15);
+        let mixed = (self.rng_state ^ self.rng_state >> 30).wrapping_mul(0xBF58_476D_1CE4_E5B9);
         let above = u64::from(counter.saturating_sub(COUNTER_INITIAL));
         let one_in = above * u64::from(log_factor) + 1;
         match mixed >> 32 < (1 << 32) / one_in {
@@ -114,14 +123,17 @@ mod tests {
     #[test]
     fn idle_time_is_correct_across_clock_wraparound() {
         let mut tracker = AccessTracker::default();
-        assert_eq!(tracker.next(None, NOW_MS), None);
+        assert_eq!(tracker.clock_after_access(None, NOW_MS), None);
         tracker.set_tracking(AccessTracking::Recency);
-        let clock = tracker.next(None, NOW_MS).unwrap();
-        assert_eq!(Clock::of_bytes(clock.bytes()), clock);
+        let clock = tracker.clock_after_access(None, NOW_MS).unwrap();
+        assert_eq!(AccessClock::from_bytes(clock.to_bytes()), clock);
         assert_eq!(clock.idle_s(NOW_MS), 0);
         for seconds in [1, 60, 86_400 * 190] {
             assert_eq!(clock.idle_s(NOW_MS + seconds * 1000), seconds);
-            assert_eq!(Clock::idle_since(NOW_MS, seconds).idle_s(NOW_MS), seconds);
+            assert_eq!(
+                AccessClock::from_idle_time(NOW_MS, seconds).idle_s(NOW_MS),
+                seconds
+            );
         }
     }
 
@@ -133,10 +145,10 @@ mod tests {
             log_factor: 10,
             decay_minutes: 1,
         });
-        let (mut clock, mut touches) = (tracker.next(None, NOW_MS), 0);
+        let (mut clock, mut touches) = (tracker.clock_after_access(None, NOW_MS), 0);
         for (upto, counters) in [(100, 7..14), (1000, 13..25), (100_000, 120..165)] {
             while touches < upto {
-                clock = tracker.next(clock, NOW_MS);
+                clock = tracker.clock_after_access(clock, NOW_MS);
                 touches += 1;
             }
             let counter = clock.unwrap().frequency(NOW_MS, 1);

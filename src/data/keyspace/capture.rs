@@ -1,17 +1,17 @@
-//! Captures one database for a checkpoint: its exact content at a log position, serialized in slices while mutations
-//! continue.
+//! A copy-on-write snapshot of one database, for a checkpoint: its exact content at a log position, serialized in
+//! chunks while writes continue.
 //!
-//! The capture walks the table in scan order, which segment splits and merges preserve, and skips newer entries. Before
-//! an unvisited key is changed, removed or lent, its old image is written early, to a buffer that the next slice
-//! drains.
+//! The capture scans the table in scan order, which splits and merges of table segments preserve, and skips newer
+//! entries. Before an unvisited key is changed, removed or moved to another shard for a cross-shard command, its
+//! *pre-image* is serialized to a buffer that the next chunk drains.
 //!
 //! Invariants
-//! - An entry with a version of at most `upto_version` is written exactly once, by the walk or early. An incremental
-//!   capture (`checkpoint/`) writes only entries newer than the previous checkpoint.
-//! - No loan is outstanding at the start. So an old entry inserted during the capture was already written when it was
-//!   taken out. Such keys are remembered until the walk passes them.
-//! - A table that is flushed during the walk is retained and walked to its end. Its replacement holds nothing of the
-//!   image.
+//! - An entry with a version of at most `upto_version` is written exactly once, by the scan or as a pre-image. An
+//!   incremental capture (`checkpoint/`) writes only entries newer than the previous checkpoint.
+//! - No key is on another shard when the capture starts. So an old entry that is inserted during the capture was
+//!   already serialized when it was taken out. Such keys are remembered until the scan passes them.
+//! - A table that is flushed during the scan is retained and scanned to its end. The table that replaces it holds no
+//!   entry of the snapshot.
 //!
 //! Values are never split: the shard is blocked while one is serialized, however large it is.
 
@@ -19,15 +19,15 @@ use std::collections::{HashSet, VecDeque};
 
 use crate::data::value::chunk;
 
-use super::dirty_keys::{DirtyHashes, keys_of};
+use super::dirty_keys::{DirtyHashes, keys_in_block};
 use super::entry::EntryRef;
 use super::table::{Hash64, Table};
 use super::tombstones::{Block, Tombstones};
 
-/// Entries per step of the walk: about one table segment, so that no entry is hashed twice in a slice.
+/// Entries per scan step: about one table segment, so that no entry is hashed twice for one chunk.
 const STEP_ENTRIES: usize = 1024;
 
-/// The cost of visiting an entry, charged to a slice's byte budget.
+/// The cost of visiting an entry, charged to a chunk's byte budget.
 const VISIT_COST_BYTES: usize = 16;
 
 /// The cost of looking up an entry by its hash.
@@ -35,43 +35,43 @@ const FIND_COST_BYTES: usize = 128;
 
 /// The state of one database's capture.
 pub(super) struct Capture {
-    /// The database's number at the position of the image; a swap does not change it.
+    /// The database index when the snapshot started; a later `SWAPDB` does not change it.
     db: u8,
-    versions: Versions,
-    head: Option<Head>,
-    /// The keys removed since the previous checkpoint (see [`keys_of`]), and those added or changed. If `changed`
-    /// overflowed, the walk visits every entry.
-    removed: Vec<Vec<u8>>,
-    changed: Option<DirtyHashes>,
+    versions: VersionRange,
+    header: Option<DatabaseHeader>,
+    /// The keys removed since the previous checkpoint (see [`keys_in_block`]). `changed_hashes` has those added or changed;
+    /// if it is `None`, the scan visits every entry.
+    removed_keys: Vec<Vec<u8>>,
+    changed_hashes: Option<DirtyHashes>,
     tombstones: VecDeque<(u16, Block)>,
     /// All entries before this position in scan order are done.
     cursor: u64,
-    walked: bool,
-    /// Old images of entries that changed before the walk reached them.
-    early: Vec<u8>,
-    /// Keys that were already written when they were inserted into the table.
-    written: HashSet<Box<[u8]>>,
+    is_scan_done: bool,
+    /// The serialized old values of entries that changed before the scan reached them.
+    pre_images: Vec<u8>,
+    /// Keys that were serialized on removal and have since been reinserted; the scan skips them.
+    reinserted_keys: HashSet<Box<[u8]>>,
     /// The captured table, if the database has since been flushed.
     flushed_table: Option<Table>,
 }
 
 /// Versions of the entries that are to be written.
 #[derive(Clone, Copy)]
-struct Versions {
+struct VersionRange {
     /// The previous checkpoint covers versions up to this one. `None` for a full capture.
     since: Option<u64>,
     upto: u64,
 }
 
-impl Versions {
+impl VersionRange {
     fn contains(self, version: u64) -> bool {
         version <= self.upto && self.since.is_none_or(|since| version > since)
     }
 }
 
 /// The database record that precedes the entries.
-struct Head {
-    entries: u64,
+struct DatabaseHeader {
+    entry_count: u64,
     cleared_version: u64,
 }
 
@@ -80,14 +80,14 @@ impl Capture {
     pub fn new(db: u8, upto_version: u64, table: &Table, tombstones: &Tombstones) -> Self {
         Capture {
             db,
-            versions: Versions {
+            versions: VersionRange {
                 since: None,
                 upto: upto_version,
             },
-            removed: Vec::new(),
-            changed: None,
-            head: Some(Head {
-                entries: table.len() as u64,
+            removed_keys: Vec::new(),
+            changed_hashes: None,
+            header: Some(DatabaseHeader {
+                entry_count: table.len() as u64,
                 cleared_version: tombstones.cleared_version(),
             }),
             tombstones: tombstones
@@ -95,9 +95,9 @@ impl Capture {
                 .map(|(slot, block)| (slot, block.clone()))
                 .collect(),
             cursor: 0,
-            walked: table.is_empty(),
-            early: Vec::new(),
-            written: HashSet::new(),
+            is_scan_done: table.is_empty(),
+            pre_images: Vec::new(),
+            reinserted_keys: HashSet::new(),
             flushed_table: None,
         }
     }
@@ -109,41 +109,42 @@ impl Capture {
         (removed, changed): (Vec<Vec<u8>>, Option<DirtyHashes>),
     ) {
         self.versions.since = since_version;
-        (self.removed, self.changed) = (removed, changed);
+        (self.removed_keys, self.changed_hashes) = (removed, changed);
     }
 
-    /// The size of the early images that no slice has drained yet.
-    pub fn early_bytes(&self) -> usize {
-        self.early.len()
+    /// The size of the buffered pre-images.
+    pub fn pre_image_bytes(&self) -> usize {
+        self.pre_images.len()
     }
 
     /// Whether an entry of the live table is still to be written.
     fn is_pending(&self, hash: Hash64, entry: EntryRef<'_>) -> bool {
-        !self.walked
+        !self.is_scan_done
             && self.flushed_table.is_none()
             && self.versions.contains(entry.version())
-            && hash.order() >= self.cursor
-            && (self.written.is_empty() || !self.written.contains(entry.key()))
+            && hash.scan_position() >= self.cursor
+            && (self.reinserted_keys.is_empty() || !self.reinserted_keys.contains(entry.key()))
     }
 
-    /// To be called before an entry changes or leaves the table.
+    /// Saves the entry's pre-image if needed. Call this before an entry changes or leaves the table.
     #[inline]
     pub fn before_change(&mut self, hash: Hash64, entry: EntryRef<'_>) {
         if self.is_pending(hash, entry) {
-            put(&mut self.early, self.db, entry);
+            write_entry(&mut self.pre_images, self.db, entry);
         }
     }
 
-    /// Call when an entry is inserted with its existing version: its image was written when it was taken out.
+    /// Call this when an entry is inserted with its existing version. Such an entry was serialized when it was taken
+    /// out, so the scan must skip it.
     pub fn on_insert(&mut self, hash: Hash64, entry: EntryRef<'_>) {
         if self.is_pending(hash, entry) {
-            self.written.insert(entry.key().into());
+            self.reinserted_keys.insert(entry.key().into());
         }
     }
 
-    /// Retains a flushed table if the walk still needs it.
+    /// Retains a flushed table if the scan still needs it.
     pub fn on_flush(&mut self, table: Table) {
-        if !self.walked && self.flushed_table.is_none() {
+        if !self.is_scan_done && self.flushed_table.is_none() {
             self.flushed_table = Some(table);
         }
     }
@@ -151,16 +152,16 @@ impl Capture {
     /// Writes until `out` has `limit` bytes or the capture is complete. Returns whether it is complete.
     ///
     /// O(limit + a segment of the table); a single value is written whole, whatever its size.
-    pub fn slice(&mut self, live: &Table, limit: usize, out: &mut Vec<u8>) -> bool {
-        if let Some(head) = self.head.take() {
-            chunk::put_database(out, self.db, head.entries, head.cleared_version);
+    pub fn write_next_chunk(&mut self, live: &Table, limit: usize, out: &mut Vec<u8>) -> bool {
+        if let Some(header) = self.header.take() {
+            chunk::put_database(out, self.db, header.entry_count, header.cleared_version);
         }
         while out.len() < limit
-            && let Some(block) = self.removed.pop()
+            && let Some(block) = self.removed_keys.pop()
         {
-            keys_of(&block).for_each(|key| chunk::put_removed(out, self.db, key));
+            keys_in_block(&block).for_each(|key| chunk::put_removed(out, self.db, key));
         }
-        out.append(&mut self.early);
+        out.append(&mut self.pre_images);
         while out.len() < limit
             && let Some((slot, block)) = self.tombstones.pop_front()
         {
@@ -168,19 +169,19 @@ impl Capture {
         }
         let flushed_table = self.flushed_table.take();
         let table = flushed_table.as_ref().unwrap_or(live);
-        match self.changed.take() {
-            Some(mut changed) if !self.walked => {
-                self.walk_changed(table, &mut changed, limit, out);
-                self.changed = Some(changed);
+        match self.changed_hashes.take() {
+            Some(mut changed) if !self.is_scan_done => {
+                self.scan_changed(table, &mut changed, limit, out);
+                self.changed_hashes = Some(changed);
             }
-            _ => self.walk(table, limit, out),
+            _ => self.scan_all(table, limit, out),
         }
         self.flushed_table = flushed_table;
-        self.walked && self.tombstones.is_empty() && self.removed.is_empty()
+        self.is_scan_done && self.tombstones.is_empty() && self.removed_keys.is_empty()
     }
 
-    /// Like [`Capture::walk`], but visits only the hashes of changed keys.
-    fn walk_changed(
+    /// Like [`Capture::scan_all`], but visits only the hashes of changed keys.
+    fn scan_changed(
         &mut self,
         table: &Table,
         changed: &mut DirtyHashes,
@@ -190,7 +191,7 @@ impl Capture {
         let versions = self.versions;
         let mut visit_cost = 0;
         while let Some(hash) = changed.peek() {
-            let order = hash.order();
+            let order = hash.scan_position();
             let is_full = out.len() + visit_cost >= limit && order != self.cursor;
             self.cursor = order;
             if is_full {
@@ -200,45 +201,46 @@ impl Capture {
             visit_cost += FIND_COST_BYTES;
             table.for_each_with_hash(hash, |entry| {
                 let is_pending = versions.contains(entry.version())
-                    && (self.written.is_empty() || !self.written.remove(entry.key()));
+                    && (self.reinserted_keys.is_empty()
+                        || !self.reinserted_keys.remove(entry.key()));
                 if is_pending {
-                    put(out, self.db, entry);
+                    write_entry(out, self.db, entry);
                 }
             });
         }
-        self.walked = true;
+        self.is_scan_done = true;
     }
 
-    fn walk(&mut self, table: &Table, limit: usize, out: &mut Vec<u8>) {
+    fn scan_all(&mut self, table: &Table, limit: usize, out: &mut Vec<u8>) {
         let versions = self.versions;
         let mut visit_cost = 0;
         let mut pending: Vec<(u64, EntryRef<'_>)> = Vec::new();
-        while !self.walked && out.len() + visit_cost < limit {
+        while !self.is_scan_done && out.len() + visit_cost < limit {
             let next = table.scan(self.cursor, STEP_ENTRIES, |entry| {
                 visit_cost += VISIT_COST_BYTES;
                 if versions.contains(entry.version()) {
-                    pending.push((table.hash(entry.key()).order(), entry));
+                    pending.push((table.hash(entry.key()).scan_position(), entry));
                 }
             });
             pending.sort_unstable_by_key(|&(order, _)| order);
             for (order, entry) in pending.drain(..) {
-                // The cursor cannot separate entries of equal order, so they go into the same slice.
+                // The cursor cannot separate entries with the same scan position, so they go into the same chunk.
                 if out.len() >= limit && order != self.cursor {
                     self.cursor = order;
                     return;
                 }
                 self.cursor = order;
-                if self.written.is_empty() || !self.written.remove(entry.key()) {
-                    put(out, self.db, entry);
+                if self.reinserted_keys.is_empty() || !self.reinserted_keys.remove(entry.key()) {
+                    write_entry(out, self.db, entry);
                 }
             }
             self.cursor = next;
-            self.walked = next == 0;
+            self.is_scan_done = next == 0;
         }
     }
 }
 
-fn put(out: &mut Vec<u8>, db: u8, entry: EntryRef<'_>) {
+fn write_entry(out: &mut Vec<u8>, db: u8, entry: EntryRef<'_>) {
     chunk::put_entry(
         out,
         db,

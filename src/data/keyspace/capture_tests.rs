@@ -8,21 +8,21 @@ use super::*;
 
 type Content = BTreeMap<(u8, Vec<u8>), (Vec<u8>, u64, u64)>;
 
-/// A decoded image: entries, tombstones and database records.
+/// A decoded snapshot: entries, tombstones and database headers.
 #[derive(Default, Debug, PartialEq)]
-struct Image {
+struct Snapshot {
     entries: Content,
     tombstones: BTreeMap<(u8, u16), u64>,
-    heads: BTreeMap<u8, (u64, u64)>,
+    headers: BTreeMap<u8, (u64, u64)>,
     digest: Digest,
     /// The removed keys, in an incremental layer only.
     removed: BTreeSet<(u8, Vec<u8>)>,
 }
 
-impl Image {
-    /// The present state, read straight off the tables.
-    fn of(keyspace: &Keyspace) -> Image {
-        let mut image = Image::default();
+impl Snapshot {
+    /// The current state, read directly from the tables.
+    fn from_keyspace(keyspace: &Keyspace) -> Snapshot {
+        let mut snapshot = Snapshot::default();
         for (db, database) in keyspace.databases.iter().enumerate() {
             let db = db as u8;
             for entry in database.table().iter() {
@@ -30,27 +30,27 @@ impl Image {
                 entry.value().write_image(&mut value);
                 let key = (db, entry.key().to_vec());
                 let content = (value, entry.expires_at_ms(), entry.version());
-                assert!(image.entries.insert(key, content).is_none());
+                assert!(snapshot.entries.insert(key, content).is_none());
             }
             for (slot, block) in database.tombstones().blocks() {
                 for (slot, &version) in (slot..).zip(block.iter()) {
                     if version != 0 {
-                        image.tombstones.insert((db, slot), version);
+                        snapshot.tombstones.insert((db, slot), version);
                     }
                 }
             }
-            let head = (
+            let header = (
                 database.len() as u64,
                 database.tombstones().cleared_version(),
             );
-            image.heads.insert(db, head);
+            snapshot.headers.insert(db, header);
         }
-        image.digest = keyspace.digest();
-        image
+        snapshot.digest = keyspace.digest();
+        snapshot
     }
 
-    /// Reads a chunk; a record that comes twice is an error.
-    fn read(&mut self, chunk: &[u8]) {
+    /// Adds a chunk's records. Panics on a duplicate record.
+    fn add_chunk(&mut self, chunk: &[u8]) {
         let mut reader = ChunkReader::new(chunk).unwrap();
         while let Some((record, _)) = reader.next_record().unwrap() {
             match record {
@@ -71,7 +71,7 @@ impl Image {
                     entries,
                     cleared_version,
                 } => {
-                    let before = self.heads.insert(db, (entries, cleared_version));
+                    let before = self.headers.insert(db, (entries, cleared_version));
                     assert!(before.is_none());
                 }
                 Record::Removed { db, key } => {
@@ -82,7 +82,7 @@ impl Image {
         }
     }
 
-    /// Merges this layer with the previous image, in the masked `databases`.
+    /// Merges this incremental layer with the previous snapshot, for the databases in the bit mask `databases`.
     fn merge_onto(&mut self, previous: &Content, databases: u16) {
         for (key, content) in previous {
             let is_inherited = databases >> key.0 & 1 == 1 && !self.removed.contains(key);
@@ -94,73 +94,74 @@ impl Image {
     }
 }
 
-/// Random mutations of a keyspace, with loans that span other mutations.
+/// Random mutations of a keyspace, interleaved with keys moving to and from other shards as in cross-shard commands.
 struct Workload {
     keyspace: Keyspace,
-    dice: TestRng,
+    rng: TestRng,
     version: u64,
     now_ms: u64,
-    keys: u64,
-    /// Local entries that are lent out.
-    lent: Vec<(usize, Entry)>,
+    key_count: u64,
+    /// Local entries that have temporarily moved to another shard.
+    lent_entries: Vec<(usize, Entry)>,
     /// Keys borrowed from other shards.
-    borrowed: Vec<(usize, Vec<u8>)>,
-    borrows: u64,
-    /// The last image that was completed, and its version.
+    borrowed_keys: Vec<(usize, Vec<u8>)>,
+    borrow_count: u64,
+    /// The version and content of the last completed snapshot.
     previous: Option<(u64, Content)>,
-    layers: usize,
+    incremental_count: usize,
 }
 
 impl Workload {
-    fn new(seed: u64, keys: u64) -> Workload {
+    fn new(seed: u64, key_count: u64) -> Workload {
         Workload {
             keyspace: Keyspace::new(seed),
-            dice: TestRng(seed),
+            rng: TestRng(seed),
             version: 1 << 24,
             now_ms: 1000,
-            keys,
-            lent: Vec::new(),
-            borrowed: Vec::new(),
-            borrows: 0,
+            key_count,
+            lent_entries: Vec::new(),
+            borrowed_keys: Vec::new(),
+            borrow_count: 0,
             previous: None,
-            layers: 0,
+            incremental_count: 0,
         }
     }
 
-    fn key(&mut self) -> (usize, Vec<u8>) {
-        let db = [0, 0, 0, 1, 5][self.dice.below(5) as usize];
-        let key = format!("key:{}", self.dice.below(self.keys));
+    fn random_key(&mut self) -> (usize, Vec<u8>) {
+        let db = [0, 0, 0, 1, 5][self.rng.below(5) as usize];
+        let key = format!("key:{}", self.rng.below(self.key_count));
         (db, key.into_bytes())
     }
 
     /// Applies one mutation, which is a removal with probability `removes` / 10.
     fn mutate(&mut self, removes: u64) {
-        self.version += 1 + self.dice.below(3) * (1 << 24);
-        self.now_ms += self.dice.below(3);
-        let (db, key) = self.key();
-        // Later work on a lent key waits for it.
+        self.version += 1 + self.rng.below(3) * (1 << 24);
+        self.now_ms += self.rng.below(3);
+        let (db, key) = self.random_key();
+        // A real shard runs no command on a key while another shard has it.
         if self
-            .lent
+            .lent_entries
             .iter()
-            .any(|(at, entry)| *at == db && entry.view().key() == key)
+            .any(|(lent_db, entry)| *lent_db == db && entry.view().key() == key)
         {
             return;
         }
         let (version, now_ms) = (self.version, self.now_ms);
         let database = self.keyspace.db_mut(db);
-        if self.dice.below(10) < removes {
+        if self.rng.below(10) < removes {
             database.remove(&key, 0, version);
             return;
         }
-        match self.dice.below(8) {
+        match self.rng.below(8) {
             0..=2 => database.set_string(&key, format!("v{version}").as_bytes(), version),
             3 => {
-                let value = Value::String(Text::key(&vec![b'x'; self.dice.below(300) as usize]));
-                database.set(&key, value, now_ms + self.dice.below(3000), version);
+                let value =
+                    Value::String(Text::from_bytes(&vec![b'x'; self.rng.below(300) as usize]));
+                database.set(&key, value, now_ms + self.rng.below(3000), version);
             }
             4 => {
-                let at = now_ms + self.dice.below(2000);
-                database.set_expiry(&key, at, version);
+                let lent_db = now_ms + self.rng.below(2000);
+                database.set_expiry(&key, lent_db, version);
             }
             5 => {
                 database.with_handle(now_ms, version, |handle| {
@@ -173,7 +174,7 @@ impl Workload {
             // A lookup that changes nothing unless the key has expired.
             6 => database.lookup_for_write(&key, now_ms, version),
             _ => {
-                for key in database.take_due(now_ms, &mut 3) {
+                for key in database.take_expired_keys(now_ms, &mut 3) {
                     database.remove(key.bytes().unwrap(), 0, version);
                 }
             }
@@ -181,45 +182,45 @@ impl Workload {
     }
 
     fn lend_or_return(&mut self) {
-        if self.lent.len() < 3 {
-            let (db, key) = self.key();
+        if self.lent_entries.len() < 3 {
+            let (db, key) = self.random_key();
             if let Some(entry) = self.keyspace.db_mut(db).take_entry(&key) {
-                self.lent.push((db, entry));
+                self.lent_entries.push((db, entry));
             }
             return;
         }
-        let (db, mut entry) = self.lent.remove(0);
+        let (db, mut entry) = self.lent_entries.remove(0);
         self.version += 1;
-        match self.dice.below(3) {
+        match self.rng.below(3) {
             0 => self.keyspace.db_mut(db).put_entry(entry),
             1 => {
-                entry.set(Value::String(Text::value(b"changed abroad")), 0);
+                entry.set(Value::String(Text::from_value(b"changed abroad")), 0);
                 entry.set_version(self.version);
                 self.keyspace.db_mut(db).put_entry(entry);
             }
             _ => {
                 let key = entry.view().key().to_vec();
                 let database = self.keyspace.db_mut(db);
-                database.merge_removed_version(&key, self.version);
+                database.merge_tombstone_version(&key, self.version);
                 database.dirty_keys.record_removal(&key);
             }
         }
     }
 
     fn borrow_or_return(&mut self) {
-        if self.borrowed.len() < 3 {
-            self.borrows += 1;
-            let key = format!("abroad:{}", self.borrows).into_bytes();
-            let entry = Entry::of_string(&key, b"not ours", EntryMeta::of_version(5));
+        if self.borrowed_keys.len() < 3 {
+            self.borrow_count += 1;
+            let key = format!("abroad:{}", self.borrow_count).into_bytes();
+            let entry = Entry::from_string(&key, b"not ours", EntryMeta::with_version(5));
             self.keyspace.db_mut(0).put_entry(entry);
-            self.borrowed.push((0, key));
+            self.borrowed_keys.push((0, key));
             return;
         }
-        let (db, key) = self.borrowed.remove(0);
+        let (db, key) = self.borrowed_keys.remove(0);
         self.version += 1;
         let (version, now_ms) = (self.version, self.now_ms);
         let database = self.keyspace.db_mut(db);
-        match self.dice.below(3) {
+        match self.rng.below(3) {
             0 => {}
             1 => database.set_string(&key, b"changed here", version),
             _ => database.lookup_for_write(&key, now_ms, version),
@@ -227,40 +228,40 @@ impl Workload {
         assert!(database.take_entry(&key).is_some());
     }
 
-    fn end_loans(&mut self) {
-        while let Some((db, entry)) = self.lent.pop() {
+    fn return_all_keys(&mut self) {
+        while let Some((db, entry)) = self.lent_entries.pop() {
             self.keyspace.db_mut(db).put_entry(entry);
         }
-        while let Some((db, key)) = self.borrowed.pop() {
+        while let Some((db, key)) = self.borrowed_keys.pop() {
             self.keyspace.db_mut(db).take_entry(&key);
         }
     }
 }
 
-/// Captures while `disturb` goes on between slices; the image must be the state at the beginning.
-fn capture_exactly(
+/// Captures a snapshot, calling `disturb` between chunks, and asserts that it equals the state at the start.
+fn assert_capture_is_exact(
     workload: &mut Workload,
     limit: usize,
     mut disturb: impl FnMut(&mut Workload, usize),
 ) {
-    workload.end_loans();
-    let expected = Image::of(&workload.keyspace);
+    workload.return_all_keys();
+    let expected = Snapshot::from_keyspace(&workload.keyspace);
     let (version, previous) = (workload.version, workload.previous.take());
     let since_version = previous.as_ref().map(|previous| previous.0);
     let incremental = workload.keyspace.start_capture(since_version, version);
     let removed_slack = if incremental == 0 { 0 } else { 20_000 };
-    let mut image = Image::default();
+    let mut snapshot = Snapshot::default();
     let mut slices = 0;
     loop {
         let mut chunk = Vec::new();
-        let early_bytes = workload.keyspace.capture_early_bytes();
-        let done = workload.keyspace.capture_slice(limit, &mut chunk) == Slice::Last;
+        let pre_image_bytes = workload.keyspace.pre_image_bytes();
+        let done = workload.keyspace.capture_next_chunk(limit, &mut chunk) == CaptureProgress::Done;
         assert!(
-            chunk.len() <= limit + early_bytes + 16 * 20 + 2048 + removed_slack,
-            "{} bytes of {limit} and {early_bytes} early",
+            chunk.len() <= limit + pre_image_bytes + 16 * 20 + 2048 + removed_slack,
+            "{} bytes of {limit} and {pre_image_bytes} early",
             chunk.len()
         );
-        image.read(&chunk);
+        snapshot.add_chunk(&chunk);
         slices += 1;
         if done {
             break;
@@ -269,22 +270,22 @@ fn capture_exactly(
     }
     workload.keyspace.end_capture();
     assert_eq!(
-        workload.keyspace.capture_slice(limit, &mut Vec::new()),
-        Slice::None
+        workload.keyspace.capture_next_chunk(limit, &mut Vec::new()),
+        CaptureProgress::NotRunning
     );
     if let Some((_, previous)) = &previous {
-        workload.layers += usize::from(incremental != 0);
-        image.merge_onto(previous, incremental);
-        image.digest = expected.digest;
+        workload.incremental_count += usize::from(incremental != 0);
+        snapshot.merge_onto(previous, incremental);
+        snapshot.digest = expected.digest;
     }
-    assert_eq!(image.heads, expected.heads);
-    assert_eq!(image.tombstones, expected.tombstones);
-    assert!(image.entries == expected.entries, "entries differ");
-    assert_eq!(image.digest, expected.digest);
-    workload.previous = match workload.dice.below(5) {
+    assert_eq!(snapshot.headers, expected.headers);
+    assert_eq!(snapshot.tombstones, expected.tombstones);
+    assert!(snapshot.entries == expected.entries, "entries differ");
+    assert_eq!(snapshot.digest, expected.digest);
+    workload.previous = match workload.rng.below(5) {
         // Simulate a checkpoint that failed to persist.
         0 => previous,
-        _ => Some((version, image.entries)),
+        _ => Some((version, snapshot.entries)),
     };
 }
 
@@ -295,11 +296,11 @@ fn a_capture_during_writes_equals_the_state_at_its_start() {
         (0..20_000).for_each(|_| workload.mutate(1));
         for round in 0..6 {
             let limit = [700, 4000, 60_000][(seed as usize + round) % 3];
-            // Grows, shrinks below the point where segments merge, grows again.
+            // The table grows, shrinks until segments merge, and grows again.
             let removes = [1, 8, 1][round % 3];
-            capture_exactly(&mut workload, limit, |workload, _| {
-                for _ in 0..workload.dice.below(40 * limit as u64 / 700) {
-                    match workload.dice.below(10) {
+            assert_capture_is_exact(&mut workload, limit, |workload, _| {
+                for _ in 0..workload.rng.below(40 * limit as u64 / 700) {
+                    match workload.rng.below(10) {
                         0 => workload.lend_or_return(),
                         1 => workload.borrow_or_return(),
                         _ => workload.mutate(removes),
@@ -307,7 +308,11 @@ fn a_capture_during_writes_equals_the_state_at_its_start() {
                 }
             });
         }
-        assert!(workload.layers > 1, "{} layers", workload.layers);
+        assert!(
+            workload.incremental_count > 1,
+            "{} layers",
+            workload.incremental_count
+        );
     }
 }
 
@@ -323,24 +328,24 @@ fn flush_and_swap_do_not_affect_a_running_capture() {
 }
 
 fn capture_flushed_and_swapped(workload: &mut Workload) {
-    capture_exactly(workload, 2000, |workload, slice| {
+    assert_capture_is_exact(workload, 2000, |workload, slice| {
         (0..30).for_each(|_| workload.mutate(2));
         if slice % 9 == 3 {
-            workload.end_loans();
+            workload.return_all_keys();
             workload.version += 1;
-            let db = [0, 1, 5][workload.dice.below(3) as usize];
+            let db = [0, 1, 5][workload.rng.below(3) as usize];
             workload.keyspace.db_mut(db).clear(workload.version);
         }
         if slice % 7 == 2 {
-            let a = workload.dice.below(6) as usize;
-            let b = workload.dice.below(6) as usize;
+            let a = workload.rng.below(6) as usize;
+            let b = workload.rng.below(6) as usize;
             workload
                 .keyspace
                 .swap(a, b, workload.version, &mut ChangeSink::default());
         }
         if slice % 5 == 0 {
             workload.lend_or_return();
-            workload.end_loans();
+            workload.return_all_keys();
         }
     });
 }
@@ -355,16 +360,16 @@ fn an_incremental_capture_writes_only_changed_keys() {
             .keyspace
             .start_capture(since_version, workload.version);
         since_version = Some(workload.version);
-        let mut image = Image::default();
+        let mut snapshot = Snapshot::default();
         loop {
             let mut chunk = Vec::new();
-            let slice = workload.keyspace.capture_slice(64 * 1024, &mut chunk);
-            image.read(&chunk);
-            if slice == Slice::Last {
+            let slice = workload.keyspace.capture_next_chunk(64 * 1024, &mut chunk);
+            snapshot.add_chunk(&chunk);
+            if slice == CaptureProgress::Done {
                 break;
             }
         }
-        let changes = image.entries.len() + image.removed.len();
+        let changes = snapshot.entries.len() + snapshot.removed.len();
         assert!(changes <= changes_max, "{changes} of {changes_max}");
         if changes_max > 400 {
             (0..400).for_each(|_| workload.mutate(3));
@@ -373,60 +378,63 @@ fn an_incremental_capture_writes_only_changed_keys() {
 }
 
 #[test]
-fn skipped_entries_count_against_the_slice_budget() {
+fn skipped_entries_count_against_the_chunk_budget() {
     let mut keyspace = Keyspace::new(1);
     for n in 0..50_000 {
         let key = format!("k{n}");
         keyspace.db_mut(0).set_string(key.as_bytes(), b"v", 7);
     }
-    // Every entry is too new for this image, so only the visits are charged.
+    // Every entry is too new for this snapshot, so only the visits are charged.
     keyspace.start_capture(None, 6);
     let mut slices = 1;
-    while keyspace.capture_slice(64 * 1024, &mut Vec::new()) == Slice::More {
+    while keyspace.capture_next_chunk(64 * 1024, &mut Vec::new()) == CaptureProgress::More {
         slices += 1;
     }
     assert!((8..40).contains(&slices), "{slices} slices");
 }
 
 #[test]
-fn early_images_are_drained_by_the_next_slice() {
+fn pre_images_are_drained_by_the_next_chunk() {
     let mut keyspace = Keyspace::new(1);
     for n in 0..1000 {
         let key = format!("k{n}");
         keyspace.db_mut(0).set_string(key.as_bytes(), b"v", 1);
     }
     keyspace.start_capture(None, 1);
-    assert_eq!(keyspace.capture_early_bytes(), 0);
+    assert_eq!(keyspace.pre_image_bytes(), 0);
     for n in 0..1000 {
         let key = format!("k{n}");
         keyspace.db_mut(0).remove(key.as_bytes(), 0, 2);
     }
-    let early_bytes = keyspace.capture_early_bytes();
-    assert!(early_bytes > 30_000);
+    let pre_image_bytes = keyspace.pre_image_bytes();
+    assert!(pre_image_bytes > 30_000);
     let mut chunk = Vec::new();
-    assert_eq!(keyspace.capture_slice(100, &mut chunk), Slice::More);
-    assert!(chunk.len() > early_bytes);
-    assert_eq!(keyspace.capture_early_bytes(), 0);
-    let mut image = Image::default();
-    image.read(&chunk);
-    assert_eq!(image.entries.len(), 1000);
+    assert_eq!(
+        keyspace.capture_next_chunk(100, &mut chunk),
+        CaptureProgress::More
+    );
+    assert!(chunk.len() > pre_image_bytes);
+    assert_eq!(keyspace.pre_image_bytes(), 0);
+    let mut snapshot = Snapshot::default();
+    snapshot.add_chunk(&chunk);
+    assert_eq!(snapshot.entries.len(), 1000);
 }
 
 #[test]
-fn an_image_installs_into_other_shards() {
+fn a_snapshot_loads_into_a_keyspace_with_another_seed() {
     let mut workload = Workload::new(4, 4000);
     (0..20_000).for_each(|_| workload.mutate(2));
     workload.version += 1;
     let version = workload.version;
     workload.keyspace.db_mut(5).clear(version);
     (0..500).for_each(|_| workload.mutate(2));
-    workload.end_loans();
-    let expected = Image::of(&workload.keyspace);
+    workload.return_all_keys();
+    let expected = Snapshot::from_keyspace(&workload.keyspace);
     workload.keyspace.start_capture(None, workload.version);
     let mut copy = Keyspace::new(99);
     loop {
         let mut chunk = Vec::new();
-        let done = workload.keyspace.capture_slice(5000, &mut chunk) == Slice::Last;
+        let done = workload.keyspace.capture_next_chunk(5000, &mut chunk) == CaptureProgress::Done;
         copy.install_chunk(&chunk).unwrap();
         // A truncated chunk is rejected or ends early, but never panics.
         let mut scratch = Keyspace::new(1);
@@ -438,38 +446,38 @@ fn an_image_installs_into_other_shards() {
             break;
         }
     }
-    assert_eq!(Image::of(&copy), expected);
+    assert_eq!(Snapshot::from_keyspace(&copy), expected);
     assert_eq!(copy.digest(), workload.keyspace.digest());
     for db in 0..6 {
         for key in ["key:1", "key:77", "nobody"] {
             let (a, b) = (copy.db(db), workload.keyspace.db(db));
             let (key, now_ms) = (key.as_bytes(), workload.now_ms);
             assert_eq!(a.version_of(key, now_ms), b.version_of(key, now_ms));
-            assert_eq!(a.volatile(), b.volatile());
+            assert_eq!(a.volatile_keys(), b.volatile_keys());
         }
     }
 }
 
 #[test]
 fn the_digest_covers_database_key_value_and_expiry() {
-    let one = |db: usize, key: &[u8], value: &[u8], expires_at_ms: u64, seed: u64| {
+    let digest_of = |db: usize, key: &[u8], value: &[u8], expires_at_ms: u64, seed: u64| {
         let mut keyspace = Keyspace::new(seed);
-        let value = Value::String(Text::value(value));
+        let value = Value::String(Text::from_value(value));
         keyspace.db_mut(db).set(key, value, expires_at_ms, 1);
         keyspace.digest()
     };
-    let base = one(0, b"k", b"v", 0, 1);
-    assert_eq!(base, one(0, b"k", b"v", 0, 2));
+    let base = digest_of(0, b"k", b"v", 0, 1);
+    assert_eq!(base, digest_of(0, b"k", b"v", 0, 2));
     for other in [
-        one(1, b"k", b"v", 0, 1),
-        one(0, b"kv", b"", 0, 1),
-        one(0, b"k", b"w", 0, 1),
-        one(0, b"k", b"v", 5, 1),
+        digest_of(1, b"k", b"v", 0, 1),
+        digest_of(0, b"kv", b"", 0, 1),
+        digest_of(0, b"k", b"w", 0, 1),
+        digest_of(0, b"k", b"v", 5, 1),
     ] {
         assert_ne!(base, other);
     }
     let mut both = base;
-    both += one(3, b"k", b"v", 0, 1);
+    both += digest_of(3, b"k", b"v", 0, 1);
     let mut together = Keyspace::new(9);
     together.db_mut(0).set_string(b"k", b"v", 4);
     together.db_mut(3).set_string(b"k", b"v", 4);

@@ -30,12 +30,12 @@
 //! | `Flushed`, `Swapped` | nothing; client-side caches invalidate the whole database |
 //! | `Missed` | `keymiss` (class `m`) |
 //!
-//! Not done here: keys returning from a loan to another shard, which has already reported them; a
-//! keyspace replaced by another node's checkpoint, which no command causes (`shard/replace.rs`).
+//! Not reported here: keys that return from another shard after a cross-shard command, since that shard has reported
+//! their changes; and a keyspace replaced by another node's checkpoint, which no command causes (`shard/replace.rs`).
 
 use crate::data::value::Text;
 
-use super::propagation::Propagated;
+use super::propagation::PropagationBuffer;
 use super::read_sample::ReadSample;
 
 /// What happened to a key, or to a whole database.
@@ -66,7 +66,7 @@ pub enum Event {
 }
 
 impl Event {
-    /// The event's bit in [`Events`].
+    /// The event's bit in [`EventSet`].
     const fn bit(self) -> u16 {
         match self {
             Event::Created => 1,
@@ -84,51 +84,51 @@ impl Event {
     }
 }
 
-/// A flag in [`Events`] that is not an event: record commands for propagation to Redis replicas.
+/// A flag in [`EventSet`] that is not an event: record commands for propagation to Redis replicas.
 const PROPAGATE_BIT: u16 = 1 << 15;
 
 /// A set of events.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Events(u16);
+pub struct EventSet(u16);
 
-impl Events {
-    pub const NONE: Events = Events(0);
-    pub const ALL: Events = Events(u16::MAX);
+impl EventSet {
+    pub const NONE: EventSet = EventSet(0);
+    pub const ALL: EventSet = EventSet(u16::MAX);
     /// Every change, plus propagation to Redis replicas ([`ChangeSink::propagated`]).
-    pub const PROPAGATED: Events = Events(Events::ALL.0 & !Event::Missed.bit());
+    pub const PROPAGATED: EventSet = EventSet(EventSet::ALL.0 & !Event::Missed.bit());
 
-    pub const fn of(events: &[Event]) -> Events {
-        let (mut bits, mut at) = (0, 0);
-        while at < events.len() {
-            bits |= events[at].bit();
-            at += 1;
+    pub const fn from_events(events: &[Event]) -> EventSet {
+        let (mut bits, mut index) = (0, 0);
+        while index < events.len() {
+            bits |= events[index].bit();
+            index += 1;
         }
-        Events(bits)
+        EventSet(bits)
     }
 
     /// These events and one more.
-    pub const fn with(self, event: Event) -> Events {
-        Events(self.0 | Events::of(&[event]).0)
+    pub const fn with(self, event: Event) -> EventSet {
+        EventSet(self.0 | EventSet::from_events(&[event]).0)
     }
 
     #[inline]
-    pub const fn has(self, event: Event) -> bool {
+    pub const fn contains(self, event: Event) -> bool {
         self.0 & event.bit() != 0
     }
 
     #[inline]
-    pub const fn or(self, others: Events) -> Events {
-        Events(self.0 | others.0)
+    pub const fn union(self, others: EventSet) -> EventSet {
+        EventSet(self.0 | others.0)
     }
 
     /// This set without propagation to Redis replicas.
     #[inline]
-    pub const fn without_propagation(self) -> Events {
-        Events(self.0 & !PROPAGATE_BIT)
+    pub const fn without_propagation(self) -> EventSet {
+        EventSet(self.0 & !PROPAGATE_BIT)
     }
 }
 
-/// One event.
+/// One event, with its database and key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
     pub db: u8,
@@ -140,20 +140,21 @@ pub struct Change {
 /// The changes since the sink was last drained.
 #[derive(Debug, Default)]
 pub struct ChangeSink {
-    filter: Events,
+    filter: EventSet,
     changes: Vec<Change>,
     /// A sample of the keys read, for the leader's eviction policy.
-    pub reads: ReadSample,
+    pub read_sample: ReadSample,
     /// The commands to propagate to Redis replicas.
-    pub propagated: Propagated,
-    /// List elements, or blocks of 256 bytes of a bitmap, that the last search compared: a script is charged for them.
-    pub scanned: usize,
+    pub propagated: PropagationBuffer,
+    /// The number of list elements, or 256-byte bitmap blocks, that the last search compared. They count against a
+    /// script's work limit.
+    pub scanned_units: usize,
 }
 
 impl ChangeSink {
     /// Selects the events to record.
     #[inline]
-    pub fn set_filter(&mut self, events: Events) {
+    pub fn set_filter(&mut self, events: EventSet) {
         self.filter = events;
     }
 
@@ -170,7 +171,7 @@ impl ChangeSink {
     /// Whether the filter includes `event`.
     #[inline]
     pub fn wants(&self, event: Event) -> bool {
-        self.filter.has(event)
+        self.filter.contains(event)
     }
 
     /// The changes recorded since the last drain.
@@ -202,7 +203,7 @@ impl ChangeSink {
     /// Records a key event if the filter includes it.
     #[inline]
     pub(super) fn record(&mut self, event: Event, db: u8, key: &[u8]) {
-        if self.filter.has(event) {
+        if self.filter.contains(event) {
             self.push(event, db, key);
         }
     }
@@ -231,7 +232,7 @@ impl ChangeSink {
                 is_same && matches!(last.event, Event::Created | Event::Written)
             });
         if !is_repeat {
-            let key = Text::key(key);
+            let key = Text::from_bytes(key);
             self.changes.push(Change { db, key, event });
         }
     }

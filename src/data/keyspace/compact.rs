@@ -19,8 +19,8 @@ pub struct Compaction {
     db: usize,
     segment: usize,
     /// Counted over the current pass through all databases.
-    visited: usize,
-    moved: usize,
+    visited_entries: usize,
+    moved_entries: usize,
     paused_until_ms: u64,
 }
 
@@ -46,12 +46,12 @@ impl Keyspace {
                 .for_each_in_segment(compaction.segment, |mut slot| {
                     visited += 1;
                     let before = slot.view().address();
-                    grown += slot.change(|entry| entry.defrag(&is_sparse));
+                    grown += slot.modify(|entry| entry.defrag(&is_sparse));
                     moved += usize::from(slot.view().address() != before);
                 });
             database.add_heap_bytes(grown);
-            compaction.visited += visited;
-            compaction.moved += moved;
+            compaction.visited_entries += visited;
+            compaction.moved_entries += moved;
             if exists {
                 compaction.segment += 1;
                 segments -= 1;
@@ -62,7 +62,8 @@ impl Keyspace {
             }
             (compaction.db, compaction.segment) = (compaction.db + 1, 0);
         }
-        let is_worth_it = compaction.moved > compaction.visited / VISITS_PER_MOVE_MAX;
+        let is_worth_it =
+            compaction.moved_entries > compaction.visited_entries / VISITS_PER_MOVE_MAX;
         let pause_ms = if is_worth_it { 1 } else { COMPACTION_PAUSE_MS };
         *compaction = Compaction {
             paused_until_ms: now_ms + pause_ms,
@@ -76,9 +77,9 @@ mod tests {
     use std::cell::Cell;
 
     use super::*;
-    use crate::data::value::{EncodingLimits, Hash, Kind, List, Text, Value};
+    use crate::data::value::{EncodingLimits, Hash, List, Text, Value, ValueKind};
 
-    fn filled() -> Keyspace {
+    fn populated_keyspace() -> Keyspace {
         let mut keyspace = Keyspace::new(3);
         for number in 0..5000u64 {
             let text = number.to_string().repeat(1 + number as usize % 7 * 100);
@@ -94,7 +95,7 @@ mod tests {
                     hash.insert(b"field", text.as_bytes(), &EncodingLimits::default());
                     hash.into_value()
                 }
-                _ => Value::String(Text::value(text.as_bytes())),
+                _ => Value::String(Text::from_value(text.as_bytes())),
             };
             let database = keyspace.db_mut(number as usize % 3);
             let expiry = [0, u64::MAX >> 1][number as usize % 2];
@@ -105,22 +106,22 @@ mod tests {
 
     #[test]
     fn compaction_preserves_the_content() {
-        let mut keyspace = filled();
+        let mut keyspace = populated_keyspace();
         let before = keyspace.digest();
         let (checks, mut compaction) = (Cell::new(0), Compaction::default());
         for round in 0..100 {
-            keyspace.compact(&mut compaction, round as u64, 2, |at| {
+            keyspace.compact(&mut compaction, round as u64, 2, |address| {
                 checks.set(checks.get() + 1);
-                (at as usize >> 4) % 3 == round % 3
+                (address as usize >> 4) % 3 == round % 3
             });
-            keyspace.check_bytes();
+            keyspace.check_memory_accounting();
         }
         assert!(checks.get() > 20_000 && keyspace.digest() == before);
     }
 
     #[test]
     fn compaction_pauses_after_a_pass_that_moves_nothing() {
-        let mut keyspace = filled();
+        let mut keyspace = populated_keyspace();
         let (checks, mut compaction) = (Cell::new(0), Compaction::default());
         let mut run = |now_ms| {
             checks.set(0);

@@ -4,15 +4,15 @@ use std::cell::Cell;
 
 use crate::base::limits::EXPIRE_RETRY_MS;
 use crate::base::slot::slot_of;
-use crate::data::value::{Hash, Kind, Text};
+use crate::data::value::{Hash, Text, ValueKind};
 
 use super::access::{AccessTracker, AccessTracking};
 use super::capture::Capture;
 use super::dirty_keys::DirtyKeys;
 use super::entry::{Entry, EntryMeta, EntryRef};
-use super::expiry::{Due, ExpiryIndex};
-use super::table::{Hash64, Slot, Table};
-use super::tombstones::{Tombstones, expired_version, later};
+use super::expiry::{ExpiryIndex, ExpiryItem};
+use super::table::{Hash64, OccupiedSlot, Table};
+use super::tombstones::{Tombstones, expired_version, later_version};
 
 /// Keys with their values, expiries and versions.
 pub struct Database {
@@ -20,22 +20,22 @@ pub struct Database {
     misses: Cell<u64>,
     seed: u64,
     pub(super) table: Table,
-    /// Keys that have an expiry.
-    volatile: usize,
+    /// The number of keys that have an expiry.
+    volatile_keys: usize,
     /// Bytes allocated for entries, including out-of-line values.
     pub(super) heap_bytes: usize,
-    /// Hashes with at least one field that expires.
+    /// The number of hashes with at least one field that has an expiry.
     pub(super) volatile_hashes: usize,
-    /// Fields of hashes that were removed at their expiry.
+    /// The number of hash fields removed by expiry.
     expired_fields: Cell<u64>,
-    /// Cached scripts that an `EVAL` in this database displaced.
+    /// The number of cached scripts that an `EVAL` in this database evicted.
     pub evicted_scripts: Cell<u64>,
     expiry: ExpiryIndex,
-    pub(super) accesses: AccessTracker,
+    pub(super) access_tracker: AccessTracker,
     pub(super) tombstones: Tombstones,
     /// The keys changed since the last checkpoint.
     pub(super) dirty_keys: DirtyKeys,
-    /// The running capture, if any. Every change to the table must notify it.
+    /// The copy-on-write snapshot of a running checkpoint, if any. Every change to the table must notify it.
     pub(super) capture: Option<Box<Capture>>,
 }
 
@@ -47,13 +47,13 @@ impl Database {
             misses: Cell::new(0),
             seed,
             table: Table::new(seed),
-            volatile: 0,
+            volatile_keys: 0,
             volatile_hashes: 0,
             expired_fields: Cell::new(0),
             evicted_scripts: Cell::new(0),
             heap_bytes: 0,
             expiry: ExpiryIndex::default(),
-            accesses: AccessTracker::default(),
+            access_tracker: AccessTracker::default(),
             tombstones: Tombstones::default(),
             dirty_keys: DirtyKeys::default(),
             capture: None,
@@ -69,7 +69,7 @@ impl Database {
             evicted_scripts: self.evicted_scripts.clone(),
             ..Database::new(self.seed)
         };
-        next.record_accesses(self.accesses.tracking());
+        next.set_access_tracking(self.access_tracker.tracking());
         next
     }
 
@@ -82,22 +82,22 @@ impl Database {
         self.table.is_empty()
     }
 
-    /// Keys with an expiry.
-    pub fn volatile(&self) -> usize {
-        self.volatile
+    /// The number of keys with an expiry.
+    pub fn volatile_keys(&self) -> usize {
+        self.volatile_keys
     }
 
-    /// Hashes with at least one field that expires.
+    /// The number of hashes with at least one field that has an expiry.
     pub fn volatile_hashes(&self) -> usize {
         self.volatile_hashes
     }
 
-    /// Fields of hashes that were removed at their expiry.
+    /// The number of hash fields removed by expiry.
     pub fn expired_fields(&self) -> u64 {
         self.expired_fields.get()
     }
 
-    pub fn count_expired_fields(&self, count: usize) {
+    pub fn add_expired_fields(&self, count: usize) {
         self.expired_fields.update(|before| before + count as u64);
     }
 
@@ -126,39 +126,39 @@ impl Database {
     }
 
     /// Sets the access tracking mode, initially [`AccessTracking::Off`]. Existing clocks are retained. O(1).
-    pub fn record_accesses(&mut self, tracking: AccessTracking) {
-        self.accesses.set_tracking(tracking);
+    pub fn set_access_tracking(&mut self, tracking: AccessTracking) {
+        self.access_tracker.set_tracking(tracking);
     }
 
     /// Whether accesses are tracked.
     #[inline]
-    pub fn records_accesses(&self) -> bool {
-        !self.accesses.is_off()
+    pub fn tracks_accesses(&self) -> bool {
+        !self.access_tracker.is_off()
     }
 
     /// Records a read of `key` if accesses are tracked. Writes record their own accesses. O(1).
     #[inline]
     pub fn touch(&mut self, key: &[u8], now_ms: u64) {
-        if !self.accesses.is_off() {
+        if !self.access_tracker.is_off() {
             let hash = self.table.hash(key);
             if let Some(mut entry) = self.table.slot(hash, key) {
-                let grown = self.accesses.touch(&mut entry, now_ms);
-                self.heap_bytes = self.heap_bytes.wrapping_add_signed(grown);
+                let delta_bytes = self.access_tracker.touch(&mut entry, now_ms);
+                self.heap_bytes = self.heap_bytes.wrapping_add_signed(delta_bytes);
             }
         }
     }
 
-    /// Samples up to `count` random entries, only those with an expiry if `volatile`. Returns fewer if the database is
+    /// Samples up to `count` random entries, only those with an expiry if `volatile_keys`. Returns fewer if the database is
     /// small or many expiries changed recently. May return duplicates and expired entries.
     ///
-    /// O(count), plus a few hundred cheap steps if `volatile`.
+    /// O(count), plus a few hundred cheap steps if `volatile_keys`.
     pub fn sample(&self, count: usize, volatile: bool, seed: u64) -> Vec<EntryRef<'_>> {
         if !volatile {
             return self.table.sample(count, seed);
         }
         let sampled = self.expiry.sample(count, seed);
         prefetch_due(&self.table, &sampled);
-        let find = |due: &Due| {
+        let find = |due: &ExpiryItem| {
             self.table
                 .find(due.hash, |entry| matches_expiry(entry, due))
         };
@@ -166,12 +166,12 @@ impl Database {
     }
 
     /// The keyspace hits and misses.
-    pub fn lookups(&self) -> (u64, u64) {
+    pub fn hits_and_misses(&self) -> (u64, u64) {
         (self.hits.get(), self.misses.get())
     }
 
     /// Resets the counters (`CONFIG RESETSTAT`).
-    pub fn reset_lookups(&self) {
+    pub fn reset_stats(&self) {
         self.hits.set(0);
         self.misses.set(0);
         self.expired_fields.set(0);
@@ -179,22 +179,25 @@ impl Database {
     }
 
     /// The memory use of the table, the entries with their values, the expiry index and the dirty keys. O(1).
-    pub fn bytes(&self) -> usize {
-        self.table.bytes() + self.heap_bytes + self.expiry.bytes() + self.dirty_keys.bytes()
+    pub fn memory_bytes(&self) -> usize {
+        self.table.allocated_bytes()
+            + self.heap_bytes
+            + self.expiry.allocated_bytes()
+            + self.dirty_keys.bytes()
     }
 
-    /// The part of [`Database::bytes`] that entries take, with their keys and values.
+    /// The part of [`Database::memory_bytes`] that entries take, with their keys and values.
     pub fn entry_bytes(&self) -> usize {
         self.heap_bytes
     }
 
-    /// The part of [`Database::bytes`] that the expiry index takes.
+    /// The part of [`Database::memory_bytes`] that the expiry index takes.
     pub fn expiry_bytes(&self) -> usize {
-        self.expiry.bytes()
+        self.expiry.allocated_bytes()
     }
 
-    /// Prepares the entry of `key` for a change: saves its old image for a running capture, then updates its version
-    /// and clock.
+    /// Prepares the entry of `key` for a change: saves its old value for a running checkpoint, then updates its version
+    /// and access clock.
     #[inline]
     pub(super) fn prepare_write(
         &mut self,
@@ -202,14 +205,16 @@ impl Database {
         key: &[u8],
         version: u64,
         now_ms: u64,
-    ) -> Option<Slot<'_>> {
+    ) -> Option<OccupiedSlot<'_>> {
         let mut entry = self.table.slot(hash, key)?;
         if let Some(capture) = &mut self.capture {
             capture.before_change(hash, entry.view());
         }
         self.dirty_keys.record_change(hash, entry.view().version());
-        let grown = self.accesses.stamp(&mut entry, version, now_ms);
-        self.heap_bytes = self.heap_bytes.wrapping_add_signed(grown);
+        let delta_bytes = self
+            .access_tracker
+            .touch_with_version(&mut entry, version, now_ms);
+        self.heap_bytes = self.heap_bytes.wrapping_add_signed(delta_bytes);
         Some(entry)
     }
 
@@ -219,7 +224,7 @@ impl Database {
         EntryMeta {
             version,
             expires_at_ms,
-            clock: self.accesses.next(None, now_ms),
+            clock: self.access_tracker.clock_after_access(None, now_ms),
         }
     }
 
@@ -229,49 +234,50 @@ impl Database {
         let next_expiry_ms = fields.and_then(|fields| fields.schedule_expiry(false));
         if let Some(at_ms) = next_expiry_ms {
             self.volatile_hashes += 1;
-            self.expiry.push(Due { hash, at_ms });
+            self.expiry.push(ExpiryItem { hash, at_ms });
         }
         if let Some(capture) = &mut self.capture {
             capture.on_insert(hash, entry.view());
         }
         self.dirty_keys.record_insert(hash, entry.view().version());
-        self.heap_bytes += entry.view().bytes();
+        self.heap_bytes += entry.view().allocated_bytes();
         let expires_at_ms = entry.view().expires_at_ms();
         self.table.insert_new(hash, entry);
         self.update_expiry(hash, 0, expires_at_ms);
     }
 
-    /// Unlinks the entry of `key`, saving its image for a running capture.
+    /// Unlinks the entry of `key`, saving its old value for a running checkpoint.
     pub(super) fn unlink(&mut self, key: &[u8]) -> Option<Entry> {
         let hash = self.table.hash(key);
         let entry = self.table.remove(hash, key)?;
         if let Some(capture) = &mut self.capture {
             capture.before_change(hash, entry.view());
         }
-        self.heap_bytes -= entry.view().bytes();
-        self.volatile -= usize::from(entry.view().expires_at_ms() != 0);
+        self.heap_bytes -= entry.view().allocated_bytes();
+        self.volatile_keys -= usize::from(entry.view().expires_at_ms() != 0);
         self.volatile_hashes -= usize::from(is_volatile_hash(entry.view()));
         Some(entry)
     }
 
-    /// The version of the last deletion in the slot of `key`; 0 = never. Loans carry it in both directions, so that
-    /// [`Database::version_of`] an absent key is the same on every shard.
-    pub fn removed_version(&self, key: &[u8]) -> u64 {
-        self.tombstones.of(slot_of(key))
+    /// The version of the last deletion in the slot of `key`, or 0 if none. It moves with a key between shards in a
+    /// cross-shard command, so that [`Database::version_of`] an absent key is the same on every shard.
+    pub fn tombstone_version(&self, key: &[u8]) -> u64 {
+        self.tombstones.slot_version(slot_of(key))
     }
 
-    /// Merges another shard's [`Database::removed_version`]. O(1).
-    pub fn merge_removed_version(&mut self, key: &[u8], version: u64) {
+    /// Merges another shard's [`Database::tombstone_version`]. O(1).
+    pub fn merge_tombstone_version(&mut self, key: &[u8], version: u64) {
         self.tombstones.merge(slot_of(key), version);
     }
 
-    /// Inserts an entry with its existing version, for loans and recovery. The key must be absent.
+    /// Inserts an entry with its existing version, when it comes from another shard or a checkpoint. The key must be
+    /// absent.
     pub fn put_entry(&mut self, entry: Entry) {
         let hash = self.table.hash(entry.view().key());
         self.insert(hash, entry);
     }
 
-    /// Takes an entry out for a loan, without changing any version.
+    /// Takes an entry out to move it to another shard, without changing any version.
     pub fn take_entry(&mut self, key: &[u8]) -> Option<Entry> {
         self.unlink(key)
     }
@@ -280,7 +286,7 @@ impl Database {
     pub(super) fn clear(&mut self, version: u64) {
         self.tombstones.clear(version);
         self.dirty_keys.invalidate();
-        self.volatile = 0;
+        self.volatile_keys = 0;
         self.volatile_hashes = 0;
         self.heap_bytes = 0;
         self.expiry = ExpiryIndex::default();
@@ -300,13 +306,13 @@ impl Database {
     /// an expired key is removed.
     pub fn version_of(&self, key: &[u8], now_ms: u64) -> u64 {
         let hash = self.table.hash(key);
-        let removed = self.tombstones.of(slot_of(key));
+        let removed = self.tombstones.slot_version(slot_of(key));
         match self.table.get(hash, key) {
             // An entry can predate `cleared_version` only after `SWAPDB`.
             Some(entry) if !entry.is_expired(now_ms) => {
                 entry.version().max(self.tombstones.cleared_version())
             }
-            Some(entry) => later(removed, expired_version(entry.version())),
+            Some(entry) => later_version(removed, expired_version(entry.version())),
             None => removed,
         }
     }
@@ -322,15 +328,17 @@ impl Database {
     /// Returns keys that have expired, or have expired fields, at `now_ms`. Each item visited costs one unit of
     /// `budget`; if it reaches 0, more may be due. A key that is not removed is returned again later, since its removal
     /// may be rejected.
-    pub fn take_due(&mut self, now_ms: u64, budget: &mut usize) -> Vec<Text> {
+    pub fn take_expired_keys(&mut self, now_ms: u64, budget: &mut usize) -> Vec<Text> {
         let mut keys = Vec::new();
         while let Some(due) = self.expiry.pop_due(now_ms, budget) {
             let Some(entry) = self.table.find(due.hash, |entry| is_live(entry, &due)) else {
                 continue;
             };
-            let key = Text::key(entry.key());
+            let key = Text::from_bytes(entry.key());
             let fields = entry.read::<Hash>().into_iter();
-            let fields = fields.flat_map(|hash| hash.due(now_ms)).take(*budget);
+            let fields = fields
+                .flat_map(|hash| hash.expired_fields(now_ms))
+                .take(*budget);
             let fields = fields.count();
             if fields == 0 && !entry.is_expired(now_ms) {
                 // The earliest field was deleted, or its expiry was extended.
@@ -350,32 +358,33 @@ impl Database {
     pub(super) fn schedule_field_expiry(&mut self, key: &[u8], only_if_earlier: bool) {
         let hash = self.table.hash(key);
         let entry = self.table.slot(hash, key);
-        let fields = entry.and_then(Slot::into_structure::<Hash>);
+        let fields = entry.and_then(OccupiedSlot::into_structure::<Hash>);
         if let Some(at_ms) = fields.and_then(|fields| fields.schedule_expiry(only_if_earlier)) {
-            self.push_due(Due { hash, at_ms });
+            self.schedule_expiry(ExpiryItem { hash, at_ms });
         }
     }
 
-    fn push_due(&mut self, due: Due) {
+    fn schedule_expiry(&mut self, due: ExpiryItem) {
         self.expiry.push(due);
         let table = &self.table;
-        let is_live = |due: &Due| table.find(due.hash, |entry| is_live(entry, due)).is_some();
-        let prefetch = |items: &[Due]| prefetch_due(table, items);
-        self.expiry.sweep(self.volatile, prefetch, is_live);
+        let is_live =
+            |due: &ExpiryItem| table.find(due.hash, |entry| is_live(entry, due)).is_some();
+        let prefetch = |items: &[ExpiryItem]| prefetch_due(table, items);
+        self.expiry.sweep(self.volatile_keys, prefetch, is_live);
     }
 
-    /// Adjusts the memory accounting by `grown` bytes.
+    /// Adjusts the memory accounting by `delta_bytes`.
     #[inline]
-    pub(super) fn add_heap_bytes(&mut self, grown: isize) {
-        self.heap_bytes = self.heap_bytes.wrapping_add_signed(grown);
+    pub(super) fn add_heap_bytes(&mut self, delta_bytes: isize) {
+        self.heap_bytes = self.heap_bytes.wrapping_add_signed(delta_bytes);
     }
 
     /// Updates the volatile count and the expiry index when an expiry changes.
     pub(super) fn update_expiry(&mut self, hash: Hash64, before: u64, after: u64) {
-        self.volatile = self.volatile + (after != 0) as usize - (before != 0) as usize;
+        self.volatile_keys = self.volatile_keys + (after != 0) as usize - (before != 0) as usize;
         if after != 0 && after != before {
             let at_ms = after;
-            self.push_due(Due { hash, at_ms });
+            self.schedule_expiry(ExpiryItem { hash, at_ms });
         }
     }
 
@@ -387,9 +396,14 @@ impl Database {
         since_version: Option<u64>,
         upto_version: u64,
     ) -> bool {
-        let changes = std::mem::replace(&mut self.dirty_keys, DirtyKeys::since(upto_version));
+        let changes = std::mem::replace(
+            &mut self.dirty_keys,
+            DirtyKeys::tracking_since(upto_version),
+        );
         // Capture an empty database in full, which avoids listing its removed keys.
-        let changes = changes.take(since_version).filter(|_| !self.is_empty());
+        let changes = changes
+            .into_changes_since(since_version)
+            .filter(|_| !self.is_empty());
         let is_incremental = changes.is_some();
         let mut capture = Capture::new(db, upto_version, &self.table, &self.tombstones);
         if let Some(changes) = changes {
@@ -399,10 +413,10 @@ impl Database {
         is_incremental
     }
 
-    /// Writes the next slice of the capture. Returns whether it was the last.
-    pub(super) fn capture_slice(&mut self, limit: usize, out: &mut Vec<u8>) -> bool {
+    /// Writes the next chunk of the snapshot. Returns whether it was the last.
+    pub(super) fn capture_next_chunk(&mut self, limit: usize, out: &mut Vec<u8>) -> bool {
         match &mut self.capture {
-            Some(capture) => capture.slice(&self.table, limit, out),
+            Some(capture) => capture.write_next_chunk(&self.table, limit, out),
             None => true,
         }
     }
@@ -421,7 +435,7 @@ impl Database {
         &self.tombstones
     }
 
-    /// Restores tombstones from an image.
+    /// Restores tombstones from a checkpoint.
     pub(super) fn restore_tombstones(
         &mut self,
         cleared_version: u64,
@@ -434,25 +448,27 @@ impl Database {
     }
 }
 
-/// Whether it is a hash with a field that expires.
+/// Whether `entry` is a hash with a field that has an expiry.
 #[inline]
 pub(super) fn is_volatile_hash(entry: EntryRef<'_>) -> bool {
-    entry.read::<Hash>().is_some_and(Kind::has_volatile_fields)
+    entry
+        .read::<Hash>()
+        .is_some_and(ValueKind::has_volatile_fields)
 }
 
 /// Prefetches the entries of these expiry items.
-fn prefetch_due(table: &Table, items: &[Due]) {
+fn prefetch_due(table: &Table, items: &[ExpiryItem]) {
     items.iter().for_each(|due| table.prefetch_bucket(due.hash));
     items.iter().for_each(|due| table.prefetch_entry(due.hash));
 }
 
 /// Whether the entry still has the item's expiry.
-fn matches_expiry(entry: EntryRef<'_>, due: &Due) -> bool {
+fn matches_expiry(entry: EntryRef<'_>, due: &ExpiryItem) -> bool {
     entry.expires_at_ms() == due.at_ms
 }
 
 /// Whether the item matches the entry's expiry or its scheduled field expiry.
-fn is_live(entry: EntryRef<'_>, due: &Due) -> bool {
+fn is_live(entry: EntryRef<'_>, due: &ExpiryItem) -> bool {
     let scheduled_ms = || entry.read::<Hash>()?.scheduled_ms();
     matches_expiry(entry, due) || scheduled_ms() == Some(due.at_ms)
 }
@@ -476,7 +492,7 @@ mod tests {
         ];
         for remove in removals {
             let mut database = Database::new(0);
-            let value = || Value::String(Text::value(b"value"));
+            let value = || Value::String(Text::from_value(b"value"));
             database.set(b"key", value(), 5, 1);
             let live = database.version_of(b"key", 4);
             let due = database.version_of(b"key", 5);
@@ -493,8 +509,9 @@ mod tests {
     #[test]
     fn an_expired_key_is_returned_again_until_removed() {
         let mut database = Database::new(0);
-        let due = |database: &mut Database, now_ms| database.take_due(now_ms, &mut 9).len();
-        database.set(b"key", Value::String(Text::value(b"value")), 5, 1);
+        let due =
+            |database: &mut Database, now_ms| database.take_expired_keys(now_ms, &mut 9).len();
+        database.set(b"key", Value::String(Text::from_value(b"value")), 5, 1);
         assert_eq!(due(&mut database, 4), 0);
         // Allow for the width of an expiry bucket.
         for now_ms in [100, 100 + EXPIRE_RETRY_MS] {
@@ -518,7 +535,7 @@ mod tests {
         database.set_string(b"left", b"value", 1);
         database.touch(b"read", start_ms);
         assert_eq!(idle_s(&database, b"read", start_ms), None);
-        database.record_accesses(AccessTracking::Recency);
+        database.set_access_tracking(AccessTracking::Recency);
         database.touch(b"read", start_ms);
         database.touch(b"absent", start_ms);
         let write = |handle: WriteHandle<'_>| handle.change_or_create_string(b"written").is_some();
@@ -530,10 +547,10 @@ mod tests {
         assert!(database.with_handle(later_ms, 3, write));
         assert_eq!(idle_s(&database, b"written", later_ms), Some(0));
         assert_eq!(database.version_of(b"read", 0), 1);
-        let counted: usize = database.table().iter().map(EntryRef::bytes).sum();
+        let counted: usize = database.table().iter().map(EntryRef::allocated_bytes).sum();
         assert_eq!(database.entry_bytes(), counted);
         assert_eq!(
-            database.empty_like().accesses.tracking(),
+            database.empty_like().access_tracker.tracking(),
             AccessTracking::Recency
         );
     }
@@ -548,7 +565,7 @@ mod tests {
             } else {
                 0
             };
-            let value = Value::String(Text::int(n as i64));
+            let value = Value::String(Text::from_int(n as i64));
             database.set(&n.to_le_bytes(), value, expires_at_ms, 1);
         }
         let mut seen = [HashSet::new(), HashSet::new()];

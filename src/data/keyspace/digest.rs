@@ -1,4 +1,4 @@
-//! Digests of a keyspace or a slice of it, for `DEBUG DIGEST`, tests and divergence checks.
+//! Digests of a keyspace or a range of it, for `DEBUG DIGEST`, tests and divergence checks.
 //!
 //! Computing a digest blocks the shard, so a large keyspace is digested in slices, each at its own log position. A
 //! slice is a range of the scan order, which is the same on every node with any number of shards.
@@ -15,48 +15,48 @@ const PREFIX_BITS_MAX: u8 = 32;
 
 /// One of 2^`prefix_bits` equal ranges of the scan order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct OrderSlice {
+pub struct ScanOrderRange {
     prefix_bits: u8,
-    number: u32,
+    prefix: u32,
 }
 
-impl OrderSlice {
+impl ScanOrderRange {
     /// The entire scan order.
-    pub const ALL: OrderSlice = OrderSlice {
+    pub const ALL: ScanOrderRange = ScanOrderRange {
         prefix_bits: 0,
-        number: 0,
+        prefix: 0,
     };
 
     /// The largest slice with at least `prefix_bits` that starts at `start`, which is 0 or the end of another slice.
-    pub fn starting_at(start: u32, prefix_bits: u8) -> OrderSlice {
+    pub fn starting_at(start: u32, prefix_bits: u8) -> ScanOrderRange {
         let prefix_bits =
             prefix_bits.max(PREFIX_BITS_MAX.saturating_sub(start.trailing_zeros() as u8));
         let prefix_bits = prefix_bits.min(PREFIX_BITS_MAX);
-        let number = (u64::from(start) >> (PREFIX_BITS_MAX - prefix_bits)) as u32;
-        OrderSlice {
+        let prefix = (u64::from(start) >> (PREFIX_BITS_MAX - prefix_bits)) as u32;
+        ScanOrderRange {
             prefix_bits,
-            number,
+            prefix,
         }
     }
 
     /// The start of the next slice, or `None` after the last.
     pub fn end(self) -> Option<u32> {
-        let end = (u64::from(self.number) + 1) << (PREFIX_BITS_MAX - self.prefix_bits);
+        let end = (u64::from(self.prefix) + 1) << (PREFIX_BITS_MAX - self.prefix_bits);
         u32::try_from(end).ok()
     }
 
     /// Encodes the slice as one integer.
-    pub fn code(self) -> u64 {
-        u64::from(self.prefix_bits) << 32 | u64::from(self.number)
+    pub fn to_code(self) -> u64 {
+        u64::from(self.prefix_bits) << 32 | u64::from(self.prefix)
     }
 
-    /// Decodes [`OrderSlice::code`]. `None` if the code is invalid.
-    pub fn of_code(code: u64) -> Option<OrderSlice> {
-        let (prefix_bits, number) = (u8::try_from(code >> 32).ok()?, code as u32);
-        let is_valid = prefix_bits <= PREFIX_BITS_MAX && u64::from(number) < 1 << prefix_bits;
-        is_valid.then_some(OrderSlice {
+    /// Decodes [`ScanOrderRange::to_code`]. `None` if the code is invalid.
+    pub fn from_code(code: u64) -> Option<ScanOrderRange> {
+        let (prefix_bits, prefix) = (u8::try_from(code >> 32).ok()?, code as u32);
+        let is_valid = prefix_bits <= PREFIX_BITS_MAX && u64::from(prefix) < 1 << prefix_bits;
+        is_valid.then_some(ScanOrderRange {
             prefix_bits,
-            number,
+            prefix,
         })
     }
 
@@ -65,7 +65,7 @@ impl OrderSlice {
         let width = u64::MAX
             .checked_shr(u32::from(self.prefix_bits))
             .unwrap_or(0);
-        let first = u64::from(self.number)
+        let first = u64::from(self.prefix)
             .checked_shl(64 - u32::from(self.prefix_bits))
             .unwrap_or(0);
         (first, first | width)
@@ -73,14 +73,14 @@ impl OrderSlice {
 }
 
 impl Keyspace {
-    /// Digest of every entry, those past their expiry but not yet removed included: it depends on
-    /// the log alone, not on the time. Digests of shards add up. O(bytes of the keyspace).
+    /// The digest of all entries. It includes expired entries that are not yet removed, so it depends only on the log,
+    /// not on the time. Shard digests sum to the node's digest. O(bytes of the keyspace).
     pub fn digest(&self) -> Digest {
-        self.digest_within(SlotRange::ALL)
+        self.digest_of_slots(SlotRange::ALL)
     }
 
-    /// As [`Keyspace::digest`], of the keys in `slots`.
-    pub fn digest_within(&self, slots: SlotRange) -> Digest {
+    /// Like [`Keyspace::digest`], but only of the keys in `slots`.
+    pub fn digest_of_slots(&self, slots: SlotRange) -> Digest {
         let (mut digest, mut bytes) = (Digest::default(), Vec::new());
         for (db, database) in self.databases.iter().enumerate() {
             let entries = database.table().iter();
@@ -93,7 +93,11 @@ impl Keyspace {
 
     /// Visits the entries of a slice with their databases, those past their expiry included. O(entries of the
     /// slice + a segment of each table).
-    pub fn for_each_in(&mut self, slice: OrderSlice, mut visit: impl FnMut(u8, EntryRef<'_>)) {
+    pub fn for_each_in_range(
+        &mut self,
+        slice: ScanOrderRange,
+        mut visit: impl FnMut(u8, EntryRef<'_>),
+    ) {
         let (first, last) = slice.bounds();
         for (db, database) in self.databases.iter_mut().enumerate() {
             let table = &mut database.table;
@@ -103,8 +107,13 @@ impl Keyspace {
 
     /// The digest of a slice's entries in `slots`, for divergence checks. `round` is any number, and selects which part
     /// of a large value is sampled. For the same `round`, the digests of all slices add up to that of
-    /// [`OrderSlice::ALL`]. Read-only. O(bytes of the slice + a segment of each table).
-    pub fn digest_of(&mut self, slice: OrderSlice, slots: SlotRange, round: u64) -> Digest {
+    /// [`ScanOrderRange::ALL`]. Read-only. O(bytes of the slice + a segment of each table).
+    pub fn sampled_digest(
+        &mut self,
+        slice: ScanOrderRange,
+        slots: SlotRange,
+        round: u64,
+    ) -> Digest {
         let (mut digest, mut bytes) = (Digest::default(), Vec::new());
         let (first, last) = slice.bounds();
         for (db, database) in self.databases.iter_mut().enumerate() {
@@ -113,7 +122,7 @@ impl Keyspace {
                     return;
                 }
                 let expires_at_ms = entry.view().expires_at_ms();
-                digest += entry.change(|entry| {
+                digest += entry.modify(|entry| {
                     entry.with_value(|key, value| {
                         chunk::sample_digest(&mut bytes, db as u8, key, expires_at_ms, value, round)
                     })
@@ -140,7 +149,7 @@ fn digest_of_entry(db: u8, entry: EntryRef<'_>, bytes: &mut Vec<u8>) -> Digest {
         entry.value(),
     );
     match chunk::read_record(bytes) {
-        Ok((Record::Entry(image), _)) => image.digest(),
+        Ok((Record::Entry(record), _)) => record.digest(),
         _ => Digest::default(),
     }
 }
@@ -149,7 +158,7 @@ fn digest_of_entry(db: u8, entry: EntryRef<'_>, bytes: &mut Vec<u8>) -> Digest {
 mod tests {
     use super::*;
 
-    fn filled(keys: u64) -> Keyspace {
+    fn populated_keyspace(keys: u64) -> Keyspace {
         let mut keyspace = Keyspace::new(7);
         for n in 0..keys {
             let db = keyspace.db_mut((n % 3) as usize);
@@ -161,17 +170,17 @@ mod tests {
     #[test]
     fn slice_digests_add_up_for_any_slice_size() {
         for keys in [0, 1, 10, 5000] {
-            let mut keyspace = filled(keys);
-            let total = keyspace.digest_of(OrderSlice::ALL, SlotRange::ALL, 3);
-            assert_eq!(total.entries(), keys);
+            let mut keyspace = populated_keyspace(keys);
+            let total = keyspace.sampled_digest(ScanOrderRange::ALL, SlotRange::ALL, 3);
+            assert_eq!(total.entry_count(), keys);
             for prefix_bits in [0, 1, 5, 11] {
                 let (mut sum, mut start, mut slices) = (Digest::default(), Some(0), 0);
                 while let Some(at) = start {
                     // Use some smaller slices, as happens after a slow one.
                     let finer = u8::from(slices % 3 == 1 && prefix_bits > 0);
-                    let slice = OrderSlice::starting_at(at, prefix_bits + finer);
-                    assert_eq!(OrderSlice::of_code(slice.code()), Some(slice));
-                    sum += keyspace.digest_of(slice, SlotRange::ALL, 3);
+                    let slice = ScanOrderRange::starting_at(at, prefix_bits + finer);
+                    assert_eq!(ScanOrderRange::from_code(slice.to_code()), Some(slice));
+                    sum += keyspace.sampled_digest(slice, SlotRange::ALL, 3);
                     start = slice.end();
                     slices += 1;
                 }
@@ -182,17 +191,17 @@ mod tests {
 
     #[test]
     fn a_changed_key_changes_the_digest_of_its_slice_alone() {
-        let (mut keyspace, prefix_bits) = (filled(1000), 4);
-        let slices: Vec<OrderSlice> = (0..16)
-            .map(|number| OrderSlice {
+        let (mut keyspace, prefix_bits) = (populated_keyspace(1000), 4);
+        let slices: Vec<ScanOrderRange> = (0..16)
+            .map(|prefix| ScanOrderRange {
                 prefix_bits,
-                number,
+                prefix,
             })
             .collect();
         let digests = |keyspace: &mut Keyspace| -> Vec<Digest> {
             slices
                 .iter()
-                .map(|one| keyspace.digest_of(*one, SlotRange::ALL, 3))
+                .map(|slice| keyspace.sampled_digest(*slice, SlotRange::ALL, 3))
                 .collect()
         };
         let before = digests(&mut keyspace);
@@ -201,17 +210,17 @@ mod tests {
         let changed = before
             .iter()
             .zip(&after)
-            .filter(|(one, other)| one != other);
+            .filter(|(slice, other)| slice != other);
         assert_eq!(changed.count(), 1);
     }
 
     #[test]
     fn invalid_slice_codes_are_rejected() {
-        assert_eq!(OrderSlice::of_code(33 << 32), None);
-        assert_eq!(OrderSlice::of_code(1 << 32 | 2), None);
-        let last = OrderSlice::starting_at(u32::MAX, 0);
+        assert_eq!(ScanOrderRange::from_code(33 << 32), None);
+        assert_eq!(ScanOrderRange::from_code(1 << 32 | 2), None);
+        let last = ScanOrderRange::starting_at(u32::MAX, 0);
         assert_eq!(
-            (last.end(), last.code()),
+            (last.end(), last.to_code()),
             (None, 32 << 32 | u64::from(u32::MAX))
         );
     }

@@ -4,7 +4,7 @@
 //! checks every entry's version instead. False positives are harmless (a key was recreated, was never checkpointed, or
 //! changed back); there are no false negatives.
 
-use crate::base::limits::{CHANGED_KEYS_MAX, REMOVED_BYTES_MAX};
+use crate::base::limits::{CHANGED_KEYS_MAX, DELETED_KEYS_BYTES_MAX};
 
 use super::table::Hash64;
 
@@ -23,10 +23,10 @@ pub(super) struct DirtyKeys {
     /// All changes after this version are tracked. `None` if some may be missing.
     since_version: Option<u64>,
     /// Blocks of length-prefixed keys.
-    removed: Vec<Vec<u8>>,
+    removed_keys: Vec<Vec<u8>>,
     removed_bytes: usize,
-    /// `None` after an overflow.
-    changed: Option<DirtyHashes>,
+    /// The hashes of added or changed keys. `None` once there are too many.
+    changed_hashes: Option<DirtyHashes>,
 }
 
 /// Hashes of changed keys, consumed in scan order.
@@ -41,10 +41,10 @@ pub(super) struct DirtyHashes {
 
 impl DirtyKeys {
     /// Starts tracking after a checkpoint at `version`.
-    pub fn since(version: u64) -> Self {
+    pub fn tracking_since(version: u64) -> Self {
         DirtyKeys {
             since_version: Some(version),
-            changed: Some(DirtyHashes::default()),
+            changed_hashes: Some(DirtyHashes::default()),
             ..DirtyKeys::default()
         }
     }
@@ -74,26 +74,26 @@ impl DirtyKeys {
     }
 
     fn push_changed(&mut self, hash: Hash64) {
-        if let Some(changed) = &mut self.changed {
+        if let Some(changed) = &mut self.changed_hashes {
             changed.push(hash);
             if changed.count == CHANGED_KEYS_MAX {
-                self.changed = None;
+                self.changed_hashes = None;
             }
         }
     }
 
     fn push_removed(&mut self, key: &[u8]) {
         let bytes = LENGTH_BYTES + key.len();
-        if self.removed_bytes + bytes > REMOVED_BYTES_MAX {
+        if self.removed_bytes + bytes > DELETED_KEYS_BYTES_MAX {
             return self.invalidate();
         }
         self.removed_bytes += bytes;
         let is_full = |block: &Vec<u8>| block.len() + bytes > block.capacity();
-        if self.removed.last().is_none_or(is_full) {
+        if self.removed_keys.last().is_none_or(is_full) {
             let block = Vec::with_capacity(bytes.max(BLOCK_BYTES));
-            self.removed.push(block);
+            self.removed_keys.push(block);
         }
-        if let Some(block) = self.removed.last_mut() {
+        if let Some(block) = self.removed_keys.last_mut() {
             block.extend_from_slice(&(key.len() as u32).to_le_bytes());
             block.extend_from_slice(key);
         }
@@ -104,16 +104,22 @@ impl DirtyKeys {
         *self = DirtyKeys::default();
     }
 
-    /// Returns the changes since `version`: blocks of removed keys (see [`keys_of`]) and the changed hashes. `None` if
+    /// Returns the changes since `version`: blocks of removed keys (see [`keys_in_block`]) and the changed hashes. `None` if
     /// they were not tracked.
-    pub fn take(self, version: Option<u64>) -> Option<(Vec<Vec<u8>>, Option<DirtyHashes>)> {
+    pub fn into_changes_since(
+        self,
+        version: Option<u64>,
+    ) -> Option<(Vec<Vec<u8>>, Option<DirtyHashes>)> {
         let is_known = version.is_some() && self.since_version == version;
-        is_known.then_some((self.removed, self.changed))
+        is_known.then_some((self.removed_keys, self.changed_hashes))
     }
 
     /// The approximate memory use. O(1).
     pub fn bytes(&self) -> usize {
-        let changed = self.changed.as_ref().map_or(0, |changed| changed.count);
+        let changed = self
+            .changed_hashes
+            .as_ref()
+            .map_or(0, |changed| changed.count);
         self.removed_bytes + changed * size_of::<Hash64>()
     }
 }
@@ -123,7 +129,7 @@ impl DirtyHashes {
         if self.ranges.is_empty() {
             self.ranges = vec![Vec::new(); 1 << RANGES_LOG2];
         }
-        let range = hash.order() >> (u64::BITS - RANGES_LOG2);
+        let range = hash.scan_position() >> (u64::BITS - RANGES_LOG2);
         self.ranges[range as usize].push(hash);
         self.count += 1;
     }
@@ -132,7 +138,7 @@ impl DirtyHashes {
     pub fn peek(&mut self) -> Option<Hash64> {
         while self.sorted_ranges == 0 || self.ranges[self.sorted_ranges - 1].is_empty() {
             let range = self.ranges.get_mut(self.sorted_ranges)?;
-            range.sort_unstable_by_key(|hash| std::cmp::Reverse((hash.order(), *hash)));
+            range.sort_unstable_by_key(|hash| std::cmp::Reverse((hash.scan_position(), *hash)));
             range.dedup();
             self.sorted_ranges += 1;
         }
@@ -148,7 +154,7 @@ impl DirtyHashes {
 }
 
 /// The keys of a block.
-pub(super) fn keys_of(mut block: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(super) fn keys_in_block(mut block: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let (length, rest) = block.split_first_chunk::<LENGTH_BYTES>()?;
         let (key, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
@@ -166,44 +172,51 @@ mod tests {
     fn removed_keys_are_tracked_up_to_the_limit() {
         let mut changes = DirtyKeys::default();
         changes.record_removal(b"before any checkpoint");
-        assert!(changes.bytes() == 0 && changes.take(None).is_none());
-        let mut changes = DirtyKeys::since(7);
+        assert!(changes.bytes() == 0 && changes.into_changes_since(None).is_none());
+        let mut changes = DirtyKeys::tracking_since(7);
         let keys: Vec<Vec<u8>> = (0..3000).map(|n| vec![n as u8; n % 40 * 40]).collect();
         keys.iter().for_each(|key| changes.record_removal(key));
         assert!(changes.bytes() > 2_000_000 && changes.bytes() < 3_000_000);
-        let (blocks, _) = changes.take(Some(7)).unwrap();
+        let (blocks, _) = changes.into_changes_since(Some(7)).unwrap();
         let found: Vec<Vec<u8>> = blocks
             .iter()
-            .flat_map(|block| keys_of(block).map(<[u8]>::to_vec))
+            .flat_map(|block| keys_in_block(block).map(<[u8]>::to_vec))
             .collect();
         assert!(found == keys);
-        assert!(DirtyKeys::since(7).take(Some(6)).is_none());
-        let mut changes = DirtyKeys::since(7);
-        (0..9).for_each(|_| changes.record_removal(&vec![1; REMOVED_BYTES_MAX / 8]));
-        assert!(changes.bytes() == 0 && changes.take(Some(7)).is_none());
+        assert!(
+            DirtyKeys::tracking_since(7)
+                .into_changes_since(Some(6))
+                .is_none()
+        );
+        let mut changes = DirtyKeys::tracking_since(7);
+        (0..9).for_each(|_| changes.record_removal(&vec![1; DELETED_KEYS_BYTES_MAX / 8]));
+        assert!(changes.bytes() == 0 && changes.into_changes_since(Some(7)).is_none());
     }
 
     #[test]
     fn changed_hashes_are_unique_and_in_scan_order_up_to_the_limit() {
         let hash = |n: u64| Table::new(1).hash(&n.to_le_bytes());
-        let mut changes = DirtyKeys::since(7);
+        let mut changes = DirtyKeys::tracking_since(7);
         for n in 0..5000 {
             changes.record_change(hash(n), n % 10);
             changes.record_insert(hash(n), n % 10);
             changes.record_change(hash(n / 2), 7);
         }
-        let (_, changed) = changes.take(Some(7)).unwrap();
+        let (_, changed) = changes.into_changes_since(Some(7)).unwrap();
         let (mut changed, mut found) = (changed.unwrap(), Vec::new());
         while let Some(hash) = changed.peek() {
             changed.advance();
             found.push(hash);
         }
         let mut expected: Vec<Hash64> = (0..5000).map(hash).collect();
-        expected.sort_by_key(|hash| (hash.order(), *hash));
+        expected.sort_by_key(|hash| (hash.scan_position(), *hash));
         assert!(found == expected);
-        let mut changes = DirtyKeys::since(7);
+        let mut changes = DirtyKeys::tracking_since(7);
         (0..CHANGED_KEYS_MAX as u64).for_each(|n| changes.record_insert(hash(n), 8));
-        let (_, changed) = changes.take(Some(7)).unwrap();
-        assert!(changed.is_none(), "still known, by their versions");
+        let (_, changed) = changes.into_changes_since(Some(7)).unwrap();
+        assert!(
+            changed.is_none(),
+            "the hashes overflowed, but changes are still tracked"
+        );
     }
 }

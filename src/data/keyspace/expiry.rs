@@ -12,77 +12,79 @@ use crate::rt::memory::good_size;
 use super::table::Hash64;
 
 /// The width of the narrowest buckets, which bounds how late an expired key is found.
-const NARROWEST_MS: u64 = 64;
+const BUCKET_WIDTH_MS_MIN: u64 = 64;
 
 /// Expiries closer than this use the narrowest buckets.
-const NARROW_MS: u64 = 1024;
+const NEAR_EXPIRY_MS: u64 = 1024;
 
 /// Items per chunk: one page of memory, and the work of one sweep step.
-const CHUNK: usize = 256;
+const CHUNK_ITEMS: usize = 256;
 
 /// Insertions between sweep steps, so that the sweep checks four items per insertion.
-const SWEEP_EVERY: u32 = CHUNK as u32 / 4;
+const INSERTS_PER_SWEEP: u32 = CHUNK_ITEMS as u32 / 4;
 
 /// An index of expiry times. Deleting a key or changing its expiry leaves a stale item, so callers must check each item
 /// against its key. The index is derived from the table and is not replicated state.
 #[derive(Default)]
 pub struct ExpiryIndex {
     /// Keyed by the time at which the bucket is checked.
-    buckets: BTreeMap<u64, VecDeque<Vec<Due>>>,
+    buckets: BTreeMap<u64, VecDeque<Vec<ExpiryItem>>>,
     len: usize,
     /// The bytes allocated for items.
-    bytes: usize,
+    allocated_bytes: usize,
     /// The time of the last `pop_due`.
     now_ms: u64,
-    sweep: Sweep,
+    sweep: SweepCursor,
 }
 
 /// A key's hash and its expiry in Unix ms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Due {
+pub struct ExpiryItem {
     pub hash: Hash64,
     pub at_ms: u64,
 }
 
 /// The position of the sweep for stale items.
 #[derive(Default)]
-struct Sweep {
+struct SweepCursor {
     bucket: u64,
     /// The unswept chunks of that bucket.
-    chunks: usize,
+    remaining_chunks: usize,
     /// Items inserted since the last step.
-    inserted: u32,
+    inserts_since_step: u32,
 }
 
 impl ExpiryIndex {
     /// Adds an expiry. O(log buckets), with a few hundred buckets.
-    pub fn push(&mut self, due: Due) {
+    pub fn push(&mut self, due: ExpiryItem) {
         let left_ms = due.at_ms.saturating_sub(self.now_ms);
         let check_ms = match left_ms {
-            ..NARROW_MS => due.at_ms.saturating_add(NARROWEST_MS) & !(NARROWEST_MS - 1),
+            ..NEAR_EXPIRY_MS => {
+                due.at_ms.saturating_add(BUCKET_WIDTH_MS_MIN) & !(BUCKET_WIDTH_MS_MIN - 1)
+            }
             _ => due.at_ms & !((1 << (left_ms / 4).ilog2()) - 1),
         };
         self.push_at(check_ms, due);
     }
 
     /// Adds an item to be checked from `check_ms` on.
-    pub fn push_at(&mut self, check_ms: u64, due: Due) {
-        put(
+    pub fn push_at(&mut self, check_ms: u64, due: ExpiryItem) {
+        push_item(
             self.buckets.entry(check_ms).or_default(),
             due,
-            &mut self.bytes,
+            &mut self.allocated_bytes,
         );
         self.len += 1;
-        self.sweep.inserted += 1;
+        self.sweep.inserts_since_step += 1;
     }
 
     /// Bytes that the items take. O(1).
-    pub fn bytes(&self) -> usize {
-        self.bytes
+    pub fn allocated_bytes(&self) -> usize {
+        self.allocated_bytes
     }
 
     /// Samples `count` random items, or none if the index is empty. O(count + buckets).
-    pub fn sample(&self, count: usize, seed: u64) -> Vec<Due> {
+    pub fn sample(&self, count: usize, seed: u64) -> Vec<ExpiryItem> {
         let mut state = seed;
         let mut draw = || {
             state = state.wrapping_mul(0xD134_2543_DE82_EF95).wrapping_add(1);
@@ -93,19 +95,23 @@ impl ExpiryIndex {
         let (mut sampled, mut start) = (Vec::with_capacity(count), 0);
         let mut indexes = indexes.into_iter().peekable();
         for chunks in self.buckets.values() {
-            // All but the last are full.
-            let items = (chunks.len() - 1) * CHUNK + chunks.back().map_or(0, Vec::len);
+            // All chunks of a bucket but the last are full.
+            let items = (chunks.len() - 1) * CHUNK_ITEMS + chunks.back().map_or(0, Vec::len);
             while let Some(index) = indexes.next_if(|index| *index < start + items) {
                 let within = index - start;
-                let chunk = chunks.get(within / CHUNK);
-                sampled.extend(chunk.and_then(|chunk| chunk.get(within % CHUNK)).copied());
+                let chunk = chunks.get(within / CHUNK_ITEMS);
+                sampled.extend(
+                    chunk
+                        .and_then(|chunk| chunk.get(within % CHUNK_ITEMS))
+                        .copied(),
+                );
             }
             start += items;
         }
         sampled
     }
 
-    /// Items, stale ones included.
+    /// The number of items, including stale ones.
     #[cfg(test)]
     pub fn len(&self) -> usize {
         self.len
@@ -113,7 +119,7 @@ impl ExpiryIndex {
 
     /// Pops an item that is due at `now_ms`, which may be stale. Each item visited costs one unit of `budget`; returns
     /// `None` once it is 0.
-    pub fn pop_due(&mut self, now_ms: u64, budget: &mut usize) -> Option<Due> {
+    pub fn pop_due(&mut self, now_ms: u64, budget: &mut usize) -> Option<ExpiryItem> {
         self.now_ms = now_ms;
         while *budget > 0 {
             let mut first = self.buckets.first_entry()?;
@@ -123,7 +129,7 @@ impl ExpiryIndex {
             let chunks = first.get_mut();
             let due = chunks.back_mut().and_then(Vec::pop);
             if chunks.back().is_none_or(Vec::is_empty) {
-                self.bytes -= chunks.pop_back().as_ref().map_or(0, bytes_of);
+                self.allocated_bytes -= chunks.pop_back().as_ref().map_or(0, chunk_bytes);
             }
             if chunks.is_empty() {
                 first.remove();
@@ -144,37 +150,39 @@ impl ExpiryIndex {
     pub fn sweep(
         &mut self,
         live: usize,
-        prefetch: impl Fn(&[Due]),
-        is_live: impl Fn(&Due) -> bool,
+        prefetch: impl Fn(&[ExpiryItem]),
+        is_live: impl Fn(&ExpiryItem) -> bool,
     ) {
-        if self.sweep.inserted < SWEEP_EVERY || self.len <= 2 * live + 2 * CHUNK {
+        if self.sweep.inserts_since_step < INSERTS_PER_SWEEP
+            || self.len <= 2 * live + 2 * CHUNK_ITEMS
+        {
             return;
         }
-        self.sweep.inserted = 0;
-        if self.sweep.chunks == 0 {
+        self.sweep.inserts_since_step = 0;
+        if self.sweep.remaining_chunks == 0 {
             let after = (Bound::Excluded(self.sweep.bucket), Bound::Unbounded);
             let next = self.buckets.range(after).next();
             let Some((bucket, chunks)) = next.or(self.buckets.first_key_value()) else {
                 return;
             };
-            (self.sweep.bucket, self.sweep.chunks) = (*bucket, chunks.len());
+            (self.sweep.bucket, self.sweep.remaining_chunks) = (*bucket, chunks.len());
         }
-        self.sweep.chunks -= 1;
+        self.sweep.remaining_chunks -= 1;
         let Some(chunks) = self.buckets.get_mut(&self.sweep.bucket) else {
-            self.sweep.chunks = 0;
+            self.sweep.remaining_chunks = 0;
             return;
         };
         let mut chunk = chunks.pop_front().unwrap_or_default();
         let before = chunk.len();
-        self.bytes -= bytes_of(&chunk);
+        self.allocated_bytes -= chunk_bytes(&chunk);
         prefetch(&chunk);
         chunk.retain(is_live);
-        // A key that returned from a loan has two items.
+        // A key that returned from another shard, after a cross-shard command, has two items.
         chunk.sort_unstable();
         chunk.dedup();
         self.len -= before - chunk.len();
         for due in chunk {
-            put(chunks, due, &mut self.bytes);
+            push_item(chunks, due, &mut self.allocated_bytes);
         }
         if chunks.is_empty() {
             self.buckets.remove(&self.sweep.bucket);
@@ -182,20 +190,20 @@ impl ExpiryIndex {
     }
 }
 
-/// Appends an item and adds any new allocation to `bytes`.
-fn put(chunks: &mut VecDeque<Vec<Due>>, due: Due, bytes: &mut usize) {
-    if chunks.back().is_none_or(|chunk| chunk.len() == CHUNK) {
+/// Appends an item and adds any new allocation to `allocated_bytes`.
+fn push_item(chunks: &mut VecDeque<Vec<ExpiryItem>>, due: ExpiryItem, bytes: &mut usize) {
+    if chunks.back().is_none_or(|chunk| chunk.len() == CHUNK_ITEMS) {
         chunks.push_back(Vec::new());
     }
     if let Some(chunk) = chunks.back_mut() {
-        *bytes -= bytes_of(chunk);
+        *bytes -= chunk_bytes(chunk);
         chunk.push(due);
-        *bytes += bytes_of(chunk);
+        *bytes += chunk_bytes(chunk);
     }
 }
 
-fn bytes_of(chunk: &Vec<Due>) -> usize {
-    good_size(chunk.capacity() * size_of::<Due>())
+fn chunk_bytes(chunk: &Vec<ExpiryItem>) -> usize {
+    good_size(chunk.capacity() * size_of::<ExpiryItem>())
 }
 
 #[cfg(test)]
@@ -203,9 +211,9 @@ mod tests {
     use super::*;
     use crate::data::keyspace::Table;
 
-    fn due(n: u64, at_ms: u64) -> Due {
+    fn due(n: u64, at_ms: u64) -> ExpiryItem {
         let hash = Table::new(1).hash(&n.to_le_bytes());
-        Due { hash, at_ms }
+        ExpiryItem { hash, at_ms }
     }
 
     /// Covers near and distant expiries, and bounds the number of items visited.
@@ -222,7 +230,7 @@ mod tests {
         while popped < 4000 {
             let mut budget = 100;
             while let Some(due) = expiry.pop_due(now_ms, &mut budget) {
-                assert!(due.at_ms <= now_ms && now_ms - due.at_ms <= NARROWEST_MS + 50);
+                assert!(due.at_ms <= now_ms && now_ms - due.at_ms <= BUCKET_WIDTH_MS_MIN + 50);
                 popped += 1;
             }
             visited += 100 - budget;
@@ -231,11 +239,12 @@ mod tests {
             }
         }
         assert_eq!((expiry.len(), expiry.buckets.len()), (0, 0));
-        assert_eq!(expiry.bytes(), 0);
+        assert_eq!(expiry.allocated_bytes(), 0);
         assert!(visited < 4000 * 7, "{visited}");
     }
 
-    /// A key that is repeatedly lent or given a new expiry uses at most a few chunks, and each step checks at most one.
+    /// A key that is repeatedly reinserted or given a new expiry uses at most a few chunks, and each step checks at
+    /// most one.
     #[test]
     fn the_sweep_bounds_stale_items() {
         let mut expiry = ExpiryIndex::default();
@@ -243,16 +252,23 @@ mod tests {
             let last = round - round % 2;
             expiry.push(due(1, 3_600_000 + last));
             let checks = std::cell::Cell::new(0);
-            let is_live = |due: &Due| {
+            let is_live = |due: &ExpiryItem| {
                 checks.set(checks.get() + 1);
                 due.at_ms == 3_600_000 + last
             };
             expiry.sweep(1, |_| {}, is_live);
-            assert!(checks.get() <= CHUNK);
-            assert!(expiry.len() <= 4 * CHUNK, "{} at {round}", expiry.len());
+            assert!(checks.get() <= CHUNK_ITEMS);
+            assert!(
+                expiry.len() <= 4 * CHUNK_ITEMS,
+                "{} at {round}",
+                expiry.len()
+            );
         }
         let chunks = expiry.buckets.values().flatten();
-        assert_eq!(expiry.bytes(), chunks.map(bytes_of).sum::<usize>());
+        assert_eq!(
+            expiry.allocated_bytes(),
+            chunks.map(chunk_bytes).sum::<usize>()
+        );
     }
 
     /// Each item is drawn about as often as any other, however they are spread over the buckets.

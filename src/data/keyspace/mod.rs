@@ -6,12 +6,13 @@
 //!   mutation removes it.
 //! - Each change stamps the key with the mutation's version (its log position), which is the same on every replica.
 //!   `WATCH` compares versions, and a checkpoint uses them to detect later changes.
-//! - A running checkpoint saves a key's old image before the key changes.
+//! - While a checkpoint is being written, a key's old value is saved before the key changes (copy-on-write).
 //! - Commands change keys only through the write handle (`write_handle.rs`), which reports each change to the change
 //!   sink (`change_sink.rs`).
 //! - No replicated state depends on table order. Only the reads `SCAN`, `KEYS` and `RANDOMKEY` expose it.
 //!
-//! Not done here: slots, shards and loans (`shard/`), which keys a command touches (`command/`).
+//! Handled elsewhere: slots, shards and moving keys between shards for a command (`shard/`); finding a command's keys
+//! (`command/`).
 
 mod access;
 mod capture;
@@ -22,12 +23,12 @@ mod digest;
 mod dirty_keys;
 mod entry;
 mod expiry;
-mod image;
-mod lent;
+mod lent_key;
 mod prefetch;
 mod propagation;
 mod read_sample;
 mod reload;
+mod snapshot;
 mod table;
 mod tombstones;
 mod unowned_keys;
@@ -35,15 +36,15 @@ mod victims;
 mod write_handle;
 
 pub use access::AccessTracking;
-pub use change_sink::{Change, ChangeSink, Event, Events};
+pub use change_sink::{Change, ChangeSink, Event, EventSet};
 pub use compact::Compaction;
 pub use database::Database;
-pub use digest::OrderSlice;
-pub use entry::{Clock, Entry, EntryMeta, EntryRef};
-pub use image::Slice;
-pub use lent::Lent;
+pub use digest::ScanOrderRange;
+pub use entry::{AccessClock, Entry, EntryMeta, EntryRef};
+pub use lent_key::LentKey;
 pub use prefetch::PREFETCH_BATCH;
-pub use propagation::Propagated;
+pub use propagation::PropagationBuffer;
+pub use snapshot::CaptureProgress;
 pub use table::{Hash64, SCAN_ORDER_BITS, Table};
 pub use unowned_keys::DropCursor;
 pub use victims::{EvictionPool, Victim, Victims};
@@ -89,13 +90,14 @@ impl Keyspace {
         self.databases.iter()
     }
 
-    /// As [`Database::record_accesses`], in every database.
-    pub fn record_accesses(&mut self, recording: AccessTracking) {
+    /// Sets the access tracking mode of every database.
+    pub fn set_access_tracking(&mut self, tracking: AccessTracking) {
         let databases = self.databases.iter_mut();
-        databases.for_each(|database| database.record_accesses(recording));
+        databases.for_each(|database| database.set_access_tracking(tracking));
     }
 
-    /// Moves all data out, including a running capture, and leaves empty tables with the same seed. O(databases).
+    /// Moves all data out, including the state of a running checkpoint, and leaves empty tables with the same seed.
+    /// O(databases).
     pub fn take(&mut self) -> Keyspace {
         let empty = self.databases.iter().map(Database::empty_like).collect();
         Keyspace {
@@ -107,7 +109,7 @@ impl Keyspace {
     /// incremental.
     pub fn mark_loaded(&mut self, version: u64) {
         for database in &mut self.databases {
-            database.dirty_keys = DirtyKeys::since(version);
+            database.dirty_keys = DirtyKeys::tracking_since(version);
         }
     }
 

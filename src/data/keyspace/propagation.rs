@@ -1,7 +1,7 @@
 //! The buffer of encoded commands that propagate changes to Redis replicas.
 //!
 //! The runner (`command/runner.rs`) fills it after each command if the listener requests
-//! [`Events::PROPAGATED`](super::Events). `command/propagation.rs` defines the form for each command.
+//! [`EventSet::PROPAGATED`](super::EventSet). `command/propagation.rs` defines the form for each command.
 
 use crate::base::key_version::Version;
 use crate::base::merge::Batch;
@@ -9,7 +9,7 @@ use crate::net::resp::encode_command;
 
 /// Propagated commands, in one shard's execution order.
 #[derive(Debug, Default)]
-pub struct Propagated {
+pub struct PropagationBuffer {
     bytes: Vec<u8>,
     commands: Vec<CommandMeta>,
     /// Commands were dropped, so replicas need a full resync.
@@ -26,10 +26,11 @@ struct CommandMeta {
     end: usize,
 }
 
-impl Propagated {
-    /// The first word of a command that only a quorate replica gets, without this word. It carries stream state that
-    /// Redis 7.0 has no command for. Such an `XADD` replaces the plain one that follows it.
-    pub const LOSSLESS: &'static [u8] = b"__LOSSLESS";
+impl PropagationBuffer {
+    /// A prefix word for commands that are sent only to quorate replicas; it is stripped before sending. These commands
+    /// carry stream state that Redis 7.0 has no command for. An `XADD` with this prefix replaces the plain `XADD` that
+    /// follows it.
+    pub const LOSSLESS_PREFIX: &'static [u8] = b"__LOSSLESS";
 
     pub fn is_empty(&self) -> bool {
         self.commands.is_empty() && !self.has_overflowed
@@ -46,7 +47,9 @@ impl Propagated {
         }
         let last = self.commands.last().map(|meta| meta.version);
         let earlier = { &self.commands }.partition_point(|meta| Some(meta.version) < last);
-        let start = earlier.checked_sub(1).map_or(0, |at| self.commands[at].end);
+        let start = earlier
+            .checked_sub(1)
+            .map_or(0, |index| self.commands[index].end);
         if (self.bytes.len() - start) as u64 > bytes_max {
             self.clear();
             self.has_overflowed = true;
@@ -73,15 +76,15 @@ impl Propagated {
         self.commands.clear();
     }
 
-    /// The commands of one mutation, from number `at` on, each with its database.
-    pub fn mutation_at(&self, at: usize) -> impl ExactSizeIterator<Item = (u8, &[u8])> {
-        let rest = self.commands.get(at..).unwrap_or_default();
-        let version = self.version_at(at);
+    /// The commands of one mutation, starting at command `index`, each with its database.
+    pub fn mutation_at(&self, index: usize) -> impl ExactSizeIterator<Item = (u8, &[u8])> {
+        let rest = self.commands.get(index..).unwrap_or_default();
+        let version = self.version_at(index);
         let same = rest.iter();
         let count = same
             .take_while(|meta| Some(meta.version) == version)
             .count();
-        (at..at + count).map(|number| {
+        (index..index + count).map(|number| {
             let meta = self.commands[number];
             let start = match number {
                 0 => 0,
@@ -92,9 +95,9 @@ impl Propagated {
     }
 }
 
-impl Batch for Propagated {
-    fn version_at(&self, at: usize) -> Option<Version> {
-        self.commands.get(at).map(|meta| meta.version)
+impl Batch for PropagationBuffer {
+    fn version_at(&self, index: usize) -> Option<Version> {
+        self.commands.get(index).map(|meta| meta.version)
     }
 }
 
@@ -104,20 +107,21 @@ mod tests {
 
     #[test]
     fn commands_stay_with_their_mutation() {
-        let mut propagated = Propagated::default();
+        let mut propagated = PropagationBuffer::default();
         propagated.put(7, 0, &[b"DEL", b"a"]);
         propagated.put(7, 3, &[b"DEL", b"b"]);
         propagated.put(9, 3, &[b"PING"]);
-        let of = |at: usize| -> Vec<(u8, &[u8])> { propagated.mutation_at(at).collect() };
+        let commands_at =
+            |index: usize| -> Vec<(u8, &[u8])> { propagated.mutation_at(index).collect() };
         assert_eq!(
-            of(0),
+            commands_at(0),
             [
                 (0, &b"*2\r\n$3\r\nDEL\r\n$1\r\na\r\n"[..]),
                 (3, b"*2\r\n$3\r\nDEL\r\n$1\r\nb\r\n"),
             ]
         );
-        assert_eq!(of(2), [(3, &b"*1\r\n$4\r\nPING\r\n"[..])]);
-        assert!(of(3).is_empty());
+        assert_eq!(commands_at(2), [(3, &b"*1\r\n$4\r\nPING\r\n"[..])]);
+        assert!(commands_at(3).is_empty());
         assert_eq!(
             [propagated.version_at(1), propagated.version_at(3)],
             [Some(Version(7)), None]

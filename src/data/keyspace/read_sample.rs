@@ -2,25 +2,25 @@
 //!
 //! The sample is uniform over all reads between two reports, so it is likely to include hot keys.
 
-use crate::base::limits::READS_REPORTED;
+use crate::base::limits::READ_REPORT_KEYS_MAX;
 
 /// A reservoir sample of reads (Vitter's algorithm R).
 #[derive(Debug, Default)]
 pub struct ReadSample {
     /// Whether reads should be recorded.
     pub is_enabled: bool,
-    seen: u64,
+    read_count: u64,
     keys: Vec<(u8, Box<[u8]>)>,
 }
 
 impl ReadSample {
     /// Records that a key of database `db` was read; `seed` is random. O(1).
     pub fn record(&mut self, db: u8, key: &[u8], seed: u64) {
-        self.seen += 1;
-        if self.keys.len() < READS_REPORTED {
+        self.read_count += 1;
+        if self.keys.len() < READ_REPORT_KEYS_MAX {
             return self.keys.push((db, key.into()));
         }
-        let index = (u128::from(seed) * u128::from(self.seen)) >> 64;
+        let index = (u128::from(seed) * u128::from(self.read_count)) >> 64;
         if let Some(sampled) = self.keys.get_mut(index as usize) {
             *sampled = (db, key.into());
         }
@@ -28,7 +28,7 @@ impl ReadSample {
 
     /// Takes the sample and starts a new one.
     pub fn take(&mut self) -> Vec<(u8, Box<[u8]>)> {
-        self.seen = 0;
+        self.read_count = 0;
         std::mem::take(&mut self.keys)
     }
 }
@@ -41,17 +41,17 @@ mod tests {
     fn a_hot_key_is_sampled_in_proportion_to_its_reads() {
         let mut reads = ReadSample::default();
         let mut seed = 1u64;
-        for at in 0..100_000u32 {
+        for index in 0..100_000u32 {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            let key = if at % 4 == 0 { 0 } else { at };
+            let key = if index % 4 == 0 { 0 } else { index };
             reads.record(0, &key.to_le_bytes(), seed);
         }
         let sampled = reads.take();
-        assert_eq!(sampled.len(), READS_REPORTED);
+        assert_eq!(sampled.len(), READ_REPORT_KEYS_MAX);
         let hot = sampled
             .iter()
             .filter(|(_, key)| **key == 0u32.to_le_bytes());
-        let share = hot.count() * 100 / READS_REPORTED;
+        let share = hot.count() * 100 / READ_REPORT_KEYS_MAX;
         assert!((15..35).contains(&share), "{share} %");
         assert!(reads.take().is_empty());
     }

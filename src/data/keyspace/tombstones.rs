@@ -20,7 +20,7 @@ pub(super) fn expired_version(version: u64) -> u64 {
 }
 
 /// The later of two deletions. An expiry sorts directly after the key's last write.
-pub(super) fn later(a: u64, b: u64) -> u64 {
+pub(super) fn later_version(a: u64, b: u64) -> u64 {
     if a.rotate_left(1) < b.rotate_left(1) {
         b
     } else {
@@ -53,19 +53,19 @@ impl Tombstones {
 
     /// Records a deletion unless a later one is known.
     pub fn merge(&mut self, slot: u16, version: u64) {
-        let known = self.of(slot);
-        if later(known, version) != known {
+        let known = self.slot_version(slot);
+        if later_version(known, version) != known {
             self.record(slot, version);
         }
     }
 
-    /// When a key of `slot` was last deleted; 0 = never.
-    pub fn of(&self, slot: u16) -> u64 {
+    /// The version of the last deletion in `slot`, or 0 if none.
+    pub fn slot_version(&self, slot: u16) -> u64 {
         let block = self.blocks.get(slot as usize / BLOCK_SLOTS);
         let version = block
             .and_then(Option::as_ref)
             .map_or(0, |block| block[slot as usize % BLOCK_SLOTS]);
-        later(version, self.cleared_version)
+        later_version(version, self.cleared_version)
     }
 
     /// Records that all keys were deleted. O(1).

@@ -3,13 +3,13 @@
 use crate::base::limits::DATABASES;
 use crate::base::slot::{SlotRange, slot_of};
 
-use super::{Database, Keyspace, OrderSlice};
+use super::{Database, Keyspace, ScanOrderRange};
 
 /// The position of [`Keyspace::drop_unowned`].
 #[derive(Debug, Default)]
 pub struct DropCursor {
     db: usize,
-    order: u64,
+    scan_position: u64,
 }
 
 impl DropCursor {
@@ -20,10 +20,10 @@ impl DropCursor {
 }
 
 impl Keyspace {
-    /// Removes the keys of `slice` that lie outside `slots`, and returns how many keys it had.
-    pub fn retain_slots(&mut self, slice: OrderSlice, slots: SlotRange) -> usize {
+    /// Removes the keys in the scan range `slice` that lie outside `slots`. Returns the number of keys visited.
+    pub fn retain_slots(&mut self, slice: ScanOrderRange, slots: SlotRange) -> usize {
         let (mut visited, mut unowned) = (0, Vec::new());
-        self.for_each_in(slice, |db, entry| {
+        self.for_each_in_range(slice, |db, entry| {
             visited += 1;
             if !slots.contains(slot_of(entry.key())) {
                 unowned.push((db, entry.key().to_vec()));
@@ -40,20 +40,24 @@ impl Keyspace {
         let (mut visited, mut unowned) = (0, Vec::new());
         while visited < count && !cursor.is_at_end() {
             let database = self.db_mut(cursor.db);
-            cursor.order = database.table.scan(cursor.order, count - visited, |entry| {
-                visited += 1;
-                if !slots.contains(slot_of(entry.key())) {
-                    unowned.push(entry.key().to_vec());
-                }
-            });
+            cursor.scan_position =
+                database
+                    .table
+                    .scan(cursor.scan_position, count - visited, |entry| {
+                        visited += 1;
+                        if !slots.contains(slot_of(entry.key())) {
+                            unowned.push(entry.key().to_vec());
+                        }
+                    });
             unowned.drain(..).for_each(|key| database.drop_key(&key));
-            cursor.db += usize::from(cursor.order == 0);
+            cursor.db += usize::from(cursor.scan_position == 0);
         }
     }
 }
 
 impl Database {
-    /// The key lives on in another group, so there is no event and no tombstone; only the next checkpoint learns of it.
+    /// Removes a key that now belongs to another group. This emits no event and leaves no tombstone; it is recorded
+    /// only for the next checkpoint.
     fn drop_key(&mut self, key: &[u8]) {
         self.unlink(key);
         self.dirty_keys.record_removal(key);

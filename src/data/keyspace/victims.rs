@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use crate::base::config::{Eviction, EvictionOrder};
 use crate::base::limits::{EVICTION_SCAN_KEYS, VICTIMS_VALID_MS};
 
-use super::{Clock, Database, EntryRef, Hash64, Keyspace};
+use super::{AccessClock, Database, EntryRef, Hash64, Keyspace};
 
 /// The size of the candidate pool, as in Redis.
 const POOL_KEYS: usize = 16;
@@ -27,7 +27,7 @@ pub struct Victim {
 /// The result of one search.
 #[derive(Debug, Default)]
 pub struct Victims {
-    pub found: Vec<Victim>,
+    pub keys: Vec<Victim>,
     /// No key is eligible for eviction.
     pub none_left: bool,
 }
@@ -38,7 +38,7 @@ pub struct EvictionPool {
     /// Sorted by ascending score.
     candidates: Vec<Candidate>,
     /// Keys whose removal may be in flight.
-    chosen: HashMap<(u8, Hash64), Chosen>,
+    in_flight: HashMap<(u8, Hash64), PendingEviction>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -49,7 +49,7 @@ struct Candidate {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Chosen {
+struct PendingEviction {
     version: u64,
     at_ms: u64,
 }
@@ -89,13 +89,13 @@ impl Keyspace {
         let Some(policy) = eviction.policy else {
             return victims;
         };
-        pool.chosen.retain(|(db, hash), one| {
+        pool.in_flight.retain(|(db, hash), pending| {
             let entry = self.find(*db, *hash);
-            let is_same = entry.is_some_and(|entry| entry.version() == one.version);
-            is_same && now_ms.saturating_sub(one.at_ms) <= 2 * VICTIMS_VALID_MS
+            let is_same = entry.is_some_and(|entry| entry.version() == pending.version);
+            is_same && now_ms.saturating_sub(pending.at_ms) <= 2 * VICTIMS_VALID_MS
         });
         let count = |db: &Database| match policy.volatile {
-            true => db.volatile(),
+            true => db.volatile_keys(),
             false => db.len(),
         };
         let all: usize = self.databases().map(count).sum();
@@ -113,19 +113,20 @@ impl Keyspace {
             });
             let db = db.unwrap_or(0);
             let database = self.db(db);
-            for (at, entry) in (0..).zip(database.sample(samples, policy.volatile, seed)) {
+            for (sample_index, entry) in (0..).zip(database.sample(samples, policy.volatile, seed))
+            {
                 let candidate = Candidate {
                     score: eviction_score(
                         entry,
                         policy.order,
                         eviction,
                         now_ms,
-                        seed.rotate_left(at),
+                        seed.rotate_left(sample_index),
                     ),
                     db: db as u8,
                     hash: database.table().hash(entry.key()),
                 };
-                if !pool.chosen.contains_key(&(candidate.db, candidate.hash)) {
+                if !pool.in_flight.contains_key(&(candidate.db, candidate.hash)) {
                     pool.offer(candidate);
                 }
             }
@@ -138,12 +139,13 @@ impl Keyspace {
                 continue;
             };
             let (version, at_ms) = (entry.version(), now_ms);
-            pool.chosen.insert((db, hash), Chosen { version, at_ms });
-            freed += entry.bytes() as u64;
-            victims.found.push(Victim {
+            pool.in_flight
+                .insert((db, hash), PendingEviction { version, at_ms });
+            freed += entry.allocated_bytes() as u64;
+            victims.keys.push(Victim {
                 score,
                 db,
-                bytes: entry.bytes() as u64,
+                bytes: entry.allocated_bytes() as u64,
                 version,
                 key: entry.key().into(),
             });
@@ -159,17 +161,17 @@ impl Keyspace {
 /// An entry's eviction score. An entry without a clock has not been accessed under this policy, so it scores highest.
 fn eviction_score(
     entry: EntryRef<'_>,
-    first: EvictionOrder,
+    order: EvictionOrder,
     eviction: &Eviction,
     now_ms: u64,
     seed: u64,
 ) -> u64 {
-    match first {
+    match order {
         EvictionOrder::LeastRecentlyUsed => {
             entry.clock().map_or(u64::MAX, |clock| clock.idle_s(now_ms))
         }
         EvictionOrder::LeastFrequentlyUsed => {
-            let uses = |clock: Clock| clock.frequency(now_ms, eviction.lfu_decay_minutes);
+            let uses = |clock: AccessClock| clock.frequency(now_ms, eviction.lfu_decay_minutes);
             255 - u64::from(entry.clock().map_or(0, uses))
         }
         EvictionOrder::Random => seed,

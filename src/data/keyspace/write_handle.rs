@@ -1,21 +1,21 @@
 //! The write handle: the only way to change a database's keys.
 //!
-//! Every change stamps the key with the version, passes its old image to a running checkpoint, updates the expiry and
-//! byte counts, and records an event in the change sink. This module does that for all commands, together with
+//! Every change sets the key's version, saves its old value for a running checkpoint, updates the expiry and byte
+//! counts, and records an event in the change sink. This module does that for all commands, together with
 //! `Database::prepare_write`, `insert` and `unlink`.
 
 use std::ops::{Deref, DerefMut};
 
 use crate::base::slot::slot_of;
-use crate::data::value::{Kind, Structure, Text, Value};
+use crate::data::value::{Structure, Text, Value, ValueKind};
 
 use super::access::AccessTracker;
 use super::capture::Capture;
 use super::change_sink::{ChangeSink, Event};
 use super::database::{Database, is_volatile_hash};
 use super::dirty_keys::DirtyKeys;
-use super::entry::{Entry, growth};
-use super::table::{EntryPosition, Hash64, Slot};
+use super::entry::{Entry, size_delta};
+use super::table::{EntryPosition, Hash64, OccupiedSlot};
 use super::tombstones::expired_version;
 
 /// Changes keys of one database, on behalf of one command.
@@ -33,12 +33,12 @@ pub struct WriteHandle<'g> {
 
 /// An existing key, for reading or changing.
 pub struct EntryMut<'g> {
-    entry: Slot<'g>,
+    entry: OccupiedSlot<'g>,
     hash: Hash64,
     version: u64,
     now_ms: u64,
     capture: Option<&'g mut Capture>,
-    accesses: &'g mut AccessTracker,
+    access_tracker: &'g mut AccessTracker,
     dirty_keys: &'g mut DirtyKeys,
     heap_bytes: &'g mut usize,
     volatile_hashes: &'g mut usize,
@@ -47,7 +47,7 @@ pub struct EntryMut<'g> {
 }
 
 /// A mutably borrowed structure. Updates the memory accounting on drop.
-pub struct ValueMut<'g, K: Kind> {
+pub struct ValueMut<'g, K: ValueKind> {
     value: &'g mut K,
     bytes_before: usize,
     heap_bytes: &'g mut usize,
@@ -55,9 +55,9 @@ pub struct ValueMut<'g, K: Kind> {
     volatile_hashes: &'g mut usize,
 }
 
-/// A string being changed, accounted for as [`ValueMut`].
+/// A mutably borrowed string. Like [`ValueMut`], it updates the memory accounting on drop.
 pub struct StringMut<'g> {
-    entry: Slot<'g>,
+    entry: OccupiedSlot<'g>,
     bytes_before: usize,
     heap_bytes: &'g mut usize,
 }
@@ -84,16 +84,16 @@ impl<'g> WriteHandle<'g> {
 
     /// Sets whether key versions change as in release 1d47c92 ([`crate::base::legacy`]).
     #[inline]
-    pub fn legacy(self, is_legacy: bool) -> Self {
+    pub fn with_legacy_versions(self, is_legacy: bool) -> Self {
         WriteHandle { is_legacy, ..self }
     }
 
-    /// The entry of `key`. Removes it when it is past its expiry. O(1).
+    /// The entry of `key`. An expired entry is removed, and `None` returned. O(1).
     #[inline]
     pub fn entry(mut self, key: &[u8]) -> Option<EntryMut<'g>> {
         let hash = self.database.table.hash(key);
         let position = self.database.table.locate(hash, key)?;
-        let entry = self.database.table.at(position)?;
+        let entry = self.database.table.get_at(position)?;
         if entry.is_expired(self.now_ms) {
             self.remove(key);
             return None;
@@ -110,7 +110,7 @@ impl<'g> WriteHandle<'g> {
             version: self.version,
             now_ms: self.now_ms,
             capture: database.capture.as_deref_mut(),
-            accesses: &mut database.accesses,
+            access_tracker: &mut database.access_tracker,
             dirty_keys: &mut database.dirty_keys,
             heap_bytes: &mut database.heap_bytes,
             volatile_hashes: &mut database.volatile_hashes,
@@ -121,7 +121,7 @@ impl<'g> WriteHandle<'g> {
 
     /// Returns the entry of `key`, created with `create` if absent, and whether it was created. O(1).
     #[inline]
-    fn entry_or(
+    fn entry_or_insert_with(
         mut self,
         key: &[u8],
         create: impl FnOnce() -> Value,
@@ -129,7 +129,7 @@ impl<'g> WriteHandle<'g> {
         let hash = self.database.table.hash(key);
         let table = &self.database.table;
         let is_live = |position: &EntryPosition| {
-            let entry = table.at(*position);
+            let entry = table.get_at(*position);
             entry.is_some_and(|entry| !entry.is_expired(self.now_ms))
         };
         if let Some(position) = table.locate(hash, key).filter(is_live) {
@@ -146,7 +146,7 @@ impl<'g> WriteHandle<'g> {
         key: &[u8],
         create: impl FnOnce() -> K,
     ) -> Option<ValueMut<'g, K>> {
-        match self.entry_or(key, || create().into_value())? {
+        match self.entry_or_insert_with(key, || create().into_value())? {
             (entry, false) => entry.change(),
             (entry, true) => ValueMut::new(entry),
         }
@@ -154,7 +154,7 @@ impl<'g> WriteHandle<'g> {
 
     /// Returns the string at `key`, created empty if absent. `None` if the key has another type. O(1).
     pub fn change_or_create_string(self, key: &[u8]) -> Option<StringMut<'g>> {
-        match self.entry_or(key, || Value::String(Text::key(b"")))? {
+        match self.entry_or_insert_with(key, || Value::String(Text::from_bytes(b"")))? {
             (entry, false) => entry.change_string(),
             (entry, true) => Some(StringMut::new(entry.entry, entry.heap_bytes)),
         }
@@ -171,7 +171,7 @@ impl<'g> WriteHandle<'g> {
         let before_ms = entry.view().expires_at_ms();
         let is_volatile = matches!(&value, Value::Hash(hash) if hash.next_expiry_ms().is_some());
         let was_volatile_hash = is_volatile_hash(entry.view());
-        let grown = entry.change(|entry| entry.set(value, expires_at_ms));
+        let delta_bytes = entry.modify(|entry| entry.set(value, expires_at_ms));
         self.database.volatile_hashes += usize::from(is_volatile);
         self.database.volatile_hashes -= usize::from(was_volatile_hash);
         let was_expired = before_ms != 0 && before_ms <= self.now_ms;
@@ -179,7 +179,7 @@ impl<'g> WriteHandle<'g> {
         if expires_at_ms != 0 {
             self.sink.record(Event::ExpirySet, self.db, key);
         }
-        self.database.add_heap_bytes(grown);
+        self.database.add_heap_bytes(delta_bytes);
         self.database.update_expiry(hash, before_ms, expires_at_ms);
         if is_volatile {
             self.database.schedule_field_expiry(key, false);
@@ -195,17 +195,17 @@ impl<'g> WriteHandle<'g> {
         let (version, now_ms) = (self.version, self.now_ms);
         let Some(mut entry) = self.database.prepare_write(hash, key, version, now_ms) else {
             let meta = self.database.new_meta(0, version, now_ms);
-            return self.create(hash, Entry::of_string(key, bytes, meta));
+            return self.create(hash, Entry::from_string(key, bytes, meta));
         };
         let before_ms = entry.view().expires_at_ms();
         let was_volatile_hash = has_volatile_hashes && is_volatile_hash(entry.view());
-        let grown = entry.change(|entry| entry.set_string(bytes));
+        let delta_bytes = entry.modify(|entry| entry.set_string(bytes));
         if was_volatile_hash {
             self.database.volatile_hashes -= 1;
         }
         let was_expired = before_ms != 0 && before_ms <= self.now_ms;
         self.sink.record_overwrite(self.db, key, was_expired);
-        self.database.add_heap_bytes(grown);
+        self.database.add_heap_bytes(delta_bytes);
         if before_ms != 0 {
             self.database.update_expiry(hash, before_ms, 0);
         }
@@ -235,13 +235,13 @@ impl<'g> WriteHandle<'g> {
             .database
             .prepare_write(hash, key, self.version, self.now_ms);
         if let Some(mut entry) = prepared {
-            let grown = entry.change(|entry| entry.set_expiry(expires_at_ms));
+            let delta_bytes = entry.modify(|entry| entry.set_expiry(expires_at_ms));
             let event = match expires_at_ms {
                 0 => Event::ExpiryRemoved,
                 _ => Event::ExpirySet,
             };
             self.sink.record(event, self.db, key);
-            self.database.add_heap_bytes(grown);
+            self.database.add_heap_bytes(delta_bytes);
         }
         self.database.update_expiry(hash, before_ms, expires_at_ms);
         true
@@ -316,8 +316,8 @@ impl<'g> EntryMut<'g> {
         self.entry.view().read()
     }
 
-    /// The structure, for changing: marks the key as changed by this mutation. `None`, and nothing is
-    /// marked, when it is of another type.
+    /// Borrows the value mutably as a `K`, and marks the key as changed by this mutation. Returns `None`, without
+    /// marking the key, if the value has another type.
     #[inline]
     pub fn change<K: Structure>(mut self) -> Option<ValueMut<'g, K>> {
         self.read::<K>()?;
@@ -326,13 +326,13 @@ impl<'g> EntryMut<'g> {
     }
 
     /// Like [`EntryMut::change`], but records no event. For counters that are not part of the data.
-    pub fn change_statistics<K: Structure>(mut self) -> Option<ValueMut<'g, K>> {
+    pub fn change_without_event<K: Structure>(mut self) -> Option<ValueMut<'g, K>> {
         self.read::<K>()?;
-        self.stamp();
+        self.prepare_write();
         ValueMut::new(self)
     }
 
-    /// As [`EntryMut::change`], of a string.
+    /// Like [`EntryMut::change`], for a string.
     #[inline]
     pub fn change_string(mut self) -> Option<StringMut<'g>> {
         self.entry.view().string()?;
@@ -342,21 +342,21 @@ impl<'g> EntryMut<'g> {
 
     #[inline]
     fn mark_written(&mut self) {
-        self.stamp();
+        self.prepare_write();
         let key = self.entry.view().key();
         self.sink.record(Event::Written, self.db, key);
     }
 
     #[inline]
-    fn stamp(&mut self) {
+    fn prepare_write(&mut self) {
         if let Some(capture) = &mut self.capture {
             capture.before_change(self.hash, self.entry.view());
         }
         self.dirty_keys
             .record_change(self.hash, self.entry.view().version());
-        let accesses = &mut self.accesses;
-        let grown = accesses.stamp(&mut self.entry, self.version, self.now_ms);
-        *self.heap_bytes = self.heap_bytes.wrapping_add_signed(grown);
+        let accesses = &mut self.access_tracker;
+        let delta_bytes = accesses.touch_with_version(&mut self.entry, self.version, self.now_ms);
+        *self.heap_bytes = self.heap_bytes.wrapping_add_signed(delta_bytes);
     }
 }
 
@@ -376,9 +376,9 @@ impl<'g, K: Structure> ValueMut<'g, K> {
 
 impl<'g> StringMut<'g> {
     #[inline]
-    fn new(entry: Slot<'g>, heap_bytes: &'g mut usize) -> Self {
+    fn new(entry: OccupiedSlot<'g>, heap_bytes: &'g mut usize) -> Self {
         StringMut {
-            bytes_before: entry.view().bytes(),
+            bytes_before: entry.view().allocated_bytes(),
             entry,
             heap_bytes,
         }
@@ -389,10 +389,10 @@ impl<'g> StringMut<'g> {
     pub fn assign(&mut self, text: Text) {
         let expires_at_ms = self.entry.view().expires_at_ms();
         let value = Value::String(text);
-        self.entry.change(|entry| entry.set(value, expires_at_ms));
+        self.entry.modify(|entry| entry.set(value, expires_at_ms));
     }
 
-    /// The bytes for changing in place. From then on the string keeps capacity to spare.
+    /// Borrows the bytes mutably. From then on, the string keeps spare capacity.
     #[inline]
     pub fn make_mut(&mut self) -> &mut Vec<u8> {
         self.entry.text_mut().make_mut()
@@ -402,12 +402,12 @@ impl<'g> StringMut<'g> {
 impl Drop for StringMut<'_> {
     #[inline]
     fn drop(&mut self) {
-        let grown = growth(self.bytes_before, self.entry.view().bytes());
-        *self.heap_bytes = self.heap_bytes.wrapping_add_signed(grown);
+        let delta_bytes = size_delta(self.bytes_before, self.entry.view().allocated_bytes());
+        *self.heap_bytes = self.heap_bytes.wrapping_add_signed(delta_bytes);
     }
 }
 
-impl<K: Kind> Deref for ValueMut<'_, K> {
+impl<K: ValueKind> Deref for ValueMut<'_, K> {
     type Target = K;
 
     #[inline]
@@ -416,18 +416,18 @@ impl<K: Kind> Deref for ValueMut<'_, K> {
     }
 }
 
-impl<K: Kind> DerefMut for ValueMut<'_, K> {
+impl<K: ValueKind> DerefMut for ValueMut<'_, K> {
     #[inline]
     fn deref_mut(&mut self) -> &mut K {
         self.value
     }
 }
 
-impl<K: Kind> Drop for ValueMut<'_, K> {
+impl<K: ValueKind> Drop for ValueMut<'_, K> {
     #[inline]
     fn drop(&mut self) {
-        let grown = growth(self.bytes_before, self.value.heap_bytes());
-        *self.heap_bytes = self.heap_bytes.wrapping_add_signed(grown);
+        let delta_bytes = size_delta(self.bytes_before, self.value.heap_bytes());
+        *self.heap_bytes = self.heap_bytes.wrapping_add_signed(delta_bytes);
         match (self.was_volatile, self.value.has_volatile_fields()) {
             (false, true) => *self.volatile_hashes += 1,
             (true, false) => *self.volatile_hashes -= 1,

@@ -50,9 +50,9 @@ impl Database {
 
 impl Keyspace {
     /// Checks the memory accounting against a recount.
-    pub fn check_bytes(&self) {
+    pub fn check_memory_accounting(&self) {
         for database in self.databases() {
-            let counted: usize = database.table().iter().map(EntryRef::bytes).sum();
+            let counted: usize = database.table().iter().map(EntryRef::allocated_bytes).sum();
             assert_eq!(database.entry_bytes(), counted);
             let entries = database.table().iter();
             let volatile = entries.filter(|entry| super::database::is_volatile_hash(*entry));

@@ -1,7 +1,7 @@
 //! The active times of a stream's consumers, as an auxiliary field before the stream.
 //!
-//! Nearly every stream with a consumer group has them, and the type that holds them needs Redis 7.2. In this form a
-//! lossless file still loads in Redis 7.0, which skips the field.
+//! Nearly every stream with a consumer group has active times, but the RDB type that stores them needs Redis 7.2. With
+//! an auxiliary field instead, a lossless file still loads in Redis 7.0, which skips the field.
 //!
 //! The value has 8 bytes for each consumer, in the order of the groups' and the consumers' names: Unix time in ms,
 //! little-endian, or all bits set for a consumer that was never active.
@@ -12,7 +12,7 @@ use super::types::Dialect;
 use super::value::read_value;
 use super::write::{RdbFormat, write_value};
 
-pub(super) const FIELD: &[u8] = b"quorate-active-times";
+pub(super) const AUX_FIELD: &[u8] = b"quorate-active-times";
 
 const NEVER: u64 = u64::MAX;
 
@@ -42,9 +42,13 @@ pub(super) fn merge(content: &[u8], dialect: Dialect, field: &[u8]) -> Option<Ve
     }
     for ((group, consumer), time) in consumers.iter().zip(times) {
         let active_ms = Some(u64::from_le_bytes(*time)).filter(|time| *time != NEVER);
-        stream.change_group(group, |group| group.set_active(consumer, active_ms));
+        stream.update_group(group, |group| group.set_active(consumer, active_ms));
     }
     let mut merged = Vec::new();
-    write_value(Value::Stream(stream).view(), RdbFormat::Exact, &mut merged);
+    write_value(
+        Value::Stream(stream).view(),
+        RdbFormat::Redis72,
+        &mut merged,
+    );
     Some(merged)
 }

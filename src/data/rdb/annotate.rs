@@ -14,27 +14,27 @@ const CHECKSUM_BYTES: usize = 8;
 pub const AUX_VERSION: u16 = 7;
 
 /// Takes a file of [`AUX_VERSION`] or later, inserts fields after its header, and replaces its checksum.
-pub struct Annotator<W> {
+pub struct AuxFieldInserter<W> {
     out: W,
     /// The encoded fields, until they are written.
     fields: Option<Vec<u8>>,
     /// Bytes that are held back: an incomplete header, or what may be the old checksum.
-    held: Vec<u8>,
+    pending_bytes: Vec<u8>,
     digest: Digest<'static, u64, Table<16>>,
 }
 
-impl<W: Write> Annotator<W> {
-    pub fn new(out: W, fields: &[(&[u8], Vec<u8>)]) -> Annotator<W> {
-        static SUM: crc::Crc<u64, Table<16>> = CHECKSUM;
+impl<W: Write> AuxFieldInserter<W> {
+    pub fn new(out: W, fields: &[(&[u8], Vec<u8>)]) -> AuxFieldInserter<W> {
+        static CRC: crc::Crc<u64, Table<16>> = CHECKSUM;
         let mut encoded = Vec::new();
         for (name, value) in fields {
             put_aux(name, value, &mut encoded);
         }
-        Annotator {
+        AuxFieldInserter {
             out,
             fields: Some(encoded),
-            held: Vec::new(),
-            digest: SUM.digest(),
+            pending_bytes: Vec::new(),
+            digest: CRC.digest(),
         }
     }
 
@@ -42,24 +42,28 @@ impl<W: Write> Annotator<W> {
     ///
     /// # Errors
     /// Writing to the output failed.
-    pub fn end(&mut self) -> io::Result<&mut W> {
+    pub fn write_checksum(&mut self) -> io::Result<&mut W> {
         let checksum = self.digest.clone().finalize();
         self.out.write_all(&checksum.to_le_bytes())?;
         Ok(&mut self.out)
     }
 }
 
-impl<W: Write> Write for Annotator<W> {
+impl<W: Write> Write for AuxFieldInserter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.held.extend_from_slice(bytes);
-        if let Some(fields) = self.fields.take_if(|_| self.held.len() >= HEADER_BYTES) {
-            self.held.splice(HEADER_BYTES..HEADER_BYTES, fields);
+        self.pending_bytes.extend_from_slice(bytes);
+        if let Some(fields) = self
+            .fields
+            .take_if(|_| self.pending_bytes.len() >= HEADER_BYTES)
+        {
+            self.pending_bytes
+                .splice(HEADER_BYTES..HEADER_BYTES, fields);
         }
         if self.fields.is_none() {
-            let ready = self.held.len().saturating_sub(CHECKSUM_BYTES);
-            self.digest.update(&self.held[..ready]);
-            self.out.write_all(&self.held[..ready])?;
-            self.held.drain(..ready);
+            let ready = self.pending_bytes.len().saturating_sub(CHECKSUM_BYTES);
+            self.digest.update(&self.pending_bytes[..ready]);
+            self.out.write_all(&self.pending_bytes[..ready])?;
+            self.pending_bytes.drain(..ready);
         }
         Ok(bytes.len())
     }
@@ -76,15 +80,15 @@ mod tests {
 
     #[test]
     fn fields_are_inserted_however_the_file_is_split() {
-        let file = |aux: &[(&str, &str)]| FileWriter::new(RdbFormat::Plain, false, aux).finish();
+        let file = |aux: &[(&str, &str)]| FileWriter::new(RdbFormat::Redis5, false, aux).finish();
         let input = file(&[("old", "1")]);
         for step in 1..=input.len() {
-            let mut annotator = Annotator::new(Vec::new(), &[(b"new", b"text".to_vec())]);
+            let mut annotator = AuxFieldInserter::new(Vec::new(), &[(b"new", b"text".to_vec())]);
             for chunk in input.chunks(step) {
                 annotator.write_all(chunk).unwrap();
             }
             let expected = file(&[("new", "text"), ("old", "1")]);
-            assert_eq!(*annotator.end().unwrap(), expected, "{step}");
+            assert_eq!(*annotator.write_checksum().unwrap(), expected, "{step}");
         }
     }
 }

@@ -1,38 +1,40 @@
-//! Rewrites an RDB file for a receiver. A value of a type that the receiver reads is copied without being decoded.
+//! Rewrites an RDB file for the server that will load it (the receiver). A value of a type that the receiver supports
+//! is copied without decoding.
 
 use crate::data::value::EncodingLimits;
 
 use super::custom::MODULE;
 use super::file::{Entry, Item};
 use super::reader::put_length;
-use super::receiver::{Loss, Receiver};
+use super::receiver::{Loss, TargetServer};
 use super::types::{self, Dialect, ReadMode};
 use super::value::read_value;
-use super::write::{EXACT_STREAM, RdbFormat};
+use super::write::{RdbFormat, STREAM_LISTPACKS_3};
 use super::writer::FileWriter;
 
-/// The length prefix with which the reader writes the element count of a part.
+/// The prefix of a 64-bit length. The reader uses it for the element count when it splits a large collection into
+/// parts.
 const LENGTH_64: u8 = 0x81;
 
-/// Takes the items of a file. Holds one value in memory at a time.
+/// Converts a file item by item, with one value in memory at a time.
 pub struct Converter {
-    receiver: Receiver,
+    receiver: TargetServer,
     dialect: Dialect,
     writer: FileWriter,
     /// The elements of a collection that arrives in parts, and their count.
     elements: Vec<u8>,
-    count: u64,
+    element_count: u64,
 }
 
 impl Converter {
     /// `dialect` is that of the input.
-    pub fn new(receiver: Receiver, dialect: Dialect) -> Converter {
+    pub fn new(receiver: TargetServer, dialect: Dialect) -> Converter {
         Converter {
             receiver,
             dialect,
             writer: FileWriter::new(RdbFormat::For(receiver), true, &[]),
             elements: Vec::new(),
-            count: 0,
+            element_count: 0,
         }
     }
 
@@ -46,16 +48,19 @@ impl Converter {
         self.writer.finish()
     }
 
-    /// Converts an item and reports what the receiver cannot hold of it. An [`Item::Skipped`] is skipped.
+    /// Converts an item, and calls `on_loss` for any state that the receiver cannot store. An [`Item::Skipped`] is
+    /// ignored.
     ///
     /// # Errors
     /// A value that has to be decoded is invalid.
     pub fn push(&mut self, item: &Item<'_>, on_loss: &mut dyn FnMut(Loss)) -> Result<(), String> {
         match item {
             Item::Entry(entry) => return self.push_part(entry, on_loss),
-            Item::Library(code) if self.receiver.supports_functions() => self.writer.library(code),
+            Item::Library(code) if self.receiver.supports_functions() => {
+                self.writer.write_library(code)
+            }
             Item::Library(_) => on_loss(Loss::Functions),
-            Item::Aux(name, value) => self.writer.aux(name, value),
+            Item::Aux(name, value) => self.writer.write_aux(name, value),
             _ => {}
         }
         Ok(())
@@ -66,18 +71,18 @@ impl Converter {
         entry: &Entry<'_>,
         on_loss: &mut dyn FnMut(Loss),
     ) -> Result<(), String> {
-        let Some((head, count, elements)) = split_part(entry.content, self.dialect) else {
+        let Some((header, count, elements)) = split_part(entry.content, self.dialect) else {
             return self.push_value(entry, entry.content, on_loss);
         };
-        self.count += count;
+        self.element_count += count;
         self.elements.extend_from_slice(elements);
         if entry.has_more {
             return Ok(());
         }
-        let mut head = head.to_vec();
-        put_length(std::mem::take(&mut self.count), &mut head);
+        let mut header = header.to_vec();
+        put_length(std::mem::take(&mut self.element_count), &mut header);
         let mut content = std::mem::take(&mut self.elements);
-        content.splice(..0, head);
+        content.splice(..0, header);
         self.push_value(entry, &content, on_loss)
     }
 
@@ -91,17 +96,19 @@ impl Converter {
         let (&number, body) = content.split_first().ok_or_else(invalid)?;
         let (db, key, expires_at_ms) = (entry.db, entry.key, entry.expires_at_ms);
         // The writer uses an older type for such a stream, with the active times in an auxiliary field.
-        let has_older_form = self.receiver == Receiver::Lossless && number == EXACT_STREAM;
+        let has_older_form =
+            self.receiver == TargetServer::Lossless && number == STREAM_LISTPACKS_3;
         if self.receiver.reads_type(number, self.dialect) && !has_older_form {
             self.writer
-                .encoded_entry(db, key, expires_at_ms, number, body);
+                .write_encoded_entry(db, key, expires_at_ms, number, body);
         } else if number == MODULE {
             on_loss(Loss::CustomType);
         } else {
             let value = read_value(content, self.dialect, &EncodingLimits::default());
             let value = value.ok_or_else(invalid)?;
-            if self.receiver.check(value.view(), on_loss) {
-                self.writer.entry(db, key, expires_at_ms, value.view());
+            if self.receiver.report_losses(value.view(), on_loss) {
+                self.writer
+                    .write_entry(db, key, expires_at_ms, value.view());
             }
         }
         Ok(())
@@ -113,7 +120,7 @@ fn split_part(content: &[u8], dialect: Dialect) -> Option<(&[u8], u64, &[u8])> {
     let kind =
         types::find(*content.first()?, dialect).filter(|kind| kind.read_mode == ReadMode::Parts)?;
     // Only a timestamp can come between the type and the count.
-    let (head, rest) = content.split_at_checked(1 + 8 * (kind.shapes.len() - 1))?;
+    let (header, rest) = content.split_at_checked(1 + 8 * (kind.shapes.len() - 1))?;
     let (count, elements) = rest.strip_prefix(&[LENGTH_64])?.split_first_chunk()?;
-    Some((head, u64::from_be_bytes(*count), elements))
+    Some((header, u64::from_be_bytes(*count), elements))
 }

@@ -18,18 +18,18 @@ pub(super) const MODULE_CHARACTERS: &[u8; 64] =
 /// The name `quorate-v`, and 1 for this layout in the last 10 bits.
 pub(super) const MODULE_ID: u64 = module_id(b"quorate-v") << 10 | 1;
 
-const NUMBER: u64 = 2;
-const STRING: u64 = 5;
+const OPCODE_UINT: u64 = 2;
+const OPCODE_STRING: u64 = 5;
 
 const fn module_id(name: &[u8; 9]) -> u64 {
-    let (mut id, mut at) = (0, 0);
-    while at < name.len() {
+    let (mut id, mut offset) = (0, 0);
+    while offset < name.len() {
         let mut index = 0;
-        while MODULE_CHARACTERS[index] != name[at] {
+        while MODULE_CHARACTERS[index] != name[offset] {
             index += 1;
         }
         id = id << 6 | index as u64;
-        at += 1;
+        offset += 1;
     }
     id
 }
@@ -37,11 +37,11 @@ const fn module_id(name: &[u8; 9]) -> u64 {
 /// Appends a custom value, without the type byte.
 pub(super) fn write_custom(custom: &Custom, out: &mut Vec<u8>) {
     put_length(MODULE_ID, out);
-    put_length(STRING, out);
+    put_length(OPCODE_STRING, out);
     put_string(custom.name().as_bytes(), out);
-    put_length(NUMBER, out);
+    put_length(OPCODE_UINT, out);
     put_length(u64::from(custom.version()), out);
-    put_length(STRING, out);
+    put_length(OPCODE_STRING, out);
     let mut content = Vec::new();
     custom.write(&mut content);
     put_string(&content, out);
@@ -49,29 +49,29 @@ pub(super) fn write_custom(custom: &Custom, out: &mut Vec<u8>) {
 }
 
 /// Reads name, version and content. `None` if the value is another module's or is malformed.
-fn parts(from: &mut Reader<'_>) -> Option<(Vec<u8>, u32, Vec<u8>)> {
-    let is_next = |from: &mut Reader<'_>, what| (from.count()? as u64 == what).then_some(());
-    is_next(from, MODULE_ID)?;
-    is_next(from, STRING)?;
-    let name = from.string()?;
-    is_next(from, NUMBER)?;
-    let version = u32::try_from(from.count()?).ok()?;
-    is_next(from, STRING)?;
-    let content = from.string()?;
-    is_next(from, 0)?;
+fn read_module_fields(reader: &mut Reader<'_>) -> Option<(Vec<u8>, u32, Vec<u8>)> {
+    let is_next = |reader: &mut Reader<'_>, what| (reader.count()? as u64 == what).then_some(());
+    is_next(reader, MODULE_ID)?;
+    is_next(reader, OPCODE_STRING)?;
+    let name = reader.string()?;
+    is_next(reader, OPCODE_UINT)?;
+    let version = u32::try_from(reader.count()?).ok()?;
+    is_next(reader, OPCODE_STRING)?;
+    let content = reader.string()?;
+    is_next(reader, 0)?;
     Some((name, version, content))
 }
 
 /// Returns `None` if the value is malformed or its type is not registered in this process.
-pub(super) fn read_custom(from: &mut Reader<'_>) -> Option<Custom> {
-    let (name, version, content) = parts(from)?;
+pub(super) fn read_custom(reader: &mut Reader<'_>) -> Option<Custom> {
+    let (name, version, content) = read_module_fields(reader)?;
     Custom::read(&name, version, &content).ok()
 }
 
 /// The reason why a payload's custom value cannot be loaded. `None` if it loads or is not a custom value.
 pub fn custom_load_error(content: &[u8]) -> Option<String> {
     let (kind, rest) = content.split_first()?;
-    let (name, version, content) = parts(&mut Reader::new(rest, content.len()))?;
+    let (name, version, content) = read_module_fields(&mut Reader::new(rest, content.len()))?;
     let read = Custom::read(&name, version, &content);
     read.err().filter(|_| *kind == MODULE)
 }

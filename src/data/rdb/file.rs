@@ -22,9 +22,9 @@ use std::io::Read;
 use crate::base::limits::{BULK_BYTES_MAX, RDB_PART_BYTES};
 
 use super::custom::{MODULE_CHARACTERS, MODULE_ID};
-use super::packed::listpack;
+use super::packed::decode_listpack;
 use super::reader::{Reader, put_length};
-use super::source::{CopyBuffer, RdbError, Source};
+use super::source::{CopyBuffer, RdbError, RdbInput};
 use super::strings::Strings;
 use super::types::{self, Dialect, RdbType, ReadMode, Shape};
 use super::{REDIS_VERSION_MAX, VALKEY_VERSION_MAX, active_times};
@@ -45,7 +45,7 @@ pub struct Entry<'f> {
     /// A payload's content: for [`read_value`](super::read_value).
     pub content: &'f [u8],
     /// This entry adds elements to the previous entry's collection.
-    pub continues: bool,
+    pub is_continuation: bool,
     /// Another part of the same collection follows.
     pub has_more: bool,
 }
@@ -73,7 +73,7 @@ pub enum Item<'f> {
 
 /// A collection that is being read in parts.
 struct OpenCollection {
-    kind: &'static RdbType,
+    rdb_type: &'static RdbType,
     /// Number of unread elements.
     remaining: u64,
     /// Length of the header that every part repeats before its elements.
@@ -83,7 +83,7 @@ struct OpenCollection {
 /// Reads an RDB file in one pass. A collection is buffered in parts of about [`RDB_PART_BYTES`], unless a single string
 /// is larger.
 pub struct FileReader<R> {
-    source: Source<R>,
+    source: RdbInput<R>,
     dialect: Dialect,
     version: u16,
     db: u64,
@@ -91,10 +91,10 @@ pub struct FileReader<R> {
     key: CopyBuffer,
     value: CopyBuffer,
     /// The name of the last auxiliary field.
-    name: Vec<u8>,
-    text: Vec<u8>,
+    aux_name: Vec<u8>,
+    string_buffer: Vec<u8>,
     skip_description: String,
-    open: Option<OpenCollection>,
+    open_collection: Option<OpenCollection>,
     /// The consumers' active times for the next stream.
     active_times: Option<Vec<u8>>,
     /// Names of fields, by the template's number.
@@ -110,7 +110,7 @@ impl<R: Read> FileReader<R> {
     /// # Errors
     /// The input is not an RDB file, or its version is unsupported.
     pub fn new(read: R) -> Result<Self, RdbError> {
-        let mut source = Source::new(read);
+        let mut source = RdbInput::new(read);
         let magic: [u8; 9] = source.array()?;
         let (digits, known) = match &magic {
             [b'R', b'E', b'D', b'I', b'S', digits @ ..] => (&digits[..], REDIS_VERSION_MAX),
@@ -121,7 +121,7 @@ impl<R: Read> FileReader<R> {
         let Some(version) = number.and_then(|digits| digits.parse().ok()) else {
             return Err(RdbError::Corrupt(0, "invalid RDB version".into()));
         };
-        let Some(dialect) = Dialect::of(version) else {
+        let Some(dialect) = Dialect::from_version(version) else {
             let message =
                 format!("unsupported RDB version {version}; versions up to {known} are supported");
             return Err(RdbError::Unsupported(source.position(), message));
@@ -134,10 +134,10 @@ impl<R: Read> FileReader<R> {
             expires_at_ms: 0,
             key: CopyBuffer::default(),
             value: CopyBuffer::default(),
-            name: Vec::new(),
-            text: Vec::new(),
+            aux_name: Vec::new(),
+            string_buffer: Vec::new(),
             skip_description: String::new(),
-            open: None,
+            open_collection: None,
             active_times: None,
             templates: HashMap::new(),
             template_bytes: 0,
@@ -178,18 +178,18 @@ impl<R: Read> FileReader<R> {
         if self.is_done {
             return Ok(Item::End);
         }
-        if self.open.is_some() {
+        if self.open_collection.is_some() {
             self.read_elements()?;
-            return Ok(self.entry(true));
+            return Ok(self.entry_item(true));
         }
         loop {
-            let at = self.source.position();
+            let offset = self.source.position();
             match self.source.byte()? {
                 255 => {
                     self.finish()?;
                     return Ok(Item::End);
                 }
-                254 => self.db = self.number()?,
+                254 => self.db = self.read_length()?,
                 253 => {
                     let seconds = u32::from_le_bytes(self.source.array()?);
                     self.expires_at_ms = u64::from(seconds).max(1) * 1000;
@@ -201,17 +201,17 @@ impl<R: Read> FileReader<R> {
                 }
                 251 => self.skip(&[Shape::Length; 2])?,
                 250 => {
-                    self.name = self.string()?;
-                    self.text = self.string()?;
-                    if self.name != active_times::FIELD {
-                        return Ok(Item::Aux(&self.name, &self.text));
+                    self.aux_name = self.read_string()?;
+                    self.string_buffer = self.read_string()?;
+                    if self.aux_name != active_times::AUX_FIELD {
+                        return Ok(Item::Aux(&self.aux_name, &self.string_buffer));
                     }
-                    self.active_times = Some(std::mem::take(&mut self.text));
+                    self.active_times = Some(std::mem::take(&mut self.string_buffer));
                 }
                 249 => self.skip(&[Shape::Bytes(1)])?,
                 248 => self.skip(&[Shape::Length])?,
                 247 => {
-                    let id = self.number()?;
+                    let id = self.read_length()?;
                     self.skip(&[Shape::Length, Shape::Length, Shape::Module])?;
                     self.skip_description = format!("auxiliary data of module {}", module_name(id));
                     return Ok(Item::Skipped(SkippedEntry {
@@ -221,8 +221,8 @@ impl<R: Read> FileReader<R> {
                     }));
                 }
                 245 => {
-                    self.text = self.string()?;
-                    return Ok(Item::Library(&self.text));
+                    self.string_buffer = self.read_string()?;
+                    return Ok(Item::Library(&self.string_buffer));
                 }
                 244 => self.skip(&[Shape::Length; 3])?,
                 243 if self.dialect == Dialect::Redis => {
@@ -235,11 +235,11 @@ impl<R: Read> FileReader<R> {
                 242 if self.dialect == Dialect::Redis => self.read_template()?,
                 241 if self.dialect == Dialect::Redis => {}
                 number => {
-                    let Some(kind) = types::find(number, self.dialect) else {
+                    let Some(rdb_type) = types::find(number, self.dialect) else {
                         let message = format!("unsupported value type {number}");
-                        return Err(RdbError::Unsupported(at, message));
+                        return Err(RdbError::Unsupported(offset, message));
                     };
-                    return self.read_key(kind);
+                    return self.read_key(rdb_type);
                 }
             }
         }
@@ -250,40 +250,40 @@ impl<R: Read> FileReader<R> {
         if self.version < 5 {
             return Ok(());
         }
-        let found = self.source.checksum();
+        let found = self.source.take_checksum();
         let written = u64::from_le_bytes(self.source.array()?);
         self.has_checksum = written != 0;
         match written {
             0 => Ok(()),
             _ if written == found => Ok(()),
-            _ => Err(self.source.corrupt("RDB checksum mismatch")),
+            _ => Err(self.source.corrupt_error("RDB checksum mismatch")),
         }
     }
 
     fn skip(&mut self, shapes: &[Shape]) -> Result<(), RdbError> {
-        self.source.shapes(shapes, &mut CopyBuffer::default())
+        self.source.copy_shapes(shapes, &mut CopyBuffer::default())
     }
 
-    fn number(&mut self) -> Result<u64, RdbError> {
-        self.source.length(&mut CopyBuffer::default())
+    fn read_length(&mut self) -> Result<u64, RdbError> {
+        self.source.copy_length(&mut CopyBuffer::default())
     }
 
     /// Reads and decodes a string.
-    fn string(&mut self) -> Result<Vec<u8>, RdbError> {
+    fn read_string(&mut self) -> Result<Vec<u8>, RdbError> {
         self.value.reset(BULK_BYTES_MAX);
-        self.source.string(&mut self.value)?;
+        self.source.copy_string(&mut self.value)?;
         let string = Reader::new(&self.value.bytes, BULK_BYTES_MAX).string();
-        string.ok_or_else(|| self.source.corrupt("invalid string"))
+        string.ok_or_else(|| self.source.corrupt_error("invalid string"))
     }
 
     fn read_template(&mut self) -> Result<(), RdbError> {
-        let number = self.number()?;
+        let number = self.read_length()?;
         let mut fields = Vec::new();
-        for _ in 0..self.number()? {
-            let field = self.string()?;
+        for _ in 0..self.read_length()? {
+            let field = self.read_string()?;
             self.template_bytes += field.len() + size_of::<Vec<u8>>();
             if self.template_bytes > TEMPLATE_BYTES_MAX {
-                return Err(self.source.corrupt("hash templates are too large"));
+                return Err(self.source.corrupt_error("hash templates are too large"));
             }
             fields.push(field);
         }
@@ -291,19 +291,19 @@ impl<R: Read> FileReader<R> {
         Ok(())
     }
 
-    fn read_key(&mut self, kind: &'static RdbType) -> Result<Item<'_>, RdbError> {
-        let key = self.string()?;
+    fn read_key(&mut self, rdb_type: &'static RdbType) -> Result<Item<'_>, RdbError> {
+        let key = self.read_string()?;
         self.key.reset(BULK_BYTES_MAX);
         self.key.bytes = key;
         let active_times = self.active_times.take();
-        match kind.read_mode {
+        match rdb_type.read_mode {
             ReadMode::Whole => {
                 self.value.reset(BULK_BYTES_MAX);
-                self.value.bytes.push(kind.number);
-                self.source.shapes(kind.shapes, &mut self.value)?;
+                self.value.bytes.push(rdb_type.number);
+                self.source.copy_shapes(rdb_type.shapes, &mut self.value)?;
                 if self.value.overflowed {
-                    self.skip_description = format!("{} of more than 512 MB", kind.name);
-                    return Ok(self.skipped());
+                    self.skip_description = format!("{} of more than 512 MB", rdb_type.name);
+                    return Ok(self.skipped_item());
                 }
                 // A tool that filters keys may have kept the field of another stream: then it is ignored.
                 let merge =
@@ -314,61 +314,65 @@ impl<R: Read> FileReader<R> {
             }
             ReadMode::Parts => {
                 self.value.reset(RDB_PART_BYTES + BULK_BYTES_MAX);
-                self.value.bytes.push(kind.number);
-                let (_, header_len) = kind.shapes.split_last().unwrap_or((&Shape::Length, &[]));
-                self.source.shapes(header_len, &mut self.value)?;
+                self.value.bytes.push(rdb_type.number);
+                let (_, header_len) = rdb_type
+                    .shapes
+                    .split_last()
+                    .unwrap_or((&Shape::Length, &[]));
+                self.source.copy_shapes(header_len, &mut self.value)?;
                 let header_len = self.value.bytes.len();
-                let remaining = self.number()?;
+                let remaining = self.read_length()?;
                 if remaining == 0 {
-                    self.skip_description = format!("{} without elements", kind.name);
-                    return Ok(self.skipped());
+                    self.skip_description = format!("{} without elements", rdb_type.name);
+                    return Ok(self.skipped_item());
                 }
-                self.open = Some(OpenCollection {
-                    kind,
+                self.open_collection = Some(OpenCollection {
+                    rdb_type,
                     remaining,
                     header_len,
                 });
                 self.read_elements()?;
             }
-            ReadMode::Templated => self.read_templated(kind)?,
+            ReadMode::Templated => self.read_templated(rdb_type)?,
             ReadMode::Skip => {
-                let is_module = matches!(kind.shapes, [_, Shape::Module]);
+                let is_module = matches!(rdb_type.shapes, [_, Shape::Module]);
                 if is_module {
-                    let id = self.number()?;
+                    let id = self.read_length()?;
                     if id == MODULE_ID {
-                        return self.read_custom(kind);
+                        return self.read_custom(rdb_type);
                     }
-                    self.skip_description = format!("{} of {}", kind.name, module_name(id));
-                    self.skip(&kind.shapes[1..])?;
+                    self.skip_description = format!("{} of {}", rdb_type.name, module_name(id));
+                    self.skip(&rdb_type.shapes[1..])?;
                 } else {
-                    self.skip_description = kind.name.to_string();
-                    self.skip(kind.shapes)?;
+                    self.skip_description = rdb_type.name.to_string();
+                    self.skip(rdb_type.shapes)?;
                 }
-                return Ok(self.skipped());
+                return Ok(self.skipped_item());
             }
         }
-        Ok(self.entry(false))
+        Ok(self.entry_item(false))
     }
 
     /// Reads a custom value whose module id was already consumed.
-    fn read_custom(&mut self, kind: &'static RdbType) -> Result<Item<'_>, RdbError> {
+    fn read_custom(&mut self, rdb_type: &'static RdbType) -> Result<Item<'_>, RdbError> {
         self.value.reset(BULK_BYTES_MAX);
-        self.value.bytes.push(kind.number);
+        self.value.bytes.push(rdb_type.number);
         put_length(MODULE_ID, &mut self.value.bytes);
-        self.source.shapes(&kind.shapes[1..], &mut self.value)?;
+        self.source
+            .copy_shapes(&rdb_type.shapes[1..], &mut self.value)?;
         if self.value.overflowed {
             self.skip_description = "application's value of more than 512 MB".into();
-            return Ok(self.skipped());
+            return Ok(self.skipped_item());
         }
-        Ok(self.entry(false))
+        Ok(self.entry_item(false))
     }
 
     /// Reads the next part of the open collection.
     fn read_elements(&mut self) -> Result<(), RdbError> {
-        let Some(open) = &mut self.open else {
+        let Some(open) = &mut self.open_collection else {
             return Ok(());
         };
-        let Some(Shape::Repeated(element)) = open.kind.shapes.last() else {
+        let Some(Shape::Repeated(element)) = open.rdb_type.shapes.last() else {
             return Ok(());
         };
         self.value.bytes.truncate(open.header_len);
@@ -378,39 +382,39 @@ impl<R: Read> FileReader<R> {
         self.value.bytes.extend_from_slice(&[0; 8]);
         let before = open.remaining;
         while open.remaining > 0 && self.value.bytes.len() < RDB_PART_BYTES {
-            self.source.shapes(element, &mut self.value)?;
+            self.source.copy_shapes(element, &mut self.value)?;
             if self.value.overflowed {
-                return Err(self.source.corrupt("an element of more than 512 MB"));
+                return Err(self.source.corrupt_error("an element of more than 512 MB"));
             }
             open.remaining -= 1;
         }
         let count = (before - open.remaining).to_be_bytes();
         self.value.bytes[count_at..count_at + 8].copy_from_slice(&count);
         if open.remaining == 0 {
-            self.open = None;
+            self.open_collection = None;
         }
         Ok(())
     }
 
     /// Reads a templated hash and re-encodes it as a plain hash.
-    fn read_templated(&mut self, kind: &'static RdbType) -> Result<(), RdbError> {
+    fn read_templated(&mut self, rdb_type: &'static RdbType) -> Result<(), RdbError> {
         self.value.reset(BULK_BYTES_MAX);
         let mut values = Strings::default();
-        let number = if matches!(kind.shapes, [Shape::String]) {
-            self.source.string(&mut self.value)?;
+        let number = if matches!(rdb_type.shapes, [Shape::String]) {
+            self.source.copy_string(&mut self.value)?;
             let packed = Reader::new(&self.value.bytes, BULK_BYTES_MAX).string();
-            let unpacked = packed.and_then(|packed| listpack(&packed, &mut values));
+            let unpacked = packed.and_then(|packed| decode_listpack(&packed, &mut values));
             let number = unpacked.and_then(|()| crate::net::resp::parse_int(values.iter().next()?));
-            number.ok_or_else(|| self.source.corrupt("invalid hash"))? as u64
+            number.ok_or_else(|| self.source.corrupt_error("invalid hash"))? as u64
         } else {
-            let number = self.number()?;
+            let number = self.read_length()?;
             values.push_number(number as i64);
             let mut bytes = 0;
             for _ in 0..self.templates.get(&number).map_or(0, Vec::len) {
-                let value = self.string()?;
+                let value = self.read_string()?;
                 bytes += value.len();
                 if bytes > BULK_BYTES_MAX {
-                    return Err(self.source.corrupt("a hash of more than 512 MB"));
+                    return Err(self.source.corrupt_error("a hash of more than 512 MB"));
                 }
                 values.push(&value);
             }
@@ -418,7 +422,9 @@ impl<R: Read> FileReader<R> {
         };
         let fields = self.templates.get(&number);
         let Some(fields) = fields.filter(|fields| fields.len() + 1 == values.len()) else {
-            return Err(self.source.corrupt("a hash whose template is missing"));
+            return Err(self
+                .source
+                .corrupt_error("a hash whose template is missing"));
         };
         self.value.reset(BULK_BYTES_MAX);
         let content = &mut self.value.bytes;
@@ -433,9 +439,9 @@ impl<R: Read> FileReader<R> {
         Ok(())
     }
 
-    fn entry(&mut self, continues: bool) -> Item<'_> {
+    fn entry_item(&mut self, is_continuation: bool) -> Item<'_> {
         let expires_at_ms = self.expires_at_ms;
-        if self.open.is_none() {
+        if self.open_collection.is_none() {
             self.expires_at_ms = 0;
         }
         Item::Entry(Entry {
@@ -443,12 +449,12 @@ impl<R: Read> FileReader<R> {
             key: &self.key.bytes,
             expires_at_ms,
             content: &self.value.bytes,
-            continues,
-            has_more: self.open.is_some(),
+            is_continuation,
+            has_more: self.open_collection.is_some(),
         })
     }
 
-    fn skipped(&mut self) -> Item<'_> {
+    fn skipped_item(&mut self) -> Item<'_> {
         self.expires_at_ms = 0;
         Item::Skipped(SkippedEntry {
             db: self.db,

@@ -6,7 +6,7 @@ use super::file::{FileReader, Item};
 use super::reader::put_string;
 use super::source::RdbError;
 use super::{CHECKSUM, Dialect, FileWriter, RdbFormat, read_value};
-use crate::data::value::{EncodingLimits, Kind, Set, Text, Value};
+use crate::data::value::{EncodingLimits, Set, Text, Value, ValueKind};
 
 /// Renders one line for each item of a file. The last line is `end` or the error.
 fn render(file: &[u8]) -> Vec<String> {
@@ -30,12 +30,12 @@ fn render(file: &[u8]) -> Vec<String> {
                 format!("{} {}", name.escape_ascii(), text.escape_ascii())
             }
             Ok(Item::Library(code)) => format!("library {}", code.escape_ascii()),
-            Ok(Item::Skipped(one)) => {
+            Ok(Item::Skipped(skipped)) => {
                 format!(
                     "left out {} {}: {}",
-                    one.db,
-                    one.key.escape_ascii(),
-                    one.description
+                    skipped.db,
+                    skipped.key.escape_ascii(),
+                    skipped.description
                 )
             }
             Ok(Item::Entry(entry)) => {
@@ -62,19 +62,19 @@ fn render_value(value: &Value) -> String {
             });
             fields.collect::<Vec<_>>().join(" ")
         }
-        other => format!("{} of {}", other.type_name(), other.view().elements()),
+        other => format!("{} of {}", other.type_name(), other.view().element_count()),
     }
 }
 
 /// A file with these bytes between its version and its end.
-fn file(magic: &[u8], content: &[u8]) -> Vec<u8> {
+fn build_file(magic: &[u8], content: &[u8]) -> Vec<u8> {
     let mut file = [magic, content, &[255]].concat();
     file.extend_from_slice(&CHECKSUM.checksum(&file).to_le_bytes());
     file
 }
 
 /// Encodes a key with this value type.
-fn key(kind: u8, name: &str, value: &[u8]) -> Vec<u8> {
+fn encode_key(kind: u8, name: &str, value: &[u8]) -> Vec<u8> {
     let mut bytes = vec![kind];
     put_string(name.as_bytes(), &mut bytes);
     bytes.extend_from_slice(value);
@@ -83,7 +83,7 @@ fn key(kind: u8, name: &str, value: &[u8]) -> Vec<u8> {
 
 #[test]
 fn opcodes_between_keys_are_parsed() {
-    let string = |name: &str| key(0, name, b"\x01v");
+    let string = |name: &str| encode_key(0, name, b"\x01v");
     let parts: [&[u8]; 12] = [
         &[250, 9],
         b"redis-ver\x037.2",
@@ -99,7 +99,7 @@ fn opcodes_between_keys_are_parsed() {
         &[
             247, 0x81, 0x9C, 0x2A, 0x41, 0x11, 0xD1, 0x87, 0x50, 0x01, 2, 2, 2, 5, 5, 1, b'x', 0,
         ],
-        &key(
+        &encode_key(
             7,
             "m",
             &[
@@ -109,7 +109,7 @@ fn opcodes_between_keys_are_parsed() {
         ),
         &[245, 2, b'f', b'n'],
     ];
-    let lines = render(&file(b"REDIS0012", &parts.concat()));
+    let lines = render(&build_file(b"REDIS0012", &parts.concat()));
     assert_eq!(lines[..3], ["redis-ver 7.2", "2 a 5000: v", "2 b 9000: v"]);
     assert!(
         lines[3].starts_with("left out 2 : auxiliary data of module "),
@@ -130,18 +130,18 @@ fn type_numbers_are_decoded_by_dialect() {
         &[1, b'g', 1, b'w'],
         &7u64.to_le_bytes(),
     ];
-    let valkey = file(b"VALKEY080", &key(22, "h", &valkey.concat()));
+    let valkey = build_file(b"VALKEY080", &encode_key(22, "h", &valkey.concat()));
     assert_eq!(render(&valkey), ["0 h 0: f=v g=w@7", "end"]);
-    let redis = file(
+    let redis = build_file(
         b"REDIS0012",
-        &key(22, "h", &[2, 0, 1, b'f', 1, b'v', 7, 1, b'g', 1, b'w']),
+        &encode_key(22, "h", &[2, 0, 1, b'f', 1, b'v', 7, 1, b'g', 1, b'w']),
     );
     assert_eq!(render(&redis), ["0 h 0: f=v g=w@7", "end"]);
     let least = [
         &100u64.to_le_bytes()[..],
         &[2, 1, 1, b'f', 1, b'v', 0, 1, b'g', 1, b'w'],
     ];
-    let redis = file(b"REDIS0012", &key(24, "h", &least.concat()));
+    let redis = build_file(b"REDIS0012", &encode_key(24, "h", &least.concat()));
     assert_eq!(render(&redis), ["0 h 0: f=v@100 g=w", "end"]);
 }
 
@@ -151,11 +151,11 @@ fn templated_hashes_are_expanded() {
     let listpack = [&[15][..], &[15], &values[1..]].concat();
     let content = [
         &[242, 5, 2, 1, b'f', 1, b'g'][..],
-        &key(30, "a", &listpack),
-        &key(32, "b", &[5, 1, b'x', 1, b'y']),
-        &key(32, "c", &[6]),
+        &encode_key(30, "a", &listpack),
+        &encode_key(32, "b", &[5, 1, b'x', 1, b'y']),
+        &encode_key(32, "c", &[6]),
     ];
-    let lines = render(&file(b"REDIS0015", &content.concat()));
+    let lines = render(&build_file(b"REDIS0015", &content.concat()));
     assert_eq!(lines[..2], ["0 a 0: f=v g=w", "0 b 0: f=x g=y"]);
     assert!(lines[2].contains("template"), "{lines:?}");
 }
@@ -173,14 +173,14 @@ fn invalid_and_unsupported_files_give_specific_errors() {
     assert_last_line(b"something", "not an RDB file");
     assert_last_line(b"RED", "unexpected end of file");
     assert_last_line(
-        &file(b"REDIS0011", &key(60, "a", &[])),
+        &build_file(b"REDIS0011", &encode_key(60, "a", &[])),
         "at byte 9: unsupported value type 60",
     );
     assert_last_line(
-        &file(b"REDIS0009", &key(0, "a", &[0xFF])),
+        &build_file(b"REDIS0009", &encode_key(0, "a", &[0xFF])),
         "corrupt at byte 13",
     );
-    let mut damaged = file(b"REDIS0009", &key(0, "a", b"\x01v"));
+    let mut damaged = build_file(b"REDIS0009", &encode_key(0, "a", b"\x01v"));
     damaged[13] ^= 1;
     assert_last_line(&damaged, "checksum");
     // Without a checksum there is nothing to compare.
@@ -211,7 +211,7 @@ fn huge_declared_lengths_do_not_allocate() {
         (28, &huge),
     ] {
         for cut in [false, true] {
-            let mut file = file(b"REDIS0017", &key(kind, "a", value));
+            let mut file = build_file(b"REDIS0017", &encode_key(kind, "a", value));
             file.truncate(file.len() - if cut { 12 } else { 0 });
             let mut reader = FileReader::new(Cursor::new(&file[..])).unwrap();
             while let Ok(item) = reader.next_item() {
@@ -252,11 +252,11 @@ fn files_are_written_and_read_in_pieces() {
         );
     }
     let set = set.into_value();
-    let mut writer = FileWriter::new(RdbFormat::Plain, true, &[("ctime", "7")]);
-    writer.library(b"code");
-    writer.entry(0, b"text", 0, Text::value(b"7").into_value().view());
+    let mut writer = FileWriter::new(RdbFormat::Redis5, true, &[("ctime", "7")]);
+    writer.write_library(b"code");
+    writer.write_entry(0, b"text", 0, Text::from_value(b"7").into_value().view());
     let mut file = writer.take();
-    writer.entry(9, b"set", 77, set.view());
+    writer.write_entry(9, b"set", 77, set.view());
     file.append(&mut writer.finish());
     assert!(file.starts_with(b"REDIS0010"));
     for step in [1000, usize::MAX] {
@@ -267,11 +267,11 @@ fn files_are_written_and_read_in_pieces() {
                 Item::End => break,
                 Item::Entry(entry) if entry.key == b"set" => {
                     assert_eq!(
-                        (entry.db, entry.expires_at_ms, entry.continues),
+                        (entry.db, entry.expires_at_ms, entry.is_continuation),
                         (9, 77, parts > 0)
                     );
                     let value = read_value(entry.content, Dialect::Redis, &limits).unwrap();
-                    members += value.view().elements();
+                    members += value.view().element_count();
                     parts += 1;
                 }
                 _ => {}

@@ -7,8 +7,8 @@
 
 const LITERALS_MAX: usize = 32;
 const DISTANCE_MAX: usize = 1 << 13;
-const COPY_MIN: usize = 3;
-const COPY_MAX: usize = 264;
+const MATCH_LEN_MIN: usize = 3;
+const MATCH_LEN_MAX: usize = 264;
 
 /// Log2 of the hash table's size.
 const TABLE_BITS: u32 = 14;
@@ -34,8 +34,8 @@ pub(super) fn decompress(mut from: &[u8], count: usize) -> Option<Vec<u8>> {
             let distance = (usize::from(control & 31) << 8 | usize::from(low)) + 1;
             let start = out.len().checked_sub(distance)?;
             // Byte by byte, because source and destination may overlap.
-            for at in start..start + length + 2 {
-                out.push(out[at]);
+            for offset in start..start + length + 2 {
+                out.push(out[offset]);
             }
         }
         if out.len() > count {
@@ -61,40 +61,45 @@ impl Compressor {
         }
     }
 
-    /// Appends `text` compressed. Returns false if that takes more than `len_max` bytes. O(length of the text).
-    pub fn compress(&mut self, text: &[u8], len_max: usize, out: &mut Vec<u8>) -> bool {
-        let Some(next) = u32::try_from(text.len())
+    /// Appends the compressed form of `input`. Returns false if that takes more than `len_max` bytes. O(length).
+    pub fn compress(&mut self, input: &[u8], len_max: usize, out: &mut Vec<u8>) -> bool {
+        let Some(next) = u32::try_from(input.len())
             .ok()
             .and_then(|length| self.base.checked_add(length))
         else {
             *self = Compressor::new();
-            return text.len() < u32::MAX as usize && self.compress(text, len_max, out);
+            return input.len() < u32::MAX as usize && self.compress(input, len_max, out);
         };
         let (base, end) = (std::mem::replace(&mut self.base, next), out.len() + len_max);
-        let (mut at, mut literals) = (0, 0);
-        while at + COPY_MIN <= text.len() {
-            let hash = hash([text[at], text[at + 1], text[at + 2]]);
-            let candidate = std::mem::replace(&mut self.positions[hash], base + at as u32);
+        let (mut offset, mut literals) = (0, 0);
+        while offset + MATCH_LEN_MIN <= input.len() {
+            let hash = hash([input[offset], input[offset + 1], input[offset + 2]]);
+            let candidate = std::mem::replace(&mut self.positions[hash], base + offset as u32);
             let candidate = candidate
                 .checked_sub(base)
                 .map(|candidate| candidate as usize);
             let copy = candidate
-                .filter(|candidate| at - candidate <= DISTANCE_MAX)
-                .map(|candidate| (at - candidate, match_len(&text[candidate..], &text[at..])))
-                .filter(|(_, length)| *length >= COPY_MIN);
+                .filter(|candidate| offset - candidate <= DISTANCE_MAX)
+                .map(|candidate| {
+                    (
+                        offset - candidate,
+                        match_len(&input[candidate..], &input[offset..]),
+                    )
+                })
+                .filter(|(_, length)| *length >= MATCH_LEN_MIN);
             let Some((distance, length)) = copy else {
-                at += 1;
+                offset += 1;
                 continue;
             };
-            put_literals(&text[literals..at], out);
-            put_copy(distance - 1, length - 2, out);
+            put_literals(&input[literals..offset], out);
+            put_back_reference(distance - 1, length - 2, out);
             if out.len() > end {
                 return false;
             }
-            at += length;
-            literals = at;
+            offset += length;
+            literals = offset;
         }
-        put_literals(&text[literals..], out);
+        put_literals(&input[literals..], out);
         out.len() <= end
     }
 }
@@ -105,20 +110,20 @@ fn hash(bytes: [u8; 3]) -> usize {
     (number.wrapping_mul(0x9E37_79B1) >> (32 - TABLE_BITS)) as usize
 }
 
-/// The length of the common prefix, up to `COPY_MAX`.
-fn match_len(one: &[u8], other: &[u8]) -> usize {
-    let pairs = one.iter().zip(other).take(COPY_MAX);
-    pairs.take_while(|(one, other)| one == other).count()
+/// The length of the common prefix, up to `MATCH_LEN_MAX`.
+fn match_len(left: &[u8], right: &[u8]) -> usize {
+    let pairs = left.iter().zip(right).take(MATCH_LEN_MAX);
+    pairs.take_while(|(left, right)| left == right).count()
 }
 
-fn put_literals(text: &[u8], out: &mut Vec<u8>) {
-    for run in text.chunks(LITERALS_MAX) {
+fn put_literals(input: &[u8], out: &mut Vec<u8>) {
+    for run in input.chunks(LITERALS_MAX) {
         out.push(run.len() as u8 - 1);
         out.extend_from_slice(run);
     }
 }
 
-fn put_copy(distance: usize, length: usize, out: &mut Vec<u8>) {
+fn put_back_reference(distance: usize, length: usize, out: &mut Vec<u8>) {
     let high = (distance >> 8) as u8;
     match length {
         0..7 => out.push((length as u8) << 5 | high),
@@ -159,7 +164,7 @@ mod tests {
                 random.random_range(0..20_000 >> (round % 12)),
                 1 + round % 40,
             );
-            let text: Vec<u8> = (0..length)
+            let input: Vec<u8> = (0..length)
                 .map(|_| random.random_range(0..letters) as u8)
                 .collect();
             let mut out = b"before".to_vec();
@@ -167,11 +172,11 @@ mod tests {
             if round == 2900 {
                 compressor.base = u32::MAX - 100_000;
             }
-            if compressor.compress(&text, text.len(), &mut out) {
-                assert!(out.len() <= 6 + text.len());
+            if compressor.compress(&input, input.len(), &mut out) {
+                assert!(out.len() <= 6 + input.len());
                 assert_eq!(
-                    decompress(&out[6..], text.len()).as_ref(),
-                    Some(&text),
+                    decompress(&out[6..], input.len()).as_ref(),
+                    Some(&input),
                     "{round}"
                 );
                 packed += 1;
@@ -182,9 +187,9 @@ mod tests {
 
     #[test]
     fn repetitive_input_compresses_tenfold() {
-        let text = b"{\"name\":\"one\",\"age\":1},".repeat(100);
+        let input = b"{\"name\":\"one\",\"age\":1},".repeat(100);
         let mut out = Vec::new();
-        assert!(Compressor::new().compress(&text, text.len() / 10, &mut out));
+        assert!(Compressor::new().compress(&input, input.len() / 10, &mut out));
         // Output over the limit is reported.
         assert!(!Compressor::new().compress(b"nothing repeats", 14, &mut Vec::new()));
     }

@@ -45,12 +45,12 @@ mod writer;
 
 use crc::{CRC_64_REDIS, Crc, Table};
 
-pub use annotate::{AUX_VERSION, Annotator};
+pub use annotate::{AUX_VERSION, AuxFieldInserter};
 pub use convert::Converter;
 pub use custom::custom_load_error;
 pub use file::{Entry, FileReader, Item, SkippedEntry};
 pub use reader::{Reader, put_length, put_string};
-pub use receiver::{Loss, Receiver};
+pub use receiver::{Loss, TargetServer};
 pub use source::RdbError;
 pub use types::Dialect;
 pub use value::{read_value, read_value_with_rules};
@@ -79,8 +79,8 @@ const EXPIRING_FIELDS_VERSION: u16 = 12;
 /// The version of a stream with idempotent producers: that of Redis 8.6.
 const IDEMPOTENT_VERSION: u16 = 13;
 
-/// The version of a stream with released entries: that of Redis 8.8.
-const FULL_STREAM_VERSION: u16 = 14;
+/// The version of a stream with pending entries that have no consumer (`XNACK`): that of Redis 8.8.
+const STREAM_NACK_VERSION: u16 = 14;
 
 /// Limit on the ratio of decompressed bytes to input bytes.
 const INFLATION_MAX: usize = 16;
@@ -90,25 +90,25 @@ const FOOTER_BYTES: usize = 10;
 const CHECKSUM: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
 /// Appends a payload's footer: version and checksum.
-pub fn seal(payload: &mut Vec<u8>, version: u16) {
+pub fn append_footer(payload: &mut Vec<u8>, version: u16) {
     payload.extend_from_slice(&version.to_le_bytes());
     payload.extend_from_slice(&CHECKSUM.checksum(payload).to_le_bytes());
 }
 
 /// The lowest version that supports a payload's value type.
-pub fn version_of(payload: &[u8]) -> u16 {
+pub fn min_version_for_payload(payload: &[u8]) -> u16 {
     match payload.first().copied() {
-        Some(write::COUNTED_STREAM) => FUNCTIONS_VERSION,
-        Some(write::EXACT_STREAM) => ACTIVE_TIME_VERSION,
+        Some(write::STREAM_LISTPACKS_2) => FUNCTIONS_VERSION,
+        Some(write::STREAM_LISTPACKS_3) => ACTIVE_TIME_VERSION,
         Some(write::HASH_METADATA) => EXPIRING_FIELDS_VERSION,
-        Some(write::IDEMPOTENT_STREAM) => IDEMPOTENT_VERSION,
-        Some(write::FULL_STREAM) => FULL_STREAM_VERSION,
+        Some(write::STREAM_LISTPACKS_4) => IDEMPOTENT_VERSION,
+        Some(write::STREAM_LISTPACKS_5) => STREAM_NACK_VERSION,
         _ => BASE_VERSION,
     }
 }
 
-/// The version of a payload whose content came out of a file.
-pub fn version_for(content: &[u8], dialect: Dialect) -> u16 {
+/// The footer version for a payload whose content was read from a file of this dialect.
+pub fn version_for_dialect(content: &[u8], dialect: Dialect) -> u16 {
     // Above 21, Redis and Valkey use the same numbers for different types.
     let is_dialect_specific = content.first().is_some_and(|kind| *kind > 21);
     match dialect {
@@ -119,10 +119,10 @@ pub fn version_for(content: &[u8], dialect: Dialect) -> u16 {
 }
 
 /// Checks a payload's footer and returns its content and dialect. `None` if it is corrupt or its version is unknown.
-pub fn unseal(payload: &[u8]) -> Option<(&[u8], Dialect)> {
+pub fn strip_footer(payload: &[u8]) -> Option<(&[u8], Dialect)> {
     let (content, footer) = payload.split_at_checked(payload.len().checked_sub(FOOTER_BYTES)?)?;
     let (version, checksum) = footer.split_first_chunk()?;
-    let dialect = Dialect::of(u16::from_le_bytes(*version))?;
+    let dialect = Dialect::from_version(u16::from_le_bytes(*version))?;
     let checked = &payload[..payload.len() - checksum.len()];
     // As in Redis, 0 means that no checksum was computed.
     let is_intact = checksum == [0; 8] || CHECKSUM.checksum(checked).to_le_bytes() == checksum;

@@ -1,6 +1,6 @@
 //! Redis' compact encodings of small collections. Elements are strings or integers; all are decoded to strings.
 //!
-//! | form | head | element | end |
+//! | encoding | header | element | end |
 //! |---|---|---|---|
 //! | listpack | bytes u32, elements u16 | kind and length, content, length of both in 7-bit groups | 255 |
 //! | ziplist | bytes u32, offset of the last element u32, elements u16 | length of the one before: u8, or 254 and u32; kind and length, content | 255 |
@@ -11,81 +11,81 @@
 
 use crate::net::resp::parse_int;
 
-use super::reader::{Reader, signed};
+use super::reader::{Reader, decode_signed_le};
 use super::strings::Strings;
 
 const END: u8 = 255;
 
 /// An element's header: the byte length of a string or integer that follows, or an immediate integer.
-enum Element {
+enum ElementHeader {
     Text(usize),
     Number(usize),
     Immediate(i64),
 }
 
-impl Element {
+impl ElementHeader {
     fn read(self, reader: &mut Reader<'_>, out: &mut Strings) -> Option<()> {
         match self {
-            Element::Text(count) => out.push(reader.bytes(count)?),
-            Element::Number(count) => out.push_number(signed(reader.bytes(count)?)),
-            Element::Immediate(number) => out.push_number(number),
+            ElementHeader::Text(count) => out.push(reader.bytes(count)?),
+            ElementHeader::Number(count) => out.push_number(decode_signed_le(reader.bytes(count)?)),
+            ElementHeader::Immediate(number) => out.push_number(number),
         }
         Some(())
     }
 }
 
 /// Appends the elements of a listpack.
-pub fn listpack(bytes: &[u8], out: &mut Strings) -> Option<()> {
+pub fn decode_listpack(bytes: &[u8], out: &mut Strings) -> Option<()> {
     let mut reader = Reader::new(bytes, 0);
     reader.array::<6>()?;
     loop {
         let first = reader.byte()?;
         let low = usize::from(first);
-        let (head, element) = match first {
+        let (header, element) = match first {
             END => break,
-            0..0x80 => (1, Element::Immediate(i64::from(first))),
-            0x80..0xC0 => (1, Element::Text(low & 0x3F)),
+            0..0x80 => (1, ElementHeader::Immediate(i64::from(first))),
+            0x80..0xC0 => (1, ElementHeader::Text(low & 0x3F)),
             0xC0..0xE0 => {
                 let number = i64::from(first & 0x1F) << 8 | i64::from(reader.byte()?);
                 // Sign-extends 13 bits.
-                (2, Element::Immediate(number << 51 >> 51))
+                (2, ElementHeader::Immediate(number << 51 >> 51))
             }
             0xE0..0xF0 => {
                 let more = usize::from(reader.byte()?);
-                (2, Element::Text((low & 0x0F) << 8 | more))
+                (2, ElementHeader::Text((low & 0x0F) << 8 | more))
             }
             0xF0 => {
                 let count = u32::from_le_bytes(reader.array()?);
-                (5, Element::Text(count as usize))
+                (5, ElementHeader::Text(count as usize))
             }
-            0xF1..=0xF3 => (1, Element::Number(low - 0xEF)),
-            0xF4 => (1, Element::Number(8)),
+            0xF1..=0xF3 => (1, ElementHeader::Number(low - 0xEF)),
+            0xF4 => (1, ElementHeader::Number(8)),
             _ => return None,
         };
-        let length = head
+        let length = header
             + match element {
-                Element::Text(count) | Element::Number(count) => count,
-                Element::Immediate(_) => 0,
+                ElementHeader::Text(count) | ElementHeader::Number(count) => count,
+                ElementHeader::Immediate(_) => 0,
             };
         element.read(&mut reader, out)?;
-        reader.bytes(length_bytes(length))?;
+        reader.bytes(backlen_bytes(length))?;
     }
     reader.is_empty().then_some(())
 }
 
 /// A listpack that is being written.
-pub struct Listpack {
+pub struct ListpackWriter {
     bytes: Vec<u8>,
     count: usize,
 }
 
 /// Bytes before a listpack's first element.
-const LISTPACK_HEAD: usize = 6;
+const LISTPACK_HEADER_BYTES: usize = 6;
 
-impl Listpack {
-    pub fn new() -> Listpack {
-        Listpack {
-            bytes: vec![0; LISTPACK_HEAD],
+impl ListpackWriter {
+    pub fn new() -> ListpackWriter {
+        ListpackWriter {
+            bytes: vec![0; LISTPACK_HEADER_BYTES],
             count: 0,
         }
     }
@@ -98,8 +98,8 @@ impl Listpack {
         match text.len() {
             length @ 0..0x40 => self.bytes.push(0x80 | length as u8),
             length @ 0x40..0x1000 => {
-                let head = 0xE000 | length as u16;
-                self.bytes.extend_from_slice(&head.to_be_bytes());
+                let header = 0xE000 | length as u16;
+                self.bytes.extend_from_slice(&header.to_be_bytes());
             }
             length => {
                 self.bytes.push(0xF0);
@@ -107,7 +107,7 @@ impl Listpack {
             }
         }
         self.bytes.extend_from_slice(text);
-        self.end_element(start);
+        self.put_backlen(start);
     }
 
     pub fn push_number(&mut self, number: i64) {
@@ -120,22 +120,22 @@ impl Listpack {
         match number {
             0..0x80 => self.bytes.push(number as u8),
             -0x1000..0x1000 => {
-                let head = 0xC000 | (number as u16 & 0x1FFF);
-                self.bytes.extend_from_slice(&head.to_be_bytes());
+                let header = 0xC000 | (number as u16 & 0x1FFF);
+                self.bytes.extend_from_slice(&header.to_be_bytes());
             }
             -0x8000..0x8000 => put(0xF1, 2),
             -0x80_0000..0x80_0000 => put(0xF2, 3),
             -0x8000_0000..0x8000_0000 => put(0xF3, 4),
             _ => put(0xF4, 8),
         }
-        self.end_element(start);
+        self.put_backlen(start);
     }
 
     /// Appends the element's length for backward traversal: 7 bits a byte, most significant first, with the top bit set
     /// in all bytes but the first.
-    fn end_element(&mut self, start: usize) {
+    fn put_backlen(&mut self, start: usize) {
         let length = self.bytes.len() - start;
-        let groups = length_bytes(length);
+        let groups = backlen_bytes(length);
         for group in (0..groups).rev() {
             let bits = (length >> (7 * group)) as u8 & 0x7F;
             let is_first = group + 1 == groups;
@@ -150,13 +150,13 @@ impl Listpack {
         self.bytes[..4].copy_from_slice(&length.to_le_bytes());
         // `u16::MAX` means that the count is unknown.
         let count = u16::try_from(self.count).unwrap_or(u16::MAX);
-        self.bytes[4..LISTPACK_HEAD].copy_from_slice(&count.to_le_bytes());
+        self.bytes[4..LISTPACK_HEADER_BYTES].copy_from_slice(&count.to_le_bytes());
         self.bytes
     }
 }
 
 /// The size of the trailing length field for an element of `length` bytes.
-fn length_bytes(length: usize) -> usize {
+fn backlen_bytes(length: usize) -> usize {
     match length {
         0..=127 => 1,
         128..16_383 => 2,
@@ -167,7 +167,7 @@ fn length_bytes(length: usize) -> usize {
 }
 
 /// Appends the elements of a ziplist.
-pub fn ziplist(bytes: &[u8], out: &mut Strings) -> Option<()> {
+pub fn decode_ziplist(bytes: &[u8], out: &mut Strings) -> Option<()> {
     let mut reader = Reader::new(bytes, 0);
     reader.array::<10>()?;
     loop {
@@ -179,15 +179,15 @@ pub fn ziplist(bytes: &[u8], out: &mut Strings) -> Option<()> {
         let first = reader.byte()?;
         let low = usize::from(first & 0x3F);
         let element = match first {
-            0..0x40 => Element::Text(low),
-            0x40..0x80 => Element::Text(low << 8 | usize::from(reader.byte()?)),
-            0x80 => Element::Text(u32::from_be_bytes(reader.array()?) as usize),
-            0xC0 => Element::Number(2),
-            0xD0 => Element::Number(4),
-            0xE0 => Element::Number(8),
-            0xF0 => Element::Number(3),
-            0xFE => Element::Number(1),
-            0xF1..=0xFD => Element::Immediate(i64::from(first & 0x0F) - 1),
+            0..0x40 => ElementHeader::Text(low),
+            0x40..0x80 => ElementHeader::Text(low << 8 | usize::from(reader.byte()?)),
+            0x80 => ElementHeader::Text(u32::from_be_bytes(reader.array()?) as usize),
+            0xC0 => ElementHeader::Number(2),
+            0xD0 => ElementHeader::Number(4),
+            0xE0 => ElementHeader::Number(8),
+            0xF0 => ElementHeader::Number(3),
+            0xFE => ElementHeader::Number(1),
+            0xF1..=0xFD => ElementHeader::Immediate(i64::from(first & 0x0F) - 1),
             _ => return None,
         };
         element.read(&mut reader, out)?;
@@ -196,7 +196,7 @@ pub fn ziplist(bytes: &[u8], out: &mut Strings) -> Option<()> {
 }
 
 /// Appends the fields and values of a zipmap, which Redis wrote until 2.4.
-pub fn zipmap(bytes: &[u8], out: &mut Strings) -> Option<()> {
+pub fn decode_zipmap(bytes: &[u8], out: &mut Strings) -> Option<()> {
     let mut reader = Reader::new(bytes, 0);
     reader.byte()?;
     let mut is_value = false;
@@ -215,7 +215,7 @@ pub fn zipmap(bytes: &[u8], out: &mut Strings) -> Option<()> {
 }
 
 /// Appends the numbers of an intset.
-pub fn intset(bytes: &[u8], out: &mut Strings) -> Option<()> {
+pub fn decode_intset(bytes: &[u8], out: &mut Strings) -> Option<()> {
     let mut reader = Reader::new(bytes, 0);
     let width = u32::from_le_bytes(reader.array()?) as usize;
     let count = u32::from_le_bytes(reader.array()?) as usize;
@@ -223,7 +223,7 @@ pub fn intset(bytes: &[u8], out: &mut Strings) -> Option<()> {
         return None;
     }
     let numbers = reader.bytes(count.checked_mul(width)?)?;
-    let numbers = numbers.chunks_exact(width).map(signed);
+    let numbers = numbers.chunks_exact(width).map(decode_signed_le);
     numbers.for_each(|number| out.push_number(number));
     reader.is_empty().then_some(())
 }

@@ -11,7 +11,7 @@ const DIGITS_MAX: usize = 11;
 pub struct Reader<'b> {
     rest: &'b [u8],
     /// Remaining limit on decompressed bytes.
-    budget: usize,
+    decompression_budget: usize,
 }
 
 /// The prefix of an encoded string.
@@ -75,13 +75,13 @@ impl<'b> Reader<'b> {
     pub fn new(content: &'b [u8], decompressed_max: usize) -> Self {
         Reader {
             rest: content,
-            budget: decompressed_max,
+            decompression_budget: decompressed_max,
         }
     }
 
     /// The remaining limit on decompressed bytes.
-    pub fn budget(&self) -> usize {
-        self.budget
+    pub fn decompression_budget(&self) -> usize {
+        self.decompression_budget
     }
 
     pub fn is_empty(&self) -> bool {
@@ -116,12 +116,12 @@ impl<'b> Reader<'b> {
         match self.length()? {
             Length::Plain(count) => self.bytes(count).map(<[u8]>::to_vec),
             Length::Number(count) => {
-                let number = signed(self.bytes(count)?);
+                let number = decode_signed_le(self.bytes(count)?);
                 Some(number.to_string().into_bytes())
             }
             Length::Compressed => {
                 let (from, to) = (self.count()?, self.count()?);
-                self.budget = self.budget.checked_sub(to)?;
+                self.decompression_budget = self.decompression_budget.checked_sub(to)?;
                 decompress(self.bytes(from)?, to)
             }
         }
@@ -143,7 +143,7 @@ impl<'b> Reader<'b> {
 }
 
 /// Decodes a signed little-endian integer of up to 8 bytes.
-pub(super) fn signed(bytes: &[u8]) -> i64 {
+pub(super) fn decode_signed_le(bytes: &[u8]) -> i64 {
     let mut wide = [0; 8];
     wide[..bytes.len()].copy_from_slice(bytes);
     let unused = 64 - 8 * bytes.len() as u32;
@@ -193,10 +193,10 @@ mod tests {
 
     #[test]
     fn integers_are_sign_extended() {
-        assert_eq!(signed(&[0xFF]), -1);
-        assert_eq!(signed(&[0, 0, 0x80]), -(1 << 23));
-        assert_eq!(signed(&[0, 1]), 256);
-        assert_eq!(signed(&i64::MIN.to_le_bytes()), i64::MIN);
-        assert_eq!(signed(&[]), 0);
+        assert_eq!(decode_signed_le(&[0xFF]), -1);
+        assert_eq!(decode_signed_le(&[0, 0, 0x80]), -(1 << 23));
+        assert_eq!(decode_signed_le(&[0, 1]), 256);
+        assert_eq!(decode_signed_le(&i64::MIN.to_le_bytes()), i64::MIN);
+        assert_eq!(decode_signed_le(&[]), 0);
     }
 }

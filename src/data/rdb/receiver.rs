@@ -7,26 +7,26 @@
 //! | Redis 7.2, Valkey 7.2 and 8 | 11 | the active time of consumers |
 //! | Redis 7.4 to 8.4 | 12 | field expiry, as type 24 |
 //! | Redis 8.6 | 13 | idempotent producers |
-//! | Redis 8.8 | 14 | released stream entries |
+//! | Redis 8.8 | 14 | pending stream entries without a consumer (`XNACK`) |
 //! | Valkey 9 | 80 | over version 11: field expiry, as type 22 |
 
-use crate::data::value::{Group, Stream, StreamId, StreamRules, ValueRef};
+use crate::data::value::{ConsumerGroup, Stream, StreamId, StreamRules, ValueRef};
 
 use super::custom::MODULE;
 use super::write::{
-    COUNTED_STREAM, EXACT_STREAM, FULL_STREAM, HASH_METADATA, IDEMPOTENT_STREAM, STREAM,
-    VALKEY_EXPIRING_HASH,
+    HASH_METADATA, STREAM, STREAM_LISTPACKS_2, STREAM_LISTPACKS_3, STREAM_LISTPACKS_4,
+    STREAM_LISTPACKS_5, VALKEY_EXPIRING_HASH,
 };
 use super::{
-    ACTIVE_TIME_VERSION, BASE_VERSION, Dialect, EXPIRING_FIELDS_VERSION, FULL_STREAM_VERSION,
-    FUNCTIONS_VERSION, IDEMPOTENT_VERSION, REDIS_VERSION_MAX, VALKEY_VERSION_MAX,
+    ACTIVE_TIME_VERSION, BASE_VERSION, Dialect, EXPIRING_FIELDS_VERSION, FUNCTIONS_VERSION,
+    IDEMPOTENT_VERSION, REDIS_VERSION_MAX, STREAM_NACK_VERSION, VALKEY_VERSION_MAX,
     VALKEY_VERSION_MIN,
 };
 
 /// The server that will load the output. Each value gets the oldest type that preserves all the state that this server
 /// supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Receiver {
+pub enum TargetServer {
     /// Any server that knows the types that the data needs: nothing is left out.
     Lossless,
     /// A Redis that reads up to this RDB version.
@@ -69,18 +69,20 @@ impl Loss {
 
 /// Stream state beyond type 15, with the first type that holds it, in ascending order.
 const STREAM_STATE: [(Loss, u8); 4] = [
-    (Loss::StreamCounters, COUNTED_STREAM),
-    (Loss::ActiveTime, EXACT_STREAM),
-    (Loss::Idempotency, IDEMPOTENT_STREAM),
-    (Loss::ReleasedEntries, FULL_STREAM),
+    (Loss::StreamCounters, STREAM_LISTPACKS_2),
+    (Loss::ActiveTime, STREAM_LISTPACKS_3),
+    (Loss::Idempotency, STREAM_LISTPACKS_4),
+    (Loss::ReleasedEntries, STREAM_LISTPACKS_5),
 ];
 
 /// Whether a stream's `state` differs from the default that a loader derives from an older type. O(consumers).
 fn has_state(stream: &Stream, state: Loss) -> bool {
-    let any_group = |test: &dyn Fn(&Group) -> bool| stream.groups().any(|(_, group)| test(group));
+    let any_group =
+        |test: &dyn Fn(&ConsumerGroup) -> bool| stream.groups().any(|(_, group)| test(group));
     match state {
         Loss::StreamCounters => {
-            let derived = |group: &Group| stream.added_up_to(group.last_id, StreamRules::V2);
+            let derived =
+                |group: &ConsumerGroup| stream.entries_added_up_to(group.last_id, StreamRules::V2);
             stream.entries_added() != stream.len() as u64
                 || stream.max_deleted_id() != StreamId::MIN
                 || any_group(&|group| group.entries_read != derived(group))
@@ -96,7 +98,7 @@ fn has_state(stream: &Stream, state: Loss) -> bool {
 }
 
 /// `X`, `X.Y` or `X.Y.Z` as major and minor version. A missing minor version is 0.
-fn release(text: &str) -> Option<(u32, u32)> {
+fn parse_release(text: &str) -> Option<(u32, u32)> {
     let numbers: Option<Vec<u32>> = text.split('.').map(|part| part.parse().ok()).collect();
     match numbers?[..] {
         [major] => Some((major, 0)),
@@ -105,36 +107,36 @@ fn release(text: &str) -> Option<(u32, u32)> {
     }
 }
 
-impl Receiver {
+impl TargetServer {
     /// Redis 7.2, the last release that Redis and Valkey share.
-    pub const REDIS_7_2: Receiver = Receiver::Redis(ACTIVE_TIME_VERSION);
+    pub const REDIS_7_2: TargetServer = TargetServer::Redis(ACTIVE_TIME_VERSION);
 
     /// Redis 8.0.
-    pub const REDIS_8: Receiver = Receiver::Redis(EXPIRING_FIELDS_VERSION);
+    pub const REDIS_8: TargetServer = TargetServer::Redis(EXPIRING_FIELDS_VERSION);
 
-    /// `redis-X[.Y]` or `valkey-X[.Y]`, or `redis` or `valkey` for the newest. `None`: no such server, or one before
+    /// `redis-X[.Y]` or `valkey-X[.Y]`, or `from_redis_release` or `from_valkey_release` for the newest. `None`: no such server, or one before
     /// Redis 5.
-    pub fn from_name(name: &str) -> Option<Receiver> {
+    pub fn from_name(name: &str) -> Option<TargetServer> {
         let (product, release) = match name.split_once('-') {
-            Some((product, text)) => (product, release(text)?),
+            Some((product, text)) => (product, parse_release(text)?),
             None => (name, (u32::MAX, 0)),
         };
         match product.to_ascii_lowercase().as_str() {
-            "redis" => Receiver::redis(release),
-            "valkey" => Receiver::valkey(release),
+            "redis" => TargetServer::from_redis_release(release),
+            "valkey" => TargetServer::from_valkey_release(release),
             _ => None,
         }
     }
 
-    /// The Valkey that announces this with `REPLCONF version`.
-    pub fn announced(version: &[u8]) -> Option<Receiver> {
-        Receiver::valkey(release(std::str::from_utf8(version).ok()?)?)
+    /// The Valkey release that sent `version` in `REPLCONF version`.
+    pub fn from_replconf_version(version: &[u8]) -> Option<TargetServer> {
+        TargetServer::from_valkey_release(parse_release(std::str::from_utf8(version).ok()?)?)
     }
 
-    fn redis(release: (u32, u32)) -> Option<Receiver> {
+    fn from_redis_release(release: (u32, u32)) -> Option<TargetServer> {
         let versions = [
             ((8, 12), REDIS_VERSION_MAX),
-            ((8, 8), FULL_STREAM_VERSION),
+            ((8, 8), STREAM_NACK_VERSION),
             ((8, 6), IDEMPOTENT_VERSION),
             ((7, 4), EXPIRING_FIELDS_VERSION),
             ((7, 2), ACTIVE_TIME_VERSION),
@@ -142,40 +144,40 @@ impl Receiver {
             ((5, 0), BASE_VERSION),
         ];
         let found = versions.iter().find(|(since, _)| release >= *since);
-        found.map(|(_, version)| Receiver::Redis(*version))
+        found.map(|(_, version)| TargetServer::Redis(*version))
     }
 
-    fn valkey(release: (u32, u32)) -> Option<Receiver> {
+    fn from_valkey_release(release: (u32, u32)) -> Option<TargetServer> {
         let versions = [
             ((9, 2), VALKEY_VERSION_MAX),
             ((9, 0), VALKEY_VERSION_MIN),
             ((7, 0), ACTIVE_TIME_VERSION),
         ];
         let found = versions.iter().find(|(since, _)| release >= *since);
-        found.map(|(_, version)| Receiver::Valkey(*version))
+        found.map(|(_, version)| TargetServer::Valkey(*version))
     }
 
-    /// The newest Redis RDB version whose types the receiver all supports.
+    /// The newest Redis RDB version of which the receiver supports all types.
     fn redis_version(self) -> u16 {
         match self {
-            Receiver::Lossless => REDIS_VERSION_MAX,
-            Receiver::Redis(version) => version,
-            Receiver::Valkey(_) => ACTIVE_TIME_VERSION,
-            Receiver::UnknownRedis => FUNCTIONS_VERSION,
+            TargetServer::Lossless => REDIS_VERSION_MAX,
+            TargetServer::Redis(version) => version,
+            TargetServer::Valkey(_) => ACTIVE_TIME_VERSION,
+            TargetServer::UnknownRedis => FUNCTIONS_VERSION,
         }
     }
 
     /// The magic and version that a file begins with. `None`: the receiver is not known, so the file gets the lowest
     /// version. Redis checks the header and each type separately.
-    pub(super) fn header(self) -> Option<String> {
+    pub(super) fn file_header(self) -> Option<String> {
         match self {
-            Receiver::Lossless | Receiver::UnknownRedis => None,
-            Receiver::Valkey(VALKEY_VERSION_MIN..) => {
+            TargetServer::Lossless | TargetServer::UnknownRedis => None,
+            TargetServer::Valkey(VALKEY_VERSION_MIN..) => {
                 Some(format!("VALKEY{VALKEY_VERSION_MIN:03}"))
             }
             _ => Some(format!(
                 "REDIS{:04}",
-                self.redis_version().min(FULL_STREAM_VERSION)
+                self.redis_version().min(STREAM_NACK_VERSION)
             )),
         }
     }
@@ -183,22 +185,22 @@ impl Receiver {
     /// Whether the receiver loads every file that Redis or Valkey writes with this version.
     pub fn reads_version(self, version: u16) -> bool {
         version <= self.redis_version()
-            || matches!(self, Receiver::Valkey(newest) if (VALKEY_VERSION_MIN..=newest).contains(&version))
+            || matches!(self, TargetServer::Valkey(newest) if (VALKEY_VERSION_MIN..=newest).contains(&version))
     }
 
     /// Whether the receiver loads a value of this type.
     pub fn reads_type(self, number: u8, dialect: Dialect) -> bool {
         let since = match (number, dialect) {
-            _ if self == Receiver::Lossless => return true,
+            _ if self == TargetServer::Lossless => return true,
             (MODULE, _) => return false,
             (..=STREAM, _) => BASE_VERSION,
-            (..=COUNTED_STREAM, _) => FUNCTIONS_VERSION,
-            (..=EXACT_STREAM, _) => ACTIVE_TIME_VERSION,
+            (..=STREAM_LISTPACKS_2, _) => FUNCTIONS_VERSION,
+            (..=STREAM_LISTPACKS_3, _) => ACTIVE_TIME_VERSION,
             (VALKEY_EXPIRING_HASH, Dialect::Valkey) | (HASH_METADATA, Dialect::Redis) => {
                 return self.expiring_hash_type() == Some(number);
             }
-            (IDEMPOTENT_STREAM, Dialect::Redis) => IDEMPOTENT_VERSION,
-            (FULL_STREAM, Dialect::Redis) => FULL_STREAM_VERSION,
+            (STREAM_LISTPACKS_4, Dialect::Redis) => IDEMPOTENT_VERSION,
+            (STREAM_LISTPACKS_5, Dialect::Redis) => STREAM_NACK_VERSION,
             _ => return false,
         };
         since <= self.redis_version()
@@ -215,8 +217,8 @@ impl Receiver {
     /// The type of a hash with expiring fields, if the receiver has one.
     pub(super) fn expiring_hash_type(self) -> Option<u8> {
         match self {
-            Receiver::Valkey(VALKEY_VERSION_MIN..) => Some(VALKEY_EXPIRING_HASH),
-            Receiver::UnknownRedis => Some(HASH_METADATA),
+            TargetServer::Valkey(VALKEY_VERSION_MIN..) => Some(VALKEY_EXPIRING_HASH),
+            TargetServer::UnknownRedis => Some(HASH_METADATA),
             _ => (self.redis_version() >= EXPIRING_FIELDS_VERSION).then_some(HASH_METADATA),
         }
     }
@@ -232,9 +234,9 @@ impl Receiver {
 
     /// Reports the state of a value that the receiver would lose. Returns false if it cannot load the value at all.
     #[inline]
-    pub fn check(self, value: ValueRef<'_>, on_loss: &mut dyn FnMut(Loss)) -> bool {
+    pub fn report_losses(self, value: ValueRef<'_>, on_loss: &mut dyn FnMut(Loss)) -> bool {
         match value {
-            ValueRef::Custom(_) if self != Receiver::Lossless => {
+            ValueRef::Custom(_) if self != TargetServer::Lossless => {
                 on_loss(Loss::CustomType);
                 return false;
             }
@@ -276,11 +278,11 @@ mod tests {
             ("valkey-9", "VALKEY080"),
             ("valkey", "VALKEY080"),
         ] {
-            let found = Receiver::from_name(name).and_then(Receiver::header);
+            let found = TargetServer::from_name(name).and_then(TargetServer::file_header);
             assert_eq!(found.as_deref(), Some(header), "{name}");
         }
         for name in ["", "redis-4", "redis-", "redis-x", "valkey-6", "other-7"] {
-            assert_eq!(Receiver::from_name(name), None, "{name}");
+            assert_eq!(TargetServer::from_name(name), None, "{name}");
         }
     }
 }

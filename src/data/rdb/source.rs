@@ -31,8 +31,8 @@ impl fmt::Display for RdbError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             RdbError::Io(error) => write!(f, "cannot be read: {error}"),
-            RdbError::Corrupt(at, message) => write!(f, "corrupt at byte {at}: {message}"),
-            RdbError::Unsupported(at, message) => write!(f, "at byte {at}: {message}"),
+            RdbError::Corrupt(offset, message) => write!(f, "corrupt at byte {offset}: {message}"),
+            RdbError::Unsupported(offset, message) => write!(f, "at byte {offset}: {message}"),
         }
     }
 }
@@ -70,8 +70,8 @@ impl CopyBuffer {
 }
 
 /// A buffered reader that tracks its offset and checksum.
-pub(super) struct Source<R> {
-    read: R,
+pub(super) struct RdbInput<R> {
+    reader: R,
     buffer: Box<[u8]>,
     start: usize,
     end: usize,
@@ -79,20 +79,20 @@ pub(super) struct Source<R> {
     buffer_offset: u64,
     digest: Option<Digest<'static, u64, Table<16>>>,
     /// The buffer is checksummed up to this index.
-    digested: usize,
+    checksummed_end: usize,
 }
 
-impl<R: Read> Source<R> {
-    pub fn new(read: R) -> Self {
-        static SUM: crc::Crc<u64, Table<16>> = CHECKSUM;
-        Source {
-            read,
+impl<R: Read> RdbInput<R> {
+    pub fn new(reader: R) -> Self {
+        static CRC: crc::Crc<u64, Table<16>> = CHECKSUM;
+        RdbInput {
+            reader,
             buffer: vec![0; BUFFER_BYTES].into(),
             start: 0,
             end: 0,
             buffer_offset: 0,
-            digest: Some(SUM.digest()),
-            digested: 0,
+            digest: Some(CRC.digest()),
+            checksummed_end: 0,
         }
     }
 
@@ -102,21 +102,21 @@ impl<R: Read> Source<R> {
     }
 
     /// The checksum of all consumed bytes. Later calls return 0.
-    pub fn checksum(&mut self) -> u64 {
+    pub fn take_checksum(&mut self) -> u64 {
         self.digest_consumed();
         self.digest.take().map_or(0, |digest| digest.finalize())
     }
 
     /// Returns the unconsumed buffered bytes and the underlying reader.
     pub fn into_rest(self) -> (Vec<u8>, R) {
-        (self.buffer[self.start..self.end].to_vec(), self.read)
+        (self.buffer[self.start..self.end].to_vec(), self.reader)
     }
 
     fn digest_consumed(&mut self) {
         if let Some(digest) = &mut self.digest {
-            digest.update(&self.buffer[self.digested..self.start]);
+            digest.update(&self.buffer[self.checksummed_end..self.start]);
         }
-        self.digested = self.start;
+        self.checksummed_end = self.start;
     }
 
     /// Refills the buffer. Returns false at end of input.
@@ -126,9 +126,9 @@ impl<R: Read> Source<R> {
         self.buffer_offset += self.start as u64;
         self.buffer.copy_within(self.start..self.end, 0);
         self.end -= self.start;
-        (self.start, self.digested) = (0, 0);
+        (self.start, self.checksummed_end) = (0, 0);
         loop {
-            match self.read.read(&mut self.buffer[self.end..]) {
+            match self.reader.read(&mut self.buffer[self.end..]) {
                 Ok(0) => return Ok(false),
                 Ok(count) => {
                     self.end += count;
@@ -140,7 +140,7 @@ impl<R: Read> Source<R> {
         }
     }
 
-    pub fn corrupt(&self, message: impl Into<String>) -> RdbError {
+    pub fn corrupt_error(&self, message: impl Into<String>) -> RdbError {
         RdbError::Corrupt(self.position(), message.into())
     }
 
@@ -189,7 +189,10 @@ impl<R: Read> Source<R> {
 
     /// Copies a length and returns it. The inner `Err` holds a special string encoding found in its place.
     #[inline]
-    fn length_or_kind(&mut self, out: &mut CopyBuffer) -> Result<Result<u64, u8>, RdbError> {
+    fn copy_length_or_encoding(
+        &mut self,
+        out: &mut CopyBuffer,
+    ) -> Result<Result<u64, u8>, RdbError> {
         let first = self.byte()?;
         out.put(&[first]);
         let low = first & 0x3F;
@@ -211,39 +214,39 @@ impl<R: Read> Source<R> {
                 u64::from_be_bytes(bytes)
             }
             (3, kind) => return Ok(Err(kind)),
-            _ => return Err(self.corrupt("invalid length encoding")),
+            _ => return Err(self.corrupt_error("invalid length encoding")),
         }))
     }
 
-    /// Copies a number.
-    pub fn length(&mut self, out: &mut CopyBuffer) -> Result<u64, RdbError> {
-        let length = self.length_or_kind(out)?;
-        length.map_err(|_| self.corrupt("expected a number, found a string"))
+    /// Copies a length-encoded number, and returns it.
+    pub fn copy_length(&mut self, out: &mut CopyBuffer) -> Result<u64, RdbError> {
+        let length = self.copy_length_or_encoding(out)?;
+        length.map_err(|_| self.corrupt_error("expected a number, found a string"))
     }
 
     /// Copies a string without decoding it.
     #[inline]
-    pub fn string(&mut self, out: &mut CopyBuffer) -> Result<(), RdbError> {
-        match self.length_or_kind(out)? {
+    pub fn copy_string(&mut self, out: &mut CopyBuffer) -> Result<(), RdbError> {
+        match self.copy_length_or_encoding(out)? {
             Ok(count) => self.copy(count, out),
             Err(kind) if kind < INTEGER_KINDS => self.copy(1 << kind, out),
             Err(COMPRESSED) => {
-                let count = self.length(out)?;
-                self.length(out)?;
+                let count = self.copy_length(out)?;
+                self.copy_length(out)?;
                 self.copy(count, out)
             }
-            Err(_) => Err(self.corrupt("invalid string encoding")),
+            Err(_) => Err(self.corrupt_error("invalid string encoding")),
         }
     }
 
     /// Copies data with this layout, in time bounded by the input's length.
-    pub fn shapes(&mut self, shapes: &[Shape], out: &mut CopyBuffer) -> Result<(), RdbError> {
+    pub fn copy_shapes(&mut self, shapes: &[Shape], out: &mut CopyBuffer) -> Result<(), RdbError> {
         for shape in shapes {
             match shape {
-                Shape::Length => drop(self.length(out)?),
-                Shape::String => self.string(out)?,
+                Shape::Length => drop(self.copy_length(out)?),
+                Shape::String => self.copy_string(out)?,
                 Shape::Bytes(count) => self.copy(*count as u64, out)?,
-                Shape::OldScore => {
+                Shape::TextScore => {
                     let count = self.byte()?;
                     out.put(&[count]);
                     if count < 253 {
@@ -251,41 +254,41 @@ impl<R: Read> Source<R> {
                     }
                 }
                 Shape::Repeated(shapes) => {
-                    for _ in 0..self.length(out)? {
-                        self.shapes(shapes, out)?;
+                    for _ in 0..self.copy_length(out)? {
+                        self.copy_shapes(shapes, out)?;
                     }
                 }
-                Shape::Module => self.module(out)?,
-                Shape::Array => self.elements(out)?,
+                Shape::Module => self.copy_module_value(out)?,
+                Shape::Array => self.copy_array(out)?,
             }
         }
         Ok(())
     }
 
-    fn module(&mut self, out: &mut CopyBuffer) -> Result<(), RdbError> {
+    fn copy_module_value(&mut self, out: &mut CopyBuffer) -> Result<(), RdbError> {
         loop {
-            match self.length(out)? {
+            match self.copy_length(out)? {
                 0 => return Ok(()),
-                1 | 2 => drop(self.length(out)?),
+                1 | 2 => drop(self.copy_length(out)?),
                 3 => self.copy(4, out)?,
                 4 => self.copy(8, out)?,
-                5 => self.string(out)?,
-                _ => return Err(self.corrupt("invalid module value opcode")),
+                5 => self.copy_string(out)?,
+                _ => return Err(self.corrupt_error("invalid module value opcode")),
             }
         }
     }
 
-    fn elements(&mut self, out: &mut CopyBuffer) -> Result<(), RdbError> {
-        let count = self.length(out)?;
-        if self.length(out)? == 1 {
-            self.length(out)?;
+    fn copy_array(&mut self, out: &mut CopyBuffer) -> Result<(), RdbError> {
+        let count = self.copy_length(out)?;
+        if self.copy_length(out)? == 1 {
+            self.copy_length(out)?;
         }
         for _ in 0..count {
-            self.length(out)?;
-            match self.length(out)? {
-                0 | 3 => self.string(out)?,
+            self.copy_length(out)?;
+            match self.copy_length(out)? {
+                0 | 3 => self.copy_string(out)?,
                 1 | 2 => self.copy(8, out)?,
-                _ => return Err(self.corrupt("invalid array element encoding")),
+                _ => return Err(self.corrupt_error("invalid array element encoding")),
             }
         }
         Ok(())

@@ -9,12 +9,12 @@
 
 use crate::base::limits::{STREAM_IDMP_DURATION_S_MAX, STREAM_IDMP_MESSAGES_MAX};
 use crate::data::value::{
-    EncodingLimits, Group, Idempotency, IdempotencyWindow, Kind, Stream, StreamId, StreamRules,
-    Value,
+    ConsumerGroup, EncodingLimits, Idempotency, IdempotencyWindow, Stream, StreamId, StreamRules,
+    Value, ValueKind,
 };
 use crate::net::resp::parse_int;
 
-use super::packed::listpack;
+use super::packed::decode_listpack;
 use super::reader::Reader;
 use super::strings::Strings;
 
@@ -22,37 +22,37 @@ const DELETED: i64 = 1;
 const SAME_FIELDS: i64 = 2;
 
 /// The generations of Redis' stream format. 7.0 added entry counters, 7.2 consumers' active times, 8.6 idempotent
-/// producers, and 8.8 released pending entries.
+/// producers, and 8.8 released entries: pending entries without a consumer (`XNACK`).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Layout {
-    Entries,
-    Counts,
-    Activity,
-    Idempotent,
-    Released,
+pub enum StreamFormat {
+    Redis5,
+    Redis70,
+    Redis72,
+    Redis86,
+    Redis88,
 }
 
 /// The consumer that gets released entries under [`StreamRules::V1`], where every pending entry has one.
-const RELEASED: &[u8] = b"released";
+const RELEASED_CONSUMER: &[u8] = b"released";
 
 /// Reads a stream. All readers in this file return `None` for malformed input.
-pub fn stream(
+pub fn read_stream(
     reader: &mut Reader<'_>,
-    layout: Layout,
+    layout: StreamFormat,
     limits: &EncodingLimits,
     rules: StreamRules,
 ) -> Option<Value> {
-    let (mut stream, bytes_max) = (Stream::new(limits), reader.budget());
+    let (mut stream, bytes_max) = (Stream::new(limits), reader.decompression_budget());
     for _ in 0..reader.count()? {
-        let first = id(reader.string()?.try_into().ok()?);
+        let first = decode_raw_id(reader.string()?.try_into().ok()?);
         let mut elements = Strings::default();
-        listpack(&reader.string()?, &mut elements)?;
-        entries(first, &mut elements.iter(), &mut stream, limits, bytes_max)?;
+        decode_listpack(&reader.string()?, &mut elements)?;
+        read_entries(first, &mut elements.iter(), &mut stream, limits, bytes_max)?;
     }
     let len = reader.count()?;
     let last_id = read_id(reader)?;
     let (mut max_deleted_id, mut added) = (StreamId::MIN, len as u64);
-    if layout >= Layout::Counts {
+    if layout >= StreamFormat::Redis70 {
         // Skip the first id, which the first entry already gives.
         read_id(reader)?;
         (max_deleted_id, added) = (read_id(reader)?, reader.count()? as u64);
@@ -63,17 +63,17 @@ pub fn stream(
     stream.set_ids(last_id, Some(max_deleted_id), Some(added));
     for _ in 0..reader.count()? {
         let name = reader.string()?;
-        let mut group = group(reader, layout, rules)?;
-        if layout == Layout::Entries && rules == StreamRules::V2 {
-            group.entries_read = stream.added_up_to(group.last_id, rules);
+        let mut group = read_group(reader, layout, rules)?;
+        if layout == StreamFormat::Redis5 && rules == StreamRules::V2 {
+            group.entries_read = stream.entries_added_up_to(group.last_id, rules);
         }
         if stream.group(&name).is_some() {
             return None;
         }
         stream.put_group(&name, group);
     }
-    if layout >= Layout::Idempotent {
-        let idempotency = idempotency(reader)?;
+    if layout >= StreamFormat::Redis86 {
+        let idempotency = read_idempotency(reader)?;
         if rules == StreamRules::V2 {
             stream.set_idempotency(idempotency);
         }
@@ -81,8 +81,8 @@ pub fn stream(
     Some(stream.into_value())
 }
 
-/// The idempotency window, each producer's messages, and two counters.
-fn idempotency(reader: &mut Reader<'_>) -> Option<Idempotency> {
+/// Reads the idempotency state: the window, each producer's messages, and two counters.
+fn read_idempotency(reader: &mut Reader<'_>) -> Option<Idempotency> {
     let mut setting = |max: u32| Some(reader.count()?.clamp(1, max as usize) as u32);
     let mut idempotency = Idempotency::new(IdempotencyWindow {
         duration_s: setting(STREAM_IDMP_DURATION_S_MAX)?,
@@ -92,20 +92,20 @@ fn idempotency(reader: &mut Reader<'_>) -> Option<Idempotency> {
         let producer = reader.string()?;
         for _ in 0..reader.count()? {
             let (iid, id) = (reader.string()?, read_id(reader)?);
-            // No command can name such a producer.
+            // Skip a producer with an empty name, which no command can refer to.
             if !producer.is_empty() {
                 idempotency.record(&producer, &iid, id);
             }
         }
     }
-    idempotency.added = reader.count()? as u64;
-    idempotency.duplicates = reader.count()? as u64;
+    idempotency.added_count = reader.count()? as u64;
+    idempotency.duplicate_count = reader.count()? as u64;
     Some(idempotency)
 }
 
 /// Appends the entries of a listpack whose base id is `first`. Shared field names are expanded for each entry, so
 /// `bytes_max` limits the stream's size.
-fn entries<'e>(
+fn read_entries<'e>(
     first: StreamId,
     elements: &mut impl Iterator<Item = &'e [u8]>,
     stream: &mut Stream,
@@ -146,19 +146,26 @@ fn entries<'e>(
     elements.next().is_none().then_some(())
 }
 
-fn group(reader: &mut Reader<'_>, layout: Layout, rules: StreamRules) -> Option<Group> {
+fn read_group(
+    reader: &mut Reader<'_>,
+    layout: StreamFormat,
+    rules: StreamRules,
+) -> Option<ConsumerGroup> {
     let last_id = read_id(reader)?;
     let mut entries_read = None;
-    if layout >= Layout::Counts {
+    if layout >= StreamFormat::Redis70 {
         // -1 stands for unknown.
         let read = reader.count()? as u64;
         entries_read = i64::try_from(read).ok().map(|_| read);
     }
-    let mut group = Group::new(last_id, entries_read);
+    let mut group = ConsumerGroup::new(last_id, entries_read);
     let mut pending: Vec<(StreamId, u64, u64)> = Vec::new();
     for _ in 0..reader.count()? {
-        let (id, delivered_ms) = (id(reader.array()?), u64::from_le_bytes(reader.array()?));
-        let deliveries = rules.capped(reader.count()? as u64);
+        let (id, delivered_ms) = (
+            decode_raw_id(reader.array()?),
+            u64::from_le_bytes(reader.array()?),
+        );
+        let deliveries = rules.clamp_delivery_count(reader.count()? as u64);
         if pending.last().is_some_and(|last| last.0 >= id) {
             return None;
         }
@@ -168,7 +175,7 @@ fn group(reader: &mut Reader<'_>, layout: Layout, rules: StreamRules) -> Option<
         let name = reader.string()?;
         let seen_ms = u64::from_le_bytes(reader.array()?);
         let active_ms = match layout {
-            Layout::Entries | Layout::Counts => Some(seen_ms),
+            StreamFormat::Redis5 | StreamFormat::Redis70 => Some(seen_ms),
             _ => u64::try_from(i64::from_le_bytes(reader.array()?)).ok(),
         };
         if group.consumer(&name).is_some() {
@@ -176,11 +183,11 @@ fn group(reader: &mut Reader<'_>, layout: Layout, rules: StreamRules) -> Option<
         }
         group.touch_consumer(&name, seen_ms);
         for _ in 0..reader.count()? {
-            let id = id(reader.array()?);
+            let id = decode_raw_id(reader.array()?);
             let found = pending
                 .binary_search_by_key(&id, |pending| pending.0)
                 .ok()?;
-            if group.pending_at(id).is_some() {
+            if group.pending_entry(id).is_some() {
                 return None;
             }
             let (_, delivered_ms, deliveries) = pending[found];
@@ -188,32 +195,36 @@ fn group(reader: &mut Reader<'_>, layout: Layout, rules: StreamRules) -> Option<
         }
         group.set_active(&name, active_ms);
     }
-    if layout >= Layout::Released {
+    if layout >= StreamFormat::Redis88 {
         for _ in 0..reader.count()? {
-            let id = id(reader.array()?);
+            let id = decode_raw_id(reader.array()?);
             let found = pending.binary_search_by_key(&id, |pending| pending.0);
-            if let Ok(at) = found
+            if let Ok(index) = found
                 && rules == StreamRules::V2
-                && group.pending_at(id).is_none()
+                && group.pending_entry(id).is_none()
             {
-                group.release(id, pending[at].2);
+                group.release(id, pending[index].2);
             }
         }
         for (id, delivered_ms, deliveries) in pending.iter().copied() {
-            match (group.pending_at(id), rules) {
+            match (group.pending_entry(id), rules) {
                 (Some(_), _) => {}
-                (None, StreamRules::V1) => {
-                    group.assign(RELEASED, id, delivered_ms, deliveries, delivered_ms)
-                }
+                (None, StreamRules::V1) => group.assign(
+                    RELEASED_CONSUMER,
+                    id,
+                    delivered_ms,
+                    deliveries,
+                    delivered_ms,
+                ),
                 (None, StreamRules::V2) => group.release(id, deliveries),
             }
         }
     }
-    (group.pending() == pending.len()).then_some(group)
+    (group.pending_count() == pending.len()).then_some(group)
 }
 
 /// An id as 16 bytes, big-endian, so that ids sort as bytes.
-fn id(bytes: [u8; 16]) -> StreamId {
+fn decode_raw_id(bytes: [u8; 16]) -> StreamId {
     let both = u128::from_be_bytes(bytes);
     StreamId {
         ms: (both >> 64) as u64,
@@ -231,14 +242,14 @@ fn read_id(reader: &mut Reader<'_>) -> Option<StreamId> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::packed::Listpack;
+    use super::super::packed::ListpackWriter;
     use super::super::reader::put_length;
     use super::*;
 
     #[test]
     fn expansion_of_shared_field_names_is_limited() {
         let entries = 100;
-        let mut packed = Listpack::new();
+        let mut packed = ListpackWriter::new();
         for number in [entries, 0, 1] {
             packed.push_number(number);
         }
@@ -259,9 +270,9 @@ mod tests {
         }
         let read = |budget| {
             let mut reader = Reader::new(&content, budget);
-            stream(
+            read_stream(
                 &mut reader,
-                Layout::Entries,
+                StreamFormat::Redis5,
                 &EncodingLimits::default(),
                 StreamRules::V2,
             )

@@ -11,7 +11,7 @@ pub enum Dialect {
 
 impl Dialect {
     /// The dialect of an RDB version, or `None` if the version is unknown.
-    pub fn of(version: u16) -> Option<Dialect> {
+    pub fn from_version(version: u16) -> Option<Dialect> {
         match version {
             1..=REDIS_VERSION_MAX => Some(Dialect::Redis),
             VALKEY_VERSION_MIN..=VALKEY_VERSION_MAX => Some(Dialect::Valkey),
@@ -29,7 +29,7 @@ pub(super) enum Shape {
     /// A fixed number of bytes.
     Bytes(usize),
     /// A score as it was written until Redis 4.
-    OldScore,
+    TextScore,
     /// A count, then that many repetitions of these shapes.
     Repeated(&'static [Shape]),
     /// Module fields, each preceded by an opcode, up to the end opcode.
@@ -38,7 +38,7 @@ pub(super) enum Shape {
     Array,
 }
 
-use Shape::{Array, Bytes, Length, Module, OldScore, Repeated, String};
+use Shape::{Array, Bytes, Length, Module, Repeated, String, TextScore};
 
 /// How the file reader handles a value type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,7 +80,7 @@ const IDEMPOTENT: [Shape; 5] = [
     Length,
 ];
 
-const fn kind(
+const fn rdb_type(
     number: u8,
     name: &'static str,
     read_mode: ReadMode,
@@ -98,33 +98,33 @@ use ReadMode::{Parts, Skip, Templated, Whole};
 
 /// Types that Redis and Valkey share.
 #[rustfmt::skip]
-const SHARED: &[RdbType] = &[
-    kind(0, "string", Whole, &[String]),
-    kind(1, "list", Parts, &[Repeated(&[String])]),
-    kind(2, "set", Parts, &[Repeated(&[String])]),
-    kind(3, "sorted set", Parts, &[Repeated(&[String, OldScore])]),
-    kind(4, "hash", Parts, &[Repeated(&[String, String])]),
-    kind(5, "sorted set", Parts, &[Repeated(&[String, Bytes(8)])]),
-    kind(7, "module's value", Skip, &[Length, Module]),
-    kind(9, "hash", Whole, &[String]),
-    kind(10, "list", Whole, &[String]),
-    kind(11, "set", Whole, &[String]),
-    kind(12, "sorted set", Whole, &[String]),
-    kind(13, "hash", Whole, &[String]),
-    kind(14, "list", Parts, &[Repeated(&[String])]),
-    kind(15, "stream", Whole, &[
+const SHARED_TYPES: &[RdbType] = &[
+    rdb_type(0, "string", Whole, &[String]),
+    rdb_type(1, "list", Parts, &[Repeated(&[String])]),
+    rdb_type(2, "set", Parts, &[Repeated(&[String])]),
+    rdb_type(3, "sorted set", Parts, &[Repeated(&[String, TextScore])]),
+    rdb_type(4, "hash", Parts, &[Repeated(&[String, String])]),
+    rdb_type(5, "sorted set", Parts, &[Repeated(&[String, Bytes(8)])]),
+    rdb_type(7, "module's value", Skip, &[Length, Module]),
+    rdb_type(9, "hash", Whole, &[String]),
+    rdb_type(10, "list", Whole, &[String]),
+    rdb_type(11, "set", Whole, &[String]),
+    rdb_type(12, "sorted set", Whole, &[String]),
+    rdb_type(13, "hash", Whole, &[String]),
+    rdb_type(14, "list", Parts, &[Repeated(&[String])]),
+    rdb_type(15, "stream", Whole, &[
         NODES, Length, Length, Length,
         Repeated(&[String, Length, Length, PENDING, CONSUMERS]),
     ]),
-    kind(16, "hash", Whole, &[String]),
-    kind(17, "sorted set", Whole, &[String]),
-    kind(18, "list", Parts, &[Repeated(&[Length, String])]),
-    kind(19, "stream", Whole, &[
+    rdb_type(16, "hash", Whole, &[String]),
+    rdb_type(17, "sorted set", Whole, &[String]),
+    rdb_type(18, "list", Parts, &[Repeated(&[Length, String])]),
+    rdb_type(19, "stream", Whole, &[
         NODES, Length, Length, Length, Length, Length, Length, Length, Length,
         Repeated(&[String, Length, Length, Length, PENDING, CONSUMERS]),
     ]),
-    kind(20, "set", Whole, &[String]),
-    kind(21, "stream", Whole, &[
+    rdb_type(20, "set", Whole, &[String]),
+    rdb_type(21, "stream", Whole, &[
         NODES, Length, Length, Length, Length, Length, Length, Length, Length,
         Repeated(&[String, Length, Length, Length, PENDING, ACTIVE_CONSUMERS]),
     ]),
@@ -132,47 +132,47 @@ const SHARED: &[RdbType] = &[
 
 /// Redis-only types, from 7.4 on.
 #[rustfmt::skip]
-const REDIS: &[RdbType] = &[
-    kind(22, "hash", Parts, &[Repeated(&[Length, String, String])]),
-    kind(23, "hash", Whole, &[String]),
-    kind(24, "hash", Parts, &[TIME, Repeated(&[Length, String, String])]),
-    kind(25, "hash", Whole, &[TIME, String]),
-    kind(26, "stream", Whole, &[
+const REDIS_TYPES: &[RdbType] = &[
+    rdb_type(22, "hash", Parts, &[Repeated(&[Length, String, String])]),
+    rdb_type(23, "hash", Whole, &[String]),
+    rdb_type(24, "hash", Parts, &[TIME, Repeated(&[Length, String, String])]),
+    rdb_type(25, "hash", Whole, &[TIME, String]),
+    rdb_type(26, "stream", Whole, &[
         NODES, Length, Length, Length, Length, Length, Length, Length, Length,
         Repeated(&[String, Length, Length, Length, PENDING, ACTIVE_CONSUMERS]),
         IDEMPOTENT[0], IDEMPOTENT[1], IDEMPOTENT[2], IDEMPOTENT[3], IDEMPOTENT[4],
     ]),
-    kind(27, "stream", Whole, &[
+    rdb_type(27, "stream", Whole, &[
         NODES, Length, Length, Length, Length, Length, Length, Length, Length,
         Repeated(&[String, Length, Length, Length, PENDING, ACTIVE_CONSUMERS, Repeated(&[ID])]),
         IDEMPOTENT[0], IDEMPOTENT[1], IDEMPOTENT[2], IDEMPOTENT[3], IDEMPOTENT[4],
     ]),
-    kind(28, "array", Skip, &[Array]),
-    kind(29, "hash", Whole, &[Repeated(&[String]), String]),
-    kind(30, "hash", Templated, &[String]),
-    kind(31, "hash", Parts, &[Repeated(&[String, String])]),
+    rdb_type(28, "array", Skip, &[Array]),
+    rdb_type(29, "hash", Whole, &[Repeated(&[String]), String]),
+    rdb_type(30, "hash", Templated, &[String]),
+    rdb_type(31, "hash", Parts, &[Repeated(&[String, String])]),
     // One string follows for each field of the template.
-    kind(32, "hash", Templated, &[Length]),
-    kind(33, "roaring bitmap", Skip, &[Length, String]),
-    kind(34, "set with members that expire", Skip, &[TIME, String]),
-    kind(35, "set with members that expire", Skip, &[TIME, Repeated(&[Length, String])]),
-    kind(36, "rate limiter", Skip, &[Length]),
+    rdb_type(32, "hash", Templated, &[Length]),
+    rdb_type(33, "roaring bitmap", Skip, &[Length, String]),
+    rdb_type(34, "set with members that expire", Skip, &[TIME, String]),
+    rdb_type(35, "set with members that expire", Skip, &[TIME, Repeated(&[Length, String])]),
+    rdb_type(36, "rate limiter", Skip, &[Length]),
 ];
 
 /// Valkey-only types, from 9.0 on.
 #[rustfmt::skip]
-const VALKEY: &[RdbType] = &[
-    kind(22, "hash", Parts, &[Repeated(&[String, String, TIME])]),
-    kind(23, "path hash", Skip, &[Repeated(&[String, Repeated(&[String, String])])]),
+const VALKEY_TYPES: &[RdbType] = &[
+    rdb_type(22, "hash", Parts, &[Repeated(&[String, String, TIME])]),
+    rdb_type(23, "path hash", Skip, &[Repeated(&[String, Repeated(&[String, String])])]),
 ];
 
 /// Looks up a value type by its number.
 pub(super) fn find(number: u8, dialect: Dialect) -> Option<&'static RdbType> {
     let specific = match dialect {
-        Dialect::Redis => REDIS,
-        Dialect::Valkey => VALKEY,
+        Dialect::Redis => REDIS_TYPES,
+        Dialect::Valkey => VALKEY_TYPES,
     };
-    SHARED
+    SHARED_TYPES
         .iter()
         .chain(specific)
         .find(|kind| kind.number == number)

@@ -2,15 +2,15 @@
 
 use crate::base::limits::BULK_BYTES_MAX;
 use crate::data::value::{
-    EncodingLimits, Hash, Kind, List, Set, SortedSet, StreamRules, Text, Value,
+    EncodingLimits, Hash, List, Set, SortedSet, StreamRules, Text, Value, ValueKind,
 };
 use crate::net::resp::{parse_double, parse_int};
 
 use super::INFLATION_MAX;
 use super::custom::{MODULE, read_custom};
-use super::packed::{intset, listpack, ziplist, zipmap};
+use super::packed::{decode_intset, decode_listpack, decode_ziplist, decode_zipmap};
 use super::reader::Reader;
-use super::stream::{Layout, stream};
+use super::stream::{StreamFormat, read_stream};
 use super::strings::Strings;
 use super::types::Dialect;
 
@@ -30,100 +30,104 @@ pub fn read_value_with_rules(
     let mut reader = Reader::new(content, inflated_max);
     let from = &mut reader;
     let value = match (from.byte()?, dialect) {
-        (0, _) => Text::value(&from.string()?).into_value(),
-        (1, _) => list(&plain(from, 1)?, limits),
-        (2, _) => set(&plain(from, 1)?, limits)?,
-        (3, _) => scored(from, old_score, limits)?,
-        (4, _) | (31, Dialect::Redis) => hash(&plain(from, 2)?, limits)?,
-        (5, _) => scored(from, |from| from.array().map(f64::from_le_bytes), limits)?,
+        (0, _) => Text::from_value(&from.string()?).into_value(),
+        (1, _) => build_list(&read_strings(from, 1)?, limits),
+        (2, _) => build_set(&read_strings(from, 1)?, limits)?,
+        (3, _) => read_sorted_set(from, read_text_score, limits)?,
+        (4, _) | (31, Dialect::Redis) => build_hash(&read_strings(from, 2)?, limits)?,
+        (5, _) => read_sorted_set(from, |from| from.array().map(f64::from_le_bytes), limits)?,
         (MODULE, _) => read_custom(from)?.into_value(),
-        (9, _) => hash(&packed(from, zipmap)?, limits)?,
-        (10, _) => list(&packed(from, ziplist)?, limits),
-        (11, _) => set(&packed(from, intset)?, limits)?,
-        (12, _) => sorted_set(&packed(from, ziplist)?, limits)?,
-        (13, _) => hash(&packed(from, ziplist)?, limits)?,
-        (14, _) => list(&nodes(from, old_node)?, limits),
-        (15, _) => stream(from, Layout::Entries, limits, rules)?,
-        (16, _) => hash(&packed(from, listpack)?, limits)?,
-        (17, _) => sorted_set(&packed(from, listpack)?, limits)?,
-        (18, _) => list(&nodes(from, node)?, limits),
-        (19, _) => stream(from, Layout::Counts, limits, rules)?,
-        (20, _) => set(&packed(from, listpack)?, limits)?,
-        (21, _) => stream(from, Layout::Activity, limits, rules)?,
-        (22, Dialect::Valkey) => expiring(from, limits, |from| {
+        (9, _) => build_hash(&read_packed(from, decode_zipmap)?, limits)?,
+        (10, _) => build_list(&read_packed(from, decode_ziplist)?, limits),
+        (11, _) => build_set(&read_packed(from, decode_intset)?, limits)?,
+        (12, _) => build_sorted_set(&read_packed(from, decode_ziplist)?, limits)?,
+        (13, _) => build_hash(&read_packed(from, decode_ziplist)?, limits)?,
+        (14, _) => build_list(&read_quicklist(from, read_ziplist_node)?, limits),
+        (15, _) => read_stream(from, StreamFormat::Redis5, limits, rules)?,
+        (16, _) => build_hash(&read_packed(from, decode_listpack)?, limits)?,
+        (17, _) => build_sorted_set(&read_packed(from, decode_listpack)?, limits)?,
+        (18, _) => build_list(&read_quicklist(from, read_listpack_node)?, limits),
+        (19, _) => read_stream(from, StreamFormat::Redis70, limits, rules)?,
+        (20, _) => build_set(&read_packed(from, decode_listpack)?, limits)?,
+        (21, _) => read_stream(from, StreamFormat::Redis72, limits, rules)?,
+        (22, Dialect::Valkey) => read_expiring_hash(from, limits, |from| {
             let (field, value) = (from.string()?, from.string()?);
             let at_ms = i64::from_le_bytes(from.array()?);
             Some((field, value, u64::try_from(at_ms).ok()))
         })?,
-        (22, Dialect::Redis) => expiring(from, limits, |from| {
+        (22, Dialect::Redis) => read_expiring_hash(from, limits, |from| {
             let at_ms = Some(from.count()? as u64).filter(|at_ms| *at_ms != 0);
             Some((from.string()?, from.string()?, at_ms))
         })?,
         (24, Dialect::Redis) => {
             let earliest_ms = u64::from_le_bytes(from.array()?);
-            expiring(from, limits, |from| {
+            read_expiring_hash(from, limits, |from| {
                 let delta_ms = (from.count()? as u64).checked_sub(1);
                 let at_ms = delta_ms.map(|delta_ms| earliest_ms.saturating_add(delta_ms));
                 Some((from.string()?, from.string()?, at_ms))
             })?
         }
-        (23, Dialect::Redis) => expiring_listpack(from, limits)?,
+        (23, Dialect::Redis) => read_expiring_hash_listpack(from, limits)?,
         (25, Dialect::Redis) => {
             from.array::<8>()?;
-            expiring_listpack(from, limits)?
+            read_expiring_hash_listpack(from, limits)?
         }
-        (26, Dialect::Redis) => stream(from, Layout::Idempotent, limits, rules)?,
-        (27, Dialect::Redis) => stream(from, Layout::Released, limits, rules)?,
-        (29, Dialect::Redis) => templated(&plain(from, 1)?, &packed(from, listpack)?, limits)?,
+        (26, Dialect::Redis) => read_stream(from, StreamFormat::Redis86, limits, rules)?,
+        (27, Dialect::Redis) => read_stream(from, StreamFormat::Redis88, limits, rules)?,
+        (29, Dialect::Redis) => build_templated_hash(
+            &read_strings(from, 1)?,
+            &read_packed(from, decode_listpack)?,
+            limits,
+        )?,
         _ => return None,
     };
     (reader.is_empty() && !value.is_empty_collection()).then_some(value)
 }
 
-/// Reads a count, then `count * each` strings.
-fn plain(from: &mut Reader<'_>, each: usize) -> Option<Strings> {
+/// Reads a count, then `count * strings_per_element` strings.
+fn read_strings(reader: &mut Reader<'_>, strings_per_element: usize) -> Option<Strings> {
     let mut strings = Strings::default();
-    for _ in 0..from.count()?.checked_mul(each)? {
-        strings.push(&from.string()?);
+    for _ in 0..reader.count()?.checked_mul(strings_per_element)? {
+        strings.push(&reader.string()?);
     }
     Some(strings)
 }
 
 type Unpack = fn(&[u8], &mut Strings) -> Option<()>;
 
-fn packed(from: &mut Reader<'_>, unpack: Unpack) -> Option<Strings> {
+fn read_packed(reader: &mut Reader<'_>, unpack: Unpack) -> Option<Strings> {
     let mut strings = Strings::default();
-    unpack(&from.string()?, &mut strings)?;
+    unpack(&reader.string()?, &mut strings)?;
     Some(strings)
 }
 
 /// Reads a quicklist: a count, then that many nodes.
-fn nodes(
-    from: &mut Reader<'_>,
+fn read_quicklist(
+    reader: &mut Reader<'_>,
     node: fn(&mut Reader<'_>, &mut Strings) -> Option<()>,
 ) -> Option<Strings> {
     let mut elements = Strings::default();
-    for _ in 0..from.count()? {
-        node(from, &mut elements)?;
+    for _ in 0..reader.count()? {
+        node(reader, &mut elements)?;
     }
     Some(elements)
 }
 
-fn old_node(from: &mut Reader<'_>, out: &mut Strings) -> Option<()> {
-    ziplist(&from.string()?, out)
+fn read_ziplist_node(reader: &mut Reader<'_>, out: &mut Strings) -> Option<()> {
+    decode_ziplist(&reader.string()?, out)
 }
 
-/// One large element, or a listpack of small ones.
-fn node(from: &mut Reader<'_>, out: &mut Strings) -> Option<()> {
-    match from.count()? {
-        1 => out.push(&from.string()?),
-        2 => listpack(&from.string()?, out)?,
+/// Reads a quicklist node: one large element, or a listpack of small ones.
+fn read_listpack_node(reader: &mut Reader<'_>, out: &mut Strings) -> Option<()> {
+    match reader.count()? {
+        1 => out.push(&reader.string()?),
+        2 => decode_listpack(&reader.string()?, out)?,
         _ => return None,
     }
     Some(())
 }
 
-fn list(elements: &Strings, limits: &EncodingLimits) -> Value {
+fn build_list(elements: &Strings, limits: &EncodingLimits) -> Value {
     let mut list = List::default();
     elements.iter().for_each(|element| list.push_back(element));
     list.update_encoding(limits);
@@ -131,7 +135,7 @@ fn list(elements: &Strings, limits: &EncodingLimits) -> Value {
 }
 
 /// Returns `None` for a duplicate element, as do the builders below.
-fn set(members: &Strings, limits: &EncodingLimits) -> Option<Value> {
+fn build_set(members: &Strings, limits: &EncodingLimits) -> Option<Value> {
     let mut set = Set::with_size_hint(1, members.iter().next()?, limits);
     for member in members.iter() {
         set.insert(member, limits).then_some(())?;
@@ -139,7 +143,7 @@ fn set(members: &Strings, limits: &EncodingLimits) -> Option<Value> {
     Some(set.into_value())
 }
 
-fn hash(fields: &Strings, limits: &EncodingLimits) -> Option<Value> {
+fn build_hash(fields: &Strings, limits: &EncodingLimits) -> Option<Value> {
     let mut hash = Hash::default();
     for (field, value) in fields.pairs()? {
         hash.insert(field, value, limits).then_some(())?;
@@ -151,8 +155,8 @@ fn hash(fields: &Strings, limits: &EncodingLimits) -> Option<Value> {
 #[derive(Default)]
 struct ExpiringHashBuilder {
     hash: Hash,
-    /// Applied last, because setting an expiry converts the hash to its large form.
-    times: Vec<(Vec<u8>, u64)>,
+    /// The field expiries. They are applied last, because setting one converts the hash to its unpacked representation.
+    expiries: Vec<(Vec<u8>, u64)>,
 }
 
 impl ExpiringHashBuilder {
@@ -164,13 +168,13 @@ impl ExpiringHashBuilder {
         limits: &EncodingLimits,
     ) -> Option<()> {
         let is_new = self.hash.insert(field, value, limits);
-        self.times
+        self.expiries
             .extend(at_ms.map(|at_ms| (field.to_vec(), at_ms)));
         is_new.then_some(())
     }
 
     fn finish(mut self) -> Value {
-        for (field, at_ms) in self.times {
+        for (field, at_ms) in self.expiries {
             self.hash.set_expiry(&field, Some(at_ms));
         }
         self.hash.into_value()
@@ -178,22 +182,22 @@ impl ExpiringHashBuilder {
 }
 
 /// Reads a count, then that many fields with value and expiry.
-fn expiring(
-    from: &mut Reader<'_>,
+fn read_expiring_hash(
+    reader: &mut Reader<'_>,
     limits: &EncodingLimits,
     next: impl Fn(&mut Reader<'_>) -> Option<(Vec<u8>, Vec<u8>, Option<u64>)>,
 ) -> Option<Value> {
     let mut fields = ExpiringHashBuilder::default();
-    for _ in 0..from.count()? {
-        let (field, value, at_ms) = next(from)?;
+    for _ in 0..reader.count()? {
+        let (field, value, at_ms) = next(reader)?;
         fields.add(&field, &value, at_ms, limits)?;
     }
     Some(fields.finish())
 }
 
 /// Reads a listpack of (field, value, expiry) triples; an expiry of 0 means never.
-fn expiring_listpack(from: &mut Reader<'_>, limits: &EncodingLimits) -> Option<Value> {
-    let elements = packed(from, listpack)?;
+fn read_expiring_hash_listpack(reader: &mut Reader<'_>, limits: &EncodingLimits) -> Option<Value> {
+    let elements = read_packed(reader, decode_listpack)?;
     let mut elements = elements.iter();
     let mut fields = ExpiringHashBuilder::default();
     while let Some(field) = elements.next() {
@@ -210,7 +214,11 @@ fn expiring_listpack(from: &mut Reader<'_>, limits: &EncodingLimits) -> Option<V
 }
 
 /// Builds a hash from separate lists of fields and values. The values may start with the template's number.
-fn templated(fields: &Strings, values: &Strings, limits: &EncodingLimits) -> Option<Value> {
+fn build_templated_hash(
+    fields: &Strings,
+    values: &Strings,
+    limits: &EncodingLimits,
+) -> Option<Value> {
     let skipped = values
         .len()
         .checked_sub(fields.len())
@@ -223,39 +231,44 @@ fn templated(fields: &Strings, values: &Strings, limits: &EncodingLimits) -> Opt
 }
 
 /// Builds a sorted set from alternating members and scores.
-fn sorted_set(elements: &Strings, limits: &EncodingLimits) -> Option<Value> {
+fn build_sorted_set(elements: &Strings, limits: &EncodingLimits) -> Option<Value> {
     let mut set = SortedSet::default();
     for (member, score) in elements.pairs()? {
-        add(&mut set, member, parse_double(score)?, limits)?;
+        insert_unique_member(&mut set, member, parse_double(score)?, limits)?;
     }
     Some(set.into_value())
 }
 
 /// Reads a count, then that many members with their scores.
-fn scored(
-    from: &mut Reader<'_>,
+fn read_sorted_set(
+    reader: &mut Reader<'_>,
     score: fn(&mut Reader<'_>) -> Option<f64>,
     limits: &EncodingLimits,
 ) -> Option<Value> {
     let mut set = SortedSet::default();
-    for _ in 0..from.count()? {
-        add(&mut set, &from.string()?, score(from)?, limits)?;
+    for _ in 0..reader.count()? {
+        insert_unique_member(&mut set, &reader.string()?, score(reader)?, limits)?;
     }
     Some(set.into_value())
 }
 
-fn add(set: &mut SortedSet, member: &[u8], score: f64, limits: &EncodingLimits) -> Option<()> {
+fn insert_unique_member(
+    set: &mut SortedSet,
+    member: &[u8],
+    score: f64,
+    limits: &EncodingLimits,
+) -> Option<()> {
     let is_new = !score.is_nan() && set.insert(member, score, limits).is_none();
     is_new.then_some(())
 }
 
 /// Reads a score as length-prefixed text. Lengths 253 to 255 stand for NaN and the infinities.
-fn old_score(from: &mut Reader<'_>) -> Option<f64> {
-    match from.byte()? {
+fn read_text_score(reader: &mut Reader<'_>) -> Option<f64> {
+    match reader.byte()? {
         255 => Some(f64::NEG_INFINITY),
         254 => Some(f64::INFINITY),
         253 => None,
-        count => parse_double(from.bytes(usize::from(count))?),
+        count => parse_double(reader.bytes(usize::from(count))?),
     }
 }
 
@@ -297,14 +310,14 @@ mod tests {
         for name in [b"\x01c", b"\x01d", b"\x01e"] {
             let start = memchr::memmem::rfind(&bytes, name).expect("the consumer's name");
             // The seen time follows the name.
-            let at = start + name.len() + 8;
-            bytes.splice(at..at, [255; 8]);
+            let offset = start + name.len() + 8;
+            bytes.splice(offset..offset, [255; 8]);
         }
         bytes
     }
 
     /// Payloads in the encodings of various Redis versions, each with its expected rendering.
-    fn contents() -> Vec<(Vec<u8>, &'static str)> {
+    fn sample_payloads() -> Vec<(Vec<u8>, &'static str)> {
         let string = |bytes: &[u8]| [&[bytes.len() as u8], bytes].concat();
         let listpack = string(&[&LISTPACK[..], &[255]].concat());
         let four = [
@@ -385,7 +398,7 @@ mod tests {
 
     #[test]
     fn encodings_of_other_versions_are_decoded() {
-        for (content, expected) in contents() {
+        for (content, expected) in sample_payloads() {
             let value = read_value(&content, Dialect::Redis, &EncodingLimits::default());
             let value = value.unwrap_or_else(|| panic!("{content:?}"));
             assert_eq!(render(&value), expected);
@@ -416,15 +429,15 @@ mod tests {
     #[test]
     fn mutated_payloads_do_not_panic() {
         let mut random = StdRng::seed_from_u64(3);
-        let contents = contents();
+        let contents = sample_payloads();
         for round in 0..40_000 {
             let mut content = contents[round % contents.len()].0.clone();
             for _ in 0..random.random_range(1..4) {
-                let at = random.random_range(0..content.len());
+                let offset = random.random_range(0..content.len());
                 match random.random_range(0..4) {
-                    0 => content.truncate(at + 1),
-                    1 => content[at] = 255,
-                    _ => content[at] = random.random(),
+                    0 => content.truncate(offset + 1),
+                    1 => content[offset] = 255,
+                    _ => content[offset] = random.random(),
                 }
             }
             if let Some(value) = read_value(&content, Dialect::Redis, &EncodingLimits::default()) {

@@ -1,17 +1,17 @@
-//! Encodes values in the RDB types that their receiver reads.
+//! Encodes values in the RDB types that the loading server supports.
 
 use std::ops::{Deref, DerefMut};
 
 use crate::data::value::{
-    Group, Hash, Idempotency, IdempotencyWindow, Member, Stream, StreamEntry, StreamId, StringRef,
-    ValueRef,
+    ConsumerGroup, Hash, Idempotency, IdempotencyWindow, Member, Stream, StreamEntry, StreamId,
+    StringRef, ValueRef,
 };
 
 use super::custom::{MODULE, write_custom};
 use super::lzf::Compressor;
-use super::packed::Listpack;
+use super::packed::ListpackWriter;
 use super::reader::{put_length, put_number, put_string};
-use super::receiver::Receiver;
+use super::receiver::TargetServer;
 
 const STRING: u8 = 0;
 const LIST: u8 = 1;
@@ -21,12 +21,12 @@ const SORTED_SET: u8 = 5;
 pub(super) const STREAM: u8 = 15;
 
 /// Stream types that successively add counters, consumers' active times and idempotent producers.
-pub(super) const COUNTED_STREAM: u8 = 19;
-pub(super) const EXACT_STREAM: u8 = 21;
-pub(super) const IDEMPOTENT_STREAM: u8 = 26;
+pub(super) const STREAM_LISTPACKS_2: u8 = 19;
+pub(super) const STREAM_LISTPACKS_3: u8 = 21;
+pub(super) const STREAM_LISTPACKS_4: u8 = 26;
 
-/// The stream type of Redis 8.8, the first to hold both idempotent producers and released entries.
-pub(super) const FULL_STREAM: u8 = 27;
+/// The stream type of Redis 8.8, which adds released entries: pending entries without a consumer (`XNACK`).
+pub(super) const STREAM_LISTPACKS_5: u8 = 27;
 
 /// A hash with expiring fields, from Redis 7.4 on.
 pub(super) const HASH_METADATA: u8 = 24;
@@ -43,23 +43,23 @@ const SAME_FIELDS: i64 = 2;
 
 const ID_BYTES: usize = 16;
 
-/// As in Redis, a string of at least this length is compressed if that saves `COMPRESSED_GAIN` bytes.
-const COMPRESSED_MIN: usize = 21;
-const COMPRESSED_GAIN: usize = 4;
+/// As in Redis, a string of at least this length is compressed if that saves `COMPRESSION_SAVING_MIN` bytes.
+const COMPRESS_LEN_MIN: usize = 21;
+const COMPRESSION_SAVING_MIN: usize = 4;
 
 /// The first byte of a compressed string.
-const COMPRESSED: u8 = 0xC3;
+const LZF_PREFIX: u8 = 0xC3;
 
 /// Selects the RDB types in which a value is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RdbFormat {
     /// For Valkey, and Redis since 5. Omits a stream's entry counters and its consumers' active times.
-    Plain,
+    Redis5,
     /// For this server, and Redis since 7.2.
-    Exact,
-    /// The oldest type that preserves all the state that the receiver supports; see [`Receiver::check`]. In types
+    Redis72,
+    /// The oldest type that preserves all the state that the receiver supports; see [`TargetServer::report_losses`]. In types
     /// before Redis 8.8, released stream entries go to the consumer with the empty name.
-    For(Receiver),
+    For(TargetServer),
 }
 
 /// An output buffer with optional string compression.
@@ -84,11 +84,11 @@ impl DerefMut for RdbOutput<'_> {
 }
 
 impl RdbOutput<'_> {
-    /// Appends a string, in the shortest of its forms.
+    /// Appends a string in its shortest encoding.
     #[inline]
-    pub fn string(&mut self, text: &[u8]) {
+    pub fn write_string(&mut self, text: &[u8]) {
         match &mut self.compressor {
-            Some(compressor) if text.len() >= COMPRESSED_MIN => {
+            Some(compressor) if text.len() >= COMPRESS_LEN_MIN => {
                 put_compressed(text, compressor, self.bytes);
             }
             _ => put_string(text, self.bytes),
@@ -98,10 +98,10 @@ impl RdbOutput<'_> {
 
 fn put_compressed(text: &[u8], compressor: &mut Compressor, out: &mut Vec<u8>) {
     let mut packed = Vec::with_capacity(text.len());
-    if !compressor.compress(text, text.len() - COMPRESSED_GAIN, &mut packed) {
+    if !compressor.compress(text, text.len() - COMPRESSION_SAVING_MIN, &mut packed) {
         return put_string(text, out);
     }
-    out.push(COMPRESSED);
+    out.push(LZF_PREFIX);
     put_length(packed.len() as u64, out);
     put_length(text.len() as u64, out);
     out.append(&mut packed);
@@ -109,7 +109,7 @@ fn put_compressed(text: &[u8], compressor: &mut Compressor, out: &mut Vec<u8>) {
 
 /// Appends a value's type byte and content. O(size of the value).
 pub fn write_value(value: ValueRef<'_>, format: RdbFormat, out: &mut Vec<u8>) {
-    out.push(kind_of(value, format));
+    out.push(rdb_type(value, format));
     let mut out = RdbOutput {
         bytes: out,
         compressor: None,
@@ -117,33 +117,35 @@ pub fn write_value(value: ValueRef<'_>, format: RdbFormat, out: &mut Vec<u8>) {
     write_content(value, format, &mut out);
 }
 
-pub(super) fn kind_of(value: ValueRef<'_>, format: RdbFormat) -> u8 {
+pub(super) fn rdb_type(value: ValueRef<'_>, format: RdbFormat) -> u8 {
     match value {
         ValueRef::String(_) => STRING,
         ValueRef::List(_) => LIST,
         ValueRef::Set(_) => SET,
-        ValueRef::Hash(hash) => kind_of_hash(hash, format),
+        ValueRef::Hash(hash) => hash_rdb_type(hash, format),
         ValueRef::SortedSet(_) => SORTED_SET,
         ValueRef::Custom(_) => MODULE,
-        ValueRef::Stream(stream) => kind_of_stream(stream, format),
+        ValueRef::Stream(stream) => stream_rdb_type(stream, format),
     }
 }
 
-fn kind_of_hash(hash: &Hash, format: RdbFormat) -> u8 {
+fn hash_rdb_type(hash: &Hash, format: RdbFormat) -> u8 {
     match format {
         _ if hash.next_expiry_ms().is_none() => HASH,
         RdbFormat::For(receiver) => receiver.expiring_hash_type().unwrap_or(HASH),
-        RdbFormat::Plain | RdbFormat::Exact => HASH_METADATA,
+        RdbFormat::Redis5 | RdbFormat::Redis72 => HASH_METADATA,
     }
 }
 
-fn kind_of_stream(stream: &Stream, format: RdbFormat) -> u8 {
-    let has_released = |(_, group): (&[u8], &Group)| group.released().next().is_some();
+fn stream_rdb_type(stream: &Stream, format: RdbFormat) -> u8 {
+    let has_released = |(_, group): (&[u8], &ConsumerGroup)| group.released().next().is_some();
     match format {
         RdbFormat::For(receiver) => receiver.stream_type(stream),
-        _ if stream.idempotency().is_some() || stream.groups().any(has_released) => FULL_STREAM,
-        RdbFormat::Plain => STREAM,
-        RdbFormat::Exact => EXACT_STREAM,
+        _ if stream.idempotency().is_some() || stream.groups().any(has_released) => {
+            STREAM_LISTPACKS_5
+        }
+        RdbFormat::Redis5 => STREAM,
+        RdbFormat::Redis72 => STREAM_LISTPACKS_3,
     }
 }
 
@@ -152,10 +154,10 @@ fn kind_of_stream(stream: &Stream, format: RdbFormat) -> u8 {
 pub(super) fn write_content(value: ValueRef<'_>, format: RdbFormat, out: &mut RdbOutput<'_>) {
     match value {
         ValueRef::String(StringRef::Int(number)) if put_number(number, out) => {}
-        ValueRef::String(string) => out.string(&string.as_bytes()),
+        ValueRef::String(string) => out.write_string(&string.as_bytes()),
         ValueRef::List(list) => {
             put_length(list.len() as u64, out);
-            list.iter().for_each(|element| out.string(element));
+            list.iter().for_each(|element| out.write_string(element));
         }
         ValueRef::Set(set) => {
             put_length(set.len() as u64, out);
@@ -163,15 +165,15 @@ pub(super) fn write_content(value: ValueRef<'_>, format: RdbFormat, out: &mut Rd
             for member in set.iter() {
                 match member {
                     Member::Int(number) if put_number(number, out) => {}
-                    member => out.string(member.bytes(&mut digits)),
+                    member => out.write_string(member.bytes(&mut digits)),
                 }
             }
         }
-        ValueRef::Hash(hash) => write_hash(hash, kind_of_hash(hash, format), out),
+        ValueRef::Hash(hash) => write_hash(hash, hash_rdb_type(hash, format), out),
         ValueRef::SortedSet(set) => {
             put_length(set.len() as u64, out);
             for (member, score) in set.iter() {
-                out.string(member);
+                out.write_string(member);
                 out.extend_from_slice(&score.to_le_bytes());
             }
         }
@@ -194,8 +196,8 @@ fn write_hash(hash: &Hash, kind: u8, out: &mut RdbOutput<'_>) {
                 out,
             );
         }
-        out.string(field);
-        out.string(value);
+        out.write_string(field);
+        out.write_string(value);
         if kind == VALKEY_EXPIRING_HASH {
             // -1 stands for never.
             let at_ms = hash.expiry_ms(field).unwrap_or(u64::MAX);
@@ -205,7 +207,7 @@ fn write_hash(hash: &Hash, kind: u8, out: &mut RdbOutput<'_>) {
 }
 
 fn write_stream(stream: &Stream, format: RdbFormat, out: &mut RdbOutput<'_>) {
-    let kind = kind_of_stream(stream, format);
+    let kind = stream_rdb_type(stream, format);
     let (mut nodes, mut count) = (Vec::new(), 0);
     let mut entries = stream.range(StreamId::MIN, StreamId::MAX).peekable();
     while entries.peek().is_some() {
@@ -220,17 +222,17 @@ fn write_stream(stream: &Stream, format: RdbFormat, out: &mut RdbOutput<'_>) {
     out.append(&mut nodes);
     put_length(stream.len() as u64, out);
     put_id(stream.last_id(), out);
-    if kind >= COUNTED_STREAM {
+    if kind >= STREAM_LISTPACKS_2 {
         put_id(stream.first().map_or(StreamId::MIN, |first| first.id), out);
         put_id(stream.max_deleted_id(), out);
         put_length(stream.entries_added(), out);
     }
     put_length(stream.groups().len() as u64, out);
     for (name, group) in stream.groups() {
-        out.string(name);
+        out.write_string(name);
         write_group(group, kind, out);
     }
-    if kind >= IDEMPOTENT_STREAM {
+    if kind >= STREAM_LISTPACKS_4 {
         let default = Idempotency::new(IdempotencyWindow::DEFAULT);
         write_idempotency(stream.idempotency().unwrap_or(&default), out);
     }
@@ -242,15 +244,15 @@ fn write_idempotency(idempotency: &Idempotency, out: &mut RdbOutput<'_>) {
     put_length(window.messages_max.into(), out);
     put_length(idempotency.producers().len() as u64, out);
     for (producer, messages) in idempotency.producers() {
-        out.string(producer);
+        out.write_string(producer);
         put_length(messages.len() as u64, out);
         for (iid, id) in messages {
-            out.string(iid);
+            out.write_string(iid);
             put_id(id, out);
         }
     }
-    put_length(idempotency.added, out);
-    put_length(idempotency.duplicates, out);
+    put_length(idempotency.added_count, out);
+    put_length(idempotency.duplicate_count, out);
 }
 
 /// Appends the next entries as one listpack (format in `stream.rs`). The first entry supplies the shared field names.
@@ -269,7 +271,7 @@ fn write_node<'s>(entries: &mut impl Iterator<Item = StreamEntry<'s>>, out: &mut
     };
     let names = || first.fields().map(|(name, _)| name);
     let name_count = names().count() as i64;
-    let mut listpack = Listpack::new();
+    let mut listpack = ListpackWriter::new();
     for number in [node.len() as i64, 0, name_count] {
         listpack.push_number(number);
     }
@@ -298,34 +300,34 @@ fn write_node<'s>(entries: &mut impl Iterator<Item = StreamEntry<'s>>, out: &mut
     }
     put_length(ID_BYTES as u64, out);
     put_raw_id(first.id, out);
-    out.string(&listpack.finish());
+    out.write_string(&listpack.finish());
 }
 
-fn write_group(group: &Group, kind: u8, out: &mut RdbOutput<'_>) {
-    let is_exact = kind >= EXACT_STREAM;
+fn write_group(group: &ConsumerGroup, kind: u8, out: &mut RdbOutput<'_>) {
+    let has_active_time = kind >= STREAM_LISTPACKS_3;
     put_id(group.last_id, out);
-    if kind >= COUNTED_STREAM {
+    if kind >= STREAM_LISTPACKS_2 {
         // -1 means unknown.
         put_length(group.entries_read.unwrap_or(u64::MAX), out);
     }
-    put_length(group.pending() as u64, out);
+    put_length(group.pending_count() as u64, out);
     for pending in group.pending_from(StreamId::MIN) {
         put_raw_id(pending.id, out);
         out.extend_from_slice(&pending.delivered_ms.to_le_bytes());
-        put_length(pending.deliveries, out);
+        put_length(pending.delivery_count, out);
     }
     // In older types every pending entry has a consumer.
     let orphans = match kind {
-        FULL_STREAM => Vec::new(),
+        STREAM_LISTPACKS_5 => Vec::new(),
         _ => group.released().collect(),
     };
     let needs_owner = !orphans.is_empty() && group.consumer(b"").is_none();
     put_length(group.consumer_count() as u64 + u64::from(needs_owner), out);
     let mut put_consumer =
         |name: &[u8], seen_ms: u64, active_ms: Option<u64>, mut ids: Vec<StreamId>| {
-            out.string(name);
+            out.write_string(name);
             out.extend_from_slice(&seen_ms.to_le_bytes());
-            if is_exact {
+            if has_active_time {
                 // -1 means never active.
                 out.extend_from_slice(&active_ms.unwrap_or(u64::MAX).to_le_bytes());
             }
@@ -343,19 +345,19 @@ fn write_group(group: &Group, kind: u8, out: &mut RdbOutput<'_>) {
         let ids = pending.map(|pending| pending.id).collect();
         put_consumer(&consumer.name, consumer.seen_ms, consumer.active_ms, ids);
     }
-    if kind == FULL_STREAM {
+    if kind == STREAM_LISTPACKS_5 {
         put_length(group.released().len() as u64, out);
         group.released().for_each(|id| put_raw_id(id, out));
     }
 }
 
-/// An id as two numbers.
+/// Appends an id as two length-encoded numbers.
 fn put_id(id: StreamId, out: &mut Vec<u8>) {
     put_length(id.ms, out);
     put_length(id.seq, out);
 }
 
-/// An id as bytes that sort as ids do.
+/// Appends an id as 16 big-endian bytes, which sort in id order.
 fn put_raw_id(id: StreamId, out: &mut Vec<u8>) {
     out.extend_from_slice(&id.ms.to_be_bytes());
     out.extend_from_slice(&id.seq.to_be_bytes());
@@ -365,14 +367,14 @@ fn put_raw_id(id: StreamId, out: &mut Vec<u8>) {
 mod tests {
     use super::super::{Dialect, read_value};
     use super::*;
-    use crate::data::value::{EncodingLimits, Kind, List, Set, SortedSet, Text, Value};
+    use crate::data::value::{EncodingLimits, List, Set, SortedSet, Text, Value, ValueKind};
 
     fn limits() -> EncodingLimits {
         EncodingLimits::default()
     }
 
     /// A stream with fields of all kinds, a deleted entry, and groups.
-    fn stream() -> Value {
+    fn sample_stream() -> Value {
         let (mut stream, long) = (Stream::default(), vec![b'x'; 5000]);
         for number in 0..250u64 {
             let id = StreamId {
@@ -387,17 +389,17 @@ mod tests {
             stream.append(id, fields.iter().copied(), &limits());
         }
         stream.delete(StreamId { ms: 6, seq: 1 });
-        let mut group = Group::new(StreamId { ms: 9, seq: 2 }, Some(11));
+        let mut group = ConsumerGroup::new(StreamId { ms: 9, seq: 2 }, Some(11));
         group.touch_consumer(b"idle", 5);
         for ms in 5..9 {
             group.assign(b"busy", StreamId { ms, seq: 2 }, 1000 + ms, 3, 70_000);
         }
         stream.put_group(b"group", group);
-        stream.put_group(b"7", Group::new(StreamId::MIN, None));
+        stream.put_group(b"7", ConsumerGroup::new(StreamId::MIN, None));
         stream.into_value()
     }
 
-    fn values() -> Vec<Value> {
+    fn sample_values() -> Vec<Value> {
         let texts: Vec<Vec<u8>> = (0..300)
             .map(|number| format!("{}", number * 77 - 900).into())
             .collect();
@@ -414,13 +416,13 @@ mod tests {
         expiring.set_expiry(b"-900", Some(1_900_000_000_000));
         expiring.set_expiry(b"-823", Some(1_800_000_000_000));
         let strings = [&b"text"[..], b"-12", b"9223372036854775807", b""];
-        let strings = strings.map(|text| Text::value(text).into_value());
+        let strings = strings.map(|text| Text::from_value(text).into_value());
         let large = [list.into_value(), set.into_value(), hash.into_value()];
-        let others = [expiring.into_value(), scores.into_value(), stream()];
+        let others = [expiring.into_value(), scores.into_value(), sample_stream()];
         strings.into_iter().chain(large).chain(others).collect()
     }
 
-    fn image(value: &Value) -> Vec<u8> {
+    fn bytes(value: &Value) -> Vec<u8> {
         let mut image = Vec::new();
         value.write_image(&mut image);
         image
@@ -428,20 +430,20 @@ mod tests {
 
     #[test]
     fn values_round_trip() {
-        for value in values() {
+        for value in sample_values() {
             let mut exact = Vec::new();
-            write_value(value.view(), RdbFormat::Exact, &mut exact);
+            write_value(value.view(), RdbFormat::Redis72, &mut exact);
             let read = read_value(&exact, Dialect::Redis, &limits());
             let read = read.unwrap_or_else(|| panic!("{}", value.type_name()));
             if value.type_name() != "stream" {
-                assert_eq!(image(&read), image(&value), "{}", value.type_name());
+                assert_eq!(bytes(&read), bytes(&value), "{}", value.type_name());
             }
-            // Loading rebuilds a stream's blocks, so its image may differ, but its RDB encoding must not.
+            // Loading rebuilds a stream's blocks, so its checkpoint encoding may differ, but its RDB encoding must not.
             let mut again = Vec::new();
-            write_value(read.view(), RdbFormat::Exact, &mut again);
+            write_value(read.view(), RdbFormat::Redis72, &mut again);
             assert!(again == exact, "{}", value.type_name());
             let mut plain = Vec::new();
-            write_value(value.view(), RdbFormat::Plain, &mut plain);
+            write_value(value.view(), RdbFormat::Redis5, &mut plain);
             assert!(read_value(&plain, Dialect::Redis, &limits()).is_some());
         }
     }

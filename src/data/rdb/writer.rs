@@ -7,8 +7,8 @@ use crate::data::value::ValueRef;
 
 use super::lzf::Compressor;
 use super::reader::{put_length, put_string};
-use super::receiver::Receiver;
-use super::write::{EXACT_STREAM, RdbFormat, RdbOutput, kind_of, write_content};
+use super::receiver::TargetServer;
+use super::write::{RdbFormat, RdbOutput, STREAM_LISTPACKS_3, rdb_type, write_content};
 use super::{BASE_VERSION, CHECKSUM, FUNCTIONS_VERSION, active_times};
 
 pub(super) fn put_aux(name: &[u8], value: &[u8], out: &mut Vec<u8>) {
@@ -27,34 +27,34 @@ pub struct FileWriter {
 }
 
 impl FileWriter {
-    /// Starts a file with the auxiliary fields `aux`. Set `has_functions` if function libraries will follow; they need
+    /// Starts a file with the auxiliary fields `write_aux`. Set `has_functions` if function libraries will follow; they need
     /// Redis 7.0.
     pub fn new(format: RdbFormat, has_functions: bool, aux: &[(&str, &str)]) -> FileWriter {
-        static SUM: crc::Crc<u64, Table<16>> = CHECKSUM;
+        static CRC: crc::Crc<u64, Table<16>> = CHECKSUM;
         let version = match has_functions {
             true => FUNCTIONS_VERSION,
             false => BASE_VERSION,
         };
         let header = match format {
-            RdbFormat::For(receiver) => receiver.header(),
-            RdbFormat::Plain | RdbFormat::Exact => None,
+            RdbFormat::For(receiver) => receiver.file_header(),
+            RdbFormat::Redis5 | RdbFormat::Redis72 => None,
         };
         let header = header.unwrap_or_else(|| format!("REDIS{version:04}"));
         let mut writer = FileWriter {
             out: header.into_bytes(),
             format,
-            digest: SUM.digest(),
+            digest: CRC.digest(),
             db: None,
             compressor: Compressor::new(),
         };
         for (name, text) in aux {
-            writer.aux(name.as_bytes(), text.as_bytes());
+            writer.write_aux(name.as_bytes(), text.as_bytes());
         }
         writer
     }
 
-    /// An auxiliary field. Redis and Valkey skip those that they do not know.
-    pub fn aux(&mut self, name: &[u8], value: &[u8]) {
+    /// Appends an auxiliary field. Redis and Valkey skip those that they do not know.
+    pub fn write_aux(&mut self, name: &[u8], value: &[u8]) {
         put_aux(name, value, &mut self.out);
     }
 
@@ -75,22 +75,22 @@ impl FileWriter {
     }
 
     /// Appends a function library's code.
-    pub fn library(&mut self, code: &[u8]) {
+    pub fn write_library(&mut self, code: &[u8]) {
         self.out.push(245);
         put_string(code, &mut self.out);
     }
 
-    /// A key with its value. `expires_at_ms`: 0 for never.
-    pub fn entry(&mut self, db: u64, key: &[u8], expires_at_ms: u64, value: ValueRef<'_>) {
-        let (mut format, mut kind) = (self.format, kind_of(value, self.format));
+    /// Appends a key with its value. An `expires_at_ms` of 0 means no expiry.
+    pub fn write_entry(&mut self, db: u64, key: &[u8], expires_at_ms: u64, value: ValueRef<'_>) {
+        let (mut format, mut kind) = (self.format, rdb_type(value, self.format));
         if let ValueRef::Stream(stream) = value
-            && (format, kind) == (RdbFormat::For(Receiver::Lossless), EXACT_STREAM)
+            && (format, kind) == (RdbFormat::For(TargetServer::Lossless), STREAM_LISTPACKS_3)
         {
-            self.aux(active_times::FIELD, &active_times::encode(stream));
-            format = RdbFormat::For(Receiver::Redis(FUNCTIONS_VERSION));
-            kind = kind_of(value, format);
+            self.write_aux(active_times::AUX_FIELD, &active_times::encode(stream));
+            format = RdbFormat::For(TargetServer::Redis(FUNCTIONS_VERSION));
+            kind = rdb_type(value, format);
         }
-        self.encoded_entry(db, key, expires_at_ms, kind, &[]);
+        self.write_encoded_entry(db, key, expires_at_ms, kind, &[]);
         let mut out = RdbOutput {
             bytes: &mut self.out,
             compressor: Some(&mut self.compressor),
@@ -100,7 +100,7 @@ impl FileWriter {
 
     /// Appends a key whose value is already encoded as type `kind`.
     #[inline]
-    pub(super) fn encoded_entry(
+    pub(super) fn write_encoded_entry(
         &mut self,
         db: u64,
         key: &[u8],

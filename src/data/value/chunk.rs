@@ -9,15 +9,15 @@
 //!
 //! | kind | fields after the kind byte |
 //! |---|---|
-//! | 1 entry | version u64, db u8, expires_at_ms u64, key bytes u32, image bytes u64, key, value image |
+//! | 1 entry | version u64, db u8, expires_at_ms u64, key bytes u32, value bytes u64, key, serialized value |
 //! | 2 tombstones | db u8, first slot u16, slots u16, version u64 of each slot |
 //! | 3 database | db u8, entries u64, cleared version u64 |
-//! | 4 catalog | image bytes u32, image (`catalog/change.rs`) |
+//! | 4 catalog | length u32, serialized catalog (`catalog/change.rs`) |
 //! | 5 removed | db u8, key bytes u32, key |
 //! | 6 inherited | database mask u16, first slot u16, exclusive end slot u16 |
 //!
 //! Kinds 5 and 6 describe an incremental checkpoint and never leave the node. Loading and exporting produce a full
-//! image, which has neither.
+//! snapshot, which has neither.
 //!
 //! An entry's digest covers the contiguous fields from `db` on. A database record holds one shard's entry count, which
 //! readers verify.
@@ -26,7 +26,7 @@ use super::field::{ImageError, ImageReader};
 use super::{Digest, Value, ValueRef};
 use crate::base::limits::DATABASES;
 
-/// The format version of chunks and of the value images in them.
+/// The format version of chunks and of the serialized values in them.
 pub const CHUNK_VERSION: u8 = 3;
 
 const ENTRY: u8 = 1;
@@ -37,18 +37,18 @@ const REMOVED: u8 = 5;
 const INHERITED: u8 = 6;
 
 /// The offset of an entry's digested fields, after kind and version.
-const DIGESTED_FROM: usize = 9;
+const DIGESTED_OFFSET: usize = 9;
 
-/// Where an entry's key begins in its record.
-pub const ENTRY_KEY_AT: usize = DIGESTED_FROM + 1 + 8 + 4 + 8;
+/// The offset of the key in an entry record.
+pub const ENTRY_KEY_OFFSET: usize = DIGESTED_OFFSET + 1 + 8 + 4 + 8;
 
-/// Where a removed key begins in its record.
-pub const REMOVED_KEY_AT: usize = 2 + 4;
+/// The offset of the key in a removal record.
+pub const REMOVED_KEY_OFFSET: usize = 2 + 4;
 
 /// One record of a chunk.
 #[derive(Debug, Clone, Copy)]
 pub enum Record<'c> {
-    Entry(EntryImage<'c>),
+    Entry(EntryRecord<'c>),
     Tombstones(TombstoneBlock<'c>),
     /// One shard's summary of database `db`.
     Database {
@@ -67,21 +67,21 @@ pub enum Record<'c> {
     Inherited(InheritedRange),
 }
 
-/// Databases in a range of slots.
+/// The databases and slots in which an incremental checkpoint inherits entries from the previous one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct InheritedRange {
     /// Bit n stands for database n.
-    pub databases: u16,
+    pub database_mask: u16,
     pub slot_first: u16,
-    /// Exclusive.
+    /// The exclusive end of the slot range.
     pub slot_end: u16,
 }
 
 const _: () = assert!(DATABASES <= u16::BITS as usize);
 
-/// An entry as it was at the position of the image.
+/// A serialized entry, as of the checkpoint's log position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct EntryImage<'c> {
+pub struct EntryRecord<'c> {
     pub db: u8,
     pub key: &'c [u8],
     /// Unix time in ms; 0 = never.
@@ -89,13 +89,13 @@ pub struct EntryImage<'c> {
     pub version: u64,
     /// Bytes for [`Value::read_image`].
     pub value: &'c [u8],
-    digested: &'c [u8],
+    digest_input: &'c [u8],
 }
 
-impl EntryImage<'_> {
+impl EntryRecord<'_> {
     /// The entry's share of the keyspace's digest. O(length).
     pub fn digest(&self) -> Digest {
-        Digest::of_entry(self.digested)
+        Digest::of_entry(self.digest_input)
     }
 }
 
@@ -138,14 +138,14 @@ pub fn put_entry(
     out.push(db);
     out.extend_from_slice(&expires_at_ms.to_le_bytes());
     out.extend_from_slice(&(key.len() as u32).to_le_bytes());
-    let length_at = out.len();
+    let length_offset = out.len();
     out.extend_from_slice(&0u64.to_le_bytes());
     out.extend_from_slice(key);
-    let image_at = out.len();
+    let value_offset = out.len();
     value.write_image(out);
-    // Backpatch the image length.
-    let length = (out.len() - image_at) as u64;
-    out[length_at..length_at + 8].copy_from_slice(&length.to_le_bytes());
+    // Backpatch the value's length.
+    let length = (out.len() - value_offset) as u64;
+    out[length_offset..length_offset + 8].copy_from_slice(&length.to_le_bytes());
 }
 
 /// An entry's contribution to a replica digest. `round` selects the sampled part of a large value. `bytes` is scratch
@@ -187,10 +187,10 @@ pub fn put_database(out: &mut Vec<u8>, db: u8, entries: u64, cleared_version: u6
 }
 
 /// Appends the catalog.
-pub fn put_catalog(out: &mut Vec<u8>, image: &[u8]) {
+pub fn put_catalog(out: &mut Vec<u8>, catalog: &[u8]) {
     out.push(CATALOG);
-    out.extend_from_slice(&(image.len() as u32).to_le_bytes());
-    out.extend_from_slice(image);
+    out.extend_from_slice(&(catalog.len() as u32).to_le_bytes());
+    out.extend_from_slice(catalog);
 }
 
 /// Appends a removed key.
@@ -203,7 +203,7 @@ pub fn put_removed(out: &mut Vec<u8>, db: u8, key: &[u8]) {
 /// Appends a range inherited from the previous checkpoint.
 pub fn put_inherited(out: &mut Vec<u8>, range: InheritedRange) {
     out.push(INHERITED);
-    for number in [range.databases, range.slot_first, range.slot_end] {
+    for number in [range.database_mask, range.slot_first, range.slot_end] {
         out.extend_from_slice(&number.to_le_bytes());
     }
 }
@@ -222,8 +222,8 @@ impl<'c> ChunkReader<'c> {
         }
     }
 
-    /// Bytes that were not read yet.
-    pub fn rest_bytes(&self) -> usize {
+    /// The number of unread bytes.
+    pub fn remaining_bytes(&self) -> usize {
         self.0.rest().len()
     }
 
@@ -258,13 +258,13 @@ pub fn read_record(bytes: &[u8]) -> Result<(Record<'_>, usize), ImageError> {
                 usize::try_from(reader.u64()?).map_err(|_| ImageError("too long"))?;
             let key = reader.take(key_length)?;
             let value = reader.take(value_length)?;
-            Record::Entry(EntryImage {
+            Record::Entry(EntryRecord {
                 db,
                 key,
                 expires_at_ms,
                 version,
                 value,
-                digested: &bytes[DIGESTED_FROM..bytes.len() - reader.rest().len()],
+                digest_input: &bytes[DIGESTED_OFFSET..bytes.len() - reader.rest().len()],
             })
         }
         TOMBSTONES => {
@@ -292,7 +292,7 @@ pub fn read_record(bytes: &[u8]) -> Result<(Record<'_>, usize), ImageError> {
             key: reader.field()?,
         },
         INHERITED => Record::Inherited(InheritedRange {
-            databases: reader.u16()?,
+            database_mask: reader.u16()?,
             slot_first: reader.u16()?,
             slot_end: reader.u16()?,
         }),
@@ -307,7 +307,7 @@ mod tests {
     use crate::data::value::Text;
 
     const RANGE: InheritedRange = InheritedRange {
-        databases: 1 << 3,
+        database_mask: 1 << 3,
         slot_first: 7,
         slot_end: 300,
     };
@@ -317,7 +317,7 @@ mod tests {
         start_chunk(&mut chunk);
         start_chunk(&mut chunk);
         put_database(&mut chunk, 3, 1, 7);
-        let value = Value::String(Text::value(b"value"));
+        let value = Value::String(Text::from_value(b"value"));
         put_entry(&mut chunk, 3, b"key", 99, 1 << 40, value.view());
         put_tombstones(&mut chunk, 3, 256, &[0, 5, 0, 6]);
         put_catalog(&mut chunk, b"catalog");
@@ -344,7 +344,7 @@ mod tests {
         };
         assert_eq!((entry.db, entry.key), (3, &b"key"[..]));
         assert_eq!((entry.expires_at_ms, entry.version), (99, 1 << 40));
-        assert_eq!(&bytes[ENTRY_KEY_AT..][..3], b"key");
+        assert_eq!(&bytes[ENTRY_KEY_OFFSET..][..3], b"key");
         assert_eq!(read_record(bytes).unwrap().1, bytes.len());
         let (Record::Tombstones(tombstones), _) = reader.next_record().unwrap().unwrap() else {
             panic!("tombstones");
@@ -360,7 +360,7 @@ mod tests {
                 key: b"gone"
             }
         ));
-        assert_eq!(&bytes[REMOVED_KEY_AT..], b"gone");
+        assert_eq!(&bytes[REMOVED_KEY_OFFSET..], b"gone");
         let (record, _) = reader.next_record().unwrap().unwrap();
         assert!(matches!(record, Record::Inherited(range) if range == RANGE));
         assert!(reader.next_record().unwrap().is_none());

@@ -11,7 +11,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 use super::field::{ImageError, ImageReader, put_field};
-use super::{Kind, Structure, Type, Value};
+use super::{Structure, Type, Value, ValueKind};
 
 /// The application's data in a value.
 pub trait CustomData: Any + Send {
@@ -44,35 +44,38 @@ pub struct CustomType {
 }
 
 /// The types that this process knows.
-static TYPES: RwLock<Types> = RwLock::new(Types {
+static TYPES: RwLock<TypeRegistry> = RwLock::new(TypeRegistry {
     known: Vec::new(),
     allows_unknown: false,
 });
 
-struct Types {
+struct TypeRegistry {
     known: Vec<&'static CustomType>,
     allows_unknown: bool,
 }
 
-fn types() -> RwLockReadGuard<'static, Types> {
+fn registry() -> RwLockReadGuard<'static, TypeRegistry> {
     TYPES.read().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl CustomType {
     /// The type of this name. O(types).
     pub fn find(name: &[u8]) -> Option<&'static CustomType> {
-        let types = types();
+        let types = registry();
         types
             .known
             .iter()
-            .find(|one| one.name.as_bytes() == name)
+            .find(|custom_type| custom_type.name.as_bytes() == name)
             .copied()
     }
 
     /// Registers the type in this process. Returns false if its name is taken.
     pub fn register(&'static self) -> bool {
         let mut types = TYPES.write().unwrap_or_else(PoisonError::into_inner);
-        let is_new = types.known.iter().all(|one| one.name != self.name);
+        let is_new = types
+            .known
+            .iter()
+            .all(|custom_type| custom_type.name != self.name);
         if is_new {
             types.known.push(self);
         }
@@ -90,9 +93,9 @@ pub fn allow_unknown_types() {
 }
 
 /// A value of an unregistered type: its format version and bytes.
-struct Opaque(u32, Vec<u8>);
+struct OpaqueValue(u32, Vec<u8>);
 
-impl CustomData for Opaque {
+impl CustomData for OpaqueValue {
     fn write(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.1);
     }
@@ -106,7 +109,7 @@ impl CustomData for Opaque {
     }
 
     fn copy(&self) -> Box<dyn CustomData> {
-        Box::new(Opaque(self.0, self.1.clone()))
+        Box::new(OpaqueValue(self.0, self.1.clone()))
     }
 }
 
@@ -115,7 +118,7 @@ pub struct Custom {
     custom_type: &'static CustomType,
     data: Box<dyn CustomData>,
     /// The size after the last change. Cached, so that memory accounting cannot drift.
-    bytes: usize,
+    cached_size: usize,
     /// The cached digest, cleared by each change.
     digest: Cell<Option<u128>>,
 }
@@ -124,7 +127,7 @@ impl Custom {
     pub fn new(custom_type: &'static CustomType, data: Box<dyn CustomData>) -> Custom {
         Custom {
             custom_type,
-            bytes: data.bytes(),
+            cached_size: data.bytes(),
             data,
             digest: Cell::new(None),
         }
@@ -137,10 +140,10 @@ impl Custom {
     pub fn read(name: &[u8], version: u32, bytes: &[u8]) -> Result<Custom, String> {
         let escaped = name.escape_ascii();
         let Some(custom_type) = CustomType::find(name) else {
-            if types().allows_unknown {
+            if registry().allows_unknown {
                 let name = String::from_utf8_lossy(name).into_owned().leak();
                 let read = |version, bytes: &[u8]| -> Result<Box<dyn CustomData>, String> {
-                    Ok(Box::new(Opaque(version, bytes.to_vec())))
+                    Ok(Box::new(OpaqueValue(version, bytes.to_vec())))
                 };
                 let custom_type = CustomType {
                     name,
@@ -184,13 +187,13 @@ impl Custom {
     /// The version that [`Custom::write`] writes.
     pub fn version(&self) -> u32 {
         let data: &dyn Any = &*self.data;
-        match data.downcast_ref::<Opaque>() {
-            Some(Opaque(version, _)) => *version,
+        match data.downcast_ref::<OpaqueValue>() {
+            Some(OpaqueValue(version, _)) => *version,
             None => self.custom_type.version,
         }
     }
 
-    /// Appends what [`Custom::read`] reads. O(size of the value).
+    /// Appends the serialized state, which [`Custom::read`] parses. O(size of the value).
     pub fn write(&self, out: &mut Vec<u8>) {
         self.data.write(out);
     }
@@ -207,7 +210,7 @@ impl Custom {
         let changed = catch_unwind(AssertUnwindSafe(|| data.downcast_mut().map(change)));
         // Refresh the caches even if `change` panicked midway.
         self.digest.set(None);
-        self.bytes = self.data.bytes();
+        self.cached_size = self.data.bytes();
         changed.unwrap_or_else(|panic| resume_unwind(panic))
     }
 
@@ -236,7 +239,7 @@ impl Custom {
     pub(super) fn read_image(reader: &mut ImageReader<'_>) -> Result<Custom, ImageError> {
         let (name, version) = (reader.field()?, reader.u32()?);
         let read = Custom::read(name, version, reader.field()?);
-        // An unreadable image stops the node, so leaking the message is harmless.
+        // An unreadable value stops the node, so leaking the message is harmless.
         read.map_err(|reason| ImageError(reason.leak()))
     }
 }
@@ -251,18 +254,18 @@ impl fmt::Debug for Custom {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Own")
             .field("of", &self.custom_type.name)
-            .field("bytes", &self.bytes)
+            .field("bytes", &self.cached_size)
             .finish_non_exhaustive()
     }
 }
 
-impl Kind for Custom {
+impl ValueKind for Custom {
     fn into_value(self) -> Value {
         Value::Custom(Box::new(self))
     }
 
     fn heap_bytes(&self) -> usize {
-        size_of::<Custom>() + self.bytes
+        size_of::<Custom>() + self.cached_size
     }
 }
 

@@ -1,8 +1,8 @@
 //! The digest that replicas compare to detect divergence: a sum of entry hashes.
 //!
-//! Each entry counts with the XXH3-128 of its database, expiry, key and value image; the sum wraps.
-//! It therefore depends neither on the order of a table nor on how many shards the keys are spread
-//! over: the digests of shards add up. It finds errors, not forgeries.
+//! The digest is the wrapping sum of each entry's XXH3-128, taken over its database, expiry, key and serialized value.
+//! It therefore depends neither on table order nor on the number of shards: shard digests can be added. It detects
+//! accidental differences, not deliberate ones.
 
 use std::fmt;
 use std::ops::AddAssign;
@@ -14,7 +14,7 @@ pub const DIGEST_BYTES: usize = 24;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Digest {
     sum: u128,
-    entries: u64,
+    entry_count: u64,
 }
 
 impl Digest {
@@ -22,32 +22,31 @@ impl Digest {
     pub(super) fn of_entry(bytes: &[u8]) -> Self {
         Digest {
             sum: xxhash_rust::xxh3::xxh3_128(bytes),
-            entries: 1,
+            entry_count: 1,
         }
     }
 
-    /// The digest of a value alone, from its image.
-    pub fn of_value(image: &[u8]) -> Self {
-        Self::of_entry(image)
+    /// The digest of a serialized value, without its key.
+    pub fn of_value(serialized: &[u8]) -> Self {
+        Self::of_entry(serialized)
     }
 
-    /// The digest of a catalog image. Adds nothing to the entry count.
-    pub fn of_catalog(image: &[u8]) -> Self {
+    /// The digest of a serialized catalog. Adds nothing to the entry count.
+    pub fn of_catalog(serialized: &[u8]) -> Self {
         Digest {
-            sum: xxhash_rust::xxh3::xxh3_128(image),
-            entries: 0,
+            sum: xxhash_rust::xxh3::xxh3_128(serialized),
+            entry_count: 0,
         }
     }
 
-    /// How many entries were counted.
-    pub fn entries(&self) -> u64 {
-        self.entries
+    pub fn entry_count(&self) -> u64 {
+        self.entry_count
     }
 
     pub fn to_bytes(self) -> [u8; DIGEST_BYTES] {
         let mut bytes = [0; DIGEST_BYTES];
         bytes[..16].copy_from_slice(&self.sum.to_le_bytes());
-        bytes[16..].copy_from_slice(&self.entries.to_le_bytes());
+        bytes[16..].copy_from_slice(&self.entry_count.to_le_bytes());
         bytes
     }
 
@@ -57,7 +56,7 @@ impl Digest {
         entries.copy_from_slice(&bytes[16..]);
         Digest {
             sum: u128::from_le_bytes(sum),
-            entries: u64::from_le_bytes(entries),
+            entry_count: u64::from_le_bytes(entries),
         }
     }
 }
@@ -65,7 +64,7 @@ impl Digest {
 impl AddAssign for Digest {
     fn add_assign(&mut self, other: Self) {
         self.sum = self.sum.wrapping_add(other.sum);
-        self.entries += other.entries;
+        self.entry_count += other.entry_count;
     }
 }
 
@@ -73,6 +72,6 @@ impl AddAssign for Digest {
 /// low half of the count. Not Redis' SHA-1.
 impl fmt::Display for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:032x}{:08x}", self.sum, self.entries as u32)
+        write!(f, "{:032x}{:08x}", self.sum, self.entry_count as u32)
     }
 }

@@ -53,7 +53,7 @@ impl Default for EncodingLimits {
     }
 }
 
-/// For how long, and how many, messages of each idempotent producer a stream remembers.
+/// The limits on how long a stream remembers each idempotent producer's messages, and on how many.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IdempotencyWindow {
     pub duration_s: u32,
@@ -73,14 +73,14 @@ impl IdempotencyWindow {
 }
 
 /// The listpack size limits for `list-max-listpack-size` -1 to -5 and below.
-const LIST_BYTES: [usize; 5] = [4096, 8192, 16384, 32768, 65536];
+const LIST_SIZE_CLASSES: [usize; 5] = [4096, 8192, 16384, 32768, 65536];
 
 /// The listpack size limit when the setting is an element count.
-const COUNTED_LIST_BYTES: usize = 8192;
+const LIST_SAFETY_BYTES_MAX: usize = 8192;
 
 impl EncodingLimits {
-    /// No limits, for loading an image that already specifies its encoding.
-    pub(super) const NONE: EncodingLimits = EncodingLimits {
+    /// No limits, for loading a serialized value that already specifies its encoding.
+    pub(super) const UNLIMITED: EncodingLimits = EncodingLimits {
         hash_fields: usize::MAX,
         hash_bytes: usize::MAX,
         set_numbers: usize::MAX,
@@ -98,27 +98,27 @@ impl EncodingLimits {
     /// Whether a list of this size exceeds the listpack limit.
     #[inline]
     pub(super) fn is_large_list(&self, elements: usize, bytes: usize) -> bool {
-        match self.list_bytes() {
+        match self.list_bytes_max() {
             Some(bytes_max) => bytes > bytes_max,
-            None => bytes > COUNTED_LIST_BYTES || elements > self.list_elements(),
+            None => bytes > LIST_SAFETY_BYTES_MAX || elements > self.list_elements_max(),
         }
     }
 
     /// Whether a quicklist has shrunk enough to become a listpack again.
     #[inline]
     pub(super) fn is_small_list(&self, elements: usize, bytes: usize) -> bool {
-        match self.list_bytes() {
+        match self.list_bytes_max() {
             Some(bytes_max) => bytes <= bytes_max / 2,
-            None => elements <= self.list_elements() / 2,
+            None => elements <= self.list_elements_max() / 2,
         }
     }
 
-    fn list_bytes(&self) -> Option<usize> {
+    fn list_bytes_max(&self) -> Option<usize> {
         let step = usize::try_from(-1 - self.list_size).ok()?;
-        Some(LIST_BYTES[step.min(LIST_BYTES.len() - 1)])
+        Some(LIST_SIZE_CLASSES[step.min(LIST_SIZE_CLASSES.len() - 1)])
     }
 
-    fn list_elements(&self) -> usize {
+    fn list_elements_max(&self) -> usize {
         usize::try_from(self.list_size).unwrap_or(0).max(1)
     }
 }

@@ -6,48 +6,48 @@ use std::sync::Arc;
 use super::field::{ImageError, ImageReader, put_count, put_field};
 
 /// The estimated overhead per field: its entries in both trees, and the header of its shared name.
-const FIELD_BYTES: usize = 88;
+const FIELD_OVERHEAD_BYTES: usize = 88;
 
 /// The expiry, in Unix ms, of each field that has one.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Expiries {
-    times: BTreeMap<Arc<[u8]>, u64>,
-    order: BTreeSet<(u64, Arc<[u8]>)>,
+pub(super) struct FieldExpiries {
+    by_field: BTreeMap<Arc<[u8]>, u64>,
+    by_time: BTreeSet<(u64, Arc<[u8]>)>,
     name_bytes: usize,
     /// The time scheduled in the keyspace's expiry index, or 0 if none. Not replicated state.
     pub scheduled_ms: u64,
 }
 
-impl Expiries {
+impl FieldExpiries {
     pub fn len(&self) -> usize {
-        self.times.len()
+        self.by_field.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.times.is_empty()
+        self.by_field.is_empty()
     }
 
-    /// O(log n).
+    /// A field's expiry, if it has one. O(log n).
     pub fn get(&self, field: &[u8]) -> Option<u64> {
-        self.times.get(field).copied()
+        self.by_field.get(field).copied()
     }
 
     /// The earliest expiry. O(log n).
     pub fn next_ms(&self) -> Option<u64> {
-        self.order.first().map(|first| first.0)
+        self.by_time.first().map(|first| first.0)
     }
 
     pub fn last_ms(&self) -> Option<u64> {
-        self.order.last().map(|(at_ms, _)| *at_ms)
+        self.by_time.last().map(|(at_ms, _)| *at_ms)
     }
 
     /// Sets or removes a field's expiry, and returns the previous one. O(log n).
     pub fn set(&mut self, field: &[u8], at_ms: Option<u64>) -> Option<u64> {
-        let before = self.times.remove_entry(field);
+        let before = self.by_field.remove_entry(field);
         let before_ms = before.as_ref().map(|before| before.1);
         let name = match before {
             Some((name, before_ms)) => {
-                self.order.remove(&(before_ms, name.clone()));
+                self.by_time.remove(&(before_ms, name.clone()));
                 self.name_bytes -= field.len();
                 name
             }
@@ -55,26 +55,29 @@ impl Expiries {
         };
         if let Some(at_ms) = at_ms {
             self.name_bytes += field.len();
-            self.order.insert((at_ms, name.clone()));
-            self.times.insert(name, at_ms);
+            self.by_time.insert((at_ms, name.clone()));
+            self.by_field.insert(name, at_ms);
         }
         before_ms
     }
 
     /// Fields that have expired at `now_ms`, in the order of their times.
-    pub fn due(&self, now_ms: u64) -> impl Iterator<Item = &[u8]> {
-        let due = self.order.iter().take_while(move |one| one.0 <= now_ms);
-        due.map(|one| &*one.1)
+    pub fn expired_fields(&self, now_ms: u64) -> impl Iterator<Item = &[u8]> {
+        let due = self
+            .by_time
+            .iter()
+            .take_while(move |expiry| expiry.0 <= now_ms);
+        due.map(|expiry| &*expiry.1)
     }
 
     /// Bytes on the heap, estimated. O(1).
     pub fn heap_bytes(&self) -> usize {
-        size_of::<Expiries>() + self.len() * FIELD_BYTES + self.name_bytes
+        size_of::<FieldExpiries>() + self.len() * FIELD_OVERHEAD_BYTES + self.name_bytes
     }
 
     pub fn write_image(&self, out: &mut Vec<u8>) {
         put_count(self.len(), out);
-        for (field, at_ms) in &self.times {
+        for (field, at_ms) in &self.by_field {
             put_field(field, out);
             out.extend_from_slice(&at_ms.to_le_bytes());
         }
@@ -83,7 +86,7 @@ impl Expiries {
     /// Calls `visit` with each field and its expiry.
     ///
     /// # Errors
-    /// `visit` fails, or the image is truncated.
+    /// `visit` fails, or the input is truncated.
     pub fn read_image(
         reader: &mut ImageReader<'_>,
         mut visit: impl FnMut(&[u8], u64) -> Result<(), ImageError>,

@@ -3,7 +3,7 @@
 
 /// A finite number, `mantissa * 2^exponent`, or an infinity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Extended {
+pub struct LongDouble {
     negative: bool,
     /// The top bit is set, or the number is zero.
     mantissa: u64,
@@ -14,22 +14,22 @@ pub struct Extended {
 /// Longest text that Redis reads as such a number, in bytes.
 const TEXT_BYTES_MAX: usize = 5 * 1024;
 
-/// Exponents of the largest and of the smallest number that is not zero.
+/// The exponents of the largest finite number and of the smallest nonzero one.
 const EXPONENT_MAX: i32 = 16320;
 const EXPONENT_MIN: i32 = -16508;
 
 /// Decimal places in the printed form.
 const DECIMALS: usize = 17;
 
-impl Extended {
+impl LongDouble {
     /// The largest finite number.
-    pub const MAX: Extended = Extended {
+    pub const MAX: LongDouble = LongDouble {
         mantissa: u64::MAX,
         exponent: EXPONENT_MAX,
-        ..Extended::ZERO
+        ..LongDouble::ZERO
     };
 
-    pub const ZERO: Extended = Extended {
+    pub const ZERO: LongDouble = LongDouble {
         negative: false,
         mantissa: 0,
         exponent: 0,
@@ -38,7 +38,7 @@ impl Extended {
 
     /// Parses `[+-]digits[.digits][e[+-]digits]` or `[+-]inf[inity]`. `None` for anything else, including out-of-range
     /// values and hexadecimal, which Redis accepts.
-    pub fn parse(text: &[u8]) -> Option<Extended> {
+    pub fn parse(text: &[u8]) -> Option<LongDouble> {
         if text.len() >= TEXT_BYTES_MAX {
             return None;
         }
@@ -48,27 +48,27 @@ impl Extended {
             rest => (false, rest),
         };
         if unsigned.eq_ignore_ascii_case(b"inf") || unsigned.eq_ignore_ascii_case(b"infinity") {
-            return Some(Extended {
+            return Some(LongDouble {
                 negative,
                 infinite: true,
-                ..Extended::ZERO
+                ..LongDouble::ZERO
             });
         }
         let mark = unsigned.iter().position(|byte| matches!(byte, b'e' | b'E'));
         let (number, scale) = match mark {
-            Some(at) => (&unsigned[..at], parse_scale(&unsigned[at + 1..])?),
+            Some(index) => (&unsigned[..index], parse_exponent(&unsigned[index + 1..])?),
             None => (unsigned, 0),
         };
         let point = number.iter().position(|byte| *byte == b'.');
         let (whole, decimals) = match point {
-            Some(at) => (&number[..at], &number[at + 1..]),
+            Some(index) => (&number[..index], &number[index + 1..]),
             None => (number, &[][..]),
         };
         let mut digits = whole.iter().chain(decimals);
         if whole.len() + decimals.len() == 0 || !digits.all(u8::is_ascii_digit) {
             return None;
         }
-        let mut natural = Natural::default();
+        let mut natural = BigUint::default();
         let digits = whole.iter().chain(decimals).map(|digit| digit - b'0');
         let mut significant = 0i64;
         for digit in digits.skip_while(|digit| *digit == 0) {
@@ -76,9 +76,9 @@ impl Extended {
             significant += 1;
         }
         if significant == 0 {
-            return Some(Extended {
+            return Some(LongDouble {
                 negative,
-                ..Extended::ZERO
+                ..LongDouble::ZERO
             });
         }
         let scale = scale - decimals.len() as i64;
@@ -90,10 +90,10 @@ impl Extended {
             (0..scale).for_each(|_| natural.multiply_add(10, 0));
             natural.round(0)
         } else {
-            let mut divisor = Natural(vec![1]);
+            let mut divisor = BigUint(vec![1]);
             (0..-scale).for_each(|_| divisor.multiply_add(10, 0));
             // Enough bits that the quotient has more than 64.
-            let shift = (divisor.bits() + 66).saturating_sub(natural.bits());
+            let shift = (divisor.bit_len() + 66).saturating_sub(natural.bit_len());
             natural.shift_left(shift);
             let (mut quotient, exact) = natural.divide(&divisor);
             if !exact {
@@ -107,7 +107,7 @@ impl Extended {
         };
         (EXPONENT_MIN..=EXPONENT_MAX)
             .contains(&exponent)
-            .then_some(Extended {
+            .then_some(LongDouble {
                 negative,
                 mantissa,
                 exponent,
@@ -119,21 +119,21 @@ impl Extended {
         !self.infinite
     }
 
-    pub fn negated(self) -> Extended {
-        Extended {
+    pub fn negated(self) -> LongDouble {
+        LongDouble {
             negative: !self.negative,
             ..self
         }
     }
 
-    /// Whether it is less than `other`. The two zeros are equal.
-    pub fn is_below(self, other: Extended) -> bool {
-        let difference = self.plus(other.negated());
-        difference.is_some_and(|one| one.negative && (one.infinite || one.mantissa != 0))
+    /// Whether `self` is less than `other`. Positive and negative zero are equal.
+    pub fn is_less_than(self, other: LongDouble) -> bool {
+        let difference = self.checked_add(other.negated());
+        difference.is_some_and(|value| value.negative && (value.infinite || value.mantissa != 0))
     }
 
     /// The sum, rounded to even; infinite on overflow. `None` for NaN.
-    pub fn plus(self, other: Extended) -> Option<Extended> {
+    pub fn checked_add(self, other: LongDouble) -> Option<LongDouble> {
         if self.infinite || other.infinite {
             let sum = if self.infinite { self } else { other };
             let opposed = self.infinite && other.infinite && self.negative != other.negative;
@@ -160,10 +160,10 @@ impl Extended {
             high - low
         };
         if total == 0 {
-            return Some(Extended::ZERO);
+            return Some(LongDouble::ZERO);
         }
         let (mantissa, exponent) = round(total, large.exponent - 62);
-        Some(Extended {
+        Some(LongDouble {
             negative: large.negative,
             mantissa,
             exponent,
@@ -172,11 +172,11 @@ impl Extended {
     }
 
     /// Formats a finite number as Redis does (`%.17Lf` without trailing zeros): `3000`, `10.6`.
-    pub fn print(self) -> String {
+    pub fn format(self) -> String {
         let text = if self.exponent >= 0 {
-            let mut natural = Natural(vec![self.mantissa as u32, (self.mantissa >> 32) as u32]);
+            let mut natural = BigUint(vec![self.mantissa as u32, (self.mantissa >> 32) as u32]);
             natural.shift_left(self.exponent as usize);
-            natural.print()
+            natural.into_decimal()
         } else {
             let scaled = self.mantissa as u128 * 10u128.pow(DECIMALS as u32);
             let shift = -self.exponent as u32;
@@ -201,7 +201,7 @@ impl Extended {
 }
 
 /// Parses an exponent, `[+-]digits`, clamped to a million.
-fn parse_scale(text: &[u8]) -> Option<i64> {
+fn parse_exponent(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', rest @ ..] => (true, rest),
         [b'+', rest @ ..] => (false, rest),
@@ -216,7 +216,7 @@ fn parse_scale(text: &[u8]) -> Option<i64> {
     Some(if negative { -scale } else { scale })
 }
 
-/// Rounds `bits * 2^exponent` to 64 bits, half to even. `bits` is not 0.
+/// Rounds `bits * 2^exponent` to 64 bits, half to even. `bit_len` is not 0.
 fn round(bits: u128, exponent: i32) -> (u64, i32) {
     let length = 128 - bits.leading_zeros();
     if length <= 64 {
@@ -236,9 +236,9 @@ fn round(bits: u128, exponent: i32) -> (u64, i32) {
 
 /// An unsigned big integer: 32-bit limbs, least significant first, without high zero limbs.
 #[derive(Debug, Default)]
-struct Natural(Vec<u32>);
+struct BigUint(Vec<u32>);
 
-impl Natural {
+impl BigUint {
     fn multiply_add(&mut self, factor: u32, addend: u32) {
         let mut carry = addend as u64;
         for limb in &mut self.0 {
@@ -251,7 +251,7 @@ impl Natural {
         }
     }
 
-    fn bits(&self) -> usize {
+    fn bit_len(&self) -> usize {
         self.0
             .last()
             .map_or(0, |top| self.0.len() * 32 - top.leading_zeros() as usize)
@@ -266,10 +266,10 @@ impl Natural {
     }
 
     /// Returns the quotient and whether it is exact. Divides bit by bit, since the quotient has only about 66 bits.
-    fn divide(mut self, divisor: &Natural) -> (Natural, bool) {
-        let mut quotient = Natural::default();
-        let steps = (self.bits() + 1).saturating_sub(divisor.bits());
-        let mut shifted = Natural(divisor.0.clone());
+    fn divide(mut self, divisor: &BigUint) -> (BigUint, bool) {
+        let mut quotient = BigUint::default();
+        let steps = (self.bit_len() + 1).saturating_sub(divisor.bit_len());
+        let mut shifted = BigUint(divisor.0.clone());
         shifted.shift_left(steps.saturating_sub(1));
         for _ in 0..steps {
             let fits = self.at_least(&shifted);
@@ -282,7 +282,7 @@ impl Natural {
         (quotient, self.0.is_empty())
     }
 
-    fn at_least(&self, other: &Natural) -> bool {
+    fn at_least(&self, other: &BigUint) -> bool {
         let ordering = self.0.len().cmp(&other.0.len());
         ordering
             .then_with(|| self.0.iter().rev().cmp(other.0.iter().rev()))
@@ -290,7 +290,7 @@ impl Natural {
     }
 
     /// Subtracts `other`, which must not be larger.
-    fn subtract(&mut self, other: &Natural) {
+    fn subtract(&mut self, other: &BigUint) {
         let mut borrow = false;
         for (index, limb) in self.0.iter_mut().enumerate() {
             let (rest, first) = limb.overflowing_sub(other.0.get(index).copied().unwrap_or(0));
@@ -330,8 +330,7 @@ impl Natural {
         round(bits | sticky as u128, exponent + below.len() as i32 * 32)
     }
 
-    /// In decimal.
-    fn print(mut self) -> String {
+    fn into_decimal(mut self) -> String {
         let mut groups = Vec::new();
         self.trim();
         while !self.0.is_empty() {
@@ -357,8 +356,8 @@ mod tests {
     use super::*;
 
     fn sum(a: &str, b: &str) -> String {
-        let parse = |text: &str| Extended::parse(text.as_bytes()).unwrap();
-        parse(a).plus(parse(b)).unwrap().print()
+        let parse = |text: &str| LongDouble::parse(text.as_bytes()).unwrap();
+        parse(a).checked_add(parse(b)).unwrap().format()
     }
 
     #[test]
@@ -389,13 +388,16 @@ mod tests {
         for bad in [
             "", "-", ".", "e5", "1e", "1e+", "nan", " 1", "1 ", "1.2.3", "1x", "1e5000", "1e-5000",
         ] {
-            assert_eq!(Extended::parse(bad.as_bytes()), None, "{bad}");
+            assert_eq!(LongDouble::parse(bad.as_bytes()), None, "{bad}");
         }
-        let infinite = Extended::parse(b"-inf").unwrap();
+        let infinite = LongDouble::parse(b"-inf").unwrap();
         assert!(!infinite.is_finite());
-        assert_eq!(infinite.plus(Extended::parse(b"+inf").unwrap()), None);
-        let largest = Extended::parse(b"1.18e4932").unwrap();
-        assert!(!largest.plus(largest).unwrap().is_finite());
-        assert_eq!(largest.print().len(), 4933);
+        assert_eq!(
+            infinite.checked_add(LongDouble::parse(b"+inf").unwrap()),
+            None
+        );
+        let largest = LongDouble::parse(b"1.18e4932").unwrap();
+        assert!(!largest.checked_add(largest).unwrap().is_finite());
+        assert_eq!(largest.format().len(), 4933);
     }
 }

@@ -1,10 +1,10 @@
-//! The primitives of value images: integers and length-prefixed fields.
+//! The primitives of an *image*, the serialized form of a value or record: integers and length-prefixed fields.
 
-/// A malformed image, with the reason.
+/// A deserialization error, with its reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ImageError(pub &'static str);
 
-/// Reads fields off the front of an image.
+/// A cursor that reads little-endian integers and length-prefixed fields from serialized bytes.
 pub struct ImageReader<'a>(&'a [u8]);
 
 impl<'a> ImageReader<'a> {

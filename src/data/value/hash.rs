@@ -4,42 +4,43 @@ use crate::base::limits::INLINE_FREE_ELEMENTS_MAX;
 use crate::rt::discard;
 
 use super::encoding::EncodingLimits;
-use super::expiries::Expiries;
+use super::expiries::FieldExpiries;
 use super::field::{ImageError, ImageReader, put_count, put_field};
 use super::members::{Members, Record, scan_step};
 use super::packed::{
-    Block, Either, Full, PACKED_BYTES_MAX, REPACKED_MAX, Thin, View, ViewMut, may_repack, records,
+    Block, BlockFull, Either, PACKED_BYTES_MAX, REPACK_MEMBERS_MAX, Thin, View, ViewMut,
+    may_repack, records,
 };
-use super::{Kind, Value};
+use super::{Value, ValueKind};
 
 /// A map of byte strings with a deterministic order: a new field is appended, and a removal moves the last field into
 /// the gap.
 #[derive(Debug, Clone)]
-pub struct Hash(Thin<Large>);
+pub struct Hash(Thin<LargeHash>);
 
 #[derive(Debug, Clone)]
-struct Large {
+struct LargeHash {
     fields: Members<true>,
     is_hashtable: bool,
     /// Present if any field has an expiry. Such a hash is never packed.
-    expiries: Option<Box<Expiries>>,
+    expiries: Option<Box<FieldExpiries>>,
 }
 
 /// Flag: the reported encoding is `hashtable`. It is never cleared.
-const HASHTABLE: u8 = 1;
+const FLAG_HASHTABLE: u8 = 1;
 
-/// Image flag: expiries follow the fields.
-const EXPIRES: u8 = 2;
+/// Flag in the serialized form: expiries follow the fields.
+const FLAG_HAS_EXPIRIES: u8 = 2;
 
 /// A view of a hash at a given time, which hides expired fields.
 #[derive(Clone, Copy)]
-pub struct Fields<'h> {
+pub struct LiveFields<'h> {
     hash: &'h Hash,
     /// The time, or `None` if no field has expired by then.
     now_ms: Option<u64>,
 }
 
-impl<'h> Fields<'h> {
+impl<'h> LiveFields<'h> {
     #[inline]
     fn is_live(self, field: &[u8]) -> bool {
         let Some(now_ms) = self.now_ms else {
@@ -65,7 +66,7 @@ impl<'h> Fields<'h> {
     pub fn len(self) -> usize {
         let expired = self
             .now_ms
-            .map_or(0, |now_ms| self.hash.due(now_ms).count());
+            .map_or(0, |now_ms| self.hash.expired_fields(now_ms).count());
         self.hash.len() - expired
     }
 
@@ -73,7 +74,7 @@ impl<'h> Fields<'h> {
         self.len() == 0
     }
 
-    /// As [`Hash::scan`].
+    /// Like [`Hash::scan`], but skips expired fields.
     pub fn scan(
         self,
         cursor: u64,
@@ -127,7 +128,7 @@ impl Hash {
             ViewMut::Packed(block) => records::insert::<true>(block, field, value),
             ViewMut::Large(large) => Ok(large.fields.insert(field, value)),
         };
-        let is_new = is_new.unwrap_or_else(|Full| self.enlarge(field, value));
+        let is_new = is_new.unwrap_or_else(|BlockFull| self.unpack_and_insert(field, value));
         if field.len() > limits.hash_bytes
             || value.len() > limits.hash_bytes
             || (is_new && self.len() > limits.hash_fields)
@@ -159,7 +160,7 @@ impl Hash {
     }
 
     #[inline]
-    fn expiries(&self) -> Option<&Expiries> {
+    fn expiries(&self) -> Option<&FieldExpiries> {
         match self.0.view() {
             View::Packed(_) => None,
             View::Large(large) => large.expiries.as_deref(),
@@ -168,9 +169,9 @@ impl Hash {
 
     /// A view of the fields that are live at `now_ms`. O(1).
     #[inline]
-    pub fn fields_at(&self, now_ms: u64) -> Fields<'_> {
+    pub fn fields_at(&self, now_ms: u64) -> LiveFields<'_> {
         let next_ms = self.next_expiry_ms();
-        Fields {
+        LiveFields {
             hash: self,
             now_ms: next_ms.filter(|next| *next <= now_ms).map(|_| now_ms),
         }
@@ -193,9 +194,9 @@ impl Hash {
     }
 
     /// Fields that have expired at `now_ms`, in the order of their times.
-    pub fn due(&self, now_ms: u64) -> impl Iterator<Item = &[u8]> {
+    pub fn expired_fields(&self, now_ms: u64) -> impl Iterator<Item = &[u8]> {
         let expiries = self.expiries().into_iter();
-        expiries.flat_map(move |expiries| expiries.due(now_ms))
+        expiries.flat_map(move |expiries| expiries.expired_fields(now_ms))
     }
 
     /// Sets or removes the expiry of a field, if it exists. O(log n), or O(n) for the first expiry of a packed hash.
@@ -213,7 +214,7 @@ impl Hash {
         expiries.set(field, at_ms);
         if expiries.is_empty() {
             large.expiries = None;
-            if large.fields.len() <= REPACKED_MAX {
+            if large.fields.len() <= REPACK_MEMBERS_MAX {
                 self.repack();
             }
         }
@@ -250,11 +251,11 @@ impl Hash {
 
     /// Field and value at `index`. O(1).
     #[inline]
-    pub fn at(&self, index: usize) -> Option<(&[u8], &[u8])> {
+    pub fn get_index(&self, index: usize) -> Option<(&[u8], &[u8])> {
         match self.0.view() {
-            View::Packed(block) => records::at::<true>(block, index),
+            View::Packed(block) => records::get::<true>(block, index),
             View::Large(large) => {
-                let record = large.fields.at(index);
+                let record = large.fields.get_index(index);
                 record.map(|record| (record.name(), record.value()))
             }
         }
@@ -278,20 +279,20 @@ impl Hash {
             false => self.len(),
         };
         let (next, indexes) = scan_step(self.len(), cursor, count);
-        (next, indexes.filter_map(|index| self.at(index)))
+        (next, indexes.filter_map(|index| self.get_index(index)))
     }
 
     #[inline]
     fn is_hashtable(&self) -> bool {
         match self.0.view() {
-            View::Packed(block) => block.flags() & HASHTABLE != 0,
+            View::Packed(block) => block.flags() & FLAG_HASHTABLE != 0,
             View::Large(large) => large.is_hashtable,
         }
     }
 
     fn set_hashtable(&mut self, is_hashtable: bool) {
         match self.0.view_mut() {
-            ViewMut::Packed(block) => block.set_flags(is_hashtable as u8 * HASHTABLE),
+            ViewMut::Packed(block) => block.set_flags(is_hashtable as u8 * FLAG_HASHTABLE),
             ViewMut::Large(large) => large.is_hashtable = is_hashtable,
         }
     }
@@ -305,8 +306,12 @@ impl Hash {
 
     pub(super) fn write_image(&self, out: &mut Vec<u8>) {
         let expiries = self.expiries();
-        let expires = if expiries.is_some() { EXPIRES } else { 0 };
-        out.push((self.is_hashtable() as u8 * HASHTABLE) | expires);
+        let expires = if expiries.is_some() {
+            FLAG_HAS_EXPIRIES
+        } else {
+            0
+        };
+        out.push((self.is_hashtable() as u8 * FLAG_HASHTABLE) | expires);
         put_count(self.len(), out);
         for (field, value) in self.iter() {
             put_field(field, out);
@@ -322,11 +327,11 @@ impl Hash {
         let mut hash = Hash::default();
         for _ in 0..reader.u32()? {
             let field = reader.field()?;
-            hash.insert(field, reader.field()?, &EncodingLimits::NONE);
+            hash.insert(field, reader.field()?, &EncodingLimits::UNLIMITED);
         }
-        hash.set_hashtable(flags & HASHTABLE != 0);
-        if flags & EXPIRES != 0 {
-            Expiries::read_image(reader, |field, at_ms| {
+        hash.set_hashtable(flags & FLAG_HASHTABLE != 0);
+        if flags & FLAG_HAS_EXPIRIES != 0 {
+            FieldExpiries::read_image(reader, |field, at_ms| {
                 hash.get(field)
                     .ok_or(ImageError("an expiry without a field"))?;
                 hash.set_expiry(field, Some(at_ms));
@@ -336,9 +341,9 @@ impl Hash {
         Ok(hash)
     }
 
-    /// Copies the fields into the large form.
-    fn to_large(&self) -> Large {
-        let mut large = Large {
+    /// Copies the fields into the unpacked representation.
+    fn to_large(&self) -> LargeHash {
+        let mut large = LargeHash {
             fields: Members::new(),
             is_hashtable: self.is_hashtable(),
             expiries: None,
@@ -349,9 +354,9 @@ impl Hash {
         large
     }
 
-    /// Converts to the large form and sets a field. Returns whether it is new.
+    /// Converts to the unpacked representation and sets a field. Returns whether the field is new.
     #[cold]
-    fn enlarge(&mut self, field: &[u8], value: &[u8]) -> bool {
+    fn unpack_and_insert(&mut self, field: &[u8], value: &[u8]) -> bool {
         let mut large = self.to_large();
         let is_new = large.fields.insert(field, value);
         self.0 = Thin::large(large);
@@ -361,7 +366,7 @@ impl Hash {
     /// Converts back to the packed form if the remaining fields fit.
     #[cold]
     fn repack(&mut self) {
-        let mut block = Block::new(self.is_hashtable() as u8 * HASHTABLE);
+        let mut block = Block::new(self.is_hashtable() as u8 * FLAG_HASHTABLE);
         for (field, value) in self.iter() {
             let added = records::push::<true>(&mut block, field, value, records::NO_TAIL);
             if added.is_err() || block.bytes().len() > PACKED_BYTES_MAX / 2 {
@@ -372,7 +377,7 @@ impl Hash {
     }
 }
 
-impl Drop for Large {
+impl Drop for LargeHash {
     /// Frees a hash with many fields on another thread.
     fn drop(&mut self) {
         if self.fields.len() > INLINE_FREE_ELEMENTS_MAX {
@@ -382,7 +387,7 @@ impl Drop for Large {
     }
 }
 
-impl Kind for Hash {
+impl ValueKind for Hash {
     #[inline]
     fn has_volatile_fields(&self) -> bool {
         self.next_expiry_ms().is_some()
@@ -401,9 +406,9 @@ impl Kind for Hash {
             View::Packed(block) => block.heap_bytes(),
             View::Large(large) => {
                 let expiries = large.expiries.as_deref();
-                Thin::<Large>::LARGE_BYTES
+                Thin::<LargeHash>::LARGE_BYTES
                     + large.fields.heap_bytes()
-                    + expiries.map_or(0, Expiries::heap_bytes)
+                    + expiries.map_or(0, FieldExpiries::heap_bytes)
             }
         }
     }
@@ -436,10 +441,10 @@ mod tests {
         assert_eq!(live(&hash, 99), "d");
         assert_eq!(hash.fields_at(20).get(b"c"), None);
         assert_eq!(hash.fields_at(20).get(b"a"), Some(&b"value"[..]));
-        assert!(hash.due(20).eq([&b"b"[..], b"c"]));
-        let mut image = Vec::new();
-        hash.write_image(&mut image);
-        let mut restored = Hash::read_image(&mut ImageReader::new(&image)).unwrap();
+        assert!(hash.expired_fields(20).eq([&b"b"[..], b"c"]));
+        let mut serialized = Vec::new();
+        hash.write_image(&mut serialized);
+        let mut restored = Hash::read_image(&mut ImageReader::new(&serialized)).unwrap();
         assert_eq!(restored.expiry_ms(b"c"), Some(20));
         assert_eq!(live(&restored, 10), "acd");
         // Overwriting keeps the expiry; removing and reinserting clears it.
@@ -483,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn image_keeps_order_and_bytes() {
+    fn serialization_preserves_field_order_and_values() {
         let mut hash = Hash::default();
         for number in 0..600 {
             hash.insert(
@@ -495,9 +500,9 @@ mod tests {
         for number in (0..600).step_by(5) {
             assert!(hash.remove(format!("field {number}").as_bytes()));
         }
-        let mut image = Vec::new();
-        hash.write_image(&mut image);
-        let restored = Hash::read_image(&mut ImageReader::new(&image)).unwrap();
+        let mut serialized = Vec::new();
+        hash.write_image(&mut serialized);
+        let restored = Hash::read_image(&mut ImageReader::new(&serialized)).unwrap();
         assert!(hash.iter().eq(restored.iter()));
         assert_eq!(restored.encoding(), "hashtable");
         assert_eq!(restored.get(b"field 39"), Some(&[b'v'; 39][..]));

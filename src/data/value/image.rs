@@ -1,4 +1,4 @@
-//! Value images: the serialization used in checkpoints, snapshots and digests.
+//! The serialized form of a value (its *image*), used in checkpoints, snapshots and digests.
 //!
 //! | bytes | meaning |
 //! |---|---|
@@ -19,7 +19,7 @@
 //! A consumer is its name, seen time and active time (8 bytes each, all ones for never). A pending entry is its id,
 //! delivery time (8 bytes), delivery count and consumer index.
 //!
-//! From cluster version 2 on, consumer index `0x7FFF_FFFF` marks a released entry, which stores its release sequence
+//! From cluster version 2 on, consumer index `0x7FFF_FFFF` marks an XNACKed entry, which stores its release sequence
 //! number instead of a time. If the index's top bit is set, an 8-byte delivery count follows. Kind 7 is a stream
 //! followed by its idempotency window (seconds, messages), the counts of added and duplicate messages (8 bytes each),
 //! and a message count. Each message is its producer (empty to repeat the previous one), its iid and its entry id.
@@ -29,7 +29,9 @@
 //! A change of this layout bumps the version byte of the checkpoint.
 
 use super::field::{ImageError, ImageReader, put_field};
-use super::{Custom, Hash, Kind, List, Set, SortedSet, Stream, StringRef, Text, Value, ValueRef};
+use super::{
+    Custom, Hash, List, Set, SortedSet, Stream, StringRef, Text, Value, ValueKind, ValueRef,
+};
 
 const STRING: u8 = 0;
 const LIST: u8 = 1;
@@ -41,7 +43,7 @@ const CUSTOM: u8 = 6;
 const IDEMPOTENT_STREAM: u8 = 7;
 
 impl ValueRef<'_> {
-    /// Appends the value's image to `out`. O(size of the value).
+    /// Serializes the value into `out`. O(size of the value).
     pub fn write_image(self, out: &mut Vec<u8>) {
         match self {
             ValueRef::String(string) => {
@@ -76,18 +78,18 @@ impl ValueRef<'_> {
     }
 }
 
-/// Borrows the string in `image`. `None` for another type.
+/// Borrows the string from a serialized value. `None` for another type.
 #[inline]
 pub fn string_of_image(image: &[u8]) -> Option<StringRef<'_>> {
     let mut reader = ImageReader::new(image);
     match reader.byte() {
-        Ok(STRING) => reader.field().ok().map(StringRef::of),
+        Ok(STRING) => reader.field().ok().map(StringRef::from_bytes),
         _ => None,
     }
 }
 
 impl Value {
-    /// Appends the value's image to `out`. O(size of the value).
+    /// Serializes the value into `out`. O(size of the value).
     pub fn write_image(&self, out: &mut Vec<u8>) {
         self.view().write_image(out);
     }
@@ -105,14 +107,14 @@ impl Value {
     /// The image is malformed.
     pub fn read_image(reader: &mut ImageReader<'_>) -> Result<Value, ImageError> {
         match reader.byte()? {
-            STRING => Ok(Value::String(Text::value(reader.field()?))),
-            LIST => List::read_image(reader).map(Kind::into_value),
-            SET => Set::read_image(reader).map(Kind::into_value),
-            HASH => Hash::read_image(reader).map(Kind::into_value),
-            SORTED_SET => SortedSet::read_image(reader).map(Kind::into_value),
-            STREAM => Stream::read_image(reader).map(Kind::into_value),
-            IDEMPOTENT_STREAM => Stream::read_idempotent_image(reader).map(Kind::into_value),
-            CUSTOM => Custom::read_image(reader).map(Kind::into_value),
+            STRING => Ok(Value::String(Text::from_value(reader.field()?))),
+            LIST => List::read_image(reader).map(ValueKind::into_value),
+            SET => Set::read_image(reader).map(ValueKind::into_value),
+            HASH => Hash::read_image(reader).map(ValueKind::into_value),
+            SORTED_SET => SortedSet::read_image(reader).map(ValueKind::into_value),
+            STREAM => Stream::read_image(reader).map(ValueKind::into_value),
+            IDEMPOTENT_STREAM => Stream::read_idempotent_image(reader).map(ValueKind::into_value),
+            CUSTOM => Custom::read_image(reader).map(ValueKind::into_value),
             _ => Err(ImageError("unknown kind")),
         }
     }

@@ -1,4 +1,4 @@
-//! Lists: byte strings packed into runs.
+//! Lists: one packed block if small, otherwise a deque of packed nodes, like Redis' quicklist.
 
 use std::collections::VecDeque;
 
@@ -9,29 +9,29 @@ use crate::rt::memory::good_size;
 use super::encoding::EncodingLimits;
 use super::field::{ImageError, ImageReader, put_count, put_field};
 use super::packed::elements::{self, ElementBuffer, End, element_bytes};
-use super::packed::{Block, Either, RUN_BYTES, Run, Thin, View, ViewMut};
-use super::{Kind, Text, Value};
+use super::packed::{Block, Either, LIST_NODE_BYTES, ListNode, Thin, View, ViewMut};
+use super::{Text, Value, ValueKind};
 
 /// The size limit of a packed list, so that its block with the header takes at most 2 KB.
-const PACKED_BYTES_MAX: usize = 2048 - Block::HEAD;
+const PACKED_BYTES_MAX: usize = 2048 - Block::HEADER_BYTES;
 
-/// A sequence of byte strings. O(1) at both ends, O(n / elements of a run) to reach an index.
+/// A sequence of byte strings. O(1) at both ends, O(number of nodes) to reach an index.
 #[derive(Debug, Clone)]
-pub struct List(Thin<Large>);
+pub struct List(Thin<LargeList>);
 
-/// A list too large for one block. No run is empty.
+/// A list too large for one block. No node is empty.
 #[derive(Debug, Clone)]
-struct Large {
-    runs: VecDeque<Run>,
+struct LargeList {
+    nodes: VecDeque<ListNode>,
     len: usize,
     /// The encoded size of all elements.
     packed_bytes: usize,
-    /// The bytes allocated for the runs.
-    run_bytes: usize,
-    quicklist: bool,
+    /// The bytes allocated for the nodes.
+    node_bytes: usize,
+    is_quicklist: bool,
 }
 
-/// Flag: the reported encoding is `quicklist`. See [`List::update_encoding`].
+/// Flag: the reported encoding is `is_quicklist`. See [`List::update_encoding`].
 const QUICKLIST: u8 = 1;
 
 /// Whether another element of `len` bytes fits in the block.
@@ -75,7 +75,7 @@ impl List {
             ViewMut::Packed(block) if fits(block, bytes.len()) => {
                 elements::push(block, end, bytes);
             }
-            _ => self.enlarge().push(end, bytes),
+            _ => self.ensure_large().push(end, bytes),
         }
     }
 
@@ -92,11 +92,11 @@ impl List {
     #[inline]
     fn pop(&mut self, end: End) -> Option<Text> {
         match self.0.view_mut() {
-            ViewMut::Packed(block) => elements::pop(block, end, Text::key),
+            ViewMut::Packed(block) => elements::pop(block, end, Text::from_bytes),
             ViewMut::Large(large) => {
-                let text = large.pop(end);
+                let element = large.pop(end);
                 self.repack();
-                text
+                element
             }
         }
     }
@@ -106,8 +106,8 @@ impl List {
         match self.0.view() {
             View::Packed(block) => elements::get(block, index),
             View::Large(large) => {
-                let (at, offset) = large.locate(index)?;
-                elements::get(&large.runs[at], offset)
+                let (node_index, offset) = large.locate(index)?;
+                elements::get(&large.nodes[node_index], offset)
             }
         }
     }
@@ -125,7 +125,7 @@ impl List {
             ViewMut::Large(_) => false,
         };
         if !is_set {
-            self.enlarge().set(index, bytes);
+            self.ensure_large().set(index, bytes);
         }
         true
     }
@@ -136,7 +136,7 @@ impl List {
             ViewMut::Packed(block) if fits(block, bytes.len()) => {
                 elements::insert(block, index, bytes);
             }
-            _ => self.enlarge().insert(index, bytes),
+            _ => self.ensure_large().insert(index, bytes),
         }
     }
 
@@ -153,7 +153,7 @@ impl List {
         }
     }
 
-    /// Keeps the elements `start..end` only. O(n / elements of a run).
+    /// Keeps only the elements `start..end`. O(number of nodes).
     pub fn trim(&mut self, start: usize, end: usize) {
         let end = end.min(self.len());
         let start = start.min(end);
@@ -171,8 +171,8 @@ impl List {
         match self.0.view() {
             View::Packed(block) => Either::Packed(elements::iter(block)),
             View::Large(large) => {
-                let runs = large.runs.iter();
-                Either::Large(runs.flat_map(|run| elements::iter(run)))
+                let nodes = large.nodes.iter();
+                Either::Large(nodes.flat_map(|node| elements::iter(node)))
             }
         }
     }
@@ -182,10 +182,10 @@ impl List {
         let elements = match self.0.view() {
             View::Packed(block) => Either::Packed(elements::iter_from(block, start)),
             View::Large(large) => {
-                let (at, offset) = large.locate(start).unwrap_or((large.runs.len(), 0));
-                let mut runs = large.runs.range(at..);
-                let first = runs.next().map(|first| elements::iter_from(first, offset));
-                let rest = runs.flat_map(elements::iter);
+                let (node_index, offset) = large.locate(start).unwrap_or((large.nodes.len(), 0));
+                let mut nodes = large.nodes.range(node_index..);
+                let first = nodes.next().map(|first| elements::iter_from(first, offset));
+                let rest = nodes.flat_map(elements::iter);
                 Either::Large(first.into_iter().flatten().chain(rest))
             }
         };
@@ -213,14 +213,14 @@ impl List {
     fn is_quicklist(&self) -> bool {
         match self.0.view() {
             View::Packed(block) => block.flags() & QUICKLIST != 0,
-            View::Large(large) => large.quicklist,
+            View::Large(large) => large.is_quicklist,
         }
     }
 
     fn set_quicklist(&mut self, quicklist: bool) {
         match self.0.view_mut() {
             ViewMut::Packed(block) => block.set_flags(quicklist as u8 * QUICKLIST),
-            ViewMut::Large(large) => large.quicklist = quicklist,
+            ViewMut::Large(large) => large.is_quicklist = quicklist,
         }
     }
 
@@ -251,13 +251,13 @@ impl List {
 
     /// Returns the large form, converting a packed list first.
     #[inline]
-    fn enlarge(&mut self) -> &mut Large {
+    fn ensure_large(&mut self) -> &mut LargeList {
         if let View::Packed(block) = self.0.view() {
-            let mut large = Large::new(self.is_quicklist());
+            let mut large = LargeList::new(self.is_quicklist());
             if block.count() > 0 {
-                let mut run = Run::new(End::Back, 0);
-                elements::append(&mut run, block);
-                large.insert_run(0, run);
+                let mut node = ListNode::new(End::Back, 0);
+                elements::append(&mut node, block);
+                large.insert_node(0, node);
             }
             self.0 = Thin::large(large);
         }
@@ -267,153 +267,160 @@ impl List {
         }
     }
 
-    /// Converts back to the packed form once at most one half-full run is left. The margin avoids repeated conversions.
+    /// Converts back to the packed form once at most one half-full node is left. The margin avoids repeated
+    /// conversions.
     #[inline]
     fn repack(&mut self) {
         let View::Large(large) = self.0.view() else {
             return;
         };
-        if large.runs.len() <= 1 && large.packed_bytes <= PACKED_BYTES_MAX / 2 {
-            let mut block = Block::new(large.quicklist as u8 * QUICKLIST);
-            if let Some(run) = large.runs.front() {
-                elements::append(&mut block, run);
+        if large.nodes.len() <= 1 && large.packed_bytes <= PACKED_BYTES_MAX / 2 {
+            let mut block = Block::new(large.is_quicklist as u8 * QUICKLIST);
+            if let Some(node) = large.nodes.front() {
+                elements::append(&mut block, node);
             }
             self.0 = Thin::packed(block);
         }
     }
 }
 
-impl Large {
-    fn new(quicklist: bool) -> Self {
-        Large {
-            runs: VecDeque::new(),
+impl LargeList {
+    fn new(is_quicklist: bool) -> Self {
+        LargeList {
+            nodes: VecDeque::new(),
             len: 0,
             packed_bytes: 0,
-            run_bytes: 0,
-            quicklist,
+            node_bytes: 0,
+            is_quicklist,
         }
     }
 
-    /// Applies `change` to a run and updates the totals.
+    /// Applies `update_node` to a node and updates the totals.
     #[inline]
-    fn change<R>(&mut self, at: usize, change: impl FnOnce(&mut Run) -> R) -> R {
-        let run = &mut self.runs[at];
-        self.len -= run.count();
-        self.packed_bytes -= run.bytes().len();
-        self.run_bytes -= run.heap_bytes();
-        let result = change(run);
-        self.len += run.count();
-        self.packed_bytes += run.bytes().len();
-        self.run_bytes += run.heap_bytes();
+    fn update_node<R>(&mut self, node_index: usize, change: impl FnOnce(&mut ListNode) -> R) -> R {
+        let node = &mut self.nodes[node_index];
+        self.len -= node.count();
+        self.packed_bytes -= node.bytes().len();
+        self.node_bytes -= node.heap_bytes();
+        let result = change(node);
+        self.len += node.count();
+        self.packed_bytes += node.bytes().len();
+        self.node_bytes += node.heap_bytes();
         result
     }
 
-    fn insert_run(&mut self, at: usize, run: Run) {
-        self.len += run.count();
-        self.packed_bytes += run.bytes().len();
-        self.run_bytes += run.heap_bytes();
-        self.runs.insert(at, run);
+    fn insert_node(&mut self, node_index: usize, node: ListNode) {
+        self.len += node.count();
+        self.packed_bytes += node.bytes().len();
+        self.node_bytes += node.heap_bytes();
+        self.nodes.insert(node_index, node);
     }
 
-    /// Subtracts a removed run from the totals.
+    /// Subtracts a removed node from the totals.
     #[inline]
-    fn subtract_run(&mut self, run: &Run) {
-        self.len -= run.count();
-        self.packed_bytes -= run.bytes().len();
-        self.run_bytes -= run.heap_bytes();
+    fn subtract_node(&mut self, node: &ListNode) {
+        self.len -= node.count();
+        self.packed_bytes -= node.bytes().len();
+        self.node_bytes -= node.heap_bytes();
     }
 
     #[inline]
     fn push(&mut self, end: End, bytes: &[u8]) {
         let needed = element_bytes(bytes.len());
-        let (last, mut at) = match end {
-            End::Front => (self.runs.front(), 0),
-            End::Back => (self.runs.back(), self.runs.len()),
+        let (last, mut node_index) = match end {
+            End::Front => (self.nodes.front(), 0),
+            End::Back => (self.nodes.back(), self.nodes.len()),
         };
-        if !last.is_some_and(|run| run.fits_at(end, needed)) {
-            self.insert_run(at, Run::new(end, needed));
+        if !last.is_some_and(|node| node.fits_at(end, needed)) {
+            self.insert_node(node_index, ListNode::new(end, needed));
         } else if end == End::Back {
-            at -= 1;
+            node_index -= 1;
         }
-        self.change(at, |run| elements::push(run, end, bytes));
+        self.update_node(node_index, |node| elements::push(node, end, bytes));
     }
 
     #[inline]
     fn pop(&mut self, end: End) -> Option<Text> {
-        let at = match end {
+        let node_index = match end {
             End::Front => 0,
-            End::Back => self.runs.len().checked_sub(1)?,
+            End::Back => self.nodes.len().checked_sub(1)?,
         };
-        let text = self.change(at, |run| elements::pop(run, end, Text::key));
-        if self.runs[at].count() == 0
-            && let Some(run) = self.runs.remove(at)
+        let element = self.update_node(node_index, |node| {
+            elements::pop(node, end, Text::from_bytes)
+        });
+        if self.nodes[node_index].count() == 0
+            && let Some(node) = self.nodes.remove(node_index)
         {
-            self.subtract_run(&run);
+            self.subtract_node(&node);
         }
-        text
+        element
     }
 
     /// Replaces the existing element at `index`.
     fn set(&mut self, index: usize, bytes: &[u8]) {
-        let Some((at, offset)) = self.locate(index) else {
+        let Some((node_index, offset)) = self.locate(index) else {
             return;
         };
-        let run = &self.runs[at];
-        let free_bytes = match run.count() {
+        let node = &self.nodes[node_index];
+        let free_bytes = match node.count() {
             1 => usize::MAX / 2,
-            _ => run.free_bytes(),
+            _ => node.free_bytes(),
         };
-        if !self.change(at, |run| elements::set(run, offset, bytes, free_bytes)) {
-            self.change(at, |run| elements::take(run, offset));
+        if !self.update_node(node_index, |node| {
+            elements::set(node, offset, bytes, free_bytes)
+        }) {
+            self.update_node(node_index, |node| elements::remove(node, offset));
             self.insert(index, bytes);
         }
     }
 
-    /// Inserts an element before `index`, or at the end. Splits a full run first.
+    /// Inserts an element before `index`, or at the end. Splits a full node first.
     fn insert(&mut self, index: usize, bytes: &[u8]) {
         let needed = element_bytes(bytes.len());
-        let Some((mut at, mut offset)) = self.locate(index) else {
+        let Some((mut node_index, mut offset)) = self.locate(index) else {
             return self.push(End::Back, bytes);
         };
-        while self.runs[at].free_bytes() < needed {
-            let count = self.runs[at].count();
+        while self.nodes[node_index].free_bytes() < needed {
+            let count = self.nodes[node_index].count();
             if offset == 0 || offset == count {
-                // At a run boundary: append to the previous run, or create a new one.
-                at += usize::from(offset > 0);
+                // At a node boundary: append to the previous node, or create a new one.
+                node_index += usize::from(offset > 0);
                 offset = 0;
-                if at > 0 && self.runs[at - 1].free_bytes() >= needed {
-                    at -= 1;
-                    offset = self.runs[at].count();
+                if node_index > 0 && self.nodes[node_index - 1].free_bytes() >= needed {
+                    node_index -= 1;
+                    offset = self.nodes[node_index].count();
                 } else {
-                    self.insert_run(at, Run::new(End::Back, needed));
+                    self.insert_node(node_index, ListNode::new(End::Back, needed));
                 }
                 break;
             }
-            let tail = self.change(at, |run| run.split_off(count / 2));
-            self.insert_run(at + 1, tail);
+            let tail = self.update_node(node_index, |node| node.split_off(count / 2));
+            self.insert_node(node_index + 1, tail);
             if offset > count / 2 {
-                (at, offset) = (at + 1, offset - count / 2);
+                (node_index, offset) = (node_index + 1, offset - count / 2);
             }
         }
-        self.change(at, |run| elements::insert(run, offset, bytes));
+        self.update_node(node_index, |node| elements::insert(node, offset, bytes));
     }
 
     fn remove_equal(&mut self, bytes: &[u8], limit: usize, from: End) -> usize {
-        let mut left = limit;
-        for step in 0..self.runs.len() {
-            let at = match from {
+        let mut remaining = limit;
+        for step in 0..self.nodes.len() {
+            let node_index = match from {
                 End::Front => step,
-                End::Back => self.runs.len() - 1 - step,
+                End::Back => self.nodes.len() - 1 - step,
             };
-            if left == 0 {
+            if remaining == 0 {
                 break;
             }
-            left -= self.change(at, |run| elements::remove_equal(run, bytes, left, from));
+            remaining -= self.update_node(node_index, |node| {
+                elements::remove_equal(node, bytes, remaining, from)
+            });
         }
-        if left < limit {
+        if remaining < limit {
             self.compact();
         }
-        limit - left
+        limit - remaining
     }
 
     /// Keeps the elements `start..end` only.
@@ -421,74 +428,76 @@ impl Large {
         let last = end.checked_sub(1).filter(|last| start <= *last);
         let ends = (self.locate(start), last.and_then(|last| self.locate(last)));
         let (Some((first, first_offset)), Some((last, last_offset))) = ends else {
-            return *self = Large::new(self.quicklist);
+            return *self = LargeList::new(self.is_quicklist);
         };
-        self.change(last, |run| elements::trim(run, 0, last_offset + 1));
-        let mut removed = self.runs.split_off(last + 1);
-        let count = self.runs[first].count();
-        self.change(first, |run| elements::trim(run, first_offset, count));
-        let kept = self.runs.split_off(first);
-        removed.extend(std::mem::replace(&mut self.runs, kept));
-        removed.iter().for_each(|run| self.subtract_run(run));
+        self.update_node(last, |node| elements::trim(node, 0, last_offset + 1));
+        let mut removed = self.nodes.split_off(last + 1);
+        let count = self.nodes[first].count();
+        self.update_node(first, |node| elements::trim(node, first_offset, count));
+        let kept = self.nodes.split_off(first);
+        removed.extend(std::mem::replace(&mut self.nodes, kept));
+        removed.iter().for_each(|node| self.subtract_node(node));
         if removed.len() > INLINE_FREE_ELEMENTS_MAX {
             discard(removed);
         }
     }
 
-    /// Finds the run and the offset within it of element `index`, walking from the nearer end.
+    /// Returns the index of the node that holds element `index`, and the element's index in it. Walks from the nearer
+    /// end.
     fn locate(&self, index: usize) -> Option<(usize, usize)> {
         if index >= self.len {
             return None;
         }
         if index <= self.len / 2 {
             let mut before = 0;
-            for (at, run) in self.runs.iter().enumerate() {
-                if index < before + run.count() {
-                    return Some((at, index - before));
+            for (node_index, node) in self.nodes.iter().enumerate() {
+                if index < before + node.count() {
+                    return Some((node_index, index - before));
                 }
-                before += run.count();
+                before += node.count();
             }
         } else {
             let mut end = self.len;
-            for (at, run) in self.runs.iter().enumerate().rev() {
-                end -= run.count();
+            for (node_index, node) in self.nodes.iter().enumerate().rev() {
+                end -= node.count();
                 if index >= end {
-                    return Some((at, index - end));
+                    return Some((node_index, index - end));
                 }
             }
         }
         None
     }
 
-    /// Drops empty runs and joins small neighbours, so that few runs are walked over.
+    /// Drops empty nodes and merges small neighbours, to keep lookups short.
     fn compact(&mut self) {
-        for run in std::mem::take(&mut self.runs) {
-            let len = run.bytes().len();
-            let last = self.runs.back();
-            let should_merge = last.is_some_and(|last| last.bytes().len() + len <= RUN_BYTES / 2);
-            if run.count() > 0 && !should_merge {
-                self.runs.push_back(run);
+        for node in std::mem::take(&mut self.nodes) {
+            let len = node.bytes().len();
+            let last = self.nodes.back();
+            let should_merge =
+                last.is_some_and(|last| last.bytes().len() + len <= LIST_NODE_BYTES / 2);
+            if node.count() > 0 && !should_merge {
+                self.nodes.push_back(node);
                 continue;
             }
-            self.subtract_run(&run);
-            if run.count() > 0 {
-                let last = self.runs.len() - 1;
-                self.change(last, |last| elements::append(last, &run));
+            self.subtract_node(&node);
+            if node.count() > 0 {
+                let last = self.nodes.len() - 1;
+                self.update_node(last, |last| elements::append(last, &node));
             }
         }
     }
 }
 
-impl Drop for Large {
-    /// Frees a list with many runs on another thread.
+impl Drop for LargeList {
+    /// Frees a list with many nodes on another thread.
     fn drop(&mut self) {
-        if self.runs.len() > INLINE_FREE_ELEMENTS_MAX {
-            discard(std::mem::take(&mut self.runs));
+        if self.nodes.len() > INLINE_FREE_ELEMENTS_MAX {
+            discard(std::mem::take(&mut self.nodes));
         }
     }
 }
 
-impl Kind for List {
+impl ValueKind for List {
     fn defrag(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
         self.0.defrag(is_sparse);
     }
@@ -501,8 +510,8 @@ impl Kind for List {
         match self.0.view() {
             View::Packed(block) => block.heap_bytes(),
             View::Large(large) => {
-                let deque_bytes = large.runs.capacity() * size_of::<Run>();
-                Thin::<Large>::LARGE_BYTES + good_size(deque_bytes) + large.run_bytes
+                let deque_bytes = large.nodes.capacity() * size_of::<ListNode>();
+                Thin::<LargeList>::LARGE_BYTES + good_size(deque_bytes) + large.node_bytes
             }
         }
     }

@@ -1,7 +1,7 @@
 use super::*;
 
 /// Checks a list against its model, and its internal totals.
-fn check(list: &List, model: &[Vec<u8>]) {
+fn assert_matches_model(list: &List, model: &[Vec<u8>]) {
     assert_eq!(list.len(), model.len());
     assert!(list.iter().eq(model.iter().map(Vec::as_slice)));
     assert!(list.iter().rev().eq(model.iter().rev().map(Vec::as_slice)));
@@ -9,10 +9,13 @@ fn check(list: &List, model: &[Vec<u8>]) {
     match list.0.view() {
         View::Packed(block) => assert_eq!(block.bytes().len(), packed),
         View::Large(large) => {
-            let runs = || large.runs.iter();
-            assert!(runs().all(|run| run.count() > 0));
-            assert!(runs().all(|run| run.count() == 1 || run.heap_bytes() <= RUN_BYTES));
-            assert_eq!(runs().map(Run::heap_bytes).sum::<usize>(), large.run_bytes);
+            let nodes = || large.nodes.iter();
+            assert!(nodes().all(|node| node.count() > 0));
+            assert!(nodes().all(|node| node.count() == 1 || node.heap_bytes() <= LIST_NODE_BYTES));
+            assert_eq!(
+                nodes().map(ListNode::heap_bytes).sum::<usize>(),
+                large.node_bytes
+            );
             assert_eq!(large.packed_bytes, packed);
         }
     }
@@ -20,17 +23,19 @@ fn check(list: &List, model: &[Vec<u8>]) {
 
 #[test]
 fn list_matches_a_vector_model() {
-    let mut draw = 1u64;
-    let mut below = |bound: usize| {
-        draw = draw.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        (draw >> 33) as usize % bound
+    let mut rng_state = 1u64;
+    let mut random_below = |bound: usize| {
+        rng_state = rng_state
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
+        (rng_state >> 33) as usize % bound
     };
     let mut list = List::default();
     let mut model: Vec<Vec<u8>> = Vec::new();
     for step in 0..20_000 {
-        let element = vec![b'a' + below(5) as u8; below(40)];
-        let index = below(model.len() + 1);
-        match below(if step % 4000 < 2500 { 9 } else { 12 }) {
+        let element = vec![b'a' + random_below(5) as u8; random_below(40)];
+        let index = random_below(model.len() + 1);
+        match random_below(if step % 4000 < 2500 { 9 } else { 12 }) {
             0..3 => {
                 list.push_back(&element);
                 model.push(element);
@@ -55,25 +60,25 @@ fn list_matches_a_vector_model() {
                 let front = (!model.is_empty()).then(|| model.remove(0));
                 assert_eq!(list.pop_front().map(|t| t.as_bytes().into_owned()), front);
             }
-            11 if below(4) == 0 => {
-                let (limit, backward) = (1 + below(20), below(2) == 0);
-                let mut at: Vec<usize> =
+            11 if random_below(4) == 0 => {
+                let (limit, backward) = (1 + random_below(20), random_below(2) == 0);
+                let mut matches: Vec<usize> =
                     (0..model.len()).filter(|i| model[*i] == element).collect();
                 if backward {
-                    at.reverse();
+                    matches.reverse();
                 }
-                at.truncate(limit);
-                at.sort_unstable();
-                for i in at.iter().rev() {
+                matches.truncate(limit);
+                matches.sort_unstable();
+                for i in matches.iter().rev() {
                     model.remove(*i);
                 }
-                assert_eq!(list.remove_equal(&element, limit, backward), at.len());
+                assert_eq!(list.remove_equal(&element, limit, backward), matches.len());
             }
             _ => {}
         }
         if step % 50 == 0 {
-            check(&list, &model);
-            let (a, b) = (below(model.len() + 1), below(model.len() + 1));
+            assert_matches_model(&list, &model);
+            let (a, b) = (random_below(model.len() + 1), random_below(model.len() + 1));
             let (a, b) = (a.min(b), a.max(b));
             let range = list.range(a, b);
             assert!(range.eq(model[a..b].iter().map(Vec::as_slice)));
@@ -85,11 +90,11 @@ fn list_matches_a_vector_model() {
             model = model[start..end].to_vec();
         }
     }
-    check(&list, &model);
+    assert_matches_model(&list, &model);
     let mut image = Vec::new();
     list.write_image(&mut image);
     let restored = List::read_image(&mut ImageReader::new(&image)).unwrap();
-    check(&restored, &model);
+    assert_matches_model(&restored, &model);
 }
 
 #[test]
@@ -99,7 +104,9 @@ fn encoding_changes_at_the_size_limits() {
         ..EncodingLimits::default()
     };
     // The longest listpack, and the length at which a quicklist converts back.
-    for (list_size, small, again) in [(-1, 97, 48), (-2, 195, 97), (-9, 1560, 780), (7, 7, 3)] {
+    for (list_size, listpack_max, convert_back_len) in
+        [(-1, 97, 48), (-2, 195, 97), (-9, 1560, 780), (7, 7, 3)]
+    {
         let limits = limits(list_size);
         let mut list = List::default();
         let mut expect_encoding = |len: usize, expected: &str| {
@@ -110,9 +117,9 @@ fn encoding_changes_at_the_size_limits() {
             list.update_encoding(&limits);
             assert_eq!(list.encoding(), expected, "{len} for {list_size}");
         };
-        expect_encoding(small, "listpack");
-        expect_encoding(small + 1, "quicklist");
-        expect_encoding(again + 1, "quicklist");
-        expect_encoding(again, "listpack");
+        expect_encoding(listpack_max, "listpack");
+        expect_encoding(listpack_max + 1, "quicklist");
+        expect_encoding(convert_back_len + 1, "quicklist");
+        expect_encoding(convert_back_len, "listpack");
     }
 }

@@ -8,14 +8,14 @@ use crate::net::resp::Reply;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Member<'s> {
     Bytes(&'s [u8]),
-    /// Stands for its decimal form.
+    /// An integer, which represents its decimal string.
     Int(i64),
 }
 
 impl<'s> Member<'s> {
-    /// As a bulk reply, without a copy.
+    /// Converts the member to a bulk reply without copying.
     #[inline]
-    pub fn reply(self) -> Reply<'s> {
+    pub fn into_reply(self) -> Reply<'s> {
         match self {
             Member::Bytes(bytes) => Reply::bulk(bytes),
             Member::Int(number) => Reply::BulkInt(number),

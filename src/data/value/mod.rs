@@ -1,11 +1,11 @@
 //! The value types and their compact encodings. Synchronous, with no clock and no randomness.
 //!
 //! Invariants
-//! - Equal histories give equal structures, iteration order included: what a replica does may
-//!   depend on the order of a set's members, so no structure iterates in the order of a hash.
+//! - Equal command histories give equal structures, including iteration order. A command's effect may depend on the
+//!   order of a set's members, so no structure iterates in hash order.
 //! - A collection is never empty while it is in the keyspace, unless it is a stream.
-//! - Every structure round-trips through [`Value::write_image`] and [`Value::read_image`], order
-//!   included.
+//! - Every structure, including its order, round-trips through its serialized form, or *image* ([`Value::write_image`],
+//!   [`Value::read_image`]).
 //!
 //! - A collection grows and shrinks in steps of under a millisecond, however large it is. It releases memory as it
 //!   shrinks, and tracks its allocated size.
@@ -39,16 +39,16 @@ mod zset;
 pub use custom::{Custom, CustomType};
 pub use digest::{DIGEST_BYTES, Digest};
 pub use encoding::{EncodingLimits, IdempotencyWindow};
-pub use extended::Extended;
+pub use extended::LongDouble;
 pub use field::{ImageError, ImageReader};
-pub use hash::{Fields, Hash};
+pub use hash::{Hash, LiveFields};
 pub use image::string_of_image;
 pub use list::List;
 pub use member::Member;
 pub use set::Set;
 pub use stream::{
-    Claim, Claimed, Consumer, Group, Idempotency, Pending, References, Stream, StreamEntry,
-    StreamId, StreamRules, Trim, TrimPlan, TrimTo,
+    Claim, ClaimResult, Consumer, ConsumerGroup, Idempotency, PendingEntry, ReferencePolicy,
+    Stream, StreamEntry, StreamId, StreamRules, Trim, TrimPlan, TrimThreshold,
 };
 pub use text::Text;
 pub use view::{StringRef, Structure, Type, ValueRef};
@@ -107,7 +107,7 @@ impl Value {
 }
 
 /// A structure that a [`Value`] can hold.
-pub trait Kind: Sized {
+pub trait ValueKind: Sized {
     fn into_value(self) -> Value;
 
     /// The estimated heap bytes outside the entry. O(1).
@@ -123,7 +123,7 @@ pub trait Kind: Sized {
     fn defrag(&mut self, _is_sparse: &dyn Fn(*const u8) -> bool) {}
 }
 
-impl Kind for Text {
+impl ValueKind for Text {
     #[inline]
     fn heap_bytes(&self) -> usize {
         Text::heap_bytes(self)

@@ -3,11 +3,11 @@
 use crate::rt::memory::good_size;
 
 use super::Text;
-use super::members::Shared;
+use super::members::NamePtr;
 
 /// The maximum items of a leaf or children of an inner node. A node below a quarter of that is merged with a neighbour.
-const NODE_MAX: usize = 64;
-const NODE_MIN: usize = NODE_MAX / 4;
+const NODE_WIDTH_MAX: usize = 64;
+const NODE_WIDTH_MIN: usize = NODE_WIDTH_MAX / 4;
 
 /// The step by which a node's capacity grows.
 const CAPACITY_STEP: usize = 16;
@@ -16,7 +16,7 @@ const CAPACITY_STEP: usize = 16;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Item {
     pub(super) score: f64,
-    pub(super) member: Shared<true>,
+    pub(super) member: NamePtr<true>,
 }
 
 /// A separator key between two children. It owns its bytes, since the member may be removed.
@@ -30,7 +30,7 @@ impl Separator {
     fn new(item: &Item) -> Self {
         Separator {
             score: item.score,
-            member: Text::key(item.member.name()),
+            member: Text::from_bytes(item.member.name()),
         }
     }
 
@@ -46,7 +46,9 @@ impl Separator {
     }
 
     fn heap_bytes(&self) -> usize {
-        self.member.heap().map_or(0, |bytes| good_size(bytes.len()))
+        self.member
+            .heap_slice()
+            .map_or(0, |bytes| good_size(bytes.len()))
     }
 }
 
@@ -83,10 +85,9 @@ fn lower_bound_by_name(items: &[Item], member: &[u8]) -> usize {
     start
 }
 
-/// Items in order. Insertion, removal and rank are O(log n), a range O(log n + its length / 64)
-/// plus O(1) an item.
+/// A B+ tree of items. Insertion, removal and rank are O(log n). A range query is O(log n + its length).
 #[derive(Debug)]
-pub(super) struct Order {
+pub(super) struct ScoreTree {
     root: Node,
     len: usize,
     /// The bytes allocated for the nodes: the sum of [`Node::shallow_bytes`].
@@ -96,12 +97,12 @@ pub(super) struct Order {
 #[derive(Debug)]
 enum Node {
     Leaf(Vec<Item>),
-    Inner(Inner),
+    Inner(InnerNode),
 }
 
 /// `separators[i]` is greater than every item of `children[i]`, and at most every item of `children[i + 1]`.
 #[derive(Debug)]
-struct Inner {
+struct InnerNode {
     separators: Vec<Separator>,
     children: Vec<Child>,
 }
@@ -115,14 +116,14 @@ struct Child {
 
 /// Inserts into a vector that grows by [`CAPACITY_STEP`].
 #[inline]
-fn put<T>(items: &mut Vec<T>, at: usize, item: T) {
+fn insert_at<T>(items: &mut Vec<T>, index: usize, item: T) {
     if items.len() == items.capacity() {
         items.reserve_exact(CAPACITY_STEP - items.len() % CAPACITY_STEP);
     }
-    items.insert(at, item);
+    items.insert(index, item);
 }
 
-/// Appends all of another vector.
+/// Appends `more`, rounding the capacity up to a multiple of [`CAPACITY_STEP`].
 fn append<T>(items: &mut Vec<T>, mut more: Vec<T>) {
     let len = items.len() + more.len();
     items.reserve_exact(len.next_multiple_of(CAPACITY_STEP) - items.len());
@@ -137,9 +138,9 @@ fn vec_bytes<T>(items: &Vec<T>) -> usize {
     }
 }
 
-impl Order {
+impl ScoreTree {
     pub(super) fn new() -> Self {
-        Order {
+        ScoreTree {
             root: Node::Leaf(Vec::new()),
             len: 0,
             heap_bytes: 0,
@@ -151,7 +152,7 @@ impl Order {
         self.len += 1;
         if let Some((separator, right)) = self.root.insert(item, &mut self.heap_bytes) {
             let left = std::mem::replace(&mut self.root, Node::Leaf(Vec::new()));
-            self.root = Node::Inner(Inner {
+            self.root = Node::Inner(InnerNode {
                 separators: vec![separator],
                 children: vec![Child::new(left), Child::new(right)],
             });
@@ -210,9 +211,12 @@ impl Order {
             match node {
                 Node::Leaf(items) => return rank + leaf_index(items),
                 Node::Inner(inner) => {
-                    let at = inner.separators.partition_point(&left);
-                    rank += inner.children[..at].iter().map(|c| c.count).sum::<usize>();
-                    node = &inner.children[at].node;
+                    let index = inner.separators.partition_point(&left);
+                    rank += inner.children[..index]
+                        .iter()
+                        .map(|c| c.count)
+                        .sum::<usize>();
+                    node = &inner.children[index].node;
                 }
             }
         }
@@ -227,7 +231,7 @@ impl Order {
         let mut slices = Vec::new();
         let end = end.min(self.len);
         if start < end {
-            self.root.slices(start, end, &mut slices);
+            self.root.collect_slices(start, end, &mut slices);
         }
         // Names are out of line, so prefetch all of a leaf's names before reading the first.
         slices.into_iter().flat_map(|slice: &[Item]| {
@@ -259,7 +263,7 @@ impl Node {
         }
     }
 
-    /// Items of a leaf or children of an inner node.
+    /// The number of items (in a leaf) or children (in an inner node).
     fn width(&self) -> usize {
         match self {
             Node::Leaf(items) => items.len(),
@@ -280,19 +284,19 @@ impl Node {
         match self {
             Node::Leaf(items) => {
                 *bytes -= vec_bytes(items);
-                let split = insert_into(items, item);
+                let split = insert_into_leaf(items, item);
                 *bytes += vec_bytes(items);
                 *bytes += split.as_ref().map_or(0, |(_, right)| right.shallow_bytes());
                 split
             }
             Node::Inner(inner) => {
-                let at = inner.child_of(item.score, item.member.name());
-                let child = &mut inner.children[at];
+                let index = inner.child_index(item.score, item.member.name());
+                let child = &mut inner.children[index];
                 child.count += 1;
                 let (separator, right) = child.node.insert(item, bytes)?;
                 *bytes -= inner.shallow_bytes();
-                inner.adopt(at, separator, right);
-                let split = (inner.children.len() > NODE_MAX).then(|| self.split());
+                inner.insert_split_child(index, separator, right);
+                let split = (inner.children.len() > NODE_WIDTH_MAX).then(|| self.split());
                 *bytes += self.shallow_bytes();
                 *bytes += split.as_ref().map_or(0, |(_, right)| right.shallow_bytes());
                 split
@@ -314,7 +318,7 @@ impl Node {
                 let separator = separators.remove(0);
                 (
                     separator,
-                    Node::Inner(Inner {
+                    Node::Inner(InnerNode {
                         separators,
                         children,
                     }),
@@ -327,29 +331,29 @@ impl Node {
     fn remove(&mut self, score: f64, member: &[u8], bytes: &mut usize) -> bool {
         match self {
             Node::Leaf(items) => {
-                let at = lower_bound(items, score, member);
-                let found = items.get(at);
+                let index = lower_bound(items, score, member);
+                let found = items.get(index);
                 let exists =
                     found.is_some_and(|item| item.score == score && item.member.name() == member);
                 if exists {
-                    items.remove(at);
+                    items.remove(index);
                 }
                 exists
             }
             Node::Inner(inner) => {
-                let at = inner.child_of(score, member);
-                let child = &mut inner.children[at];
+                let index = inner.child_index(score, member);
+                let child = &mut inner.children[index];
                 let removed = child.node.remove(score, member, bytes);
                 child.count -= removed as usize;
-                if child.node.width() < NODE_MIN {
-                    inner.rebalance(at, bytes);
+                if child.node.width() < NODE_WIDTH_MIN {
+                    inner.rebalance(index, bytes);
                 }
                 removed
             }
         }
     }
 
-    fn slices<'o>(&'o self, start: usize, end: usize, out: &mut Vec<&'o [Item]>) {
+    fn collect_slices<'o>(&'o self, start: usize, end: usize, out: &mut Vec<&'o [Item]>) {
         match self {
             Node::Leaf(items) => out.push(&items[start..end.min(items.len())]),
             Node::Inner(inner) => {
@@ -358,7 +362,9 @@ impl Node {
                     let child_end = first + child.count;
                     if start < child_end && first < end {
                         let from = start.saturating_sub(first);
-                        child.node.slices(from, (end - first).min(child.count), out);
+                        child
+                            .node
+                            .collect_slices(from, (end - first).min(child.count), out);
                     }
                     first = child_end;
                 }
@@ -369,27 +375,27 @@ impl Node {
 
 /// Inserts an item into a leaf. If the leaf splits, returns the separator and the right part.
 #[inline]
-fn insert_into(items: &mut Vec<Item>, item: Item) -> Option<(Separator, Node)> {
-    let at = lower_bound(items, item.score, item.member.name());
-    if items.len() < NODE_MAX {
-        put(items, at, item);
+fn insert_into_leaf(items: &mut Vec<Item>, item: Item) -> Option<(Separator, Node)> {
+    let index = lower_bound(items, item.score, item.member.name());
+    if items.len() < NODE_WIDTH_MAX {
+        insert_at(items, index, item);
         return None;
     }
     // An append usually precedes more appends, so leave the left part fuller.
-    let half = match at {
-        NODE_MAX => NODE_MAX - NODE_MIN,
-        _ => NODE_MAX / 2,
+    let half = match index {
+        NODE_WIDTH_MAX => NODE_WIDTH_MAX - NODE_WIDTH_MIN,
+        _ => NODE_WIDTH_MAX / 2,
     };
     let mut right = items.split_off(half);
-    if at > half {
-        put(&mut right, at - half, item);
+    if index > half {
+        insert_at(&mut right, index - half, item);
     } else {
-        put(items, at, item);
+        insert_at(items, index, item);
     }
     Some((Separator::new(&right[0]), Node::Leaf(right)))
 }
 
-impl Inner {
+impl InnerNode {
     fn shallow_bytes(&self) -> usize {
         let boxes = self.children.len() * good_size(size_of::<Node>());
         let members = self
@@ -402,35 +408,35 @@ impl Inner {
 
     /// The index of the child that covers (score, member). A key equal to a separator belongs to its right.
     #[inline]
-    fn child_of(&self, score: f64, member: &[u8]) -> usize {
+    fn child_index(&self, score: f64, member: &[u8]) -> usize {
         self.separators
             .partition_point(|separator| !separator.is_above(score, member))
     }
 
-    /// Inserts the node that was split off child `at`.
-    fn adopt(&mut self, at: usize, separator: Separator, right: Node) {
+    /// Inserts the node that was split off child `index`.
+    fn insert_split_child(&mut self, index: usize, separator: Separator, right: Node) {
         let right = Child::new(right);
-        self.children[at].count -= right.count;
-        put(&mut self.separators, at, separator);
-        put(&mut self.children, at + 1, right);
+        self.children[index].count -= right.count;
+        insert_at(&mut self.separators, index, separator);
+        insert_at(&mut self.children, index + 1, right);
     }
 
-    /// Merges the underfull child `at` with a neighbour, and splits the result if it is too large. Updates `bytes`.
-    fn rebalance(&mut self, at: usize, bytes: &mut usize) {
-        let left = if at + 1 < self.children.len() {
-            at
+    /// Merges the underfull child `index` with a neighbour, and splits the result if it is too large. Updates `bytes`.
+    fn rebalance(&mut self, index: usize, bytes: &mut usize) {
+        let left = if index + 1 < self.children.len() {
+            index
         } else {
-            at.saturating_sub(1)
+            index.saturating_sub(1)
         };
         if left + 1 >= self.children.len() {
             return;
         }
-        let own = |inner: &Inner, children: usize| {
+        let affected_bytes = |inner: &InnerNode, children: usize| {
             let children = &inner.children[left..left + children];
-            let theirs = children.iter().map(|child| child.node.shallow_bytes());
-            inner.shallow_bytes() + theirs.sum::<usize>()
+            let child_bytes = children.iter().map(|child| child.node.shallow_bytes());
+            inner.shallow_bytes() + child_bytes.sum::<usize>()
         };
-        *bytes -= own(self, 2);
+        *bytes -= affected_bytes(self, 2);
         let separator = self.separators.remove(left);
         let right = self.children.remove(left + 1);
         let child = &mut self.children[left];
@@ -445,12 +451,12 @@ impl Inner {
             _ => unreachable!("all leaves lie at one depth"),
         }
         let mut children = 1;
-        if child.node.width() > NODE_MAX {
+        if child.node.width() > NODE_WIDTH_MAX {
             let (separator, right) = child.node.split();
-            self.adopt(left, separator, right);
+            self.insert_split_child(left, separator, right);
             children = 2;
         }
-        *bytes += own(self, children);
+        *bytes += affected_bytes(self, children);
     }
 }
 

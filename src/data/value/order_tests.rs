@@ -15,7 +15,7 @@ impl Member {
 
     fn item(&self) -> Item {
         // SAFETY: the tests take a member out of the tree before they drop it.
-        let member = unsafe { self.record.share() };
+        let member = unsafe { self.record.name_ptr() };
         Item {
             score: self.score,
             member,
@@ -28,8 +28,8 @@ impl Member {
 }
 
 /// Checks counts, widths and separators. Returns the depth and the allocated bytes.
-fn check(node: &Node, root: bool) -> (usize, usize) {
-    assert!(node.width() <= NODE_MAX && (root || node.width() >= NODE_MIN));
+fn check_invariants(node: &Node, root: bool) -> (usize, usize) {
+    assert!(node.width() <= NODE_WIDTH_MAX && (root || node.width() >= NODE_WIDTH_MIN));
     match node {
         Node::Leaf(items) => {
             assert!(
@@ -41,7 +41,7 @@ fn check(node: &Node, root: bool) -> (usize, usize) {
             assert_eq!(inner.separators.len() + 1, inner.children.len());
             let below = inner.children.iter().map(|child| {
                 assert_eq!(child.count, child.node.count());
-                check(&child.node, false)
+                check_invariants(&child.node, false)
             });
             let below: Vec<(usize, usize)> = below.collect();
             assert!(below.iter().all(|(depth, _)| *depth == below[0].0));
@@ -53,12 +53,14 @@ fn check(node: &Node, root: bool) -> (usize, usize) {
 
 #[test]
 fn tree_matches_a_sorted_vector_model() {
-    let mut draw = 3u64;
+    let mut rng_state = 3u64;
     let mut below = |bound: usize| {
-        draw = draw.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        (draw >> 33) as usize % bound
+        rng_state = rng_state
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
+        (rng_state >> 33) as usize % bound
     };
-    let mut order = Order::new();
+    let mut order = ScoreTree::new();
     let mut model: Vec<Member> = Vec::new();
     let search = |model: &[Member], score: f64, name: &str| {
         model.binary_search_by(|other| {
@@ -75,9 +77,9 @@ fn tree_matches_a_sorted_vector_model() {
                 ""
             };
             let (score, name) = (below(50) as f64, format!("m{}{long}", below(20_000)));
-            if let Err(at) = search(&model, score, &name) {
-                model.insert(at, Member::new(score, &name));
-                order.insert(model[at].item());
+            if let Err(index) = search(&model, score, &name) {
+                model.insert(index, Member::new(score, &name));
+                order.insert(model[index].item());
             }
         } else if !model.is_empty() {
             let rank = below(model.len());
@@ -88,7 +90,7 @@ fn tree_matches_a_sorted_vector_model() {
             model.remove(rank);
         }
         if step % 500 == 0 {
-            assert_eq!(check(&order.root, true).1, order.heap_bytes());
+            assert_eq!(check_invariants(&order.root, true).1, order.heap_bytes());
             let (a, b) = (below(model.len() + 1), below(model.len() + 1));
             let (a, b) = (a.min(b), a.max(b));
             let forward: Vec<_> = order.range(a, b).collect();
@@ -122,7 +124,7 @@ fn ascending_scores_fill_the_leaves() {
     let members: Vec<_> = (0..20_000)
         .map(|n| Member::new(f64::from(n), "m"))
         .collect();
-    let mut order = Order::new();
+    let mut order = ScoreTree::new();
     members
         .iter()
         .for_each(|member| order.insert(member.item()));

@@ -3,13 +3,13 @@
 //! Serializing ten million members takes a second. Each round therefore samples another part, the same on every
 //! replica, until the entire value is covered.
 
-use crate::base::limits::{SAMPLE_BYTES, SAMPLE_ELEMENTS};
+use crate::base::limits::{DIGEST_SAMPLE_BYTES, DIGEST_SAMPLE_ELEMENTS};
 
 use super::Value;
 use super::field::{put_count, put_field};
 
 /// The bytes of a string that count as one element.
-const ELEMENT_BYTES: usize = SAMPLE_BYTES / SAMPLE_ELEMENTS;
+const ELEMENT_BYTES: usize = DIGEST_SAMPLE_BYTES / DIGEST_SAMPLE_ELEMENTS;
 
 /// The number of elements that a stream block counts as, assuming 4 kB.
 const BLOCK_ELEMENTS: usize = 4096 / ELEMENT_BYTES;
@@ -23,15 +23,17 @@ impl Value {
             Value::Set(set) => set.len(),
             Value::Hash(hash) => hash.len(),
             Value::SortedSet(set) => set.len(),
-            Value::Stream(stream) => stream.blocks() * BLOCK_ELEMENTS + stream.group_parts(),
+            Value::Stream(stream) => {
+                stream.block_count() * BLOCK_ELEMENTS + stream.group_part_count()
+            }
             Value::Custom(custom) => return custom.write_sample(out),
         };
-        if len <= SAMPLE_ELEMENTS {
+        if len <= DIGEST_SAMPLE_ELEMENTS {
             return self.write_image(out);
         }
-        let parts = (len.div_ceil(SAMPLE_ELEMENTS)) as u64;
-        let start = (round % parts) as usize * SAMPLE_ELEMENTS;
-        let part = start..(start + SAMPLE_ELEMENTS).min(len);
+        let parts = (len.div_ceil(DIGEST_SAMPLE_ELEMENTS)) as u64;
+        let start = (round % parts) as usize * DIGEST_SAMPLE_ELEMENTS;
+        let part = start..(start + DIGEST_SAMPLE_ELEMENTS).min(len);
         out.extend_from_slice(self.type_name().as_bytes());
         put_count(len, out);
         match self {
@@ -47,12 +49,12 @@ impl Value {
             }
             Value::Set(set) => {
                 let mut digits = itoa::Buffer::new();
-                for member in part.filter_map(|at| set.at(at)) {
+                for member in part.filter_map(|index| set.get_index(index)) {
                     put_field(member.bytes(&mut digits), out);
                 }
             }
             Value::Hash(hash) => {
-                for (field, value) in part.filter_map(|at| hash.at(at)) {
+                for (field, value) in part.filter_map(|index| hash.get_index(index)) {
                     put_field(field, out);
                     put_field(value, out);
                     if let Some(at_ms) = hash.expiry_ms(field) {
@@ -61,17 +63,18 @@ impl Value {
                 }
             }
             Value::SortedSet(set) => {
-                for (member, score) in part.filter_map(|at| set.at(at)) {
+                for (member, score) in part.filter_map(|index| set.get_index(index)) {
                     put_field(member, out);
                     out.extend_from_slice(&score.to_bits().to_le_bytes());
                 }
             }
             Value::Stream(stream) => {
                 // Groups come after the blocks.
-                let blocks = stream.blocks() * BLOCK_ELEMENTS;
-                let [start, end] = [part.start, part.end].map(|at| at.min(blocks) / BLOCK_ELEMENTS);
-                stream.write_part(start..end, out);
-                let [start, end] = [part.start, part.end].map(|at| at.saturating_sub(blocks));
+                let blocks = stream.block_count() * BLOCK_ELEMENTS;
+                let [start, end] =
+                    [part.start, part.end].map(|index| index.min(blocks) / BLOCK_ELEMENTS);
+                stream.write_blocks(start..end, out);
+                let [start, end] = [part.start, part.end].map(|index| index.saturating_sub(blocks));
                 stream.write_group_parts(start..end, out);
             }
             Value::Custom(_) => {}
@@ -83,21 +86,21 @@ impl Value {
 mod tests {
     use super::*;
     use crate::data::value::{
-        EncodingLimits, Hash, Kind, List, Set, SortedSet, Stream, StreamId, Text,
+        EncodingLimits, Hash, List, Set, SortedSet, Stream, StreamId, Text, ValueKind,
     };
 
-    const LEN: usize = 10 * SAMPLE_ELEMENTS + 7;
+    const LEN: usize = 10 * DIGEST_SAMPLE_ELEMENTS + 7;
 
-    /// Large values of every type, identical except for the element `odd`.
-    fn values(odd: usize) -> [Value; 6] {
+    /// Large values of every type, identical except for the element at `differing_index`.
+    fn large_values(differing_index: usize) -> [Value; 6] {
         let (mut list, mut set) = (List::default(), Set::default());
         let (mut hash, mut sorted) = (Hash::default(), SortedSet::default());
         let mut stream = Stream::default();
         let limits = EncodingLimits::default();
-        let mut text = vec![b'x'; 20 * SAMPLE_BYTES];
-        text[odd * 20 * SAMPLE_BYTES / LEN] = b'o';
+        let mut text = vec![b'x'; 20 * DIGEST_SAMPLE_BYTES];
+        text[differing_index * 20 * DIGEST_SAMPLE_BYTES / LEN] = b'o';
         for n in 0..LEN {
-            let element = format!("{n}{}", if n == odd { "!" } else { "" });
+            let element = format!("{n}{}", if n == differing_index { "!" } else { "" });
             list.push_back(element.as_bytes());
             set.insert(element.as_bytes(), &limits);
             hash.insert(format!("{n}").as_bytes(), element.as_bytes(), &limits);
@@ -111,7 +114,7 @@ mod tests {
             );
             stream.append(id, fields.into_iter(), &limits);
         }
-        let text = Text::key(&text);
+        let text = Text::from_bytes(&text);
         [
             text.into_value(),
             list.into_value(),
@@ -130,13 +133,20 @@ mod tests {
             value.write_sample(round, &mut out);
             out
         };
-        for odd in [0, SAMPLE_ELEMENTS, LEN - 1] {
-            for (one, other) in values(odd).iter().zip(&values(LEN / 2)) {
+        for differing_index in [0, DIGEST_SAMPLE_ELEMENTS, LEN - 1] {
+            for (one, other) in large_values(differing_index)
+                .iter()
+                .zip(&large_values(LEN / 2))
+            {
                 let rounds = 0..22;
                 let differ = rounds.filter(|round| sample(one, *round) != sample(other, *round));
                 let differ = differ.count();
-                assert!((1..22).contains(&differ), "{} {odd}", one.type_name());
-                assert!(sample(one, 3).len() <= 3 * SAMPLE_BYTES);
+                assert!(
+                    (1..22).contains(&differ),
+                    "{} {differing_index}",
+                    one.type_name()
+                );
+                assert!(sample(one, 3).len() <= 3 * DIGEST_SAMPLE_BYTES);
             }
         }
     }

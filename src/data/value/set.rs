@@ -9,9 +9,9 @@ use super::field::{ImageError, ImageReader, put_count, put_field};
 use super::members::{Members, scan_step};
 use super::packed::integers::{self, Width};
 use super::packed::{
-    Block, Either, Full, PACKED_BYTES_MAX, Thin, View, ViewMut, may_repack, records,
+    Block, BlockFull, Either, PACKED_BYTES_MAX, Thin, View, ViewMut, may_repack, records,
 };
-use super::{Kind, Member, Text, Value};
+use super::{Member, Text, Value, ValueKind};
 
 /// A set of byte strings with a deterministic order: a new member is appended, and a removal moves the last member into
 /// the gap.
@@ -19,10 +19,10 @@ use super::{Kind, Member, Text, Value};
 /// A packed set holds integers (`packed/integers`) while all members are integers, and otherwise strings
 /// (`packed/records`).
 #[derive(Debug, Clone)]
-pub struct Set(Thin<Large>);
+pub struct Set(Thin<LargeSet>);
 
 #[derive(Debug, Clone)]
-struct Large {
+struct LargeSet {
     members: Members<false>,
     encoding: SetEncoding,
 }
@@ -36,7 +36,7 @@ enum SetEncoding {
 }
 
 impl SetEncoding {
-    fn of(byte: u8) -> Option<SetEncoding> {
+    fn from_byte(byte: u8) -> Option<SetEncoding> {
         match byte {
             0 => Some(SetEncoding::Intset),
             1 => Some(SetEncoding::Listpack),
@@ -51,7 +51,7 @@ const ENCODING_MASK: u8 = 3;
 const WIDTH_SHIFT: u32 = 4;
 
 #[inline]
-fn width(block: &Block) -> Option<Width> {
+fn integer_width(block: &Block) -> Option<Width> {
     match block.flags() >> WIDTH_SHIFT {
         1 => Some(Width::One),
         2 => Some(Width::Two),
@@ -62,7 +62,7 @@ fn width(block: &Block) -> Option<Width> {
 }
 
 #[inline]
-fn set_width(block: &mut Block, width: Option<Width>) {
+fn set_integer_width(block: &mut Block, width: Option<Width>) {
     let width = width.map_or(0, |width| width as u8);
     block.set_flags(block.flags() & ENCODING_MASK | width << WIDTH_SHIFT);
 }
@@ -76,7 +76,7 @@ impl Default for Set {
 impl Set {
     fn new(encoding: SetEncoding) -> Self {
         let mut block = Block::new(encoding as u8);
-        set_width(&mut block, Some(Width::One));
+        set_integer_width(&mut block, Some(Width::One));
         Set(Thin::packed(block))
     }
 
@@ -105,7 +105,7 @@ impl Set {
     #[inline]
     pub fn contains(&self, member: &[u8]) -> bool {
         match self.0.view() {
-            View::Packed(block) => match width(block) {
+            View::Packed(block) => match integer_width(block) {
                 Some(width) => parse_int(member)
                     .is_some_and(|number| integers::find(block, width, number).is_some()),
                 None => records::find::<false>(block, member).is_some(),
@@ -118,7 +118,7 @@ impl Set {
     #[inline]
     pub fn contains_member(&self, member: Member<'_>) -> bool {
         if let (Member::Int(number), View::Packed(block)) = (member, self.0.view())
-            && let Some(width) = width(block)
+            && let Some(width) = integer_width(block)
         {
             return integers::find(block, width, number).is_some();
         }
@@ -132,7 +132,7 @@ impl Set {
             ViewMut::Packed(block) => insert_packed(block, member),
             ViewMut::Large(large) => Ok(large.members.insert(member, b"")),
         };
-        let is_new = is_new.unwrap_or_else(|Full| self.enlarge(member));
+        let is_new = is_new.unwrap_or_else(|BlockFull| self.convert_and_insert(member));
         if is_new && self.reported_encoding() != SetEncoding::Hashtable {
             self.update_encoding(member, limits);
         }
@@ -143,7 +143,7 @@ impl Set {
     #[inline]
     pub fn remove(&mut self, member: &[u8]) -> bool {
         match self.0.view_mut() {
-            ViewMut::Packed(block) => match width(block) {
+            ViewMut::Packed(block) => match integer_width(block) {
                 Some(width) => {
                     let number = parse_int(member);
                     let index = number.and_then(|number| integers::find(block, width, number));
@@ -162,15 +162,15 @@ impl Set {
         }
     }
 
-    /// Takes the member at `index` out; the last one takes its index. O(1).
+    /// Removes the member at `index`; the last member moves into the gap. O(1).
     #[inline]
     pub fn remove_at(&mut self, index: usize) -> Option<Text> {
-        let member = match self.at(index)? {
-            Member::Bytes(bytes) => Text::key(bytes),
-            Member::Int(number) => Text::int(number),
+        let member = match self.get_index(index)? {
+            Member::Bytes(bytes) => Text::from_bytes(bytes),
+            Member::Int(number) => Text::from_int(number),
         };
         match self.0.view_mut() {
-            ViewMut::Packed(block) => match width(block) {
+            ViewMut::Packed(block) => match integer_width(block) {
                 Some(width) => integers::remove_at(block, width, index),
                 None => records::remove_at::<false>(block, index),
             },
@@ -184,14 +184,14 @@ impl Set {
 
     /// The member at `index`. O(1).
     #[inline]
-    pub fn at(&self, index: usize) -> Option<Member<'_>> {
+    pub fn get_index(&self, index: usize) -> Option<Member<'_>> {
         match self.0.view() {
-            View::Packed(block) => match width(block) {
-                Some(width) => integers::at(block, width, index).map(Member::Int),
-                None => records::at::<false>(block, index).map(|(name, _)| Member::Bytes(name)),
+            View::Packed(block) => match integer_width(block) {
+                Some(width) => integers::get(block, width, index).map(Member::Int),
+                None => records::get::<false>(block, index).map(|(name, _)| Member::Bytes(name)),
             },
             View::Large(large) => {
-                let record = large.members.at(index);
+                let record = large.members.get_index(index);
                 record.map(|record| Member::Bytes(record.name()))
             }
         }
@@ -215,15 +215,14 @@ impl Set {
             _ => self.len(),
         };
         let (next, indexes) = scan_step(self.len(), cursor, count);
-        (next, indexes.filter_map(|index| self.at(index)))
+        (next, indexes.filter_map(|index| self.get_index(index)))
     }
 
     #[inline]
     fn reported_encoding(&self) -> SetEncoding {
         match self.0.view() {
-            View::Packed(block) => {
-                SetEncoding::of(block.flags() & ENCODING_MASK).unwrap_or(SetEncoding::Hashtable)
-            }
+            View::Packed(block) => SetEncoding::from_byte(block.flags() & ENCODING_MASK)
+                .unwrap_or(SetEncoding::Hashtable),
             View::Large(large) => large.encoding,
         }
     }
@@ -256,10 +255,10 @@ impl Set {
 
     pub(super) fn read_image(reader: &mut ImageReader<'_>) -> Result<Set, ImageError> {
         let encoding =
-            SetEncoding::of(reader.byte()?).ok_or(ImageError("unknown naming of a set"))?;
+            SetEncoding::from_byte(reader.byte()?).ok_or(ImageError("unknown naming of a set"))?;
         let mut set = Set::default();
         for _ in 0..reader.u32()? {
-            set.insert(reader.field()?, &EncodingLimits::NONE);
+            set.insert(reader.field()?, &EncodingLimits::UNLIMITED);
         }
         set.set_encoding(encoding);
         Ok(set)
@@ -285,14 +284,14 @@ impl Set {
 
     /// Converts to the large form and adds a member. Returns whether it is new.
     #[cold]
-    fn enlarge(&mut self, member: &[u8]) -> bool {
+    fn convert_and_insert(&mut self, member: &[u8]) -> bool {
         let encoding = self.reported_encoding();
         let (mut members, mut digits) = (Members::new(), itoa::Buffer::new());
         for member in self.iter() {
             members.insert(member.bytes(&mut digits), b"");
         }
         let is_new = members.insert(member, b"");
-        self.0 = Thin::large(Large { members, encoding });
+        self.0 = Thin::large(LargeSet { members, encoding });
         is_new
     }
 
@@ -323,9 +322,9 @@ impl Set {
 
 /// The members of a packed set.
 fn members(block: &Block) -> impl ExactSizeIterator<Item = Member<'_>> + Clone {
-    match width(block) {
+    match integer_width(block) {
         Some(width) => {
-            let number = move |index| integers::at(block, width, index).unwrap_or_default();
+            let number = move |index| integers::get(block, width, index).unwrap_or_default();
             Either::Packed((0..block.count()).map(move |index| Member::Int(number(index))))
         }
         None => Either::Large(records::iter::<false>(block).map(|(name, _)| Member::Bytes(name))),
@@ -334,15 +333,15 @@ fn members(block: &Block) -> impl ExactSizeIterator<Item = Member<'_>> + Clone {
 
 /// Adds a member to a packed set, converting integers to strings if necessary. Returns whether it is new.
 #[inline]
-fn insert_packed(block: &mut Block, member: &[u8]) -> Result<bool, Full> {
-    if let Some(width) = width(block) {
+fn insert_packed(block: &mut Block, member: &[u8]) -> Result<bool, BlockFull> {
+    if let Some(width) = integer_width(block) {
         if let Some(number) = parse_int(member) {
             if integers::find(block, width, number).is_some() {
                 return Ok(false);
             }
             let wider = integers::push(block, width, number)?;
             if wider != width {
-                set_width(block, Some(wider));
+                set_integer_width(block, Some(wider));
             }
             return Ok(true);
         }
@@ -351,10 +350,10 @@ fn insert_packed(block: &mut Block, member: &[u8]) -> Result<bool, Full> {
     records::insert::<false>(block, member, b"")
 }
 
-fn convert_to_strings(block: &mut Block, width: Width) -> Result<(), Full> {
+fn convert_to_strings(block: &mut Block, width: Width) -> Result<(), BlockFull> {
     let mut names = Block::new(block.flags());
     let mut digits = itoa::Buffer::new();
-    for number in (0..block.count()).filter_map(|index| integers::at(block, width, index)) {
+    for number in (0..block.count()).filter_map(|index| integers::get(block, width, index)) {
         records::push::<false>(
             &mut names,
             digits.format(number).as_bytes(),
@@ -362,12 +361,12 @@ fn convert_to_strings(block: &mut Block, width: Width) -> Result<(), Full> {
             records::NO_TAIL,
         )?;
     }
-    set_width(&mut names, None);
+    set_integer_width(&mut names, None);
     *block = names;
     Ok(())
 }
 
-impl Drop for Large {
+impl Drop for LargeSet {
     /// Frees a set with many members on another thread.
     fn drop(&mut self) {
         if self.members.len() > INLINE_FREE_ELEMENTS_MAX {
@@ -376,7 +375,7 @@ impl Drop for Large {
     }
 }
 
-impl Kind for Set {
+impl ValueKind for Set {
     fn defrag(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
         self.0.defrag(is_sparse);
     }
@@ -388,7 +387,7 @@ impl Kind for Set {
     fn heap_bytes(&self) -> usize {
         match self.0.view() {
             View::Packed(block) => block.heap_bytes(),
-            View::Large(large) => Thin::<Large>::LARGE_BYTES + large.members.heap_bytes(),
+            View::Large(large) => Thin::<LargeSet>::LARGE_BYTES + large.members.heap_bytes(),
         }
     }
 }
@@ -397,7 +396,7 @@ impl Kind for Set {
 mod tests {
     use super::*;
 
-    fn filled(members: &[&str], limits: &EncodingLimits) -> Set {
+    fn set_of(members: &[&str], limits: &EncodingLimits) -> Set {
         let mut set = Set::default();
         for member in members {
             set.insert(member.as_bytes(), limits);
@@ -410,11 +409,11 @@ mod tests {
         let limits = EncodingLimits::default();
         let numbers: Vec<String> = (0..513).map(|number| number.to_string()).collect();
         let numbers: Vec<&str> = numbers.iter().map(String::as_str).collect();
-        assert_eq!(filled(&numbers[..512], &limits).encoding(), "intset");
-        assert_eq!(filled(&numbers, &limits).encoding(), "hashtable");
-        assert_eq!(filled(&["1", "a"], &limits).encoding(), "listpack");
+        assert_eq!(set_of(&numbers[..512], &limits).encoding(), "intset");
+        assert_eq!(set_of(&numbers, &limits).encoding(), "hashtable");
+        assert_eq!(set_of(&["1", "a"], &limits).encoding(), "listpack");
         let long = "x".repeat(65);
-        assert_eq!(filled(&["1", "a", &long], &limits).encoding(), "hashtable");
+        assert_eq!(set_of(&["1", "a", &long], &limits).encoding(), "hashtable");
     }
 
     #[test]
@@ -436,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn image_keeps_the_order() {
+    fn serialization_preserves_member_order() {
         let mut set = Set::default();
         for number in 0..300 {
             let member = format!("member {number}");

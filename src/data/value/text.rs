@@ -5,7 +5,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use crate::base::limits::SHARED_BYTES_MIN;
+use crate::base::limits::ZERO_COPY_BYTES_MIN;
 use crate::rt::memory::good_size;
 
 use super::StringRef;
@@ -14,10 +14,10 @@ const INLINE_MAX: usize = 22;
 
 /// A byte string of 0 to 512 MB. Used for values and for keys.
 #[derive(Clone)]
-pub struct Text(Form);
+pub struct Text(Repr);
 
 #[derive(Clone)]
-enum Form {
+enum Repr {
     Int(i64),
     Inline {
         len: u8,
@@ -28,49 +28,48 @@ enum Form {
     Shared(Box<Bytes>),
     /// A string that was changed in place, with spare capacity for further changes.
     #[allow(clippy::box_collection)]
-    Growing(Box<Vec<u8>>),
+    Growable(Box<Vec<u8>>),
 }
 
 impl Text {
-    /// A string value. Canonical integers are stored as integers (Redis' `int` encoding).
+    /// A string value. Canonical integers are stored as integers (Redis' `from_int` encoding).
     #[inline]
-    pub fn value(bytes: &[u8]) -> Text {
-        StringRef::of(bytes).to_text()
+    pub fn from_value(bytes: &[u8]) -> Text {
+        StringRef::from_bytes(bytes).to_text()
     }
 
     /// A byte string that is always stored as bytes, so that [`Text::as_bytes`] borrows.
     #[inline]
-    pub fn key(bytes: &[u8]) -> Text {
+    pub fn from_bytes(bytes: &[u8]) -> Text {
         if bytes.len() <= INLINE_MAX {
             let mut inline = [0; INLINE_MAX];
             inline[..bytes.len()].copy_from_slice(bytes);
-            Text(Form::Inline {
+            Text(Repr::Inline {
                 len: bytes.len() as u8,
                 bytes: inline,
             })
-        } else if bytes.len() >= SHARED_BYTES_MIN {
-            Text(Form::Shared(Box::new(Bytes::copy_from_slice(bytes))))
+        } else if bytes.len() >= ZERO_COPY_BYTES_MIN {
+            Text(Repr::Shared(Box::new(Bytes::copy_from_slice(bytes))))
         } else {
-            Text(Form::Boxed(bytes.into()))
+            Text(Repr::Boxed(bytes.into()))
         }
     }
 
-    /// A number.
-    pub fn int(number: i64) -> Text {
-        Text(Form::Int(number))
+    pub fn from_int(number: i64) -> Text {
+        Text(Repr::Int(number))
     }
 
     /// Replaces the content, reusing the allocation if the length is unchanged. Returns the change in heap bytes.
     #[inline]
     pub fn assign(&mut self, bytes: &[u8]) -> isize {
-        if let Form::Boxed(old) = &mut self.0
+        if let Repr::Boxed(old) = &mut self.0
             && old.len() == bytes.len()
         {
             old.copy_from_slice(bytes);
             return 0;
         }
         let before = self.heap_bytes();
-        if let Form::Shared(old) = &mut self.0
+        if let Repr::Shared(old) = &mut self.0
             && old.len() == bytes.len()
             && let Ok(mut unique) = std::mem::take(&mut **old).try_into_mut()
         {
@@ -78,7 +77,7 @@ impl Text {
             **old = unique.freeze();
             return 0;
         }
-        *self = Text::value(bytes);
+        *self = Text::from_value(bytes);
         self.heap_bytes() as isize - before as isize
     }
 
@@ -86,19 +85,19 @@ impl Text {
     #[inline]
     pub fn bytes(&self) -> Option<&[u8]> {
         match &self.0 {
-            Form::Int(_) => None,
-            Form::Inline { len, bytes } => Some(&bytes[..*len as usize]),
-            Form::Boxed(bytes) => Some(bytes),
-            Form::Shared(bytes) => Some(bytes),
-            Form::Growing(bytes) => Some(bytes),
+            Repr::Int(_) => None,
+            Repr::Inline { len, bytes } => Some(&bytes[..*len as usize]),
+            Repr::Boxed(bytes) => Some(bytes),
+            Repr::Shared(bytes) => Some(bytes),
+            Repr::Growable(bytes) => Some(bytes),
         }
     }
 
     /// The bytes of a long string that was not changed in place.
     #[inline]
-    pub fn shared(&self) -> Option<&Bytes> {
+    pub fn shared_bytes(&self) -> Option<&Bytes> {
         match &self.0 {
-            Form::Shared(bytes) => Some(bytes),
+            Repr::Shared(bytes) => Some(bytes),
             _ => None,
         }
     }
@@ -107,11 +106,11 @@ impl Text {
     #[inline]
     pub fn view(&self) -> StringRef<'_> {
         match &self.0 {
-            Form::Int(number) => StringRef::Int(*number),
-            Form::Inline { len, bytes } => StringRef::Bytes(&bytes[..*len as usize]),
-            Form::Boxed(bytes) => StringRef::Bytes(bytes),
-            Form::Shared(bytes) => StringRef::Bytes(bytes),
-            Form::Growing(bytes) => StringRef::Grown(bytes),
+            Repr::Int(number) => StringRef::Int(*number),
+            Repr::Inline { len, bytes } => StringRef::Bytes(&bytes[..*len as usize]),
+            Repr::Boxed(bytes) => StringRef::Bytes(bytes),
+            Repr::Shared(bytes) => StringRef::Bytes(bytes),
+            Repr::Growable(bytes) => StringRef::Growable(bytes),
         }
     }
 
@@ -130,23 +129,23 @@ impl Text {
         self.len() == 0
     }
 
-    /// The content for changing in place. From then on the text keeps capacity to spare.
+    /// Borrows the content mutably, first converting it to the growable representation.
     pub fn make_mut(&mut self) -> &mut Vec<u8> {
-        if !matches!(self.0, Form::Growing(_)) {
-            self.0 = Form::Growing(Box::new(self.as_bytes().into_owned()));
+        if !matches!(self.0, Repr::Growable(_)) {
+            self.0 = Repr::Growable(Box::new(self.as_bytes().into_owned()));
         }
         match &mut self.0 {
-            Form::Growing(bytes) => bytes,
+            Repr::Growable(bytes) => bytes,
             _ => unreachable!("made growing above"),
         }
     }
 
     /// The bytes of a boxed or shared string.
     #[inline]
-    pub fn heap(&self) -> Option<&[u8]> {
+    pub fn heap_slice(&self) -> Option<&[u8]> {
         match &self.0 {
-            Form::Boxed(bytes) => Some(bytes),
-            Form::Shared(bytes) => Some(bytes),
+            Repr::Boxed(bytes) => Some(bytes),
+            Repr::Shared(bytes) => Some(bytes),
             _ => None,
         }
     }
@@ -155,10 +154,10 @@ impl Text {
     #[inline]
     pub fn heap_bytes(&self) -> usize {
         match &self.0 {
-            Form::Int(_) | Form::Inline { .. } => 0,
-            Form::Boxed(bytes) => good_size(bytes.len()),
-            Form::Shared(bytes) => good_size(bytes.len()),
-            Form::Growing(bytes) => good_size(bytes.capacity()) + good_size(size_of::<Vec<u8>>()),
+            Repr::Int(_) | Repr::Inline { .. } => 0,
+            Repr::Boxed(bytes) => good_size(bytes.len()),
+            Repr::Shared(bytes) => good_size(bytes.len()),
+            Repr::Growable(bytes) => good_size(bytes.capacity()) + good_size(size_of::<Vec<u8>>()),
         }
     }
 }
@@ -166,7 +165,7 @@ impl Text {
 impl PartialEq for Text {
     fn eq(&self, other: &Self) -> bool {
         match (&self.0, &other.0) {
-            (Form::Int(a), Form::Int(b)) => a == b,
+            (Repr::Int(a), Repr::Int(b)) => a == b,
             _ => self.as_bytes() == other.as_bytes(),
         }
     }
@@ -198,9 +197,9 @@ mod tests {
 
     #[test]
     fn a_write_does_not_change_bytes_shared_with_a_reply() {
-        let [a, b, c] = [b'a', b'b', b'c'].map(|byte| vec![byte; SHARED_BYTES_MIN]);
-        let mut text = Text::value(&a);
-        let sent = text.shared().unwrap().clone();
+        let [a, b, c] = [b'a', b'b', b'c'].map(|byte| vec![byte; ZERO_COPY_BYTES_MIN]);
+        let mut text = Text::from_value(&a);
+        let sent = text.shared_bytes().unwrap().clone();
         assert_eq!(text.assign(&b), 0);
         assert!(sent == a && text == b[..]);
         let address = text.bytes().unwrap().as_ptr();
@@ -210,13 +209,13 @@ mod tests {
             address,
             "an unshared buffer is reused"
         );
-        let sent = text.shared().unwrap().clone();
+        let sent = text.shared_bytes().unwrap().clone();
         text.make_mut()[0] = b'!';
         assert!(sent == c && text != c[..]);
     }
 
     #[test]
-    fn every_form_has_the_same_bytes() {
+    fn every_representation_returns_the_same_bytes() {
         for bytes in [
             &b""[..],
             b"12",
@@ -227,17 +226,17 @@ mod tests {
             &[b'y'; 23],
             &[b'z'; 50],
         ] {
-            let mut text = Text::value(bytes);
+            let mut text = Text::from_value(bytes);
             assert_eq!(&*text.as_bytes(), bytes);
             assert_eq!(text.len(), bytes.len());
-            assert_eq!(text, Text::key(bytes));
+            assert_eq!(text, Text::from_bytes(bytes));
             text.make_mut().push(b'!');
             assert_eq!(text.len(), bytes.len() + 1);
         }
-        assert_eq!(Text::value(b"12").view().encoding(), "int");
-        assert_eq!(Text::value(b"012").view().encoding(), "embstr");
-        assert_eq!(Text::value(&[0; 45]).view().encoding(), "raw");
-        let mut text = Text::value(&[b'a'; 40]);
+        assert_eq!(Text::from_value(b"12").view().encoding(), "int");
+        assert_eq!(Text::from_value(b"012").view().encoding(), "embstr");
+        assert_eq!(Text::from_value(&[0; 45]).view().encoding(), "raw");
+        let mut text = Text::from_value(&[b'a'; 40]);
         text.assign(&[b'b'; 40]);
         assert_eq!(&*text.as_bytes(), &[b'b'; 40]);
         text.assign(b"7");

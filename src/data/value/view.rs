@@ -4,25 +4,25 @@ use std::borrow::Cow;
 
 use crate::net::resp::{Reply, parse_int};
 
-use super::{Custom, Hash, Kind, List, Set, SortedSet, Stream, Text, Value};
+use super::{Custom, Hash, List, Set, SortedSet, Stream, Text, Value, ValueKind};
 
 /// Longest byte string that Redis calls `embstr`.
-const EMBEDDED_MAX: usize = 44;
+const EMBSTR_BYTES_MAX: usize = 44;
 
 /// A borrowed string: bytes or an integer.
 #[derive(Debug, Clone, Copy)]
 pub enum StringRef<'v> {
-    /// An integer in canonical decimal form (Redis' `int` encoding).
+    /// An integer in canonical decimal form (Redis' `from_int` encoding).
     Int(i64),
     Bytes(&'v [u8]),
     /// Bytes that were changed in place.
-    Grown(&'v [u8]),
+    Growable(&'v [u8]),
 }
 
 impl<'v> StringRef<'v> {
     /// Wraps `bytes`, parsing them if they are a canonical integer.
     #[inline]
-    pub fn of(bytes: &'v [u8]) -> Self {
+    pub fn from_bytes(bytes: &'v [u8]) -> Self {
         // Skip the parse unless the first byte could start an integer.
         if bytes.len() <= 20
             && matches!(bytes.first(), Some(b'0'..=b'9' | b'-'))
@@ -36,10 +36,10 @@ impl<'v> StringRef<'v> {
     /// Makes an owned copy.
     pub fn to_text(self) -> Text {
         match self {
-            StringRef::Int(number) => Text::int(number),
-            StringRef::Bytes(bytes) => Text::key(bytes),
-            StringRef::Grown(bytes) => {
-                let mut text = Text::key(b"");
+            StringRef::Int(number) => Text::from_int(number),
+            StringRef::Bytes(bytes) => Text::from_bytes(bytes),
+            StringRef::Growable(bytes) => {
+                let mut text = Text::from_bytes(b"");
                 text.make_mut().extend_from_slice(bytes);
                 text
             }
@@ -51,7 +51,7 @@ impl<'v> StringRef<'v> {
     pub fn bytes(self) -> Option<&'v [u8]> {
         match self {
             StringRef::Int(_) => None,
-            StringRef::Bytes(bytes) | StringRef::Grown(bytes) => Some(bytes),
+            StringRef::Bytes(bytes) | StringRef::Growable(bytes) => Some(bytes),
         }
     }
 
@@ -62,16 +62,16 @@ impl<'v> StringRef<'v> {
             StringRef::Int(number) => {
                 Cow::Owned(itoa::Buffer::new().format(number).as_bytes().to_vec())
             }
-            StringRef::Bytes(bytes) | StringRef::Grown(bytes) => Cow::Borrowed(bytes),
+            StringRef::Bytes(bytes) | StringRef::Growable(bytes) => Cow::Borrowed(bytes),
         }
     }
 
-    /// As a bulk reply, without a copy.
+    /// Converts the string to a bulk reply without copying.
     #[inline]
-    pub fn reply(self) -> Reply<'v> {
+    pub fn into_reply(self) -> Reply<'v> {
         match self {
             StringRef::Int(number) => Reply::BulkInt(number),
-            StringRef::Bytes(bytes) | StringRef::Grown(bytes) => Reply::bulk(bytes),
+            StringRef::Bytes(bytes) | StringRef::Growable(bytes) => Reply::bulk(bytes),
         }
     }
 
@@ -79,7 +79,7 @@ impl<'v> StringRef<'v> {
     pub fn as_int(self) -> Option<i64> {
         match self {
             StringRef::Int(number) => Some(number),
-            StringRef::Bytes(bytes) | StringRef::Grown(bytes) => parse_int(bytes),
+            StringRef::Bytes(bytes) | StringRef::Growable(bytes) => parse_int(bytes),
         }
     }
 
@@ -87,7 +87,7 @@ impl<'v> StringRef<'v> {
     pub fn len(self) -> usize {
         match self {
             StringRef::Int(number) => itoa::Buffer::new().format(number).len(),
-            StringRef::Bytes(bytes) | StringRef::Grown(bytes) => bytes.len(),
+            StringRef::Bytes(bytes) | StringRef::Growable(bytes) => bytes.len(),
         }
     }
 
@@ -99,8 +99,8 @@ impl<'v> StringRef<'v> {
     pub fn encoding(self) -> &'static str {
         match self {
             StringRef::Int(_) => "int",
-            StringRef::Bytes(bytes) if bytes.len() <= EMBEDDED_MAX => "embstr",
-            StringRef::Bytes(_) | StringRef::Grown(_) => "raw",
+            StringRef::Bytes(bytes) if bytes.len() <= EMBSTR_BYTES_MAX => "embstr",
+            StringRef::Bytes(_) | StringRef::Growable(_) => "raw",
         }
     }
 }
@@ -158,7 +158,7 @@ impl ValueRef<'_> {
 
     /// The value's size in elements, equal on every replica. A string counts one per 64 bytes. A custom value counts as
     /// one, since only application code processes it.
-    pub fn elements(self) -> usize {
+    pub fn element_count(self) -> usize {
         match self {
             ValueRef::String(string) => string.len() / 64,
             ValueRef::List(list) => list.len(),
@@ -184,7 +184,7 @@ impl ValueRef<'_> {
     }
 }
 
-/// The non-string value types, numbered as in an entry's header.
+/// The non-string value types, numbered as in the header of a keyspace entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Type {
@@ -196,11 +196,11 @@ pub enum Type {
     Custom,
 }
 
-/// A value that an entry stores by pointer: every [`Kind`] except strings.
+/// A value that a keyspace entry stores by pointer: every [`ValueKind`] except strings.
 ///
 /// # Safety
 /// `TYPE` must be unique to the implementor, since it alone determines the pointer's type.
-pub unsafe trait Structure: Kind {
+pub unsafe trait Structure: ValueKind {
     const TYPE: Type;
 }
 

@@ -6,29 +6,29 @@ use crate::rt::discard;
 use super::encoding::EncodingLimits;
 use super::field::{ImageError, ImageReader, put_count, put_field};
 use super::members::{Members, Record, scan_step};
-use super::order::{Item, Order};
+use super::order::{Item, ScoreTree};
 use super::packed::{
-    Block, Either, Full, PACKED_BYTES_MAX, Thin, View, ViewMut, may_repack, scored,
+    Block, BlockFull, Either, PACKED_BYTES_MAX, Thin, View, ViewMut, may_repack, scored,
 };
-use super::{Kind, Text, Value};
+use super::{Text, Value, ValueKind};
 
 /// A sorted set: members with scores, none of which is NaN.
 ///
-/// Besides rank order, the members have a storage order, which scans and images use: a new member is appended, and a
-/// removal moves the last member into the gap.
+/// Besides rank order, the members have a storage order, which scans and serialization use: a new member is appended,
+/// and a removal moves the last member into the gap.
 #[derive(Debug, Clone)]
-pub struct SortedSet(Thin<Large>);
+pub struct SortedSet(Thin<LargeSortedSet>);
 
 /// The large form: a table from member to score, and a tree in rank order that points to the table's names.
 #[derive(Debug)]
-struct Large {
+struct LargeSortedSet {
     scores: Members<true>,
-    order: Order,
-    outgrown: bool,
+    order: ScoreTree,
+    is_skiplist: bool,
 }
 
 /// Block flag: Redis would have converted this sorted set to a `skiplist`. The conversion is permanent.
-const OUTGROWN: u8 = 1;
+const SKIPLIST: u8 = 1;
 
 impl Default for SortedSet {
     fn default() -> Self {
@@ -70,11 +70,12 @@ impl SortedSet {
             ViewMut::Packed(block) => scored::insert(block, member, score),
             ViewMut::Large(large) => Ok(large.insert(member, score)),
         };
-        let before = before.unwrap_or_else(|Full| self.enlarge().insert(member, score));
+        let before =
+            before.unwrap_or_else(|BlockFull| self.convert_to_large().insert(member, score));
         if before.is_none()
             && (self.len() > limits.zset_members || member.len() > limits.zset_bytes)
         {
-            self.set_outgrown(true);
+            self.set_skiplist(true);
         }
         before
     }
@@ -94,7 +95,7 @@ impl SortedSet {
     /// Removes the member at `rank`. O(log n).
     pub fn remove_at(&mut self, rank: usize) -> Option<(Text, f64)> {
         let (member, score) = self.range(rank, rank + 1).next()?;
-        let member = Text::key(member);
+        let member = Text::from_bytes(member);
         match self.0.view_mut() {
             ViewMut::Packed(block) => scored::remove_at(block, rank),
             ViewMut::Large(large) => {
@@ -144,11 +145,11 @@ impl SortedSet {
     }
 
     /// The member and score at `index` in storage order. O(1).
-    pub fn at(&self, index: usize) -> Option<(&[u8], f64)> {
+    pub fn get_index(&self, index: usize) -> Option<(&[u8], f64)> {
         match self.0.view() {
-            View::Packed(block) => scored::at(block, index),
+            View::Packed(block) => scored::get(block, index),
             View::Large(large) => {
-                let record = large.scores.at(index);
+                let record = large.scores.get_index(index);
                 record.map(|record| (record.name(), score_of(record)))
             }
         }
@@ -167,38 +168,38 @@ impl SortedSet {
 
     /// One step of a scan: the next cursor (0 when done) and the members visited.
     pub fn scan(&self, cursor: u64, count: usize) -> (u64, impl Iterator<Item = (&[u8], f64)>) {
-        let count = match self.is_outgrown() {
+        let count = match self.is_skiplist() {
             true => count,
             false => self.len(),
         };
         let (next, indexes) = scan_step(self.len(), cursor, count);
-        (next, indexes.filter_map(|index| self.at(index)))
+        (next, indexes.filter_map(|index| self.get_index(index)))
     }
 
     #[inline]
-    fn is_outgrown(&self) -> bool {
+    fn is_skiplist(&self) -> bool {
         match self.0.view() {
-            View::Packed(block) => block.flags() & OUTGROWN != 0,
-            View::Large(large) => large.outgrown,
+            View::Packed(block) => block.flags() & SKIPLIST != 0,
+            View::Large(large) => large.is_skiplist,
         }
     }
 
-    fn set_outgrown(&mut self, outgrown: bool) {
+    fn set_skiplist(&mut self, is_skiplist: bool) {
         match self.0.view_mut() {
-            ViewMut::Packed(block) => block.set_flags(outgrown as u8 * OUTGROWN),
-            ViewMut::Large(large) => large.outgrown = outgrown,
+            ViewMut::Packed(block) => block.set_flags(is_skiplist as u8 * SKIPLIST),
+            ViewMut::Large(large) => large.is_skiplist = is_skiplist,
         }
     }
 
     pub(super) fn encoding(&self) -> &'static str {
-        match self.is_outgrown() {
+        match self.is_skiplist() {
             true => "skiplist",
             false => "listpack",
         }
     }
 
     pub(super) fn write_image(&self, out: &mut Vec<u8>) {
-        out.push(self.is_outgrown() as u8);
+        out.push(self.is_skiplist() as u8);
         put_count(self.len(), out);
         for (member, score) in self.iter() {
             put_field(member, out);
@@ -207,7 +208,7 @@ impl SortedSet {
     }
 
     pub(super) fn read_image(reader: &mut ImageReader<'_>) -> Result<SortedSet, ImageError> {
-        let outgrown = reader.byte()? != 0;
+        let is_skiplist = reader.byte()? != 0;
         let mut set = SortedSet::default();
         for _ in 0..reader.u32()? {
             let member = reader.field()?;
@@ -215,19 +216,19 @@ impl SortedSet {
             if score.is_nan() {
                 return Err(ImageError("a score is not a number"));
             }
-            set.insert(member, score, &EncodingLimits::NONE);
+            set.insert(member, score, &EncodingLimits::UNLIMITED);
         }
-        set.set_outgrown(outgrown);
+        set.set_skiplist(is_skiplist);
         Ok(set)
     }
 
     /// Converts to the large form.
     #[cold]
-    fn enlarge(&mut self) -> &mut Large {
-        let mut large = Large {
+    fn convert_to_large(&mut self) -> &mut LargeSortedSet {
+        let mut large = LargeSortedSet {
             scores: Members::new(),
-            order: Order::new(),
-            outgrown: self.is_outgrown(),
+            order: ScoreTree::new(),
+            is_skiplist: self.is_skiplist(),
         };
         for (member, score) in self.iter() {
             large.insert(member, score);
@@ -249,7 +250,7 @@ impl SortedSet {
 
     #[cold]
     fn repack_now(&mut self) {
-        let mut block = Block::new(self.is_outgrown() as u8 * OUTGROWN);
+        let mut block = Block::new(self.is_skiplist() as u8 * SKIPLIST);
         for (member, score) in self.iter() {
             let added = scored::insert(&mut block, member, score);
             if added.is_err() || block.bytes().len() > PACKED_BYTES_MAX / 2 {
@@ -268,7 +269,7 @@ fn score_of(record: &Record<true>) -> f64 {
         .map_or(0.0, |score| f64::from_le_bytes(*score))
 }
 
-impl Large {
+impl LargeSortedSet {
     /// Sets a member's score. Returns the previous score.
     fn insert(&mut self, member: &[u8], score: f64) -> Option<f64> {
         let (record, is_new) = self.scores.get_or_push(member, &score.to_le_bytes());
@@ -301,36 +302,36 @@ fn item_of(record: &Record<true>) -> Item {
     Item {
         score: score_of(record),
         // SAFETY: every score has 8 bytes, and a member is removed from the tree before its record is freed.
-        member: unsafe { record.share() },
+        member: unsafe { record.name_ptr() },
     }
 }
 
-impl Clone for Large {
+impl Clone for LargeSortedSet {
     fn clone(&self) -> Self {
         let scores = self.scores.clone();
-        let mut order = Order::new();
+        let mut order = ScoreTree::new();
         scores
             .iter()
             .for_each(|record| order.insert(item_of(record)));
-        Large {
+        LargeSortedSet {
             scores,
             order,
-            outgrown: self.outgrown,
+            is_skiplist: self.is_skiplist,
         }
     }
 }
 
-impl Drop for Large {
+impl Drop for LargeSortedSet {
     /// Frees a large sorted set on another thread.
     fn drop(&mut self) {
         if self.scores.len() > INLINE_FREE_ELEMENTS_MAX {
             let scores = std::mem::replace(&mut self.scores, Members::new());
-            discard((std::mem::replace(&mut self.order, Order::new()), scores));
+            discard((std::mem::replace(&mut self.order, ScoreTree::new()), scores));
         }
     }
 }
 
-impl Kind for SortedSet {
+impl ValueKind for SortedSet {
     fn defrag(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
         self.0.defrag(is_sparse);
     }
@@ -343,7 +344,9 @@ impl Kind for SortedSet {
         match self.0.view() {
             View::Packed(block) => block.heap_bytes(),
             View::Large(large) => {
-                Thin::<Large>::LARGE_BYTES + large.scores.heap_bytes() + large.order.heap_bytes()
+                Thin::<LargeSortedSet>::LARGE_BYTES
+                    + large.scores.heap_bytes()
+                    + large.order.heap_bytes()
             }
         }
     }
@@ -354,7 +357,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn index_and_order_agree() {
+    fn ranks_match_score_order_and_survive_serialization() {
         let mut set = SortedSet::default();
         for number in 0..2000u64 {
             let score = (number * 7919 % 101) as f64;
@@ -373,17 +376,20 @@ mod tests {
 
         let mut image = Vec::new();
         set.write_image(&mut image);
-        let back = SortedSet::read_image(&mut ImageReader::new(&image)).unwrap();
-        assert!(set.iter().eq(back.iter()));
-        assert!(set.range(0, set.len()).eq(back.range(0, back.len())));
-        assert_eq!(back.encoding(), "skiplist");
+        let restored = SortedSet::read_image(&mut ImageReader::new(&image)).unwrap();
+        assert!(set.iter().eq(restored.iter()));
+        assert!(
+            set.range(0, set.len())
+                .eq(restored.range(0, restored.len()))
+        );
+        assert_eq!(restored.encoding(), "skiplist");
 
         let (lowest, score) = set.remove_at(0).unwrap();
         assert_eq!(set.score(&lowest.as_bytes()), None);
-        assert_eq!(score, by_rank_score(&back));
+        assert_eq!(score, lowest_score(&restored));
     }
 
-    fn by_rank_score(set: &SortedSet) -> f64 {
+    fn lowest_score(set: &SortedSet) -> f64 {
         set.range(0, 1).next().unwrap().1
     }
 }

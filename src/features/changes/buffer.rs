@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crossbeam::channel::Sender;
 
 use crate::base::key_version::Version;
-use crate::base::limits::{CHANGES_PROGRESS_QUEUED_MAX, CHANGES_WAITING_BYTES_MAX};
+use crate::base::limits::{CHANGES_PROGRESS_QUEUED_MAX, CHANGES_QUEUED_BYTES_MAX};
 use crate::base::slot::SlotRange;
 
 use super::position::History;
-use super::writer::Message;
+use super::writer::WriterMessage;
 
 /// Flag in the database byte: the event affects the entire database.
 pub(super) const DATABASE_WIDE: u8 = 1 << 7;
@@ -27,19 +27,19 @@ pub(super) struct ShardReport {
     /// The shard has applied the log through this index.
     pub applied_index: u64,
     /// Some changes up to this index were not recorded.
-    pub lost: Option<u64>,
-    /// The histories that the node has entered, each with its first log index there.
-    pub entered: Vec<(u64, History)>,
+    pub lost_up_to: Option<u64>,
+    /// Each change of the node's history (its group and recovery generation), with the first log index of the new
+    /// history.
+    pub history_changes: Vec<(u64, History)>,
 }
 
 /// One shard's buffer of changes for the feed.
 pub struct ChangeBuffer {
     report: ShardReport,
-    sender: Sender<Message>,
+    sender: Sender<WriterMessage>,
     /// Bytes from all shards that the writer has not consumed yet.
     queued_bytes: Arc<AtomicUsize>,
-    /// The number of the feed's consumers.
-    consumers: Arc<AtomicUsize>,
+    consumer_count: Arc<AtomicUsize>,
     lost_index: u64,
     reported_index: Option<u64>,
     history: History,
@@ -48,9 +48,9 @@ pub struct ChangeBuffer {
 impl ChangeBuffer {
     pub(super) fn new(
         shard: usize,
-        sender: Sender<Message>,
+        sender: Sender<WriterMessage>,
         queued_bytes: Arc<AtomicUsize>,
-        consumers: Arc<AtomicUsize>,
+        consumer_count: Arc<AtomicUsize>,
     ) -> ChangeBuffer {
         ChangeBuffer {
             report: ShardReport {
@@ -59,7 +59,7 @@ impl ChangeBuffer {
             },
             sender,
             queued_bytes,
-            consumers,
+            consumer_count,
             lost_index: 0,
             reported_index: None,
             history: History::default(),
@@ -67,7 +67,7 @@ impl ChangeBuffer {
     }
 
     pub fn has_consumers(&self) -> bool {
-        self.consumers.load(Ordering::Relaxed) > 0
+        self.consumer_count.load(Ordering::Relaxed) > 0
     }
 
     /// Records a change of a key, or of a whole database, with its [`Version`] and the shard that owns the key.
@@ -84,7 +84,7 @@ impl ChangeBuffer {
             return;
         }
         let queued_bytes = self.queued_bytes.load(Ordering::Relaxed);
-        if queued_bytes + self.report.changes.len() > CHANGES_WAITING_BYTES_MAX {
+        if queued_bytes + self.report.changes.len() > CHANGES_QUEUED_BYTES_MAX {
             return self.mark_lost(index);
         }
         let (flag, key) = match key {
@@ -104,7 +104,7 @@ impl ChangeBuffer {
     }
 
     /// Records a step of a split, which has changed the slots that this node serves.
-    pub fn record_split(&mut self, at: (u64, usize), before: SlotRange, after: SlotRange) {
+    pub fn record_split(&mut self, origin: (u64, usize), before: SlotRange, after: SlotRange) {
         let name = match (after.start == before.start, after.end < before.end) {
             (false, _) => format!("group:{}", after.start),
             (true, true) => format!("split:{}", after.end),
@@ -112,27 +112,31 @@ impl ChangeBuffer {
             (true, false) if before.count() == 0 => return,
             (true, false) => format!("split-aborted:{}", before.end),
         };
-        self.enter(Version(at.0).index(), after.start, self.history.generation);
-        self.record(at, 0, &name, None);
+        self.advance_history(
+            Version(origin.0).index(),
+            after.start,
+            self.history.generation,
+        );
+        self.record(origin, 0, &name, None);
     }
 
-    /// Records a forced recovery as a gap: any consumer may have read writes that it has lost.
-    pub fn record_recovery(&mut self, at: (u64, usize), generation: u32) {
-        let index = Version(at.0).index();
-        self.enter(index, self.history.group, generation);
+    /// Records a forced recovery as a gap, because a consumer may have read writes that the recovery discarded.
+    pub fn record_recovery(&mut self, origin: (u64, usize), generation: u32) {
+        let index = Version(origin.0).index();
+        self.advance_history(index, self.history.group, generation);
         self.mark_lost(index);
     }
 
     /// Sets the shard's group and generation, which a checkpoint may have changed. Call before `report_applied`.
     pub fn set_history(&mut self, group: u16, generation: u32) {
-        self.enter(self.lost_index, group, generation);
+        self.advance_history(self.lost_index, group, generation);
     }
 
-    fn enter(&mut self, index: u64, group: u16, generation: u32) {
+    fn advance_history(&mut self, index: u64, group: u16, generation: u32) {
         let history = History { group, generation };
         if history > self.history {
             self.history = history;
-            self.report.entered.push((index, history));
+            self.report.history_changes.push((index, history));
         }
     }
 
@@ -140,7 +144,7 @@ impl ChangeBuffer {
     pub fn mark_lost(&mut self, index: u64) {
         if index > self.lost_index {
             self.lost_index = index;
-            self.report.lost = Some(index);
+            self.report.lost_up_to = Some(index);
             self.report.changes = Vec::new();
         }
     }
@@ -150,7 +154,7 @@ impl ChangeBuffer {
     pub fn report_applied(&mut self, index: u64) {
         if self.reported_index == Some(index)
             && self.report.changes.is_empty()
-            && self.report.lost.is_none()
+            && self.report.lost_up_to.is_none()
         {
             return;
         }
@@ -168,7 +172,7 @@ impl ChangeBuffer {
         self.queued_bytes
             .fetch_add(report.changes.len(), Ordering::Relaxed);
         // The send fails only if the writer has exited.
-        let _ = self.sender.send(Message::Report(report));
+        let _ = self.sender.send(WriterMessage::Report(report));
     }
 }
 
@@ -185,7 +189,7 @@ mod tests {
         assert_eq!(receiver.try_iter().count(), CHANGES_PROGRESS_QUEUED_MAX);
         change_buffer.report_applied(last);
         assert!(
-            matches!(receiver.try_recv(), Ok(Message::Report(report)) if report.applied_index == last)
+            matches!(receiver.try_recv(), Ok(WriterMessage::Report(report)) if report.applied_index == last)
         );
     }
 }

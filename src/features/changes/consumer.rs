@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 use crossbeam::channel::Sender;
 use futures::channel::oneshot::{self, Receiver};
 
-use super::writer::Message;
+use super::writer::WriterMessage;
 use super::{ChangeSet, Gone};
 
 /// A consumer's position in the feed.
@@ -33,27 +33,27 @@ pub(super) struct FeedRequest {
 
 /// Reads the feed from a position, with at most one request in flight.
 pub struct Consumer {
-    sender: Sender<Message>,
+    sender: Sender<WriterMessage>,
     cursor: Cursor,
     pending: Option<Receiver<FeedResponse>>,
     /// The number of consumers, this one included.
-    consumers: Arc<AtomicUsize>,
+    consumer_count: Arc<AtomicUsize>,
 }
 
 impl Drop for Consumer {
     fn drop(&mut self) {
-        self.consumers.fetch_sub(1, Ordering::Relaxed);
+        self.consumer_count.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 impl Consumer {
     /// Sends the first request immediately, which fixes the start position if `after` is `None`.
     pub(super) fn new(
-        sender: Sender<Message>,
+        sender: Sender<WriterMessage>,
         after: Option<u64>,
-        consumers: Arc<AtomicUsize>,
+        consumer_count: Arc<AtomicUsize>,
     ) -> Consumer {
-        consumers.fetch_add(1, Ordering::Relaxed);
+        consumer_count.fetch_add(1, Ordering::Relaxed);
         let cursor = Cursor {
             after,
             file_offset: None,
@@ -62,15 +62,15 @@ impl Consumer {
             sender,
             cursor,
             pending: None,
-            consumers,
+            consumer_count,
         };
-        consumer.request(false);
+        consumer.send_request(false);
         consumer
     }
 
-    fn request(&mut self, may_wait: bool) {
+    fn send_request(&mut self, may_wait: bool) {
         let (response, pending) = oneshot::channel();
-        let message = Message::Request(FeedRequest {
+        let message = WriterMessage::Request(FeedRequest {
             cursor: self.cursor,
             may_wait,
             response,
@@ -89,7 +89,7 @@ impl Consumer {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Vec<ChangeSet>, Gone>>> {
         if self.pending.is_none() {
-            self.request(true);
+            self.send_request(true);
         }
         let Some(pending) = &mut self.pending else {
             return Poll::Ready(None);

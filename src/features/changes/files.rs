@@ -24,18 +24,17 @@ const HEADER_BYTES: usize = 8;
 /// The target number of files. Retention deletes one file at a time.
 const FILE_COUNT: u64 = 8;
 
-/// The feed's files. After a failed operation, the caller may continue or [`reset`](Files::reset).
-pub(super) struct Files {
+/// The feed's files. After a failed operation, the caller may continue or [`reset`](Self::reset).
+pub(super) struct FeedFiles {
     folder: PathBuf,
     bytes_max: u64,
     /// Oldest first.
     segments: VecDeque<FeedSegment>,
-    /// The newest file.
-    open: Option<File>,
+    newest_file: Option<File>,
     /// The offset of a trailing progress record, which the next record overwrites.
     progress_offset: Option<u64>,
     /// The feed is complete through this log index.
-    complete: u64,
+    complete_index: u64,
     is_synced: bool,
     /// The newest file is unreadable, so the next write starts a new one.
     is_corrupt: bool,
@@ -45,7 +44,7 @@ pub(super) struct Files {
 #[derive(Debug, Clone, Copy)]
 struct FeedSegment {
     /// The file holds the changes after this index.
-    after: u64,
+    after_index: u64,
     bytes: u64,
 }
 
@@ -58,11 +57,11 @@ struct Record<'f> {
 
 impl Record<'_> {
     /// Decodes the record at the start of `bytes`. `None` if it is corrupt or incomplete.
-    fn read(bytes: &[u8]) -> Option<Record<'_>> {
-        let length = HEADER_BYTES + length_of(bytes)?;
-        let (sum, rest) = bytes.get(4..length)?.split_first_chunk()?;
+    fn decode(bytes: &[u8]) -> Option<Record<'_>> {
+        let length = HEADER_BYTES + payload_len(bytes)?;
+        let (checksum, rest) = bytes.get(4..length)?.split_first_chunk()?;
         let (index, changes) = rest.split_first_chunk()?;
-        let is_intact = crc32fast::hash(rest) == u32::from_le_bytes(*sum);
+        let is_intact = crc32fast::hash(rest) == u32::from_le_bytes(*checksum);
         is_intact.then_some(Record {
             index: u64::from_le_bytes(*index),
             changes,
@@ -70,19 +69,18 @@ impl Record<'_> {
         })
     }
 
-    fn put(index: u64, changes: &[u8], out: &mut Vec<u8>) {
-        let at = out.len();
+    fn encode(index: u64, changes: &[u8], out: &mut Vec<u8>) {
+        let offset = out.len();
         out.extend_from_slice(&(changes.len() as u32 + 8).to_le_bytes());
         out.extend_from_slice(&[0; 4]);
         out.extend_from_slice(&index.to_le_bytes());
         out.extend_from_slice(changes);
-        let sum = crc32fast::hash(&out[at + HEADER_BYTES..]);
-        out[at + 4..at + HEADER_BYTES].copy_from_slice(&sum.to_le_bytes());
+        let checksum = crc32fast::hash(&out[offset + HEADER_BYTES..]);
+        out[offset + 4..offset + HEADER_BYTES].copy_from_slice(&checksum.to_le_bytes());
     }
 }
 
-/// The length of a record's payload.
-fn length_of(bytes: &[u8]) -> Option<usize> {
+fn payload_len(bytes: &[u8]) -> Option<usize> {
     bytes
         .first_chunk()
         .map(|length| u32::from_le_bytes(*length) as usize)
@@ -105,57 +103,57 @@ pub(super) fn decode_changes(mut bytes: &[u8]) -> Option<Vec<Change>> {
     Some(changes)
 }
 
-impl Files {
+impl FeedFiles {
     /// Lists the existing files in `folder`.
     ///
     /// # Errors
     /// The folder cannot be created or read.
-    pub fn open(folder: &Path, bytes_max: u64) -> io::Result<Files> {
+    pub fn open(folder: &Path, bytes_max: u64) -> io::Result<FeedFiles> {
         fs::create_dir_all(folder)?;
-        // A lost write shows as a damaged record.
+        // Drop the page cache, so that a write that never reached the disk is detected as a corrupt record.
         disk::drop_cache(folder, &mut || Ok(()))?;
         let mut segments = Vec::new();
         for entry in fs::read_dir(folder)? {
             let entry = entry?;
             let name = entry.file_name();
             let digits = name.to_str().filter(|name| name.len() == 20);
-            if let Some(after) = digits.and_then(|digits| digits.parse().ok()) {
+            if let Some(after_index) = digits.and_then(|digits| digits.parse().ok()) {
                 let bytes = entry.metadata()?.len();
                 // The disk filled up before the header was written.
                 if bytes < MAGIC.len() as u64 {
                     fs::remove_file(entry.path())?;
                     continue;
                 }
-                segments.push(FeedSegment { after, bytes });
+                segments.push(FeedSegment { after_index, bytes });
             }
         }
-        segments.sort_by_key(|segment| segment.after);
-        Ok(Files {
+        segments.sort_by_key(|segment| segment.after_index);
+        Ok(FeedFiles {
             folder: folder.into(),
             bytes_max,
             segments: segments.into(),
-            open: None,
+            newest_file: None,
             progress_offset: None,
-            complete: 0,
+            complete_index: 0,
             is_synced: true,
             is_corrupt: false,
         })
     }
 
     /// The log index through which the feed is complete.
-    pub fn complete(&self) -> u64 {
-        self.complete
+    pub fn complete_index(&self) -> u64 {
+        self.complete_index
     }
 
     fn path(&self, segment: FeedSegment) -> PathBuf {
-        self.folder.join(format!("{:020}", segment.after))
+        self.folder.join(format!("{:020}", segment.after_index))
     }
 
     /// Resumes at `index`, after which the node replays its log. Truncates later changes, or resets the feed if it does
     /// not reach `index`.
     pub fn resume(&mut self, index: u64) -> io::Result<()> {
         while let Some(last) = self.segments.back().copied()
-            && last.after > index
+            && last.after_index > index
         {
             fs::remove_file(self.path(last))?;
             self.segments.pop_back();
@@ -165,14 +163,14 @@ impl Files {
         };
         let path = self.path(last);
         let bytes = disk::retry_open(&path, || fs::read(&path))?;
-        let (mut at, mut covers_index) = (MAGIC.len(), last.after == index);
-        while let Some(record) = bytes.get(at..).and_then(Record::read) {
+        let (mut offset, mut covers_index) = (MAGIC.len(), last.after_index == index);
+        while let Some(record) = bytes.get(offset..).and_then(Record::decode) {
             // A later record also covers `index`: nothing changed between two records.
             covers_index |= record.index >= index;
             if record.index > index {
                 break;
             }
-            at += record.length;
+            offset += record.length;
         }
         if !covers_index || !bytes.starts_with(&MAGIC) {
             if index > 0 {
@@ -184,12 +182,12 @@ impl Files {
         }
         let open = || OpenOptions::new().read(true).write(true).open(&path);
         let file = disk::retry_open(&path, open)?;
-        file.set_len(at as u64)?;
-        self.open = Some(file);
-        self.set_newest_bytes(at as u64);
-        (self.complete, self.progress_offset) = (index, None);
+        file.set_len(offset as u64)?;
+        self.newest_file = Some(file);
+        self.set_newest_bytes(offset as u64);
+        (self.complete_index, self.progress_offset) = (index, None);
         // Write a progress record for `index`.
-        self.put(&[], index)
+        self.append_records(&[], index)
     }
 
     /// Deletes all files and continues after `index`.
@@ -200,26 +198,26 @@ impl Files {
                 _ => drop(self.segments.pop_front()),
             }
         }
-        self.complete = index;
-        self.require_file()
+        self.complete_index = index;
+        self.add_file_with_retry()
     }
 
-    /// Like [`add_file`](Files::add_file), but waits for a free descriptor.
-    fn require_file(&mut self) -> io::Result<()> {
+    /// Like [`add_file`](Self::add_file), but waits for a free descriptor.
+    fn add_file_with_retry(&mut self) -> io::Result<()> {
         disk::retry_open(&self.folder.clone(), || self.add_file())
     }
 
     /// Starts a new file.
     fn add_file(&mut self) -> io::Result<()> {
         let segment = FeedSegment {
-            after: self.complete,
+            after_index: self.complete_index,
             bytes: MAGIC.len() as u64,
         };
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(true);
         let file = options.open(self.path(segment))?;
         file.write_all_at(&MAGIC, 0)?;
-        (self.open, self.progress_offset, self.is_corrupt) = (Some(file), None, false);
+        (self.newest_file, self.progress_offset, self.is_corrupt) = (Some(file), None, false);
         self.segments.push_back(segment);
         Ok(())
     }
@@ -230,15 +228,15 @@ impl Files {
         }
     }
 
-    /// Appends `records` and marks the feed complete through `complete`.
-    pub fn write(&mut self, records: &[MergedRecord], complete: u64) -> io::Result<()> {
-        if complete <= self.complete {
+    /// Appends `records` and marks the feed complete through `complete_index`.
+    pub fn write(&mut self, records: &[MergedRecord], complete_index: u64) -> io::Result<()> {
+        if complete_index <= self.complete_index {
             return Ok(());
         }
         if self.is_corrupt {
-            self.require_file()?;
+            self.add_file_with_retry()?;
         }
-        self.put(records, complete)?;
+        self.append_records(records, complete_index)?;
         let file_bytes = self.bytes_max / FILE_COUNT;
         let file_bytes = file_bytes.clamp(CHANGES_FILE_BYTES_MIN, CHANGES_FILE_BYTES_MAX);
         if self
@@ -268,29 +266,33 @@ impl Files {
         Ok(())
     }
 
-    fn put(&mut self, records: &[MergedRecord], complete: u64) -> io::Result<()> {
-        let (Some(file), Some(newest)) = (&self.open, self.segments.back()) else {
+    fn append_records(&mut self, records: &[MergedRecord], complete_index: u64) -> io::Result<()> {
+        let (Some(file), Some(newest)) = (&self.newest_file, self.segments.back()) else {
             return Err(io::Error::other("no file of the change feed is open"));
         };
-        let at = self.progress_offset.unwrap_or(newest.bytes);
+        let offset = self.progress_offset.unwrap_or(newest.bytes);
         let (mut bytes, mut last) = (Vec::new(), None);
-        for item in records.iter().filter(|item| item.index > self.complete) {
-            Record::put(item.index, &item.changes, &mut bytes);
+        for item in records
+            .iter()
+            .filter(|item| item.index > self.complete_index)
+        {
+            Record::encode(item.index, &item.changes, &mut bytes);
             last = Some(item.index);
         }
-        let progress_offset = (last != Some(complete)).then_some(at + bytes.len() as u64);
+        let progress_offset = (last != Some(complete_index)).then_some(offset + bytes.len() as u64);
         if progress_offset.is_some() {
-            Record::put(complete, &[], &mut bytes);
+            Record::encode(complete_index, &[], &mut bytes);
         }
-        file.write_all_at(&bytes, at)?;
-        (self.complete, self.progress_offset, self.is_synced) = (complete, progress_offset, false);
-        self.set_newest_bytes(at + bytes.len() as u64);
+        file.write_all_at(&bytes, offset)?;
+        (self.complete_index, self.progress_offset, self.is_synced) =
+            (complete_index, progress_offset, false);
+        self.set_newest_bytes(offset + bytes.len() as u64);
         Ok(())
     }
 
     /// Syncs the newest file if it has unsynced writes.
     pub fn sync(&mut self) -> io::Result<()> {
-        if let Some(file) = self.open.as_ref().filter(|_| !self.is_synced) {
+        if let Some(file) = self.newest_file.as_ref().filter(|_| !self.is_synced) {
             file.sync_data()?;
             self.is_synced = true;
         }
@@ -302,8 +304,11 @@ impl Files {
     /// # Errors
     /// Changes are missing or a file is unreadable. The cursor then moves past the gap.
     pub fn read(&mut self, cursor: &mut Cursor) -> Result<Vec<ChangeSet>, Gone> {
-        let after = *cursor.after.get_or_insert(self.complete);
-        let first = self.segments.front().map_or(0, |segment| segment.after);
+        let after = *cursor.after.get_or_insert(self.complete_index);
+        let first = self
+            .segments
+            .front()
+            .map_or(0, |segment| segment.after_index);
         let skip_to = |cursor: &mut Cursor, after| {
             (cursor.after, cursor.file_offset) = (Some(after), None);
             Err(Gone { first: after + 1 })
@@ -312,17 +317,22 @@ impl Files {
             return skip_to(cursor, first);
         }
         // The cursor belongs to a group that split off without this node.
-        if group_of(after) > group_of(self.complete) && index_of(after) < index_of(self.complete) {
-            return skip_to(cursor, self.complete);
+        if group_of(after) > group_of(self.complete_index)
+            && index_of(after) < index_of(self.complete_index)
+        {
+            return skip_to(cursor, self.complete_index);
         }
         let mut sets = Vec::new();
-        while sets.is_empty() && cursor.after < Some(self.complete) {
+        while sets.is_empty() && cursor.after < Some(self.complete_index) {
             if let Err(error) = self.read_next(cursor, &mut sets) {
                 tracing::warn!("cannot read a change feed file: {error}");
-                let mut next = self.segments.iter().map(|segment| Some(segment.after));
+                let mut next = self
+                    .segments
+                    .iter()
+                    .map(|segment| Some(segment.after_index));
                 let next = next.find(|next| *next > cursor.after).flatten();
                 self.is_corrupt |= next.is_none();
-                return skip_to(cursor, next.unwrap_or(self.complete));
+                return skip_to(cursor, next.unwrap_or(self.complete_index));
             }
         }
         // The cursor belongs to this node's former group, from after the split or after a forced recovery.
@@ -337,11 +347,11 @@ impl Files {
 
     /// Reads the next block of the cursor's file.
     fn read_next(&self, cursor: &mut Cursor, sets: &mut Vec<ChangeSet>) -> io::Result<()> {
-        let mut after = cursor.after.unwrap_or(self.complete);
+        let mut after = cursor.after.unwrap_or(self.complete_index);
         let found = self
             .segments
             .iter()
-            .rposition(|segment| segment.after <= after);
+            .rposition(|segment| segment.after_index <= after);
         let found = found.unwrap_or(0);
         let Some(segment) = self.segments.get(found).copied() else {
             return Err(io::Error::other("the change feed has no file"));
@@ -351,20 +361,22 @@ impl Files {
             Some(_) => segment.bytes,
             None => self.progress_offset.unwrap_or(segment.bytes),
         };
-        let at = match cursor.file_offset {
-            Some((file, at)) if file == segment.after => at,
+        let offset = match cursor.file_offset {
+            Some((file, offset)) if file == segment.after_index => offset,
             _ => MAGIC.len() as u64,
         };
-        if at >= end {
-            let upto = next.map_or(self.complete, |next| next.after);
-            (cursor.after, cursor.file_offset) =
-                (Some(upto), next.is_none().then_some((segment.after, at)));
+        if offset >= end {
+            let upto = next.map_or(self.complete_index, |next| next.after_index);
+            (cursor.after, cursor.file_offset) = (
+                Some(upto),
+                next.is_none().then_some((segment.after_index, offset)),
+            );
             return Ok(());
         }
-        let bytes = self.read_block(segment, at, end)?;
+        let bytes = self.read_block(segment, offset, end)?;
         let corrupt = || io::Error::new(io::ErrorKind::InvalidData, "corrupt change feed");
         let mut read = 0;
-        while let Some(record) = Record::read(&bytes[read..]) {
+        while let Some(record) = Record::decode(&bytes[read..]) {
             read += record.length;
             if record.index > after {
                 after = record.index;
@@ -379,27 +391,27 @@ impl Files {
             return Err(corrupt());
         }
         cursor.after = Some(after);
-        cursor.file_offset = Some((segment.after, at + read as u64));
+        cursor.file_offset = Some((segment.after_index, offset + read as u64));
         Ok(())
     }
 
-    /// Reads a block from offset `at`, extended to hold at least one complete record.
-    fn read_block(&self, segment: FeedSegment, at: u64, end: u64) -> io::Result<Vec<u8>> {
+    /// Reads a block from offset `offset`, extended to hold at least one complete record.
+    fn read_block(&self, segment: FeedSegment, offset: u64, end: u64) -> io::Result<Vec<u8>> {
         let other;
-        let file = match (&self.open, self.segments.back()) {
-            (Some(open), Some(newest)) if newest.after == segment.after => open,
+        let file = match (&self.newest_file, self.segments.back()) {
+            (Some(open), Some(newest)) if newest.after_index == segment.after_index => open,
             _ => {
                 let path = self.path(segment);
                 other = disk::retry_open(&path, || File::open(&path))?;
                 &other
             }
         };
-        let mut bytes = vec![0; CHANGES_READ_BYTES.min((end - at) as usize)];
-        file.read_exact_at(&mut bytes, at)?;
-        let first = HEADER_BYTES + length_of(&bytes).unwrap_or(0);
-        if first > bytes.len() && at + first as u64 <= end {
+        let mut bytes = vec![0; CHANGES_READ_BYTES.min((end - offset) as usize)];
+        file.read_exact_at(&mut bytes, offset)?;
+        let first = HEADER_BYTES + payload_len(&bytes).unwrap_or(0);
+        if first > bytes.len() && offset + first as u64 <= end {
             bytes.resize(first, 0);
-            file.read_exact_at(&mut bytes, at)?;
+            file.read_exact_at(&mut bytes, offset)?;
         }
         Ok(bytes)
     }
@@ -417,7 +429,7 @@ mod tests {
         MergedRecord { index, changes }
     }
 
-    fn from(after: u64) -> Cursor {
+    fn cursor_after(after: u64) -> Cursor {
         Cursor {
             after: Some(after),
             file_offset: None,
@@ -425,7 +437,7 @@ mod tests {
     }
 
     /// Reads the indexes of all changes after `cursor`.
-    fn all(files: &mut Files, cursor: &mut Cursor) -> Result<Vec<u64>, Gone> {
+    fn read_all_indexes(files: &mut FeedFiles, cursor: &mut Cursor) -> Result<Vec<u64>, Gone> {
         let mut indexes = Vec::new();
         loop {
             let sets = files.read(cursor)?;
@@ -439,35 +451,56 @@ mod tests {
     #[test]
     fn changes_are_readable_before_and_after_a_restart() {
         let folder = tempfile::tempdir().unwrap();
-        let open = || Files::open(folder.path(), 1 << 20).unwrap();
+        let open = || FeedFiles::open(folder.path(), 1 << 20).unwrap();
         let mut files = open();
         files.resume(4).unwrap();
         let mut now = Cursor::default();
-        assert_eq!(all(&mut files, &mut now), Ok(vec![]));
+        assert_eq!(read_all_indexes(&mut files, &mut now), Ok(vec![]));
         files.write(&[record(5, "a"), record(7, "b")], 7).unwrap();
         files.write(&[], 9).unwrap();
-        assert_eq!(all(&mut files, &mut now), Ok(vec![5, 7]));
+        assert_eq!(read_all_indexes(&mut files, &mut now), Ok(vec![5, 7]));
         files.write(&[], 10).unwrap();
         files.write(&[record(11, "c")], 12).unwrap();
-        assert_eq!(all(&mut files, &mut now), Ok(vec![11]));
-        assert_eq!(all(&mut files, &mut from(4)), Ok(vec![5, 7, 11]));
-        assert_eq!(all(&mut files, &mut from(6)), Ok(vec![7, 11]));
-        assert_eq!(all(&mut files, &mut from(3)), Err(Gone { first: 5 }));
-        assert_eq!(all(&mut files, &mut from(20)), Ok(vec![]));
+        assert_eq!(read_all_indexes(&mut files, &mut now), Ok(vec![11]));
+        assert_eq!(
+            read_all_indexes(&mut files, &mut cursor_after(4)),
+            Ok(vec![5, 7, 11])
+        );
+        assert_eq!(
+            read_all_indexes(&mut files, &mut cursor_after(6)),
+            Ok(vec![7, 11])
+        );
+        assert_eq!(
+            read_all_indexes(&mut files, &mut cursor_after(3)),
+            Err(Gone { first: 5 })
+        );
+        assert_eq!(
+            read_all_indexes(&mut files, &mut cursor_after(20)),
+            Ok(vec![])
+        );
 
         // A restart replays everything after the checkpoint.
         let mut files = open();
         files.resume(8).unwrap();
         files.write(&[record(11, "other")], 11).unwrap();
-        assert_eq!(all(&mut files, &mut from(4)), Ok(vec![5, 7, 11]));
+        assert_eq!(
+            read_all_indexes(&mut files, &mut cursor_after(4)),
+            Ok(vec![5, 7, 11])
+        );
 
         // An unreadable file is a gap only for consumers that need it.
         let path = folder.path().join(format!("{:020}", 4));
         let bytes = fs::read(&path).unwrap();
         fs::write(&path, vec![0; bytes.len()]).unwrap();
-        assert_eq!(all(&mut files, &mut from(4)), Err(Gone { first: 12 }));
+        assert_eq!(
+            read_all_indexes(&mut files, &mut cursor_after(4)),
+            Err(Gone { first: 12 })
+        );
         files.write(&[record(12, "d")], 12).unwrap();
-        assert_eq!(all(&mut files, &mut from(11)), Ok(vec![12]));
+        assert_eq!(
+            read_all_indexes(&mut files, &mut cursor_after(11)),
+            Ok(vec![12])
+        );
         fs::write(&path, &bytes).unwrap();
         // An empty file, as left by a full disk.
         fs::write(folder.path().join(format!("{:020}", 2)), b"").unwrap();
@@ -478,36 +511,48 @@ mod tests {
         let mut files = open();
         files.resume(11).unwrap();
         assert_eq!(files.segments.len(), 1);
-        assert_eq!(all(&mut files, &mut from(4)), Err(Gone { first: 12 }));
+        assert_eq!(
+            read_all_indexes(&mut files, &mut cursor_after(4)),
+            Err(Gone { first: 12 })
+        );
         files.write(&[record(12, "d")], 12).unwrap();
-        assert_eq!(all(&mut files, &mut from(11)), Ok(vec![12]));
+        assert_eq!(
+            read_all_indexes(&mut files, &mut cursor_after(11)),
+            Ok(vec![12])
+        );
     }
 
     #[test]
     fn a_position_of_the_parent_group_is_a_gap_unless_it_precedes_the_split() {
         let (recovered, fork) = (2_000_000_000_000, 8_192_000_000_000_000_010);
         let folder = tempfile::tempdir().unwrap();
-        let mut files = Files::open(folder.path(), 1 << 20).unwrap();
+        let mut files = FeedFiles::open(folder.path(), 1 << 20).unwrap();
         files.resume(0).unwrap();
         let changes = [record(5, "a"), record(fork, "b")];
         files.write(&changes, fork).unwrap();
-        assert_eq!(all(&mut files, &mut from(7)), Ok(vec![fork]));
+        assert_eq!(
+            read_all_indexes(&mut files, &mut cursor_after(7)),
+            Ok(vec![fork])
+        );
         for position in [10, recovered + 3, recovered + 7, recovered + 10] {
-            let mut cursor = from(position);
-            assert_eq!(all(&mut files, &mut cursor), Err(Gone { first: fork }));
-            assert_eq!(all(&mut files, &mut cursor), Ok(vec![fork]));
+            let mut cursor = cursor_after(position);
+            assert_eq!(
+                read_all_indexes(&mut files, &mut cursor),
+                Err(Gone { first: fork })
+            );
+            assert_eq!(read_all_indexes(&mut files, &mut cursor), Ok(vec![fork]));
         }
     }
 
     #[test]
     fn retention_deletes_the_oldest_files_and_a_slow_consumer_sees_a_gap() {
         let folder = tempfile::tempdir().unwrap();
-        let mut files = Files::open(folder.path(), 8 * CHANGES_FILE_BYTES_MIN).unwrap();
+        let mut files = FeedFiles::open(folder.path(), 8 * CHANGES_FILE_BYTES_MIN).unwrap();
         files.resume(0).unwrap();
-        let mut slow = from(0);
+        let mut slow = cursor_after(0);
         let key = "k".repeat(10_000);
         let mut written = 0;
-        while files.segments[0].after == 0 {
+        while files.segments[0].after_index == 0 {
             written += 1;
             files.write(&[record(written, &key)], written).unwrap();
         }
@@ -516,8 +561,11 @@ mod tests {
             entries.map(|item| item.unwrap().metadata().unwrap().len())
         };
         assert!(on_disk().sum::<u64>() <= 8 * CHANGES_FILE_BYTES_MIN);
-        let first = files.segments[0].after + 1;
-        assert_eq!(all(&mut files, &mut slow), Err(Gone { first }));
-        assert_eq!(all(&mut files, &mut slow), Ok((first..=written).collect()));
+        let first = files.segments[0].after_index + 1;
+        assert_eq!(read_all_indexes(&mut files, &mut slow), Err(Gone { first }));
+        assert_eq!(
+            read_all_indexes(&mut files, &mut slow),
+            Ok((first..=written).collect())
+        );
     }
 }

@@ -1,15 +1,15 @@
 //! Groups the shards' changes into one record per log index.
 
 use crate::base::key_version::Version;
-use crate::base::merge::{Batch, Merge};
+use crate::base::merge::{Batch, ShardMerger};
 
 use super::buffer::{CHANGE_HEADER_BYTES, ShardReport};
 
 /// Changes that the shards have reported and that are not written yet.
 pub(super) struct ChangeMerger {
-    merge: Merge<ShardReport>,
+    merge: ShardMerger<ShardReport>,
     /// Each shard's log index at its first report.
-    first: Vec<Option<u64>>,
+    first_indexes: Vec<Option<u64>>,
     /// The size of the reports that were fully consumed.
     pub freed_bytes: usize,
 }
@@ -24,34 +24,36 @@ pub(super) struct MergedRecord {
 impl ChangeMerger {
     pub fn new(shards: usize) -> ChangeMerger {
         ChangeMerger {
-            merge: Merge::new(shards),
-            first: vec![None; shards],
+            merge: ShardMerger::new(shards),
+            first_indexes: vec![None; shards],
             freed_bytes: 0,
         }
     }
 
     pub fn add(&mut self, report: ShardReport) {
-        self.first[report.shard].get_or_insert(report.applied_index);
+        self.first_indexes[report.shard].get_or_insert(report.applied_index);
         self.merge.add(report.shard, report.applied_index, report);
     }
 
     /// The log index after which every change is reported; `None` until all shards have reported.
-    pub fn first(&self) -> Option<u64> {
-        self.first.iter().copied().min().flatten()
+    pub fn start_index(&self) -> Option<u64> {
+        self.first_indexes.iter().copied().min().flatten()
     }
 
-    /// See [`Merge::complete`].
-    pub fn complete(&self) -> Option<u64> {
-        self.merge.complete()
+    /// The log index through which all shards have reported.
+    pub fn complete_index(&self) -> Option<u64> {
+        self.merge.min_applied_index()
     }
 
-    /// Removes the changes up to a complete log index.
-    pub fn take(&mut self, upto: u64) -> Vec<MergedRecord> {
+    /// Removes and returns the changes up to `last_index`, which all shards must have reported.
+    pub fn take(&mut self, last_index: u64) -> Vec<MergedRecord> {
         let mut merged: Vec<MergedRecord> = Vec::new();
-        self.merge.drain(upto, |version, report, at| {
+        self.merge.drain(last_index, |version, report, offset| {
             let (index, change) = (
                 version.index(),
-                report.change_at(at).map_or(&[][..], |(_, change)| change),
+                report
+                    .change_at(offset)
+                    .map_or(&[][..], |(_, change)| change),
             );
             match merged.last_mut().filter(|last| last.index == index) {
                 Some(last) => last.changes.extend_from_slice(change),
@@ -60,7 +62,7 @@ impl ChangeMerger {
                     changes: change.to_vec(),
                 }),
             }
-            let end = at + CHANGE_HEADER_BYTES + change.len();
+            let end = offset + CHANGE_HEADER_BYTES + change.len();
             if end == report.changes.len() {
                 self.freed_bytes += end;
             }
@@ -71,9 +73,9 @@ impl ChangeMerger {
 }
 
 impl ShardReport {
-    /// The change at byte offset `at`, with its version.
-    fn change_at(&self, at: usize) -> Option<(Version, &[u8])> {
-        let (version, rest) = self.changes[at..].split_first_chunk()?;
+    /// The change at the byte `offset`, with its version.
+    fn change_at(&self, offset: usize) -> Option<(Version, &[u8])> {
+        let (version, rest) = self.changes[offset..].split_first_chunk()?;
         let (length, rest) = rest.split_first_chunk()?;
         let length = u32::from_le_bytes(*length) as usize;
         Some((Version(u64::from_le_bytes(*version)), rest.get(..length)?))
@@ -81,8 +83,8 @@ impl ShardReport {
 }
 
 impl Batch for ShardReport {
-    fn version_at(&self, at: usize) -> Option<Version> {
-        self.change_at(at).map(|(version, _)| version)
+    fn version_at(&self, offset: usize) -> Option<Version> {
+        self.change_at(offset).map(|(version, _)| version)
     }
 }
 
@@ -95,44 +97,44 @@ mod tests {
     use super::super::files::decode_changes;
     use super::*;
     use crate::features::changes::buffer::ChangeBuffer;
-    use crate::features::changes::writer::Message;
+    use crate::features::changes::writer::WriterMessage;
 
     #[test]
     fn changes_merge_in_log_order_once_all_shards_have_reported() {
         let (sender, receiver) = unbounded();
         let buffers = [0, 1]
             .map(|shard| ChangeBuffer::new(shard, sender.clone(), Arc::default(), Arc::default()));
-        let [mut one, mut other] = buffers;
+        let [mut shard_0, mut shard_1] = buffers;
         let mut merger = ChangeMerger::new(2);
-        let mut take = |upto: u64| {
+        let mut take = |last_index: u64| {
             for message in receiver.try_iter() {
-                if let Message::Report(report) = message {
+                if let WriterMessage::Report(report) = message {
                     merger.add(report);
                 }
             }
-            let complete = merger.complete().unwrap_or(0).min(upto);
+            let complete = merger.complete_index().unwrap_or(0).min(last_index);
             let formatted = merger.take(complete).into_iter().map(|merged| {
                 let changes = decode_changes(&merged.changes).unwrap();
-                let words = changes.iter().map(|one| {
-                    let key = one.key.as_deref().unwrap_or(b"*");
-                    format!("{} {}", one.event, String::from_utf8_lossy(key))
+                let words = changes.iter().map(|shard_0| {
+                    let key = shard_0.key.as_deref().unwrap_or(b"*");
+                    format!("{} {}", shard_0.event, String::from_utf8_lossy(key))
                 });
                 (merged.index, words.collect::<Vec<_>>().join(", "))
             });
             formatted.collect::<Vec<_>>()
         };
-        one.record((Version::new(7, 1).0, 0), 0, "set", Some(b"a"));
-        one.record((Version::new(8, 0).0, 0), 0, "flushdb", None);
-        one.record((Version::new(8, 0).0, 0), 0, "flushdb", None);
-        one.report_applied(8);
+        shard_0.record((Version::new(7, 1).0, 0), 0, "set", Some(b"a"));
+        shard_0.record((Version::new(8, 0).0, 0), 0, "flushdb", None);
+        shard_0.record((Version::new(8, 0).0, 0), 0, "flushdb", None);
+        shard_0.report_applied(8);
         assert!(take(9).is_empty());
-        other.record((Version::new(7, 0).0, 1), 0, "set", Some(b"b"));
-        other.record((Version::new(7, 2).0, 1), 0, "del", Some(b"a"));
-        other.report_applied(7);
+        shard_1.record((Version::new(7, 0).0, 1), 0, "set", Some(b"b"));
+        shard_1.record((Version::new(7, 2).0, 1), 0, "del", Some(b"a"));
+        shard_1.report_applied(7);
         assert_eq!(take(9), [(7, "set b, set a, del a".into())]);
-        other.record((Version::new(8, 0).0, 1), 0, "flushdb", None);
-        other.record((Version::new(8, 1).0, 1), 0, "set", Some(b""));
-        other.report_applied(9);
+        shard_1.record((Version::new(8, 0).0, 1), 0, "flushdb", None);
+        shard_1.record((Version::new(8, 1).0, 1), 0, "set", Some(b""));
+        shard_1.report_applied(9);
         assert_eq!(take(9), [(8, "flushdb *, flushdb *, set ".into())]);
         assert!(take(9).is_empty());
     }

@@ -8,9 +8,9 @@
 //!
 //! Every node applies every entry, so each produces the same feed independently, with the same indexes.
 //!
-//! Each group of a partitioned cluster has a feed of its own. The files and the consumers count in positions
-//! (`position.rs`), which are the log indexes in the first group. A split is a change without a key: `split:SLOT` in
-//! both groups, then `group:SLOT` in the new one.
+//! Each group of a partitioned cluster has its own feed. Files and consumers use feed *positions* (`position.rs`),
+//! which equal the log indexes in the first group. A split appears as a change without a key: `split:SLOT` in both
+//! groups, then `group:SLOT` in the new one.
 //!
 //! The files are in `changes/` of the node's directory. Each is named by a log index, in 20 digits, and holds the
 //! changes after that index, up to the next file's. It begins with the 8 bytes `files::MAGIC`, whose last digit is the
@@ -29,12 +29,13 @@
 //!
 //! Invariants
 //! - A consumer gets each change once and in order, or is told that some are lost.
-//! - A position in another group's log, after the two have parted, is a gap. So is one from before a forced recovery.
+//! - Resuming from a position in another group's log, after the groups have split, reports a gap. So does resuming from
+//!   before a forced recovery.
 //! - A node rewrites the changes that it replays at startup, so the files never hold what the log has lost.
 //! - No core waits for the writer. Changes that it cannot accept in time are lost for all consumers, who are told so.
 //! - A slow consumer costs nothing: it reads from the files.
 //!
-//! Not done here: event names (`pubsub/notifications.rs`), and access control (`http/`).
+//! Event names are defined in `pubsub/notifications.rs`, and access control in `http/`.
 
 mod buffer;
 mod consumer;
@@ -64,7 +65,7 @@ pub struct ChangeSet {
 /// One event on a key or database.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
-    /// 0 to 15.
+    /// The database index, 0 to 15.
     pub database: u8,
     /// `None` if the database was flushed (`flushdb`) or swapped (`swapdb`), if the group gave away its slots from
     /// `SLOT` on (`split:SLOT`), or if this node moved to the new group (`group:SLOT`).

@@ -1,14 +1,16 @@
-//! Positions in the feed. Log indexes repeat across groups and after a forced recovery, so a position names its history.
+//! Positions in the change feed. Log indexes repeat across groups and after a forced recovery, so a position also
+//! encodes the group and the recovery generation.
 //!
 //! A position is `group * 10^15 + generation * 2 * 10^12 + log index`: without splits and recoveries it is the log
 //! index. A node's group and generation only ever rise, and so do its positions.
 
-/// Above every log index, which has 40 bits. Decimal, so that people can read all parts.
+/// Greater than any log index, which has 40 bits. A round decimal number, so that a position's components are
+/// human-readable.
 const GENERATION_UNIT: u64 = 2_000_000_000_000;
 
 const GROUP_UNIT: u64 = 1_000_000_000_000_000;
 
-/// Later generations share the positions of this one.
+/// Higher generations are clamped to this one.
 const GENERATION_MAX: u64 = GROUP_UNIT / GENERATION_UNIT - 1;
 
 /// The id of a position's group.
@@ -24,7 +26,7 @@ pub(super) fn index_of(position: u64) -> u64 {
     position % GENERATION_UNIT
 }
 
-/// A log in which each index is used once.
+/// Identifies one history of the log, within which indexes are unique: a group and a recovery generation.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct History {
     pub group: u16,
@@ -33,16 +35,19 @@ pub(super) struct History {
 
 /// The histories that this node has been in since it started, each with its first log index.
 #[derive(Default)]
-pub(super) struct Lineage(Vec<(u64, History)>);
+pub(super) struct HistoryTimeline(Vec<(u64, History)>);
 
-impl Lineage {
-    pub fn enter(&mut self, since: u64, history: History) {
-        self.0.push((since, history));
+impl HistoryTimeline {
+    pub fn push(&mut self, start_index: u64, history: History) {
+        self.0.push((start_index, history));
     }
 
     pub fn position(&self, index: u64) -> u64 {
-        let entered = self.0.iter().filter(|(since, _)| *since <= index);
-        let history = entered.map(|(_, one)| *one).max().unwrap_or_default();
+        let entered = self
+            .0
+            .iter()
+            .filter(|(start_index, _)| *start_index <= index);
+        let history = entered.map(|(_, entry)| *entry).max().unwrap_or_default();
         let generation = u64::from(history.generation).min(GENERATION_MAX);
         u64::from(history.group) * GROUP_UNIT + generation * GENERATION_UNIT + index
     }
@@ -54,9 +59,9 @@ mod tests {
 
     #[test]
     fn positions_rise_with_each_group_and_generation() {
-        let mut lineage = Lineage::default();
-        for (since, group, generation) in [(10, 8192, 0), (15, 8192, 1), (20, 16383, 2000)] {
-            lineage.enter(since, History { group, generation });
+        let mut lineage = HistoryTimeline::default();
+        for (start_index, group, generation) in [(10, 8192, 0), (15, 8192, 1), (20, 16383, 2000)] {
+            lineage.push(start_index, History { group, generation });
         }
         let positions = [9, 10, 15, 20].map(|index| lineage.position(index));
         let expected = [

@@ -13,14 +13,14 @@ use crate::base::sync::Mutex;
 
 use super::buffer::{ChangeBuffer, ShardReport};
 use super::consumer::{Consumer, FeedRequest};
-use super::files::Files;
+use super::files::FeedFiles;
 use super::merge::ChangeMerger;
-use super::position::Lineage;
+use super::position::HistoryTimeline;
 
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A message to the writer thread.
-pub(super) enum Message {
+pub(super) enum WriterMessage {
     Report(ShardReport),
     Request(FeedRequest),
     Shutdown,
@@ -29,10 +29,9 @@ pub(super) enum Message {
 /// A handle to the node's feed, shared by shards and consumers.
 #[derive(Clone)]
 pub struct FeedWriter {
-    sender: Sender<Message>,
+    sender: Sender<WriterMessage>,
     queued_bytes: Arc<AtomicUsize>,
-    /// The number of consumers.
-    consumers: Arc<AtomicUsize>,
+    consumer_count: Arc<AtomicUsize>,
     thread: Arc<Mutex<Option<JoinHandle<()>>>>,
 }
 
@@ -45,12 +44,12 @@ impl FeedWriter {
         let (sender, receiver) = unbounded();
         let queued_bytes = Arc::<AtomicUsize>::default();
         let thread = WriterThread {
-            files: Files::open(folder, bytes_max)?,
+            files: FeedFiles::open(folder, bytes_max)?,
             merger: ChangeMerger::new(shards),
-            lineage: Lineage::default(),
+            timeline: HistoryTimeline::default(),
             requests: Vec::new(),
             has_started: false,
-            lost: 0,
+            lost_up_to: 0,
             has_failed: false,
             queued_bytes: queued_bytes.clone(),
         };
@@ -59,7 +58,7 @@ impl FeedWriter {
         Ok(FeedWriter {
             sender,
             queued_bytes,
-            consumers: Arc::default(),
+            consumer_count: Arc::default(),
             thread: Arc::new(Mutex::new(Some(thread))),
         })
     }
@@ -70,19 +69,19 @@ impl FeedWriter {
             shard,
             self.sender.clone(),
             self.queued_bytes.clone(),
-            self.consumers.clone(),
+            self.consumer_count.clone(),
         )
     }
 
     /// Creates a consumer of the changes after a log index, or from now on.
     pub fn consumer(&self, after: Option<u64>) -> Consumer {
-        Consumer::new(self.sender.clone(), after, self.consumers.clone())
+        Consumer::new(self.sender.clone(), after, self.consumer_count.clone())
     }
 
     /// Flushes the feed and joins the thread. Call after all cores have stopped.
     pub fn shutdown(&self) {
         // The thread may have exited already.
-        let _ = self.sender.send(Message::Shutdown);
+        let _ = self.sender.send(WriterMessage::Shutdown);
         let thread = self.thread.lock();
         if let Some(thread) = { thread }.take() {
             // A panic was reported by the thread itself.
@@ -92,38 +91,38 @@ impl FeedWriter {
 }
 
 struct WriterThread {
-    files: Files,
+    files: FeedFiles,
     merger: ChangeMerger,
     /// Maps the log indexes of `merger` to the positions of `files`.
-    lineage: Lineage,
+    timeline: HistoryTimeline,
     /// Requests that wait for changes.
     requests: Vec<FeedRequest>,
     /// Every shard has reported its start index.
     has_started: bool,
     /// Changes up to this index are missing.
-    lost: u64,
+    lost_up_to: u64,
     /// The last step failed with an I/O error.
     has_failed: bool,
     queued_bytes: Arc<AtomicUsize>,
 }
 
 impl WriterThread {
-    fn run(mut self, receiver: &Receiver<Message>) {
-        let (mut synced, mut is_shutdown) = (Instant::now(), false);
+    fn run(mut self, receiver: &Receiver<WriterMessage>) {
+        let (mut last_sync, mut is_shutdown) = (Instant::now(), false);
         while !is_shutdown {
             match receiver.recv_timeout(SYNC_INTERVAL) {
                 Ok(first) => {
                     for message in std::iter::once(first).chain(receiver.try_iter()) {
                         match message {
-                            Message::Report(report) => self.add_report(report),
-                            Message::Request(mut request) => {
+                            WriterMessage::Report(report) => self.add_report(report),
+                            WriterMessage::Request(mut request) => {
                                 // A consumer that starts "now" skips the changes already reported.
                                 let after = &mut request.cursor.after;
-                                let now = self.merger.complete();
-                                *after = after.or(now.map(|now| self.lineage.position(now)));
+                                let now = self.merger.complete_index();
+                                *after = after.or(now.map(|now| self.timeline.position(now)));
                                 self.requests.push(request);
                             }
-                            Message::Shutdown => is_shutdown = true,
+                            WriterMessage::Shutdown => is_shutdown = true,
                         }
                     }
                 }
@@ -131,9 +130,9 @@ impl WriterThread {
                 // The node has not started.
                 Err(RecvTimeoutError::Disconnected) => return,
             }
-            let sync_due = is_shutdown || synced.elapsed() >= SYNC_INTERVAL;
+            let sync_due = is_shutdown || last_sync.elapsed() >= SYNC_INTERVAL;
             if sync_due {
-                synced = Instant::now();
+                last_sync = Instant::now();
             }
             // After an error, retry only once per sync interval.
             if !self.has_failed || sync_due {
@@ -151,28 +150,30 @@ impl WriterThread {
     }
 
     fn add_report(&mut self, report: ShardReport) {
-        self.lost = self.lost.max(report.lost.unwrap_or(0));
-        for (since, history) in &report.entered {
-            self.lineage.enter(*since, *history);
+        self.lost_up_to = self.lost_up_to.max(report.lost_up_to.unwrap_or(0));
+        for (start_index, history) in &report.history_changes {
+            self.timeline.push(*start_index, *history);
         }
         self.merger.add(report);
     }
 
     /// Writes the changes of all complete log indexes, then responds to consumers.
     fn step(&mut self, sync_due: bool) -> io::Result<()> {
-        let (Some(first), Some(complete)) = (self.merger.first(), self.merger.complete()) else {
+        let (Some(first), Some(complete)) =
+            (self.merger.start_index(), self.merger.complete_index())
+        else {
             return Ok(());
         };
         if !self.has_started {
-            self.files.resume(self.lineage.position(first))?;
+            self.files.resume(self.timeline.position(first))?;
             self.has_started = true;
         }
         // Changes taken from the merger before an error are lost.
-        let lost = self.lineage.position(match self.has_failed {
-            true => self.lost.max(complete),
-            false => self.lost,
+        let lost = self.timeline.position(match self.has_failed {
+            true => self.lost_up_to.max(complete),
+            false => self.lost_up_to,
         });
-        if lost > self.files.complete() || self.has_failed {
+        if lost > self.files.complete_index() || self.has_failed {
             self.files.reset(lost)?;
             tracing::warn!(
                 "change feed reset: changes up to index {lost} are lost; consumers must resync"
@@ -180,12 +181,12 @@ impl WriterThread {
         }
         let mut records = self.merger.take(complete);
         for record in &mut records {
-            record.index = self.lineage.position(record.index);
+            record.index = self.timeline.position(record.index);
         }
         let freed = std::mem::take(&mut self.merger.freed_bytes);
         self.queued_bytes.fetch_sub(freed, Ordering::Relaxed);
         self.files
-            .write(&records, self.lineage.position(complete))?;
+            .write(&records, self.timeline.position(complete))?;
         if sync_due {
             self.files.sync()?;
         }

@@ -9,7 +9,7 @@ use crate::base::layout::Layout;
 use crate::base::metrics::Fields;
 use crate::catalog::{Catalog, Change};
 use crate::client::Commands;
-use crate::command::{Flags, Spec, refused_by_eventual};
+use crate::command::{Flags, Spec, eventual_db_error};
 use crate::data::keyspace::Keyspace;
 use crate::net::resp::{Args, Error};
 use crate::rt::mesh::Outbox;
@@ -18,7 +18,7 @@ use crate::shard::Shard;
 use super::host::Message;
 use super::replica::{Replica, ReplicaStats};
 use super::stamp::Stamp;
-use super::sync::{Exchange, SyncStatus};
+use super::sync::{PeerSync, SyncStatus};
 
 const LOADING: Error = Error::fixed(
     "LOADING this node is waiting for the initial sync of its eventual databases from another node",
@@ -31,11 +31,11 @@ pub struct Eventual {
     /// Seed of the replica's hash tables.
     seed: u64,
     /// Bit n is set if database n is eventual.
-    databases: u16,
+    database_mask: u16,
     /// Present on a core with a shard, while any database is eventual.
     pub(super) replica: Option<Box<Replica>>,
     /// Present on the Raft core of a cluster.
-    pub(super) sync: Option<Rc<Exchange>>,
+    pub(super) sync: Option<Rc<PeerSync>>,
     pub(super) status: SyncStatus,
     /// Raft core: the status last broadcast to the cores.
     sent_status: Option<SyncStatus>,
@@ -43,14 +43,14 @@ pub struct Eventual {
     pub(super) outbox: Vec<Commands>,
     /// Commands of other cores that have not run yet.
     pub(super) inbox: VecDeque<Commands>,
-    /// When changes are sent next, on the steady clock.
+    /// The monotonic time at which changes are next pushed to peers.
     pub(super) next_push_ms: u64,
     /// This core is out of memory, and can evict nothing.
-    pub(super) is_full: bool,
+    pub(super) is_memory_full: bool,
 }
 
-/// An [`Eventual`] together with its core, for work that runs commands or changes keys.
-pub struct Runner<'r, H> {
+/// An [`Eventual`] together with its core's services, which are needed to run commands or change keys.
+pub struct EventualRunner<'r, H> {
     pub state: &'r mut Eventual,
     pub host: H,
     pub catalog: &'r Catalog,
@@ -61,12 +61,12 @@ pub struct Runner<'r, H> {
 
 impl Eventual {
     /// The state of `core`, without any eventual database. `sync` is given on the Raft core of a cluster.
-    pub fn new(core: usize, layout: Layout, seed: u64, sync: Option<Rc<Exchange>>) -> Eventual {
+    pub fn new(core: usize, layout: Layout, seed: u64, sync: Option<Rc<PeerSync>>) -> Eventual {
         Eventual {
             core,
             layout,
             seed,
-            databases: 0,
+            database_mask: 0,
             replica: None,
             sync,
             status: SyncStatus::default(),
@@ -74,33 +74,33 @@ impl Eventual {
             outbox: (0..layout.cores).map(|_| Commands::default()).collect(),
             inbox: VecDeque::new(),
             next_push_ms: 0,
-            is_full: false,
+            is_memory_full: false,
         }
     }
 
     /// Whether a database is eventual.
     #[inline]
-    pub fn has(&self, db: u8) -> bool {
-        self.databases >> db & 1 != 0
+    pub fn is_eventual(&self, db: u8) -> bool {
+        self.database_mask >> db & 1 != 0
     }
 
     /// Whether any database is eventual.
     #[inline]
     pub fn is_enabled(&self) -> bool {
-        self.databases != 0
+        self.database_mask != 0
     }
 
     /// Applies the catalog's `eventual-databases`.
     pub fn on_catalog_change(&mut self, catalog: &Catalog, shard: Option<&Shard>) {
         let databases = catalog.eventual_databases();
-        if databases == self.databases {
+        if databases == self.database_mask {
             return;
         }
         if !self.is_enabled() {
             // Assume loading until the Raft core reports the status.
             self.status.is_loading = true;
         }
-        self.databases = databases;
+        self.database_mask = databases;
         self.sent_status = None;
         if let Some(sync) = &self.sync {
             sync.set_enabled(self.is_enabled());
@@ -114,7 +114,7 @@ impl Eventual {
         replica.set_databases(databases);
         replica.set_sync_status(true, Stamp::default(), Stamp::default());
         let has_keys = |db: u8| !shard.is_lent() && !shard.keyspace().db(db.into()).is_empty();
-        for db in (0..16).filter(|db| self.has(*db) && has_keys(*db)) {
+        for db in (0..16).filter(|db| self.is_eventual(*db) && has_keys(*db)) {
             tracing::warn!(
                 "database {db} is eventual but still has replicated keys, which are hidden: remove it from \
                  eventual-databases to access them"
@@ -128,10 +128,10 @@ impl Eventual {
             Message::Commands(commands) => self.inbox.push_back(*commands),
             Message::Changed(changed) => {
                 if let Some(sync) = &self.sync {
-                    sync.record_core(
+                    sync.record_core_status(
                         from,
                         changed.purged_up_to,
-                        (changed.tombstones, changed.is_full),
+                        (changed.tombstones, changed.is_memory_full),
                     );
                     if !changed.records.is_empty() {
                         sync.push(&changed.records.into());
@@ -159,7 +159,7 @@ impl Eventual {
         let status = self
             .sync
             .as_ref()
-            .map_or_else(SyncStatus::default, Exchange::tick);
+            .map_or_else(SyncStatus::default, PeerSync::tick);
         if self.sent_status.replace(status) != Some(status) {
             (0..self.layout.cores).for_each(|core| out.send(core, Message::Status(status)));
         }
@@ -174,13 +174,13 @@ impl Eventual {
         }
     }
 
-    /// Whether other cores' commands wait for [`Runner::run_inbox`].
+    /// Whether commands from other cores are waiting for [`EventualRunner::run_inbox`].
     #[inline]
     pub fn has_commands(&self) -> bool {
         !self.inbox.is_empty()
     }
 
-    /// Whether other nodes' requests wait for [`Runner::serve_peers`].
+    /// Whether requests from other nodes are waiting for [`EventualRunner::serve_peers`].
     #[inline]
     pub fn has_peer_requests(&self) -> bool {
         self.sync.as_ref().is_some_and(|sync| sync.has_requests())
@@ -192,11 +192,11 @@ impl Eventual {
         sends.then(|| self.next_push_ms.saturating_sub(clock::monotonic_ms()))
     }
 
-    /// The cluster's time; `now_ms` on a node without peers.
+    /// The cluster's time, which is the median of the nodes' clocks. Returns `now_ms` on a node without peers.
     #[inline]
-    pub(super) fn now_ms(&self, now_ms: u64) -> u64 {
+    pub(super) fn cluster_time_ms(&self, now_ms: u64) -> u64 {
         match self.status.has_peers {
-            true => clock::monotonic_ms().saturating_add_signed(self.status.offset),
+            true => clock::monotonic_ms().saturating_add_signed(self.status.clock_offset_ms),
             false => now_ms,
         }
     }
@@ -204,29 +204,29 @@ impl Eventual {
     /// Whether this node, or a peer that would also have to store a write, is out of memory.
     #[inline]
     pub(super) fn is_out_of_memory(&self) -> bool {
-        self.is_full || self.status.is_full
+        self.is_memory_full || self.status.is_peer_memory_full
     }
 
-    /// Why a command cannot run in an eventual database now.
+    /// The error for a command that cannot currently run in an eventual database, or `None` if it can.
     #[inline]
-    pub fn refusal(&self, spec: &Spec, args: Args<'_>) -> Option<Error> {
+    pub fn admission_error(&self, spec: &Spec, args: Args<'_>) -> Option<Error> {
         let is_oom = || self.is_out_of_memory() && spec.flags.has(Flags::DENYOOM);
-        refused_by_eventual(spec, args)
+        eventual_db_error(spec, args)
             .or_else(|| self.status.is_loading.then_some(LOADING))
             .or_else(|| is_oom().then_some(Error::OUT_OF_MEMORY))
     }
 
     /// The keys of a database, if it is eventual.
     pub fn keyspace_of(&self, db: usize) -> Option<&Keyspace> {
-        let replica = self.replica.as_ref().filter(|_| self.has(db as u8));
+        let replica = self.replica.as_ref().filter(|_| self.is_eventual(db as u8));
         replica.map(|replica| replica.keyspace())
     }
 
-    /// The size of this core's part.
+    /// The key count and memory use of this core's replica.
     pub fn stats(&self) -> ReplicaStats {
         self.replica
             .as_ref()
-            .map(|one| one.stats())
+            .map(|replica| replica.stats())
             .unwrap_or_default()
     }
 
@@ -241,12 +241,12 @@ impl Eventual {
 ///
 /// # Errors
 /// A setting is invalid, or a database with keys would change its kind.
-pub fn declare(
+pub fn plan_config_change(
     catalog: &Catalog,
     settings: &[(String, String)],
     mut used: impl Iterator<Item = usize>,
 ) -> Result<Change, Error> {
-    let change = Change::of_settings(settings);
+    let change = Change::from_settings(settings);
     let mut next = catalog.clone();
     let result = next.apply_change(change.clone());
     result.map_err(|reason| Error::new(format!("ERR {reason}")))?;

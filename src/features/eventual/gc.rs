@@ -1,4 +1,7 @@
 //! Expiry, eviction and tombstone GC, in bounded steps.
+//!
+//! A database's *floor* is a timestamp: all data written at or before it counts as deleted, and a background *sweep*
+//! removes that data.
 
 use crate::base::limits::{
     DATABASES, EVENTUAL_EVICTED_MAX, EVENTUAL_EVICTION_SAMPLE, EVENTUAL_EVICTION_STEPS,
@@ -6,22 +9,22 @@ use crate::base::limits::{
 };
 use crate::base::slot::slot_of;
 use crate::command::Spec;
-use crate::data::keyspace::{Change, EntryRef, Events, WriteHandle};
+use crate::data::keyspace::{Change, EntryRef, EventSet, WriteHandle};
 use crate::net::resp::Args;
 
 use super::Stamp;
 use super::metadata::Tombstone;
 use super::replica::Replica;
-use super::state::{State, Times};
+use super::state::{CrdtState, KeyStamps};
 
 impl Replica {
     /// Removes expired keys within `budget` checks. If the budget reaches 0, more keys may be due. Returns the changes
     /// that match `events`.
-    pub fn expire(&mut self, now_ms: u64, budget: &mut usize, events: Events) -> Vec<Change> {
+    pub fn expire(&mut self, now_ms: u64, budget: &mut usize, events: EventSet) -> Vec<Change> {
         self.sink.set_filter(events);
-        let databases = self.databases;
+        let databases = self.database_mask;
         for db in (0..DATABASES).filter(|db| databases >> db & 1 != 0) {
-            for key in self.keyspace.db_mut(db).take_due(now_ms, budget) {
+            for key in self.keyspace.db_mut(db).take_expired_keys(now_ms, budget) {
                 let key = &*key.as_bytes();
                 let (hash, database) = (self.hasher.hash(key), self.keyspace.db_mut(db));
                 let metadata = &mut self.metadata_by_db[db];
@@ -33,7 +36,7 @@ impl Replica {
                     continue;
                 }
                 // An unchanged key that all nodes have expires on each of them, and needs no tombstone.
-                let is_known = times.newest <= self.purged_up_to;
+                let is_known = times.newest_stamp <= self.purged_up_to;
                 let was_changed = metadata.key_meta.remove(&hash).is_some();
                 if self.has_peers && (was_changed || !is_known) {
                     self.add_tombstone(db as u8, hash, slot_of(key), times);
@@ -51,7 +54,7 @@ impl Replica {
         bytes: u64,
         volatile_only: bool,
         now_ms: u64,
-        events: Events,
+        events: EventSet,
     ) -> (Vec<Change>, u64) {
         self.sink.set_filter(events);
         if volatile_only {
@@ -59,7 +62,10 @@ impl Replica {
         }
         let mut freed = 0;
         for _ in 0..EVENTUAL_EVICTION_STEPS {
-            let is_sweeping = self.metadata_by_db.iter().any(|one| one.sweep.is_some());
+            let is_sweeping = self
+                .metadata_by_db
+                .iter()
+                .any(|metadata| metadata.sweep_cursor.is_some());
             if freed >= bytes || !is_sweeping && !self.raise_floor_for_eviction() {
                 break;
             }
@@ -68,13 +74,13 @@ impl Replica {
         (self.sink.take(), freed)
     }
 
-    /// Raises one database's floor over about a sixteenth of its keys, which evicts them without tombstones. Returns
-    /// false if there are no keys.
+    /// Raises one database's floor above roughly the oldest sixteenth of its keys, which evicts them without
+    /// tombstones. Returns false if there are no keys.
     fn raise_floor_for_eviction(&mut self) -> bool {
         let Some(db) = self.pick_database(false) else {
             return false;
         };
-        let (seed, metadata) = (self.rng.number(), &self.metadata_by_db[db]);
+        let (seed, metadata) = (self.rng.next_u64(), &self.metadata_by_db[db]);
         let database = self.keyspace.db(db);
         let sample = database.sample(EVENTUAL_EVICTION_SAMPLE, false, seed);
         let starts =
@@ -95,12 +101,13 @@ impl Replica {
                 break;
             };
             while freed < bytes && evicted < EVENTUAL_EVICTED_MAX {
-                let (database, seed) = (self.keyspace.db_mut(db), self.rng.number());
+                let (database, seed) = (self.keyspace.db_mut(db), self.rng.next_u64());
                 let mut sample = database.sample(EVENTUAL_EVICTION_SAMPLE, true, seed);
                 sample.sort_by_key(|entry| entry.version());
                 sample.dedup_by_key(|entry| entry.address());
                 let oldest = sample.iter().take(sample.len().div_ceil(8));
-                let oldest = oldest.map(|entry| (entry.key().to_vec(), entry.bytes() as u64));
+                let oldest =
+                    oldest.map(|entry| (entry.key().to_vec(), entry.allocated_bytes() as u64));
                 let oldest: Vec<(Vec<u8>, u64)> = oldest.collect();
                 if oldest.is_empty() {
                     break;
@@ -118,7 +125,7 @@ impl Replica {
     /// Picks a random database, weighted by key count.
     fn pick_database(&mut self, volatile_only: bool) -> Option<usize> {
         let count = |replica: &Replica, db: usize| match volatile_only {
-            true => replica.keyspace.db(db).volatile(),
+            true => replica.keyspace.db(db).volatile_keys(),
             false => replica.keyspace.db(db).len(),
         };
         let total: usize = (0..DATABASES).map(|db| count(self, db)).sum();
@@ -146,9 +153,9 @@ impl Replica {
         WriteHandle::new(database, &mut self.sink, db, now_ms, version).evict(key, version);
         metadata.key_meta.remove(&hash);
         if self.has_peers {
-            metadata.changed.insert(hash);
-            let expired = Times {
-                expiry_changed: Stamp::at(now_ms).max(times.newest).next(),
+            metadata.dirty_keys.insert(hash);
+            let expired = KeyStamps {
+                expiry_stamp: Stamp::from_unix_ms(now_ms).max(times.newest_stamp).next(),
                 expires_at_ms: 1,
                 ..times
             };
@@ -156,12 +163,13 @@ impl Replica {
         }
     }
 
-    /// Purges tombstones created before `purge_before_ms` (steady clock), which every node has. Each call examines about 1/64
-    /// of all tombstones. Returns the stamp up to which tombstones are purged.
+    /// Purges tombstones created before the monotonic time `before_ms`, which every node has received. Each call
+    /// examines about 1/64 of all tombstones. Returns the stamp up to which tombstones are purged.
     pub fn purge_tombstones(&mut self, before_ms: u64, now_ms: u64) -> Stamp {
         let before_s = (before_ms / 1000) as u32;
-        let newest = Stamp::at(now_ms.saturating_sub(EVENTUAL_TOMBSTONE_AGE_MS_MIN));
-        let is_old = |one: &Tombstone| one.since_s < before_s && one.newest() < newest;
+        let newest = Stamp::from_unix_ms(now_ms.saturating_sub(EVENTUAL_TOMBSTONE_AGE_MS_MIN));
+        let is_old =
+            |tombstone: &Tombstone| tombstone.created_s < before_s && tombstone.newest() < newest;
         let total: usize = self
             .metadata_by_db
             .iter()
@@ -175,9 +183,9 @@ impl Replica {
                 .map(|(position, _)| *position)
                 .collect();
             for position in &seen {
-                if let Some(one) = tombstones.get(position).copied().filter(is_old) {
+                if let Some(tombstone) = tombstones.get(position).copied().filter(is_old) {
                     tombstones.remove(position);
-                    self.purged_up_to = self.purged_up_to.max(one.newest());
+                    self.purged_up_to = self.purged_up_to.max(tombstone.newest());
                 }
             }
             remaining -= seen.len();
@@ -206,12 +214,16 @@ impl Replica {
         }
         metadata.floor = floor;
         // Restarts a sweep that is in progress.
-        metadata.sweep = Some(0);
+        metadata.sweep_cursor = Some(0);
     }
 
     /// Continues removing keys below a floor. Returns the changes, and whether there may be more to do.
-    pub fn sweep(&mut self, now_ms: u64, events: Events) -> (Vec<Change>, bool) {
-        if self.metadata_by_db.iter().all(|one| one.sweep.is_none()) {
+    pub fn sweep(&mut self, now_ms: u64, events: EventSet) -> (Vec<Change>, bool) {
+        if self
+            .metadata_by_db
+            .iter()
+            .all(|metadata| metadata.sweep_cursor.is_none())
+        {
             return (Vec::new(), false);
         }
         self.sink.set_filter(events);
@@ -219,27 +231,27 @@ impl Replica {
         (self.sink.take(), true)
     }
 
-    /// Returns the bytes freed.
+    /// Sweeps one batch of keys. Returns the bytes freed.
     fn sweep_step(&mut self, now_ms: u64) -> u64 {
         let Some(db) = self
             .metadata_by_db
             .iter()
-            .position(|one| one.sweep.is_some())
+            .position(|one| one.sweep_cursor.is_some())
         else {
             return 0;
         };
         let (metadata, database) = (&self.metadata_by_db[db], self.keyspace.db(db));
-        let (bytes, mut below) = (database.bytes(), Vec::new());
-        let from = metadata.sweep.unwrap_or(0);
+        let (bytes, mut below) = (database.memory_bytes(), Vec::new());
+        let from = metadata.sweep_cursor.unwrap_or(0);
         let next = database.table().scan(from, EVENTUAL_STEP_KEYS, |entry| {
             let hash = self.hasher.hash(entry.key());
-            if metadata.times_of(hash, entry).written <= metadata.floor {
+            if metadata.times_of(hash, entry).write_stamp <= metadata.floor {
                 below.push(entry.key().to_vec());
             }
         });
-        self.metadata_by_db[db].sweep = (next != 0).then_some(next);
+        self.metadata_by_db[db].sweep_cursor = (next != 0).then_some(next);
         below.iter().for_each(|key| self.sweep_key(db, key, now_ms));
-        bytes.saturating_sub(self.keyspace.db(db).bytes()) as u64
+        bytes.saturating_sub(self.keyspace.db(db).memory_bytes()) as u64
     }
 
     /// Removes the parts of one key that are at or below its database's floor.
@@ -257,7 +269,7 @@ impl Replica {
         // The key is a counter with a part that started above the floor.
         let before = metadata.state_of(hash, entry);
         let mut state = before.clone();
-        state.merge(&State::deleted_before(metadata.floor.next()));
+        state.merge(&CrdtState::deleted_before(metadata.floor.next()));
         if state != before {
             self.store((db as u8, slot_of(key)), hash, key, state, now_ms);
         }
@@ -266,8 +278,10 @@ impl Replica {
     /// Sweeps a command's keys ahead of the background sweep, so that the command sees no flushed data.
     #[cold]
     pub(super) fn sweep_command_keys(&mut self, spec: &Spec, db: u8, args: Args<'_>, now_ms: u64) {
-        self.sink.set_filter(Events::NONE);
-        spec.each_key(args, |at| self.sweep_key(db.into(), args.get(at), now_ms));
+        self.sink.set_filter(EventSet::NONE);
+        spec.for_each_key(args, |arg_index| {
+            self.sweep_key(db.into(), args.get(arg_index), now_ms)
+        });
         self.sink.take();
     }
 }

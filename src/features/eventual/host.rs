@@ -1,4 +1,4 @@
-//! What eventual databases need of the core that they run on, and what they send to other cores.
+//! The interface from eventual databases to the core that they run on, and their messages between cores.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -8,7 +8,7 @@ use futures::channel::oneshot;
 use crate::base::metrics::Timing;
 use crate::client::{Commands, Request};
 use crate::command::session::Session;
-use crate::command::{Combine, Listener, Rng, Spec, combined};
+use crate::command::{Combine, Listener, Rng, Spec, combine_replies};
 use crate::data::keyspace::Change;
 use crate::net::resp::{Args, Reply};
 use crate::rt::mesh::Outbox;
@@ -20,7 +20,7 @@ use super::sync::SyncStatus;
 
 /// The core's services: metrics, notifications, tracking and scatter-gather.
 pub trait Host: Listener + Outbox<Message> {
-    /// The changes that follow are made by `caller`.
+    /// Attributes the following changes to `caller`.
     fn set_caller(&mut self, caller: &Caller);
 
     /// Reports changes that no command on this node has made.
@@ -47,7 +47,7 @@ pub trait Host: Listener + Outbox<Message> {
     fn scatter(
         &mut self,
         to: (u64, u32),
-        join: Join,
+        join: ResponseJoin,
         local: Option<ReplicaResponse>,
         requests: Vec<(usize, ReplicaRequest)>,
     );
@@ -72,15 +72,14 @@ pub struct CoreChanges {
     /// Tombstones up to this stamp are purged.
     pub(super) purged_up_to: Stamp,
     pub(super) tombstones: usize,
-    /// The core is out of memory.
-    pub(super) is_full: bool,
+    pub(super) is_memory_full: bool,
 }
 
 /// A request to one core's replica.
 #[derive(Debug, Clone)]
 pub enum ReplicaRequest {
     /// The core's part of a command, encoded as a mutation.
-    Part(Vec<u8>, Caller),
+    Command(Vec<u8>, Caller),
     /// A request on behalf of the sync with another node.
     Peer(SyncRequest),
 }
@@ -89,7 +88,7 @@ pub enum ReplicaRequest {
 #[derive(Debug)]
 pub enum ReplicaResponse {
     /// The responding core and its reply.
-    Part(usize, Reply<'static>),
+    Command(usize, Reply<'static>),
     Peer(Vec<u8>),
 }
 
@@ -98,36 +97,39 @@ type PeerSender = oneshot::Sender<Vec<Vec<u8>>>;
 
 /// How the responses of several cores are combined.
 #[derive(Debug, Clone)]
-pub enum Join {
+pub enum ResponseJoin {
     Combined(Combine),
     /// `MGET`: the core of each key, in key order.
     ByKey(Vec<usize>),
     Peer(Rc<RefCell<Option<PeerSender>>>),
 }
 
-impl Join {
+impl ResponseJoin {
     /// Builds the client's reply. Responses for another node are sent instead, and the reply is null.
     pub fn finish(&self, responses: impl Iterator<Item = ReplicaResponse>) -> Reply<'static> {
         let (mut parts, mut for_peer) = (Vec::new(), Vec::new());
         for response in responses {
             match response {
-                ReplicaResponse::Part(core, reply) => parts.push((core, reply)),
+                ReplicaResponse::Command(core, reply) => parts.push((core, reply)),
                 ReplicaResponse::Peer(bytes) => for_peer.push(bytes),
             }
         }
         match self {
-            Join::Combined(combine) => {
+            ResponseJoin::Combined(combine) => {
                 let parts = parts.into_iter().map(|(_, reply)| reply);
-                combined(*combine, parts.collect(), &mut Rng::new(rand::random()))
+                combine_replies(*combine, parts.collect(), &mut Rng::new(rand::random()))
             }
-            Join::ByKey(cores) => {
-                let next = |core: &usize| match parts.iter_mut().find(|(one, _)| one == core) {
+            ResponseJoin::ByKey(cores) => {
+                let next = |core: &usize| match parts
+                    .iter_mut()
+                    .find(|(responder, _)| responder == core)
+                {
                     Some((_, Reply::Array(values))) if !values.is_empty() => values.remove(0),
                     _ => Reply::Null,
                 };
                 Reply::Array(cores.iter().map(next).collect())
             }
-            Join::Peer(sender) => {
+            ResponseJoin::Peer(sender) => {
                 if let Some(sender) = sender.take() {
                     // The other node may have timed out.
                     let _ = sender.send(for_peer);

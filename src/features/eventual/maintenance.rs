@@ -10,17 +10,18 @@ use crate::base::limits::{
 use crate::client::INTERNAL_CLIENT;
 use crate::rt::memory;
 
-use super::databases::Runner;
-use super::host::{CoreChanges, Host, Join, Message, ReplicaRequest};
+use super::databases::EventualRunner;
+use super::host::{CoreChanges, Host, Message, ReplicaRequest, ResponseJoin};
 use super::merging::SyncRequest;
 
 /// Eventual databases start evicting 1/64 below `maxmemory`, so their keys are evicted before replicated keys.
 const HEADROOM_DIVISOR: u64 = 64;
 
-impl<H: Host> Runner<'_, H> {
-    /// Expires, evicts and syncs a little. Once per iteration. Returns whether there is more to do.
+impl<H: Host> EventualRunner<'_, H> {
+    /// Does one bounded step of expiry, eviction and sync. Called once per event-loop iteration. Returns whether work
+    /// remains.
     pub fn maintain(&mut self) -> bool {
-        let now_ms = self.state.now_ms(self.now_ms);
+        let now_ms = self.state.cluster_time_ms(self.now_ms);
         let (events, mut budget) = (self.host.wanted_events(), EXPIRE_SCAN_KEYS);
         let Some(replica) = &mut self.state.replica else {
             return false;
@@ -39,7 +40,7 @@ impl<H: Host> Runner<'_, H> {
         let limit = self.config.memory_bytes_max(memory::total_bytes());
         let in_use = self.host.used_bytes(|| self.state.stats().bytes);
         if limit == 0 || in_use <= limit - limit / HEADROOM_DIVISOR {
-            self.state.is_full = false;
+            self.state.is_memory_full = false;
             return false;
         }
         let wanted = in_use - (limit - limit / HEADROOM_DIVISOR);
@@ -50,7 +51,7 @@ impl<H: Host> Runner<'_, H> {
                 <= limit / EVENTUAL_RESERVE_DIVISOR / self.state.layout.shards as u64
         {
             // Replicated keys use most of the memory, so eviction is left to them.
-            self.state.is_full = false;
+            self.state.is_memory_full = false;
             return false;
         }
         let evicted = match (policy, &mut self.state.replica) {
@@ -60,7 +61,7 @@ impl<H: Host> Runner<'_, H> {
             _ => None,
         };
         let freed = evicted.as_ref().map_or(0, |(_, freed)| *freed);
-        self.state.is_full = freed == 0 && in_use > limit;
+        self.state.is_memory_full = freed == 0 && in_use > limit;
         if let Some((changes, _)) = evicted {
             self.host.notify(&changes);
         }
@@ -69,20 +70,22 @@ impl<H: Host> Runner<'_, H> {
 
     /// Sends the changed keys to the Raft core, every `eventual-sync-ms`. Returns whether there is more.
     fn send_changes(&mut self, now_ms: u64) -> bool {
-        let steady_ms = clock::monotonic_ms();
+        let monotonic_ms = clock::monotonic_ms();
         let Some(replica) = &mut self.state.replica else {
             return false;
         };
-        if !self.state.status.has_peers || steady_ms < self.state.next_push_ms {
+        if !self.state.status.has_peers || monotonic_ms < self.state.next_push_ms {
             return false;
         }
         let mut records = Vec::new();
         let has_more = replica.encode_changes(EVENTUAL_FLUSH_BYTES, &mut records);
         if !has_more {
-            let every_ms = self.config.eventual_sync_ms();
-            self.state.next_push_ms = steady_ms + every_ms;
+            let interval_ms = self.config.eventual_sync_ms();
+            self.state.next_push_ms = monotonic_ms + interval_ms;
             // Resend the floors once per heartbeat interval, for peers that missed them.
-            if steady_ms / EVENTUAL_HEARTBEAT_MS != (steady_ms + every_ms) / EVENTUAL_HEARTBEAT_MS {
+            if monotonic_ms / EVENTUAL_HEARTBEAT_MS
+                != (monotonic_ms + interval_ms) / EVENTUAL_HEARTBEAT_MS
+            {
                 replica.encode_floors(&mut records);
             }
         }
@@ -91,7 +94,7 @@ impl<H: Host> Runner<'_, H> {
             records,
             purged_up_to,
             tombstones: replica.stats().tombstones,
-            is_full: self.state.is_full,
+            is_memory_full: self.state.is_memory_full,
         };
         let message = Message::Changed(changed.into());
         self.host.send(self.state.layout.raft_core, message);
@@ -100,14 +103,16 @@ impl<H: Host> Runner<'_, H> {
 
     /// Serves a sync request from this core's replica.
     pub(super) fn serve_sync_request(&mut self, request: &SyncRequest) -> Vec<u8> {
-        let now_ms = self.state.now_ms(self.now_ms);
+        let now_ms = self.state.cluster_time_ms(self.now_ms);
         let events = self.host.wanted_events();
         let mut response = Vec::new();
         let Some(replica) = &mut self.state.replica else {
             return response;
         };
         match request {
-            SyncRequest::List(slice, since) => replica.list(*slice, *since, now_ms, &mut response),
+            SyncRequest::List(slice, since) => {
+                replica.list_summaries(*slice, *since, now_ms, &mut response)
+            }
             SyncRequest::Fetch(positions) => replica.fetch(positions, &mut response),
             SyncRequest::Merge(records) => match replica.merge_records(records, now_ms, events) {
                 Ok(changes) => self.host.notify(&changes),
@@ -126,7 +131,7 @@ impl<H: Host> Runner<'_, H> {
     pub fn serve_peers(&mut self) {
         let Some(sync) = &self.state.sync else { return };
         for (request, response) in sync.take_requests() {
-            let join = Join::Peer(Rc::new(RefCell::new(Some(response))));
+            let join = ResponseJoin::Peer(Rc::new(RefCell::new(Some(response))));
             let requests = (0..self.state.layout.cores)
                 .map(|core| (core, ReplicaRequest::Peer(request.clone())));
             self.host

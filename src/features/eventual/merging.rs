@@ -4,14 +4,14 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::base::slot::{shard_of, slot_of};
-use crate::data::keyspace::{Change, EntryRef, Events, Hash64, OrderSlice, WriteHandle};
+use crate::data::keyspace::{Change, EntryRef, EventSet, Hash64, ScanOrderRange, WriteHandle};
 use crate::data::value::{ImageError, Text, Value};
 
 use super::Stamp;
 use super::metadata::{Counter, KeyMeta, Metadata, Tombstone};
 use super::record::{self, Record, RecordKey};
-use super::replica::{Replica, number_of};
-use super::state::{State, Times};
+use super::replica::{Replica, parse_counter_base};
+use super::state::{CrdtState, KeyStamps};
 
 /// A key's fingerprint covers this many leading bytes of its value, plus the length and the stamps.
 const COMPARED_BYTES: usize = 64;
@@ -19,74 +19,75 @@ const COMPARED_BYTES: usize = 64;
 /// A request from the sync task to this node's replicas.
 #[derive(Debug, Clone)]
 pub enum SyncRequest {
-    /// Lists a slice of the scan order, in the format of [`items`]. Includes only tombstones newer than the stamp.
-    List(OrderSlice, Stamp),
+    /// Lists a slice of the scan order, in the format of [`decode_summaries`]. Includes only tombstones newer than the
+    /// stamp.
+    List(ScanOrderRange, Stamp),
     /// Fetches the records of keys, each given as a database (1 byte) and a scan position (8 bytes).
     Fetch(Bytes),
     /// Merges these records.
     Merge(Bytes),
 }
 
-/// Bytes of an [`Item`].
-pub const ITEM_BYTES: usize = 29;
+/// The encoded size of a [`KeySummary`].
+pub const KEY_SUMMARY_BYTES: usize = 29;
 
 /// The summary of one key that anti-entropy compares.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Item {
+pub struct KeySummary {
     pub db: u8,
     pub position: u64,
-    /// `COUNTER_STAMP` for a counter.
-    pub written: Stamp,
+    /// The stamp of the key's last write, or `COUNTER_STAMP` for a counter.
+    pub write_stamp: Stamp,
     /// A hash of the key's state.
     pub fingerprint: u64,
     /// The approximate size of the key's record.
-    pub bytes: u32,
+    pub record_bytes: u32,
 }
 
 /// Replaces a counter's write stamp, so that both nodes send theirs: each may have increments that the other lacks.
 const COUNTER_STAMP: Stamp = Stamp::END;
 
-impl Item {
+impl KeySummary {
     /// Whether to send this version of a key to a node that has the differing version `other`.
-    pub fn should_send(&self, other: &Item) -> bool {
-        self.written >= other.written || other.written == COUNTER_STAMP
+    pub fn should_send(&self, other: &KeySummary) -> bool {
+        self.write_stamp >= other.write_stamp || other.write_stamp == COUNTER_STAMP
     }
 
-    fn put(self, out: &mut Vec<u8>) {
+    fn encode(self, out: &mut Vec<u8>) {
         out.push(self.db);
         out.extend_from_slice(&self.position.to_le_bytes());
-        out.extend_from_slice(&self.written.0.to_le_bytes());
+        out.extend_from_slice(&self.write_stamp.0.to_le_bytes());
         out.extend_from_slice(&self.fingerprint.to_le_bytes());
-        out.extend_from_slice(&self.bytes.to_le_bytes());
+        out.extend_from_slice(&self.record_bytes.to_le_bytes());
     }
 }
 
-/// Decodes a list of items, ignoring a truncated one at the end.
-pub fn items(list: &[u8]) -> impl Iterator<Item = Item> {
-    let (items, _) = list.as_chunks::<ITEM_BYTES>();
+/// Decodes a list of key summaries, ignoring a truncated one at the end.
+pub fn decode_summaries(list: &[u8]) -> impl Iterator<Item = KeySummary> {
+    let (items, _) = list.as_chunks::<KEY_SUMMARY_BYTES>();
     items.iter().map(|item| {
-        let number = |at: usize| {
-            let bytes = item[at..].first_chunk().copied();
+        let number = |offset: usize| {
+            let bytes = item[offset..].first_chunk().copied();
             u64::from_le_bytes(bytes.unwrap_or_default())
         };
         let bytes = item.last_chunk().copied().unwrap_or_default();
-        Item {
+        KeySummary {
             db: item[0],
             position: number(1),
-            written: Stamp(number(9)),
+            write_stamp: Stamp(number(9)),
             fingerprint: number(17),
-            bytes: u32::from_le_bytes(bytes),
+            record_bytes: u32::from_le_bytes(bytes),
         }
     })
 }
 
 /// Hashes a key's state for comparison between nodes.
-fn fingerprint(times: Times, counter: Option<&Counter>, text: &[u8]) -> u64 {
+fn fingerprint(times: KeyStamps, counter: Option<&Counter>, text: &[u8]) -> u64 {
     let mut bytes = Vec::with_capacity(128);
     let length = text.len() as u64;
     for number in [
-        times.written.0,
-        times.expiry_changed.0,
+        times.write_stamp.0,
+        times.expiry_stamp.0,
         times.expires_at_ms,
         length,
     ] {
@@ -94,44 +95,50 @@ fn fingerprint(times: Times, counter: Option<&Counter>, text: &[u8]) -> u64 {
     }
     for part in counter.iter().flat_map(|counter| &counter.parts) {
         bytes.extend_from_slice(&part.id.to_le_bytes());
-        bytes.extend_from_slice(&part.changes.to_le_bytes());
+        bytes.extend_from_slice(&part.increment_count.to_le_bytes());
     }
     bytes.extend_from_slice(&text[..text.len().min(COMPARED_BYTES)]);
     xxh3_64(&bytes)
 }
 
 impl Replica {
-    /// Appends an item for each key in `slice`, and for each tombstone newer than `since`. O(keys of the slice).
-    pub fn list(&mut self, slice: OrderSlice, since: Stamp, now_ms: u64, out: &mut Vec<u8>) {
+    /// Appends a summary of each key in `slice`, and of each tombstone newer than `since`. O(keys of the slice).
+    pub fn list_summaries(
+        &mut self,
+        slice: ScanOrderRange,
+        since: Stamp,
+        now_ms: u64,
+        out: &mut Vec<u8>,
+    ) {
         let (metadata_by_db, hasher, databases) =
-            (&self.metadata_by_db, &self.hasher, self.databases);
-        self.keyspace.for_each_in(slice, |db, entry| {
+            (&self.metadata_by_db, &self.hasher, self.database_mask);
+        self.keyspace.for_each_in_range(slice, |db, entry| {
             let (metadata, hash) = (&metadata_by_db[usize::from(db)], hasher.hash(entry.key()));
             let times = metadata.times_of(hash, entry);
             let is_expired = entry.is_expired(now_ms);
             if databases >> db & 1 == 0
                 || metadata.latest_start(hash, entry) <= metadata.floor
-                || is_expired && times.newest <= since
+                || is_expired && times.newest_stamp <= since
             {
                 return;
             }
             let counter = metadata
                 .key_meta(hash)
-                .and_then(|one| one.counter.as_deref());
+                .and_then(|meta| meta.counter.as_deref());
             let text = entry.string().map(|text| text.as_bytes());
             let state_hash = match is_expired {
                 // An expired key must match its tombstone on another node.
                 true => fingerprint(times, None, b""),
                 false => fingerprint(times, counter, &text.unwrap_or_default()),
             };
-            let item = Item {
+            let item = KeySummary {
                 db,
                 position: hash.sort_key(),
-                written: counter.map_or(times.written, |_| COUNTER_STAMP),
+                write_stamp: counter.map_or(times.write_stamp, |_| COUNTER_STAMP),
                 fingerprint: state_hash,
-                bytes: entry.bytes() as u32,
+                record_bytes: entry.allocated_bytes() as u32,
             };
-            item.put(out);
+            item.encode(out);
         });
         let (first, last) = slice.bounds();
         for (db, metadata) in (0..).zip(metadata_by_db) {
@@ -139,14 +146,14 @@ impl Replica {
             for (position, tombstone) in
                 tombstone.filter(|(_, tombstone)| tombstone.newest() > since.max(metadata.floor))
             {
-                let item = Item {
+                let item = KeySummary {
                     db,
                     position: *position,
-                    written: tombstone.written,
+                    write_stamp: tombstone.write_stamp,
                     fingerprint: fingerprint(tombstone.times(), None, b""),
-                    bytes: 64,
+                    record_bytes: 64,
                 };
-                item.put(out);
+                item.encode(out);
             }
         }
     }
@@ -174,7 +181,7 @@ impl Replica {
         }
         if let Some(tombstone) = metadata.tombstone(hash) {
             let name = RecordKey::Position(hash.sort_key());
-            record::put(
+            record::encode(
                 out,
                 (tombstone.slot, db),
                 name,
@@ -186,30 +193,30 @@ impl Replica {
 
     /// Appends about `bytes_max` bytes of records for changed keys. Returns whether more remain.
     pub fn encode_changes(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> bool {
-        if self.unsent.is_empty() {
+        if self.unsent_keys.is_empty() {
             for (db, metadata) in (0..).zip(&mut self.metadata_by_db) {
-                let changed = std::mem::take(&mut metadata.changed);
-                self.unsent
+                let changed = std::mem::take(&mut metadata.dirty_keys);
+                self.unsent_keys
                     .extend(changed.into_iter().map(|hash| (db, hash)));
             }
         }
         while out.len() < bytes_max
-            && let Some((db, hash)) = self.unsent.pop()
+            && let Some((db, hash)) = self.unsent_keys.pop()
         {
             self.encode_key(db, hash, out);
         }
-        !self.unsent.is_empty()
+        !self.unsent_keys.is_empty()
     }
 
-    /// Appends a record for each database that has a floor.
+    /// Appends a record for each database that has a floor, the stamp up to which it was flushed or evicted.
     pub fn encode_floors(&self, out: &mut Vec<u8>) {
         for (db, metadata) in (0..).zip(&self.metadata_by_db) {
             if metadata.floor > Stamp::default() {
-                let times = Times {
-                    written: metadata.floor,
-                    ..Times::default()
+                let times = KeyStamps {
+                    write_stamp: metadata.floor,
+                    ..KeyStamps::default()
                 };
-                record::put(out, (0, db), RecordKey::Floor, times, (None, &[]));
+                record::encode(out, (0, db), RecordKey::Floor, times, (None, &[]));
             }
         }
     }
@@ -222,21 +229,21 @@ impl Replica {
         &mut self,
         records: &[u8],
         now_ms: u64,
-        events: Events,
+        events: EventSet,
     ) -> Result<Vec<Change>, ImageError> {
-        let ((shard, shards), databases) = (self.shard, self.databases);
+        let ((shard, shards), databases) = (self.shard, self.database_mask);
         let is_local = |slot, db| {
             let is_here = shards == 1 || shard_of(slot, shards) == shard;
             is_here && databases >> db & 1 != 0
         };
-        let records = record::read(records, is_local)?;
+        let records = record::decode_all(records, is_local)?;
         self.sink.set_filter(events);
         for record in records {
             let hash = match record.name {
                 RecordKey::Key(key) => self.hasher.hash(key),
                 RecordKey::Position(position) => Hash64::from_sort_key(position),
                 RecordKey::Floor if databases >> record.db & 1 != 0 => {
-                    self.raise_floor(record.db, record.state.times.written);
+                    self.raise_floor(record.db, record.state.times.write_stamp);
                     continue;
                 }
                 RecordKey::Floor => continue,
@@ -247,15 +254,17 @@ impl Replica {
     }
 
     fn merge_record(&mut self, record: Record<'_>, hash: Hash64, now_ms: u64) {
-        let (db, theirs) = (record.db, record.state);
+        let (db, remote) = (record.db, record.state);
         let metadata = &mut self.metadata_by_db[usize::from(db)];
         let table = self.keyspace.db(db.into()).table();
         let (entry, tombstone) = (table.find(hash, |_| true), metadata.tombstone(hash));
         if entry.is_none() && tombstone.is_none() {
-            let is_below = theirs.times.written <= metadata.floor
-                && theirs.starts().all(|started| started <= metadata.floor);
+            let is_below = remote.times.write_stamp <= metadata.floor
+                && remote
+                    .start_stamps()
+                    .all(|started| started <= metadata.floor);
             // Floors propagate in their own records, and a purged tombstone is not recreated.
-            if is_below || !theirs.has_data() && theirs.times.newest <= self.purged_up_to {
+            if is_below || !remote.has_data() && remote.times.newest_stamp <= self.purged_up_to {
                 return;
             }
         }
@@ -265,25 +274,25 @@ impl Replica {
         };
         let before = match (entry, tombstone) {
             (Some(entry), _) => metadata.state_of(hash, entry),
-            (None, tombstone) => State {
+            (None, tombstone) => CrdtState {
                 times: tombstone.map(Tombstone::times).unwrap_or_default(),
-                ..State::default()
+                ..CrdtState::default()
             },
         };
         let mut merged = before.clone();
         if metadata.floor > Stamp::default() {
-            merged.merge(&State::deleted_before(metadata.floor.next()));
+            merged.merge(&CrdtState::deleted_before(metadata.floor.next()));
         }
         match tombstone {
             // The tombstone records the last delete.
-            Some(_) => merged.merge(&theirs),
-            None => merged.merge_after_purge(&theirs, self.purged_up_to),
+            Some(_) => merged.merge(&remote),
+            None => merged.merge_after_purge(&remote, self.purged_up_to),
         }
         // If the merged state has more than the sender's, send it back.
         let sender_is_stale =
-            merged.times.written > theirs.times.written || merged.parts != theirs.parts;
+            merged.times.write_stamp > remote.times.write_stamp || merged.parts != remote.parts;
         if sender_is_stale && self.has_peers {
-            metadata.changed.insert(hash);
+            metadata.dirty_keys.insert(hash);
         }
         if merged != before {
             self.store((db, record.slot), hash, &key, merged, now_ms);
@@ -296,17 +305,17 @@ impl Replica {
         (db, slot): (u8, u16),
         hash: Hash64,
         key: &[u8],
-        state: State,
+        state: CrdtState,
         now_ms: u64,
     ) {
         let times = state.times;
         let database = self.keyspace.db_mut(db.into());
         let is_here = database.table().find(hash, |_| true).is_some();
-        let version = times.newest.0;
+        let version = times.newest_stamp.0;
         let mut handle = WriteHandle::new(database, &mut self.sink, db.into(), now_ms, version);
         let metadata = &mut self.metadata_by_db[usize::from(db)];
-        metadata.newest = metadata.newest.max(times.newest);
-        let text = state.text().filter(|_| state.is_live(now_ms));
+        metadata.newest_stamp = metadata.newest_stamp.max(times.newest_stamp);
+        let text = state.visible_value().filter(|_| state.is_live(now_ms));
         let Some(text) = text else {
             if is_here {
                 handle.remove(key);
@@ -314,13 +323,13 @@ impl Replica {
             metadata.key_meta.remove(&hash);
             return self.add_tombstone(db, hash, slot, times);
         };
-        let value = Value::String(Text::value(&text));
+        let value = Value::String(Text::from_value(&text));
         handle.set(key, value, times.expires_at_ms);
         metadata.tombstones.remove(&hash.sort_key());
         let before = metadata.key_meta.remove(&hash);
         let local_id = before.and_then(|meta| Some(meta.counter?.local_id));
         let is_counter = !state.parts.is_empty();
-        let base = state.value.as_deref().map(number_of);
+        let base = state.value.as_deref().map(parse_counter_base);
         let counter = match base {
             // A concurrent `SET` wrote a non-integer, so the key is not a counter.
             Some(None) => None,
@@ -334,11 +343,12 @@ impl Replica {
                 })
             }),
         };
-        let is_plain = times.written == times.newest && times.expiry_changed == times.newest;
+        let is_plain =
+            times.write_stamp == times.newest_stamp && times.expiry_stamp == times.newest_stamp;
         if counter.is_some() || !is_plain {
             let meta = KeyMeta {
-                written: times.written,
-                touched: times.expiry_changed,
+                write_stamp: times.write_stamp,
+                expiry_stamp: times.expiry_stamp,
                 counter,
             };
             metadata.key_meta.insert(hash, meta);
@@ -346,7 +356,7 @@ impl Replica {
     }
 }
 
-fn has_part(state: &State, id: u64) -> bool {
+fn has_part(state: &CrdtState, id: u64) -> bool {
     let parts = &state.parts;
     parts.binary_search_by_key(&id, |part| part.id).is_ok()
 }
@@ -357,7 +367,7 @@ fn put_entry(metadata: &Metadata, db: u8, hash: Hash64, entry: EntryRef<'_>, out
     let (position, times) = ((slot_of(key), db), metadata.times_of(hash, entry));
     let counter = metadata
         .key_meta(hash)
-        .and_then(|one| one.counter.as_deref());
+        .and_then(|meta| meta.counter.as_deref());
     let text = entry
         .string()
         .map(|text| text.as_bytes())
@@ -366,7 +376,7 @@ fn put_entry(metadata: &Metadata, db: u8, hash: Hash64, entry: EntryRef<'_>, out
         Some(counter) => {
             let base = counter.base.map(|base| base.to_string());
             let value = base.as_ref().map(|base| base.as_bytes());
-            record::put(
+            record::encode(
                 out,
                 position,
                 RecordKey::Key(key),
@@ -374,7 +384,7 @@ fn put_entry(metadata: &Metadata, db: u8, hash: Hash64, entry: EntryRef<'_>, out
                 (value, &counter.parts),
             );
         }
-        None => record::put(
+        None => record::encode(
             out,
             position,
             RecordKey::Key(key),

@@ -7,17 +7,17 @@ use foldhash::fast::FixedState;
 use crate::data::keyspace::{EntryRef, Hash64};
 
 use super::Stamp;
-use super::state::{Part, State, Times};
+use super::state::{CounterPart, CrdtState, KeyStamps};
 
 /// Extra metadata of a key that was modified after its last `SET`. The entry's version is its newest stamp.
 #[derive(Debug, Clone, Default)]
 pub struct KeyMeta {
-    pub written: Stamp,
-    pub touched: Stamp,
+    pub write_stamp: Stamp,
+    pub expiry_stamp: Stamp,
     pub counter: Option<Box<Counter>>,
 }
 
-/// A number that several nodes may add to. The entry has the sum.
+/// A counter that several nodes may increment, each in its own *part*. The keyspace entry holds the sum.
 #[derive(Debug, Clone, Default)]
 pub struct Counter {
     /// The value of the last `SET`; `None` if an increment created the key.
@@ -25,33 +25,33 @@ pub struct Counter {
     /// The id of the part that this replica increments, or 0 if it has none.
     pub local_id: u64,
     /// Sorted by id.
-    pub parts: Vec<Part>,
+    pub parts: Vec<CounterPart>,
 }
 
 /// The record of a deleted or expired key.
 #[derive(Debug, Clone, Copy)]
 pub struct Tombstone {
-    pub written: Stamp,
-    pub touched: Stamp,
+    pub write_stamp: Stamp,
+    pub expiry_stamp: Stamp,
     /// Unix ms; 0 if the key was deleted explicitly.
     pub expires_at_ms: u64,
     pub slot: u16,
-    /// When this replica created the tombstone, in seconds of the steady clock.
-    pub since_s: u32,
+    /// When this replica created the tombstone, in seconds on the monotonic clock.
+    pub created_s: u32,
 }
 
 impl Tombstone {
-    pub fn times(&self) -> Times {
-        Times {
-            written: self.written,
-            expiry_changed: self.touched,
-            newest: self.newest(),
+    pub fn times(&self) -> KeyStamps {
+        KeyStamps {
+            write_stamp: self.write_stamp,
+            expiry_stamp: self.expiry_stamp,
+            newest_stamp: self.newest(),
             expires_at_ms: self.expires_at_ms,
         }
     }
 
     pub fn newest(&self) -> Stamp {
-        self.written.max(self.touched)
+        self.write_stamp.max(self.expiry_stamp)
     }
 }
 
@@ -64,11 +64,11 @@ pub struct Metadata {
     /// Values and counter parts that started at or before this stamp are deleted.
     pub floor: Stamp,
     /// The newest stamp seen.
-    pub newest: Stamp,
+    pub newest_stamp: Stamp,
     /// The scan cursor of the sweep that removes keys below the floor, while one is in progress.
-    pub sweep: Option<u64>,
+    pub sweep_cursor: Option<u64>,
     /// Keys to push to the other nodes.
-    pub changed: HashSet<Hash64, FixedState>,
+    pub dirty_keys: HashSet<Hash64, FixedState>,
 }
 
 impl Metadata {
@@ -90,13 +90,13 @@ impl Metadata {
 
     /// The stamps and expiry of an existing key.
     #[inline]
-    pub fn times_of(&self, hash: Hash64, entry: EntryRef<'_>) -> Times {
-        let newest = Stamp(entry.version());
+    pub fn times_of(&self, hash: Hash64, entry: EntryRef<'_>) -> KeyStamps {
+        let newest_stamp = Stamp(entry.version());
         let meta = self.key_meta(hash);
-        Times {
-            written: meta.map_or(newest, |meta| meta.written),
-            expiry_changed: meta.map_or(newest, |meta| meta.touched),
-            newest,
+        KeyStamps {
+            write_stamp: meta.map_or(newest_stamp, |meta| meta.write_stamp),
+            expiry_stamp: meta.map_or(newest_stamp, |meta| meta.expiry_stamp),
+            newest_stamp,
             expires_at_ms: entry.expires_at_ms(),
         }
     }
@@ -106,15 +106,15 @@ impl Metadata {
         let meta = self.key_meta(hash);
         let counter = meta.and_then(|one| one.counter.as_deref());
         let parts = counter.iter().flat_map(|counter| &counter.parts);
-        let written = meta.map_or(Stamp(entry.version()), |one| one.written);
-        parts.map(|part| part.started).fold(written, Stamp::max)
+        let written = meta.map_or(Stamp(entry.version()), |one| one.write_stamp);
+        parts.map(|part| part.start_stamp).fold(written, Stamp::max)
     }
 
     /// The full CRDT state of an existing key.
-    pub fn state_of(&self, hash: Hash64, entry: EntryRef<'_>) -> State {
-        let counter = self.key_meta(hash).and_then(|one| one.counter.as_deref());
+    pub fn state_of(&self, hash: Hash64, entry: EntryRef<'_>) -> CrdtState {
+        let counter = self.key_meta(hash).and_then(|meta| meta.counter.as_deref());
         let text = || entry.string().map(|text| text.as_bytes().into_owned());
-        State {
+        CrdtState {
             times: self.times_of(hash, entry),
             value: match counter {
                 Some(counter) => counter.base.map(|base| base.to_string().into_bytes()),

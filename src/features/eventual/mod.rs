@@ -1,7 +1,8 @@
 //! Eventual databases: every node accepts writes without the log, and the replicas converge (a state-based CRDT).
 //!
-//! Each core has one [`Eventual`], with a replica of its slots beside its shard. The replica uses the ordinary keyspace,
-//! handlers and runner, and adds per-key metadata (`state.rs`). The node provides its services through [`Host`].
+//! Each core has one [`Eventual`], which holds a replica of the same slots as the core's shard. The replica uses the
+//! ordinary keyspace and command handlers, and adds per-key CRDT metadata (`state.rs`). It reaches the rest of the node
+//! through [`Host`].
 //!
 //! | where | what |
 //! |---|---|
@@ -14,8 +15,8 @@
 //! - Merging is commutative, associative and idempotent.
 //! - A deleted key stays deleted. Its tombstone is kept until every node has it; after that, records as old as the
 //!   tombstone are rejected.
-//! - A write is newer than all that its node knows of the key, whatever the clocks say.
-//! - Nothing of an eventual database is logged, and nothing here waits for Raft.
+//! - A write's timestamp exceeds every timestamp that its node has seen for the key, despite clock skew.
+//! - Writes to an eventual database are never logged, and never wait for Raft.
 //!
 //! `command/eventual.rs` decides which commands are allowed, because scripts need that check too.
 
@@ -34,11 +35,11 @@ mod sync;
 #[cfg(test)]
 mod tests;
 
-pub use databases::{Eventual, Runner, declare};
-pub use host::{Host, Join, Message, ReplicaRequest, ReplicaResponse};
+pub use databases::{Eventual, EventualRunner, plan_config_change};
+pub use host::{Host, Message, ReplicaRequest, ReplicaResponse, ResponseJoin};
 pub use replica::ReplicaStats;
-pub use routing::{NO_LEVEL, NO_WATCH, no_args};
-pub use sync::Exchange;
+pub use routing::{DURABILITY_UNSUPPORTED, WATCH_UNSUPPORTED, no_args};
+pub use sync::PeerSync;
 
-use merging::{Item, SyncRequest, items};
+use merging::{KeySummary, SyncRequest, decode_summaries};
 use stamp::Stamp;

@@ -6,7 +6,7 @@
 //! | 2 | slot of the key |
 //! | 1 | database |
 //! | 1 | flags: 1 the key follows, else its position; 2 a value is at the end; 4 this is the floor of the database |
-//! | 8 each | stamps: written, touched, newest; when it expires, Unix ms |
+//! | 8 each | stamps: last write, last expiry change, newest; then the expiry in Unix ms |
 //! | .. | the key's length (4 bytes) and the key, or its scan position (8 bytes) |
 //! | 2 | number of parts of a counter |
 //! | 32 each | a part: id, start stamp, changes, amount |
@@ -19,7 +19,7 @@ use crate::base::slot::SLOTS;
 use crate::data::value::{ImageError, ImageReader};
 
 use super::Stamp;
-use super::state::{Part, State, Times};
+use super::state::{CounterPart, CrdtState, KeyStamps};
 
 const HAS_KEY: u8 = 1;
 const HAS_VALUE: u8 = 2;
@@ -31,7 +31,7 @@ pub enum RecordKey<'r> {
     Key(&'r [u8]),
     /// The key's scan position: [`Hash64::sort_key`](crate::data::keyspace::Hash64::sort_key).
     Position(u64),
-    /// The database's floor: everything up to `written` is deleted.
+    /// The database's floor: all data up to the record's write stamp is deleted.
     Floor,
 }
 
@@ -41,16 +41,16 @@ pub struct Record<'r> {
     pub slot: u16,
     pub db: u8,
     pub name: RecordKey<'r>,
-    pub state: State,
+    pub state: CrdtState,
 }
 
 /// Appends a record.
-pub fn put(
+pub fn encode(
     out: &mut Vec<u8>,
     (slot, db): (u16, u8),
     name: RecordKey<'_>,
-    times: Times,
-    (value, parts): (Option<&[u8]>, &[Part]),
+    times: KeyStamps,
+    (value, parts): (Option<&[u8]>, &[CounterPart]),
 ) {
     let start = out.len();
     out.extend_from_slice(&[0; 4]);
@@ -61,7 +61,11 @@ pub fn put(
         RecordKey::Floor => IS_FLOOR,
     };
     out.extend_from_slice(&[db, kind | if value.is_some() { HAS_VALUE } else { 0 }]);
-    for number in [times.written.0, times.expiry_changed.0, times.newest.0] {
+    for number in [
+        times.write_stamp.0,
+        times.expiry_stamp.0,
+        times.newest_stamp.0,
+    ] {
         out.extend_from_slice(&number.to_le_bytes());
     }
     out.extend_from_slice(&times.expires_at_ms.to_le_bytes());
@@ -76,8 +80,8 @@ pub fn put(
     out.extend_from_slice(&(parts.len() as u16).to_le_bytes());
     for part in parts {
         out.extend_from_slice(&part.id.to_le_bytes());
-        out.extend_from_slice(&part.started.0.to_le_bytes());
-        out.extend_from_slice(&part.changes.to_le_bytes());
+        out.extend_from_slice(&part.start_stamp.0.to_le_bytes());
+        out.extend_from_slice(&part.increment_count.to_le_bytes());
         out.extend_from_slice(&part.amount.to_le_bytes());
     }
     out.extend_from_slice(value.unwrap_or_default());
@@ -89,7 +93,7 @@ pub fn put(
 ///
 /// # Errors
 /// The input is truncated or malformed.
-pub fn read(
+pub fn decode_all(
     bytes: &[u8],
     is_wanted: impl Fn(u16, u8) -> bool,
 ) -> Result<Vec<Record<'_>>, ImageError> {
@@ -101,13 +105,13 @@ pub fn read(
             return Err(ImageError("slot or database out of range"));
         }
         if is_wanted(slot, db) || flags & IS_FLOOR != 0 {
-            records.push(read_one(&mut record, slot, db, flags)?);
+            records.push(decode_one(&mut record, slot, db, flags)?);
         }
     }
     Ok(records)
 }
 
-fn read_one<'r>(
+fn decode_one<'r>(
     record: &mut ImageReader<'r>,
     slot: u16,
     db: u8,
@@ -117,11 +121,11 @@ fn read_one<'r>(
         stamp if stamp < Stamp::END => Ok(stamp),
         _ => Err(ImageError("invalid timestamp")),
     };
-    let (written, expiry_changed, newest) = (stamp()?, stamp()?, stamp()?);
-    let times = Times {
-        written,
-        expiry_changed,
-        newest,
+    let (write_stamp, expiry_stamp, newest_stamp) = (stamp()?, stamp()?, stamp()?);
+    let times = KeyStamps {
+        write_stamp,
+        expiry_stamp,
+        newest_stamp,
         expires_at_ms: record.u64()?,
     };
     let name = match flags & !HAS_VALUE {
@@ -130,15 +134,15 @@ fn read_one<'r>(
         IS_FLOOR => RecordKey::Floor,
         _ => return Err(ImageError("unknown flags")),
     };
-    let mut parts: Vec<Part> = Vec::new();
+    let mut parts: Vec<CounterPart> = Vec::new();
     for _ in 0..record.u16()? {
-        let part = Part {
+        let part = CounterPart {
             id: record.u64()?,
-            started: Stamp(record.u64()?),
-            changes: record.u64()?,
+            start_stamp: Stamp(record.u64()?),
+            increment_count: record.u64()?,
             amount: record.u64()? as i64,
         };
-        if part.started >= Stamp::END || parts.last().is_some_and(|last| last.id >= part.id) {
+        if part.start_stamp >= Stamp::END || parts.last().is_some_and(|last| last.id >= part.id) {
             return Err(ImageError("counter parts out of order"));
         }
         parts.push(part);
@@ -148,7 +152,7 @@ fn read_one<'r>(
         return Err(ImageError("trailing bytes"));
     }
     let value = has_value.then(|| record.rest().to_vec());
-    let state = State {
+    let state = CrdtState {
         times,
         value,
         parts,
@@ -167,16 +171,16 @@ mod tests {
 
     #[test]
     fn records_round_trip_and_corruption_is_rejected() {
-        let times = Times {
-            written: Stamp(1),
-            expiry_changed: Stamp(2),
-            newest: Stamp(3),
+        let times = KeyStamps {
+            write_stamp: Stamp(1),
+            expiry_stamp: Stamp(2),
+            newest_stamp: Stamp(3),
             expires_at_ms: 4,
         };
-        let part = |id| Part {
+        let part = |id| CounterPart {
             id,
-            started: Stamp(3),
-            changes: 2,
+            start_stamp: Stamp(3),
+            increment_count: 2,
             amount: -3,
         };
         let mut bytes = Vec::new();
@@ -187,9 +191,9 @@ mod tests {
             RecordKey::Floor,
         ];
         for (name, value) in names.into_iter().zip([Some(&b"value"[..]), None, None]) {
-            put(&mut bytes, (5, 14), name, times, (value, &parts));
+            encode(&mut bytes, (5, 14), name, times, (value, &parts));
         }
-        let records = read(&bytes, |_, _| true).unwrap();
+        let records = decode_all(&bytes, |_, _| true).unwrap();
         assert_eq!(
             records.iter().map(|record| record.name).collect::<Vec<_>>(),
             names
@@ -198,15 +202,15 @@ mod tests {
         assert!(records.iter().all(|record| record.state.times == times));
         assert!(records.iter().all(|record| record.state.parts == parts));
         // Floors bypass the slot filter.
-        assert_eq!(read(&bytes, |_, _| false).unwrap().len(), 1);
+        assert_eq!(decode_all(&bytes, |_, _| false).unwrap().len(), 1);
         for cut in 1..bytes.len() {
-            let found = read(&bytes[..cut], |_, _| true);
+            let found = decode_all(&bytes[..cut], |_, _| true);
             assert!(found.is_err() || found.unwrap().len() < 3, "{cut}");
         }
-        for at in [6, 7, 15, 50] {
+        for offset in [6, 7, 15, 50] {
             let mut bad = bytes.clone();
-            bad[at] ^= 0xF8;
-            assert!(read(&bad, |_, _| true).is_err(), "{at}");
+            bad[offset] ^= 0xF8;
+            assert!(decode_all(&bad, |_, _| true).is_err(), "{offset}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A core's part of the eventual databases, and commands on it.
+//! One core's replica of the eventual databases. It runs commands and updates the CRDT metadata from their effects.
 
 use std::sync::Arc;
 
@@ -8,20 +8,20 @@ use crate::base::metrics::Timing;
 use crate::base::slot::slot_of;
 use crate::catalog::Catalog;
 use crate::command::{
-    ChangeOrigin, Context, Denied, Fanout, Flags, Listener, Rng, Spec, added_by, run,
+    ChangeOrigin, Context, Denied, Fanout, Flags, Listener, Rng, Spec, counter_increment, run,
 };
 use crate::data::acl::User;
 use crate::data::keyspace::{
-    Change, ChangeSink, Event, Events, Hash64, Keyspace, Table, WriteHandle,
+    Change, ChangeSink, Event, EventSet, Hash64, Keyspace, Table, WriteHandle,
 };
 use crate::net::resp::{Args, Reply, parse_int};
 
 use super::Stamp;
 use super::metadata::{Counter, KeyMeta, Metadata, Tombstone};
-use super::state::{Part, State, Times};
+use super::state::{CounterPart, CrdtState, KeyStamps};
 
 /// The events that update the CRDT metadata.
-pub(super) const METADATA_EVENTS: Events = Events::of(&[
+pub(super) const METADATA_EVENTS: EventSet = EventSet::from_events(&[
     Event::Created,
     Event::Written,
     Event::ExpirySet,
@@ -49,11 +49,12 @@ pub struct Replica {
     pub(super) has_peers: bool,
     /// Where tombstone GC resumes: database and scan position.
     pub(super) purge_cursor: (usize, u64),
-    /// Keys taken from `Metadata::changed` and not yet pushed.
-    pub(super) unsent: Vec<(u8, Hash64)>,
+    /// Keys taken from `Metadata::dirty_keys` and not yet pushed.
+    pub(super) unsent_keys: Vec<(u8, Hash64)>,
     /// Which databases are eventual: bit n for database n.
-    pub(super) databases: u16,
-    /// The floor that the running `FLUSHDB` sets; 0 means above all existing keys.
+    pub(super) database_mask: u16,
+    /// The floor (the stamp up to which data is deleted) that the running `FLUSHDB` sets; 0 means above all existing
+    /// keys.
     flush_floor: Stamp,
     changed_catalog: Option<Arc<Catalog>>,
     events: Vec<KeyEvent>,
@@ -91,7 +92,7 @@ impl ReplicaStats {
     }
 
     /// The `INFO` fields.
-    pub fn fields(&self) -> [(String, String); 3] {
+    pub fn info_fields(&self) -> [(String, String); 3] {
         let field = |name: &str, value: usize| (format!("eventual_{name}"), value.to_string());
         [
             field("keys", self.keys),
@@ -108,51 +109,51 @@ struct KeyEvent {
     slot: u16,
     event: Event,
     /// The increment, for `INCR` and its variants.
-    added: Option<i64>,
+    increment: Option<i64>,
 }
 
 /// A key's state before the running command, updated by each of the command's events.
 struct KeyUpdate {
     hash: Hash64,
     slot: u16,
-    times: Times,
+    times: KeyStamps,
     /// For a missing or expired key: all state older than this stamp is deleted.
     deleted_before: Stamp,
     exists: bool,
     is_changed: bool,
     creates_counter: bool,
-    changes: u64,
+    increment_count: u64,
     amount: i64,
 }
 
 impl KeyUpdate {
     /// Applies an event of the command with this stamp.
     fn apply(&mut self, event: &KeyEvent, stamp: Stamp) {
-        let is_new = self.times.written == stamp;
-        match (event.event, event.added) {
-            (Event::Created, Some(by)) if !is_new => {
+        let is_new = self.times.write_stamp == stamp;
+        match (event.event, event.increment) {
+            (Event::Created, Some(delta)) if !is_new => {
                 let start = self.deleted_before;
-                (self.times.written, self.times.expiry_changed) = (start, start);
-                (self.creates_counter, self.changes, self.amount) = (true, 1, by);
+                (self.times.write_stamp, self.times.expiry_stamp) = (start, start);
+                (self.creates_counter, self.increment_count, self.amount) = (true, 1, delta);
                 self.exists = true;
             }
-            (Event::Written, Some(by)) if !is_new => {
-                self.changes += 1;
-                self.amount = self.amount.wrapping_add(by);
+            (Event::Written, Some(delta)) if !is_new => {
+                self.increment_count += 1;
+                self.amount = self.amount.wrapping_add(delta);
             }
             (Event::Created | Event::Written, _) => {
-                (self.times.written, self.times.expiry_changed) = (stamp, stamp);
-                (self.creates_counter, self.changes, self.amount) = (false, 0, 0);
+                (self.times.write_stamp, self.times.expiry_stamp) = (stamp, stamp);
+                (self.creates_counter, self.increment_count, self.amount) = (false, 0, 0);
                 self.exists = true;
             }
-            (Event::ExpirySet | Event::ExpiryRemoved, _) => self.times.expiry_changed = stamp,
+            (Event::ExpirySet | Event::ExpiryRemoved, _) => self.times.expiry_stamp = stamp,
             (Event::Removed, _) => {
-                (self.times.written, self.times.expiry_changed) = (stamp, stamp);
+                (self.times.write_stamp, self.times.expiry_stamp) = (stamp, stamp);
                 self.times.expires_at_ms = 0;
-                (self.exists, self.slot, self.changes) = (false, event.slot, 0);
+                (self.exists, self.slot, self.increment_count) = (false, event.slot, 0);
             }
             (Event::Expired, _) => {
-                (self.exists, self.slot, self.changes) = (false, event.slot, 0);
+                (self.exists, self.slot, self.increment_count) = (false, event.slot, 0);
             }
             _ => return,
         }
@@ -169,10 +170,10 @@ struct EventRecorder<'e, L> {
 
 impl<L: Listener> Listener for EventRecorder<'_, L> {
     #[inline]
-    fn wanted_events(&self) -> Events {
+    fn wanted_events(&self) -> EventSet {
         // Redis replicas are fed from the log, so commands buffered for them here would never be drained.
         METADATA_EVENTS
-            .or(self.listener.wanted_events())
+            .union(self.listener.wanted_events())
             .without_propagation()
     }
 
@@ -180,15 +181,21 @@ impl<L: Listener> Listener for EventRecorder<'_, L> {
         self.listener.publish(spec, args, fanout);
     }
 
-    fn script_calls(&mut self, db: u8, spec: &Spec, args: Args<'_>) {
-        self.listener.script_calls(db, spec, args);
+    fn on_script_call(&mut self, db: u8, spec: &Spec, args: Args<'_>) {
+        self.listener.on_script_call(db, spec, args);
     }
 
-    fn changed(&mut self, at: ChangeOrigin, spec: &Spec, args: Args<'_>, changes: Vec<Change>) {
-        let added = added_by(spec, args);
+    fn on_changes(
+        &mut self,
+        origin: ChangeOrigin,
+        spec: &Spec,
+        args: Args<'_>,
+        changes: Vec<Change>,
+    ) {
+        let increment = counter_increment(spec, args);
         for change in changes
             .iter()
-            .filter(|change| METADATA_EVENTS.has(change.event))
+            .filter(|change| METADATA_EVENTS.contains(change.event))
         {
             let key = change.key.bytes().unwrap_or_default();
             let is_deleted = matches!(change.event, Event::Removed | Event::Expired);
@@ -196,10 +203,10 @@ impl<L: Listener> Listener for EventRecorder<'_, L> {
                 hash: self.hasher.hash(key),
                 slot: if is_deleted { slot_of(key) } else { 0 },
                 event: change.event,
-                added,
+                increment,
             });
         }
-        self.listener.changed(at, spec, args, changes);
+        self.listener.on_changes(origin, spec, args, changes);
     }
 
     fn start_nested(&mut self, spec: &Spec, args: Args<'_>) -> Timing {
@@ -210,8 +217,8 @@ impl<L: Listener> Listener for EventRecorder<'_, L> {
         self.listener.finish_nested(spec, args, timing, reply);
     }
 
-    fn denied(&mut self, user: &User, denied: Denied, spec: &'static Spec, args: Args<'_>) {
-        self.listener.denied(user, denied, spec, args);
+    fn on_acl_denial(&mut self, user: &User, denied: Denied, spec: &'static Spec, args: Args<'_>) {
+        self.listener.on_acl_denial(user, denied, spec, args);
     }
 }
 
@@ -229,8 +236,8 @@ impl Replica {
             purge_horizon: Stamp::default(),
             has_peers: false,
             purge_cursor: (0, 0),
-            unsent: Vec::new(),
-            databases: 0,
+            unsent_keys: Vec::new(),
+            database_mask: 0,
             flush_floor: Stamp::default(),
             changed_catalog: None,
             events: Vec::new(),
@@ -258,7 +265,7 @@ impl Replica {
         ReplicaStats {
             keys: databases().map(|db| db.len()).sum(),
             tombstones,
-            bytes: databases().map(|db| db.bytes()).sum::<usize>()
+            bytes: databases().map(|db| db.memory_bytes()).sum::<usize>()
                 + tombstones * 2 * size_of::<(u64, Tombstone)>()
                 + meta_count * 2 * size_of::<(Hash64, KeyMeta)>(),
         }
@@ -266,13 +273,13 @@ impl Replica {
 
     /// Sets which databases are eventual (bit n for database n), and empties those whose bit changes.
     pub fn set_databases(&mut self, databases: u16) {
-        let changed = self.databases ^ databases;
+        let changed = self.database_mask ^ databases;
         for db in (0..DATABASES).filter(|db| changed >> db & 1 != 0) {
             self.metadata_by_db[db] = Metadata::default();
             WriteHandle::new(self.keyspace.db_mut(db), &mut self.sink, db, 0, 0).clear();
         }
         self.sink.take();
-        self.databases = databases;
+        self.database_mask = databases;
     }
 
     /// Applies the sync status: this node has purged tombstones up to `purged_up_to`, and some node up to
@@ -280,13 +287,16 @@ impl Replica {
     pub fn set_sync_status(&mut self, has_peers: bool, purged_up_to: Stamp, purge_horizon: Stamp) {
         if self.has_peers && !has_peers {
             for metadata in &mut self.metadata_by_db {
-                metadata.changed.clear();
+                metadata.dirty_keys.clear();
                 metadata.tombstones.clear();
             }
         }
         if has_peers && !self.has_peers {
             // A node without peers keeps no tombstones, so all its earlier deletes count as purged.
-            let newest = self.metadata_by_db.iter().map(|metadata| metadata.newest);
+            let newest = self
+                .metadata_by_db
+                .iter()
+                .map(|metadata| metadata.newest_stamp);
             self.purged_up_to = newest.fold(self.purged_up_to, Stamp::max);
         }
         self.has_peers = has_peers;
@@ -310,7 +320,7 @@ impl Replica {
         };
         let mut context = Context {
             keyspace: &mut self.keyspace,
-            others: &mut [],
+            other_keyspaces: &mut [],
             catalog,
             changed_catalog: &mut self.changed_catalog,
             user: request.user,
@@ -321,7 +331,7 @@ impl Replica {
             version: stamp.0,
             rng: &mut self.rng,
             shard: self.shard.0,
-            shards: self.shard.1,
+            shard_count: self.shard.1,
             resp3: request.resp3,
             is_memory_full: request.is_memory_full,
             is_legacy: false,
@@ -354,8 +364,8 @@ impl Replica {
     /// The floor that all shards of this node use for a `FLUSHDB` at `now_ms`.
     pub fn floor_at(&self, db: u8, now_ms: u64) -> Stamp {
         let (now, newest) = (
-            Stamp::at(now_ms).last_of_ms(),
-            self.metadata_by_db[usize::from(db)].newest,
+            Stamp::from_unix_ms(now_ms).last_of_ms(),
+            self.metadata_by_db[usize::from(db)].newest_stamp,
         );
         match newest > now.plus_one_second() {
             true => now,
@@ -375,10 +385,12 @@ impl Replica {
         let db = request.db;
         // Keys far above the floor were stamped by a clock that ran ahead, and need tombstones of their own.
         let mut ahead = Vec::new();
-        if self.has_peers && self.metadata_by_db[usize::from(db)].newest > floor.plus_one_second() {
+        if self.has_peers
+            && self.metadata_by_db[usize::from(db)].newest_stamp > floor.plus_one_second()
+        {
             let entries = self.keyspace.db(db.into()).table().iter();
             for entry in entries.filter(|entry| entry.version() > floor.0) {
-                let deleted = State::deleted_before(Stamp(entry.version()).next());
+                let deleted = CrdtState::deleted_before(Stamp(entry.version()).next());
                 let key = entry.key();
                 ahead.push((self.hasher.hash(key), slot_of(key), deleted.times));
             }
@@ -392,14 +404,14 @@ impl Replica {
         }
         for (hash, slot, times) in ahead {
             self.add_tombstone(db, hash, slot, times);
-            self.metadata_by_db[usize::from(db)].changed.insert(hash);
+            self.metadata_by_db[usize::from(db)].dirty_keys.insert(hash);
         }
     }
 
     /// Records the state of a write's keys, and returns a stamp newer than all of theirs.
     #[inline]
     fn prepare_write(&mut self, spec: &Spec, db: u8, args: Args<'_>, now_ms: u64) -> Stamp {
-        if self.metadata_by_db[usize::from(db)].sweep.is_some() {
+        if self.metadata_by_db[usize::from(db)].sweep_cursor.is_some() {
             self.sweep_command_keys(spec, db, args, now_ms);
         }
         let (metadata, table) = (
@@ -407,18 +419,18 @@ impl Replica {
             self.keyspace.db(db.into()).table(),
         );
         let purge_horizon = self.purge_horizon.max(metadata.floor);
-        let mut stamp = Stamp::at(now_ms).max(purge_horizon.next());
+        let mut stamp = Stamp::from_unix_ms(now_ms).max(purge_horizon.next());
         if !spec.has_keys() {
             // A flush is stamped no older than the keys that it removes.
             return match self.flush_floor {
-                Stamp(0) => stamp.max(metadata.newest),
+                Stamp(0) => stamp.max(metadata.newest_stamp),
                 floor => floor,
             };
         }
         let updates = &mut self.updates;
         updates.clear();
-        spec.each_key(args, |at| {
-            let key = args.get(at);
+        spec.for_each_key(args, |arg_index| {
+            let key = args.get(arg_index);
             let hash = table.hash(key);
             let entry = table.get(hash, key);
             let times = match entry {
@@ -430,10 +442,10 @@ impl Replica {
             };
             let is_absent = entry.is_none_or(|entry| entry.is_expired(now_ms));
             let deleted_before = match is_absent {
-                true => times.end(now_ms).max(metadata.floor).next(),
+                true => times.deletion_stamp(now_ms).max(metadata.floor).next(),
                 false => Stamp::default(),
             };
-            stamp = stamp.max(times.newest).max(deleted_before).next();
+            stamp = stamp.max(times.newest_stamp).max(deleted_before).next();
             updates.push(KeyUpdate {
                 hash,
                 slot: 0,
@@ -442,7 +454,7 @@ impl Replica {
                 exists: entry.is_some(),
                 is_changed: false,
                 creates_counter: false,
-                changes: 0,
+                increment_count: 0,
                 amount: 0,
             });
         });
@@ -455,17 +467,17 @@ impl Replica {
             std::mem::take(&mut self.events),
             std::mem::take(&mut self.updates),
         );
-        let mut at = 0;
-        for one in events.drain(..) {
-            if one.event == Event::Flushed {
+        let mut last_match = 0;
+        for key_event in events.drain(..) {
+            if key_event.event == Event::Flushed {
                 self.on_flush(db, stamp);
                 continue;
             }
             // Events mostly arrive in key order, so the search starts at the last match.
-            let indexes = (at..updates.len()).chain(0..at);
-            if let Some(index) = { indexes }.find(|index| updates[*index].hash == one.hash) {
-                at = index;
-                updates[index].apply(&one, stamp);
+            let indexes = (last_match..updates.len()).chain(0..last_match);
+            if let Some(index) = { indexes }.find(|index| updates[*index].hash == key_event.hash) {
+                last_match = index;
+                updates[index].apply(&key_event, stamp);
             }
         }
         for update in updates.drain(..).filter(|update| update.is_changed) {
@@ -476,9 +488,9 @@ impl Replica {
 
     fn store_update(&mut self, db: u8, update: &KeyUpdate, stamp: Stamp) {
         let metadata = &mut self.metadata_by_db[usize::from(db)];
-        metadata.newest = metadata.newest.max(stamp);
+        metadata.newest_stamp = metadata.newest_stamp.max(stamp);
         if self.has_peers {
-            metadata.changed.insert(update.hash);
+            metadata.dirty_keys.insert(update.hash);
         }
         if !update.exists {
             metadata.key_meta.remove(&update.hash);
@@ -488,7 +500,7 @@ impl Replica {
         if !metadata.tombstones.is_empty() {
             metadata.tombstones.remove(&update.hash.sort_key());
         }
-        if update.times.written == stamp {
+        if update.times.write_stamp == stamp {
             if !metadata.key_meta.is_empty() {
                 metadata.key_meta.remove(&update.hash);
             }
@@ -498,8 +510,9 @@ impl Replica {
             true => KeyMeta::default(),
             false => metadata.key_meta.remove(&update.hash).unwrap_or_default(),
         };
-        (meta.written, meta.touched) = (update.times.written, update.times.expiry_changed);
-        if update.changes > 0 {
+        (meta.write_stamp, meta.expiry_stamp) =
+            (update.times.write_stamp, update.times.expiry_stamp);
+        if update.increment_count > 0 {
             let table = self.keyspace.db(db.into()).table();
             let entry = table.find(update.hash, |_| true);
             let sum = entry.and_then(|entry| entry.string()?.as_int());
@@ -516,16 +529,16 @@ impl Replica {
     }
 
     /// Adds a tombstone, which is kept while another node may have missed the delete.
-    pub(super) fn add_tombstone(&mut self, db: u8, hash: Hash64, slot: u16, times: Times) {
+    pub(super) fn add_tombstone(&mut self, db: u8, hash: Hash64, slot: u16, times: KeyStamps) {
         if !self.has_peers {
             return;
         }
         let tombstone = Tombstone {
-            written: times.written,
-            touched: times.expiry_changed,
+            write_stamp: times.write_stamp,
+            expiry_stamp: times.expiry_stamp,
             expires_at_ms: times.expires_at_ms,
             slot,
-            since_s: (clock::monotonic_ms() / 1000) as u32,
+            created_s: (clock::monotonic_ms() / 1000) as u32,
         };
         let metadata = &mut self.metadata_by_db[usize::from(db)];
         metadata.tombstones.insert(hash.sort_key(), tombstone);
@@ -539,7 +552,7 @@ impl Replica {
         tombstones.retain(|_, tombstones| tombstones.newest() > floor);
         *metadata = Metadata {
             floor,
-            newest: floor,
+            newest_stamp: floor,
             tombstones,
             ..Metadata::default()
         };
@@ -550,29 +563,29 @@ impl Counter {
     /// Adds a local command's increments to this replica's part.
     fn add(&mut self, update: &KeyUpdate, stamp: Stamp, rng: &mut Rng) {
         if self.local_id == 0 {
-            self.local_id = rng.number().max(1);
+            self.local_id = rng.next_u64().max(1);
         }
         let local_id = self.local_id;
         match self.parts.binary_search_by_key(&local_id, |part| part.id) {
-            Ok(at) => {
-                let part = &mut self.parts[at];
-                part.changes += update.changes;
+            Ok(index) => {
+                let part = &mut self.parts[index];
+                part.increment_count += update.increment_count;
                 part.amount = part.amount.wrapping_add(update.amount);
             }
-            Err(at) => {
-                let part = Part {
+            Err(index) => {
+                let part = CounterPart {
                     id: local_id,
-                    started: stamp,
-                    changes: update.changes,
+                    start_stamp: stamp,
+                    increment_count: update.increment_count,
                     amount: update.amount,
                 };
-                self.parts.insert(at, part);
+                self.parts.insert(index, part);
             }
         }
     }
 }
 
 /// Parses a counter's base value.
-pub(super) fn number_of(value: &[u8]) -> Option<i64> {
+pub(super) fn parse_counter_base(value: &[u8]) -> Option<i64> {
     parse_int(value)
 }

@@ -10,8 +10,8 @@ use crate::command::{
 use crate::net::resp::{Args, Error, Protocol, Reply, Span, parse_int};
 use crate::shard::Caller;
 
-use super::databases::Runner;
-use super::host::{Host, Join, ReplicaRequest, ReplicaResponse};
+use super::databases::EventualRunner;
+use super::host::{Host, ReplicaRequest, ReplicaResponse, ResponseJoin};
 use super::replica;
 use super::stamp::Stamp;
 
@@ -21,7 +21,7 @@ enum Target {
     /// Every shard runs the command.
     All,
     /// The core of each key.
-    Some(Vec<usize>),
+    PerKey(Vec<usize>),
     CrossSlot,
 }
 
@@ -30,21 +30,21 @@ const CROSS_SLOT: Error = Error::fixed(
      that",
 );
 
-pub const NO_WATCH: Error = Error::fixed(
+pub const WATCH_UNSUPPORTED: Error = Error::fixed(
     "ERR WATCH is refused in an eventual database: other nodes may write at the same moment. Use a database \
      with a log",
 );
 
-pub const NO_LEVEL: Error = Error::fixed(
+pub const DURABILITY_UNSUPPORTED: Error = Error::fixed(
     "ERR WITH DURABILITY is refused in an eventual database: a write waits for no other node. Use a database \
      with a log",
 );
 
 /// Multi-key commands whose keys are independent, so they can be split across cores.
-const BY_KEY: [&str; 6] = ["del", "exists", "mget", "mset", "touch", "unlink"];
+const SPLITTABLE_COMMANDS: [&str; 6] = ["del", "exists", "mget", "mset", "touch", "unlink"];
 
-impl<H: Host> Runner<'_, H> {
-    /// Runs or forwards a command that [`Eventual::refusal`](super::Eventual::refusal) has let through.
+impl<H: Host> EventualRunner<'_, H> {
+    /// Runs or forwards a command that has passed [`Eventual::admission_error`](super::Eventual::admission_error).
     ///
     /// # Errors
     /// The command cannot be split across cores.
@@ -52,8 +52,8 @@ impl<H: Host> Runner<'_, H> {
     pub fn execute(&mut self, client: &mut Client, request: Request<'_>) -> Result<Flow, Error> {
         let Request { spec, args, .. } = request;
         match self.target(spec, args) {
-            Target::Core(core) if core == self.state.core => self.run_here(client, request),
-            Target::Core(_) if !client.reads.has_capacity() => return Ok(Flow::Wait),
+            Target::Core(core) if core == self.state.core => self.run_local(client, request),
+            Target::Core(_) if !client.read_window.has_capacity() => return Ok(Flow::Wait),
             Target::Core(core) => self.forward(client, request, core),
             Target::CrossSlot => return Err(CROSS_SLOT),
             _ if client.has_remote() => return Ok(Flow::Wait),
@@ -61,11 +61,11 @@ impl<H: Host> Runner<'_, H> {
                 // Only this core's part is timed.
                 let timing = self.host.start_nested(spec, args);
                 let scattered = match several {
-                    Target::Some(cores) => self.scatter_by_key(client, request, cores),
+                    Target::PerKey(cores) => self.scatter_by_key(client, request, cores),
                     _ => self.scatter_to_all(client, request),
                 };
-                let us = timing.end().map(|(ns, _)| ns / 1000);
-                self.host.log_slow(request, us, &client.session);
+                let duration_us = timing.end().map(|(ns, _)| ns / 1000);
+                self.host.log_slow(request, duration_us, &client.session);
                 scattered?;
             }
         }
@@ -86,7 +86,7 @@ impl<H: Host> Runner<'_, H> {
         if let Route::ReadAll(combine) | Route::WriteAll(combine) = spec.route {
             return match combine {
                 Combine::Cursor => {
-                    let cursor = args.at(1).and_then(parse_int).unwrap_or(0);
+                    let cursor = args.try_get(1).and_then(parse_int).unwrap_or(0);
                     Target::Core(layout.core_of(cursor_shard(cursor as u64, shards)))
                 }
                 _ if shards == 1 => Target::Core(layout.core_of(0)),
@@ -94,20 +94,20 @@ impl<H: Host> Runner<'_, H> {
             };
         }
         let mut slots = Vec::new();
-        spec.each_key(args, |at| slots.push(slot_of(args.get(at))));
+        spec.for_each_key(args, |index| slots.push(slot_of(args.get(index))));
         let Some(first) = slots.first().copied() else {
             return Target::Core(layout.core_of(0));
         };
         if slots.iter().all(|slot| *slot == first) {
             return Target::Core(core_of(first));
         }
-        match BY_KEY.contains(&spec.name) {
+        match SPLITTABLE_COMMANDS.contains(&spec.name) {
             true if shards == 1 => Target::Core(layout.core_of(0)),
             true => {
                 let cores: Vec<usize> = slots.into_iter().map(core_of).collect();
                 match cores.iter().all(|core| *core == cores[0]) {
                     true => Target::Core(cores[0]),
-                    false => Target::Some(cores),
+                    false => Target::PerKey(cores),
                 }
             }
             false => Target::CrossSlot,
@@ -116,14 +116,14 @@ impl<H: Host> Runner<'_, H> {
 
     /// Runs a command on this core's replica.
     #[inline]
-    fn run_here(&mut self, client: &mut Client, request: Request<'_>) {
+    fn run_local(&mut self, client: &mut Client, request: Request<'_>) {
         let Request { id, spec, args } = request;
         let (caller, login) = (client.caller(self.state.core, id, 0), &client.session.login);
         let command = replica::Request {
             spec,
             db: client.session.db,
             args,
-            now_ms: self.state.now_ms(self.now_ms),
+            now_ms: self.state.cluster_time_ms(self.now_ms),
             resp3: client.session.protocol == Protocol::Resp3,
             user: login.user().filter(|_| !login.is_unrestricted()).cloned(),
             is_memory_full: self.state.is_out_of_memory(),
@@ -139,19 +139,19 @@ impl<H: Host> Runner<'_, H> {
             }
             client.reply(reply);
         });
-        let us = self
+        let duration_us = self
             .host
             .record_command(spec, args, &caller, timing, error.as_deref());
-        self.host.log_slow(request, us, &client.session);
+        self.host.log_slow(request, duration_us, &client.session);
     }
 
     /// Queues a command for another core.
     fn forward(&mut self, client: &mut Client, request: Request<'_>, core: usize) {
-        client.reads.start();
-        let seq = client.await_remote();
+        client.read_window.start();
+        let seq = client.reserve_remote();
         let caller = client.caller(self.state.core, request.id, seq);
         let out = &mut self.state.outbox[core];
-        let command = (request.spec.id, mutation::MANY, client.session.db);
+        let command = (request.spec.id, mutation::NO_SINGLE_SLOT, client.session.db);
         write_command(
             client,
             self.catalog,
@@ -162,7 +162,7 @@ impl<H: Host> Runner<'_, H> {
         out.callers.push(caller);
     }
 
-    /// Runs the commands of other cores until `is_out_of_time`, at least one. The rest stays for the next iteration.
+    /// Runs commands from other cores until `is_out_of_time`, but at least one. The rest wait for the next iteration.
     pub fn run_inbox(
         &mut self,
         is_out_of_time: impl Fn(&H) -> bool,
@@ -170,14 +170,15 @@ impl<H: Host> Runner<'_, H> {
     ) {
         while let Some(batch) = self.state.inbox.pop_front() {
             let mut commands = &batch.commands[..];
-            for (at, caller) in batch.callers.iter().enumerate() {
-                if at > 0 && is_out_of_time(&self.host) {
+            for (index, caller) in batch.callers.iter().enumerate() {
+                if index > 0 && is_out_of_time(&self.host) {
                     return self.state.inbox.push_front(Commands {
-                        callers: batch.callers[at..].to_vec(),
+                        callers: batch.callers[index..].to_vec(),
                         commands: commands.to_vec(),
                     });
                 }
-                let length = mutation::head(commands).map_or(commands.len(), |head| head.length);
+                let length =
+                    mutation::parse_header(commands).map_or(commands.len(), |header| header.length);
                 let (command, rest) = commands.split_at(length);
                 commands = rest;
                 let result = self.run_encoded(command, caller, true);
@@ -189,8 +190,8 @@ impl<H: Host> Runner<'_, H> {
     /// Serves a request that a core has scattered.
     pub fn serve(&mut self, request: &ReplicaRequest) -> ReplicaResponse {
         match request {
-            ReplicaRequest::Part(command, caller) => {
-                ReplicaResponse::Part(self.state.core, self.run_encoded(command, caller, false))
+            ReplicaRequest::Command(command, caller) => {
+                ReplicaResponse::Command(self.state.core, self.run_encoded(command, caller, false))
             }
             ReplicaRequest::Peer(sync_request) => {
                 ReplicaResponse::Peer(self.serve_sync_request(sync_request))
@@ -201,24 +202,24 @@ impl<H: Host> Runner<'_, H> {
     /// Runs a mutation on this core's replica. `is_unsplit`: no other core has a part of the command.
     fn run_encoded(&mut self, command: &[u8], caller: &Caller, is_unsplit: bool) -> Reply<'static> {
         let mut spans = Vec::new();
-        let found = mutation::head(command).and_then(|head| {
-            let args = mutation::args(command, head, &mut spans)?;
-            Some((head, by_id(head.id)?, args))
+        let found = mutation::parse_header(command).and_then(|header| {
+            let args = mutation::parse_args(command, header, &mut spans)?;
+            Some((header, by_id(header.id)?, args))
         });
-        let now_ms = self.state.now_ms(self.now_ms);
+        let now_ms = self.state.cluster_time_ms(self.now_ms);
         let is_memory_full = self.state.is_out_of_memory();
-        let (Some((head, spec, args)), Some(replica)) = (found, &mut self.state.replica) else {
+        let (Some((header, spec, args)), Some(replica)) = (found, &mut self.state.replica) else {
             return Reply::Error(Error::fixed("ERR this core has no part of the database"));
         };
-        let floor = floor_in(spec, args);
+        let floor = decode_floor(spec, args);
         let args = if floor.is_some() { no_args() } else { args };
         let request = replica::Request {
             spec,
-            db: head.db,
+            db: header.db,
             args,
             now_ms,
             resp3: caller.protocol == Protocol::Resp3,
-            user: mutation::user(command, head).map(|name| user_or_deny_all(self.catalog, name)),
+            user: mutation::user(command, header).map(|name| user_or_deny_all(self.catalog, name)),
             is_memory_full,
         };
         let (timing, mut result) = (self.host.start_nested(spec, args), Reply::Null);
@@ -234,9 +235,9 @@ impl<H: Host> Runner<'_, H> {
             Reply::Error(error) => Some(&*error.0),
             _ => None,
         };
-        let us = self.host.record_command(spec, args, caller, timing, error);
+        let duration_us = self.host.record_command(spec, args, caller, timing, error);
         self.host
-            .log_slow_remote(spec, args, us.filter(|_| is_unsplit), caller);
+            .log_slow_remote(spec, args, duration_us.filter(|_| is_unsplit), caller);
         result
     }
 
@@ -252,14 +253,14 @@ impl<H: Host> Runner<'_, H> {
             if !is_known || args.len() > 2 {
                 return Err(Error::SYNTAX);
             }
-            command = self.flush_command(spec, client.session.db);
+            command = self.encode_flush(spec, client.session.db);
         } else {
-            let header = (spec.id, mutation::MANY, client.session.db);
+            let header = (spec.id, mutation::NO_SINGLE_SLOT, client.session.db);
             write_command(client, self.catalog, &mut command, header, args);
         }
         let layout = self.state.layout;
         let parts = (0..layout.shards).map(|shard| (layout.core_of(shard), command.clone()));
-        self.scatter(client, id, Join::Combined(combine), parts.collect());
+        self.scatter(client, id, ResponseJoin::Combined(combine), parts.collect());
         Ok(())
     }
 
@@ -279,31 +280,41 @@ impl<H: Host> Runner<'_, H> {
         targets.sort_unstable();
         targets.dedup();
         let part = |core: &usize| {
-            let keys = cores.iter().enumerate().filter(|(_, one)| *one == core);
-            let words = keys.flat_map(|(at, _)| args.iter_from(1 + at * step).take(step));
+            let keys = cores
+                .iter()
+                .enumerate()
+                .filter(|(_, key_core)| *key_core == core);
+            let words = keys.flat_map(|(index, _)| args.iter_from(1 + index * step).take(step));
             let words: Vec<&[u8]> = words.collect();
             let mut command = Vec::new();
             let db = client.session.db;
-            mutation::write_slices(&mut command, spec.id, mutation::MANY, db, &words);
+            mutation::write_slices(&mut command, spec.id, mutation::NO_SINGLE_SLOT, db, &words);
             (*core, command)
         };
         let parts = targets.iter().map(part).collect();
         let join = match spec.name {
-            "mget" => Join::ByKey(cores),
-            "mset" => Join::Combined(Combine::First),
-            _ => Join::Combined(Combine::Sum),
+            "mget" => ResponseJoin::ByKey(cores),
+            "mset" => ResponseJoin::Combined(Combine::First),
+            _ => ResponseJoin::Combined(Combine::Sum),
         };
         self.scatter(client, id, join, parts);
         Ok(())
     }
 
-    /// Sends two or more cores their parts. This core's runs at once, so that the client's next command follows it.
-    fn scatter(&mut self, client: &mut Client, id: u64, join: Join, parts: Vec<(usize, Vec<u8>)>) {
-        let seq = client.await_remote();
+    /// Sends each core its share of a command. This core's share runs immediately, so that it precedes the client's
+    /// next command.
+    fn scatter(
+        &mut self,
+        client: &mut Client,
+        id: u64,
+        join: ResponseJoin,
+        parts: Vec<(usize, Vec<u8>)>,
+    ) {
+        let seq = client.reserve_remote();
         let caller = client.caller(self.state.core, id, seq);
         let (mut local, mut requests) = (None, Vec::new());
         for (core, command) in parts {
-            let request = ReplicaRequest::Part(command, caller);
+            let request = ReplicaRequest::Command(command, caller);
             match core == self.state.core {
                 true => local = Some(request),
                 false => requests.push((core, request)),
@@ -314,14 +325,20 @@ impl<H: Host> Runner<'_, H> {
     }
 
     /// Encodes a `FLUSHDB` with its floor, so that all shards use the same one.
-    fn flush_command(&self, flushdb: &Spec, db: u8) -> Vec<u8> {
-        let now_ms = self.state.now_ms(self.now_ms);
+    fn encode_flush(&self, flushdb: &Spec, db: u8) -> Vec<u8> {
+        let now_ms = self.state.cluster_time_ms(self.now_ms);
         let floor = match &self.state.replica {
             Some(replica) => replica.floor_at(db, now_ms),
-            None => Stamp::at(now_ms).last_of_ms(),
+            None => Stamp::from_unix_ms(now_ms).last_of_ms(),
         };
         let (mut command, floor) = (Vec::new(), floor.0.to_le_bytes());
-        mutation::write_slices(&mut command, flushdb.id, mutation::MANY, db, &[&floor]);
+        mutation::write_slices(
+            &mut command,
+            flushdb.id,
+            mutation::NO_SINGLE_SLOT,
+            db,
+            &[&floor],
+        );
         command
     }
 
@@ -333,16 +350,16 @@ impl<H: Host> Runner<'_, H> {
         let caller = Caller {
             client: INTERNAL_CLIENT,
             seq: 0,
-            core: Caller::core(self.state.core, false),
-            read: false,
-            ordered: false,
+            core: Caller::pack_core(self.state.core, false),
+            is_read: false,
+            is_ordered: false,
             protocol: Protocol::Resp2,
         };
         let layout = self.state.layout;
-        for db in (0..16).filter(|db| self.state.has(*db)) {
-            let request = ReplicaRequest::Part(self.flush_command(flushdb, db), caller);
+        for db in (0..16).filter(|db| self.state.is_eventual(*db)) {
+            let request = ReplicaRequest::Command(self.encode_flush(flushdb, db), caller);
             let requests = (0..layout.shards).map(|shard| (layout.core_of(shard), request.clone()));
-            let join = Join::Combined(Combine::First);
+            let join = ResponseJoin::Combined(Combine::First);
             self.host
                 .scatter((INTERNAL_CLIENT, 0), join, None, requests.collect());
         }
@@ -350,11 +367,11 @@ impl<H: Host> Runner<'_, H> {
 }
 
 /// The floor encoded in a scattered `FLUSHDB`.
-fn floor_in(spec: &Spec, args: Args<'_>) -> Option<Stamp> {
+fn decode_floor(spec: &Spec, args: Args<'_>) -> Option<Stamp> {
     if spec.has_keys() || spec.name != "flushdb" {
         return None;
     }
-    let floor = args.at(1)?.try_into().ok()?;
+    let floor = args.try_get(1)?.try_into().ok()?;
     Some(Stamp(u64::from_le_bytes(floor)))
 }
 

@@ -18,7 +18,7 @@ impl Stamp {
 
     /// The first stamp of a Unix millisecond.
     #[inline]
-    pub fn at(ms: u64) -> Stamp {
+    pub fn from_unix_ms(ms: u64) -> Stamp {
         let ms = ms.saturating_sub(EPOCH_MS).min(MS_MAX);
         Stamp((ms >> 4) << 24 | (ms & 15) << 8)
     }
@@ -49,14 +49,16 @@ mod tests {
         let now_ms = 1_800_000_000_000;
         let mut last = Stamp::default();
         for ms in (0..100).chain(now_ms..now_ms + 100).chain([u64::MAX]) {
-            let stamp = Stamp::at(ms);
+            let stamp = Stamp::from_unix_ms(ms);
             assert!(stamp >= last && stamp.next() > stamp && stamp < Stamp::END);
             assert!(ms <= now_ms || stamp > last, "{ms}");
-            assert!(!(now_ms..MS_MAX).contains(&ms) || stamp.last_of_ms() < Stamp::at(ms + 1));
+            assert!(
+                !(now_ms..MS_MAX).contains(&ms) || stamp.last_of_ms() < Stamp::from_unix_ms(ms + 1)
+            );
             last = stamp;
         }
         // One millisecond holds 256 stamps.
-        let many = (0..255).fold(Stamp::at(now_ms), |stamp, _| stamp.next());
-        assert!(many < Stamp::at(now_ms + 1));
+        let many = (0..255).fold(Stamp::from_unix_ms(now_ms), |stamp, _| stamp.next());
+        assert!(many < Stamp::from_unix_ms(now_ms + 1));
     }
 }

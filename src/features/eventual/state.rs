@@ -1,8 +1,9 @@
 //! The CRDT state of one key, and its merge function.
 //!
-//! The newest `SET` or `DEL` wins. It discards the counter parts that started before it; parts that started after it
-//! count. The last expiry change wins. Each component only grows, so merging is commutative, associative and
-//! idempotent: nodes that receive the same updates, in any order and any number of times, reach the same state.
+//! The newest `SET` or `DEL` wins. A counter has one *part* per incrementing node. The winning write discards the parts
+//! that started before it, and later parts are added to its value. The last expiry change wins. Each component only
+//! grows, so merging is commutative, associative and idempotent: nodes that receive the same updates, in any order and
+//! any number of times, reach the same state.
 
 use std::cmp::Ordering;
 
@@ -12,23 +13,23 @@ use super::Stamp;
 
 /// A key's stamps and expiry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Times {
+pub struct KeyStamps {
     /// The last `SET` or `DEL`. Counter parts that started earlier are discarded.
-    pub written: Stamp,
-    /// The last expiry change; never before `written`.
-    pub expiry_changed: Stamp,
+    pub write_stamp: Stamp,
+    /// The last expiry change; never before `write_stamp`.
+    pub expiry_stamp: Stamp,
     /// The last change of any kind.
-    pub newest: Stamp,
+    pub newest_stamp: Stamp,
     /// Unix ms; 0: never.
     pub expires_at_ms: u64,
 }
 
-impl Times {
+impl KeyStamps {
     /// When a key that no longer exists was deleted or expired.
-    pub fn end(&self, now_ms: u64) -> Stamp {
-        let end = self.written.max(self.expiry_changed);
+    pub fn deletion_stamp(&self, now_ms: u64) -> Stamp {
+        let end = self.write_stamp.max(self.expiry_stamp);
         match self.expires_at_ms <= now_ms {
-            true => end.max(Stamp::at(self.expires_at_ms)),
+            true => end.max(Stamp::from_unix_ms(self.expires_at_ms)),
             false => end,
         }
     }
@@ -36,35 +37,35 @@ impl Times {
 
 /// One node's increments to a counter since the counter was last reset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Part {
+pub struct CounterPart {
     /// Chosen at random by that node, and never reused.
     pub id: u64,
-    pub started: Stamp,
-    pub changes: u64,
+    pub start_stamp: Stamp,
+    pub increment_count: u64,
     pub amount: i64,
 }
 
 /// The CRDT state of a key.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct State {
-    pub times: Times,
+pub struct CrdtState {
+    pub times: KeyStamps,
     /// The value of the last `SET`. `None` if the key was deleted, or has expired and its value was dropped.
     pub value: Option<Vec<u8>>,
     /// Increments on top of `value` (or 0), sorted by id.
-    pub parts: Vec<Part>,
+    pub parts: Vec<CounterPart>,
 }
 
-impl State {
+impl CrdtState {
     /// A state that deletes everything that started before `stamp`.
-    pub fn deleted_before(stamp: Stamp) -> State {
-        State {
-            times: Times {
-                written: stamp,
-                expiry_changed: stamp,
-                newest: stamp,
+    pub fn deleted_before(stamp: Stamp) -> CrdtState {
+        CrdtState {
+            times: KeyStamps {
+                write_stamp: stamp,
+                expiry_stamp: stamp,
+                newest_stamp: stamp,
                 expires_at_ms: 0,
             },
-            ..State::default()
+            ..CrdtState::default()
         }
     }
 
@@ -80,15 +81,15 @@ impl State {
     }
 
     /// The start stamps of the value and of each counter part.
-    pub fn starts(&self) -> impl Iterator<Item = Stamp> {
-        let value = self.value.is_some().then_some(self.times.written);
+    pub fn start_stamps(&self) -> impl Iterator<Item = Stamp> {
+        let value = self.value.is_some().then_some(self.times.write_stamp);
         value
             .into_iter()
-            .chain(self.parts.iter().map(|part| part.started))
+            .chain(self.parts.iter().map(|part| part.start_stamp))
     }
 
     /// The value that clients see. A sum saturates at the `i64` limits, identically on every node.
-    pub fn text(&self) -> Option<Vec<u8>> {
+    pub fn visible_value(&self) -> Option<Vec<u8>> {
         if self.parts.is_empty() {
             return self.value.clone();
         }
@@ -106,44 +107,47 @@ impl State {
     }
 
     /// Merges another node's state into this one.
-    pub fn merge(&mut self, other: &State) {
+    pub fn merge(&mut self, other: &CrdtState) {
         // Two nodes that write in the same ms can produce equal stamps. The greater value breaks the tie.
-        let (ours, theirs) = (self.times.written, other.times.written);
+        let (ours, theirs) = (self.times.write_stamp, other.times.write_stamp);
         let order = (theirs, &other.value).cmp(&(ours, &self.value));
         let (written, times, others) = (ours.max(theirs), &mut self.times, &other.times);
-        let expiry = match others.expiry_changed.cmp(&times.expiry_changed) {
+        let expiry = match others.expiry_stamp.cmp(&times.expiry_stamp) {
             // Keep the expiry that was set with the winning value.
-            Ordering::Equal if times.expiry_changed == written && order.is_ne() => order,
+            Ordering::Equal if times.expiry_stamp == written && order.is_ne() => order,
             Ordering::Equal => others.expires_at_ms.cmp(&times.expires_at_ms),
             order => order,
         };
         if expiry.is_gt() {
-            (times.expiry_changed, times.expires_at_ms) =
-                (others.expiry_changed, others.expires_at_ms);
+            (times.expiry_stamp, times.expires_at_ms) = (others.expiry_stamp, others.expires_at_ms);
         }
-        times.newest = times.newest.max(others.newest);
+        times.newest_stamp = times.newest_stamp.max(others.newest_stamp);
         if order.is_gt() {
-            times.written = written;
+            times.write_stamp = written;
             self.value.clone_from(&other.value);
         }
         for part in &other.parts {
-            match self.parts.binary_search_by_key(&part.id, |one| one.id) {
-                Ok(at) => self.parts[at] = self.parts[at].max(*part),
-                Err(at) => self.parts.insert(at, *part),
+            match self
+                .parts
+                .binary_search_by_key(&part.id, |existing| existing.id)
+            {
+                Ok(index) => self.parts[index] = self.parts[index].max(*part),
+                Err(index) => self.parts.insert(index, *part),
             }
         }
-        self.parts.retain(|part| part.started >= written);
+        self.parts.retain(|part| part.start_stamp >= written);
     }
 
-    /// [`State::merge`] on a node that has purged tombstones up to `purged_up_to`, and had all data up to then.
-    /// Incoming data that old and unknown here must have been deleted, unless even older data survives here.
-    pub fn merge_after_purge(&mut self, other: &State, purged_up_to: Stamp) {
-        let first = self.starts().min().unwrap_or(Stamp::END);
+    /// Like [`Self::merge`], on a node that has purged tombstones up to `purged_up_to` and had received all data up to
+    /// that stamp. Incoming data that is so old and is missing locally must have been deleted, unless even older data
+    /// survives locally.
+    pub fn merge_after_purge(&mut self, other: &CrdtState, purged_up_to: Stamp) {
+        let first = self.start_stamps().min().unwrap_or(Stamp::END);
         let deleted = other
-            .starts()
-            .filter(|one| *one <= purged_up_to && *one < first);
+            .start_stamps()
+            .filter(|start| *start <= purged_up_to && *start < first);
         if let Some(last) = deleted.max() {
-            self.merge(&State::deleted_before(last.next()));
+            self.merge(&CrdtState::deleted_before(last.next()));
         }
         self.merge(other);
     }
@@ -154,24 +158,25 @@ mod tests {
     use super::*;
 
     /// A random state that a real history could produce: parts with the same id are consistent across states.
-    fn state(random: &mut impl FnMut(u64) -> u64) -> State {
-        let written = Stamp(random(4));
-        let expiry_changed = Stamp(written.0 + random(3));
+    fn random_state(random: &mut impl FnMut(u64) -> u64) -> CrdtState {
+        let write_stamp = Stamp(random(4));
+        let expiry_stamp = Stamp(write_stamp.0 + random(3));
         // A part's id determines its start stamp.
-        let part = |id: u64, changes: u64| Part {
+        let part = |id: u64, increment_count: u64| CounterPart {
             id,
-            started: Stamp(id),
-            changes,
-            amount: changes as i64 * (id as i64 - 2),
+            start_stamp: Stamp(id),
+            increment_count,
+            amount: increment_count as i64 * (id as i64 - 2),
         };
         let parts = (1..5).map(|id| part(id, random(4)));
-        let parts = parts.filter(|part| part.changes > 0 && part.started >= written);
-        let parts: Vec<Part> = parts.collect();
-        State {
-            times: Times {
-                written,
-                expiry_changed,
-                newest: Stamp(expiry_changed.0 + random(2)),
+        let parts =
+            parts.filter(|part| part.increment_count > 0 && part.start_stamp >= write_stamp);
+        let parts: Vec<CounterPart> = parts.collect();
+        CrdtState {
+            times: KeyStamps {
+                write_stamp,
+                expiry_stamp,
+                newest_stamp: Stamp(expiry_stamp.0 + random(2)),
                 expires_at_ms: random(3) * 100,
             },
             parts,
@@ -179,10 +184,10 @@ mod tests {
         }
     }
 
-    fn merged<'s>(states: impl IntoIterator<Item = &'s State>) -> State {
+    fn merged<'s>(states: impl IntoIterator<Item = &'s CrdtState>) -> CrdtState {
         let mut states = states.into_iter();
         let mut first = states.next().unwrap().clone();
-        states.for_each(|one| first.merge(one));
+        states.for_each(|next| first.merge(next));
         first
     }
 
@@ -196,70 +201,75 @@ mod tests {
             (rng_state >> 33) % bound
         };
         for _ in 0..20_000 {
-            let mut states: Vec<State> = (0..2 + random(4)).map(|_| state(&mut random)).collect();
+            let mut states: Vec<CrdtState> = (0..2 + random(4))
+                .map(|_| random_state(&mut random))
+                .collect();
             let expected = merged(&states);
             // Grouping does not matter.
             let (left, right) = states.split_at(1 + random(states.len() as u64 - 1) as usize);
             assert_eq!(merged([&merged(right), &merged(left)]), expected);
-            for at in (1..states.len()).rev() {
-                states.swap(at, random(at as u64 + 1) as usize);
+            for index in (1..states.len()).rev() {
+                states.swap(index, random(index as u64 + 1) as usize);
             }
             // Order and repetition do not matter.
             let twice = merged(states.iter().chain(&states).chain([&expected]));
             assert_eq!(twice, expected, "{states:?}");
-            let newest = states.iter().map(|one| one.times.written).max();
-            assert_eq!(Some(expected.times.written), newest);
+            let newest = states.iter().map(|input| input.times.write_stamp).max();
+            assert_eq!(Some(expected.times.write_stamp), newest);
         }
     }
 
-    fn counter(started: u64, id: u64, amount: i64) -> State {
-        let part = Part {
+    fn counter(started: u64, id: u64, amount: i64) -> CrdtState {
+        let part = CounterPart {
             id,
-            started: Stamp(started),
-            changes: 1,
+            start_stamp: Stamp(started),
+            increment_count: 1,
             amount,
         };
-        State {
+        CrdtState {
             parts: vec![part],
-            ..State::default()
+            ..CrdtState::default()
         }
     }
 
     #[test]
     fn counter_parts_sum_and_a_delete_resets_them() {
-        let mut one = counter(5, 1, 3);
-        one.merge(&counter(7, 2, 4));
-        assert_eq!(one.text(), Some(b"7".to_vec()));
-        one.merge(&counter(7, 2, 4));
-        assert_eq!(one.text(), Some(b"7".to_vec()));
-        one.merge(&State::deleted_before(Stamp(6)));
-        assert_eq!(one.text(), Some(b"4".to_vec()));
-        one.merge(&State::deleted_before(Stamp(8)));
-        assert!(!one.is_live(0));
+        let mut local = counter(5, 1, 3);
+        local.merge(&counter(7, 2, 4));
+        assert_eq!(local.visible_value(), Some(b"7".to_vec()));
+        local.merge(&counter(7, 2, 4));
+        assert_eq!(local.visible_value(), Some(b"7".to_vec()));
+        local.merge(&CrdtState::deleted_before(Stamp(6)));
+        assert_eq!(local.visible_value(), Some(b"4".to_vec()));
+        local.merge(&CrdtState::deleted_before(Stamp(8)));
+        assert!(!local.is_live(0));
         // A part that started before the delete is ignored.
-        one.merge(&counter(7, 3, 9));
-        assert_eq!(one.text(), None);
-        one.merge(&counter(9, 1, i64::MAX));
-        one.merge(&counter(9, 2, 1));
-        assert_eq!(one.text(), Some(i64::MAX.to_string().into_bytes()));
+        local.merge(&counter(7, 3, 9));
+        assert_eq!(local.visible_value(), None);
+        local.merge(&counter(9, 1, i64::MAX));
+        local.merge(&counter(9, 2, 1));
+        assert_eq!(
+            local.visible_value(),
+            Some(i64::MAX.to_string().into_bytes())
+        );
     }
 
     #[test]
     fn tied_sets_resolve_to_one_value_with_its_expiry() {
-        let set = |value: &str, expires_at_ms: u64| State {
-            times: Times {
+        let set = |value: &str, expires_at_ms: u64| CrdtState {
+            times: KeyStamps {
                 expires_at_ms,
-                ..State::deleted_before(Stamp(5)).times
+                ..CrdtState::deleted_before(Stamp(5)).times
             },
             value: Some(value.into()),
             parts: Vec::new(),
         };
-        for (mut one, other) in [
+        for (mut local, other) in [
             (set("x", 900), set("y", 100)),
             (set("y", 100), set("x", 900)),
         ] {
-            one.merge(&other);
-            assert_eq!(one, set("y", 100));
+            local.merge(&other);
+            assert_eq!(local, set("y", 100));
         }
     }
 
@@ -274,17 +284,17 @@ mod tests {
             // A delete of the newer part would also have removed the older one.
             (Some(3), 5, 9, Some("1001")),
         ] {
-            let mut one = ours.map_or_else(State::default, |started| counter(started, 1, 1));
-            one.merge_after_purge(&counter(theirs, 2, 1000), Stamp(purged_up_to));
+            let mut local = ours.map_or_else(CrdtState::default, |started| counter(started, 1, 1));
+            local.merge_after_purge(&counter(theirs, 2, 1000), Stamp(purged_up_to));
             assert_eq!(
-                one.text(),
+                local.visible_value(),
                 sum.map(Vec::from),
                 "{ours:?} {theirs} {purged_up_to}"
             );
             // The stale node converges too.
             let mut stale = counter(theirs, 2, 1000);
-            stale.merge(&one);
-            assert_eq!(stale.text(), one.text());
+            stale.merge(&local);
+            assert_eq!(stale.visible_value(), local.visible_value());
         }
     }
 }

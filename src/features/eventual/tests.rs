@@ -6,7 +6,7 @@ use crate::base::clock;
 use crate::base::slot::{shard_of, slot_of};
 use crate::catalog::{Catalog, Change};
 use crate::command::{Listener, by_name};
-use crate::data::keyspace::{Events, OrderSlice};
+use crate::data::keyspace::{EventSet, ScanOrderRange};
 use crate::net::resp::{Args, OwnedArgs, Protocol, Span, encode};
 
 use super::replica::{Replica, Request};
@@ -18,7 +18,7 @@ const HOUR_MS: i64 = 3_600_000;
 /// A node with some shards.
 struct Node {
     replicas: Vec<Replica>,
-    clock_off_ms: i64,
+    clock_skew_ms: i64,
 }
 
 struct TestCluster {
@@ -32,7 +32,7 @@ impl TestCluster {
         let mut catalog = Catalog::default();
         let setting = ("eventual-databases".to_string(), "0".to_string());
         catalog
-            .apply_change(Change::of_settings(&[setting]))
+            .apply_change(Change::from_settings(&[setting]))
             .unwrap();
         let node = |shards: &usize| {
             let replica = |shard| {
@@ -43,7 +43,7 @@ impl TestCluster {
             };
             Node {
                 replicas: (0..*shards).map(replica).collect(),
-                clock_off_ms: 0,
+                clock_skew_ms: 0,
             }
         };
         TestCluster {
@@ -55,7 +55,7 @@ impl TestCluster {
 
     fn clock_of(&self, node: usize) -> u64 {
         self.now_ms
-            .saturating_add_signed(self.nodes[node].clock_off_ms)
+            .saturating_add_signed(self.nodes[node].clock_skew_ms)
     }
 
     fn run(&mut self, node: usize, line: &str) -> String {
@@ -72,7 +72,7 @@ impl TestCluster {
         let args = words.args();
         let now_ms = self.clock_of(node);
         let replicas = &mut self.nodes[node].replicas;
-        let key = args.at(1).unwrap_or_default();
+        let key = args.try_get(1).unwrap_or_default();
         let shard = shard_of(slot_of(key), replicas.len());
         let request = Request {
             spec: by_name(args.get(0)).unwrap(),
@@ -103,7 +103,7 @@ impl TestCluster {
         let now_ms = self.clock_of(to);
         for replica in &mut self.nodes[to].replicas {
             replica
-                .merge_records(records, now_ms, Events::NONE)
+                .merge_records(records, now_ms, EventSet::NONE)
                 .unwrap();
         }
     }
@@ -124,13 +124,15 @@ impl TestCluster {
         }
     }
 
-    fn items_of(&mut self, node: usize, since: Stamp) -> BTreeMap<u64, Item> {
+    fn summaries_of(&mut self, node: usize, since: Stamp) -> BTreeMap<u64, KeySummary> {
         let now_ms = self.clock_of(node);
         let mut list = Vec::new();
         for replica in &mut self.nodes[node].replicas {
-            replica.list(OrderSlice::ALL, since, now_ms, &mut list);
+            replica.list_summaries(ScanOrderRange::ALL, since, now_ms, &mut list);
         }
-        items(&list).map(|item| (item.position, item)).collect()
+        decode_summaries(&list)
+            .map(|item| (item.position, item))
+            .collect()
     }
 
     fn fetch(&self, node: usize, positions: impl Iterator<Item = u64>) -> Vec<u8> {
@@ -147,14 +149,17 @@ impl TestCluster {
 
     fn purged_up_to(&self, node: usize) -> Stamp {
         let replicas = self.nodes[node].replicas.iter();
-        replicas.map(|one| one.purged_up_to).max().unwrap()
+        replicas.map(|replica| replica.purged_up_to).max().unwrap()
     }
 
     /// Runs anti-entropy between two nodes. Returns whether they differed.
-    fn compare(&mut self, one: usize, other: usize) -> bool {
-        let since = self.purged_up_to(one).max(self.purged_up_to(other));
-        let (ours, theirs) = (self.items_of(one, since), self.items_of(other, since));
-        let lacks = |mine: &BTreeMap<u64, Item>, item: &Item| {
+    fn compare(&mut self, node: usize, other: usize) -> bool {
+        let since = self.purged_up_to(node).max(self.purged_up_to(other));
+        let (ours, theirs) = (
+            self.summaries_of(node, since),
+            self.summaries_of(other, since),
+        );
+        let lacks = |mine: &BTreeMap<u64, KeySummary>, item: &KeySummary| {
             let known = mine.get(&item.position);
             known.is_none_or(|known| {
                 known.fingerprint != item.fingerprint && item.should_send(known)
@@ -169,21 +174,21 @@ impl TestCluster {
             .map(|item| item.position)
             .collect();
         let differs = !to_send.is_empty() || !to_fetch.is_empty();
-        let records = self.fetch(one, to_send.into_iter());
+        let records = self.fetch(node, to_send.into_iter());
         self.deliver(other, &records);
         let records = self.fetch(other, to_fetch.into_iter());
-        self.deliver(one, &records);
+        self.deliver(node, &records);
         differs
     }
 
-    /// All pairs compare until nothing differs.
+    /// Runs anti-entropy between all pairs of nodes until they converge.
     fn heal(&mut self) {
         for _ in 0..20 {
             self.push(|| false);
             let mut differs = false;
-            for one in 0..self.nodes.len() {
-                for other in 0..one {
-                    differs |= self.compare(one, other);
+            for node in 0..self.nodes.len() {
+                for other in 0..node {
+                    differs |= self.compare(node, other);
                 }
             }
             if !differs {
@@ -196,7 +201,7 @@ impl TestCluster {
     /// Removes the keys below a floor on all nodes.
     fn sweep(&mut self) {
         for replica in self.nodes.iter_mut().flat_map(|node| &mut node.replicas) {
-            while replica.sweep(self.now_ms, Events::NONE).1 {}
+            while replica.sweep(self.now_ms, EventSet::NONE).1 {}
         }
     }
 
@@ -236,23 +241,23 @@ impl TestCluster {
     }
 
     /// A key's write stamp on a node.
-    fn written(&mut self, node: usize, key: &str) -> Stamp {
+    fn write_stamp(&mut self, node: usize, key: &str) -> Stamp {
         let position = self.nodes[0].replicas[0]
             .hasher
             .hash(key.as_bytes())
             .sort_key();
-        let items = self.items_of(node, Stamp::default());
+        let items = self.summaries_of(node, Stamp::default());
         items
             .get(&position)
-            .map_or_else(Stamp::default, |item| item.written)
+            .map_or_else(Stamp::default, |item| item.write_stamp)
     }
 }
 
 #[test]
 fn overwrites_and_deletes_win_despite_clock_skew() {
     let mut cluster = TestCluster::new(&[1, 2, 1]);
-    cluster.nodes[0].clock_off_ms = HOUR_MS;
-    cluster.nodes[1].clock_off_ms = -HOUR_MS;
+    cluster.nodes[0].clock_skew_ms = HOUR_MS;
+    cluster.nodes[1].clock_skew_ms = -HOUR_MS;
     cluster.run(0, "set key ahead");
     cluster.heal();
     cluster.run(1, "set key behind");
@@ -285,7 +290,7 @@ fn flushdb_reaches_a_partitioned_node() {
     cluster.heal();
     cluster.run(0, "set late v");
     cluster.now_ms += 10;
-    cluster.nodes[1].clock_off_ms = -HOUR_MS;
+    cluster.nodes[1].clock_skew_ms = -HOUR_MS;
     assert_eq!(cluster.run(1, "flushdb"), "+OK\r\n");
     cluster.run(1, "set new v");
     cluster.heal();
@@ -306,10 +311,10 @@ fn counters_created_after_a_flush_survive() {
     for (from, to) in [(0, 1), (1, 0)] {
         let mut cluster = TestCluster::new(&[4, 1]);
         // Stamp some keys far ahead of the clock.
-        cluster.nodes[0].clock_off_ms = HOUR_MS;
+        cluster.nodes[0].clock_skew_ms = HOUR_MS;
         (0..3).for_each(|n| drop(cluster.run(0, &format!("set ahead{n} v"))));
         cluster.heal();
-        cluster.nodes[0].clock_off_ms = 0;
+        cluster.nodes[0].clock_skew_ms = 0;
         cluster.flush(from);
         for n in 0..50 {
             cluster.run(from, &format!("incr k{n}"));
@@ -398,7 +403,7 @@ fn keys_expire_on_all_nodes_and_the_last_expiry_change_wins() {
     cluster.run(1, "pexpire key 5000");
     cluster.now_ms += 2000;
     // Node 0 expires the key, while node 1 has extended it.
-    let expired = cluster.nodes[0].replicas[0].expire(cluster.now_ms, &mut 100, Events::ALL);
+    let expired = cluster.nodes[0].replicas[0].expire(cluster.now_ms, &mut 100, EventSet::ALL);
     assert_eq!(expired.len(), 2);
     assert_eq!(cluster.get(0, "key"), None);
     cluster.heal();
@@ -419,9 +424,12 @@ fn eviction_removes_the_oldest_keys_on_all_nodes() {
     cluster.heal();
     let replica = &mut cluster.nodes[0].replicas[0];
     let bytes = replica.stats().bytes as u64 / 8;
-    let (changes, freed) = replica.evict(bytes, false, cluster.now_ms, Events::ALL);
+    let (changes, freed) = replica.evict(bytes, false, cluster.now_ms, EventSet::ALL);
     assert!(freed > 0 && changes.len() > 50 && replica.stats().tombstones == 0);
-    assert_eq!(replica.evict(bytes, true, cluster.now_ms, Events::ALL).1, 0);
+    assert_eq!(
+        replica.evict(bytes, true, cluster.now_ms, EventSet::ALL).1,
+        0
+    );
     cluster.heal();
     cluster.sweep();
     let present = |cluster: &mut TestCluster, node: usize| {
@@ -467,7 +475,7 @@ fn replicas_converge_after_random_writes_skew_and_loss() {
                 cluster.now_ms += random(5);
                 let node = random(3) as usize;
                 match random(12) {
-                    0 => cluster.nodes[node].clock_off_ms = (random(3) as i64 - 1) * HOUR_MS,
+                    0 => cluster.nodes[node].clock_skew_ms = (random(3) as i64 - 1) * HOUR_MS,
                     1 => cluster.push(|| random(2) == 0),
                     2..5 => {
                         let (key, by) = (format!("count{}", random(6)), random(9) as i64 - 4);
@@ -486,7 +494,7 @@ fn replicas_converge_after_random_writes_skew_and_loss() {
                             None => format!("del {key}"),
                         };
                         if cluster.run(node, &request) != ":0\r\n" {
-                            let written = cluster.written(node, &key);
+                            let written = cluster.write_stamp(node, &key);
                             let known = newest.entry(key).or_default();
                             *known = known.clone().max((written, value));
                         }
@@ -524,8 +532,8 @@ fn replicas_converge_after_random_writes_skew_and_loss() {
 struct PropagatingListener;
 
 impl Listener for PropagatingListener {
-    fn wanted_events(&self) -> Events {
-        Events::PROPAGATED
+    fn wanted_events(&self) -> EventSet {
+        EventSet::PROPAGATED
     }
 }
 

@@ -17,12 +17,12 @@ use bytes::{Buf, BufMut};
 
 use crate::net::resp::Reply;
 
-use super::subscriptions::Kind;
+use super::subscriptions::SubscriptionKind;
 
 /// A request for subscriber counts.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Query {
-    pub kind: Kind,
+pub struct CountsQuery {
+    pub kind: SubscriptionKind,
     pub filter: NameFilter,
 }
 
@@ -30,12 +30,12 @@ pub struct Query {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NameFilter {
     All,
-    /// Not for patterns.
+    /// The channels that match this glob. Not valid in a query for pattern subscriptions.
     Matching(Vec<u8>),
-    /// Not for patterns.
+    /// The listed channels. Not valid in a query for pattern subscriptions.
     Named(Vec<Vec<u8>>),
-    /// These channels of any kind, for a script. The response is keyed by
-    /// [`Tally::key`](crate::command::census::CountKind::key).
+    /// The listed channels, with all kinds of subscription, for a script. The response is keyed by
+    /// [`CountKind::key`](crate::command::subscriber_counts::CountKind::key).
     ForScript(Vec<Vec<u8>>),
 }
 
@@ -47,24 +47,24 @@ pub struct ChannelCounts(BTreeMap<Vec<u8>, u64>);
 #[derive(Debug, Default)]
 pub struct SubscriptionStats {
     pub clients: usize,
-    /// Name hashes by [`Kind`], so that a name subscribed on several cores counts once.
-    pub names: [HashSet<u64>; 3],
+    /// Name hashes by [`SubscriptionKind`], so that a name subscribed on several cores counts once.
+    pub name_hashes: [HashSet<u64>; 3],
 }
 
 impl SubscriptionStats {
     /// Adds a name.
-    pub fn add(&mut self, kind: Kind, name: &[u8]) {
+    pub fn add(&mut self, kind: SubscriptionKind, name: &[u8]) {
         // An unseeded hasher, so that all cores agree.
         let mut hasher = DefaultHasher::new();
         hasher.write(name);
-        self.names[kind as usize].insert(hasher.finish());
+        self.name_hashes[kind as usize].insert(hasher.finish());
     }
 
     /// Adds another core's statistics.
     pub fn merge(&mut self, other: &SubscriptionStats) {
         self.clients += other.clients;
-        for (own, names) in self.names.iter_mut().zip(&other.names) {
-            own.extend(names);
+        for (merged, names) in self.name_hashes.iter_mut().zip(&other.name_hashes) {
+            merged.extend(names);
         }
     }
 }
@@ -81,8 +81,8 @@ pub(super) fn take_name(bytes: &mut &[u8]) -> Option<Vec<u8>> {
     Some(name.to_vec())
 }
 
-impl Query {
-    pub fn write(&self, out: &mut Vec<u8>) {
+impl CountsQuery {
+    pub fn encode(&self, out: &mut Vec<u8>) {
         out.put_u8(self.kind as u8);
         match &self.filter {
             NameFilter::All => out.put_u8(0),
@@ -98,11 +98,11 @@ impl Query {
     }
 
     /// Decodes a query. `None` if it is malformed.
-    pub fn read(mut bytes: &[u8]) -> Option<Query> {
+    pub fn decode(mut bytes: &[u8]) -> Option<CountsQuery> {
         let kind = match bytes.try_get_u8().ok()? {
-            0 => Kind::Channel,
-            1 => Kind::Pattern,
-            2 => Kind::Shard,
+            0 => SubscriptionKind::Channel,
+            1 => SubscriptionKind::Pattern,
+            2 => SubscriptionKind::Shard,
             _ => return None,
         };
         let filter = match bytes.try_get_u8().ok()? {
@@ -120,7 +120,7 @@ impl Query {
             }
             _ => return None,
         };
-        Some(Query { kind, filter })
+        Some(CountsQuery { kind, filter })
     }
 }
 
@@ -150,9 +150,9 @@ impl ChannelCounts {
     }
 
     /// The `PUBSUB` reply: the channel names, the number of patterns, or the subscriber count of each named channel.
-    pub fn to_reply(&self, query: &Query) -> Reply<'static> {
+    pub fn to_reply(&self, query: &CountsQuery) -> Reply<'static> {
         match &query.filter {
-            _ if query.kind == Kind::Pattern => Reply::count(self.0.len()),
+            _ if query.kind == SubscriptionKind::Pattern => Reply::count(self.0.len()),
             NameFilter::All | NameFilter::Matching(_) => Reply::bulks(self.0.keys().cloned()),
             NameFilter::Named(names) | NameFilter::ForScript(names) => {
                 let pairs = names.iter().flat_map(|name| {
@@ -164,7 +164,7 @@ impl ChannelCounts {
         }
     }
 
-    pub fn write(&self, out: &mut Vec<u8>) {
+    pub fn encode(&self, out: &mut Vec<u8>) {
         for (name, count) in &self.0 {
             out.put_u64_le(*count);
             put_name(out, name);
@@ -172,7 +172,7 @@ impl ChannelCounts {
     }
 
     /// Decodes a response. `None` if it is malformed.
-    pub fn read(mut bytes: &[u8]) -> Option<ChannelCounts> {
+    pub fn decode(mut bytes: &[u8]) -> Option<ChannelCounts> {
         let mut counts = ChannelCounts::default();
         while !bytes.is_empty() {
             let count = bytes.try_get_u64_le().ok()?;
@@ -190,28 +190,34 @@ mod tests {
     fn queries_and_counts_round_trip_unless_truncated() {
         let names = vec![b"a".to_vec(), Vec::new(), b"long enough".to_vec()];
         for (kind, filter) in [
-            (Kind::Channel, NameFilter::All),
-            (Kind::Pattern, NameFilter::All),
-            (Kind::Shard, NameFilter::Matching(b"a*".to_vec())),
-            (Kind::Channel, NameFilter::Named(names.clone())),
-            (Kind::Channel, NameFilter::ForScript(names.clone())),
+            (SubscriptionKind::Channel, NameFilter::All),
+            (SubscriptionKind::Pattern, NameFilter::All),
+            (
+                SubscriptionKind::Shard,
+                NameFilter::Matching(b"a*".to_vec()),
+            ),
+            (SubscriptionKind::Channel, NameFilter::Named(names.clone())),
+            (
+                SubscriptionKind::Channel,
+                NameFilter::ForScript(names.clone()),
+            ),
         ] {
-            let query = Query { kind, filter };
+            let query = CountsQuery { kind, filter };
             let mut bytes = Vec::new();
-            query.write(&mut bytes);
-            assert_eq!(Query::read(&bytes), Some(query.clone()));
+            query.encode(&mut bytes);
+            assert_eq!(CountsQuery::decode(&bytes), Some(query.clone()));
             for length in 0..bytes.len() {
-                assert_ne!(Query::read(&bytes[..length]), Some(query.clone()));
+                assert_ne!(CountsQuery::decode(&bytes[..length]), Some(query.clone()));
             }
         }
         let mut counts = ChannelCounts::default();
         names.iter().for_each(|name| counts.add(name, 3));
         let mut bytes = Vec::new();
-        counts.write(&mut bytes);
-        let mut sum = ChannelCounts::read(&bytes).unwrap();
+        counts.encode(&mut bytes);
+        let mut sum = ChannelCounts::decode(&bytes).unwrap();
         sum.merge(&counts);
-        let named = Query {
-            kind: Kind::Channel,
+        let named = CountsQuery {
+            kind: SubscriptionKind::Channel,
             filter: NameFilter::Named(vec![b"a".to_vec(), b"b".to_vec()]),
         };
         let expected = [
@@ -221,7 +227,7 @@ mod tests {
             Reply::Int(0),
         ];
         assert_eq!(sum.to_reply(&named), Reply::Array(expected.to_vec()));
-        assert_eq!(ChannelCounts::read(&bytes[..bytes.len() - 1]), None);
-        assert_eq!(Query::read(&[7, 0]), None);
+        assert_eq!(ChannelCounts::decode(&bytes[..bytes.len() - 1]), None);
+        assert_eq!(CountsQuery::decode(&[7, 0]), None);
     }
 }

@@ -12,10 +12,10 @@ use crate::command::session::{Role, SubscriptionUsage};
 use crate::data::acl::User;
 use crate::net::resp::{Error, Reply};
 
-use super::channel_counts::{NameFilter, Query};
+use super::channel_counts::{CountsQuery, NameFilter};
 use super::exchange::{PubSub, PublishScope};
 use super::pending::Publisher;
-use super::subscriptions::Kind;
+use super::subscriptions::SubscriptionKind;
 
 impl PubSub {
     /// `PUBLISH channel message`, `SPUBLISH shardchannel message`
@@ -26,11 +26,11 @@ impl PubSub {
         }
         let publisher = || Publisher::Client {
             id,
-            seq: client.await_remote(),
+            seq: client.reserve_remote(),
         };
         match self.publish(spec, args, PublishScope::Cluster, Some(publisher)) {
             Some(receivers) => reply_now(client, Ok(Reply::Int(receivers as i64))),
-            // The reply follows when the other cores and nodes have counted.
+            // The reply is sent once the other cores and nodes have reported their receiver counts.
             None => Flow::Continue,
         }
     }
@@ -38,14 +38,14 @@ impl PubSub {
     /// `(P|S)SUBSCRIBE name ..`
     ///
     /// # Errors
-    /// A pattern is too complex; the names before it are subscribed.
+    /// Fails at a pattern that is too complex. The names before that pattern stay subscribed.
     pub fn subscribe(
         &mut self,
         client: &mut Client,
         request: Request<'_>,
-        kind: Kind,
+        kind: SubscriptionKind,
     ) -> Result<Flow, Error> {
-        if !self.is_up_to_date(client) || self.awaits_replay_end(client) {
+        if !self.can_change_subscriptions(client) || self.awaits_replay_end(client) {
             return Ok(Flow::Wait);
         }
         for name in request.args.iter_from(1) {
@@ -58,8 +58,13 @@ impl PubSub {
     }
 
     /// `(P|S)UNSUBSCRIBE [name ..]`
-    pub fn unsubscribe(&mut self, client: &mut Client, request: Request<'_>, kind: Kind) -> Flow {
-        if !self.is_up_to_date(client) {
+    pub fn unsubscribe(
+        &mut self,
+        client: &mut Client,
+        request: Request<'_>,
+        kind: SubscriptionKind,
+    ) -> Flow {
+        if !self.can_change_subscriptions(client) {
             return Flow::Wait;
         }
         let Request { id, args, .. } = request;
@@ -96,33 +101,39 @@ impl PubSub {
     }
 
     /// Whether a connection may change its subscriptions: every reply and message for it is written.
-    pub fn is_up_to_date(&self, client: &Client) -> bool {
+    pub fn can_change_subscriptions(&self, client: &Client) -> bool {
         client.is_idle() && self.pushes.is_empty()
     }
 
     /// Whether `user` may have all subscriptions of connection `id`.
     pub fn is_permitted(&self, id: u64, user: &User) -> bool {
-        let kinds = [Kind::Channel, Kind::Pattern, Kind::Shard];
+        let kinds = [
+            SubscriptionKind::Channel,
+            SubscriptionKind::Pattern,
+            SubscriptionKind::Shard,
+        ];
         kinds.into_iter().all(|kind| {
             self.subscriptions.names(id, kind).iter().all(|name| {
                 let mut selectors = user.selectors().iter();
-                selectors.any(|one| one.may_use_channel(name, kind == Kind::Pattern))
+                selectors.any(|selector| {
+                    selector.may_use_channel(name, kind == SubscriptionKind::Pattern)
+                })
             })
         })
     }
 }
 
-impl Query {
+impl CountsQuery {
     /// Parses a `PUBSUB` subcommand.
     ///
     /// # Errors
     /// Too many arguments, or a pattern that is too complex.
-    pub fn of(request: Request<'_>) -> Result<Query, Error> {
+    pub fn parse(request: Request<'_>) -> Result<CountsQuery, Error> {
         let (name, args) = (request.spec.name, request.args);
         let kind = match name {
-            "pubsub|numpat" => Kind::Pattern,
-            "pubsub|shardchannels" | "pubsub|shardnumsub" => Kind::Shard,
-            _ => Kind::Channel,
+            "pubsub|numpat" => SubscriptionKind::Pattern,
+            "pubsub|shardchannels" | "pubsub|shardnumsub" => SubscriptionKind::Shard,
+            _ => SubscriptionKind::Channel,
         };
         let filter = if name.ends_with("numsub") {
             NameFilter::Named(args.iter_from(2).map(<[u8]>::to_vec).collect())
@@ -131,24 +142,24 @@ impl Query {
             return Err(Error::new(format!(
                 "ERR unknown subcommand or wrong number of arguments for '{name}'. Try PUBSUB HELP."
             )));
-        } else if let Some(pattern) = args.at(2) {
+        } else if let Some(pattern) = args.try_get(2) {
             Pattern::new(pattern, false)?;
             NameFilter::Matching(pattern.to_vec())
         } else {
             NameFilter::All
         };
-        Ok(Query { kind, filter })
+        Ok(CountsQuery { kind, filter })
     }
 }
 
 /// Updates a connection's counts and role after a subscription was added or removed.
-fn update_usage(client: &mut Client, kind: Kind, name: &[u8], is_added: bool) {
+fn update_usage(client: &mut Client, kind: SubscriptionKind, name: &[u8], is_added: bool) {
     let session = &mut client.session;
     let usage = &mut session.subscriptions;
     let count = match kind {
-        Kind::Channel => &mut usage.channels,
-        Kind::Pattern => &mut usage.patterns,
-        Kind::Shard => &mut usage.shard_channels,
+        SubscriptionKind::Channel => &mut usage.channels,
+        SubscriptionKind::Pattern => &mut usage.patterns,
+        SubscriptionKind::Shard => &mut usage.shard_channels,
     };
     if is_added {
         *count += 1;
@@ -158,7 +169,7 @@ fn update_usage(client: &mut Client, kind: Kind, name: &[u8], is_added: bool) {
         usage.bytes -= SubscriptionUsage::bytes_of(name);
     }
     if !matches!(session.role, Role::Monitor | Role::Replica) {
-        session.role = match usage.is_any() {
+        session.role = match usage.has_any() {
             true => Role::Subscriber,
             false => Role::Normal,
         };
@@ -167,12 +178,12 @@ fn update_usage(client: &mut Client, kind: Kind, name: &[u8], is_added: bool) {
 }
 
 /// Sends the confirmation of a subscription change, with the new count.
-fn confirm(client: &mut Client, request: Request<'_>, kind: Kind, name: Reply<'_>) {
+fn confirm(client: &mut Client, request: Request<'_>, kind: SubscriptionKind, name: Reply<'_>) {
     let usage = &client.session.subscriptions;
     let count = match kind {
-        Kind::Shard => usage.shard_channels,
+        SubscriptionKind::Shard => usage.shard_channels,
         _ => usage.channels + usage.patterns,
     };
     let command = Reply::bulk(request.spec.name.as_bytes());
-    client.confirm(&Reply::Push(vec![command, name, Reply::count(count)]));
+    client.reply_unmuted(&Reply::Push(vec![command, name, Reply::count(count)]));
 }

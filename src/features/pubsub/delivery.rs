@@ -7,21 +7,21 @@ use crate::client::Clients;
 use crate::net::resp::encode_int;
 use crate::rt::mesh::Outbox;
 
-use super::channel_counts::Query;
-use super::exchange::{PubSub, take};
+use super::channel_counts::CountsQuery;
+use super::exchange::{PubSub, take_if_nonempty};
 use super::gap::Gap;
 use super::pending::{PeerBatch, Publisher};
-use super::progress::Age;
-use super::published::{PublishAck, Published};
+use super::progress::EntryAge;
+use super::published::{PublishAck, PublishBatch};
 use super::relay::PeerResponder;
 
 /// Pub/sub traffic between two cores.
 pub enum Message {
     /// Messages for the receiver's subscribers.
-    Published(Box<Published>),
+    Published(Box<PublishBatch>),
     /// To the Raft core: messages for the other nodes.
-    ForPeers(Box<Published>),
-    /// How many subscribers got what the receiver published.
+    ForPeers(Box<PublishBatch>),
+    /// The receiver counts for the messages that the destination core published.
     Ack(Box<PublishAck>),
     /// Messages were dropped after those that the sender has sent so far.
     Gap(Arc<Gap>),
@@ -52,18 +52,18 @@ impl PubSub {
                 }
                 Publisher::Peer { batch, index } => batch.set_count(index, count),
             }),
-            Message::Gap(gap) => self.close_gap(&gap),
+            Message::Gap(gap) => self.disconnect_affected(&gap),
         }
     }
 
-    /// Raft core: sends what `core` published to the other nodes.
-    fn relay(&mut self, core: usize, published: Published, out: &mut impl Outbox<Message>) {
+    /// On the Raft core, sends the messages of `core` to the other nodes.
+    fn relay(&mut self, core: usize, published: PublishBatch, out: &mut impl Outbox<Message>) {
         if let Some(relay) = &self.relay {
             return relay.publish(core, published);
         }
-        let numbers = published.numbers.iter().filter(|number| **number > 0);
+        let sequences = published.sequences.iter().filter(|sequence| **sequence > 0);
         let ack = PublishAck {
-            counts: numbers.map(|number| (*number, 0)).collect(),
+            counts: sequences.map(|sequence| (*sequence, 0)).collect(),
             peer_bytes: published.commands.len(),
             ..PublishAck::default()
         };
@@ -76,7 +76,7 @@ impl PubSub {
     pub fn receive_from_peers(
         &mut self,
         out: &mut impl Outbox<Message>,
-    ) -> Option<Vec<(Query, PeerResponder)>> {
+    ) -> Option<Vec<(CountsQuery, PeerResponder)>> {
         let inbox = self
             .relay
             .as_ref()
@@ -85,13 +85,13 @@ impl PubSub {
         for (core, ack) in inbox.outcomes.acks {
             out.send(core, Message::Ack(ack.into()));
         }
-        self.dropped += inbox.outcomes.dropped;
+        self.dropped_count += inbox.outcomes.dropped;
         for gap in inbox.gaps {
             self.announce_gap(gap, out);
         }
         for (commands, response) in inbox.published {
             // A malformed batch gets no response: its sender uses a different protocol.
-            if let Some(messages) = PeerBatch::messages_in(&commands) {
+            if let Some(messages) = PeerBatch::count_messages(&commands) {
                 self.receive_peer_batch(&commands, &PeerBatch::new(messages, response));
             }
         }
@@ -109,32 +109,32 @@ impl PubSub {
         }
     }
 
-    /// Sends what this iteration published for the other cores. [`PubSub::flushed`] must follow.
+    /// Sends this iteration's messages to the other cores. The caller must then call [`PubSub::mark_flushed`].
     pub fn send_to_cores(&mut self, out: &mut impl Outbox<Message>) {
         if let Some(gap) = self.gap.take() {
             self.announce_gap(gap, out);
         }
-        for (core, published) in self.cores.iter_mut().enumerate() {
-            if let Some(published) = take(published) {
+        for (core, published) in self.for_cores.iter_mut().enumerate() {
+            if let Some(published) = take_if_nonempty(published) {
                 out.send(core, Message::Published(published.into()));
             }
         }
     }
 
-    /// A snapshot has replaced the entries up to `index`: what they published is lost on this node.
-    pub fn skipped(&mut self, index: u64, out: &mut impl Outbox<Message>) {
-        if self.progress.age(index, u64::MAX) != Age::Replayed {
+    /// Announces a gap after a snapshot has replaced the entries up to `index`, whose messages this node never sees.
+    pub fn on_entries_skipped(&mut self, index: u64, out: &mut impl Outbox<Message>) {
+        if self.progress.age(index, u64::MAX) != EntryAge::Replayed {
             self.announce_gap(Gap::all_channels(), out);
         }
     }
 
-    /// Has every core disconnect the subscribers of `gap`, after what was published before it.
+    /// Makes every core disconnect the subscribers affected by `gap`, after delivering the messages that precede it.
     #[cold]
     fn announce_gap(&mut self, gap: Gap, out: &mut impl Outbox<Message>) {
-        self.close_gap(&gap);
+        self.disconnect_affected(&gap);
         let gap = Arc::new(gap);
-        for core in (0..self.cores.len()).filter(|core| *core != self.core) {
-            if let Some(published) = take(&mut self.cores[core]) {
+        for core in (0..self.for_cores.len()).filter(|core| *core != self.core) {
+            if let Some(published) = take_if_nonempty(&mut self.for_cores[core]) {
                 out.send(core, Message::Published(published.into()));
             }
             out.send(core, Message::Gap(gap.clone()));
@@ -149,11 +149,11 @@ impl PubSub {
     /// Writes queued messages to this core's connections. Returns whether there were any.
     #[inline]
     pub fn deliver(&mut self, clients: &mut impl Clients, counters: &mut Counters) -> bool {
-        counters.messages_dropped += std::mem::take(&mut self.dropped);
+        counters.messages_dropped += std::mem::take(&mut self.dropped_count);
         if self.pushes.is_empty() && self.to_disconnect.is_empty() {
             return false;
         }
-        self.pushes.each(|id, message| {
+        self.pushes.for_each(|id, message| {
             if let Some(client) = clients.push_target(id, message.len()) {
                 client.push(message);
             }

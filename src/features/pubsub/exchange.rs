@@ -1,22 +1,24 @@
 //! One core's pub/sub state, and the fan-out of a message to its subscribers, the other cores and the other nodes.
+//!
+//! A *gap* lists the channels on which messages were dropped. Their subscribers are disconnected.
 
 use std::rc::Rc;
 use std::time::Instant;
 
 use crate::base::layout::Layout;
-use crate::base::limits::{CLEANUP_PER_ITERATION_MAX, PUBLISHED_BYTES_MAX};
+use crate::base::limits::{CLEANUP_PER_ITERATION_MAX, PUBSUB_IN_FLIGHT_BYTES_MAX};
 use crate::base::slot::slot_of;
-use crate::command::subscriber_counts::Detector;
-use crate::command::{Fanout, SPUBLISH, Spec};
+use crate::command::subscriber_counts::PublishDetector;
+use crate::command::{Fanout, SPUBLISH_ID, Spec};
 use crate::net::resp::Args;
 
-use super::channel_counts::{ChannelCounts, Query, SubscriptionStats};
+use super::channel_counts::{ChannelCounts, CountsQuery, SubscriptionStats};
 use super::gap::Gap;
 use super::notifications::Notifications;
 use super::pending::{PeerBatch, PendingPublishes, Publisher};
-use super::progress::{Age, Progress};
-use super::published::{PublishAck, Published, each_command};
-use super::pushes::Pushes;
+use super::progress::{EntryAge, PublishProgress};
+use super::published::{PublishAck, PublishBatch, each_command};
+use super::pushes::PushQueue;
 use super::relay::Relay;
 use super::subscriber_filter::SubscriberFilter;
 use super::subscriptions::Subscriptions;
@@ -33,14 +35,14 @@ pub enum PublishScope {
 #[derive(Clone)]
 pub struct Shared {
     filter: SubscriberFilter,
-    progress: Progress,
+    progress: PublishProgress,
 }
 
 impl Shared {
     pub fn new(cores: usize) -> Shared {
         Shared {
             filter: SubscriberFilter::new(cores),
-            progress: Progress::default(),
+            progress: PublishProgress::default(),
         }
     }
 }
@@ -49,29 +51,29 @@ impl Shared {
 pub struct PubSub {
     pub(super) core: usize,
     pub(super) raft_core: usize,
-    /// On the Raft core of a cluster.
+    /// The link to the other nodes. Only the Raft core of a cluster has one.
     pub(super) relay: Option<Rc<Relay>>,
     pub(super) notifications: Notifications,
-    /// Which scripts of the catalog publish.
-    pub(super) detector: Detector,
+    /// Detects which scripts of the catalog may publish.
+    pub(super) detector: PublishDetector,
     pub(super) subscriptions: Subscriptions,
     /// Messages for this core's connections, written once per iteration.
-    pub(super) pushes: Pushes,
+    pub(super) pushes: PushQueue,
     /// Outgoing messages for each other core.
-    pub(super) cores: Vec<Published>,
+    pub(super) for_cores: Vec<PublishBatch>,
     /// Outgoing messages for the other nodes.
-    for_peers: Published,
+    for_peers: PublishBatch,
     /// Outgoing messages for witnesses only: those published by scripts of this node's clients.
-    witnesses: Published,
+    for_witnesses: PublishBatch,
     pending: PendingPublishes,
     /// Bytes that other cores, and other nodes, have not acknowledged yet.
     in_flight_bytes: usize,
-    peer_bytes: usize,
+    peer_in_flight_bytes: usize,
     has_peers: bool,
-    pub(super) progress: Progress,
-    /// The age and index of the entry that the shard is applying.
-    age: Age,
-    index: u64,
+    pub(super) progress: PublishProgress,
+    /// Whether the log entry that the shard is applying is live or replayed.
+    entry_age: EntryAge,
+    entry_index: u64,
     /// Log index of the last script that published in this iteration, or 0.
     script_index: u64,
     /// Channels with messages dropped in this iteration that other cores' subscribers may have missed.
@@ -79,7 +81,7 @@ pub struct PubSub {
     /// Subscribers that have missed a message. They get what is in `pushes`, and are then disconnected.
     pub(super) to_disconnect: Vec<u64>,
     /// Messages that were dropped and are not in the metrics yet.
-    pub(super) dropped: u64,
+    pub(super) dropped_count: u64,
 }
 
 impl PubSub {
@@ -94,54 +96,55 @@ impl PubSub {
             raft_core: layout.raft_core,
             relay,
             notifications: Notifications::default(),
-            detector: Detector::default(),
+            detector: PublishDetector::default(),
             subscriptions: Subscriptions::new(core, filter),
-            pushes: Pushes::default(),
-            cores: (0..layout.cores).map(|_| Published::default()).collect(),
-            for_peers: Published::default(),
-            witnesses: Published::default(),
+            pushes: PushQueue::default(),
+            for_cores: (0..layout.cores).map(|_| PublishBatch::default()).collect(),
+            for_peers: PublishBatch::default(),
+            for_witnesses: PublishBatch::default(),
             pending: PendingPublishes::default(),
             in_flight_bytes: 0,
-            peer_bytes: 0,
+            peer_in_flight_bytes: 0,
             has_peers: false,
             progress,
-            age: Age::Live,
-            index: 0,
+            entry_age: EntryAge::Live,
+            entry_index: 0,
             script_index: 0,
             gap: None,
             to_disconnect: Vec::new(),
-            dropped: 0,
+            dropped_count: 0,
         }
     }
 
-    /// Whether there are other nodes to publish to.
-    pub fn set_peers(&mut self, has_peers: bool) {
+    /// Sets whether there are other nodes to publish to.
+    pub fn set_has_peers(&mut self, has_peers: bool) {
         self.has_peers = has_peers;
     }
 
     /// Whether connections may publish, because the bytes in flight are below the limit.
     #[inline]
     pub(super) fn has_capacity(&self) -> bool {
-        self.has_local_capacity() && self.peer_bytes < PUBLISHED_BYTES_MAX
+        self.has_local_capacity() && self.peer_in_flight_bytes < PUBSUB_IN_FLIGHT_BYTES_MAX
     }
 
     /// Like `has_capacity`, for messages that stay on this node. False while a gap is pending, which no message may
     /// overtake.
     #[inline]
     fn has_local_capacity(&self) -> bool {
-        self.in_flight_bytes.max(self.pushes.bytes()) < PUBLISHED_BYTES_MAX && self.gap.is_none()
+        self.in_flight_bytes.max(self.pushes.queued_bytes()) < PUBSUB_IN_FLIGHT_BYTES_MAX
+            && self.gap.is_none()
     }
 
     /// Sets the index and timestamp of the log entry that subsequent messages come from, if any.
     #[inline]
     pub fn set_entry(&mut self, entry: Option<(u64, u64)>) {
-        (self.age, self.index) = match entry {
+        (self.entry_age, self.entry_index) = match entry {
             Some((index, stamp_ms)) => (self.progress.age(index, stamp_ms), index),
-            None => (Age::Live, 0),
+            None => (EntryAge::Live, 0),
         };
     }
 
-    /// Entries up to `index` are replayed, not new: what they publish was published before this start.
+    /// Marks the entries up to `index` as replayed. Their messages predate this node's start and are not delivered.
     pub fn end_replay(&self, index: u64) {
         self.progress.end_replay(index);
     }
@@ -170,7 +173,7 @@ impl PubSub {
     }
 
     /// This core's subscriber counts for a query.
-    pub fn channel_counts(&self, query: &Query) -> ChannelCounts {
+    pub fn channel_counts(&self, query: &CountsQuery) -> ChannelCounts {
         self.subscriptions.channel_counts(query)
     }
 
@@ -189,13 +192,13 @@ impl PubSub {
         scope: PublishScope,
         publisher: Option<impl FnOnce() -> Publisher>,
     ) -> Option<u64> {
-        let number = match publisher {
-            Some(_) => self.pending.next(),
+        let sequence = match publisher {
+            Some(_) => self.pending.next_sequence(),
             None => 0,
         };
-        let parts = (spec.id == SPUBLISH, args.get(1), args.get(2));
+        let parts = (spec.id == SPUBLISH_ID, args.get(1), args.get(2));
         let (receivers, missing) = self.fan_out(parts, scope, |published| {
-            published.add(number, spec, args);
+            published.add(sequence, spec, args);
         });
         match publisher {
             Some(publisher) if missing > 0 => {
@@ -215,11 +218,11 @@ impl PubSub {
 
     /// Executes a `PUBLISH` or `SPUBLISH` from a script or from the replication source.
     pub fn publish_nested(&mut self, spec: &Spec, args: Args<'_>, fanout: Fanout) {
-        let add = |published: &mut Published| published.add(0, spec, args);
-        self.fan_out_or_drop((spec.id == SPUBLISH, args.get(1), args.get(2)), add);
-        if matches!(fanout, Fanout::Replica { .. }) && self.script_index != self.index {
-            self.script_index = self.index;
-            self.progress.record_published(self.index);
+        let add = |published: &mut PublishBatch| published.add(0, spec, args);
+        self.fan_out_or_drop((spec.id == SPUBLISH_ID, args.get(1), args.get(2)), add);
+        if matches!(fanout, Fanout::Replica { .. }) && self.script_index != self.entry_index {
+            self.script_index = self.entry_index;
+            self.progress.record_published(self.entry_index);
         }
         let is_for_peers = fanout != Fanout::Replica { is_origin: false };
         if !self.has_peers || !is_for_peers {
@@ -227,26 +230,26 @@ impl PubSub {
         }
         let published = match fanout {
             Fanout::Cluster => &mut self.for_peers,
-            Fanout::Replica { .. } => &mut self.witnesses,
+            Fanout::Replica { .. } => &mut self.for_witnesses,
         };
         // Above the limit only the channel name is sent, so that the other nodes learn of the gap.
-        match self.peer_bytes < 2 * PUBLISHED_BYTES_MAX {
-            true => self.peer_bytes += added_bytes(published, add),
+        match self.peer_in_flight_bytes < 2 * PUBSUB_IN_FLIGHT_BYTES_MAX {
+            true => self.peer_in_flight_bytes += add_and_measure(published, add),
             false => {
-                published.add_dropped(spec.id == SPUBLISH, args.get(1));
-                self.dropped += 1;
+                published.add_dropped(spec.id == SPUBLISH_ID, args.get(1));
+                self.dropped_count += 1;
             }
         }
     }
 
     /// Like [`PubSub::fan_out`] within this node, for a publisher that cannot wait for capacity.
-    fn fan_out_or_drop(&mut self, parts: (bool, &[u8], &[u8]), add: impl Fn(&mut Published)) {
-        match self.age {
-            Age::Replayed => {}
-            Age::Live if self.has_local_capacity() => {
+    fn fan_out_or_drop(&mut self, parts: (bool, &[u8], &[u8]), add: impl Fn(&mut PublishBatch)) {
+        match self.entry_age {
+            EntryAge::Replayed => {}
+            EntryAge::Live if self.has_local_capacity() => {
                 self.fan_out(parts, PublishScope::Node, add);
             }
-            Age::Live | Age::Uncertain => self.drop_message(parts.0, parts.1),
+            EntryAge::Live | EntryAge::Uncertain => self.drop_message(parts.0, parts.1),
         }
     }
 
@@ -254,21 +257,21 @@ impl PubSub {
     fn drop_message(&mut self, is_shard: bool, channel: &[u8]) {
         let mut missing = Vec::new();
         self.subscriptions
-            .each(is_shard, channel, |_, ids| missing.extend(ids));
+            .for_each_match(is_shard, channel, |_, ids| missing.extend(ids));
         let (filter, slot) = (self.subscriptions.filter(), slot_of(channel));
         let is_subscribed = |core| core != self.core && filter.may_match(core, slot, is_shard);
-        let has_remote_subscribers = (0..self.cores.len()).any(is_subscribed);
+        let has_remote_subscribers = (0..self.for_cores.len()).any(is_subscribed);
         if has_remote_subscribers {
             let now = Instant::now();
             let gap = self.gap.get_or_insert_with(|| Gap::new(now));
             gap.add(is_shard, channel, now);
         }
-        self.dropped += u64::from(has_remote_subscribers || !missing.is_empty());
+        self.dropped_count += u64::from(has_remote_subscribers || !missing.is_empty());
         self.disconnect(missing);
     }
 
     /// Disconnects this core's subscribers that have missed a message of `gap`.
-    pub(super) fn close_gap(&mut self, gap: &Gap) {
+    pub(super) fn disconnect_affected(&mut self, gap: &Gap) {
         self.disconnect(self.subscriptions.affected_by(gap));
     }
 
@@ -286,7 +289,7 @@ impl PubSub {
 
     /// Records that this iteration's messages have reached the other cores' queues.
     #[inline]
-    pub fn flushed(&mut self) {
+    pub fn mark_flushed(&mut self) {
         if self.script_index != 0 {
             self.progress
                 .record_delivered(std::mem::take(&mut self.script_index));
@@ -300,22 +303,22 @@ impl PubSub {
         &mut self,
         (is_shard, channel, message): (bool, &[u8], &[u8]),
         scope: PublishScope,
-        add: impl Fn(&mut Published),
+        add: impl Fn(&mut PublishBatch),
     ) -> (u64, usize) {
-        let receivers = self.write(is_shard, channel, message);
+        let receivers = self.queue_for_subscribers(is_shard, channel, message);
         let mut others = 0;
-        if self.cores.len() > 1 {
+        if self.for_cores.len() > 1 {
             let slot = slot_of(channel);
-            for core in 0..self.cores.len() {
+            for core in 0..self.for_cores.len() {
                 if core != self.core && self.subscriptions.filter().may_match(core, slot, is_shard)
                 {
-                    self.in_flight_bytes += added_bytes(&mut self.cores[core], &add);
+                    self.in_flight_bytes += add_and_measure(&mut self.for_cores[core], &add);
                     others += 1;
                 }
             }
         }
         if self.has_peers && scope == PublishScope::Cluster {
-            self.peer_bytes += added_bytes(&mut self.for_peers, &add);
+            self.peer_in_flight_bytes += add_and_measure(&mut self.for_peers, &add);
             others += 1;
         }
         (receivers, others)
@@ -323,31 +326,33 @@ impl PubSub {
 
     /// Queues a message for this core's subscribers, and returns their number.
     #[inline]
-    fn write(&mut self, is_shard: bool, channel: &[u8], message: &[u8]) -> u64 {
+    fn queue_for_subscribers(&mut self, is_shard: bool, channel: &[u8], message: &[u8]) -> u64 {
         let (pushes, mut receivers) = (&mut self.pushes, 0);
-        self.subscriptions.each(is_shard, channel, |pattern, ids| {
-            receivers += ids.len() as u64;
-            let ids = ids.iter().copied();
-            match pattern {
-                Some(pattern) => pushes.add(&[b"pmessage", pattern, channel, message], ids),
-                None if is_shard => pushes.add(&[b"smessage", channel, message], ids),
-                None => pushes.add(&[b"message", channel, message], ids),
-            }
-        });
+        self.subscriptions
+            .for_each_match(is_shard, channel, |pattern, ids| {
+                receivers += ids.len() as u64;
+                let ids = ids.iter().copied();
+                match pattern {
+                    Some(pattern) => pushes.add(&[b"pmessage", pattern, channel, message], ids),
+                    None if is_shard => pushes.add(&[b"smessage", channel, message], ids),
+                    None => pushes.add(&[b"message", channel, message], ids),
+                }
+            });
         receivers
     }
 
     /// Delivers another core's messages, and returns the receiver counts.
-    pub(super) fn receive_from_core(&mut self, published: &Published) -> PublishAck {
+    pub(super) fn receive_from_core(&mut self, published: &PublishBatch) -> PublishAck {
         let mut ack = PublishAck {
-            bytes: published.commands.len(),
+            core_bytes: published.commands.len(),
             ..PublishAck::default()
         };
-        let mut numbers = published.numbers.iter();
+        let mut sequences = published.sequences.iter();
         each_command(&published.commands, |spec, args| {
-            let count = self.write(spec.id == SPUBLISH, args.get(1), args.get(2));
-            if let Some(number @ 1..) = numbers.next() {
-                ack.counts.push((*number, count));
+            let count =
+                self.queue_for_subscribers(spec.id == SPUBLISH_ID, args.get(1), args.get(2));
+            if let Some(sequence @ 1..) = sequences.next() {
+                ack.counts.push((*sequence, count));
             }
         });
         ack
@@ -371,10 +376,10 @@ impl PubSub {
     /// Handles the counts from another core or from the other nodes. Calls `on_complete` for each message whose total
     /// is now known.
     pub(super) fn on_ack(&mut self, ack: &PublishAck, mut on_complete: impl FnMut(Publisher, u64)) {
-        self.in_flight_bytes = self.in_flight_bytes.saturating_sub(ack.bytes);
-        self.peer_bytes = self.peer_bytes.saturating_sub(ack.peer_bytes);
-        for (number, count) in &ack.counts {
-            if let Some((publisher, count)) = self.pending.add_count(*number, *count) {
+        self.in_flight_bytes = self.in_flight_bytes.saturating_sub(ack.core_bytes);
+        self.peer_in_flight_bytes = self.peer_in_flight_bytes.saturating_sub(ack.peer_bytes);
+        for (sequence, count) in &ack.counts {
+            if let Some((publisher, count)) = self.pending.add_count(*sequence, *count) {
                 on_complete(publisher, count);
             }
         }
@@ -382,23 +387,23 @@ impl PubSub {
 
     /// Takes this iteration's batches for the other nodes, in sending order.
     #[inline]
-    pub(super) fn take_for_peers(&mut self) -> [Option<Published>; 2] {
-        let witnesses = take(&mut self.witnesses).map(|published| Published {
+    pub(super) fn take_for_peers(&mut self) -> [Option<PublishBatch>; 2] {
+        let witnesses = take_if_nonempty(&mut self.for_witnesses).map(|published| PublishBatch {
             is_for_witnesses: true,
             ..published
         });
-        [witnesses, take(&mut self.for_peers)]
+        [witnesses, take_if_nonempty(&mut self.for_peers)]
     }
 }
 
 #[inline]
-fn added_bytes(published: &mut Published, add: impl Fn(&mut Published)) -> usize {
+fn add_and_measure(published: &mut PublishBatch, add: impl Fn(&mut PublishBatch)) -> usize {
     let before = published.commands.len();
     add(published);
     published.commands.len() - before
 }
 
 #[inline]
-pub(super) fn take(published: &mut Published) -> Option<Published> {
+pub(super) fn take_if_nonempty(published: &mut PublishBatch) -> Option<PublishBatch> {
     (!published.is_empty()).then(|| std::mem::take(published))
 }

@@ -1,9 +1,9 @@
-//! Messages that were dropped. Their subscribers are disconnected, as Redis does at its output buffer limit:
-//! a subscriber that stays connected has missed nothing.
+//! A gap: the record of dropped pub/sub messages. Their subscribers are disconnected, as Redis does at its output
+//! buffer limit, so a subscriber that stays connected has missed nothing.
 //!
 //! | bytes between nodes | meaning |
 //! |---|---|
-//! | 8 | ms since the last of them was published |
+//! | 8 | ms since the last dropped message was published |
 //! | 1 | 1: any channel may be affected |
 //! | .. | each channel: 1 for a shard channel, else 0; its length u32; its bytes |
 
@@ -12,29 +12,29 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf, BufMut};
 
-use crate::base::limits::GAP_BYTES_MAX;
-use crate::command::SPUBLISH;
+use crate::base::limits::DROPPED_CHANNEL_NAMES_BYTES_MAX;
+use crate::command::SPUBLISH_ID;
 
 use super::channel_counts::{put_name, take_name};
-use super::published::{Published, each_command};
+use super::published::{PublishBatch, each_command};
 
 /// The channels on which messages were dropped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Gap {
-    /// Each with whether it is a shard channel. `None`: all.
+    /// Pairs of an is-shard-channel flag and a channel name. `None` means all channels.
     channels: Option<BTreeSet<(bool, Vec<u8>)>>,
     bytes: usize,
     /// When the last message was published. Later subscribers have missed nothing.
-    pub(super) last: Instant,
+    pub(super) last_published_at: Instant,
 }
 
 impl Gap {
     /// An empty gap.
-    pub fn new(last: Instant) -> Gap {
+    pub fn new(last_published_at: Instant) -> Gap {
         Gap {
             channels: Some(BTreeSet::new()),
             bytes: 0,
-            last,
+            last_published_at,
         }
     }
 
@@ -50,37 +50,37 @@ impl Gap {
         self.channels.as_ref()
     }
 
-    pub(super) fn add(&mut self, is_shard: bool, channel: &[u8], at: Instant) {
-        self.last = self.last.max(at);
+    pub(super) fn add(&mut self, is_shard: bool, channel: &[u8], published_at: Instant) {
+        self.last_published_at = self.last_published_at.max(published_at);
         if let Some(channels) = &mut self.channels
             && channels.insert((is_shard, channel.to_vec()))
         {
             self.bytes += channel.len() + size_of::<(bool, Vec<u8>)>();
-            if self.bytes > GAP_BYTES_MAX {
+            if self.bytes > DROPPED_CHANNEL_NAMES_BYTES_MAX {
                 self.channels = None;
             }
         }
     }
 
-    /// Adds the channels of a batch that was published at time `at`.
-    pub fn add_all(&mut self, published: &Published, at: Instant) {
+    /// Adds the channels of all messages in a batch.
+    pub fn add_all(&mut self, published: &PublishBatch, published_at: Instant) {
         each_command(&published.commands, |spec, args| {
-            self.add(spec.id == SPUBLISH, args.get(1), at);
+            self.add(spec.id == SPUBLISH_ID, args.get(1), published_at);
         });
     }
 
     pub fn merge(&mut self, other: Gap) {
-        self.last = self.last.max(other.last);
+        self.last_published_at = self.last_published_at.max(other.last_published_at);
         let Some(channels) = other.channels else {
             return self.channels = None;
         };
         for (is_shard, channel) in channels {
-            self.add(is_shard, &channel, other.last);
+            self.add(is_shard, &channel, other.last_published_at);
         }
     }
 
-    pub fn write(&self, out: &mut Vec<u8>) {
-        out.put_u64_le(self.last.elapsed().as_millis() as u64);
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        out.put_u64_le(self.last_published_at.elapsed().as_millis() as u64);
         out.put_u8(self.channels.is_none().into());
         for (is_shard, channel) in self.channels.iter().flatten() {
             out.put_u8((*is_shard).into());
@@ -88,8 +88,8 @@ impl Gap {
         }
     }
 
-    /// `None` if the bytes are truncated.
-    pub fn read(mut bytes: &[u8]) -> Option<Gap> {
+    /// Returns `None` if the bytes are truncated.
+    pub fn decode(mut bytes: &[u8]) -> Option<Gap> {
         let (now, age_ms) = (Instant::now(), bytes.try_get_u64_le().ok()?);
         let last = now.checked_sub(Duration::from_millis(age_ms));
         let mut gap = Gap::new(last.unwrap_or(now));
@@ -97,7 +97,7 @@ impl Gap {
             gap.channels = None;
         }
         while let Ok(kind) = bytes.try_get_u8() {
-            gap.add(kind != 0, &take_name(&mut bytes)?, gap.last);
+            gap.add(kind != 0, &take_name(&mut bytes)?, gap.last_published_at);
         }
         Some(gap)
     }
@@ -109,24 +109,28 @@ mod tests {
 
     #[test]
     fn gap_round_trips_and_overflows_to_all_channels() {
-        let at = Instant::now();
-        let mut gap = Gap::new(at);
-        gap.add(false, b"a", at);
-        gap.add(true, b"", at);
+        let published_at = Instant::now();
+        let mut gap = Gap::new(published_at);
+        gap.add(false, b"a", published_at);
+        gap.add(true, b"", published_at);
         for is_all in [false, true] {
             let mut bytes = Vec::new();
-            gap.write(&mut bytes);
-            let read = Gap::read(&bytes).unwrap();
+            gap.encode(&mut bytes);
+            let read = Gap::decode(&bytes).unwrap();
             assert_eq!(
                 (read.channels(), gap.channels.is_none()),
                 (gap.channels(), is_all)
             );
             assert!(
-                read.last >= at,
+                read.last_published_at >= published_at,
                 "rounding must not hide an affected subscriber"
             );
-            assert_eq!(Gap::read(&bytes[..bytes.len() - 1]), None);
-            gap.add(false, &vec![0; GAP_BYTES_MAX], at);
+            assert_eq!(Gap::decode(&bytes[..bytes.len() - 1]), None);
+            gap.add(
+                false,
+                &vec![0; DROPPED_CHANNEL_NAMES_BYTES_MAX],
+                published_at,
+            );
         }
     }
 }

@@ -1,8 +1,9 @@
 //! Pub/sub and keyspace notifications. Each core has one [`PubSub`]; the Raft core also has the [`Relay`] to other nodes.
 //!
-//! A message goes from the publishing core to every core that may have a subscriber, in one batch per iteration, and
-//! through the Raft core to the other nodes. Each core encodes it once for its own connections. It is not logged. A
-//! script's messages are in the log: every node delivers them to its own subscribers when it applies the entry.
+//! A message goes from the publishing core to every core that may have a subscriber, in one batch per event-loop
+//! iteration, and through the Raft core to the other nodes. Each core encodes it once for its own connections. Messages
+//! are not logged. Scripts are, so every node delivers a script's messages to its own subscribers when it applies the
+//! entry.
 //!
 //! Invariants
 //! - The messages of one publisher reach each subscriber in order: every path has one queue.
@@ -13,8 +14,8 @@
 //!   disconnected (`gap.rs`).
 //! - A message is matched only against its own subscribers, and against patterns with a matching prefix.
 //!
-//! Not done here: output buffer limits (`server`). Nodes do not exchange subscriptions: every message goes to all of
-//! them, at less than the cost of a write. To skip a node, each `SUBSCRIBE` would have to wait for all others.
+//! Output buffer limits are enforced in `server`. Nodes do not exchange subscriptions: every message goes to every
+//! node, which costs less than a write. Skipping nodes would require each `SUBSCRIBE` to wait for all other nodes.
 
 mod channel_counts;
 mod commands;
@@ -33,10 +34,10 @@ mod script_counts;
 mod subscriber_filter;
 mod subscriptions;
 
-pub use channel_counts::{ChannelCounts, Query, SubscriptionStats};
+pub use channel_counts::{ChannelCounts, CountsQuery, SubscriptionStats};
 pub use delivery::Message;
 pub use exchange::{PubSub, Shared};
 pub use notifications::each_change;
 pub use relay::{PeerResponder, Relay};
 pub use script_counts::Scripts;
-pub use subscriptions::Kind;
+pub use subscriptions::SubscriptionKind;

@@ -9,16 +9,16 @@ use std::collections::HashSet;
 
 use crate::base::config::{Config, EventClass, KeyspaceEvents};
 use crate::command::{Group, Spec, keeps_ttl};
-use crate::data::keyspace::{Change, Event, Events};
+use crate::data::keyspace::{Change, Event, EventSet};
 use crate::data::value::Text;
 use crate::net::resp::Args;
 
 use super::PubSub;
 
 /// Events that the change sink always records, for statistics.
-const COUNTED: Events = Events::of(&[Event::Expired, Event::Evicted]);
+const COUNTED_EVENTS: EventSet = EventSet::from_events(&[Event::Expired, Event::Evicted]);
 
-const NOTIFIED: Events = Events::of(&[
+const NOTIFIED_EVENTS: EventSet = EventSet::from_events(&[
     Event::Created,
     Event::Written,
     Event::ExpirySet,
@@ -29,10 +29,10 @@ const NOTIFIED: Events = Events::of(&[
     Event::Evicted,
 ]);
 
-const NOTIFIED_WITH_MISSES: Events = NOTIFIED.with(Event::Missed);
+const NOTIFIED_WITH_MISSES: EventSet = NOTIFIED_EVENTS.with(Event::Missed);
 
 /// Redis' event names that differ from the command's name.
-const NAMES: &[(&str, &str)] = &[
+const EVENT_NAMES: &[(&str, &str)] = &[
     ("bitfield", "setbit"),
     ("bitop", "set"),
     ("blpop", "lpop"),
@@ -71,7 +71,7 @@ const NAMES: &[(&str, &str)] = &[
 ];
 
 /// Commands for which setting an expiry is an `expire` event. Other commands only carry an expiry over.
-const EXPIRING: &[&str] = &[
+const EXPIRE_COMMANDS: &[&str] = &[
     "expire",
     "expireat",
     "getex",
@@ -85,7 +85,7 @@ const EXPIRING: &[&str] = &[
 ];
 
 /// Commands that delete a key in one step if they would empty it. Their own event must be added before `del`.
-const EMPTYING: &[&str] = &[
+const EMPTYING_COMMANDS: &[&str] = &[
     "lrem",
     "ltrim",
     "zremrangebylex",
@@ -95,7 +95,7 @@ const EMPTYING: &[&str] = &[
 
 /// Commands whose write is not an event by itself: consumer group reads and claims, HyperLogLog re-encoding, and field
 /// expiry changes. They report any events explicitly.
-const SILENT: &[&str] = &[
+const SILENT_COMMANDS: &[&str] = &[
     "__expire",
     "hexpire",
     "hexpireat",
@@ -119,7 +119,7 @@ const SILENT: &[&str] = &[
 #[derive(Debug, Default)]
 pub(super) struct Notifications {
     classes: KeyspaceEvents,
-    events: Events,
+    events: EventSet,
     is_on: bool,
 }
 
@@ -128,8 +128,8 @@ impl Notifications {
     pub fn new(classes: KeyspaceEvents) -> Notifications {
         let is_on = classes.has(EventClass::Keyspace) || classes.has(EventClass::Keyevent);
         let events = match (is_on, classes.has(EventClass::Miss)) {
-            (false, _) => COUNTED,
-            (true, false) => NOTIFIED,
+            (false, _) => COUNTED_EVENTS,
+            (true, false) => NOTIFIED_EVENTS,
             (true, true) => NOTIFIED_WITH_MISSES,
         };
         Notifications {
@@ -148,7 +148,7 @@ impl PubSub {
 
     /// The keyspace events that commands have to report.
     #[inline]
-    pub fn events(&self) -> Events {
+    pub fn events(&self) -> EventSet {
         self.notifications.events
     }
 
@@ -159,8 +159,8 @@ impl PubSub {
     }
 
     /// Whether notifications are on and a connection of this core may receive them.
-    pub fn has_notified_subscribers(&self) -> bool {
-        self.notifications.is_on && self.subscriptions.notified > 0
+    pub fn has_notification_subscribers(&self) -> bool {
+        self.notifications.is_on && self.subscriptions.notification_subscriptions > 0
     }
 
     /// Notifies this node's subscribers of what a command changed.
@@ -214,7 +214,7 @@ pub fn each_change(
         each(name, *db, Some(&key.as_bytes()));
     }
     // Only silent commands have changes without an event.
-    let is_silent = SILENT.contains(&spec.name);
+    let is_silent = SILENT_COMMANDS.contains(&spec.name);
     let silent = events.iter().filter(|_| is_silent);
     let is_change: HashSet<_> = silent.map(|event| (event.2, event.3.as_bytes())).collect();
     for change in changes {
@@ -241,15 +241,15 @@ fn redis_events<'c>(spec: &Spec, args: Args<'_>, changes: &'c [Change]) -> Vec<R
         _ => {}
     }
     let mut events: Vec<RedisEvent<'c>> = Vec::new();
-    let (class, name) = (class_of(spec), name_of(spec, args));
-    let sets_expiry = EXPIRING.contains(&spec.name) && !keeps_ttl(spec, args);
+    let (class, name) = (event_class(spec), event_name(spec, args));
+    let sets_expiry = EXPIRE_COMMANDS.contains(&spec.name) && !keeps_ttl(spec, args);
     for change in changes {
         let is_reported = events
             .last()
             .is_some_and(|last| (last.1, last.3) == (name, &change.key));
         let mut add = |class, name| events.push((class, name, change.db, &change.key));
         match change.event {
-            Event::Written if SILENT.contains(&spec.name) => {}
+            Event::Written if SILENT_COMMANDS.contains(&spec.name) => {}
             Event::Secondary("hexpired") => add(EventClass::Hash, "hexpired"),
             Event::Secondary(name) => add(class, name),
             Event::Created | Event::Written => {
@@ -258,7 +258,7 @@ fn redis_events<'c>(spec: &Spec, args: Args<'_>, changes: &'c [Change]) -> Vec<R
                 if is_new || change.event == Event::Created {
                     add(EventClass::New, "new");
                 }
-                let is_source = spec.name == "smove" && is_at(change, args, 1);
+                let is_source = spec.name == "smove" && affects_key_arg(change, args, 1);
                 add(class, if is_source { "srem" } else { name });
             }
             Event::ExpirySet if !sets_expiry => {}
@@ -270,7 +270,7 @@ fn redis_events<'c>(spec: &Spec, args: Args<'_>, changes: &'c [Change]) -> Vec<R
             Event::ExpirySet => add(EventClass::Generic, "expire"),
             Event::ExpiryRemoved => add(EventClass::Generic, "persist"),
             Event::Removed => {
-                if EMPTYING.contains(&spec.name) && !is_reported {
+                if EMPTYING_COMMANDS.contains(&spec.name) && !is_reported {
                     add(class, name);
                 }
                 add(EventClass::Generic, "del");
@@ -292,13 +292,13 @@ fn common_event(change: &Change) -> Option<RedisEvent<'_>> {
     Some((class, name, change.db, &change.key))
 }
 
-/// Whether the change is to the key at argument `at`.
-fn is_at(change: &Change, args: Args<'_>, at: usize) -> bool {
-    args.at(at) == Some(&change.key.as_bytes())
+/// Whether the change affects the key in argument `index`.
+fn affects_key_arg(change: &Change, args: Args<'_>, index: usize) -> bool {
+    args.try_get(index) == Some(&change.key.as_bytes())
 }
 
-fn has(args: Args<'_>, word: &str) -> bool {
-    (2..args.len()).any(|at| args.is(at, word))
+fn has_option(args: Args<'_>, word: &str) -> bool {
+    (2..args.len()).any(|index| args.is(index, word))
 }
 
 /// The events of `RENAME` and `MOVE`. The destination's `new` precedes the source's event.
@@ -308,15 +308,15 @@ fn key_move_events<'c>(
     to: &'static str,
 ) -> Vec<RedisEvent<'c>> {
     let generic = |name, change: &'c Change| (EventClass::Generic, name, change.db, &change.key);
-    let arrived = changes
+    let destination = changes
         .iter()
         .find(|change| matches!(change.event, Event::Created | Event::Written));
-    let left = changes.iter().find(|change| change.event == Event::Removed);
-    let new = arrived.map(|change| (EventClass::New, "new", change.db, &change.key));
+    let source = changes.iter().find(|change| change.event == Event::Removed);
+    let new = destination.map(|change| (EventClass::New, "new", change.db, &change.key));
     let others = changes.iter().filter_map(common_event).chain(new);
     others
-        .chain(left.map(|change| generic(from, change)))
-        .chain(arrived.map(|change| generic(to, change)))
+        .chain(source.map(|change| generic(from, change)))
+        .chain(destination.map(|change| generic(to, change)))
         .collect()
 }
 
@@ -331,9 +331,9 @@ fn list_move_events<'c>(spec: &Spec, args: Args<'_>, changes: &'c [Change]) -> V
     };
     let mut events: Vec<RedisEvent<'c>> = changes.iter().filter_map(common_event).collect();
     let is_filled = |change: &&Change| matches!(change.event, Event::Created | Event::Written);
-    for (at, name) in [(2, push), (1, pop)] {
+    for (index, name) in [(2, push), (1, pop)] {
         let mut filled = changes.iter().filter(is_filled);
-        if let Some(change) = filled.find(|change| is_at(change, args, at)) {
+        if let Some(change) = filled.find(|change| affects_key_arg(change, args, index)) {
             if change.event == Event::Created {
                 events.push((EventClass::New, "new", change.db, &change.key));
             }
@@ -347,7 +347,7 @@ fn list_move_events<'c>(spec: &Spec, args: Args<'_>, changes: &'c [Change]) -> V
     events
 }
 
-fn class_of(spec: &Spec) -> EventClass {
+fn event_class(spec: &Spec) -> EventClass {
     match spec.group {
         _ if spec.name == "sort" => EventClass::List,
         Group::String | Group::Bitmap | Group::HyperLogLog => EventClass::String,
@@ -360,8 +360,8 @@ fn class_of(spec: &Spec) -> EventClass {
     }
 }
 
-fn name_of(spec: &Spec, args: Args<'_>) -> &'static str {
-    let has = |word| has(args, word);
+fn event_name(spec: &Spec, args: Args<'_>) -> &'static str {
+    let has = |word| has_option(args, word);
     match spec.name {
         "lmpop" | "blmpop" if has("left") => "lpop",
         "lmpop" | "blmpop" => "rpop",
@@ -371,7 +371,7 @@ fn name_of(spec: &Spec, args: Args<'_>) -> &'static str {
         "increx" => "incrby",
         "zadd" if has("incr") => "zincr",
         name => {
-            let found = NAMES.iter().find(|(command, _)| *command == name);
+            let found = EVENT_NAMES.iter().find(|(command, _)| *command == name);
             found.map_or(name, |(_, event)| event)
         }
     }

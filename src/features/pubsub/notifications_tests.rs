@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use crate::base::clock::now_ms;
-use crate::command::golden::Scene;
-use crate::command::golden::fuzz::rounds;
+use crate::command::golden::Fixture;
+use crate::command::golden::fuzz::round_count;
 use crate::command::golden::grammar::{
-    COLLECTIONS, FIELD_EXPIRY_AND_CLAIMS, GEO, GROUPS, HYPERLOGLOGS, SORTS, STREAMS, STRINGS,
-    generate, with_args,
+    COLLECTIONS, CONSUMER_GROUPS, FIELD_EXPIRY_AND_CLAIMS, GEO, HYPERLOGLOGS, SORTS, STREAMS,
+    STRINGS, generate, with_args,
 };
 use crate::command::golden::newer_commands::REDIS_8;
 use crate::command::golden::redis::{Connection, Redis};
-use crate::command::golden::streams::{IDEMPOTENCY, REFERENCES};
+use crate::command::golden::streams::{GROUP_REFERENCES, IDEMPOTENCY};
 use crate::command::{Rng, resolve};
 
 use super::*;
@@ -53,7 +53,7 @@ const OTHER_WRITES: &[&str] = &[
 fn received_events(subscriber: &mut Connection) -> Vec<String> {
     let mut events = Vec::new();
     loop {
-        let message = String::from_utf8_lossy(&subscriber.reply()).into_owned();
+        let message = String::from_utf8_lossy(&subscriber.read_reply()).into_owned();
         let parts: Vec<&str> = message.split("\r\n").collect();
         match parts[..] {
             [_, _, "message", ..] => return events,
@@ -71,7 +71,7 @@ fn received_events(subscriber: &mut Connection) -> Vec<String> {
 }
 
 /// Our events for the last command, in the same format.
-fn our_events(scene: &Scene, words: &[String]) -> Vec<String> {
+fn our_events(scene: &Fixture, words: &[String]) -> Vec<String> {
     with_args(words, |args| {
         let Ok(spec) = resolve(args) else {
             return Vec::new();
@@ -87,7 +87,7 @@ fn our_events(scene: &Scene, words: &[String]) -> Vec<String> {
 
 #[test]
 fn commands_emit_the_expected_event_names_and_classes() {
-    let mut scene = Scene::new();
+    let mut scene = Fixture::new();
     for (line, expected) in [
         ("SET a 1 EX 100", "new:n set:$ expire:g"),
         ("SET a 1 KEEPTTL", "set:$"),
@@ -157,7 +157,7 @@ fn commands_emit_the_expected_event_names_and_classes() {
 }
 
 #[test]
-fn listed_differences_in_events_exist() {
+fn listed_event_differences_still_occur() {
     for (server, line) in [
         ("redis-8", "MSETEX 1 k v PXAT 1"),
         ("valkey-9", "EXPIRE k -1"),
@@ -168,7 +168,7 @@ fn listed_differences_in_events_exist() {
         let Some(mut redis) = Redis::start_pinned(server) else {
             return;
         };
-        let (mut scene, mut subscriber) = (Scene::new(), redis.connect());
+        let (mut scene, mut subscriber) = (Fixture::new(), redis.connect());
         redis.run_line("SET k v");
         redis.run_line("CONFIG SET notify-keyspace-events AEnm");
         subscriber.run_line("PSUBSCRIBE __keyevent@*__:*");
@@ -181,7 +181,9 @@ fn listed_differences_in_events_exist() {
         let events = [our_events(&scene, &words), received_events(&mut subscriber)];
         let [ours, theirs] = events.map(|events| format!("{events:?}"));
         let subject = format!("events of {line}");
-        let is_listed = redis.differences().agree(&subject, &ours, &theirs, str::eq);
+        let is_listed = redis
+            .known_differences()
+            .replies_match(&subject, &ours, &theirs, str::eq);
         assert!(ours != theirs && is_listed, "{line}: {ours} and {theirs}");
     }
 }
@@ -190,32 +192,32 @@ fn listed_differences_in_events_exist() {
 #[ignore = "starts a redis-server"]
 fn redis_matches_on_keyspace_events() {
     let mut redis = Redis::start();
-    let known = redis.differences();
-    let is_redis_8 = redis.is("redis", 8);
+    let known = redis.known_differences();
+    let is_redis_8 = redis.is_at_least("redis", 8);
     redis.run_line("CONFIG SET notify-keyspace-events AEnm");
     let mut subscriber = redis.connect();
     subscriber.run_line("PSUBSCRIBE __keyevent@*__:*");
     subscriber.run_line("SUBSCRIBE marker");
     let mut differing = BTreeMap::new();
-    for seed in 0..rounds() {
+    for seed in 0..round_count() {
         let mut rng = Rng::new(seed);
         let grammars = [
             STRINGS,
             COLLECTIONS,
             SORTS,
             STREAMS,
-            GROUPS,
+            CONSUMER_GROUPS,
             HYPERLOGLOGS,
             GEO,
         ];
         let commands = match is_redis_8 && seed % 2 == 0 {
-            true if seed % 8 == 0 => &[REFERENCES, IDEMPOTENCY].concat(),
+            true if seed % 8 == 0 => &[GROUP_REFERENCES, IDEMPOTENCY].concat(),
             true if seed % 4 == 0 => FIELD_EXPIRY_AND_CLAIMS,
             true => REDIS_8,
             false => grammars[seed as usize % grammars.len()],
         };
         let commands = [commands, OTHER_WRITES].concat();
-        let mut scene = Scene::new();
+        let mut scene = Fixture::new();
         redis.reset();
         let mut history = Vec::new();
         for _ in 0..100 {
@@ -259,7 +261,7 @@ fn redis_matches_on_keyspace_events() {
             }
             let subject = format!("events of {}", words.join(" "));
             let formatted = [&ours, &theirs].map(|events| format!("{events:?}"));
-            if !known.agree(&subject, &formatted[0], &formatted[1], str::eq) {
+            if !known.replies_match(&subject, &formatted[0], &formatted[1], str::eq) {
                 let tail = history[history.len().saturating_sub(4)..].join("\n    ");
                 let names = |events: &[String]| {
                     let names = events.iter().filter_map(|event| event.split(' ').next());

@@ -7,11 +7,11 @@ use indexmap::IndexMap;
 
 use crate::base::glob::{Pattern, PatternError};
 
-use super::subscriptions::Ids;
+use super::subscriptions::SubscriberIds;
 
 struct PatternEntry {
     pattern: Pattern,
-    subscribers: Ids,
+    subscribers: SubscriberIds,
 }
 
 /// The patterns of one core.
@@ -20,7 +20,7 @@ pub(super) struct Patterns {
     /// Indexed by the text before the first `*`, `?` or `[`, then by the full pattern.
     by_prefix: HashMap<Vec<u8>, IndexMap<Arc<[u8]>, PatternEntry>>,
     /// How many prefixes there are of each length.
-    lengths: BTreeMap<usize, usize>,
+    prefix_length_counts: BTreeMap<usize, usize>,
 }
 
 impl Patterns {
@@ -31,12 +31,12 @@ impl Patterns {
         let prefix = pattern.prefix();
         let length = prefix.len();
         let bucket = self.by_prefix.entry(prefix).or_insert_with(|| {
-            *self.lengths.entry(length).or_default() += 1;
+            *self.prefix_length_counts.entry(length).or_default() += 1;
             IndexMap::new()
         });
         let entry = bucket.entry(name.clone()).or_insert_with(|| PatternEntry {
             pattern,
-            subscribers: Ids::new(),
+            subscribers: SubscriberIds::new(),
         });
         entry.subscribers.insert(id);
         Ok(())
@@ -58,10 +58,10 @@ impl Patterns {
         }
         if bucket.is_empty() {
             self.by_prefix.remove(&prefix);
-            if let Some(count) = self.lengths.get_mut(&prefix.len()) {
+            if let Some(count) = self.prefix_length_counts.get_mut(&prefix.len()) {
                 *count -= 1;
                 if *count == 0 {
-                    self.lengths.remove(&prefix.len());
+                    self.prefix_length_counts.remove(&prefix.len());
                 }
             }
         }
@@ -72,15 +72,18 @@ impl Patterns {
     }
 
     /// Every pattern with its subscribers.
-    pub fn iter(&self) -> impl Iterator<Item = (&Arc<[u8]>, &Ids)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&Arc<[u8]>, &SubscriberIds)> {
         let all = self.by_prefix.values().flatten();
         all.map(|(name, entry)| (name, &entry.subscribers))
     }
 
     /// The patterns that match a channel, with their subscribers. O(distinct prefix lengths + patterns with a matching
     /// prefix).
-    pub fn matching<'p>(&'p self, channel: &'p [u8]) -> impl Iterator<Item = (&'p [u8], &'p Ids)> {
-        let lengths = self.lengths.range(..=channel.len());
+    pub fn matching<'p>(
+        &'p self,
+        channel: &'p [u8],
+    ) -> impl Iterator<Item = (&'p [u8], &'p SubscriberIds)> {
+        let lengths = self.prefix_length_counts.range(..=channel.len());
         let found = lengths.filter_map(|(length, _)| self.by_prefix.get(&channel[..*length]));
         found.flatten().filter_map(move |(name, entry)| {
             // A match that exceeds the work limit counts as a mismatch.
@@ -128,6 +131,6 @@ mod tests {
         }
         assert_eq!(found(&patterns, "xyz"), ["* 1", "x* 1"]);
         names.iter().for_each(|name| patterns.unsubscribe(name, 99));
-        assert!(patterns.is_empty() && patterns.lengths.is_empty());
+        assert!(patterns.is_empty() && patterns.prefix_length_counts.is_empty());
     }
 }

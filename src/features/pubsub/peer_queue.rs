@@ -4,10 +4,10 @@
 //! |---|---|---|---|
 //! | responds | yes | yes | all arrive |
 //! | is silent for [`PUBLISH_TIMEOUT_MS`] | no | yes | all are queued |
-//! | is silent for [`PUBLISH_THROTTLE_MS`] | no | no | queued up to [`PUBLISHED_WAITING_BYTES_MAX`] |
+//! | is silent for [`PUBLISH_THROTTLE_MS`] | no | no | queued up to [`PUBSUB_PEER_QUEUE_BYTES_MAX`] |
 //! | cannot be connected to | no | no | the same, for [`PUBLISH_RETRY_MS`] |
 //!
-//! A call that may have arrived is never repeated. What is dropped goes into a [`Gap`], which the node gets
+//! A call that may have arrived is never repeated. Dropped messages are recorded in a [`Gap`], which the node gets
 //! before any further message.
 
 use std::cell::{Cell, RefCell};
@@ -19,25 +19,25 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::base::limits::{
     LARGE_VALUE_BYTES_PER_MS, PUBLISH_RETRY_MS, PUBLISH_THROTTLE_MS, PUBLISH_TIMEOUT_MS,
-    PUBLISHED_CALL_BYTES_SOFT, PUBLISHED_WAITING_BYTES_MAX,
+    PUBSUB_PEER_QUEUE_BYTES_MAX, PUBSUB_RPC_BYTES_SOFT,
 };
 use crate::raft::PeerCall;
 use crate::rt::CoreInstant;
 
 use super::gap::Gap;
-use super::published::{PublishAck, Published};
+use super::published::{PublishAck, PublishBatch};
 
 /// One core's messages of one iteration, shared by the queues of all other nodes.
 pub struct Batch {
     pub core: usize,
-    published: Published,
+    published: PublishBatch,
     /// Log index of the last script that had published on this node.
     script_index: u64,
-    since: Instant,
-    counts: RefCell<Vec<u64>>,
-    /// The number of queues whose counts the publishers wait for, and of queues that throttle them.
-    awaited: Cell<usize>,
-    throttling: Cell<usize>,
+    published_at: Instant,
+    receiver_counts: RefCell<Vec<u64>>,
+    /// The number of queues whose receiver counts the publishers still wait for.
+    awaited_queues: Cell<usize>,
+    throttling_queues: Cell<usize>,
 }
 
 /// Acknowledgements for the publishing cores, and the number of dropped messages.
@@ -47,7 +47,7 @@ pub struct Outcomes {
     pub dropped: u64,
 }
 
-struct Queued {
+struct QueuedBatch {
     batch: Rc<Batch>,
     is_awaited: bool,
     throttles: bool,
@@ -61,7 +61,7 @@ enum Health {
 }
 
 enum Call {
-    /// With `None`, the call only probes whether the node responds.
+    /// Reports dropped messages. With `None`, the call only probes whether the node responds.
     Gap(Option<Gap>),
     AfterScript(u64),
     /// This many batches from the front of the queue.
@@ -77,36 +77,36 @@ pub enum CallOutcome<'a> {
 }
 
 pub struct MessageQueue {
-    is_witness: bool,
-    queue: VecDeque<Queued>,
+    lacks_log: bool,
+    queue: VecDeque<QueuedBatch>,
     bytes: usize,
     gap: Option<Gap>,
     /// Log index of the last script that the node was asked to wait for.
     script_index: u64,
-    /// The call in flight, when it began, and its bytes.
+    /// The call in flight, its start time, and its size in bytes.
     call: Option<(Call, CoreInstant, usize)>,
     health: Health,
-    /// Since when all calls have failed.
+    /// The time of the first of the consecutive failed calls.
     failing_since: Option<Instant>,
 }
 
 impl Batch {
-    /// The batch holds up its publishers at least until [`Batch::release`].
-    pub fn new(core: usize, published: Published, script_index: u64) -> Rc<Batch> {
+    /// Creates a batch, whose publishers get no acknowledgement before [`Batch::release`].
+    pub fn new(core: usize, published: PublishBatch, script_index: u64) -> Rc<Batch> {
         Rc::new(Batch {
             core,
-            counts: RefCell::new(vec![0; published.numbers.len()]),
+            receiver_counts: RefCell::new(vec![0; published.sequences.len()]),
             published,
             script_index,
-            since: Instant::now(),
-            awaited: Cell::new(1),
-            throttling: Cell::new(1),
+            published_at: Instant::now(),
+            awaited_queues: Cell::new(1),
+            throttling_queues: Cell::new(1),
         })
     }
 
-    /// Drops the initial hold, once the batch has been pushed to all queues.
+    /// Allows the batch to be acknowledged. Called once it has been pushed to all queues.
     pub fn release(self: Rc<Self>, outcomes: &mut Outcomes) {
-        let mut queued = Queued {
+        let mut queued = QueuedBatch {
             batch: self,
             is_awaited: true,
             throttles: true,
@@ -114,26 +114,27 @@ impl Batch {
         queued.release(Health::Down, outcomes);
     }
 
-    fn bytes(&self) -> usize {
+    fn size_bytes(&self) -> usize {
         self.published.commands.len()
     }
 }
 
-impl Queued {
-    /// Releases the holds on the publishers that a node with this health may not keep.
+impl QueuedBatch {
+    /// Stops waiting for this node's count if `health` is `Suspect` or worse, and stops throttling the publishers if it
+    /// is `Down`. The last queue to do so acknowledges the batch.
     fn release(&mut self, health: Health, outcomes: &mut Outcomes) {
         let is_last = |holds: &mut bool, holders: &Cell<usize>| {
             std::mem::take(holds) && holders.replace(holders.get() - 1) == 1
         };
         let (batch, mut ack) = (&self.batch, PublishAck::default());
-        if health >= Health::Suspect && is_last(&mut self.is_awaited, &batch.awaited) {
-            let counts = batch.counts.borrow();
-            let numbers = batch.published.numbers.iter().copied();
-            let counts = numbers.zip(counts.iter().copied());
-            ack.counts = counts.filter(|(number, _)| *number > 0).collect();
+        if health >= Health::Suspect && is_last(&mut self.is_awaited, &batch.awaited_queues) {
+            let counts = batch.receiver_counts.borrow();
+            let sequences = batch.published.sequences.iter().copied();
+            let counts = sequences.zip(counts.iter().copied());
+            ack.counts = counts.filter(|(sequence, _)| *sequence > 0).collect();
         }
-        if health >= Health::Down && is_last(&mut self.throttles, &batch.throttling) {
-            ack.peer_bytes = batch.bytes();
+        if health >= Health::Down && is_last(&mut self.throttles, &batch.throttling_queues) {
+            ack.peer_bytes = batch.size_bytes();
         }
         if !ack.counts.is_empty() || ack.peer_bytes > 0 {
             outcomes.acks.push((batch.core, ack));
@@ -142,9 +143,9 @@ impl Queued {
 }
 
 impl MessageQueue {
-    pub fn new(is_witness: bool) -> MessageQueue {
+    pub fn new(lacks_log: bool) -> MessageQueue {
         MessageQueue {
-            is_witness,
+            lacks_log,
             queue: VecDeque::new(),
             bytes: 0,
             gap: None,
@@ -155,9 +156,9 @@ impl MessageQueue {
         }
     }
 
-    /// A node of another group is treated as a witness is: it gets the messages of scripts from here, not from the log.
+    /// Marks a witness or a node of another group, which gets script messages from this queue instead of the log.
     pub fn set_lacks_log(&mut self, lacks_log: bool) {
-        self.is_witness = lacks_log;
+        self.lacks_log = lacks_log;
     }
 
     pub fn is_responsive(&self) -> bool {
@@ -171,31 +172,31 @@ impl MessageQueue {
 
     pub fn push(&mut self, batch: &Rc<Batch>, outcomes: &mut Outcomes) {
         let published = &batch.published;
-        if published.is_for_witnesses && !self.is_witness {
+        if published.is_for_witnesses && !self.lacks_log {
             return;
         }
         if let Some(dropped) = &published.dropped {
             self.add_gap(Gap::clone(dropped));
         }
-        if published.numbers.is_empty() {
+        if published.sequences.is_empty() {
             return;
         }
-        let is_full = self.bytes + batch.bytes() > PUBLISHED_WAITING_BYTES_MAX;
+        let is_full = self.bytes + batch.size_bytes() > PUBSUB_PEER_QUEUE_BYTES_MAX;
         if is_full && self.health == Health::Down && !self.queue.is_empty() {
             return self.drop_batch(batch, outcomes);
         }
-        let queued = Queued {
+        let queued = QueuedBatch {
             batch: batch.clone(),
             is_awaited: self.health < Health::Suspect,
             throttles: self.health < Health::Down,
         };
         batch
-            .awaited
+            .awaited_queues
             .update(|count| count + usize::from(queued.is_awaited));
         batch
-            .throttling
+            .throttling_queues
             .update(|count| count + usize::from(queued.throttles));
-        self.bytes += batch.bytes();
+        self.bytes += batch.size_bytes();
         self.queue.push_back(queued);
     }
 
@@ -207,9 +208,9 @@ impl MessageQueue {
     }
 
     fn drop_batch(&mut self, batch: &Batch, outcomes: &mut Outcomes) {
-        let gap = self.gap.get_or_insert_with(|| Gap::new(batch.since));
-        gap.add_all(&batch.published, batch.since);
-        outcomes.dropped += batch.published.numbers.len() as u64;
+        let gap = self.gap.get_or_insert_with(|| Gap::new(batch.published_at));
+        gap.add_all(&batch.published, batch.published_at);
+        outcomes.dropped += batch.published.sequences.len() as u64;
     }
 
     /// Removes the oldest batch. `counts` are the node's receiver counts, or `None` to drop the batch.
@@ -217,10 +218,10 @@ impl MessageQueue {
         let Some(mut queued) = self.queue.pop_front() else {
             return;
         };
-        self.bytes -= queued.batch.bytes();
+        self.bytes -= queued.batch.size_bytes();
         match counts {
             Some(counts) => {
-                for receivers in queued.batch.counts.borrow_mut().iter_mut() {
+                for receivers in queued.batch.receiver_counts.borrow_mut().iter_mut() {
                     *receivers += u64::from(counts.try_get_u32_le().unwrap_or(0));
                 }
             }
@@ -240,7 +241,7 @@ impl MessageQueue {
             gap => {
                 let mut request = vec![PeerCall::Gap as u8];
                 let none = Gap::new(Instant::now());
-                gap.as_ref().unwrap_or(&none).write(&mut request);
+                gap.as_ref().unwrap_or(&none).encode(&mut request);
                 (Call::Gap(gap), request.into())
             }
         };
@@ -250,14 +251,14 @@ impl MessageQueue {
 
     fn next_messages(&self) -> (Call, Bytes) {
         let (mut count, mut bytes, mut script_index) = (0, 0, 0);
-        for Queued { batch, .. } in &self.queue {
-            if count > 0 && bytes + batch.bytes() > PUBLISHED_CALL_BYTES_SOFT {
+        for QueuedBatch { batch, .. } in &self.queue {
+            if count > 0 && bytes + batch.size_bytes() > PUBSUB_RPC_BYTES_SOFT {
                 break;
             }
-            (count, bytes) = (count + 1, bytes + batch.bytes());
+            (count, bytes) = (count + 1, bytes + batch.size_bytes());
             script_index = batch.script_index;
         }
-        if script_index > self.script_index && !self.is_witness {
+        if script_index > self.script_index && !self.lacks_log {
             let request = [
                 &[PeerCall::AfterScript as u8][..],
                 &script_index.to_le_bytes(),
@@ -304,7 +305,7 @@ impl MessageQueue {
             .elapsed()
             > retry
         {
-            let is_old = |queued: &Queued| queued.batch.since.elapsed() > retry;
+            let is_old = |queued: &QueuedBatch| queued.batch.published_at.elapsed() > retry;
             while self.queue.front().is_some_and(is_old) {
                 self.pop(None, outcomes);
             }
@@ -321,14 +322,14 @@ impl MessageQueue {
     }
 
     /// Marks the node as suspect after an unrelated call timed out. The next tick probes it.
-    pub fn suspect(&mut self, outcomes: &mut Outcomes) {
+    pub fn mark_suspect(&mut self, outcomes: &mut Outcomes) {
         self.degrade(Health::Suspect, outcomes);
     }
 
     /// Releases all publishers and empties the queue, when the node leaves the cluster.
     pub fn close(&mut self, outcomes: &mut Outcomes) {
         self.degrade(Health::Down, outcomes);
-        *self = MessageQueue::new(self.is_witness);
+        *self = MessageQueue::new(self.lacks_log);
     }
 
     /// Degrades the node's health if the call in flight is overdue.
@@ -351,9 +352,9 @@ mod tests {
 
     /// Publishes one message whose publisher waits for the count. Returns the immediate outcomes.
     fn publish(queue: &mut MessageQueue, bytes: usize, script_index: u64) -> Outcomes {
-        let (mut published, mut outcomes) = (Published::default(), Outcomes::default());
+        let (mut published, mut outcomes) = (PublishBatch::default(), Outcomes::default());
         published.add_internal(b"channel", &vec![0; bytes]);
-        published.numbers[0] = 1;
+        published.sequences[0] = 1;
         let batch = Batch::new(0, published, script_index);
         queue.push(&batch, &mut outcomes);
         batch.release(&mut outcomes);
@@ -370,20 +371,20 @@ mod tests {
     }
 
     const TWO_RECEIVERS: CallOutcome<'_> = CallOutcome::Response(Some(&[2, 0, 0, 0]));
-    const HALF: usize = PUBLISHED_WAITING_BYTES_MAX / 2;
+    const HALF_QUEUE_BYTES: usize = PUBSUB_PEER_QUEUE_BYTES_MAX / 2;
 
     #[test]
     fn nothing_is_dropped_for_a_responsive_or_suspect_node() {
         let (mut queue, mut outcomes) = (MessageQueue::new(false), Outcomes::default());
-        assert!(publish(&mut queue, HALF, 0).acks.is_empty());
+        assert!(publish(&mut queue, HALF_QUEUE_BYTES, 0).acks.is_empty());
         let ack = &call(&mut queue, TWO_RECEIVERS).1.acks[0].1;
         assert_eq!(
-            (&ack.counts[..], ack.peer_bytes > HALF),
+            (&ack.counts[..], ack.peer_bytes > HALF_QUEUE_BYTES),
             (&[(1, 2)][..], true)
         );
-        queue.suspect(&mut outcomes);
+        queue.mark_suspect(&mut outcomes);
         for _ in 0..3 {
-            let outcomes = publish(&mut queue, HALF, 0);
+            let outcomes = publish(&mut queue, HALF_QUEUE_BYTES, 0);
             let ack = &outcomes.acks[0].1;
             assert_eq!(
                 (outcomes.dropped, ack.counts.len(), ack.peer_bytes),
@@ -392,7 +393,9 @@ mod tests {
         }
         for _ in 0..3 {
             let (kind, outcomes) = call(&mut queue, TWO_RECEIVERS);
-            assert!(kind == PeerCall::Published && outcomes.acks[0].1.peer_bytes > HALF);
+            assert!(
+                kind == PeerCall::Published && outcomes.acks[0].1.peer_bytes > HALF_QUEUE_BYTES
+            );
         }
         assert!(queue.is_responsive() && queue.start_call().is_none());
     }
@@ -407,8 +410,8 @@ mod tests {
             "it is retried"
         );
         assert_eq!(call(&mut queue, CallOutcome::NoResponse).1.dropped, 1);
-        assert_eq!(publish(&mut queue, HALF, 0).dropped, 0);
-        assert_eq!(publish(&mut queue, HALF, 0).dropped, 1);
+        assert_eq!(publish(&mut queue, HALF_QUEUE_BYTES, 0).dropped, 0);
+        assert_eq!(publish(&mut queue, HALF_QUEUE_BYTES, 0).dropped, 1);
         assert_eq!(call(&mut queue, CallOutcome::NoResponse).0, PeerCall::Gap);
         assert_eq!(call(&mut queue, TWO_RECEIVERS).0, PeerCall::Gap);
         assert!(
@@ -420,7 +423,7 @@ mod tests {
 
     #[test]
     fn a_message_follows_the_script_that_published_before_it() {
-        for (is_witness, expected) in [
+        for (lacks_log, expected) in [
             (
                 false,
                 &[
@@ -431,7 +434,7 @@ mod tests {
             ),
             (true, &[PeerCall::Published, PeerCall::Published]),
         ] {
-            let (mut queue, mut kinds) = (MessageQueue::new(is_witness), Vec::new());
+            let (mut queue, mut kinds) = (MessageQueue::new(lacks_log), Vec::new());
             for _ in 0..2 {
                 publish(&mut queue, 1, 7);
                 while !queue.queue.is_empty() {

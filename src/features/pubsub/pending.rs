@@ -21,42 +21,41 @@ struct PendingPublish {
     publisher: Publisher,
     receivers: u64,
     /// Outstanding counts: one per core, and one for all other nodes together.
-    missing: usize,
+    missing_counts: usize,
 }
 
 /// One core's messages that wait for receiver counts.
 #[derive(Default)]
 pub(super) struct PendingPublishes {
-    last: u64,
+    last_sequence: u64,
     messages: HashMap<u64, PendingPublish>,
 }
 
 impl PendingPublishes {
-    /// The number of the next message.
-    pub fn next(&self) -> u64 {
-        self.last + 1
+    pub fn next_sequence(&self) -> u64 {
+        self.last_sequence + 1
     }
 
-    /// Registers the next message, which has `receivers` on this core and waits for `missing` more counts.
-    pub fn register(&mut self, publisher: Publisher, receivers: u64, missing: usize) {
-        self.last += 1;
+    /// Registers the next message, which has `receivers` on this core and waits for `missing_counts` more counts.
+    pub fn register(&mut self, publisher: Publisher, receivers: u64, missing_counts: usize) {
+        self.last_sequence += 1;
         let pending = PendingPublish {
             publisher,
             receivers,
-            missing,
+            missing_counts,
         };
-        self.messages.insert(self.last, pending);
+        self.messages.insert(self.last_sequence, pending);
     }
 
     /// Adds a count. After a message's last count, returns its publisher and the total.
-    pub fn add_count(&mut self, number: u64, count: u64) -> Option<(Publisher, u64)> {
-        let pending = self.messages.get_mut(&number)?;
+    pub fn add_count(&mut self, sequence: u64, count: u64) -> Option<(Publisher, u64)> {
+        let pending = self.messages.get_mut(&sequence)?;
         pending.receivers += count;
-        pending.missing -= 1;
-        if pending.missing > 0 {
+        pending.missing_counts -= 1;
+        if pending.missing_counts > 0 {
             return None;
         }
-        let pending = self.messages.remove(&number)?;
+        let pending = self.messages.remove(&sequence)?;
         Some((pending.publisher, pending.receivers))
     }
 }
@@ -64,13 +63,13 @@ impl PendingPublishes {
 /// A batch of messages from another node. Once all are counted, the response is a little-endian u32 for each.
 pub struct PeerBatch {
     counts: RefCell<Vec<u64>>,
-    missing: Cell<usize>,
+    missing_counts: Cell<usize>,
     response: Cell<Option<oneshot::Sender<Bytes>>>,
 }
 
 impl PeerBatch {
     /// The number of messages in `commands`. `None` if it is empty or malformed.
-    pub fn messages_in(commands: &[u8]) -> Option<usize> {
+    pub fn count_messages(commands: &[u8]) -> Option<usize> {
         let mut count = 0;
         let is_valid = each_command(commands, |_, _| count += 1);
         (is_valid && count > 0).then_some(count)
@@ -79,7 +78,7 @@ impl PeerBatch {
     pub fn new(messages: usize, response: oneshot::Sender<Bytes>) -> Rc<PeerBatch> {
         Rc::new(PeerBatch {
             counts: RefCell::new(vec![0; messages]),
-            missing: Cell::new(messages),
+            missing_counts: Cell::new(messages),
             response: Cell::new(Some(response)),
         })
     }
@@ -89,8 +88,8 @@ impl PeerBatch {
         if let Some(receivers) = self.counts.borrow_mut().get_mut(index) {
             *receivers = count;
         }
-        self.missing.set(self.missing.get() - 1);
-        if self.missing.get() == 0
+        self.missing_counts.set(self.missing_counts.get() - 1);
+        if self.missing_counts.get() == 0
             && let Some(response) = self.response.take()
         {
             let mut bytes = BytesMut::new();

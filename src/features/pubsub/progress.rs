@@ -1,21 +1,22 @@
 //! A node's progress in delivering the messages that log entries produce: script messages and keyspace notifications.
 //! All cores share it.
 //!
-//! A node that starts replays its log, and then catches up with what was committed while it was down. Those
-//! entries publish nothing. They end at the first read index that the node gets, and `SUBSCRIBE` waits for that
-//! index. If there is no leader to give it, `SUBSCRIBE` is confirmed without it after a timeout. An entry up
-//! to the index that is newer than the start may then be owed to such a subscriber, and counts as a gap.
+//! A starting node replays its log, and then catches up with the entries committed while it was down. None of these
+//! entries publishes. The replay ends at the node's first read index, which `SUBSCRIBE` waits for.
+//!
+//! Without a leader, `SUBSCRIBE` is confirmed after a timeout. Such an *early subscriber* may miss the messages of a
+//! replayed entry written after the node started, so these messages count as dropped (a *gap*).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
 use crate::base::clock;
 
-const UNKNOWN: u64 = u64::MAX;
+const UNKNOWN_INDEX: u64 = u64::MAX;
 
 /// Decides whether an entry's messages are delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Age {
+pub enum EntryAge {
     Live,
     /// The entry is older than every subscription, so its messages are skipped.
     Replayed,
@@ -23,12 +24,12 @@ pub enum Age {
     Uncertain,
 }
 
-/// Cheap to clone.
+/// A handle to the node's delivery progress. It is cheap to clone.
 #[derive(Clone)]
-pub struct Progress(Arc<Shared>);
+pub struct PublishProgress(Arc<Shared>);
 
 struct Shared {
-    /// Unix time.
+    /// The Unix time at which this node started.
     started_ms: u64,
     replay_end: AtomicU64,
     has_early_subscribers: AtomicBool,
@@ -38,11 +39,11 @@ struct Shared {
     delivered_index: AtomicU64,
 }
 
-impl Default for Progress {
+impl Default for PublishProgress {
     fn default() -> Self {
-        Progress(Arc::new(Shared {
+        PublishProgress(Arc::new(Shared {
             started_ms: clock::now_ms(),
-            replay_end: UNKNOWN.into(),
+            replay_end: UNKNOWN_INDEX.into(),
             has_early_subscribers: false.into(),
             published_index: 0.into(),
             delivered_index: 0.into(),
@@ -50,30 +51,30 @@ impl Default for Progress {
     }
 }
 
-impl Progress {
-    /// Entries after `index` are live.
+impl PublishProgress {
+    /// Sets the last replayed log index. Entries after `index` are live.
     pub fn end_replay(&self, index: u64) {
         self.0.replay_end.store(index, SeqCst);
     }
 
     pub fn knows_replay_end(&self) -> bool {
-        self.0.replay_end.load(SeqCst) != UNKNOWN
+        self.0.replay_end.load(SeqCst) != UNKNOWN_INDEX
     }
 
-    /// A subscription is about to be confirmed although the end of the replay is not known.
+    /// Records that a subscription is about to be confirmed although the end of the replay is not known.
     pub fn admit_early_subscriber(&self) {
         self.0.has_early_subscribers.store(true, SeqCst);
     }
 
     /// The age of the entry at `index`, which the leader stamped with Unix time `stamp_ms`.
     #[inline]
-    pub(super) fn age(&self, index: u64, stamp_ms: u64) -> Age {
+    pub(super) fn age(&self, index: u64, stamp_ms: u64) -> EntryAge {
         if index > self.0.replay_end.load(SeqCst) {
-            Age::Live
+            EntryAge::Live
         } else if stamp_ms >= self.0.started_ms && self.0.has_early_subscribers.load(SeqCst) {
-            Age::Uncertain
+            EntryAge::Uncertain
         } else {
-            Age::Replayed
+            EntryAge::Replayed
         }
     }
 
@@ -101,14 +102,18 @@ mod tests {
 
     #[test]
     fn only_entries_after_the_replay_are_live() {
-        let progress = Progress::default();
+        let progress = PublishProgress::default();
         let (old, new) = (progress.0.started_ms - 1, progress.0.started_ms);
-        assert_eq!(progress.age(7, new), Age::Replayed);
+        assert_eq!(progress.age(7, new), EntryAge::Replayed);
         progress.admit_early_subscriber();
-        assert_eq!(progress.age(7, old), Age::Replayed);
-        assert_eq!(progress.age(7, new), Age::Uncertain);
+        assert_eq!(progress.age(7, old), EntryAge::Replayed);
+        assert_eq!(progress.age(7, new), EntryAge::Uncertain);
         progress.end_replay(7);
-        assert_eq!(progress.age(7, new), Age::Uncertain);
-        assert_eq!(progress.age(8, old), Age::Live, "whatever the clocks say");
+        assert_eq!(progress.age(7, new), EntryAge::Uncertain);
+        assert_eq!(
+            progress.age(8, old),
+            EntryAge::Live,
+            "whatever the clocks say"
+        );
     }
 }

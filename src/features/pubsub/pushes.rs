@@ -5,9 +5,9 @@ use crate::net::resp::encode_bulk;
 /// Buffer capacity retained between iterations.
 const RETAINED_BYTES: usize = 1024 * 1024;
 
-/// Messages, the oldest first.
+/// A queue of encoded messages, oldest first.
 #[derive(Default)]
-pub struct Pushes {
+pub struct PushQueue {
     /// The messages, concatenated in RESP2 encoding.
     bytes: Vec<u8>,
     clients: Vec<u64>,
@@ -15,7 +15,7 @@ pub struct Pushes {
     ends: Vec<(usize, usize)>,
 }
 
-impl Pushes {
+impl PushQueue {
     /// Adds a message of these parts for `clients`.
     pub fn add(&mut self, parts: &[&[u8]], clients: impl IntoIterator<Item = u64>) {
         self.bytes
@@ -24,16 +24,16 @@ impl Pushes {
         for part in parts {
             encode_bulk(part, &mut self.bytes);
         }
-        self.end(clients);
+        self.finish_message(clients);
     }
 
     /// Adds an already encoded message.
     pub fn add_encoded(&mut self, message: &[u8], clients: impl IntoIterator<Item = u64>) {
         self.bytes.extend_from_slice(message);
-        self.end(clients);
+        self.finish_message(clients);
     }
 
-    fn end(&mut self, clients: impl IntoIterator<Item = u64>) {
+    fn finish_message(&mut self, clients: impl IntoIterator<Item = u64>) {
         self.clients.extend(clients);
         self.ends.push((self.bytes.len(), self.clients.len()));
     }
@@ -43,13 +43,12 @@ impl Pushes {
         self.ends.is_empty()
     }
 
-    /// The queued bytes.
-    pub fn bytes(&self) -> usize {
+    pub fn queued_bytes(&self) -> usize {
         self.bytes.len()
     }
 
     /// Calls `push` with each message and each of its clients.
-    pub fn each(&self, mut push: impl FnMut(u64, &[u8])) {
+    pub fn for_each(&self, mut push: impl FnMut(u64, &[u8])) {
         let (mut byte, mut client) = (0, 0);
         for (bytes_end, clients_end) in &self.ends {
             let message = &self.bytes[byte..*bytes_end];
@@ -75,16 +74,17 @@ mod tests {
 
     #[test]
     fn each_client_gets_its_messages_in_order() {
-        let mut pushes = Pushes::default();
+        let mut pushes = PushQueue::default();
         pushes.add(&[b"message", b"a", b"1"], [7, 8]);
         pushes.add_encoded(b"+line\r\n", [8]);
         pushes.add(&[b"x"], []);
         let mut got = Vec::new();
-        pushes.each(|id, message| got.push((id, String::from_utf8_lossy(message).into_owned())));
+        pushes
+            .for_each(|id, message| got.push((id, String::from_utf8_lossy(message).into_owned())));
         let first = "*3\r\n$7\r\nmessage\r\n$1\r\na\r\n$1\r\n1\r\n";
         let expected = [(7, first), (8, first), (8, "+line\r\n")];
         assert_eq!(got, expected.map(|(id, text)| (id, text.to_string())));
         pushes.clear();
-        assert!(pushes.is_empty() && pushes.bytes() == 0);
+        assert!(pushes.is_empty() && pushes.queued_bytes() == 0);
     }
 }

@@ -13,7 +13,7 @@
 //! Invariants
 //! - Each node gets the messages in order, or learns of a gap. None is repeated.
 //! - A message does not overtake what a script has published on this node before, unless the other node's log
-//!   lags by [`PUBLISH_ORDER_MS`].
+//!   lags by [`PUBLISH_REORDER_TIMEOUT_MS`].
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
@@ -25,17 +25,19 @@ use futures::channel::oneshot;
 use futures::future::LocalBoxFuture;
 
 use crate::base::address::NodeAddress;
-use crate::base::limits::{PUBLISH_ORDER_MS, PUBLISH_TIMEOUT_MS, SUBSCRIBER_COUNT_TIMEOUT_MS};
+use crate::base::limits::{
+    PUBLISH_REORDER_TIMEOUT_MS, PUBLISH_TIMEOUT_MS, SUBSCRIBER_COUNT_TIMEOUT_MS,
+};
 use crate::command::subscriber_counts::CountKind;
 use crate::raft::response::{error, ok, parse_ok};
 use crate::raft::{CallError, Group, PeerCall, Transport};
 use crate::rt::{self, Parker, net};
 
-use super::channel_counts::{ChannelCounts, NameFilter, Query};
+use super::channel_counts::{ChannelCounts, CountsQuery, NameFilter};
 use super::gap::Gap;
 use super::peer_queue::{Batch, CallOutcome, MessageQueue, Outcomes};
-use super::progress::Progress;
-use super::published::Published;
+use super::progress::PublishProgress;
+use super::published::PublishBatch;
 use super::subscriber_filter::SubscriberFilter;
 
 /// Relays pub/sub messages between this node and the others. Runs on the Raft core.
@@ -45,13 +47,13 @@ pub struct Relay {
     address: NodeAddress,
     parker: Parker,
     /// The state shared by this node's cores.
-    cores: OnceCell<(SubscriberFilter, Progress)>,
-    /// By node id.
+    shared_state: OnceCell<(SubscriberFilter, PublishProgress)>,
+    /// The other nodes, by node id.
     peers: RefCell<BTreeMap<u64, Rc<Peer>>>,
     /// Log index of the membership that `peers` reflects.
-    membership: Cell<Option<u64>>,
+    membership_index: Cell<Option<u64>>,
     /// In a partitioned cluster: the group, id and address of every node.
-    groups: RefCell<Vec<(u16, u64, NodeAddress)>>,
+    group_nodes: RefCell<Vec<(u16, u64, NodeAddress)>>,
     inbox: RefCell<Inbox>,
 }
 
@@ -65,7 +67,7 @@ pub struct Inbox {
     /// Batches from other nodes, each with its response channel.
     pub published: Vec<(Bytes, oneshot::Sender<Bytes>)>,
     /// `PUBSUB` queries from other nodes.
-    pub queries: Vec<(Query, PeerResponder)>,
+    pub queries: Vec<(CountsQuery, PeerResponder)>,
 }
 
 /// The response channel for another node's query.
@@ -85,17 +87,17 @@ impl Relay {
             transport,
             address,
             parker,
-            cores: OnceCell::new(),
+            shared_state: OnceCell::new(),
             peers: RefCell::default(),
-            membership: Cell::new(None),
-            groups: RefCell::default(),
+            membership_index: Cell::new(None),
+            group_nodes: RefCell::default(),
             inbox: RefCell::default(),
         }
     }
 
     /// Attaches the cores' shared state. Called before they serve; only the first call has an effect.
-    pub(super) fn attach(&self, filter: SubscriberFilter, progress: Progress) {
-        self.cores.get_or_init(|| (filter, progress));
+    pub(super) fn attach(&self, filter: SubscriberFilter, progress: PublishProgress) {
+        self.shared_state.get_or_init(|| (filter, progress));
     }
 
     /// Takes the pending work for the main task.
@@ -112,17 +114,17 @@ impl Relay {
 
     /// Sets the nodes of all groups, by group, id and address, so that messages reach them too.
     pub fn set_groups(&self, nodes: Vec<(u16, u64, NodeAddress)>) {
-        self.groups.replace(nodes);
-        self.membership.set(None);
+        self.group_nodes.replace(nodes);
+        self.membership_index.set(None);
     }
 
     /// The other nodes by their ids: the address of each, and whether it lacks this node's log.
     ///
     /// Each address appears once, and this node's never. An outdated map or membership can list a wiped node under its
     /// old id too, which would get each message twice.
-    fn others(&self) -> BTreeMap<u64, (NodeAddress, bool)> {
+    fn other_nodes(&self) -> BTreeMap<u64, (NodeAddress, bool)> {
         let (state, local_group) = (self.group.state(), self.group.id());
-        let groups = self.groups.borrow();
+        let groups = self.group_nodes.borrow();
         let other_groups = groups.iter().filter(|(group, ..)| *group != local_group);
         let mut others = BTreeMap::new();
         let mut add = |id: u64, address: NodeAddress, lacks_log: bool| {
@@ -132,11 +134,13 @@ impl Relay {
         other_groups
             .clone()
             .for_each(|(_, id, address)| add(*id, address.clone(), true));
-        for one in &state.members {
-            let has_left = one.leaves_for.is_some()
-                && other_groups.clone().any(|(_, id, _)| *id == one.member.id);
-            if let (false, Ok(address)) = (has_left, one.member.address.parse()) {
-                add(one.member.id, address, one.member.is_witness);
+        for entry in &state.members {
+            let has_left = entry.destination_group.is_some()
+                && other_groups
+                    .clone()
+                    .any(|(_, id, _)| *id == entry.member.id);
+            if let (false, Ok(address)) = (has_left, entry.member.address.parse()) {
+                add(entry.member.id, address, entry.member.is_witness);
             }
         }
         others.retain(|id, (address, _)| *id != state.node_id && *address != self.address);
@@ -146,14 +150,14 @@ impl Relay {
     /// Updates the peers if the membership has changed.
     fn refresh_peers(&self) {
         let membership = self.group.membership_index();
-        if self.membership.replace(membership) == membership {
+        if self.membership_index.replace(membership) == membership {
             return;
         }
-        let (others, local_group) = (self.others(), self.group.id());
-        // Just after a fork, the old group is neither in the membership nor among the groups.
+        let (others, local_group) = (self.other_nodes(), self.group.id());
+        // Just after a group split, the old group's nodes are neither in the membership nor in `group_nodes`.
         let is_forking = local_group != 0
             && self
-                .groups
+                .group_nodes
                 .borrow()
                 .iter()
                 .all(|(group, ..)| *group != local_group);
@@ -193,12 +197,12 @@ impl Relay {
     }
 
     /// Sends what `core` published to all other nodes.
-    pub fn publish(self: &Rc<Self>, core: usize, published: Published) {
-        let progress = self.cores.get().map(|(_, progress)| progress);
+    pub fn publish(self: &Rc<Self>, core: usize, published: PublishBatch) {
+        let progress = self.shared_state.get().map(|(_, progress)| progress);
         let batch = Batch::new(
             core,
             published,
-            progress.map_or(0, Progress::published_index),
+            progress.map_or(0, PublishProgress::published_index),
         );
         let peers = self.peers();
         for peer in &peers {
@@ -207,13 +211,13 @@ impl Relay {
         batch.release(&mut self.inbox.borrow_mut().outcomes);
         for peer in peers {
             if !peer.queue.borrow().is_failing() {
-                self.call(peer);
+                self.drain_queue(peer);
             }
         }
     }
 
     /// Sends calls to one node until its queue is empty or a call fails.
-    fn call(self: &Rc<Self>, peer: Rc<Peer>) {
+    fn drain_queue(self: &Rc<Self>, peer: Rc<Peer>) {
         let mut next = peer.queue.borrow_mut().start_call();
         if next.is_none() {
             return;
@@ -236,27 +240,27 @@ impl Relay {
         });
     }
 
-    /// Stops waiting for nodes that are silent, and retries those that have failed. About ten times a second.
+    /// Stops waiting for unresponsive nodes, and retries failed calls. Called about ten times a second.
     pub fn tick(self: &Rc<Self>) {
         for peer in self.peers() {
             self.with_queue(&peer, MessageQueue::tick);
-            self.call(peer);
+            self.drain_queue(peer);
         }
     }
 
     /// Handles another node's report that it dropped messages for this one.
     pub fn handle_gap(&self, gap: &[u8]) -> Option<Bytes> {
-        self.inbox.borrow_mut().gaps.push(Gap::read(gap)?);
+        self.inbox.borrow_mut().gaps.push(Gap::decode(gap)?);
         self.parker.notify();
         Some(ok())
     }
 
     /// Responds once script messages up to a log index are delivered here, there is no subscriber, or the wait times
     /// out.
-    pub fn after_script(&self, index: &[u8]) -> Option<LocalBoxFuture<'static, Bytes>> {
+    pub fn handle_after_script(&self, index: &[u8]) -> Option<LocalBoxFuture<'static, Bytes>> {
         let index = u64::from_le_bytes(index.try_into().ok()?);
-        let (filter, progress) = self.cores.get()?.clone();
-        let deadline = Instant::now() + Duration::from_millis(PUBLISH_ORDER_MS);
+        let (filter, progress) = self.shared_state.get()?.clone();
+        let deadline = Instant::now() + Duration::from_millis(PUBLISH_REORDER_TIMEOUT_MS);
         Some(Box::pin(async move {
             while progress.delivered_index() < index
                 && filter.subscribed_cores().next().is_some()
@@ -278,7 +282,7 @@ impl Relay {
 
     /// Handles another node's query for subscriber counts.
     pub fn handle_query(&self, request: &[u8]) -> Option<LocalBoxFuture<'static, Bytes>> {
-        let query = Query::read(request)?;
+        let query = CountsQuery::decode(request)?;
         let (response, found) = oneshot::channel();
         let response = PeerResponder(Rc::new(RefCell::new(Some(response))));
         self.inbox.borrow_mut().queries.push((query, response));
@@ -288,9 +292,9 @@ impl Relay {
 
     /// Collects subscriber counts from the nodes that respond in time. A script's query counts the others as
     /// unreachable, and skips nodes known to be unresponsive.
-    pub async fn channel_counts(&self, query: Query) -> ChannelCounts {
+    pub async fn channel_counts(&self, query: CountsQuery) -> ChannelCounts {
         let mut request = vec![PeerCall::ChannelCounts as u8];
-        query.write(&mut request);
+        query.encode(&mut request);
         let request = Bytes::from(request);
         let is_for_script = matches!(query.filter, NameFilter::ForScript(_));
         let timeout = Duration::from_millis(match is_for_script {
@@ -304,9 +308,9 @@ impl Relay {
             let call = self.transport.call(&peer.address, request.clone());
             let response = net::with_timeout(timeout, call).await;
             if is_for_script && response.is_none() {
-                self.with_queue(&peer, MessageQueue::suspect);
+                self.with_queue(&peer, MessageQueue::mark_suspect);
             }
-            ChannelCounts::read(parse_ok(&response?.ok()?)?)
+            ChannelCounts::decode(parse_ok(&response?.ok()?)?)
         };
         let mut all = ChannelCounts::default();
         for result in futures::future::join_all(self.peers().into_iter().map(query_peer)).await {
@@ -338,7 +342,7 @@ impl PeerResponder {
     pub fn respond(&self, counts: &ChannelCounts) {
         if let Some(response) = self.0.take() {
             let mut bytes = Vec::new();
-            counts.write(&mut bytes);
+            counts.encode(&mut bytes);
             // The sender may have timed out.
             let _ = response.send(bytes.into());
         }

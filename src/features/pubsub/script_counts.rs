@@ -6,12 +6,12 @@
 use crate::catalog::{Catalog, version};
 use crate::client::{Client, PendingCounts};
 use crate::command::session::Transaction;
-use crate::command::{Group, Spec, by_id, mutation, queued_command, subscriber_counts};
+use crate::command::{Group, Spec, by_id, decode_queued, mutation, subscriber_counts};
 use crate::net::resp::Args;
 
-use super::channel_counts::{ChannelCounts, NameFilter, Query};
+use super::channel_counts::{ChannelCounts, CountsQuery, NameFilter};
 use super::exchange::PubSub;
-use super::subscriptions::Kind;
+use super::subscriptions::SubscriptionKind;
 
 /// The scripts of a request.
 #[derive(Clone, Copy)]
@@ -22,16 +22,16 @@ pub enum Scripts<'s> {
 }
 
 impl Scripts<'_> {
-    fn each(self, catalog: &Catalog, mut visit: impl FnMut(&Spec, Args<'_>)) {
+    fn for_each(self, catalog: &Catalog, mut visit: impl FnMut(&Spec, Args<'_>)) {
         let transaction = match self {
             Scripts::One(spec, args) => return visit(spec, args),
             Scripts::Queued(transaction) => transaction,
         };
         let mut spans = Vec::new();
         for queued in &transaction.queued {
-            let spec = mutation::head(queued).and_then(|head| by_id(head.id));
+            let spec = mutation::parse_header(queued).and_then(|head| by_id(head.id));
             if spec.is_some_and(|spec| spec.group == Group::Scripting)
-                && let Some((spec, db, args)) = queued_command(queued, &mut spans)
+                && let Some((spec, db, args)) = decode_queued(queued, &mut spans)
                 && !catalog.is_eventual(db.into())
             {
                 visit(spec, args);
@@ -44,14 +44,14 @@ impl PubSub {
     /// Stores the counts for `scripts` in [`Client::subscriber_counts`], if they need any. Returns false while they are
     /// pending.
     ///
-    /// `send_query` sends a query to the given cores and to the other nodes, and returns its number for
+    /// `send_query` sends a query to the given cores and to the other nodes, and returns its id for
     /// [`ChannelCounts::complete_script_counts`].
     pub fn collect_script_counts(
         &mut self,
         client: &mut Client,
         scripts: Scripts<'_>,
         (catalog, has_peers): (&Catalog, bool),
-        send_query: impl FnOnce(Query, Vec<usize>) -> u64,
+        send_query: impl FnOnce(CountsQuery, Vec<usize>) -> u64,
     ) -> bool {
         if let Some(pending) = &client.subscriber_counts {
             return pending.counts.is_some();
@@ -60,25 +60,25 @@ impl PubSub {
             return true;
         }
         let mut is_needed = false;
-        scripts.each(catalog, |spec, args| {
+        scripts.for_each(catalog, |spec, args| {
             is_needed |= self.detector.needs_counts(catalog, spec, args);
         });
         if !is_needed {
             return true;
         }
         let mut channels = Vec::new();
-        scripts.each(catalog, |_, args| {
-            channels.extend(subscriber_counts::channels(args).map(<[u8]>::to_vec))
+        scripts.for_each(catalog, |_, args| {
+            channels.extend(subscriber_counts::candidate_channels(args).map(<[u8]>::to_vec))
         });
         channels.sort_unstable();
         channels.dedup();
-        let query = Query {
-            kind: Kind::Channel,
+        let query = CountsQuery {
+            kind: SubscriptionKind::Channel,
             filter: NameFilter::ForScript(channels),
         };
         let cores: Vec<usize> = self.subscriptions.filter().subscribed_cores().collect();
         let is_local = !has_peers && cores.iter().all(|core| *core == self.core);
-        let (number, counts) = match is_local {
+        let (query_id, counts) = match is_local {
             true => (
                 0,
                 Some(subscriber_counts::encode(
@@ -87,7 +87,7 @@ impl PubSub {
             ),
             false => (send_query(query, cores), None),
         };
-        client.subscriber_counts = Some(PendingCounts { number, counts }.into());
+        client.subscriber_counts = Some(PendingCounts { query_id, counts }.into());
         is_local
     }
 
@@ -98,12 +98,12 @@ impl PubSub {
 }
 
 impl ChannelCounts {
-    /// Gives these counts to a client that waits for the response to query `number`.
-    pub fn complete_script_counts(&self, client: &mut Client, number: u64) {
+    /// Gives these counts to the client if it waits for the response to `query_id`.
+    pub fn complete_script_counts(&self, client: &mut Client, query_id: u64) {
         if let Some(pending) = client
             .subscriber_counts
             .as_mut()
-            .filter(|pending| pending.number == number)
+            .filter(|pending| pending.query_id == query_id)
         {
             pending.counts = Some(subscriber_counts::encode(self.iter()));
         }

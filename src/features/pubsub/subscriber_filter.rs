@@ -1,7 +1,7 @@
 //! The subscriber filter: lets a publisher skip cores without a possible subscriber.
 //!
-//! It is shared memory, not a message, since it must hold by the time that `SUBSCRIBE` is confirmed. Channels are
-//! counted by hash slot, so there are false positives.
+//! The filter is in shared memory, because all cores must see an update by the time that `SUBSCRIBE` is confirmed.
+//! Channels are counted by hash slot, so there are false positives.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,9 +17,9 @@ struct CoreFilter {
     /// A bit for each slot that has a subscribed channel.
     slots: [AtomicU64; SLOTS / 64],
     /// Whether the core has any pattern subscription.
-    patterns: AtomicBool,
+    has_patterns: AtomicBool,
     /// Whether the core has any channel subscription.
-    channels: AtomicBool,
+    has_channels: AtomicBool,
 }
 
 /// A core's write handle to its filter.
@@ -27,15 +27,15 @@ pub(super) struct FilterWriter {
     filter: SubscriberFilter,
     core: usize,
     /// The number of subscribed channels in each slot.
-    slots: HashMap<u16, u32>,
+    channels_per_slot: HashMap<u16, u32>,
 }
 
 impl SubscriberFilter {
     pub fn new(cores: usize) -> SubscriberFilter {
         let none = || CoreFilter {
             slots: [const { AtomicU64::new(0) }; SLOTS / 64],
-            patterns: AtomicBool::new(false),
-            channels: AtomicBool::new(false),
+            has_patterns: AtomicBool::new(false),
+            has_channels: AtomicBool::new(false),
         };
         SubscriberFilter((0..cores).map(|_| none()).collect())
     }
@@ -45,13 +45,13 @@ impl SubscriberFilter {
     pub(super) fn may_match(&self, core: usize, slot: u16, is_shard: bool) -> bool {
         let filter = &self.0[core];
         let slots = filter.slots[usize::from(slot / 64)].load(Ordering::SeqCst);
-        slots >> (slot % 64) & 1 == 1 || (!is_shard && filter.patterns.load(Ordering::SeqCst))
+        slots >> (slot % 64) & 1 == 1 || (!is_shard && filter.has_patterns.load(Ordering::SeqCst))
     }
 
     /// The cores that have a subscriber.
     pub fn subscribed_cores(&self) -> impl Iterator<Item = usize> {
         let has_any = |filter: &CoreFilter| {
-            filter.channels.load(Ordering::SeqCst) || filter.patterns.load(Ordering::SeqCst)
+            filter.has_channels.load(Ordering::SeqCst) || filter.has_patterns.load(Ordering::SeqCst)
         };
         (0..self.0.len()).filter(move |core| has_any(&self.0[*core]))
     }
@@ -60,40 +60,40 @@ impl SubscriberFilter {
         FilterWriter {
             filter: self,
             core,
-            slots: HashMap::new(),
+            channels_per_slot: HashMap::new(),
         }
     }
 }
 
 impl FilterWriter {
-    pub fn all(&self) -> &SubscriberFilter {
+    pub fn filter(&self) -> &SubscriberFilter {
         &self.filter
     }
 
     /// Records a newly subscribed channel in this slot.
     pub fn add_channel(&mut self, slot: u16) {
-        let count = self.slots.entry(slot).or_default();
+        let count = self.channels_per_slot.entry(slot).or_default();
         *count += 1;
         if *count == 1 {
             let word = &self.filter.0[self.core].slots[usize::from(slot / 64)];
             word.fetch_or(1 << (slot % 64), Ordering::SeqCst);
             self.filter.0[self.core]
-                .channels
+                .has_channels
                 .store(true, Ordering::SeqCst);
         }
     }
 
     /// Records that a channel in this slot lost its last subscriber.
     pub fn remove_channel(&mut self, slot: u16) {
-        if let Some(count) = self.slots.get_mut(&slot) {
+        if let Some(count) = self.channels_per_slot.get_mut(&slot) {
             *count -= 1;
             if *count == 0 {
-                self.slots.remove(&slot);
+                self.channels_per_slot.remove(&slot);
                 let word = &self.filter.0[self.core].slots[usize::from(slot / 64)];
                 word.fetch_and(!(1 << (slot % 64)), Ordering::SeqCst);
-                let any = !self.slots.is_empty();
+                let any = !self.channels_per_slot.is_empty();
                 self.filter.0[self.core]
-                    .channels
+                    .has_channels
                     .store(any, Ordering::SeqCst);
             }
         }
@@ -101,7 +101,7 @@ impl FilterWriter {
 
     pub fn set_has_patterns(&self, any: bool) {
         self.filter.0[self.core]
-            .patterns
+            .has_patterns
             .store(any, Ordering::SeqCst);
     }
 }

@@ -10,17 +10,17 @@ use crate::base::glob::{self, PatternError};
 use crate::base::slot::slot_of;
 use crate::command::subscriber_counts::CountKind;
 
-use super::channel_counts::{ChannelCounts, NameFilter, Query, SubscriptionStats};
+use super::channel_counts::{ChannelCounts, CountsQuery, NameFilter, SubscriptionStats};
 use super::gap::Gap;
 use super::patterns::Patterns;
 use super::subscriber_filter::{FilterWriter, SubscriberFilter};
 
 /// Subscribers by their ids in [`Clients`](crate::client::Clients), in insertion order.
-pub(super) type Ids = IndexSet<u64>;
+pub(super) type SubscriberIds = IndexSet<u64>;
 
 /// The kind of a subscription.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum SubscriptionKind {
     /// `SUBSCRIBE`
     Channel,
     /// `PSUBSCRIBE`
@@ -29,54 +29,57 @@ pub enum Kind {
     Shard,
 }
 
-/// One connection's subscriptions, by [`Kind`].
-type Names = [IndexSet<Arc<[u8]>>; 3];
+/// One connection's subscriptions, by [`SubscriptionKind`].
+type SubscribedNames = [IndexSet<Arc<[u8]>>; 3];
 
 pub(super) struct Subscriptions {
-    channels: HashMap<Arc<[u8]>, Ids>,
-    shards: HashMap<Arc<[u8]>, Ids>,
+    channels: HashMap<Arc<[u8]>, SubscriberIds>,
+    shard_channels: HashMap<Arc<[u8]>, SubscriberIds>,
     patterns: Patterns,
-    names: HashMap<u64, Names>,
+    names_by_client: HashMap<u64, SubscribedNames>,
     /// When each connection first subscribed.
-    since: HashMap<u64, Instant>,
+    subscribed_at: HashMap<u64, Instant>,
     /// Subscriptions of closed connections that are still in the maps above.
-    pending_removal: Vec<(u64, Names)>,
+    pending_removal: Vec<(u64, SubscribedNames)>,
     filter: FilterWriter,
     /// The number of subscriptions that may receive keyspace notifications.
-    pub notified: usize,
+    pub notification_subscriptions: usize,
 }
 
 /// Whether a subscription may match a channel of the keyspace notifications.
-fn may_be_notified(kind: Kind, name: &[u8]) -> bool {
+fn may_be_notified(kind: SubscriptionKind, name: &[u8]) -> bool {
     let wildcard = name.iter().position(|byte| b"*?[\\".contains(byte));
-    let wildcard = wildcard.filter(|_| kind == Kind::Pattern);
+    let wildcard = wildcard.filter(|_| kind == SubscriptionKind::Pattern);
     let matches = |prefix: &[u8]| {
         name.starts_with(prefix) || wildcard.is_some_and(|at| prefix.starts_with(&name[..at]))
     };
-    kind != Kind::Shard && (matches(b"__keyspace@") || matches(b"__keyevent@"))
+    kind != SubscriptionKind::Shard && (matches(b"__keyspace@") || matches(b"__keyevent@"))
 }
 
 impl Subscriptions {
     pub fn new(core: usize, filter: SubscriberFilter) -> Subscriptions {
         Subscriptions {
             channels: HashMap::new(),
-            shards: HashMap::new(),
+            shard_channels: HashMap::new(),
             patterns: Patterns::default(),
-            names: HashMap::new(),
-            since: HashMap::new(),
+            names_by_client: HashMap::new(),
+            subscribed_at: HashMap::new(),
             pending_removal: Vec::new(),
             filter: filter.writer(core),
-            notified: 0,
+            notification_subscriptions: 0,
         }
     }
 
     pub fn filter(&self) -> &SubscriberFilter {
-        self.filter.all()
+        self.filter.filter()
     }
 
-    fn exact(&mut self, kind: Kind) -> &mut HashMap<Arc<[u8]>, Ids> {
+    fn channel_map_mut(
+        &mut self,
+        kind: SubscriptionKind,
+    ) -> &mut HashMap<Arc<[u8]>, SubscriberIds> {
         match kind {
-            Kind::Shard => &mut self.shards,
+            SubscriptionKind::Shard => &mut self.shard_channels,
             _ => &mut self.channels,
         }
     }
@@ -85,52 +88,57 @@ impl Subscriptions {
     ///
     /// # Errors
     /// The pattern is too long or too complex.
-    pub fn subscribe(&mut self, id: u64, kind: Kind, name: &[u8]) -> Result<bool, PatternError> {
-        let subscribed = self.names.get(&id);
+    pub fn subscribe(
+        &mut self,
+        id: u64,
+        kind: SubscriptionKind,
+        name: &[u8],
+    ) -> Result<bool, PatternError> {
+        let subscribed = self.names_by_client.get(&id);
         if subscribed.is_some_and(|subscribed| subscribed[kind as usize].contains(name)) {
             return Ok(false);
         }
         let name: Arc<[u8]> = name.into();
-        if kind == Kind::Pattern {
+        if kind == SubscriptionKind::Pattern {
             self.patterns.subscribe(&name, id)?;
             self.filter.set_has_patterns(true);
         } else {
-            let subscribers = self.exact(kind).entry(name.clone()).or_default();
+            let subscribers = self.channel_map_mut(kind).entry(name.clone()).or_default();
             subscribers.insert(id);
             if subscribers.len() == 1 {
                 self.filter.add_channel(slot_of(&name));
             }
         }
-        self.notified += usize::from(may_be_notified(kind, &name));
-        self.names.entry(id).or_default()[kind as usize].insert(name);
-        self.since.entry(id).or_insert_with(Instant::now);
+        self.notification_subscriptions += usize::from(may_be_notified(kind, &name));
+        self.names_by_client.entry(id).or_default()[kind as usize].insert(name);
+        self.subscribed_at.entry(id).or_insert_with(Instant::now);
         Ok(true)
     }
 
     /// Unsubscribes connection `id`. Returns whether it was subscribed.
-    pub fn unsubscribe(&mut self, id: u64, kind: Kind, name: &[u8]) -> bool {
-        let Some(subscribed) = self.names.get_mut(&id) else {
+    pub fn unsubscribe(&mut self, id: u64, kind: SubscriptionKind, name: &[u8]) -> bool {
+        let Some(subscribed) = self.names_by_client.get_mut(&id) else {
             return false;
         };
         let was_subscribed = subscribed[kind as usize].swap_remove(name);
         if subscribed.iter().all(IndexSet::is_empty) {
-            self.names.remove(&id);
-            self.since.remove(&id);
+            self.names_by_client.remove(&id);
+            self.subscribed_at.remove(&id);
         }
         if was_subscribed {
-            self.unlist(id, kind, name);
+            self.remove_from_index(id, kind, name);
         }
         was_subscribed
     }
 
-    fn unlist(&mut self, id: u64, kind: Kind, name: &[u8]) {
-        self.notified -= usize::from(may_be_notified(kind, name));
-        if kind == Kind::Pattern {
+    fn remove_from_index(&mut self, id: u64, kind: SubscriptionKind, name: &[u8]) {
+        self.notification_subscriptions -= usize::from(may_be_notified(kind, name));
+        if kind == SubscriptionKind::Pattern {
             self.patterns.unsubscribe(name, id);
             self.filter.set_has_patterns(!self.patterns.is_empty());
             return;
         }
-        let exact = self.exact(kind);
+        let exact = self.channel_map_mut(kind);
         if let Some(subscribers) = exact.get_mut(name) {
             subscribers.swap_remove(&id);
             if subscribers.is_empty() {
@@ -142,14 +150,18 @@ impl Subscriptions {
 
     /// Removes connection `id`. Its subscriptions are removed later by [`Subscriptions::clean_up`].
     pub fn remove_client(&mut self, id: u64) {
-        self.since.remove(&id);
+        self.subscribed_at.remove(&id);
         self.pending_removal
-            .extend(self.names.remove(&id).map(|names| (id, names)));
+            .extend(self.names_by_client.remove(&id).map(|names| (id, names)));
     }
 
     /// Removes up to `names_max` subscriptions of closed connections. Returns whether more remain.
     pub fn clean_up(&mut self, names_max: usize) -> bool {
-        let kinds = [Kind::Channel, Kind::Pattern, Kind::Shard];
+        let kinds = [
+            SubscriptionKind::Channel,
+            SubscriptionKind::Pattern,
+            SubscriptionKind::Shard,
+        ];
         for _ in 0..names_max {
             let Some((id, names)) = self.pending_removal.last_mut() else {
                 return false;
@@ -157,7 +169,7 @@ impl Subscriptions {
             let id = *id;
             let mut left = kinds.into_iter().zip(names);
             match left.find_map(|(kind, names)| Some((kind, names.pop()?))) {
-                Some((kind, name)) => self.unlist(id, kind, &name),
+                Some((kind, name)) => self.remove_from_index(id, kind, &name),
                 None => drop(self.pending_removal.pop()),
             }
         }
@@ -165,7 +177,7 @@ impl Subscriptions {
     }
 
     pub fn is_subscribed(&self, id: u64) -> bool {
-        self.names.contains_key(&id)
+        self.names_by_client.contains_key(&id)
     }
 
     pub fn needs_cleanup(&self) -> bool {
@@ -173,16 +185,24 @@ impl Subscriptions {
     }
 
     /// The names that connection `id` is subscribed to.
-    pub fn names(&self, id: u64, kind: Kind) -> Vec<Arc<[u8]>> {
-        let names = self.names.get(&id).map(|names| &names[kind as usize]);
+    pub fn names(&self, id: u64, kind: SubscriptionKind) -> Vec<Arc<[u8]>> {
+        let names = self
+            .names_by_client
+            .get(&id)
+            .map(|names| &names[kind as usize]);
         names.into_iter().flatten().cloned().collect()
     }
 
     /// Calls `found` with a channel's direct subscribers, and then with those of each matching pattern.
     #[inline]
-    pub fn each(&self, is_shard: bool, channel: &[u8], mut found: impl FnMut(Option<&[u8]>, &Ids)) {
+    pub fn for_each_match(
+        &self,
+        is_shard: bool,
+        channel: &[u8],
+        mut found: impl FnMut(Option<&[u8]>, &SubscriberIds),
+    ) {
         let exact = if is_shard {
-            &self.shards
+            &self.shard_channels
         } else {
             &self.channels
         };
@@ -196,18 +216,22 @@ impl Subscriptions {
         }
     }
 
-    /// The connections that have missed a message of `gap`.
-    pub fn affected_by(&self, gap: &Gap) -> Ids {
-        let mut found = Ids::new();
+    /// The connections that have missed one of the dropped messages that `gap` records.
+    pub fn affected_by(&self, gap: &Gap) -> SubscriberIds {
+        let mut found = SubscriberIds::new();
         match gap.channels() {
-            None => found.extend(self.since.keys()),
+            None => found.extend(self.subscribed_at.keys()),
             Some(channels) => {
                 for (is_shard, channel) in channels {
-                    self.each(*is_shard, channel, |_, ids| found.extend(ids));
+                    self.for_each_match(*is_shard, channel, |_, ids| found.extend(ids));
                 }
             }
         }
-        found.retain(|id| self.since.get(id).is_some_and(|since| *since <= gap.last));
+        found.retain(|id| {
+            self.subscribed_at
+                .get(id)
+                .is_some_and(|since| *since <= gap.last_published_at)
+        });
         found
     }
 
@@ -221,7 +245,11 @@ impl Subscriptions {
         };
         for (exact, kind, others) in [
             (&self.channels, CountKind::Channel, CountKind::OtherChannels),
-            (&self.shards, CountKind::Shard, CountKind::OtherShards),
+            (
+                &self.shard_channels,
+                CountKind::Shard,
+                CountKind::OtherShards,
+            ),
         ] {
             let mut uncounted = exact.len();
             for (channel, ids) in channels
@@ -246,30 +274,30 @@ impl Subscriptions {
 
     pub fn stats(&self) -> SubscriptionStats {
         let mut stats = SubscriptionStats {
-            clients: self.names.len(),
+            clients: self.names_by_client.len(),
             ..SubscriptionStats::default()
         };
         let patterns = self.patterns.iter().map(|(name, _)| name);
-        patterns.for_each(|name| stats.add(Kind::Pattern, name));
+        patterns.for_each(|name| stats.add(SubscriptionKind::Pattern, name));
         let channels = self.channels.keys();
-        channels.for_each(|name| stats.add(Kind::Channel, name));
-        let shards = self.shards.keys();
-        shards.for_each(|name| stats.add(Kind::Shard, name));
+        channels.for_each(|name| stats.add(SubscriptionKind::Channel, name));
+        let shards = self.shard_channels.keys();
+        shards.for_each(|name| stats.add(SubscriptionKind::Shard, name));
         stats
     }
 
     /// The subscriber count of each name that the query covers.
-    pub fn channel_counts(&self, query: &Query) -> ChannelCounts {
+    pub fn channel_counts(&self, query: &CountsQuery) -> ChannelCounts {
         let mut counts = ChannelCounts::default();
-        let mut add = |name: &[u8], ids: &Ids| counts.set(name, ids.len() as u64);
+        let mut add = |name: &[u8], ids: &SubscriberIds| counts.set(name, ids.len() as u64);
         let exact = match query.kind {
-            Kind::Pattern => {
+            SubscriptionKind::Pattern => {
                 let all = self.patterns.iter();
                 all.for_each(|(name, ids)| add(name, ids));
                 return counts;
             }
-            Kind::Shard => &self.shards,
-            Kind::Channel => &self.channels,
+            SubscriptionKind::Shard => &self.shard_channels,
+            SubscriptionKind::Channel => &self.channels,
         };
         match &query.filter {
             NameFilter::ForScript(channels) => return self.script_counts(channels),
@@ -305,7 +333,7 @@ mod tests {
         channel: &str,
     ) -> Vec<(String, Vec<u64>)> {
         let mut found = Vec::new();
-        subscriptions.each(is_shard, channel.as_bytes(), |pattern, ids| {
+        subscriptions.for_each_match(is_shard, channel.as_bytes(), |pattern, ids| {
             let pattern = pattern.map(|text| text.escape_ascii().to_string());
             found.push((pattern.unwrap_or_default(), ids.iter().copied().collect()));
         });
@@ -317,10 +345,10 @@ mod tests {
         let filter = SubscriberFilter::new(1);
         let mut subscriptions = Subscriptions::new(0, filter.clone());
         for (id, kind, name) in [
-            (1, Kind::Channel, "a"),
-            (2, Kind::Channel, "a"),
-            (2, Kind::Pattern, "a*"),
-            (3, Kind::Shard, "a"),
+            (1, SubscriptionKind::Channel, "a"),
+            (2, SubscriptionKind::Channel, "a"),
+            (2, SubscriptionKind::Pattern, "a*"),
+            (3, SubscriptionKind::Shard, "a"),
         ] {
             assert_eq!(subscriptions.subscribe(id, kind, name.as_bytes()), Ok(true));
             assert_eq!(
@@ -334,13 +362,15 @@ mod tests {
             receivers(&subscriptions, true, "a"),
             [(String::new(), vec![3])]
         );
-        assert!(subscriptions.unsubscribe(1, Kind::Channel, b"a"));
-        assert!(!subscriptions.unsubscribe(1, Kind::Channel, b"a"));
-        assert!(!subscriptions.unsubscribe(9, Kind::Pattern, b"a*"));
+        assert!(subscriptions.unsubscribe(1, SubscriptionKind::Channel, b"a"));
+        assert!(!subscriptions.unsubscribe(1, SubscriptionKind::Channel, b"a"));
+        assert!(!subscriptions.unsubscribe(9, SubscriptionKind::Pattern, b"a*"));
         assert_eq!(subscriptions.stats().clients, 2);
         // A closed connection's subscriptions are removed incrementally.
         for name in 0..10u8 {
-            subscriptions.subscribe(2, Kind::Channel, &[name]).unwrap();
+            subscriptions
+                .subscribe(2, SubscriptionKind::Channel, &[name])
+                .unwrap();
         }
         subscriptions.remove_client(2);
         assert!(subscriptions.clean_up(5));
@@ -348,16 +378,20 @@ mod tests {
         assert_eq!(receivers(&subscriptions, false, "a"), []);
         let slot = slot_of(b"a");
         assert!(filter.may_match(0, slot, true), "the shard channel remains");
-        assert!(subscriptions.unsubscribe(3, Kind::Shard, b"a"));
+        assert!(subscriptions.unsubscribe(3, SubscriptionKind::Shard, b"a"));
         assert!(!filter.may_match(0, slot, false));
-        assert!(subscriptions.names.is_empty() && subscriptions.channels.is_empty());
+        assert!(subscriptions.names_by_client.is_empty() && subscriptions.channels.is_empty());
     }
 
     #[test]
     fn a_rejected_pattern_leaves_no_subscription() {
         let mut subscriptions = Subscriptions::new(0, SubscriberFilter::new(1));
         let long = vec![b'a'; 2 << 20];
-        assert!(subscriptions.subscribe(1, Kind::Pattern, &long).is_err());
+        assert!(
+            subscriptions
+                .subscribe(1, SubscriptionKind::Pattern, &long)
+                .is_err()
+        );
         assert_eq!(subscriptions.stats().clients, 0);
     }
 }

@@ -1,25 +1,25 @@
 //! Commands of the source that are logged together, with the writes that were dropped among them.
 
-use crate::catalog::{Dropped, Source, SourcePosition};
-use crate::command::dropped_writes;
+use crate::catalog::{DroppedWrites, Source, SourcePosition};
+use crate::command::encode_dropped_writes;
 
 use super::Cluster;
 
 /// The arguments before the commands: the session number, and the positions before and after the batch.
-const HEAD_ARGUMENTS: usize = 3;
+const HEADER_ARGUMENTS: usize = 3;
 
 pub struct Batch {
     arguments: Vec<Vec<u8>>,
     pub bytes: usize,
-    dropped: Dropped,
+    dropped: DroppedWrites,
 }
 
 impl Default for Batch {
     fn default() -> Batch {
         Batch {
-            arguments: vec![Vec::new(); HEAD_ARGUMENTS],
+            arguments: vec![Vec::new(); HEADER_ARGUMENTS],
             bytes: 0,
-            dropped: Dropped::default(),
+            dropped: DroppedWrites::default(),
         }
     }
 }
@@ -32,20 +32,20 @@ impl Batch {
 
     /// Counts a write that cannot be logged.
     pub fn drop_write(&mut self, reason: &str) {
-        // The log position of the batch decides the offset.
+        // The offset is 0 here, because it is determined when the batch is applied.
         self.dropped.add(reason, 1, 0);
     }
 
-    pub fn commands(&self) -> usize {
-        self.arguments.len() - HEAD_ARGUMENTS
+    pub fn command_count(&self) -> usize {
+        self.arguments.len() - HEADER_ARGUMENTS
     }
 
     pub fn is_empty(&self) -> bool {
         self.bytes == 0 && self.dropped.reasons().is_empty()
     }
 
-    /// Logs the batch, which moves the cluster from one position to the next. Returns all writes that were dropped
-    /// up to there, if that is known.
+    /// Logs the batch, which advances the replication position from `from` to `to`. Returns all writes that were
+    /// dropped up to `to`, if they are known.
     ///
     /// # Errors
     /// The batch was not applied, or its outcome is unknown.
@@ -56,18 +56,18 @@ impl Batch {
         from: &SourcePosition,
         to: &SourcePosition,
         is_durable: bool,
-    ) -> Result<Option<Dropped>, String> {
-        self.arguments[0] = source.number.to_string().into_bytes();
+    ) -> Result<Option<DroppedWrites>, String> {
+        self.arguments[0] = source.session_id.to_string().into_bytes();
         self.arguments[1] = from.to_string().into_bytes();
         self.arguments[2] = to.to_string().into_bytes();
         for (reason, count) in self.dropped.reasons() {
-            self.arguments.push(dropped_writes(reason, *count));
+            self.arguments.push(encode_dropped_writes(reason, *count));
         }
         let applied = cluster.log_batch(&self.arguments, is_durable)?;
         if let Some(first) = applied.first_error {
-            let failed = applied.failed;
+            let failed = applied.failed_count;
             tracing::warn!("{failed} replicated commands failed; first error: {first}");
         }
-        Ok(applied.dropped)
+        Ok(applied.dropped_writes)
     }
 }

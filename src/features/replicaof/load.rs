@@ -6,23 +6,27 @@ use std::time::{Duration, Instant};
 
 use crate::base::clock;
 use crate::base::limits::{DATABASES, RDB_PART_BYTES};
-use crate::catalog::{Dropped, Phase, Source, SourcePosition};
-use crate::data::rdb::{Dialect, Entry, FileReader, Item, read_value, seal, version_for};
+use crate::catalog::{DroppedWrites, Source, SourcePhase, SourcePosition};
+use crate::data::rdb::{
+    Dialect, Entry, FileReader, Item, append_footer, read_value, version_for_dialect,
+};
 use crate::data::value::{EncodingLimits, Value};
 use crate::net::resp::parse_int;
-use crate::net::resp_client::{RespClient, Trailer};
+use crate::net::resp_client::{RdbTrailer, RespClient};
 
 use super::Cluster;
 use super::batch::Batch;
-use super::translate::{append, command, database, missing_database};
+use super::translate::{
+    clamp_db_index, emit_append_commands, encode_mutation, missing_database_reason,
+};
 
 /// How often a keepalive is sent to the source while loading.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reads from a connection that is also used for sending keepalives.
-struct Shared<'r>(&'r RefCell<&'r mut RespClient>);
+struct SharedReader<'r>(&'r RefCell<&'r mut RespClient>);
 
-impl Read for Shared<'_> {
+impl Read for SharedReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.0.borrow_mut().read(buffer)
     }
@@ -37,16 +41,16 @@ pub fn load(
     cluster: &impl Cluster,
     source: &Source,
     remote: &mut RespClient,
-    trailer: &Trailer,
+    trailer: &RdbTrailer,
     mut to: SourcePosition,
-) -> Result<(SourcePosition, Option<Dropped>), String> {
+) -> Result<(SourcePosition, Option<DroppedWrites>), String> {
     let (rest, dropped) = {
         let remote = RefCell::new(&mut *remote);
-        let reader = FileReader::new(Shared(&remote)).map_err(|damage| damage.to_string())?;
+        let reader = FileReader::new(SharedReader(&remote)).map_err(|damage| damage.to_string())?;
         load_items(cluster, source, reader, &remote, &mut to)?
     };
     remote.put_back(&rest);
-    if let Trailer::EofMarker(mark) = trailer {
+    if let RdbTrailer::EofMarker(mark) = trailer {
         while remote.pending().len() < mark.len() {
             remote.fill().map_err(|error| error.to_string())?;
         }
@@ -62,22 +66,22 @@ pub fn load(
 fn load_items<'r>(
     cluster: &impl Cluster,
     source: &Source,
-    mut reader: FileReader<Shared<'r>>,
+    mut reader: FileReader<SharedReader<'r>>,
     remote: &'r RefCell<&'r mut RespClient>,
     to: &mut SourcePosition,
-) -> Result<(Vec<u8>, Option<Dropped>), String> {
+) -> Result<(Vec<u8>, Option<DroppedWrites>), String> {
     // A random id fences off batches of an earlier attempt that may still reach the log.
-    let at = SourcePosition {
-        phase: Phase::Loading,
-        id: rand::random::<u64>().to_string(),
+    let loading_position = SourcePosition {
+        phase: SourcePhase::Loading,
+        replication_id: rand::random::<u64>().to_string(),
         offset: 0,
         db: 0,
     };
     let mut batch = Batch::default();
     for words in [&[&b"FLUSHALL"[..]][..], &[b"FUNCTION", b"FLUSH"]] {
-        batch.push(command(words, 0)?);
+        batch.push(encode_mutation(words, 0)?);
     }
-    batch.commit(cluster, source, &source.position, &at, false)?;
+    batch.commit(cluster, source, &source.position, &loading_position, false)?;
     let mut batch = Batch::default();
     let (mut last_keepalive, mut has_more_databases) = (Instant::now(), false);
     loop {
@@ -89,25 +93,28 @@ fn load_items<'r>(
                     tracing::warn!("full sync skipped the keys of databases {DATABASES} and above");
                 }
                 has_more_databases = true;
-                if !entry.continues {
-                    batch.drop_write(&missing_database(database(entry.db as i64)));
+                if !entry.is_continuation {
+                    batch.drop_write(&missing_database_reason(clamp_db_index(entry.db as i64)));
                 }
             }
             Item::Entry(entry) => {
-                if let Err(why) = add_entry(&entry, dialect, &mut batch) {
-                    tracing::warn!("full sync skipped a key: {why}");
+                if let Err(reason) = add_entry(&entry, dialect, &mut batch) {
+                    tracing::warn!("full sync skipped a key: {reason}");
                     batch.drop_write("unreadable value in the snapshot");
                 }
             }
-            Item::Library(code) => {
-                batch.push(command(&[b"FUNCTION", b"LOAD", b"REPLACE", code], 0)?)
-            }
+            Item::Library(code) => batch.push(encode_mutation(
+                &[b"FUNCTION", b"LOAD", b"REPLACE", code],
+                0,
+            )?),
             Item::Skipped(skipped) => {
                 match (skipped.key.escape_ascii(), &skipped.description) {
-                    (_, what) if skipped.key.is_empty() => {
-                        tracing::warn!("full sync skipped {what}")
+                    (_, description) if skipped.key.is_empty() => {
+                        tracing::warn!("full sync skipped {description}")
                     }
-                    (key, what) => tracing::warn!("full sync skipped key '{key}': {what}"),
+                    (key, description) => {
+                        tracing::warn!("full sync skipped key '{key}': {description}")
+                    }
                 }
                 batch.drop_write(&format!(
                     "unsupported in the snapshot: {}",
@@ -117,12 +124,18 @@ fn load_items<'r>(
             // A replica passes on its master's stream, which does not select the database again.
             Item::Aux(b"repl-stream-db", text) => {
                 let db = parse_int(text).ok_or("invalid repl-stream-db in the snapshot")?;
-                to.db = database(db.max(0));
+                to.db = clamp_db_index(db.max(0));
             }
             Item::Aux(..) => {}
         }
         if batch.bytes >= RDB_PART_BYTES {
-            std::mem::take(&mut batch).commit(cluster, source, &at, &at, false)?;
+            std::mem::take(&mut batch).commit(
+                cluster,
+                source,
+                &loading_position,
+                &loading_position,
+                false,
+            )?;
         }
         if last_keepalive.elapsed() >= KEEPALIVE_INTERVAL {
             last_keepalive = Instant::now();
@@ -131,17 +144,17 @@ fn load_items<'r>(
                 .send(b"\n")
                 .map_err(|error| error.to_string())?;
             let position = reader.position();
-            cluster.report(&mut |report| {
-                (report.loaded_bytes, report.last_io_ms) = (position, clock::now_ms());
+            cluster.update_link_status(&mut |status| {
+                (status.loaded_bytes, status.last_io_ms) = (position, clock::now_ms());
             });
             if !cluster.should_replicate(source) {
                 return Err("full sync cancelled: the source or the leader has changed".into());
             }
         }
     }
-    let dropped = batch.commit(cluster, source, &at, to, true)?;
+    let dropped = batch.commit(cluster, source, &loading_position, to, true)?;
     let position = reader.position();
-    cluster.report(&mut |report| report.loaded_bytes = position);
+    cluster.update_link_status(&mut |status| status.loaded_bytes = position);
     Ok((reader.into_rest().0, dropped))
 }
 
@@ -153,9 +166,9 @@ fn add_entry(entry: &Entry<'_>, dialect: Dialect, batch: &mut Batch) -> Result<(
         let value = read_value(entry.content, dialect, &limits);
         value.ok_or_else(|| format!("corrupt value of '{}'", entry.key.escape_ascii()))
     };
-    if entry.continues {
-        return append(entry.key, &value()?, &mut |words| {
-            batch.push(command(words, db)?);
+    if entry.is_continuation {
+        return emit_append_commands(entry.key, &value()?, &mut |words| {
+            batch.push(encode_mutation(words, db)?);
             Ok(())
         });
     }
@@ -170,11 +183,11 @@ fn add_entry(entry: &Entry<'_>, dialect: Dialect, batch: &mut Batch) -> Result<(
         if entry.expires_at_ms != 0 {
             words.extend([&b"PXAT"[..], expires_at_ms.as_bytes()]);
         }
-        batch.push(command(&words, db)?);
+        batch.push(encode_mutation(&words, db)?);
         return Ok(());
     }
     let mut payload = entry.content.to_vec();
-    seal(&mut payload, version_for(entry.content, dialect));
+    append_footer(&mut payload, version_for_dialect(entry.content, dialect));
     let words = [
         b"RESTORE",
         entry.key,
@@ -183,6 +196,6 @@ fn add_entry(entry: &Entry<'_>, dialect: Dialect, batch: &mut Batch) -> Result<(
         b"REPLACE",
         b"ABSTTL",
     ];
-    batch.push(command(&words, db)?);
+    batch.push(encode_mutation(&words, db)?);
     Ok(())
 }

@@ -12,13 +12,17 @@
 //! translate.rs a command of the source as a log entry
 //! ```
 //!
+//! The *source* is the server being replicated. A *dropped write* is a write of the source that this cluster could not
+//! apply, such as a module's command.
+//!
 //! Invariants
-//! - An offset is acknowledged once a quorum has everything before it on disk: `WAIT` at the source means that.
-//! - No offset past a dropped write is acknowledged. The count of those is in the catalog, and changes with the
-//!   offset. Only a full sync resets it.
-//! - That count is unknown after a full sync below cluster version 2. Nothing is acknowledged then, and the first
-//!   connection at version 2 asks for a full sync.
-//! - A batch from a leader that another one has superseded changes nothing.
+//! - An offset is acknowledged once a quorum has everything before it on disk, so `WAIT` at the source implies
+//!   durability here.
+//! - No offset past a dropped write is acknowledged. The catalog stores the count of dropped writes together with the
+//!   offset. Only a full sync resets the count.
+//! - The count is unknown after a full sync below cluster version 2. While it is unknown no offset is acknowledged, and
+//!   the first connection at version 2 asks for a full sync.
+//! - A batch from a deposed leader changes nothing.
 //! - No key is deleted before the source has begun to send a snapshot of a version that this build reads.
 //!
 //! Not done here: refusing clients' writes meanwhile (`node/`).
@@ -30,14 +34,14 @@ mod session;
 mod stream;
 mod translate;
 
-pub use translate::{append, with_absolute_expiry};
+pub use translate::{emit_append_commands, with_absolute_expiry};
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::catalog::{Dropped, Source};
+use crate::catalog::{DroppedWrites, Source};
 use crate::client::SourceLinkStatus;
-use crate::command::OVERTAKEN;
+use crate::command::STALE_BATCH_CODE;
 use crate::net::resp_client::Endpoint;
 
 /// The initial and maximum delay before reconnecting to a source.
@@ -45,18 +49,19 @@ const BACKOFF_MIN: Duration = Duration::from_millis(200);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// The outcome of applying a batch.
-pub struct Applied {
+pub struct BatchResult {
     /// The number of commands that returned an error.
-    pub failed: u64,
+    pub failed_count: u64,
     pub first_error: Option<String>,
-    /// All dropped writes since the full sync began. `None`: unknown.
-    pub dropped: Option<Dropped>,
+    /// All dropped writes since the full sync began, or `None` if they are unknown.
+    pub dropped_writes: Option<DroppedWrites>,
 }
 
 /// The replication thread's interface to the cluster.
 pub trait Cluster {
-    /// Waits for `at_least`, and until this node leads a cluster that has a source. `None` if the node is stopping.
-    fn await_source(&self, at_least: Duration) -> Option<Arc<Source>>;
+    /// Sleeps for `min_delay`, then blocks until this node is the leader and a source is configured. Returns `None` if
+    /// the node is stopping.
+    fn await_source(&self, min_delay: Duration) -> Option<Arc<Source>>;
 
     /// Whether this node still leads and still replicates from `source`.
     fn should_replicate(&self, source: &Source) -> bool;
@@ -71,10 +76,10 @@ pub trait Cluster {
     fn endpoint(&self, source: &Source) -> Result<Endpoint, String>;
 
     /// Logs a batch and waits until a quorum has it, on disk if `is_durable`.
-    fn log_batch(&self, arguments: &[Vec<u8>], is_durable: bool) -> Result<Applied, String>;
+    fn log_batch(&self, arguments: &[Vec<u8>], is_durable: bool) -> Result<BatchResult, String>;
 
-    /// Updates the link status.
-    fn report(&self, change: &mut dyn FnMut(&mut SourceLinkStatus));
+    /// Applies `change` to the link status that `INFO replication` reports.
+    fn update_link_status(&self, change: &mut dyn FnMut(&mut SourceLinkStatus));
 }
 
 /// Replicates from the configured source whenever this node leads, until the node stops.
@@ -82,24 +87,24 @@ pub fn run_replication(cluster: &impl Cluster) {
     let (mut backoff, mut last_error) = (Duration::ZERO, String::new());
     while let Some(source) = cluster.await_source(backoff) {
         let result = session::replicate(cluster, &source);
-        cluster.report(&mut |report| report.is_connected = false);
+        cluster.update_link_status(&mut |status| status.is_connected = false);
         let Err(error) = result else {
             (backoff, last_error) = (BACKOFF_MIN, String::new());
             continue;
         };
         // Another leader or a `REPLICAOF` changed the position first. That is not a failure, so just retry.
-        let is_superseded = error.text.starts_with(OVERTAKEN);
+        let is_superseded = error.message.starts_with(STALE_BATCH_CODE);
         // Log a repeated error only once.
-        if error.text != last_error && !is_superseded {
+        if error.message != last_error && !is_superseded {
             tracing::warn!(
                 "replication from {}:{} failed: {}",
                 crate::base::config::redact(&source.host),
                 source.port,
-                error.text
+                error.message
             );
-            last_error.clone_from(&error.text);
+            last_error.clone_from(&error.message);
         }
-        cluster.report(&mut |report| report.error.clone_from(&error.text));
+        cluster.update_link_status(&mut |status| status.error.clone_from(&error.message));
         backoff = match error.is_transient || is_superseded {
             true => BACKOFF_MIN,
             false => (backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX),
@@ -109,15 +114,15 @@ pub fn run_replication(cluster: &impl Cluster) {
 
 /// Why a connection to the source has ended.
 struct LinkError {
-    text: String,
+    message: String,
     /// The next attempt needs no backoff.
     is_transient: bool,
 }
 
 impl From<String> for LinkError {
-    fn from(text: String) -> LinkError {
+    fn from(message: String) -> LinkError {
         LinkError {
-            text,
+            message,
             is_transient: false,
         }
     }

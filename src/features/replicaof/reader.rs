@@ -13,9 +13,9 @@ const CRLF_BYTES: usize = 2;
 
 /// Why the arguments of a command were not kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Skipped {
+pub enum SkipReason {
     TooLarge,
-    /// A line of text, which no server sends to a replica.
+    /// The command is in the inline protocol, which no server sends to a replica.
     Inline,
 }
 
@@ -28,11 +28,11 @@ pub struct CommandReader {
     bytes: Vec<u8>,
     ends: Vec<usize>,
     /// The number of arguments not yet started. `None` before the array header.
-    missing: Option<u64>,
+    remaining_arguments: Option<u64>,
     /// Bytes that the current argument still lacks.
-    argument_left: u64,
+    remaining_argument_bytes: u64,
     wire_bytes: u64,
-    skipped: Option<Skipped>,
+    skip_reason: Option<SkipReason>,
 }
 
 impl Default for CommandReader {
@@ -42,10 +42,10 @@ impl Default for CommandReader {
             command_bytes_max: SOURCE_COMMAND_BYTES_MAX as u64,
             bytes: Vec::new(),
             ends: Vec::new(),
-            missing: None,
-            argument_left: 0,
+            remaining_arguments: None,
+            remaining_argument_bytes: 0,
             wire_bytes: 0,
-            skipped: None,
+            skip_reason: None,
         }
     }
 }
@@ -59,15 +59,15 @@ impl CommandReader {
     pub fn feed(&mut self, input: &[u8]) -> Result<usize, String> {
         let mut rest = input;
         while !self.is_complete() && !rest.is_empty() {
-            let used = if self.argument_left > 0 {
-                let used = self.argument_left.min(rest.len() as u64) as usize;
-                if self.skipped.is_none() {
+            let used = if self.remaining_argument_bytes > 0 {
+                let used = self.remaining_argument_bytes.min(rest.len() as u64) as usize;
+                if self.skip_reason.is_none() {
                     self.bytes.extend_from_slice(&rest[..used]);
                 }
-                self.argument_left -= used as u64;
+                self.remaining_argument_bytes -= used as u64;
                 used
             } else if let Some(end) = memchr::memchr(b'\n', rest) {
-                self.header(rest[..end].trim_ascii_end())?;
+                self.parse_header(rest[..end].trim_ascii_end())?;
                 end + 1
             } else if rest.len() > INLINE_BYTES_MAX {
                 return Err("a header line is too long".into());
@@ -80,28 +80,28 @@ impl CommandReader {
         Ok(input.len() - rest.len())
     }
 
-    fn header(&mut self, line: &[u8]) -> Result<(), String> {
+    fn parse_header(&mut self, line: &[u8]) -> Result<(), String> {
         let number = |digits| {
             let number = parse_int(digits).and_then(|number| u64::try_from(number).ok());
             number.ok_or("invalid length")
         };
-        match (self.missing, line) {
-            (None, [b'*', digits @ ..]) => self.missing = Some(number(digits)?),
+        match (self.remaining_arguments, line) {
+            (None, [b'*', digits @ ..]) => self.remaining_arguments = Some(number(digits)?),
             // An empty line is a keep-alive.
             (None, _) => {
-                self.missing = Some(0);
-                self.skipped = (!line.is_empty()).then_some(Skipped::Inline);
+                self.remaining_arguments = Some(0);
+                self.skip_reason = (!line.is_empty()).then_some(SkipReason::Inline);
             }
             (Some(missing), [b'$', digits @ ..]) => {
                 let length = number(digits)?;
-                self.missing = Some(missing - 1);
-                self.argument_left = length + CRLF_BYTES as u64;
+                self.remaining_arguments = Some(missing - 1);
+                self.remaining_argument_bytes = length + CRLF_BYTES as u64;
                 if length > self.argument_bytes_max as u64
                     || self.wire_bytes + length > self.command_bytes_max
                 {
-                    self.skipped = Some(Skipped::TooLarge);
+                    self.skip_reason = Some(SkipReason::TooLarge);
                 }
-                if self.skipped.is_none() {
+                if self.skip_reason.is_none() {
                     self.ends.push(self.bytes.len() + length as usize);
                 }
             }
@@ -111,7 +111,7 @@ impl CommandReader {
     }
 
     pub fn is_complete(&self) -> bool {
-        self.missing == Some(0) && self.argument_left == 0
+        self.remaining_arguments == Some(0) && self.remaining_argument_bytes == 0
     }
 
     /// Bytes of the stream that the current command has taken.
@@ -119,8 +119,8 @@ impl CommandReader {
         self.wire_bytes
     }
 
-    pub fn skipped(&self) -> Option<Skipped> {
-        self.skipped
+    pub fn skip_reason(&self) -> Option<SkipReason> {
+        self.skip_reason
     }
 
     /// The arguments of a complete command. For a skipped command, only those before the limit.
@@ -137,7 +137,7 @@ impl CommandReader {
         self.bytes.shrink_to(RDB_PART_BYTES);
         self.ends.clear();
         self.ends.shrink_to(RDB_PART_BYTES / size_of::<usize>());
-        (self.missing, self.wire_bytes, self.skipped) = (None, 0, None);
+        (self.remaining_arguments, self.wire_bytes, self.skip_reason) = (None, 0, None);
     }
 }
 
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
     use crate::net::resp::encode_command;
 
-    fn read_in_pieces(stream: &[u8], piece_bytes: usize) -> Vec<(String, Option<Skipped>, u64)> {
+    fn read_in_pieces(stream: &[u8], piece_bytes: usize) -> Vec<(String, Option<SkipReason>, u64)> {
         let mut reader = CommandReader {
             argument_bytes_max: 10,
             command_bytes_max: 50,
@@ -162,7 +162,7 @@ mod tests {
                     break;
                 }
                 let line = String::from_utf8(reader.arguments().join(&b' ')).unwrap();
-                commands.push((line, reader.skipped(), reader.wire_bytes()));
+                commands.push((line, reader.skip_reason(), reader.wire_bytes()));
                 reader.reset();
             }
         }
@@ -181,11 +181,11 @@ mod tests {
         encode_command(&["SET", "", "a\r\nb"], &mut stream);
         let expected = [
             (String::new(), None, 1),
-            (String::new(), Some(Skipped::Inline), 9),
-            ("SET k".into(), Some(Skipped::TooLarge), 46),
+            (String::new(), Some(SkipReason::Inline), 9),
+            ("SET k".into(), Some(SkipReason::TooLarge), 46),
             (
                 "DEL 0123456789 0123456789".into(),
-                Some(Skipped::TooLarge),
+                Some(SkipReason::TooLarge),
                 64,
             ),
             ("SET  a\r\nb".into(), None, 29),

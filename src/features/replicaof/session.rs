@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use crate::base::clock;
-use crate::catalog::{Phase, Source, SourcePosition, version};
-use crate::net::resp_client::{Info, Reply, RespClient, await_file};
+use crate::catalog::{Source, SourcePhase, SourcePosition, version};
+use crate::net::resp_client::{Info, Reply, RespClient, await_rdb_header};
 
 use super::batch::Batch;
 use super::load::load;
-use super::stream::Stream;
+use super::stream::StreamApplier;
 use super::{Cluster, LinkError};
 
 /// The idle timeout. A source pings every 10 seconds by default, and sends keepalives while it prepares a snapshot.
@@ -35,10 +35,10 @@ pub fn replicate(cluster: &impl Cluster, source: &Source) -> Result<(), LinkErro
     let mut remote = endpoint.connect(TIMEOUT)?;
     handshake(&mut remote)?;
     let is_cluster_node = is_cluster_node(&mut remote)?;
-    cluster.report(&mut |report| report.is_cluster_node = is_cluster_node);
+    cluster.update_link_status(&mut |status| status.is_cluster_node = is_cluster_node);
     let current = &source.position;
-    let is_synced = current.phase == Phase::Streaming;
-    let is_counted = source.dropped.is_some();
+    let is_synced = current.phase == SourcePhase::Streaming;
+    let is_counted = source.dropped_writes.is_some();
     let can_resume = is_synced && (is_counted || cluster.version() < version::SECOND);
     if !can_resume {
         // A new leader's position may be outdated. An empty batch verifies it, which avoids a needless full sync.
@@ -50,7 +50,7 @@ pub fn replicate(cluster: &impl Cluster, source: &Source) -> Result<(), LinkErro
                 // Log the new replication id, since the next batch must start at the logged position.
                 Batch::default().commit(cluster, source, current, &position, false)?;
             }
-            (position, source.dropped.clone())
+            (position, source.dropped_writes.clone())
         }
         Resync::Full(to) => {
             if is_synced && !can_resume {
@@ -65,7 +65,7 @@ pub fn replicate(cluster: &impl Cluster, source: &Source) -> Result<(), LinkErro
                 );
             }
             tracing::info!("full sync from {endpoint} started");
-            let trailer = await_file(&mut remote)?;
+            let trailer = await_rdb_header(&mut remote)?;
             let loaded = load(cluster, source, &mut remote, &trailer, to)?;
             tracing::info!(
                 "full sync from {endpoint} finished at offset {}",
@@ -79,12 +79,12 @@ pub fn replicate(cluster: &impl Cluster, source: &Source) -> Result<(), LinkErro
             "no offset is acknowledged to {endpoint} until every node is upgraded: WAIT there times out"
         );
     }
-    cluster.report(&mut |report| {
-        (report.is_connected, report.last_io_ms) = (true, clock::now_ms());
-        report.offset_received = position.offset;
-        report.error.clear();
+    cluster.update_link_status(&mut |status| {
+        (status.is_connected, status.last_io_ms) = (true, clock::now_ms());
+        status.offset_received = position.offset;
+        status.error.clear();
     });
-    Stream::new(cluster, source, position, dropped).replicate(&mut remote)
+    StreamApplier::new(cluster, source, position, dropped).replicate(&mut remote)
 }
 
 /// Announces capabilities, but no listening port: a Sentinel would treat this node as a replica that it may
@@ -114,7 +114,7 @@ fn is_cluster_node(remote: &mut RespClient) -> Result<bool, String> {
     let info = remote
         .call(&["INFO", "cluster"])
         .map_err(|error| error.to_string())?;
-    Ok(Info::of(&info).is_cluster() == Some(true))
+    Ok(Info::from_reply(&info).is_cluster() == Some(true))
 }
 
 fn send_psync(
@@ -125,22 +125,22 @@ fn send_psync(
     // `PSYNC` takes the offset of the first missing byte.
     let next = (position.offset + 1).to_string();
     let request = match can_resume {
-        true => ["PSYNC", &position.id, &next],
+        true => ["PSYNC", &position.replication_id, &next],
         false => ["PSYNC", "?", "-1"],
     };
     let mut bytes = Vec::new();
     crate::net::resp::encode_command(&request, &mut bytes);
     remote.send(&bytes).map_err(|error| error.to_string())?;
     loop {
-        let line = remote.line().map_err(|error| error.to_string())?;
+        let line = remote.read_line().map_err(|error| error.to_string())?;
         let text = String::from_utf8_lossy(&line).into_owned();
         let words: Vec<&str> = text.split(' ').collect();
         return match words[..] {
             // A keepalive.
             [""] => continue,
             ["+FULLRESYNC", id, offset] => Ok(Resync::Full(SourcePosition {
-                phase: Phase::Streaming,
-                id: id.to_string(),
+                phase: SourcePhase::Streaming,
+                replication_id: id.to_string(),
                 offset: offset
                     .parse()
                     .map_err(|_| format!("invalid offset in the PSYNC reply: {text}"))?,
@@ -149,7 +149,7 @@ fn send_psync(
             ["+CONTINUE"] if can_resume => Ok(Resync::Partial(position.clone())),
             // The source has a new replication id that continues at the same offset.
             ["+CONTINUE", id] if can_resume => Ok(Resync::Partial(SourcePosition {
-                id: id.to_string(),
+                replication_id: id.to_string(),
                 ..position.clone()
             })),
             _ => Err(format!("source rejected PSYNC: {text}")),

@@ -8,16 +8,17 @@ use crate::base::clock;
 use crate::base::limits::{
     DATABASES, RDB_PART_BYTES, SOURCE_BATCH_COMMANDS_MAX_VERSION_1, TRANSACTION_BYTES_MAX,
 };
-use crate::catalog::{Dropped, Source, SourcePosition, version};
+use crate::catalog::{DroppedWrites, Source, SourcePosition, version};
 use crate::command::is_db_independent;
 use crate::net::resp::encode_command;
 use crate::net::resp::parse_int;
 use crate::net::resp_client::RespClient;
 
 use super::batch::Batch;
-use super::reader::{CommandReader, Skipped};
+use super::reader::{CommandReader, SkipReason};
 use super::translate::{
-    command_at, database, display_name, find, missing_database, with_absolute_expiry,
+    clamp_db_index, display_name, encode_mutation_for_version, find_command,
+    missing_database_reason, with_absolute_expiry,
 };
 use super::{Cluster, LinkError};
 
@@ -33,45 +34,45 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const LOGGED_REASONS_MAX: usize = 1000;
 
 /// The state of applying one connection's command stream.
-pub struct Stream<'c, C> {
+pub struct StreamApplier<'c, C> {
     cluster: &'c C,
     source: &'c Source,
-    /// The committed position, and the position after the pending batch.
+    /// The committed position. `next_position` is the position after the pending batch.
     position: SourcePosition,
-    next: SourcePosition,
+    next_position: SourcePosition,
     /// The writes that were dropped up to `position`. `None` if unknown.
-    dropped: Option<Dropped>,
+    dropped_writes: Option<DroppedWrites>,
     batch: Batch,
-    committed: Instant,
+    last_commit_at: Instant,
     in_transaction: bool,
     /// The source has sent `REPLCONF GETACK`.
     ack_requested: bool,
     logged_reasons: HashSet<String>,
 }
 
-/// A reconnect is likely to help.
-fn disconnected(error: io::Error) -> LinkError {
+/// Wraps an I/O error as transient, because a reconnect is likely to help.
+fn transient_error(error: io::Error) -> LinkError {
     LinkError {
-        text: error.to_string(),
+        message: error.to_string(),
         is_transient: true,
     }
 }
 
-impl<'c, C: Cluster> Stream<'c, C> {
+impl<'c, C: Cluster> StreamApplier<'c, C> {
     pub fn new(
         cluster: &'c C,
         source: &'c Source,
         position: SourcePosition,
-        dropped: Option<Dropped>,
+        dropped_writes: Option<DroppedWrites>,
     ) -> Self {
-        Stream {
+        StreamApplier {
             cluster,
             source,
-            next: position.clone(),
+            next_position: position.clone(),
             position,
-            dropped,
+            dropped_writes,
             batch: Batch::default(),
-            committed: Instant::now(),
+            last_commit_at: Instant::now(),
             in_transaction: false,
             ack_requested: false,
             logged_reasons: HashSet::new(),
@@ -94,13 +95,13 @@ impl<'c, C: Cluster> Stream<'c, C> {
     fn run(&mut self, remote: &mut RespClient) -> Result<(), LinkError> {
         remote
             .set_timeout(Some(POLL_INTERVAL))
-            .map_err(disconnected)?;
+            .map_err(transient_error)?;
         let (mut last_ack, mut last_received) = (Instant::now(), Instant::now());
         let mut reader = CommandReader::default();
         self.acknowledge(remote)?;
         loop {
             self.read_commands(&mut reader, remote)?;
-            if !self.in_transaction && self.next != self.position {
+            if !self.in_transaction && self.next_position != self.position {
                 self.commit()?;
             }
             if self.ack_requested || last_ack.elapsed() >= ACK_INTERVAL {
@@ -108,7 +109,7 @@ impl<'c, C: Cluster> Stream<'c, C> {
                 self.acknowledge(remote)?;
             }
             let needs_full_sync =
-                self.dropped.is_none() && self.cluster.version() >= version::SECOND;
+                self.dropped_writes.is_none() && self.cluster.version() >= version::SECOND;
             if needs_full_sync || !self.cluster.should_replicate(self.source) {
                 return Ok(());
             }
@@ -117,12 +118,12 @@ impl<'c, C: Cluster> Stream<'c, C> {
                     last_received = Instant::now();
                     let now_ms = clock::now_ms();
                     self.cluster
-                        .report(&mut |report| report.last_io_ms = now_ms);
+                        .update_link_status(&mut |status| status.last_io_ms = now_ms);
                 }
                 Err(error)
                     if error.kind() == io::ErrorKind::TimedOut
                         && last_received.elapsed() <= IDLE_TIMEOUT => {}
-                Err(error) => return Err(disconnected(error)),
+                Err(error) => return Err(transient_error(error)),
             }
         }
     }
@@ -140,22 +141,23 @@ impl<'c, C: Cluster> Stream<'c, C> {
                 break;
             }
             let words = reader.arguments();
-            match reader.skipped() {
+            match reader.skip_reason() {
                 None => self.handle_command(&words)?,
-                Some(Skipped::Inline) => self.drop_write("inline command".into()),
-                Some(Skipped::TooLarge) => {
+                Some(SkipReason::Inline) => self.drop_write("inline command".into()),
+                Some(SkipReason::TooLarge) => {
                     self.drop_write(format!("'{}' is too large", display_name(&words)));
                 }
             }
-            self.next.offset += reader.wire_bytes();
+            self.next_position.offset += reader.wire_bytes();
             reader.reset();
             if self.batch.bytes >= RDB_PART_BYTES && !self.in_transaction {
                 self.commit()?;
             }
         }
-        let received = self.next.offset + reader.wire_bytes() + remote.pending().len() as u64;
+        let received =
+            self.next_position.offset + reader.wire_bytes() + remote.pending().len() as u64;
         self.cluster
-            .report(&mut |report| report.offset_received = received);
+            .update_link_status(&mut |status| status.offset_received = received);
         Ok(())
     }
 
@@ -163,12 +165,12 @@ impl<'c, C: Cluster> Stream<'c, C> {
         let Some(name) = words.first() else {
             return Ok(());
         };
-        let is = |at: usize, name: &[u8]| {
+        let is = |index: usize, name: &[u8]| {
             words
-                .get(at)
+                .get(index)
                 .is_some_and(|word| word.eq_ignore_ascii_case(name))
         };
-        let has_database = usize::from(self.next.db) < DATABASES;
+        let has_database = usize::from(self.next_position.db) < DATABASES;
         match &name.to_ascii_lowercase()[..] {
             b"ping" => {}
             b"replconf" => self.ack_requested = true,
@@ -176,28 +178,30 @@ impl<'c, C: Cluster> Stream<'c, C> {
             b"exec" => self.in_transaction = false,
             b"select" => {
                 let db = words.get(1).and_then(|db| parse_int(db));
-                self.next.db = database(db.ok_or("invalid SELECT in the stream")?);
+                self.next_position.db = clamp_db_index(db.ok_or("invalid SELECT in the stream")?);
             }
             // Valkey replicates the state of slot migrations, which is not data.
             b"cluster" if is(1, b"setslot") => {}
-            _ if has_database => self.log(words, self.next.db)?,
+            _ if has_database => self.add_to_batch(words, self.next_position.db)?,
             b"flushdb" => {}
             // `FLUSHALL`, `FUNCTION LOAD`, `PUBLISH` and the like do the same in every database.
-            _ if find(words).is_some_and(|spec| spec.publishes() || is_db_independent(spec)) => {
-                self.log(words, 0)?;
+            _ if find_command(words)
+                .is_some_and(|spec| spec.publishes() || is_db_independent(spec)) =>
+            {
+                self.add_to_batch(words, 0)?;
             }
-            _ => self.drop_write(missing_database(self.next.db)),
+            _ => self.drop_write(missing_database_reason(self.next_position.db)),
         }
         Ok(())
     }
 
-    fn log(&mut self, words: &[&[u8]], db: u8) -> Result<(), String> {
+    fn add_to_batch(&mut self, words: &[&[u8]], db: u8) -> Result<(), String> {
         let translated = with_absolute_expiry(words, clock::now_ms());
         let translated: Option<Vec<&[u8]>> = translated
             .as_ref()
             .map(|words| words.iter().map(Vec::as_slice).collect());
         let words = translated.as_deref().unwrap_or(words);
-        let command = match command_at(words, db, || self.cluster.version()) {
+        let command = match encode_mutation_for_version(words, db, || self.cluster.version()) {
             Ok(command) => command,
             Err(reason) => {
                 self.drop_write(reason);
@@ -206,7 +210,7 @@ impl<'c, C: Cluster> Stream<'c, C> {
         };
         // A transaction that exceeds one batch is applied in several: completely, but not atomically.
         let is_full = self.batch.bytes + command.len() > TRANSACTION_BYTES_MAX
-            || (self.batch.commands() >= SOURCE_BATCH_COMMANDS_MAX_VERSION_1
+            || (self.batch.command_count() >= SOURCE_BATCH_COMMANDS_MAX_VERSION_1
                 && self.cluster.version() < version::SECOND);
         if is_full && !self.batch.is_empty() {
             self.commit()?;
@@ -230,28 +234,34 @@ impl<'c, C: Cluster> Stream<'c, C> {
         let batch = std::mem::take(&mut self.batch);
         let is_empty = batch.is_empty();
         // Pings alone are logged at most once per interval, only so that the logged offset advances.
-        if is_empty && self.committed.elapsed() < ACK_INTERVAL {
+        if is_empty && self.last_commit_at.elapsed() < ACK_INTERVAL {
             return Ok(());
         }
-        let (from, to) = (&self.position, &self.next);
-        self.dropped = batch.commit(self.cluster, self.source, from, to, !is_empty)?;
-        self.committed = Instant::now();
-        self.position = self.next.clone();
+        let (from, to) = (&self.position, &self.next_position);
+        self.dropped_writes = batch.commit(self.cluster, self.source, from, to, !is_empty)?;
+        self.last_commit_at = Instant::now();
+        self.position = self.next_position.clone();
         Ok(())
     }
 
     /// Acknowledges the offset up to which a quorum has every write. Repeating an old offset keeps the link alive.
     fn acknowledge(&mut self, remote: &mut RespClient) -> Result<(), LinkError> {
         self.ack_requested = false;
-        let offset = match self.dropped.as_ref().map(Dropped::complete_offset) {
+        let offset = match self
+            .dropped_writes
+            .as_ref()
+            .map(DroppedWrites::complete_offset)
+        {
             None => 0,
             Some(Some(offset)) => offset,
             // The bytes since the last commit contain no write, so they can be acknowledged too.
-            Some(None) if self.batch.is_empty() && !self.in_transaction => self.next.offset,
+            Some(None) if self.batch.is_empty() && !self.in_transaction => {
+                self.next_position.offset
+            }
             Some(None) => self.position.offset,
         };
         let mut request = Vec::new();
         encode_command(&["REPLCONF", "ACK", &offset.to_string()], &mut request);
-        remote.send(&request).map_err(disconnected)
+        remote.send(&request).map_err(transient_error)
     }
 }

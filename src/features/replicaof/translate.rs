@@ -16,10 +16,10 @@ const COMMAND_BYTES: usize = 256 * 1024;
 const NAME_BYTES_MAX: usize = 64;
 
 /// Receives the words of a generated command.
-type Each<'e> = dyn FnMut(&[&[u8]]) -> Result<(), String> + 'e;
+type CommandSink<'e> = dyn FnMut(&[&[u8]]) -> Result<(), String> + 'e;
 
 /// Every command by its original name, regardless of `rename-command`.
-static NAMES: LazyLock<HashMap<&'static str, &'static Spec>> = LazyLock::new(|| {
+static COMMANDS_BY_NAME: LazyLock<HashMap<&'static str, &'static Spec>> = LazyLock::new(|| {
     let all = table()
         .iter()
         .flat_map(|spec| std::iter::once(*spec).chain(spec.subcommands));
@@ -27,14 +27,14 @@ static NAMES: LazyLock<HashMap<&'static str, &'static Spec>> = LazyLock::new(|| 
 });
 
 /// The command that these words name.
-pub fn find(words: &[&[u8]]) -> Option<&'static Spec> {
+pub fn find_command(words: &[&[u8]]) -> Option<&'static Spec> {
     let lower = |word: &[u8]| String::from_utf8_lossy(word).to_ascii_lowercase();
     let name = lower(words.first()?);
-    let spec = *NAMES.get(&name[..])?;
+    let spec = *COMMANDS_BY_NAME.get(&name[..])?;
     if spec.subcommands.is_empty() {
         return Some(spec);
     }
-    NAMES
+    COMMANDS_BY_NAME
         .get(&format!("{name}|{}", lower(words.get(1)?))[..])
         .copied()
 }
@@ -47,12 +47,12 @@ pub fn display_name(words: &[&[u8]]) -> String {
 }
 
 /// A source's database number as the catalog stores it, saturated at `u8::MAX`.
-pub fn database(number: i64) -> u8 {
+pub fn clamp_db_index(number: i64) -> u8 {
     u8::try_from(number).unwrap_or(u8::MAX)
 }
 
 /// The reason for dropping a write to a database above the last.
-pub fn missing_database(db: u8) -> String {
+pub fn missing_database_reason(db: u8) -> String {
     let more = if db == u8::MAX { " or above" } else { "" };
     format!(
         "database {db}{more} does not exist here (the last is {})",
@@ -60,9 +60,9 @@ pub fn missing_database(db: u8) -> String {
     )
 }
 
-/// As [`command_at`], for a command that every cluster version has.
-pub fn command(words: &[&[u8]], db: u8) -> Result<Vec<u8>, String> {
-    command_at(words, db, || version::FIRST)
+/// Like [`encode_mutation_for_version`], for a command that every cluster version has.
+pub fn encode_mutation(words: &[&[u8]], db: u8) -> Result<Vec<u8>, String> {
+    encode_mutation_for_version(words, db, || version::FIRST)
 }
 
 /// Encodes a command as a mutation. `cluster_version` is called only if version 1 cannot apply the command.
@@ -70,7 +70,7 @@ pub fn command(words: &[&[u8]], db: u8) -> Result<Vec<u8>, String> {
 /// # Errors
 /// The command is unknown, does not act on keys, or is administrative: a source controls the data, not the cluster. Or
 /// the cluster version does not have it yet, so some node could not apply it.
-pub fn command_at(
+pub fn encode_mutation_for_version(
     words: &[&[u8]],
     db: u8,
     cluster_version: impl Fn() -> u16,
@@ -80,7 +80,8 @@ pub fn command_at(
             && !spec.flags.has(Flags::ADMIN)
             && !spec.name.starts_with("__")
     };
-    let spec = find(words).filter(|spec| is_on_keys(spec) && spec.accepts(words.len()));
+    let spec =
+        find_command(words).filter(|spec| is_on_keys(spec) && spec.arity_matches(words.len()));
     let spec = spec.ok_or_else(|| format!("unsupported command '{}'", display_name(words)))?;
     if spec.version > version::FIRST && spec.version > cluster_version() {
         return Err(format!(
@@ -95,19 +96,25 @@ pub fn command_at(
         ));
     }
     let mut bytes = Vec::new();
-    mutation::write_slices(&mut bytes, spec.id, mutation::MANY, db, &words[1..]);
+    mutation::write_slices(
+        &mut bytes,
+        spec.id,
+        mutation::NO_SINGLE_SLOT,
+        db,
+        &words[1..],
+    );
     Ok(bytes)
 }
 
 /// The position of `EX`, `PX`, `EXAT` or `PXAT` in a string command. Keys and values may be these words too.
-fn expiry_option<W: AsRef<[u8]>>(words: &[W]) -> Option<usize> {
-    let is = |at: usize, names: &[&str]| {
-        let word = words.get(at).map_or(&[][..], AsRef::as_ref);
+fn find_expiry_option<W: AsRef<[u8]>>(words: &[W]) -> Option<usize> {
+    let is = |index: usize, names: &[&str]| {
+        let word = words.get(index).map_or(&[][..], AsRef::as_ref);
         names
             .iter()
             .any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
     };
-    let mut at = match () {
+    let mut index = match () {
         () if is(0, &["set"]) => 3,
         () if is(0, &["getex", "increx"]) => 2,
         () if is(0, &["msetex"]) => {
@@ -116,20 +123,20 @@ fn expiry_option<W: AsRef<[u8]>>(words: &[W]) -> Option<usize> {
         }
         () => return None,
     };
-    while at < words.len() && !is(at, &["ex", "px", "exat", "pxat"]) {
-        at += 1 + usize::from(is(at, &["ifeq", "ifne", "ifdeq", "ifdne"]));
+    while index < words.len() && !is(index, &["ex", "px", "exat", "pxat"]) {
+        index += 1 + usize::from(is(index, &["ifeq", "ifne", "ifdeq", "ifdne"]));
     }
-    (at < words.len()).then_some(at)
+    (index < words.len()).then_some(index)
 }
 
 /// Rewrites a relative expiry, which servers before Redis 7 still send, as an absolute one. `None` if nothing changes.
 pub fn with_absolute_expiry(words: &[&[u8]], now_ms: u64) -> Option<Vec<Vec<u8>>> {
-    let is = |at: usize, name: &str| {
-        let word = words.get(at);
+    let is = |index: usize, name: &str| {
+        let word = words.get(index);
         word.is_some_and(|word| word.eq_ignore_ascii_case(name.as_bytes()))
     };
-    let at_ms = |at: usize, unit_ms: i64| {
-        let left_ms = parse_int(words.get(at)?)?.checked_mul(unit_ms)?;
+    let at_ms = |index: usize, unit_ms: i64| {
+        let left_ms = parse_int(words.get(index)?)?.checked_mul(unit_ms)?;
         let at_ms = left_ms.checked_add(now_ms as i64)?.max(1);
         Some(at_ms.to_string().into_bytes())
     };
@@ -142,16 +149,18 @@ pub fn with_absolute_expiry(words: &[&[u8]], now_ms: u64) -> Option<Vec<Vec<u8>>
     }
     if is(0, "setex") || is(0, "psetex") {
         let at_ms = at_ms(2, if is(0, "setex") { 1000 } else { 1 })?;
-        let [key, value] = [1, 3].map(|at| words.get(at).map(|word| word.to_vec()));
+        let [key, value] = [1, 3].map(|index| words.get(index).map(|word| word.to_vec()));
         return Some(vec![b"SET".to_vec(), key?, value?, b"PXAT".to_vec(), at_ms]);
     }
-    if let Some(found) = expiry_option(words).filter(|at| is(*at, "ex") || is(*at, "px")) {
+    if let Some(found) =
+        find_expiry_option(words).filter(|index| is(*index, "ex") || is(*index, "px"))
+    {
         let mut owned = copy();
         owned[found + 1] = at_ms(found + 1, if is(found, "ex") { 1000 } else { 1 })?;
         owned[found] = b"PXAT".to_vec();
         return Some(owned);
     }
-    let is_absolute = || (4..words.len()).any(|at| is(at, "absttl"));
+    let is_absolute = || (4..words.len()).any(|index| is(index, "absttl"));
     if is(0, "restore") && words.get(2) != Some(&&b"0"[..]) && !is_absolute() {
         let mut owned = copy();
         owned[2] = at_ms(2, 1)?;
@@ -165,12 +174,23 @@ pub fn with_absolute_expiry(words: &[&[u8]], now_ms: u64) -> Option<Vec<Vec<u8>>
 ///
 /// # Errors
 /// `each` fails, or values of this type cannot be split into parts.
-pub fn append(key: &[u8], value: &Value, each: &mut Each<'_>) -> Result<(), String> {
+pub fn emit_append_commands(
+    key: &[u8],
+    value: &Value,
+    each: &mut CommandSink<'_>,
+) -> Result<(), String> {
     match value.view() {
-        ValueRef::List(list) => emit_chunked(b"RPUSH", key, list.iter().map(|one| [one]), each),
+        ValueRef::List(list) => {
+            emit_chunked(b"RPUSH", key, list.iter().map(|element| [element]), each)
+        }
         ValueRef::Set(set) => {
-            let members: Vec<_> = set.iter().map(|one| one.to_bytes()).collect();
-            emit_chunked(b"SADD", key, members.iter().map(|one| [&**one]), each)
+            let members: Vec<_> = set.iter().map(|element| element.to_bytes()).collect();
+            emit_chunked(
+                b"SADD",
+                key,
+                members.iter().map(|element| [&**element]),
+                each,
+            )
         }
         ValueRef::Hash(hash) => {
             emit_chunked(
@@ -207,7 +227,7 @@ fn emit_chunked<'e, const N: usize>(
     name: &[u8],
     key: &[u8],
     elements: impl Iterator<Item = [&'e [u8]; N]>,
-    each: &mut Each<'_>,
+    each: &mut CommandSink<'_>,
 ) -> Result<(), String> {
     let (mut words, mut bytes) = (vec![name, key], 0);
     for element in elements {
@@ -265,16 +285,16 @@ mod tests {
     #[test]
     fn a_command_is_not_logged_before_its_cluster_version() {
         let words: [&[u8]; 4] = [b"MSETEX", b"1", b"k", b"v"];
-        let refused = command_at(&words, 0, || version::FIRST).unwrap_err();
+        let refused = encode_mutation_for_version(&words, 0, || version::FIRST).unwrap_err();
         assert!(refused.contains("needs cluster version 2"), "{refused}");
-        assert!(command_at(&words, 0, || version::SECOND).is_ok());
+        assert!(encode_mutation_for_version(&words, 0, || version::SECOND).is_ok());
     }
 
     #[test]
     fn commands_resolve_by_original_name_and_admin_ones_are_rejected() {
         let name = |line: &str| {
             let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-            find(&words).map(|spec| spec.name)
+            find_command(&words).map(|spec| spec.name)
         };
         assert_eq!(name("SeT k v"), Some("set"));
         assert_eq!(name("XGROUP CREATE k g 0"), Some("xgroup|create"));
@@ -288,7 +308,7 @@ mod tests {
             &[b"ACL", b"SETUSER", b"one", b"on"],
         ];
         for words in refused {
-            assert!(command(words, 0).is_err(), "{words:?}");
+            assert!(encode_mutation(words, 0).is_err(), "{words:?}");
         }
     }
 }

@@ -21,41 +21,41 @@ struct Options<'a> {
 
 impl<'a> Options<'a> {
     /// Reads `[REDIRECT id] [PREFIX p ..] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]`.
-    fn read(args: Args<'a>) -> Result<Options<'a>, Error> {
+    fn parse(args: Args<'a>) -> Result<Options<'a>, Error> {
         let mut options = Options::default();
-        let mut at = 3;
-        while at < args.len() {
-            let value = args.at(at + 1);
+        let mut index = 3;
+        while index < args.len() {
+            let value = args.try_get(index + 1);
             match value {
-                Some(id) if args.is(at, "redirect") => {
+                Some(id) if args.is(index, "redirect") => {
                     if options.redirect.is_some() {
-                        let text = "ERR A client can only redirect to a single other client";
-                        return Err(Error::fixed(text));
+                        let message = "ERR A client can only redirect to a single other client";
+                        return Err(Error::fixed(message));
                     }
                     options.redirect = Some(parse_int(id).ok_or(Error::NOT_INTEGER)?);
-                    at += 1;
+                    index += 1;
                 }
-                Some(prefix) if args.is(at, "prefix") => {
+                Some(prefix) if args.is(index, "prefix") => {
                     options.prefixes.push(prefix);
-                    at += 1;
+                    index += 1;
                 }
-                _ if args.is(at, "bcast") => options.is_bcast = true,
-                _ if args.is(at, "optin") => options.opts_in = true,
-                _ if args.is(at, "optout") => options.opts_out = true,
-                _ if args.is(at, "noloop") => options.no_loop = true,
+                _ if args.is(index, "bcast") => options.is_bcast = true,
+                _ if args.is(index, "optin") => options.opts_in = true,
+                _ if args.is(index, "optout") => options.opts_out = true,
+                _ if args.is(index, "noloop") => options.no_loop = true,
                 _ => return Err(Error::SYNTAX),
             }
-            at += 1;
+            index += 1;
         }
         Ok(options)
     }
 
     /// Validates the options against the current mode, `before`, and returns the new mode.
-    fn mode(&self, before: TrackingMode) -> Result<TrackingMode, Error> {
+    fn resolve_mode(&self, before: TrackingMode) -> Result<TrackingMode, Error> {
         let was_bcast = before == TrackingMode::Broadcast;
         let flips_opt = (self.opts_in && before == TrackingMode::OptOut)
             || (self.opts_out && before == TrackingMode::OptIn);
-        let text = if !self.is_bcast && !self.prefixes.is_empty() {
+        let message = if !self.is_bcast && !self.prefixes.is_empty() {
             "ERR PREFIX option requires BCAST mode to be enabled"
         } else if before != TrackingMode::Off && was_bcast != self.is_bcast {
             "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and then \
@@ -75,7 +75,7 @@ impl<'a> Options<'a> {
                 _ => TrackingMode::Reads,
             });
         };
-        Err(Error::fixed(text))
+        Err(Error::fixed(message))
     }
 }
 
@@ -85,20 +85,20 @@ impl Tracking {
     ///
     /// # Errors
     /// The user may not read all keys with the prefixes.
-    pub fn configure(
+    pub fn handle_tracking_command(
         &mut self,
         client: &mut Client,
         request: Request<'_>,
         find_target: impl FnOnce(u64),
     ) -> Result<Flow, Error> {
         let Request { id, args, .. } = request;
-        let options = match Options::read(args) {
+        let options = match Options::parse(args) {
             Ok(options) => options,
             Err(error) => return Ok(reply_now(client, Err(error))),
         };
         if options.is_bcast && !may_track_prefixes(client, &options.prefixes) {
-            let text = "NOPERM No permissions to access a key";
-            return Err(Error::fixed(text));
+            let message = "NOPERM No permissions to access a key";
+            return Err(Error::fixed(message));
         }
         let lookup = &mut client.session.tracking.redirect_lookup;
         let redirect = match (options.redirect, *lookup) {
@@ -111,8 +111,8 @@ impl Tracking {
             (_, Some(RedirectLookup::Pending)) => return Ok(Flow::Wait),
             (_, Some(RedirectLookup::NotFound)) => {
                 *lookup = None;
-                let text = "ERR The client ID you want redirect to does not exist";
-                return Ok(reply_now(client, Err(Error::fixed(text))));
+                let message = "ERR The client ID you want redirect to does not exist";
+                return Ok(reply_now(client, Err(Error::fixed(message))));
             }
             (_, Some(RedirectLookup::Found(redirect))) => {
                 *lookup = None;
@@ -138,17 +138,21 @@ impl Tracking {
         redirect: Option<Redirect>,
     ) -> Result<(), Error> {
         let tracking = &mut client.session.tracking;
-        let mode = options.mode(tracking.mode())?;
+        let mode = options.resolve_mode(tracking.mode())?;
         let mut prefixes = &options.prefixes[..];
-        if let Some(refused) = self.prefixes.overlap(id, prefixes) {
+        if let Some(refused) = self.prefixes.check_overlap(id, prefixes) {
             return Err(refused);
         }
         if mode == TrackingMode::Broadcast && prefixes.is_empty() {
             prefixes = &[b""];
         }
-        let bytes = tracking.bytes + prefixes.iter().map(|one| bytes_of(one)).sum::<usize>();
+        let bytes = tracking.prefix_bytes
+            + prefixes
+                .iter()
+                .map(|one| prefix_memory_bytes(one))
+                .sum::<usize>();
         *tracking = session::Tracking::new(mode, options.no_loop, redirect);
-        tracking.bytes = bytes;
+        tracking.prefix_bytes = bytes;
         self.prefixes.register(id, prefixes);
         client.needs_cleanup = true;
         Ok(())
@@ -163,12 +167,12 @@ impl Tracking {
     }
 
     /// The connection of this core with this `CLIENT ID`.
-    pub fn find_client(&self, session: u64, clients: &mut impl Clients) -> Option<Redirect> {
+    pub fn find_client(&self, session_id: u64, clients: &mut impl Clients) -> Option<Redirect> {
         let mut found = None;
-        clients.each(&mut |view| {
-            if view.session.id == session {
+        clients.for_each(&mut |view| {
+            if view.session.id == session_id {
                 found = Some(Redirect {
-                    session,
+                    session_id,
                     core: self.core,
                     client: view.id,
                 });
@@ -179,7 +183,7 @@ impl Tracking {
 
     /// `CLIENT TRACKINGINFO` of connection `id`.
     pub fn info(&self, client: &Client, id: u64) -> Reply<'static> {
-        let prefixes = self.prefixes.of(id).into_iter().flatten();
+        let prefixes = self.prefixes.client_prefixes(id).into_iter().flatten();
         Reply::Map(vec![
             Reply::bulk(b"flags"),
             Reply::Set(flags(&client.session.tracking)),
@@ -192,12 +196,12 @@ impl Tracking {
 
     /// Whether `user` may read all keys with the prefixes of connection `id`.
     pub fn is_permitted(&self, id: u64, user: &User) -> bool {
-        let mut prefixes = self.prefixes.of(id).into_iter().flatten();
-        prefixes.all(|prefix| may_read_from(user, prefix))
+        let mut prefixes = self.prefixes.client_prefixes(id).into_iter().flatten();
+        prefixes.all(|prefix| may_read_prefix(user, prefix))
     }
 }
 
-fn may_read_from(user: &User, prefix: &[u8]) -> bool {
+fn may_read_prefix(user: &User, prefix: &[u8]) -> bool {
     let mut selectors = user.selectors().iter();
     selectors.any(|one| one.may_read_from(prefix))
 }
@@ -207,13 +211,13 @@ fn may_track_prefixes(client: &Client, prefixes: &[&[u8]]) -> bool {
     let login = &client.session.login;
     match (login.user().filter(|_| !login.is_unrestricted()), prefixes) {
         (None, _) => true,
-        (Some(user), []) => may_read_from(user, b""),
-        (Some(user), prefixes) => prefixes.iter().all(|prefix| may_read_from(user, prefix)),
+        (Some(user), []) => may_read_prefix(user, b""),
+        (Some(user), prefixes) => prefixes.iter().all(|prefix| may_read_prefix(user, prefix)),
     }
 }
 
 /// Approximate memory that a prefix takes in its core's tables.
-fn bytes_of(prefix: &[u8]) -> usize {
+fn prefix_memory_bytes(prefix: &[u8]) -> usize {
     prefix.len() + 200
 }
 
@@ -222,7 +226,7 @@ fn bytes_of(prefix: &[u8]) -> usize {
 /// # Errors
 /// The tracking mode does not allow it.
 pub fn set_caching_override(tracking: &mut session::Tracking, args: Args<'_>) -> Result<(), Error> {
-    let text = if !tracking.is_on() {
+    let message = if !tracking.is_on() {
         "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT \
          mode enabled"
     } else if args.is(2, "yes") && tracking.mode() != TrackingMode::OptIn {
@@ -235,7 +239,7 @@ pub fn set_caching_override(tracking: &mut session::Tracking, args: Args<'_>) ->
     } else {
         return Err(Error::SYNTAX);
     };
-    Err(Error::fixed(text))
+    Err(Error::fixed(message))
 }
 
 /// Clears the `CLIENT CACHING` override after a request. It lasts for a whole transaction, and `CLIENT` subcommands do
@@ -260,7 +264,7 @@ fn flags(tracking: &session::Tracking) -> Vec<Reply<'static>> {
         (mode == TrackingMode::OptOut, "optout"),
         (mode == TrackingMode::OptOut && has_override, "caching-no"),
         (tracking.no_loop, "noloop"),
-        (tracking.is_broken, "broken_redirect"),
+        (tracking.is_redirect_broken, "broken_redirect"),
     ];
     let names = names.into_iter().filter(|(is, _)| *is);
     names

@@ -5,8 +5,8 @@ use crate::command::session::{Role, TrackingMode};
 use crate::net::resp::{Protocol, encode_array_header, encode_bulk, encode_int};
 
 use super::exchange::Tracking;
-use super::message::{ClientRef, Invalidation, Redirected, TrackingMessage};
-use super::prefixes::Changed;
+use super::message::{ClientRef, Invalidation, RedirectedInvalidation, TrackingMessage};
+use super::prefixes::ChangedKeys;
 
 impl Tracking {
     /// Writes the pending invalidations to this core's connections. Returns whether there were any.
@@ -14,8 +14,8 @@ impl Tracking {
         if !self.has_pending() {
             return false;
         }
-        let stale = std::mem::take(&mut self.stale[self.core]);
-        for (id, is_own_write, invalidation) in stale.read {
+        let stale = std::mem::take(&mut self.stale_keys[self.core]);
+        for (id, is_own_write, invalidation) in stale.for_readers {
             let should_send = clients.client(id).is_some_and(|client| {
                 let tracking = &client.session.tracking;
                 let is_bcast = tracking.mode() == TrackingMode::Broadcast;
@@ -25,11 +25,11 @@ impl Tracking {
                 self.send_invalidation(id, &invalidation, clients);
             }
         }
-        for (key, by) in stale.changed {
-            self.prefixes.change(&key, by);
+        for (key, writer) in stale.for_bcast {
+            self.prefixes.record_change(&key, writer);
         }
-        for (followers, changed) in self.prefixes.take_changed() {
-            self.send_bcast(&followers, &changed, clients);
+        for (client_ids, changed) in self.prefixes.take_changed() {
+            self.send_bcast(&client_ids, &changed, clients);
         }
         if std::mem::take(&mut self.invalidate_all) {
             let ids: Vec<u64> = self.prefixes.clients().collect();
@@ -44,8 +44,8 @@ impl Tracking {
     }
 
     /// Sends a prefix's changed keys to its `BCAST` clients.
-    fn send_bcast(&mut self, ids: &[u64], changed: &Changed, clients: &mut impl Clients) {
-        let all = Invalidation::keys(changed.keys().map(|key| &**key));
+    fn send_bcast(&mut self, ids: &[u64], changed: &ChangedKeys, clients: &mut impl Clients) {
+        let all = Invalidation::from_keys(changed.keys().map(|key| &**key));
         for id in ids {
             let Some(client) = clients.client(*id) else {
                 continue;
@@ -59,10 +59,10 @@ impl Tracking {
                 continue;
             }
             let this_client = Some(ClientRef::new(self.core, *id));
-            let of_others = changed.iter().filter(|(_, by)| **by != this_client);
+            let of_others = changed.iter().filter(|(_, writer)| **writer != this_client);
             let keys: Vec<&[u8]> = of_others.map(|(key, _)| &**key).collect();
             if !keys.is_empty() {
-                self.send_invalidation(*id, &Invalidation::keys(keys.into_iter()), clients);
+                self.send_invalidation(*id, &Invalidation::from_keys(keys.into_iter()), clients);
             }
         }
     }
@@ -78,13 +78,13 @@ impl Tracking {
             return;
         };
         if let Some(redirect) = client.session.tracking.redirect {
-            self.redirected[redirect.core].push(Redirected {
-                to: redirect.client,
-                from: id,
+            self.redirected[redirect.core].push(RedirectedInvalidation {
+                target_client: redirect.client,
+                tracking_client: id,
                 invalidation: invalidation.clone(),
             });
         } else if client.session.protocol == Protocol::Resp3 {
-            let message = invalidation.message(Protocol::Resp3);
+            let message = invalidation.encode(Protocol::Resp3);
             let bytes = message.len() + client.held_bytes();
             if let Some(client) = clients.push_target(id, bytes) {
                 client.push_after_replies(&message, *invalidation == Invalidation::Everything);
@@ -99,40 +99,45 @@ impl Tracking {
         clients: &mut impl Clients,
     ) -> Option<TrackingMessage> {
         match message {
-            TrackingMessage::Read(by, keys) => keys.iter().for_each(|key| self.track_key(key, by)),
-            TrackingMessage::Changed(by, keys) => {
-                keys.iter().for_each(|key| self.invalidate_key(key, by))
+            TrackingMessage::Read(writer, keys) => {
+                keys.iter().for_each(|key| self.track_key(key, writer))
             }
-            TrackingMessage::Flushed => self.flushed(),
-            TrackingMessage::Replaced => self.invalidate_all = true,
-            TrackingMessage::Stale(mut stale) => {
-                let local = &mut self.stale[self.core];
-                local.read.append(&mut stale.read);
-                local.changed.append(&mut stale.changed);
+            TrackingMessage::Changed(writer, keys) => {
+                keys.iter().for_each(|key| self.invalidate_key(key, writer))
+            }
+            TrackingMessage::Flushed => self.on_flush(),
+            TrackingMessage::ShardReplaced => self.invalidate_all = true,
+            TrackingMessage::Invalidate(mut stale) => {
+                let local = &mut self.stale_keys[self.core];
+                local.for_readers.append(&mut stale.for_readers);
+                local.for_bcast.append(&mut stale.for_bcast);
             }
             TrackingMessage::Redirected(redirected) => {
                 let broken = deliver_redirected(redirected, clients);
-                return (!broken.is_empty()).then_some(TrackingMessage::Broken(broken));
+                return (!broken.is_empty()).then_some(TrackingMessage::RedirectBroken(broken));
             }
-            TrackingMessage::Broken(ids) => notify_broken_redirects(&ids, clients),
+            TrackingMessage::RedirectBroken(ids) => notify_broken_redirects(&ids, clients),
         }
         None
     }
 }
 
 /// Delivers invalidations to redirect targets on this core. Returns the tracking connections whose target has closed.
-fn deliver_redirected(redirected: Vec<Redirected>, clients: &mut impl Clients) -> Vec<u64> {
+fn deliver_redirected(
+    redirected: Vec<RedirectedInvalidation>,
+    clients: &mut impl Clients,
+) -> Vec<u64> {
     let mut broken = Vec::new();
-    for one in redirected {
-        let Some(client) = clients.push_target(one.to, 0) else {
-            broken.push(one.from);
+    for redirect in redirected {
+        let Some(client) = clients.push_target(redirect.target_client, 0) else {
+            broken.push(redirect.tracking_client);
             continue;
         };
         let session = &client.session;
         // In RESP2 only a subscriber can receive messages.
         if session.protocol == Protocol::Resp3 || session.role == Role::Subscriber {
-            let message = one.invalidation.message(session.protocol);
-            push(one.to, &message, clients);
+            let message = redirect.invalidation.encode(session.protocol);
+            push(redirect.target_client, &message, clients);
         }
     }
     broken
@@ -148,12 +153,12 @@ fn notify_broken_redirects(ids: &[u64], clients: &mut impl Clients) {
         let Some(redirect) = tracking.redirect else {
             continue;
         };
-        tracking.is_broken = true;
+        tracking.is_redirect_broken = true;
         if client.session.protocol == Protocol::Resp3 {
             let mut message = Vec::new();
             encode_array_header(2, &mut message);
             encode_bulk(b"tracking-redir-broken", &mut message);
-            encode_int(redirect.session as i64, &mut message);
+            encode_int(redirect.session_id as i64, &mut message);
             push(*id, &message, clients);
         }
     }

@@ -8,26 +8,26 @@ use crate::base::limits::{CLEANUP_PER_ITERATION_MAX, TRACKING_LEADERLESS_FLUSH_M
 use crate::base::slot::{shard_of, slot_of};
 use crate::rt::mesh::Outbox;
 
-use super::message::{ClientRef, Invalidation, Redirected, StaleKeys, TrackingMessage};
+use super::message::{ClientRef, Invalidation, RedirectedInvalidation, StaleKeys, TrackingMessage};
 use super::prefixes::Prefixes;
-use super::table::{Readers, Table};
-use super::trackers::Trackers;
+use super::table::{Readers, TrackingTable};
+use super::trackers::TrackingFlags;
 
 /// One core's tracking state.
 pub struct Tracking {
     pub(super) core: usize,
     pub(super) layout: Layout,
-    /// Whether any connection of the node tracked at the last [`Tracking::refresh`].
+    /// Whether any connection of the node had tracking on at the last [`Tracking::refresh`].
     pub(super) is_active: bool,
     pub(super) prefixes: Prefixes,
     /// The readers of the keys in this core's shard.
-    pub(super) table: Table,
+    pub(super) table: TrackingTable,
     /// See `tracking-table-max-keys`.
     keys_max: usize,
     /// Pending invalidations for each core, including this one.
-    pub(super) stale: Vec<StaleKeys>,
+    pub(super) stale_keys: Vec<StaleKeys>,
     /// Pending messages for `REDIRECT` targets on each core, including this one.
-    pub(super) redirected: Vec<Vec<Redirected>>,
+    pub(super) redirected: Vec<Vec<RedirectedInvalidation>>,
     /// Every tracking connection of this core must drop its whole cache.
     pub(super) invalidate_all: bool,
     /// When everything was last invalidated because the node had no leader, in Unix ms.
@@ -55,15 +55,15 @@ impl TrackingStats {
 }
 
 impl Tracking {
-    pub fn new(core: usize, layout: Layout, trackers: Trackers) -> Tracking {
+    pub fn new(core: usize, layout: Layout, trackers: TrackingFlags) -> Tracking {
         Tracking {
             core,
             layout,
             is_active: false,
             prefixes: Prefixes::new(core, trackers),
-            table: Table::default(),
+            table: TrackingTable::default(),
             keys_max: 0,
-            stale: (0..layout.cores).map(|_| StaleKeys::default()).collect(),
+            stale_keys: (0..layout.cores).map(|_| StaleKeys::default()).collect(),
             redirected: (0..layout.cores).map(|_| Vec::new()).collect(),
             invalidate_all: false,
             isolated_flush_ms: None,
@@ -75,8 +75,8 @@ impl Tracking {
         self.keys_max = keys_max.div_ceil(self.layout.shards);
     }
 
-    /// Reads whether any connection of the node tracks. Must precede every message from another core: a tracked read
-    /// may be in it.
+    /// Reloads whether any connection of the node has tracking on. Call it before handling each message from another
+    /// core, because the message may contain a tracked read.
     #[inline]
     pub fn refresh(&mut self) {
         self.is_active = self.prefixes.trackers().is_active();
@@ -124,40 +124,44 @@ impl Tracking {
     }
 
     /// Records a read of a key in this core's shard.
-    pub(super) fn track_key(&mut self, key: &[u8], by: ClientRef) {
-        self.table.insert(key, by);
+    pub(super) fn track_key(&mut self, key: &[u8], reader: ClientRef) {
+        self.table.insert(key, reader);
         // If the limit was lowered sharply, `clean_up` evicts the rest over later iterations.
         self.evict(2);
     }
 
     /// Invalidates a changed key of this core's shard for its readers.
-    pub(super) fn invalidate_key(&mut self, key: &[u8], by: Option<ClientRef>) {
+    pub(super) fn invalidate_key(&mut self, key: &[u8], writer: Option<ClientRef>) {
         if let Some(readers) = self.table.remove(key) {
-            self.notify_readers(readers, by);
+            self.notify_readers(readers, writer);
         }
     }
 
-    fn notify_readers(&mut self, (key, readers): Readers, by: Option<ClientRef>) {
-        let invalidation = Invalidation::keys([&*key].into_iter());
+    fn notify_readers(&mut self, (key, readers): Readers, writer: Option<ClientRef>) {
+        let invalidation = Invalidation::from_keys([&*key].into_iter());
         for reader in readers {
-            let read = &mut self.stale[reader.core()].read;
-            read.push((reader.client(), by == Some(reader), invalidation.clone()));
+            let read = &mut self.stale_keys[reader.core()].for_readers;
+            read.push((
+                reader.client(),
+                writer == Some(reader),
+                invalidation.clone(),
+            ));
         }
     }
 
     /// Queues a changed key for every core that has `BCAST` clients.
-    pub(super) fn broadcast_key(&mut self, key: &[u8], by: Option<ClientRef>) {
+    pub(super) fn broadcast_key(&mut self, key: &[u8], writer: Option<ClientRef>) {
         let mut shared: Option<Arc<[u8]>> = None;
         for core in 0..self.layout.cores {
             if self.prefixes.trackers().has_prefixes(core) {
                 let key = shared.get_or_insert_with(|| Arc::from(key));
-                self.stale[core].changed.push((key.clone(), by));
+                self.stale_keys[core].for_bcast.push((key.clone(), writer));
             }
         }
     }
 
     /// Makes every connection of this core drop its cache, after entire databases changed.
-    pub(super) fn flushed(&mut self) {
+    pub(super) fn on_flush(&mut self) {
         self.table.clear();
         self.invalidate_all = true;
     }
@@ -181,9 +185,9 @@ impl Tracking {
 
     /// Sends this iteration's invalidations for another core.
     pub fn send_to(&mut self, core: usize, out: &mut impl Outbox<TrackingMessage>) {
-        let (stale, redirected) = (&mut self.stale[core], &mut self.redirected[core]);
+        let (stale, redirected) = (&mut self.stale_keys[core], &mut self.redirected[core]);
         if !stale.is_empty() {
-            out.send(core, TrackingMessage::Stale(std::mem::take(stale)));
+            out.send(core, TrackingMessage::Invalidate(std::mem::take(stale)));
         }
         if !redirected.is_empty() {
             out.send(
@@ -196,7 +200,7 @@ impl Tracking {
     /// Whether invalidations are pending for this core's connections.
     pub(super) fn has_pending(&self) -> bool {
         self.invalidate_all
-            || !self.stale[self.core].is_empty()
+            || !self.stale_keys[self.core].is_empty()
             || !self.redirected[self.core].is_empty()
     }
 
@@ -206,7 +210,7 @@ impl Tracking {
         self.has_pending() || self.prefixes.needs_cleanup() || is_over
     }
 
-    /// Whether any connection of this core tracks.
+    /// Whether any connection of this core has tracking on.
     pub fn has_trackers(&self) -> bool {
         self.prefixes.clients().next().is_some()
     }

@@ -21,7 +21,7 @@ impl ClientRef {
     }
 
     /// The connection that sent a command. `None` for an internal command.
-    pub fn of(caller: &Caller) -> Option<ClientRef> {
+    pub fn from_caller(caller: &Caller) -> Option<ClientRef> {
         let is_connection = caller.client >> CLIENT_BITS == 0;
         is_connection.then(|| ClientRef::new(caller.origin(), caller.client))
     }
@@ -44,35 +44,35 @@ pub enum TrackingMessage {
     /// Entire databases have changed: the receiver clears its table and invalidates everything.
     Flushed,
     /// The sender's shard was replaced: the receiver invalidates everything.
-    Replaced,
+    ShardReplaced,
     /// Invalidations for the receiver's connections.
-    Stale(StaleKeys),
+    Invalidate(StaleKeys),
     /// Invalidations that the sender's connections redirect to the receiver's.
-    Redirected(Vec<Redirected>),
+    Redirected(Vec<RedirectedInvalidation>),
     /// The redirect targets of these connections of the receiver have closed.
-    Broken(Vec<u64>),
+    RedirectBroken(Vec<u64>),
 }
 
 /// Pending invalidations for one core's connections.
 #[derive(Default)]
 pub struct StaleKeys {
     /// Per reader: its id, whether it made the change itself, and the invalidation.
-    pub(super) read: Vec<(u64, bool, Invalidation)>,
+    pub(super) for_readers: Vec<(u64, bool, Invalidation)>,
     /// Changed keys that may match a `BCAST` prefix there, each with its writer.
-    pub(super) changed: Vec<(Arc<[u8]>, Option<ClientRef>)>,
+    pub(super) for_bcast: Vec<(Arc<[u8]>, Option<ClientRef>)>,
 }
 
 impl StaleKeys {
     pub fn is_empty(&self) -> bool {
-        self.read.is_empty() && self.changed.is_empty()
+        self.for_readers.is_empty() && self.for_bcast.is_empty()
     }
 }
 
 /// An invalidation for a `REDIRECT` target.
-pub struct Redirected {
-    pub(super) to: u64,
+pub struct RedirectedInvalidation {
+    pub(super) target_client: u64,
     /// The tracking connection that set the redirect.
-    pub(super) from: u64,
+    pub(super) tracking_client: u64,
     pub(super) invalidation: Invalidation,
 }
 
@@ -85,7 +85,7 @@ pub enum Invalidation {
 }
 
 impl Invalidation {
-    pub fn keys<'k>(keys: impl ExactSizeIterator<Item = &'k [u8]>) -> Invalidation {
+    pub fn from_keys<'k>(keys: impl ExactSizeIterator<Item = &'k [u8]>) -> Invalidation {
         let mut bytes = Vec::new();
         encode_array_header(keys.len(), &mut bytes);
         keys.for_each(|key| encode_bulk(key, &mut bytes));
@@ -94,7 +94,7 @@ impl Invalidation {
 
     /// Encodes the message for [`Client::push`](crate::client::Client::push): an `invalidate` push in RESP3, or a
     /// pub/sub message in RESP2.
-    pub fn message(&self, protocol: Protocol) -> Vec<u8> {
+    pub fn encode(&self, protocol: Protocol) -> Vec<u8> {
         let mut message = Vec::new();
         let null: &[u8] = match protocol {
             Protocol::Resp3 => {
@@ -131,9 +131,9 @@ mod tests {
 
     #[test]
     fn invalidations_are_encoded_as_in_redis() {
-        let keys = Invalidation::keys([&b"a"[..], b"bc"].into_iter());
+        let keys = Invalidation::from_keys([&b"a"[..], b"bc"].into_iter());
         let encoded = |invalidation: &Invalidation, protocol| {
-            let message = invalidation.message(protocol);
+            let message = invalidation.encode(protocol);
             String::from_utf8(message).unwrap().replace("\r\n", " ")
         };
         let array = "*2 $1 a $2 bc ";

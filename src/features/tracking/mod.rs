@@ -8,12 +8,13 @@
 //! Invariants
 //! - No client keeps a stale value: a read is recorded on the key's shard in the step in which it runs, and an
 //!   invalidation follows every reply that its connection awaited when it arrived.
-//! - A multi-shard command's reads and changes reach the keys' owning cores before the lent keys return.
+//! - A multi-shard command borrows keys from other cores. Its reads and changes reach those cores before the keys are
+//!   returned.
 //! - A key that is evicted from the tracking table is invalidated.
 //! - A node without a leader learns of no changes, so it invalidates everything.
 //!
-//! Invalidations go between cores once per iteration. They are bounded as deliveries are: a core that takes neither
-//! stops all cores from applying.
+//! Invalidations are sent between cores once per iteration. Their backlog is bounded by the backpressure on committed
+//! writes: a core that stops receiving messages stops all cores from applying the log.
 //!
 //! Not done here: with `REDIRECT`, the order of a reply and an invalidation on two connections is undefined. As with
 //! Redis, the client must not cache a reply whose key was invalidated while it waited.
@@ -30,5 +31,5 @@ mod trackers;
 pub use commands::{clear_caching_override, set_caching_override};
 pub use exchange::{Tracking, TrackingStats};
 pub use message::{ClientRef, TrackingMessage};
-pub use observer::EVENTS;
-pub use trackers::Trackers;
+pub use observer::INVALIDATING_EVENTS;
+pub use trackers::TrackingFlags;

@@ -1,12 +1,12 @@
 //! Observes what the commands on this core read and change.
 //!
-//! A multi-shard command also touches keys that other cores have lent. Those cores are notified at once, before the
-//! keys return, so no read or write comes in between.
+//! A multi-shard command also touches keys that it has borrowed from other cores. Those cores are notified before the
+//! keys are returned, so no read or write comes in between.
 
 use std::collections::BTreeMap;
 
 use crate::command::{Combine, Flags, Group, Route, Spec};
-use crate::data::keyspace::{Change, Event, Events};
+use crate::data::keyspace::{Change, Event, EventSet};
 use crate::net::resp::Args;
 use crate::rt::mesh::Outbox;
 use crate::shard::Caller;
@@ -15,7 +15,7 @@ use super::exchange::Tracking;
 use super::message::{ClientRef, TrackingMessage};
 
 /// The keyspace events that invalidate a key.
-pub const EVENTS: Events = Events::of(&[
+pub const INVALIDATING_EVENTS: EventSet = EventSet::from_events(&[
     Event::Created,
     Event::Written,
     Event::ExpirySet,
@@ -40,11 +40,11 @@ impl Tracking {
     ) {
         // These commands change entire databases on all shards. Every core gets the message before its next read.
         if spec.route == Route::WriteAll(Combine::First) {
-            self.flushed();
+            self.on_flush();
             self.broadcast(|| TrackingMessage::Flushed, out);
         }
         let caller = caller.filter(|caller| caller.is_tracked());
-        if let Some(by) = caller.and_then(ClientRef::of) {
+        if let Some(by) = caller.and_then(ClientRef::from_caller) {
             self.on_read(by, spec, args, out);
         }
     }
@@ -52,7 +52,7 @@ impl Tracking {
     /// Records the keys that a tracking connection's command has read.
     pub fn on_read(
         &mut self,
-        by: ClientRef,
+        reader: ClientRef,
         spec: &Spec,
         args: Args<'_>,
         out: &mut impl Outbox<TrackingMessage>,
@@ -63,15 +63,15 @@ impl Tracking {
             return;
         }
         let mut remote = KeysByCore::new();
-        spec.each_key(args, |at| {
-            let key = args.get(at);
+        spec.for_each_key(args, |index| {
+            let key = args.get(index);
             match self.owner_of(key) {
-                owner if owner == self.core => self.track_key(key, by),
+                owner if owner == self.core => self.track_key(key, reader),
                 owner => remote.entry(owner).or_default().push(key.into()),
             }
         });
         for (core, keys) in remote {
-            let message = TrackingMessage::Read(by, keys);
+            let message = TrackingMessage::Read(reader, keys);
             out.send(core, message);
         }
     }
@@ -80,21 +80,24 @@ impl Tracking {
     #[cold]
     pub fn on_changes(
         &mut self,
-        by: Option<ClientRef>,
+        writer: Option<ClientRef>,
         changes: &[Change],
         out: &mut impl Outbox<TrackingMessage>,
     ) {
         let mut remote = KeysByCore::new();
-        for change in changes.iter().filter(|change| EVENTS.has(change.event)) {
+        for change in changes
+            .iter()
+            .filter(|change| INVALIDATING_EVENTS.contains(change.event))
+        {
             let key = &*change.key.as_bytes();
-            self.broadcast_key(key, by);
+            self.broadcast_key(key, writer);
             match self.owner_of(key) {
-                owner if owner == self.core => self.invalidate_key(key, by),
+                owner if owner == self.core => self.invalidate_key(key, writer),
                 owner => remote.entry(owner).or_default().push(key.into()),
             }
         }
         for (core, keys) in remote {
-            let message = TrackingMessage::Changed(by, keys);
+            let message = TrackingMessage::Changed(writer, keys);
             out.send(core, message);
         }
     }
@@ -102,7 +105,7 @@ impl Tracking {
     /// Invalidates everything on all cores, after this core's shard was replaced.
     pub fn on_shard_replaced(&mut self, out: &mut impl Outbox<TrackingMessage>) {
         self.invalidate_all = true;
-        self.broadcast(|| TrackingMessage::Replaced, out);
+        self.broadcast(|| TrackingMessage::ShardReplaced, out);
     }
 
     fn broadcast(

@@ -9,7 +9,7 @@ use indexmap::{IndexMap, IndexSet};
 use crate::net::resp::Error;
 
 use super::message::ClientRef;
-use super::trackers::Trackers;
+use super::trackers::TrackingFlags;
 
 /// One connection's prefixes. They do not overlap, except for the implicit empty prefix, which is added unchecked.
 type ClientPrefixes = BTreeSet<Arc<[u8]>>;
@@ -18,41 +18,41 @@ type ClientPrefixes = BTreeSet<Arc<[u8]>>;
 #[derive(Default)]
 struct PrefixEntry {
     clients: IndexSet<u64>,
-    changed: Changed,
+    changed: ChangedKeys,
 }
 
 /// Changed keys in order, each with its writer, or `None` if there were several.
-pub(super) type Changed = BTreeMap<Arc<[u8]>, Option<ClientRef>>;
+pub(super) type ChangedKeys = BTreeMap<Arc<[u8]>, Option<ClientRef>>;
 
 /// One core's tracking connections and their prefixes.
 pub(super) struct Prefixes {
     core: usize,
-    trackers: Trackers,
+    trackers: TrackingFlags,
     /// All tracking connections, including those without prefixes.
     clients: IndexMap<u64, ClientPrefixes>,
     by_prefix: BTreeMap<Arc<[u8]>, PrefixEntry>,
     /// How many prefixes there are of each length.
-    lengths: BTreeMap<usize, usize>,
+    prefix_length_counts: BTreeMap<usize, usize>,
     /// Prefixes that have changed keys.
-    changed: BTreeSet<Arc<[u8]>>,
+    changed_prefixes: BTreeSet<Arc<[u8]>>,
     /// Prefixes of removed connections that are still in `by_prefix`.
     pending_removal: Vec<(u64, ClientPrefixes)>,
 }
 
 impl Prefixes {
-    pub fn new(core: usize, trackers: Trackers) -> Prefixes {
+    pub fn new(core: usize, trackers: TrackingFlags) -> Prefixes {
         Prefixes {
             core,
             trackers,
             clients: IndexMap::new(),
             by_prefix: BTreeMap::new(),
-            lengths: BTreeMap::new(),
-            changed: BTreeSet::new(),
+            prefix_length_counts: BTreeMap::new(),
+            changed_prefixes: BTreeSet::new(),
             pending_removal: Vec::new(),
         }
     }
 
-    pub fn trackers(&self) -> &Trackers {
+    pub fn trackers(&self) -> &TrackingFlags {
         &self.trackers
     }
 
@@ -69,7 +69,7 @@ impl Prefixes {
             }
             let entry = self.by_prefix.entry(prefix.clone()).or_default();
             if entry.clients.insert(id) && entry.clients.len() == 1 {
-                *self.lengths.entry(prefix.len()).or_default() += 1;
+                *self.prefix_length_counts.entry(prefix.len()).or_default() += 1;
                 self.trackers.set_has_prefixes(self.core, true);
             }
         }
@@ -94,7 +94,10 @@ impl Prefixes {
             let id = *id;
             match registered.pop_last() {
                 // The connection has registered this prefix again.
-                Some(prefix) if self.of(id).is_some_and(|now| now.contains(&prefix)) => {}
+                Some(prefix)
+                    if self
+                        .client_prefixes(id)
+                        .is_some_and(|now| now.contains(&prefix)) => {}
                 Some(prefix) => self.remove_prefix(id, &prefix),
                 None => drop(self.pending_removal.pop()),
             }
@@ -113,10 +116,10 @@ impl Prefixes {
         self.by_prefix.remove(prefix);
         self.trackers
             .set_has_prefixes(self.core, !self.by_prefix.is_empty());
-        if let Some(count) = self.lengths.get_mut(&prefix.len()) {
+        if let Some(count) = self.prefix_length_counts.get_mut(&prefix.len()) {
             *count -= 1;
             if *count == 0 {
-                self.lengths.remove(&prefix.len());
+                self.prefix_length_counts.remove(&prefix.len());
             }
         }
     }
@@ -125,13 +128,13 @@ impl Prefixes {
         !self.pending_removal.is_empty()
     }
 
-    /// Connections that track.
+    /// The ids of the connections that have tracking on.
     pub fn clients(&self) -> impl Iterator<Item = u64> {
         self.clients.keys().copied()
     }
 
     /// The prefixes of connection `id`.
-    pub fn of(&self, id: u64) -> Option<&ClientPrefixes> {
+    pub fn client_prefixes(&self, id: u64) -> Option<&ClientPrefixes> {
         self.clients.get(&id)
     }
 
@@ -141,25 +144,25 @@ impl Prefixes {
     }
 
     /// Records a changed key under each matching prefix. O(distinct prefix lengths).
-    pub fn change(&mut self, key: &Arc<[u8]>, by: Option<ClientRef>) {
-        for (length, _) in self.lengths.range(..=key.len()) {
+    pub fn record_change(&mut self, key: &Arc<[u8]>, writer: Option<ClientRef>) {
+        for (length, _) in self.prefix_length_counts.range(..=key.len()) {
             let found = self.by_prefix.get_key_value(&key[..*length]);
             let Some(prefix) = found.map(|(prefix, _)| prefix.clone()) else {
                 continue;
             };
             if let Some(entry) = self.by_prefix.get_mut(&prefix) {
-                let changed = entry.changed.entry(key.clone()).or_insert(by);
-                if *changed != by {
+                let changed = entry.changed.entry(key.clone()).or_insert(writer);
+                if *changed != writer {
                     *changed = None;
                 }
             }
-            self.changed.insert(prefix);
+            self.changed_prefixes.insert(prefix);
         }
     }
 
     /// Takes the changed keys of each prefix in order, with the prefix's clients.
-    pub fn take_changed(&mut self) -> Vec<(Vec<u64>, Changed)> {
-        let prefixes = std::mem::take(&mut self.changed);
+    pub fn take_changed(&mut self) -> Vec<(Vec<u64>, ChangedKeys)> {
+        let prefixes = std::mem::take(&mut self.changed_prefixes);
         let entries = prefixes.iter().filter_map(|prefix| {
             let entries = self.by_prefix.get_mut(prefix)?;
             let by = entries.clients.iter().copied().collect();
@@ -170,17 +173,17 @@ impl Prefixes {
 
     /// The error if these prefixes overlap each other or those of connection `id`, which would invalidate a key twice.
     /// O(n log n).
-    pub fn overlap(&self, id: u64, prefixes: &[&[u8]]) -> Option<Error> {
-        let overlaps = overlapping(prefixes);
-        prefixes.iter().enumerate().find_map(|(at, prefix)| {
+    pub fn check_overlap(&self, id: u64, prefixes: &[&[u8]]) -> Option<Error> {
+        let overlaps = overlap_flags(prefixes);
+        prefixes.iter().enumerate().find_map(|(index, prefix)| {
             let registered = self
-                .of(id)
-                .and_then(|registered| overlapped(registered, prefix));
+                .client_prefixes(id)
+                .and_then(|registered| find_overlapping_prefix(registered, prefix));
             if let Some(other) = registered {
                 return Some(overlap_error(prefix, "an existing", other));
             }
-            // The first one that overlaps does so with a later one.
-            let mut later = prefixes[at + 1..].iter().filter(|_| overlaps[at]);
+            // The search stops at the first overlapping prefix, so the prefix that it overlaps comes later.
+            let mut later = prefixes[index + 1..].iter().filter(|_| overlaps[index]);
             let other = later.find(|other| other.starts_with(prefix) || prefix.starts_with(other));
             other.map(|other| overlap_error(prefix, "another provided", other))
         })
@@ -197,7 +200,7 @@ fn overlap_error(prefix: &[u8], which: &str, other: &[u8]) -> Error {
 }
 
 /// A registered prefix that starts with `prefix`, or that `prefix` starts with.
-fn overlapped<'o>(registered: &'o ClientPrefixes, prefix: &[u8]) -> Option<&'o [u8]> {
+fn find_overlapping_prefix<'o>(registered: &'o ClientPrefixes, prefix: &[u8]) -> Option<&'o [u8]> {
     // Only the neighbours need checking: strings with a common prefix are contiguous in sort order.
     let before = registered.range::<[u8], _>((Bound::Unbounded, Bound::Excluded(prefix)));
     let after = registered.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
@@ -210,21 +213,21 @@ fn overlapped<'o>(registered: &'o ClientPrefixes, prefix: &[u8]) -> Option<&'o [
 }
 
 /// For each prefix, whether it overlaps another.
-fn overlapping(prefixes: &[&[u8]]) -> Vec<bool> {
+fn overlap_flags(prefixes: &[&[u8]]) -> Vec<bool> {
     let mut overlaps = vec![false; prefixes.len()];
     let mut sorted: Vec<usize> = (0..prefixes.len()).collect();
-    sorted.sort_by_key(|at| prefixes[*at]);
+    sorted.sort_by_key(|index| prefixes[*index]);
     // A stack in which each prefix extends the one below it.
     let mut open: Vec<usize> = Vec::new();
-    for at in sorted {
+    for index in sorted {
         while open
-            .pop_if(|last| !prefixes[at].starts_with(prefixes[*last]))
+            .pop_if(|last| !prefixes[index].starts_with(prefixes[*last]))
             .is_some()
         {}
         if let Some(last) = open.last() {
-            (overlaps[*last], overlaps[at]) = (true, true);
+            (overlaps[*last], overlaps[index]) = (true, true);
         }
-        open.push(at);
+        open.push(index);
     }
     overlaps
 }
@@ -233,8 +236,8 @@ fn overlapping(prefixes: &[&[u8]]) -> Vec<bool> {
 mod tests {
     use super::*;
 
-    fn none() -> Prefixes {
-        Prefixes::new(0, Trackers::new(2))
+    fn empty_prefixes() -> Prefixes {
+        Prefixes::new(0, TrackingFlags::new(2))
     }
 
     fn words(line: &str) -> Vec<&[u8]> {
@@ -243,7 +246,7 @@ mod tests {
 
     #[test]
     fn prefixes_of_a_connection_do_not_overlap() {
-        let mut prefixes = none();
+        let mut prefixes = empty_prefixes();
         prefixes.register(1, &words("foo bar x"));
         prefixes.register(2, &words("a"));
         for (given, expected) in [
@@ -263,7 +266,7 @@ mod tests {
                 Some("'qa' overlaps with another provided prefix 'q'"),
             ),
         ] {
-            let error = prefixes.overlap(1, &words(given));
+            let error = prefixes.check_overlap(1, &words(given));
             let message = error.map(|error| error.0.to_string()).unwrap_or_default();
             match expected {
                 None => assert_eq!(message, "", "{given}"),
@@ -272,13 +275,13 @@ mod tests {
         }
         // As in Redis, the empty prefix is added unchecked, and then overlaps every other.
         prefixes.register(1, &[b""]);
-        let message = prefixes.overlap(1, &[b"zz"]).unwrap().0;
+        let message = prefixes.check_overlap(1, &[b"zz"]).unwrap().0;
         assert!(message.contains("existing prefix ''"), "{message}");
     }
 
     #[test]
     fn a_change_is_reported_once_per_prefix() {
-        let mut prefixes = none();
+        let mut prefixes = empty_prefixes();
         prefixes.register(1, &words("user: job:"));
         prefixes.register(2, &words("user:"));
         prefixes.register(3, &[b""]);
@@ -291,7 +294,7 @@ mod tests {
             ("job:1", other),
             ("us", None),
         ] {
-            prefixes.change(&key.as_bytes().into(), by);
+            prefixes.record_change(&key.as_bytes().into(), by);
         }
         let mut actual = Vec::new();
         for (by, changed) in prefixes.take_changed() {
@@ -314,7 +317,7 @@ mod tests {
 
     #[test]
     fn cleanup_removes_all_state_of_unregistered_clients() {
-        let mut prefixes = none();
+        let mut prefixes = empty_prefixes();
         prefixes.register(1, &words("a b c"));
         prefixes.register(2, &words("c"));
         prefixes.register(3, &[]);
@@ -331,6 +334,6 @@ mod tests {
         (1..4).for_each(|id| prefixes.unregister(id));
         while prefixes.clean_up(1) {}
         assert!(!trackers.has_prefixes(0) && !trackers.is_active());
-        assert!(prefixes.by_prefix.is_empty() && prefixes.lengths.is_empty());
+        assert!(prefixes.by_prefix.is_empty() && prefixes.prefix_length_counts.is_empty());
     }
 }

@@ -4,20 +4,20 @@ use std::sync::Arc;
 
 use indexmap::IndexMap;
 
-use crate::base::limits::{INLINE_FREE_ELEMENTS_MAX, TRACKED_BYTES_MAX};
+use crate::base::limits::{INLINE_FREE_ELEMENTS_MAX, TRACKING_TABLE_BYTES_MAX};
 use crate::rt::discard;
 
 use super::message::ClientRef;
 
 /// Approximate overhead of a key, excluding its name and readers.
-const KEY_BYTES: usize = 120;
+const KEY_OVERHEAD_BYTES: usize = 120;
 
 /// A key with its readers.
 pub(super) type Readers = (Arc<[u8]>, Vec<ClientRef>);
 
 /// The readers of one core's keys.
 #[derive(Default)]
-pub(super) struct Table {
+pub(super) struct TrackingTable {
     /// The readers of a key are sorted.
     keys: IndexMap<Arc<[u8]>, Vec<ClientRef>>,
     /// The total number of readers over all keys.
@@ -25,23 +25,23 @@ pub(super) struct Table {
     /// Approximate memory usage.
     bytes: usize,
     /// The round-robin eviction cursor.
-    next: usize,
+    eviction_cursor: usize,
 }
 
-impl Table {
+impl TrackingTable {
     /// Records a reader of a key.
-    pub fn insert(&mut self, key: &[u8], by: ClientRef) {
+    pub fn insert(&mut self, key: &[u8], reader: ClientRef) {
         let added = match self.keys.get_mut(key) {
-            Some(readers) => match readers.binary_search(&by) {
+            Some(readers) => match readers.binary_search(&reader) {
                 Ok(_) => return,
-                Err(at) => {
-                    readers.insert(at, by);
+                Err(index) => {
+                    readers.insert(index, reader);
                     0
                 }
             },
             None => {
-                self.keys.insert(key.into(), vec![by]);
-                KEY_BYTES + key.len()
+                self.keys.insert(key.into(), vec![reader]);
+                KEY_OVERHEAD_BYTES + key.len()
             }
         };
         self.items += 1;
@@ -57,23 +57,23 @@ impl Table {
     /// Whether the table exceeds `keys_max` keys (0 for no limit), or one shard's share of the memory limit.
     pub fn is_over_limit(&self, keys_max: usize, shards: usize) -> bool {
         let has_too_many = keys_max > 0 && self.keys.len() > keys_max;
-        has_too_many || self.bytes > TRACKED_BYTES_MAX / shards
+        has_too_many || self.bytes > TRACKING_TABLE_BYTES_MAX / shards
     }
 
-    /// Evicts one key if the table [is over its limit](Table::is_over_limit).
+    /// Evicts one key if the table [is over its limit](TrackingTable::is_over_limit).
     pub fn evict(&mut self, keys_max: usize, shards: usize) -> Option<Readers> {
         if !self.is_over_limit(keys_max, shards) {
             return None;
         }
         // The last key is swapped into the hole, so it is not considered until the next round.
-        self.next = (self.next + 1) % self.keys.len();
-        let (key, readers) = self.keys.swap_remove_index(self.next)?;
+        self.eviction_cursor = (self.eviction_cursor + 1) % self.keys.len();
+        let (key, readers) = self.keys.swap_remove_index(self.eviction_cursor)?;
         Some(self.account_removal(key, readers))
     }
 
     fn account_removal(&mut self, key: Arc<[u8]>, readers: Vec<ClientRef>) -> Readers {
         self.items -= readers.len();
-        self.bytes -= KEY_BYTES + key.len() + readers.len() * size_of::<ClientRef>();
+        self.bytes -= KEY_OVERHEAD_BYTES + key.len() + readers.len() * size_of::<ClientRef>();
         (key, readers)
     }
 
@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn removing_a_key_returns_all_its_readers() {
-        let mut table = Table::default();
+        let mut table = TrackingTable::default();
         let readers = [(1, 7), (0, 9), (1, 7), (0, 3)].map(|(core, id)| ClientRef::new(core, id));
         for reader in readers {
             table.insert(b"a", reader);
@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn keys_are_evicted_until_the_table_is_within_its_limits() {
-        let mut table = Table::default();
+        let mut table = TrackingTable::default();
         for number in 0..100u32 {
             table.insert(&number.to_le_bytes(), ClientRef::new(0, 1));
         }
@@ -134,10 +134,10 @@ mod tests {
         assert_eq!((table.len(), evicted.len()), (10, 90));
         // Long names and many readers count as well.
         const SHARDS: usize = 1 << 14;
-        for reader in 0..(TRACKED_BYTES_MAX / SHARDS) as u64 {
+        for reader in 0..(TRACKING_TABLE_BYTES_MAX / SHARDS) as u64 {
             table.insert(b"x", ClientRef::new(0, reader));
         }
         while table.evict(0, SHARDS).is_some() {}
-        assert!(table.remove(b"x").is_none() && table.bytes <= TRACKED_BYTES_MAX / SHARDS);
+        assert!(table.remove(b"x").is_none() && table.bytes <= TRACKING_TABLE_BYTES_MAX / SHARDS);
     }
 }

@@ -1,14 +1,14 @@
-//! Whether any client of the node tracks, and which cores have `BCAST` clients.
+//! Node-wide flags: whether any client has `CLIENT TRACKING` on, and which cores have `BCAST` clients.
 //!
-//! It is shared memory, not a message, since it must hold by the time that `CLIENT TRACKING` is confirmed. A core that
-//! runs a command after such a client's read has got that read from the client's core, and so sees the flag.
+//! The flags are in shared memory, because all cores must see them by the time that `CLIENT TRACKING` is confirmed. A
+//! core receives a tracked read from the client's core, so it sees the flag before it runs any later command.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 /// The tracking flags that all cores share.
 #[derive(Clone)]
-pub struct Trackers(Arc<Shared>);
+pub struct TrackingFlags(Arc<Shared>);
 
 struct Shared {
     /// The number of tracking connections.
@@ -17,15 +17,15 @@ struct Shared {
     has_prefixes: Box<[AtomicBool]>,
 }
 
-impl Trackers {
-    pub fn new(cores: usize) -> Trackers {
-        Trackers(Arc::new(Shared {
+impl TrackingFlags {
+    pub fn new(cores: usize) -> TrackingFlags {
+        TrackingFlags(Arc::new(Shared {
             count: AtomicUsize::new(0),
             has_prefixes: (0..cores).map(|_| AtomicBool::new(false)).collect(),
         }))
     }
 
-    /// Whether any connection of the node tracks.
+    /// Whether any connection of the node has tracking on.
     pub fn is_active(&self) -> bool {
         self.0.count.load(Ordering::SeqCst) > 0
     }

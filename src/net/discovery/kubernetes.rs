@@ -21,9 +21,9 @@ const RESPONSE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 pub struct KubernetesSource {
     selector: String,
-    /// `host:port`
+    /// The API server, as `host:port`.
     server: String,
-    account: PathBuf,
+    service_account_dir: PathBuf,
 }
 
 impl KubernetesSource {
@@ -53,12 +53,12 @@ impl KubernetesSource {
         Ok(KubernetesSource {
             selector: selector.to_string(),
             server: server.to_string(),
-            account: account.to_path_buf(),
+            service_account_dir: account.to_path_buf(),
         })
     }
 
-    fn read(&self, name: &str) -> Result<String, String> {
-        let path = self.account.join(name);
+    fn read_account_file(&self, name: &str) -> Result<String, String> {
+        let path = self.service_account_dir.join(name);
         let text = std::fs::read_to_string(&path);
         let text = text.map_err(|error| {
             format!(
@@ -70,10 +70,13 @@ impl KubernetesSource {
     }
 
     /// Lists the slices, and returns the status and body. The token and CA file rotate, so they are read each time.
-    fn list(&self) -> Result<(u16, Vec<u8>), String> {
+    fn list_endpoint_slices(&self) -> Result<(u16, Vec<u8>), String> {
         const ESCAPED: &AsciiSet = &CONTROLS.add(b'=').add(b'/').add(b',');
-        let (token, namespace) = (self.read("token")?, self.read("namespace")?);
-        let tls = tls::client(Some(&self.account.join("ca.crt")), None, None)?;
+        let (token, namespace) = (
+            self.read_account_file("token")?,
+            self.read_account_file("namespace")?,
+        );
+        let tls = tls::client_config(Some(&self.service_account_dir.join("ca.crt")), None, None)?;
         let (server, selector) = (&self.server, utf8_percent_encode(&self.selector, ESCAPED));
         let url = format!(
             "https://{server}/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices?labelSelector={selector}"
@@ -97,13 +100,13 @@ impl KubernetesSource {
         let response = runtime
             .map_err(|error| error.to_string())?
             .block_on(exchange);
-        response.map_err(|error| format!("{server}: {}", http_client::describe(error)))
+        response.map_err(|error| format!("{server}: {}", http_client::format_error_chain(error)))
     }
 }
 
 impl Discover for KubernetesSource {
     fn look(&mut self) -> Result<Vec<String>, String> {
-        let (status, body) = self.list()?;
+        let (status, body) = self.list_endpoint_slices()?;
         let value: Value =
             serde_json::from_slice(&body).map_err(|error| format!("{status}: {error}"))?;
         if status != 200 {

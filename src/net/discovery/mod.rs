@@ -74,7 +74,7 @@ pub fn register(source: Box<dyn Discover>) -> String {
 ///
 /// # Errors
 /// Describes the invalid value without quoting it: it may be a password that an unquoted space split off.
-fn source(word: &str, local: &NodeAddress) -> Result<Box<dyn Discover>, String> {
+fn build_source(word: &str, local: &NodeAddress) -> Result<Box<dyn Discover>, String> {
     let invalid = || {
         "expected dns:NAME, kubernetes:LABEL=VALUE, nats://HOST/SUBJECT, tls://HOST/SUBJECT or exec:PROGRAM"
             .to_string()
@@ -82,12 +82,11 @@ fn source(word: &str, local: &NodeAddress) -> Result<Box<dyn Discover>, String> 
     let (kind, rest) = word.split_once(':').ok_or_else(invalid)?;
     match kind {
         _ if rest.is_empty() => Err(invalid()),
-        "dns" => dns::DnsSource::new(rest).map(|one| Box::new(one) as Box<dyn Discover>),
-        "kubernetes" => {
-            kubernetes::KubernetesSource::new(rest).map(|one| Box::new(one) as Box<dyn Discover>)
-        }
+        "dns" => dns::DnsSource::new(rest).map(|source| Box::new(source) as Box<dyn Discover>),
+        "kubernetes" => kubernetes::KubernetesSource::new(rest)
+            .map(|source| Box::new(source) as Box<dyn Discover>),
         "nats" | "tls" => {
-            nats::NatsSource::new(word, local).map(|one| Box::new(one) as Box<dyn Discover>)
+            nats::NatsSource::new(word, local).map(|source| Box::new(source) as Box<dyn Discover>)
         }
         "exec" => Ok(Box::new(program::ExecSource::new(rest))),
         "own" => {
@@ -110,10 +109,16 @@ type NamedSource = (String, Box<dyn Discover>);
 ///
 /// # Errors
 /// Describes the first invalid source.
-pub(crate) fn sources(words: &[String], local: &NodeAddress) -> Result<Vec<NamedSource>, String> {
+pub(crate) fn build_sources(
+    words: &[String],
+    local: &NodeAddress,
+) -> Result<Vec<NamedSource>, String> {
     let sources = words.iter().zip(1..).map(|(word, number)| {
         let invalid = |reason| format!("invalid discover source {number}: {reason}");
-        Ok((redact(word).into(), source(word, local).map_err(invalid)?))
+        Ok((
+            redact(word).into(),
+            build_source(word, local).map_err(invalid)?,
+        ))
     });
     sources.collect()
 }
@@ -134,7 +139,7 @@ impl PeerDiscovery {
     /// # Errors
     /// A source is invalid, or the thread cannot be spawned.
     pub fn start(words: &[String], local: &NodeAddress) -> Result<PeerDiscovery, String> {
-        let sources = sources(words, local)?;
+        let sources = build_sources(words, local)?;
         let found = Arc::new(Mutex::new(DiscoveryState::default()));
         let (shared, local) = (Arc::downgrade(&found), local.clone());
         let failed = |error: io::Error| format!("cannot spawn the discovery thread: {error}");
@@ -165,21 +170,21 @@ fn poll_sources(
         vec![Ok(BTreeSet::new()); sources.len()];
     let mut known: Vec<BTreeSet<NodeAddress>> = vec![BTreeSet::new(); sources.len()];
     while shared.strong_count() > 0 {
-        for (at, (name, source)) in sources.iter_mut().enumerate() {
+        for (index, (name, source)) in sources.iter_mut().enumerate() {
             let result = source
                 .look()
                 .and_then(|words| parse_addresses(&words, local));
             if let Ok(addresses) = &result {
-                known[at].clone_from(addresses);
+                known[index].clone_from(addresses);
             }
-            if result != last_results[at] {
+            if result != last_results[index] {
                 match &result {
                     Ok(addresses) => {
                         tracing::info!("discovery: {name} found {}", format_addresses(addresses))
                     }
                     Err(reason) => tracing::warn!("discovery failed: {name}: {reason}"),
                 }
-                last_results[at] = result;
+                last_results[index] = result;
             }
         }
         let Some(found) = shared.upgrade() else {
@@ -213,7 +218,9 @@ fn parse_addresses(words: &[String], local: &NodeAddress) -> Result<BTreeSet<Nod
     }
     let port_offset = local.peer_port.wrapping_sub(local.port);
     let read = |(word, number): (&String, usize)| {
-        let bracketed = word.strip_prefix('[').and_then(|one| one.strip_suffix(']'));
+        let bracketed = word
+            .strip_prefix('[')
+            .and_then(|source| source.strip_suffix(']'));
         let word = bracketed.unwrap_or(word);
         let is_host = word.parse::<IpAddr>().is_ok() || !word.contains(':');
         if is_host && !word.is_empty() && !word.contains(char::is_whitespace) {
@@ -222,7 +229,7 @@ fn parse_addresses(words: &[String], local: &NodeAddress) -> Result<BTreeSet<Nod
                 ..local.clone()
             });
         }
-        // Not quoted: a program may print anything.
+        // The error omits the address, because an `exec:` program may print anything.
         let invalid = |_| format!("address {number} is not host, host:port or host:port@peerport");
         let address: NodeAddress = word.parse().map_err(invalid)?;
         match word.contains('@') {

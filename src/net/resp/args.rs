@@ -10,7 +10,7 @@ pub struct Span {
 }
 
 impl Span {
-    /// The span moved forward by `bytes`.
+    /// The span moved forward by `total_len`.
     #[inline]
     pub fn shifted(self, bytes: u32) -> Span {
         Span {
@@ -77,13 +77,13 @@ impl<'a> Args<'a> {
 
     /// Argument `index`, if there is one.
     #[inline]
-    pub fn at(&self, index: usize) -> Option<&'a [u8]> {
+    pub fn try_get(&self, index: usize) -> Option<&'a [u8]> {
         (index < self.spans.len()).then(|| self.get(index))
     }
 
     /// Whether argument `index` is `word`, case ignored. False when there is none.
     pub fn is(&self, index: usize, word: &str) -> bool {
-        self.at(index)
+        self.try_get(index)
             .is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
     }
 
@@ -105,15 +105,15 @@ impl<'a> Args<'a> {
 
     /// The distance from the start of the first argument to the end of the last, including framing. O(1).
     #[inline]
-    pub fn extent(&self) -> usize {
+    pub fn wire_len(&self) -> usize {
         match self.spans {
             [first, .., last] => (last.end - first.start) as usize,
-            _ => self.bytes(),
+            _ => self.total_len(),
         }
     }
 
     /// Bytes of all arguments together.
-    pub fn bytes(&self) -> usize {
+    pub fn total_len(&self) -> usize {
         self.spans
             .iter()
             .map(|span| (span.end - span.start) as usize)

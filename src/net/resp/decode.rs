@@ -13,7 +13,7 @@ pub struct ProtocolError(pub String);
 pub enum Decoded {
     /// A complete request of this many bytes. Its arguments are in [`Decoder::spans`].
     Request(usize),
-    /// A complete inline command of this many bytes. The spans refer to the buffer [`Decoder::inline`].
+    /// A complete inline command of this many bytes. The spans refer to the buffer [`Decoder::inline_buffer`].
     Inline(usize),
     /// More bytes are needed.
     Incomplete,
@@ -25,15 +25,15 @@ pub enum Decoded {
 pub struct Decoder {
     spans: Vec<Span>,
     /// The unquoted words of an inline command.
-    inline: Vec<u8>,
+    inline_buffer: Vec<u8>,
     /// Arguments of the current array still to come.
-    missing: usize,
+    remaining_args: usize,
     /// The offset in the current request at which to resume.
-    at: usize,
+    offset: usize,
     /// Whether the array's header was read.
     in_array: bool,
     /// The length of the current argument, once its header has been read.
-    bulk: Option<usize>,
+    bulk_len: Option<usize>,
 }
 
 impl Decoder {
@@ -44,26 +44,30 @@ impl Decoder {
     }
 
     /// Buffer of the inline command decoded last.
-    pub fn inline(&self) -> &[u8] {
-        &self.inline
+    pub fn inline_buffer(&self) -> &[u8] {
+        &self.inline_buffer
     }
 
     /// Whether a request is partly decoded.
     pub fn has_partial_request(&self) -> bool {
-        self.in_array || self.at > 0
+        self.in_array || self.offset > 0
     }
 
-    /// The bytes that the current argument needs beyond the `have` already received; 0 if its length is unknown. The
-    /// caller can use this to grow its buffer as data arrives.
-    pub fn missing_bytes(&self, have: usize) -> usize {
-        self.bulk
-            .map_or(0, |length| (self.at + length + 2).saturating_sub(have))
+    /// The bytes that the current argument still needs, or 0 if its length is unknown. The caller can use this to grow
+    /// its buffer as data arrives.
+    pub fn missing_bytes(&self, received_bytes: usize) -> usize {
+        self.bulk_len.map_or(0, |length| {
+            (self.offset + length + 2).saturating_sub(received_bytes)
+        })
     }
 
     /// The declared argument count of the incomplete request, and the declared length of its current argument (0 if
     /// unknown).
     pub fn declared_sizes(&self) -> (usize, usize) {
-        (self.spans.len() + self.missing, self.bulk.unwrap_or(0))
+        (
+            self.spans.len() + self.remaining_args,
+            self.bulk_len.unwrap_or(0),
+        )
     }
 
     /// Decodes the request at the start of `input`. After [`Decoded::Incomplete`], `input` must start with the same
@@ -87,58 +91,58 @@ impl Decoder {
             match input.first() {
                 None => return Ok(Decoded::Incomplete),
                 Some(b'*') => {
-                    if !self.array_header(input)? {
+                    if !self.decode_array_header(input)? {
                         return Ok(Decoded::Incomplete);
                     }
                 }
-                Some(_) => return self.inline_command(input),
+                Some(_) => return self.decode_inline(input),
             }
         }
-        while self.missing > 0 {
-            let length = match self.bulk {
+        while self.remaining_args > 0 {
+            let length = match self.bulk_len {
                 Some(length) => length,
-                None => match self.bulk_header(input)? {
+                None => match self.decode_bulk_header(input)? {
                     Some(length) => length,
                     None => return Ok(Decoded::Incomplete),
                 },
             };
-            let end = self.at + length;
+            let end = self.offset + length;
             if input.len() < end + 2 {
-                self.bulk = Some(length);
+                self.bulk_len = Some(length);
                 return Ok(Decoded::Incomplete);
             }
             // As in Redis, the trailing CRLF is skipped without being checked.
             self.spans.push(Span {
-                start: self.at as u32,
+                start: self.offset as u32,
                 end: end as u32,
             });
-            self.at = end + 2;
-            self.bulk = None;
-            self.missing -= 1;
+            self.offset = end + 2;
+            self.bulk_len = None;
+            self.remaining_args -= 1;
         }
-        let used = self.at;
-        self.at = 0;
+        let used = self.offset;
+        self.offset = 0;
         self.in_array = false;
         Ok(Decoded::Request(used))
     }
 
-    fn array_header(&mut self, input: &[u8]) -> Result<bool, ProtocolError> {
-        let Some((line, next)) = line(input, 1) else {
-            return too_long(input.len(), "too big mbulk count string").map(|()| false);
+    fn decode_array_header(&mut self, input: &[u8]) -> Result<bool, ProtocolError> {
+        let Some((line, next)) = read_line(input, 1) else {
+            return check_line_length(input.len(), "too big mbulk count string").map(|()| false);
         };
-        let count = small_number(line)
+        let count = parse_length(line)
             .filter(|count| *count <= ARGS_MAX as i64)
             .ok_or_else(|| ProtocolError("invalid multibulk length".into()))?;
         Span::recycle(&mut self.spans);
-        self.missing = count.max(0) as usize;
-        self.at = next;
+        self.remaining_args = count.max(0) as usize;
+        self.offset = next;
         self.in_array = true;
         Ok(true)
     }
 
     #[inline]
-    fn bulk_header(&mut self, input: &[u8]) -> Result<Option<usize>, ProtocolError> {
-        let rest = &input[self.at..];
+    fn decode_bulk_header(&mut self, input: &[u8]) -> Result<Option<usize>, ProtocolError> {
+        let rest = &input[self.offset..];
         match rest.first() {
             None => return Ok(None),
             Some(b'$') => {}
@@ -149,37 +153,39 @@ impl Decoder {
                 )));
             }
         }
-        // One or two digits, the usual case, without a search for the line's end.
+        // Fast path for a length of one or two digits, which needs no search for the line's end.
         let (length, used) = match *rest {
             [_, a @ b'0'..=b'9', b'\r', b'\n', ..] => ((a - b'0') as usize, 4),
             [_, a @ b'1'..=b'9', b @ b'0'..=b'9', b'\r', b'\n', ..] => {
                 ((a - b'0') as usize * 10 + (b - b'0') as usize, 5)
             }
             _ => {
-                let Some((line, next)) = line(rest, 1) else {
-                    return too_long(rest.len(), "too big bulk count string").map(|()| None);
+                let Some((line, next)) = read_line(rest, 1) else {
+                    return check_line_length(rest.len(), "too big bulk count string")
+                        .map(|()| None);
                 };
-                let length = small_number(line)
+                let length = parse_length(line)
                     .filter(|length| (0..=BULK_BYTES_MAX as i64).contains(length))
                     .ok_or_else(|| ProtocolError("invalid bulk length".into()))?;
                 (length as usize, next)
             }
         };
-        self.at += used;
-        if self.at + length + 2 > REQUEST_BYTES_MAX {
+        self.offset += used;
+        if self.offset + length + 2 > REQUEST_BYTES_MAX {
             return Err(ProtocolError("too big request".into()));
         }
         Ok(Some(length))
     }
 
     /// Decodes a line that does not start with `*` into whitespace-separated, optionally quoted words.
-    fn inline_command(&mut self, input: &[u8]) -> Result<Decoded, ProtocolError> {
-        let Some(newline) = memchr::memchr(b'\n', &input[self.at..]) else {
-            self.at = input.len();
-            return too_long(input.len(), "too big inline request").map(|()| Decoded::Incomplete);
+    fn decode_inline(&mut self, input: &[u8]) -> Result<Decoded, ProtocolError> {
+        let Some(newline) = memchr::memchr(b'\n', &input[self.offset..]) else {
+            self.offset = input.len();
+            return check_line_length(input.len(), "too big inline request")
+                .map(|()| Decoded::Incomplete);
         };
-        let newline = self.at + newline;
-        self.at = 0;
+        let newline = self.offset + newline;
+        self.offset = 0;
         let line = input[..newline]
             .strip_suffix(b"\r")
             .unwrap_or(&input[..newline]);
@@ -187,52 +193,55 @@ impl Decoder {
             return Err(ProtocolError("too big inline request".into()));
         }
         self.spans.clear();
-        self.inline.clear();
-        split_words(line, &mut self.inline, &mut self.spans)
+        self.inline_buffer.clear();
+        split_words(line, &mut self.inline_buffer, &mut self.spans)
             .ok_or_else(|| ProtocolError("unbalanced quotes in request".into()))?;
         Ok(Decoded::Inline(newline + 1))
     }
 }
 
-fn too_long(have: usize, what: &str) -> Result<(), ProtocolError> {
-    if have > INLINE_BYTES_MAX {
-        Err(ProtocolError(what.into()))
+fn check_line_length(received_bytes: usize, message: &str) -> Result<(), ProtocolError> {
+    if received_bytes > INLINE_BYTES_MAX {
+        Err(ProtocolError(message.into()))
     } else {
         Ok(())
     }
 }
 
 /// Returns the line from `start` to the next `\r\n`, and the offset of the following line.
-fn line(input: &[u8], start: usize) -> Option<(&[u8], usize)> {
+fn read_line(input: &[u8], start: usize) -> Option<(&[u8], usize)> {
     let end = start + memchr::memchr(b'\r', &input[start..])?;
     (input.len() > end + 1).then(|| (&input[start..end], end + 2))
 }
 
-fn small_number(text: &[u8]) -> Option<i64> {
+fn parse_length(text: &[u8]) -> Option<i64> {
     super::number::parse_int(text)
 }
 
 /// Splits an inline command at whitespace, like Redis' `sdssplitargs`. Supports double quotes with escapes, and single
 /// quotes. Returns `None` if the quotes are unbalanced.
 fn split_words(line: &[u8], words: &mut Vec<u8>, spans: &mut Vec<Span>) -> Option<()> {
-    let mut at = 0;
+    let mut offset = 0;
     loop {
         while line
-            .get(at)
+            .get(offset)
             .is_some_and(|byte| byte.is_ascii_whitespace() || *byte == 0)
         {
-            at += 1;
+            offset += 1;
         }
-        if at >= line.len() {
+        if offset >= line.len() {
             return Some(());
         }
         let start = words.len() as u32;
-        while let Some(&byte) = line.get(at) {
+        while let Some(&byte) = line.get(offset) {
             match byte {
                 b'"' | b'\'' => {
-                    at = unquote(line, at, words)?;
+                    offset = unquote(line, offset, words)?;
                     // A closing quote ends the word.
-                    if line.get(at).is_some_and(|next| !next.is_ascii_whitespace()) {
+                    if line
+                        .get(offset)
+                        .is_some_and(|next| !next.is_ascii_whitespace())
+                    {
                         return None;
                     }
                     break;
@@ -240,7 +249,7 @@ fn split_words(line: &[u8], words: &mut Vec<u8>, spans: &mut Vec<Span>) -> Optio
                 b' ' | b'\t' | b'\r' | b'\n' | 0 => break,
                 other => {
                     words.push(other);
-                    at += 1;
+                    offset += 1;
                 }
             }
         }
@@ -251,25 +260,25 @@ fn split_words(line: &[u8], words: &mut Vec<u8>, spans: &mut Vec<Span>) -> Optio
     }
 }
 
-/// Appends the unquoted text at `at` to `words`, and returns the offset after the closing quote.
-fn unquote(line: &[u8], at: usize, words: &mut Vec<u8>) -> Option<usize> {
-    let quote = line[at];
-    let mut at = at + 1;
+/// Appends the unquoted text at `offset` to `words`, and returns the offset after the closing quote.
+fn unquote(line: &[u8], offset: usize, words: &mut Vec<u8>) -> Option<usize> {
+    let quote = line[offset];
+    let mut offset = offset + 1;
     loop {
-        match (line.get(at)?, line.get(at + 1)) {
-            (byte, _) if *byte == quote => return Some(at + 1),
+        match (line.get(offset)?, line.get(offset + 1)) {
+            (byte, _) if *byte == quote => return Some(offset + 1),
             (b'\\', Some(b'x')) if quote == b'"' => {
                 let digits = line
-                    .get(at + 2..at + 4)
+                    .get(offset + 2..offset + 4)
                     .and_then(|hex| std::str::from_utf8(hex).ok());
                 match digits.and_then(|hex| u8::from_str_radix(hex, 16).ok()) {
                     Some(byte) => {
                         words.push(byte);
-                        at += 4;
+                        offset += 4;
                     }
                     None => {
                         words.push(b'x');
-                        at += 2;
+                        offset += 2;
                     }
                 }
             }
@@ -282,15 +291,15 @@ fn unquote(line: &[u8], at: usize, words: &mut Vec<u8>) -> Option<usize> {
                     b'a' => 7,
                     other => *other,
                 });
-                at += 2;
+                offset += 2;
             }
             (b'\\', Some(b'\'')) => {
                 words.push(b'\'');
-                at += 2;
+                offset += 2;
             }
             (byte, _) => {
                 words.push(*byte);
-                at += 1;
+                offset += 1;
             }
         }
     }

@@ -2,7 +2,7 @@ use super::super::args::Args;
 use super::*;
 
 /// Decodes `input` in two parts, divided at `split`. Returns the requests and any error.
-fn requests(input: &[u8], split: usize) -> (Vec<Vec<Vec<u8>>>, Option<String>) {
+fn decode_split(input: &[u8], split: usize) -> (Vec<Vec<Vec<u8>>>, Option<String>) {
     let mut decoder = Decoder::default();
     let (mut start, mut found) = (0, Vec::new());
     for end in [split, input.len()] {
@@ -10,7 +10,7 @@ fn requests(input: &[u8], split: usize) -> (Vec<Vec<Vec<u8>>>, Option<String>) {
             let rest = &input[start..end];
             let (buffer, used) = match decoder.decode(rest) {
                 Ok(Decoded::Request(used)) => (rest, used),
-                Ok(Decoded::Inline(used)) => (decoder.inline(), used),
+                Ok(Decoded::Inline(used)) => (decoder.inline_buffer(), used),
                 Ok(Decoded::Incomplete) => break,
                 Err(error) => return (found, Some(error.0)),
             };
@@ -29,7 +29,7 @@ fn decoding_is_the_same_for_every_split_point() {
             .to_vec();
     input.extend_from_slice(format!("*1\r\n$300\r\n{}\r\n", "x".repeat(300)).as_bytes());
     input.extend_from_slice(b"\r\n*2\r\n$4\r\nECHO\r\n$0\r\n\r\nget k\n");
-    let unsplit = requests(&input, input.len());
+    let unsplit = decode_split(&input, input.len());
     assert_eq!(unsplit.1, None);
     assert_eq!(unsplit.0.len(), 7);
     assert_eq!(unsplit.0[0], [&b"SET"[..], b"k", b"hello\r\nworld"]);
@@ -37,7 +37,7 @@ fn decoding_is_the_same_for_every_split_point() {
     assert!(unsplit.0[2].is_empty() && unsplit.0[4].is_empty());
     assert_eq!(unsplit.0[5], [&b"ECHO"[..], b""]);
     for split in 0..input.len() {
-        assert_eq!(requests(&input, split), unsplit, "cut at {split}");
+        assert_eq!(decode_split(&input, split), unsplit, "cut at {split}");
     }
 }
 
@@ -54,7 +54,7 @@ fn malformed_input_returns_redis_errors() {
         (b"PING \"a\r\n", "unbalanced quotes in request"),
         (&long, "too big inline request"),
     ] {
-        assert_eq!(requests(input, input.len()).1.as_deref(), Some(text));
+        assert_eq!(decode_split(input, input.len()).1.as_deref(), Some(text));
         // The decoder must be reusable for another connection.
         let mut decoder = Decoder::default();
         assert!(decoder.decode(input).is_err() && !decoder.has_partial_request());

@@ -66,7 +66,7 @@ pub fn format_double(value: f64) -> String {
         exponent < digits.len() as i32 + 7
     };
     if is_plain {
-        format!("{sign}{}", plain(&digits, exponent))
+        format!("{sign}{}", format_without_exponent(&digits, exponent))
     } else {
         let (first, rest) = digits.split_at(1);
         let point = if rest.is_empty() { "" } else { "." };
@@ -83,7 +83,7 @@ fn shortest_digits(value: f64) -> (String, i32) {
     (digits, exponent.parse().unwrap_or(0))
 }
 
-fn plain(digits: &str, exponent: i32) -> String {
+fn format_without_exponent(digits: &str, exponent: i32) -> String {
     if exponent < 0 {
         return format!("0.{}{digits}", "0".repeat((-exponent - 1) as usize));
     }
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn integers_are_strict() {
+    fn parse_int_accepts_only_canonical_decimals() {
         assert_eq!(parse_int(b"0"), Some(0));
         assert_eq!(parse_int(b"-9223372036854775808"), Some(i64::MIN));
         assert_eq!(parse_int(b"9223372036854775807"), Some(i64::MAX));

@@ -3,7 +3,7 @@
 use super::number::{parse_double, parse_int};
 use super::owned::Reply;
 
-/// Nesting depth of an owned reply. The engine's own replies go three deep.
+/// Maximum nesting depth of an owned reply. The engine's own replies are nested three deep.
 const DEPTH_MAX: usize = 32;
 
 /// A scalar, or the header of an aggregate whose elements follow. Numbers are left as text.
@@ -16,7 +16,7 @@ pub enum Token<'b> {
     BigNumber(&'b [u8]),
     Bool(bool),
     Bulk(&'b [u8]),
-    /// Begins with three bytes of format and a colon.
+    /// A verbatim string, which starts with a three-byte format and a colon.
     Verbatim(&'b [u8]),
     Null,
     NullBulk,
@@ -24,7 +24,7 @@ pub enum Token<'b> {
     Array(usize),
     Push(usize),
     Set(usize),
-    /// The number of pairs.
+    /// A map header, with its number of pairs.
     Map(usize),
     /// A line whose type byte is not RESP's.
     Unknown,
@@ -74,7 +74,7 @@ pub fn reply_line(bytes: &[u8]) -> Option<(u8, &[u8], usize)> {
 }
 
 /// The length of the first reply in `bytes`, if it is complete. O(elements), at any depth.
-pub fn reply_bytes(bytes: &[u8]) -> Option<usize> {
+pub fn reply_len(bytes: &[u8]) -> Option<usize> {
     let (mut rest, mut missing) = (bytes, 1usize);
     while missing > 0 {
         missing = (missing - 1).saturating_add(match Token::take(&mut rest)? {
@@ -174,25 +174,21 @@ mod tests {
             let mut bytes = encoded(&reply, Protocol::Resp3);
             let length = bytes.len();
             for end in 0..length {
-                assert_eq!(
-                    reply_bytes(&bytes[..end]),
-                    None,
-                    "{expected:?} cut at {end}"
-                );
+                assert_eq!(reply_len(&bytes[..end]), None, "{expected:?} cut at {end}");
                 assert_eq!(parse(&bytes[..end]), None, "{expected:?} cut at {end}");
             }
             bytes.extend_from_slice(b":1\r\n");
-            assert_eq!(reply_bytes(&bytes), Some(length), "{expected:?}");
+            assert_eq!(reply_len(&bytes), Some(length), "{expected:?}");
             assert_eq!(parse(&bytes), Some(expected));
         }
         let null = encoded(&resp::Reply::Null, Protocol::Resp2);
-        assert_eq!((reply_bytes(&null), parse(&null)), (Some(5), Some(Nil)));
+        assert_eq!((reply_len(&null), parse(&null)), (Some(5), Some(Nil)));
     }
 
     #[test]
     fn excessive_nesting_is_rejected() {
         let deep = [&b"*1\r\n".repeat(100_000)[..], b":1\r\n"].concat();
-        assert_eq!(reply_bytes(&deep), Some(deep.len()));
+        assert_eq!(reply_len(&deep), Some(deep.len()));
         assert_eq!(parse(&deep), None);
     }
 
@@ -200,7 +196,7 @@ mod tests {
     fn claimed_lengths_reserve_nothing() {
         for kind in ["$", "*", "~", "%"] {
             let huge = format!("{kind}{}\r\n:1\r\n", i64::MAX).into_bytes();
-            assert_eq!((reply_bytes(&huge), parse(&huge)), (None, None), "{kind}");
+            assert_eq!((reply_len(&huge), parse(&huge)), (None, None), "{kind}");
         }
     }
 }

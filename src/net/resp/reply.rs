@@ -72,8 +72,8 @@ impl Error {
         Error(Cow::Owned(text.into()))
     }
 
-    /// Redis' text for a wrong number of arguments; `name` in lower case, `config|get` for
-    /// subcommands.
+    /// The error for a wrong number of arguments, with Redis' text. `name` is in lower case, such as `config|get` for a
+    /// subcommand.
     pub fn arity(name: &str) -> Error {
         Error::new(format!(
             "ERR wrong number of arguments for '{name}' command"
@@ -115,7 +115,7 @@ impl<'a> Reply<'a> {
         Reply::Array(items.into_iter().map(Reply::bulk_owned).collect())
     }
 
-    /// `1` or `0`.
+    /// The integer reply `1` for true, or `0` for false.
     #[inline]
     pub fn flag(yes: bool) -> Reply<'static> {
         Reply::Int(yes as i64)

@@ -36,7 +36,7 @@ impl fmt::Display for Endpoint {
 }
 
 impl fmt::Debug for Endpoint {
-    /// Without the password.
+    /// Omits the password.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Endpoint({self})")
     }
@@ -57,7 +57,7 @@ impl Endpoint {
             return Ok(endpoint(text, 0));
         }
         if text.contains('@') || text.contains("://") {
-            // Not quoted: it may hold a password.
+            // The error omits the address, which may hold a password.
             return Err("invalid server address: expected host:port, redis:// or rediss://".into());
         }
         let parts = text.rsplit_once(':');
@@ -87,7 +87,7 @@ impl Endpoint {
     /// # Errors
     /// The host cannot be resolved or reached.
     pub fn open(&self, timeout: Duration) -> io::Result<RespClient> {
-        let client = RespClient::new(self.stream()?);
+        let client = RespClient::new(self.connect_stream()?);
         client.set_timeout(Some(timeout))?;
         Ok(client)
     }
@@ -102,14 +102,14 @@ impl Endpoint {
             (Some(user), Some(password)) => client.call(&["AUTH", user, password])?,
             (None, Some(password)) => client.call(&["AUTH", password])?,
         };
-        Ok(reply.ok().map(drop).map_err(|mut text| {
+        Ok(reply.into_result().map(drop).map_err(|mut text| {
             // A server without `AUTH` quotes the arguments of the unknown command.
             text.truncate(text.find(", with args").unwrap_or(text.len()));
             text
         }))
     }
 
-    fn stream(&self) -> io::Result<Stream> {
+    fn connect_stream(&self) -> io::Result<Stream> {
         if self.host.starts_with('/') {
             return UnixStream::connect(&self.host).map(Stream::Unix);
         }

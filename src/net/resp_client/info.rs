@@ -6,7 +6,7 @@ use super::Reply;
 pub struct Info(pub String);
 
 impl Info {
-    pub fn of(reply: &Reply) -> Info {
+    pub fn from_reply(reply: &Reply) -> Info {
         Info(reply.text())
     }
 
@@ -15,7 +15,7 @@ impl Info {
         lines.find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(':')?.trim()))
     }
 
-    /// Empty if the field is missing.
+    /// The field's value, or an empty string if the field is missing.
     pub fn text(&self, name: &str) -> &str {
         self.field(name).unwrap_or_default()
     }

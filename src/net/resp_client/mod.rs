@@ -20,7 +20,7 @@ use std::time::Duration;
 use rustls::{ClientConnection, StreamOwned};
 
 use crate::base::limits::BULK_BYTES_MAX;
-use crate::net::resp::{encode_command, parse, reply_bytes};
+use crate::net::resp::{encode_command, parse, reply_len};
 
 pub use endpoint::Endpoint;
 pub use info::Info;
@@ -93,14 +93,14 @@ impl RespClient {
         let mut request = Vec::new();
         encode_command(args, &mut request);
         self.send(&request)?;
-        self.reply()
+        self.read_reply()
     }
 
     /// Reads the next reply.
     ///
     /// # Errors
     /// The read fails or times out, the server closes the connection, or the reply is invalid.
-    pub fn reply(&mut self) -> io::Result<Reply> {
+    pub fn read_reply(&mut self) -> io::Result<Reply> {
         let length = self.await_reply()?;
         let bytes = &self.input[self.consumed..self.consumed + length];
         let reply = parse(bytes).ok_or(io::ErrorKind::InvalidData)?;
@@ -111,7 +111,7 @@ impl RespClient {
     /// Discards the next reply. Returns its message if it is an error.
     ///
     /// # Errors
-    /// As [`RespClient::reply`].
+    /// The same as for [`RespClient::read_reply`].
     pub fn skip_reply(&mut self) -> io::Result<Option<String>> {
         let length = self.await_reply()?;
         let bytes = &self.input[self.consumed..self.consumed + length];
@@ -126,18 +126,18 @@ impl RespClient {
     #[inline]
     fn await_reply(&mut self) -> io::Result<usize> {
         loop {
-            if let Some(length) = reply_bytes(&self.input[self.consumed..]) {
+            if let Some(length) = reply_len(&self.input[self.consumed..]) {
                 return Ok(length);
             }
-            self.fill_to(REPLY_BYTES_MAX)?;
+            self.fill_bounded(REPLY_BYTES_MAX)?;
         }
     }
 
     /// Reads the next line, without its terminator.
     ///
     /// # Errors
-    /// As [`RespClient::reply`].
-    pub fn line(&mut self) -> io::Result<Vec<u8>> {
+    /// The same as for [`RespClient::read_reply`].
+    pub fn read_line(&mut self) -> io::Result<Vec<u8>> {
         loop {
             let rest = &self.input[self.consumed..];
             if let Some(end) = memchr::memchr(b'\n', rest) {
@@ -145,13 +145,13 @@ impl RespClient {
                 self.consumed += end + 1;
                 return Ok(line);
             }
-            self.fill_to(LINE_BYTES_MAX)?;
+            self.fill_bounded(LINE_BYTES_MAX)?;
         }
     }
 
     /// Reads more input, or fails if more than `bytes_max` bytes are already pending.
     #[inline]
-    fn fill_to(&mut self, bytes_max: usize) -> io::Result<()> {
+    fn fill_bounded(&mut self, bytes_max: usize) -> io::Result<()> {
         if self.pending().len() > bytes_max {
             let text = "reply too large";
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
@@ -179,7 +179,7 @@ impl RespClient {
     /// Blocks until more input arrives.
     ///
     /// # Errors
-    /// As [`RespClient::reply`].
+    /// The same as for [`RespClient::read_reply`].
     pub fn fill(&mut self) -> io::Result<()> {
         if self.consumed > 0 {
             self.input.drain(..self.consumed);
@@ -238,11 +238,11 @@ impl Read for RespClient {
     }
 }
 
-/// Requests a full sync. The RDB file is then the next input, followed by the returned [`Trailer`].
+/// Requests a full sync. The RDB file is then the next input, followed by the returned [`RdbTrailer`].
 ///
 /// # Errors
 /// The server's error reply, or the I/O error.
-pub fn synchronize(client: &mut RespClient) -> Result<Trailer, String> {
+pub fn request_full_sync(client: &mut RespClient) -> Result<RdbTrailer, String> {
     let failed = |error: io::Error| error.to_string();
     // Error replies are ignored: both options are optional.
     client.call(&["REPLCONF", "capa", "eof"]).map_err(failed)?;
@@ -250,12 +250,12 @@ pub fn synchronize(client: &mut RespClient) -> Result<Trailer, String> {
         .call(&["REPLCONF", "rdb-only", "1"])
         .map_err(failed)?;
     client.send(b"SYNC\r\n").map_err(failed)?;
-    await_file(client)
+    await_rdb_header(client)
 }
 
 /// The data that follows an RDB file in a full sync.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Trailer {
+pub enum RdbTrailer {
     /// The file's length was given, so the replication stream follows directly.
     Stream,
     /// This EOF marker, which shows that the file is complete.
@@ -266,14 +266,16 @@ pub enum Trailer {
 ///
 /// # Errors
 /// The server's error reply, or the I/O error.
-pub fn await_file(client: &mut RespClient) -> Result<Trailer, String> {
+pub fn await_rdb_header(client: &mut RespClient) -> Result<RdbTrailer, String> {
     loop {
-        let line = client.line().map_err(|error| error.to_string())?;
+        let line = client.read_line().map_err(|error| error.to_string())?;
         return match &line[..] {
             // The server sends empty lines as keepalives while it writes the file.
             [] => continue,
-            [b'$', b'E', b'O', b'F', b':', marker @ ..] => Ok(Trailer::EofMarker(marker.to_vec())),
-            [b'$', ..] => Ok(Trailer::Stream),
+            [b'$', b'E', b'O', b'F', b':', marker @ ..] => {
+                Ok(RdbTrailer::EofMarker(marker.to_vec()))
+            }
+            [b'$', ..] => Ok(RdbTrailer::Stream),
             [b'-', text @ ..] => Err(String::from_utf8_lossy(text).into_owned()),
             other => Err(format!("unexpected reply: {}", other.escape_ascii())),
         };

@@ -8,7 +8,7 @@ impl Reply {
         self.as_bytes().unwrap_or_default()
     }
 
-    /// Those bytes as lossy text, or the text of an error.
+    /// The text of a status, string or error. Invalid UTF-8 is replaced.
     pub(crate) fn text(&self) -> String {
         match self {
             Reply::Error(text) => text.clone(),
@@ -25,7 +25,7 @@ impl Reply {
     }
 
     /// Turns an error reply into `Err`.
-    pub(crate) fn ok(self) -> Result<Reply, String> {
+    pub(crate) fn into_result(self) -> Result<Reply, String> {
         match self {
             Reply::Error(text) => Err(text),
             reply => Ok(reply),

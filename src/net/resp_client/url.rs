@@ -9,14 +9,14 @@ const DEFAULT_PORT: u16 = 6379;
 /// `redis://[[USER]:PASSWORD@]HOST[:PORT][/DB]`.
 #[derive(Debug)]
 pub struct Url {
-    /// Its `tls` is unset: the caller supplies the certificates.
+    /// The address and credentials. `endpoint.tls` is unset, because the caller supplies the certificates.
     pub endpoint: Endpoint,
     pub wants_tls: bool,
     pub db: Option<u64>,
 }
 
 impl Url {
-    /// `None` if the text has none of the schemes.
+    /// Parses a URL. Returns `None` if its scheme is not `redis`, `rediss`, `valkey` or `valkeys`.
     ///
     /// # Errors
     /// The URL is invalid. The message does not quote it, because it may hold a password.

@@ -19,7 +19,7 @@ pub(super) fn path_error(path: &Path, error: &dyn std::fmt::Display) -> String {
 ///
 /// # Errors
 /// A message that names the file.
-pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+pub fn load_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let found = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
     let found: Vec<_> = found.map_err(|error| path_error(path, &error))?;
     if found.is_empty() {
@@ -32,7 +32,10 @@ pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String>
 ///
 /// # Errors
 /// A message that names the file or the folder.
-pub fn root_store(file: Option<&Path>, folder: Option<&Path>) -> Result<RootCertStore, String> {
+pub fn load_root_store(
+    file: Option<&Path>,
+    folder: Option<&Path>,
+) -> Result<RootCertStore, String> {
     let mut store = RootCertStore::empty();
     let mut add = |path: &Path, found: Vec<CertificateDer<'static>>| {
         let mut found = found.into_iter();
@@ -43,7 +46,7 @@ pub fn root_store(file: Option<&Path>, folder: Option<&Path>) -> Result<RootCert
         })
     };
     if let Some(file) = file {
-        add(file, certificates(file)?)?;
+        add(file, load_certificates(file)?)?;
     }
     if let Some(folder) = folder {
         let items = fs::read_dir(folder).map_err(|error| path_error(folder, &error))?;
@@ -51,7 +54,7 @@ pub fn root_store(file: Option<&Path>, folder: Option<&Path>) -> Result<RootCert
         paths.sort();
         for path in paths {
             // Skip other files, such as revocation lists.
-            if let Ok(found) = certificates(&path) {
+            if let Ok(found) = load_certificates(&path) {
                 add(&path, found)?;
             }
         }
@@ -66,7 +69,10 @@ pub fn root_store(file: Option<&Path>, folder: Option<&Path>) -> Result<RootCert
 ///
 /// # Errors
 /// A message that names the file.
-pub fn private_key(path: &Path, password: Option<&str>) -> Result<PrivateKeyDer<'static>, String> {
+pub fn load_private_key(
+    path: &Path,
+    password: Option<&str>,
+) -> Result<PrivateKeyDer<'static>, String> {
     let text = fs::read(path).map_err(|error| path_error(path, &error))?;
     if !contains(&text, b"-----BEGIN ENCRYPTED PRIVATE KEY-----") {
         if contains(&text, LEGACY_ENCRYPTION.as_bytes()) {

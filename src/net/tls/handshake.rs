@@ -27,8 +27,8 @@ pub struct Handshake {
 impl Handshake {
     /// # Errors
     /// If rustls rejects the configuration; never because of the client.
-    pub fn new(server: Arc<ServerConfig>) -> Result<Handshake, String> {
-        let connection = UnbufferedServerConnection::new(server);
+    pub fn new(tls_config: Arc<ServerConfig>) -> Result<Handshake, String> {
+        let connection = UnbufferedServerConnection::new(tls_config);
         Ok(Handshake {
             connection: connection.map_err(|error| error.to_string())?,
             incoming: Vec::new(),

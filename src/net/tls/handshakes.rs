@@ -37,7 +37,7 @@ struct Handle {
 struct Shared(Mutex<Inbox>);
 
 struct Inbox {
-    server: Arc<ServerConfig>,
+    tls_config: Arc<ServerConfig>,
     settings: Settings,
     /// The certificate and key files must be reloaded.
     needs_reload: bool,
@@ -52,14 +52,14 @@ impl Handshakes {
     /// # Errors
     /// If the settings or the files are invalid.
     pub fn new(settings: Settings) -> Result<Handshakes, String> {
-        let server = settings.server()?;
+        let tls_config = settings.load_server_config()?;
         let (wake_tx, wake_rx) = UnixStream::pair().map_err(|error| error.to_string())?;
         for end in [&wake_tx, &wake_rx] {
             end.set_nonblocking(true)
                 .map_err(|error| error.to_string())?;
         }
         let inbox = Inbox {
-            server,
+            tls_config,
             settings,
             needs_reload: false,
             accepted: Vec::new(),
@@ -135,7 +135,7 @@ struct PendingHandshake {
     socket: TcpStream,
     handshake: Handshake,
     on_established: OnEstablished,
-    sent: usize,
+    sent_bytes: usize,
     is_done: bool,
     deadline: Instant,
 }
@@ -155,7 +155,7 @@ impl PendingHandshake {
         let mut bytes = [0; 16 * 1024];
         loop {
             self.send().map_err(|error| error.to_string())?;
-            let is_sent = self.sent == self.handshake.outgoing.len();
+            let is_sent = self.sent_bytes == self.handshake.outgoing.len();
             if self.is_done || !is_sent {
                 return Ok(match self.is_done && is_sent {
                     true => Progress::Done,
@@ -182,21 +182,24 @@ impl PendingHandshake {
     }
 
     fn send(&mut self) -> io::Result<()> {
-        while self.sent < self.handshake.outgoing.len() {
-            match self.socket.write(&self.handshake.outgoing[self.sent..]) {
-                Ok(count) => self.sent += count,
+        while self.sent_bytes < self.handshake.outgoing.len() {
+            match self
+                .socket
+                .write(&self.handshake.outgoing[self.sent_bytes..])
+            {
+                Ok(count) => self.sent_bytes += count,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
         }
         self.handshake.outgoing.clear();
-        self.sent = 0;
+        self.sent_bytes = 0;
         Ok(())
     }
 
     /// The poll events to wait for.
-    fn events(&self) -> i16 {
+    fn poll_events(&self) -> i16 {
         match self.handshake.outgoing.is_empty() {
             true => libc::POLLIN,
             false => libc::POLLOUT,
@@ -208,23 +211,23 @@ impl PendingHandshake {
 struct HandshakeThread {
     shared: Arc<Shared>,
     wake_rx: UnixStream,
-    server: Arc<ServerConfig>,
-    /// In arrival order, and so in deadline order.
+    tls_config: Arc<ServerConfig>,
+    /// The handshakes in progress, in arrival order, which is also deadline order.
     pending: Vec<PendingHandshake>,
-    logged_at: Option<Instant>,
-    unlogged: u64,
+    failure_logged_at: Option<Instant>,
+    unlogged_failures: u64,
 }
 
 impl HandshakeThread {
     fn new(shared: Arc<Shared>, wake_rx: UnixStream) -> HandshakeThread {
-        let server = shared.0.lock().server.clone();
+        let tls_config = shared.0.lock().tls_config.clone();
         HandshakeThread {
             shared,
             wake_rx,
-            server,
+            tls_config,
             pending: Vec::new(),
-            logged_at: None,
-            unlogged: 0,
+            failure_logged_at: None,
+            unlogged_failures: 0,
         }
     }
 
@@ -237,7 +240,7 @@ impl HandshakeThread {
             }];
             polled.extend(self.pending.iter().map(|connection| libc::pollfd {
                 fd: connection.socket.as_raw_fd(),
-                events: connection.events(),
+                events: connection.poll_events(),
                 revents: 0,
             }));
             let first = self.pending.first().map(|connection| connection.deadline);
@@ -295,9 +298,9 @@ impl HandshakeThread {
         let (settings, should_stop) = (inbox.settings.clone(), inbox.should_stop);
         drop(inbox);
         if needs_reload {
-            match settings.server() {
-                Ok(server) => {
-                    self.server = server;
+            match settings.load_server_config() {
+                Ok(tls_config) => {
+                    self.tls_config = tls_config;
                     tracing::info!("TLS certificates for clients reloaded");
                 }
                 Err(reason) => {
@@ -312,7 +315,7 @@ impl HandshakeThread {
     }
 
     fn start_handshake(&mut self, socket: TcpStream, on_established: OnEstablished) {
-        let handshake = match Handshake::new(self.server.clone()) {
+        let handshake = match Handshake::new(self.tls_config.clone()) {
             Ok(handshake) => handshake,
             Err(reason) => return self.log_failure(None, &reason),
         };
@@ -328,7 +331,7 @@ impl HandshakeThread {
             socket,
             handshake,
             on_established,
-            sent: 0,
+            sent_bytes: 0,
             is_done: false,
             deadline: Instant::now() + Duration::from_millis(TLS_HANDSHAKE_TIMEOUT_MS),
         };
@@ -338,18 +341,18 @@ impl HandshakeThread {
 
     fn log_failure(&mut self, client: Option<SocketAddr>, reason: &str) {
         if self
-            .logged_at
+            .failure_logged_at
             .is_some_and(|logged_at| logged_at.elapsed() < LOG_INTERVAL)
         {
-            self.unlogged += 1;
+            self.unlogged_failures += 1;
             return;
         }
         let client = client.map_or_else(|| "a client".into(), |client| client.to_string());
-        let others = match std::mem::take(&mut self.unlogged) {
+        let others = match std::mem::take(&mut self.unlogged_failures) {
             0 => String::new(),
             count => format!("; {count} earlier failures were not logged"),
         };
         tracing::warn!("TLS handshake with {client} failed: {reason}{others}");
-        self.logged_at = Some(Instant::now());
+        self.failure_logged_at = Some(Instant::now());
     }
 }

@@ -26,9 +26,9 @@ mod settings;
 #[cfg(test)]
 mod tests;
 
-pub use files::{certificates, private_key, root_store};
+pub use files::{load_certificates, load_private_key, load_root_store};
 pub use handshake::Handshake;
 pub use handshakes::Handshakes;
-pub use outgoing::{ClientIdentity, client, client_without_roots};
+pub use outgoing::{ClientIdentity, client_config, client_config_without_roots};
 pub use session::Session;
 pub use settings::Settings;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rustls::crypto::ring::default_provider;
 use rustls::{ClientConfig, RootCertStore};
 
-use super::files::{certificates, path_error, private_key, root_store};
+use super::files::{load_certificates, load_private_key, load_root_store, path_error};
 
 /// A client certificate, with its key and the key's password.
 pub struct ClientIdentity<'p> {
@@ -19,24 +19,24 @@ pub struct ClientIdentity<'p> {
 ///
 /// # Errors
 /// A one-line message if a file is invalid.
-pub fn client(
+pub fn client_config(
     file: Option<&Path>,
     folder: Option<&Path>,
     identity: Option<ClientIdentity<'_>>,
 ) -> Result<Arc<ClientConfig>, String> {
     let roots = match (file, folder) {
         (None, None) => system_roots()?,
-        _ => root_store(file, folder)?,
+        _ => load_root_store(file, folder)?,
     };
-    configure(roots, identity)
+    build_config(roots, identity)
 }
 
 /// A configuration that trusts no server, for a client that makes only plain connections.
 ///
 /// # Errors
-/// As [`client`].
-pub fn client_without_roots() -> Result<Arc<ClientConfig>, String> {
-    configure(RootCertStore::empty(), None)
+/// The same as for [`client_config`].
+pub fn client_config_without_roots() -> Result<Arc<ClientConfig>, String> {
+    build_config(RootCertStore::empty(), None)
 }
 
 /// The system's certificate store, or what `SSL_CERT_FILE` and `SSL_CERT_DIR` name.
@@ -52,7 +52,7 @@ fn system_roots() -> Result<RootCertStore, String> {
     Ok(store)
 }
 
-fn configure(
+fn build_config(
     roots: RootCertStore,
     identity: Option<ClientIdentity<'_>>,
 ) -> Result<Arc<ClientConfig>, String> {
@@ -63,8 +63,8 @@ fn configure(
     Ok(Arc::new(match identity {
         None => builder.with_no_client_auth(),
         Some(identity) => {
-            let chain = certificates(identity.certificate)?;
-            let key = private_key(identity.key, identity.password)?;
+            let chain = load_certificates(identity.certificate)?;
+            let key = load_private_key(identity.key, identity.password)?;
             let built = builder.with_client_auth_cert(chain, key);
             built.map_err(|error| path_error(identity.certificate, &error))?
         }

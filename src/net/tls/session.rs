@@ -13,7 +13,7 @@ const RECORD_OVERHEAD_BYTES: usize = 64;
 pub struct Session {
     connection: UnbufferedServerConnection,
     /// A partially received record.
-    incomplete: Vec<u8>,
+    partial_record: Vec<u8>,
     /// Plaintext that arrived with the end of the handshake.
     initial_data: Vec<u8>,
     /// Encrypted TLS control messages, sent with the next reply.
@@ -25,13 +25,13 @@ pub struct Session {
 impl Session {
     pub(super) fn new(
         connection: UnbufferedServerConnection,
-        incomplete: Vec<u8>,
+        partial_record: Vec<u8>,
         initial_data: Vec<u8>,
         peer_closed: bool,
     ) -> Session {
         Session {
             connection,
-            incomplete,
+            partial_record,
             initial_data,
             outgoing: Vec::new(),
             peer_closed,
@@ -49,9 +49,9 @@ impl Session {
         self.peer_closed
     }
 
-    /// Bytes of memory besides its fixed size.
-    pub fn capacity(&self) -> usize {
-        self.incomplete.capacity() + self.outgoing.capacity()
+    /// The heap memory of the session's buffers.
+    pub fn buffer_bytes(&self) -> usize {
+        self.partial_record.capacity() + self.outgoing.capacity()
     }
 
     /// Decrypts `received` in place, and calls `on_plaintext` for each record. O(bytes).
@@ -67,17 +67,17 @@ impl Session {
         if self.has_failed {
             return Err("the connection has already failed".into());
         }
-        if self.incomplete.is_empty() {
+        if self.partial_record.is_empty() {
             let used = self.decrypt_records(received, &mut on_plaintext)?;
-            self.incomplete.extend_from_slice(&received[used..]);
+            self.partial_record.extend_from_slice(&received[used..]);
             return Ok(());
         }
-        let mut records = std::mem::take(&mut self.incomplete);
+        let mut records = std::mem::take(&mut self.partial_record);
         records.extend_from_slice(received);
         let used = self.decrypt_records(&mut records, &mut on_plaintext)?;
         records.drain(..used);
         if !records.is_empty() {
-            self.incomplete = records;
+            self.partial_record = records;
         }
         Ok(())
     }
@@ -175,8 +175,9 @@ impl Session {
     ) -> Result<(), String> {
         let mut write = Some(write);
         loop {
-            let UnbufferedStatus { discard, state } =
-                self.connection.process_tls_records(&mut self.incomplete);
+            let UnbufferedStatus { discard, state } = self
+                .connection
+                .process_tls_records(&mut self.partial_record);
             let outcome = match state {
                 Ok(ConnectionState::WriteTraffic(mut traffic)) => {
                     write.take().map(|write| write(&mut traffic, out))
@@ -196,7 +197,7 @@ impl Session {
                 Ok(_) => Some(Err("the connection is closed".into())),
                 Err(error) => Some(Err(error.to_string())),
             };
-            self.incomplete.drain(..discard);
+            self.partial_record.drain(..discard);
             if let Some(result) = outcome {
                 self.has_failed = result.is_err();
                 return result;

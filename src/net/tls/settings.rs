@@ -14,7 +14,7 @@ use rustls::{CipherSuite, ServerConfig, SupportedCipherSuite, SupportedProtocolV
 use crate::base::config::Config;
 use crate::base::limits::TLS_SESSIONS_MAX;
 
-use super::files::{certificates, path_error, private_key, root_store};
+use super::files::{load_certificates, load_private_key, load_root_store, path_error};
 
 /// The `tls-*` directives, except the port.
 #[derive(Clone, PartialEq, Eq)]
@@ -42,7 +42,7 @@ enum ClientAuth {
 }
 
 impl Settings {
-    pub fn of(config: &Config) -> Settings {
+    pub fn from_config(config: &Config) -> Settings {
         let texts = config.client_tls();
         let path = |text: &str| (!text.is_empty()).then(|| PathBuf::from(text));
         Settings {
@@ -80,15 +80,15 @@ impl Settings {
     ///
     /// # Errors
     /// A one-line message if a setting or file is invalid or missing.
-    pub fn server(&self) -> Result<Arc<ServerConfig>, String> {
+    pub fn load_server_config(&self) -> Result<Arc<ServerConfig>, String> {
         if self.certificate.as_os_str().is_empty() || self.key.as_os_str().is_empty() {
             return Err("TLS for clients needs tls-cert-file and tls-key-file".into());
         }
-        let versions = versions(&self.protocols)?;
-        let provider = Arc::new(self.provider(&versions)?);
-        let verifier = self.verifier(&provider)?;
-        let chain = certificates(&self.certificate)?;
-        let key = private_key(&self.key, self.key_password.as_deref())?;
+        let versions = parse_protocols(&self.protocols)?;
+        let provider = Arc::new(self.crypto_provider(&versions)?);
+        let verifier = self.client_verifier(&provider)?;
+        let chain = load_certificates(&self.certificate)?;
+        let key = load_private_key(&self.key, self.key_password.as_deref())?;
         let invalid = |error: rustls::Error| path_error(&self.certificate, &error);
         let builder = ServerConfig::builder_with_provider(provider);
         let builder = builder.with_protocol_versions(&versions).map_err(invalid)?;
@@ -120,7 +120,7 @@ impl Settings {
         Ok(server.into())
     }
 
-    fn verifier(
+    fn client_verifier(
         &self,
         provider: &Arc<CryptoProvider>,
     ) -> Result<Option<Arc<dyn ClientCertVerifier>>, String> {
@@ -133,7 +133,7 @@ impl Settings {
                  tls-ca-cert-dir, or tls-auth-clients no";
             return Err(text.into());
         };
-        let roots = Arc::new(root_store(file.as_deref(), folder.as_deref())?);
+        let roots = Arc::new(load_root_store(file.as_deref(), folder.as_deref())?);
         let builder = WebPkiClientVerifier::builder_with_provider(roots, provider.clone());
         let builder = match self.client_auth {
             ClientAuth::Optional => builder.allow_unauthenticated(),
@@ -146,7 +146,7 @@ impl Settings {
     }
 
     /// A provider with only the configured ciphers, in rustls' order: the client's preference decides.
-    fn provider(
+    fn crypto_provider(
         &self,
         versions: &[&'static SupportedProtocolVersion],
     ) -> Result<CryptoProvider, String> {
@@ -157,12 +157,13 @@ impl Settings {
                 .filter(|one| !one.is_empty())
                 .collect();
             // A list such as `DEFAULT:!MEDIUM` needs no filtering: rustls has no weak ciphers.
-            let only_classes = requested.iter().all(|one| is_class(one));
+            let only_classes = requested.iter().all(|one| is_cipher_class(one));
             if only_classes || !versions.contains(&version) {
                 continue;
             }
             let has_version = |suite: &SupportedCipherSuite| suite.version() == version;
-            let is_requested = |suite: &SupportedCipherSuite| requested.contains(&name_of(suite));
+            let is_requested =
+                |suite: &SupportedCipherSuite| requested.contains(&openssl_name(suite));
             if !provider
                 .cipher_suites
                 .iter()
@@ -172,7 +173,7 @@ impl Settings {
                     .cipher_suites
                     .iter()
                     .filter(|one| has_version(one))
-                    .map(name_of);
+                    .map(openssl_name);
                 let supported = supported.collect::<Vec<_>>().join(":");
                 let requested = requested.join(":");
                 return Err(format!(
@@ -188,7 +189,7 @@ impl Settings {
 }
 
 impl std::fmt::Debug for Settings {
-    /// Without the password.
+    /// Omits the key's password.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (certificate, key) = (&self.certificate, &self.key);
         write!(f, "Settings({}, {})", certificate.display(), key.display())
@@ -196,12 +197,12 @@ impl std::fmt::Debug for Settings {
 }
 
 /// Whether an element of an OpenSSL cipher list is a class or a modifier, not a cipher name.
-fn is_class(word: &str) -> bool {
+fn is_cipher_class(word: &str) -> bool {
     ["ALL", "DEFAULT", "HIGH", "SECURE"].contains(&word) || word.starts_with(['!', '-', '+', '@'])
 }
 
 /// A cipher's OpenSSL name, which Redis uses too.
-fn name_of(suite: &SupportedCipherSuite) -> &'static str {
+fn openssl_name(suite: &SupportedCipherSuite) -> &'static str {
     match suite.suite() {
         CipherSuite::TLS13_AES_128_GCM_SHA256 => "TLS_AES_128_GCM_SHA256",
         CipherSuite::TLS13_AES_256_GCM_SHA384 => "TLS_AES_256_GCM_SHA384",
@@ -219,7 +220,7 @@ fn name_of(suite: &SupportedCipherSuite) -> &'static str {
 }
 
 /// Parses `tls-protocols`, case-insensitively.
-fn versions(words: &str) -> Result<Vec<&'static SupportedProtocolVersion>, String> {
+fn parse_protocols(words: &str) -> Result<Vec<&'static SupportedProtocolVersion>, String> {
     let mut found = Vec::new();
     for word in words.split_ascii_whitespace() {
         match &word.to_ascii_lowercase()[..] {

@@ -31,7 +31,7 @@ impl Fixture {
             issuer,
         };
         fs::write(fixture.path("ca.pem"), fixture.issuer.pem()).unwrap();
-        fixture.write("server");
+        fixture.write_certificate("server");
         fixture
     }
 
@@ -39,7 +39,7 @@ impl Fixture {
         self.folder.path().join(name).display().to_string()
     }
 
-    fn write(&self, name: &str) {
+    fn write_certificate(&self, name: &str) {
         let key = rcgen::KeyPair::generate().unwrap();
         let params = rcgen::CertificateParams::new(vec!["localhost".to_string()]).unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
@@ -60,12 +60,12 @@ impl Fixture {
             .into_iter()
             .map(|(name, value)| (name.to_string(), value.to_string()))
             .collect();
-        Settings::of(&Config::from_pairs(&pairs).unwrap())
+        Settings::from_config(&Config::from_pairs(&pairs).unwrap())
     }
 
     fn client(&self, versions: &[&'static SupportedProtocolVersion]) -> ClientConfig {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let authorities = root_store(Some(Path::new(&self.path("ca.pem"))), None).unwrap();
+        let authorities = load_root_store(Some(Path::new(&self.path("ca.pem"))), None).unwrap();
         ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(versions)
             .unwrap()
@@ -74,7 +74,7 @@ impl Fixture {
     }
 }
 
-fn connection(client: &Arc<ClientConfig>) -> ClientConnection {
+fn client_connection(client: &Arc<ClientConfig>) -> ClientConnection {
     let name = ServerName::try_from("localhost").unwrap();
     ClientConnection::new(client.clone(), name).unwrap()
 }
@@ -98,11 +98,11 @@ fn feed_client(client: &mut ClientConnection, mut bytes: &[u8]) -> Result<(), ru
 
 /// Runs a handshake, delivering the client's bytes `step` at a time.
 fn establish(client: &mut ClientConnection, settings: &Settings, step: usize) -> Session {
-    let mut handshake = Handshake::new(settings.server().unwrap()).unwrap();
+    let mut handshake = Handshake::new(settings.load_server_config().unwrap()).unwrap();
     loop {
         let mut is_done = false;
-        for piece in client_output(client).chunks(step) {
-            is_done = handshake.receive(piece).unwrap();
+        for chunk in client_output(client).chunks(step) {
+            is_done = handshake.receive(chunk).unwrap();
         }
         feed_client(client, &std::mem::take(&mut handshake.outgoing)).unwrap();
         if is_done {
@@ -114,9 +114,9 @@ fn establish(client: &mut ClientConnection, settings: &Settings, step: usize) ->
 /// Decrypts `bytes`, delivering them `step` at a time.
 fn decrypt_chunked(session: &mut Session, bytes: &[u8], step: usize) -> Vec<u8> {
     let mut plaintext = session.take_initial_data();
-    for piece in bytes.chunks(step) {
-        let mut piece = piece.to_vec();
-        let result = session.decrypt(&mut piece, |extra| plaintext.extend_from_slice(extra));
+    for chunk in bytes.chunks(step) {
+        let mut chunk = chunk.to_vec();
+        let result = session.decrypt(&mut chunk, |extra| plaintext.extend_from_slice(extra));
         result.unwrap();
     }
     plaintext
@@ -130,7 +130,7 @@ fn data_round_trips_with_any_fragmentation() {
     for versions in [&[&TLS12][..], rustls::ALL_VERSIONS] {
         let config = Arc::new(fixture.client(versions));
         for step in [1, 7, 1000, 1 << 20] {
-            let mut client = connection(&config);
+            let mut client = client_connection(&config);
             let mut session = establish(&mut client, &settings, step);
             client.set_buffer_limit(None);
             for text in [&b"PING\r\n"[..], &long] {
@@ -185,7 +185,7 @@ fn data_round_trips_with_any_fragmentation() {
 #[test]
 fn a_tampered_record_fails_to_decrypt() {
     let fixture = Fixture::new();
-    let mut client = connection(&Arc::new(fixture.client(rustls::ALL_VERSIONS)));
+    let mut client = client_connection(&Arc::new(fixture.client(rustls::ALL_VERSIONS)));
     let mut session = establish(&mut client, &fixture.settings(&[]), 4096);
     client.writer().write_all(b"PING\r\n").unwrap();
     let mut sent = client_output(&mut client);
@@ -203,11 +203,11 @@ fn sessions_resume_unless_session_caching_is_off() {
             let config = Arc::new(config);
             let server = fixture
                 .settings(&[("tls-session-caching", caching)])
-                .server()
+                .load_server_config()
                 .unwrap();
             let mut found = None;
             for _ in 0..2 {
-                let mut client = connection(&config);
+                let mut client = client_connection(&config);
                 let mut handshake = Handshake::new(server.clone()).unwrap();
                 while !handshake.receive(&client_output(&mut client)).unwrap()
                     || client.is_handshaking()
@@ -228,13 +228,13 @@ fn settings_restrict_client_auth_protocols_and_ciphers() {
     let fixture = Fixture::new();
     let ca = fixture.path("ca.pem");
     let connect = |settings: &Settings, config: ClientConfig| {
-        let mut client = connection(&Arc::new(config));
-        let mut handshake = Handshake::new(settings.server().unwrap()).unwrap();
+        let mut client = client_connection(&Arc::new(config));
+        let mut handshake = Handshake::new(settings.load_server_config().unwrap()).unwrap();
         for _ in 0..8 {
             match handshake.receive(&client_output(&mut client)) {
                 Ok(true) if !client.is_handshaking() => return Ok(()),
                 Ok(_) => {}
-                Err(why) => return Err(why),
+                Err(reason) => return Err(reason),
             }
             let received = feed_client(&mut client, &std::mem::take(&mut handshake.outgoing));
             received.map_err(|error| error.to_string())?;
@@ -244,12 +244,12 @@ fn settings_restrict_client_auth_protocols_and_ciphers() {
     let anonymous = || fixture.client(rustls::ALL_VERSIONS);
     let certified = || {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let chain = certificates(Path::new(&fixture.path("server.pem"))).unwrap();
-        let key = private_key(Path::new(&fixture.path("server.key")), None).unwrap();
+        let chain = load_certificates(Path::new(&fixture.path("server.pem"))).unwrap();
+        let key = load_private_key(Path::new(&fixture.path("server.key")), None).unwrap();
         ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()
-            .with_root_certificates(root_store(Some(Path::new(&ca)), None).unwrap())
+            .with_root_certificates(load_root_store(Some(Path::new(&ca)), None).unwrap())
             .with_client_auth_cert(chain, key)
             .unwrap()
     };
@@ -269,13 +269,17 @@ fn settings_restrict_client_auth_protocols_and_ciphers() {
     let one = fixture.settings(&[("tls-ciphersuites", "TLS_AES_256_GCM_SHA384:TLS_NOSUCH")]);
     assert_eq!(connect(&one, anonymous()), Ok(()));
     assert_eq!(
-        one.server().unwrap().crypto_provider().cipher_suites.len(),
+        one.load_server_config()
+            .unwrap()
+            .crypto_provider()
+            .cipher_suites
+            .len(),
         7
     );
     let usual = fixture.settings(&[("tls-ciphers", "DEFAULT:!MEDIUM")]);
     assert_eq!(
         usual
-            .server()
+            .load_server_config()
             .unwrap()
             .crypto_provider()
             .cipher_suites
@@ -288,7 +292,7 @@ fn settings_restrict_client_auth_protocols_and_ciphers() {
 fn invalid_files_and_settings_are_reported() {
     let fixture = Fixture::new();
     fs::write(fixture.path("empty.pem"), "").unwrap();
-    fixture.write("other");
+    fixture.write_certificate("other");
     for (setting, value, expected) in [
         ("tls-cert-file", "", "needs tls-cert-file"),
         ("tls-cert-file", "/nowhere", "/nowhere: "),
@@ -310,7 +314,10 @@ fn invalid_files_and_settings_are_reported() {
         } else {
             value.into()
         };
-        let error = fixture.settings(&[(setting, &value)]).server().unwrap_err();
+        let error = fixture
+            .settings(&[(setting, &value)])
+            .load_server_config()
+            .unwrap_err();
         assert!(error.contains(expected), "{setting}: {error}");
     }
 }
@@ -341,7 +348,7 @@ fn an_encrypted_key_needs_its_password() {
             ("tls-key-file", &encrypted[..]),
             ("tls-key-file-pass", password),
         ];
-        fixture.settings(&pairs).server()
+        fixture.settings(&pairs).load_server_config()
     };
     assert!(settings("s3cret").is_ok());
     assert!(settings("").unwrap_err().contains("set tls-key-file-pass"));
@@ -363,7 +370,7 @@ fn an_encrypted_key_needs_its_password() {
     ]);
     let text = fs::read_to_string(&old).unwrap();
     assert!(text.contains("Proc-Type"), "{text}");
-    let error = private_key(Path::new(&old), Some("s3cret")).unwrap_err();
+    let error = load_private_key(Path::new(&old), Some("s3cret")).unwrap_err();
     assert!(error.contains("openssl pkcs8"), "{error}");
 }
 
@@ -393,7 +400,7 @@ fn the_handshake_thread_accepts_clients_and_reloads_certificates() {
     let config = Arc::new(fixture.client(rustls::ALL_VERSIONS));
     let run_handshake = || {
         let mut socket = connect();
-        let mut client = connection(&config);
+        let mut client = client_connection(&config);
         client.writer().write_all(b"early").unwrap();
         while client.is_handshaking() || client.wants_write() {
             client.complete_io(&mut socket).unwrap();
@@ -409,7 +416,7 @@ fn the_handshake_thread_accepts_clients_and_reloads_certificates() {
     };
     let first = run_handshake();
     assert_eq!(run_handshake(), first);
-    fixture.write("server");
+    fixture.write_certificate("server");
     assert_eq!(run_handshake(), first);
     handshakes.reload();
     let second = run_handshake();

@@ -1,6 +1,6 @@
-//! Replication acknowledgements: what writes at `all`, WAIT and WAITAOF wait for.
+//! Replication acknowledgements, awaited by `WAIT`, `WAITAOF` and writes with durability `all`.
 //!
-//! A write at `all` is proposed and applied like any other. Only its reply is delayed, in order with the
+//! A write with durability `all` is proposed and applied like any other. Only its reply is delayed, in order with the
 //! other replies of its connection.
 //!
 //! The leader knows each member's matched index, which is on disk if the entry required fsync. This node's
@@ -37,7 +37,7 @@ pub enum AckRequirement {
     /// Every voter has the entry on disk.
     AllVoters,
     /// This many members other than the leader have the entry.
-    Others(u8),
+    Followers(u8),
 }
 
 /// A log index, and the acknowledgements required for all entries up to it.
@@ -56,11 +56,11 @@ pub struct ReplicaWait {
     pub replicas: u8,
     /// `WAITAOF`: the write must be on their disks and on the local one.
     pub on_disk: bool,
-    /// On the steady clock.
+    /// The deadline, on the monotonic clock.
     pub deadline_ms: u64,
     /// Number of nodes that have acknowledged so far.
-    pub acked: usize,
-    /// The cluster was not replicating from a source when the wait started. If it starts to, the wait ends.
+    pub ack_count: usize,
+    /// The cluster was not a `REPLICAOF` replica when the wait started. The wait ends if it becomes one.
     pub started_on_primary: bool,
 }
 
@@ -69,7 +69,7 @@ pub struct ReplicaWait {
 pub struct AckOutcome {
     pub is_satisfied: bool,
     /// Number of members other than the leader that have the entry.
-    pub others: usize,
+    pub follower_acks: usize,
     /// The group whose leader reported this outcome.
     pub group: u16,
 }
@@ -78,15 +78,15 @@ pub struct AckOutcome {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct ReplicationProgress {
     /// The last index synced to the leader's disk.
-    synced: u64,
+    synced_index: u64,
     /// For each other member: whether it is a voter, and its matched index.
-    others: Vec<(bool, Option<u64>)>,
+    followers: Vec<(bool, Option<u64>)>,
 }
 
 struct AckWaiter {
     target: AckTarget,
-    /// The highest count of acknowledgements seen, because the last poll may fail.
-    others: usize,
+    /// The highest acknowledgement count so far, reported if the last poll fails.
+    follower_acks: usize,
     deadline: Instant,
     sender: oneshot::Sender<AckOutcome>,
 }
@@ -155,7 +155,7 @@ impl Acks {
         let (sender, receiver) = oneshot::channel();
         self.waiters.borrow_mut().push(AckWaiter {
             target,
-            others: 0,
+            follower_acks: 0,
             deadline: Instant::now() + timeout,
             sender,
         });
@@ -178,9 +178,9 @@ impl Acks {
         if !wait.on_disk {
             let target = AckTarget {
                 index: wait.index,
-                required: AckRequirement::Others(wait.replicas),
+                required: AckRequirement::Followers(wait.replicas),
             };
-            return Ok(self.wait(target, timeout).await.others);
+            return Ok(self.wait(target, timeout).await.follower_acks);
         }
         self.sync_local(wait.index).await?;
         Ok(self.sync_peers(&wait, timeout).await)
@@ -209,7 +209,10 @@ impl Acks {
         request.put_u64_le(wait.index);
         let request = request.freeze();
         let state = self.group.state();
-        let others = state.members.iter().map(|one| &one.member);
+        let others = state
+            .members
+            .iter()
+            .map(|member_state| &member_state.member);
         let others = others.filter(|member| member.id != state.node_id && !member.is_witness);
         let mut calls: FuturesUnordered<_> = others
             .filter_map(|other| {
@@ -257,8 +260,8 @@ impl Acks {
     /// Polls the leader's replication progress while there are waiters.
     async fn poll_progress(self: Rc<Self>) {
         while let Some(deadline) = self.first_deadline() {
-            let hold = Instant::now() + Duration::from_millis(ACK_LONG_POLL_MS);
-            let deadline = deadline.min(hold);
+            let long_poll = Instant::now() + Duration::from_millis(ACK_LONG_POLL_MS);
+            let deadline = deadline.min(long_poll);
             let group = self.group.leader_group();
             let progress = if self.group.is_leader() {
                 self.wait_for_progress(deadline, || self.targets()).await
@@ -292,8 +295,8 @@ impl Acks {
         let mut waiters = self.waiters.borrow_mut();
         for mut wait in std::mem::take(&mut *waiters) {
             let mut outcome = progress.evaluate(wait.target);
-            wait.others = wait.others.max(outcome.others);
-            (outcome.others, outcome.group) = (wait.others, group);
+            wait.follower_acks = wait.follower_acks.max(outcome.follower_acks);
+            (outcome.follower_acks, outcome.group) = (wait.follower_acks, group);
             if outcome.is_satisfied || wait.deadline <= now {
                 // The receiver may have been dropped.
                 let _ = wait.sender.send(outcome);
@@ -310,8 +313,8 @@ impl Acks {
         targets: impl Fn() -> Vec<AckTarget>,
     ) -> Option<ReplicationProgress> {
         let progress = |members: &[MemberProgress]| ReplicationProgress {
-            synced: self.log.synced(),
-            others: members
+            synced_index: self.log.synced(),
+            followers: members
                 .iter()
                 .filter(|member| !member.is_witness)
                 .map(|member| (member.is_voter, member.matched_index))
@@ -329,25 +332,25 @@ impl Acks {
 
     async fn query_leader(&self, deadline: Instant) -> Option<ReplicationProgress> {
         let leader = self.group.leader()?.address.parse().ok()?;
-        let hold = deadline.saturating_duration_since(Instant::now());
+        let long_poll = deadline.saturating_duration_since(Instant::now());
         let mut request = BytesMut::new();
         request.put_u8(PeerCall::Acks as u8);
-        request.put_u16_le(hold.as_millis() as u16);
+        request.put_u16_le(long_poll.as_millis() as u16);
         for target in self.targets().into_iter().take(ACK_REQUEST_ENTRIES_MAX) {
             request.put_u64_le(target.index);
             request.put_u8(match target.required {
                 AckRequirement::AllVoters => u8::MAX,
-                AckRequirement::Others(count) => count,
+                AckRequirement::Followers(count) => count,
             });
         }
         let call = self.transport.as_ref()?.call(&leader, request.freeze());
-        let response = net::with_timeout(hold + RESPONSE_GRACE, call).await?;
+        let response = net::with_timeout(long_poll + RESPONSE_GRACE, call).await?;
         ReplicationProgress::decode(rpc::parse_ok(&response.ok()?)?)
     }
 
     /// Serves another node's query for replication progress.
     pub async fn handle_query(self: Rc<Self>, mut request: Bytes) -> Bytes {
-        let mut read = || -> Option<(u64, Vec<AckTarget>)> {
+        let mut decode = || -> Option<(u64, Vec<AckTarget>)> {
             request.advance(1);
             let hold_ms = request.try_get_u16_le().ok()?;
             let mut targets = Vec::new();
@@ -355,13 +358,13 @@ impl Acks {
                 let index = request.try_get_u64_le().ok()?;
                 let required = match request.try_get_u8().ok()? {
                     u8::MAX => AckRequirement::AllVoters,
-                    count => AckRequirement::Others(count),
+                    count => AckRequirement::Followers(count),
                 };
                 targets.push(AckTarget { index, required });
             }
             Some((u64::from(hold_ms).min(ACK_LONG_POLL_MS), targets))
         };
-        let Some((hold_ms, targets)) = read() else {
+        let Some((hold_ms, targets)) = decode() else {
             return rpc::error("truncated request");
         };
         let deadline = Instant::now() + Duration::from_millis(hold_ms);
@@ -374,27 +377,30 @@ impl Acks {
 
 impl ReplicationProgress {
     fn evaluate(&self, target: AckTarget) -> AckOutcome {
-        let has = |matched: &Option<u64>| *matched >= Some(target.index);
-        let others = self.others.iter().filter(|(_, matched)| has(matched));
-        let others = others.count();
+        let has_entry = |matched: &Option<u64>| *matched >= Some(target.index);
+        let follower_acks = self
+            .followers
+            .iter()
+            .filter(|(_, matched)| has_entry(matched));
+        let follower_acks = follower_acks.count();
         let is_satisfied = match target.required {
-            AckRequirement::Others(count) => others >= usize::from(count),
+            AckRequirement::Followers(count) => follower_acks >= usize::from(count),
             AckRequirement::AllVoters => {
-                let mut voters = self.others.iter().filter(|(is_voter, _)| *is_voter);
-                self.synced >= target.index && voters.all(|(_, matched)| has(matched))
+                let mut voters = self.followers.iter().filter(|(is_voter, _)| *is_voter);
+                self.synced_index >= target.index && voters.all(|(_, matched)| has_entry(matched))
             }
         };
         AckOutcome {
             is_satisfied,
-            others,
+            follower_acks,
             ..AckOutcome::default()
         }
     }
 
     fn encode(&self) -> Bytes {
         let mut response = BytesMut::from(&rpc::ok()[..]);
-        response.put_u64_le(self.synced);
-        for (is_voter, matched) in &self.others {
+        response.put_u64_le(self.synced_index);
+        for (is_voter, matched) in &self.followers {
             response.put_u8(u8::from(*is_voter) | u8::from(matched.is_some()) << 1);
             response.put_u64_le(matched.unwrap_or(0));
         }
@@ -402,14 +408,17 @@ impl ReplicationProgress {
     }
 
     fn decode(mut response: &[u8]) -> Option<ReplicationProgress> {
-        let synced = response.try_get_u64_le().ok()?;
-        let mut others = Vec::new();
+        let synced_index = response.try_get_u64_le().ok()?;
+        let mut followers = Vec::new();
         while !response.is_empty() {
             let flags = response.try_get_u8().ok()?;
             let matched = response.try_get_u64_le().ok()?;
-            others.push((flags & 1 != 0, (flags & 2 != 0).then_some(matched)));
+            followers.push((flags & 1 != 0, (flags & 2 != 0).then_some(matched)));
         }
-        Some(ReplicationProgress { synced, others })
+        Some(ReplicationProgress {
+            synced_index,
+            followers,
+        })
     }
 }
 
@@ -420,8 +429,8 @@ mod tests {
     #[test]
     fn progress_satisfies_only_targets_with_enough_acks() {
         let progress = ReplicationProgress {
-            synced: 7,
-            others: vec![(true, Some(9)), (true, Some(7)), (false, None)],
+            synced_index: 7,
+            followers: vec![(true, Some(9)), (true, Some(7)), (false, None)],
         };
         let read = ReplicationProgress::decode(rpc::parse_ok(&progress.encode()).unwrap());
         assert_eq!(read.as_ref(), Some(&progress));
@@ -429,16 +438,19 @@ mod tests {
         for (index, required, is_satisfied, others) in [
             (7, AckRequirement::AllVoters, true, 2),
             (8, AckRequirement::AllVoters, false, 1),
-            (8, AckRequirement::Others(1), true, 1),
-            (9, AckRequirement::Others(2), false, 1),
-            (0, AckRequirement::Others(3), false, 2),
+            (8, AckRequirement::Followers(1), true, 1),
+            (9, AckRequirement::Followers(2), false, 1),
+            (0, AckRequirement::Followers(3), false, 2),
         ] {
             let found = find(index, required);
-            assert_eq!((found.is_satisfied, found.others), (is_satisfied, others));
+            assert_eq!(
+                (found.is_satisfied, found.follower_acks),
+                (is_satisfied, others)
+            );
         }
         // A leader that has not synced the entry, and empty progress.
         let unsynced = ReplicationProgress {
-            synced: 6,
+            synced_index: 6,
             ..progress
         };
         let target = AckTarget {

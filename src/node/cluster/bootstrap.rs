@@ -1,9 +1,9 @@
 //! Cluster bootstrap among nodes that have discovered each other, without a static member list.
 //!
-//! A bootstrap candidate promises its vote to itself and requests promises from the others. Once it has the expected
-//! number, its own included, it bootstraps the cluster with those nodes. A promise is persisted before it is sent, and
-//! a node holds one at a time. So each node counts for one candidate, and a second cluster needs twice the expected
-//! number of new nodes.
+//! A *promise* is a node's persisted vote for a bootstrap candidate. A candidate promises itself and requests promises
+//! from the other nodes. Once it has the expected number, its own included, it bootstraps the cluster with those nodes.
+//! A promise is persisted before it is sent, and a node has only one at a time. So a second cluster can form only if
+//! there are twice the expected number of new nodes.
 //!
 //! Among competing candidates the lowest id wins: the others withdraw, which releases the nodes promised to them.
 //! Nothing else releases a node: an unreachable candidate may have bootstrapped its cluster.
@@ -33,24 +33,24 @@ const PROMISE_KEY: &str = "founder";
 /// Stored in place of a candidate's id by a node that joins an existing cluster.
 const JOINING: u64 = u64::MAX;
 
-/// Attempts for which a node waits for each inactive node with a lower id, before it becomes a candidate itself.
+/// Before it becomes a candidate, a node waits this many attempts for each peer with a lower id.
 const ATTEMPTS_PER_RANK: u32 = 15;
 
 /// This node's persisted bootstrap vote.
-pub struct Promise {
+pub struct BootstrapPromise {
     meta: Rc<Meta>,
     /// The id of the promised candidate, or 0.
-    to: Cell<u64>,
+    promised_to: Cell<u64>,
     /// A change is being persisted. Until it is, requests see no promise.
     is_changing: Cell<bool>,
     /// How often the promise was confirmed to its candidate.
-    grants: Cell<u64>,
+    grant_count: Cell<u64>,
 }
 
-impl Promise {
+impl BootstrapPromise {
     /// # Errors
     /// If the stored value is not a valid id.
-    pub fn load(meta: Rc<Meta>) -> Result<Promise, Fatal> {
+    pub fn load(meta: Rc<Meta>) -> Result<BootstrapPromise, Fatal> {
         let stored = meta.get(PROMISE_KEY).unwrap_or(vec![0; 8]);
         let to = stored
             .try_into()
@@ -58,24 +58,27 @@ impl Promise {
             .map_err(|_| Fatal::Corrupt {
                 what: format!("invalid id in the meta store row `{PROMISE_KEY}`"),
             })?;
-        Ok(Promise {
+        Ok(BootstrapPromise {
             meta,
-            to: Cell::new(to),
+            promised_to: Cell::new(to),
             is_changing: Cell::new(false),
-            grants: Cell::new(0),
+            grant_count: Cell::new(0),
         })
     }
 
-    /// Changes the promise from `from` to `to`, unless it has changed or been confirmed to a candidate since the caller
-    /// read `grants`. Returns whether the change was persisted.
-    async fn change(&self, from: u64, to: u64, grants: u64) -> bool {
-        if self.is_changing.get() || self.to.get() != from || self.grants.get() != grants {
+    /// Changes the promise from `from` to `promised_to`, unless it has changed or been confirmed to a candidate since the caller
+    /// read `grant_count`. Returns whether the change was persisted.
+    async fn compare_and_set(&self, from: u64, to: u64, grants: u64) -> bool {
+        if self.is_changing.get()
+            || self.promised_to.get() != from
+            || self.grant_count.get() != grants
+        {
             return false;
         }
         self.is_changing.set(true);
         let stored = self.meta.put(PROMISE_KEY, to.to_le_bytes().to_vec()).await;
         match &stored {
-            Ok(()) => self.to.set(to),
+            Ok(()) => self.promised_to.set(to),
             Err(error) => tracing::warn!("cannot persist bootstrap vote: {error}"),
         }
         self.is_changing.set(false);
@@ -84,15 +87,16 @@ impl Promise {
 
     /// Handles a candidate's request for a promise; id 0 only queries. Returns the promised id, or 0.
     async fn handle_request(&self, candidate_id: u64, is_member: bool) -> u64 {
-        if candidate_id != 0 && !is_member && self.to.get() == 0 {
-            self.change(0, candidate_id, self.grants.get()).await;
+        if candidate_id != 0 && !is_member && self.promised_to.get() == 0 {
+            self.compare_and_set(0, candidate_id, self.grant_count.get())
+                .await;
         }
         if self.is_changing.get() {
             return 0;
         }
-        let to = self.to.get();
+        let to = self.promised_to.get();
         if candidate_id != 0 && to == candidate_id {
-            self.grants.update(|grants| grants + 1);
+            self.grant_count.update(|grants| grants + 1);
         }
         to
     }
@@ -104,7 +108,7 @@ struct PromiseResponse {
     node: Member,
     is_member: bool,
     /// The id of the promised candidate, or 0.
-    promised: u64,
+    promised_to: u64,
 }
 
 impl PromiseResponse {
@@ -114,17 +118,17 @@ impl PromiseResponse {
         Some(PromiseResponse {
             node: decode_join_request(node)?.0,
             is_member: *is_member != 0,
-            promised: u64::from_le_bytes(*promised),
+            promised_to: u64::from_le_bytes(*promised),
         })
     }
 }
 
 /// A node's next action after it has queried all peers.
 #[derive(Debug, PartialEq, Eq)]
-enum Step {
+enum BootstrapStep {
     Wait,
-    /// Promise to itself, and so become a candidate.
-    Promise,
+    /// Promise this node's vote to itself.
+    BecomeCandidate,
     /// Withdraw the current promise.
     Release,
     /// Bootstrap a cluster with these peers.
@@ -133,14 +137,14 @@ enum Step {
     Join(Vec<PromiseResponse>),
 }
 
-/// Decides the next step of node `local_id`. `promised` is its promise at the start of this round of queries.
+/// Decides the next step of node `local_id`. `promised_to` is its promise at the start of this round of queries.
 fn next_step(
     local_id: u64,
     promised: u64,
     peers: &[PromiseResponse],
     expected: usize,
     attempts: u32,
-) -> Step {
+) -> BootstrapStep {
     let members: Vec<PromiseResponse> = peers
         .iter()
         .filter(|peer| peer.is_member)
@@ -148,55 +152,58 @@ fn next_step(
         .collect();
     if promised == JOINING {
         return match members.is_empty() {
-            true => Step::Wait,
-            false => Step::Join(members),
+            true => BootstrapStep::Wait,
+            false => BootstrapStep::Join(members),
         };
     }
     if promised != 0 && promised != local_id {
         // The step depends on the state of the promised candidate.
         let chosen = peers.iter().find(|peer| peer.node.id == promised);
         return match chosen {
-            Some(chosen) if chosen.is_member => Step::Join(vec![chosen.clone()]),
-            Some(chosen) if chosen.promised != chosen.node.id => Step::Release,
-            _ => Step::Wait,
+            Some(chosen) if chosen.is_member => BootstrapStep::Join(vec![chosen.clone()]),
+            Some(chosen) if chosen.promised_to != chosen.node.id => BootstrapStep::Release,
+            _ => BootstrapStep::Wait,
         };
     }
     if promised == local_id {
         let peers = peers.iter();
         let rivals = peers
             .clone()
-            .any(|peer| peer.promised != 0 && peer.promised < local_id);
+            .any(|peer| peer.promised_to != 0 && peer.promised_to < local_id);
         if !members.is_empty() || rivals {
-            return Step::Release;
+            return BootstrapStep::Release;
         }
         let mut promised: Vec<PromiseResponse> = peers
-            .filter(|peer| peer.promised == local_id)
+            .filter(|peer| peer.promised_to == local_id)
             .cloned()
             .collect();
         promised.sort_by_key(|peer| peer.node.id);
         promised.truncate(expected - 1);
         return match promised.len() + 1 >= expected {
-            true => Step::Bootstrap(promised),
-            false => Step::Wait,
+            true => BootstrapStep::Bootstrap(promised),
+            false => BootstrapStep::Wait,
         };
     }
     if !members.is_empty() {
-        return Step::Join(members);
+        return BootstrapStep::Join(members);
     }
     let rank = peers.iter().filter(|peer| peer.node.id < local_id).count() as u32;
     let is_next = attempts >= rank * ATTEMPTS_PER_RANK;
-    let has_candidate = peers.iter().any(|peer| peer.promised == peer.node.id);
+    let has_candidate = peers.iter().any(|peer| peer.promised_to == peer.node.id);
     match peers.len() + 1 >= expected && is_next && !has_candidate {
-        true => Step::Promise,
-        false => Step::Wait,
+        true => BootstrapStep::BecomeCandidate,
+        false => BootstrapStep::Wait,
     }
 }
 
 impl Cluster {
     /// Builds the response to [`PeerCall::Promise`].
-    pub(super) async fn promise(&self, candidate_id: u64) -> Bytes {
+    pub(super) async fn handle_promise_request(&self, candidate_id: u64) -> Bytes {
         let is_member = || !self.rpc.group.state().members.is_empty();
-        let promised = self.promise.handle_request(candidate_id, is_member()).await;
+        let promised = self
+            .bootstrap_promise
+            .handle_request(candidate_id, is_member())
+            .await;
         let mut response = BytesMut::from(&rpc::ok()[..]);
         response.put_u8(is_member().into());
         response.put_u64_le(promised);
@@ -212,7 +219,7 @@ impl Cluster {
     /// a join request was accepted.
     pub(super) async fn bootstrap_or_join(&self, expected: usize, attempts: u32) -> bool {
         let discovered = self
-            .finder
+            .discovery
             .as_ref()
             .map_or(Vec::new(), |finder| finder.addresses());
         if !self.rpc.group.state().members.is_empty() {
@@ -221,7 +228,10 @@ impl Cluster {
             }
             return self.request_join(&discovered).await;
         }
-        let (promised, grants) = (self.promise.to.get(), self.promise.grants.get());
+        let (promised, grants) = (
+            self.bootstrap_promise.promised_to.get(),
+            self.bootstrap_promise.grant_count.get(),
+        );
         let mut request = BytesMut::from(&[PeerCall::Promise as u8][..]);
         request.put_u64_le(if promised == self.local.id {
             promised
@@ -245,16 +255,20 @@ impl Cluster {
         peers.retain(|peer| peer.node.id != self.local.id);
         let local_id = self.local.id;
         match next_step(local_id, promised, &peers, expected, attempts) {
-            Step::Wait => {}
-            // A witness stores no data and cannot bootstrap. The next node by rank will.
-            Step::Promise if self.local.is_witness => {}
-            Step::Promise => {
-                self.promise.change(0, local_id, grants).await;
+            BootstrapStep::Wait => {}
+            // A witness stores no data and cannot bootstrap. The node with the next higher id will.
+            BootstrapStep::BecomeCandidate if self.local.is_witness => {}
+            BootstrapStep::BecomeCandidate => {
+                self.bootstrap_promise
+                    .compare_and_set(0, local_id, grants)
+                    .await;
             }
-            Step::Release => {
-                self.promise.change(promised, 0, grants).await;
+            BootstrapStep::Release => {
+                self.bootstrap_promise
+                    .compare_and_set(promised, 0, grants)
+                    .await;
             }
-            Step::Bootstrap(peers) => {
+            BootstrapStep::Bootstrap(peers) => {
                 let peers = peers.into_iter().map(|peer| peer.node);
                 let voters: Vec<Member> = peers.chain([self.local.clone()]).collect();
                 if let Err(error) = self.bootstrap(&voters).await {
@@ -262,8 +276,13 @@ impl Cluster {
                 }
             }
             // Record the join first, so that no candidate can count this node.
-            Step::Join(_) if promised == 0 && !self.promise.change(0, JOINING, grants).await => {}
-            Step::Join(members) => {
+            BootstrapStep::Join(_)
+                if promised == 0
+                    && !self
+                        .bootstrap_promise
+                        .compare_and_set(0, JOINING, grants)
+                        .await => {}
+            BootstrapStep::Join(members) => {
                 let addresses = members
                     .iter()
                     .filter_map(|peer| peer.node.address.parse().ok());
@@ -287,7 +306,7 @@ impl Cluster {
                 let known: NodeAddress = member.member.address.parse().ok()?;
                 Some(((id, known), address.clone()))
             });
-        self.rpc.transport.set_moved(moved.collect());
+        self.rpc.transport.set_alternate_addresses(moved.collect());
     }
 }
 

@@ -10,7 +10,7 @@ use crate::base::clock;
 use crate::base::limits::{CLAIM_LISTEN_MS, CLAIM_VALID_MS, RECENT_BOOTSTRAP_MS};
 use crate::rt;
 
-/// Tracks the claims received since startup. Times are on the steady clock.
+/// Tracks the claims received since startup. Times are on the monotonic clock.
 pub struct BootstrapGuard {
     started_ms: u64,
     claimed_ms: Cell<Option<u64>>,

@@ -6,42 +6,42 @@ use crate::net::resp::Error;
 use crate::raft::{ChangeError, Group, Member, MemberState, epoch_of, group_of};
 
 use super::membership::{ChangeFailure, Cluster};
-use super::view::{Change, MemberName};
+use super::view::{ClusterChange, MemberName};
 
 /// Executes a change and returns once it is committed.
 ///
 /// # Errors
 /// If the change was rejected or its outcome is unknown. The message includes the error code.
-pub async fn change(cluster: &Cluster, change: Change) -> Result<(), ChangeFailure> {
+pub async fn execute_change(cluster: &Cluster, change: ClusterChange) -> Result<(), ChangeFailure> {
     let group = &cluster.rpc.group;
     let id_of = |name: &MemberName| {
-        let found = id_of(&group.state().members, name);
+        let found = resolve_member_id(&group.state().members, name);
         found.map_err(|unknown| {
             ChangeFailure::Refused(other_group_error(cluster, name).unwrap_or(unknown))
         })
     };
     let result = match &change {
-        Change::AddPeer { address, learner } => {
+        ClusterChange::AddPeer { address, learner } => {
             let member = identify_new_member(cluster, address).await;
             add_member(group, member.map_err(ChangeFailure::Refused)?, *learner).await
         }
-        Change::Remove(name) => {
+        ClusterChange::Remove(name) => {
             let id = id_of(name)?;
-            refuse_leaving(cluster, id).map_err(ChangeFailure::Refused)?;
+            ensure_not_leaving(cluster, id).map_err(ChangeFailure::Refused)?;
             group.remove(id).await
         }
-        Change::Promote(name) => group.promote(id_of(name)?).await,
-        Change::Demote(name) => group.demote(id_of(name)?).await,
-        Change::Transfer(name) => {
+        ClusterChange::Promote(name) => group.promote(id_of(name)?).await,
+        ClusterChange::Demote(name) => group.demote(id_of(name)?).await,
+        ClusterChange::Transfer(name) => {
             let to = name.as_ref().map(id_of).transpose()?;
             group.transfer(to).await.map(drop)
         }
-        Change::Split(request) => {
+        ClusterChange::Split(request) => {
             let partitioner = cluster.partitioner().ok_or(ChangeFailure::Retryable)?;
             let ids: Result<Vec<u64>, _> = request.members.iter().map(id_of).collect();
             partitioner.split(ids?, request.slot, request.force).await
         }
-        Change::AbortSplit => {
+        ClusterChange::AbortSplit => {
             let partitioner = cluster.partitioner().ok_or(ChangeFailure::Retryable)?;
             partitioner.abort_split().await
         }
@@ -54,8 +54,8 @@ pub async fn change(cluster: &Cluster, change: Change) -> Result<(), ChangeFailu
     })
 }
 
-/// Refuses to remove a learner that a split has named: its new group may need it to start.
-fn refuse_leaving(cluster: &Cluster, id: u64) -> Result<(), Error> {
+/// Refuses to remove a learner that a split is moving to a new group, which may need the learner in order to start.
+fn ensure_not_leaving(cluster: &Cluster, id: u64) -> Result<(), Error> {
     let group = &cluster.rpc.group;
     let Some(to) = group
         .split_in_progress()
@@ -85,10 +85,10 @@ pub(super) async fn identify_new_member(
     if let Some(error) = other_group_error(cluster, &MemberName::Id(id)) {
         return Err(error);
     }
-    if is_member && identity.cluster_id == cluster.cluster_id.known() && !is_known {
-        refuse_other_log(cluster, &identity.to_member(address)).await?;
+    if is_member && identity.cluster_id == cluster.cluster_id.get() && !is_known {
+        ensure_compatible_log(cluster, &identity.to_member(address)).await?;
     }
-    let was_member = identity.cluster_id != 0 && identity.cluster_id == cluster.cluster_id.known();
+    let was_member = identity.cluster_id != 0 && identity.cluster_id == cluster.cluster_id.get();
     if is_member && !is_known && !was_member {
         return Err(Error::new(format!(
             "ERR {address} belongs to another cluster, or is a single-node cluster: start it on an empty \
@@ -99,8 +99,8 @@ pub(super) async fn identify_new_member(
 }
 
 /// Refuses a node whose log is another group's, or this group's from before a forced recovery.
-async fn refuse_other_log(cluster: &Cluster, member: &Member) -> Result<(), Error> {
-    let end = cluster.log_end_of(member).await;
+async fn ensure_compatible_log(cluster: &Cluster, member: &Member) -> Result<(), Error> {
+    let end = cluster.fetch_log_end(member).await;
     let end = end.ok_or_else(|| Error::new(format!("ERR {} does not answer", member.address)))?;
     let local_group = &cluster.rpc.group;
     let owner = match end.map(|end| (group_of(end.term), epoch_of(end.term))) {
@@ -121,7 +121,7 @@ async fn refuse_other_log(cluster: &Cluster, member: &Member) -> Result<(), Erro
 
 /// The error for a node that is known to be in another group.
 fn other_group_error(cluster: &Cluster, name: &MemberName) -> Option<Error> {
-    let (map, local_group) = (cluster.map.borrow(), cluster.rpc.group.id());
+    let (map, local_group) = (cluster.group_map.borrow(), cluster.rpc.group.id());
     let (group, _) = map.members().find(|(group, member)| {
         *group != local_group
             && match name {
@@ -141,10 +141,10 @@ async fn add_member(group: &Group, member: Member, learner: bool) -> Result<(), 
     let members = group.state().members;
     let mut others = members
         .iter()
-        .map(|one| &one.member)
-        .filter(|one| one.id != id);
-    match others.find(|one| one.address == member.address) {
-        Some(before) => group.supersede(before.id, member).await?,
+        .map(|other| &other.member)
+        .filter(|other| other.id != id);
+    match others.find(|other| other.address == member.address) {
+        Some(before) => group.replace_member(before.id, member).await?,
         None => group.add_learner(member).await?,
     }
     match learner {
@@ -154,7 +154,7 @@ async fn add_member(group: &Group, member: Member, learner: bool) -> Result<(), 
 }
 
 /// Resolves a name to a member's id. The peer port is ignored.
-fn id_of(members: &[MemberState], name: &MemberName) -> Result<u64, Error> {
+fn resolve_member_id(members: &[MemberState], name: &MemberName) -> Result<u64, Error> {
     let is_named = |state: &&MemberState| match name {
         MemberName::Id(id) => state.member.id == *id,
         MemberName::Address(named) => {
@@ -174,7 +174,7 @@ mod tests {
     #[test]
     fn member_is_resolved_by_id_or_client_address() {
         let state = |id: u64, address: &str| MemberState {
-            leaves_for: None,
+            destination_group: None,
             member: Member::new(id, address),
             is_voter: true,
             matched_index: None,
@@ -197,7 +197,7 @@ mod tests {
                 Err("ERR 10.0.0.2:6380 is not a member of this cluster"),
             ),
         ] {
-            let id = id_of(&members, &name.parse().unwrap());
+            let id = resolve_member_id(&members, &name.parse().unwrap());
             assert_eq!(
                 id.map_err(|error| error.0.into_owned()),
                 expected.map_err(String::from)

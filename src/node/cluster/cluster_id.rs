@@ -4,7 +4,7 @@
 //! The id is generated before the bootstrap, but takes effect only if that succeeds: in the meantime another cluster,
 //! with its own id, may add this node.
 //!
-//! If that node is lost before any member has learned the id, the leader assigns a new one.
+//! If the bootstrapping node is lost before any member has learned the id, the leader assigns a new one.
 
 use std::cell::Cell;
 use std::io;
@@ -19,7 +19,7 @@ use crate::storage::log::meta::Meta;
 use super::membership::{Cluster, generate_id};
 
 /// Key in the meta store.
-const CLUSTER_ID: &str = "cluster-id";
+const CLUSTER_ID_KEY: &str = "cluster-id";
 
 /// Initial and maximum interval between queries while no member knows the id.
 const QUERY_INTERVAL_MIN: Duration = Duration::from_millis(200);
@@ -28,9 +28,9 @@ const QUERY_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// This node's persisted copy of the cluster id.
 pub struct ClusterId {
     meta: Rc<Meta>,
-    known: Cell<u64>,
+    id: Cell<u64>,
     /// The id that is being persisted, or 0.
-    pending: Cell<u64>,
+    pending_id: Cell<u64>,
 }
 
 impl ClusterId {
@@ -39,18 +39,18 @@ impl ClusterId {
     /// # Errors
     /// If the stored id is invalid, or a new one cannot be persisted.
     pub async fn load(meta: Rc<Meta>, group: &Group) -> Result<ClusterId, Fatal> {
-        let stored = meta.get(CLUSTER_ID).unwrap_or(vec![0; 8]);
-        let known = stored.try_into().map(u64::from_le_bytes);
-        let known = known.map_err(|_| Fatal::Corrupt {
-            what: format!("invalid id in the meta store row `{CLUSTER_ID}`"),
+        let stored = meta.get(CLUSTER_ID_KEY).unwrap_or(vec![0; 8]);
+        let id = stored.try_into().map(u64::from_le_bytes);
+        let id = id.map_err(|_| Fatal::Corrupt {
+            what: format!("invalid id in the meta store row `{CLUSTER_ID_KEY}`"),
         })?;
         let state = group.state();
         // Ignore an id that was generated for a bootstrap that did not complete.
-        let known = Cell::new(if state.members.is_empty() { 0 } else { known });
+        let id = Cell::new(if state.members.is_empty() { 0 } else { id });
         let cluster_id = ClusterId {
             meta,
-            known,
-            pending: Cell::default(),
+            id,
+            pending_id: Cell::default(),
         };
         if matches!(&state.members[..], [only] if only.member.id == state.node_id) {
             let generated = cluster_id.prepare().await?;
@@ -60,14 +60,14 @@ impl ClusterId {
     }
 
     /// The id, or 0 if it is not known yet.
-    pub fn known(&self) -> u64 {
-        self.known.get()
+    pub fn get(&self) -> u64 {
+        self.id.get()
     }
 
     /// The id reported to peers. It includes one that is being persisted, so that the leader does not assign a second.
     pub fn announced(&self) -> u64 {
-        match self.known() {
-            0 => self.pending.get(),
+        match self.get() {
+            0 => self.pending_id.get(),
             known => known,
         }
     }
@@ -78,10 +78,10 @@ impl ClusterId {
     /// # Errors
     /// If the id cannot be persisted.
     pub async fn prepare(&self) -> Result<u64, Fatal> {
-        match self.known() {
+        match self.get() {
             0 => {
                 let generated = generate_id();
-                self.put(generated).await?;
+                self.persist(generated).await?;
                 Ok(generated)
             }
             known => Ok(known),
@@ -90,7 +90,7 @@ impl ClusterId {
 
     /// Puts the generated id into effect after a successful bootstrap.
     pub fn commit(&self, generated: u64) {
-        self.known.set(generated);
+        self.id.set(generated);
     }
 
     /// Discards the generated id: this node belongs to another cluster, whose id it may already know.
@@ -98,26 +98,29 @@ impl ClusterId {
     /// # Errors
     /// If the generated id cannot be overwritten on disk.
     pub async fn roll_back(&self) -> Result<(), Fatal> {
-        self.put(self.known()).await
+        self.persist(self.get()).await
     }
 
     /// Persists the id that the members agree on.
     async fn adopt(&self, id: u64) -> Result<(), Fatal> {
-        self.pending.set(id);
-        self.put(id).await?;
-        self.known.set(id);
+        self.pending_id.set(id);
+        self.persist(id).await?;
+        self.id.set(id);
         Ok(())
     }
 
-    async fn put(&self, id: u64) -> Result<(), Fatal> {
-        let stored = self.meta.put(CLUSTER_ID, id.to_le_bytes().to_vec()).await;
+    async fn persist(&self, id: u64) -> Result<(), Fatal> {
+        let stored = self
+            .meta
+            .put(CLUSTER_ID_KEY, id.to_le_bytes().to_vec())
+            .await;
         stored.map_err(|error| Fatal::Setup(format!("cannot persist the cluster id: {error}")))
     }
 }
 
 /// The id on a node's disk, if it has one.
-pub fn stored(meta: &Meta) -> Option<u64> {
-    let id = meta.get(CLUSTER_ID)?.try_into().map(u64::from_le_bytes);
+pub fn read_stored(meta: &Meta) -> Option<u64> {
+    let id = meta.get(CLUSTER_ID_KEY)?.try_into().map(u64::from_le_bytes);
     id.ok().filter(|id| *id != 0)
 }
 
@@ -126,17 +129,17 @@ pub fn stored(meta: &Meta) -> Option<u64> {
 /// # Errors
 /// If the write fails.
 pub async fn replace(meta: &Meta, id: u64) -> io::Result<()> {
-    meta.put(CLUSTER_ID, id.to_le_bytes().to_vec()).await
+    meta.put(CLUSTER_ID_KEY, id.to_le_bytes().to_vec()).await
 }
 
 /// Queries the members until one knows the cluster id. The weak reference lets a stopped node be dropped.
-pub async fn learn(cluster: Weak<Cluster>) {
+pub async fn learn_from_peers(cluster: Weak<Cluster>) {
     let mut pause = QUERY_INTERVAL_MIN;
     while let Some(cluster) = cluster.upgrade()
-        && cluster.cluster_id.known() == 0
+        && cluster.cluster_id.get() == 0
     {
         if let Some(id) = cluster.find_id().await
-            && cluster.cluster_id.known() == 0
+            && cluster.cluster_id.get() == 0
             && let Err(error) = cluster.cluster_id.adopt(id).await
         {
             tracing::warn!("{error}");
@@ -164,13 +167,13 @@ impl Cluster {
                 None => is_lost = false,
             }
         }
-        // Node ids are random too, and successive leaders choose the same one.
+        // Use the highest node id as the cluster id: it is random, and successive leaders choose the same value.
         members.map(|member| member.id).max().filter(|_| is_lost)
     }
 
     async fn id_announced_by(&self, member: &Member) -> Option<u64> {
         let reply = self.identify(&member.address.parse().ok()?).await?;
-        // Another node there may belong to another cluster.
+        // A different node at that address may belong to another cluster.
         (reply.node_id == member.id).then_some(reply.cluster_id)
     }
 }
@@ -181,7 +184,7 @@ mod tests {
     use crate::rt::net::run_test;
 
     fn persisted_id(meta: &Meta) -> u64 {
-        let stored = meta.get(CLUSTER_ID).unwrap_or(vec![0; 8]);
+        let stored = meta.get(CLUSTER_ID_KEY).unwrap_or(vec![0; 8]);
         u64::from_le_bytes(stored.try_into().unwrap())
     }
 
@@ -194,16 +197,16 @@ mod tests {
             let meta = Rc::new(Meta::open(&dir).unwrap());
             let cluster_id = ClusterId {
                 meta: meta.clone(),
-                known: Cell::default(),
-                pending: Cell::default(),
+                id: Cell::default(),
+                pending_id: Cell::default(),
             };
             let generated = cluster_id.prepare().await.unwrap();
-            assert_eq!((persisted_id(&meta), cluster_id.known()), (generated, 0));
+            assert_eq!((persisted_id(&meta), cluster_id.get()), (generated, 0));
             cluster_id.roll_back().await.unwrap();
-            assert_eq!((persisted_id(&meta), cluster_id.known()), (0, 0));
+            assert_eq!((persisted_id(&meta), cluster_id.get()), (0, 0));
             // Another cluster's id arrives before or after the generated one is persisted.
             for adopt_first in [true, false] {
-                cluster_id.known.set(0);
+                cluster_id.id.set(0);
                 let (generated, adopted) = if adopt_first {
                     let (adopted, generated) =
                         futures::join!(cluster_id.adopt(77), cluster_id.prepare());
@@ -213,18 +216,18 @@ mod tests {
                 };
                 generated.and(adopted).unwrap();
                 cluster_id.roll_back().await.unwrap();
-                assert_eq!((persisted_id(&meta), cluster_id.known()), (77, 77));
+                assert_eq!((persisted_id(&meta), cluster_id.get()), (77, 77));
             }
             assert_eq!(cluster_id.prepare().await.unwrap(), 77);
             let bootstrapping = ClusterId {
                 meta: meta.clone(),
-                known: Cell::default(),
-                pending: Cell::default(),
+                id: Cell::default(),
+                pending_id: Cell::default(),
             };
             let generated = bootstrapping.prepare().await.unwrap();
             bootstrapping.commit(generated);
             assert_eq!(
-                (persisted_id(&meta), bootstrapping.known()),
+                (persisted_id(&meta), bootstrapping.get()),
                 (generated, generated)
             );
         });

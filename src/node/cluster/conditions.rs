@@ -1,5 +1,5 @@
-//! Rate-limited reporting of conditions that begin and end. Each is logged once; a quick recurrence is only
-//! counted, unless it then persists.
+//! Rate-limits the logging of conditions such as "a member is unreachable". The start and the end are logged once. A
+//! quick recurrence is only counted, unless it persists.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ struct ConditionState {
     is_logged: bool,
     /// When the condition was last logged.
     logged_ms: Option<u64>,
-    suppressed: u32,
+    suppressed_count: u32,
 }
 
 /// The state of each condition, by key.
@@ -63,12 +63,12 @@ impl<K: Ord> Conditions<K> {
                 if std::mem::take(&mut state.is_logged) {
                     return Some(Transition::Ended { after_ms });
                 }
-                state.suppressed += 1;
+                state.suppressed_count += 1;
             }
             let times = if logged_recently {
                 0
             } else {
-                std::mem::take(&mut state.suppressed)
+                std::mem::take(&mut state.suppressed_count)
             };
             return (times > 0).then_some(Transition::Repeated { times });
         }
@@ -79,7 +79,7 @@ impl<K: Ord> Conditions<K> {
         }
         state.is_logged = true;
         state.logged_ms = Some(now_ms);
-        let suppressed = std::mem::take(&mut state.suppressed);
+        let suppressed = std::mem::take(&mut state.suppressed_count);
         Some(Transition::Started { suppressed })
     }
 

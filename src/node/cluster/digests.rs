@@ -23,20 +23,20 @@ use crate::base::limits::{
     DIGEST_COMPARE_MS, DIGEST_ENTRY_TIMEOUT_MS, DIGEST_SLICE_US, DIGEST_SWEEP_MS_MIN,
     DIGESTS_RETAINED,
 };
-use crate::data::keyspace::OrderSlice;
+use crate::data::keyspace::ScanOrderRange;
 use crate::data::value::{DIGEST_BYTES, Digest};
 use crate::raft::PeerCall;
 
 use super::view::DigestView;
 
-/// Version of the digest algorithm. Nodes with different versions do not compare. Raise it when the layout of value
-/// images or the seed of the table order changes.
+/// Version of the digest algorithm. Nodes with different versions do not compare digests. Raise it when the checkpoint
+/// encoding of values or the hash seed of the scan order changes.
 pub const DIGEST_VERSION: u8 = 2;
 
 /// The initial slice size: small enough to be cheap with any number of keys.
 const PREFIX_BITS_INITIAL: u8 = 14;
 
-/// At most 2^20 slices of the scan order: less than one key each.
+/// Limits a sweep to 2^20 slices of the scan order.
 const PREFIX_BITS_MAX: u8 = 20;
 
 /// Approximate number of entries in a segment of the keyspace's table.
@@ -49,7 +49,7 @@ const SAMPLE_BYTES: usize = 16 + DIGEST_BYTES;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DigestSample {
     pub index: u64,
-    pub slice: OrderSlice,
+    pub slice: ScanOrderRange,
     pub digest: Digest,
 }
 
@@ -66,13 +66,13 @@ pub struct Digests(RefCell<State>);
 struct State {
     shards: usize,
     /// Samples that still lack some shards' parts, oldest first.
-    incomplete: VecDeque<PartialSample>,
+    partial_samples: VecDeque<PartialSample>,
     /// The most recent complete samples, oldest first.
     history: VecDeque<DigestSample>,
     view: DigestView,
     sweep: Sweep,
     compared_ms: u64,
-    comparing: bool,
+    is_comparing: bool,
     /// The agreed index that was last sent to the peers.
     announced_index: Option<u64>,
 }
@@ -92,14 +92,14 @@ struct Sweep {
     /// The last log index when the sweep started.
     started_index: u64,
     /// The slice whose digest is pending, and when it was requested.
-    requested: Option<(OrderSlice, u64)>,
+    pending_request: Option<(ScanOrderRange, u64)>,
 }
 
 impl Digests {
     pub fn new(shards: usize) -> Digests {
         Digests(RefCell::new(State {
             shards,
-            incomplete: VecDeque::new(),
+            partial_samples: VecDeque::new(),
             history: VecDeque::new(),
             view: DigestView::default(),
             sweep: Sweep {
@@ -107,24 +107,31 @@ impl Digests {
                 prefix_bits: PREFIX_BITS_INITIAL,
                 started_ms: 0,
                 started_index: 0,
-                requested: None,
+                pending_request: None,
             },
             compared_ms: 0,
-            comparing: false,
+            is_comparing: false,
             announced_index: None,
         }))
     }
 
     /// Adds one shard's part of a sample, which took `elapsed_us` to compute.
-    pub fn add_part(&self, part: DigestSample, elapsed_us: u64) {
-        self.0.borrow_mut().add_part(part, elapsed_us);
+    pub fn add_shard_digest(&self, part: DigestSample, elapsed_us: u64) {
+        self.0.borrow_mut().add_shard_digest(part, elapsed_us);
     }
 
     /// Returns the slice whose digest is due, if any. The leader calls it about ten times a second. `written_index` is
     /// the index of the last entry with batches.
-    pub fn due(&self, written_index: u64, last_index: u64, now_ms: u64) -> Option<OrderSlice> {
+    pub fn next_due_slice(
+        &self,
+        written_index: u64,
+        last_index: u64,
+        now_ms: u64,
+    ) -> Option<ScanOrderRange> {
         let mut state = self.0.borrow_mut();
-        state.sweep.due(written_index, last_index, now_ms)
+        state
+            .sweep
+            .next_due_slice(written_index, last_index, now_ms)
     }
 
     /// Starts a comparison if one is due. If it returns true, follow with [`Digests::finish_comparison`].
@@ -134,18 +141,18 @@ impl Digests {
         let due = now_ms.saturating_sub(state.compared_ms) >= DIGEST_COMPARE_MS;
         // Peers learn the agreed index only from the next request.
         let agreed = state.view.agreed_index;
-        if state.comparing || !due || (newest <= agreed && state.announced_index == agreed) {
+        if state.is_comparing || !due || (newest <= agreed && state.announced_index == agreed) {
             return false;
         }
         state.announced_index = agreed;
-        (state.comparing, state.compared_ms) = (true, now_ms);
+        (state.is_comparing, state.compared_ms) = (true, now_ms);
         true
     }
 
     /// Compares the peers' digests with the local ones.
     pub fn finish_comparison(&self, local: &str, peers: &[PeerDigests]) {
         let mut state = self.0.borrow_mut();
-        state.comparing = false;
+        state.is_comparing = false;
         if peers.is_empty() {
             return;
         }
@@ -173,7 +180,7 @@ impl Digests {
 
     /// Appends the response to `request`, given without its kind byte. Returns `None` if the request is truncated or of
     /// another version.
-    pub fn respond(&self, mut request: &[u8], response: &mut BytesMut) -> Option<()> {
+    pub fn handle_request(&self, mut request: &[u8], response: &mut BytesMut) -> Option<()> {
         if request.try_get_u8().ok()? != DIGEST_VERSION {
             return None;
         }
@@ -185,14 +192,14 @@ impl Digests {
         response.put_u8(DIGEST_VERSION);
         for sample in state.history.iter().filter(|sample| sample.index > since) {
             response.put_u64_le(sample.index);
-            response.put_u64_le(sample.slice.code());
+            response.put_u64_le(sample.slice.to_code());
             response.put_slice(&sample.digest.to_bytes());
         }
         Some(())
     }
 
     /// This node's digest of `slice`, if one was taken after log index `index`.
-    pub fn sample_after(&self, index: u64, slice: OrderSlice) -> Option<DigestSample> {
+    pub fn sample_after(&self, index: u64, slice: ScanOrderRange) -> Option<DigestSample> {
         let state = self.0.borrow();
         let mut newer = state
             .history
@@ -223,7 +230,7 @@ pub fn decode_samples(response: &[u8]) -> Option<Vec<DigestSample>> {
     let sample = |mut bytes: &[u8]| {
         Some(DigestSample {
             index: bytes.try_get_u64_le().ok()?,
-            slice: OrderSlice::of_code(bytes.try_get_u64_le().ok()?)?,
+            slice: ScanOrderRange::from_code(bytes.try_get_u64_le().ok()?)?,
             digest: Digest::from_bytes(bytes.try_into().ok()?),
         })
     };
@@ -241,11 +248,14 @@ fn compare(
 ) -> (Option<u64>, Option<String>) {
     let (mut agreed, mut mismatch) = (None, None);
     for sample in history {
-        let is_here =
+        let is_same_slice =
             |other: &&DigestSample| other.index == sample.index && other.slice == sample.slice;
-        let found = peers
-            .iter()
-            .map(|peer| peer.samples.iter().find(is_here).map(|found| found.digest));
+        let found = peers.iter().map(|peer| {
+            peer.samples
+                .iter()
+                .find(is_same_slice)
+                .map(|found| found.digest)
+        });
         let found: Vec<Option<Digest>> = found.collect();
         if found.iter().all(|digest| *digest == Some(sample.digest)) {
             agreed = Some(sample.index);
@@ -265,16 +275,16 @@ fn compare(
 }
 
 impl State {
-    fn add_part(&mut self, part: DigestSample, elapsed_us: u64) {
+    fn add_shard_digest(&mut self, part: DigestSample, elapsed_us: u64) {
         let same = |partial: &PartialSample| partial.sample.index == part.index;
-        let at = match self.incomplete.iter().position(same) {
-            Some(at) => at,
+        let position = match self.partial_samples.iter().position(same) {
+            Some(position) => position,
             None => {
-                // Bound the queue: a replaced keyspace never delivers its outstanding parts.
-                if self.incomplete.len() == DIGESTS_RETAINED {
-                    self.incomplete.pop_front();
+                // Bound the queue: after a snapshot install, the shards never report their outstanding digests.
+                if self.partial_samples.len() == DIGESTS_RETAINED {
+                    self.partial_samples.pop_front();
                 }
-                self.incomplete.push_back(PartialSample {
+                self.partial_samples.push_back(PartialSample {
                     sample: DigestSample {
                         digest: Digest::default(),
                         ..part
@@ -282,17 +292,18 @@ impl State {
                     missing_shards: self.shards,
                     slowest_us: 0,
                 });
-                self.incomplete.len() - 1
+                self.partial_samples.len() - 1
             }
         };
-        let partial = &mut self.incomplete[at];
+        let partial = &mut self.partial_samples[position];
         partial.sample.digest += part.digest;
         partial.slowest_us = partial.slowest_us.max(elapsed_us);
         partial.missing_shards -= 1;
         if partial.missing_shards == 0
-            && let Some(complete) = self.incomplete.remove(at)
+            && let Some(complete) = self.partial_samples.remove(position)
         {
-            let elapsed_us = entry_time_us(complete.slowest_us, complete.sample.digest.entries());
+            let elapsed_us =
+                entry_time_us(complete.slowest_us, complete.sample.digest.entry_count());
             self.sweep.advance(complete.sample.slice, elapsed_us);
             if self.history.len() == DIGESTS_RETAINED {
                 self.history.pop_front();
@@ -317,8 +328,13 @@ fn entry_time_us(elapsed_us: u64, entries: u64) -> u64 {
 }
 
 impl Sweep {
-    fn due(&mut self, written_index: u64, last_index: u64, now_ms: u64) -> Option<OrderSlice> {
-        if let Some((_, requested_ms)) = self.requested {
+    fn next_due_slice(
+        &mut self,
+        written_index: u64,
+        last_index: u64,
+        now_ms: u64,
+    ) -> Option<ScanOrderRange> {
+        if let Some((_, requested_ms)) = self.pending_request {
             if now_ms.saturating_sub(requested_ms) < DIGEST_ENTRY_TIMEOUT_MS {
                 return None;
             }
@@ -330,15 +346,15 @@ impl Sweep {
             }
             (self.started_ms, self.started_index) = (now_ms, last_index);
         }
-        let slice = OrderSlice::starting_at(self.start, self.prefix_bits);
-        self.requested = Some((slice, now_ms));
+        let slice = ScanOrderRange::starting_at(self.start, self.prefix_bits);
+        self.pending_request = Some((slice, now_ms));
         Some(slice)
     }
 
     /// Advances past a completed slice, and sizes the next one by `elapsed_us`.
-    fn advance(&mut self, slice: OrderSlice, elapsed_us: u64) {
+    fn advance(&mut self, slice: ScanOrderRange, elapsed_us: u64) {
         if self
-            .requested
+            .pending_request
             .take_if(|(requested, _)| *requested == slice)
             .is_none()
         {
@@ -368,7 +384,7 @@ mod tests {
     fn sample_at(index: u64, value: &str) -> DigestSample {
         DigestSample {
             index,
-            slice: OrderSlice::ALL,
+            slice: ScanOrderRange::ALL,
             digest: digest(value),
         }
     }
@@ -383,7 +399,9 @@ mod tests {
     /// A single-shard node with these samples.
     fn with_samples(samples: &[DigestSample]) -> Digests {
         let digests = Digests::new(1);
-        samples.iter().for_each(|one| digests.add_part(*one, 1));
+        samples
+            .iter()
+            .for_each(|one| digests.add_shard_digest(*one, 1));
         digests
     }
 
@@ -394,14 +412,14 @@ mod tests {
             assert!(!digests.start_comparison(10_000));
             // Some shards may report a later sample first.
             if part < 2 {
-                digests.add_part(sample_at(9, "later"), 1);
+                digests.add_shard_digest(sample_at(9, "later"), 1);
             }
-            digests.add_part(sample_at(5, "part"), 1);
+            digests.add_shard_digest(sample_at(5, "part"), 1);
         }
         assert!(digests.start_comparison(10_000));
         let mut response = BytesMut::new();
         assert_eq!(
-            digests.respond(&digests.request()[1..], &mut response),
+            digests.handle_request(&digests.request()[1..], &mut response),
             Some(())
         );
         let samples = decode_samples(&response).unwrap();
@@ -458,11 +476,14 @@ mod tests {
         // Peers learn the result from the next request.
         let other = with_samples(&local);
         let request = digests.request();
-        assert_eq!(other.respond(&request[1..], &mut BytesMut::new()), Some(()));
+        assert_eq!(
+            other.handle_request(&request[1..], &mut BytesMut::new()),
+            Some(())
+        );
         let view = other.view();
         assert_eq!((view.agreed_index, view.mismatch), (Some(4), Some(report)));
         // Other versions are not compared.
-        assert_eq!(other.respond(&[9; 20], &mut BytesMut::new()), None);
+        assert_eq!(other.handle_request(&[9; 20], &mut BytesMut::new()), None);
     }
 
     #[test]
@@ -470,19 +491,23 @@ mod tests {
         let digests = Digests::new(1);
         let (mut now_ms, mut index) = (100_000, 10);
         // Nothing was written.
-        assert_eq!(digests.due(0, 0, now_ms), None);
+        assert_eq!(digests.next_due_slice(0, 0, now_ms), None);
         let sweep = |elapsed_us: u64, now_ms: &mut u64, index: &mut u64| {
             let (written, mut slices) = (*index, 0);
             while slices < 100
-                && let Some(slice) = digests.due(written, *index, *now_ms)
+                && let Some(slice) = digests.next_due_slice(written, *index, *now_ms)
             {
-                assert_eq!(digests.due(written, *index, *now_ms), None, "one at a time");
+                assert_eq!(
+                    digests.next_due_slice(written, *index, *now_ms),
+                    None,
+                    "one at a time"
+                );
                 (*index, slices) = (*index + 1, slices + 1);
                 // Use so many entries that the fixed cost per segment is negligible.
                 let mut bytes = [0; DIGEST_BYTES];
                 bytes[DIGEST_BYTES - 4] = 1;
                 let digest = Digest::from_bytes(&bytes);
-                digests.add_part(
+                digests.add_shard_digest(
                     DigestSample {
                         index: *index,
                         slice,
@@ -496,12 +521,16 @@ mod tests {
         };
         // Fast slices grow until one covers the keyspace.
         assert!(sweep(1, &mut now_ms, &mut index) > 10);
-        assert_eq!(digests.due(index, index, now_ms), None, "not so soon again");
+        assert_eq!(
+            digests.next_due_slice(index, index, now_ms),
+            None,
+            "not so soon again"
+        );
         now_ms += DIGEST_SWEEP_MS_MIN;
         assert_eq!(sweep(1, &mut now_ms, &mut index), 1);
         now_ms += DIGEST_SWEEP_MS_MIN;
         assert_eq!(
-            digests.due(index - 1, index, now_ms),
+            digests.next_due_slice(index - 1, index, now_ms),
             None,
             "nothing was written since"
         );
@@ -512,10 +541,10 @@ mod tests {
         assert!(sweep(DIGEST_SLICE_US + 1, &mut now_ms, &mut index) > 1);
         // A lost request is repeated.
         now_ms += DIGEST_SWEEP_MS_MIN;
-        let lost = digests.due(index, index, now_ms);
+        let lost = digests.next_due_slice(index, index, now_ms);
         assert!(lost.is_some());
         assert_eq!(
-            digests.due(index, index, now_ms + DIGEST_ENTRY_TIMEOUT_MS),
+            digests.next_due_slice(index, index, now_ms + DIGEST_ENTRY_TIMEOUT_MS),
             lost
         );
     }

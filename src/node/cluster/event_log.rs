@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use crate::raft::{MemberState, Role, State, display_term};
+use crate::raft::{GroupState, MemberState, Role, display_term};
 
 use super::conditions::{Conditions, Transition, format_repeats};
 
@@ -21,17 +21,17 @@ const CAUGHT_UP_MS: u64 = 1000;
 
 /// A log line.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Line {
+pub struct LogLine {
     pub is_warning: bool,
     pub text: String,
 }
 
 /// One sample of the Raft state.
 pub struct RaftSample<'l> {
-    pub state: &'l State,
+    pub state: &'l GroupState,
     /// Whether there is a connection to a member, or from it.
     pub is_connected: &'l dyn Fn(u64) -> bool,
-    /// On the steady clock.
+    /// The sample time, on the monotonic clock.
     pub now_ms: u64,
 }
 
@@ -61,12 +61,12 @@ pub struct EventLog {
     joined_ms: BTreeMap<u64, u64>,
     leader: Option<Leader>,
     is_leaderless: bool,
-    /// Since when this node has been without a leader, and since when it has been the leader.
+    /// `[0]`: since when this node has had no leader. `[1]`: since when it has been the leader.
     since_ms: [Option<u64>; 2],
     conditions: Conditions<Condition>,
     /// Recent samples of the leader's log: the time and the last index.
     last_indexes: VecDeque<(u64, u64)>,
-    lines: Vec<Line>,
+    lines: Vec<LogLine>,
 }
 
 impl EventLog {
@@ -85,7 +85,7 @@ impl EventLog {
     }
 
     /// Returns the log lines for the changes since the previous sample.
-    pub fn update(&mut self, sample: &RaftSample<'_>) -> Vec<Line> {
+    pub fn update(&mut self, sample: &RaftSample<'_>) -> Vec<LogLine> {
         self.check_membership(sample);
         match &sample.state.members[..] {
             // A single node does not log its own election.
@@ -107,14 +107,14 @@ impl EventLog {
     }
 
     fn info(&mut self, text: String) {
-        self.lines.push(Line {
+        self.lines.push(LogLine {
             is_warning: false,
             text,
         });
     }
 
     fn warn(&mut self, text: String) {
-        self.lines.push(Line {
+        self.lines.push(LogLine {
             is_warning: true,
             text,
         });
@@ -122,9 +122,9 @@ impl EventLog {
 
     fn check_membership(&mut self, sample: &RaftSample<'_>) {
         let state = sample.state;
-        let members = state.members.iter().map(|one| {
-            let address = one.member.address.clone();
-            (one.member.id, (address, one.is_voter))
+        let members = state.members.iter().map(|member_state| {
+            let address = member_state.member.address.clone();
+            (member_state.member.id, (address, member_state.is_voter))
         });
         let now: BTreeMap<u64, (String, bool)> = members.collect();
         if self.members.as_ref() == Some(&now) {
@@ -173,7 +173,12 @@ impl EventLog {
             true => Some(state.node_id),
             false => state.leader.filter(|_| state.has_quorum),
         };
-        let member = leader.and_then(|id| state.members.iter().find(|one| one.member.id == id));
+        let member = leader.and_then(|id| {
+            state
+                .members
+                .iter()
+                .find(|member_state| member_state.member.id == id)
+        });
         let Some(member) = member else {
             let since_ms = *self.since_ms[0].get_or_insert(now_ms);
             if now_ms.saturating_sub(since_ms) >= LEADERLESS_MS && !self.is_leaderless {
@@ -201,7 +206,7 @@ impl EventLog {
             last.contact_ms = contact_ms;
             if std::mem::take(&mut self.is_leaderless) {
                 let after = format_duration(leaderless_ms.unwrap_or(0));
-                let name = name(state, member.member.id);
+                let name = display_name(state, member.member.id);
                 self.info(format!(
                     "{name} is still the leader, after {after} without a leader"
                 ));
@@ -219,7 +224,7 @@ impl EventLog {
             .leader
             .replace(now)
             .map(|last| self.election_reason(sample, &last, member.member.id));
-        let name = name(state, member.member.id);
+        let name = display_name(state, member.member.id);
         let (term, reason) = (display_term(state.term), reason.unwrap_or_default());
         self.info(format!("leader elected: {name} in term {term}{reason}"));
     }
@@ -260,9 +265,16 @@ impl EventLog {
         let joined_ms = &self.joined_ms;
         let is_new = |id: u64| joined_ms.get(&id).is_some_and(|at_ms| is_recent(*at_ms));
         let others = state.members.iter();
-        let others = others.filter(|one| one.member.id != state.node_id && !is_new(one.member.id));
+        let others = others.filter(|member_state| {
+            member_state.member.id != state.node_id && !is_new(member_state.member.id)
+        });
         let others: Vec<&MemberState> = others.collect();
-        let is_member = |id: &u64| state.members.iter().any(|one| one.member.id == *id);
+        let is_member = |id: &u64| {
+            state
+                .members
+                .iter()
+                .any(|member_state| member_state.member.id == *id)
+        };
         self.conditions.retain(|condition| match condition {
             Condition::NoMajority => true,
             Condition::Unreachable(id) | Condition::Lagging(id) => is_member(id),
@@ -277,7 +289,10 @@ impl EventLog {
             .update(Condition::NoMajority, !state.has_quorum, now_ms)
         {
             Some(Transition::Started { suppressed }) => {
-                let voters = state.members.iter().filter(|one| one.is_voter);
+                let voters = state
+                    .members
+                    .iter()
+                    .filter(|member_state| member_state.is_voter);
                 let text = format!(
                     "quorum lost: no majority of the {} voters is reachable; writes are blocked",
                     voters.count()
@@ -374,8 +389,11 @@ impl EventLog {
     }
 }
 
-fn name(state: &State, id: u64) -> String {
-    let member = state.members.iter().find(|one| one.member.id == id);
+fn display_name(state: &GroupState, id: u64) -> String {
+    let member = state
+        .members
+        .iter()
+        .find(|member_state| member_state.member.id == id);
     match member {
         _ if id == state.node_id => "this node".to_string(),
         Some(member) => member.member.address.clone(),

@@ -5,16 +5,16 @@ use super::*;
 const LEASE_MS: u64 = 450;
 
 /// A group of three as node 1 sees it, in which `leader` leads.
-fn state(leader: Option<u64>, term: u64) -> State {
+fn state(leader: Option<u64>, term: u64) -> GroupState {
     let member = |id: u64| MemberState {
-        leaves_for: None,
+        destination_group: None,
         member: Member::new(id, format!("10.0.0.{id}:6379")),
         is_voter: true,
         matched_index: Some(100),
         last_contact_ms: Some(0),
         is_reachable: true,
     };
-    State {
+    GroupState {
         node_id: 1,
         role: match leader {
             Some(1) => Role::Leader,
@@ -33,7 +33,7 @@ fn state(leader: Option<u64>, term: u64) -> State {
         members: [1, 2, 3].map(member).into(),
         has_quorum: leader.is_some(),
         is_voting: true,
-        is_changing: false,
+        is_joint: false,
         failure: None,
     }
 }
@@ -47,7 +47,7 @@ impl Harness {
     }
 
     /// Samples `state` for `ms` and returns the logged lines.
-    fn run_for(&mut self, ms: u64, state: &State, disconnected: &[u64]) -> Vec<String> {
+    fn run_for(&mut self, ms: u64, state: &GroupState, disconnected: &[u64]) -> Vec<String> {
         let mut lines = Vec::new();
         for _ in 0..(ms / 100).max(1) {
             self.1 += 100;
@@ -86,37 +86,37 @@ fn leader_change_is_logged_with_its_reason() {
 #[test]
 fn leader_logs_unreachable_and_lagging_members() {
     let mut harness = Harness::new();
-    let mut now = state(Some(1), 2);
+    let mut current = state(Some(1), 2);
     assert_eq!(
-        harness.run_for(2000, &now, &[]),
+        harness.run_for(2000, &current, &[]),
         ["leader elected: this node in term 2"]
     );
     let text =
         "10.0.0.3:6379 is unreachable: it closed its connections, or the network dropped them";
-    assert_eq!(harness.run_for(3000, &now, &[3]), [text]);
+    assert_eq!(harness.run_for(3000, &current, &[3]), [text]);
     assert_eq!(
-        harness.run_for(1000, &now, &[]),
+        harness.run_for(1000, &current, &[]),
         ["10.0.0.3:6379 is reachable again after 3.0 s"]
     );
-    now.last_index = Some(5000);
+    current.last_index = Some(5000);
     let text = "10.0.0.2:6379 is lagging by 4900 entries and catching up";
-    now.members[2].matched_index = Some(5000);
-    assert_eq!(harness.run_for(6000, &now, &[]), [text]);
-    now.members[1].matched_index = Some(5000);
-    let caught_up = harness.run_for(1000, &now, &[]);
+    current.members[2].matched_index = Some(5000);
+    assert_eq!(harness.run_for(6000, &current, &[]), [text]);
+    current.members[1].matched_index = Some(5000);
+    let caught_up = harness.run_for(1000, &current, &[]);
     assert!(
         caught_up[0].starts_with("10.0.0.2:6379 caught up after "),
         "{caught_up:?}"
     );
-    now.has_quorum = false;
-    let lines = harness.run_for(12_000, &now, &[]);
+    current.has_quorum = false;
+    let lines = harness.run_for(12_000, &current, &[]);
     assert_eq!(
         lines,
         ["quorum lost: no majority of the 3 voters is reachable; writes are blocked"]
     );
-    now.has_quorum = true;
+    current.has_quorum = true;
     assert_eq!(
-        harness.run_for(1000, &now, &[]),
+        harness.run_for(1000, &current, &[]),
         ["quorum restored after 12 s"]
     );
 }
@@ -124,32 +124,32 @@ fn leader_logs_unreachable_and_lagging_members() {
 #[test]
 fn membership_changes_are_logged_with_addresses() {
     let mut harness = Harness::new();
-    let mut now = state(Some(2), 2);
-    harness.run_for(100, &now, &[]);
+    let mut current = state(Some(2), 2);
+    harness.run_for(100, &current, &[]);
     let member = |id: u64, is_voter| {
         let mut member = state(None, 0).members[0].clone();
         member.member = Member::new(id, format!("10.0.0.{id}:6379"));
         MemberState { is_voter, ..member }
     };
-    now.members.push(member(4, false));
+    current.members.push(member(4, false));
     // The new member has not responded yet.
-    now.members[3].is_reachable = false;
+    current.members[3].is_reachable = false;
     assert_eq!(
-        harness.run_for(200, &now, &[]),
+        harness.run_for(200, &current, &[]),
         ["10.0.0.4:6379 joined as a learner"]
     );
-    now.members[3].is_voter = true;
+    current.members[3].is_voter = true;
     let text = "10.0.0.4:6379 was promoted to voter: the cluster has 4 voters";
-    assert_eq!(harness.run_for(200, &now, &[]), [text]);
-    now.members[3].member.address = "10.0.0.9:7000".into();
+    assert_eq!(harness.run_for(200, &current, &[]), [text]);
+    current.members[3].member.address = "10.0.0.9:7000".into();
     assert_eq!(
-        harness.run_for(200, &now, &[]),
+        harness.run_for(200, &current, &[]),
         ["10.0.0.4:6379 changed its address to 10.0.0.9:7000"]
     );
-    now.members[3].is_voter = false;
+    current.members[3].is_voter = false;
     let text = "10.0.0.9:7000 was demoted to learner: the cluster has 3 voters";
-    assert_eq!(harness.run_for(200, &now, &[]), [text]);
-    now.members.pop();
+    assert_eq!(harness.run_for(200, &current, &[]), [text]);
+    current.members.pop();
     let text = "10.0.0.9:7000 was removed: the cluster has 3 voters";
-    assert_eq!(harness.run_for(200, &now, &[]), [text]);
+    assert_eq!(harness.run_for(200, &current, &[]), [text]);
 }

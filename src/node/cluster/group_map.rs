@@ -7,7 +7,7 @@
 //!
 //! | encoding | |
 //! |---|---|
-//! | map | layout u8 (1), then groups |
+//! | map | format version u8 (1), then groups |
 //! | group | first slot u16, end u16; term (as of group 0 in its epoch), leader id or 0, keys, bytes, revision, age in ms or 2^64-1: u64 each; members u16 |
 //! | member | id u64, 1 voter + 2 witness + 4 reachable u8, matched index u64, then address and zone, each after its length u16 |
 
@@ -18,22 +18,22 @@ use bytes::{Buf, BufMut};
 use crate::base::clock;
 use crate::base::limits::{GROUP_DOWN_AFTER_MS, SPLIT_WAIT_MS};
 use crate::base::slot::SlotRange;
-use crate::catalog::{Decision, Handover};
-use crate::raft::{EPOCH_MAX, Member, Split, display_term, epoch_of, term_in};
+use crate::catalog::{SplitAttempt, SplitDecision};
+use crate::raft::{EPOCH_MAX, Member, Split, display_term, encode_term, epoch_of};
 
 use super::topology::GroupView;
 use super::view::{MemberView, address_of};
 
-const LAYOUT: u8 = 1;
+const FORMAT_VERSION: u8 = 1;
 
 /// The groups by their ids. Empty in a cluster of one group.
 #[derive(Default)]
 pub struct GroupMap {
-    /// Each report with the time of its arrival, on the steady clock.
+    /// Each group's latest report and its arrival time, on the monotonic clock.
     groups: BTreeMap<u16, (GroupView, u64)>,
-    changes: u64,
+    version: u64,
     /// The group that the last split added, and when.
-    newest: Option<(u16, u64)>,
+    newest_group: Option<(u16, u64)>,
 }
 
 impl GroupMap {
@@ -41,53 +41,54 @@ impl GroupMap {
         self.groups.is_empty()
     }
 
-    /// Counts how often a group was added, removed or replaced.
-    pub fn changes(&self) -> u64 {
-        self.changes
+    /// A counter that increases whenever a group is added, removed or replaced.
+    pub fn version(&self) -> u64 {
+        self.version
     }
 
     /// Adds both sides of a split, if they are new.
     pub fn record_split(&mut self, split: &Split) {
         self.merge(GroupView {
             epoch: split.parent_epoch,
-            ..unreported(split.parent, &split.staying)
+            ..placeholder_report(split.parent, &split.staying)
         });
         if !self.groups.contains_key(&split.group) {
-            self.newest = Some((split.group, clock::monotonic_ms()));
+            self.newest_group = Some((split.group, clock::monotonic_ms()));
         }
         self.merge(GroupView {
             epoch: split.epoch.unwrap_or(split.parent_epoch),
             is_undecided: split.epoch.is_some(),
-            ..unreported(split.group, &split.leaving)
+            ..placeholder_report(split.group, &split.leaving)
         });
     }
 
     /// The group that a split added so recently that it may still be in its first election.
     pub fn starting_group(&self) -> Option<u16> {
-        let (group, since_ms) = self.newest?;
+        let (group, since_ms) = self.newest_group?;
         (clock::monotonic_ms() < since_ms + SPLIT_WAIT_MS).then_some(group)
     }
 
-    /// Keeps or removes each undecided group, once there is a `decision` on it.
-    pub fn apply_decisions(&mut self, decision: impl Fn(Handover) -> Option<Decision>) {
+    /// Resolves the groups whose split was undecided: keeps a group if its split completed, and removes it if the split
+    /// was aborted.
+    pub fn apply_decisions(&mut self, decision: impl Fn(SplitAttempt) -> Option<SplitDecision>) {
         let before = self.groups.len();
         self.groups.retain(|id, (group, _)| {
-            let handover = Handover {
+            let handover = SplitAttempt {
                 group: *id,
                 epoch: group.epoch,
             };
             let decision = group.is_undecided.then(|| decision(handover)).flatten();
             group.is_undecided &= decision.is_none();
-            decision != Some(Decision::Aborted)
+            decision != Some(SplitDecision::Aborted)
         });
-        self.changes += (before - self.groups.len()) as u64;
+        self.version += (before - self.groups.len()) as u64;
     }
 
     /// Empties the map if the first group is all that an aborted split has left in it.
     pub fn clear_if_single_group(&mut self) {
         if self.ids().eq([0]) {
             self.groups.clear();
-            self.changes += 1;
+            self.version += 1;
         }
     }
 
@@ -105,18 +106,18 @@ impl GroupMap {
                 && age_ms.is_some_and(|age_ms| known.age_ms.is_none_or(|known| age_ms <= known))
         };
         if is_new || known.is_some_and(is_newer) {
-            self.changes += u64::from(is_new);
+            self.version += u64::from(is_new);
             self.groups.insert(id, (report, clock::monotonic_ms()));
         }
     }
 
     /// The groups whose splits are final, in the order of their ids.
-    pub fn decided(&self) -> impl Iterator<Item = Handover> {
+    pub fn decided_groups(&self) -> impl Iterator<Item = SplitAttempt> {
         let groups = self
             .groups
             .iter()
             .filter(|(_, (group, _))| !group.is_undecided);
-        groups.map(|(id, (group, _))| Handover {
+        groups.map(|(id, (group, _))| SplitAttempt {
             group: *id,
             epoch: group.epoch,
         })
@@ -213,12 +214,12 @@ impl GroupMap {
     }
 
     /// Encodes the map without its volatile fields, to persist it across restarts.
-    pub fn seeds(&self) -> Vec<u8> {
+    pub fn encode_for_storage(&self) -> Vec<u8> {
         let seed = |(id, (group, _)): (&u16, &(GroupView, u64))| GroupView {
             members: group.members.iter().map(without_volatile_fields).collect(),
             epoch: group.epoch,
             is_undecided: group.is_undecided,
-            ..unreported(*id, &[])
+            ..placeholder_report(*id, &[])
         };
         encode(&self.groups.iter().map(seed).collect::<Vec<_>>())
     }
@@ -230,13 +231,13 @@ impl GroupMap {
         reports
             .into_iter()
             .flatten()
-            .for_each(|one| self.merge(one));
+            .for_each(|report| self.merge(report));
         is_valid
     }
 }
 
-/// A group of which only the members are known.
-fn unreported(id: u16, members: &[Member]) -> GroupView {
+/// Builds a placeholder report for a group of which only the members are known.
+fn placeholder_report(id: u16, members: &[Member]) -> GroupView {
     let member = |member: &Member| MemberView {
         id: member.id,
         address: address_of(member),
@@ -266,7 +267,7 @@ fn without_volatile_fields(member: &MemberView) -> MemberView {
 }
 
 pub fn encode(groups: &[GroupView]) -> Vec<u8> {
-    let mut out = vec![LAYOUT];
+    let mut out = vec![FORMAT_VERSION];
     for group in groups.iter().filter(|group| !group.is_undecided) {
         out.put_u16_le(group.slots.start);
         out.put_u16_le(group.slots.end);
@@ -275,9 +276,9 @@ pub fn encode(groups: &[GroupView]) -> Vec<u8> {
             group.age_ms.unwrap_or(u64::MAX),
         );
         for number in [
-            term_in(0, group.epoch, group.term),
+            encode_term(0, group.epoch, group.term),
             leader,
-            group.keys,
+            group.key_count,
             group.bytes,
             group.revision,
             age_ms,
@@ -301,7 +302,7 @@ pub fn encode(groups: &[GroupView]) -> Vec<u8> {
 }
 
 fn decode(bytes: &[u8]) -> Option<Vec<GroupView>> {
-    let (mut rest, mut groups) = (bytes.strip_prefix(&[LAYOUT])?, Vec::new());
+    let (mut rest, mut groups) = (bytes.strip_prefix(&[FORMAT_VERSION])?, Vec::new());
     while !rest.is_empty() {
         let slots = SlotRange {
             start: rest
@@ -310,18 +311,18 @@ fn decode(bytes: &[u8]) -> Option<Vec<GroupView>> {
                 .filter(|id| SlotRange::ALL.contains(*id))?,
             end: rest.try_get_u16_le().ok()?,
         };
-        let mut number = || rest.try_get_u64_le().ok();
-        let term = number().filter(|term| epoch_of(*term) <= EPOCH_MAX)?;
+        let mut read_u64 = || rest.try_get_u64_le().ok();
+        let term = read_u64().filter(|term| epoch_of(*term) <= EPOCH_MAX)?;
         let mut group = GroupView {
             slots,
             epoch: epoch_of(term),
             is_undecided: false,
             term: display_term(term),
-            leader_id: Some(number()?).filter(|id| *id != 0),
-            keys: number()?,
-            bytes: number()?,
-            revision: number()?,
-            age_ms: Some(number()?).filter(|age_ms| *age_ms < u64::MAX / 2),
+            leader_id: Some(read_u64()?).filter(|id| *id != 0),
+            key_count: read_u64()?,
+            bytes: read_u64()?,
+            revision: read_u64()?,
+            age_ms: Some(read_u64()?).filter(|age_ms| *age_ms < u64::MAX / 2),
             members: Vec::new(),
         };
         for _ in 0..rest.try_get_u16_le().ok()? {
@@ -335,14 +336,14 @@ fn decode(bytes: &[u8]) -> Option<Vec<GroupView>> {
 fn decode_member(rest: &mut &[u8]) -> Option<MemberView> {
     let (id, flags) = (rest.try_get_u64_le().ok()?, rest.try_get_u8().ok()?);
     let matched_index = Some(rest.try_get_u64_le().ok()?).filter(|index| *index > 0);
-    let mut text = || {
+    let mut read_str = || {
         let length = rest.try_get_u16_le().ok()?.into();
         str::from_utf8(rest.split_off(..length)?).ok()
     };
     Some(MemberView {
         id,
-        address: text()?.parse().ok()?,
-        zone: text()?.to_string(),
+        address: read_str()?.parse().ok()?,
+        zone: read_str()?.to_string(),
         voter: flags & 1 != 0,
         is_witness: flags & 2 != 0,
         reachable: flags & 4 != 0,
@@ -357,7 +358,7 @@ pub(in crate::node) mod tests {
 
     /// A report of the group that serves `slots`, whose only member `leader` leads it.
     pub fn group_led_by(slots: std::ops::Range<u16>, leader: u64, age_ms: u64) -> GroupView {
-        let mut group = unreported(
+        let mut group = placeholder_report(
             slots.start,
             &[Member::new(leader, format!("10.0.1.{leader}:7000"))],
         );
@@ -381,18 +382,20 @@ pub(in crate::node) mod tests {
     }
 
     #[test]
-    fn a_higher_epoch_outranks_a_younger_report_also_after_a_restart() {
+    fn higher_epoch_beats_newer_report_even_after_restart() {
         let mut map = GroupMap::default();
         map.merge(GroupView {
             epoch: 100,
             ..group_led_by(0..100, 1, 2000)
         });
         let mut restarted = GroupMap::default();
-        assert!(restarted.merge_encoded(&map.seeds()));
+        assert!(restarted.merge_encoded(&map.encode_for_storage()));
         for map in [&mut map, &mut restarted] {
             map.merge(group_led_by(0..100, 2, 0));
             assert_eq!(
-                map.members().map(|(_, one)| one.id).collect::<Vec<_>>(),
+                map.members()
+                    .map(|(_, report)| report.id)
+                    .collect::<Vec<_>>(),
                 [1]
             );
         }
@@ -401,20 +404,20 @@ pub(in crate::node) mod tests {
     #[test]
     fn undecided_group_is_routed_to_but_not_gossiped() {
         for (decision, ids) in [
-            (Decision::Given, vec![0, 100]),
-            (Decision::Aborted, vec![0]),
+            (SplitDecision::Committed, vec![0, 100]),
+            (SplitDecision::Aborted, vec![0]),
         ] {
             let mut map = GroupMap::default();
             map.merge(group_led_by(0..100, 1, 0));
             map.merge(GroupView {
                 is_undecided: true,
-                ..unreported(100, &[])
+                ..placeholder_report(100, &[])
             });
             let gossiped = |map: &GroupMap| {
                 let reports = decode(&encode(&map.reports())).unwrap();
                 reports
                     .iter()
-                    .map(|one| one.slots.start)
+                    .map(|report| report.slots.start)
                     .collect::<Vec<_>>()
             };
             map.apply_decisions(|_| None);
@@ -425,7 +428,7 @@ pub(in crate::node) mod tests {
     }
 
     #[test]
-    fn a_slot_goes_to_the_nearest_known_group() {
+    fn slot_routes_to_the_nearest_preceding_known_group() {
         let mut map = GroupMap::default();
         map.merge(group_led_by(0..100, 1, 0));
         map.merge(group_led_by(9000..16384, 2, 0));
@@ -442,10 +445,10 @@ pub(in crate::node) mod tests {
     }
 
     #[test]
-    fn reports_survive_their_encoding_and_truncated_ones_are_refused() {
+    fn reports_round_trip_and_truncated_ones_are_rejected() {
         let groups = [
             group_led_by(0..100, 1, 7),
-            unreported(100, &[Member::new(2, "[::1]:1@9")]),
+            placeholder_report(100, &[Member::new(2, "[::1]:1@9")]),
         ];
         let bytes = encode(&groups);
         assert_eq!(decode(&bytes).unwrap(), groups);

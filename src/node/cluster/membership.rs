@@ -23,12 +23,12 @@ use crate::catalog::version;
 use crate::net::discovery::PeerDiscovery;
 use crate::net::resp::Error;
 use crate::raft::{
-    CallError, ChangeError, Member, MemberState, PeerCall, PeerHandler, Role, too_many_witnesses,
+    CallError, ChangeError, Member, MemberState, PeerCall, PeerHandler, Role, witness_ratio_error,
 };
 use crate::rt;
 use crate::storage::log::meta::Meta;
 
-use super::bootstrap::Promise;
+use super::bootstrap::BootstrapPromise;
 use super::bootstrap_guard::BootstrapGuard;
 use super::cluster_id::{self, ClusterId};
 use super::group_map::GroupMap;
@@ -37,13 +37,13 @@ use super::rpc::Rpc;
 use super::{membership_rpc, removal, rpc, withheld_vote};
 
 /// Key of the node's id in the meta store.
-pub const NODE_ID: &str = "node-id";
+pub const NODE_ID_KEY: &str = "node-id";
 
 /// Key in the meta store: one byte, 1 while this node's first join is unfinished.
-const JOINING: &str = "joining";
+const JOINING_KEY: &str = "joining";
 
 /// Key in the meta store: one byte, 1 if this node is a witness.
-const WITNESS: &str = "witness";
+const WITNESS_KEY: &str = "witness";
 
 /// Ids fit into a double, so that every client can read them.
 const ID_BITS: u32 = 53;
@@ -59,8 +59,8 @@ const LOG_EVERY_ATTEMPTS: u32 = 50;
 const CHANGE_TRIES_MAX: usize = 50;
 const CHANGE_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// How many of those tries wait for a leader to be known. Even after a transfer has succeeded, a follower may not
-/// have heard from the new one.
+/// How many attempts of a cluster change wait for a known leader. Even after a successful transfer, a follower may not
+/// know the new leader yet.
 const NO_LEADER_TRIES_MAX: usize = 20;
 
 /// Why a cluster change failed.
@@ -104,14 +104,14 @@ impl BootstrapMode {
 /// # Errors
 /// If the id cannot be persisted, or the stored one is invalid.
 pub async fn load_node_id(meta: &Meta) -> Result<u64, Fatal> {
-    if let Some(bytes) = meta.get(NODE_ID) {
+    if let Some(bytes) = meta.get(NODE_ID_KEY) {
         let id = bytes.try_into().map(u64::from_le_bytes);
         return id.map_err(|_| Fatal::Corrupt {
-            what: format!("invalid id in the meta store row `{NODE_ID}`"),
+            what: format!("invalid id in the meta store row `{NODE_ID_KEY}`"),
         });
     }
     let id = generate_id();
-    let persisted = meta.put(NODE_ID, id.to_le_bytes().to_vec()).await;
+    let persisted = meta.put(NODE_ID_KEY, id.to_le_bytes().to_vec()).await;
     persisted.map_err(|error| Fatal::Setup(format!("cannot persist the node id: {error}")))?;
     Ok(id)
 }
@@ -124,7 +124,7 @@ pub async fn load_node_id(meta: &Meta) -> Result<u64, Fatal> {
 pub async fn reset_identity(meta: &Meta, node_id: u64, cluster: Option<u64>) -> io::Result<()> {
     withheld_vote::clear(meta).await?;
     cluster_id::replace(meta, cluster.unwrap_or_else(generate_id)).await?;
-    meta.put(NODE_ID, node_id.to_le_bytes().to_vec()).await
+    meta.put(NODE_ID_KEY, node_id.to_le_bytes().to_vec()).await
 }
 
 pub fn generate_id() -> u64 {
@@ -150,7 +150,8 @@ pub async fn local_member(
     })
 }
 
-/// Persists the witness flag of a node without a log, for which `mode` is set. Later starts must match the flag.
+/// Persists the witness flag at the first start, when `mode` is `Some`. At later starts, checks that the flag is
+/// unchanged.
 ///
 /// # Errors
 /// If the flag has changed or cannot be persisted, or if a witness would start standalone.
@@ -165,7 +166,7 @@ pub async fn check_witness_flag(
             let reason = "a witness cannot bootstrap a cluster alone: set join or cluster-peers";
             return Err(Fatal::Setup(reason.to_string()));
         }
-        let persisted = meta.put(WITNESS, vec![is_witness.into()]).await;
+        let persisted = meta.put(WITNESS_KEY, vec![is_witness.into()]).await;
         return persisted
             .map_err(|error| Fatal::Setup(format!("cannot persist the witness flag: {error}")));
     }
@@ -185,7 +186,7 @@ pub async fn check_witness_flag(
 
 /// Whether the meta store belongs to a witness.
 pub fn was_witness(meta: &Meta) -> bool {
-    meta.get(WITNESS).is_some_and(|byte| byte == [1])
+    meta.get(WITNESS_KEY).is_some_and(|byte| byte == [1])
 }
 
 /// Returns the announced address, or else the listening address. Returns `None` if there is no peer port, in which case
@@ -238,14 +239,14 @@ pub struct Cluster {
     pub meta: Rc<Meta>,
     pub cluster_id: Rc<ClusterId>,
     /// Peer discovery, if `discover` is set.
-    pub finder: Option<PeerDiscovery>,
-    pub promise: Promise,
+    pub discovery: Option<PeerDiscovery>,
+    pub bootstrap_promise: BootstrapPromise,
     /// The last failure of a join or bootstrap attempt, kept until it is logged.
     pub last_join_error: RefCell<Option<String>>,
     pub join_options: JoinOptions,
-    pub map: Rc<RefCell<GroupMap>>,
+    pub group_map: Rc<RefCell<GroupMap>>,
     pub partitioner: OnceCell<Weak<dyn Partitioner>>,
-    /// Until when a peer counts as withholding its vote, on the steady clock.
+    /// Until when a peer counts as withholding its vote, on the monotonic clock.
     pub peer_withholds_until_ms: Cell<u64>,
     /// A cluster version that the first group is known to have reached, which every node therefore supports.
     pub first_group_version: Cell<u16>,
@@ -256,13 +257,13 @@ pub struct Cluster {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct JoinOptions {
     /// The node was started with `--join`, which selects its group.
-    pub names_group: bool,
+    pub selects_group: bool,
     /// The node must not be promoted.
     pub is_learner: bool,
     /// The node has joined before, and stays a voter or a learner.
     pub keeps_role: bool,
     /// The node's first join is unfinished, and it knows of no committed entry that lists it.
-    pub repeats_join: bool,
+    pub is_retry: bool,
 }
 
 impl JoinOptions {
@@ -271,15 +272,15 @@ impl JoinOptions {
         JoinOptions {
             keeps_role: !is_joining
                 || BootstrapMode::from_config(config) == BootstrapMode::Standalone,
-            names_group: !config.join().is_empty(),
+            selects_group: !config.join().is_empty(),
             is_learner: config.joins_as_learner(),
-            repeats_join: false,
+            is_retry: false,
         }
     }
 }
 
 fn is_join_unfinished(meta: &Meta) -> bool {
-    meta.get(JOINING).is_some_and(|byte| byte == [1])
+    meta.get(JOINING_KEY).is_some_and(|byte| byte == [1])
 }
 
 /// The interface to partitioning (`node/groups`).
@@ -295,14 +296,14 @@ pub trait Partitioner {
     /// `RAFT SPLIT ABORT`, on the leader.
     fn abort_split(self: Rc<Self>) -> LocalBoxFuture<'static, Result<(), ChangeError>>;
 
-    /// The other group that the node at `address` has left for in a split.
-    fn left_for(&self, address: &str) -> Option<u16>;
+    /// The group to which a split has moved the node at `address`, if any.
+    fn destination_group(&self, address: &str) -> Option<u16>;
 
-    /// Whether the bootstrap has yet to divide the cluster.
+    /// Whether a new cluster still has to be split into its initial groups.
     fn is_bootstrapping(&self) -> bool;
 
     /// Whether there are groups that this node has yet to learn of, as after it installed a checkpoint.
-    fn lacks_groups(&self) -> bool;
+    fn has_unknown_groups(&self) -> bool;
 }
 
 impl Cluster {
@@ -317,8 +318,8 @@ impl Cluster {
         if withholds_vote {
             rt::spawn(self.clone().vote_once_caught_up());
         }
-        rt::spawn(cluster_id::learn(Rc::downgrade(&self)));
-        rt::spawn(removal::watch(Rc::downgrade(&self)));
+        rt::spawn(cluster_id::learn_from_peers(Rc::downgrade(&self)));
+        rt::spawn(removal::diagnose_leaderless(Rc::downgrade(&self)));
         rt::spawn(self.ensure_membership(mode));
     }
 
@@ -334,14 +335,14 @@ impl Cluster {
         if self.rpc.group.state().role != Role::Down {
             self.record_joining(false).await;
         }
-        if let Some(finder) = &self.finder {
+        if let Some(finder) = &self.discovery {
             finder.slow_down();
         }
     }
 
     async fn record_joining(&self, is_joining: bool) {
         if is_join_unfinished(&self.meta) != is_joining
-            && let Err(error) = self.meta.put(JOINING, vec![is_joining.into()]).await
+            && let Err(error) = self.meta.put(JOINING_KEY, vec![is_joining.into()]).await
         {
             tracing::warn!("cannot persist the join state: {error}");
         }
@@ -383,10 +384,10 @@ impl Cluster {
     /// Whether this node is a member with its current address, and a voter if it should be one.
     fn has_joined(&self) -> bool {
         let state = self.rpc.group.state();
-        let is_local_member = |one: &MemberState| {
-            let is_voter = one.is_voter || one.leaves_for.is_some();
+        let is_local_member = |member_state: &MemberState| {
+            let is_voter = member_state.is_voter || member_state.destination_group.is_some();
             let needs_no_vote = self.join_options.is_learner || self.join_options.keeps_role;
-            one.member == self.local && (is_voter || needs_no_vote)
+            member_state.member == self.local && (is_voter || needs_no_vote)
         };
         state.role == Role::Down || state.members.iter().any(is_local_member)
     }
@@ -411,7 +412,7 @@ impl Cluster {
                     let others = responses.iter().map(|(peer, hello)| hello.to_member(peer));
                     let mut voters: Vec<Member> = others.take(expected - 1).collect();
                     voters.push(self.local.clone());
-                    *self.last_join_error.borrow_mut() = too_many_witnesses(&voters);
+                    *self.last_join_error.borrow_mut() = witness_ratio_error(&voters);
                     if let Err(error) = self.bootstrap(&voters).await {
                         tracing::warn!("{error}");
                     }
@@ -446,13 +447,12 @@ impl Cluster {
 
     /// Sends a join request to the known leader, then to `others`. Returns whether it was accepted.
     pub(super) async fn request_join(&self, others: &[NodeAddress]) -> bool {
-        // The entry that added this node may have been lost in the crash that interrupted its join. Without any
-        // applied state it is as good as empty: the leader replaces whatever differs in its log.
+        // The entry that added this node may have been lost in the crash that interrupted its join. A node without
+        // applied state counts as new: the leader overwrites any conflicting entries in its log.
         let is_empty = self.rpc.group.state().applied_index.is_none();
         let is_new = self.is_new || (is_empty && !self.join_options.keeps_role);
         let options = JoinOptions {
-            repeats_join: !self.join_options.keeps_role
-                && !self.rpc.group.is_committed_member(false),
+            is_retry: !self.join_options.keeps_role && !self.rpc.group.is_committed_member(false),
             ..self.join_options
         };
         let request = encode_join_request(&self.local, is_new, options);
@@ -494,14 +494,14 @@ impl Cluster {
     pub async fn admit(&self, node: Member, is_new: bool, options: JoinOptions) -> Bytes {
         let is_unknown = self.rpc.group.is_leader() && !self.rpc.group.replicates_to(node.id);
         // A leader that has just restarted learns of the other groups by replaying its log.
-        if is_unknown && let Err(error) = self.rpc.group.apply_committed().await {
+        if is_unknown && let Err(error) = self.rpc.group.wait_committed_applied().await {
             return self.error_response(&error.into());
         }
-        if let Some(address) = self.other_group_of(&node) {
+        if let Some(address) = self.other_group_address(&node) {
             return rpc::not_leader(Some(&address.to_string()));
         }
         // The node has applied state, which must be a prefix of this group's log.
-        let is_repeating = is_unknown && options.repeats_join && !is_new;
+        let is_repeating = is_unknown && options.is_retry && !is_new;
         if is_repeating && let Err(reason) = self.check_history(&node).await {
             return rpc::error(&reason);
         }
@@ -511,7 +511,7 @@ impl Cluster {
         }
     }
 
-    /// Checks, as `RAFT ADDPEER` does, that a node with data has it from this group.
+    /// Checks, as `RAFT ADDPEER` does, that the data of a joining node comes from this group.
     async fn check_history(&self, node: &Member) -> Result<(), String> {
         let address: NodeAddress = node.address.parse()?;
         match super::change::identify_new_member(self, &address).await {
@@ -521,11 +521,13 @@ impl Cluster {
         }
     }
 
-    /// The leader of another group that has this node as a member, or one at its address.
-    fn other_group_of(&self, node: &Member) -> Option<NodeAddress> {
-        let (map, own) = (self.map.borrow(), self.rpc.group.id());
+    /// If `node`, or its address, belongs to another group: the address of that group's leader, or else of another
+    /// member.
+    fn other_group_address(&self, node: &Member) -> Option<NodeAddress> {
+        let (map, local_group) = (self.group_map.borrow(), self.rpc.group.id());
         let (group, _) = map.members().find(|(group, member)| {
-            *group != own && (member.id == node.id || member.address.to_string() == node.address)
+            *group != local_group
+                && (member.id == node.id || member.address.to_string() == node.address)
         })?;
         let address = map.leader(group).map(|leader| &leader.address);
         let any = map
@@ -558,7 +560,9 @@ impl Cluster {
             )));
         }
         // The node may have been a member of a group that is not known yet.
-        let lacks_groups = self.partitioner().is_some_and(|one| one.lacks_groups());
+        let lacks_groups = self
+            .partitioner()
+            .is_some_and(|one| one.has_unknown_groups());
         if lacks_groups && known.or(predecessor).is_none() {
             return Err(ChangeError::Timeout(format!(
                 "the leader does not know all groups yet: if this persists, use RAFT ADDPEER {}",
@@ -568,7 +572,7 @@ impl Cluster {
         // The node's command line still names the group that it joined as a learner.
         let left_for = self
             .partitioner()
-            .and_then(|one| one.left_for(&node.address));
+            .and_then(|one| one.destination_group(&node.address));
         if let (Some(other), None) = (left_for, known.or(predecessor)) {
             return Err(ChangeError::Invalid(format!(
                 "{0} has left for group {other} in a split: name a member of that group with --join, or add it \
@@ -577,8 +581,8 @@ impl Cluster {
             )));
         }
         let is_bootstrapping = self.partitioner().is_some_and(|one| one.is_bootstrapping());
-        let has_groups = is_bootstrapping || !self.map.borrow().is_empty();
-        if has_groups && known.or(predecessor).is_none() && !options.names_group {
+        let has_groups = is_bootstrapping || !self.group_map.borrow().is_empty();
+        if has_groups && known.or(predecessor).is_none() && !options.selects_group {
             let reason = "the cluster has several groups: name a member of one with --join";
             return Err(ChangeError::Invalid(reason.to_string()));
         }
@@ -596,7 +600,7 @@ impl Cluster {
                     "{} restarted without its data; replacing the old member",
                     node.address
                 );
-                group.supersede(predecessor.id, node.clone()).await?;
+                group.replace_member(predecessor.id, node.clone()).await?;
             }
             (Some(_), Some(predecessor)) if !self.is_at_address(&node).await => {
                 let text = format!("{} is the address of node {}", node.address, predecessor.id);
@@ -633,7 +637,7 @@ impl Cluster {
     ///
     /// # Errors
     /// The error reply for the client.
-    pub async fn change(&self, change: &str) -> Result<(), Error> {
+    pub async fn request_change(&self, change: &str) -> Result<(), Error> {
         for attempts in 0..CHANGE_TRIES_MAX {
             if self.rpc.group.leader().is_some() || attempts >= NO_LEADER_TRIES_MAX {
                 match self.try_change(change).await {
@@ -656,7 +660,7 @@ impl Cluster {
             let change = change
                 .parse()
                 .map_err(|reason| refused(format!("ERR {reason}")))?;
-            return super::change::change(self, change).await;
+            return super::change::execute_change(self, change).await;
         }
         let leader = group
             .leader()
@@ -709,7 +713,7 @@ impl Cluster {
         let addresses = members.map(|one| one.member.address.parse().ok());
         let mut addresses: Vec<NodeAddress> = addresses.collect::<Option<_>>()?;
         if is_partitioned {
-            let (map, own_group) = (self.map.borrow(), self.rpc.group.id());
+            let (map, own_group) = (self.group_map.borrow(), self.rpc.group.id());
             if map.has_gap() {
                 return None;
             }

@@ -83,21 +83,21 @@ pub fn decode_log_end(response: &[u8]) -> Option<LogEnd> {
     })
 }
 
-/// Flags of a join request. `NEW`: the node started without data.
-const NEW: u8 = 1;
-const WITNESS: u8 = 2;
-const NAMES_GROUP: u8 = 4;
+/// Flags of a join request. `FLAG_NEW`: the node started without data.
+const FLAG_NEW: u8 = 1;
+const FLAG_WITNESS: u8 = 2;
+const FLAG_SELECTS_GROUP: u8 = 4;
 /// A flag rather than `AdmitLearner`, which a leader of release 1286908 would refuse to a voter that has moved.
-const KEEPS_ROLE: u8 = 8;
-const REPEATS_JOIN: u8 = 16;
+const FLAG_KEEPS_ROLE: u8 = 8;
+const FLAG_RETRY: u8 = 16;
 
 pub fn encode_join_request(node: &Member, is_new: bool, options: JoinOptions) -> Bytes {
     let flags = [
-        (is_new, NEW),
-        (node.is_witness, WITNESS),
-        (options.names_group, NAMES_GROUP),
-        (options.keeps_role, KEEPS_ROLE),
-        (options.repeats_join, REPEATS_JOIN),
+        (is_new, FLAG_NEW),
+        (node.is_witness, FLAG_WITNESS),
+        (options.selects_group, FLAG_SELECTS_GROUP),
+        (options.keeps_role, FLAG_KEEPS_ROLE),
+        (options.is_retry, FLAG_RETRY),
     ];
     let flags = flags.into_iter().filter(|(is_set, _)| *is_set);
     let mut request = BytesMut::new();
@@ -124,15 +124,15 @@ pub(super) fn decode_join_request(request: &[u8]) -> Option<(Member, bool, JoinO
         id: u64::from_le_bytes(*id),
         address: address.to_string(),
         zone: String::from_utf8(zone.to_vec()).ok()?,
-        is_witness: flags & WITNESS != 0,
+        is_witness: flags & FLAG_WITNESS != 0,
     };
     let options = JoinOptions {
-        names_group: flags & NAMES_GROUP != 0,
+        selects_group: flags & FLAG_SELECTS_GROUP != 0,
         is_learner: request[0] == PeerCall::AdmitLearner as u8,
-        keeps_role: flags & KEEPS_ROLE != 0,
-        repeats_join: flags & REPEATS_JOIN != 0,
+        keeps_role: flags & FLAG_KEEPS_ROLE != 0,
+        is_retry: flags & FLAG_RETRY != 0,
     };
-    Some((node, flags & NEW != 0, options))
+    Some((node, flags & FLAG_NEW != 0, options))
 }
 
 impl Cluster {
@@ -172,7 +172,7 @@ impl Cluster {
     pub async fn handle_promise(self: Rc<Self>, request: Bytes) -> Bytes {
         let candidate_id = request.get(1..9).and_then(|id| id.try_into().ok());
         match candidate_id.map(u64::from_le_bytes) {
-            Some(candidate_id) => self.promise(candidate_id).await,
+            Some(candidate_id) => self.handle_promise_request(candidate_id).await,
             None => rpc::error("truncated request"),
         }
     }

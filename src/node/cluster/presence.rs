@@ -42,13 +42,13 @@ impl Rpc {
         };
         let (reachable, _) = reachable.as_chunks::<8>();
         let others = view.members.iter_mut();
-        for other in others.filter(|one| one.id != local_id && one.id != leader) {
+        for other in others.filter(|member| member.id != local_id && member.id != leader) {
             other.reachable = reachable.contains(&other.id.to_le_bytes());
         }
     }
 
     pub fn handle_presence(&self) -> Bytes {
-        if !self.group.status().leads {
+        if !self.group.status().is_leader {
             return rpc::not_leader(None);
         }
         let mut response = BytesMut::from(&rpc::ok()[..]);

@@ -15,11 +15,11 @@ use super::{membership_rpc, rpc};
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Where a member's log ends, and whether it votes.
+/// Queries a member for the end of its log, and whether it withholds its vote.
 ///
 /// # Errors
 /// If no node responds at the member's address, or a different node does.
-pub async fn log_end_of(transport: &Transport, member: &Member) -> Result<LogEnd, String> {
+pub async fn fetch_log_end(transport: &Transport, member: &Member) -> Result<LogEnd, String> {
     let address: NodeAddress = member.address.parse()?;
     let started = Instant::now();
     loop {

@@ -6,13 +6,13 @@ use crate::net::resp::Reply;
 use crate::node::raft_status::NodeStatus;
 use crate::raft::Role;
 
-use super::reply::{format_node_id, map_reply, offset, text};
+use super::reply::{bulk_string, format_node_id, map_reply, replication_offset};
 use super::view::{ClusterView, MemberView};
 
 /// `RAFT LEADER`
 pub fn leader(view: &ClusterView) -> Reply<'static> {
     let leader = view.leader();
-    leader.map_or(Reply::Null, |leader| text(leader.address.client()))
+    leader.map_or(Reply::Null, |leader| bulk_string(leader.address.client()))
 }
 
 /// `RAFT STATS`: the fields of `INFO raft` without their prefix.
@@ -21,23 +21,23 @@ pub fn stats(view: &ClusterView, status: &NodeStatus) -> Reply<'static> {
         .into_iter()
         .flat_map(|(name, value)| {
             let name = name.strip_prefix("raft_").unwrap_or(&name).to_string();
-            [text(name), text(value)]
+            [bulk_string(name), bulk_string(value)]
         });
     Reply::Map(fields.collect())
 }
 
-/// `RAFT PEERS`: a map for each member, itself included.
+/// `RAFT PEERS`: a map for each member, this node included.
 pub fn peers(view: &ClusterView) -> Reply<'static> {
     let number = |value: Option<u64>| value.map_or(Reply::Null, |value| Reply::Int(value as i64));
     let members = view.members.iter().map(|member| {
         map_reply([
             ("id", Reply::Int(member.id as i64)),
-            ("address", text(member.address.to_string())),
-            ("role", text(role_of(view, member))),
+            ("address", bulk_string(member.address.to_string())),
+            ("role", bulk_string(role_of(view, member))),
             ("reachable", Reply::flag(member.reachable)),
             ("last_contact_ms", number(member.last_contact_ms)),
             ("matched_index", number(member.matched_index)),
-            ("zone", text(&member.zone)),
+            ("zone", bulk_string(&member.zone)),
         ])
     });
     Reply::Array(members.collect())
@@ -52,12 +52,15 @@ pub fn digest(view: &ClusterView) -> Reply<'static> {
         (None, None) => "unknown",
     };
     map_reply([
-        ("state", text(state)),
+        ("state", bulk_string(state)),
         (
             "agreed_index",
             agreed.map_or(Reply::Null, |index| Reply::Int(index as i64)),
         ),
-        ("mismatch", mismatch.as_ref().map_or(Reply::Null, text)),
+        (
+            "mismatch",
+            mismatch.as_ref().map_or(Reply::Null, bulk_string),
+        ),
     ])
 }
 
@@ -154,7 +157,7 @@ pub fn raft_fields(view: &ClusterView, status: &NodeStatus) -> Fields {
 pub fn replication_fields(view: &ClusterView) -> Fields {
     let mut fields: Fields = Vec::new();
     let mut add = |name: &str, value: String| fields.push((name.to_string(), value));
-    let own_offset = view.own().map_or(0, |own| offset(view, own));
+    let own_offset = view.own().map_or(0, |own| replication_offset(view, own));
     if view.is_leader() {
         let others = view
             .members_with_data()
@@ -168,7 +171,7 @@ pub fn replication_fields(view: &ClusterView) -> Fields {
                 "ip={},port={},state=online,offset={},lag={}",
                 member.address.host,
                 member.address.port,
-                offset(view, member),
+                replication_offset(view, member),
                 member.last_contact_ms.unwrap_or(0) / 1000,
             );
             add(&format!("slave{index}"), line);

@@ -1,6 +1,5 @@
-//! Removal detection. A node without a leader may have been removed, or its cluster recovered without it. Or a
-//! witness has seen entries that no reachable node has, so none can be elected. The node queries its peers and
-//! logs the cause, which nothing else would reveal.
+//! Diagnoses why a node has no leader: it was removed, its cluster was recovered without it, or a witness has seen
+//! entries that no reachable data node has, so that none can be elected. The node queries its peers and logs the cause.
 //!
 //! | first byte of the request | payload | response |
 //! |---|---|---|
@@ -21,7 +20,7 @@ use super::rpc;
 const CHECK_INTERVAL: Duration = Duration::from_secs(4);
 
 /// Logs once why this node has no leader, if its peers know. The weak reference lets a stopped node be dropped.
-pub async fn watch(cluster: Weak<Cluster>) {
+pub async fn diagnose_leaderless(cluster: Weak<Cluster>) {
     let mut logged = None;
     loop {
         rt::sleep(CHECK_INTERVAL).await;
@@ -54,7 +53,7 @@ impl Cluster {
         let mut request = BytesMut::new();
         request.put_u8(PeerCall::IsMember as u8);
         request.put_u64_le(self.local.id);
-        request.put_u64_le(self.cluster_id.known());
+        request.put_u64_le(self.cluster_id.get());
         let request = request.freeze();
         for member in self.rpc.group.state().members {
             let address = member.member.address.parse().ok();
@@ -96,7 +95,7 @@ impl Cluster {
             let member = member.member;
             let end = match member.id == self.local.id {
                 true => group.log_end(),
-                false => self.log_end_of(&member).await.flatten(),
+                false => self.fetch_log_end(&member).await.flatten(),
             };
             match member.is_witness {
                 true => witness_end = witness_end.max(end.map(|end| (end, member.address))),
@@ -118,7 +117,7 @@ impl Cluster {
         let (Ok(node), Ok(cluster)) = (numbers.try_get_u64_le(), numbers.try_get_u64_le()) else {
             return rpc::error("cannot parse the membership query");
         };
-        let (group, local) = (&self.rpc.group, self.cluster_id.known());
+        let (group, local) = (&self.rpc.group, self.cluster_id.get());
         let state = group.state();
         if local != 0 && cluster != 0 && local != cluster {
             return rpc::error("belongs to another cluster now");

@@ -44,37 +44,43 @@ impl ClusterQuery {
         status: &NodeStatus,
         now_ms: u64,
     ) -> Reply<'static> {
-        let shards = || Shard::all(view, topology);
+        let shards = || ClusterShard::all(view, topology);
         match self {
             ClusterQuery::Role => role(view),
             ClusterQuery::ClusterInfo => Reply::Verbatim(info(view, topology)),
-            ClusterQuery::ClusterSlots => {
-                Reply::Array(shards().iter().filter_map(Shard::range).collect())
-            }
-            ClusterQuery::ClusterShards => {
-                Reply::Array(shards().iter().filter_map(Shard::reply).collect())
-            }
+            ClusterQuery::ClusterSlots => Reply::Array(
+                shards()
+                    .iter()
+                    .filter_map(ClusterShard::slots_entry)
+                    .collect(),
+            ),
+            ClusterQuery::ClusterShards => Reply::Array(
+                shards()
+                    .iter()
+                    .filter_map(ClusterShard::shards_entry)
+                    .collect(),
+            ),
             ClusterQuery::ClusterNodes => {
-                Reply::Verbatim(shards().iter().map(|one| one.nodes(now_ms)).collect())
+                Reply::Verbatim(shards().iter().map(|one| one.node_lines(now_ms)).collect())
             }
-            ClusterQuery::ClusterMyId => text(format_node_id(view.node_id)),
-            ClusterQuery::ClusterMyShardId => text(format!(
+            ClusterQuery::ClusterMyId => bulk_string(format_node_id(view.node_id)),
+            ClusterQuery::ClusterMyShardId => bulk_string(format!(
                 "{:024x}{:016x}",
                 topology.local.slots.start, view.cluster_id
             )),
             ClusterQuery::ClusterLinks => links(view, now_ms),
             ClusterQuery::ClusterReplicas(id) => replicas_of(&shards(), id, now_ms),
             ClusterQuery::RaftLeader => super::raft_reply::leader(view),
-            ClusterQuery::RaftState => text(super::raft_reply::local_role(view)),
+            ClusterQuery::RaftState => bulk_string(super::raft_reply::local_role(view)),
             ClusterQuery::RaftStats => super::raft_reply::stats(view, status),
             ClusterQuery::RaftPeers => super::raft_reply::peers(view),
             ClusterQuery::RaftDigest => super::raft_reply::digest(view),
-            ClusterQuery::RaftGroups => topology.reply(view),
+            ClusterQuery::RaftGroups => topology.groups_reply(view),
         }
     }
 }
 
-pub fn text(text: impl Into<String>) -> Reply<'static> {
+pub fn bulk_string(text: impl Into<String>) -> Reply<'static> {
     Reply::bulk_owned(text.into())
 }
 
@@ -82,7 +88,7 @@ pub fn map_reply<const N: usize>(fields: [(&str, Reply<'static>); N]) -> Reply<'
     Reply::Map(
         fields
             .into_iter()
-            .flat_map(|(name, value)| [text(name), value])
+            .flat_map(|(name, value)| [bulk_string(name), value])
             .collect(),
     )
 }
@@ -101,7 +107,7 @@ pub fn parse_node_id(digits: &[u8]) -> Option<u64> {
 }
 
 /// The last log index that a member is known to have. A follower knows only its own.
-pub fn offset(view: &ClusterView, member: &MemberView) -> u64 {
+pub fn replication_offset(view: &ClusterView, member: &MemberView) -> u64 {
     match member.matched_index {
         _ if member.id == view.node_id && view.is_leader() => view.indexes.last,
         _ if member.id == view.node_id => view.indexes.applied,
@@ -121,15 +127,15 @@ fn link_state(view: &ClusterView) -> &'static str {
 
 /// `ROLE`. Offsets are indexes of the log.
 fn role(view: &ClusterView) -> Reply<'static> {
-    let own_offset = Reply::Int(view.own().map_or(0, |own| offset(view, own)) as i64);
+    let own_offset = Reply::Int(view.own().map_or(0, |own| replication_offset(view, own)) as i64);
     if !view.is_leader() {
         let leader = view.leader_id.and_then(|id| view.member(id));
         let leader = leader.map(|leader| &leader.address);
         return Reply::Array(vec![
-            text("slave"),
-            text(leader.map_or("", |address| &address.host)),
+            bulk_string("slave"),
+            bulk_string(leader.map_or("", |address| &address.host)),
             Reply::Int(leader.map_or(0, |address| i64::from(address.port))),
-            text(link_state(view)),
+            bulk_string(link_state(view)),
             own_offset,
         ]);
     }
@@ -139,11 +145,11 @@ fn role(view: &ClusterView) -> Reply<'static> {
         Reply::bulks([
             member.address.host.clone(),
             member.address.port.to_string(),
-            offset(view, member).to_string(),
+            replication_offset(view, member).to_string(),
         ])
     });
     Reply::Array(vec![
-        text("master"),
+        bulk_string("master"),
         own_offset,
         Reply::Array(followers.collect()),
     ])
@@ -158,7 +164,7 @@ fn info(view: &ClusterView, topology: &Topology) -> String {
         served.map(count).sum::<usize>(),
         groups.iter().map(count).sum::<usize>(),
     );
-    // A split is no failure, and ioredis never completes a `connect()` that sees `fail`.
+    // Report `ok` during a split: ioredis never completes a `connect()` that sees `fail`.
     let is_ok = (served == SLOTS || topology.is_only_splitting(view)) && !topology.is_bootstrapping;
     let state = if is_ok { "ok" } else { "fail" };
     let nodes: usize = groups.iter().map(|group| group.members.len()).sum();
@@ -193,23 +199,23 @@ fn info(view: &ClusterView, topology: &Topology) -> String {
 /// A member's client endpoint, as an entry of `CLUSTER SLOTS`.
 fn endpoint(member: &MemberView) -> Reply<'static> {
     Reply::Array(vec![
-        text(&member.address.host),
+        bulk_string(&member.address.host),
         Reply::Int(i64::from(member.address.port)),
-        text(format_node_id(member.id)),
+        bulk_string(format_node_id(member.id)),
         Reply::Map(Vec::new()),
     ])
 }
 
 /// A group as cluster clients see it.
-struct Shard<'v> {
+struct ClusterShard<'v> {
     view: &'v ClusterView,
     group: GroupView,
     /// The member listed as the owner of the group's slots.
     owner_id: Option<u64>,
 }
 
-impl<'v> Shard<'v> {
-    fn all(view: &'v ClusterView, topology: &Topology) -> Vec<Shard<'v>> {
+impl<'v> ClusterShard<'v> {
+    fn all(view: &'v ClusterView, topology: &Topology) -> Vec<ClusterShard<'v>> {
         let shard = |group: GroupView| {
             let any = group.members_with_data().next();
             let owner = match group.slots.start == topology.local.slots.start {
@@ -222,7 +228,7 @@ impl<'v> Shard<'v> {
                 false => group.leader().or(any),
             };
             let owner_id = owner.map(|owner| owner.id);
-            Shard {
+            ClusterShard {
                 view,
                 group,
                 owner_id,
@@ -242,21 +248,21 @@ impl<'v> Shard<'v> {
         members.filter(|member| Some(member.id) != self.owner_id)
     }
 
-    fn slots(&self) -> Vec<Reply<'static>> {
+    fn slot_bounds(&self) -> Vec<Reply<'static>> {
         let slots = [self.group.slots.start, self.group.slots.last()];
         slots.map(|slot| Reply::Int(slot.into())).into()
     }
 
     /// The group's entry of `CLUSTER SLOTS`. As in Redis, replicas that are not reachable are left out.
-    fn range(&self) -> Option<Reply<'static>> {
-        let mut range = self.slots();
+    fn slots_entry(&self) -> Option<Reply<'static>> {
+        let mut range = self.slot_bounds();
         range.push(endpoint(self.owner()?));
         range.extend(self.replicas().filter(|one| one.reachable).map(endpoint));
         Some(Reply::Array(range))
     }
 
     /// The group's entry of `CLUSTER SHARDS`.
-    fn reply(&self) -> Option<Reply<'static>> {
+    fn shards_entry(&self) -> Option<Reply<'static>> {
         let members = std::iter::once(self.owner()?).chain(self.replicas());
         let nodes = members.map(|member| {
             let role = if Some(member.id) == self.owner_id {
@@ -270,21 +276,21 @@ impl<'v> Shard<'v> {
                 "failed"
             };
             map_reply([
-                ("id", text(format_node_id(member.id))),
+                ("id", bulk_string(format_node_id(member.id))),
                 ("port", Reply::Int(i64::from(member.address.port))),
-                ("ip", text(&member.address.host)),
-                ("endpoint", text(&member.address.host)),
-                ("role", text(role)),
+                ("ip", bulk_string(&member.address.host)),
+                ("endpoint", bulk_string(&member.address.host)),
+                ("role", bulk_string(role)),
                 (
                     "replication-offset",
-                    Reply::Int(offset(self.view, member) as i64),
+                    Reply::Int(replication_offset(self.view, member) as i64),
                 ),
-                ("health", text(health)),
+                ("health", bulk_string(health)),
             ])
         });
         let nodes = Reply::Array(nodes.collect());
         Some(map_reply([
-            ("slots", Reply::Array(self.slots())),
+            ("slots", Reply::Array(self.slot_bounds())),
             ("nodes", nodes),
         ]))
     }
@@ -296,7 +302,7 @@ impl<'v> Shard<'v> {
     }
 
     /// The group's lines of `CLUSTER NODES`.
-    fn nodes(&self, now_ms: u64) -> String {
+    fn node_lines(&self, now_ms: u64) -> String {
         let members = self.group.members.iter();
         members
             .map(|member| self.node_line(member, now_ms) + "\n")
@@ -353,10 +359,10 @@ fn links(view: &ClusterView, now_ms: u64) -> Reply<'static> {
         // A link waits for writability only while it has queued bytes.
         let events = if link.queued_bytes > 0 { "rw" } else { "r" };
         map_reply([
-            ("direction", text(direction)),
-            ("node", text(format_node_id(link.node_id))),
+            ("direction", bulk_string(direction)),
+            ("node", bulk_string(format_node_id(link.node_id))),
             ("create-time", Reply::Int(created_ms as i64)),
-            ("events", text(events)),
+            ("events", bulk_string(events)),
             ("send-buffer-allocated", Reply::count(link.room_bytes)),
             ("send-buffer-used", Reply::count(link.queued_bytes)),
         ])
@@ -365,8 +371,9 @@ fn links(view: &ClusterView, now_ms: u64) -> Reply<'static> {
 }
 
 /// `CLUSTER REPLICAS`: one line per replica, in the format of `CLUSTER NODES`.
-fn replicas_of(shards: &[Shard<'_>], id: Option<u64>, now_ms: u64) -> Reply<'static> {
-    let has_member = |shard: &&Shard<'_>| shard.group.members.iter().any(|one| Some(one.id) == id);
+fn replicas_of(shards: &[ClusterShard<'_>], id: Option<u64>, now_ms: u64) -> Reply<'static> {
+    let has_member =
+        |shard: &&ClusterShard<'_>| shard.group.members.iter().any(|one| Some(one.id) == id);
     let Some(shard) = shards.iter().find(has_member) else {
         return Reply::Error(Error::fixed("ERR Unknown node"));
     };
@@ -375,7 +382,7 @@ fn replicas_of(shards: &[Shard<'_>], id: Option<u64>, now_ms: u64) -> Reply<'sta
     }
     let lines = shard
         .replicas()
-        .map(|member| text(shard.node_line(member, now_ms)));
+        .map(|member| bulk_string(shard.node_line(member, now_ms)));
     Reply::Array(lines.collect())
 }
 

@@ -311,7 +311,7 @@ fn raft_subcommands_reflect_the_view() {
 }
 
 #[test]
-fn info_shows_raft() {
+fn info_raft_fields_reflect_the_view() {
     let fields = raft_fields(&leader_view(), &Default::default());
     let value = |name: &str| {
         let found = fields.iter().find(|(field, _)| field == name);
@@ -381,7 +381,7 @@ fn witness_is_not_advertised_to_clients() {
 }
 
 #[test]
-fn info_shows_replication_as_redis() {
+fn info_replication_has_redis_format() {
     let text = |view: &ClusterView| {
         let fields = replication_fields(view);
         let lines = fields
@@ -426,7 +426,7 @@ fn info_shows_replication_as_redis() {
 }
 
 #[test]
-fn the_first_election_after_a_split_is_no_cluster_failure() {
+fn cluster_state_is_ok_during_first_election_after_split() {
     let group = |start, end, age_ms| GroupView {
         slots: crate::base::slot::SlotRange { start, end },
         age_ms,

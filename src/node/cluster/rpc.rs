@@ -31,7 +31,7 @@ use crate::base::address::NodeAddress;
 use crate::base::clock;
 use crate::base::error::Unavailable;
 use crate::command::lua;
-use crate::features::eventual::Exchange;
+use crate::features::eventual::PeerSync;
 use crate::features::pubsub::Relay;
 use crate::node::order::entry;
 use crate::node::order::forward::{ForwardCall, ForwardReply, ForwardResponder, ForwardedBatch};
@@ -52,11 +52,11 @@ const NOT_LEADER: u8 = REFUSED;
 const NO_REPLICAS: u8 = 4;
 
 /// Flags of a forward request: sync the batches to disk; require that of every voter.
-const SYNC: u8 = 1;
-const ALL: u8 = 2;
+const FLAG_SYNC: u8 = 1;
+const FLAG_ALL_VOTERS: u8 = 2;
 
-/// Flag of a read index request: the caller accepts the leader's time after the index.
-const WITH_TIME: u8 = 1;
+/// Flag of a read index request: the response should include the leader's time.
+const FLAG_WITH_TIME: u8 = 1;
 
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -70,17 +70,17 @@ pub struct Rpc {
     pub digests: Rc<Digests>,
     pub acks: Rc<Acks>,
     pub relay: Rc<Relay>,
-    pub eventual: Rc<Exchange>,
+    pub eventual: Rc<PeerSync>,
     pub access_reports: AccessReports,
     /// See [`Config::reads_by_lease`](crate::base::config::Config::reads_by_lease).
     pub reads_by_lease: Cell<bool>,
     /// The learners of a split that this node is proposing.
-    pub leaving: RefCell<Vec<u64>>,
+    pub leaving_learners: RefCell<Vec<u64>>,
 }
 
 impl Rpc {
     /// Sends the sequencer's pending forward, proxy and read index requests.
-    pub fn run(self: &Rc<Self>) {
+    pub fn send_pending(self: &Rc<Self>) {
         if let Some(forward) = self.sequencer.take_forward() {
             let rpc = self.clone();
             rt::spawn(async move {
@@ -92,9 +92,9 @@ impl Rpc {
         if let Some(call) = self.sequencer.take_proxy_call() {
             let rpc = self.clone();
             rt::spawn(async move {
-                let number = call.call;
+                let call_id = call.call;
                 let end = rpc.proxy(call).await;
-                rpc.sequencer.on_proxy_done(number, end);
+                rpc.sequencer.on_proxy_done(call_id, end);
             });
         }
         if let Some(round) = self.sequencer.start_read_round() {
@@ -102,7 +102,7 @@ impl Rpc {
             rt::spawn(async move {
                 let index = rpc.read_index();
                 #[cfg(feature = "sim")]
-                let index = crate::raft::probe::read_round(rpc.group.status().term, index);
+                let index = crate::raft::probe::observe_read_index(rpc.group.status().term, index);
                 rpc.sequencer.on_read_round_done(round, index.await);
             });
         }
@@ -130,7 +130,7 @@ impl Rpc {
         let encode = |out: &mut Vec<u8>| {
             out.put_u8(PeerCall::Forward as u8);
             out.put_u64_le(forward.term);
-            let all = if forward.all { ALL } else { 0 };
+            let all = if forward.all { FLAG_ALL_VOTERS } else { 0 };
             out.put_u8(u8::from(forward.sync) | all);
             out.put_slice(&forward.batches);
         };
@@ -180,7 +180,7 @@ impl Rpc {
 
     /// Executes client requests that another node proxies.
     pub fn handle_proxy(&self, request: Bytes) -> LocalBoxFuture<'static, Bytes> {
-        if !self.group.status().leads {
+        if !self.group.status().is_leader {
             return ready_response(not_leader(None));
         }
         let Some(served) = self.sequencer.submit_proxied(request) else {
@@ -212,7 +212,7 @@ impl Rpc {
             return None;
         }
         let raft_status = self.group.status();
-        if raft_status.leads {
+        if raft_status.is_leader {
             return self.leader_read_index(None).await.ok();
         }
         let leader = self.group.address_of(raft_status.leader?)?;
@@ -221,7 +221,7 @@ impl Rpc {
             request.put_u64_le(vote.term);
             request.put_u64_le(vote.leader);
         }
-        request.put_u8(WITH_TIME);
+        request.put_u8(FLAG_WITH_TIME);
         let sent = Instant::now();
         let response = self.transport.call(&leader, request.freeze()).await.ok()?;
         let mut response = parse_ok(&response)?;
@@ -251,14 +251,15 @@ impl Rpc {
     pub async fn handle_read_index(self: Rc<Self>, from: u64, request: Bytes) -> Bytes {
         let caller_vote = decode_vote(&request[1..]).map(|caller_vote| (from, caller_vote));
         let index = self.leader_read_index(caller_vote).await.ok();
-        // A node that has left in a split, and may not know yet, would take the index for one of its new group's log.
+        // Reject a node that a split has moved, perhaps without its knowledge: it would apply the index to its new
+        // group's log.
         let Some(index) = index.filter(|_| self.group.replicates_to(from)) else {
             return Bytes::from_static(&[NOT_LEADER]);
         };
         let mut response = BytesMut::with_capacity(17);
         response.put_u8(OK);
         response.put_u64_le(index);
-        if request[1..].as_chunks::<8>().1 == [WITH_TIME] {
+        if request[1..].as_chunks::<8>().1 == [FLAG_WITH_TIME] {
             response.put_u64_le(clock::now_ms());
         }
         response.freeze()
@@ -269,7 +270,7 @@ impl Rpc {
         caller_vote: Option<(u64, CurrentVote)>,
     ) -> Result<u64, Unavailable> {
         if self.reads_by_lease.get()
-            && let Ok(index) = self.group.read_lease().await
+            && let Ok(index) = self.group.lease_read_index().await
         {
             return Ok(index);
         }
@@ -281,14 +282,18 @@ impl Rpc {
         let request = self.digests.request();
         let state = self.group.state();
         let name = |member: &Member| format!("node {} ({})", member.id, member.address);
-        let reachable = state.members.iter().filter(|one| one.is_reachable);
-        let others =
-            reachable.filter(|one| one.member.id != state.node_id && !one.member.is_witness);
+        let reachable = state
+            .members
+            .iter()
+            .filter(|member_state| member_state.is_reachable);
+        let others = reachable.filter(|member_state| {
+            member_state.member.id != state.node_id && !member_state.member.is_witness
+        });
         let query = async |other: &MemberState| -> Option<PeerDigests> {
             let to = other.member.address.parse().ok()?;
             let call = self.transport.call(&to, request.clone());
             let response = net::with_timeout(DIGEST_TIMEOUT, call).await?.ok()?;
-            // After a split its indexes are another group's.
+            // Ignore a peer that a split has moved: its log indexes belong to another group.
             let response =
                 parse_ok(&response).filter(|_| self.group.replicates_to(other.member.id))?;
             let samples = digests::decode_samples(response)?;
@@ -300,13 +305,13 @@ impl Rpc {
         let local = state
             .members
             .iter()
-            .find(|one| one.member.id == state.node_id);
+            .find(|member_state| member_state.member.id == state.node_id);
         let local = local.map_or(String::new(), |local| name(&local.member));
         self.digests.finish_comparison(&local, &peers);
     }
 
     /// Fetches all digest samples that a node retains.
-    pub async fn digests_of(&self, node: &NodeAddress) -> Option<Vec<digests::DigestSample>> {
+    pub async fn fetch_digests(&self, node: &NodeAddress) -> Option<Vec<digests::DigestSample>> {
         let call = self.transport.call(node, digests::request_for_all());
         let response = net::with_timeout(DIGEST_TIMEOUT, call).await?.ok()?;
         digests::decode_samples(parse_ok(&response)?)
@@ -314,7 +319,7 @@ impl Rpc {
 
     pub fn handle_digests(&self, payload: &[u8]) -> Bytes {
         let mut response = BytesMut::from(&[OK][..]);
-        match self.digests.respond(payload, &mut response) {
+        match self.digests.handle_request(payload, &mut response) {
             Some(()) => response.freeze(),
             None => error("unsupported digest version"),
         }
@@ -322,23 +327,24 @@ impl Rpc {
 
     /// Submits forwarded batches before it returns, which keeps them in arrival order.
     pub fn handle_forward(&self, from: u64, request: &Bytes) -> LocalBoxFuture<'static, Bytes> {
-        let head = request.get(1..FORWARD_HEADER_BYTES);
-        let term = head.and_then(|head| head.first_chunk::<8>());
-        let (Some(head), Some(term)) = (head, term) else {
+        let header = request.get(1..FORWARD_HEADER_BYTES);
+        let term = header.and_then(|header| header.first_chunk::<8>());
+        let (Some(header), Some(term)) = (header, term) else {
             return ready_response(error("truncated request"));
         };
-        let (sync, term) = (head[8] & SYNC != 0, u64::from_le_bytes(*term));
-        let all = head[8] & ALL != 0;
+        let (sync, term) = (header[8] & FLAG_SYNC != 0, u64::from_le_bytes(*term));
+        let all = header[8] & FLAG_ALL_VOTERS != 0;
         let batches = request.slice(FORWARD_HEADER_BYTES..);
-        let parts = match entry::parts(&batches) {
+        let parts = match entry::decode_parts(&batches) {
             Some(parts) if !parts.is_empty() => parts,
             _ => return ready_response(error("truncated batches")),
         };
         // A node that leaves in a split would not find its batch in its log, and would resend it to its new group.
-        let is_leaving = !self.group.replicates_to(from) || self.leaving.borrow().contains(&from);
+        let is_leaving =
+            !self.group.replicates_to(from) || self.leaving_learners.borrow().contains(&from);
         #[cfg(feature = "sim")]
         let is_leaving = is_leaving && !rt::sim::has_bug(rt::sim::Bug::LeaverForwards);
-        if !self.group.status().leads || is_leaving {
+        if !self.group.status().is_leader || is_leaving {
             return ready_response(Bytes::from_static(&[NOT_LEADER]));
         }
         if all && self.acks.are_voters_missing() {
@@ -358,7 +364,7 @@ impl Rpc {
         Box::pin(async move {
             Bytes::from_static(match outcome.await {
                 Ok(Ok(())) => &[OK],
-                Ok(Err(reason)) if reason.is_refusal() => &[NOT_LEADER],
+                Ok(Err(reason)) if reason.had_no_effect() => &[NOT_LEADER],
                 _ => &[UNKNOWN],
             })
         })

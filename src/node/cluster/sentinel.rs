@@ -11,21 +11,21 @@
 use crate::net::resp::{Error, Reply};
 use crate::raft::Role;
 
-use super::reply::{format_node_id, map_reply, offset, text};
+use super::reply::{bulk_string, format_node_id, map_reply, replication_offset};
 use super::view::{ClusterView, MemberView};
 
 /// A `SENTINEL` subcommand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SentinelQuery {
     /// `GET-MASTER-ADDR-BY-NAME`
-    Address,
+    MasterAddress,
     Master,
     Masters,
     /// `REPLICAS`, `SLAVES`
     Replicas,
     Sentinels,
     /// `CKQUORUM`
-    Quorum,
+    CheckQuorum,
     MyId,
 }
 
@@ -33,24 +33,27 @@ impl SentinelQuery {
     /// Builds the reply. `name` is the master name.
     pub fn reply(self, view: &ClusterView, name: &str) -> Reply<'static> {
         match self {
-            SentinelQuery::Address => match last_leader(view) {
+            SentinelQuery::MasterAddress => match last_leader(view) {
                 Some(leader) => Reply::bulks(endpoint(leader)),
                 None => Reply::NullArray,
             },
-            SentinelQuery::Master => master(view, name),
-            SentinelQuery::Masters => Reply::Array(vec![master(view, name)]),
+            SentinelQuery::Master => master_entry(view, name),
+            SentinelQuery::Masters => Reply::Array(vec![master_entry(view, name)]),
             SentinelQuery::Replicas => {
                 let leader = last_leader(view).map(|leader| leader.id);
                 let replicas = view.members_with_data();
-                let replicas = replicas.filter(|one| Some(one.id) != leader);
-                Reply::Array(replicas.map(|one| replica(view, one)).collect())
+                let replicas = replicas.filter(|member| Some(member.id) != leader);
+                Reply::Array(replicas.map(|member| replica_entry(view, member)).collect())
             }
             SentinelQuery::Sentinels => {
-                let others = view.members.iter().filter(|one| one.id != view.node_id);
-                Reply::Array(others.map(sentinel).collect())
+                let others = view
+                    .members
+                    .iter()
+                    .filter(|member| member.id != view.node_id);
+                Reply::Array(others.map(sentinel_entry).collect())
             }
-            SentinelQuery::Quorum => quorum(view),
-            SentinelQuery::MyId => text(format_node_id(view.node_id)),
+            SentinelQuery::CheckQuorum => ckquorum_reply(view),
+            SentinelQuery::MyId => bulk_string(format_node_id(view.node_id)),
         }
     }
 }
@@ -66,8 +69,13 @@ fn endpoint(member: &MemberView) -> [String; 2] {
     [member.address.host.clone(), member.address.port.to_string()]
 }
 
-/// Builds an entry from the common fields and `more`. As in Redis, all values are strings.
-fn entry(name: &str, member: &MemberView, kind: &str, more: &[(&str, String)]) -> Reply<'static> {
+/// Builds an entry from the common fields and `extra_fields`. As in Redis, all values are strings.
+fn instance_entry(
+    name: &str,
+    member: &MemberView,
+    kind: &str,
+    extra_fields: &[(&str, String)],
+) -> Reply<'static> {
     let [host, port] = endpoint(member);
     let down = if member.reachable {
         ""
@@ -87,24 +95,24 @@ fn entry(name: &str, member: &MemberView, kind: &str, more: &[(&str, String)]) -
         ("last-ok-ping-reply", contact_ms.clone()),
         ("last-ping-reply", contact_ms),
     ];
-    let fields = first.iter().chain(more);
+    let fields = first.iter().chain(extra_fields);
     Reply::Map(
         fields
-            .flat_map(|(name, value)| [text(*name), text(value)])
+            .flat_map(|(name, value)| [bulk_string(*name), bulk_string(value)])
             .collect(),
     )
 }
 
-fn voters(view: &ClusterView) -> usize {
+fn voter_count(view: &ClusterView) -> usize {
     view.members.iter().filter(|member| member.voter).count()
 }
 
 /// The leader's entry. Without a leader, that of the last known one or of this node, flagged as down.
-fn master(view: &ClusterView, name: &str) -> Reply<'static> {
+fn master_entry(view: &ClusterView, name: &str) -> Reply<'static> {
     let Some(member) = last_leader(view).or_else(|| view.own()) else {
         return map_reply([
-            ("name", text(name)),
-            ("flags", text("master,s_down,o_down")),
+            ("name", bulk_string(name)),
+            ("flags", bulk_string("master,s_down,o_down")),
         ]);
     };
     let is_up = view.leader().is_some();
@@ -115,47 +123,55 @@ fn master(view: &ClusterView, name: &str) -> Reply<'static> {
     };
     let replicas = view.members_with_data().count().saturating_sub(1);
     let sentinels = view.members.len() - 1;
-    let more = [
+    let extra_fields = [
         ("role-reported", "master".to_string()),
         ("config-epoch", view.term.to_string()),
         ("num-slaves", replicas.to_string()),
         ("num-other-sentinels", sentinels.to_string()),
-        ("quorum", (voters(view) / 2 + 1).to_string()),
+        ("quorum", (voter_count(view) / 2 + 1).to_string()),
     ];
     let member = MemberView {
         reachable: true,
         ..member.clone()
     };
-    entry(name, &member, kind, &more)
+    instance_entry(name, &member, kind, &extra_fields)
 }
 
-fn replica(view: &ClusterView, member: &MemberView) -> Reply<'static> {
+fn replica_entry(view: &ClusterView, member: &MemberView) -> Reply<'static> {
     let leader = view.leader().map(endpoint);
     let status = if leader.is_some() { "ok" } else { "err" };
     let [host, port] = leader.unwrap_or(["?".to_string(), "0".to_string()]);
-    let more = [
+    let extra_fields = [
         ("role-reported", "slave".to_string()),
         ("master-link-down-time", "0".to_string()),
         ("master-link-status", status.to_string()),
         ("master-host", host),
         ("master-port", port),
         ("slave-priority", "100".to_string()),
-        ("slave-repl-offset", offset(view, member).to_string()),
+        (
+            "slave-repl-offset",
+            replication_offset(view, member).to_string(),
+        ),
         ("replica-announced", "1".to_string()),
     ];
-    entry(&member.address.client(), member, "slave", &more)
+    instance_entry(&member.address.client(), member, "slave", &extra_fields)
 }
 
-fn sentinel(member: &MemberView) -> Reply<'static> {
-    let more = [
+fn sentinel_entry(member: &MemberView) -> Reply<'static> {
+    let extra_fields = [
         ("last-hello-message", "0".to_string()),
         ("voted-leader", "?".to_string()),
         ("voted-leader-epoch", "0".to_string()),
     ];
-    entry(&format_node_id(member.id), member, "sentinel", &more)
+    instance_entry(
+        &format_node_id(member.id),
+        member,
+        "sentinel",
+        &extra_fields,
+    )
 }
 
-fn quorum(view: &ClusterView) -> Reply<'static> {
+fn ckquorum_reply(view: &ClusterView) -> Reply<'static> {
     let reachable = |member: &&MemberView| member.voter && member.reachable;
     let usable = view.members.iter().filter(reachable).count();
     let status = match view.has_quorum && view.role != Role::Down {
@@ -189,15 +205,18 @@ mod tests {
     }
 
     #[test]
-    fn every_member_names_the_leader() {
+    fn every_member_reports_the_leader_as_master() {
         for view in [leader_view(), follower_view()] {
-            assert_eq!(render(SentinelQuery::Address, &view), "*2 10.0.0.1 6379 ");
+            assert_eq!(
+                render(SentinelQuery::MasterAddress, &view),
+                "*2 10.0.0.1 6379 "
+            );
             let masters = render(SentinelQuery::Masters, &view);
             let prefix = "*1 *30 name mymaster ip 10.0.0.1 port 6379 runid ";
             assert!(masters.starts_with(prefix), "{masters}");
             assert!(masters.contains(" flags master link"), "{masters}");
             assert!(masters.ends_with("num-slaves 3 num-other-sentinels 3 quorum 2 "));
-            assert!(render(SentinelQuery::Quorum, &view).starts_with("+OK "));
+            assert!(render(SentinelQuery::CheckQuorum, &view).starts_with("+OK "));
         }
         let replicas = render(SentinelQuery::Replicas, &leader_view());
         assert!(replicas.starts_with("*3 *36 name 10.0.0.2:6379 ip 10.0.0.2 port 6379 "));
@@ -207,13 +226,16 @@ mod tests {
     }
 
     #[test]
-    fn without_a_leader_the_last_one_is_named() {
+    fn last_leader_is_reported_while_there_is_none() {
         let mut view = leaderless_view();
-        assert_eq!(render(SentinelQuery::Address, &view), "*2 10.0.0.1 6379 ");
+        assert_eq!(
+            render(SentinelQuery::MasterAddress, &view),
+            "*2 10.0.0.1 6379 "
+        );
         let masters = render(SentinelQuery::Masters, &view);
         assert!(masters.contains("flags master,s_down,o_down"), "{masters}");
-        assert!(render(SentinelQuery::Quorum, &view).starts_with("-NOQUORUM "));
+        assert!(render(SentinelQuery::CheckQuorum, &view).starts_with("-NOQUORUM "));
         view.last_leader_id = None;
-        assert_eq!(render(SentinelQuery::Address, &view), "*-1 ");
+        assert_eq!(render(SentinelQuery::MasterAddress, &view), "*-1 ");
     }
 }

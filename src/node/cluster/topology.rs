@@ -4,14 +4,15 @@ use crate::base::metrics::Fields;
 use crate::base::slot::SlotRange;
 use crate::net::resp::Reply;
 
-use super::reply::{map_reply, text};
+use super::reply::{bulk_string, map_reply};
 use super::view::{ClusterView, MemberView};
 
-/// One group.
+/// The state of one Raft group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct GroupView {
     pub slots: SlotRange,
-    /// See `raft/lineage.rs`.
+    /// Distinguishes the histories of one group id. It increases with each split attempt and forced recovery
+    /// (`raft/lineage.rs`).
     pub epoch: u32,
     /// The split that creates this group may still be aborted. Only nodes that have seen the split know the group.
     pub is_undecided: bool,
@@ -20,7 +21,7 @@ pub struct GroupView {
     pub leader_id: Option<u64>,
     pub members: Vec<MemberView>,
     /// Number of keys, in all databases.
-    pub keys: u64,
+    pub key_count: u64,
     pub bytes: u64,
     /// Revision of the group's copy of the shared catalog.
     pub revision: u64,
@@ -35,15 +36,15 @@ pub struct Topology {
     pub local: GroupView,
     pub others: Vec<GroupView>,
     /// Members of this node's group that a split has moved to another.
-    pub departed: Vec<u64>,
-    /// The bootstrap has yet to divide the cluster.
+    pub departed_ids: Vec<u64>,
+    /// A new cluster still has to be split into its initial groups.
     pub is_bootstrapping: bool,
     /// A split has left keys of another group here.
     pub has_unowned_keys: bool,
     /// The slots that the local log assigns to this group, regardless of other groups' reports; `None` if it has none
     /// yet.
-    pub owned: Option<SlotRange>,
-    /// A split from or to this group waits for its decision.
+    pub owned_slots: Option<SlotRange>,
+    /// A split that involves this group is neither completed nor aborted yet.
     pub is_split_undecided: bool,
     /// The group that a split has just added, during the time allowed for its first election.
     pub starting_group: Option<u16>,
@@ -74,7 +75,7 @@ impl Topology {
     /// All groups, in the order of their slots.
     pub fn groups(&self, view: &ClusterView) -> Vec<GroupView> {
         let members = view.members.iter();
-        let members = members.filter(|member| !self.departed.contains(&member.id));
+        let members = members.filter(|member| !self.departed_ids.contains(&member.id));
         let local = GroupView {
             term: view.term,
             leader_id: view
@@ -90,7 +91,8 @@ impl Topology {
         groups
     }
 
-    /// Whether only a recent split explains the groups that lack a known leader. Their commands wait and do not fail.
+    /// Whether every group without a known leader lacks one only because of a recent split. Commands for such groups
+    /// wait instead of failing.
     pub fn is_only_splitting(&self, view: &ClusterView) -> bool {
         let is_up_or_unreported =
             |group: &GroupView| group.leader_id.is_some() || group.age_ms.is_none();
@@ -101,7 +103,7 @@ impl Topology {
     }
 
     /// `RAFT GROUPS`
-    pub fn reply(&self, view: &ClusterView) -> Reply<'static> {
+    pub fn groups_reply(&self, view: &ClusterView) -> Reply<'static> {
         let group = |group: GroupView| {
             let slots = [group.slots.start, group.slots.last()];
             let members = group.members.iter().map(|member| member.address.client());
@@ -111,15 +113,15 @@ impl Topology {
                     "slots",
                     Reply::Array(slots.map(|slot| Reply::Int(slot.into())).into()),
                 ),
-                ("state", text(group.state())),
+                ("state", bulk_string(group.state())),
                 (
                     "leader",
                     group
                         .leader()
-                        .map_or(Reply::Null, |one| text(one.address.client())),
+                        .map_or(Reply::Null, |one| bulk_string(one.address.client())),
                 ),
                 ("members", Reply::bulks(members)),
-                ("keys", Reply::Int(group.keys as i64)),
+                ("keys", Reply::Int(group.key_count as i64)),
                 ("bytes", Reply::Int(group.bytes as i64)),
             ])
         };
@@ -127,7 +129,7 @@ impl Topology {
     }
 
     /// The partitioning fields of `INFO cluster`.
-    pub fn fields(&self, view: &ClusterView) -> Fields {
+    pub fn info_fields(&self, view: &ClusterView) -> Fields {
         let groups = self.groups(view);
         let flag = |is_set: bool| u8::from(is_set).to_string();
         let first = self.others.iter().find(|group| group.slots.start == 0);
@@ -139,7 +141,8 @@ impl Topology {
             ("group_epoch", self.local.epoch.to_string()),
             (
                 "owned_slots",
-                self.owned.map_or(String::new(), |slots| slots.to_string()),
+                self.owned_slots
+                    .map_or(String::new(), |slots| slots.to_string()),
             ),
             ("split_undecided", flag(self.is_split_undecided)),
             ("forming", flag(self.is_bootstrapping)),
@@ -162,7 +165,7 @@ impl Topology {
                 group.state(),
                 leader.unwrap_or_default(),
                 group.members.len(),
-                group.keys,
+                group.key_count,
                 group.bytes,
             );
             fields.push((format!("cluster_group{index}"), line));

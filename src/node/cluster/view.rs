@@ -50,7 +50,7 @@ pub struct MemberView {
     pub address: NodeAddress,
     /// Empty if not configured.
     pub zone: String,
-    /// Whether it has a vote; a learner has none.
+    /// Whether the member is a voter rather than a learner.
     pub voter: bool,
     /// A witness votes but stores no keys, so no client is sent to it.
     pub is_witness: bool,
@@ -71,7 +71,7 @@ pub struct Indexes {
     pub synced: u64,
     pub committed: u64,
     pub applied: u64,
-    /// The last entry that the log no longer has.
+    /// The last entry that was purged from the log.
     pub purged: u64,
     /// The end of the newest checkpoint.
     pub checkpoint: u64,
@@ -113,7 +113,7 @@ pub enum MemberName {
 
 /// A requested cluster change. Its text form is the arguments of `RAFT`, in which a node also forwards it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Change {
+pub enum ClusterChange {
     /// Add a running node as a learner. Unless `learner` is set, promote it once it has caught up.
     AddPeer {
         address: NodeAddress,
@@ -189,23 +189,23 @@ impl FromStr for MemberName {
     }
 }
 
-impl fmt::Display for Change {
+impl fmt::Display for ClusterChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Change::AddPeer { address, learner } => {
+            ClusterChange::AddPeer { address, learner } => {
                 write!(
                     f,
                     "ADDPEER {address}{}",
                     if *learner { " LEARNER" } else { "" }
                 )
             }
-            Change::Remove(name) => write!(f, "REMOVEPEER {name}"),
-            Change::Promote(name) => write!(f, "PROMOTE {name}"),
-            Change::Demote(name) => write!(f, "DEMOTE {name}"),
-            Change::Transfer(None) => f.write_str("TRANSFER"),
-            Change::Transfer(Some(name)) => write!(f, "TRANSFER {name}"),
-            Change::AbortSplit => f.write_str("SPLIT ABORT"),
-            Change::Split(request) => {
+            ClusterChange::Remove(name) => write!(f, "REMOVEPEER {name}"),
+            ClusterChange::Promote(name) => write!(f, "PROMOTE {name}"),
+            ClusterChange::Demote(name) => write!(f, "DEMOTE {name}"),
+            ClusterChange::Transfer(None) => f.write_str("TRANSFER"),
+            ClusterChange::Transfer(Some(name)) => write!(f, "TRANSFER {name}"),
+            ClusterChange::AbortSplit => f.write_str("SPLIT ABORT"),
+            ClusterChange::Split(request) => {
                 f.write_str("SPLIT")?;
                 request
                     .members
@@ -221,30 +221,32 @@ impl fmt::Display for Change {
     }
 }
 
-impl FromStr for Change {
+impl FromStr for ClusterChange {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         let words: Vec<&str> = text.split(' ').collect();
         let kind = words[0].to_ascii_lowercase();
         match (kind.as_str(), &words[1..]) {
-            ("addpeer", [address]) => Ok(Change::AddPeer {
+            ("addpeer", [address]) => Ok(ClusterChange::AddPeer {
                 address: address.parse()?,
                 learner: false,
             }),
             ("addpeer", [address, kind]) if kind.eq_ignore_ascii_case("learner") => {
-                Ok(Change::AddPeer {
+                Ok(ClusterChange::AddPeer {
                     address: address.parse()?,
                     learner: true,
                 })
             }
-            ("removepeer", [name]) => Ok(Change::Remove(name.parse()?)),
-            ("promote", [name]) => Ok(Change::Promote(name.parse()?)),
-            ("demote", [name]) => Ok(Change::Demote(name.parse()?)),
-            ("transfer", []) => Ok(Change::Transfer(None)),
-            ("transfer", [name]) => Ok(Change::Transfer(Some(name.parse()?))),
-            ("split", [word]) if word.eq_ignore_ascii_case("abort") => Ok(Change::AbortSplit),
-            ("split", words) => SplitRequest::parse(words).map(Change::Split),
+            ("removepeer", [name]) => Ok(ClusterChange::Remove(name.parse()?)),
+            ("promote", [name]) => Ok(ClusterChange::Promote(name.parse()?)),
+            ("demote", [name]) => Ok(ClusterChange::Demote(name.parse()?)),
+            ("transfer", []) => Ok(ClusterChange::Transfer(None)),
+            ("transfer", [name]) => Ok(ClusterChange::Transfer(Some(name.parse()?))),
+            ("split", [word]) if word.eq_ignore_ascii_case("abort") => {
+                Ok(ClusterChange::AbortSplit)
+            }
+            ("split", words) => SplitRequest::parse(words).map(ClusterChange::Split),
             _ => Err("syntax error".to_string()),
         }
     }
@@ -306,10 +308,10 @@ mod tests {
             "TRANSFER 3",
             "SPLIT ABORT",
         ] {
-            assert_eq!(text.parse::<Change>().unwrap().to_string(), text);
+            assert_eq!(text.parse::<ClusterChange>().unwrap().to_string(), text);
         }
         let hex = format!("removepeer {:040x}", 255);
-        assert_eq!(hex.parse(), Ok(Change::Remove(MemberName::Id(255))));
+        assert_eq!(hex.parse(), Ok(ClusterChange::Remove(MemberName::Id(255))));
         for (text, error) in [
             (
                 "ADDPEER here",
@@ -324,7 +326,11 @@ mod tests {
             ("TRANSFER 1 2", "syntax error"),
             ("", "syntax error"),
         ] {
-            assert_eq!(text.parse::<Change>(), Err(error.to_string()), "{text}");
+            assert_eq!(
+                text.parse::<ClusterChange>(),
+                Err(error.to_string()),
+                "{text}"
+            );
         }
     }
 }

@@ -1,8 +1,8 @@
-//! A voter that may have lost acknowledged entries in a machine crash withholds its vote: with others that never had
-//! them, it could elect a leader that lacks them.
+//! A voter that may have lost acknowledged entries in a machine crash withholds its vote. Otherwise it could form a
+//! majority with voters that never had those entries, and elect a leader that lacks them.
 //!
-//! It votes again once it has caught up with a leader. If every voter has reported the end of its log, it votes
-//! for a candidate that has the longest. `cluster-vote-after-loss` accepts the loss instead.
+//! The node votes again once it has caught up with a leader. Before that, if every voter has reported the end of its
+//! log, it votes only for a candidate with the longest log. `cluster-vote-after-loss` accepts the loss instead.
 
 use std::io;
 use std::rc::Rc;
@@ -30,7 +30,7 @@ const CATCH_UP_KEY: &str = "behind";
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether an earlier start found that entries may be lost, and the node has not caught up since.
-pub fn is_stored(meta: &Meta) -> bool {
+pub fn needs_catch_up(meta: &Meta) -> bool {
     meta.get(CATCH_UP_KEY).is_some_and(|byte| byte == [1])
 }
 
@@ -38,12 +38,16 @@ pub(super) async fn clear(meta: &Meta) -> io::Result<()> {
     meta.put(CATCH_UP_KEY, vec![0]).await
 }
 
-/// Whether this node starts without a vote. Persists that until it has caught up.
+/// Decides whether this node withholds its vote at startup. The decision is persisted until the node has caught up.
 ///
 /// # Errors
 /// If the meta store cannot be written.
-pub async fn at_start(meta: &Meta, may_have_lost: bool, config: &Config) -> Result<bool, Fatal> {
-    let must_catch_up = may_have_lost || is_stored(meta);
+pub async fn decide_at_startup(
+    meta: &Meta,
+    may_have_lost: bool,
+    config: &Config,
+) -> Result<bool, Fatal> {
+    let must_catch_up = may_have_lost || needs_catch_up(meta);
     let accepted = must_catch_up && config.votes_after_loss();
     if may_have_lost || accepted {
         let persisted = meta.put(CATCH_UP_KEY, vec![u8::from(!accepted)]).await;
@@ -84,7 +88,7 @@ impl Cluster {
             let longest = self.longest_log().await;
             if let Some(end) = longest.filter(|_| longest != floor) {
                 floor = longest;
-                group.may_vote_for(end);
+                group.set_vote_floor(end);
             }
             if let Some(index) = self.rpc.read_index().await {
                 let deadline = Instant::now() + CATCH_UP_TIMEOUT;
@@ -92,7 +96,7 @@ impl Cluster {
                 // Entries are applied before they are written, and a restart must find them.
                 let caught_up = caught_up && self.rpc.acks.sync_local(index).await.is_ok();
                 if caught_up && clear(&self.meta).await.is_ok() {
-                    group.may_vote(true);
+                    group.set_may_vote(true);
                     tracing::info!("caught up: this node votes again");
                     return;
                 }
@@ -107,15 +111,16 @@ impl Cluster {
         let group = &self.rpc.group;
         let local_end = group.log_end().filter(|_| !self.local.is_witness);
         let mut others = group.state().members;
-        others
-            .retain(|one| one.is_voter && !one.member.is_witness && one.member.id != self.local.id);
-        let ends = join_all(others.iter().map(|one| self.log_end_of(&one.member))).await;
+        others.retain(|peer| {
+            peer.is_voter && !peer.member.is_witness && peer.member.id != self.local.id
+        });
+        let ends = join_all(others.iter().map(|peer| self.fetch_log_end(&peer.member))).await;
         ends.into_iter()
             .try_fold(local_end, |longest, end| Some(longest.max(end?)))
     }
 
     /// The end of another member's log; `None` if it does not answer.
-    pub(super) async fn log_end_of(&self, member: &Member) -> Option<Option<Position>> {
+    pub(super) async fn fetch_log_end(&self, member: &Member) -> Option<Option<Position>> {
         let address = member.address.parse().ok()?;
         let request = vec![
             PeerCall::LogEnd as u8,

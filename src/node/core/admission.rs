@@ -5,7 +5,7 @@
 
 use crate::base::clock;
 use crate::base::config::{Config, FollowerMode};
-use crate::catalog::{Catalog, Phase, version};
+use crate::catalog::{Catalog, SourcePhase, version};
 use crate::rt::memory;
 
 use super::oom::OomGuard;
@@ -21,7 +21,7 @@ pub struct AdmissionState {
     /// Some commands need a newer cluster version than the current one.
     awaits_upgrade: bool,
     /// Set while the cluster replicates from a source, and so rejects writes.
-    source_phase: Option<Phase>,
+    source_phase: Option<SourcePhase>,
     /// When an HTTP request on the RESP port was last logged.
     pub http_logged_ms: u64,
 }
@@ -29,10 +29,10 @@ pub struct AdmissionState {
 /// A `CLIENT PAUSE` in effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Pause {
-    /// When it ends, on the steady clock.
+    /// The end of the pause, on the monotonic clock.
     pub until_ms: u64,
     /// Pause all commands, not only those that may write.
-    pub all: bool,
+    pub pauses_all: bool,
 }
 
 impl AdmissionState {
@@ -65,15 +65,15 @@ impl AdmissionState {
     }
 
     /// The replication phase, if the cluster replicates from a source.
-    pub fn source_phase(&self) -> Option<Phase> {
+    pub fn source_phase(&self) -> Option<SourcePhase> {
         self.source_phase
     }
 
     /// Whether every command can skip these checks.
     #[inline]
-    pub fn is_open(&self) -> bool {
+    pub fn is_unrestricted(&self) -> bool {
         let is_restricted = self.pause.is_some() || self.is_witness || self.source_phase.is_some();
-        !self.redirects && !is_restricted && !self.awaits_upgrade && !self.oom.is_flagged()
+        !self.redirects && !is_restricted && !self.awaits_upgrade && !self.oom.leader_reports_full()
     }
 
     /// Whether a follower redirects clients to the leader.
@@ -114,7 +114,7 @@ impl Pause {
     fn merge(self, earlier: Option<Pause>) -> Pause {
         earlier.map_or(self, |earlier| Pause {
             until_ms: self.until_ms.max(earlier.until_ms),
-            all: self.all || earlier.all,
+            pauses_all: self.pauses_all || earlier.pauses_all,
         })
     }
 }
@@ -125,7 +125,10 @@ mod tests {
 
     #[test]
     fn second_pause_never_shortens_or_weakens_the_first() {
-        let pause = |until_ms, all| Pause { until_ms, all };
+        let pause = |until_ms, pauses_all| Pause {
+            until_ms,
+            pauses_all,
+        };
         for (first, second, both) in [
             (pause(9, true), pause(5, false), pause(9, true)),
             (pause(5, false), pause(9, false), pause(9, false)),

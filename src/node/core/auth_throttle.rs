@@ -13,7 +13,7 @@ const LOG_INTERVAL_MS: u64 = 60_000;
 /// A failed attempt whose reply is delayed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct FailedAuth {
-    /// On the steady clock.
+    /// When the reply is due, on the monotonic clock.
     due_ms: u64,
     client: u64,
     seq: u32,
@@ -23,9 +23,9 @@ struct FailedAuth {
 /// One core's delayed replies, at most one per connection.
 #[derive(Debug, Default)]
 pub struct AuthThrottle {
-    waiting: BTreeSet<FailedAuth>,
+    delayed_replies: BTreeSet<FailedAuth>,
     /// Number of delayed replies per client host.
-    hosts: HashMap<Arc<str>, u64>,
+    delayed_per_host: HashMap<Arc<str>, u64>,
     /// When a failure was last logged.
     logged_ms: Option<u64>,
 }
@@ -38,10 +38,10 @@ impl AuthThrottle {
             .rsplit_once(':')
             .map_or(address, |pair| pair.0)
             .into();
-        let pending = self.hosts.entry(host.clone()).or_default();
+        let pending = self.delayed_per_host.entry(host.clone()).or_default();
         *pending += 1;
         let delay_ms = (*pending * AUTH_FAILURE_DELAY_MS).min(AUTH_FAILURE_DELAY_MS_MAX);
-        self.waiting.insert(FailedAuth {
+        self.delayed_replies.insert(FailedAuth {
             due_ms: now_ms + delay_ms,
             client,
             seq,
@@ -60,15 +60,15 @@ impl AuthThrottle {
     /// Removes a reply that is due, and returns its connection and sequence number.
     #[inline]
     pub fn pop_due(&mut self) -> Option<(u64, u32)> {
-        let due_ms = self.waiting.first()?.due_ms;
+        let due_ms = self.delayed_replies.first()?.due_ms;
         if due_ms > clock::monotonic_ms() {
             return None;
         }
-        let attempt = self.waiting.pop_first()?;
-        if let Some(pending) = self.hosts.get_mut(&attempt.host) {
+        let attempt = self.delayed_replies.pop_first()?;
+        if let Some(pending) = self.delayed_per_host.get_mut(&attempt.host) {
             *pending -= 1;
             if *pending == 0 {
-                self.hosts.remove(&attempt.host);
+                self.delayed_per_host.remove(&attempt.host);
             }
         }
         Some((attempt.client, attempt.seq))
@@ -88,14 +88,14 @@ mod tests {
         auth_throttle.delay_reply(20, 1, "10.0.0.2:1234");
         assert_eq!(auth_throttle.pop_due(), None);
         let due: Vec<u64> = auth_throttle
-            .waiting
+            .delayed_replies
             .iter()
             .map(|attempt| attempt.due_ms)
             .collect();
         let span = due[20] - due[0];
         assert!((3000..=AUTH_FAILURE_DELAY_MS_MAX).contains(&span), "{span}");
         let first_two = auth_throttle
-            .waiting
+            .delayed_replies
             .iter()
             .take(2)
             .map(|attempt| attempt.client);

@@ -15,13 +15,13 @@ use crate::base::slot::SlotRange;
 use crate::catalog::{Catalog, Source};
 use crate::client::Commands;
 use crate::data::acl::Users;
-use crate::features::eventual::{Eventual, Runner};
+use crate::features::eventual::{Eventual, EventualRunner};
 use crate::node::cluster::view::ClusterView;
 use crate::node::order::memory_usage::MemoryUsage;
-use crate::node::raft_core::{Raft, SEED};
+use crate::node::raft_core::{RaftCore, SEED};
 use crate::node::raft_status::{NodeStatus, RaftRole, StatusChange};
 use crate::rt::mesh::Mesh;
-use crate::shard::{Router, Routing, Shard};
+use crate::shard::{PlanOptions, Router, Shard};
 
 use super::admission::AdmissionState;
 use super::auth_throttle::AuthThrottle;
@@ -31,9 +31,9 @@ use super::expiry::ActiveExpiry;
 use super::message::Message;
 use super::outbox::Outboxes;
 use super::scatter_gather::ScatterGather;
-use super::shared::Shared;
+use super::shared::SharedState;
 use super::user_source::UserSource;
-use super::writes::Writes;
+use super::writes::WriteBatcher;
 
 /// One core's part of the node.
 pub struct Engine {
@@ -51,20 +51,20 @@ pub struct Engine {
     pub(in crate::node) now_ms: u64,
     /// When this core last did something that did not have to wait for the log.
     pub(in crate::node) last_unblocked_ms: u64,
-    /// On a shard core.
+    /// `Some` on a core that owns a shard.
     pub(in crate::node) shard: Option<Shard>,
     /// Id of the last delivery received; 0 before the first.
     pub(in crate::node) last_delivery: u64,
-    /// On the Raft core.
-    pub(in crate::node) raft: Option<Raft>,
+    /// `Some` on the Raft core.
+    pub(in crate::node) raft: Option<RaftCore>,
     pub(in crate::node) router: Router,
     /// The change feed needs every shard's progress, so every shard gets every delivery.
-    pub(in crate::node) has_feed: bool,
+    pub(in crate::node) has_change_feed: bool,
     /// The node's Raft status and degraded states.
     pub(in crate::node) status: NodeStatus,
-    pub(in crate::node) levels: DefaultLevels,
+    pub(in crate::node) default_levels: DefaultLevels,
     pub(in crate::node) admission: AdmissionState,
-    pub(in crate::node) writes: Writes,
+    pub(in crate::node) writes: WriteBatcher,
     pub(in crate::node) eventual: Eventual,
     pub(in crate::node) outbox: Outboxes,
     pub(in crate::node) deferred: DeferredWork,
@@ -91,7 +91,7 @@ pub struct DeferredWork {
     /// connection's requests in flight.
     pub reads: Vec<(usize, Commands)>,
     pub expiry: ActiveExpiry,
-    /// Bytes to evict that the Raft core asked for while the keyspace was lent.
+    /// An eviction request from the Raft core, in bytes, that arrived while another shard had borrowed the keyspace.
     pub eviction_bytes: Option<u64>,
     /// Connections whose ACL user has changed and that may be blocked on a key.
     pub changed_user_clients: Vec<u64>,
@@ -146,21 +146,22 @@ impl DefaultLevels {
 }
 
 impl Engine {
-    /// The engine of core `mesh.core()`. `raft` on the Raft core, `shard` on a shard core.
+    /// Creates the engine of core `mesh.core()`. `raft` is `Some` on the Raft core, and `shard` on a core that owns a
+    /// shard.
     pub fn new(
         layout: Layout,
         mesh: Mesh<Message>,
         mut shard: Option<Shard>,
-        raft: Option<Raft>,
+        raft: Option<RaftCore>,
         config: Config,
         events: Sender<Event>,
-        shared: Shared,
+        shared: SharedState,
     ) -> Self {
         let core = mesh.core();
         let (memory, backend) = (shared.memory.clone(), shared.backend);
-        let (router, has_feed) = (
+        let (router, has_change_feed) = (
             Router::new(layout.shards, shared.fences.clone()),
-            shared.changes.is_some(),
+            shared.change_feed.is_some(),
         );
         if let Some(shard) = &mut shard {
             shard.set_fences(shared.fences.clone());
@@ -169,7 +170,7 @@ impl Engine {
             raft.sequencer.set_memory_usage(memory.clone());
             raft.groups
                 .iter()
-                .for_each(|groups| groups.attach(shared.usage.clone()));
+                .for_each(|groups| groups.attach_usage(shared.usage.clone()));
         }
         let user_source = UserSource::new(shared.user_file.clone(), config.is_witness());
         let mut outbox = Outboxes::new(layout, mesh, raft.as_ref(), &config, shared);
@@ -178,7 +179,7 @@ impl Engine {
         if let (Some(change_buffer), Some(shard)) = (&mut outbox.change_buffer, &shard) {
             let catalog = shard.catalog();
             change_buffer.set_history(catalog.slots().start, catalog.generation());
-            change_buffer.report_applied(shard.applied());
+            change_buffer.report_applied(shard.applied_index());
         }
         Engine {
             core,
@@ -189,11 +190,11 @@ impl Engine {
             last_delivery: 0,
             raft,
             router,
-            has_feed,
+            has_change_feed,
             status: NodeStatus::default(),
-            levels: DefaultLevels::from_config(&config),
+            default_levels: DefaultLevels::from_config(&config),
             admission: AdmissionState::new(&config),
-            writes: Writes::new(core),
+            writes: WriteBatcher::new(core),
             eventual: Eventual::new(core, layout, SEED, sync),
             outbox,
             deferred: DeferredWork::default(),
@@ -227,7 +228,7 @@ impl Engine {
     /// Whether further commands must wait for the next iteration, to bound latency.
     #[inline]
     pub fn is_iteration_over(&self) -> bool {
-        self.metrics.iteration.is_exhausted() || self.writes.is_batch_full()
+        self.metrics.iteration_budget.is_exhausted() || self.writes.is_batch_full()
     }
 
     /// Whether more requests may be admitted: the bytes in flight to the log are within their bound.
@@ -237,7 +238,7 @@ impl Engine {
     }
 
     /// Whether this node leads and can have writes acknowledged, as far as this core knows.
-    pub fn leads(&self) -> bool {
+    pub fn is_leader_with_quorum(&self) -> bool {
         self.status.raft.leads()
     }
 
@@ -269,7 +270,7 @@ impl Engine {
 
     /// How this node sees its cluster now; on the Raft core only.
     pub fn cluster_view(&self) -> Option<ClusterView> {
-        self.raft.as_ref().map(Raft::cluster_view)
+        self.raft.as_ref().map(RaftCore::cluster_view)
     }
 
     /// The current or last replication source, as far as this core knows.
@@ -288,15 +289,15 @@ impl Engine {
     }
 
     /// The fatal error that stops this core, if any.
-    pub fn fault(&self) -> Option<&str> {
-        let groups = || self.raft.as_ref()?.groups.as_ref()?.fenced();
+    pub fn fatal_error(&self) -> Option<&str> {
+        let groups = || self.raft.as_ref()?.groups.as_ref()?.fence_reason();
         self.shard.as_ref().and_then(Shard::fault).or_else(groups)
     }
 
     /// The eventual databases, ready to run commands.
     #[inline]
-    pub(in crate::node) fn eventual(&mut self) -> Runner<'_, EventualHost<'_>> {
-        Runner {
+    pub(in crate::node) fn eventual(&mut self) -> EventualRunner<'_, EventualHost<'_>> {
+        EventualRunner {
             state: &mut self.eventual,
             host: EventualHost {
                 outbox: &mut self.outbox,
@@ -321,12 +322,13 @@ impl Engine {
             .publish(self.core, shard.map(Shard::keyspace), eventual_bytes);
     }
 
-    /// How batches are planned now. The change feed and keyspace notifications list a command's keys in order.
+    /// The current options for planning batches. The change feed and keyspace notifications require a command's keys to
+    /// change in order.
     #[inline]
-    pub(in crate::node) fn routing(&self) -> Routing {
-        Routing {
+    pub(in crate::node) fn routing(&self) -> PlanOptions {
+        PlanOptions {
             layout: self.layout,
-            keeps_change_order: self.has_feed || self.outbox.pubsub.has_notifications(),
+            keeps_change_order: self.has_change_feed || self.outbox.pubsub.has_notifications(),
         }
     }
 
@@ -350,14 +352,15 @@ impl Engine {
         self.admission
             .oom
             .on_status_change(&self.status, &self.memory);
-        self.outbox.pubsub.set_peers(self.has_other_nodes());
+        self.outbox.pubsub.set_has_peers(self.has_other_nodes());
         for core in (0..self.layout.cores).filter(|core| *core != self.core) {
             let message = Message::Status(self.status.clone());
-            self.outbox.mail.mesh.send(core, message);
+            self.outbox.mailbox.mesh.send(core, message);
         }
     }
 
-    /// Whether the cluster may have a `min-durability` that this restarted member has yet to apply again.
+    /// Whether this member is still catching up after a restart, and so may not know the cluster's `min-durability`
+    /// yet.
     #[inline]
     fn may_have_min_durability(&mut self) -> bool {
         let has_backlog = || self.shard.as_ref().is_some_and(|shard| shard.backlog() > 0);
@@ -373,12 +376,17 @@ impl Engine {
                 Some(raft) => raft.sequencer.submit(submission),
                 None => {
                     let message = Message::Submit(submission.into());
-                    self.outbox.mail.mesh.send(self.layout.raft_core, message);
+                    self.outbox
+                        .mailbox
+                        .mesh
+                        .send(self.layout.raft_core, message);
                 }
             }
         }
-        if let Some(started) = self.writes.take_started() {
-            self.metrics.stages.record_since(Stage::Queue, started);
+        if let Some(started) = self.writes.take_first_write_time() {
+            self.metrics
+                .stage_latencies
+                .record_since(Stage::Queue, started);
         }
     }
 }

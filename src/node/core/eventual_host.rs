@@ -4,8 +4,8 @@ use crate::base::metrics::{CoreMetrics, Timing};
 use crate::client::Request;
 use crate::command::session::Session;
 use crate::command::{ChangeOrigin, Fanout, Listener, Spec, by_name};
-use crate::data::keyspace::{Change, Events};
-use crate::features::eventual::{self, Host, Join, no_args};
+use crate::data::keyspace::{Change, EventSet};
+use crate::features::eventual::{self, Host, ResponseJoin, no_args};
 use crate::features::tracking::ClientRef;
 use crate::net::resp::{Args, Reply};
 use crate::node::order::memory_usage::MemoryUsage;
@@ -28,7 +28,7 @@ pub(in crate::node) struct EventualHost<'h> {
 
 impl Listener for EventualHost<'_> {
     #[inline]
-    fn wanted_events(&self) -> Events {
+    fn wanted_events(&self) -> EventSet {
         self.outbox.wanted_events
     }
 
@@ -37,17 +37,17 @@ impl Listener for EventualHost<'_> {
     }
 
     #[inline]
-    fn script_calls(&mut self, db: u8, spec: &Spec, args: Args<'_>) {
+    fn on_script_call(&mut self, db: u8, spec: &Spec, args: Args<'_>) {
         self.outbox.monitor_script_call(db, spec, args);
     }
 
-    fn changed(&mut self, _: ChangeOrigin, spec: &Spec, args: Args<'_>, changes: Vec<Change>) {
+    fn on_changes(&mut self, _: ChangeOrigin, spec: &Spec, args: Args<'_>, changes: Vec<Change>) {
         self.outbox
             .notify_changes(self.metrics, self.client, spec, args, &changes);
     }
 
     fn start_nested(&mut self, spec: &Spec, args: Args<'_>) -> Timing {
-        self.metrics.time(self.outbox.is_short(spec, args))
+        self.metrics.start_timing(self.outbox.is_short(spec, args))
     }
 
     fn finish_nested(&mut self, spec: &Spec, args: Args<'_>, timing: Timing, reply: &Reply<'_>) {
@@ -67,14 +67,14 @@ impl Listener for EventualHost<'_> {
 
 impl Outbox<eventual::Message> for EventualHost<'_> {
     fn send(&mut self, core: usize, message: eventual::Message) {
-        self.outbox.mail.send(core, message);
+        self.outbox.mailbox.send(core, message);
     }
 }
 
 impl Host for EventualHost<'_> {
     #[inline]
     fn set_caller(&mut self, caller: &Caller) {
-        self.client = ClientRef::of(caller);
+        self.client = ClientRef::from_caller(caller);
     }
 
     fn notify(&mut self, changes: &[Change]) {
@@ -96,7 +96,7 @@ impl Host for EventualHost<'_> {
         let out = &mut *self.outbox;
         if (out.tracking.is_active() || caller.is_tracked()) && error.is_none() {
             out.tracking
-                .on_command(spec, args, Some(caller), &mut out.mail);
+                .on_command(spec, args, Some(caller), &mut out.mailbox);
         }
         self.metrics.record_call(spec.id, timing, error)
     }
@@ -135,17 +135,17 @@ impl Host for EventualHost<'_> {
     fn scatter(
         &mut self,
         to: (u64, u32),
-        join: Join,
+        join: ResponseJoin,
         local: Option<eventual::ReplicaResponse>,
         requests: Vec<(usize, eventual::ReplicaRequest)>,
     ) {
         let requests = requests
             .into_iter()
-            .map(|(core, one)| (core, CoreRequest::Eventual(one)));
+            .map(|(core, request)| (core, CoreRequest::Eventual(request)));
         let continuation = Continuation::Eventual(join);
         let id = self
             .scatter_gather
-            .scatter(&mut self.outbox.mail, to, continuation, requests);
+            .scatter(&mut self.outbox.mailbox, to, continuation, requests);
         if let Some(local) = local {
             self.scatter_gather
                 .add_local(id, CoreResponse::Eventual(local));

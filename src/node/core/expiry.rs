@@ -9,32 +9,33 @@ use crate::base::limits::{EXPIRE_SCAN_KEYS, EXPIRE_SCAN_KEYS_MAX};
 #[derive(Debug, Default)]
 pub(in crate::node) struct ActiveExpiry {
     /// A scan was scheduled, or the last one left expired keys.
-    due: bool,
+    is_scheduled: bool,
     /// Set by `DEBUG SET-ACTIVE-EXPIRE 0`.
     pub is_disabled: bool,
     /// The number of the batch with the last removals, until it is delivered or rejected.
-    in_flight: Option<u64>,
+    in_flight_batch: Option<u64>,
     /// The core's count of commands at the last scan.
-    commands: u64,
+    last_command_count: u64,
     /// The last scan used up its budget.
     has_backlog: bool,
 }
 
 impl ActiveExpiry {
     pub fn schedule_scan(&mut self) {
-        self.due = true;
+        self.is_scheduled = true;
     }
 
     /// Whether to scan for expired keys now.
     #[inline]
     pub fn is_due(&self) -> bool {
-        self.due && self.in_flight.is_none() && !self.is_disabled
+        self.is_scheduled && self.in_flight_batch.is_none() && !self.is_disabled
     }
 
-    /// How many keys this scan may examine, given the core's count of `commands`. With a backlog it grows with the
+    /// How many keys this scan may examine, given the core's count of `last_command_count`. With a backlog it grows with the
     /// commands since the last scan, so that expiry keeps pace with writes that set a TTL.
-    pub fn budget(&mut self, commands: u64) -> usize {
-        let since = commands.saturating_sub(std::mem::replace(&mut self.commands, commands));
+    pub fn next_scan_budget(&mut self, commands: u64) -> usize {
+        let since =
+            commands.saturating_sub(std::mem::replace(&mut self.last_command_count, commands));
         match self.has_backlog {
             true => (EXPIRE_SCAN_KEYS + 2 * since as usize).min(EXPIRE_SCAN_KEYS_MAX),
             false => EXPIRE_SCAN_KEYS,
@@ -42,16 +43,16 @@ impl ActiveExpiry {
     }
 
     /// Records the batch that holds a scan's removals, if any, and whether `more` keys may have expired.
-    pub fn proposed(&mut self, batch: Option<u64>, more: bool) {
-        (self.due, self.has_backlog) = (more, more);
-        self.in_flight = batch;
+    pub fn record_scan(&mut self, batch: Option<u64>, more: bool) {
+        (self.is_scheduled, self.has_backlog) = (more, more);
+        self.in_flight_batch = batch;
     }
 
     /// Called when a batch of this core is delivered or rejected.
     #[inline]
     pub fn on_batch_done(&mut self, batch: u64) {
-        if self.in_flight.is_some_and(|last| last <= batch) {
-            self.in_flight = None;
+        if self.in_flight_batch.is_some_and(|last| last <= batch) {
+            self.in_flight_batch = None;
         }
     }
 }
@@ -63,11 +64,15 @@ mod tests {
     #[test]
     fn the_budget_grows_with_the_load() {
         let mut expiry = ActiveExpiry::default();
-        assert_eq!(expiry.budget(500), EXPIRE_SCAN_KEYS, "no backlog");
-        expiry.proposed(Some(1), true);
-        assert_eq!(expiry.budget(1500), EXPIRE_SCAN_KEYS + 2000);
-        assert_eq!(expiry.budget(1_000_000), EXPIRE_SCAN_KEYS_MAX);
-        assert_eq!(expiry.budget(0), EXPIRE_SCAN_KEYS, "after CONFIG RESETSTAT");
+        assert_eq!(expiry.next_scan_budget(500), EXPIRE_SCAN_KEYS, "no backlog");
+        expiry.record_scan(Some(1), true);
+        assert_eq!(expiry.next_scan_budget(1500), EXPIRE_SCAN_KEYS + 2000);
+        assert_eq!(expiry.next_scan_budget(1_000_000), EXPIRE_SCAN_KEYS_MAX);
+        assert_eq!(
+            expiry.next_scan_budget(0),
+            EXPIRE_SCAN_KEYS,
+            "after CONFIG RESETSTAT"
+        );
     }
 
     #[test]
@@ -76,12 +81,12 @@ mod tests {
         assert!(!expiry.is_due());
         expiry.schedule_scan();
         assert!(expiry.is_due());
-        expiry.proposed(Some(7), true);
+        expiry.record_scan(Some(7), true);
         expiry.on_batch_done(6);
         assert!(!expiry.is_due(), "only an earlier batch is done");
         expiry.on_batch_done(8);
         assert!(expiry.is_due(), "there may be more");
-        expiry.proposed(Some(9), false);
+        expiry.record_scan(Some(9), false);
         expiry.on_batch_done(9);
         assert!(!expiry.is_due());
     }

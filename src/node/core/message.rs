@@ -8,21 +8,23 @@ use bytes::Bytes;
 use crate::base::error::Unavailable;
 use crate::base::metrics::SlowEntry;
 use crate::catalog::Catalog;
-use crate::client::{Commands, Wait};
+use crate::client::{Commands, WaitHandle};
 use crate::data::acl::User;
 use crate::data::keyspace::Victims;
 use crate::features::eventual;
 use crate::features::pubsub;
 use crate::features::tracking;
 use crate::node::cluster::digests::DigestSample;
-use crate::node::groups::{Forwarded, Routes};
+use crate::node::groups::{ForwardReply, Routes};
 use crate::node::order::proxy::ProxyReplies;
 use crate::node::order::sequencer::Outgoing;
 use crate::node::order::submission::Submission;
 use crate::node::raft_status::NodeStatus;
 use crate::psync;
 use crate::rt::mesh::{Mesh, Outbox};
-use crate::shard::{BatchOrigin, Caller, Delivery, Forward, ShardMessage, UnblockReason, WaiterId};
+use crate::shard::{
+    BatchOrigin, Caller, Delivery, ForwardedCommand, ShardMessage, UnblockReason, WaiterId,
+};
 
 use super::scatter_gather::{CoreRequest, CoreResponse};
 
@@ -37,22 +39,22 @@ pub enum Message {
     /// The next delivery, for the receiver's shard.
     Deliver(Arc<Delivery>),
     /// One of the receiver's batches was rejected.
-    Refused(Arc<BatchOrigin>, Unavailable),
+    BatchRejected(Arc<BatchOrigin>, Unavailable),
     /// The held replies to one of the receiver's batches may be sent. The flag is false if some voter has not
     /// acknowledged it.
-    Released(Arc<BatchOrigin>, bool),
+    ReleaseReplies(Arc<BatchOrigin>, bool),
     /// The leader's replies to one of the receiver's batches, which was proxied.
     RepliesFromLeader(Arc<BatchOrigin>, Arc<ProxyReplies>),
     /// To the Raft core: a reply to a client of another node.
-    Proxied(Caller, Vec<u8>),
+    ProxiedReply(Caller, Vec<u8>),
     /// The sender's shard has captured its part of the checkpoint, or could not.
-    Captured(Result<(), String>),
+    CaptureDone(Result<(), String>),
     /// To the Raft core: a shard's part of a digest, and the microseconds that it took.
-    Digested(DigestSample, u64),
-    /// From the Raft core: all that the log held before this start has been delivered.
-    Replayed,
+    ShardDigest(DigestSample, u64),
+    /// From the Raft core: all entries that were in the log at startup have been delivered.
+    ReplayDelivered,
     /// To the Raft core: the sender's shard has applied the replayed log.
-    Recovered,
+    ReplayApplied,
     /// The first read index since the start has been delivered. To a Raft core without a shard: its catalog is current.
     CaughtUp,
     /// The node starts serving clients.
@@ -65,27 +67,27 @@ pub enum Message {
     Request(u64, Box<CoreRequest>),
     Response(u64, Box<CoreResponse>),
     /// A slow log entry for one of the receiver's connections.
-    Slow(u64, Box<SlowEntry>),
+    SlowLog(u64, Box<SlowEntry>),
     /// Lines for the receiver's `MONITOR` clients.
     MonitorLines(Vec<u8>),
     /// From shard to shard.
     Shard(ShardMessage),
     /// One of the receiver's clients is now blocked on a key.
-    Blocked(Caller, Wait),
+    Blocked(Caller, WaitHandle),
     /// To a shard of the leader: choose keys whose eviction frees this many bytes.
     FindVictims(u64),
     /// To the Raft core: the keys chosen for eviction.
     Victims(Box<Victims>),
     /// To the Raft core of a follower: `__touch` commands for the leader.
-    Touched(Vec<u8>),
+    AccessReport(Vec<u8>),
     /// To the core whose shard holds the waiter: unblock it.
     Unblock(WaiterId, UnblockReason),
     /// To the core whose shard holds the waiter: its ACL user has changed.
     UserChanged(WaiterId, Arc<User>),
     /// To the Raft core: commands for other groups.
-    Forward(Vec<Forward>),
+    Forward(Vec<ForwardedCommand>),
     /// Replies from other groups, for the receiver's connections.
-    Forwarded(Vec<Forwarded>),
+    ForwardReplies(Vec<ForwardReply>),
     /// From the Raft core: where the groups' leaders are.
     Routes(Routes),
     PubSub(pubsub::Message),
@@ -100,18 +102,20 @@ pub struct Replies {
     /// The recipient and the length in bytes of each reply.
     pub callers: Vec<(Caller, u32)>,
     pub bytes: Vec<u8>,
-    /// Further replies: bulk strings by reference.
-    pub shared: Vec<(Caller, Bytes)>,
+    /// Further replies: large bulk strings that are not copied.
+    pub zero_copy: Vec<(Caller, Bytes)>,
     /// Unblocked connections, each with the log index of the write that served it.
-    pub written: Vec<(u64, u64)>,
+    pub write_indexes: Vec<(u64, u64)>,
 }
 
 impl From<&Outgoing> for Message {
     fn from(outgoing: &Outgoing) -> Message {
         match outgoing {
             Outgoing::Deliver(delivery) => Message::Deliver(delivery.clone()),
-            Outgoing::Refuse(local, reason) => Message::Refused(local.clone(), reason.clone()),
-            Outgoing::Release(local, is_acked) => Message::Released(local.clone(), *is_acked),
+            Outgoing::Refuse(local, reason) => {
+                Message::BatchRejected(local.clone(), reason.clone())
+            }
+            Outgoing::Release(local, is_acked) => Message::ReleaseReplies(local.clone(), *is_acked),
             Outgoing::Replies(local, replies) => {
                 Message::RepliesFromLeader(local.clone(), replies.clone())
             }

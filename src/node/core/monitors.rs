@@ -16,7 +16,7 @@ pub struct Monitors {
     /// For each core: whether it has monitors, and the lines not yet sent to it.
     cores: Vec<(bool, Vec<u8>)>,
     /// This core's monitoring connections.
-    pub local: Vec<u64>,
+    pub local_clients: Vec<u64>,
 }
 
 impl Monitors {
@@ -24,7 +24,7 @@ impl Monitors {
         Monitors {
             is_active: false,
             cores: vec![(false, Vec::new()); cores],
-            local: Vec::new(),
+            local_clients: Vec::new(),
         }
     }
 
@@ -42,8 +42,8 @@ impl Monitors {
             now_us % 1_000_000
         );
         quote(name, &mut line);
-        for at in 1..args.len() {
-            quote(secret::redacted_arg(name, args, at), &mut line);
+        for index in 1..args.len() {
+            quote(secret::redacted_arg(name, args, index), &mut line);
         }
         line.push_str("\r\n");
         for (has_monitors, lines) in &mut self.cores {

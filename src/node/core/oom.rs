@@ -5,8 +5,9 @@
 //! delay, so each core checks the verdict against this node's present usage.
 //!
 //! Invariants
-//! - While the verdict is "full", a write is admitted only if this node is below the limit and has more headroom
-//!   than when the verdict came. The leader, whose overhead may be larger, then gets no more than was freed.
+//! - While the verdict is "full", a write is admitted only if this node is below the limit and has more headroom than
+//!   when the verdict arrived. So the admitted writes use no more than the freed memory, even on a leader with more
+//!   overhead.
 //! - A write waits only for freeing that is in progress, or for a bounded time after the limit was raised.
 
 use crate::base::clock;
@@ -15,14 +16,14 @@ use crate::node::order::memory_usage::MemoryUsage;
 use crate::node::raft_status::NodeStatus;
 use crate::rt;
 
-/// Headroom that a follower gains or loses without any change of data: buffers come and go.
+/// A follower's headroom fluctuates by this much without any change of data, as buffers are allocated and freed.
 const NOISE_BYTES: i64 = 256 * 1024;
 
 /// One core's view of `maxmemory`.
 #[derive(Debug, Default)]
 pub struct OomGuard {
-    /// The leader's verdict.
-    is_flagged: bool,
+    /// The leader's verdict: memory is full.
+    leader_reports_full: bool,
     /// The effective limit; 0: none.
     limit_bytes: u64,
     /// The headroom at or below which the verdict still holds.
@@ -30,10 +31,10 @@ pub struct OomGuard {
     /// This node's `maxmemory`; 0: none.
     local_limit_bytes: u64,
     has_peers: bool,
-    /// Until when, on the steady clock, a raised limit may still be propagating.
+    /// Until when, on the monotonic clock, a raised limit may still be propagating.
     raised_until_ms: u64,
     /// Unix time of the last iteration in which a request waited for memory.
-    pub waited_ms: u64,
+    pub last_wait_ms: u64,
 }
 
 impl OomGuard {
@@ -41,17 +42,20 @@ impl OomGuard {
     pub fn set_local_limit(&mut self, bytes: u64) {
         let before = std::mem::replace(&mut self.local_limit_bytes, bytes);
         let is_raised = before != 0 && (bytes == 0 || bytes > before);
-        if is_raised && self.is_flagged && self.has_peers {
+        if is_raised && self.leader_reports_full && self.has_peers {
             self.raised_until_ms = clock::monotonic_ms() + RAISED_LIMIT_WAIT_MS;
         }
     }
 
     /// Applies the leader's verdict and the limit.
     pub fn on_status_change(&mut self, status: &NodeStatus, usage: &MemoryUsage) {
-        let was_flagged = std::mem::replace(&mut self.is_flagged, status.degraded.is_memory_full);
+        let was_flagged = std::mem::replace(
+            &mut self.leader_reports_full,
+            status.degraded.is_memory_full,
+        );
         self.limit_bytes = status.degraded.memory_limit_bytes;
         self.has_peers = status.has_peers();
-        if !self.is_flagged {
+        if !self.leader_reports_full {
             self.raised_until_ms = 0;
         } else if status.raft.leads() || self.limit_bytes == 0 {
             self.full_headroom_bytes = 0;
@@ -62,14 +66,14 @@ impl OomGuard {
 
     /// Whether the leader's last verdict was "full".
     #[inline]
-    pub fn is_flagged(&self) -> bool {
-        self.is_flagged
+    pub fn leader_reports_full(&self) -> bool {
+        self.leader_reports_full
     }
 
     /// Whether a write that needs memory is refused.
     #[inline]
     pub fn is_full(&self, usage: &MemoryUsage) -> bool {
-        self.is_flagged && self.headroom_bytes(usage) <= self.full_headroom_bytes
+        self.leader_reports_full && self.headroom_bytes(usage) <= self.full_headroom_bytes
     }
 
     /// Whether memory may be available soon without any further command.

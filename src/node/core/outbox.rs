@@ -10,35 +10,36 @@ use crate::base::clock;
 use crate::base::config::Config;
 use crate::base::layout::Layout;
 use crate::base::metrics::{
-    AclLogEntry, COMMAND, CoreMetrics, FAST_COMMAND, SlowEntry, Timing, short_bytes_max,
+    AclLogEntry, COMMAND_EVENT, CoreMetrics, FAST_COMMAND_EVENT, SlowEntry, Timing,
+    short_request_bytes_max,
 };
 use crate::base::slot::SlotRange;
-use crate::client::{Clients, Commands, INTERNAL_CLIENT, Wait};
+use crate::client::{Clients, Commands, INTERNAL_CLIENT, WaitHandle};
 use crate::command::session::Session;
 use crate::command::{
-    ChangeOrigin, Denied, EXEC, Fanout, Flags, Listener, Spec, custom, mutation, secret,
+    ChangeOrigin, Denied, EXEC_ID, Fanout, Flags, Listener, Spec, custom, mutation, secret,
 };
 use crate::data::acl::User;
-use crate::data::keyspace::{Change, Event, Events, OrderSlice};
+use crate::data::keyspace::{Change, Event, EventSet, ScanOrderRange};
 use crate::data::value::Digest;
 use crate::features::changes::ChangeBuffer;
 use crate::features::pubsub::{PubSub, each_change};
 use crate::features::tracking::{self, ClientRef, Tracking};
 use crate::net::resp::{Args, Reply, encode_bulk};
 use crate::node::cluster::digests::DigestSample;
-use crate::node::raft_core::Raft;
+use crate::node::raft_core::RaftCore;
 use crate::psync::Primary;
 use crate::rt::mesh::{Mesh, Outbox};
-use crate::shard::{Caller, Delivery, Forward, Host, ShardMessage, WaiterId};
+use crate::shard::{Caller, Delivery, ForwardedCommand, Host, ShardMessage, WaiterId};
 
 use super::message::{Mailbox, Message, Replies};
 use super::monitors::Monitors;
 use super::routing_state::RoutingState;
 use super::scatter_gather::{CoreRequest, CoreResponse};
-use super::shared::Shared;
+use super::shared::SharedState;
 
 /// The keyspace events that the change feed records.
-const FEED_EVENTS: Events = tracking::EVENTS
+const FEED_EVENTS: EventSet = tracking::INVALIDATING_EVENTS
     .with(Event::Secondary(""))
     .with(Event::Flushed)
     .with(Event::Swapped);
@@ -47,7 +48,7 @@ const FEED_EVENTS: Events = tracking::EVENTS
 pub(in crate::node) struct Outboxes {
     pub(super) core: usize,
     pub(super) layout: Layout,
-    pub mail: Mailbox,
+    pub mailbox: Mailbox,
     pub reads: Vec<Commands>,
     replies: Vec<Replies>,
     /// The lower of the thresholds of the slow log and the latency monitor.
@@ -55,16 +56,16 @@ pub(in crate::node) struct Outboxes {
     slowlog_us_min: u64,
     slowlog_len_max: usize,
     slowlog_entry_max: (usize, usize),
-    slow_ids: Arc<AtomicU64>,
+    next_slowlog_id: Arc<AtomicU64>,
     latency_us_min: u64,
     acl_log_len_max: usize,
     pub pubsub: PubSub,
     pub monitors: Monitors,
     pub tracking: Tracking,
     pub psync: Primary,
-    pub partition: RoutingState,
+    pub routing: RoutingState,
     /// The keyspace events that some observer on this node needs.
-    pub wanted_events: Events,
+    pub wanted_events: EventSet,
     /// Writes the change feed, if there is one.
     pub change_buffer: Option<ChangeBuffer>,
 }
@@ -74,18 +75,18 @@ impl Outboxes {
     pub fn new(
         layout: Layout,
         mesh: Mesh<Message>,
-        raft: Option<&Raft>,
+        raft: Option<&RaftCore>,
         config: &Config,
-        shared: Shared,
+        shared: SharedState,
     ) -> Self {
         let core = mesh.core();
         let shard = layout.shard_on(core);
-        let change_buffer = shared.changes.zip(shard);
+        let change_buffer = shared.change_feed.zip(shard);
         let replicas = raft.map(|raft| raft.state_machine.replicas.clone());
         let mut out = Outboxes {
             core,
             layout,
-            mail: Mailbox {
+            mailbox: Mailbox {
                 mesh,
                 to_self: VecDeque::new(),
             },
@@ -95,20 +96,20 @@ impl Outboxes {
             slowlog_us_min: 0,
             slowlog_len_max: 0,
             slowlog_entry_max: config.slowlog_entry_max(),
-            slow_ids: shared.slow_ids,
+            next_slowlog_id: shared.next_slowlog_id,
             latency_us_min: 0,
             acl_log_len_max: 0,
             pubsub: PubSub::new(
                 core,
                 layout,
                 shared.pubsub,
-                raft.and_then(Raft::relay).cloned(),
+                raft.and_then(RaftCore::relay).cloned(),
             ),
             monitors: Monitors::new(layout.cores),
             tracking: Tracking::new(core, layout, shared.trackers),
             psync: Primary::new(shared.has_replicas, layout.raft_core, replicas),
-            partition: RoutingState::new(shared.usage),
-            wanted_events: Events::NONE,
+            routing: RoutingState::new(shared.usage),
+            wanted_events: EventSet::NONE,
             change_buffer: change_buffer.map(|(changes, shard)| changes.change_buffer(shard)),
         };
         out.configure(config);
@@ -117,12 +118,12 @@ impl Outboxes {
 
     /// Returns the host through which a running shard replies and reports.
     #[inline]
-    pub fn link<'l, C>(
+    pub fn shard_host<'l, C>(
         &'l mut self,
         metrics: &'l mut CoreMetrics,
         clients: &'l mut C,
-    ) -> ShardLink<'l, C> {
-        ShardLink {
+    ) -> ShardHost<'l, C> {
+        ShardHost {
             outbox: self,
             metrics,
             clients,
@@ -132,7 +133,7 @@ impl Outboxes {
     /// Whether a request is certain to finish below the slow log's threshold.
     #[inline]
     pub fn is_short(&self, spec: &Spec, args: Args<'_>) -> bool {
-        spec.is_short(args, short_bytes_max(self.slow_us_min))
+        spec.is_cheap(args, short_request_bytes_max(self.slow_us_min))
     }
 
     /// Applies `slowlog-log-slower-than`, `slowlog-max-len`, `latency-monitor-threshold`, `acllog-max-len`,
@@ -157,11 +158,11 @@ impl Outboxes {
         self.tracking.refresh();
         self.wanted_events = match (self.tracking.is_active(), &self.change_buffer) {
             (false, None) => self.pubsub.events(),
-            (true, None) => self.pubsub.events().or(tracking::EVENTS),
-            (_, Some(_)) => self.pubsub.events().or(FEED_EVENTS),
+            (true, None) => self.pubsub.events().union(tracking::INVALIDATING_EVENTS),
+            (_, Some(_)) => self.pubsub.events().union(FEED_EVENTS),
         };
         if self.psync.is_active() {
-            self.wanted_events = self.wanted_events.or(Events::PROPAGATED);
+            self.wanted_events = self.wanted_events.union(EventSet::PROPAGATED);
         }
     }
 
@@ -216,7 +217,7 @@ impl Outboxes {
     ) {
         match self.slow_entry(metrics, spec, args, elapsed_us) {
             Some(entry) if core < self.layout.cores => {
-                self.send(core, Message::Slow(client, entry.into()));
+                self.send(core, Message::SlowLog(client, entry.into()));
             }
             Some(entry) => self.push_slow_entry(metrics, entry, None),
             None => {}
@@ -232,16 +233,18 @@ impl Outboxes {
         args: Args<'_>,
         elapsed_us: u64,
     ) -> Option<SlowEntry> {
-        if spec.id == EXEC || spec.name == "with" {
+        if spec.id == EXEC_ID || spec.name == "with" {
             return None;
         }
         let time_s = clock::now_ms() / 1000;
         if elapsed_us >= self.latency_us_min {
             let event = match spec.flags.has(Flags::FAST) {
-                true => FAST_COMMAND,
-                false => COMMAND,
+                true => FAST_COMMAND_EVENT,
+                false => COMMAND_EVENT,
             };
-            metrics.events.record(event, time_s, elapsed_us / 1000);
+            metrics
+                .latency_events
+                .record(event, time_s, elapsed_us / 1000);
         }
         let (spec, args) = custom::resolve_placeholder(spec, args);
         let is_skipped = spec.flags.has(Flags::SKIP_SLOWLOG) || spec.name.starts_with("__");
@@ -250,17 +253,17 @@ impl Outboxes {
         }
         let name = spec.name.split('|').next().unwrap_or_default().as_bytes();
         let typed = mutation::typed_name(spec.name, args);
-        let word = |at| match at {
+        let word = |index| match index {
             0 => &typed,
-            _ => secret::redacted_arg(name, args, at),
+            _ => secret::redacted_arg(name, args, index),
         };
         Some(SlowEntry {
             id: 0,
             time_s,
-            us: elapsed_us,
+            duration_us: elapsed_us,
             arguments: SlowEntry::truncate_args(args.len(), self.slowlog_entry_max, word),
-            address: String::new(),
-            name: Vec::new(),
+            client_address: String::new(),
+            client_name: Vec::new(),
         })
     }
 
@@ -272,17 +275,18 @@ impl Outboxes {
         session: Option<&Session>,
     ) {
         if let Some(session) = session {
-            (entry.address, entry.name) = (session.address.clone(), session.name.clone());
+            (entry.client_address, entry.client_name) =
+                (session.address.clone(), session.name.clone());
         }
-        entry.id = self.slow_ids.fetch_add(1, Ordering::Relaxed);
-        metrics.slow.push(entry, self.slowlog_len_max);
+        entry.id = self.next_slowlog_id.fetch_add(1, Ordering::Relaxed);
+        metrics.slow_log.push(entry, self.slowlog_len_max);
     }
 
-    /// Sends keyspace notifications and invalidations for the changes made by a command of client `by`.
+    /// Sends keyspace notifications and invalidations for the changes made by a command of `client`.
     pub fn notify_changes(
         &mut self,
         metrics: &mut CoreMetrics,
-        by: Option<ClientRef>,
+        client: Option<ClientRef>,
         spec: &Spec,
         args: Args<'_>,
         changes: &[Change],
@@ -296,7 +300,7 @@ impl Outboxes {
         }
         self.pubsub.notify(spec, args, changes);
         if self.tracking.is_active() {
-            self.tracking.on_changes(by, changes, &mut self.mail);
+            self.tracking.on_changes(client, changes, &mut self.mailbox);
         }
     }
 
@@ -311,7 +315,7 @@ impl Outboxes {
 
     /// Sends to any core, this one included.
     pub(in crate::node) fn send(&mut self, core: usize, message: Message) {
-        self.mail.send(core, message);
+        self.mailbox.send(core, message);
     }
 
     /// Whether pub/sub, `MONITOR` or tracking has pending output or cleanup.
@@ -321,13 +325,13 @@ impl Outboxes {
 
     /// Queues lines for this core's monitors.
     pub fn push_monitor_lines(&mut self, lines: &[u8]) {
-        let monitors = self.monitors.local.iter().copied();
+        let monitors = self.monitors.local_clients.iter().copied();
         self.pubsub.push_encoded(lines, monitors);
     }
 
     pub fn remove_monitor(&mut self, id: u64) {
-        self.monitors.local.retain(|monitor| *monitor != id);
-        if self.monitors.local.is_empty() {
+        self.monitors.local_clients.retain(|monitor| *monitor != id);
+        if self.monitors.local_clients.is_empty() {
             for core in 0..self.layout.cores {
                 // Id 0: the responses are ignored.
                 self.send(
@@ -343,7 +347,7 @@ impl Outboxes {
     fn reply_proxied(&mut self, caller: &Caller, write: &mut dyn FnMut(&mut Vec<u8>)) {
         let mut reply = Vec::new();
         write(&mut reply);
-        self.send(self.layout.raft_core, Message::Proxied(*caller, reply));
+        self.send(self.layout.raft_core, Message::ProxiedReply(*caller, reply));
     }
 
     /// Responds to a core's scatter-gather request.
@@ -353,35 +357,38 @@ impl Outboxes {
 
     pub(in crate::node) fn flush(&mut self) {
         if self.layout.cores == 1 {
-            return self.pubsub.flushed();
+            return self.pubsub.mark_flushed();
         }
-        // Before any reply: what a client publishes after that reply must follow these messages.
-        self.pubsub.send_to_cores(&mut self.mail);
+        // Send published messages before any reply, so that they precede whatever the client publishes after that
+        // reply.
+        self.pubsub.send_to_cores(&mut self.mailbox);
         for core in 0..self.layout.cores {
             // Lines for this core's monitors stay queued until its next iteration.
             if core != self.core
                 && let Some(lines) = self.monitors.take(core)
             {
-                self.mail.mesh.send(core, Message::MonitorLines(lines));
+                self.mailbox.mesh.send(core, Message::MonitorLines(lines));
             }
         }
         for core in 0..self.layout.cores {
             if !self.reads[core].callers.is_empty() {
                 let reads = std::mem::take(&mut self.reads[core]);
-                self.mail.mesh.send(core, Message::Reads(reads.into()));
+                self.mailbox.mesh.send(core, Message::Reads(reads.into()));
             }
-            if !self.replies[core].callers.is_empty() || !self.replies[core].shared.is_empty() {
+            if !self.replies[core].callers.is_empty() || !self.replies[core].zero_copy.is_empty() {
                 let replies = std::mem::take(&mut self.replies[core]);
-                self.mail.mesh.send(core, Message::Replies(replies.into()));
+                self.mailbox
+                    .mesh
+                    .send(core, Message::Replies(replies.into()));
             }
             // After the replies, so that a client that changes a tracked key gets the reply and the invalidation
             // together.
             if core != self.core {
-                self.tracking.send_to(core, &mut self.mail);
+                self.tracking.send_to(core, &mut self.mailbox);
             }
         }
-        self.mail.mesh.flush();
-        self.pubsub.flushed();
+        self.mailbox.mesh.flush();
+        self.pubsub.mark_flushed();
     }
 }
 
@@ -395,15 +402,15 @@ pub(in crate::node) struct AclDenial<'r> {
 }
 
 /// Routes a running shard's replies and messages.
-pub(in crate::node) struct ShardLink<'l, C> {
+pub(in crate::node) struct ShardHost<'l, C> {
     pub outbox: &'l mut Outboxes,
     pub metrics: &'l mut CoreMetrics,
     pub clients: &'l mut C,
 }
 
-impl<C: Clients> Listener for ShardLink<'_, C> {
+impl<C: Clients> Listener for ShardHost<'_, C> {
     #[inline]
-    fn wanted_events(&self) -> Events {
+    fn wanted_events(&self) -> EventSet {
         self.outbox.wanted_events
     }
 
@@ -412,39 +419,45 @@ impl<C: Clients> Listener for ShardLink<'_, C> {
     }
 
     #[inline]
-    fn script_calls(&mut self, db: u8, spec: &Spec, args: Args<'_>) {
+    fn on_script_call(&mut self, db: u8, spec: &Spec, args: Args<'_>) {
         self.outbox.monitor_script_call(db, spec, args);
     }
 
-    fn crosses_slots(&mut self) {
-        self.outbox.partition.record_cross_slot("script");
+    fn on_cross_slot_access(&mut self) {
+        self.outbox.routing.record_cross_slot("script");
     }
 
-    fn changed(&mut self, at: ChangeOrigin, spec: &Spec, args: Args<'_>, changes: Vec<Change>) {
-        self.changed_by(None, at, spec, args, changes);
-    }
-}
-
-impl<C: Clients> Host for ShardLink<'_, C> {
-    fn changed_by(
+    fn on_changes(
         &mut self,
-        caller: Option<&Caller>,
-        at: ChangeOrigin,
+        origin: ChangeOrigin,
         spec: &Spec,
         args: Args<'_>,
         changes: Vec<Change>,
     ) {
-        let by = caller.and_then(ClientRef::of);
+        self.on_changes_by(None, origin, spec, args, changes);
+    }
+}
+
+impl<C: Clients> Host for ShardHost<'_, C> {
+    fn on_changes_by(
+        &mut self,
+        caller: Option<&Caller>,
+        origin: ChangeOrigin,
+        spec: &Spec,
+        args: Args<'_>,
+        changes: Vec<Change>,
+    ) {
+        let client = caller.and_then(ClientRef::from_caller);
         self.outbox
-            .notify_changes(self.metrics, by, spec, args, &changes);
+            .notify_changes(self.metrics, client, spec, args, &changes);
         if let Some(change_buffer) = &mut self.outbox.change_buffer {
             each_change(spec, args, &changes, |name, db, key| {
-                change_buffer.record(at, db, name, key);
+                change_buffer.record(origin, db, name, key);
             });
         }
     }
 
-    fn denied_to(
+    fn on_denied_to(
         &mut self,
         caller: Option<&Caller>,
         user: &User,
@@ -460,7 +473,7 @@ impl<C: Clients> Host for ShardLink<'_, C> {
             true => self
                 .clients
                 .client(caller.client)
-                .map(|client| client.line()),
+                .map(|client| client.client_list_line()),
             false => None,
         };
         let denial = AclDenial {
@@ -478,7 +491,7 @@ impl<C: Clients> Host for ShardLink<'_, C> {
         if origin == self.outbox.core {
             if let Some(client) = self.clients.client(caller.client) {
                 let bytes = client.complete_caller(caller, write);
-                self.metrics.iteration.charge_reply(bytes);
+                self.metrics.iteration_budget.charge_reply(bytes);
             }
             return;
         }
@@ -492,51 +505,51 @@ impl<C: Clients> Host for ShardLink<'_, C> {
         write(&mut replies.bytes);
         let bytes = replies.bytes.len() - before;
         replies.callers.push((*caller, bytes as u32));
-        self.metrics.iteration.charge_reply(bytes);
+        self.metrics.iteration_budget.charge_reply(bytes);
     }
 
     fn reply_shared(&mut self, origin: usize, caller: &Caller, value: &Bytes) {
         if origin == self.outbox.core {
             if let Some(client) = self.clients.client(caller.client) {
                 self.metrics
-                    .iteration
+                    .iteration_budget
                     .charge_reply(client.complete_shared(caller, value));
             }
         } else if let Some(replies) = self.outbox.replies.get_mut(origin) {
-            replies.shared.push((*caller, value.clone()));
+            replies.zero_copy.push((*caller, value.clone()));
         } else {
             self.reply(origin, caller, &mut |out| encode_bulk(value, out));
         }
     }
 
-    fn slots_changed(&mut self, at: ChangeOrigin, before: SlotRange, after: SlotRange) {
+    fn on_slots_changed(&mut self, origin: ChangeOrigin, before: SlotRange, after: SlotRange) {
         if let Some(change_buffer) = &mut self.outbox.change_buffer {
-            change_buffer.record_split(at, before, after);
+            change_buffer.record_split(origin, before, after);
         }
     }
 
-    fn recovered(&mut self, at: ChangeOrigin, generation: u32) {
+    fn on_forced_recovery(&mut self, origin: ChangeOrigin, generation: u32) {
         if let Some(change_buffer) = &mut self.outbox.change_buffer {
-            change_buffer.record_recovery(at, generation);
+            change_buffer.record_recovery(origin, generation);
         }
     }
 
-    fn misrouted(&mut self, origin: usize, forward: Forward) {
+    fn forward_misrouted(&mut self, origin: usize, forward: ForwardedCommand) {
         match origin < self.outbox.layout.cores {
-            true => self.outbox.partition.forwards.push(forward),
+            true => self.outbox.routing.forwards.push(forward),
             // An empty reply makes the client's node reroute the request.
             false => self.outbox.reply_proxied(&forward.caller, &mut |_| {}),
         }
     }
 
-    fn blocked(
+    fn on_blocked(
         &mut self,
         origin: usize,
         caller: &Caller,
         waiter: WaiterId,
         may_end_now: bool,
     ) -> bool {
-        let wait = Wait {
+        let wait = WaitHandle {
             shard: self
                 .outbox
                 .layout
@@ -553,18 +566,18 @@ impl<C: Clients> Host for ShardLink<'_, C> {
         client.map(|client| client.set_blocked(wait)).is_some()
     }
 
-    fn served_at(&mut self, origin: usize, caller: &Caller, index: u64) {
+    fn on_waiter_served(&mut self, origin: usize, caller: &Caller, index: u64) {
         if origin != self.outbox.core {
             // Proxied clients get the index with their replies.
             if let Some(replies) = self.outbox.replies.get_mut(origin) {
-                replies.written.push((caller.client, index));
+                replies.write_indexes.push((caller.client, index));
             }
         } else if let Some(client) = self.clients.client(caller.client) {
-            client.waited_index = index;
+            client.unblocking_write_index = index;
         }
     }
 
-    fn unblocked(&mut self, (core, request_id): (usize, u64), was_blocked: bool) {
+    fn on_unblock_result(&mut self, (core, request_id): (usize, u64), was_blocked: bool) {
         let count = usize::from(was_blocked);
         self.outbox
             .respond(core, request_id, CoreResponse::Count(count));
@@ -573,16 +586,22 @@ impl<C: Clients> Host for ShardLink<'_, C> {
     fn send(&mut self, shard: usize, message: ShardMessage) {
         if matches!(
             message,
-            ShardMessage::Results(_) | ShardMessage::Return { .. }
+            ShardMessage::PieceResults(_) | ShardMessage::Return { .. }
         ) {
             // These messages become replies: see `Outboxes::flush`.
-            self.outbox.pubsub.send_to_cores(&mut self.outbox.mail);
+            self.outbox.pubsub.send_to_cores(&mut self.outbox.mailbox);
         }
         let core = self.outbox.layout.core_of(shard);
         self.outbox.send(core, Message::Shard(message));
     }
 
-    fn digested(&mut self, index: u64, slice: OrderSlice, digest: Digest, elapsed_us: u64) {
+    fn report_digest(
+        &mut self,
+        index: u64,
+        slice: ScanOrderRange,
+        digest: Digest,
+        elapsed_us: u64,
+    ) {
         let part = DigestSample {
             index,
             slice,
@@ -590,7 +609,7 @@ impl<C: Clients> Host for ShardLink<'_, C> {
         };
         let raft_core = self.outbox.layout.raft_core;
         self.outbox
-            .send(raft_core, Message::Digested(part, elapsed_us));
+            .send(raft_core, Message::ShardDigest(part, elapsed_us));
     }
 
     #[inline]
@@ -602,17 +621,17 @@ impl<C: Clients> Host for ShardLink<'_, C> {
 
     #[inline]
     fn should_yield(&self) -> bool {
-        self.metrics.iteration.is_exhausted()
+        self.metrics.iteration_budget.is_exhausted()
     }
 
     #[inline]
     fn charge(&mut self, ns: u64) {
-        self.metrics.iteration.charge(ns);
+        self.metrics.iteration_budget.charge_estimated(ns);
     }
 
     #[inline]
-    fn time(&mut self, spec: &Spec, args: Args<'_>) -> Timing {
-        self.metrics.time(self.outbox.is_short(spec, args))
+    fn start_timing(&mut self, spec: &Spec, args: Args<'_>) -> Timing {
+        self.metrics.start_timing(self.outbox.is_short(spec, args))
     }
 
     #[inline]
@@ -631,7 +650,7 @@ impl<C: Clients> Host for ShardLink<'_, C> {
         if self.outbox.tracking.is_active() && error.is_none() {
             self.outbox
                 .tracking
-                .on_command(spec, args, caller, &mut self.outbox.mail);
+                .on_command(spec, args, caller, &mut self.outbox.mailbox);
         }
         let elapsed_us = self.metrics.record_call(spec.id, timing, error);
         if let (Some(elapsed_us), Some(caller)) = (elapsed_us, caller)
@@ -642,7 +661,7 @@ impl<C: Clients> Host for ShardLink<'_, C> {
     }
 
     #[inline]
-    fn ran_piece(
+    fn record_piece(
         &mut self,
         spec: &Spec,
         args: Args<'_>,
@@ -652,20 +671,26 @@ impl<C: Clients> Host for ShardLink<'_, C> {
         if self.outbox.tracking.is_active() {
             self.outbox
                 .tracking
-                .on_command(spec, args, caller, &mut self.outbox.mail);
+                .on_command(spec, args, caller, &mut self.outbox.mailbox);
         }
         let ns = timing.end().map_or(0, |(ns, _)| ns);
-        self.metrics.iteration.spend(ns);
+        self.metrics.iteration_budget.charge_measured(ns);
         ns
     }
 
     #[inline]
-    fn ran_split(&mut self, spec: &Spec, bytes: &[u8], caller: Option<&Caller>, ns: u64) {
+    fn record_split_command(
+        &mut self,
+        spec: &Spec,
+        bytes: &[u8],
+        caller: Option<&Caller>,
+        ns: u64,
+    ) {
         self.metrics.record_split_call(spec.id, ns);
         if let Some(caller) = caller.filter(|_| ns / 1000 >= self.outbox.slow_us_min) {
             let mut spans = Vec::new();
-            if let Some(args) =
-                mutation::head(bytes).and_then(|head| mutation::args(bytes, head, &mut spans))
+            if let Some(args) = mutation::parse_header(bytes)
+                .and_then(|header| mutation::parse_args(bytes, header, &mut spans))
             {
                 self.record_slow(spec, args, caller, ns / 1000);
             }
@@ -673,12 +698,12 @@ impl<C: Clients> Host for ShardLink<'_, C> {
     }
 
     #[inline]
-    fn wrote_bytes(&mut self, bytes: usize) {
-        self.metrics.iteration.charge_reply(bytes);
+    fn charge_reply_bytes(&mut self, bytes: usize) {
+        self.metrics.iteration_budget.charge_reply(bytes);
     }
 }
 
-impl<C: Clients> ShardLink<'_, C> {
+impl<C: Clients> ShardHost<'_, C> {
     #[cold]
     fn record_slow(&mut self, spec: &Spec, args: Args<'_>, caller: &Caller, elapsed_us: u64) {
         if caller.origin() != self.outbox.core {

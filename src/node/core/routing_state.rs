@@ -7,10 +7,10 @@ use crate::catalog::Catalog;
 use crate::command::session::Session;
 use crate::command::{Route, Sha, Spec};
 use crate::node::groups::Routes;
-use crate::node::groups::usage::{CoreUses, Usage, Use};
-use crate::shard::Forward;
+use crate::node::groups::usage::{CoreUses, PartitionUsage, SplitImpact};
+use crate::shard::ForwardedCommand;
 
-/// New scripts that a core remembers until its catalog has them.
+/// The maximum number of scripts that a core remembers until its catalog has them.
 const NEW_SCRIPTS_MAX: usize = 16;
 
 #[derive(Default)]
@@ -18,23 +18,23 @@ pub struct RoutingState {
     /// The slots that this node's group serves; `None` in a cluster of one group.
     pub slots: Option<SlotRange>,
     /// How often `slots` has changed. 0: the cluster has had one group ever since this node started.
-    pub slot_changes: u32,
+    pub slot_change_count: u32,
     /// `slots` has changed, and clients may be blocked on keys outside it.
     pub slots_changed: bool,
     pub routes: Routes,
     /// Commands for other groups, which go to the Raft core at the end of the iteration.
-    pub forwards: Vec<Forward>,
-    pub usage: Usage,
-    uses: CoreUses,
+    pub forwards: Vec<ForwardedCommand>,
+    pub usage: PartitionUsage,
+    command_uses: CoreUses,
     /// Scripts of this core's clients that are on their way into the catalog.
     new_scripts: Vec<(Sha, Vec<u8>)>,
     /// The scripts that this core has sent to each group since the catalog last changed.
     sent_scripts: HashSet<(u16, Sha)>,
-    revision: u64,
+    catalog_revision: u64,
 }
 
 impl RoutingState {
-    pub fn new(usage: Usage) -> RoutingState {
+    pub fn new(usage: PartitionUsage) -> RoutingState {
         RoutingState {
             usage,
             ..RoutingState::default()
@@ -46,13 +46,13 @@ impl RoutingState {
         let slots = catalog.is_partitioned().then(|| catalog.slots());
         let before = std::mem::replace(&mut self.slots, slots);
         // A new revision may come from `SCRIPT FLUSH`.
-        let has_new_revision =
-            std::mem::replace(&mut self.revision, catalog.revision()) != self.revision;
+        let has_new_revision = std::mem::replace(&mut self.catalog_revision, catalog.revision())
+            != self.catalog_revision;
         self.new_scripts
             .retain(|(sha, _)| !has_new_revision && catalog.script(sha.as_bytes()).is_none());
         self.sent_scripts.clear();
         let slots_changed = before.unwrap_or_default() != catalog.slots();
-        self.slot_changes += u32::from(before != slots);
+        self.slot_change_count += u32::from(before != slots);
         self.slots_changed |= slots_changed;
         slots_changed
     }
@@ -60,14 +60,15 @@ impl RoutingState {
     /// Counts a command that a partitioned cluster would refuse.
     #[inline]
     pub fn record_cross_slot(&mut self, name: &'static str) {
-        self.uses.record(Use::CrossSlot, name, &self.usage);
+        self.command_uses
+            .record(SplitImpact::CrossSlot, name, &self.usage);
     }
 
     /// Counts a command whose behaviour a split would change, unless it comes from one of quorate's own tools.
     #[cold]
-    pub fn record_use(&mut self, kind: Use, name: &'static str, session: &Session) {
+    pub fn record_use(&mut self, kind: SplitImpact, name: &'static str, session: &Session) {
         if !session.is_tool() {
-            self.uses.record(kind, name, &self.usage);
+            self.command_uses.record(kind, name, &self.usage);
         }
     }
 
@@ -80,12 +81,12 @@ impl RoutingState {
                 "scan" | "keys" | "randomkey" | "flushdb" | "flushall"
             )
         {
-            self.record_use(Use::PerGroup, spec.name, session);
+            self.record_use(SplitImpact::PerGroup, spec.name, session);
         }
     }
 
     pub fn report_uses(&mut self) {
-        self.uses.report(&self.usage);
+        self.command_uses.report(&self.usage);
     }
 
     /// Remembers a script that the catalog does not have yet. Returns whether it is new here.
@@ -98,13 +99,13 @@ impl RoutingState {
         is_new
     }
 
-    /// The body of a script that `EVAL` has brought to this node, unless it was sent to the group of `slot` before.
+    /// Returns the body of a script that `EVAL` cached on this node, unless it was already sent to the group of `slot`.
     pub fn script_to_send(&mut self, catalog: &Catalog, sha: Sha, slot: u16) -> Option<Vec<u8>> {
         let body = match catalog.script(sha.as_bytes()) {
             Some(script) => Some(script.body).filter(|_| !script.is_loaded)?,
             None => &self.new_scripts.iter().find(|(known, _)| *known == sha)?.1,
         };
-        let group = self.routes.of(slot).map_or(0, |(group, _)| group);
+        let group = self.routes.lookup(slot).map_or(0, |(group, _)| group);
         self.sent_scripts
             .insert((group, sha))
             .then(|| body.to_vec())

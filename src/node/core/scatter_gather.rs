@@ -12,16 +12,16 @@ use crate::base::metrics::{
 use crate::client::SourceLinkStatus;
 use crate::command::session::Redirect;
 use crate::features::eventual::{self, ReplicaStats};
-use crate::features::pubsub::{ChannelCounts, PeerResponder, Query, SubscriptionStats};
+use crate::features::pubsub::{ChannelCounts, CountsQuery, PeerResponder, SubscriptionStats};
 use crate::features::tracking::TrackingStats;
 use crate::net::resp::Error;
 use crate::node::cluster::acks::ReplicaWait;
 use crate::node::cluster::reply::ClusterQuery;
 use crate::node::cluster::sentinel::SentinelQuery;
 use crate::node::cluster::topology::Topology;
-use crate::node::cluster::view::{Change, ClusterView};
-use crate::node::raft_core::Save;
-use crate::psync::{ReplicaView, Started, SyncRequest};
+use crate::node::cluster::view::{ClusterChange, ClusterView};
+use crate::node::raft_core::SaveKind;
+use crate::psync::{ReplicaView, SyncOutput, SyncRequest};
 use crate::rt::mesh::Outbox;
 
 use super::admission::Pause;
@@ -36,9 +36,9 @@ pub enum CoreRequest {
     /// `Report` without the statistics of each command, whose histograms take most of the time.
     BriefReport,
     /// The connections that the filter selects, as lines of `CLIENT LIST`.
-    Clients(Filter),
+    ListClients(ClientFilter),
     /// Close the connections that the filter selects.
-    Kill(Filter),
+    KillClients(ClientFilter),
     /// Settings as pairs of name and value, and the names of those that change.
     Configure(Vec<(String, String)>, Vec<Name>),
     /// A no-op. The response shows that the core has processed its earlier messages.
@@ -46,7 +46,7 @@ pub enum CoreRequest {
     /// Start or end a client pause.
     Pause(Option<Pause>),
     /// Reset the statistics.
-    ResetCounts,
+    ResetStats,
     /// Reset these events of the latency monitor, or all if the list is empty.
     ResetLatencies(Vec<Vec<u8>>),
     /// Enable or disable active expiry.
@@ -65,7 +65,7 @@ pub enum CoreRequest {
     /// other groups, and a timeout in ms.
     Acks(ReplicaWait, Vec<(u16, u64)>, u64),
     /// Raft core: write a checkpoint.
-    Checkpoint(Save),
+    Checkpoint(SaveKind),
     /// Raft core: start a `SYNC` or `PSYNC`.
     Sync(SyncRequest),
     /// Unblock the client with this `CLIENT ID`: with an error if the flag is set, otherwise as if it had timed out.
@@ -75,9 +75,9 @@ pub enum CoreRequest {
     /// Cancel a pending `SHUTDOWN`.
     AbortShutdown,
     /// The subscribed channels and patterns.
-    Subscriptions(Query),
+    Subscriptions(CountsQuery),
     /// Raft core: the subscriptions on the other nodes.
-    PeerSubscriptions(Query),
+    PeerSubscriptions(CountsQuery),
     /// Sets whether the given core has `MONITOR` clients.
     Monitor(usize, bool),
     /// Raft core: the cluster view.
@@ -85,7 +85,7 @@ pub enum CoreRequest {
     /// Raft core: the cluster view, with the members' reachability from the leader.
     Members,
     /// Raft core: change the cluster.
-    Change(Change),
+    ChangeCluster(ClusterChange),
     Eventual(eventual::ReplicaRequest),
     /// The slot's core: the keys in a slot, or their count if `keys_max` is `None`.
     SlotKeys {
@@ -98,9 +98,9 @@ pub enum CoreRequest {
 /// A core's response to a [`CoreRequest`].
 #[derive(Debug)]
 pub enum CoreResponse {
-    Report(Box<Report>),
+    Report(Box<CoreReport>),
     Lines(Vec<String>),
-    Slow(Vec<SlowEntry>),
+    SlowLog(Vec<SlowEntry>),
     AclLog(Vec<AclLogEntry>),
     Count(usize),
     /// The requested connection, if the responding core has it.
@@ -111,11 +111,11 @@ pub enum CoreResponse {
     Keys(Vec<Vec<u8>>),
     Subscriptions(ChannelCounts),
     Eventual(eventual::ReplicaResponse),
-    Sync(Started),
+    Sync(SyncOutput),
     /// The status reply for a background operation.
     Status(&'static str),
     /// Events of the latency monitor.
-    Events(Vec<&'static str>),
+    LatencyEvents(Vec<&'static str>),
     /// Success, or an error message.
     Done(Result<(), String>),
     /// An error reply, with its error code.
@@ -124,17 +124,18 @@ pub enum CoreResponse {
 
 /// One core's statistics.
 #[derive(Debug, Default)]
-pub struct Report {
+pub struct CoreReport {
     pub metrics: CoreMetrics,
     pub commands_per_second: f64,
-    pub clients: usize,
+    pub client_count: usize,
     /// Clients that wait for a key, the end of a pause, or other nodes.
-    pub blocked: usize,
+    pub blocked_clients: usize,
     /// Keys of this core's shard that clients are blocked on.
     pub blocking_keys: usize,
     pub clients_with_timeout: usize,
-    /// Clients that `WATCH`, and a hash of each key that they watch: cores may share keys.
-    pub watching: usize,
+    /// The number of clients in `WATCH`. `watched_keys` holds key hashes, so that keys watched on several cores count
+    /// once.
+    pub watching_clients: usize,
     pub watched_keys: Vec<u64>,
     pub input_bytes_max: u64,
     pub output_bytes_max: u64,
@@ -148,7 +149,7 @@ pub struct Report {
     /// From the Raft core: what it knows of the other nodes' eventual databases.
     pub eventual_fields: Vec<(String, String)>,
     pub subscriptions: SubscriptionStats,
-    pub tracked: TrackingStats,
+    pub tracking: TrackingStats,
     /// The state of replication from the source, from the core that tracks it.
     pub source_link: Option<SourceLinkStatus>,
     /// From the Raft core: this node's Redis replicas.
@@ -162,7 +163,7 @@ pub struct Report {
 
 /// Selects connections for `CLIENT LIST` and `CLIENT KILL`. An empty filter selects all.
 #[derive(Debug, Clone, Default)]
-pub struct Filter {
+pub struct ClientFilter {
     pub ids: Vec<u64>,
     pub address: Option<String>,
     pub local_address: Option<String>,
@@ -172,7 +173,7 @@ pub struct Filter {
     /// Connections at least this old, in seconds.
     pub age_s_min: Option<u64>,
     /// A client id to exclude.
-    pub except: Option<u64>,
+    pub excluded_id: Option<u64>,
 }
 
 /// This core's pending scatter-gather work.
@@ -183,8 +184,9 @@ pub struct ScatterGather {
     /// Slot scans of this core's shard, oldest first. A client waits for each, so the limit on a client's pending
     /// requests bounds them.
     pub(in crate::node) scans: VecDeque<SlotScan>,
-    /// Requests that arrived while the keyspace was lent, each with its origin core and id. Bounded like `scans`.
-    pub(in crate::node) postponed: Vec<(usize, u64, Box<CoreRequest>)>,
+    /// Requests that arrived while another shard had borrowed the keyspace, each with its origin core and id. Bounded
+    /// like `scans`.
+    pub(in crate::node) postponed_requests: Vec<(usize, u64, Box<CoreRequest>)>,
     pub(in crate::node) task_responses: TaskResponses,
 }
 
@@ -214,7 +216,7 @@ pub struct Gather {
     pub seq: u32,
     pub continuation: Continuation,
     pub responses: Vec<CoreResponse>,
-    missing: usize,
+    missing_responses: usize,
 }
 
 /// What to do once all responses have arrived.
@@ -240,24 +242,24 @@ pub enum Continuation {
     /// `ACL LOG` with at most this many entries.
     AclLog(usize),
     /// `CLIENT KILL` replies OK in its old form, and a count in its new one.
-    Killed {
+    ClientKill {
         old_form: bool,
     },
     Done,
     /// `CONFIG SET`, which is answered after a barrier: by then every core has the node status that results from it.
-    Configured,
+    ConfigSet,
     /// `WAIT`, `WAITAOF`
     Acks(ReplicaWait),
     /// `BGSAVE`, `BGREWRITEAOF`: reply with the status.
     Status,
-    /// `SHUTDOWN SAVE`: the node stops once the checkpoint is complete; with `FORCE` also without.
+    /// `SHUTDOWN SAVE`: the node stops once the checkpoint is complete, or with `FORCE` even if it fails.
     Shutdown {
         force: bool,
     },
     /// `CLIENT UNBLOCK`: reply with the number of unblocked clients.
-    Unblocked,
+    ClientUnblock,
     /// `SHUTDOWN ABORT`: reply whether a shutdown was pending.
-    Aborted,
+    ShutdownAbort,
     LastSave,
     Cluster(ClusterQuery),
     /// `ROLE` while the cluster replicates from a source.
@@ -265,7 +267,7 @@ pub enum Continuation {
     /// `CLUSTER COUNTKEYSINSLOT`, `GETKEYSINSLOT`
     SlotKeys,
     /// `PUBSUB ..`
-    Subscriptions(Query),
+    Subscriptions(CountsQuery),
     /// A `PUBSUB` query from another node.
     SubscriptionsForPeer(PeerResponder),
     /// A script that may publish. It is dispatched again with the subscriber counts.
@@ -277,7 +279,7 @@ pub enum Continuation {
     Sentinel(SentinelQuery),
     /// `SYNC`, `PSYNC`
     Sync,
-    Eventual(eventual::Join),
+    Eventual(eventual::ResponseJoin),
     /// A `CONFIG SET` that changes which databases are eventual, with all of its settings.
     DeclareEventual(Vec<(String, String)>),
 }
@@ -292,9 +294,9 @@ impl ScatterGather {
         requests: impl IntoIterator<Item = (usize, CoreRequest)>,
     ) -> u64 {
         self.last_id += 1;
-        let mut missing = 0;
+        let mut missing_responses = 0;
         for (core, request) in requests {
-            missing += 1;
+            missing_responses += 1;
             mail.send(core, Message::Request(self.last_id, request.into()));
         }
         let gather = Gather {
@@ -302,7 +304,7 @@ impl ScatterGather {
             seq,
             continuation,
             responses: Vec::new(),
-            missing,
+            missing_responses,
         };
         self.in_flight.insert(self.last_id, gather);
         self.last_id
@@ -325,8 +327,8 @@ impl ScatterGather {
     pub fn on_response(&mut self, id: u64, response: CoreResponse) -> Option<Gather> {
         let gather = self.in_flight.get_mut(&id)?;
         gather.responses.push(response);
-        gather.missing -= 1;
-        if gather.missing > 0 {
+        gather.missing_responses -= 1;
+        if gather.missing_responses > 0 {
             return None;
         }
         self.in_flight.remove(&id)

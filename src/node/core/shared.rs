@@ -5,8 +5,8 @@ use std::sync::atomic::AtomicU64;
 
 use crate::features::changes::FeedWriter;
 use crate::features::pubsub;
-use crate::features::tracking::Trackers;
-use crate::node::groups::usage::Usage;
+use crate::features::tracking::TrackingFlags;
+use crate::node::groups::usage::PartitionUsage;
 use crate::node::order::memory_usage::MemoryUsage;
 use crate::psync::HasReplicas;
 use crate::rt::Backend;
@@ -16,34 +16,34 @@ use super::user_source::UserFile;
 
 /// Which cores have subscribers or tracking clients, whether there are Redis replicas, and other node-wide state.
 #[derive(Clone)]
-pub struct Shared {
+pub struct SharedState {
     pub pubsub: pubsub::Shared,
-    pub trackers: Trackers,
+    pub trackers: TrackingFlags,
     pub has_replicas: HasReplicas,
     /// The change feed, if there is one.
-    pub changes: Option<FeedWriter>,
+    pub change_feed: Option<FeedWriter>,
     /// `None` on a simulated disk.
     pub user_file: Option<Arc<UserFile>>,
     pub memory: MemoryUsage,
-    pub usage: Usage,
+    pub usage: PartitionUsage,
     pub fences: Fences,
     pub backend: Backend,
     /// The next id in the slow log: it orders the entries of all cores.
-    pub slow_ids: Arc<AtomicU64>,
+    pub next_slowlog_id: Arc<AtomicU64>,
 }
 
-impl Shared {
+impl SharedState {
     /// The state of a node without clients.
-    pub fn new(cores: usize) -> Shared {
-        Shared {
+    pub fn new(cores: usize) -> SharedState {
+        SharedState {
             pubsub: pubsub::Shared::new(cores),
-            trackers: Trackers::new(cores),
+            trackers: TrackingFlags::new(cores),
             has_replicas: HasReplicas::default(),
-            changes: None,
+            change_feed: None,
             user_file: None,
-            slow_ids: Arc::default(),
+            next_slowlog_id: Arc::default(),
             memory: MemoryUsage::new(cores),
-            usage: Usage::default(),
+            usage: PartitionUsage::default(),
             fences: Fences::new(cores),
             backend: Backend::default(),
         }

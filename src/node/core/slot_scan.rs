@@ -13,13 +13,13 @@ use super::scatter_gather::{CoreResponse, ScatterGather};
 /// A scan of this core's shard, on behalf of any core.
 pub(in crate::node) struct SlotScan {
     /// The requesting core.
-    pub from: usize,
+    pub origin_core: usize,
     pub request_id: u64,
     pub db: u8,
     pub slot: u16,
     /// The maximum number of keys to return; `None` only counts them.
     pub keys_max: Option<usize>,
-    /// The shard's fence when the scan was requested.
+    /// The delivery that the shard must finish before the scan starts.
     pub fence: u64,
     /// The position in the table's order at which to resume.
     pub cursor: u64,
@@ -41,8 +41,9 @@ impl ScatterGather {
         let Some(shard) = shard else {
             return false;
         };
-        // The message that returns the lent keys, or passes the fence, wakes this core.
-        if !shard.is_free() || !shard.has_passed(scan.fence) {
+        // No polling is needed: the message that returns borrowed keys, or completes the awaited delivery, wakes this
+        // core.
+        if !shard.is_readable() || !shard.has_passed_fence(scan.fence) {
             return false;
         }
         let wanted = scan.keys_max.unwrap_or(usize::MAX);
@@ -67,7 +68,7 @@ impl ScatterGather {
                 None => CoreResponse::Count(scan.count),
                 Some(_) => CoreResponse::Keys(scan.keys),
             };
-            outbox.respond(scan.from, scan.request_id, response);
+            outbox.respond(scan.origin_core, scan.request_id, response);
         }
         true
     }

@@ -5,8 +5,8 @@
 //! those until the catalog has reached them.
 //!
 //! Invariants
-//! - A core sends no reply between applying a change of users and its save, unless the disk takes longer than
-//!   [`USERS_SAVE_HOLD_MS`].
+//! - After a core applies a change of users, it sends no reply until the change is saved, or [`USERS_SAVE_WAIT_MS_MAX`] has
+//!   passed.
 //! - Without saved users, a node knows none until it has applied its first read index.
 
 use std::cell::{Cell, RefCell};
@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::base::clock;
-use crate::base::limits::{USERS_SAVE_HOLD_MS, USERS_SAVE_RETRY_MS};
+use crate::base::limits::{USERS_SAVE_RETRY_MS, USERS_SAVE_WAIT_MS_MAX};
 use crate::catalog::Catalog;
 use crate::catalog::saved_users::SavedUsers;
 use crate::command::users;
@@ -28,26 +28,26 @@ use crate::rt;
 pub struct UserFile {
     directory: PathBuf,
     /// The log index and the users that the file held at startup.
-    at_start: Option<(u64, Arc<Users>)>,
-    /// The digest of the last saved users; the disk holds none older. 0 during a write.
+    initial_users: Option<(u64, Arc<Users>)>,
+    /// The digest of the last saved users, or 0 during a write. The disk holds no older version.
     digest: AtomicU64,
 }
 
 impl UserFile {
     /// Reads the file with blocking I/O.
     pub fn open(directory: &Path) -> Arc<UserFile> {
-        let saved = SavedUsers::at_startup(directory);
-        let at_start = { saved.as_ref() }
-            .and_then(|saved| Some((saved.index, users(&saved.to_catalog()?).clone())));
+        let saved = SavedUsers::load_at_startup(directory);
+        let initial_users = { saved.as_ref() }
+            .and_then(|saved| Some((saved.log_index, users(&saved.to_catalog()?).clone())));
         let digest = saved.map_or(0, |saved| saved.digest());
         Arc::new(UserFile {
             directory: directory.to_owned(),
-            at_start,
+            initial_users,
             digest: AtomicU64::new(digest),
         })
     }
 
-    fn has(&self, digest: u64) -> bool {
+    fn is_saved(&self, digest: u64) -> bool {
         self.digest.load(Ordering::Acquire) == digest
     }
 }
@@ -64,13 +64,13 @@ enum Source {
 pub struct UserSource {
     source: Source,
     /// The first read index has been delivered: the catalog is current once the shard has no backlog.
-    is_delivered: bool,
+    has_first_read_index: bool,
     /// The catalog may still be older than it was before the restart.
     is_catching_up: bool,
     /// `None` on a witness, and on a simulated disk.
     file: Option<Arc<UserFile>>,
-    /// The digest of the users whose save holds back replies, and the deadline on the steady clock.
-    hold: Option<(u64, u64)>,
+    /// While replies wait for a save: the digest of the users being saved, and the deadline on the monotonic clock.
+    pending_save: Option<(u64, u64)>,
     /// Used on the core of shard 0.
     writer: Rc<Writer>,
 }
@@ -79,7 +79,7 @@ impl UserSource {
     /// A witness takes its users from its configuration.
     pub fn new(file: Option<Arc<UserFile>>, is_witness: bool) -> UserSource {
         let file = file.filter(|_| !is_witness);
-        let source = match file.as_ref().and_then(|file| file.at_start.clone()) {
+        let source = match file.as_ref().and_then(|file| file.initial_users.clone()) {
             _ if is_witness => Source::Catalog,
             Some((index, users)) => Source::Saved(index, users),
             None => Source::Unknown,
@@ -87,9 +87,9 @@ impl UserSource {
         UserSource {
             is_catching_up: !is_witness,
             source,
-            is_delivered: false,
+            has_first_read_index: false,
             file,
-            hold: None,
+            pending_save: None,
             writer: Rc::default(),
         }
     }
@@ -100,31 +100,31 @@ impl UserSource {
     }
 
     /// The saved users, while they are newer than the catalog's.
-    pub fn saved(&self) -> Option<&Arc<Users>> {
+    pub fn saved_users(&self) -> Option<&Arc<Users>> {
         match &self.source {
             Source::Saved(_, users) => Some(users),
             _ => None,
         }
     }
 
-    pub fn first_read_index_delivered(&mut self) {
-        self.is_delivered = true;
+    pub fn on_first_read_index(&mut self) {
+        self.has_first_read_index = true;
     }
 
     /// Whether the catalog may be older than it was before the restart.
     #[inline]
     pub fn is_catching_up(&mut self, has_backlog: impl FnOnce() -> bool) -> bool {
-        self.is_catching_up = self.is_catching_up && (!self.is_delivered || has_backlog());
+        self.is_catching_up = self.is_catching_up && (!self.has_first_read_index || has_backlog());
         self.is_catching_up
     }
 
     /// Switches to the catalog if it is current. Returns whether it switched in this call. A recovered cluster may have a
     /// shorter log, so the saved index alone is not enough.
-    pub fn advance(&mut self, applied_index: u64, has_backlog: bool) -> bool {
+    pub fn try_switch_to_catalog(&mut self, applied_index: u64, has_backlog: bool) -> bool {
         let is_current = match self.source {
             Source::Catalog => return false,
             Source::Saved(index, _) if applied_index >= index => true,
-            _ => self.is_delivered && !has_backlog,
+            _ => self.has_first_read_index && !has_backlog,
         };
         if is_current {
             self.source = Source::Catalog;
@@ -136,11 +136,13 @@ impl UserSource {
     /// ends.
     pub fn save(&mut self, catalog: &Catalog, index: u64, is_writer: bool, holds_replies: bool) {
         let Some(file) = &self.file else { return };
-        let saved = SavedUsers::of(catalog, index);
-        let until_ms = clock::monotonic_ms() + USERS_SAVE_HOLD_MS;
-        let until_ms = self.hold.map_or(until_ms, |(_, earlier_ms)| earlier_ms);
-        self.hold = holds_replies.then(|| (saved.digest(), until_ms));
-        if is_writer && !file.has(saved.digest()) {
+        let saved = SavedUsers::from_catalog(catalog, index);
+        let until_ms = clock::monotonic_ms() + USERS_SAVE_WAIT_MS_MAX;
+        let until_ms = self
+            .pending_save
+            .map_or(until_ms, |(_, earlier_ms)| earlier_ms);
+        self.pending_save = holds_replies.then(|| (saved.digest(), until_ms));
+        if is_writer && !file.is_saved(saved.digest()) {
             file.digest.store(0, Ordering::Release);
             self.writer.next.replace(Some(saved));
             if !self.writer.is_running.replace(true) {
@@ -152,18 +154,18 @@ impl UserSource {
     /// Whether replies have to wait for a save.
     #[inline]
     pub fn holds_replies(&mut self) -> bool {
-        if let (Some((digest, until_ms)), Some(file)) = (self.hold, &self.file)
-            && (file.has(digest) || clock::monotonic_ms() >= until_ms)
+        if let (Some((digest, until_ms)), Some(file)) = (self.pending_save, &self.file)
+            && (file.is_saved(digest) || clock::monotonic_ms() >= until_ms)
         {
-            self.hold = None;
+            self.pending_save = None;
         }
         self.is_holding()
     }
 
-    /// What [`UserSource::holds_replies`] last returned.
+    /// The last result of [`UserSource::holds_replies`].
     #[inline]
     pub fn is_holding(&self) -> bool {
-        self.hold.is_some()
+        self.pending_save.is_some()
     }
 }
 

@@ -11,41 +11,40 @@ use std::time::Instant;
 use crate::base::limits::{
     BATCH_INDEXES_MAX, ENTRY_BYTES_SOFT, ITERATION_WRITES_MAX, SUBMITTED_BYTES_MAX,
 };
-use crate::node::order::entry::HEAD_BYTES;
+use crate::node::order::entry::RESERVED_HEADER_BYTES;
 use crate::node::order::submission::Submission;
 use crate::shard::{BatchOrigin, Caller};
 
 /// This core's writes, and the reads that travel with them.
-pub struct Writes {
+pub struct WriteBatcher {
     core: usize,
     /// Writes, and the reads ordered after them.
     batch: Submission,
     /// Ordered reads that do not follow a write of their connection.
-    immediate: Submission,
-    /// The number of the current batch.
-    number: u64,
+    immediate_reads: Submission,
+    batch_number: u64,
     /// The size of the last batch's writes, capped at that of an entry.
-    last_bytes: usize,
+    last_batch_bytes: usize,
     /// When the batch's first write arrived.
-    started: Option<Instant>,
+    first_write_at: Option<Instant>,
     /// Bytes submitted and not yet applied or rejected. `delivered_bytes` is the part that was delivered.
     submitted_bytes: usize,
     delivered_bytes: usize,
     indexes: BatchIndexes,
 }
 
-impl Writes {
-    pub fn new(core: usize) -> Writes {
-        Writes {
+impl WriteBatcher {
+    pub fn new(core: usize) -> WriteBatcher {
+        WriteBatcher {
             core,
             batch: Submission::default(),
-            immediate: Submission {
+            immediate_reads: Submission {
                 is_immediate: true,
                 ..Submission::default()
             },
-            number: 1,
-            last_bytes: 0,
-            started: None,
+            batch_number: 1,
+            last_batch_bytes: 0,
+            first_write_at: None,
             submitted_bytes: 0,
             delivered_bytes: 0,
             indexes: BatchIndexes::default(),
@@ -61,7 +60,7 @@ impl Writes {
     /// Bytes accepted and not yet applied or rejected.
     #[inline]
     pub fn in_flight_bytes(&self) -> usize {
-        self.submitted_bytes + self.batch.bytes() + self.immediate.bytes()
+        self.submitted_bytes + self.batch.bytes() + self.immediate_reads.bytes()
     }
 
     /// Whether the batch has reached the limit on requests per iteration.
@@ -70,22 +69,21 @@ impl Writes {
         self.batch.local.callers.len() >= ITERATION_WRITES_MAX
     }
 
-    /// The number of the current batch.
     #[inline]
-    pub fn number(&self) -> u64 {
-        self.number
+    pub fn batch_number(&self) -> u64 {
+        self.batch_number
     }
 
     /// Whether the batch's replies wait for every voter.
     #[inline]
     pub fn requires_all_voters(&self) -> bool {
-        self.batch.local.all
+        self.batch.local.needs_all_voters
     }
 
-    /// The batch must be empty.
+    /// Sets whether the batch's replies wait for every voter. The batch must be empty.
     pub fn set_requires_all_voters(&mut self, all_voters: bool) {
         debug_assert!(self.batch.commands.is_empty());
-        self.batch.local.all = all_voters;
+        self.batch.local.needs_all_voters = all_voters;
     }
 
     /// Whether the batch has writes.
@@ -106,11 +104,11 @@ impl Writes {
     pub fn push(&mut self, caller: Caller, sync: bool, write: impl FnOnce(&mut Vec<u8>)) {
         let commands = &mut self.batch.commands;
         if commands.is_empty() {
-            // The last batch predicts this one, so that it rarely grows by copying.
-            commands.reserve(self.last_bytes);
+            // Reserve the size of the last batch, so that the buffer rarely has to be reallocated.
+            commands.reserve(self.last_batch_bytes);
             // Reserve space for the entry's header.
-            commands.resize(HEAD_BYTES, 0);
-            self.started = Some(Instant::now());
+            commands.resize(RESERVED_HEADER_BYTES, 0);
+            self.first_write_at = Some(Instant::now());
         }
         write(commands);
         self.batch.sync |= sync;
@@ -127,7 +125,7 @@ impl Writes {
     ) {
         let local = match after_writes {
             true => &mut self.batch.local,
-            false => &mut self.immediate.local,
+            false => &mut self.immediate_reads.local,
         };
         write(&mut local.reads);
         local.callers.push(caller);
@@ -141,7 +139,7 @@ impl Writes {
             is_immediate: true,
             ..Submission::default()
         };
-        let immediate = std::mem::replace(&mut self.immediate, immediate);
+        let immediate = std::mem::replace(&mut self.immediate_reads, immediate);
         let batch = std::mem::take(&mut self.batch);
         [immediate, batch].map(|submission| self.seal(submission))
     }
@@ -151,7 +149,7 @@ impl Writes {
             return None;
         }
         if !submission.commands.is_empty() {
-            self.last_bytes = submission.commands.len().min(ENTRY_BYTES_SOFT);
+            self.last_batch_bytes = submission.commands.len().min(ENTRY_BYTES_SOFT);
             // The log keeps the buffer for a while, and counts only its length.
             if submission.commands.capacity() > 2 * submission.commands.len() {
                 submission.commands.shrink_to_fit();
@@ -159,11 +157,11 @@ impl Writes {
         }
         submission.local.bytes = submission.bytes();
         submission.local.sync = submission.sync;
-        submission.local.origin = self.core;
+        submission.local.core = self.core;
         self.on_submitted(submission.local.bytes);
         if !submission.is_immediate {
-            submission.local.number = self.number;
-            self.number += 1;
+            submission.local.sequence = self.batch_number;
+            self.batch_number += 1;
         }
         Some(submission)
     }
@@ -174,15 +172,15 @@ impl Writes {
     }
 
     /// Takes the arrival time of the last batch's first write.
-    pub fn take_started(&mut self) -> Option<Instant> {
-        self.started.take()
+    pub fn take_first_write_time(&mut self) -> Option<Instant> {
+        self.first_write_at.take()
     }
 
     /// Records that a batch of this core was delivered at log index `index`.
     pub fn on_delivered(&mut self, local: &BatchOrigin, index: u64, has_writes: bool) {
         self.delivered_bytes += local.bytes;
         if has_writes {
-            self.indexes.record(local.number, index);
+            self.indexes.record(local.sequence, index);
         }
     }
 
@@ -201,7 +199,7 @@ impl Writes {
     pub fn on_proxied(&mut self, local: &BatchOrigin, index: u64) {
         self.on_rejected(local.bytes);
         if index > 0 {
-            self.indexes.record(local.number, index);
+            self.indexes.record(local.sequence, index);
         }
     }
 
@@ -225,8 +223,8 @@ impl BatchIndexes {
     }
 
     fn index_of(&self, number: u64) -> u64 {
-        let at = self.0.partition_point(|(found, _)| *found < number);
-        match self.0.get(at).or(self.0.back()) {
+        let position = self.0.partition_point(|(found, _)| *found < number);
+        match self.0.get(position).or(self.0.back()) {
             Some((_, index)) if number > 0 => *index,
             _ => 0,
         }

@@ -11,14 +11,14 @@ use crate::base::slot::{shard_of, slot_of};
 use crate::command::{by_name, mutation};
 use crate::node::*;
 use crate::rt::Doorbell;
-use crate::rt::mesh::mesh;
-use crate::shard::{Delivery, Part, Shard};
+use crate::rt::mesh::create_mesh;
+use crate::shard::{DeliveredBatch, Delivery, Shard};
 
 use super::engine_tests::NoClients;
 
-/// The first of two cores.
+/// Creates the engine of the first of two cores.
 fn engine() -> Engine {
-    let mesh = mesh(&[(); 2].map(|()| Doorbell::new().unwrap())).remove(0);
+    let mesh = create_mesh(&[(); 2].map(|()| Doorbell::new().unwrap())).remove(0);
     let (layout, shard) = (Layout::new(2, false), Some(Shard::new(0, 2, 7)));
     Engine::new(
         layout,
@@ -27,7 +27,7 @@ fn engine() -> Engine {
         None,
         Config::default(),
         unbounded().0,
-        Shared::new(2),
+        SharedState::new(2),
     )
 }
 
@@ -42,19 +42,19 @@ fn deliver(engine: &mut Engine, id: u64, index: u64, commands: &[u8]) {
         now_ms: 1,
         seed: 1,
         payload: commands.to_vec().into(),
-        parts: vec![Part::new(0..commands.len(), None)],
+        parts: vec![DeliveredBatch::new(0..commands.len(), None)],
         capture: None,
         digest: None,
-        replace: None,
+        replacement: None,
     };
     engine
         .outbox
-        .mail
+        .mailbox
         .to_self
         .push_back(Message::Deliver(Arc::new(delivery)));
 }
 
-/// The commands run on the other shard, so this one only finds its key in them and lends it.
+/// Each command runs on the other shard. This shard only finds its own key in the command and moves it there.
 #[test]
 fn an_iteration_applies_a_bounded_part_of_the_backlog() {
     const KEYS: u64 = 1000;
@@ -67,7 +67,13 @@ fn an_iteration_applies_a_bounded_part_of_the_backlog() {
         let mut arguments = [&b"x"[..]; 2 * KEYS as usize];
         arguments[2] = local_key.as_bytes();
         let msetnx = by_name(b"msetnx").unwrap().id;
-        mutation::write_slices(&mut command, msetnx, mutation::MANY, 0, &arguments);
+        mutation::write_slices(
+            &mut command,
+            msetnx,
+            mutation::NO_SINGLE_SLOT,
+            0,
+            &arguments,
+        );
         deliver(&mut engine, id, id, &command);
     }
     let per_iteration = ITERATION_BUDGET_NS / (KEYS * CROSS_SHARD_KEY_NS);
@@ -75,12 +81,18 @@ fn an_iteration_applies_a_bounded_part_of_the_backlog() {
         engine.start_iteration();
         if iteration == 3 {
             // Clients have used up the iteration.
-            engine.metrics.iteration.charge(ITERATION_BUDGET_NS);
+            engine
+                .metrics
+                .iteration_budget
+                .charge_estimated(ITERATION_BUDGET_NS);
         }
         engine.reserve_apply_time();
         engine.receive(&mut NoClients);
         // An interrupted delivery ends in the next iteration.
-        assert_eq!(shard(&mut engine).applied(), iteration * per_iteration - 1);
+        assert_eq!(
+            shard(&mut engine).applied_index(),
+            iteration * per_iteration - 1
+        );
         assert!(engine.has_work());
     }
 }
@@ -108,7 +120,7 @@ fn shard_panics_on_decreasing_log_index() {
 #[should_panic(expected = "log index 8 delivered after 9")]
 fn shard_panics_on_index_before_its_checkpoint() {
     let mut engine = engine();
-    shard(&mut engine).loaded(9);
+    shard(&mut engine).mark_loaded(9);
     deliver(&mut engine, 1, 8, &[]);
     engine.receive(&mut NoClients);
 }
@@ -119,5 +131,5 @@ fn shard_panics_on_loading_an_older_checkpoint() {
     let mut engine = engine();
     deliver(&mut engine, 1, 9, &[]);
     engine.receive(&mut NoClients);
-    shard(&mut engine).loaded(8);
+    shard(&mut engine).mark_loaded(8);
 }

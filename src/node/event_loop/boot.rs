@@ -31,26 +31,26 @@ use std::thread::JoinHandle;
 use crossbeam::channel::{Receiver, Sender, bounded, unbounded};
 
 use crate::base::config::Config;
-use crate::base::error::{Fatal, advice};
+use crate::base::error::{Fatal, os_error_hint};
 use crate::base::layout::Layout;
 use crate::catalog;
 use crate::features::changes::FeedWriter;
 use crate::node::core::engine::Engine;
 use crate::node::core::event::Event;
 use crate::node::core::message::Message;
-use crate::node::core::shared::Shared;
+use crate::node::core::shared::SharedState;
 use crate::node::core::user_source::UserFile;
 use crate::node::raft_core::{
-    SEED, catalog_of_witness, release_store, start_raft, stop_raft, wanted_backend,
+    SEED, catalog_of_witness, configured_backend, release_store, start_raft, stop_raft,
 };
-use crate::rt::mesh::{Mesh, mesh};
+use crate::rt::mesh::{Mesh, create_mesh};
 use crate::rt::{self, CoreThread, Doorbell, Ring, Runtime};
 use crate::shard::Shard;
 use crate::storage::checkpoint::Store;
 use crate::storage::log;
 use crate::storage::log::directory::DirectoryLock;
 
-use super::front::Front;
+use super::front::Frontend;
 use super::main_task::Core;
 
 /// Checkpoint chunks queued per shard during loading.
@@ -80,31 +80,32 @@ pub fn start<F, M>(
     front: M,
 ) -> Result<Running, Fatal>
 where
-    F: Front,
+    F: Frontend,
     M: Fn(usize) -> Result<F, Fatal> + Send + Sync + 'static,
 {
     let directory = config.dir().to_path_buf();
     log::directory::create(&directory)?;
     let lock = DirectoryLock::acquire(&directory)?;
     catalog::directory::check_or_init(&directory)?;
-    let setup =
-        |error: std::io::Error| Fatal::Setup(format!("cannot start: {error}{}", advice(&error)));
+    let setup = |error: std::io::Error| {
+        Fatal::Setup(format!("cannot start: {error}{}", os_error_hint(&error)))
+    };
     let doorbells = (0..layout.cores)
         .map(|_| Doorbell::new())
         .collect::<Result<Vec<_>, _>>();
     let doorbells = doorbells.map_err(setup)?;
-    let cores = CoreThread::start_all(wanted_backend(&config), &doorbells);
+    let cores = CoreThread::start_all(configured_backend(&config), &doorbells);
     let (backend, cores) = cores.map_err(Fatal::Setup)?;
     let (sender, events) = unbounded();
     let stop = Arc::new(AtomicBool::new(false));
     let undrained = Arc::new(AtomicUsize::new(layout.cores));
-    let (front, mut shared) = (Arc::new(front), Shared::new(layout.cores));
+    let (front, mut shared) = (Arc::new(front), SharedState::new(layout.cores));
     shared.backend = backend;
     shared.user_file = Some(UserFile::open(&directory));
     let feed_bytes = config.change_feed_bytes();
     if feed_bytes > 0 {
         let folder = directory.join("changes");
-        shared.changes =
+        shared.change_feed =
             Some(FeedWriter::start(&folder, feed_bytes, layout.shards).map_err(setup)?);
     }
     let loaded_index = Arc::<OnceLock<u64>>::default();
@@ -112,7 +113,7 @@ where
         spawn_load(directory.join("checkpoint"), layout, loaded_index.clone())?;
     let mut store = Some(store);
     let mut threads = Vec::new();
-    let meshes = mesh::<Message>(&doorbells).into_iter();
+    let meshes = create_mesh::<Message>(&doorbells).into_iter();
     for (core, (mesh, thread)) in meshes.zip(cores).enumerate() {
         let start = CoreStart {
             core,
@@ -127,7 +128,7 @@ where
                 None
             },
             stop: stop.clone(),
-            undrained: undrained.clone(),
+            undrained_cores: undrained.clone(),
             events: sender.clone(),
             shared: shared.clone(),
         };
@@ -149,7 +150,7 @@ where
         doorbells,
         events,
         sender,
-        changes: shared.changes,
+        changes: shared.change_feed,
         _lock: lock,
     })
 }
@@ -203,7 +204,7 @@ fn spawn_load(
     std::thread::Builder::new()
         .name("load".into())
         .spawn(run)
-        .map_err(|error| Fatal::Setup(format!("cannot start: {error}{}", advice(&error))))?;
+        .map_err(|error| Fatal::Setup(format!("cannot start: {error}{}", os_error_hint(&error))))?;
     Ok((receivers, store))
 }
 
@@ -220,7 +221,7 @@ pub(super) fn load_shard(
     let installed = shard.install_all(chunks);
     installed.map_err(|reason| Fatal::Setup(format!("the checkpoint: {reason}")))?;
     if let Some(index) = checkpoint_index() {
-        shard.loaded(index);
+        shard.mark_loaded(index);
     }
     if config.is_witness() {
         shard.set_catalog(catalog_of_witness(config)?);
@@ -288,13 +289,13 @@ struct CoreStart {
     /// On the Raft core: receives the store once it is loaded.
     store: Option<Receiver<Result<Store, Fatal>>>,
     stop: Arc<AtomicBool>,
-    undrained: Arc<AtomicUsize>,
+    undrained_cores: Arc<AtomicUsize>,
     events: Sender<Event>,
-    shared: Shared,
+    shared: SharedState,
 }
 
 impl CoreStart {
-    fn run<F: Front>(
+    fn run<F: Frontend>(
         self,
         runtime: Runtime,
         mesh: Mesh<Message>,
@@ -324,7 +325,7 @@ impl CoreStart {
         runtime.run(async |ring| self.serve(ring, mesh, shard, store, front).await)
     }
 
-    async fn serve<F: Front>(
+    async fn serve<F: Frontend>(
         self,
         ring: Ring,
         mesh: Mesh<Message>,
@@ -343,7 +344,7 @@ impl CoreStart {
         let raft_parts = raft
             .as_ref()
             .map(|raft| (raft.group.clone(), raft.log.clone(), raft.cluster.clone()));
-        ring.spin_before_sleep(self.config.spin());
+        ring.set_spin_limit(self.config.spin());
         let (layout, events) = (self.layout, self.events);
         let engine = Engine::new(layout, mesh, shard, raft, self.config, events, self.shared);
         let mut running = Core {
@@ -352,11 +353,11 @@ impl CoreStart {
             ring,
             parker,
             stop: self.stop,
-            undrained: self.undrained,
+            undrained: self.undrained_cores,
         };
         let result = running.run().await;
         rt::blocking::shutdown();
-        let fault = running.engine.fault();
+        let fault = running.engine.fatal_error();
         let fault = fault.map(|what| Fatal::Setup(what.to_string()));
         let mut stopped = Ok(());
         if let Some((group, log, cluster)) = raft_parts {
@@ -374,7 +375,9 @@ impl CoreStart {
             ring.drive(release_store(state_machine)).await;
         }
         stopped?;
-        result.map_err(|error| Fatal::Setup(format!("{} failed: {error}", backend.api())))?;
+        result.map_err(|error| {
+            Fatal::Setup(format!("{} failed: {error}", backend.kernel_api_name()))
+        })?;
         fault.map_or(Ok(()), Err)
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::catalog::Catalog;
 use crate::client::{Client, Clients};
 use crate::command::session::Role;
-use crate::command::{CATALOG, mutation, users};
+use crate::command::{CATALOG_CHANGE_ID, mutation, users};
 use crate::data::acl::User;
 use crate::net::resp::{Error, encode_error};
 use crate::node::core::engine::Engine;
@@ -44,14 +44,14 @@ impl Engine {
             raft.on_catalog_change(&catalog);
         }
         self.catalog = catalog;
-        if self.outbox.partition.on_catalog_change(&self.catalog) {
+        if self.outbox.routing.on_catalog_change(&self.catalog) {
             self.on_slots_changed();
         }
-        self.outbox.pubsub.set_peers(self.has_other_nodes());
+        self.outbox.pubsub.set_has_peers(self.has_other_nodes());
         self.eventual
             .on_catalog_change(&self.catalog, self.shard.as_ref());
         if let Some(shard) = &mut self.shard {
-            shard.record_accesses();
+            shard.configure_access_tracking();
         }
     }
 
@@ -85,7 +85,7 @@ impl Engine {
         // A witness has a private catalog and must not change the replicated one.
         let raft = self.raft.as_ref().filter(|raft| !raft.group.is_witness());
         let change = raft.and_then(|raft| {
-            let mut change = raft.catalog_change(&self.catalog);
+            let mut change = raft.next_catalog_change(&self.catalog);
             if let Some(change) = &mut change {
                 raft.report_script_memory(&self.catalog, change);
             }
@@ -97,7 +97,13 @@ impl Engine {
         let change = change.to_bytes();
         self.writes
             .push(internal_caller(self.core), true, |commands| {
-                mutation::write_slices(commands, CATALOG, mutation::MANY, 0, &[&change]);
+                mutation::write_slices(
+                    commands,
+                    CATALOG_CHANGE_ID,
+                    mutation::NO_SINGLE_SLOT,
+                    0,
+                    &[&change],
+                );
             });
     }
 
@@ -117,19 +123,25 @@ impl Engine {
     fn update_users(&mut self, clients: &mut impl Clients) {
         let (shard, source) = (self.shard.as_ref(), &mut self.user_source);
         let is_first = shard.is_some_and(|shard| shard.id() == 0);
-        let (applied, backlog) = shard.map_or((0, 0), |shard| (shard.applied(), shard.backlog()));
-        let has_switched = source.advance(applied, backlog > 0);
+        let (applied, backlog) =
+            shard.map_or((0, 0), |shard| (shard.applied_index(), shard.backlog()));
+        let has_switched = source.try_switch_to_catalog(applied, backlog > 0);
         if has_switched && is_first && self.layout.dedicated {
             self.outbox.send(self.layout.raft_core, Message::CaughtUp);
         }
         let is_current = source.is_catalog() && self.catalog.is_initialized();
-        let are_known = is_current || source.saved().is_some();
-        let newest = source.saved().unwrap_or(users(&self.catalog)).clone();
+        let are_known = is_current || source.saved_users().is_some();
+        let newest = source.saved_users().unwrap_or(users(&self.catalog)).clone();
         let is_changed = are_known != self.are_users_known || !Arc::ptr_eq(&newest, &self.users);
         if let Some(shard) = shard.filter(|_| is_current && (is_changed || has_switched)) {
             // A single node replays its whole log before it serves.
-            let holds = self.startup.is_serving && self.status.has_peers();
-            source.save(&self.catalog, shard.catalog_index(), is_first, holds);
+            let holds_replies = self.startup.is_serving && self.status.has_peers();
+            source.save(
+                &self.catalog,
+                shard.catalog_index(),
+                is_first,
+                holds_replies,
+            );
         }
         if is_changed {
             (self.users, self.are_users_known) = (newest, are_known);
@@ -140,7 +152,7 @@ impl Engine {
     fn apply_users(&mut self, clients: &mut impl Clients) {
         clients.set_default_user(self.are_users_known.then(|| &**self.users.default_user()));
         let mut changed = Vec::new();
-        clients.each(&mut |view| {
+        clients.for_each(&mut |view| {
             if let Some(user) = view.session.login.user() {
                 let current = self.users.get(user.name());
                 if !current.is_some_and(|current| Arc::ptr_eq(current, user)) {
@@ -178,7 +190,10 @@ impl Engine {
 
     fn disconnect(&mut self, id: u64, clients: &mut impl Clients) {
         clients.kill(id);
-        if let Some(wait) = clients.client(id).and_then(|one| one.blocking.cancel()) {
+        if let Some(wait) = clients
+            .client(id)
+            .and_then(|client| client.blocking.cancel())
+        {
             self.unblock_waiter(wait, UnblockReason::Disconnected, clients);
         }
     }
@@ -222,13 +237,13 @@ impl Engine {
 
     /// Sends the delayed `WRONGPASS` replies that are due. Returns whether there were any.
     pub(super) fn reply_to_failed_auths(&mut self, clients: &mut impl Clients) -> bool {
-        let mut any = false;
+        let mut did_work = false;
         while let Some((id, seq)) = self.auth_throttle.pop_due() {
-            any = true;
+            did_work = true;
             if let Some(client) = clients.client(id) {
                 client.complete(seq, false, &mut |out| encode_error(&WRONG_PASSWORD, out));
             }
         }
-        any
+        did_work
     }
 }

@@ -39,22 +39,22 @@ impl Engine {
             }
             CaptureStep::End(result) => {
                 self.outbox
-                    .send(self.layout.raft_core, Message::Captured(result));
+                    .send(self.layout.raft_core, Message::CaptureDone(result));
             }
         }
         // Deliveries may have been waiting for saved pre-images to drain.
-        let mut link = self.outbox.link(&mut self.metrics, clients);
-        shard.run(&mut link);
+        let mut host = self.outbox.shard_host(&mut self.metrics, clients);
+        shard.run(&mut host);
         self.release_applied();
         self.poll_catalog();
         true
     }
 
-    /// The time until the checkpoint's next slice, unless something else wakes the core for it.
-    pub(super) fn next_slice_in(&self) -> Option<Duration> {
+    /// The time until the checkpoint's next slice is due; `None` if the core waits for another event first.
+    pub(super) fn next_capture_delay(&self) -> Option<Duration> {
         let shard = self.shard.as_ref()?;
         shard
-            .next_slice_in()
+            .next_capture_delay()
             .filter(|_| !self.deferred.awaits_capacity.get())
     }
 
@@ -67,15 +67,15 @@ impl Engine {
         };
         // The checkpoint contains changes that this node never saw, so the feed has a gap.
         if let (Some(change_buffer), Some(index)) =
-            (&mut self.outbox.change_buffer, shard.replaced_at())
+            (&mut self.outbox.change_buffer, shard.replacement_index())
         {
             change_buffer.mark_lost(index);
         }
-        let skipped = shard.replaced_at().filter(|_| shard.id() == 0);
-        let mut link = self.outbox.link(&mut self.metrics, clients);
+        let skipped = shard.replacement_index().filter(|_| shard.id() == 0);
+        let mut host = self.outbox.shard_host(&mut self.metrics, clients);
         // Tracking clients are invalidated once the new keys are in place.
-        link.outbox.tracking.clear_readers();
-        match shard.replace_step(now_ms, &mut link) {
+        host.outbox.tracking.clear_readers();
+        match shard.replace_step(now_ms, &mut host) {
             ReplaceStep::Idle => return false,
             ReplaceStep::Chunk => {}
             ReplaceStep::Pending(reader) => {
@@ -94,9 +94,11 @@ impl Engine {
             ReplaceStep::End => {
                 self.outbox
                     .tracking
-                    .on_shard_replaced(&mut self.outbox.mail);
+                    .on_shard_replaced(&mut self.outbox.mailbox);
                 if let Some(index) = skipped {
-                    self.outbox.pubsub.skipped(index, &mut self.outbox.mail);
+                    self.outbox
+                        .pubsub
+                        .on_entries_skipped(index, &mut self.outbox.mailbox);
                 }
                 self.release_applied();
                 // The next requests are routed by the new slots.

@@ -13,19 +13,19 @@ use crate::base::limits::{
 };
 use crate::base::metrics::Counters;
 use crate::base::slot::slot_of;
-use crate::client::{Client, ClientView, Clients, Flow, Wait};
-use crate::command::session::Watched;
+use crate::client::{Client, ClientView, Clients, Flow, WaitHandle};
+use crate::command::session::WatchedKey;
 use crate::command::{by_name, mutation};
 use crate::data::value::{Text, Value};
 use crate::net::resp::{Args, OwnedArgs, Span};
 use crate::node::order::submission::internal_caller;
 use crate::node::raft_status::RaftRole;
 use crate::node::*;
-use crate::rt::mesh::mesh;
+use crate::rt::mesh::create_mesh;
 use crate::rt::net::run_test;
 use crate::rt::{self, Doorbell, Parker};
-use crate::shard::{BatchOrigin, Delivery, Part, Shard};
-use crate::storage::checkpoint::{Origin, Store};
+use crate::shard::{BatchOrigin, DeliveredBatch, Delivery, Shard};
+use crate::storage::checkpoint::{CheckpointOrigin, Store};
 
 pub struct NoClients;
 
@@ -34,13 +34,13 @@ impl Clients for NoClients {
         None
     }
 
-    fn each(&mut self, _show: &mut dyn FnMut(ClientView<'_>)) {}
+    fn for_each(&mut self, _show: &mut dyn FnMut(ClientView<'_>)) {}
 
-    fn count(&self, _counters: &mut Counters) {}
+    fn add_counters(&self, _counters: &mut Counters) {}
 
     fn kill(&mut self, _id: u64) {}
 
-    fn take_cancelled_waits(&mut self) -> Vec<Wait> {
+    fn take_cancelled_waits(&mut self) -> Vec<WaitHandle> {
         Vec::new()
     }
 
@@ -48,13 +48,13 @@ impl Clients for NoClients {
 }
 
 fn engine(doorbell: &Doorbell) -> Engine {
-    first_core_of(std::slice::from_ref(doorbell))
+    first_core_engine(std::slice::from_ref(doorbell))
 }
 
 /// The first of as many cores as there are doorbells.
-fn first_core_of(doorbells: &[Doorbell]) -> Engine {
+fn first_core_engine(doorbells: &[Doorbell]) -> Engine {
     let cores = doorbells.len();
-    let mesh = mesh::<Message>(doorbells).remove(0);
+    let mesh = create_mesh::<Message>(doorbells).remove(0);
     let shard = Shard::new(0, cores, 7);
     let (events, _) = unbounded();
     Engine::new(
@@ -64,14 +64,14 @@ fn first_core_of(doorbells: &[Doorbell]) -> Engine {
         None,
         Config::default(),
         events,
-        Shared::new(cores),
+        SharedState::new(cores),
     )
 }
 
 /// A line for a monitor on the request's own core is sent in the next iteration.
 #[test]
 fn flush_keeps_monitor_lines_for_the_local_core() {
-    let mut engine = first_core_of(&[(); 2].map(|()| Doorbell::new().unwrap()));
+    let mut engine = first_core_engine(&[(); 2].map(|()| Doorbell::new().unwrap()));
     engine.outbox.monitors.set_monitored(0, true);
     engine.outbox.monitors.set_monitored(1, true);
     let (word, spans) = (b"get", [Span { start: 0, end: 3 }]);
@@ -83,7 +83,7 @@ fn flush_keeps_monitor_lines_for_the_local_core() {
 }
 
 /// A batch of this core that sets `keys`, and its commands.
-fn sets(keys: std::ops::Range<usize>, value: &[u8]) -> (BatchOrigin, Vec<u8>) {
+fn set_batch(keys: std::ops::Range<usize>, value: &[u8]) -> (BatchOrigin, Vec<u8>) {
     let set = by_name(b"set").unwrap().id;
     let (mut local, mut commands) = (BatchOrigin::default(), Vec::new());
     for n in keys {
@@ -104,14 +104,17 @@ fn deliver(engine: &mut Engine, id: u64, (local, commands): (BatchOrigin, Vec<u8
         index: id,
         now_ms: 1,
         seed: 1,
-        parts: vec![Part::new(0..commands.len(), Some(Arc::new(local)))],
+        parts: vec![DeliveredBatch::new(
+            0..commands.len(),
+            Some(Arc::new(local)),
+        )],
         payload: Bytes::from(commands),
         capture: None,
         digest: None,
-        replace: None,
+        replacement: None,
     };
     let message = Message::Deliver(Arc::new(delivery));
-    engine.outbox.mail.to_self.push_back(message);
+    engine.outbox.mailbox.to_self.push_back(message);
     run_until_idle(engine);
 }
 
@@ -144,8 +147,8 @@ fn rejected_batch_releases_only_its_own_bytes() {
         (local(100, 30), Unavailable::NoReplicas, 730),
         (local(30, 30), Unavailable::NoLeader, 700),
     ] {
-        let message = Message::Refused(refused, reason);
-        engine.outbox.mail.to_self.push_back(message);
+        let message = Message::BatchRejected(refused, reason);
+        engine.outbox.mailbox.to_self.push_back(message);
         engine.receive(&mut NoClients);
         assert_eq!(engine.writes.in_flight_bytes(), remaining);
     }
@@ -161,8 +164,8 @@ fn deliveries_unblocked_by_a_checkpoint_release_their_bytes() {
         let parker = Parker::new(doorbell.clone());
         let mut engine = engine(&doorbell);
         let store = Store::open(&dir).unwrap();
-        let writer = store.start(Origin::default()).unwrap();
-        deliver(&mut engine, 1, sets(0..8, &vec![1; 1 << 20]));
+        let writer = store.start(CheckpointOrigin::default()).unwrap();
+        deliver(&mut engine, 1, set_batch(0..8, &vec![1; 1 << 20]));
         let capture = Delivery {
             id: 2,
             index: 1,
@@ -172,13 +175,13 @@ fn deliveries_unblocked_by_a_checkpoint_release_their_bytes() {
             parts: Vec::new(),
             capture: Some(writer.sink()),
             digest: None,
-            replace: None,
+            replacement: None,
         };
         let message = Message::Deliver(Arc::new(capture));
-        engine.outbox.mail.to_self.push_back(message);
+        engine.outbox.mailbox.to_self.push_back(message);
         // The overwritten values exceed the budget for pre-images, so the last batch waits.
-        deliver(&mut engine, 3, sets(0..8, b"new"));
-        deliver(&mut engine, 4, sets(0..8, b"newer"));
+        deliver(&mut engine, 3, set_batch(0..8, b"new"));
+        deliver(&mut engine, 4, set_batch(0..8, b"newer"));
         assert!(engine.shard.as_ref().unwrap().backlog() > 0);
         assert!(engine.writes.in_flight_bytes() > 0);
         while engine.shard.as_ref().unwrap().backlog() > 0 {
@@ -197,7 +200,7 @@ fn dispatch(engine: &mut Engine, client: &mut Client, words: &[&str]) -> Flow {
     engine.dispatch(client, 1, &resolved, args)
 }
 
-/// Completes `count` pending key version requests, starting at sequence number `first`.
+/// Completes `add_counters` pending key version requests, starting at sequence number `first`.
 fn complete_versions(client: &mut Client, first: u32, count: u32) {
     for number in first..first + count {
         client.complete(number, true, &mut |out| out.extend_from_slice(b":5\r\n"));
@@ -211,7 +214,7 @@ const TOO_LARGE: &[u8] = b"-ERR the transaction is too large\r\n";
 fn watch_is_bounded_by_the_transaction_size_limit() {
     let mut engine = engine(&Doorbell::new().unwrap());
     let mut client = Client::default();
-    let spare_bytes = 2 * Watched::bytes_of(b"key");
+    let spare_bytes = 2 * WatchedKey::bytes_of(b"key");
     let ends: [&[&[&str]]; 4] = [
         &[&["unwatch"]],
         &[&["multi"], &["discard"]],
@@ -278,7 +281,7 @@ fn replies_that_wait_for_an_older_one_are_bounded() {
         (&["echo", &large], OUTPUT_BYTES_PAUSE / large.len()),
     ] {
         let mut client = Client::default();
-        let oldest = client.await_guarded();
+        let oldest = client.reserve_guarded();
         for _ in 0..fit {
             assert_eq!(dispatch(&mut engine, &mut client, words), Flow::Continue);
         }
@@ -301,7 +304,7 @@ fn keys_expiring_together_are_removed_in_bounded_batches() {
     let keys = 5 * EXPIRE_SCAN_KEYS;
     let database = engine.shard.as_mut().unwrap().keyspace_mut().db_mut(0);
     for n in 0..keys {
-        let value = Value::String(Text::value(b"x"));
+        let value = Value::String(Text::from_value(b"x"));
         database.set(format!("key:{n}").as_bytes(), value, 1000, 1);
     }
     (engine.startup.is_serving, engine.status.raft.role) = (true, RaftRole::Standalone);
@@ -318,7 +321,7 @@ fn keys_expiring_together_are_removed_in_bounded_batches() {
         proposed += removals;
         if let Some(batch) = batch {
             assert!(!engine.expire_step(), "a batch is still in flight");
-            engine.deferred.expiry.on_batch_done(batch.local.number);
+            engine.deferred.expiry.on_batch_done(batch.local.sequence);
         }
     }
 }

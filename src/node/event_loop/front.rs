@@ -5,7 +5,7 @@ use crate::node::core::engine::Engine;
 use crate::rt::{Completion, Ring};
 
 /// One core's client front end, which the main task drives in every iteration.
-pub trait Front: Clients {
+pub trait Frontend: Clients {
     /// Starts accepting connections.
     fn open(&mut self, ring: &Ring);
 
@@ -33,6 +33,6 @@ pub trait Front: Clients {
     /// Stops waiting for clients: each connection closes as soon as the kernel releases it.
     fn abandon(&mut self);
 
-    /// Whether nothing is open any more, and the kernel holds no memory of the front.
+    /// Whether all connections are closed, and the kernel no longer uses any of the front end's buffers.
     fn is_closed(&self) -> bool;
 }

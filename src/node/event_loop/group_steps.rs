@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use crate::client::Clients;
 use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
-use crate::node::groups::Forwarded;
-use crate::shard::{Forward, Shard};
+use crate::node::groups::ForwardReply;
+use crate::shard::{ForwardedCommand, Shard};
 
 impl Engine {
     /// Submits the iteration's commands for other groups to the Raft core.
     #[inline]
     pub(super) fn submit_forwards(&mut self) {
-        if !self.outbox.partition.forwards.is_empty() {
-            let forwards = std::mem::take(&mut self.outbox.partition.forwards);
+        if !self.outbox.routing.forwards.is_empty() {
+            let forwards = std::mem::take(&mut self.outbox.routing.forwards);
             match self.raft {
                 Some(_) => self.queue_forwards(forwards),
                 None => self
@@ -24,21 +24,21 @@ impl Engine {
     }
 
     /// Raft core: queues commands for other groups.
-    pub(super) fn queue_forwards(&mut self, forwards: Vec<Forward>) {
+    pub(super) fn queue_forwards(&mut self, forwards: Vec<ForwardedCommand>) {
         if let Some(groups) = self.raft.as_ref().and_then(|raft| raft.groups.as_ref()) {
             return groups.forward(forwards);
         }
-        let refuse = |forward: Forward| Forwarded {
+        let refuse = |forward: ForwardedCommand| ForwardReply {
             caller: forward.caller,
             reply: "-CLUSTERDOWN this node has no peer port to reach other groups\r\n".into(),
-            written: None,
+            write_position: None,
         };
         self.return_replies(forwards.into_iter().map(refuse).collect());
     }
 
     /// Raft core: sends the replies of other groups to their connections' cores. Returns whether there were any.
     #[inline]
-    pub(super) fn collect_forwarded(&mut self) -> bool {
+    pub(super) fn collect_forward_replies(&mut self) -> bool {
         let groups = self.raft.as_ref().and_then(|raft| raft.groups.as_ref());
         let replies = groups
             .map(|groups| groups.take_replies())
@@ -50,8 +50,8 @@ impl Engine {
         any
     }
 
-    fn return_replies(&mut self, replies: Vec<Forwarded>) {
-        let mut by_core: BTreeMap<usize, Vec<Forwarded>> = BTreeMap::new();
+    fn return_replies(&mut self, replies: Vec<ForwardReply>) {
+        let mut by_core: BTreeMap<usize, Vec<ForwardReply>> = BTreeMap::new();
         for reply in replies {
             by_core
                 .entry(reply.caller.origin())
@@ -59,29 +59,29 @@ impl Engine {
                 .push(reply);
         }
         for (core, replies) in by_core {
-            self.outbox.send(core, Message::Forwarded(replies));
+            self.outbox.send(core, Message::ForwardReplies(replies));
         }
     }
 
     pub(super) fn deliver_forwarded_replies(
         &mut self,
-        replies: Vec<Forwarded>,
+        replies: Vec<ForwardReply>,
         clients: &mut impl Clients,
     ) {
-        for Forwarded {
+        for ForwardReply {
             caller,
             reply,
-            written,
+            write_position,
         } in replies
         {
             let Some(client) = clients.client(caller.client) else {
                 continue;
             };
-            if let Some((group, index)) = written {
+            if let Some((group, index)) = write_position {
                 client.forwarding.record_write(group, index);
             }
             client.complete_caller(&caller, &mut |out| out.extend_from_slice(&reply));
-            self.metrics.iteration.charge_reply(reply.len());
+            self.metrics.iteration_budget.charge_reply(reply.len());
         }
     }
 
@@ -91,7 +91,7 @@ impl Engine {
         self.outbox.tracking.clear_readers();
         self.outbox
             .tracking
-            .on_shard_replaced(&mut self.outbox.mail);
+            .on_shard_replaced(&mut self.outbox.mailbox);
         if let Some(raft) = &self.raft {
             raft.state_machine.replicas.force_full_resync();
         }
@@ -99,8 +99,8 @@ impl Engine {
 
     /// After a split, redirects the clients that wait for keys of the other group.
     #[inline]
-    pub(super) fn end_misplaced_waits(&mut self, clients: &mut impl Clients) {
-        if std::mem::take(&mut self.outbox.partition.slots_changed) {
+    pub(super) fn redirect_moved_waiters(&mut self, clients: &mut impl Clients) {
+        if std::mem::take(&mut self.outbox.routing.slots_changed) {
             self.with_waiters(clients, |shard, link| shard.end_misplaced_waits(link));
         }
     }
@@ -117,7 +117,7 @@ impl Engine {
 
     fn report_clean_slots(&self) {
         if let Some(shard) = &self.shard {
-            let usage = &self.outbox.partition.usage;
+            let usage = &self.outbox.routing.usage;
             usage.set_clean_slots(shard.id(), shard.clean_slots());
         }
     }
@@ -129,12 +129,12 @@ impl Engine {
         let Some(raft) = &self.raft else {
             return;
         };
-        raft.advise_split(&self.catalog, self.outbox.partition.usage.size().1);
+        raft.advise_split(&self.catalog, self.outbox.routing.usage.size().1);
         let Some(groups) = raft.groups.clone() else {
             return;
         };
         groups.tick(self.outbox.psync.views(0, self.now_ms).len());
-        if let Some(routes) = groups.new_routes() {
+        if let Some(routes) = groups.take_changed_routes() {
             for core in 0..self.layout.cores {
                 self.outbox.send(core, Message::Routes(routes.clone()));
             }

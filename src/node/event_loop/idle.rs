@@ -1,43 +1,43 @@
 //! Notices that a core has become idle after real work, so that it can release its buffers.
 
-/// Ticks over which activity is judged: a second.
-const TICKS: u32 = 10;
+/// The number of ticks over which activity is measured: one second.
+const WINDOW_TICKS: u32 = 10;
 
-/// Units of work since the last release that are worth another. A release takes up to milliseconds, so a light load
-/// must rarely cause one.
+/// The minimum units of work between two releases. A release takes up to milliseconds, so a light load must rarely
+/// cause one.
 const WORK_MIN: u64 = 10_000;
 
 /// Units of work per second up to which a core counts as idle. This allows for monitoring traffic.
 const IDLE_WORK_MAX: u64 = 200;
 
-/// Bytes of a connection's input that count as one unit, as a busy iteration of the event loop does.
+/// This many bytes of client input count as one unit of work. A busy event-loop iteration also counts as one.
 pub const BYTES_PER_UNIT: usize = 256;
 
 #[derive(Default)]
-pub struct IdleWatch {
+pub struct IdleDetector {
     ticks: u32,
     /// Units of work in this second, and since the last release.
-    recent: u64,
-    total: u64,
+    recent_work: u64,
+    work_since_release: u64,
 }
 
-impl IdleWatch {
+impl IdleDetector {
     #[inline]
     pub fn record(&mut self, work: u64) {
-        self.recent += work;
+        self.recent_work += work;
     }
 
     /// Returns whether to release memory now.
     pub fn tick(&mut self) -> bool {
-        self.ticks = (self.ticks + 1) % TICKS;
+        self.ticks = (self.ticks + 1) % WINDOW_TICKS;
         if self.ticks != 0 {
             return false;
         }
-        let recent = std::mem::take(&mut self.recent);
-        self.total += recent;
-        let releases = recent <= IDLE_WORK_MAX && self.total >= WORK_MIN;
+        let recent = std::mem::take(&mut self.recent_work);
+        self.work_since_release += recent;
+        let releases = recent <= IDLE_WORK_MAX && self.work_since_release >= WORK_MIN;
         if releases {
-            self.total = 0;
+            self.work_since_release = 0;
         }
         releases
     }
@@ -49,10 +49,10 @@ mod tests {
 
     #[test]
     fn memory_is_released_once_after_a_burst() {
-        let mut watch = IdleWatch::default();
+        let mut watch = IdleDetector::default();
         let second = |work| {
             watch.record(work);
-            (0..TICKS).any(|_| watch.tick())
+            (0..WINDOW_TICKS).any(|_| watch.tick())
         };
         let released = [10, 10, 1_000_000, 5000, 10, 10, 1000, 0].map(second);
         assert_eq!(

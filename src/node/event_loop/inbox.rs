@@ -16,7 +16,7 @@ use crate::node::core::scatter_gather::{Continuation, CoreRequest, to_each_core}
 use crate::node::order::proxied::REMOTE_ORIGIN;
 use crate::node::order::proxy::ProxyReplies;
 use crate::node::order::sequencer::Outgoing;
-use crate::node::raft_core::Raft;
+use crate::node::raft_core::RaftCore;
 use crate::node::raft_status::NodeStatus;
 use crate::shard::{BatchOrigin, Delivery, Host, Shard, ShardMessage, UnblockReason};
 
@@ -33,8 +33,8 @@ impl Engine {
             self.run_reads(from, &reads, clients);
         }
         // Drains everything queued so far, but terminates even if other cores keep sending.
-        for _ in 0..self.outbox.mail.mesh.capacity() {
-            let Some((from, message)) = self.outbox.mail.mesh.receive() else {
+        for _ in 0..self.outbox.mailbox.mesh.capacity() {
+            let Some((from, message)) = self.outbox.mailbox.mesh.receive() else {
                 break;
             };
             did_work = true;
@@ -43,23 +43,24 @@ impl Engine {
         }
         did_work |= self.receive_from_peers();
         did_work |= self.dispatch_outgoing(clients);
-        did_work |= self.collect_forwarded();
-        while let Some(message) = self.outbox.mail.to_self.pop_front() {
+        did_work |= self.collect_forward_replies();
+        while let Some(message) = self.outbox.mailbox.to_self.pop_front() {
             did_work = true;
             self.handle_message(self.core, message, clients);
         }
         did_work |= self.run_eventual_commands(clients);
         did_work |= self.propose_woken(clients);
-        did_work |= self.write_messages(clients);
+        did_work |= self.deliver_push_messages(clients);
         self.poll_catalog();
         self.poll_users(clients);
-        self.end_misplaced_waits(clients);
+        self.redirect_moved_waiters(clients);
         if self.startup.is_recovering
             && self.shard.as_ref().is_none_or(|shard| shard.backlog() == 0)
         {
             did_work = true;
             self.startup.is_recovering = false;
-            self.outbox.send(self.layout.raft_core, Message::Recovered);
+            self.outbox
+                .send(self.layout.raft_core, Message::ReplayApplied);
         }
         did_work
     }
@@ -69,7 +70,7 @@ impl Engine {
         for id in clients.take_closed() {
             self.outbox.pubsub.remove_client(id);
             self.outbox.tracking.remove_client(id);
-            if self.outbox.monitors.local.contains(&id) {
+            if self.outbox.monitors.local_clients.contains(&id) {
                 self.outbox.remove_monitor(id);
             }
         }
@@ -78,13 +79,16 @@ impl Engine {
 
     /// Raft core: handles peers' messages for pub/sub and eventual databases. Returns whether there were any.
     fn receive_from_peers(&mut self) -> bool {
-        let queries = self.outbox.pubsub.receive_from_peers(&mut self.outbox.mail);
+        let queries = self
+            .outbox
+            .pubsub
+            .receive_from_peers(&mut self.outbox.mailbox);
         let has_messages = queries.is_some();
         for (query, response) in queries.into_iter().flatten() {
             let requests = to_each_core(0..self.layout.cores, CoreRequest::Subscriptions(query));
             let continuation = Continuation::SubscriptionsForPeer(response);
             self.scatter_gather.scatter(
-                &mut self.outbox.mail,
+                &mut self.outbox.mailbox,
                 (INTERNAL_CLIENT, 0),
                 continuation,
                 requests,
@@ -104,9 +108,9 @@ impl Engine {
         }
         self.last_unblocked_ms = self.now_ms;
         self.eventual().run_inbox(
-            |host| host.metrics.iteration.is_exhausted(),
+            |host| host.metrics.iteration_budget.is_exhausted(),
             |host, caller, reply| {
-                let mut link = host.outbox.link(host.metrics, clients);
+                let mut link = host.outbox.shard_host(host.metrics, clients);
                 link.reply(caller.origin(), caller, &mut |out| {
                     encode(reply, caller.protocol, out)
                 });
@@ -116,7 +120,7 @@ impl Engine {
     }
 
     /// Writes to this core's subscribers, monitors and tracking clients. Returns whether there was anything.
-    fn write_messages(&mut self, clients: &mut impl Clients) -> bool {
+    fn deliver_push_messages(&mut self, clients: &mut impl Clients) -> bool {
         let out = &mut self.outbox;
         if let Some(lines) = out.monitors.take(self.core) {
             out.push_monitor_lines(&lines);
@@ -124,12 +128,12 @@ impl Engine {
         out.tracking.deliver(clients) | out.pubsub.deliver(clients, &mut self.metrics.counters)
     }
 
-    /// Gives a lagging shard a time budget of its own if requests have used up this iteration's. Once an iteration.
+    /// Gives a lagging shard a fresh time budget if requests have used up this iteration's. Called once per iteration.
     pub(super) fn reserve_apply_time(&mut self) {
-        if self.metrics.iteration.is_exhausted()
+        if self.metrics.iteration_budget.is_exhausted()
             && self.shard.as_ref().is_some_and(Shard::is_interrupted)
         {
-            self.metrics.iteration.reset();
+            self.metrics.iteration_budget.reset();
         }
     }
 
@@ -139,7 +143,7 @@ impl Engine {
         let Some(shard) = interrupted else {
             return false;
         };
-        shard.run(&mut self.outbox.link(&mut self.metrics, clients));
+        shard.run(&mut self.outbox.shard_host(&mut self.metrics, clients));
         self.release_applied();
         true
     }
@@ -157,17 +161,21 @@ impl Engine {
         }
         // While shards lag, leave deliveries in the sequencer, which accounts for them.
         let is_backlogged = |engine: &Engine| {
-            engine.outbox.mail.mesh.is_backed_up()
+            engine.outbox.mailbox.mesh.has_overflow()
                 || engine.shard.as_ref().is_some_and(Shard::is_interrupted)
         };
         while !is_backlogged(self) {
             let Some(outgoing) = sequencer.next_outgoing() else {
                 // No read may see a shard before it has applied every acknowledged write.
-                if self.raft.as_ref().is_some_and(|raft| raft.recovered.take()) {
+                if self
+                    .raft
+                    .as_ref()
+                    .is_some_and(|raft| raft.is_replay_done.take())
+                {
                     did_work = true;
                     for shard in 0..self.layout.shards {
                         self.outbox
-                            .send(self.layout.core_of(shard), Message::Replayed);
+                            .send(self.layout.core_of(shard), Message::ReplayDelivered);
                     }
                 }
                 let index = sequencer.position().index;
@@ -185,7 +193,7 @@ impl Engine {
                 Outgoing::Deliver(delivery) => {
                     let routing = self.routing();
                     let mut shards = self.router.publish(delivery, routing);
-                    if (self.has_feed || self.outbox.psync.is_active())
+                    if (self.has_change_feed || self.outbox.psync.is_active())
                         && !delivery.payload.is_empty()
                     {
                         shards = ShardSet::all(self.layout.shards);
@@ -193,31 +201,34 @@ impl Engine {
                     for shard in shards.iter() {
                         let core = self.layout.core_of(shard);
                         if core != self.core {
-                            self.outbox.mail.mesh.send(core, Message::from(&outgoing));
+                            self.outbox
+                                .mailbox
+                                .mesh
+                                .send(core, Message::from(&outgoing));
                         }
                     }
                 }
-                Outgoing::Refuse(batch, reason) if batch.origin == REMOTE_ORIGIN => {
-                    sequencer.proxied_rejected(batch, reason);
+                Outgoing::Refuse(batch, reason) if batch.core == REMOTE_ORIGIN => {
+                    sequencer.on_proxied_rejected(batch, reason);
                     continue;
                 }
-                Outgoing::Release(batch, is_acked) if batch.origin == REMOTE_ORIGIN => {
-                    sequencer.proxied_released(batch, (!is_acked).then_some(&NOT_ON_ALL_VOTERS));
+                Outgoing::Release(batch, is_acked) if batch.core == REMOTE_ORIGIN => {
+                    sequencer.on_proxied_released(batch, (!is_acked).then_some(&NOT_ON_ALL_VOTERS));
                     continue;
                 }
-                Outgoing::Replies(batch, proxied) if batch.origin == REMOTE_ORIGIN => {
-                    sequencer.proxied_relayed(batch, proxied);
+                Outgoing::Replies(batch, proxied) if batch.core == REMOTE_ORIGIN => {
+                    sequencer.on_proxied_relay(batch, proxied);
                     continue;
                 }
                 Outgoing::Refuse(batch, _)
                 | Outgoing::Release(batch, _)
                 | Outgoing::Replies(batch, _)
-                    if batch.origin != self.core =>
+                    if batch.core != self.core =>
                 {
                     self.outbox
-                        .mail
+                        .mailbox
                         .mesh
-                        .send(batch.origin, Message::from(&outgoing));
+                        .send(batch.core, Message::from(&outgoing));
                     continue;
                 }
                 Outgoing::Refuse(..) | Outgoing::Release(..) | Outgoing::Replies(..) => {}
@@ -241,65 +252,69 @@ impl Engine {
                     raft.sequencer.submit(*submission);
                 }
             }
-            Message::Refused(batch, reason) => self.on_batch_rejected(&batch, &reason, clients),
-            Message::Released(batch, is_acked) => self.on_batch_released(&batch, is_acked, clients),
+            Message::BatchRejected(batch, reason) => {
+                self.on_batch_rejected(&batch, &reason, clients)
+            }
+            Message::ReleaseReplies(batch, is_acked) => {
+                self.on_batch_released(&batch, is_acked, clients)
+            }
             Message::RepliesFromLeader(batch, proxied) => {
                 self.on_leader_replies(&batch, &proxied, clients);
             }
-            Message::Proxied(caller, reply) => {
+            Message::ProxiedReply(caller, reply) => {
                 if let Some(raft) = &self.raft {
-                    raft.sequencer.proxied_replied(&caller, reply);
+                    raft.sequencer.on_proxied_reply(&caller, reply);
                 }
             }
-            Message::Replayed => self.startup.is_recovering = true,
-            Message::Recovered => {
-                if self.raft.as_ref().is_some_and(Raft::shard_recovered) {
+            Message::ReplayDelivered => self.startup.is_recovering = true,
+            Message::ReplayApplied => {
+                if self.raft.as_ref().is_some_and(RaftCore::on_shard_recovered) {
                     self.serve_when_ready();
                 }
             }
-            Message::CaughtUp => self.user_source.first_read_index_delivered(),
+            Message::CaughtUp => self.user_source.on_first_read_index(),
             Message::StartServing => self.startup.start_serving(),
             Message::Status(status) => self.on_status(status),
             Message::Forward(forwards) => self.queue_forwards(forwards),
-            Message::Forwarded(replies) => self.deliver_forwarded_replies(replies, clients),
-            Message::Routes(routes) => self.outbox.partition.routes = routes,
+            Message::ForwardReplies(replies) => self.deliver_forwarded_replies(replies, clients),
+            Message::Routes(routes) => self.outbox.routing.routes = routes,
             Message::Catalog(catalog) => self.on_catalog_change(catalog),
-            Message::Captured(result) => {
+            Message::CaptureDone(result) => {
                 if let Some(raft) = &self.raft {
-                    raft.state_machine.captured(result);
+                    raft.state_machine.on_shard_captured(result);
                 }
             }
-            Message::Digested(part, elapsed_us) => {
+            Message::ShardDigest(part, elapsed_us) => {
                 if let Some(raft) = &self.raft {
-                    raft.digests.add_part(part, elapsed_us);
+                    raft.digests.add_shard_digest(part, elapsed_us);
                 }
             }
             Message::Request(request_id, request) if self.must_postpone(&request) => {
                 self.scatter_gather
-                    .postponed
+                    .postponed_requests
                     .push((from, request_id, request));
             }
             Message::Request(request_id, request) => {
-                self.response(from, request_id, *request, clients)
+                self.handle_core_request(from, request_id, *request, clients)
             }
             Message::Response(request_id, response) => {
                 self.on_core_response(request_id, *response, clients)
             }
-            Message::Shard(message) => self.shard_message(message, clients),
+            Message::Shard(message) => self.on_shard_message(message, clients),
             Message::FindVictims(bytes) => self.find_victims(bytes),
-            Message::Touched(commands) => self.send_access_report(&commands),
+            Message::AccessReport(commands) => self.send_access_report(&commands),
             Message::Victims(victims) => self.queue_victims(*victims),
             Message::Blocked(caller, wait) => match clients.client(caller.client) {
                 Some(client) => client.set_blocked(wait),
                 None => self.unblock_waiter(wait, UnblockReason::Disconnected, clients),
             },
             Message::Unblock(waiter, ending) => {
-                self.with_waiters(clients, |shard, link| shard.end_wait(waiter, ending, link));
+                self.with_waiters(clients, |shard, host| shard.end_wait(waiter, ending, host));
             }
             Message::UserChanged(waiter, user) => self.recheck_waiter(waiter, &user, clients),
             Message::Psync(message) => {
                 // Looking the connection up marks it for flushing.
-                if let Some(id) = self.outbox.psync.receive(message, &mut self.outbox.mail) {
+                if let Some(id) = self.outbox.psync.receive(message, &mut self.outbox.mailbox) {
                     clients.client(id);
                 }
             }
@@ -307,9 +322,9 @@ impl Engine {
             Message::PubSub(message) => {
                 self.outbox
                     .pubsub
-                    .receive(from, message, clients, &mut self.outbox.mail)
+                    .receive(from, message, clients, &mut self.outbox.mailbox)
             }
-            Message::Slow(id, entry) => {
+            Message::SlowLog(id, entry) => {
                 let session = clients.client(id).map(|client| &client.session);
                 self.outbox
                     .push_slow_entry(&mut self.metrics, *entry, session);
@@ -328,17 +343,17 @@ impl Engine {
         self.admission
             .oom
             .on_status_change(&self.status, &self.memory);
-        self.outbox.pubsub.set_peers(self.has_other_nodes());
+        self.outbox.pubsub.set_has_peers(self.has_other_nodes());
     }
 
-    /// Whether `request` needs the keys that this core's shard has lent.
+    /// Whether `request` needs this core's keyspace while another shard has borrowed it.
     fn must_postpone(&self, request: &CoreRequest) -> bool {
         self.shard.as_ref().is_some_and(Shard::is_lent)
             && matches!(
                 request,
                 CoreRequest::Report
                     | CoreRequest::BriefReport
-                    | CoreRequest::ResetCounts
+                    | CoreRequest::ResetStats
                     | CoreRequest::Reload
             )
     }
@@ -349,11 +364,11 @@ impl Engine {
         self.last_delivery = id;
         for part in &delivery.parts {
             if let Some(batch) = &part.local
-                && batch.origin == self.core
+                && batch.core == self.core
             {
                 let has_writes = !part.commands.is_empty();
                 self.writes.on_delivered(batch, delivery.index, has_writes);
-                self.deferred.expiry.on_batch_done(batch.number);
+                self.deferred.expiry.on_batch_done(batch.sequence);
             }
         }
         let started = Instant::now();
@@ -362,11 +377,13 @@ impl Engine {
         };
         let written = !delivery.payload.is_empty();
         shard.deliver(delivery);
-        shard.run_within_budget(&mut self.outbox.link(&mut self.metrics, clients));
+        shard.run_within_budget(&mut self.outbox.shard_host(&mut self.metrics, clients));
         self.release_applied();
         if written {
-            self.metrics.stages.record_since(Stage::Apply, started);
-            self.metrics.iteration.record_applied();
+            self.metrics
+                .stage_latencies
+                .record_since(Stage::Apply, started);
+            self.metrics.iteration_budget.record_applied();
         }
     }
 
@@ -376,7 +393,7 @@ impl Engine {
         if let (Some(change_buffer), Some(shard)) = (&mut self.outbox.change_buffer, &self.shard) {
             let catalog = shard.catalog();
             change_buffer.set_history(catalog.slots().start, catalog.generation());
-            change_buffer.report_applied(shard.applied());
+            change_buffer.report_applied(shard.applied_index());
         }
         if self.shard.as_ref().is_none_or(|shard| shard.backlog() == 0) {
             self.writes.on_applied();
@@ -391,29 +408,30 @@ impl Engine {
             return;
         };
         let mut commands = &reads.commands[..];
-        for (at, caller) in reads.callers.iter().enumerate() {
-            if self.metrics.iteration.is_exhausted() {
+        for (index, caller) in reads.callers.iter().enumerate() {
+            if self.metrics.iteration_budget.is_exhausted() {
                 let rest = Commands {
-                    callers: reads.callers[at..].to_vec(),
+                    callers: reads.callers[index..].to_vec(),
                     commands: commands.to_vec(),
                 };
                 return self.deferred.reads.push((from, rest));
             }
-            if at.is_multiple_of(PREFETCH_BATCH) {
+            if index.is_multiple_of(PREFETCH_BATCH) {
                 shard.prefetch(commands);
             }
-            let length = mutation::head(commands).map_or(commands.len(), |head| head.length);
+            let length =
+                mutation::parse_header(commands).map_or(commands.len(), |header| header.length);
             let (command, rest) = commands.split_at(length);
             commands = rest;
-            let mut link = self.outbox.link(&mut self.metrics, clients);
-            shard.read(caller.origin(), *caller, command, now_ms, &mut link);
+            let mut host = self.outbox.shard_host(&mut self.metrics, clients);
+            shard.read(caller.origin(), *caller, command, now_ms, &mut host);
         }
     }
 
     fn deliver_replies(&mut self, replies: &Replies, clients: &mut impl Clients) {
-        for (client, index) in &replies.written {
+        for (client, index) in &replies.write_indexes {
             if let Some(client) = clients.client(*client) {
-                client.waited_index = *index;
+                client.unblocking_write_index = *index;
             }
         }
         let mut bytes = &replies.bytes[..];
@@ -423,12 +441,12 @@ impl Engine {
             if let Some(client) = clients.client(caller.client) {
                 client.complete_caller(caller, &mut |out| out.extend_from_slice(reply));
             }
-            self.metrics.iteration.charge_reply(reply.len());
+            self.metrics.iteration_budget.charge_reply(reply.len());
         }
-        for (caller, value) in &replies.shared {
+        for (caller, value) in &replies.zero_copy {
             if let Some(client) = clients.client(caller.client) {
                 self.metrics
-                    .iteration
+                    .iteration_budget
                     .charge_reply(client.complete_shared(caller, value));
             }
         }
@@ -442,7 +460,7 @@ impl Engine {
         clients: &mut impl Clients,
     ) {
         let error = Error::new(reason.to_string());
-        self.deferred.expiry.on_batch_done(batch.number);
+        self.deferred.expiry.on_batch_done(batch.sequence);
         // On `NoReplicas` only the writes are rejected; the reads still run.
         let reads_continue = *reason == Unavailable::NoReplicas;
         let read_bytes = if reads_continue { batch.reads.len() } else { 0 };
@@ -451,7 +469,7 @@ impl Engine {
         for caller in batch
             .callers
             .iter()
-            .filter(|caller| !(reads_continue && caller.read))
+            .filter(|caller| !(reads_continue && caller.is_read))
         {
             if let Some(waiter) = caller.waiter() {
                 self.on_waiter_rejected(waiter, reason, clients);
@@ -469,7 +487,7 @@ impl Engine {
         proxied: &ProxyReplies,
         clients: &mut impl Clients,
     ) {
-        self.deferred.expiry.on_batch_done(batch.number);
+        self.deferred.expiry.on_batch_done(batch.sequence);
         self.writes.on_proxied(batch, proxied.index);
         let error = Error::new(proxied.reason.to_string());
         for (caller, reply) in batch.callers.iter().zip(&proxied.replies) {
@@ -481,7 +499,7 @@ impl Engine {
                     None => encode_error(&error, out),
                 });
                 client.release(caller.seq, None);
-                self.metrics.iteration.charge_reply(bytes);
+                self.metrics.iteration_budget.charge_reply(bytes);
             }
         }
     }
@@ -494,10 +512,10 @@ impl Engine {
         clients: &mut impl Clients,
     ) {
         let error = (!is_acked).then_some(&NOT_ON_ALL_VOTERS);
-        for caller in batch.callers.iter().filter(|caller| !caller.read) {
+        for caller in batch.callers.iter().filter(|caller| !caller.is_read) {
             if let Some(waiter) = caller.waiter() {
-                self.with_waiters(clients, |shard, link| {
-                    shard.retry_acked_by_all(waiter, error, link);
+                self.with_waiters(clients, |shard, host| {
+                    shard.on_retry_acked_by_all(waiter, error, host);
                 });
             } else if let Some(client) = clients.client(caller.client) {
                 client.release(caller.seq, error);
@@ -505,7 +523,7 @@ impl Engine {
         }
     }
 
-    fn shard_message(&mut self, message: ShardMessage, clients: &mut impl Clients) {
+    fn on_shard_message(&mut self, message: ShardMessage, clients: &mut impl Clients) {
         let Some(shard) = &mut self.shard else {
             return;
         };
@@ -516,14 +534,16 @@ impl Engine {
             if was_lent {
                 self.catch_up_maintenance();
             }
-            for (from, request_id, request) in std::mem::take(&mut self.scatter_gather.postponed) {
-                self.response(from, request_id, *request, clients);
+            for (from, request_id, request) in
+                std::mem::take(&mut self.scatter_gather.postponed_requests)
+            {
+                self.handle_core_request(from, request_id, *request, clients);
             }
         }
         let now_ms = self.leader_ms();
         if let Some(shard) = &mut self.shard {
-            let mut link = self.outbox.link(&mut self.metrics, clients);
-            shard.resume(now_ms, &mut link);
+            let mut host = self.outbox.shard_host(&mut self.metrics, clients);
+            shard.resume(now_ms, &mut host);
         }
         self.release_applied();
     }

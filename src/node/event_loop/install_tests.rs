@@ -16,25 +16,25 @@ use crate::base::layout::Layout;
 use crate::base::metrics::Counters;
 use crate::base::slot::slot_of;
 use crate::base::sync::block_on;
-use crate::client::{Client, ClientView, Clients, INTERNAL_CLIENT, Wait};
+use crate::client::{Client, ClientView, Clients, INTERNAL_CLIENT, WaitHandle};
 use crate::command::{by_name, mutation};
-use crate::data::keyspace::{Keyspace, Slice};
+use crate::data::keyspace::{CaptureProgress, Keyspace};
 use crate::data::value::Digest;
 use crate::net::resp::Protocol;
-use crate::node::order::entry::HEAD_BYTES;
+use crate::node::order::entry::RESERVED_HEADER_BYTES;
 use crate::node::order::submission::Submission;
-use crate::node::raft_core::Raft;
+use crate::node::raft_core::RaftCore;
 use crate::node::*;
 use crate::raft::{Applier, CheckpointMeta, Chunks};
 use crate::rt::free_port::free_port;
 use crate::rt::{self, Completion, Ring};
 use crate::shard::Caller;
 use crate::storage::checkpoint::tests::crash_copy;
-use crate::storage::checkpoint::{Origin, Store};
+use crate::storage::checkpoint::{CheckpointOrigin, Store};
 use crate::storage::log::Position;
 
 /// A job to run on the Raft core.
-type Job = Box<dyn FnOnce(&Raft) -> LocalBoxFuture<'static, ()> + Send>;
+type Job = Box<dyn FnOnce(&RaftCore) -> LocalBoxFuture<'static, ()> + Send>;
 
 /// A front end that samples its core about ten times a second.
 struct Probe {
@@ -42,14 +42,14 @@ struct Probe {
     open: bool,
     closed: bool,
     jobs: Arc<Mutex<Receiver<Job>>>,
-    states: Arc<Mutex<Vec<State>>>,
+    states: Arc<Mutex<Vec<ShardSample>>>,
 }
 
 /// The latest sample of a shard.
 #[derive(Debug, Clone, Copy, Default)]
-struct State {
+struct ShardSample {
     /// Samples taken while the node was serving and had no backlog.
-    samples: u64,
+    sample_count: u64,
     digest: Digest,
 }
 
@@ -58,20 +58,20 @@ impl Clients for Probe {
         None
     }
 
-    fn each(&mut self, _show: &mut dyn FnMut(ClientView<'_>)) {}
+    fn for_each(&mut self, _show: &mut dyn FnMut(ClientView<'_>)) {}
 
-    fn count(&self, _counters: &mut Counters) {}
+    fn add_counters(&self, _counters: &mut Counters) {}
 
     fn kill(&mut self, _id: u64) {}
 
-    fn take_cancelled_waits(&mut self) -> Vec<Wait> {
+    fn take_cancelled_waits(&mut self) -> Vec<WaitHandle> {
         Vec::new()
     }
 
     fn configure(&mut self, _config: &Config, _names: &[Name]) {}
 }
 
-impl Front for Probe {
+impl Frontend for Probe {
     fn open(&mut self, _ring: &Ring) {
         self.open = true;
     }
@@ -96,7 +96,7 @@ impl Front for Probe {
         let shard = engine.shard.as_ref().unwrap();
         if shard.backlog() == 0 {
             let state = &mut self.states.lock().unwrap()[self.core];
-            state.samples += 1;
+            state.sample_count += 1;
             state.digest = shard.keyspace().digest();
         }
     }
@@ -113,14 +113,14 @@ impl Front for Probe {
 }
 
 /// A running node.
-struct Running {
+struct TestNode {
     node: super::Running,
     jobs: Sender<Job>,
-    states: Arc<Mutex<Vec<State>>>,
+    states: Arc<Mutex<Vec<ShardSample>>>,
 }
 
-impl Running {
-    fn start(dir: &Path, shards: usize) -> Result<Running, Fatal> {
+impl TestNode {
+    fn start(dir: &Path, shards: usize) -> Result<TestNode, Fatal> {
         let port = free_port().to_string();
         let args = ["--dir", dir.to_str().unwrap(), "--port", &port].map(String::from);
         let Startup::Run(config) = Config::from_args(&args).unwrap() else {
@@ -128,7 +128,7 @@ impl Running {
         };
         let (sender, jobs) = unbounded();
         let jobs = Arc::new(Mutex::new(jobs));
-        let states = Arc::new(Mutex::new(vec![State::default(); shards]));
+        let states = Arc::new(Mutex::new(vec![ShardSample::default(); shards]));
         let shared_states = states.clone();
         let front = move |core| {
             Ok(Probe {
@@ -140,7 +140,7 @@ impl Running {
             })
         };
         let node = start(config, Layout::new(shards, false), Vec::new(), front)?;
-        Ok(Running {
+        Ok(TestNode {
             node,
             jobs: sender,
             states,
@@ -150,10 +150,10 @@ impl Running {
     /// Runs a job on the Raft core and returns its result.
     fn on_raft<T: Send + 'static>(
         &self,
-        job: impl FnOnce(&Raft) -> LocalBoxFuture<'static, T> + Send + 'static,
+        job: impl FnOnce(&RaftCore) -> LocalBoxFuture<'static, T> + Send + 'static,
     ) -> T {
         let (sender, result) = unbounded();
-        let job = move |raft: &Raft| -> LocalBoxFuture<'static, ()> {
+        let job = move |raft: &RaftCore| -> LocalBoxFuture<'static, ()> {
             let work = job(raft);
             Box::pin(async move { sender.send(work.await).unwrap() })
         };
@@ -169,7 +169,7 @@ impl Running {
             let sequencer = raft.sequencer.clone();
             let before = sequencer.position();
             let mut submission = Submission {
-                commands: vec![0; HEAD_BYTES],
+                commands: vec![0; RESERVED_HEADER_BYTES],
                 sync: true,
                 ..Submission::default()
             };
@@ -199,7 +199,7 @@ impl Running {
             .lock()
             .unwrap()
             .iter()
-            .map(|one| one.samples)
+            .map(|state| state.sample_count)
             .collect();
         for _ in 0..3000 {
             let states = self.states.lock().unwrap().clone();
@@ -207,10 +207,10 @@ impl Running {
             if states
                 .iter()
                 .zip(&first)
-                .all(|(one, first)| one.samples > first + 1)
+                .all(|(state, first)| state.sample_count > first + 1)
             {
                 let mut sum = Digest::default();
-                states.iter().for_each(|one| sum += one.digest);
+                states.iter().for_each(|state| sum += state.digest);
                 return sum;
             }
             std::thread::sleep(Duration::from_millis(10));
@@ -230,14 +230,14 @@ fn no_caller() -> Caller {
         client: INTERNAL_CLIENT,
         seq: 0,
         core: 0,
-        read: false,
-        ordered: true,
+        is_read: false,
+        is_ordered: true,
         protocol: Protocol::Resp2,
     }
 }
 
-/// A checkpoint of another node at `position`: its pieces, and its digest.
-fn other_state(position: Position, membership: &Bytes) -> (Vec<Bytes>, Digest) {
+/// Builds another node's checkpoint at `position`. Returns its chunks and its digest.
+fn build_remote_checkpoint(position: Position, membership: &Bytes) -> (Vec<Bytes>, Digest) {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
     let mut keyspace = Keyspace::new(3);
@@ -247,7 +247,7 @@ fn other_state(position: Position, membership: &Bytes) -> (Vec<Bytes>, Digest) {
         db.set_string(format!("key:{n}").as_bytes(), value.as_bytes(), n);
     }
     let writer = store
-        .start(Origin {
+        .start(CheckpointOrigin {
             term: position.term,
             leader: position.leader,
             index: position.index,
@@ -256,12 +256,12 @@ fn other_state(position: Position, membership: &Bytes) -> (Vec<Bytes>, Digest) {
         })
         .unwrap();
     keyspace.start_capture(None, 1 << 40);
-    let feeder = writer.sink();
+    let sink = writer.sink();
     loop {
         let mut chunk = Vec::new();
-        let slice = keyspace.capture_slice(64 * 1024, &mut chunk);
-        block_on(feeder.put(chunk)).unwrap();
-        if slice == Slice::Last {
+        let slice = keyspace.capture_next_chunk(64 * 1024, &mut chunk);
+        block_on(sink.put(chunk)).unwrap();
+        if slice == CaptureProgress::Done {
             break;
         }
     }
@@ -271,7 +271,7 @@ fn other_state(position: Position, membership: &Bytes) -> (Vec<Bytes>, Digest) {
     (block_on(pieces), keyspace.digest())
 }
 
-fn chunks(pieces: &[Bytes]) -> Chunks {
+fn chunk_stream(pieces: &[Bytes]) -> Chunks {
     let pieces = pieces.to_vec();
     stream::iter(pieces.into_iter().map(Ok)).boxed_local()
 }
@@ -296,14 +296,14 @@ fn ahead_of(position: Position) -> Position {
 fn run_install(shards: usize) {
     let (dir, copies) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let crash = |name: &str| copy_now(dir.path(), copies.path().join(name));
-    let running = Running::start(dir.path(), shards).unwrap();
+    let running = TestNode::start(dir.path(), shards).unwrap();
     let position = ahead_of(running.write(0..3000, "old"));
     let old = running.digest();
     let membership = running.on_raft(|raft| {
         let membership = raft.state_machine.membership.borrow().clone();
         Box::pin(async move { membership })
     });
-    let (pieces, new) = other_state(position, &membership);
+    let (pieces, new) = build_remote_checkpoint(position, &membership);
     let meta = CheckpointMeta {
         position,
         membership,
@@ -316,7 +316,12 @@ fn run_install(shards: usize) {
         let state_machine = raft.state_machine.clone();
         Box::pin(async move {
             let (meta, pieces) = half;
-            assert!(state_machine.receive(meta, chunks(&pieces)).await.is_err());
+            assert!(
+                state_machine
+                    .receive(meta, chunk_stream(&pieces))
+                    .await
+                    .is_err()
+            );
         })
     });
     crashes.push((crash("half"), old));
@@ -325,11 +330,11 @@ fn run_install(shards: usize) {
     let complete = (meta.clone(), pieces.clone());
     let (proceed, may_proceed) = unbounded::<()>();
     let (received, is_received) = unbounded::<()>();
-    let job = move |raft: &Raft| -> LocalBoxFuture<'static, ()> {
+    let job = move |raft: &RaftCore| -> LocalBoxFuture<'static, ()> {
         let state_machine = raft.state_machine.clone();
         Box::pin(async move {
             let token = state_machine
-                .receive(complete.0.clone(), chunks(&complete.1))
+                .receive(complete.0.clone(), chunk_stream(&complete.1))
                 .await
                 .unwrap();
             received.send(()).unwrap();
@@ -364,7 +369,7 @@ fn run_install(shards: usize) {
 
     for (dir, digest) in crashes {
         let name = dir.file_name().unwrap().to_owned();
-        let running = Running::start(&dir, shards).unwrap();
+        let running = TestNode::start(&dir, shards).unwrap();
         assert_eq!(running.digest(), digest, "{name:?}");
         let written = running.write(0..1, "later");
         assert_eq!(written.index > position.index, digest == new, "{name:?}");
@@ -382,17 +387,17 @@ fn install_on_four_shards_survives_a_crash_at_each_stage() {
     run_install(4);
 }
 
-/// The next local checkpoint then captures the installed state.
+/// After the install, the next local checkpoint captures the installed state.
 #[test]
 fn incoming_checkpoint_aborts_a_local_one() {
     let dir = tempfile::tempdir().unwrap();
-    let running = Running::start(dir.path(), 2).unwrap();
+    let running = TestNode::start(dir.path(), 2).unwrap();
     let position = ahead_of(running.write(0..20_000, "old"));
     let membership = running.on_raft(|raft| {
         let membership = raft.state_machine.membership.borrow().clone();
         Box::pin(async move { membership })
     });
-    let (pieces, digest) = other_state(position, &membership);
+    let (pieces, digest) = build_remote_checkpoint(position, &membership);
     let meta = CheckpointMeta {
         position,
         membership,
@@ -401,7 +406,7 @@ fn incoming_checkpoint_aborts_a_local_one() {
         let (state_machine, group) = (raft.state_machine.clone(), raft.group.clone());
         let log = raft.log.clone();
         Box::pin(async move {
-            let receive = state_machine.receive(meta.clone(), chunks(&pieces));
+            let receive = state_machine.receive(meta.clone(), chunk_stream(&pieces));
             let (local, token) = futures::join!(group.checkpoint(), receive);
             let token = token.unwrap();
             // No local checkpoint starts until the received one is installed.
@@ -409,7 +414,7 @@ fn incoming_checkpoint_aborts_a_local_one() {
             assert_eq!(early.unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
             assert!(
                 state_machine
-                    .receive(meta.clone(), chunks(&pieces))
+                    .receive(meta.clone(), chunk_stream(&pieces))
                     .await
                     .is_err()
             );
@@ -422,15 +427,15 @@ fn incoming_checkpoint_aborts_a_local_one() {
             // Dropping a received checkpoint without installing it allows local ones again.
             drop(
                 state_machine
-                    .receive(meta.clone(), chunks(&pieces))
+                    .receive(meta.clone(), chunk_stream(&pieces))
                     .await
                     .unwrap(),
             );
             state_machine.build_checkpoint(position).await.unwrap();
-            // So does an incomplete transfer.
+            // An incomplete transfer also allows local checkpoints again.
             assert!(
                 state_machine
-                    .receive(meta, chunks(&pieces[..3]))
+                    .receive(meta, chunk_stream(&pieces[..3]))
                     .await
                     .is_err()
             );

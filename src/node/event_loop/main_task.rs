@@ -13,8 +13,8 @@ use crate::base::limits::SHUTDOWN_TRANSFER_TIMEOUT_MS;
 use crate::node::core::engine::Engine;
 use crate::rt::{Completion, Parker, Ring, allocator, blocking, preempt};
 
-use super::front::Front;
-use super::idle::{BYTES_PER_UNIT, IdleWatch};
+use super::front::Frontend;
+use super::idle::{BYTES_PER_UNIT, IdleDetector};
 use super::iteration::{CoreIo, EventLoop, RAFT_YIELDS_MAX};
 
 /// How long a stopping core waits for replies to be read, in ms.
@@ -40,7 +40,7 @@ pub struct Core<F> {
     pub undrained: Arc<AtomicUsize>,
 }
 
-impl<F: Front> Core<F> {
+impl<F: Frontend> Core<F> {
     /// Runs until the node stops and its connections are closed, or until a fatal error.
     ///
     /// # Errors
@@ -75,20 +75,21 @@ impl<F: Front> Core<F> {
             core: self,
             completions: Vec::with_capacity(1024),
             deferred,
-            idle: IdleWatch::default(),
+            idle: IdleDetector::default(),
         };
         let (mut draining_until_ms, mut drained) = (None, false);
         loop {
             let iteration = event_loop.iterate(&mut io).await?;
             io.idle.record(iteration.is_busy.into());
             let (core, now_ms) = (&mut *io.core, iteration.now_ms);
-            if core.stop.load(Ordering::Relaxed) || core.engine.fault().is_some() {
+            if core.stop.load(Ordering::Relaxed) || core.engine.fatal_error().is_some() {
                 let until_ms = *draining_until_ms.get_or_insert(now_ms + DRAIN_MS);
-                let has_fault = core.engine.fault().is_some();
+                let has_fault = core.engine.fatal_error().is_some();
                 let is_graceful = !has_fault && now_ms + DRAIN_MS - GRACEFUL_MS < until_ms;
                 core.front.close(&core.ring, is_graceful);
                 // Transfer leadership before exiting, so that the other nodes' clients keep a leader.
-                let has_left = has_fault || core.engine.leave(&core.parker) || now_ms >= until_ms;
+                let has_left =
+                    has_fault || core.engine.prepare_shutdown(&core.parker) || now_ms >= until_ms;
                 if now_ms >= until_ms {
                     core.front.abandon();
                 }
@@ -121,10 +122,10 @@ struct RingIo<'a, F> {
     completions: Vec<Completion>,
     /// The completions that arrived while the task was preempted.
     deferred: &'a RefCell<Vec<Completion>>,
-    idle: IdleWatch,
+    idle: IdleDetector,
 }
 
-impl<F: Front> CoreIo for RingIo<'_, F> {
+impl<F: Frontend> CoreIo for RingIo<'_, F> {
     type Clients = F;
 
     fn engine(&mut self) -> impl DerefMut<Target = Engine> {
@@ -168,7 +169,7 @@ impl<F: Front> CoreIo for RingIo<'_, F> {
         // A preempted script may have deferred completions, whose buffers are in use.
         if self.idle.tick() && self.deferred.borrow().is_empty() {
             self.core.ring.release_buffers();
-            allocator::release();
+            allocator::release_unused_memory();
         }
     }
 
@@ -177,7 +178,7 @@ impl<F: Front> CoreIo for RingIo<'_, F> {
     }
 
     fn has_file_to_submit(&self) -> bool {
-        self.core.ring.has_file_to_submit()
+        self.core.ring.has_unsubmitted_ops()
     }
 
     fn run_inline_writes(&mut self) -> io::Result<bool> {

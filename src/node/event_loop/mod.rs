@@ -26,5 +26,5 @@ pub mod simulated;
 mod steps;
 
 pub use boot::{Running, start};
-pub use front::Front;
+pub use front::Frontend;
 pub use main_task::Core;

@@ -6,7 +6,7 @@
 use crate::base::limits::{DATABASES, DEFRAG_BYTES_MIN};
 use crate::base::slot::{SLOTS, shard_of, slot_of};
 use crate::client::Commands;
-use crate::command::{EXPIRE, TOUCH, mutation};
+use crate::command::{EXPIRE_ID, TOUCH_ID, mutation};
 use crate::data::keyspace::Victims;
 use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
@@ -35,25 +35,26 @@ impl Engine {
         }
     }
 
-    /// Compacts `parts` parts of the keyspace if fragmentation wastes too much memory.
+    /// Compacts the next `parts` sections of the keyspace if fragmentation wastes too much memory.
     #[inline]
     pub(super) fn defragment(&mut self, parts: usize) {
-        let wasted = memory::wasted();
+        let wasted = memory::fragmented_bytes();
         if wasted > DEFRAG_BYTES_MIN
-            && wasted > memory::in_use() / DEFRAG_WASTE_DIVISOR
+            && wasted > memory::used_bytes() / DEFRAG_WASTE_DIVISOR
             && let Some(shard) = &mut self.shard
         {
             shard.compact(self.now_ms, parts);
         }
     }
 
-    /// The maintenance that had to wait while the keyspace was lent. The next command may lend it again at once.
+    /// Runs the maintenance that was postponed while another shard had borrowed the keyspace. The next command may
+    /// borrow it again at once.
     pub(super) fn catch_up_maintenance(&mut self) {
         self.publish_memory();
         if let Some(bytes) = self.deferred.eviction_bytes.take() {
             self.find_victims(bytes);
         }
-        self.expire_logged();
+        self.expire_replicated_keys();
         self.scan_slot();
         self.drop_unowned_step();
         self.defragment(1);
@@ -80,14 +81,14 @@ impl Engine {
     pub(super) fn report_reads(&mut self) {
         let is_follower = matches!(self.status.raft.role, RaftRole::Follower { .. });
         if let Some(shard) = &mut self.shard {
-            shard.record_accesses();
+            shard.configure_access_tracking();
             let mut commands = Vec::new();
             for (db, key) in shard.take_reads(is_follower) {
-                mutation::write_slices(&mut commands, TOUCH, slot_of(&key), db, &[&key]);
+                mutation::write_slices(&mut commands, TOUCH_ID, slot_of(&key), db, &[&key]);
             }
             if is_follower && !commands.is_empty() {
                 self.outbox
-                    .send(self.layout.raft_core, Message::Touched(commands));
+                    .send(self.layout.raft_core, Message::AccessReport(commands));
             }
         }
         self.apply_access_reports();
@@ -110,18 +111,18 @@ impl Engine {
             .collect();
         for commands in reports.unwrap_or_default() {
             let mut rest = &commands[..];
-            while let Some(head) = mutation::head(rest) {
-                let (command, others) = rest.split_at(head.length);
+            while let Some(header) = mutation::parse_header(rest) {
+                let (command, others) = rest.split_at(header.length);
                 rest = others;
-                if head.id != TOUCH || head.db as usize >= DATABASES {
+                if header.id != TOUCH_ID || header.db as usize >= DATABASES {
                     // Not a valid `__touch` command: ignore the rest of the report.
                     break;
                 }
-                let shard = shard_of(head.slot.min(SLOTS as u16 - 1), self.layout.shards);
+                let shard = shard_of(header.slot.min(SLOTS as u16 - 1), self.layout.shards);
                 let reads = &mut reads[self.layout.core_of(shard)];
                 reads.commands.extend_from_slice(command);
                 reads.callers.push(Caller {
-                    read: true,
+                    is_read: true,
                     ..internal_caller(self.core)
                 });
             }
@@ -144,24 +145,27 @@ impl Engine {
     /// Returns whether there was any work.
     pub fn expire_step(&mut self) -> bool {
         let is_busy = self.eventual.is_enabled() && self.eventual().maintain();
-        self.expire_logged() | is_busy
+        self.expire_replicated_keys() | is_busy
     }
 
-    fn expire_logged(&mut self) -> bool {
+    fn expire_replicated_keys(&mut self) -> bool {
         // Only the leader expires keys, by its own clock. While the cluster replicates from a source, the source does.
         let is_allowed = self.deferred.expiry.is_due()
             && self.startup.is_serving
             && !self.catalog.has_active_source();
-        if !is_allowed || !self.leads() || !self.has_capacity() || self.is_paused() {
+        if !is_allowed || !self.is_leader_with_quorum() || !self.has_capacity() || self.is_paused()
+        {
             return false;
         }
         if self.shard.as_ref().is_some_and(Shard::is_lent) {
             return false;
         }
-        let number = self.writes.number();
-        let (any, more) = self.propose_expired();
-        self.deferred.expiry.proposed(any.then_some(number), more);
-        any || more
+        let number = self.writes.batch_number();
+        let (has_removals, has_more) = self.propose_expired();
+        self.deferred
+            .expiry
+            .record_scan(has_removals.then_some(number), has_more);
+        has_removals || has_more
     }
 
     /// Adds removals of expired keys to the batch. Returns whether there were any, and whether there may be more.
@@ -170,18 +174,19 @@ impl Engine {
             return (false, false);
         };
         let commands = self.metrics.counters.commands_processed;
-        let (mut budget, mut any) = (self.deferred.expiry.budget(commands), false);
+        let (mut budget, mut has_removals) =
+            (self.deferred.expiry.next_scan_budget(commands), false);
         for db in 0..DATABASES {
             let database = shard.keyspace_mut().db_mut(db);
-            for key in database.take_due(self.now_ms, &mut budget) {
-                any = true;
+            for key in database.take_expired_keys(self.now_ms, &mut budget) {
+                has_removals = true;
                 let key = key.bytes().unwrap_or_default();
                 self.writes
                     .push(internal_caller(self.core), false, |commands| {
-                        mutation::write_slices(commands, EXPIRE, slot_of(key), db as u8, &[key]);
+                        mutation::write_slices(commands, EXPIRE_ID, slot_of(key), db as u8, &[key]);
                     });
             }
         }
-        (any, budget == 0)
+        (has_removals, budget == 0)
     }
 }

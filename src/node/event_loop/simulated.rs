@@ -13,9 +13,9 @@ use crate::base::config::{Config, Recovery};
 use crate::base::error::Fatal;
 use crate::base::layout::Layout;
 use crate::base::slot::SlotRange;
-pub use crate::catalog::{Decision, Handover};
+pub use crate::catalog::{SplitAttempt, SplitDecision};
 use crate::client::Clients;
-use crate::command::handover::{ABORT, GIVE};
+use crate::command::handover::{ABORT_SPLIT_ID, COMMIT_SPLIT_ID};
 use crate::command::mutation;
 use crate::data::value::Digest;
 use crate::net::resp::parse_int;
@@ -23,11 +23,11 @@ use crate::node::cluster::membership::Cluster;
 use crate::node::core::engine::Engine;
 use crate::node::core::event::Event;
 use crate::node::core::message::Message;
-use crate::node::core::shared::Shared;
+use crate::node::core::shared::SharedState;
 use crate::node::order::entry;
 use crate::node::raft_core::{PersistentState, recover_on, start_raft_on};
-use crate::raft::{ChangeError, Group, State};
-use crate::rt::mesh::mesh;
+use crate::raft::{ChangeError, Group, GroupState};
+use crate::rt::mesh::create_mesh;
 use crate::rt::{self, Doorbell, Parker};
 use crate::shard::Shard;
 use crate::storage::checkpoint::{CheckpointDb, Store};
@@ -95,7 +95,7 @@ impl Running {
         front: impl Fn(usize) -> Rc<RefCell<W>>,
     ) -> Result<Running, Fatal> {
         let setup = |error: std::io::Error| Fatal::Setup(error.to_string());
-        let store = Arc::new(Store::on(disks.checkpoint_db));
+        let store = Arc::new(Store::with_database(disks.checkpoint_db));
         let mut shards = load(&config, &store, layout)?;
         let doorbells: Vec<Doorbell> = (0..layout.cores)
             .map(|_| Doorbell::new())
@@ -111,8 +111,8 @@ impl Running {
         let (events, listener) = unbounded();
         let fault = Rc::new(RefCell::new(None));
         let mut raft = Some(raft);
-        let (mut engines, shared) = (Vec::new(), Shared::new(layout.cores));
-        for (mesh, parker) in mesh::<Message>(&doorbells).into_iter().zip(&parkers) {
+        let (mut engines, shared) = (Vec::new(), SharedState::new(layout.cores));
+        for (mesh, parker) in create_mesh::<Message>(&doorbells).into_iter().zip(&parkers) {
             let core = mesh.core();
             let shard = layout.shard_on(core).and_then(|shard| shards[shard].take());
             let raft = raft.take_if(|_| core == layout.raft_core);
@@ -162,11 +162,11 @@ impl Running {
         for engine in &self.engines {
             let engine = engine.borrow();
             if let Some(shard) = &engine.shard {
-                if shard.backlog() > 0 || !shard.is_free() {
+                if shard.backlog() > 0 || !shard.is_readable() {
                     return None;
                 }
                 let slots = shard.catalog().compared_slots();
-                sum += shard.keyspace().digest_within(slots);
+                sum += shard.keyspace().digest_of_slots(slots);
             }
             if engine
                 .raft
@@ -194,7 +194,7 @@ impl Running {
     }
 
     /// The node's Raft state.
-    pub fn state(&self) -> State {
+    pub fn state(&self) -> GroupState {
         self.group.state()
     }
 
@@ -228,7 +228,7 @@ impl Running {
     /// The error reply of the command.
     pub async fn change(&self, change: &str) -> Result<(), String> {
         let cluster = self.cluster.clone().ok_or("no cluster")?;
-        let changed = cluster.change(change).await;
+        let changed = cluster.request_change(change).await;
         changed.map_err(|error| error.0.to_string())
     }
 
@@ -248,37 +248,39 @@ impl Running {
 
 fn persistent_state(
     log: Rc<dyn Log>,
-    may_have_lost: bool,
+    may_have_lost_entries: bool,
     meta: Rc<MetaDisk>,
     store: Arc<Store>,
 ) -> PersistentState {
     PersistentState {
         log,
-        may_have_lost,
-        meta: Rc::new(Meta::on(meta)),
+        may_have_lost_entries,
+        meta: Rc::new(Meta::with_disk(meta)),
         store,
-        backend: "simulated",
+        log_backend: "simulated",
     }
 }
 
 /// The decisions on splits that an entry proposes, in order.
-pub fn decisions(payload: &[u8]) -> Vec<(Handover, Decision)> {
+pub fn decisions(payload: &[u8]) -> Vec<(SplitAttempt, SplitDecision)> {
     let (mut found, mut spans) = (Vec::new(), Vec::new());
-    for (_, range) in entry::parts(payload).unwrap_or_default() {
+    for (_, range) in entry::decode_parts(payload).unwrap_or_default() {
         let mut rest = &payload[range];
-        while let Some(head) = mutation::head(rest) {
-            if let (GIVE | ABORT, Some(args)) = (head.id, mutation::args(rest, head, &mut spans)) {
+        while let Some(head) = mutation::parse_header(rest) {
+            if let (COMMIT_SPLIT_ID | ABORT_SPLIT_ID, Some(args)) =
+                (head.id, mutation::parse_args(rest, head, &mut spans))
+            {
                 let [group, epoch] = [1, 2].map(|at| parse_int(args.get(at)).expect("a number"));
-                let handover = Handover {
+                let handover = SplitAttempt {
                     group: group as u16,
                     epoch: epoch as u32,
                 };
                 found.push((
                     handover,
-                    if head.id == GIVE {
-                        Decision::Given
+                    if head.id == COMMIT_SPLIT_ID {
+                        SplitDecision::Committed
                     } else {
-                        Decision::Aborted
+                        SplitDecision::Aborted
                     },
                 ));
             }
@@ -293,7 +295,7 @@ pub fn decisions(payload: &[u8]) -> Vec<(Handover, Decision)> {
 /// # Errors
 /// If the recovery is rejected or fails.
 pub async fn recover(config: &Config, disks: Disks, recovery: &Recovery) -> Result<String, Fatal> {
-    let store = Arc::new(Store::on(disks.checkpoint_db));
+    let store = Arc::new(Store::with_database(disks.checkpoint_db));
     let storage = persistent_state(disks.log, disks.may_have_lost, disks.meta, store);
     let (version, slots) = (
         crate::catalog::version::NEWEST,
@@ -326,7 +328,7 @@ impl<W: SimulatedFront> SimulatedCore<W> {
         loop {
             let iteration = event_loop.iterate(&mut self).await;
             let iteration = iteration.expect("the simulator has no inline writes");
-            if let Some(fault) = self.engine.borrow().fault() {
+            if let Some(fault) = self.engine.borrow().fatal_error() {
                 *self.fault.borrow_mut() = Some(fault.to_string());
                 return;
             }

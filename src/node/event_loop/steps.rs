@@ -7,7 +7,7 @@ use crate::base::limits::INLINE_SYNC_COOLDOWN_MS;
 use crate::base::metrics::Stage;
 use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
-use crate::node::raft_core::Raft;
+use crate::node::raft_core::RaftCore;
 use crate::node::raft_status::RaftRole;
 use crate::rt::Parker;
 use crate::shard::Shard;
@@ -19,7 +19,7 @@ impl Engine {
     /// Reads the clock and resets the iteration's time budget.
     pub fn start_iteration(&mut self) {
         self.now_ms = clock::now_ms();
-        self.metrics.iteration.reset();
+        self.metrics.iteration_budget.reset();
         self.admission.end_pause_when_due();
     }
 
@@ -37,7 +37,7 @@ impl Engine {
     pub(super) fn start_serving(&mut self) {
         self.startup.start_serving();
         for core in (0..self.layout.cores).filter(|core| *core != self.core) {
-            self.outbox.mail.mesh.send(core, Message::StartServing);
+            self.outbox.mailbox.mesh.send(core, Message::StartServing);
         }
     }
 
@@ -62,8 +62,8 @@ impl Engine {
         self.tick_groups();
         self.outbox
             .psync
-            .tick(&self.config, self.now_ms, &mut self.outbox.mail);
-        self.eventual.tick(&mut self.outbox.mail);
+            .tick(&self.config, self.now_ms, &mut self.outbox.mailbox);
+        self.eventual.tick(&mut self.outbox.mailbox);
         self.deferred.expiry.schedule_scan();
         self.report_reads();
         self.defragment(DEFRAG_PARTS_PER_TICK);
@@ -105,8 +105,10 @@ impl Engine {
 
     /// Called after the replies were submitted to their sockets.
     pub fn on_flushed(&mut self) {
-        if let Some(applied) = self.metrics.iteration.take_applied() {
-            self.metrics.stages.record_since(Stage::Reply, applied);
+        if let Some(applied) = self.metrics.iteration_budget.take_first_applied_at() {
+            self.metrics
+                .stage_latencies
+                .record_since(Stage::Reply, applied);
         }
     }
 
@@ -121,15 +123,17 @@ impl Engine {
         self.publish_memory();
         self.submit_batch();
         self.submit_forwards();
-        self.outbox.pubsub.send_to_peers(&mut self.outbox.mail);
+        self.outbox.pubsub.send_to_peers(&mut self.outbox.mailbox);
         if let Some(shard) = &mut self.shard {
-            self.outbox.psync.collect(shard, &mut self.outbox.mail);
+            self.outbox
+                .psync
+                .send_changes(shard, &mut self.outbox.mailbox);
         }
         self.poll_eviction();
-        let proposed = self.raft.as_ref().is_some_and(Raft::flush_proposals);
+        let proposed = self.raft.as_ref().is_some_and(RaftCore::flush_proposals);
         self.broadcast_status();
         if self.eventual.is_enabled() {
-            self.eventual.flush(&mut self.outbox.mail);
+            self.eventual.flush(&mut self.outbox.mailbox);
         }
         self.outbox.flush();
         self.defragment(2);
@@ -150,21 +154,23 @@ impl Engine {
     }
 
     /// On the Raft core, prepares for shutdown by giving up leadership. Returns whether that is finished.
-    pub fn leave(&self, parker: &Parker) -> bool {
-        self.raft.as_ref().is_none_or(|raft| raft.leave(parker))
+    pub fn prepare_shutdown(&self, parker: &Parker) -> bool {
+        self.raft
+            .as_ref()
+            .is_none_or(|raft| raft.prepare_shutdown(parker))
     }
 
     /// Whether work is pending that no wakeup will signal.
     pub fn has_work(&self) -> bool {
-        self.outbox.mail.mesh.has_messages()
-            || !self.outbox.mail.to_self.is_empty()
+        self.outbox.mailbox.mesh.has_messages()
+            || !self.outbox.mailbox.to_self.is_empty()
             || !self.deferred.reads.is_empty()
-            || !self.outbox.partition.forwards.is_empty()
+            || !self.outbox.routing.forwards.is_empty()
             || self.eventual.has_commands()
-            || self.outbox.mail.mesh.is_backed_up()
+            || self.outbox.mailbox.mesh.has_overflow()
             || !self.scatter_gather.task_responses.is_empty()
             || self.outbox.has_messages()
-            || self.raft.as_ref().is_some_and(Raft::has_work)
+            || self.raft.as_ref().is_some_and(RaftCore::has_work)
             || self.shard.as_ref().is_some_and(Shard::is_interrupted)
     }
 
@@ -174,7 +180,7 @@ impl Engine {
         let commit_delay = raft.and_then(|raft| raft.sequencer.commit_delay());
         let pause = self.admission.pause_ms_left().map(Duration::from_millis);
         // Nothing wakes the core when memory has been freed, or another core has saved the users.
-        let polls = self.admission.oom.waited_ms == self.now_ms || self.user_source.is_holding();
+        let polls = self.admission.oom.last_wait_ms == self.now_ms || self.user_source.is_holding();
         let poll = polls.then_some(Duration::from_millis(1));
         let earliest = commit_delay
             .into_iter()
@@ -182,8 +188,8 @@ impl Engine {
             .chain(poll)
             .chain(self.eventual.next_sync_ms().map(Duration::from_millis))
             .chain(self.next_waiter_timeout())
-            .chain(self.next_slice_in())
-            .chain(self.shard.as_ref().and_then(Shard::next_drop_in))
+            .chain(self.next_capture_delay())
+            .chain(self.shard.as_ref().and_then(Shard::next_drop_delay))
             .min();
         earliest.map_or(limit, |earliest| earliest.min(limit))
     }

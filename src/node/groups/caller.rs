@@ -15,15 +15,15 @@ use crate::raft::PeerCall;
 pub(super) struct GossipCaller {
     pub group: u16,
     pub epoch: u32,
-    pub claimed: Option<u16>,
+    pub claimed_group: Option<u16>,
     pub address: NodeAddress,
 }
 
 impl GossipCaller {
-    pub fn write(&self, out: &mut BytesMut) {
+    pub fn encode(&self, out: &mut BytesMut) {
         out.put_u16_le(self.group);
         out.put_u32_le(self.epoch);
-        out.put_u16_le(self.claimed.unwrap_or(u16::MAX));
+        out.put_u16_le(self.claimed_group.unwrap_or(u16::MAX));
         out.put_slice(self.address.to_string().as_bytes());
     }
 
@@ -35,7 +35,7 @@ impl GossipCaller {
         Some(GossipCaller {
             group: rest.try_get_u16_le().ok()?,
             epoch: rest.try_get_u32_le().ok()?,
-            claimed: Some(rest.try_get_u16_le().ok()?).filter(|id| *id != u16::MAX),
+            claimed_group: Some(rest.try_get_u16_le().ok()?).filter(|id| *id != u16::MAX),
             address: str::from_utf8(rest).ok()?.parse().ok()?,
         })
     }

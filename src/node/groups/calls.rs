@@ -13,15 +13,15 @@ use crate::node::cluster::rpc;
 use crate::node::order::remote::{Executed, Outcome};
 use crate::raft::{CallError, PeerCall};
 use crate::rt::{self, net};
-use crate::shard::Forward;
+use crate::shard::ForwardedCommand;
 
 use super::Groups;
-use super::forwarder::{Call, Forwarded};
+use super::forwarder::{ForwardReply, GroupCall};
 
 impl Groups {
     /// Queues commands for other groups. [`Groups::send`] sends them.
-    pub fn forward(&self, commands: Vec<Forward>) {
-        let (mut forwarder, map) = (self.forwarder.borrow_mut(), self.cluster.map.borrow());
+    pub fn forward(&self, commands: Vec<ForwardedCommand>) {
+        let (mut forwarder, map) = (self.forwarder.borrow_mut(), self.cluster.group_map.borrow());
         let now_ms = clock::monotonic_ms();
         for command in commands {
             forwarder.push(command, &map, now_ms);
@@ -35,7 +35,7 @@ impl Groups {
     }
 
     #[inline]
-    pub fn take_replies(&self) -> Vec<Forwarded> {
+    pub fn take_replies(&self) -> Vec<ForwardReply> {
         self.forwarder.borrow_mut().take_replies()
     }
 
@@ -53,19 +53,19 @@ impl Groups {
 
     fn send_calls(self: &Rc<Self>) {
         let (calls, leaderless) = self.forwarder.borrow_mut().take_calls(
-            &self.cluster.map.borrow(),
+            &self.cluster.group_map.borrow(),
             |id| self.leader_of(id),
             clock::monotonic_ms(),
         );
         for call in calls {
-            self.make_call(call);
+            self.spawn_call(call);
         }
         for (id, backoff_ms) in leaderless {
             let groups = self.clone();
             rt::spawn(async move {
                 rt::sleep(Duration::from_millis(backoff_ms)).await;
                 if id != groups.group().id() {
-                    groups.poll(id, true).await;
+                    groups.poll_group(id, true).await;
                 }
                 groups.forwarder.borrow_mut().on_lookup_done(id);
                 groups.rpc().sequencer.parker().notify();
@@ -75,23 +75,23 @@ impl Groups {
 
     pub(super) fn expire_calls(&self) {
         let leader_of = |id| self.leader_of(id).map(|(leader, _)| leader);
-        let map = self.cluster.map.borrow();
+        let map = self.cluster.group_map.borrow();
         let mut forwarder = self.forwarder.borrow_mut();
         forwarder.expire(&map, leader_of, clock::monotonic_ms());
     }
 
-    fn make_call(self: &Rc<Self>, call: Call) {
-        let Call {
+    fn spawn_call(self: &Rc<Self>, call: GroupCall) {
+        let GroupCall {
             id,
             group,
             leader,
-            is_shared,
+            changes_shared_catalog,
         } = call;
         let header = self.request(PeerCall::GroupRun);
         let response = self.call_node_with(&leader.1, |out| {
             out.put_slice(&header);
             out.put_u16_le(group);
-            out.put_u8(is_shared.into());
+            out.put_u8(changes_shared_catalog.into());
             self.forwarder.borrow().request(id).encode(out);
         });
         let groups = self.clone();
@@ -107,19 +107,20 @@ impl Groups {
             if !matches!(outcome, Outcome::Done(..)) {
                 groups
                     .cluster
-                    .map
+                    .group_map
                     .borrow_mut()
                     .invalidate_leader(group, leader.0);
             }
             if !reports.is_empty() {
                 groups.merge_reports(&reports);
             }
-            // The client's next command may need the change here, as `AUTH` does.
+            // Wait until the catalog change reaches this node: the client's next command, such as `AUTH`, may depend on
+            // it.
             let has_arrived = || groups.catalog.borrow().revision() >= revision;
-            if is_shared && groups.group().has_quorum() {
+            if changes_shared_catalog && groups.group().has_quorum() {
                 groups.wait_until(SHARED_CATALOG_WAIT_MS, has_arrived).await;
             }
-            let map = groups.cluster.map.borrow();
+            let map = groups.cluster.group_map.borrow();
             groups
                 .forwarder
                 .borrow_mut()
@@ -130,10 +131,10 @@ impl Groups {
 
     /// `WAIT` and `WAITAOF` for writes in other groups, each given by its group and index. Returns the smallest number
     /// of replicas, once every group has enough or after about `timeout`.
-    pub async fn acks(
+    pub async fn wait_for_acks(
         self: &Rc<Self>,
         wait: ReplicaWait,
-        written: &[(u16, u64)],
+        write_positions: &[(u16, u64)],
         timeout: Duration,
     ) -> usize {
         let query = async |(group, index): &(u16, u64)| -> Option<usize> {
@@ -149,7 +150,7 @@ impl Groups {
                 .ok()?;
             Some((*rpc::parse_ok(&response)?.first()?).into())
         };
-        let counts = join_all(written.iter().map(query)).await;
+        let counts = join_all(write_positions.iter().map(query)).await;
         if counts.contains(&None) {
             // Wait here, because the caller retries at once.
             rt::sleep(timeout).await;

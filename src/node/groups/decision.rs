@@ -1,7 +1,9 @@
-//! The end of a split: the new group asks for its slots, and the old group gives them or aborts (`catalog/handover.rs`).
+//! Decides a split: the new group requests its slots, and the old group hands them over or aborts
+//! (`catalog/handover.rs`).
 //!
-//! The new group asks once its fork entry is committed. The old group's leader aborts if that takes too long, or on
-//! `RAFT SPLIT ABORT`. Whichever of the two is first in the old group's log wins.
+//! The new group sends its request once it has committed its first own entry, the *fork entry*. The old group's leader
+//! aborts if that takes too long, or on `RAFT SPLIT ABORT`. The handover or the abort wins, whichever is first in the
+//! old group's log.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -11,82 +13,88 @@ use bytes::{Buf, BufMut, Bytes};
 use crate::base::clock;
 use crate::base::error::Unavailable;
 use crate::base::limits::{GOSSIP_MS, SPLIT_DECISION_MS, SPLIT_WAIT_MS};
-use crate::catalog::{Decision, Handover};
-use crate::command::handover::{ABORT, GIVE, OWN};
+use crate::catalog::{SplitAttempt, SplitDecision};
+use crate::command::handover::{ABORT_SPLIT_ID, COMMIT_SPLIT_ID, OWN_SLOTS_ID};
 use crate::command::mutation;
 use crate::net::resp::owned::Reply;
 use crate::node::cluster::rpc;
-use crate::raft::{ChangeError, Destination, MemberState, PeerCall};
+use crate::raft::{ChangeError, MemberState, PeerCall, SplitTarget};
 use crate::rt::{self, net};
 
-use super::fence::START_EMPTY;
+use super::fence::REJOIN_ADVICE;
 use super::split::{invalid, try_again};
 use super::{Groups, ok_response};
 
-const GIVEN: u8 = 1;
+const SLOTS_GRANTED: u8 = 1;
 const ABORTED: u8 = 2;
-/// Not given in the old group's log, which has been recovered or restored since and may have lost the decision.
+/// The old group's log has no handover, but it has been recovered or restored since and may have lost the decision.
 const MAYBE_LOST: u8 = 3;
 
 impl Groups {
-    /// Runs a step of a split in this group's log. Returns whether the slots are given.
+    /// Runs the internal split command `id` through this group's log. Returns whether the slots are handed over.
     ///
     /// # Errors
-    /// As [`Groups::run`].
-    pub(super) async fn step(
+    /// As [`Groups::run_internal`].
+    pub(super) async fn run_split_command(
         &self,
         id: u16,
-        handover: Handover,
-        more: &[String],
+        handover: SplitAttempt,
+        extra_args: &[String],
     ) -> Result<bool, ChangeError> {
         let numbers = [handover.group.to_string(), handover.epoch.to_string()];
-        let arguments: Vec<&[u8]> = numbers.iter().chain(more).map(String::as_bytes).collect();
-        match self.run(id, &arguments).await? {
+        let arguments: Vec<&[u8]> = numbers
+            .iter()
+            .chain(extra_args)
+            .map(String::as_bytes)
+            .collect();
+        match self.run_internal(id, &arguments).await? {
             Reply::Int(is_given) => Ok(is_given == 1),
             _ => try_again("unexpected reply"),
         }
     }
 
     /// The split that this node's new group waits for, and the group that decides it.
-    pub(super) fn awaited_split(&self) -> Option<(Handover, u16)> {
+    pub(super) fn awaited_split(&self) -> Option<(SplitAttempt, u16)> {
         let catalog = self.catalog.borrow();
         // Without a quorum the fork entry is not applied.
-        let forked = catalog.undecided().map(|one| (one, catalog.slots().start));
+        let forked = catalog
+            .undecided_split()
+            .map(|handover| (handover, catalog.slots().start));
         // A node that replays its log passes through the splits that made its group's ancestors.
-        let awaited = catalog.awaited().or(forked);
-        awaited.filter(|(one, _)| one.group == self.group().id())
+        let awaited = catalog.awaited_split().or(forked);
+        awaited.filter(|(handover, _)| handover.group == self.group().id())
     }
 
     /// In the new group: requests the slots from the old group, and acts on its decision. A node without a leader only
     /// checks for an abort.
     pub(super) async fn request_slots(
         self: &Rc<Self>,
-        handover: Handover,
+        handover: SplitAttempt,
         parent: u16,
     ) -> Result<(), ChangeError> {
         let term = self.group().status().term;
-        let is_ready = self.leads() && self.catalog().awaited().is_some();
+        let is_ready = self.is_leader_with_quorum() && self.catalog().awaited_split().is_some();
         if !is_ready {
             rt::sleep(Duration::from_millis(GOSSIP_MS)).await;
         }
         let decision = self.query_parent(handover, parent, is_ready).await;
         #[cfg(feature = "sim")]
         let decision = match rt::sim::has_bug(rt::sim::Bug::OwnWithoutDecision) {
-            true => Some(Decision::Given),
+            true => Some(SplitDecision::Committed),
             false => decision,
         };
         match decision {
-            Some(Decision::Given) if is_ready => {
+            Some(SplitDecision::Committed) if is_ready => {
                 rt::failpoint("slots-given");
                 let (mut command, group) = (Vec::new(), handover.group.to_string());
-                mutation::write_slices(&mut command, OWN, mutation::MANY, 0, &[group.as_bytes()]);
+                mutation::write_slices(&mut command, OWN_SLOTS_ID, mutation::NO_SINGLE_SLOT, 0, &[group.as_bytes()]);
                 let logged = self.unless_stopped(self.rpc().sequencer.bypass_gate(command, term)).await;
                 logged.and_then(Result::ok).ok_or(Unavailable::Stopping)??;
                 self.wait_until(SPLIT_WAIT_MS, || self.awaited_split().is_none()).await;
             }
-            Some(Decision::Aborted) => self.fence(format!(
+            Some(SplitDecision::Aborted) => self.fence(format!(
                 "the split that named this node for group {} was aborted, and group {parent} has kept the slots. \
-                 {START_EMPTY}",
+                 {REJOIN_ADVICE}",
                 handover.group
             )),
             _ => {}
@@ -96,10 +104,10 @@ impl Groups {
 
     async fn query_parent(
         self: &Rc<Self>,
-        handover: Handover,
+        handover: SplitAttempt,
         parent: u16,
         is_ready: bool,
-    ) -> Option<Decision> {
+    ) -> Option<SplitDecision> {
         let query = async |to| {
             let mut request = self.request(PeerCall::DecideSplit);
             request.put_u16_le(parent);
@@ -117,67 +125,71 @@ impl Groups {
             response = query(leader).await?;
         }
         match rpc::parse_ok(&response)? {
-            [GIVEN] => Some(Decision::Given),
-            [ABORTED] => Some(Decision::Aborted),
-            [MAYBE_LOST] if self.has_never_owned().await => Some(Decision::Aborted),
+            [SLOTS_GRANTED] => Some(SplitDecision::Committed),
+            [ABORTED] => Some(SplitDecision::Aborted),
+            [MAYBE_LOST] if self.has_never_owned_slots().await => Some(SplitDecision::Aborted),
             _ => None,
         }
     }
 
-    /// Whether this node leads a group that has never taken its slots. While it replays its log, a group that has served
-    /// for long looks as if it waited for them.
-    async fn has_never_owned(&self) -> bool {
-        // The entry that takes the slots follows the fork entry closely, and the shards have applied that.
+    /// Whether this node leads a group that has never taken its slots. During log replay, even a long-established group
+    /// appears to be waiting for them.
+    async fn has_never_owned_slots(&self) -> bool {
+        // The shards have applied the fork entry, and the entry that takes the slots would follow soon after it.
         let owns = || self.awaited_split().is_none();
-        self.leads()
-            && self.group().apply_committed().await.is_ok()
+        self.is_leader_with_quorum()
+            && self.group().wait_committed_applied().await.is_ok()
             && !self.wait_until(SPLIT_WAIT_MS, owns).await
     }
 
     /// In the old group: handles the new group's request for its slots.
     pub async fn serve_decision(self: Rc<Self>, mut body: Bytes) -> Bytes {
-        let mut read = || {
+        let mut decode = || {
             let (parent, group) = (body.try_get_u16_le().ok()?, body.try_get_u16_le().ok()?);
             let epoch = body.try_get_u32_le().ok()?;
             Some((
                 parent,
-                Handover { group, epoch },
+                SplitAttempt { group, epoch },
                 body.try_get_u8().ok()? == 1,
             ))
         };
-        let Some((parent, handover, is_ready)) = read() else {
+        let Some((parent, handover, is_ready)) = decode() else {
             return rpc::error("truncated request");
         };
-        if !self.leads() || self.group().id() != parent {
+        if !self.is_leader_with_quorum() || self.group().id() != parent {
             let leader = self
                 .group()
                 .leader()
                 .filter(|_| self.group().id() == parent);
             return rpc::not_leader(leader.as_ref().map(|leader| &leader.address[..]));
         }
-        // A split's epoch is above the old group's, until a forced recovery raises that.
+        // A split's epoch is higher than the old group's, unless a forced recovery has raised the old group's since.
         let refusal = match handover.epoch > self.group().epoch() {
             true => ABORTED,
             false => MAYBE_LOST,
         };
         if !is_ready {
-            let is_aborted = self.catalog().decision(handover) == Some(Decision::Aborted);
+            let is_aborted =
+                self.catalog().split_decision(handover) == Some(SplitDecision::Aborted);
             return ok_response(is_aborted.then_some(refusal).as_slice());
         }
         let members = self.group().state().members.into_iter();
-        let leaves = |one: &MemberState| one.leaves_for == Some(handover.group);
+        let leaves = |one: &MemberState| one.destination_group == Some(handover.group);
         let addresses: Vec<String> = members
             .filter(leaves)
             .map(|one| one.member.address)
             .collect();
-        match self.step(GIVE, handover, &addresses).await {
-            Ok(is_given) => ok_response(&[if is_given { GIVEN } else { refusal }]),
+        match self
+            .run_split_command(COMMIT_SPLIT_ID, handover, &addresses)
+            .await
+        {
+            Ok(is_given) => ok_response(&[if is_given { SLOTS_GRANTED } else { refusal }]),
             Err(reason) => rpc::error(&reason.to_string()),
         }
     }
 
     /// On the old group's leader: whether it has waited too long for the new group. Called about ten times a second.
-    pub(super) fn is_overdue(&self, handover: Handover) -> bool {
+    pub(super) fn is_overdue(&self, handover: SplitAttempt) -> bool {
         let (now_ms, waiting) = (
             clock::monotonic_ms(),
             (handover, self.group().status().term),
@@ -191,10 +203,17 @@ impl Groups {
         now_ms - since_ms > SPLIT_DECISION_MS
     }
 
-    /// Aborts a split, unless its slots are given.
-    pub(super) async fn abort(&self, handover: Handover, reason: &str) -> Result<(), ChangeError> {
+    /// Aborts a split, unless its slots are already handed over.
+    pub(super) async fn abort(
+        &self,
+        handover: SplitAttempt,
+        reason: &str,
+    ) -> Result<(), ChangeError> {
         let group = handover.group;
-        if self.step(ABORT, handover, &[]).await? {
+        if self
+            .run_split_command(ABORT_SPLIT_ID, handover, &[])
+            .await?
+        {
             return invalid(format!(
                 "the split cannot be aborted: group {group} has its slots"
             ));
@@ -205,15 +224,15 @@ impl Groups {
 
     /// `RAFT SPLIT ABORT`
     pub(super) async fn abort_on_request(&self) -> Result<(), ChangeError> {
-        // A forced recovery removes the marked learners, but does not decide.
+        // A forced recovery removes the leaving learners from the membership, but leaves the split undecided.
         let unmarked = self
             .catalog()
-            .undecided()
-            .map(|Handover { group, epoch }| Destination {
+            .undecided_split()
+            .map(|SplitAttempt { group, epoch }| SplitTarget {
                 group,
                 epoch: Some(epoch),
             });
-        let Some(Destination { group, epoch }) = self.group().split_in_progress().or(unmarked)
+        let Some(SplitTarget { group, epoch }) = self.group().split_in_progress().or(unmarked)
         else {
             return invalid("no split is waiting for its new group");
         };
@@ -222,7 +241,8 @@ impl Groups {
                 "a split of a bootstrap, or below cluster version 3, cannot be aborted",
             );
         };
-        self.abort(Handover { group, epoch }, "on request").await?;
+        self.abort(SplitAttempt { group, epoch }, "on request")
+            .await?;
         // The learners can join again once they are removed.
         self.wait_until(SPLIT_WAIT_MS, || self.group().split_in_progress().is_none())
             .await;
@@ -233,13 +253,13 @@ impl Groups {
     ///
     /// # Errors
     /// If the split was aborted, or is still undecided.
-    pub(super) async fn await_decision(&self, handover: Handover) -> Result<(), ChangeError> {
-        let decision = || self.catalog.borrow().decision(handover);
+    pub(super) async fn await_decision(&self, handover: SplitAttempt) -> Result<(), ChangeError> {
+        let decision = || self.catalog.borrow().split_decision(handover);
         self.wait_until(SPLIT_DECISION_MS + SPLIT_WAIT_MS, || decision().is_some())
             .await;
         match decision().ok_or(Unavailable::Uncertain)? {
-            Decision::Given => Ok(()),
-            Decision::Aborted => invalid(
+            SplitDecision::Committed => Ok(()),
+            SplitDecision::Aborted => invalid(
                 "the split was aborted before the new group started: this group has kept its slots",
             ),
         }

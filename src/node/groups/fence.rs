@@ -1,7 +1,7 @@
 //! Stops a node whose data must never be served again, and keeps it from starting.
 //!
-//! That is a node of a group that was recovered or restored without it, of a split that was aborted, or of a cluster that
-//! was bootstrapped at the addresses of a lost group. Its directory is left as it is.
+//! A node is fenced if its group was recovered or restored without it, if the split that moved it was aborted, or if it
+//! bootstrapped a new cluster at the addresses of a lost group. Its directory is left unchanged.
 
 use std::io;
 use std::rc::Rc;
@@ -14,16 +14,19 @@ use crate::storage::log::meta::Meta;
 use super::Groups;
 use super::caller::GossipCaller;
 
-/// Key of the reason in the meta store. Empty or absent on any other node.
-const FENCED: &str = "fenced";
+/// Meta store key of the reason for fencing. Empty or absent on a node that is not fenced.
+const FENCE_REASON_KEY: &str = "fenced";
 
-pub(super) const START_EMPTY: &str =
+pub(super) const REJOIN_ADVICE: &str =
     "To use this node again, start it with an empty directory and --join";
 
 /// # Errors
 /// The reason, if the node has been fenced.
-pub fn check(meta: &Meta) -> Result<(), Fatal> {
-    match meta.get(FENCED).filter(|reason| !reason.is_empty()) {
+pub fn ensure_not_fenced(meta: &Meta) -> Result<(), Fatal> {
+    match meta
+        .get(FENCE_REASON_KEY)
+        .filter(|reason| !reason.is_empty())
+    {
         Some(reason) => Err(Fatal::Setup(String::from_utf8_lossy(&reason).into())),
         None => Ok(()),
     }
@@ -33,18 +36,18 @@ pub fn check(meta: &Meta) -> Result<(), Fatal> {
 ///
 /// # Errors
 /// If the meta store cannot be written.
-pub async fn lift(meta: &Meta) -> io::Result<()> {
-    match check(meta) {
+pub async fn clear(meta: &Meta) -> io::Result<()> {
+    match ensure_not_fenced(meta) {
         Ok(()) => Ok(()),
-        Err(_) => meta.put(FENCED, Vec::new()).await,
+        Err(_) => meta.put(FENCE_REASON_KEY, Vec::new()).await,
     }
 }
 
 impl Groups {
     /// The reason why this node must stop, if it is fenced.
     #[inline]
-    pub fn fenced(&self) -> Option<&str> {
-        self.fenced.get().map(String::as_str)
+    pub fn fence_reason(&self) -> Option<&str> {
+        self.fence_reason.get().map(String::as_str)
     }
 
     pub(super) fn fence(self: &Rc<Self>, reason: String) {
@@ -54,11 +57,14 @@ impl Groups {
         self.update_gate();
         let groups = self.clone();
         rt::spawn(async move {
-            let stored = groups.cluster.meta.put(FENCED, reason.clone().into());
+            let stored = groups
+                .cluster
+                .meta
+                .put(FENCE_REASON_KEY, reason.clone().into());
             if let Some(Err(error)) = groups.unless_stopped(stored).await {
                 tracing::warn!("cannot persist that this node is fenced: {error}");
             }
-            groups.fenced.get_or_init(|| reason);
+            groups.fence_reason.get_or_init(|| reason);
             groups.rpc().sequencer.parker().notify();
         });
     }
@@ -66,7 +72,7 @@ impl Groups {
     /// Fences this node if the map has its group in a later epoch. The local epoch comes from the term, because the log
     /// of a node that is catching up may still end in an earlier one.
     pub(super) fn fence_if_superseded(self: &Rc<Self>) {
-        let (term, map) = (self.group().status().term, self.cluster.map.borrow());
+        let (term, map) = (self.group().status().term, self.cluster.group_map.borrow());
         let (id, local_epoch) = (group_of(term), epoch_of(term));
         let Some(later) = map
             .epoch(id)
@@ -77,13 +83,13 @@ impl Groups {
         // A learner that has not yet received the split that names it belongs to another group.
         if map
             .members()
-            .any(|(_, one)| one.id == self.cluster.local.id)
+            .any(|(_, member)| member.id == self.cluster.local.id)
         {
             return;
         }
         drop(map);
         self.fence(format!(
-            "group {id} continues in epoch {later} without this node, which has the data of epoch {local_epoch}. {START_EMPTY}"
+            "group {id} continues in epoch {later} without this node, which has the data of epoch {local_epoch}. {REJOIN_ADVICE}"
         ));
     }
 
@@ -102,7 +108,7 @@ impl Groups {
             if is_new_claim {
                 tracing::warn!("{conflict}, so it does not bootstrap another. {advice}");
             }
-        } else if cluster.cluster_id.known() == 0 {
+        } else if cluster.cluster_id.get() == 0 {
             // This node has yet to learn its cluster's id, which may be the caller's.
         } else if cluster.is_new
             && cluster.bootstrap_guard.is_recent()

@@ -1,4 +1,4 @@
-//! The order of the commands that this node forwards to other groups. It does no I/O; `calls.rs` does.
+//! Queues, orders and retries the commands that this node forwards to other groups. `calls.rs` does the I/O.
 //!
 //! Each group has a queue. A call takes all queued commands, except the commands of connections that have another call in
 //! flight for the same slots. So a connection's commands on a slot stay in order when a call is refused, or when a
@@ -18,37 +18,38 @@ use crate::base::limits::{
 use crate::base::slot::{Placement, SlotRange};
 use crate::node::cluster::group_map::GroupMap;
 use crate::node::order::remote::{DeposedTimer, Executed, Outcome, Request};
-use crate::shard::{Caller, Forward};
+use crate::shard::{Caller, ForwardedCommand};
 
-const ABORTED: &str = "TRYAGAIN the command has not run: a split of its slot was aborted meanwhile";
+const SPLIT_ABORTED_ERROR: &str =
+    "TRYAGAIN the command has not run: a split of its slot was aborted meanwhile";
 
 /// The reply to a forwarded command.
 #[derive(Debug)]
-pub struct Forwarded {
+pub struct ForwardReply {
     pub caller: Caller,
     pub reply: Bytes,
     /// For a write: its group, and an index of that group's log at or after it.
-    pub written: Option<(u16, u64)>,
+    pub write_position: Option<(u16, u64)>,
 }
 
 /// A call to be made. [`Forwarder::request`] has its commands.
-pub struct Call {
+pub struct GroupCall {
     pub id: u64,
     pub group: u16,
     pub leader: (u64, NodeAddress),
-    pub is_shared: bool,
+    pub changes_shared_catalog: bool,
 }
 
 #[derive(Default)]
 pub struct Forwarder {
     queues: BTreeMap<u16, Queue>,
-    /// [`GroupMap::changes`] when the commands were last assigned to queues.
-    map_changes: u64,
+    /// [`GroupMap::version`] when the commands were last assigned to queues.
+    map_version: u64,
     in_flight: Vec<InFlightCall>,
-    next_number: u64,
+    next_sequence: u64,
     /// A call may have become possible.
     needs_poll: bool,
-    replies: Vec<Forwarded>,
+    replies: Vec<ForwardReply>,
 }
 
 #[derive(Default)]
@@ -63,9 +64,9 @@ struct Queue {
 }
 
 struct QueuedCommand {
-    number: u64,
-    since_ms: u64,
-    forward: Forward,
+    sequence: u64,
+    queued_ms: u64,
+    forward: ForwardedCommand,
 }
 
 struct InFlightCall {
@@ -90,42 +91,43 @@ impl QueuedCommand {
         (self.forward.caller.origin(), self.forward.caller.client)
     }
 
-    /// All commands in one call must have the same kind.
-    fn kind(&self) -> (bool, bool) {
+    /// Whether the command changes the shared catalog, and whether it has durability `all`. All commands in one call
+    /// must agree on both.
+    fn batch_key(&self) -> (bool, bool) {
         let is_shared = self.forward.placement == Placement::Shared;
-        (is_shared, self.forward.level == Durability::All)
+        (is_shared, self.forward.durability == Durability::All)
     }
 
-    fn error(self, text: &dyn std::fmt::Display) -> Forwarded {
-        Forwarded {
+    fn into_error_reply(self, text: &dyn std::fmt::Display) -> ForwardReply {
+        ForwardReply {
             caller: self.forward.caller,
             reply: format!("-{text}\r\n").into(),
-            written: None,
+            write_position: None,
         }
     }
 }
 
 impl Queue {
     /// Refuses the commands that have timed out, if the group of `slots` is down.
-    fn expire(&mut self, slots: SlotRange, now_ms: u64, replies: &mut Vec<Forwarded>) {
+    fn expire(&mut self, slots: SlotRange, now_ms: u64, replies: &mut Vec<ForwardReply>) {
         let is_down = self.backoff_ms > 0 && (self.is_finding_leader || self.must_find_leader);
-        let is_due = |item: &QueuedCommand| is_down && now_ms > item.since_ms + BATCH_TIMEOUT_MS;
+        let is_due = |item: &QueuedCommand| is_down && now_ms > item.queued_ms + BATCH_TIMEOUT_MS;
         while self.items.front().is_some_and(is_due)
             && let Some(item) = self.items.pop_front()
         {
             let message = format!("CLUSTERDOWN no leader is known for slots {slots}");
-            replies.push(item.error(&message));
+            replies.push(item.into_error_reply(&message));
         }
     }
 }
 
 impl Forwarder {
-    pub fn push(&mut self, forward: Forward, map: &GroupMap, now_ms: u64) {
-        self.regroup(map);
-        self.next_number += 1;
+    pub fn push(&mut self, forward: ForwardedCommand, map: &GroupMap, now_ms: u64) {
+        self.requeue_if_map_changed(map);
+        self.next_sequence += 1;
         let item = QueuedCommand {
-            number: self.next_number,
-            since_ms: now_ms,
+            sequence: self.next_sequence,
+            queued_ms: now_ms,
             forward,
         };
         let queue = self.queues.entry(map.route(item.slot()).start).or_default();
@@ -142,7 +144,7 @@ impl Forwarder {
         self.needs_poll || !self.replies.is_empty()
     }
 
-    pub fn take_replies(&mut self) -> Vec<Forwarded> {
+    pub fn take_replies(&mut self) -> Vec<ForwardReply> {
         std::mem::take(&mut self.replies)
     }
 
@@ -153,12 +155,12 @@ impl Forwarder {
         map: &GroupMap,
         leader_of: impl Fn(u16) -> Option<(u64, NodeAddress)>,
         now_ms: u64,
-    ) -> (Vec<Call>, Vec<(u16, u64)>) {
+    ) -> (Vec<GroupCall>, Vec<(u16, u64)>) {
         let (mut calls, mut leaderless) = (Vec::new(), Vec::new());
         if !std::mem::take(&mut self.needs_poll) {
             return (calls, leaderless);
         }
-        self.regroup(map);
+        self.requeue_if_map_changed(map);
         let mut queues = std::mem::take(&mut self.queues);
         for (id, queue) in &mut queues {
             if queue.items.is_empty() || queue.is_finding_leader {
@@ -166,7 +168,7 @@ impl Forwarder {
             }
             let Some(leader) = leader_of(*id).filter(|_| !queue.must_find_leader) else {
                 (queue.is_finding_leader, queue.must_find_leader) = (true, false);
-                // Expire here too, because every tick may fall between two attempts.
+                // The periodic `expire` acts only during a leader lookup and may always miss it, so expire here too.
                 queue.expire(map.route(*id), now_ms, &mut self.replies);
                 let longer_ms = queue.backoff_ms * 3 / 2;
                 queue.backoff_ms = longer_ms.clamp(FORWARD_BACKOFF_MS_MIN, FORWARD_BACKOFF_MS_MAX);
@@ -181,7 +183,7 @@ impl Forwarder {
         (calls, leaderless)
     }
 
-    /// An attempt to find the leader of a group has ended.
+    /// Records that the lookup of a group's leader has ended.
     pub fn on_lookup_done(&mut self, group: u16) {
         self.queues.entry(group).or_default().is_finding_leader = false;
         self.needs_poll = true;
@@ -193,11 +195,11 @@ impl Forwarder {
         slots: SlotRange,
         leader: &(u64, NodeAddress),
         now_ms: u64,
-    ) -> Option<Call> {
+    ) -> Option<GroupCall> {
         let busy: Vec<&InFlightCall> = self
             .in_flight
             .iter()
-            .filter(|one| one.slots.overlaps(slots))
+            .filter(|call| call.slots.overlaps(slots))
             .collect();
         if busy.len() >= FORWARD_CALLS_MAX {
             return None;
@@ -206,26 +208,32 @@ impl Forwarder {
         let (mut bytes, mut connections) = (0, HashSet::new());
         while let Some(item) = queue.items.pop_front() {
             let connection = item.connection();
-            if busy.iter().any(|one| one.connections.contains(&connection)) {
+            if busy
+                .iter()
+                .any(|call| call.connections.contains(&connection))
+            {
                 held.push(item);
                 continue;
             }
-            let Forward {
-                command, frozen_in, ..
+            let ForwardedCommand {
+                command,
+                returned_by_group,
+                ..
             } = &item.forward;
-            if *frozen_in == Some(slots.start) {
-                self.replies.push(item.error(&ABORTED));
+            if *returned_by_group == Some(slots.start) {
+                self.replies
+                    .push(item.into_error_reply(&SPLIT_ABORTED_ERROR));
                 continue;
             }
             if command.is_empty() {
                 let moved = format!("MOVED {} {}", item.slot(), leader.1.client());
-                self.replies.push(item.error(&moved));
+                self.replies.push(item.into_error_reply(&moved));
                 continue;
             }
             let is_full = bytes + command.len() > ENTRY_BYTES_SOFT;
             if items
                 .first()
-                .is_some_and(|first| is_full || first.kind() != item.kind())
+                .is_some_and(|first| is_full || first.batch_key() != item.batch_key())
             {
                 queue.items.push_front(item);
                 break;
@@ -237,10 +245,10 @@ impl Forwarder {
         held.into_iter()
             .rev()
             .for_each(|item| queue.items.push_front(item));
-        let (is_shared, _) = items.first()?.kind();
-        self.next_number += 1;
+        let (changes_shared_catalog, _) = items.first()?.batch_key();
+        self.next_sequence += 1;
         self.in_flight.push(InFlightCall {
-            id: self.next_number,
+            id: self.next_sequence,
             slots,
             leader: leader.0,
             items,
@@ -248,11 +256,11 @@ impl Forwarder {
             deadline_ms: now_ms + FORWARD_TIMEOUT_MS + bytes as u64 / FORWARD_BYTES_PER_MS,
             deposed: DeposedTimer::default(),
         });
-        Some(Call {
-            id: self.next_number,
+        Some(GroupCall {
+            id: self.next_sequence,
             group: slots.start,
             leader: leader.clone(),
-            is_shared,
+            changes_shared_catalog,
         })
     }
 
@@ -261,15 +269,15 @@ impl Forwarder {
         let call = self.in_flight.iter().rfind(|one| one.id == id);
         let mut request = Request::default();
         for item in call.iter().flat_map(|call| &call.items) {
-            let Forward {
+            let ForwardedCommand {
                 caller,
                 command,
-                level,
+                durability,
                 ..
             } = &item.forward;
-            request.push(command, caller.read, caller.protocol);
-            if !caller.read {
-                request.raise(*level);
+            request.push(command, caller.is_read, caller.protocol);
+            if !caller.is_read {
+                request.raise(*durability);
             }
         }
         request
@@ -277,22 +285,22 @@ impl Forwarder {
 
     /// Handles the outcome of a call, unless the call has already timed out.
     pub fn on_call_done(&mut self, id: u64, outcome: Outcome<Executed>, map: &GroupMap) {
-        let Some(at) = self.in_flight.iter().position(|one| one.id == id) else {
+        let Some(position) = self.in_flight.iter().position(|call| call.id == id) else {
             return;
         };
-        let InFlightCall { slots, items, .. } = self.in_flight.swap_remove(at);
+        let InFlightCall { slots, items, .. } = self.in_flight.swap_remove(position);
         let mut retries = Vec::new();
         let has_failed = match outcome {
             Outcome::Done(Executed { index, replies }) if replies.len() == items.len() => {
                 for (item, reply) in items.into_iter().zip(replies) {
                     let caller = item.forward.caller;
-                    let written = (!caller.read).then_some((slots.start, index));
+                    let write_position = (!caller.is_read).then_some((slots.start, index));
                     match reply.is_empty() {
                         true => retries.push(item),
-                        false => self.replies.push(Forwarded {
+                        false => self.replies.push(ForwardReply {
                             caller,
                             reply,
-                            written,
+                            write_position,
                         }),
                     }
                 }
@@ -306,11 +314,13 @@ impl Forwarder {
             }
             Outcome::Done(..) | Outcome::Unknown => {
                 // A read that ran again might see a later write of its own connection.
-                let writes = items.iter().filter(|item| !item.forward.caller.read);
+                let writes = items.iter().filter(|item| !item.forward.caller.is_read);
                 let writers: HashSet<Connection> = writes.map(QueuedCommand::connection).collect();
                 for item in items {
                     match writers.contains(&item.connection()) {
-                        true => self.replies.push(item.error(&Unavailable::Uncertain)),
+                        true => self
+                            .replies
+                            .push(item.into_error_reply(&Unavailable::Uncertain)),
                         false => retries.push(item),
                     }
                 }
@@ -346,15 +356,15 @@ impl Forwarder {
 
     /// Moves waiting commands to other queues after a group was added or removed.
     #[inline]
-    fn regroup(&mut self, map: &GroupMap) {
-        if self.map_changes != map.changes() {
+    fn requeue_if_map_changed(&mut self, map: &GroupMap) {
+        if self.map_version != map.version() {
             self.requeue(Vec::new(), map);
         }
     }
 
     /// Merges `items` back into their groups' queues, in arrival order.
     fn requeue(&mut self, mut items: Vec<QueuedCommand>, map: &GroupMap) {
-        let is_regrouped = std::mem::replace(&mut self.map_changes, map.changes()) != map.changes();
+        let is_regrouped = std::mem::replace(&mut self.map_version, map.version()) != map.version();
         let touched: HashSet<u16> = items
             .iter()
             .map(|item| map.route(item.slot()).start)
@@ -364,7 +374,7 @@ impl Forwarder {
                 items.extend(queue.items.drain(..));
             }
         }
-        items.sort_by_key(|item| item.number);
+        items.sort_by_key(|item| item.sequence);
         for item in items {
             let queue = self.queues.entry(map.route(item.slot()).start).or_default();
             queue.items.push_back(item);

@@ -9,7 +9,7 @@ use crate::net::resp::Protocol;
 use crate::node::cluster::group_map::GroupMap;
 use crate::node::cluster::group_map::tests::group_led_by;
 use crate::node::order::remote::{Executed, Outcome};
-use crate::shard::{Caller, Forward};
+use crate::shard::{Caller, ForwardedCommand};
 
 use super::forwarder::Forwarder;
 
@@ -35,25 +35,26 @@ impl Harness {
 
     /// Lower-case commands are reads; an empty one asks for a redirect.
     fn push(&mut self, client: u64, slot: u16, command: &str) {
-        let forward = Forward {
+        let forward = ForwardedCommand {
             caller: Caller {
                 client,
                 seq: 0,
                 core: 0,
-                read: command.starts_with(char::is_lowercase),
-                ordered: true,
+                is_read: command.starts_with(char::is_lowercase),
+                is_ordered: true,
                 protocol: Protocol::Resp2,
             },
             placement: Placement::Slot(slot),
             command: command.into(),
-            level: Durability::High,
-            frozen_in: None,
+            durability: Durability::High,
+            returned_by_group: None,
         };
         self.forwarder.push(forward, &self.map, self.now_ms);
     }
 
-    /// The ids of the next calls, and each as its group and the letters of its commands. A search for a leader ends at once.
-    fn calls(&mut self) -> (Vec<u64>, Vec<String>) {
+    /// Takes the next calls. Returns their ids, and each call rendered as `group:commands`. Leader lookups complete at
+    /// once.
+    fn take_calls(&mut self) -> (Vec<u64>, Vec<String>) {
         let leader_of = |id| self.map.leader(id).map(|one| (one.id, one.address.clone()));
         let (mut calls, leaderless) = self.forwarder.take_calls(&self.map, leader_of, self.now_ms);
         leaderless
@@ -83,7 +84,7 @@ impl Harness {
         rendered.unzip()
     }
 
-    fn done(&mut self, id: u64, replies: &[&'static str]) {
+    fn complete_call(&mut self, id: u64, replies: &[&'static str]) {
         let replies = replies.iter().map(|reply| Bytes::from(*reply)).collect();
         self.forwarder
             .on_call_done(id, Outcome::Done(Executed { index: 7, replies }), &self.map);
@@ -95,7 +96,7 @@ impl Harness {
         self.forwarder.expire(&self.map, leader_of, self.now_ms);
     }
 
-    fn replies(&mut self) -> Vec<String> {
+    fn take_replies(&mut self) -> Vec<String> {
         let replies = self.forwarder.take_replies().into_iter();
         replies
             .map(|one| String::from_utf8_lossy(&one.reply).trim().to_string())
@@ -104,18 +105,18 @@ impl Harness {
 }
 
 #[test]
-fn a_call_in_flight_holds_up_only_its_own_connections() {
+fn call_in_flight_blocks_only_its_own_connections() {
     let mut harness = Harness::new();
     harness.push(1, 200, "A");
-    let (first, _) = harness.calls();
+    let (first, _) = harness.take_calls();
     harness.push(1, 200, "B");
     harness.push(2, 200, "C");
     harness.push(1, 5, "D");
-    assert_eq!(harness.calls().1, ["0:D", "100:C"]);
+    assert_eq!(harness.take_calls().1, ["0:D", "100:C"]);
     harness
         .forwarder
         .on_call_done(first[0], Outcome::Refused, &harness.map);
-    assert_eq!(harness.calls().1, ["100:AB"]);
+    assert_eq!(harness.take_calls().1, ["100:AB"]);
 }
 
 #[test]
@@ -123,14 +124,14 @@ fn commands_follow_their_slot_to_a_new_group_in_order() {
     let mut harness = Harness::new();
     harness.push(1, 9000, "A");
     harness.push(1, 200, "B");
-    let (first, _) = harness.calls();
+    let (first, _) = harness.take_calls();
     harness.push(1, 9000, "C");
     harness.map.merge(group_led_by(8000..16384, 3, 0));
     harness.push(1, 9000, "D");
-    assert!(harness.calls().1.is_empty());
-    harness.done(first[0], &["", "+OK"]);
-    assert_eq!(harness.calls().1, ["8000:ACD"]);
-    assert_eq!(harness.replies(), ["+OK"]);
+    assert!(harness.take_calls().1.is_empty());
+    harness.complete_call(first[0], &["", "+OK"]);
+    assert_eq!(harness.take_calls().1, ["8000:ACD"]);
+    assert_eq!(harness.take_replies(), ["+OK"]);
 }
 
 #[test]
@@ -139,18 +140,18 @@ fn only_reads_are_retried_when_the_leader_changes() {
     harness.push(1, 200, "a");
     harness.push(1, 200, "B");
     harness.push(2, 200, "c");
-    let (first, _) = harness.calls();
+    let (first, _) = harness.take_calls();
     harness.map.merge(group_led_by(100..16384, 4, 0));
     harness.expire(1);
-    assert!(harness.replies().is_empty());
+    assert!(harness.take_replies().is_empty());
     harness.expire(FORWARD_DEPOSED_MS + 1);
     assert_eq!(
-        harness.replies(),
+        harness.take_replies(),
         ["-UNCERTAIN the write may or may not have been applied"; 2]
     );
-    assert_eq!(harness.calls().1, ["100:c"]);
-    harness.done(first[0], &["+late"; 3]);
-    assert!(harness.replies().is_empty());
+    assert_eq!(harness.take_calls().1, ["100:c"]);
+    harness.complete_call(first[0], &["+late"; 3]);
+    assert!(harness.take_replies().is_empty());
 }
 
 #[test]
@@ -159,22 +160,22 @@ fn a_group_without_a_leader_refuses_after_the_timeout_and_redirects_once_it_has_
     harness.map.invalidate_leader(100, 2);
     harness.push(1, 200, "A");
     harness.push(2, 5, "B");
-    assert_eq!(harness.calls().1, ["0:B"]);
+    assert_eq!(harness.take_calls().1, ["0:B"]);
     harness.expire(BATCH_TIMEOUT_MS);
     harness.push(3, 300, "");
     harness.expire(1);
     assert_eq!(
-        harness.replies(),
+        harness.take_replies(),
         ["-CLUSTERDOWN no leader is known for slots 100-16383"]
     );
     harness.map.merge(group_led_by(100..16384, 4, 0));
     harness.forwarder.on_lookup_done(100);
-    assert!(harness.calls().1.is_empty());
-    assert_eq!(harness.replies(), ["-MOVED 300 10.0.1.4:7000"]);
+    assert!(harness.take_calls().1.is_empty());
+    assert_eq!(harness.take_replies(), ["-MOVED 300 10.0.1.4:7000"]);
 }
 
 #[test]
-fn a_command_times_out_although_every_tick_falls_between_two_attempts() {
+fn command_times_out_even_if_no_tick_occurs_during_a_lookup() {
     for has_refusing_leader in [false, true] {
         let mut harness = Harness::new();
         if !has_refusing_leader {
@@ -183,7 +184,7 @@ fn a_command_times_out_although_every_tick_falls_between_two_attempts() {
         harness.push(1, 200, "A");
         let mut calls = Vec::new();
         while harness.now_ms <= BATCH_TIMEOUT_MS {
-            assert!(harness.replies().is_empty());
+            assert!(harness.take_replies().is_empty());
             harness.forwarder.on_lookup_done(100);
             harness.expire(100);
             for id in calls {
@@ -191,10 +192,10 @@ fn a_command_times_out_although_every_tick_falls_between_two_attempts() {
                     .forwarder
                     .on_call_done(id, Outcome::Refused, &harness.map);
             }
-            calls = harness.calls().0;
+            calls = harness.take_calls().0;
         }
         assert_eq!(
-            harness.replies(),
+            harness.take_replies(),
             ["-CLUSTERDOWN no leader is known for slots 100-16383"]
         );
     }

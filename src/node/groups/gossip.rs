@@ -20,7 +20,7 @@ use futures::future::join_all;
 use crate::base::address::NodeAddress;
 use crate::base::clock;
 use crate::base::limits::{GOSSIP_MS, GOSSIP_TIMEOUT_MS};
-use crate::catalog::Decision;
+use crate::catalog::SplitDecision;
 use crate::node::cluster::group_map::{self, GroupMap};
 use crate::node::cluster::membership::{Cluster, Partitioner};
 use crate::node::cluster::rpc;
@@ -34,24 +34,24 @@ use super::caller::GossipCaller;
 use super::{Groups, TaskLock, ok_response};
 
 /// Key of the groups' members in the meta store.
-pub const STORED_MAP: &str = "groups";
+pub const GROUP_MAP_KEY: &str = "groups";
 
 pub(super) struct Gossip {
     due_ms: Cell<u64>,
-    round: TaskLock,
+    round_lock: TaskLock,
     /// The node has started in a partitioned cluster, and has yet to ask whether its group was replaced meanwhile.
     is_first_round_due: Cell<bool>,
     /// The groups that had no leader when they were last polled.
     leaderless: RefCell<BTreeSet<u16>>,
-    probing: TaskLock,
+    probe_lock: TaskLock,
     /// Each group's round-robin position among its members.
     cursors: RefCell<BTreeMap<u16, usize>>,
     /// A witness cannot read the catalog, and has yet to hear from a leader whether there are other groups.
     awaits_first_report: Cell<bool>,
-    /// The map's seeds as they are on disk. `relayed` is the map's change count when pub/sub was last updated.
-    stored: RefCell<Vec<u8>>,
-    relayed: Cell<u64>,
-    storing: TaskLock,
+    /// The encoded map as it is on disk. `relayed_version` is the map's version when pub/sub was last updated.
+    stored_map: RefCell<Vec<u8>>,
+    relayed_version: Cell<u64>,
+    store_lock: TaskLock,
     routes: RefCell<Routes>,
 }
 
@@ -61,7 +61,7 @@ pub struct Routes(Arc<[(u16, Option<String>)]>);
 
 impl Routes {
     /// The group that `slot` is routed to, and its leader.
-    pub fn of(&self, slot: u16) -> Option<(u16, Option<&str>)> {
+    pub fn lookup(&self, slot: u16) -> Option<(u16, Option<&str>)> {
         let after = self.0.partition_point(|(id, _)| *id <= slot);
         let (id, leader) = self.0.get(after.checked_sub(1)?)?;
         Some((*id, leader.as_deref()))
@@ -69,10 +69,10 @@ impl Routes {
 }
 
 /// The map that a node starts with.
-pub fn stored_map(meta: &Meta) -> GroupMap {
+pub fn load_stored_map(meta: &Meta) -> GroupMap {
     let mut map = GroupMap::default();
     if meta
-        .get(STORED_MAP)
+        .get(GROUP_MAP_KEY)
         .is_some_and(|seeds| !map.merge_encoded(&seeds))
     {
         tracing::warn!("cannot read the stored map of the groups; asking the leader for it");
@@ -84,15 +84,15 @@ impl Gossip {
     pub(super) fn new(cluster: &Cluster) -> Gossip {
         Gossip {
             due_ms: Cell::new(0),
-            round: TaskLock::default(),
-            is_first_round_due: Cell::new(!cluster.map.borrow().is_empty()),
+            round_lock: TaskLock::default(),
+            is_first_round_due: Cell::new(!cluster.group_map.borrow().is_empty()),
             leaderless: RefCell::default(),
-            probing: TaskLock::default(),
+            probe_lock: TaskLock::default(),
             cursors: RefCell::default(),
             awaits_first_report: Cell::new(cluster.local.is_witness),
-            stored: cluster.map.borrow().seeds().into(),
-            relayed: Cell::new(0),
-            storing: TaskLock::default(),
+            stored_map: cluster.group_map.borrow().encode_for_storage().into(),
+            relayed_version: Cell::new(0),
+            store_lock: TaskLock::default(),
             routes: RefCell::default(),
         }
     }
@@ -105,13 +105,13 @@ impl Gossip {
 impl Groups {
     /// Builds this node's view of all groups.
     pub fn topology(&self) -> Topology {
-        let (map, catalog) = (self.cluster.map.borrow(), self.catalog());
+        let (map, catalog) = (self.cluster.group_map.borrow(), self.catalog());
         let mut local = self.local_group();
         local.slots.end = local.slots.end.min(map.route(local.slots.start).end);
         let mut others = map.reports();
         others.retain(|group| group.slots.start != local.slots.start);
-        let is_listed = |one: &&MemberState| {
-            one.leaves_for
+        let is_listed = |peer: &&MemberState| {
+            peer.destination_group
                 .is_some_and(|id| map.ids().any(|known| known == id))
         };
         let members = self.group().state().members;
@@ -121,15 +121,16 @@ impl Groups {
             .unwrap_or_else(|| catalog.shared_digest());
         self.catalog_digest.set(Some(catalog_digest));
         Topology {
-            departed: members
+            departed_ids: members
                 .iter()
                 .filter(is_listed)
-                .map(|one| one.member.id)
+                .map(|peer| peer.member.id)
                 .collect(),
             is_bootstrapping: self.is_bootstrapping(),
             has_unowned_keys: catalog.has_unowned_keys(),
-            owned: Some(catalog.slots()).filter(|slots| slots.count() > 0),
-            is_split_undecided: catalog.undecided().is_some() || catalog.awaited().is_some(),
+            owned_slots: Some(catalog.slots()).filter(|slots| slots.count() > 0),
+            is_split_undecided: catalog.undecided_split().is_some()
+                || catalog.awaited_split().is_some(),
             starting_group: map.starting_group(),
             catalog_digest,
             local,
@@ -139,29 +140,29 @@ impl Groups {
 
     /// Applies split decisions to the map.
     pub(super) fn apply_split_decisions(&self) {
-        let (mut map, catalog) = (self.cluster.map.borrow_mut(), self.catalog());
-        let changes = map.changes();
+        let (mut map, catalog) = (self.cluster.group_map.borrow_mut(), self.catalog());
+        let changes = map.version();
         match self.cluster.local.is_witness {
             // A witness cannot read the decision. Its leader reports any group that got its slots.
             true => map.apply_decisions(|_| {
                 self.group()
                     .split_in_progress()
                     .is_none()
-                    .then_some(Decision::Aborted)
+                    .then_some(SplitDecision::Aborted)
             }),
-            false => map.apply_decisions(|handover| catalog.decision(handover)),
+            false => map.apply_decisions(|handover| catalog.split_decision(handover)),
         }
         if !catalog.is_partitioned() && catalog.split_epoch() > 0 {
             map.clear_if_single_group();
         }
-        if map.changes() != changes {
+        if map.version() != changes {
             self.forwarder.borrow_mut().wake();
         }
     }
 
     /// The routes, if they have changed since the last call.
-    pub fn new_routes(&self) -> Option<Routes> {
-        let map = self.cluster.map.borrow();
+    pub fn take_changed_routes(&self) -> Option<Routes> {
+        let map = self.cluster.group_map.borrow();
         let route = |id| (id, map.leader(id).map(|leader| leader.address.client()));
         let routes = Routes(map.ids().map(route).collect());
         (self.gossip.routes.replace(routes.clone()) != routes).then_some(routes)
@@ -176,7 +177,7 @@ impl Groups {
                 .filter(|_| self.group().has_quorum())?;
             return Some((leader.id, address_of(&leader)));
         }
-        let map = self.cluster.map.borrow();
+        let map = self.cluster.group_map.borrow();
         map.leader(id)
             .map(|leader| (leader.id, leader.address.clone()))
     }
@@ -185,21 +186,24 @@ impl Groups {
     fn local_group(&self) -> GroupView {
         let (state, catalog) = (self.group().state(), self.catalog());
         let leads = state.leader == Some(state.node_id);
-        let member = |one: &MemberState| MemberView {
-            id: one.member.id,
-            address: address_of(&one.member),
-            zone: one.member.zone.clone(),
-            voter: one.is_voter,
-            is_witness: one.member.is_witness,
-            reachable: !leads || self.rpc().is_reachable(one),
+        let member = |peer: &MemberState| MemberView {
+            id: peer.member.id,
+            address: address_of(&peer.member),
+            zone: peer.member.zone.clone(),
+            voter: peer.is_voter,
+            is_witness: peer.member.is_witness,
+            reachable: !leads || self.rpc().is_reachable(peer),
             last_contact_ms: None,
-            matched_index: one.matched_index,
+            matched_index: peer.matched_index,
         };
-        let staying = state.members.iter().filter(|one| one.leaves_for.is_none());
-        let (keys, bytes) = self.usage.borrow().size();
+        let staying = state
+            .members
+            .iter()
+            .filter(|peer| peer.destination_group.is_none());
+        let (key_count, bytes) = self.usage.borrow().size();
         let mut slots = catalog.slots();
         if slots.start != self.group().id() || slots.count() == 0 {
-            slots = self.cluster.map.borrow().route(self.group().id());
+            slots = self.cluster.group_map.borrow().route(self.group().id());
             slots.start = self.group().id();
         }
         let leader_id = state.leader.filter(|_| state.has_quorum);
@@ -210,7 +214,7 @@ impl Groups {
             term: display_term(state.term),
             leader_id,
             members: staying.map(member).collect(),
-            keys,
+            key_count,
             bytes,
             revision: catalog.revision(),
             age_ms: leader_id.and(self.group().last_contact_ms()),
@@ -235,12 +239,12 @@ impl Groups {
         caller: Option<GossipCaller>,
     ) -> Bytes {
         let Some(caller) = caller else {
-            return ok_response(&self.reports(full_map));
+            return ok_response(&self.encode_reports(full_map));
         };
-        let known = self.cluster.map.borrow().epoch(caller.group);
-        let may_be_outdated =
-            known != Some(caller.epoch) || self.cluster.map.borrow().may_overlap(caller.group);
-        let response = ok_response(&self.reports(full_map || may_be_outdated));
+        let known = self.cluster.group_map.borrow().epoch(caller.group);
+        let may_be_outdated = known != Some(caller.epoch)
+            || self.cluster.group_map.borrow().may_overlap(caller.group);
+        let response = ok_response(&self.encode_reports(full_map || may_be_outdated));
         if known < Some(caller.epoch) {
             rt::spawn(async move {
                 // Omit the caller, or two nodes that do not know each other would query each other endlessly.
@@ -254,10 +258,10 @@ impl Groups {
     }
 
     /// Encodes the report of this node's group and, with `full_map`, those of all others.
-    pub(super) fn reports(&self, full_map: bool) -> Vec<u8> {
+    pub(super) fn encode_reports(&self, full_map: bool) -> Vec<u8> {
         let mut reports: Vec<GroupView> = self.local_report().into_iter().collect();
         if full_map {
-            let mut known = self.cluster.map.borrow().reports();
+            let mut known = self.cluster.group_map.borrow().reports();
             known.retain(|group| {
                 reports
                     .iter()
@@ -270,7 +274,7 @@ impl Groups {
 
     /// Merges another node's encoded reports into the map.
     pub(super) fn merge_reports(self: &Rc<Self>, reports: &[u8]) {
-        self.cluster.map.borrow_mut().merge_encoded(reports);
+        self.cluster.group_map.borrow_mut().merge_encoded(reports);
         self.fence_if_superseded();
         self.forwarder.borrow_mut().wake();
         self.rpc().sequencer.parker().notify();
@@ -278,29 +282,31 @@ impl Groups {
 
     /// Extends pub/sub to a new group at once. Cheap unless there is one.
     pub(super) fn relay_to_new_groups(&self) {
-        if self.gossip.relayed.get() != self.cluster.map.borrow().changes() {
+        if self.gossip.relayed_version.get() != self.cluster.group_map.borrow().version() {
             self.update_relay();
         }
     }
 
     fn update_relay(&self) {
-        let map = self.cluster.map.borrow();
-        self.gossip.relayed.set(map.changes());
+        let map = self.cluster.group_map.borrow();
+        self.gossip.relayed_version.set(map.version());
         let members = map
             .members()
-            .map(|(group, one)| (group, one.id, one.address.clone()));
+            .map(|(group, peer)| (group, peer.id, peer.address.clone()));
         self.rpc().relay.set_groups(members.collect());
     }
 
     pub(super) fn gossip_when_due(self: &Rc<Self>) {
-        let has_groups = !self.cluster.map.borrow().is_empty() || self.catalog().is_partitioned();
+        let has_groups =
+            !self.cluster.group_map.borrow().is_empty() || self.catalog().is_partitioned();
         // An aborted split may have left a map on disk.
-        let has_stored = self.gossip.stored.borrow().len() > 1 || self.gossip.is_first_round_due();
+        let has_stored =
+            self.gossip.stored_map.borrow().len() > 1 || self.gossip.is_first_round_due();
         if !has_groups && !has_stored && !self.gossip.awaits_first_report.get() {
             return;
         }
         if !self.gossip.leaderless.borrow().is_empty()
-            && let Some(probing) = self.gossip.probing.try_lock()
+            && let Some(probing) = self.gossip.probe_lock.try_lock()
         {
             let groups = self.clone();
             rt::spawn(async move {
@@ -309,19 +315,19 @@ impl Groups {
             });
         }
         if let Some(report) = self.local_report() {
-            self.cluster.map.borrow_mut().merge(report);
+            self.cluster.group_map.borrow_mut().merge(report);
         }
         self.store_map_if_changed();
-        let map = self.cluster.map.borrow();
+        let map = self.cluster.group_map.borrow();
         let is_complete = !map.has_gap() && map.ids().all(|id| map.has_had_leader(id));
         drop(map);
         let now_ms = clock::monotonic_ms();
-        // A node that lacks a group asks sooner.
+        // Gossip more often while the map is incomplete.
         let early_ms = if is_complete { 0 } else { GOSSIP_MS * 3 / 4 };
         if now_ms + early_ms < self.gossip.due_ms.get() {
             return;
         }
-        let Some(round) = self.gossip.round.try_lock() else {
+        let Some(round) = self.gossip.round_lock.try_lock() else {
             return;
         };
         self.gossip.due_ms.set(now_ms + GOSSIP_MS);
@@ -329,7 +335,7 @@ impl Groups {
         rt::spawn(async move {
             groups.gossip().await;
             if groups.gossip.is_first_round_due() {
-                // Any of their members may know that this node's group was replaced.
+                // Any member of a leaderless group may know that this node's group was replaced.
                 groups.probe_leaderless().await;
                 groups.gossip.is_first_round_due.set(false);
                 groups.update_gate();
@@ -344,7 +350,7 @@ impl Groups {
             && id != self.cluster.local.id
         {
             self.gossip.leaderless.take();
-            // Not on the lane of forwarded batches, where a call makes the leader announce every commit.
+            // Avoid the connection for forwarded batches, where a call makes the leader announce every commit.
             let call = self
                 .rpc()
                 .transport
@@ -353,17 +359,17 @@ impl Groups {
             return;
         }
         // A node that started from another node's checkpoint has seen no split entry, and may know only its own group.
-        if self.cluster.map.borrow().has_gap() {
-            self.poll(local, false).await;
+        if self.cluster.group_map.borrow().has_gap() {
+            self.poll_group(local, false).await;
         }
         let ids: Vec<u16> = self
             .cluster
-            .map
+            .group_map
             .borrow()
             .ids()
             .filter(|id| *id != local)
             .collect();
-        let poll = async |id| self.poll(id, true).await || self.poll(id, false).await;
+        let poll = async |id| self.poll_group(id, true).await || self.poll_group(id, false).await;
         let polled = join_all(ids.iter().copied().map(poll)).await;
         let leaderless = ids
             .into_iter()
@@ -389,17 +395,22 @@ impl Groups {
     }
 
     fn leaderless_members(&self) -> Vec<(u16, NodeAddress)> {
-        let (map, leaderless) = (self.cluster.map.borrow(), self.gossip.leaderless.borrow());
+        let (map, leaderless) = (
+            self.cluster.group_map.borrow(),
+            self.gossip.leaderless.borrow(),
+        );
         let is_probed = |id: &u16| leaderless.contains(id) && map.epoch(*id).is_some();
         let members = map
             .members()
-            .filter(|(id, one)| is_probed(id) && one.address != self.cluster.address);
-        members.map(|(id, one)| (id, one.address.clone())).collect()
+            .filter(|(id, peer)| is_probed(id) && peer.address != self.cluster.address);
+        members
+            .map(|(id, peer)| (id, peer.address.clone()))
+            .collect()
     }
 
     /// Polls a group's leader, if that is preferred and known, or else its next member. Returns whether the group's
     /// leader is known afterwards.
-    pub(super) async fn poll(self: &Rc<Self>, id: u16, prefers_leader: bool) -> bool {
+    pub(super) async fn poll_group(self: &Rc<Self>, id: u16, prefers_leader: bool) -> bool {
         let leader = self.leader_of(id).filter(|_| prefers_leader);
         let Some(to) = leader
             .map(|(_, address)| address)
@@ -407,7 +418,7 @@ impl Groups {
         else {
             return false;
         };
-        let full_map = self.cluster.map.borrow().has_gap();
+        let full_map = self.cluster.group_map.borrow().has_gap();
         let call = self
             .rpc()
             .transport
@@ -417,13 +428,15 @@ impl Groups {
 
     /// Picks a group's members round-robin. A group without a leader may have moved, so discovered nodes are tried too.
     pub(super) fn next_member(&self, id: u16) -> Option<NodeAddress> {
-        let map = self.cluster.map.borrow();
+        let map = self.cluster.group_map.borrow();
         let leader = map.leader(id).map(|leader| leader.id);
         let members = map.members().filter(|(group, _)| *group == id);
-        let others = members.filter(|(_, one)| !one.is_witness && Some(one.id) != leader);
-        let mut candidates: Vec<NodeAddress> = others.map(|(_, one)| one.address.clone()).collect();
-        if let (Some(finder), None) = (&self.cluster.finder, leader) {
-            let is_new = |found: &NodeAddress| map.members().all(|(_, one)| one.address != *found);
+        let others = members.filter(|(_, peer)| !peer.is_witness && Some(peer.id) != leader);
+        let mut candidates: Vec<NodeAddress> =
+            others.map(|(_, peer)| peer.address.clone()).collect();
+        if let (Some(finder), None) = (&self.cluster.discovery, leader) {
+            let is_new =
+                |found: &NodeAddress| map.members().all(|(_, peer)| peer.address != *found);
             candidates.extend(finder.addresses().into_iter().filter(is_new));
         }
         candidates.retain(|address| *address != self.cluster.address);
@@ -432,11 +445,11 @@ impl Groups {
             .entry(id)
             .and_modify(|cursor| *cursor += 1)
             .or_default();
-        let at = cursor.checked_rem(candidates.len())?;
-        Some(candidates.swap_remove(at))
+        let index = cursor.checked_rem(candidates.len())?;
+        Some(candidates.swap_remove(index))
     }
 
-    fn reports_request(&self, full_map: bool, claimed: Option<u16>) -> Bytes {
+    fn reports_request(&self, full_map: bool, claimed_group: Option<u16>) -> Bytes {
         let mut request = self.request(PeerCall::GroupReports);
         // A node that has not replayed its log sends no epoch, but must still learn of a later one.
         let has_identity = self.has_local_report();
@@ -445,10 +458,10 @@ impl Groups {
             let caller = GossipCaller {
                 group: self.group().id(),
                 epoch: self.group().epoch(),
-                claimed,
+                claimed_group,
                 address: self.cluster.address.clone(),
             };
-            caller.write(&mut request);
+            caller.encode(&mut request);
         }
         request.freeze()
     }
@@ -469,7 +482,7 @@ impl Groups {
 
     /// Whether the disk has the map's groups and members.
     pub(super) fn is_map_stored(&self) -> bool {
-        *self.gossip.stored.borrow() == self.cluster.map.borrow().seeds()
+        *self.gossip.stored_map.borrow() == self.cluster.group_map.borrow().encode_for_storage()
     }
 
     /// Passes changed memberships on to pub/sub and to the disk. A node that restarts without a quorum applies no split
@@ -478,15 +491,18 @@ impl Groups {
         if self.is_map_stored() || self.has_stopped() {
             return;
         }
-        let Some(storing) = self.gossip.storing.try_lock() else {
+        let Some(storing) = self.gossip.store_lock.try_lock() else {
             return;
         };
         self.update_relay();
-        let (groups, seeds) = (self.clone(), self.cluster.map.borrow().seeds());
+        let (groups, seeds) = (
+            self.clone(),
+            self.cluster.group_map.borrow().encode_for_storage(),
+        );
         rt::spawn(async move {
-            let put = groups.cluster.meta.put(STORED_MAP, seeds.clone());
+            let put = groups.cluster.meta.put(GROUP_MAP_KEY, seeds.clone());
             match groups.unless_stopped(put).await {
-                Some(Ok(())) => drop(groups.gossip.stored.replace(seeds)),
+                Some(Ok(())) => drop(groups.gossip.stored_map.replace(seeds)),
                 Some(Err(error)) => {
                     tracing::warn!("cannot persist the map of the groups: {error}");
                     let backoff = rt::sleep(Duration::from_millis(GOSSIP_MS));

@@ -1,7 +1,7 @@
 //! What a leader does after a split. Each step follows from the log and the membership, so the next leader continues.
 //!
 //! 1. The split is decided (`decision.rs`).
-//! 2. The old group removes the nodes that it has named. Until then it keeps the log for them.
+//! 2. The old group removes the nodes that the split has moved. Until then it retains the log for them.
 //! 3. Once the new group serves, each side drops the other's keys.
 //! 4. A bootstrap with several groups splits off the next one.
 //!
@@ -11,23 +11,23 @@ use std::cmp::Reverse;
 use std::rc::Rc;
 
 use crate::base::limits::SPLIT_WAIT_MS;
-use crate::catalog::{Catalog, Handover, version};
-use crate::command::handover::{CEDE, GIVE};
-use crate::raft::{ChangeError, Destination, MemberState};
+use crate::catalog::{Catalog, SplitAttempt, version};
+use crate::command::handover::{CEDE_SLOTS_ID, COMMIT_SPLIT_ID};
+use crate::raft::{ChangeError, MemberState, SplitTarget};
 use crate::rt;
 
 use super::{Groups, TaskLock};
 
 /// The next maintenance step.
 #[derive(Clone, Copy)]
-enum Step {
-    RequestSlots(Handover, u16),
-    Abort(Handover),
-    Remove(Destination),
+enum MaintenanceStep {
+    RequestSlots(SplitAttempt, u16),
+    Abort(SplitAttempt),
+    Remove(SplitTarget),
     /// Drop unowned keys. Holds the end of this group's slots.
-    Drop(u16),
+    DropUnowned(u16),
     FormNextGroup,
-    Cede(Handover),
+    Cede(SplitAttempt),
 }
 
 impl Groups {
@@ -35,74 +35,80 @@ impl Groups {
     pub(super) fn maintain(self: &Rc<Self>) {
         let catalog = self.catalog();
         if let Some((handover, parent)) = self.awaited_split() {
-            if self.leads() || !self.group().has_quorum() {
-                let lock = if self.leads() {
-                    &self.maintenance
+            if self.is_leader_with_quorum() || !self.group().has_quorum() {
+                let lock = if self.is_leader_with_quorum() {
+                    &self.maintenance_lock
                 } else {
-                    &self.inquiry
+                    &self.urgent_step_lock
                 };
-                self.spawn_step(Step::RequestSlots(handover, parent), lock);
+                self.spawn_step(MaintenanceStep::RequestSlots(handover, parent), lock);
             }
             return;
         }
-        if !self.leads() || catalog.slots().start != self.group().id() {
+        if !self.is_leader_with_quorum() || catalog.slots().start != self.group().id() {
             return;
         }
         self.mirror_if_stale();
         if let Some(owner) = self.other_owner(&catalog) {
-            self.spawn_step(Step::Cede(owner), &self.inquiry);
+            self.spawn_step(MaintenanceStep::Cede(owner), &self.urgent_step_lock);
         } else if let Some(step) = self.next_step(&catalog) {
-            self.spawn_step(step, &self.maintenance);
+            self.spawn_step(step, &self.maintenance_lock);
         }
     }
 
     /// Another group that owns slots which the local log still assigns to this group.
-    fn other_owner(&self, catalog: &Catalog) -> Option<Handover> {
-        let (map, slots) = (self.cluster.map.borrow(), catalog.slots());
-        let next = map.decided().find(|one| one.group > slots.start)?;
+    fn other_owner(&self, catalog: &Catalog) -> Option<SplitAttempt> {
+        let (map, slots) = (self.cluster.group_map.borrow(), catalog.slots());
+        let next = map.decided_groups().find(|peer| peer.group > slots.start)?;
         // A log of epoch 0 has not been recovered, so it lacks no split.
         let may_lack = catalog.version() >= version::THIRD && self.group().epoch() > 0;
         (may_lack && next.group < slots.end).then_some(next)
     }
 
-    fn next_step(&self, catalog: &Catalog) -> Option<Step> {
-        if let Some(handover) = catalog.undecided() {
-            return self.is_overdue(handover).then_some(Step::Abort(handover));
+    fn next_step(&self, catalog: &Catalog) -> Option<MaintenanceStep> {
+        if let Some(handover) = catalog.undecided_split() {
+            return self
+                .is_overdue(handover)
+                .then_some(MaintenanceStep::Abort(handover));
         }
-        let has_had_leader = |id: u16| self.cluster.map.borrow().has_had_leader(id);
-        if let Some(to @ Destination { group, epoch }) = self.group().split_in_progress() {
-            let is_decided = |epoch| catalog.decision(Handover { group, epoch }).is_some();
+        let has_had_leader = |id: u16| self.cluster.group_map.borrow().has_had_leader(id);
+        if let Some(to @ SplitTarget { group, epoch }) = self.group().split_in_progress() {
+            let is_decided = |epoch| {
+                catalog
+                    .split_decision(SplitAttempt { group, epoch })
+                    .is_some()
+            };
             return epoch
                 .map_or(has_had_leader(group), is_decided)
-                .then_some(Step::Remove(to));
+                .then_some(MaintenanceStep::Remove(to));
         }
         match catalog.has_unowned_keys() {
             true => (catalog.released_to().is_none_or(has_had_leader))
-                .then_some(Step::Drop(catalog.slots().end)),
-            false => (catalog.planned_groups() > 1).then_some(Step::FormNextGroup),
+                .then_some(MaintenanceStep::DropUnowned(catalog.slots().end)),
+            false => (catalog.planned_groups() > 1).then_some(MaintenanceStep::FormNextGroup),
         }
     }
 
     /// Spawns a step, unless another task holds `lock`.
-    fn spawn_step(self: &Rc<Self>, step: Step, lock: &TaskLock) {
+    fn spawn_step(self: &Rc<Self>, step: MaintenanceStep, lock: &TaskLock) {
         let Some(guard) = lock.try_lock() else {
             return;
         };
         let groups = self.clone();
         rt::spawn(async move {
             let result = match step {
-                Step::RequestSlots(handover, parent) => {
+                MaintenanceStep::RequestSlots(handover, parent) => {
                     groups.request_slots(handover, parent).await
                 }
-                Step::Abort(handover) => {
+                MaintenanceStep::Abort(handover) => {
                     groups
                         .abort(handover, "because the new group has not started")
                         .await
                 }
-                Step::Remove(to) => groups.remove_leaving(to).await,
-                Step::Drop(end) => groups.drop_unowned(end).await,
-                Step::FormNextGroup => groups.form_next_group().await,
-                Step::Cede(owner) => groups.cede(owner).await,
+                MaintenanceStep::Remove(to) => groups.remove_leaving(to).await,
+                MaintenanceStep::DropUnowned(end) => groups.drop_unowned(end).await,
+                MaintenanceStep::FormNextGroup => groups.form_next_group().await,
+                MaintenanceStep::Cede(owner) => groups.cede(owner).await,
             };
             if let Err(reason) = result {
                 tracing::debug!("partitioning will be continued: {reason}");
@@ -111,19 +117,21 @@ impl Groups {
         });
     }
 
-    async fn remove_leaving(&self, to: Destination) -> Result<(), ChangeError> {
-        for one in self.group().state().members {
-            if one.leaves_for.is_some() && self.group().split_in_progress() == Some(to) {
-                self.group().remove(one.member.id).await?;
+    async fn remove_leaving(&self, to: SplitTarget) -> Result<(), ChangeError> {
+        for peer in self.group().state().members {
+            if peer.destination_group.is_some() && self.group().split_in_progress() == Some(to) {
+                self.group().remove(peer.member.id).await?;
             }
         }
         Ok(())
     }
 
-    async fn cede(&self, owner: Handover) -> Result<(), ChangeError> {
-        // This node may just not have replayed the split yet. Then the slots are already given, or there is nothing to
-        // cede.
-        if self.step(GIVE, owner, &[]).await? || !self.step(CEDE, owner, &[]).await? {
+    async fn cede(&self, owner: SplitAttempt) -> Result<(), ChangeError> {
+        // This node may not have replayed the split yet. In that case the slots are already handed over, or there is
+        // nothing to cede.
+        if self.run_split_command(COMMIT_SPLIT_ID, owner, &[]).await?
+            || !self.run_split_command(CEDE_SLOTS_ID, owner, &[]).await?
+        {
             return Ok(());
         }
         let group = owner.group;
@@ -145,17 +153,17 @@ impl Groups {
         let members: Vec<&MemberState> = state
             .members
             .iter()
-            .filter(|one| !one.member.is_witness)
+            .filter(|peer| !peer.member.is_witness)
             .collect();
         if members
             .iter()
-            .any(|one| one.leaves_for.is_some() || !one.is_reachable)
+            .any(|peer| peer.destination_group.is_some() || !peer.is_reachable)
         {
             return Err(ChangeError::Timeout(
                 "a node is unreachable, or is leaving".into(),
             ));
         }
-        let ids = choose(&members, state.node_id, members.len() / planned);
+        let ids = choose_new_members(&members, state.node_id, members.len() / planned);
         if ids.is_empty() {
             return Err(ChangeError::Timeout(format!(
                 "too few nodes for {planned} groups"
@@ -169,13 +177,13 @@ impl Groups {
     }
 }
 
-/// Chooses `count` members for a new group, in as many zones as possible, from the zones that have the most. Learners
-/// come first: an earlier attempt has chosen them.
-fn choose(members: &[&MemberState], leader: u64, count: usize) -> Vec<u64> {
+/// Chooses `count` members for a new group, spread over as many zones as possible and preferring the largest zones.
+/// Learners come first, because an earlier attempt has chosen them.
+fn choose_new_members(members: &[&MemberState], leader: u64, count: usize) -> Vec<u64> {
     let in_zone = |of: &MemberState, among: &[&MemberState]| {
         among
             .iter()
-            .filter(|one| one.member.zone == of.member.zone)
+            .filter(|peer| peer.member.zone == of.member.zone)
             .count()
     };
     let (mut remaining, mut chosen) = (members.to_vec(), Vec::new());
@@ -183,20 +191,20 @@ fn choose(members: &[&MemberState], leader: u64, count: usize) -> Vec<u64> {
         let candidates = remaining
             .iter()
             .enumerate()
-            .filter(|(_, one)| one.member.id != leader);
-        let rank = |(_, one): &(usize, &&MemberState)| {
+            .filter(|(_, peer)| peer.member.id != leader);
+        let rank = |(_, peer): &(usize, &&MemberState)| {
             (
-                one.is_voter,
-                in_zone(one, &chosen),
-                Reverse(in_zone(one, &remaining)),
+                peer.is_voter,
+                in_zone(peer, &chosen),
+                Reverse(in_zone(peer, &remaining)),
             )
         };
-        let Some((at, _)) = candidates.min_by_key(rank) else {
+        let Some((index, _)) = candidates.min_by_key(rank) else {
             break;
         };
-        chosen.push(remaining.remove(at));
+        chosen.push(remaining.remove(index));
     }
-    chosen.iter().map(|one| one.member.id).collect()
+    chosen.iter().map(|peer| peer.member.id).collect()
 }
 
 #[cfg(test)]
@@ -217,7 +225,7 @@ mod tests {
                     ..Member::new(id, "")
                 },
                 is_voter: true,
-                leaves_for: None,
+                destination_group: None,
                 matched_index: None,
                 last_contact_ms: None,
                 is_reachable: true,
@@ -226,10 +234,10 @@ mod tests {
             let mut remaining: Vec<&MemberState> = all.iter().collect();
             let mut groups = Vec::new();
             for _ in 0..2 {
-                let ids = choose(&remaining, 0, 3);
+                let ids = choose_new_members(&remaining, 0, 3);
                 groups.push(
                     remaining
-                        .extract_if(.., |one| ids.contains(&one.member.id))
+                        .extract_if(.., |peer| ids.contains(&peer.member.id))
                         .collect(),
                 );
             }
@@ -237,7 +245,7 @@ mod tests {
             let zones_of = |group: Vec<&MemberState>| {
                 group
                     .iter()
-                    .map(|one| &one.member.zone[..])
+                    .map(|peer| &peer.member.zone[..])
                     .collect::<String>()
             };
             assert_eq!(

@@ -12,18 +12,21 @@ use futures::future::join_all;
 use crate::base::limits::{BATCH_TIMEOUT_MS, SHARED_CATALOG_WAIT_MS};
 use crate::catalog::{Change, version};
 use crate::command::group_split;
-use crate::command::handover::OUTRANK;
+use crate::command::handover::BUMP_REVISION_ID;
 use crate::net::resp::owned::Reply;
 use crate::node::cluster::rpc;
 use crate::raft::PeerCall;
 use crate::rt::{self, net};
 
-use super::{Groups, POLL, ok_response};
+use super::{CONDITION_POLL_INTERVAL, Groups, ok_response};
 
 impl Groups {
     /// First group: waits until the other groups have its changes so far, or for the timeout. Returns the revision.
     pub(super) async fn propagate_catalog(self: &Rc<Self>) -> u64 {
-        let Ok(Reply::Int(revision)) = self.run(group_split::REVISION, &[]).await else {
+        let Ok(Reply::Int(revision)) = self
+            .run_internal(group_split::CATALOG_REVISION_ID, &[])
+            .await
+        else {
             return 0;
         };
         let revision = revision as u64;
@@ -31,7 +34,7 @@ impl Groups {
         self.wait_until(SHARED_CATALOG_WAIT_MS, has_arrived).await;
         let notify = async |id: u16| -> Option<()> {
             if self.leader_of(id).is_none() {
-                self.poll(id, true).await;
+                self.poll_group(id, true).await;
             }
             let mut request = self.request(PeerCall::MirrorCatalog);
             request.put_u64_le(revision);
@@ -42,7 +45,7 @@ impl Groups {
         };
         let others: Vec<u16> = self
             .cluster
-            .map
+            .group_map
             .borrow()
             .ids()
             .filter(|id| *id != 0)
@@ -68,11 +71,11 @@ impl Groups {
             return rpc::error("truncated request");
         };
         while self.catalog().revision() < revision {
-            let Some(_mirroring) = self.mirroring.try_lock() else {
-                rt::sleep(POLL).await;
+            let Some(_mirroring) = self.mirror_lock.try_lock() else {
+                rt::sleep(CONDITION_POLL_INTERVAL).await;
                 continue;
             };
-            if self.mirror().await.is_none() {
+            if self.fetch_shared_catalog().await.is_none() {
                 return rpc::error("cannot fetch the shared catalog");
             }
         }
@@ -82,18 +85,23 @@ impl Groups {
     /// On the first group's leader: raises its revision above any higher one that other groups kept from before a
     /// forced recovery.
     fn raise_revision(self: &Rc<Self>) {
-        let (highest, catalog) = (self.cluster.map.borrow().highest_revision(), self.catalog());
+        let (highest, catalog) = (
+            self.cluster.group_map.borrow().highest_revision(),
+            self.catalog(),
+        );
         let is_due = highest > catalog.revision() && catalog.version() >= version::THIRD;
-        let Some(mirroring) = is_due.then(|| self.mirroring.try_lock()).flatten() else {
+        let Some(mirroring) = is_due.then(|| self.mirror_lock.try_lock()).flatten() else {
             return;
         };
         let groups = self.clone();
         rt::spawn(async move {
             // Read the revision through the log first: the local catalog may merely be stale.
-            let local = groups.run(group_split::REVISION, &[]).await;
+            let local = groups
+                .run_internal(group_split::CATALOG_REVISION_ID, &[])
+                .await;
             if matches!(local, Ok(Reply::Int(local)) if (local as u64) < highest) {
                 groups
-                    .run(OUTRANK, &[highest.to_string().as_bytes()])
+                    .run_internal(BUMP_REVISION_ID, &[highest.to_string().as_bytes()])
                     .await
                     .ok();
             }
@@ -106,26 +114,26 @@ impl Groups {
         if self.group().id() == 0 {
             return self.raise_revision();
         }
-        let (first, catalog) = (self.cluster.map.borrow().report(0), self.catalog());
+        let (first, catalog) = (self.cluster.group_map.borrow().report(0), self.catalog());
         let is_ahead = first
             .is_some_and(|first| first.leader_id.is_some() && first.revision > catalog.revision());
-        if is_ahead && let Some(mirroring) = self.mirroring.try_lock() {
+        if is_ahead && let Some(mirroring) = self.mirror_lock.try_lock() {
             let groups = self.clone();
             rt::spawn(async move {
-                groups.mirror().await;
+                groups.fetch_shared_catalog().await;
                 drop(mirroring);
             });
         }
     }
 
     /// Fetches and applies the first group's changes. Returns `None` unless this group's catalog has advanced.
-    async fn mirror(self: &Rc<Self>) -> Option<()> {
+    async fn fetch_shared_catalog(self: &Rc<Self>) -> Option<()> {
         let catalog = Some(self.catalog()).filter(|catalog| catalog.slots().start != 0)?;
         if self.leader_of(0).is_none() {
-            self.poll(0, true).await;
+            self.poll_group(0, true).await;
         }
         let mut request = self.request(PeerCall::CatalogDifference);
-        request.put_slice(&catalog.inventory().to_bytes());
+        request.put_slice(&catalog.shared_row_hashes().to_bytes());
         let call = self.call_node(&self.leader_of(0)?.1, request);
         let response = net::with_timeout(Duration::from_millis(BATCH_TIMEOUT_MS), call)
             .await?
@@ -133,7 +141,7 @@ impl Groups {
         let difference = rpc::parse_ok(&response)?;
         // A change that this build cannot apply must not reach the log.
         let (change, base) = (Change::from_bytes(difference).ok()?, catalog.revision());
-        let needed_version = change.version_of_settings();
+        let needed_version = change.required_version();
         (*catalog)
             .clone()
             .apply_change(catalog.mirror_change(base, change)?)
@@ -146,9 +154,12 @@ impl Groups {
             upgraded.await.then_some(())?;
         }
         let arguments = [base.to_string().into_bytes(), difference.to_vec()];
-        self.run(group_split::MIRROR, &[&arguments[0], &arguments[1]])
-            .await
-            .ok()?;
+        self.run_internal(
+            group_split::MIRROR_CATALOG_ID,
+            &[&arguments[0], &arguments[1]],
+        )
+        .await
+        .ok()?;
         let has_advanced = || self.catalog.borrow().revision() > base;
         self.wait_until(SHARED_CATALOG_WAIT_MS, has_advanced)
             .await

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `split` | `RAFT SPLIT`: checks the conditions, and proposes the split entry |
 //! | `objections` | the preconditions of a split, and which of them `FORCE` overrides |
-//! | `decision` | ends the split: the old group gives the slots, or aborts |
+//! | `decision` | ends the split: the old group hands over the slots, or aborts |
 //! | `maintenance` | what a leader does afterwards: releases the learners, drops their keys, continues a bootstrap |
 //! | `unowned` | makes the replicas drop the keys of other groups |
 //! | `gossip`, `caller` | keep the map of the groups current |
@@ -12,7 +12,7 @@
 //! | `forwarder`, `calls` | order and send the commands of this node's clients that other groups run |
 //! | `serve` | runs the commands of other groups' clients |
 //! | `mirror` | keeps the shared catalog equal to the first group's |
-//! | `usage` | what the cores report: sizes, and what clients do that a split would change |
+//! | `usage` | shard sizes, and client commands that a split would affect |
 //!
 //! Invariants
 //! - A group serves a slot only while its own log says so (`catalog/owned_slots.rs`, `shard/ownership.rs`).
@@ -26,7 +26,7 @@
 //! | 80 groups | 1 for the whole map, else 0; see `caller` | reports, see `group_map` |
 //! | 81 run | group u16, 1 if it changes the shared catalog, a request as in `order::remote` | see `serve` |
 //! | 82 acks | group u16, index u64, replicas u8, 1 on disk, ms to wait u16 | count u8 |
-//! | 83 difference | an inventory | a change of the catalog |
+//! | 83 catalog diff | an inventory | a change of the catalog |
 //! | 84 mirror | revision u64 | nothing, once it is applied |
 //! | 85 objections | | why a split needs `FORCE`, or nothing |
 //! | 86 clean slots | | start u16 and end u16 of its slots, or nothing while it has keys outside them |
@@ -63,7 +63,7 @@ use futures::future::LocalBoxFuture;
 use crate::base::address::NodeAddress;
 use crate::base::config::Durability;
 use crate::base::error::Unavailable;
-use crate::catalog::{Catalog, Handover};
+use crate::catalog::{Catalog, SplitAttempt};
 use crate::command::{by_id, mutation};
 use crate::net::resp::Protocol;
 use crate::net::resp::owned::Reply;
@@ -75,17 +75,17 @@ use crate::raft::{CallError, ChangeError, Group, PeerCall, PeerHandler, response
 use crate::rt::{self, net};
 
 use caller::GossipCaller;
-pub use forwarder::Forwarded;
+pub use forwarder::ForwardReply;
 use forwarder::Forwarder;
 use gossip::Gossip;
-pub use gossip::{Routes, STORED_MAP, stored_map};
-use usage::Usage;
+pub use gossip::{GROUP_MAP_KEY, Routes, load_stored_map};
+use usage::PartitionUsage;
 
 /// How often a task that waits for the shards checks whether the node has stopped.
-const STOP_POLL: Duration = Duration::from_millis(100);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Poll interval for conditions that have no notification.
-const POLL: Duration = Duration::from_millis(1);
+const CONDITION_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// This node's partitioning state.
 pub struct Groups {
@@ -94,24 +94,24 @@ pub struct Groups {
     dispatcher: Rc<dyn PeerHandler>,
     /// The Raft core's copy of the catalog.
     catalog: RefCell<Arc<Catalog>>,
-    usage: RefCell<Usage>,
+    usage: RefCell<PartitionUsage>,
     /// Number of Redis replicas of this node.
-    replicas: Cell<usize>,
+    replica_count: Cell<usize>,
     forwarder: RefCell<Forwarder>,
     gossip: Gossip,
-    splitting: TaskLock,
-    maintenance: TaskLock,
-    /// Guards the steps that must not wait for `maintenance`.
-    inquiry: TaskLock,
-    mirroring: TaskLock,
+    split_lock: TaskLock,
+    maintenance_lock: TaskLock,
+    /// Guards the steps that must not wait for `maintenance_lock`.
+    urgent_step_lock: TaskLock,
+    mirror_lock: TaskLock,
     /// The catalog has changed since [`Groups::maintain`] last ran.
     is_maintenance_due: Cell<bool>,
     /// The split and the term in which this leader waits for the new group, and since when.
-    undecided_since: Cell<Option<((Handover, u64), u64)>>,
+    undecided_since: Cell<Option<((SplitAttempt, u64), u64)>>,
     /// Cached digest of the catalog's shared part.
     catalog_digest: Cell<Option<u64>>,
     is_fencing: Cell<bool>,
-    fenced: OnceCell<String>,
+    fence_reason: OnceCell<String>,
 }
 
 /// A non-blocking lock that admits one task at a time.
@@ -141,17 +141,17 @@ impl Groups {
             dispatcher,
             catalog: RefCell::default(),
             usage: RefCell::default(),
-            replicas: Cell::new(0),
+            replica_count: Cell::new(0),
             forwarder: RefCell::default(),
-            splitting: TaskLock::default(),
-            maintenance: TaskLock::default(),
-            inquiry: TaskLock::default(),
-            mirroring: TaskLock::default(),
+            split_lock: TaskLock::default(),
+            maintenance_lock: TaskLock::default(),
+            urgent_step_lock: TaskLock::default(),
+            mirror_lock: TaskLock::default(),
             is_maintenance_due: Cell::new(false),
             undecided_since: Cell::new(None),
             catalog_digest: Cell::new(None),
             is_fencing: Cell::new(false),
-            fenced: OnceCell::new(),
+            fence_reason: OnceCell::new(),
         });
         groups.update_gate();
         let weak: Weak<Groups> = Rc::downgrade(&groups);
@@ -160,19 +160,20 @@ impl Groups {
     }
 
     /// Attaches the usage counters that the cores update. Called once, before they serve.
-    pub fn attach(&self, usage: Usage) {
+    pub fn attach_usage(&self, usage: PartitionUsage) {
         self.usage.replace(usage);
     }
 
     pub fn on_catalog_change(&self, catalog: Arc<Catalog>) {
-        self.is_maintenance_due.set(catalog.awaited().is_some());
+        self.is_maintenance_due
+            .set(catalog.awaited_split().is_some());
         self.catalog.replace(catalog);
         self.catalog_digest.set(None);
         self.apply_split_decisions();
         self.update_gate();
     }
 
-    /// Holds this node's commands while its group has no slots, or may have been replaced.
+    /// Makes the sequencer delay this node's commands while its group has no slots, or may have been replaced.
     fn update_gate(&self) {
         let slots = self.catalog.borrow().slots();
         let is_in_doubt = self.is_fencing.get() || self.gossip.is_first_round_due();
@@ -185,10 +186,10 @@ impl Groups {
 
     /// Called about ten times a second, with the number of this node's Redis replicas.
     pub fn tick(self: &Rc<Self>, replicas: usize) {
-        self.replicas.set(replicas);
+        self.replica_count.set(replicas);
         self.apply_split_decisions();
         self.gossip_when_due();
-        if self.cluster.map.borrow().changes() > 0 || self.catalog().is_partitioned() {
+        if self.cluster.group_map.borrow().version() > 0 || self.catalog().is_partitioned() {
             self.expire_calls();
             self.maintain();
         }
@@ -196,7 +197,7 @@ impl Groups {
 
     /// Whether this node is executing `RAFT SPLIT`.
     pub fn is_splitting(&self) -> bool {
-        self.splitting.0.get()
+        self.split_lock.0.get()
     }
 
     fn rpc(&self) -> &Rc<Rpc> {
@@ -211,13 +212,13 @@ impl Groups {
         self.catalog.borrow().clone()
     }
 
-    fn leads(&self) -> bool {
+    fn is_leader_with_quorum(&self) -> bool {
         let raft_status = self.group().status();
-        raft_status.leads && raft_status.has_quorum
+        raft_status.is_leader && raft_status.has_quorum
     }
 
     fn has_stopped(&self) -> bool {
-        self.group().status().failed
+        self.group().status().has_failed
     }
 
     /// Waits up to `timeout_ms` for `is_done`. Returns false on a timeout or if the node stops.
@@ -227,7 +228,7 @@ impl Groups {
             if Instant::now() > deadline || self.has_stopped() {
                 return false;
             }
-            rt::sleep(POLL).await;
+            rt::sleep(CONDITION_POLL_INTERVAL).await;
         }
         true
     }
@@ -236,7 +237,7 @@ impl Groups {
     async fn unless_stopped<T>(&self, response: impl Future<Output = T>) -> Option<T> {
         let mut response = pin!(response);
         while !self.has_stopped() {
-            if let Some(response) = net::with_timeout(STOP_POLL, &mut response).await {
+            if let Some(response) = net::with_timeout(STOP_POLL_INTERVAL, &mut response).await {
                 return Some(response);
             }
         }
@@ -247,9 +248,9 @@ impl Groups {
     ///
     /// # Errors
     /// If the command is rejected or fails, or its outcome is unknown.
-    async fn run(&self, id: u16, arguments: &[&[u8]]) -> Result<Reply, ChangeError> {
+    async fn run_internal(&self, id: u16, arguments: &[&[u8]]) -> Result<Reply, ChangeError> {
         let (mut command, mut request) = (Vec::new(), Request::with_durability(Durability::High));
-        mutation::write_slices(&mut command, id, mutation::MANY, 0, arguments);
+        mutation::write_slices(&mut command, id, mutation::NO_SINGLE_SLOT, 0, arguments);
         let is_read = by_id(id).is_some_and(|spec| !spec.writes());
         request.push(&command, is_read, Protocol::Resp2);
         let submitted = self.rpc().sequencer.submit_proxied(request.to_bytes());
@@ -273,7 +274,7 @@ impl Groups {
 
     /// Builds the header of a request of this kind.
     fn request(&self, kind: PeerCall) -> BytesMut {
-        request(kind, self.cluster.cluster_id.known())
+        request(kind, self.cluster.cluster_id.get())
     }
 
     /// Calls a node, which may be this one.
@@ -302,12 +303,12 @@ impl Groups {
 
     /// Checks the cluster id in a request's header. Returns the body after it, or the error response.
     pub fn check_header(self: &Rc<Self>, request: &Bytes) -> Result<Bytes, Bytes> {
-        let cluster_id = self.cluster.cluster_id.known();
+        let cluster_id = self.cluster.cluster_id.get();
         if cluster_id != 0 && request.get(1..9) == Some(&cluster_id.to_le_bytes()) {
             return Ok(request.slice(9..));
         }
         if let Some(caller) = GossipCaller::from_request(request)
-            && let Some(claimed) = caller.claimed
+            && let Some(claimed) = caller.claimed_group
         {
             self.handle_claim(&caller, claimed);
         }
@@ -367,8 +368,8 @@ impl Partitioner for Groups {
         Box::pin(async move { self.abort_on_request().await })
     }
 
-    fn left_for(&self, address: &str) -> Option<u16> {
-        let group = self.catalog().left_for(address);
+    fn destination_group(&self, address: &str) -> Option<u16> {
+        let group = self.catalog().departed_to_group(address);
         group.filter(|group| *group != self.group().id())
     }
 
@@ -376,8 +377,8 @@ impl Partitioner for Groups {
         self.catalog().planned_groups() > 1
     }
 
-    fn lacks_groups(&self) -> bool {
-        let map = self.cluster.map.borrow();
+    fn has_unknown_groups(&self) -> bool {
+        let map = self.cluster.group_map.borrow();
         let has_split =
             self.catalog().slots().count() < crate::base::slot::SLOTS || !map.is_empty();
         has_split && map.has_gap()

@@ -14,26 +14,26 @@ use crate::rt::{self, net};
 
 use super::Groups;
 use super::split::{POLL_INTERVAL, invalid, try_again};
-use super::usage::Use;
+use super::usage::SplitImpact;
 
 impl Groups {
     /// Resolves `ids` to the learners that will form the new group.
-    pub(super) fn learners(&self, ids: &[u64]) -> Result<Vec<Member>, ChangeError> {
+    pub(super) fn resolve_learners(&self, ids: &[u64]) -> Result<Vec<Member>, ChangeError> {
         let state = self.group().state();
         let named = state
             .members
             .iter()
-            .filter(|one| ids.contains(&one.member.id));
+            .filter(|peer| ids.contains(&peer.member.id));
         let mut learners = Vec::new();
         for MemberState {
             member,
             is_voter,
-            leaves_for,
+            destination_group,
             ..
         } in named
         {
             let address = &member.address;
-            match leaves_for {
+            match destination_group {
                 Some(group) => return invalid(format!("{address} belongs to group {group}")),
                 _ if member.is_witness => {
                     return invalid(format!("{address} is a witness, which stays in its group"));
@@ -58,33 +58,34 @@ impl Groups {
         let mut objections = Vec::new();
         for (kind, what, advice) in [
             (
-                Use::CrossSlot,
+                SplitImpact::CrossSlot,
                 "has recently run commands that a partitioned cluster refuses",
                 "",
             ),
             (
-                Use::PerGroup,
+                SplitImpact::PerGroup,
                 "has recently served requests that would reach only one group",
                 "",
             ),
             (
-                Use::SlotMap,
+                SplitImpact::SlotMap,
                 "has cluster clients that would not learn of the new group",
                 " unless every node has follower-mode redirect",
             ),
         ] {
-            let names = usage.at_risk(kind);
+            let names = usage.commands_at_risk(kind);
             if !names.is_empty() {
                 objections.push(format!("{what} ({}){advice}", names.join(", ")));
             }
         }
-        if self.replicas.get() > 0 {
+        if self.replica_count.get() > 0 {
             objections.push("has Redis replicas, which would keep only one group's keys".into());
         }
         (!objections.is_empty()).then(|| objections.join(", and "))
     }
 
-    /// Collects the objections to the learners `ids` as a group, and those of every member.
+    /// Collects the objections to a split: weaknesses of a group of the learners `ids`, and each member's own
+    /// objection.
     ///
     /// # Errors
     /// If one of these learners does not respond, or there are objections and `force` is not set.
@@ -94,15 +95,16 @@ impl Groups {
         force: bool,
     ) -> Result<(), ChangeError> {
         let state = self.group().state();
-        let mut objections = weaknesses(&state.voters, &self.learners(ids)?);
+        let mut objections = weaknesses(&state.voters, &self.resolve_learners(ids)?);
         objections.extend(self.catalog().missing_groups().map(|group| {
             format!(
                 "group {group} has been missing since a forced recovery, and would lose its keys to the new group if \
                  it returns"
             )
         }));
-        let members = state.members.iter().map(|one| &one.member);
-        let responses = members.map(|member| self.objection_of(member, ids.contains(&member.id)));
+        let members = state.members.iter().map(|peer| &peer.member);
+        let responses =
+            members.map(|member| self.fetch_objection(member, ids.contains(&member.id)));
         for response in join_all(responses).await {
             objections.extend(response?);
         }
@@ -116,7 +118,7 @@ impl Groups {
     }
 
     /// Fetches a member's objection. A leaving member must respond, which also shows that it knows the cluster id.
-    async fn objection_of(
+    async fn fetch_objection(
         self: &Rc<Self>,
         member: &Member,
         is_leaving: bool,
@@ -145,11 +147,11 @@ impl Groups {
     }
 }
 
-/// In which ways a group of these `learners` would be weaker than one of these `voters`.
+/// Lists the ways in which a group of `resolve_learners` would be less resilient than one of `voters`.
 fn weaknesses(voters: &[Member], learners: &[Member]) -> Vec<String> {
-    let copies = |group: &[Member]| group.iter().filter(|one| !one.is_witness).count();
+    let copies = |group: &[Member]| group.iter().filter(|peer| !peer.is_witness).count();
     let failures = |group: &[Member]| group.len().saturating_sub(1) / 2;
-    let zones = |group: &[Member]| BTreeSet::from_iter(group.iter().map(|one| &one.zone)).len();
+    let zones = |group: &[Member]| BTreeSet::from_iter(group.iter().map(|peer| &peer.zone)).len();
     let mut found = Vec::new();
     for (what, old, new) in [
         ("have fewer copies", copies(voters), copies(learners)),

@@ -16,7 +16,7 @@ use futures::future::{LocalBoxFuture, ready};
 
 use crate::base::error::Unavailable;
 use crate::base::limits::WAIT_ROUND_MS;
-use crate::command::{EXEC, Flags, by_id, custom, mutation, queued_command};
+use crate::command::{EXEC_ID, Flags, by_id, custom, decode_queued, mutation};
 use crate::net::resp::Error;
 use crate::node::cluster::acks::ReplicaWait;
 use crate::node::cluster::rpc;
@@ -26,13 +26,13 @@ use crate::raft::response::OK;
 use super::{Groups, ok_response};
 
 impl Groups {
-    /// The commands are queued before this returns, so calls keep their order.
+    /// Executes forwarded commands. They are queued before this returns, so calls keep their order.
     pub fn serve(self: Rc<Self>, body: &Bytes) -> LocalBoxFuture<'static, Bytes> {
-        let head = body.first_chunk::<3>();
-        let is_local_group = |head: &&[u8; 3]| head[..2] == self.group().id().to_le_bytes();
-        let Some([_, _, is_shared]) = head
+        let header = body.first_chunk::<3>();
+        let is_local_group = |header: &&[u8; 3]| header[..2] == self.group().id().to_le_bytes();
+        let Some([_, _, is_shared]) = header
             .filter(is_local_group)
-            .filter(|_| self.leads() && self.awaited_split().is_none())
+            .filter(|_| self.is_leader_with_quorum() && self.awaited_split().is_none())
             .copied()
         else {
             return Box::pin(ready(self.build_response(REFUSED, 0, true, &[])));
@@ -60,7 +60,7 @@ impl Groups {
 
     fn build_response(&self, kind: u8, revision: u64, with_map: bool, replies: &[u8]) -> Bytes {
         let map = if with_map {
-            self.reports(true)
+            self.encode_reports(true)
         } else {
             Vec::new()
         };
@@ -87,7 +87,7 @@ impl Groups {
 
     /// Serves `WAIT` or `WAITAOF` for a write that another node has forwarded.
     pub async fn serve_acks(self: Rc<Self>, mut body: Bytes) -> Bytes {
-        let mut read = || {
+        let mut decode = || {
             body.try_get_u16_le()
                 .ok()
                 .filter(|id| *id == self.group().id())?;
@@ -96,12 +96,12 @@ impl Groups {
                 replicas: body.try_get_u8().ok()?,
                 on_disk: body.try_get_u8().ok()? != 0,
                 deadline_ms: 0,
-                acked: 0,
+                ack_count: 0,
                 started_on_primary: true,
             };
             Some((wait, u64::from(body.try_get_u16_le().ok()?)))
         };
-        let Some((wait, timeout_ms)) = read() else {
+        let Some((wait, timeout_ms)) = decode() else {
             return rpc::error("this node is not of that group");
         };
         let timeout = Duration::from_millis(timeout_ms.min(WAIT_ROUND_MS));
@@ -114,13 +114,14 @@ impl Groups {
 
 /// Appends a command that does nothing but reply with `error`.
 fn write_error(error: &str, out: &mut Vec<u8>) {
-    let id = crate::command::REFUSED;
-    mutation::write_slices(out, id, mutation::MANY, 0, &[error.as_bytes()]);
+    let id = crate::command::ERROR_REPLY_ID;
+    mutation::write_slices(out, id, mutation::NO_SINGLE_SLOT, 0, &[error.as_bytes()]);
 }
 
-/// Appends a write as it is logged while memory is full.
+/// Appends a write while memory is full: an OOM error if it needs memory, otherwise the command with the memory-full
+/// flag.
 fn write_when_full(command: &[u8], out: &mut Vec<u8>) {
-    match out_of_memory(command) {
+    match oom_error(command) {
         Some(error) => write_error(&error, out),
         None => {
             let start = out.len();
@@ -131,16 +132,18 @@ fn write_when_full(command: &[u8], out: &mut Vec<u8>) {
 }
 
 /// The error reply for a command that needs memory; `None` if it may run.
-fn out_of_memory(command: &[u8]) -> Option<String> {
-    let (head, mut spans, mut inner) = (mutation::head(command)?, Vec::new(), Vec::new());
-    let (spec, args) =
-        custom::resolve_placeholder(by_id(head.id)?, mutation::args(command, head, &mut spans)?);
+fn oom_error(command: &[u8]) -> Option<String> {
+    let (header, mut spans, mut inner) = (mutation::parse_header(command)?, Vec::new(), Vec::new());
+    let (spec, args) = custom::resolve_placeholder(
+        by_id(header.id)?,
+        mutation::parse_args(command, header, &mut spans)?,
+    );
     let error = Error::OUT_OF_MEMORY.0;
-    if spec.id != EXEC {
+    if spec.id != EXEC_ID {
         return spec.flags.has(Flags::DENYOOM).then(|| error.to_string());
     }
     let mut needs_memory = |queued| {
-        queued_command(queued, &mut inner).is_some_and(|(spec, ..)| spec.flags.has(Flags::DENYOOM))
+        decode_queued(queued, &mut inner).is_some_and(|(spec, ..)| spec.flags.has(Flags::DENYOOM))
     };
     let needs_memory = args.iter_from(2).any(&mut needs_memory);
     needs_memory.then(|| format!("EXECABORT Transaction discarded because of: {error}"))

@@ -13,8 +13,8 @@ use crate::base::limits::{
     CAUGHT_UP_ENTRIES_MAX, DIGESTS_RETAINED, FORWARD_BACKOFF_MS_MAX, GOSSIP_MS, SPLIT_WAIT_MS,
 };
 use crate::base::slot::{SLOTS, SlotRange};
-use crate::catalog::{Catalog, Handover, version};
-use crate::command::group_split::WEIGH;
+use crate::catalog::{Catalog, SplitAttempt, version};
+use crate::command::group_split::MEASURE_SLOTS_ID;
 use crate::net::resp::owned::Reply;
 use crate::node::cluster::digests::DigestSample;
 use crate::node::cluster::membership::Partitioner;
@@ -23,10 +23,10 @@ use crate::raft::{ChangeError, EPOCH_MAX, Member};
 use crate::rt;
 
 use super::Groups;
-use super::walk::Walk;
+use super::walk::KeyspaceWalk;
 
-/// Bytes of a key in the reply to [`WEIGH`].
-const WEIGHT_BYTES: usize = 10;
+/// The size of one key's record, its slot and its bytes, in the reply to [`MEASURE_SLOTS_ID`].
+const SIZE_RECORD_BYTES: usize = 10;
 
 /// The delay between polls of a learner or of the new group.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(FORWARD_BACKOFF_MS_MAX / 5);
@@ -50,11 +50,11 @@ impl Groups {
         slot: Option<u16>,
         force: bool,
     ) -> Result<(), ChangeError> {
-        let Some(_splitting) = self.splitting.try_lock() else {
+        let Some(_splitting) = self.split_lock.try_lock() else {
             return try_again("another split is in progress");
         };
         let term = self.group().status().term;
-        let learners = self.learners(&ids)?;
+        let learners = self.resolve_learners(&ids)?;
         self.wait_until(SPLIT_WAIT_MS, || !self.catalog.borrow().has_unowned_keys())
             .await;
         check_catalog(&self.catalog(), slot)?;
@@ -68,21 +68,21 @@ impl Groups {
         self.compare_digests(&learners).await?;
         self.check_members(&ids, force).await?;
         self.check_caught_up(&learners).await?;
-        // The digests have gone through the log, so the catalog is that of this term.
+        // The digest requests were committed in this term, so the catalog is current.
         self.check_sole_owner().await?;
         check_catalog(&self.catalog(), Some(split_slot))?;
         if self.group().status().term != term {
             return Err(Unavailable::Busy("the leader has changed").into());
         }
         let epoch = self.next_epoch()?;
-        self.rpc().leaving.replace(ids.clone());
+        self.rpc().leaving_learners.replace(ids.clone());
         self.rpc().sequencer.reject_forwarded_from(&ids);
         let split = self.group().split(&ids, split_slot, epoch).await;
-        self.rpc().leaving.take();
+        self.rpc().leaving_learners.take();
         split?;
         if let Some(epoch) = epoch {
             let group = split_slot;
-            self.await_decision(Handover { group, epoch }).await?;
+            self.await_decision(SplitAttempt { group, epoch }).await?;
         }
         let addresses: Vec<&str> = learners.iter().map(|one| &one.address[..]).collect();
         tracing::info!(
@@ -108,14 +108,14 @@ impl Groups {
         Ok((catalog.version() >= version::THIRD && !self.is_bootstrapping()).then_some(last + 1))
     }
 
-    /// After a forced recovery, some of this group's slots may belong to a split that its log has lost. A new group
-    /// there would supersede their owner, which would drop its keys.
+    /// Checks that no other group owns some of this group's slots, as it may if a forced recovery has lost a split. A
+    /// new group on those slots would supersede that owner, which would then drop its keys.
     async fn check_sole_owner(&self) -> Result<(), ChangeError> {
         let conflict = || {
-            let (map, catalog) = (self.cluster.map.borrow(), self.catalog());
+            let (map, catalog) = (self.cluster.group_map.borrow(), self.catalog());
             let slots = catalog.slots();
             let mut others = map
-                .decided()
+                .decided_groups()
                 .map(|one| one.group)
                 .filter(|id| *id != slots.start);
             others.find_map(|id| match slots.contains(id) {
@@ -152,12 +152,12 @@ impl Groups {
         }
     }
 
-    /// The bytes of each slot.
+    /// Measures the data in each slot, in bytes.
     async fn slot_sizes(&self) -> Result<Vec<u64>, ChangeError> {
-        let (mut weights, mut walk) = (vec![0; SLOTS], Walk::new());
-        while let Some(slice) = walk.slice() {
+        let (mut weights, mut walk) = (vec![0; SLOTS], KeyspaceWalk::new());
+        while let Some(slice) = walk.current_slice() {
             let Reply::Array(shares) = self
-                .run(WEIGH, &[slice.code().to_string().as_bytes()])
+                .run_internal(MEASURE_SLOTS_ID, &[slice.to_code().to_string().as_bytes()])
                 .await?
             else {
                 return try_again("cannot weigh the slots");
@@ -165,7 +165,7 @@ impl Groups {
             let mut keys = 0;
             for share in shares {
                 let Reply::Bytes(share) = share else { continue };
-                for [low, high, bytes @ ..] in share.as_chunks::<WEIGHT_BYTES>().0 {
+                for [low, high, bytes @ ..] in share.as_chunks::<SIZE_RECORD_BYTES>().0 {
                     weights[usize::from(u16::from_le_bytes([*low, *high])) % SLOTS] +=
                         u64::from_le_bytes(*bytes);
                     keys += 1;
@@ -178,22 +178,24 @@ impl Groups {
 
     /// Compares the digests of the whole keyspace with each learner's, slice by slice through the log.
     async fn compare_digests(&self, learners: &[Member]) -> Result<(), ChangeError> {
-        let (rpc, mut walk, mut samples) = (self.rpc(), Walk::new(), Vec::new());
+        let (rpc, mut walk, mut samples) = (self.rpc(), KeyspaceWalk::new(), Vec::new());
         if let Some(mismatch) = rpc.digests.view().mismatch {
             return invalid(format!(
                 "the replicas of this group have diverged {mismatch}"
             ));
         }
-        while let Some(slice) = walk.slice() {
+        while let Some(slice) = walk.current_slice() {
             let index = rpc.sequencer.position().index;
             rpc.sequencer.request_digest(slice);
             let find_sample = || rpc.digests.sample_after(index, slice);
-            self.wait_until(SPLIT_WAIT_MS, || find_sample().is_some() || !self.leads())
-                .await;
+            self.wait_until(SPLIT_WAIT_MS, || {
+                find_sample().is_some() || !self.is_leader_with_quorum()
+            })
+            .await;
             let sample = find_sample().ok_or(Unavailable::Busy("the log makes no progress"))?;
-            walk.advance(sample.digest.entries());
+            walk.advance(sample.digest.entry_count());
             samples.push(sample);
-            if samples.len() == DIGESTS_RETAINED / 4 || walk.slice().is_none() {
+            if samples.len() == DIGESTS_RETAINED / 4 || walk.current_slice().is_none() {
                 let compared =
                     join_all(learners.iter().map(|one| self.compare_with(one, &samples))).await;
                 compared.into_iter().collect::<Result<(), _>>()?;
@@ -213,7 +215,7 @@ impl Groups {
         while Instant::now() < deadline && !self.has_stopped() {
             let remote = self
                 .rpc()
-                .digests_of(&address_of(learner))
+                .fetch_digests(&address_of(learner))
                 .await
                 .unwrap_or_default();
             let find = |sample: &DigestSample| remote.iter().find(|one| one.index == sample.index);
@@ -241,7 +243,7 @@ impl Groups {
         let deadline = Instant::now() + Duration::from_millis(SPLIT_WAIT_MS);
         while self.leader_of(id).is_none() && Instant::now() < deadline && !self.has_stopped() {
             rt::sleep(POLL_INTERVAL).await;
-            self.poll(id, false).await;
+            self.poll_group(id, false).await;
         }
     }
 }
@@ -266,7 +268,7 @@ fn check_catalog(catalog: &Catalog, slot: Option<u16>) -> Result<(), ChangeError
             slots.last()
         ));
     }
-    if catalog.undecided().is_some() {
+    if catalog.undecided_split().is_some() {
         return try_again("another split is in progress");
     }
     match catalog.has_unowned_keys() {
@@ -275,7 +277,7 @@ fn check_catalog(catalog: &Catalog, slot: Option<u16>) -> Result<(), ChangeError
     }
 }
 
-/// The first slot of the upper half of the bytes. Of several, the one nearest to the middle of the range.
+/// The slot that divides the bytes most evenly. Ties go to the slot nearest to the middle of the range.
 fn median_slot(weights: &[u64], slots: SlotRange) -> u16 {
     let weight = |slot: u16| weights[usize::from(slot)];
     let total: u64 = (slots.start..slots.end).map(weight).sum();

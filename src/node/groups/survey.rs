@@ -58,7 +58,8 @@ impl Survey {
         }
     }
 
-    /// Queries `contacts` and the nodes that they know, until every group but `group` has responded or the timeout.
+    /// Queries `contacts` and the nodes that they know, until all groups other than `group` have responded or the time
+    /// is up.
     pub async fn run(
         &mut self,
         transport: &Transport,
@@ -71,7 +72,7 @@ impl Survey {
         let mut queried = BTreeSet::new();
         loop {
             let mut known = listener.0.borrow().clone();
-            known.extend(self.map.members().map(|(_, one)| one.address.clone()));
+            known.extend(self.map.members().map(|(_, member)| member.address.clone()));
             known.remove(local);
             let is_complete = self
                 .map
@@ -146,8 +147,8 @@ impl Survey {
         members.map(|identity| identity.supported_version).min()
     }
 
-    /// The newest copy of the shared catalog that a leader has; the first group's, if that has one.
-    pub async fn shared_catalog(&self, transport: &Transport) -> Option<Bytes> {
+    /// Fetches the shared catalog from the first group's leader, or else from the leader with the newest revision.
+    pub async fn fetch_shared_catalog(&self, transport: &Transport) -> Option<Bytes> {
         let with_leader = self
             .map
             .ids()

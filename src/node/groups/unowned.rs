@@ -1,7 +1,8 @@
 //! The leader's part in dropping the keys that a split has left in the wrong group.
 //!
-//! One log entry allows the drop, and each replica then does it by itself (`shard/unowned.rs`). A second one ends it.
-//! A replica applies nothing after that until it is done, so the leader first waits for the members.
+//! One log entry allows the drop, which each replica then runs on its own (`shard/unowned.rs`). A second entry marks
+//! the drop as complete. A replica that has not finished stalls at that entry, so the leader first waits for the
+//! members.
 
 use std::time::{Duration, Instant};
 
@@ -12,19 +13,19 @@ use crate::base::error::Unavailable;
 use crate::base::limits::{DROP_POLL_MS, GOSSIP_TIMEOUT_MS, SPLIT_WAIT_MS};
 use crate::base::slot::SlotRange;
 use crate::catalog::version;
-use crate::command::group_split::{ALLOW_DROP, DROP, DROPPED};
+use crate::command::group_split::{ALLOW_DROP_ID, DROP_UNOWNED_ID, FINISH_DROP_ID};
 use crate::net::resp::owned::Reply;
 use crate::node::cluster::rpc;
 use crate::node::cluster::view::address_of;
 use crate::raft::{ChangeError, MemberState, PeerCall};
 use crate::rt::{self, net};
 
-use super::walk::Walk;
+use super::walk::KeyspaceWalk;
 use super::{Groups, ok_response};
 
-const POLL: Duration = Duration::from_millis(DROP_POLL_MS);
+const DROP_POLL_INTERVAL: Duration = Duration::from_millis(DROP_POLL_MS);
 
-fn encode(slots: SlotRange) -> Vec<u8> {
+fn encode_slots(slots: SlotRange) -> Vec<u8> {
     [slots.start.to_le_bytes(), slots.end.to_le_bytes()].concat()
 }
 
@@ -34,13 +35,16 @@ impl Groups {
         // The commands name `end`, and do nothing after a later split: a new leader's catalog may be outdated.
         let (term, end_arg) = (self.group().status().term, end.to_string());
         if self.catalog().version() >= version::THIRD {
-            self.run(ALLOW_DROP, &[end_arg.as_bytes()]).await?;
+            self.run_internal(ALLOW_DROP_ID, &[end_arg.as_bytes()])
+                .await?;
             let start = self.catalog().slots().start;
-            self.await_clean(SlotRange { start, end }, term).await?;
+            self.wait_until_dropped(SlotRange { start, end }, term)
+                .await?;
         } else {
             self.drop_through_log(&end_arg, term).await?;
         }
-        self.run(DROPPED, &[end_arg.as_bytes()]).await?;
+        self.run_internal(FINISH_DROP_ID, &[end_arg.as_bytes()])
+            .await?;
         let has_arrived = || !self.catalog.borrow().has_unowned_keys();
         self.wait_until(SPLIT_WAIT_MS, has_arrived).await;
         tracing::info!(
@@ -50,21 +54,21 @@ impl Groups {
         Ok(())
     }
 
-    /// Waits until this node has no keys outside `slots`. The other members then get as long again, or
-    /// [`SPLIT_WAIT_MS`] if that is more.
-    async fn await_clean(&self, slots: SlotRange, term: u64) -> Result<(), ChangeError> {
+    /// Waits until this node has no keys outside `slots`. Then waits for the other members for the same time again, and
+    /// at least [`SPLIT_WAIT_MS`].
+    async fn wait_until_dropped(&self, slots: SlotRange, term: u64) -> Result<(), ChangeError> {
         let started = Instant::now();
         while self.usage.borrow().clean_slots() != Some(slots) {
             self.check_term(term)?;
             if self.has_stopped() || self.catalog().slots() != slots {
                 return Err(ChangeError::Timeout("the drop was interrupted".into()));
             }
-            rt::sleep(POLL).await;
+            rt::sleep(DROP_POLL_INTERVAL).await;
         }
         let deadline = Instant::now() + started.elapsed().max(Duration::from_millis(SPLIT_WAIT_MS));
         while Instant::now() < deadline && self.is_member_dropping(slots).await {
             self.check_term(term)?;
-            rt::sleep(POLL).await;
+            rt::sleep(DROP_POLL_INTERVAL).await;
         }
         self.check_term(term)
     }
@@ -72,32 +76,35 @@ impl Groups {
     /// Whether another member reports that it still has keys outside `slots`.
     async fn is_member_dropping(&self, slots: SlotRange) -> bool {
         let state = self.group().state();
-        let is_dropping = async |one: &MemberState| {
-            let (address, request) = (address_of(&one.member), self.request(PeerCall::CleanSlots));
+        let is_dropping = async |peer: &MemberState| {
+            let (address, request) = (address_of(&peer.member), self.request(PeerCall::CleanSlots));
             let call = self.rpc().transport.call(&address, request.freeze());
             let response = net::with_timeout(Duration::from_millis(GOSSIP_TIMEOUT_MS), call).await;
             let response = response.and_then(Result::ok);
             let clean = response.as_deref().and_then(rpc::parse_ok);
-            clean.is_some_and(|clean| clean != encode(slots))
+            clean.is_some_and(|clean| clean != encode_slots(slots))
         };
-        let others = state.members.iter().filter(|one| {
-            one.is_reachable && !one.member.is_witness && one.member.id != state.node_id
+        let others = state.members.iter().filter(|peer| {
+            peer.is_reachable && !peer.member.is_witness && peer.member.id != state.node_id
         });
         join_all(others.map(is_dropping)).await.contains(&true)
     }
 
     pub fn serve_clean_slots(&self) -> Bytes {
         let slots = self.usage.borrow().clean_slots();
-        ok_response(&slots.map(encode).unwrap_or_default())
+        ok_response(&slots.map(encode_slots).unwrap_or_default())
     }
 
     /// At cluster version 2: one log entry for each slice of the keyspace.
     async fn drop_through_log(&self, end: &str, term: u64) -> Result<(), ChangeError> {
-        let mut walk = Walk::new();
-        while let Some(slice) = walk.slice() {
+        let mut walk = KeyspaceWalk::new();
+        while let Some(slice) = walk.current_slice() {
             self.check_term(term)?;
-            let slice = slice.code().to_string();
-            match self.run(DROP, &[end.as_bytes(), slice.as_bytes()]).await? {
+            let slice = slice.to_code().to_string();
+            match self
+                .run_internal(DROP_UNOWNED_ID, &[end.as_bytes(), slice.as_bytes()])
+                .await?
+            {
                 Reply::Int(keys) => walk.advance(keys as u64),
                 _ => return Err(ChangeError::Timeout("unexpected reply".into())),
             }
@@ -106,7 +113,7 @@ impl Groups {
     }
 
     fn check_term(&self, term: u64) -> Result<(), ChangeError> {
-        match self.leads() && self.group().status().term == term {
+        match self.is_leader_with_quorum() && self.group().status().term == term {
             true => Ok(()),
             false => Err(Unavailable::NoLeader.into()),
         }

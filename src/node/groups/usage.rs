@@ -1,5 +1,4 @@
-//! What the cores of a node report for partitioning: the size of their shards, and what clients do that a split would
-//! change.
+//! Statistics that the cores report for partitioning: shard sizes, and client commands that a split would affect.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +11,7 @@ use crate::base::sync::Mutex;
 
 /// The ways in which a split affects a command.
 #[derive(Clone, Copy)]
-pub enum Use {
+pub enum SplitImpact {
     /// A partitioned cluster rejects the command.
     CrossSlot,
     /// The command covers only the queried node's group, or is not forwarded to another.
@@ -22,22 +21,22 @@ pub enum Use {
 }
 
 /// Each kind, with its name in `INFO`.
-const USES: [(Use, &str); 3] = [
-    (Use::CrossSlot, "crossslot"),
-    (Use::PerGroup, "pergroup"),
-    (Use::SlotMap, "slotmap"),
+const IMPACT_NAMES: [(SplitImpact, &str); 3] = [
+    (SplitImpact::CrossSlot, "crossslot"),
+    (SplitImpact::PerGroup, "pergroup"),
+    (SplitImpact::SlotMap, "slotmap"),
 ];
 
 /// A node's usage totals. Each core adds to them about ten times a second.
 #[derive(Clone, Default)]
-pub struct Usage(Arc<Mutex<Totals>>);
+pub struct PartitionUsage(Arc<Mutex<Totals>>);
 
 #[derive(Default)]
 struct Totals {
     cores: Vec<CoreState>,
     /// By shard: its slots, if it has no keys outside them.
     clean_slots: BTreeMap<usize, Option<SlotRange>>,
-    counters: [UseCounter; USES.len()],
+    counters: [UseCounter; IMPACT_NAMES.len()],
 }
 
 /// A core as of its last report.
@@ -45,8 +44,8 @@ struct Totals {
 struct CoreState {
     keys: u64,
     bytes: u64,
-    /// Uses of [`Use::PerGroup`] that last without further commands, such as blocked clients.
-    ongoing: Vec<&'static str>,
+    /// Uses of [`SplitImpact::PerGroup`] that last without further commands, such as blocked clients.
+    ongoing_uses: Vec<&'static str>,
     /// The core's `follower-mode` is `forward`.
     forwards: bool,
 }
@@ -54,7 +53,7 @@ struct CoreState {
 #[derive(Default)]
 struct UseCounter {
     calls: u64,
-    /// Names with the time of their last use on the steady clock, the latest first.
+    /// Command names with the time of their last use on the monotonic clock, most recent first.
     names: Vec<(&'static str, u64)>,
 }
 
@@ -73,10 +72,15 @@ impl Totals {
         &mut self.cores[core]
     }
 
-    /// The names of a kind with the ms since their last use, the latest first.
-    fn ages_ms(&self, kind: Use) -> Vec<(&'static str, u64)> {
-        let cores = self.cores.iter().filter(|_| matches!(kind, Use::PerGroup));
-        let ongoing = cores.flat_map(|core| &core.ongoing).map(|name| (*name, 0));
+    /// The commands of this kind, each with the ms since its last use, most recent first.
+    fn ages_ms(&self, kind: SplitImpact) -> Vec<(&'static str, u64)> {
+        let cores = self
+            .cores
+            .iter()
+            .filter(|_| matches!(kind, SplitImpact::PerGroup));
+        let ongoing = cores
+            .flat_map(|core| &core.ongoing_uses)
+            .map(|name| (*name, 0));
         let (past, now_ms) = (
             self.counters[kind as usize].names.iter(),
             clock::monotonic_ms(),
@@ -94,12 +98,12 @@ impl Totals {
 
 /// One core's uses since its last report: a count and the names for each kind.
 #[derive(Default)]
-pub struct CoreUses([(u64, Vec<&'static str>); USES.len()]);
+pub struct CoreUses([(u64, Vec<&'static str>); IMPACT_NAMES.len()]);
 
 impl CoreUses {
     /// Counts a use. The first one of a command in an interval is reported at once.
     #[inline]
-    pub fn record(&mut self, kind: Use, name: &'static str, usage: &Usage) {
+    pub fn record(&mut self, kind: SplitImpact, name: &'static str, usage: &PartitionUsage) {
         let (count, names) = &mut self.0[kind as usize];
         *count += 1;
         if !names.iter().any(|known| std::ptr::eq(*known, name)) {
@@ -108,7 +112,7 @@ impl CoreUses {
         }
     }
 
-    pub fn report(&mut self, usage: &Usage) {
+    pub fn report(&mut self, usage: &PartitionUsage) {
         for (index, uses) in self.0.iter_mut().enumerate() {
             if uses.0 > 0 {
                 usage.0.lock().counters[index].calls += std::mem::take(uses).0;
@@ -117,7 +121,7 @@ impl CoreUses {
     }
 }
 
-impl Usage {
+impl PartitionUsage {
     pub fn set_size(&self, core: usize, keys: u64, bytes: u64) {
         let mut totals = self.0.lock();
         let state = totals.core(core);
@@ -135,11 +139,11 @@ impl Usage {
     pub fn set_ongoing(&self, core: usize, ongoing: Vec<&'static str>, forwards: bool) {
         let mut totals = self.0.lock();
         let state = totals.core(core);
-        let mut ended = std::mem::replace(&mut state.ongoing, ongoing);
-        ended.retain(|name| !state.ongoing.contains(name));
+        let mut ended = std::mem::replace(&mut state.ongoing_uses, ongoing);
+        ended.retain(|name| !state.ongoing_uses.contains(name));
         state.forwards = forwards;
         for name in ended {
-            totals.counters[Use::PerGroup as usize].record_name(name);
+            totals.counters[SplitImpact::PerGroup as usize].record_name(name);
         }
     }
 
@@ -156,7 +160,7 @@ impl Usage {
     }
 
     #[cold]
-    fn record_name(&self, kind: Use, name: &'static str) {
+    fn record_name(&self, kind: SplitImpact, name: &'static str) {
         self.0.lock().counters[kind as usize].record_name(name);
     }
 
@@ -165,13 +169,13 @@ impl Usage {
         self.0.lock().counters = Default::default();
     }
 
-    /// The uses of a kind that a split would break. A cluster client reads the slot map once and may live for
-    /// months, so that never expires; it is harmless unless this node forwards.
-    pub fn at_risk(&self, kind: Use) -> Vec<&'static str> {
+    /// The recently used commands of this kind, which a split would break. A read of the slot map never expires,
+    /// because a cluster client may keep the map for months; it counts only if this node forwards.
+    pub fn commands_at_risk(&self, kind: SplitImpact) -> Vec<&'static str> {
         let totals = self.0.lock();
         let counts = |age_ms: u64| match kind {
-            Use::SlotMap => totals.cores.iter().any(|core| core.forwards),
-            Use::CrossSlot | Use::PerGroup => age_ms < INCOMPATIBLE_USE_WINDOW_MS,
+            SplitImpact::SlotMap => totals.cores.iter().any(|core| core.forwards),
+            SplitImpact::CrossSlot | SplitImpact::PerGroup => age_ms < INCOMPATIBLE_USE_WINDOW_MS,
         };
         let ages = totals.ages_ms(kind).into_iter();
         ages.filter_map(|(name, age_ms)| counts(age_ms).then_some(name))
@@ -179,9 +183,9 @@ impl Usage {
     }
 
     /// The usage fields of `INFO cluster`.
-    pub fn fields(&self) -> Fields {
+    pub fn info_fields(&self) -> Fields {
         let (totals, mut fields) = (self.0.lock(), Fields::new());
-        for (kind, prefix) in USES {
+        for (kind, prefix) in IMPACT_NAMES {
             let ages = totals.ages_ms(kind);
             let names: Vec<&str> = ages.iter().map(|(name, _)| *name).collect();
             let idle_s = ages

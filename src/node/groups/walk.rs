@@ -1,40 +1,40 @@
 //! A walk over the whole keyspace, in slices that take about a millisecond each.
 
-use crate::base::limits::WALK_KEYS_MAX;
-use crate::data::keyspace::OrderSlice;
+use crate::base::limits::WALK_STEP_KEYS_MAX;
+use crate::data::keyspace::ScanOrderRange;
 
 /// Makes the first slice small with any number of keys.
 const PREFIX_BITS_INITIAL: u8 = 20;
 
-pub(super) struct Walk {
-    next: Option<OrderSlice>,
+pub(super) struct KeyspaceWalk {
+    next: Option<ScanOrderRange>,
     prefix_bits: u8,
 }
 
-impl Walk {
-    pub fn new() -> Walk {
-        Walk {
-            next: Some(OrderSlice::starting_at(0, PREFIX_BITS_INITIAL)),
+impl KeyspaceWalk {
+    pub fn new() -> KeyspaceWalk {
+        KeyspaceWalk {
+            next: Some(ScanOrderRange::starting_at(0, PREFIX_BITS_INITIAL)),
             prefix_bits: PREFIX_BITS_INITIAL,
         }
     }
 
     /// The slice to visit; `None` at the end.
-    pub fn slice(&self) -> Option<OrderSlice> {
+    pub fn current_slice(&self) -> Option<ScanOrderRange> {
         self.next
     }
 
     /// Moves to the next slice, sized by the number of `keys` in the current one.
     pub fn advance(&mut self, keys: u64) {
-        if keys > WALK_KEYS_MAX {
+        if keys > WALK_STEP_KEYS_MAX {
             self.prefix_bits += 1;
-        } else if keys < WALK_KEYS_MAX / 2 {
+        } else if keys < WALK_STEP_KEYS_MAX / 2 {
             self.prefix_bits = self.prefix_bits.saturating_sub(1);
         }
-        let start = self.next.and_then(OrderSlice::end);
-        self.next = start.map(|start| OrderSlice::starting_at(start, self.prefix_bits));
+        let start = self.next.and_then(ScanOrderRange::end);
+        self.next = start.map(|start| ScanOrderRange::starting_at(start, self.prefix_bits));
         // A slice is smaller than asked for unless its start is aligned.
-        self.prefix_bits = self.next.map_or(0, |slice| (slice.code() >> 32) as u8);
+        self.prefix_bits = self.next.map_or(0, |slice| (slice.to_code() >> 32) as u8);
     }
 }
 
@@ -45,13 +45,13 @@ mod tests {
     #[test]
     fn the_slices_cover_everything_and_stay_small() {
         for (keys, steps_max) in [(0u64, 25), (10_000_000, 10_000)] {
-            let (mut walk, mut next, mut steps) = (Walk::new(), 0u128, 0);
-            while let Some(slice) = walk.slice() {
+            let (mut walk, mut next, mut steps) = (KeyspaceWalk::new(), 0u128, 0);
+            while let Some(slice) = walk.current_slice() {
                 let (first, last) = slice.bounds();
                 assert_eq!(u128::from(first), next);
                 next = u128::from(last) + 1;
                 let share = ((u128::from(keys) * (next - u128::from(first))) >> 64) as u64;
-                assert!(share <= WALK_KEYS_MAX);
+                assert!(share <= WALK_STEP_KEYS_MAX);
                 walk.advance(share);
                 steps += 1;
             }

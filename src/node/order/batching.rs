@@ -10,8 +10,8 @@ use bytes::Bytes;
 
 use crate::base::clock;
 use crate::base::error::Unavailable;
-use crate::base::limits::{ENTRY_BYTES_SOFT, ENTRY_PARTS_MAX, UNSYNCED_GRACE_MS};
-use crate::data::keyspace::OrderSlice;
+use crate::base::limits::{ENTRY_BATCHES_MAX, ENTRY_BYTES_SOFT, UNSYNCED_GRACE_MS};
+use crate::data::keyspace::ScanOrderRange;
 
 use super::entry::{self, BatchId, EntryWriter};
 use super::eviction::Eviction;
@@ -27,7 +27,7 @@ pub struct Batcher {
     /// Forwarded batches take priority in the next entry, if they and the local ones do not both fit.
     forwarded_first: bool,
     /// The slice whose digest the next entry requests.
-    digest_due: Option<OrderSlice>,
+    digest_due: Option<ScanOrderRange>,
     /// Until then, entries without a client's write are not synced.
     unsynced_until_ms: u64,
 }
@@ -74,7 +74,7 @@ impl Batcher {
         });
     }
 
-    pub fn request_digest(&mut self, slice: OrderSlice) {
+    pub fn request_digest(&mut self, slice: ScanOrderRange) {
         self.digest_due = Some(slice);
     }
 
@@ -136,7 +136,7 @@ impl Batcher {
         let bytes = evictions.len() + forwarded_bytes + run.bytes;
         let mut writer = EntryWriter::new(bytes, parts + 2);
         if !evictions.is_empty() {
-            writer.push(entry::LEADER, &evictions);
+            writer.push(entry::LEADER_BATCH_ID, &evictions);
         }
         let (mut sync, mut responders) = (false, Vec::with_capacity(taken.len()));
         for forwarded in taken {
@@ -149,7 +149,7 @@ impl Batcher {
         if let Some(slice) = digest {
             let id = BatchId {
                 node: entry::DIGEST_NODE,
-                number: slice.code(),
+                number: slice.to_code(),
             };
             writer.push(id, &[]);
         }
@@ -174,7 +174,7 @@ impl Batcher {
     fn local_run(&self, queue: &Queue) -> BatchRun {
         let share = if self.forwarded.is_empty() { 1 } else { 2 };
         let bytes_max = ENTRY_BYTES_SOFT / share;
-        queue.next_run(RunTarget::Group, bytes_max, ENTRY_PARTS_MAX / share)
+        queue.next_run(RunTarget::Group, bytes_max, ENTRY_BATCHES_MAX / share)
     }
 
     /// Takes the forwarded batches that fit into the next entry, along with `run` or instead of it. Rejects batches
@@ -194,7 +194,7 @@ impl Batcher {
                 continue;
             }
             bytes += next.commands.len();
-            let is_full = bytes > bytes_max || taken.len() + run.batches == ENTRY_PARTS_MAX;
+            let is_full = bytes > bytes_max || taken.len() + run.batches == ENTRY_BATCHES_MAX;
             if is_full && !(taken.is_empty() && may_be_large) {
                 self.forwarded.push_front(next);
                 break;

@@ -1,4 +1,4 @@
-//! The payload format of a log entry: a header and a list of batches.
+//! The payload format of a log entry: a header and a list of *parts*, each of which holds one batch.
 //!
 //! | bytes | meaning |
 //! |---|---|
@@ -22,19 +22,19 @@ use crate::base::legacy;
 const VERSION: u8 = 2;
 
 /// Bytes before the first part.
-const PREFIX_BYTES: usize = 19;
+const ENTRY_HEADER_BYTES: usize = 19;
 
 /// Bytes of a part before its commands.
-const PART_BYTES: usize = 20;
+const PART_HEADER_BYTES: usize = 20;
 
 /// Bytes before the commands of an entry with one part. A batch reserves them at the start of its buffer.
-pub const HEAD_BYTES: usize = PREFIX_BYTES + PART_BYTES;
+pub const RESERVED_HEADER_BYTES: usize = ENTRY_HEADER_BYTES + PART_HEADER_BYTES;
 
 /// The reserved node id of the part that requests a digest.
 pub const DIGEST_NODE: u64 = 0;
 
 /// The id of a part with the leader's internal commands. Evictions precede all other parts.
-pub const LEADER: BatchId = BatchId {
+pub const LEADER_BATCH_ID: BatchId = BatchId {
     node: u64::MAX,
     number: 0,
 };
@@ -43,57 +43,61 @@ pub const LEADER: BatchId = BatchId {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BatchId {
     pub node: u64,
-    /// Never used twice by a node, restarts included.
+    /// The batch's sequence number. A node never reuses one, even across restarts.
     pub number: u64,
 }
 
-/// Builds a single-batch entry in place. `buffer` must start with [`HEAD_BYTES`] reserved bytes.
+/// Builds a single-batch entry in place. `buffer` must start with [`RESERVED_HEADER_BYTES`] reserved bytes.
 pub fn seal_one(mut buffer: Vec<u8>, id: BatchId, now_ms: u64, seed: u64) -> Bytes {
-    let length = buffer.len() - HEAD_BYTES;
-    write_prefix(&mut buffer, now_ms, seed, 1);
-    write_part(&mut buffer[PREFIX_BYTES..], id, length);
+    let length = buffer.len() - RESERVED_HEADER_BYTES;
+    write_entry_header(&mut buffer, now_ms, seed, 1);
+    write_part_header(&mut buffer[ENTRY_HEADER_BYTES..], id, length);
     Bytes::from(buffer)
 }
 
 /// Collects batches into one entry.
 pub struct EntryWriter {
     payload: Vec<u8>,
-    parts: u16,
+    part_count: u16,
 }
 
 impl EntryWriter {
     /// Allocates for `bytes` of commands in `parts` parts.
     pub fn new(bytes: usize, parts: usize) -> Self {
-        let mut payload = Vec::with_capacity(PREFIX_BYTES + parts * PART_BYTES + bytes);
-        payload.resize(PREFIX_BYTES, 0);
-        EntryWriter { payload, parts: 0 }
+        let mut payload =
+            Vec::with_capacity(ENTRY_HEADER_BYTES + parts * PART_HEADER_BYTES + bytes);
+        payload.resize(ENTRY_HEADER_BYTES, 0);
+        EntryWriter {
+            payload,
+            part_count: 0,
+        }
     }
 
     pub fn push(&mut self, id: BatchId, commands: &[u8]) {
         let start = self.payload.len();
-        self.payload.resize(start + PART_BYTES, 0);
-        write_part(&mut self.payload[start..], id, commands.len());
+        self.payload.resize(start + PART_HEADER_BYTES, 0);
+        write_part_header(&mut self.payload[start..], id, commands.len());
         self.payload.extend_from_slice(commands);
-        self.parts += 1;
+        self.part_count += 1;
     }
 
     pub fn seal(mut self, now_ms: u64, seed: u64) -> Bytes {
-        write_prefix(&mut self.payload, now_ms, seed, self.parts);
+        write_entry_header(&mut self.payload, now_ms, seed, self.part_count);
         Bytes::from(self.payload)
     }
 }
 
-fn write_prefix(payload: &mut [u8], now_ms: u64, seed: u64, parts: u16) {
+fn write_entry_header(payload: &mut [u8], now_ms: u64, seed: u64, parts: u16) {
     payload[0] = VERSION;
     payload[1..9].copy_from_slice(&now_ms.to_le_bytes());
     payload[9..17].copy_from_slice(&seed.to_le_bytes());
     payload[17..19].copy_from_slice(&parts.to_le_bytes());
 }
 
-fn write_part(head: &mut [u8], id: BatchId, length: usize) {
-    head[..8].copy_from_slice(&id.node.to_le_bytes());
-    head[8..16].copy_from_slice(&id.number.to_le_bytes());
-    head[16..20].copy_from_slice(&(length as u32).to_le_bytes());
+fn write_part_header(header: &mut [u8], id: BatchId, length: usize) {
+    header[..8].copy_from_slice(&id.node.to_le_bytes());
+    header[8..16].copy_from_slice(&id.number.to_le_bytes());
+    header[16..20].copy_from_slice(&(length as u32).to_le_bytes());
 }
 
 /// Time and seed of an entry.
@@ -105,12 +109,12 @@ pub fn time_and_seed(payload: &[u8]) -> (u64, u64) {
 }
 
 /// Returns each batch's id and the byte range of its commands, or `None` if `payload` is malformed.
-pub fn parts(payload: &[u8]) -> Option<Vec<(BatchId, Range<usize>)>> {
-    if *payload.first()? != VERSION && !legacy::raft::is_entry(payload) {
+pub fn decode_parts(payload: &[u8]) -> Option<Vec<(BatchId, Range<usize>)>> {
+    if *payload.first()? != VERSION && !legacy::raft::is_legacy_entry(payload) {
         return None;
     }
     let count = u16::from_le_bytes([*payload.get(17)?, *payload.get(18)?]);
-    let mut offset = PREFIX_BYTES;
+    let mut offset = ENTRY_HEADER_BYTES;
     let mut parts = Vec::with_capacity(usize::from(count));
     for _ in 0..count {
         let id = BatchId {
@@ -118,10 +122,10 @@ pub fn parts(payload: &[u8]) -> Option<Vec<(BatchId, Range<usize>)>> {
             number: read_u64(payload, offset + 8)?,
         };
         let length = payload
-            .get(offset + 16..offset + PART_BYTES)?
+            .get(offset + 16..offset + PART_HEADER_BYTES)?
             .try_into()
             .ok()?;
-        let start = offset + PART_BYTES;
+        let start = offset + PART_HEADER_BYTES;
         offset = start + u32::from_le_bytes(length) as usize;
         payload.get(start..offset)?;
         parts.push((id, start..offset));
@@ -151,18 +155,24 @@ mod tests {
             }
             let payload = writer.seal(11, 12);
             assert_eq!(time_and_seed(&payload), (11, 12));
-            let read = parts(&payload).unwrap();
+            let read = decode_parts(&payload).unwrap();
             assert_eq!(read.len(), count);
             for (number, (found, range)) in read.into_iter().enumerate() {
                 assert_eq!(found, batch_id(number as u64));
                 assert_eq!(payload[range], vec![number as u8; number]);
             }
         }
-        let mut buffer = vec![0; HEAD_BYTES];
+        let mut buffer = vec![0; RESERVED_HEADER_BYTES];
         buffer.extend_from_slice(b"commands");
         let payload = seal_one(buffer, batch_id(3), 1, 2);
-        let read = parts(&payload).unwrap();
-        assert_eq!(read, [(batch_id(3), HEAD_BYTES..HEAD_BYTES + 8)]);
+        let read = decode_parts(&payload).unwrap();
+        assert_eq!(
+            read,
+            [(
+                batch_id(3),
+                RESERVED_HEADER_BYTES..RESERVED_HEADER_BYTES + 8
+            )]
+        );
     }
 
     #[test]
@@ -172,7 +182,7 @@ mod tests {
         writer.push(batch_id(2), b"two");
         let payload = writer.seal(1, 2);
         for length in 0..payload.len() {
-            assert!(parts(&payload[..length]).is_none(), "{length}");
+            assert!(decode_parts(&payload[..length]).is_none(), "{length}");
         }
     }
 }

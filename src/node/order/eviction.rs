@@ -15,7 +15,7 @@ use crate::base::limits::{
     DEFRAG_BYTES_MIN, ENTRY_BYTES_SOFT, EVICTION_RETRY_MS, VICTIMS_VALID_MS,
 };
 use crate::base::slot::slot_of;
-use crate::command::{EVICT, mutation};
+use crate::command::{EVICT_ID, mutation};
 use crate::data::keyspace::{Victim, Victims};
 use crate::rt::memory;
 
@@ -50,7 +50,7 @@ pub struct Eviction {
     /// The tag of each entry in flight, and the bytes that its evictions will free.
     in_flight: Vec<(u64, u64)>,
     /// The size of the last entry's writes.
-    last_bytes: u64,
+    last_entry_bytes: u64,
     /// Shards that have yet to respond in the current search.
     pending_shards: usize,
     /// No shard that has responded so far has an evictable key.
@@ -79,7 +79,7 @@ impl Eviction {
         if over > 0 {
             return over.min(incoming + limit / STEP_DIVISOR);
         }
-        let fragmented = memory::wasted()
+        let fragmented = memory::fragmented_bytes()
             .saturating_sub(DEFRAG_BYTES_MIN.max(limit / FRAGMENTATION_IGNORED_DIVISOR));
         let needed = needed + fragmented.min(limit / FRAGMENTATION_CAP_DIVISOR);
         needed.saturating_sub(limit + in_flight).min(2 * incoming)
@@ -109,7 +109,7 @@ impl Eviction {
         if since_empty_ms.is_some_and(|ms| ms < EVICTION_RETRY_MS) {
             return None;
         }
-        let wanted = self.excess_bytes(2 * self.last_bytes + RESERVE_BYTES);
+        let wanted = self.excess_bytes(2 * self.last_entry_bytes + RESERVE_BYTES);
         (wanted > self.candidate_bytes).then(|| wanted - self.candidate_bytes)
     }
 
@@ -122,18 +122,18 @@ impl Eviction {
     pub fn add(&mut self, victims: Victims, now_ms: u64) {
         self.pending_shards = self.pending_shards.saturating_sub(1);
         self.none_left &= victims.none_left;
-        self.none_found &= victims.found.is_empty();
+        self.none_found &= victims.keys.is_empty();
         if self.pending_shards == 0 {
             self.is_exhausted = self.none_left;
             self.empty_search_ms = self.none_found.then_some(now_ms);
         }
-        let victims = victims.found;
+        let victims = victims.keys;
         if self.candidates.is_empty() {
             self.candidates_since_ms = now_ms;
         }
-        self.candidate_bytes += victims.iter().map(|one| one.bytes).sum::<u64>();
+        self.candidate_bytes += victims.iter().map(|victim| victim.bytes).sum::<u64>();
         self.candidates.extend(victims);
-        self.candidates.sort_by_key(|one| one.score);
+        self.candidates.sort_by_key(|victim| victim.score);
     }
 
     /// Encodes the evictions for entry `tag`, which carries `incoming` bytes of writes. The result is empty if none is
@@ -144,7 +144,7 @@ impl Eviction {
             return commands;
         }
         if incoming > 0 {
-            self.last_bytes = incoming as u64;
+            self.last_entry_bytes = incoming as u64;
         }
         let (excess, mut bytes) = (self.excess_bytes(incoming as u64), 0);
         while bytes < excess
@@ -154,7 +154,7 @@ impl Eviction {
             bytes += victim.bytes;
             let (slot, version) = (slot_of(&victim.key), victim.version.to_le_bytes());
             let arguments: [&[u8]; 2] = [&victim.key, &version];
-            mutation::write_slices(&mut commands, EVICT, slot, victim.db, &arguments);
+            mutation::write_slices(&mut commands, EVICT_ID, slot, victim.db, &arguments);
         }
         self.candidate_bytes = self.candidate_bytes.saturating_sub(bytes);
         if bytes > 0 {

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use futures::channel::oneshot;
 
 use crate::base::error::Unavailable;
-use crate::base::limits::{ENTRY_BYTES_SOFT, ENTRY_PARTS_MAX};
+use crate::base::limits::{ENTRY_BATCHES_MAX, ENTRY_BYTES_SOFT};
 
 use super::entry::{BatchId, EntryWriter};
 use super::output::Output;
@@ -63,7 +63,7 @@ impl ForwardResponder {
     pub fn complete(&self, result: Result<(), Unavailable>) {
         self.pending.set(self.pending.get().saturating_sub(1));
         match result {
-            Err(reason) if reason.is_refusal() => *self.failed.borrow_mut() = Some(reason),
+            Err(reason) if reason.had_no_effect() => *self.failed.borrow_mut() = Some(reason),
             Err(reason) => {
                 self.logged.set(true);
                 *self.failed.borrow_mut() = Some(reason);
@@ -134,7 +134,7 @@ impl BatchForwarder {
     /// Builds a call from the waiting batches, if there are any.
     pub fn prepare(&mut self, queue: &mut Queue, leader: u64, term: u64) {
         assert!(self.is_idle(), "only one forward call may be in flight");
-        let run = queue.next_run(RunTarget::Leader, ENTRY_BYTES_SOFT, ENTRY_PARTS_MAX);
+        let run = queue.next_run(RunTarget::Leader, ENTRY_BYTES_SOFT, ENTRY_BATCHES_MAX);
         if run.batches == 0 {
             return;
         }

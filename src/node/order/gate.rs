@@ -1,7 +1,7 @@
 //! Holds a node's batches in its queue while its group may not serve.
 //!
-//! A new group bounces every command until it owns its slots. A pipeline that reached its log on both sides of that
-//! point would run out of order, so the commands wait here instead.
+//! A new group rejects every command until it owns its slots. If the first commands of a pipeline were logged before
+//! that point and the rest after it, they would run out of order. So they all wait here.
 
 use futures::channel::oneshot;
 
@@ -30,7 +30,7 @@ impl Sequencer {
     ) -> oneshot::Receiver<Result<(), Unavailable>> {
         let (sender, outcome) = oneshot::channel();
         self.submit_forwarded(ForwardedBatch {
-            id: entry::LEADER,
+            id: entry::LEADER_BATCH_ID,
             commands: command.into(),
             sync: true,
             term,

@@ -32,11 +32,11 @@ pub struct GroupCommit {
     /// The recent minimum of `commit_time`: the network latency, without queueing under load.
     quorum_latency: Duration,
     last_proposed: Option<Instant>,
-    collecting: Option<Collecting>,
+    batch_window: Option<BatchWindow>,
 }
 
 /// How many commands the next entry waits for, and until when.
-struct Collecting {
+struct BatchWindow {
     commands: usize,
     until: Instant,
 }
@@ -44,26 +44,26 @@ struct Collecting {
 struct EntrySample {
     tag: u64,
     sync: bool,
-    proposed: Instant,
-    written: Option<Instant>,
+    proposed_at: Instant,
+    written_at: Option<Instant>,
 }
 
 impl GroupCommit {
-    /// An entry was proposed. With `sync`, [`GroupCommit::written`] follows.
-    pub fn proposed(&mut self, tag: u64, sync: bool, now: Instant) {
+    /// Records that an entry was proposed. With `sync`, a call to [`GroupCommit::on_written`] follows.
+    pub fn on_proposed(&mut self, tag: u64, sync: bool, now: Instant) {
         self.last_proposed = Some(now);
         self.sample.get_or_insert(EntrySample {
             tag,
             sync,
-            proposed: now,
-            written: None,
+            proposed_at: now,
+            written_at: None,
         });
     }
 
     /// Records that the newest entry was written locally.
-    pub fn written(&mut self, now: Instant) {
+    pub fn on_written(&mut self, now: Instant) {
         if let Some(sample) = &mut self.sample {
-            sample.written.get_or_insert(now);
+            sample.written_at.get_or_insert(now);
         }
     }
 
@@ -73,26 +73,26 @@ impl GroupCommit {
             return;
         };
         // A quorum of others may have been quicker than this node's disk.
-        let written = sample.written.unwrap_or(now);
-        self.write_time = moving_average(self.write_time, written - sample.proposed);
+        let written = sample.written_at.unwrap_or(now);
+        self.write_time = moving_average(self.write_time, written - sample.proposed_at);
         self.commit_time = moving_average(self.commit_time, now - written);
         self.sync_time = moving_average(
             self.sync_time,
             sample
-                .written
-                .map_or(Duration::from_nanos(1), |at| at - sample.proposed),
+                .written_at
+                .map_or(Duration::from_nanos(1), |at| at - sample.proposed_at),
         );
         // The estimate falls at once and rises slowly.
         let remote = now
             - if sample.sync {
                 written
             } else {
-                sample.proposed
+                sample.proposed_at
             };
         self.quorum_latency = remote.min(self.quorum_latency + remote / 16);
     }
 
-    /// When the next entry may follow those in flight; `None` unless the quorum is distant.
+    /// The earliest time to propose the next entry while others are in flight; `None` unless the quorum is distant.
     pub fn pipelines_at(&self) -> Option<Instant> {
         let is_distant = self.quorum_latency >= Duration::from_micros(DISTANT_QUORUM_US_MIN)
             && self.quorum_latency >= self.sync_time;
@@ -106,7 +106,7 @@ impl GroupCommit {
     /// After a commit, makes the next entry wait for `commands` commands: those just answered plus those queued.
     pub fn collect(&mut self, commands: usize, now: Instant) {
         let delay_max = (self.write_time + self.commit_time) / DELAY_DIVISOR;
-        self.collecting = self.waits_for_commit().then(|| Collecting {
+        self.batch_window = self.waits_for_commit().then(|| BatchWindow {
             commands,
             until: now + delay_max,
         });
@@ -114,9 +114,11 @@ impl GroupCommit {
 
     /// The time until which the next entry waits, with `commands` in the queue.
     pub fn collects_until(&mut self, commands: usize, now: Instant) -> Option<Instant> {
-        self.collecting
+        self.batch_window
             .take_if(|collecting| collecting.commands <= commands || collecting.until <= now);
-        self.collecting.as_ref().map(|collecting| collecting.until)
+        self.batch_window
+            .as_ref()
+            .map(|collecting| collecting.until)
     }
 
     /// Whether the next entry should wait for the commit of the one that was written.
@@ -129,16 +131,16 @@ impl GroupCommit {
 mod tests {
     use super::*;
 
-    fn entries(group_commit: &mut GroupCommit, count: u64, write_us: u64, commit_us: u64) {
+    fn simulate_entries(group_commit: &mut GroupCommit, count: u64, write_us: u64, commit_us: u64) {
         let mut now = Instant::now();
         for tag in 0..count {
-            group_commit.proposed(tag, true, now);
+            group_commit.on_proposed(tag, true, now);
             // A second entry in flight is not sampled.
-            group_commit.proposed(tag + 1, true, now);
+            group_commit.on_proposed(tag + 1, true, now);
             now += Duration::from_micros(write_us);
-            group_commit.written(now);
+            group_commit.on_written(now);
             now += Duration::from_micros(commit_us);
-            group_commit.written(now);
+            group_commit.on_written(now);
             group_commit.on_entry_done(tag, now);
         }
     }
@@ -147,11 +149,11 @@ mod tests {
     fn next_entry_waits_for_commit_only_if_it_follows_the_write_closely() {
         let mut group_commit = GroupCommit::default();
         assert!(!group_commit.waits_for_commit());
-        entries(&mut group_commit, 20, 400, 100);
+        simulate_entries(&mut group_commit, 20, 400, 100);
         assert!(group_commit.waits_for_commit());
-        entries(&mut group_commit, 20, 400, 1000);
+        simulate_entries(&mut group_commit, 20, 400, 1000);
         assert!(!group_commit.waits_for_commit());
-        entries(&mut group_commit, 40, 400, 100);
+        simulate_entries(&mut group_commit, 40, 400, 100);
         assert!(group_commit.waits_for_commit());
     }
 
@@ -161,19 +163,19 @@ mod tests {
             Some(group_commit.pipelines_at()? - group_commit.last_proposed?)
         };
         let mut group_commit = GroupCommit::default();
-        entries(&mut group_commit, 40, 100, 200);
+        simulate_entries(&mut group_commit, 40, 100, 200);
         assert_eq!(gap(&group_commit), None);
-        entries(&mut group_commit, 1, 100, 4000);
+        simulate_entries(&mut group_commit, 1, 100, 4000);
         assert_eq!(
             gap(&group_commit),
             None,
             "one slow commit does not make the quorum distant"
         );
-        entries(&mut group_commit, 200, 100, 15_900);
+        simulate_entries(&mut group_commit, 200, 100, 15_900);
         assert!((999..=1000).contains(&gap(&group_commit).unwrap().as_micros()));
-        entries(&mut group_commit, 200, 3000, 13_000);
+        simulate_entries(&mut group_commit, 200, 3000, 13_000);
         assert!((2999..=3000).contains(&gap(&group_commit).unwrap().as_micros()));
-        entries(&mut group_commit, 1, 100, 200);
+        simulate_entries(&mut group_commit, 1, 100, 200);
         assert_eq!(gap(&group_commit), None);
     }
 
@@ -187,7 +189,7 @@ mod tests {
             None,
             "nothing was measured yet"
         );
-        entries(&mut group_commit, 20, 500, 100);
+        simulate_entries(&mut group_commit, 20, 500, 100);
         group_commit.collect(10, now);
         assert_eq!(group_commit.collects_until(9, after(150)), Some(after(300)));
         assert_eq!(
@@ -206,7 +208,7 @@ mod tests {
             None,
             "time is over"
         );
-        entries(&mut group_commit, 40, 400, 1000);
+        simulate_entries(&mut group_commit, 40, 400, 1000);
         group_commit.collect(10, now);
         assert_eq!(
             group_commit.collects_until(1, now),

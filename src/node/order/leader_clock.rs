@@ -13,18 +13,19 @@ use super::sequencer::Sequencer;
 
 #[derive(Default)]
 pub(super) struct LeaderClock {
-    /// The last reading in Unix ms, and when it arrived. `None` on the leader, and under one of an older release.
+    /// The leader's last reported time in Unix ms, and when it arrived. `None` on the leader, or if the leader runs an
+    /// older release.
     reading: Option<(u64, Instant)>,
-    /// The time of the last entry applied since then, which may have travelled faster.
+    /// The timestamp of the last entry applied since that report. It may be newer than the estimate.
     entry_ms: u64,
-    /// By how much the local wall clock is ahead.
+    /// How far the local wall clock is ahead of the leader's.
     skew_ms: i64,
-    /// When the leader's time was last requested or received, on the steady clock.
+    /// When the leader's time was last requested or received, on the monotonic clock.
     polled_ms: u64,
 }
 
 impl LeaderClock {
-    /// Unix ms by which a read judges expiry.
+    /// The Unix time in ms against which reads check expiry.
     pub(super) fn now_ms(&self) -> u64 {
         match self.reading {
             Some((ms, at)) => (ms + at.elapsed().as_millis() as u64).max(self.entry_ms),
@@ -32,12 +33,12 @@ impl LeaderClock {
         }
     }
 
-    /// An entry of the current leader is applied.
+    /// Records the timestamp of an applied entry of the current leader.
     pub(super) fn observe_entry(&mut self, entry_ms: u64) {
         self.entry_ms = entry_ms;
     }
 
-    /// The leader read `leader_ms` within the `round_trip` that ended at `local_ms`.
+    /// Records the leader's time `leader_ms`, taken during a `round_trip` that ended at local time `local_ms`.
     fn observe(&mut self, leader_ms: u64, local_ms: u64, round_trip: Duration) {
         (self.reading, self.entry_ms) = (Some((leader_ms, Instant::now())), 0);
         // A slow round trip only bounds the skew, so the estimate moves no further than it must.
@@ -57,7 +58,7 @@ impl LeaderClock {
 }
 
 impl Sequencer {
-    /// The leader has sent its time with a read index.
+    /// Records the time that the leader sent with a read index.
     pub fn observe_leader_time(&self, leader_ms: u64, round_trip: Duration) {
         let mut leader_clock = self.leader_clock();
         leader_clock.observe(leader_ms, clock::now_ms(), round_trip);

@@ -48,7 +48,7 @@ impl MemoryUsage {
     #[inline]
     pub fn bytes(&self) -> u64 {
         let MemoryUsage::Dataset(dataset) = self else {
-            return memory::in_use();
+            return memory::used_bytes();
         };
         let cores = dataset.cores.iter();
         cores
@@ -59,7 +59,7 @@ impl MemoryUsage {
     /// The highest usage that [`MemoryUsage::sample`] has seen.
     pub fn peak_bytes(&self) -> u64 {
         match self {
-            MemoryUsage::Process => memory::in_use_peak(),
+            MemoryUsage::Process => memory::peak_used_bytes(),
             MemoryUsage::Dataset(dataset) => dataset.peak_bytes.load(Relaxed),
         }
     }
@@ -80,14 +80,14 @@ impl MemoryUsage {
     /// under a small limit it would displace all keys.
     pub fn database_bytes(&self, db: &Database) -> u64 {
         match self {
-            MemoryUsage::Process => db.bytes() as u64,
+            MemoryUsage::Process => db.memory_bytes() as u64,
             MemoryUsage::Dataset(_) => {
-                (db.table().bytes() + db.entry_bytes() + db.expiry_bytes()) as u64
+                (db.table().allocated_bytes() + db.entry_bytes() + db.expiry_bytes()) as u64
             }
         }
     }
 
-    /// Publishes a core's part. Without a `keyspace` the shard's last size stays. O(databases).
+    /// Publishes the size of a core's data. Without a `keyspace`, the shard's previous size is kept. O(databases).
     #[inline]
     pub fn publish(
         &self,

@@ -100,7 +100,7 @@ impl Proposals {
         let tag = self.next_tag;
         self.next_tag += 1;
         self.is_write_done = false;
-        self.group_commit.proposed(tag, sync, Instant::now());
+        self.group_commit.on_proposed(tag, sync, Instant::now());
         self.in_flight.push_back(Proposal {
             tag,
             term: status.term,
@@ -110,7 +110,7 @@ impl Proposals {
 
     /// Returns whether the completed log write allows another entry.
     pub fn on_log_write_done(&mut self, role: RaftRole) -> bool {
-        self.group_commit.written(Instant::now());
+        self.group_commit.on_written(Instant::now());
         let may_follow = role == RaftRole::Standalone || !self.group_commit.waits_for_commit();
         self.is_write_done = may_follow && !self.in_flight.is_empty();
         self.is_write_done

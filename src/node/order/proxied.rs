@@ -16,7 +16,7 @@ use crate::command::{by_id, durability_floor, mutation};
 use crate::net::resp::{Error, Protocol, encode_error};
 use crate::shard::{BatchOrigin, Caller};
 
-use super::entry::HEAD_BYTES;
+use super::entry::RESERVED_HEADER_BYTES;
 use super::proxy::ProxyReplies;
 use super::remote::{ALL, READ, RESP3, SYNC, flags_of};
 use super::sequencer::Sequencer;
@@ -33,8 +33,9 @@ const PROXIED_BIT: u64 = 1 << 63;
 pub struct ProxiedClients {
     calls: RefCell<BTreeMap<u64, ProxiedCall>>,
     /// Call numbers are never reused, because a reply may arrive late.
-    next: Cell<u64>,
-    /// `min-durability`. The sender has applied its own, but a node that cannot apply its log has an old one.
+    next_call_id: Cell<u64>,
+    /// The cluster's `min-durability`. The sender has already enforced it, but its value is outdated if it cannot apply
+    /// its log.
     min_durability: Cell<Option<Durability>>,
 }
 
@@ -42,17 +43,17 @@ pub struct ProxiedClients {
 struct ProxiedCall {
     /// In the order of the commands.
     replies: Vec<Option<Vec<u8>>>,
-    missing: usize,
+    missing_replies: usize,
     bytes: usize,
     /// The writes require all voters, whose acknowledgements are pending.
-    is_held: bool,
+    awaits_all_voters: bool,
     /// The log index in the response of another leader that has run the commands, or 0.
     remote_index: u64,
     sender: oneshot::Sender<Option<Bytes>>,
 }
 
 impl ProxiedCall {
-    fn set(&mut self, index: usize, reply: Vec<u8>) {
+    fn set_reply(&mut self, index: usize, reply: Vec<u8>) {
         let Some(entry) = self.replies.get_mut(index) else {
             return;
         };
@@ -60,7 +61,7 @@ impl ProxiedCall {
         let before = entry.replace(reply);
         match before {
             Some(before) => self.bytes -= before.len(),
-            None => self.missing -= 1,
+            None => self.missing_replies -= 1,
         }
     }
 
@@ -78,7 +79,7 @@ impl ProxiedCall {
 }
 
 impl Sequencer {
-    /// Sets the lowest level of other nodes' writes.
+    /// Sets the minimum durability of other nodes' writes.
     pub fn set_min_durability(&self, level: Durability) {
         self.proxied().min_durability.set(Some(level));
     }
@@ -93,20 +94,20 @@ impl Sequencer {
     /// Queues a proxied request. The receiver yields the response, or `None` if certainly nothing ran. Returns `None`
     /// if the request is malformed or has a blocking command.
     pub fn submit_proxied(&self, request: Bytes) -> Option<oneshot::Receiver<Option<Bytes>>> {
-        let number = self.proxied().next.get();
-        let submission = submission(request, PROXIED_BIT | number, self.min_durability())?;
+        let call_id = self.proxied().next_call_id.get();
+        let submission = decode_submission(request, PROXIED_BIT | call_id, self.min_durability())?;
         let (sender, response) = oneshot::channel();
         let callers = &submission.local.callers;
         let call = ProxiedCall {
             replies: callers.iter().map(|_| None).collect(),
-            missing: callers.len(),
+            missing_replies: callers.len(),
             bytes: 0,
-            is_held: submission.local.all && !submission.commands.is_empty(),
+            awaits_all_voters: submission.local.needs_all_voters && !submission.commands.is_empty(),
             remote_index: 0,
             sender,
         };
-        self.proxied().next.set(number + 1);
-        self.proxied().calls.borrow_mut().insert(number, call);
+        self.proxied().next_call_id.set(call_id + 1);
+        self.proxied().calls.borrow_mut().insert(call_id, call);
         self.submit(submission);
         self.parker().notify();
         Some(response)
@@ -118,80 +119,80 @@ impl Sequencer {
     }
 
     /// Records a shard's reply to a proxied command.
-    pub fn proxied_replied(&self, caller: &Caller, reply: Vec<u8>) {
+    pub fn on_proxied_reply(&self, caller: &Caller, reply: Vec<u8>) {
         self.update_call(caller.client, |call| {
             let reply = match call.bytes + reply.len() > PEER_RESPONSE_BYTES_MAX && call.bytes > 0 {
-                true => encoded(&TOO_LARGE),
+                true => error_bytes(&TOO_LARGE),
                 false => reply,
             };
-            call.set(caller.seq as usize, reply);
+            call.set_reply(caller.seq as usize, reply);
         });
     }
 
     /// Records the replies to a proxied batch that this node, no longer the leader, has proxied in turn.
-    pub fn proxied_relayed(&self, local: &BatchOrigin, replies: &ProxyReplies) {
+    pub fn on_proxied_relay(&self, local: &BatchOrigin, replies: &ProxyReplies) {
         let Some(first) = local.callers.first() else {
             return;
         };
         self.update_call(first.client, |call| {
-            call.is_held = false;
+            call.awaits_all_voters = false;
             call.remote_index = replies.index;
             for (caller, reply) in local.callers.iter().zip(&replies.replies) {
-                let refusal = || encoded(&Error::new(replies.reason.to_string()));
+                let refusal = || error_bytes(&Error::new(replies.reason.to_string()));
                 let reply = reply.as_ref().map_or_else(refusal, |reply| reply.to_vec());
-                call.set(caller.seq as usize, reply);
+                call.set_reply(caller.seq as usize, reply);
             }
         });
     }
 
     /// Handles the rejection of a proxied batch. If nothing of its call has run, the whole call is rejected.
-    pub fn proxied_rejected(&self, local: &BatchOrigin, reason: &Unavailable) {
+    pub fn on_proxied_rejected(&self, local: &BatchOrigin, reason: &Unavailable) {
         let Some(first) = local.callers.first() else {
             return;
         };
         // On `NoReplicas` only the writes are rejected; the reads still run.
         let reads_continue = *reason == Unavailable::NoReplicas;
-        if reason.is_refusal() && !reads_continue {
+        if reason.had_no_effect() && !reads_continue {
             let mut calls = self.proxied().calls.borrow_mut();
             if let Some(call) = calls.remove(&(first.client & !PROXIED_BIT)) {
                 let _ = call.sender.send(None);
             }
             return;
         }
-        let error = encoded(&Error::new(reason.to_string()));
+        let error = error_bytes(&Error::new(reason.to_string()));
         self.update_call(first.client, |call| {
-            call.is_held = false;
+            call.awaits_all_voters = false;
             let refused = local.callers.iter();
-            for caller in refused.filter(|caller| !(reads_continue && caller.read)) {
-                call.set(caller.seq as usize, error.clone());
+            for caller in refused.filter(|caller| !(reads_continue && caller.is_read)) {
+                call.set_reply(caller.seq as usize, error.clone());
             }
         });
     }
 
     /// Releases a batch that waited for all voters. An `error` replaces the replies to its writes.
-    pub fn proxied_released(&self, local: &BatchOrigin, error: Option<&Error>) {
+    pub fn on_proxied_released(&self, local: &BatchOrigin, error: Option<&Error>) {
         let Some(first) = local.callers.first() else {
             return;
         };
         self.update_call(first.client, |call| {
-            call.is_held = false;
+            call.awaits_all_voters = false;
             if let Some(error) = error {
-                let writes = local.callers.iter().filter(|caller| !caller.read);
-                writes.for_each(|caller| call.set(caller.seq as usize, encoded(error)));
+                let writes = local.callers.iter().filter(|caller| !caller.is_read);
+                writes.for_each(|caller| call.set_reply(caller.seq as usize, error_bytes(error)));
             }
         });
     }
 
     /// Applies `change` to a call, and responds once the call is complete.
     fn update_call(&self, client: u64, change: impl FnOnce(&mut ProxiedCall)) {
-        let (number, mut calls) = (client & !PROXIED_BIT, self.proxied().calls.borrow_mut());
-        let Some(call) = calls.get_mut(&number) else {
+        let (call_id, mut calls) = (client & !PROXIED_BIT, self.proxied().calls.borrow_mut());
+        let Some(call) = calls.get_mut(&call_id) else {
             return;
         };
         change(call);
-        if call.missing == 0
-            && !call.is_held
-            && let Some(call) = calls.remove(&number)
+        if call.missing_replies == 0
+            && !call.awaits_all_voters
+            && let Some(call) = calls.remove(&call_id)
         {
             call.respond(self.position().index);
         }
@@ -201,14 +202,14 @@ impl Sequencer {
 static TOO_LARGE: Error =
     Error::fixed("UNCERTAIN the combined replies are too large to be proxied by this node");
 
-fn encoded(error: &Error) -> Vec<u8> {
+fn error_bytes(error: &Error) -> Vec<u8> {
     let mut bytes = Vec::new();
     encode_error(error, &mut bytes);
     bytes
 }
 
 /// Decodes a request into a batch for `client`. Returns `None` if it is malformed or has a blocking command.
-fn submission(mut request: Bytes, client: u64, minimum: Durability) -> Option<Submission> {
+fn decode_submission(mut request: Bytes, client: u64, minimum: Durability) -> Option<Submission> {
     let mut flags = request.try_get_u8().ok()?;
     let count = request.try_get_u32_le().ok()? as usize;
     if count == 0 || count > request.len() {
@@ -224,22 +225,22 @@ fn submission(mut request: Bytes, client: u64, minimum: Durability) -> Option<Su
     let (mut next, mut callers) = ([&writes[..], &reads[..]], Vec::with_capacity(count));
     let mut spans = Vec::new();
     for (seq, command) in commands.iter().enumerate() {
-        let read = command & READ != 0;
-        let rest = &mut next[usize::from(read)];
-        let head = mutation::head(rest)?;
-        if by_id(head.id)?.blocks(mutation::args(rest, head, &mut spans)?) {
+        let is_read = command & READ != 0;
+        let rest = &mut next[usize::from(is_read)];
+        let header = mutation::parse_header(rest)?;
+        if by_id(header.id)?.blocks(mutation::parse_args(rest, header, &mut spans)?) {
             return None;
         }
-        if !read {
-            flags |= flags_of(durability_floor(head.id, minimum));
+        if !is_read {
+            flags |= flags_of(durability_floor(header.id, minimum));
         }
-        *rest = &rest[head.length..];
+        *rest = &rest[header.length..];
         callers.push(Caller {
             client,
             seq: seq as u32,
             core: 0,
-            read,
-            ordered: true,
+            is_read,
+            is_ordered: true,
             protocol: match command & RESP3 {
                 0 => Protocol::Resp2,
                 _ => Protocol::Resp3,
@@ -252,8 +253,8 @@ fn submission(mut request: Bytes, client: u64, minimum: Durability) -> Option<Su
     let mut batch = Submission {
         sync: flags & SYNC != 0,
         local: BatchOrigin {
-            origin: REMOTE_ORIGIN,
-            all: flags & ALL != 0,
+            core: REMOTE_ORIGIN,
+            needs_all_voters: flags & ALL != 0,
             sync: flags & SYNC != 0,
             callers,
             reads: reads.to_vec(),
@@ -262,8 +263,8 @@ fn submission(mut request: Bytes, client: u64, minimum: Durability) -> Option<Su
         ..Submission::default()
     };
     if !writes.is_empty() {
-        batch.commands.reserve(HEAD_BYTES + writes.len());
-        batch.commands.resize(HEAD_BYTES, 0);
+        batch.commands.reserve(RESERVED_HEADER_BYTES + writes.len());
+        batch.commands.resize(RESERVED_HEADER_BYTES, 0);
         batch.commands.extend_from_slice(&writes);
     }
     batch.local.bytes = batch.bytes();
@@ -274,7 +275,7 @@ fn submission(mut request: Bytes, client: u64, minimum: Durability) -> Option<Su
 mod tests {
     use super::super::remote::Request;
     use super::*;
-    use crate::command::{CATALOG, by_name};
+    use crate::command::{CATALOG_CHANGE_ID, by_name};
 
     #[test]
     fn the_leader_raises_proxied_writes_to_the_minimum() {
@@ -284,16 +285,16 @@ mod tests {
             (del, Durability::High, (true, false)),
             (del, Durability::All, (true, true)),
             (get, Durability::All, (false, false)),
-            (CATALOG, Durability::Low, (true, false)),
-            (CATALOG, Durability::All, (true, false)),
+            (CATALOG_CHANGE_ID, Durability::Low, (true, false)),
+            (CATALOG_CHANGE_ID, Durability::All, (true, false)),
         ] {
             let (mut command, mut request) =
                 (Vec::new(), Request::with_durability(Durability::Low));
-            mutation::write_slices(&mut command, id, mutation::MANY, 0, &[b"k"]);
+            mutation::write_slices(&mut command, id, mutation::NO_SINGLE_SLOT, 0, &[b"k"]);
             request.push(&command, id == get, Protocol::Resp2);
-            let batch = submission(request.to_bytes(), PROXIED_BIT, minimum).unwrap();
+            let batch = decode_submission(request.to_bytes(), PROXIED_BIT, minimum).unwrap();
             assert_eq!(
-                (batch.sync, batch.local.all),
+                (batch.sync, batch.local.needs_all_voters),
                 sync_and_all,
                 "{id} {minimum}"
             );

@@ -37,7 +37,7 @@ impl ProxyCall {
         for (writes, local) in &self.batches {
             for (caller, command) in commands(writes, local) {
                 if can_proxy(caller, command) {
-                    request.push(command, caller.read, caller.protocol);
+                    request.push(command, caller.is_read, caller.protocol);
                 }
             }
         }
@@ -93,12 +93,12 @@ impl Proxy {
         for batch in queue.iter_mut().take_while(|batch| batch.is_unsent()) {
             let fits = bytes + batch.commands().len() + batch.local.reads.len() <= ENTRY_BYTES_SOFT;
             // The leader accepts or rejects a request as a whole.
-            let same_level = (ready.flags & ALL != 0) == batch.local.all;
+            let same_level = (ready.flags & ALL != 0) == batch.local.needs_all_voters;
             if has_commands && !(fits && same_level) {
                 break;
             }
             ready.flags |= if batch.sync { SYNC } else { 0 };
-            ready.flags |= if batch.local.all { ALL } else { 0 };
+            ready.flags |= if batch.local.needs_all_voters { ALL } else { 0 };
             let writes = batch.share_commands();
             let sent = commands(&writes, &batch.local).map(|(caller, command)| {
                 let is_sent = can_proxy(caller, command);
@@ -221,8 +221,12 @@ fn commands<'a>(
 ) -> impl Iterator<Item = (&'a Caller, &'a [u8])> {
     let mut reads = &local.reads[..];
     local.callers.iter().map(move |caller| {
-        let rest = if caller.read { &mut reads } else { &mut writes };
-        let length = mutation::head(rest).map_or(rest.len(), |head| head.length);
+        let rest = if caller.is_read {
+            &mut reads
+        } else {
+            &mut writes
+        };
+        let length = mutation::parse_header(rest).map_or(rest.len(), |head| head.length);
         let (command, tail) = rest.split_at(length);
         *rest = tail;
         (caller, command)
@@ -230,7 +234,7 @@ fn commands<'a>(
 }
 
 fn can_proxy(caller: &Caller, command: &[u8]) -> bool {
-    let spec = mutation::head(command).and_then(|head| by_id(head.id));
-    let may_block = spec.is_none_or(|spec| spec.waits.is_some()) || caller.waiter().is_some();
+    let spec = mutation::parse_header(command).and_then(|head| by_id(head.id));
+    let may_block = spec.is_none_or(|spec| spec.blocking.is_some()) || caller.waiter().is_some();
     !may_block && !caller.is_tracked()
 }

@@ -9,9 +9,9 @@ use bytes::Bytes;
 use crate::base::limits::REPLICATE_BYTES_MAX;
 use crate::shard::BatchOrigin;
 
-use super::entry::{self, BatchId, EntryWriter, HEAD_BYTES};
+use super::entry::{self, BatchId, EntryWriter, RESERVED_HEADER_BYTES};
 
-/// A batch of one core, or reads of one core.
+/// One core's writes and ordered reads from one iteration. A batch may have only reads.
 pub struct Batch {
     pub number: u64,
     pub data: BatchData,
@@ -26,7 +26,7 @@ pub struct Batch {
 
 /// The commands of a batch.
 pub enum BatchData {
-    /// A buffer that starts with [`HEAD_BYTES`] reserved bytes.
+    /// A buffer that starts with [`RESERVED_HEADER_BYTES`] reserved bytes.
     Commands(Vec<u8>),
     /// A range of the payload in which the batch was sent.
     Sent(Bytes, Range<usize>),
@@ -51,7 +51,7 @@ pub enum BatchState {
     },
 }
 
-/// A range of the queue whose waiting batches may be sent together.
+/// A *run*: a range of the queue whose waiting batches may be sent together.
 #[derive(Debug, Default)]
 pub struct BatchRun {
     range: Range<usize>,
@@ -78,7 +78,9 @@ pub struct Queue {
 impl Batch {
     pub fn commands(&self) -> &[u8] {
         match &self.data {
-            BatchData::Commands(commands) => commands.get(HEAD_BYTES..).unwrap_or_default(),
+            BatchData::Commands(commands) => {
+                commands.get(RESERVED_HEADER_BYTES..).unwrap_or_default()
+            }
             BatchData::Sent(payload, range) => payload.get(range.clone()).unwrap_or_default(),
         }
     }
@@ -88,7 +90,7 @@ impl Batch {
         match &mut self.data {
             BatchData::Commands(commands) => std::mem::take(commands),
             BatchData::Sent(..) => {
-                let mut buffer = vec![0; HEAD_BYTES];
+                let mut buffer = vec![0; RESERVED_HEADER_BYTES];
                 buffer.extend_from_slice(self.commands());
                 buffer
             }
@@ -100,7 +102,7 @@ impl Batch {
         match &mut self.data {
             BatchData::Sent(payload, range) => payload.slice(range.clone()),
             BatchData::Commands(buffer) => {
-                let start = HEAD_BYTES.min(buffer.len());
+                let start = RESERVED_HEADER_BYTES.min(buffer.len());
                 let commands = Bytes::from(std::mem::take(buffer)).slice(start..);
                 self.data = BatchData::Sent(commands.clone(), 0..commands.len());
                 commands
@@ -151,7 +153,7 @@ impl Batch {
         self.local
     }
 
-    fn is_reads(&self) -> bool {
+    fn is_read_only(&self) -> bool {
         matches!(self.state, BatchState::Reads { .. })
     }
 
@@ -242,7 +244,9 @@ impl Queue {
                 (BatchState::Waiting, _) => {
                     // The leader accepts or rejects a call as a whole.
                     let first = self.batches.get(run.range.start);
-                    let same_level = first.is_none_or(|first| first.local.all == batch.local.all);
+                    let same_level = first.is_none_or(|first| {
+                        first.local.needs_all_voters == batch.local.needs_all_voters
+                    });
                     if run.batches > 0 && target == RunTarget::Leader && !same_level {
                         break;
                     }
@@ -298,7 +302,7 @@ impl Queue {
         let number = batch.number;
         let id = BatchId { node, number };
         let payload = entry::seal_one(batch.take_commands(), id, now_ms, seed);
-        let commands = HEAD_BYTES..payload.len();
+        let commands = RESERVED_HEADER_BYTES..payload.len();
         batch.mark_sent(payload.clone(), commands, BatchState::Proposed(tag));
         Some((payload, batch.sync))
     }
@@ -312,7 +316,7 @@ impl Queue {
             let number = batch.number;
             writer.push(BatchId { node, number }, batch.commands());
             sync |= batch.sync;
-            all |= batch.local.all;
+            all |= batch.local.needs_all_voters;
         }
         (sync, all)
     }
@@ -325,7 +329,7 @@ impl Queue {
         parts_before: usize,
         state: BatchState,
     ) {
-        let parts = entry::parts(payload).unwrap_or_default();
+        let parts = entry::decode_parts(payload).unwrap_or_default();
         let local_parts = parts.into_iter().skip(parts_before);
         for (batch, (_, range)) in self.waiting_in(run).zip(local_parts) {
             batch.mark_sent(payload.clone(), range, state);
@@ -345,7 +349,7 @@ impl Queue {
                 };
             }
         }
-        let is_empty = |batch: &Batch| batch.is_reads() && batch.local.callers.is_empty();
+        let is_empty = |batch: &Batch| batch.is_read_only() && batch.local.callers.is_empty();
         self.batches.retain(|batch| !is_empty(batch));
     }
 
@@ -365,7 +369,7 @@ impl Queue {
         for batch in self.batches.drain(..=index) {
             if batch.number == number {
                 found = Some(batch.local);
-            } else if batch.is_reads() {
+            } else if batch.is_read_only() {
                 reads(batch.into_reads());
             } else {
                 others.push(batch);
@@ -416,8 +420,8 @@ impl Queue {
         }
     }
 
-    /// All reads wait for a new round, also those that have an index: it may be that of an
-    /// uncommitted entry, which the next leader's log does not reach.
+    /// Makes all reads wait for a new round, even those that have an index: it may belong to an uncommitted entry that
+    /// the next leader's log never reaches.
     pub fn restart_reads(&mut self) {
         for batch in &mut self.batches {
             if let BatchState::Reads { round, index } = &mut batch.state {

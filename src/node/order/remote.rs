@@ -177,7 +177,7 @@ pub fn rewrite_request(
     out.put_u32_le(0);
     let start = out.len();
     while !writes.is_empty() {
-        let write = writes.split_off(..mutation::head(writes)?.length)?;
+        let write = writes.split_off(..mutation::parse_header(writes)?.length)?;
         rewrite(write, &mut out);
     }
     let length = (out.len() - start) as u32;
@@ -234,7 +234,7 @@ mod tests {
             request.to_bytes()
         };
         let mut write = Vec::new();
-        mutation::write_slices(&mut write, 1, mutation::MANY, 0, &[b"key"]);
+        mutation::write_slices(&mut write, 1, mutation::NO_SINGLE_SLOT, 0, &[b"key"]);
         let request = encode(Durability::All, &write);
         let rewritten = rewrite_request(&request, ALL, |_, out| out.push(b'W'));
         assert_eq!(rewritten, Some(encode(Durability::High, b"W")));

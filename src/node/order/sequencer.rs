@@ -36,15 +36,15 @@ use crate::base::clock;
 use crate::base::config::Durability;
 use crate::base::error::Unavailable;
 use crate::base::limits::FORWARD_RETRY_MS;
-use crate::command::group_split::{ACQUIRE, RELEASE};
-use crate::command::handover::{AWAIT, FREEZE};
+use crate::command::group_split::{ACQUIRE_SLOTS_ID, RELEASE_SLOTS_ID};
+use crate::command::handover::{AWAIT_SLOTS_ID, FREEZE_SLOTS_ID};
 use crate::command::lua;
 use crate::command::{Rng, mutation};
-use crate::data::keyspace::{OrderSlice, Victims};
+use crate::data::keyspace::{ScanOrderRange, Victims};
 use crate::node::raft_status::{Proposer, RaftRole, RaftStatus};
 use crate::raft::{Split, group_of};
 use crate::rt::Parker;
-use crate::shard::{BatchOrigin, Delivery, Part};
+use crate::shard::{BatchOrigin, DeliveredBatch, Delivery};
 use crate::storage::checkpoint::{ChunkSink, SnapshotReader};
 use crate::storage::log::Position;
 
@@ -187,14 +187,14 @@ impl Sequencer {
         let (mut command, slot) = (Vec::new(), split.group.to_string());
         let epoch = split.epoch.map(|epoch| epoch.to_string());
         let (id, arguments) = match (&epoch, split.is_fork) {
-            (None, false) => (RELEASE, vec![slot.as_bytes()]),
-            (None, true) => (ACQUIRE, vec![slot.as_bytes()]),
-            (Some(epoch), false) => (FREEZE, vec![slot.as_bytes(), epoch.as_bytes()]),
-            (Some(epoch), true) => (AWAIT, vec![slot.as_bytes(), epoch.as_bytes()]),
+            (None, false) => (RELEASE_SLOTS_ID, vec![slot.as_bytes()]),
+            (None, true) => (ACQUIRE_SLOTS_ID, vec![slot.as_bytes()]),
+            (Some(epoch), false) => (FREEZE_SLOTS_ID, vec![slot.as_bytes(), epoch.as_bytes()]),
+            (Some(epoch), true) => (AWAIT_SLOTS_ID, vec![slot.as_bytes(), epoch.as_bytes()]),
         };
-        mutation::write_slices(&mut command, id, mutation::MANY, 0, &arguments);
+        mutation::write_slices(&mut command, id, mutation::NO_SINGLE_SLOT, 0, &arguments);
         let mut writer = entry::EntryWriter::new(command.len(), 1);
-        writer.push(entry::LEADER, &command);
+        writer.push(entry::LEADER_BATCH_ID, &command);
         let mut state = self.state.borrow_mut();
         if split.is_fork {
             state.leave_group();
@@ -226,7 +226,7 @@ impl Sequencer {
         }
         state.skip_to(position);
         let mut delivery = state.delivery(None, Bytes::new(), Vec::new());
-        delivery.replace = Some(reader);
+        delivery.replacement = Some(reader);
         state.output.push_delivery(delivery);
         state.deliver_reads();
         state.schedule.needs_poll = true;
@@ -248,7 +248,7 @@ impl Sequencer {
     }
 
     /// Requests the digest of `slice` in the next entry, which is proposed even without batches.
-    pub fn request_digest(&self, slice: OrderSlice) {
+    pub fn request_digest(&self, slice: ScanOrderRange) {
         let mut state = self.state.borrow_mut();
         state.batcher.request_digest(slice);
         state.schedule.needs_poll = true;
@@ -580,7 +580,7 @@ impl State {
         let context = EntryContext {
             tag,
             term: self.raft_status.term,
-            seed: self.rng.number(),
+            seed: self.rng.next_u64(),
             polled_ms: self.schedule.polled_ms,
             is_held: self.is_held(),
         };
@@ -596,30 +596,30 @@ impl State {
 
     fn committed(&mut self, position: Position, tag: Option<u64>, payload: Bytes) {
         let (mut parts, mut digest, mut answered) = (Vec::new(), None, 0);
-        match entry::parts(&payload) {
+        match entry::decode_parts(&payload) {
             Some(found) => {
                 parts.reserve(found.len());
                 for (id, commands) in found {
                     if id.node == entry::DIGEST_NODE {
-                        digest = OrderSlice::of_code(id.number);
+                        digest = ScanOrderRange::from_code(id.number);
                         continue;
                     }
                     let local = if id.node == self.queue.node() {
                         let on_reads = |local| parts.push(reads_part(local));
                         let local = self.queue.take(id.number, on_reads);
                         answered += local.as_ref().map_or(0, |local| local.callers.len());
-                        let awaiting = local.iter().filter(|local| local.all);
+                        let awaiting = local.iter().filter(|local| local.needs_all_voters);
                         let awaiting = awaiting.map(|local| (position, local.clone()));
                         self.applied.awaiting_all_voters.extend(awaiting);
                         local
                     } else {
                         None
                     };
-                    parts.push(Part::new(commands, local));
+                    parts.push(DeliveredBatch::new(commands, local));
                 }
             }
             // Deliver a malformed entry unchanged: the shards reject it and report the fault.
-            None => parts.push(Part::new(0..payload.len(), None)),
+            None => parts.push(DeliveredBatch::new(0..payload.len(), None)),
         }
         if let Some(tag) = tag
             && let Some(proposal) = self.take_proposal(tag)
@@ -709,7 +709,9 @@ impl State {
         }
         self.resolve_in_doubt(self.applied.position.term);
         // Back off only if this node still leads. A new leader is tried at once.
-        if reason.is_refusal() && self.raft_status.leads() && self.raft_status.term == proposal.term
+        if reason.had_no_effect()
+            && self.raft_status.leads()
+            && self.raft_status.term == proposal.term
         {
             self.schedule.send_after_ms = self.schedule.polled_ms + FORWARD_RETRY_MS;
         }
@@ -863,7 +865,7 @@ impl State {
         }
     }
 
-    fn deliver_without_entry(&mut self, reads: Vec<Part>) {
+    fn deliver_without_entry(&mut self, reads: Vec<DeliveredBatch>) {
         let delivery = self.delivery(None, Bytes::new(), reads);
         self.output.push_delivery(delivery);
     }
@@ -874,7 +876,7 @@ impl State {
         &mut self,
         position: Option<Position>,
         payload: Bytes,
-        parts: Vec<Part>,
+        parts: Vec<DeliveredBatch>,
     ) -> Delivery {
         let (now_ms, seed) = match position {
             Some(position) => {
@@ -885,7 +887,7 @@ impl State {
                 }
                 stamps
             }
-            None => (self.leader_clock.now_ms(), self.rng.number()),
+            None => (self.leader_clock.now_ms(), self.rng.next_u64()),
         };
         Delivery {
             id: self.output.next_delivery_id(),
@@ -896,11 +898,11 @@ impl State {
             parts,
             capture: None,
             digest: None,
-            replace: None,
+            replacement: None,
         }
     }
 }
 
-fn reads_part(local: Arc<BatchOrigin>) -> Part {
-    Part::new(0..0, Some(local))
+fn reads_part(local: Arc<BatchOrigin>) -> DeliveredBatch {
+    DeliveredBatch::new(0..0, Some(local))
 }

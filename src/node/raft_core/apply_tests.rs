@@ -28,7 +28,7 @@ fn state_machine() -> (TempDir, Rc<StateMachine>) {
     )
 }
 
-fn at(index: u64) -> Position {
+fn position_at(index: u64) -> Position {
     Position {
         term: 1,
         leader: 7,
@@ -37,12 +37,12 @@ fn at(index: u64) -> Position {
 }
 
 /// Applies entries until back-pressure begins, and holds their deliveries as a stalled shard does.
-fn fill(state_machine: &StateMachine, entry_bytes: usize) -> Vec<Outgoing> {
+fn fill_backlog(state_machine: &StateMachine, entry_bytes: usize) -> Vec<Outgoing> {
     let (payload, mut held) = (Bytes::from(vec![0xFF; entry_bytes]), Vec::new());
     while state_machine.has_capacity() {
         assert!(held.len() < 100_000, "no back-pressure");
         state_machine.apply(
-            at(state_machine.sequencer.position().index + 1),
+            position_at(state_machine.sequencer.position().index + 1),
             None,
             payload.clone(),
         );
@@ -53,7 +53,7 @@ fn fill(state_machine: &StateMachine, entry_bytes: usize) -> Vec<Outgoing> {
 
 fn install(state_machine: &StateMachine, index: u64) {
     let meta = CheckpointMeta {
-        position: at(index),
+        position: position_at(index),
         membership: Bytes::new(),
     };
     drop(state_machine.install(meta, stream::empty().boxed_local()));
@@ -64,9 +64,12 @@ fn a_stalled_shard_holds_a_bounded_number_of_bytes() {
     let (_dir, state_machine) = state_machine();
     for bytes in [32, 10_000, 1 << 20] {
         let expected = APPLY_BACKLOG_BYTES_MAX.div_ceil(bytes + APPLY_ENTRY_OVERHEAD_BYTES);
-        assert_eq!(fill(&state_machine, bytes).len(), expected);
+        assert_eq!(fill_backlog(&state_machine, bytes).len(), expected);
     }
-    assert_eq!(fill(&state_machine, 3 * APPLY_BACKLOG_BYTES_MAX).len(), 2);
+    assert_eq!(
+        fill_backlog(&state_machine, 3 * APPLY_BACKLOG_BYTES_MAX).len(),
+        2
+    );
 }
 
 #[test]
@@ -74,7 +77,7 @@ fn the_wait_ends_when_a_shard_catches_up_or_the_node_stops() {
     run_test(async {
         let (_dir, state_machine) = state_machine();
         for stops in [false, true] {
-            let held = fill(&state_machine, 1 << 20);
+            let held = fill_backlog(&state_machine, 1 << 20);
             let (waiting, (sender, mut result)) = (state_machine.clone(), oneshot::channel());
             rt::spawn(async move { sender.send(waiting.wait_for_capacity().await).unwrap() });
             for _ in 0..10 {
@@ -94,25 +97,25 @@ fn the_wait_ends_when_a_shard_catches_up_or_the_node_stops() {
 #[should_panic(expected = "log index 3 applied after 3")]
 fn an_index_is_not_applied_twice() {
     let (_dir, state_machine) = state_machine();
-    state_machine.skip(at(2), None);
-    state_machine.part(at(3));
-    state_machine.apply(at(3), None, Bytes::new());
+    state_machine.skip(position_at(2), None);
+    state_machine.on_fragment(position_at(3));
+    state_machine.apply(position_at(3), None, Bytes::new());
 }
 
 #[test]
 #[should_panic(expected = "log index 12 applied after 10")]
 fn only_a_checkpoint_install_skips_indexes() {
     let (_dir, state_machine) = state_machine();
-    state_machine.skip(at(0), None);
+    state_machine.skip(position_at(0), None);
     install(&state_machine, 9);
-    state_machine.skip(at(10), None);
-    state_machine.skip(at(12), None);
+    state_machine.skip(position_at(10), None);
+    state_machine.skip(position_at(12), None);
 }
 
 #[test]
 #[should_panic(expected = "checkpoint at log index 4 installed after 5")]
 fn an_older_checkpoint_is_not_installed() {
     let (_dir, state_machine) = state_machine();
-    state_machine.skip(at(5), None);
+    state_machine.skip(position_at(5), None);
     install(&state_machine, 4);
 }

@@ -32,19 +32,19 @@ struct Shared {
 }
 
 /// A payload that leaves the backlog when it is dropped, on any thread.
-struct Admitted {
+struct TrackedPayload {
     payload: Bytes,
     bytes: usize,
     shared: Arc<Shared>,
 }
 
-impl AsRef<[u8]> for Admitted {
+impl AsRef<[u8]> for TrackedPayload {
     fn as_ref(&self) -> &[u8] {
         &self.payload
     }
 }
 
-impl Drop for Admitted {
+impl Drop for TrackedPayload {
     fn drop(&mut self) {
         if self.shared.bytes.fetch_sub(self.bytes, SeqCst) >= APPLY_BACKLOG_BYTES_MAX {
             self.shared.waker.wake();
@@ -57,7 +57,7 @@ impl Backlog {
     pub fn admit(&self, payload: Bytes) -> Bytes {
         let bytes = (payload.len() + APPLY_ENTRY_OVERHEAD_BYTES).min(APPLY_ENTRY_BYTES_MAX);
         self.0.bytes.fetch_add(bytes, SeqCst);
-        Bytes::from_owner(Admitted {
+        Bytes::from_owner(TrackedPayload {
             payload,
             bytes,
             shared: self.0.clone(),
@@ -89,7 +89,7 @@ impl Backlog {
         .await
     }
 
-    /// The shards have stopped: waiting fails from now on.
+    /// Makes all waits fail from now on. Called once the shards have stopped.
     pub fn close(&self) {
         self.0.is_closed.store(true, SeqCst);
         self.0.waker.wake();

@@ -22,7 +22,7 @@ use crate::command::ConfiguredUsers;
 use crate::node::raft_status::{Proposer, RaftRole};
 use crate::rt;
 
-use super::Raft;
+use super::RaftCore;
 
 /// The Raft core's state for proposing catalog changes.
 pub struct CatalogProposer {
@@ -32,13 +32,13 @@ pub struct CatalogProposer {
     /// The users in this node's configuration, until they are applied or discarded.
     users: RefCell<Option<ConfiguredUsers>>,
     /// With `reset-default-user`: the configured users, until the default user is restored.
-    reset: RefCell<Option<ConfiguredUsers>>,
+    pending_reset: RefCell<Option<ConfiguredUsers>>,
     /// The number of groups that a new cluster starts with.
-    groups: u16,
+    initial_groups: u16,
     /// The cluster version, as far as this core knows.
     version: Cell<u16>,
     /// The version that [`save_version`] has yet to persist.
-    unsaved: Rc<Cell<Option<u16>>>,
+    unsaved_version: Rc<Cell<Option<u16>>>,
     /// When the members were last polled for their supported versions.
     polled_ms: Cell<u64>,
     /// The result of the last poll: the newest version that all members support, or the first version if one did not
@@ -56,11 +56,11 @@ impl CatalogProposer {
         Ok(CatalogProposer {
             directory: config.dir().to_path_buf(),
             settings: RefCell::new(config.lines_for_all().to_vec()),
-            reset: RefCell::new(config.resets_default_user().then(|| users.clone())),
+            pending_reset: RefCell::new(config.resets_default_user().then(|| users.clone())),
             users: RefCell::new(Some(users)),
-            groups: config.initial_groups(),
+            initial_groups: config.initial_groups(),
             version: Cell::new(version::FIRST),
-            unsaved: Rc::default(),
+            unsaved_version: Rc::default(),
             polled_ms: Cell::new(0),
             common_version: Rc::default(),
             proposed_ms: Cell::new(None),
@@ -74,7 +74,7 @@ impl CatalogProposer {
 
     /// The configured settings that differ from the catalog's.
     fn differing_settings(&self, catalog: &Catalog) -> Vec<(String, String)> {
-        let matches_catalog = |(name, text): &(String, String)| catalog.has_setting(name, text);
+        let matches_catalog = |(name, text): &(String, String)| catalog.setting_equals(name, text);
         let settings = self.settings.borrow();
         settings
             .iter()
@@ -86,13 +86,13 @@ impl CatalogProposer {
     /// The change that would apply the configured users, if they differ from the catalog's.
     fn users_change(&self, catalog: &Catalog) -> Option<Change> {
         let users = self.users.borrow();
-        users.as_ref().and_then(|users| users.difference(catalog))
+        users.as_ref().and_then(|users| users.plan_sync(catalog))
     }
 
     /// The change that restores the default user's permissions, until it has taken effect.
     fn default_user_reset(&self, catalog: &Catalog) -> Option<Change> {
-        let mut pending = self.reset.borrow_mut();
-        let change = pending.as_ref()?.reset(catalog);
+        let mut pending = self.pending_reset.borrow_mut();
+        let change = pending.as_ref()?.plan_default_reset(catalog);
         match change {
             Some(_) => tracing::warn!(
                 "reset-default-user: restoring all permissions of the default user, cluster-wide"
@@ -108,7 +108,7 @@ impl CatalogProposer {
     }
 
     /// The change that this node should propose as the leader. `supported` is the members' common version, if known.
-    fn change(
+    fn leader_proposal(
         &self,
         catalog: &Catalog,
         is_standalone: bool,
@@ -125,15 +125,17 @@ impl CatalogProposer {
             .retain(|(name, _)| version_of_setting(name) <= version.unwrap_or(catalog.version()));
         let mut change = Change {
             is_initial: initializes,
-            ..Change::of_settings(&settings)
+            ..Change::from_settings(&settings)
         };
         change
             .rows
             .extend(users.into_iter().flat_map(|users| users.rows));
-        if initializes && self.groups > 1 && !is_standalone {
+        if initializes && self.initial_groups > 1 && !is_standalone {
             // A cluster can start partitioned only at version 2 or later.
             version.filter(|version| *version >= version::SECOND)?;
-            change.rows.extend(Change::plan_groups(self.groups).rows);
+            change
+                .rows
+                .extend(Change::plan_groups(self.initial_groups).rows);
         }
         match version {
             Some(version) => Some(change.with_version(version)),
@@ -171,7 +173,7 @@ pub fn catalog_of_witness(config: &Config) -> Result<Catalog, Fatal> {
     let mut catalog = Catalog::default();
     let change = Change {
         is_initial: true,
-        ..users.difference(&catalog).unwrap_or_default()
+        ..users.plan_sync(&catalog).unwrap_or_default()
     };
     let change = change.with_version(catalog.version());
     catalog.apply_change(change).map_err(Fatal::Setup)?;
@@ -183,12 +185,14 @@ fn is_due(since_ms: u64) -> bool {
     clock::monotonic_ms().saturating_sub(since_ms) >= VERSION_POLL_MS
 }
 
-/// Writes the newest version to the data directory, and waits for descriptors and disk space.
+/// Writes the newest cluster version to the data directory. Retries while file descriptors or disk space are exhausted.
 async fn save_version(directory: PathBuf, unsaved: Rc<Cell<Option<u16>>>) {
     let mut has_failed = false;
     while let Some(version) = unsaved.get() {
         let path = directory.clone();
-        if let Err(error) = rt::file::blocking(move || directory::raise(&path, version)).await {
+        if let Err(error) =
+            rt::file::blocking(move || directory::raise_version(&path, version)).await
+        {
             if !std::mem::replace(&mut has_failed, true) {
                 tracing::error!("cannot persist the cluster version: {error}");
             }
@@ -201,7 +205,7 @@ async fn save_version(directory: PathBuf, unsaved: Rc<Cell<Option<u16>>>) {
     }
 }
 
-impl Raft {
+impl RaftCore {
     pub fn on_catalog_change(&self, catalog: &Arc<Catalog>) {
         if let Some(groups) = &self.groups {
             groups.on_catalog_change(catalog.clone());
@@ -210,7 +214,7 @@ impl Raft {
         self.sequencer.set_min_durability(catalog.min_durability());
         self.sequencer
             .set_evicts(catalog.eviction().policy.is_some() && !catalog.has_active_source());
-        let (proposer, version) = (&self.catalog, catalog.version());
+        let (proposer, version) = (&self.catalog_proposer, catalog.version());
         proposer.proposed_ms.set(None);
         if proposer.version.replace(version) == version {
             return;
@@ -223,9 +227,9 @@ impl Raft {
             cluster.rpc.transport.set_cluster_version(version);
         }
         // A simulated disk has no such file.
-        if !cfg!(feature = "sim") && proposer.unsaved.replace(Some(version)).is_none() {
+        if !cfg!(feature = "sim") && proposer.unsaved_version.replace(Some(version)).is_none() {
             let directory = proposer.directory.clone();
-            rt::spawn(save_version(directory, proposer.unsaved.clone()));
+            rt::spawn(save_version(directory, proposer.unsaved_version.clone()));
         }
     }
 
@@ -241,7 +245,7 @@ impl Raft {
         if !self.is_standalone() || catalog.is_partitioned() {
             return true;
         }
-        let proposer = &self.catalog;
+        let proposer = &self.catalog_proposer;
         let is_too_new =
             |(name, _): &(String, String)| version_of_setting(name) > catalog.version();
         let is_ready = catalog.version() >= version::supported()
@@ -251,14 +255,14 @@ impl Raft {
         if is_ready {
             // From now on, clients' changes take precedence over the configuration.
             proposer.discard_config(catalog);
-            proposer.reset.take();
+            proposer.pending_reset.take();
         }
         is_ready
     }
 
     /// The catalog change to propose now, if any. Called about ten times a second.
-    pub fn catalog_change(&self, catalog: &Catalog) -> Option<Change> {
-        let proposer = &self.catalog;
+    pub fn next_catalog_change(&self, catalog: &Catalog) -> Option<Change> {
+        let proposer = &self.catalog_proposer;
         let raft_status = Proposer::raft_status(&self.group);
         // Do not repeat a proposal until it may have been lost.
         let is_in_flight = proposer.proposed_ms.get().is_some_and(|at| !is_due(at));
@@ -284,7 +288,7 @@ impl Raft {
         let mut common_version = proposer.common_version.take();
         let current = catalog.version();
         let is_partitioned =
-            catalog.slots() != SlotRange::ALL || !self.state_machine.map.borrow().is_empty();
+            catalog.slots() != SlotRange::ALL || !self.state_machine.group_map.borrow().is_empty();
         let has_others = !is_standalone || is_partitioned;
         if current < version::supported() && (!has_others || is_due(proposer.polled_ms.get())) {
             proposer.polled_ms.set(clock::monotonic_ms());
@@ -307,7 +311,7 @@ impl Raft {
         {
             return None;
         }
-        let change = proposer.change(catalog, is_standalone, common_version);
+        let change = proposer.leader_proposal(catalog, is_standalone, common_version);
         let change = change.or_else(|| proposer.default_user_reset(catalog));
         match change {
             Some(_) => proposer.proposed_ms.set(Some(clock::monotonic_ms())),

@@ -2,8 +2,8 @@
 //!
 //! - Disk full. The log waits for space, then resumes. Meanwhile the node transfers leadership. It applies only
 //!   what it has logged, so it proxies its clients to the leader: see `order::proxy`.
-//! - Disk stalled. The same applies in a cluster; a single node just waits.
-//! - Catching up after downtime or a full disk. The same applies.
+//! - Disk stalled. A cluster member responds as to a full disk; a single node just waits.
+//! - Catching up after downtime or a full disk. The node proxies its clients to the leader.
 //! - Log failure: see [`Group::failure`].
 
 use std::cell::Cell;
@@ -17,7 +17,7 @@ use crate::node::cluster::rpc::Rpc;
 use crate::raft::{Group, Role};
 use crate::rt;
 
-use super::Raft;
+use super::RaftCore;
 
 /// A node counts as lagging if it takes longer than this to apply a read index.
 const LAGGING_AFTER: Duration = Duration::from_millis(500);
@@ -37,9 +37,9 @@ pub struct NodeHealth {
     pub(super) are_votes_withheld: Cell<bool>,
     /// A leadership transfer is in progress.
     is_transferring: Rc<Cell<bool>>,
-    /// The first read index since the start, until it is taken: entries up to it are replayed.
+    /// The first read index since startup, until `take_replay_end` takes it. Entries up to it count as replayed.
     replay_end: Rc<Cell<Option<u64>>>,
-    /// That index after it was taken, until it has been delivered.
+    /// The index taken from `replay_end`, until its entry has been delivered.
     first_read_index: Cell<Option<u64>>,
 }
 
@@ -70,7 +70,7 @@ impl NodeHealth {
         Some(index)
     }
 
-    /// True once: when `delivered_index` has reached the first read index.
+    /// Returns true exactly once, when `delivered_index` has reached the first read index.
     #[inline]
     pub fn take_caught_up(&self, delivered_index: u64) -> bool {
         let is_reached = self.is_caught_up_at(delivered_index);
@@ -134,7 +134,7 @@ pub async fn log_replay_progress(group: &Group) {
     }
 }
 
-impl Raft {
+impl RaftCore {
     /// The reason why this node cannot serve every request, if any.
     pub fn degraded_reason(&self) -> Option<Unavailable> {
         if let Some(reason) = self.group.failure() {

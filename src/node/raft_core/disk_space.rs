@@ -14,52 +14,52 @@ use crate::base::limits::{
     LOG_STEP_FREE_DIVISOR,
 };
 
-use super::Raft;
+use super::RaftCore;
 use super::growth::RETRY_MS;
 
-/// The state between two ticks.
+/// The state that the disk space checks keep between ticks.
 #[derive(Default)]
 pub struct DiskSpace {
     /// The log's last index and its size at startup.
-    at_start: Cell<Option<(u64, u64)>>,
+    log_at_startup: Cell<Option<(u64, u64)>>,
     /// The last tick at which a checkpoint was running or was started.
     checkpoint_ms: Cell<u64>,
 }
 
 /// Used and free disk space.
 #[derive(Debug, Clone, Copy)]
-struct Usage {
+struct DiskUsage {
     free_bytes: u64,
     checkpoint_bytes: u64,
     /// The size of the log after the checkpoint.
     uncovered_bytes: u64,
 }
 
-impl Usage {
-    /// An estimate of the next checkpoint's size, if it is a base and every write has added data.
+impl DiskUsage {
+    /// Estimates the next checkpoint's size, assuming a full checkpoint and that every write has added data.
     fn needed_bytes(self) -> u64 {
         self.checkpoint_bytes + self.uncovered_bytes
     }
 
     /// The least growth of the log that is worth a checkpoint.
-    fn step_bytes(self) -> u64 {
+    fn min_growth_bytes(self) -> u64 {
         (self.free_bytes / LOG_STEP_FREE_DIVISOR).max(LOG_STEP_BYTES_MIN)
     }
 
     fn is_checkpoint_due(self) -> bool {
-        self.needed_bytes() > self.free_bytes / 2 && self.uncovered_bytes >= self.step_bytes()
+        self.needed_bytes() > self.free_bytes / 2 && self.uncovered_bytes >= self.min_growth_bytes()
     }
 
-    /// By how much the log may grow so that a checkpoint still fits, which may grow by as much.
+    /// How much the log may grow while the next checkpoint, which may grow by the same amount, still fits.
     fn spare_bytes(self) -> u64 {
         let reserved_bytes = self.needed_bytes() + LOG_RESERVE_BYTES;
         self.free_bytes.saturating_sub(reserved_bytes) / 2
     }
 }
 
-impl Raft {
-    /// Limits and purges the log as the free space demands. Returns whether to start a checkpoint. About ten times a
-    /// second.
+impl RaftCore {
+    /// Limits and purges the log according to the free space. Returns whether to start a checkpoint. Called about ten
+    /// times a second.
     pub(super) fn manage_disk_space(&self, now_ms: u64) -> bool {
         let Some(space) = self.log.space() else {
             return false;
@@ -70,7 +70,7 @@ impl Raft {
             self.group.reclaim_log();
         }
         if machine.is_writing() {
-            // The free space now excludes a part of the checkpoint, so the last allowance stands.
+            // The running checkpoint has already used some of the free space, so keep the log's previous growth limit.
             state.checkpoint_ms.set(now_ms);
             return false;
         }
@@ -84,13 +84,13 @@ impl Raft {
             && !machine.is_splitting()
             && self.sequencer.position().index > checkpoint_index
             && space.free_bytes >= 2 * CHECKPOINT_RESERVE_BYTES;
-        // While checkpoints fail for another reason, the space for one that fits stays free. Otherwise the log can
-        // always advance.
+        // If checkpoints fail for a reason other than space, keep enough space free for the next one. Otherwise always
+        // let the log grow by a minimum amount.
         let fits = !is_too_large && usage.needed_bytes() <= usage.free_bytes;
         self.log
             .limit_growth(match has_failed && fits && is_possible {
                 true => usage.spare_bytes(),
-                false => usage.spare_bytes().max(usage.step_bytes()),
+                false => usage.spare_bytes().max(usage.min_growth_bytes()),
             });
         let pause_ms = match (has_failed, is_too_large) {
             (false, _) => 0,
@@ -106,12 +106,12 @@ impl Raft {
         starts
     }
 
-    fn disk_usage(&self, free_bytes: u64) -> Usage {
-        let at_start = self.disk_space.at_start.get().unwrap_or_else(|| {
+    fn disk_usage(&self, free_bytes: u64) -> DiskUsage {
+        let at_start = self.disk_space.log_at_startup.get().unwrap_or_else(|| {
             let last_index = self.log.last().map_or(0, |last| last.index);
             (last_index, self.log.bytes())
         });
-        self.disk_space.at_start.set(Some(at_start));
+        self.disk_space.log_at_startup.set(Some(at_start));
         let status = self.state_machine.status.borrow();
         // A checkpoint in the middle of the replay resets the growth, and covers only a part of the log.
         let replayed_bytes = match status.last_index < at_start.0 {
@@ -119,9 +119,9 @@ impl Raft {
             false => 0,
         };
         let newest = self.state_machine.store.newest();
-        Usage {
+        DiskUsage {
             free_bytes,
-            checkpoint_bytes: newest.map_or(0, |newest| newest.bytes()),
+            checkpoint_bytes: newest.map_or(0, |newest| newest.total_bytes()),
             uncovered_bytes: status.growth.grown_bytes().max(replayed_bytes),
         }
     }
@@ -134,8 +134,8 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     /// Grows the log by 1 MiB at a time until a checkpoint is due.
-    fn when_due(disk_bytes: u64, checkpoint_bytes: u64) -> Usage {
-        let usage = |uncovered_bytes| Usage {
+    fn usage_when_due(disk_bytes: u64, checkpoint_bytes: u64) -> DiskUsage {
+        let usage = |uncovered_bytes| DiskUsage {
             free_bytes: disk_bytes - checkpoint_bytes - uncovered_bytes,
             checkpoint_bytes,
             uncovered_bytes,
@@ -148,8 +148,8 @@ mod tests {
     fn a_checkpoint_starts_while_it_fits_beside_the_growing_log() {
         for disk_bytes in [16 * MIB, 300 * MIB, 100_000 * MIB] {
             for percent in [0, 10, 25, 40] {
-                let usage = when_due(disk_bytes, disk_bytes * percent / 100);
-                let allowance_bytes = usage.spare_bytes().max(usage.step_bytes());
+                let usage = usage_when_due(disk_bytes, disk_bytes * percent / 100);
+                let allowance_bytes = usage.spare_bytes().max(usage.min_growth_bytes());
                 let peak_bytes = usage.needed_bytes() + allowance_bytes;
                 assert!(peak_bytes < usage.free_bytes, "{usage:?}");
             }
@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn a_large_disk_starts_no_checkpoint_early() {
-        let usage = when_due(100_000 * MIB, 10_000 * MIB);
+        let usage = usage_when_due(100_000 * MIB, 10_000 * MIB);
         assert!(usage.uncovered_bytes > usage.checkpoint_bytes, "{usage:?}");
     }
 }

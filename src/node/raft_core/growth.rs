@@ -10,21 +10,21 @@ pub(super) const RETRY_MS: u64 = 1000;
 
 /// Tracks the log's growth and the time of the next attempt.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Growth {
+pub struct LogGrowth {
     /// The log's size at the last sample. Growth is summed separately, because entries may stay in the log for a while
     /// after a checkpoint covers them.
     log_bytes: u64,
     grown_bytes: u64,
-    try_after_ms: u64,
+    next_attempt_ms: u64,
 }
 
-impl Growth {
+impl LogGrowth {
     fn sample(&mut self, log_bytes: u64) {
         self.grown_bytes += log_bytes.saturating_sub(self.log_bytes);
         self.log_bytes = log_bytes;
     }
 
-    /// Resets the growth when a checkpoint starts. Returns the covered bytes, for [`Growth::restore`].
+    /// Resets the growth when a checkpoint starts. Returns the covered bytes, for [`LogGrowth::restore`].
     pub fn take(&mut self) -> u64 {
         std::mem::take(&mut self.grown_bytes)
     }
@@ -32,7 +32,7 @@ impl Growth {
     /// Counts the bytes of a failed checkpoint again, and delays the retry.
     pub fn restore(&mut self, covered_bytes: u64, now_ms: u64) {
         self.grown_bytes += covered_bytes;
-        self.try_after_ms = now_ms + RETRY_MS;
+        self.next_attempt_ms = now_ms + RETRY_MS;
     }
 
     /// By how much the log has grown since the last checkpoint started.
@@ -49,16 +49,16 @@ impl Growth {
 impl StateMachine {
     /// Whether to start a checkpoint, given the log's size. A true result counts as an attempt. Call it about ten times
     /// a second.
-    pub fn take_due(&self, log_bytes: u64, log_bytes_max: u64, now_ms: u64) -> bool {
+    pub fn take_checkpoint_due(&self, log_bytes: u64, log_bytes_max: u64, now_ms: u64) -> bool {
         let next_bytes = self.store.newest().map_or(0, |meta| meta.next_cost_bytes());
         let mut status = self.status.borrow_mut();
         status.growth.sample(log_bytes);
         let is_idle = !self.is_writing() && !self.incoming.is_in_progress();
         let is_due = status.growth.grown_bytes > log_bytes_max.max(next_bytes)
             && self.sequencer.position().index > status.last_index
-            && now_ms >= status.growth.try_after_ms;
+            && now_ms >= status.growth.next_attempt_ms;
         if is_idle && is_due {
-            status.growth.try_after_ms = now_ms + RETRY_MS;
+            status.growth.next_attempt_ms = now_ms + RETRY_MS;
         }
         is_idle && is_due
     }
@@ -72,7 +72,7 @@ mod tests {
 
     use super::*;
     use crate::base::clock;
-    use crate::data::keyspace::{Keyspace, Slice};
+    use crate::data::keyspace::{CaptureProgress, Keyspace};
     use crate::node::Sequencer;
     use crate::node::order::sequencer::Outgoing;
     use crate::raft::Applier;
@@ -109,10 +109,10 @@ mod tests {
             } else {
                 let (mut keyspace, mut chunk) = (Keyspace::new(3), Vec::new());
                 keyspace.start_capture(None, 1 << 20);
-                assert!(keyspace.capture_slice(1 << 20, &mut chunk) == Slice::Last);
+                assert!(keyspace.capture_next_chunk(1 << 20, &mut chunk) == CaptureProgress::Done);
                 delivery.capture.as_ref().unwrap().put(chunk).await.unwrap();
             }
-            state_machine.captured(Ok(()));
+            state_machine.on_shard_captured(Ok(()));
         };
         let (result, ()) = futures::join!(state_machine.build_checkpoint(position), shard);
         result.is_ok()
@@ -127,7 +127,11 @@ mod tests {
             let state_machine = state_machine(store);
             let mut log_bytes = LOG_BYTES_MAX;
             let due = |log_bytes, in_ms| {
-                state_machine.take_due(log_bytes, LOG_BYTES_MAX, clock::monotonic_ms() + in_ms)
+                state_machine.take_checkpoint_due(
+                    log_bytes,
+                    LOG_BYTES_MAX,
+                    clock::monotonic_ms() + in_ms,
+                )
             };
             state_machine.sequencer.start_at(Position {
                 index: 1,

@@ -27,80 +27,80 @@ use futures::stream::{self, Stream, StreamExt};
 use crate::base::limits::CHECKPOINT_REOPEN_MS;
 use crate::raft::{Applier, CheckpointMeta, Chunks};
 use crate::rt;
-use crate::storage::checkpoint::{Import, Origin};
+use crate::storage::checkpoint::{CheckpointOrigin, Import};
 
 use super::state_machine::StateMachine;
 
 /// The state of an incoming checkpoint.
 #[derive(Default)]
-pub struct Incoming {
+pub struct IncomingCheckpoint {
     /// A checkpoint is being received or installed.
-    busy: Cell<bool>,
-    staged: Rc<Staged>,
-    next_number: Cell<u64>,
+    is_busy: Cell<bool>,
+    staged: Rc<StagedCheckpoint>,
+    next_token_id: Cell<u64>,
     /// Tasks that wait for the local checkpoint to end.
     waiters: RefCell<Vec<oneshot::Sender<()>>>,
 }
 
-/// A completely received checkpoint, with the number of its [`Token`].
+/// A completely received checkpoint, with the id of its [`StagedToken`].
 #[derive(Default)]
-struct Staged(RefCell<Option<(u64, Import)>>);
+struct StagedCheckpoint(RefCell<Option<(u64, Import)>>);
 
-impl Staged {
+impl StagedCheckpoint {
     fn claim(&self, token: &[u8]) -> Option<Import> {
         let mut staged = self.0.borrow_mut();
-        let (number, import) = staged.take()?;
-        if token == number.to_le_bytes() {
+        let (token_id, import) = staged.take()?;
+        if token == token_id.to_le_bytes() {
             return Some(import);
         }
-        *staged = Some((number, import));
+        *staged = Some((token_id, import));
         None
     }
 }
 
-/// A stream that stands for a received checkpoint and yields only its number. Dropping it before the install discards
-/// the checkpoint.
-struct Token {
-    number: u64,
+/// A stream that stands for a received checkpoint and yields only its id. Dropping it before the install discards the
+/// checkpoint.
+struct StagedToken {
+    id: u64,
     has_yielded: bool,
-    staged: Rc<Staged>,
+    staged: Rc<StagedCheckpoint>,
 }
 
-impl Stream for Token {
+impl Stream for StagedToken {
     type Item = io::Result<Bytes>;
 
     fn poll_next(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let first = !std::mem::replace(&mut self.has_yielded, true);
-        Poll::Ready(first.then(|| Ok(Bytes::copy_from_slice(&self.number.to_le_bytes()))))
+        Poll::Ready(first.then(|| Ok(Bytes::copy_from_slice(&self.id.to_le_bytes()))))
     }
 }
 
-impl Drop for Token {
+impl Drop for StagedToken {
     fn drop(&mut self) {
-        drop(self.staged.claim(&self.number.to_le_bytes()));
+        drop(self.staged.claim(&self.id.to_le_bytes()));
     }
 }
 
 /// A guard that excludes concurrent receives.
-struct Receiving<'j>(&'j Incoming);
+struct ReceiveGuard<'j>(&'j IncomingCheckpoint);
 
-impl Drop for Receiving<'_> {
+impl Drop for ReceiveGuard<'_> {
     fn drop(&mut self) {
-        self.0.busy.set(false);
+        self.0.is_busy.set(false);
     }
 }
 
-impl Incoming {
+impl IncomingCheckpoint {
     /// Whether a checkpoint is being received, staged or installed. Local checkpoints must then wait.
     pub fn is_in_progress(&self) -> bool {
-        self.busy.get() || self.staged.0.borrow().is_some()
+        self.is_busy.get() || self.staged.0.borrow().is_some()
     }
 
-    fn lock(&self) -> io::Result<Receiving<'_>> {
-        if self.busy.replace(true) {
+    fn lock(&self) -> io::Result<ReceiveGuard<'_>> {
+        if self.is_busy.replace(true) {
             return Err(busy_error());
         }
-        Ok(Receiving(self))
+        Ok(ReceiveGuard(self))
     }
 
     /// Wakes the tasks that wait for the local checkpoint to end.
@@ -127,7 +127,7 @@ impl StateMachine {
             return Err(busy_error());
         }
         // The store may still be removing an earlier checkpoint.
-        self.store.idle().await;
+        self.store.wait_idle().await;
         // A transfer may have started meanwhile, and would wait for this checkpoint to end.
         if self.incoming.is_in_progress() {
             return Err(busy_error());
@@ -158,15 +158,15 @@ impl StateMachine {
         }
         let _receiving = self.incoming.lock()?;
         self.abort_local_checkpoint().await;
-        self.store.idle().await;
+        self.store.wait_idle().await;
         let mut import = self.store.import(self.origin_of(&meta))?;
         import.receive_all(chunks).await?;
-        let number = self.incoming.next_number.get();
-        self.incoming.next_number.set(number + 1);
+        let token_id = self.incoming.next_token_id.get();
+        self.incoming.next_token_id.set(token_id + 1);
         let staged = self.incoming.staged.clone();
-        *staged.0.borrow_mut() = Some((number, import));
-        let token = Token {
-            number,
+        *staged.0.borrow_mut() = Some((token_id, import));
+        let token = StagedToken {
+            id: token_id,
             has_yielded: false,
             staged,
         };
@@ -182,8 +182,8 @@ impl StateMachine {
         self.backlog.wait_for_capacity().await
     }
 
-    fn origin_of(&self, meta: &CheckpointMeta) -> Origin {
-        Origin {
+    fn origin_of(&self, meta: &CheckpointMeta) -> CheckpointOrigin {
+        CheckpointOrigin {
             term: meta.position.term,
             leader: meta.position.leader,
             index: meta.position.index,
@@ -226,8 +226,11 @@ impl StateMachine {
             None => {
                 let chunks = stream::iter(first).chain(chunks).boxed_local();
                 let mut token = self.receive_chunks(meta.clone(), chunks).await?;
-                let number = token.next().await.transpose()?.unwrap_or_default();
-                self.incoming.staged.claim(&number).ok_or_else(busy_error)?
+                let token_id = token.next().await.transpose()?.unwrap_or_default();
+                self.incoming
+                    .staged
+                    .claim(&token_id)
+                    .ok_or_else(busy_error)?
             }
         };
         // Hold the lock until the shards have loaded it, or a checkpoint of their old state could supersede this one.
@@ -246,7 +249,7 @@ impl StateMachine {
         };
         self.replicas.force_full_resync();
         self.sequencer.replace(meta.position, reader.clone());
-        reader.completed().await?;
+        reader.wait_complete().await?;
         self.record_install(meta.position.index);
         tracing::info!(
             index = meta.position.index,

@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 use crate::base::metrics::Timing;
 use crate::base::slot::slot_of;
 use crate::command::{Listener, Spec, by_name, mutation};
-use crate::data::keyspace::OrderSlice;
+use crate::data::keyspace::ScanOrderRange;
 use crate::data::value::Digest;
 use crate::net::resp::{Args, Reply};
 use crate::node::Sequencer;
-use crate::node::order::entry::HEAD_BYTES;
+use crate::node::order::entry::RESERVED_HEADER_BYTES;
 use crate::node::order::sequencer::Outgoing;
 use crate::node::order::submission::{Submission, internal_caller};
 use crate::raft::tests::{Lan, MemoryLog, MemoryVotes, start_on};
@@ -41,13 +41,13 @@ impl Host for NullHost {
         panic!("a command over several shards");
     }
 
-    fn digested(&mut self, _index: u64, _slice: OrderSlice, _digest: Digest, _us: u64) {}
+    fn report_digest(&mut self, _index: u64, _slice: ScanOrderRange, _digest: Digest, _us: u64) {}
 
     fn should_yield(&self) -> bool {
         false
     }
 
-    fn time(&mut self, _spec: &Spec, _args: Args<'_>) -> Timing {
+    fn start_timing(&mut self, _spec: &Spec, _args: Args<'_>) -> Timing {
         Timing::start(true, &mut 0)
     }
 
@@ -61,13 +61,13 @@ impl Host for NullHost {
     ) {
     }
 
-    fn blocked(&mut self, _: usize, _: &Caller, _: WaiterId, _: bool) -> bool {
+    fn on_blocked(&mut self, _: usize, _: &Caller, _: WaiterId, _: bool) -> bool {
         false
     }
 
-    fn served_at(&mut self, _origin: usize, _caller: &Caller, _index: u64) {}
+    fn on_waiter_served(&mut self, _origin: usize, _caller: &Caller, _index: u64) {}
 
-    fn unblocked(&mut self, _request: (usize, u64), _was_blocked: bool) {}
+    fn on_unblock_result(&mut self, _request: (usize, u64), _was_blocked: bool) {}
 }
 
 /// The state that survives a node's restarts.
@@ -78,7 +78,7 @@ struct NodeDisk {
     votes: Rc<MemoryVotes>,
 }
 
-struct Running {
+struct TestNode {
     group: Group,
     sequencer: Rc<Sequencer>,
     state_machine: Rc<StateMachine>,
@@ -87,8 +87,8 @@ struct Running {
     stopped: Rc<Cell<bool>>,
 }
 
-impl Running {
-    async fn start(lan: &Rc<Lan>, disk: &NodeDisk) -> Running {
+impl TestNode {
+    async fn start(lan: &Rc<Lan>, disk: &NodeDisk) -> TestNode {
         let parker = Parker::new(Doorbell::new().unwrap());
         let sequencer = Rc::new(Sequencer::new(disk.id, parker));
         // Start from a copy, as after a crash: the previous run still has its files open.
@@ -96,7 +96,7 @@ impl Running {
         while crash_copy(disk.dir.borrow().path(), left.path()).is_none() {}
         let store = Arc::new(Store::open(left.path()).unwrap());
         *disk.dir.borrow_mut() = left;
-        let shards = load(&store);
+        let shards = load_shards(&store);
         let state_machine = Rc::new(StateMachine::new(
             sequencer.clone(),
             store.clone(),
@@ -108,7 +108,7 @@ impl Running {
         let options = GroupOptions::member(disk.id, members.collect());
         let (log, votes) = (disk.log.clone(), disk.votes.clone());
         let group = start_on(lan, options, log, votes, state_machine.clone()).await;
-        let running = Running {
+        let running = TestNode {
             group,
             sequencer,
             state_machine,
@@ -141,7 +141,7 @@ impl Running {
                     shard.run(&mut NullHost);
                     shard.replace_step(0, &mut NullHost);
                     if let CaptureStep::End(result) = shard.capture_step(16 * 1024) {
-                        state_machine.captured(result);
+                        state_machine.on_shard_captured(result);
                     }
                 }
                 rt::sleep(Duration::from_millis(1)).await;
@@ -153,7 +153,7 @@ impl Running {
     async fn write(&self, name: &str, keys: std::ops::Range<usize>, value: &[&[u8]]) {
         let before = self.sequencer.position().index;
         let mut submission = Submission {
-            commands: vec![0; HEAD_BYTES],
+            commands: vec![0; RESERVED_HEADER_BYTES],
             sync: true,
             ..Submission::default()
         };
@@ -166,7 +166,7 @@ impl Running {
             submission.local.callers.push(internal_caller(0));
         }
         self.sequencer.submit(submission);
-        until("an entry", || self.sequencer.position().index > before).await;
+        wait_until("an entry", || self.sequencer.position().index > before).await;
     }
 
     /// The digest of all shards, unless one has a backlog.
@@ -188,7 +188,7 @@ impl Running {
 }
 
 /// Loads the shards from the checkpoint, as at startup.
-fn load(store: &Store) -> Vec<Shard> {
+fn load_shards(store: &Store) -> Vec<Shard> {
     let shards: Vec<_> = (0..SHARDS)
         .map(|id| std::sync::Mutex::new(Shard::new(id, SHARDS, SEED)))
         .collect();
@@ -205,7 +205,7 @@ fn load(store: &Store) -> Vec<Shard> {
     shards.map(|shard| shard.into_inner().unwrap()).collect()
 }
 
-async fn until(what: &str, mut condition: impl FnMut() -> bool) {
+async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let started = Instant::now();
     while !condition() {
         assert!(started.elapsed() < Duration::from_secs(20), "never: {what}");
@@ -213,12 +213,12 @@ async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-async fn wait_for_equal_digests(nodes: &[&Running]) {
+async fn wait_for_equal_digests(nodes: &[&TestNode]) {
     let equal = || {
         let digests: Vec<_> = nodes.iter().map(|node| node.digest()).collect();
-        digests[0].is_some() && digests.iter().all(|one| *one == digests[0])
+        digests[0].is_some() && digests.iter().all(|other| *other == digests[0])
     };
-    until("equal digests", equal).await;
+    wait_until("equal digests", equal).await;
 }
 
 fn run(test: impl Future<Output = ()>) {
@@ -239,10 +239,16 @@ fn follower_lagging_past_the_purged_log_installs_the_checkpoint() {
             .collect();
         let mut nodes = Vec::new();
         for disk in &disk {
-            nodes.push(Running::start(&lan, disk).await);
+            nodes.push(TestNode::start(&lan, disk).await);
         }
-        until("a leader", || nodes.iter().any(|one| one.group.is_leader())).await;
-        let leader_index = nodes.iter().position(|one| one.group.is_leader()).unwrap();
+        wait_until("a leader", || {
+            nodes.iter().any(|other| other.group.is_leader())
+        })
+        .await;
+        let leader_index = nodes
+            .iter()
+            .position(|other| other.group.is_leader())
+            .unwrap();
         nodes[leader_index].write("set", 0..500, &[b"first"]).await;
         wait_for_equal_digests(&nodes.iter().collect::<Vec<_>>()).await;
 
@@ -252,30 +258,33 @@ fn follower_lagging_past_the_purged_log_installs_the_checkpoint() {
         let stopped = nodes.remove(lagging);
         let old = stopped.digest();
         stopped.stop().await;
-        let leader_index = nodes.iter().position(|one| one.group.is_leader()).unwrap();
+        let leader_index = nodes
+            .iter()
+            .position(|other| other.group.is_leader())
+            .unwrap();
         let leader = &nodes[leader_index];
         leader.write("set", 300..4000, &[&[7; 200]]).await;
         leader.write("del", 0..100, &[]).await;
         leader.write("expire", 100..200, &[b"1000000"]).await;
         let meta = leader.group.checkpoint().await.unwrap();
         let purged = || leader.group.state().purged_index == Some(meta.position.index);
-        until("a purge", purged).await;
+        wait_until("a purge", purged).await;
         leader
             .write("set", 4000..4100, &[b"behind the checkpoint"])
             .await;
 
-        let returned = Running::start(&lan, &disk[lagging]).await;
+        let returned = TestNode::start(&lan, &disk[lagging]).await;
         lan.heal(disk[lagging].id);
         wait_for_equal_digests(&[leader, &returned]).await;
         assert_ne!(returned.digest(), old);
         let newest = returned.store.newest().unwrap();
-        assert!(newest.received && newest.origin.index == meta.position.index);
+        assert!(newest.is_ahead_of_log && newest.origin.index == meta.position.index);
         leader.write("set", 0..50, &[b"later"]).await;
         wait_for_equal_digests(&[&nodes[0], &nodes[1], &returned]).await;
 
         // The node restarts from the installed checkpoint.
         returned.stop().await;
-        let restarted = Running::start(&lan, &disk[lagging]).await;
+        let restarted = TestNode::start(&lan, &disk[lagging]).await;
         assert_eq!(restarted.state_machine.checkpoint(), Some(meta));
         wait_for_equal_digests(&[leader, &restarted]).await;
         for node in nodes.into_iter().chain([restarted]) {

@@ -13,7 +13,7 @@ use crate::catalog::{Catalog, Change};
 use crate::node::raft_status::RaftRole;
 use crate::rt::memory;
 
-use super::Raft;
+use super::RaftCore;
 
 /// The Raft core's part of `maxmemory`.
 #[derive(Debug, Default)]
@@ -21,11 +21,11 @@ pub struct MemoryLimits {
     /// This node's `maxmemory`; 0 means no limit.
     local_bytes: Cell<u64>,
     /// The effective limit, and the id of the node that sets it.
-    effective: Cell<(u64, u64)>,
+    effective_limit: Cell<(u64, u64)>,
     /// The leader has reported that memory is full.
     pub is_full: Cell<bool>,
     proposed_ms: Cell<Option<u64>>,
-    has_advised: Cell<bool>,
+    has_advised_split: Cell<bool>,
 }
 
 impl MemoryLimits {
@@ -36,31 +36,31 @@ impl MemoryLimits {
 
     /// The effective limit in bytes, and the id of the node that sets it; 0 if there is none.
     pub fn limit(&self) -> (u64, u64) {
-        self.effective.get()
+        self.effective_limit.get()
     }
 }
 
-impl Raft {
+impl RaftCore {
     pub fn apply_maxmemory(&self, config: &Config) {
         let bytes = config.memory_bytes_max(memory::total_bytes());
-        self.memory.local_bytes.set(bytes);
+        self.memory_limits.local_bytes.set(bytes);
         self.update_limit(None);
     }
 
-    /// On the leader of a cluster that does not evict: warns when `bytes` of data near the limit.
+    /// On the leader of a cluster that does not evict: warns when the dataset's size, `bytes`, approaches the limit.
     pub fn advise_split(&self, catalog: &Catalog, bytes: u64) {
         let percent = (bytes * 100)
-            .checked_div(self.memory.limit().0)
+            .checked_div(self.memory_limits.limit().0)
             .unwrap_or(0);
         if percent < SPLIT_ADVICE_PERCENT / 2 {
-            self.memory.has_advised.set(false);
+            self.memory_limits.has_advised_split.set(false);
         }
         let is_leader = matches!(self.sequencer.raft_status().0.role, RaftRole::Leader { .. });
         let grows = catalog.eviction().policy.is_none() && !catalog.has_unowned_keys();
         if percent >= SPLIT_ADVICE_PERCENT
             && is_leader
             && grows
-            && !self.memory.has_advised.replace(true)
+            && !self.memory_limits.has_advised_split.replace(true)
         {
             tracing::warn!(
                 "the data takes {percent} % of the smallest maxmemory: raise it, or use RAFT SPLIT before it is \
@@ -71,18 +71,18 @@ impl Raft {
 
     /// Adopts the catalog's memory limits and its memory-full flag.
     pub(super) fn apply_catalog_memory(&self, catalog: &Catalog) {
-        self.memory.proposed_ms.set(None);
-        self.memory.is_full.set(catalog.is_memory_full());
+        self.memory_limits.proposed_ms.set(None);
+        self.memory_limits.is_full.set(catalog.is_memory_full());
         self.update_limit(Some(catalog));
     }
 
     /// Recomputes the smallest limit among the voters. Without a `catalog`, another node's current limit still counts.
     fn update_limit(&self, catalog: Option<&Catalog>) {
         let state = self.group.state();
-        let local = (self.memory.local_bytes.get(), state.node_id);
+        let local = (self.memory_limits.local_bytes.get(), state.node_id);
         let is_voter = |node: u64| {
             let mut members = state.members.iter();
-            members.any(|one| one.is_voter && one.member.id == node)
+            members.any(|peer| peer.is_voter && peer.member.id == node)
         };
         let others: Vec<(u64, u64)> = match catalog {
             Some(catalog) => catalog
@@ -90,21 +90,21 @@ impl Raft {
                 .filter(|(node, _)| *node != state.node_id && is_voter(*node))
                 .map(|(node, bytes)| (bytes, node))
                 .collect(),
-            None => vec![self.memory.limit()],
+            None => vec![self.memory_limits.limit()],
         };
         let others = others
             .into_iter()
             .filter(|(_, node)| *node != state.node_id);
         let all = others.chain([local]).filter(|(bytes, _)| *bytes > 0);
         let smallest = all.min().unwrap_or_default();
-        self.memory.effective.set(smallest);
+        self.memory_limits.effective_limit.set(smallest);
         self.sequencer.set_memory_limit(smallest.0);
     }
 
     /// The catalog change that publishes this node's memory state, if needed. Called about ten times a second.
     pub fn memory_change(&self, catalog: &Catalog) -> Option<Change> {
         self.update_limit(Some(catalog));
-        let memory = &self.memory;
+        let memory = &self.memory_limits;
         let now_ms = clock::monotonic_ms();
         let is_in_flight = |at: u64| now_ms.saturating_sub(at) < VERSION_POLL_MS;
         if memory.proposed_ms.get().is_some_and(is_in_flight) {
@@ -120,7 +120,7 @@ impl Raft {
         }
         self.report_script_memory(catalog, &mut change);
         if self.sequencer.raft_status().0.leads() {
-            let is_member = |node| state.members.iter().any(|one| one.member.id == node);
+            let is_member = |node| state.members.iter().any(|peer| peer.member.id == node);
             for (node, _) in catalog.memory_limits() {
                 if !is_member(node) {
                     change.limit_memory(node, 0);

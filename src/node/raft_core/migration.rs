@@ -18,7 +18,7 @@ use crate::base::legacy::raft::{LOG_END_KEY, VOTE_KEY};
 use crate::catalog::{directory, version};
 use crate::rt::failpoint;
 use crate::storage::log::meta::Meta;
-use crate::storage::log::{Done, Log, Position, Record, forward_to_log};
+use crate::storage::log::{AppendCallback, Log, Position, Record, forward_to_log};
 
 /// Migrates the vote, and wraps `log` if it holds legacy records.
 ///
@@ -30,9 +30,9 @@ pub(super) async fn migrate(
     dir: &Path,
 ) -> Result<Rc<dyn Log>, Fatal> {
     let failed = |error| Fatal::io("migrating", dir, error);
-    let is_versioned = dir.join(directory::FILE).exists();
+    let is_versioned = dir.join(directory::VERSION_FILE).exists();
     let vote = meta.get(VOTE_KEY);
-    let converted = vote.as_deref().and_then(legacy::raft::vote);
+    let converted = vote.as_deref().and_then(legacy::raft::convert_vote);
     if converted.is_some() || (vote.is_none() && !is_versioned) {
         tracing::info!("migrating the log of release 1d47c92");
         failpoint("log-opened");
@@ -55,14 +55,18 @@ pub(super) async fn migrate(
         meta: meta.clone(),
         end: Cell::new(u64::from_le_bytes(end)),
     };
-    // A crash may have taken an unsynced tail, or interrupted a truncation.
-    legacy.shorten(legacy.last()).await.map_err(failed)?;
+    // A crash may have lost an unsynced tail, or interrupted a truncation.
+    legacy
+        .lower_legacy_end(legacy.last())
+        .await
+        .map_err(failed)?;
     if index_after(legacy.purged()) < legacy.end.get() {
         return Ok(Rc::new(legacy));
     }
-    // Not earlier: the missing file keeps out release 1286908, which would replay legacy entries wrongly.
+    // Write the version file only now: its absence keeps out release 1286908, which would replay legacy entries
+    // wrongly.
     if !is_versioned {
-        directory::raise(dir, version::FIRST).map_err(failed)?;
+        directory::raise_version(dir, version::FIRST).map_err(failed)?;
     }
     Ok(legacy.log)
 }
@@ -84,7 +88,7 @@ struct LegacyLog {
 
 impl LegacyLog {
     /// Records that nothing after `last` is legacy. Must complete before the next append.
-    async fn shorten(&self, last: Option<Position>) -> io::Result<()> {
+    async fn lower_legacy_end(&self, last: Option<Position>) -> io::Result<()> {
         let end = index_after(last);
         if end < self.end.get() {
             save_end(&self.meta, end).await?;
@@ -95,7 +99,7 @@ impl LegacyLog {
 }
 
 impl Log for LegacyLog {
-    fn append(&self, records: Vec<Record>, done: Done) {
+    fn append(&self, records: Vec<Record>, done: AppendCallback) {
         let is_new = |record: &Record| record.position.index >= self.end.get();
         assert!(
             records.first().is_none_or(is_new),
@@ -108,7 +112,7 @@ impl Log for LegacyLog {
         let truncated = self.log.truncate_after(last);
         Box::pin(async move {
             truncated.await?;
-            self.shorten(last).await
+            self.lower_legacy_end(last).await
         })
     }
 
@@ -125,7 +129,7 @@ impl Log for LegacyLog {
         Box::pin(async move {
             let mut records = read.await?;
             for record in records.iter_mut().filter(|one| one.position.index < end) {
-                if let Some(payload) = legacy::raft::record(record.kind, &record.payload) {
+                if let Some(payload) = legacy::raft::convert_record(record.kind, &record.payload) {
                     record.payload = payload.into();
                 }
             }
@@ -161,11 +165,11 @@ mod tests {
         log.sync().await.unwrap();
     }
 
-    async fn tags(log: &dyn Log) -> Vec<bool> {
+    async fn legacy_flags(log: &dyn Log) -> Vec<bool> {
         let records = log.read(0..9, usize::MAX).await.unwrap();
         records
             .iter()
-            .map(|one| legacy::raft::is_entry(&one.payload))
+            .map(|record| legacy::raft::is_legacy_entry(&record.payload))
             .collect()
     }
 
@@ -187,16 +191,19 @@ mod tests {
             append(&*disk, 0..3).await;
 
             let log = restart().await;
-            assert_eq!(tags(&*log).await, [true; 3]);
+            assert_eq!(legacy_flags(&*log).await, [true; 3]);
             log.truncate_after(Some(position(1))).await.unwrap();
             append(&*log, 2..4).await;
-            assert_eq!(tags(&*log).await, [true, true, false, false]);
-            assert_eq!(tags(&*restart().await).await, [true, true, false, false]);
+            assert_eq!(legacy_flags(&*log).await, [true, true, false, false]);
+            assert_eq!(
+                legacy_flags(&*restart().await).await,
+                [true, true, false, false]
+            );
 
             // A crash between a truncation and the update of the meta store.
             disk.truncate_after(Some(position(0))).await.unwrap();
             append(&*restart().await, 1..2).await;
-            assert_eq!(tags(&*restart().await).await, [true, false]);
+            assert_eq!(legacy_flags(&*restart().await).await, [true, false]);
             disk.close().await.unwrap();
         });
     }

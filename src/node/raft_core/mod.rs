@@ -39,10 +39,10 @@ pub use catalog::catalog_of_witness;
 pub use recover::recover;
 #[cfg(feature = "sim")]
 pub use recover::recover_on;
-pub use saves::Save;
+pub use saves::SaveKind;
 #[cfg(feature = "sim")]
 pub use start::{PersistentState, start_raft_on};
-pub use start::{SEED, release_store, start_raft, stop_raft, wanted_backend};
+pub use start::{SEED, configured_backend, release_store, start_raft, stop_raft};
 pub use state_machine::StateMachine;
 
 use std::cell::{Cell, RefCell};
@@ -76,35 +76,35 @@ use catalog::CatalogProposer;
 use degraded::NodeHealth;
 use disk_space::DiskSpace;
 use memory::MemoryLimits;
-use reports::Reports;
+use reports::OperatorWarnings;
 use script_memory::ScriptMemory;
-use start::admission;
+use start::peer_auth_settings;
 use step_down::StepDown;
 use timed_log::StageTimers;
 
 /// How often writes at durability `medium` are synced.
-const SYNC_EVERY: Duration = Duration::from_secs(1);
+const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state that only the Raft core has.
-pub struct Raft {
+pub struct RaftCore {
     pub sequencer: Rc<Sequencer>,
     pub group: Group,
     pub log: Rc<dyn Log>,
     pub state_machine: Rc<StateMachine>,
     /// `None` if the node has no peer port.
     pub cluster: Option<Rc<Cluster>>,
-    /// Present with `cluster`.
+    /// `Some` whenever `cluster` is.
     pub groups: Option<Rc<Groups>>,
     pub cluster_id: Rc<ClusterId>,
     pub digests: Rc<Digests>,
-    pub catalog: CatalogProposer,
-    pub memory: MemoryLimits,
+    pub catalog_proposer: CatalogProposer,
+    pub memory_limits: MemoryLimits,
     script_memory: ScriptMemory,
-    pub reports: Reports,
+    pub reports: OperatorWarnings,
     pub acks: Rc<Acks>,
     /// Set once when everything in the log was applied and a leader is known.
-    pub recovered: Rc<Cell<bool>>,
-    pub backend: &'static str,
+    pub is_replay_done: Rc<Cell<bool>>,
+    pub log_backend: &'static str,
     pub timers: Rc<StageTimers>,
     /// Shards that are still applying the replayed log.
     pub shards_recovering: Cell<usize>,
@@ -126,8 +126,8 @@ impl Proposer for Group {
         let current = Group::status(self);
         let role = match current.leader {
             _ if current.is_single_node => RaftRole::Standalone,
-            _ if current.failed => RaftRole::Down,
-            _ if current.leads => RaftRole::Leader {
+            _ if current.has_failed => RaftRole::Down,
+            _ if current.is_leader => RaftRole::Leader {
                 has_quorum: current.has_quorum,
             },
             // Send nothing to an unreachable leader, so that waiting batches can be rejected with certainty.
@@ -145,22 +145,22 @@ impl Proposer for Group {
     }
 
     fn propose(&self, term: u64, tag: u64, payload: Bytes, sync: bool) -> Result<(), Unavailable> {
-        self.propose_in(term, tag, payload, sync)
+        self.propose_in_term(term, tag, payload, sync)
     }
 }
 
-impl Raft {
+impl RaftCore {
     /// Applies the settings that can change at runtime.
     pub fn configure(&self, config: &Config) {
         self.apply_maxmemory(config);
-        lua::warn_after_ms(config.slow_script_ms());
+        lua::set_warn_after_ms(config.slow_script_ms());
         let slow_ms_min = config.latency_ms_min().unwrap_or(0);
         self.timers.slow_ms_min.set(slow_ms_min);
         if let Some(cluster) = &self.cluster {
             let bytes_per_second = config.checkpoint_send_bytes_per_second();
             let transport = &cluster.rpc.transport;
             transport.set_checkpoint_bytes_per_second(bytes_per_second);
-            transport.set_admission(admission(config));
+            transport.set_admission(peer_auth_settings(config));
             cluster.rpc.reads_by_lease.set(config.reads_by_lease());
         }
     }
@@ -182,7 +182,7 @@ impl Raft {
             });
         }
         if let Some(cluster) = &self.cluster {
-            cluster.rpc.run();
+            cluster.rpc.send_pending();
         }
         if let Some(groups) = &self.groups {
             groups.send();
@@ -216,7 +216,7 @@ impl Raft {
     /// How much of the log's tail is kept in memory.
     fn recent_log_bytes(&self) -> usize {
         let is_standalone = self.sequencer.raft_status().0.role == RaftRole::Standalone;
-        let share = match self.memory.limit().0 {
+        let share = match self.memory_limits.limit().0 {
             0 => usize::MAX,
             limit => (limit / 16) as usize,
         };
@@ -232,7 +232,7 @@ impl Raft {
     }
 
     /// Records that a shard has applied the replayed log. Returns whether it was the last one.
-    pub fn shard_recovered(&self) -> bool {
+    pub fn on_shard_recovered(&self) -> bool {
         self.shards_recovering.update(|shards| shards - 1);
         self.shards_recovering.get() == 0
     }
@@ -243,12 +243,12 @@ impl Raft {
         let voters_missing = self.acks.are_voters_missing();
         let is_memory_full = match raft_status.leads() {
             true => self.sequencer.is_memory_full(),
-            false => self.memory.is_full.get(),
+            false => self.memory_limits.is_full.get(),
         };
         let degradation = Degradation {
             voters_missing,
             is_memory_full,
-            memory_limit_bytes: self.memory.limit().0,
+            memory_limit_bytes: self.memory_limits.limit().0,
             clock_skew_ms: self.sequencer.clock_skew_ms(),
             withholds_vote: self.group.withholds_vote(),
             are_votes_withheld: self.health.are_votes_withheld.get(),
@@ -267,7 +267,7 @@ impl Raft {
                 || self.groups.as_ref().is_some_and(|groups| groups.has_work())
         };
         let has_caught_up = self.health.is_caught_up_at(self.sequencer.position().index);
-        self.sequencer.has_work() || self.recovered.get() || has_caught_up || has_mail()
+        self.sequencer.has_work() || self.is_replay_done.get() || has_caught_up || has_mail()
     }
 
     /// On a leader with followers: requests and compares digests when they are due.
@@ -282,7 +282,7 @@ impl Raft {
         else {
             return;
         };
-        // A split compares them itself, faster.
+        // During a split, the split task compares the digests itself, at a higher rate.
         if self
             .groups
             .as_ref()
@@ -294,7 +294,7 @@ impl Raft {
             self.sequencer.written_index(),
             self.sequencer.position().index,
         );
-        if let Some(slice) = self.digests.due(written, last, now_ms) {
+        if let Some(slice) = self.digests.next_due_slice(written, last, now_ms) {
             self.sequencer.request_digest(slice);
         }
         if self.digests.start_comparison(now_ms) {
@@ -302,14 +302,14 @@ impl Raft {
         }
     }
 
-    /// Starts a checkpoint when the log has grown past `log_bytes_max`, or the disk is getting full. About ten times a
-    /// second.
+    /// Starts a checkpoint when the log has grown past `log_bytes_max`, or the disk is getting full. Called about ten
+    /// times a second.
     fn checkpoint_when_due(&self, log_bytes_max: u64) {
         let now_ms = clock::monotonic_ms();
         let has_grown = !self.state_machine.is_splitting()
             && self
                 .state_machine
-                .take_due(self.log.bytes(), log_bytes_max, now_ms);
+                .take_checkpoint_due(self.log.bytes(), log_bytes_max, now_ms);
         let needs_space = self.manage_disk_space(now_ms);
         if !has_grown && !needs_space {
             return;
@@ -322,11 +322,11 @@ impl Raft {
     }
 
     /// Syncs the log once a second, as durability `medium` guarantees.
-    pub fn spawn_syncs(&self) {
+    pub fn spawn_periodic_sync(&self) {
         let log = Rc::downgrade(&self.log);
         rt::spawn(async move {
             loop {
-                rt::sleep(SYNC_EVERY).await;
+                rt::sleep(SYNC_INTERVAL).await;
                 let Some(log) = log.upgrade() else {
                     return;
                 };
@@ -340,7 +340,7 @@ impl Raft {
         });
     }
 
-    pub fn persistence(&self) -> PersistenceInfo {
+    pub fn persistence_info(&self) -> PersistenceInfo {
         let status = self.state_machine.status.borrow().clone();
         PersistenceInfo {
             loading: self.health.is_loading(),
@@ -353,12 +353,12 @@ impl Raft {
             rewriting: self.state_machine.saves.is_rewriting(),
             checkpoint_scheduled: self.state_machine.saves.is_scheduled(),
             checkpoint_last_ms: status.last_ms,
-            checkpoint_last_duration_ms: status.last_took_ms,
+            checkpoint_last_duration_ms: status.last_duration_ms,
             checkpoint_last_failed: status.last_failed,
-            checkpoints: status.complete,
+            checkpoint_count: status.completed_count,
             log_bytes: self.log.bytes(),
             log_recent_bytes: self.log.recent_bytes() as u64,
-            log_backend: self.backend,
+            log_backend: self.log_backend,
             log_failure: self.group.failure().or_else(|| self.log.disk_full_reason()),
             is_disk_stalled: self.group.is_disk_stalled(),
             backup: None,

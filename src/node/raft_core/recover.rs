@@ -18,13 +18,13 @@ use futures::future::{join, join_all};
 
 use crate::base::clock;
 use crate::base::config::{Config, Recovery};
-use crate::base::error::{Fatal, WITHHELD_VOTE};
+use crate::base::error::{Fatal, WITHHELD_VOTE_MESSAGE};
 use crate::base::slot::SlotRange;
 use crate::catalog;
 use crate::node::cluster::membership::{self, generate_id};
 use crate::node::cluster::probe::{self, LogEnd};
 use crate::node::cluster::withheld_vote;
-use crate::node::groups::{STORED_MAP, fence};
+use crate::node::groups::{GROUP_MAP_KEY, fence};
 use crate::node::order::entry;
 use crate::raft::{CheckpointMeta, Member, SurvivorState, Transport, display_term};
 use crate::rt::{Doorbell, Runtime, backend};
@@ -37,8 +37,8 @@ use crate::storage::log::meta::Meta;
 use super::migration::migrate;
 use super::recover_group::GroupRecovery;
 use super::start::{
-    PersistentState, Votes, check_meta_complete, clear_loss_marker, listen, open_log,
-    wanted_backend,
+    MetaVoteStore, PersistentState, check_meta_complete, clear_loss_marker, configured_backend,
+    listen, open_log,
 };
 
 /// Reports a stopped node's log and the reachable members. If confirmed, makes the node the first of a new cluster.
@@ -60,17 +60,18 @@ pub fn recover(config: &Config, recovery: &Recovery) -> Result<String, Fatal> {
     let doorbell =
         Doorbell::new().map_err(|error| Fatal::Setup(format!("cannot start: {error}")))?;
     let start = |backend| Runtime::new(backend, doorbell.clone());
-    let runtime = backend::choose(wanted_backend(config), start).map_err(Fatal::Setup)?;
+    let runtime =
+        backend::start_with_fallback(configured_backend(config), start).map_err(Fatal::Setup)?;
     runtime.run(async |ring| {
         let recover = async {
-            let (log, may_have_lost) = open_log(config, &store)?;
+            let (log, may_have_lost_entries) = open_log(config, &store)?;
             let meta = Rc::new(Meta::open(&directory.join("meta"))?);
             let storage = PersistentState {
                 log: migrate(log, &meta, directory).await?,
-                may_have_lost,
+                may_have_lost_entries,
                 meta,
                 store,
-                backend: "",
+                log_backend: "",
             };
             recover_on(config, storage, recovery, version, restored).await
         };
@@ -109,8 +110,8 @@ pub async fn recover_on(
     restored: SlotRange,
 ) -> Result<String, Fatal> {
     let (log, meta, store) = (storage.log, storage.meta, storage.store);
-    let withholds_vote =
-        (storage.may_have_lost || withheld_vote::is_stored(&meta)) && !config.votes_after_loss();
+    let withholds_vote = (storage.may_have_lost_entries || withheld_vote::needs_catch_up(&meta))
+        && !config.votes_after_loss();
     check_meta_complete(&meta, &*log, &store, config.dir())?;
     if membership::was_witness(&meta) {
         let reason =
@@ -129,7 +130,7 @@ pub async fn recover_on(
     let survivor = SurvivorState::read(&*log, newest.as_ref())
         .await
         .map_err(failed)?;
-    let (Some(end), false) = (survivor.end, survivor.voters().is_empty()) else {
+    let (Some(end), false) = (survivor.last_position, survivor.voters().is_empty()) else {
         return Err(no_data_error(config));
     };
     let address = membership::advertised_address(config)?;
@@ -152,10 +153,10 @@ pub async fn recover_on(
     .await;
     transport.stop().await;
     let report = format!("{survey_result}{group}");
-    let missing = group.missing_consent();
+    let missing = group.assume_down_error();
     let refusal = survey_result
-        .refusal(recovery)
-        .or(group.refusal(recovery, restored));
+        .rejection_reason(recovery)
+        .or(group.rejection_reason(recovery, restored));
     if let Some(reason) = refusal.or(missing.clone().filter(|_| recovery.is_confirmed)) {
         return Err(Fatal::Setup(format!(
             "{report}\n\n{reason} Nothing was changed."
@@ -173,16 +174,17 @@ pub async fn recover_on(
     // Write the node id last. Until then the node is not a member according to its log, and serves nothing.
     let write = async {
         let (votes, new_start) = (
-            Votes(meta.clone()),
-            group.recovery_plan(survey_result.written_ms),
+            MetaVoteStore(meta.clone()),
+            group.recovery_plan(survey_result.last_entry_ms),
         );
         survivor
             .force_new_cluster(&*log, &votes, &member, new_start)
             .await?;
         if !group.survey.map.is_empty() {
-            meta.put(STORED_MAP, group.survey.map.seeds()).await?;
+            meta.put(GROUP_MAP_KEY, group.survey.map.encode_for_storage())
+                .await?;
         }
-        fence::lift(&meta).await?;
+        fence::clear(&meta).await?;
         membership::reset_identity(&meta, member.id, group.cluster_id()).await
     };
     write.await.map_err(failed)?;
@@ -214,15 +216,15 @@ struct VoterSurvey {
     local: Member,
     end: Position,
     /// The timestamp of the log's last entry; `None` if a checkpoint covers the whole log.
-    written_ms: Option<u64>,
+    last_entry_ms: Option<u64>,
     /// The other voters, each with the end of its log or the probe's error.
-    others: Vec<(Member, Result<LogEnd, String>)>,
+    other_voters: Vec<(Member, Result<LogEnd, String>)>,
     /// This node is the only voter. False after an interrupted recovery, which has made a new id the voter.
     is_sole_voter: bool,
     /// The reachable voters form a quorum.
     has_quorum: bool,
     /// The reachable voters that withhold their votes, if the rest do not form a quorum.
-    withholding: Vec<String>,
+    withholding_voters: Vec<String>,
 }
 
 impl VoterSurvey {
@@ -233,35 +235,43 @@ impl VoterSurvey {
         end: Position,
         withholds_vote: bool,
     ) -> VoterSurvey {
-        let mut others = survivor.voters();
-        let is_voter = others.iter().any(|voter| voter.id == local.id);
-        others.retain(|voter| voter.id != local.id && voter.address != local.address);
-        let responses = join_all(others.iter().map(|one| probe::log_end_of(transport, one))).await;
-        let others: Vec<_> = others.into_iter().zip(responses).collect();
-        let reachable = others.iter().filter(|(_, response)| response.is_ok());
+        let mut other_voters = survivor.voters();
+        let is_voter = other_voters.iter().any(|voter| voter.id == local.id);
+        other_voters.retain(|voter| voter.id != local.id && voter.address != local.address);
+        let responses = join_all(
+            other_voters
+                .iter()
+                .map(|one| probe::fetch_log_end(transport, one)),
+        )
+        .await;
+        let other_voters: Vec<_> = other_voters.into_iter().zip(responses).collect();
+        let reachable = other_voters.iter().filter(|(_, response)| response.is_ok());
         let mut reachable: BTreeSet<u64> = reachable.map(|(member, _)| member.id).collect();
         reachable.insert(local.id);
-        let withholding = others.iter().filter_map(|(member, response)| {
+        let withholding_voters = other_voters.iter().filter_map(|(member, response)| {
             response.as_ref().ok()?.withholds_vote.then_some(member)
         });
-        let mut withholding: Vec<_> = withholding
+        let mut withholding_voters: Vec<_> = withholding_voters
             .chain(withholds_vote.then_some(&local))
             .collect();
         let mut voting = reachable.clone();
-        voting.retain(|id| withholding.iter().all(|member| member.id != *id));
-        let is_data_missing =
-            { others.iter() }.any(|(member, response)| !member.is_witness && response.is_err());
-        withholding.retain(|_| is_data_missing && !survivor.is_quorum(&voting));
-        let withholding = withholding.iter().map(|one| one.address.clone()).collect();
+        voting.retain(|id| withholding_voters.iter().all(|member| member.id != *id));
+        let is_data_missing = { other_voters.iter() }
+            .any(|(member, response)| !member.is_witness && response.is_err());
+        withholding_voters.retain(|_| is_data_missing && !survivor.is_quorum(&voting));
+        let withholding_voters = withholding_voters
+            .iter()
+            .map(|one| one.address.clone())
+            .collect();
         let payload = survivor.last_payload.as_ref();
         let mut survey_result = VoterSurvey {
-            is_sole_voter: is_voter && others.is_empty(),
+            is_sole_voter: is_voter && other_voters.is_empty(),
             has_quorum: survivor.is_quorum(&reachable),
-            withholding,
+            withholding_voters,
             local,
             end,
-            written_ms: payload.map(|payload| entry::time_and_seed(payload).0),
-            others,
+            last_entry_ms: payload.map(|payload| entry::time_and_seed(payload).0),
+            other_voters,
         };
         survey_result.has_quorum &= survey_result.witness_ahead().is_none();
         survey_result
@@ -270,7 +280,7 @@ impl VoterSurvey {
     /// The end of a witness's log, if it is ahead of every reachable data node's.
     fn witness_ahead(&self) -> Option<Position> {
         let end_of = |is_witness: bool| {
-            let reachable = self.others.iter();
+            let reachable = self.other_voters.iter();
             let reachable = reachable.filter(move |(member, _)| member.is_witness == is_witness);
             reachable
                 .filter_map(|(_, response)| response.as_ref().ok()?.position)
@@ -280,16 +290,16 @@ impl VoterSurvey {
     }
 
     /// The reason to reject the recovery, if it is unnecessary or would lose more data than it must.
-    fn refusal(&self, recovery: &Recovery) -> Option<String> {
+    fn rejection_reason(&self, recovery: &Recovery) -> Option<String> {
         if self.is_sole_voter {
             let reason = "This node is already a single-node cluster: start it normally.";
             return recovery.as_group.is_none().then(|| reason.into());
         }
-        if self.has_quorum && !self.withholding.is_empty() {
+        if self.has_quorum && !self.withholding_voters.is_empty() {
             return Some(format!(
-                "Together with this node they form a quorum, but they elect no leader: {WITHHELD_VOTE}. The \
+                "Together with this node they form a quorum, but they elect no leader: {WITHHELD_VOTE_MESSAGE}. The \
                  rebooted nodes are {}.",
-                self.withholding.join(", ")
+                self.withholding_voters.join(", ")
             ));
         }
         if self.has_quorum {
@@ -301,7 +311,7 @@ impl VoterSurvey {
                     .as_ref()
                     .is_ok_and(|other| other.position > Some(self.end))
         };
-        let (other, _) = self.others.iter().find(is_ahead)?;
+        let (other, _) = self.other_voters.iter().find(is_ahead)?;
         Some(format!(
             "{} is more up to date than this node: recover the cluster there.",
             other.address
@@ -317,11 +327,11 @@ impl std::fmt::Display for VoterSurvey {
             "{} has a log up to entry {index} of term {term}",
             self.local.address
         )?;
-        match self.written_ms {
+        match self.last_entry_ms {
             Some(ms) => write!(f, ", last written {}.", clock::format_utc(ms))?,
             None => f.write_str(", all of it in its checkpoint.")?,
         }
-        for (other, response) in &self.others {
+        for (other, response) in &self.other_voters {
             let kind = if other.is_witness { "witness" } else { "voter" };
             write!(f, "\n{}, a {kind}, ", other.address)?;
             match response.as_ref().map(|end| end.position) {

@@ -1,8 +1,8 @@
 //! `--cluster-recover` in a partitioned cluster: reconciles the recovered group with the others.
 //!
-//! The survivor's log may lack splits and changes of the shared catalog, and a backup lacks more. So the recovery asks the
-//! other groups, and ends the log with an entry that cedes their slots and adopts their catalog. The group continues in a new
-//! epoch, which fences whatever is left of its old nodes.
+//! The log of the surviving node may lack splits and changes of the shared catalog, and a backup may lack more. So the
+//! recovery queries the other groups, and appends an entry that cedes their slots and adopts their catalog. The group
+//! continues in a new epoch, which permanently stops any of its old nodes that return.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -14,19 +14,22 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::base::address::NodeAddress;
 use crate::base::clock;
 use crate::base::config::{Config, Recovery};
-use crate::base::limits::{RECOVERY_EPOCHS, RECOVERY_OFFSETS};
+use crate::base::limits::{RECOVERY_EPOCH_STEP, RECOVERY_OFFSETS};
 use crate::base::slot::SlotRange;
-use crate::catalog::{Change, Handover, version};
-use crate::command::group_split::RELEASE;
-use crate::command::handover::{ADOPT, BECOME, CEDE, OUTRANK, OWN, RECOVERED};
-use crate::command::{CATALOG, mutation};
+use crate::catalog::{Change, SplitAttempt, version};
+use crate::command::group_split::RELEASE_SLOTS_ID;
+use crate::command::handover::{
+    ADOPT_CATALOG_ID, BECOME_GROUP_ID, BUMP_REVISION_ID, CEDE_SLOTS_ID, OWN_SLOTS_ID,
+    RECORD_RECOVERY_ID,
+};
+use crate::command::{CATALOG_CHANGE_ID, mutation};
 use crate::node::cluster::cluster_id;
 use crate::node::cluster::view::MemberView;
-use crate::node::groups::stored_map;
+use crate::node::groups::load_stored_map;
 use crate::node::groups::survey::Survey;
 use crate::node::order::entry::{self, EntryWriter};
 use crate::raft::{
-    Destination, EPOCH_MAX, Member, RecoveryPlan, SurvivorState, Transport, epoch_of, group_of,
+    EPOCH_MAX, Member, RecoveryPlan, SplitTarget, SurvivorState, Transport, epoch_of, group_of,
 };
 use crate::storage::log::meta::Meta;
 
@@ -40,9 +43,9 @@ pub struct GroupRecovery {
     is_restored: bool,
     /// The directory's cluster version.
     version: u16,
-    learners: Vec<(Member, Option<Destination>)>,
+    learners: Vec<(Member, Option<SplitTarget>)>,
     shared_catalog: Option<Bytes>,
-    /// See [`GroupRecovery::offset_of`].
+    /// See [`GroupRecovery::epoch_offset_for`].
     epoch_offset: u32,
     /// `--assume-down`
     assumed_down: BTreeSet<u16>,
@@ -59,8 +62,8 @@ impl GroupRecovery {
         recovery: &Recovery,
         version: u16,
     ) -> Result<GroupRecovery, String> {
-        let term = survivor.end.map_or(0, |end| end.term);
-        let (local, map) = (group_of(term), stored_map(meta));
+        let term = survivor.last_position.map_or(0, |end| end.term);
+        let (local, map) = (group_of(term), load_stored_map(meta));
         let is_restored = recovery.as_group.is_some() && local == 0 && map.ids().all(|id| id == 0);
         let group = recovery.as_group.unwrap_or(local);
         if group != local && !is_restored {
@@ -69,7 +72,7 @@ impl GroupRecovery {
             ));
         }
         Ok(GroupRecovery {
-            survey: Survey::new(map, cluster_id::stored(meta).filter(|_| !is_restored)),
+            survey: Survey::new(map, cluster_id::read_stored(meta).filter(|_| !is_restored)),
             group,
             epoch: epoch_of(term),
             is_restored,
@@ -100,13 +103,14 @@ impl GroupRecovery {
         self.survey
             .run(transport, local, self.group, contacts.collect())
             .await;
-        self.shared_catalog = self.survey.shared_catalog(transport).await;
-        self.epoch_offset = self.offset_of(local);
+        self.shared_catalog = self.survey.fetch_shared_catalog(transport).await;
+        self.epoch_offset = self.epoch_offset_for(local);
     }
 
-    /// What the node at `address` adds to the new epoch. Two nodes that are recovered before either starts cannot know of
-    /// each other, and in one epoch neither would fence the other. The offsets of former members always differ.
-    fn offset_of(&self, address: &NodeAddress) -> u32 {
+    /// The offset that the node at `address` adds to the new epoch. Two nodes that are recovered before either starts
+    /// cannot know of each other, and with equal epochs neither would fence the other. The offsets of former members
+    /// always differ.
+    fn epoch_offset_for(&self, address: &NodeAddress) -> u32 {
         let members: BTreeSet<&NodeAddress> = self.data_nodes().map(|one| &one.address).collect();
         let hash = xxh3_64(address.to_string().as_bytes());
         let hashed = RECOVERY_OFFSETS + (hash % u64::from(RECOVERY_OFFSETS)) as u32;
@@ -114,21 +118,21 @@ impl GroupRecovery {
         rank.map_or(hashed, |rank| rank as u32)
     }
 
-    fn others(&self) -> impl Iterator<Item = Handover> {
+    fn other_groups(&self) -> impl Iterator<Item = SplitAttempt> {
         self.survey
             .map
-            .decided()
+            .decided_groups()
             .filter(|one| one.group != self.group)
     }
 
-    /// The split that the log ends in, unless its group is known to exist.
-    fn open_split(&self) -> Option<Destination> {
+    /// The split with which the log ends, unless its new group is known to exist.
+    fn undecided_split(&self) -> Option<SplitTarget> {
         let to = self.learners.iter().find_map(|(_, to)| *to)?;
         self.survey.map.epoch(to.group).is_none().then_some(to)
     }
 
     fn is_partitioned(&self) -> bool {
-        self.group > 0 || self.others().next().is_some() || self.open_split().is_some()
+        self.group > 0 || self.other_groups().next().is_some() || self.undecided_split().is_some()
     }
 
     /// The learners that do not answer, and so may have become a group.
@@ -139,8 +143,8 @@ impl GroupRecovery {
             .collect()
     }
 
-    /// The id that the cluster keeps; `None` if it becomes a new one. It is kept too if there may be other groups, so that
-    /// this one cedes their slots when it hears of them.
+    /// The cluster id to keep; `None` if the node starts a new cluster. The id is also kept if other groups may exist,
+    /// so that this group cedes their slots once it learns of them.
     pub fn cluster_id(&self) -> Option<u64> {
         let may_have_split = self.supports_version_3()
             && (!self.unreachable_learners().is_empty() || self.missing_groups().next().is_some());
@@ -151,19 +155,19 @@ impl GroupRecovery {
 
     /// The groups that have not answered.
     fn down_groups(&self) -> BTreeSet<u16> {
-        let ids = self.others().map(|one| one.group);
+        let ids = self.other_groups().map(|one| one.group);
         let mut down: BTreeSet<u16> = ids.filter(|id| self.survey.leader(*id).is_none()).collect();
         let leaving = self.learners.iter().filter(|(_, to)| to.is_some());
         let responsive = leaving
             .clone()
             .filter(|(one, _)| self.survey.has_responded(&one.address));
         if responsive.count() <= leaving.count() / 2 {
-            down.extend(self.open_split().map(|to| to.group));
+            down.extend(self.undecided_split().map(|to| to.group));
         }
         down
     }
 
-    /// The groups that the operator has named within this one's slots. No node that has answered knows them.
+    /// The groups in `--assume-down` that lie within this group's slots. No responding node knows them.
     fn missing_groups(&self) -> impl Iterator<Item = u16> {
         let inside = self.group + 1..self.slots().end;
         self.assumed_down.range(inside).copied()
@@ -189,8 +193,8 @@ impl GroupRecovery {
         !self.is_restored && self.survey.map.epoch(self.group) > Some(self.epoch)
     }
 
-    /// Why the group must not be recovered here, from a directory with the keys of the slots `restored`.
-    pub fn refusal(&self, recovery: &Recovery, restored: SlotRange) -> Option<String> {
+    /// The reason to reject the recovery, if any. `restored` is the slot range whose keys the directory holds.
+    pub fn rejection_reason(&self, recovery: &Recovery, restored: SlotRange) -> Option<String> {
         let (survey, group, slots) = (&self.survey, self.group, self.slots());
         if let Some(leader) = survey.leader(group) {
             return Some(format!(
@@ -211,7 +215,7 @@ impl GroupRecovery {
             ));
         }
         recovery.as_group?;
-        if self.others().next().is_none() {
+        if self.other_groups().next().is_none() {
             Some("No node of a partitioned cluster answers: name one with --join.".into())
         } else if survey.map.epoch(group).is_none() {
             Some(format!("The cluster has no group {group}."))
@@ -223,7 +227,7 @@ impl GroupRecovery {
         } else if !self.supports_version_3()
             || survey
                 .common_version()
-                .is_some_and(|spoken| spoken < version::THIRD)
+                .is_some_and(|common| common < version::THIRD)
         {
             Some(
                 "--as-group needs cluster version 3: upgrade the nodes of the other groups first."
@@ -235,7 +239,7 @@ impl GroupRecovery {
     }
 
     /// The message to show if `--assume-down` does not list every unresponsive group.
-    pub fn missing_consent(&self) -> Option<String> {
+    pub fn assume_down_error(&self) -> Option<String> {
         let down = self.down_groups();
         let ids: Vec<String> = down.iter().map(u16::to_string).collect();
         (!down.is_subset(&self.assumed_down)).then(|| {
@@ -254,13 +258,13 @@ impl GroupRecovery {
             .filter_map(|(_, to)| to.as_ref()?.epoch);
         let highest = marked.fold(self.epoch.max(self.survey.map.highest_epoch()), u32::max);
         match self.supports_version_3() {
-            true => (highest / RECOVERY_EPOCHS + 1) * RECOVERY_EPOCHS + self.epoch_offset,
+            true => (highest / RECOVERY_EPOCH_STEP + 1) * RECOVERY_EPOCH_STEP + self.epoch_offset,
             false => self.epoch,
         }
     }
 
-    fn next_group(&self) -> Option<Handover> {
-        self.others().find(|one| one.group > self.group)
+    fn next_group(&self) -> Option<SplitAttempt> {
+        self.other_groups().find(|one| one.group > self.group)
     }
 
     /// The slots that the group will have.
@@ -273,11 +277,11 @@ impl GroupRecovery {
         }
     }
 
-    /// The group's id, epoch and first entry after the recovery. `written_ms` is the time of the log's last entry.
+    /// The group's id, epoch and first entry after the recovery. `last_entry_ms` is the time of the log's last entry.
     pub fn recovery_plan(&self, written_ms: Option<u64>) -> RecoveryPlan {
-        let commands = self.commands();
+        let commands = self.encode_recovery_commands();
         let mut writer = EntryWriter::new(commands.len(), 1);
-        writer.push(entry::LEADER, &commands);
+        writer.push(entry::LEADER_BATCH_ID, &commands);
         RecoveryPlan {
             group: self.group,
             epoch: self.next_epoch(),
@@ -287,53 +291,56 @@ impl GroupRecovery {
         }
     }
 
-    fn commands(&self) -> Vec<u8> {
+    fn encode_recovery_commands(&self) -> Vec<u8> {
         let mut commands = Vec::new();
         let mut push = |id: u16, arguments: &[&[u8]]| {
-            mutation::write_slices(&mut commands, id, mutation::MANY, 0, arguments);
+            mutation::write_slices(&mut commands, id, mutation::NO_SINGLE_SLOT, 0, arguments);
         };
         let digits = |number: u64| number.to_string().into_bytes();
         let (next, revision) = (self.next_group(), self.survey.map.highest_revision());
         let shares_catalog = self.group == 0 && self.is_partitioned();
         if !self.supports_version_3() {
             if let Some(next) = next {
-                push(RELEASE, &[&digits(next.group.into())]);
+                push(RELEASE_SLOTS_ID, &[&digits(next.group.into())]);
             }
             if shares_catalog {
-                push(CATALOG, &[&Change::past_revision(revision).to_bytes()]);
+                push(
+                    CATALOG_CHANGE_ID,
+                    &[&Change::jump_revision_past(revision).to_bytes()],
+                );
             }
             return commands;
         }
         push(
-            CATALOG,
+            CATALOG_CHANGE_ID,
             &[&Change::default().with_version(version::THIRD).to_bytes()],
         );
         if self.is_restored {
-            push(BECOME, &[&digits(self.group.into())]);
+            push(BECOME_GROUP_ID, &[&digits(self.group.into())]);
         }
         if let Some(next) = next {
             push(
-                CEDE,
+                CEDE_SLOTS_ID,
                 &[&digits(next.group.into()), &digits(next.epoch.into())],
             );
         }
         // The log may end before the group took its slots. If no map shows that it did, the group requests them as
         // usual.
         if self.survey.map.epoch(self.group).is_some() {
-            push(OWN, &[&digits(self.group.into())]);
+            push(OWN_SLOTS_ID, &[&digits(self.group.into())]);
         }
         if let Some(copy) = &self.shared_catalog {
-            push(ADOPT, &[copy]);
+            push(ADOPT_CATALOG_ID, &[copy]);
         }
         if shares_catalog {
-            push(OUTRANK, &[&digits(revision)]);
+            push(BUMP_REVISION_ID, &[&digits(revision)]);
         }
         // Derived from the epoch, which the other groups remember even if this one has lost its log.
-        let generation = self.next_epoch() / RECOVERY_EPOCHS;
+        let generation = self.next_epoch() / RECOVERY_EPOCH_STEP;
         let missing = self.missing_groups().map(|group| digits(group.into()));
         let arguments: Vec<Vec<u8>> = once(digits(generation.into())).chain(missing).collect();
         push(
-            RECOVERED,
+            RECORD_RECOVERY_ID,
             &Vec::from_iter(arguments.iter().map(Vec::as_slice)),
         );
         commands
@@ -359,7 +366,7 @@ impl fmt::Display for GroupRecovery {
                 nodes.join(", ")
             )?;
         }
-        for Handover { group, .. } in self.others() {
+        for SplitAttempt { group, .. } in self.other_groups() {
             write!(
                 f,
                 "\nGroup {group} has slots {}, ",
@@ -370,7 +377,7 @@ impl fmt::Display for GroupRecovery {
                 None => f.write_str("and its leader is unreachable.")?,
             }
         }
-        if let Some(Destination { group, .. }) = self.open_split() {
+        if let Some(SplitTarget { group, .. }) = self.undecided_split() {
             write!(
                 f,
                 "\nIts log ends in a split, which may yet give the slots from {group} on to group {group}."
@@ -392,7 +399,7 @@ impl fmt::Display for GroupRecovery {
                 "\nNo reachable node can confirm group {group}, so this node will serve its slots. {outcome}"
             )?;
         }
-        if self.others().next().is_some() {
+        if self.other_groups().next().is_some() {
             let source = if self.shared_catalog.is_some() && self.supports_version_3() {
                 "the newest of any group"
             } else {

@@ -4,17 +4,17 @@ use std::cell::{Cell, RefCell};
 
 use crate::base::clock;
 use crate::base::config::Config;
-use crate::base::error::WITHHELD_VOTE;
+use crate::base::error::WITHHELD_VOTE_MESSAGE;
 use crate::base::limits::{CLOCK_SKEW_WARN_MS, WITHHELD_VOTE_WARN_MS};
 use crate::node::cluster::conditions::{Conditions, Transition};
 use crate::node::cluster::event_log::{EventLog, RaftSample};
 use crate::raft::Role;
 
-use super::Raft;
+use super::RaftCore;
 use super::stall_detector::StallDetector;
 
 /// Remembers what was logged, to avoid repeating it.
-pub struct Reports {
+pub struct OperatorWarnings {
     event_log: RefCell<EventLog>,
     stall_detector: RefCell<StallDetector>,
     /// While withheld votes block an election: when to log that, or `u64::MAX` once it is logged.
@@ -22,10 +22,10 @@ pub struct Reports {
     clock_skew: RefCell<Conditions<()>>,
 }
 
-impl Reports {
+impl OperatorWarnings {
     /// Must be called on the Raft core's thread.
-    pub fn new(config: &Config) -> Reports {
-        Reports {
+    pub fn new(config: &Config) -> OperatorWarnings {
+        OperatorWarnings {
             event_log: RefCell::new(EventLog::new(config.cluster_election_max())),
             stall_detector: RefCell::new(StallDetector::new(config.cluster_election())),
             withheld_warning_ms: Cell::new(None),
@@ -34,7 +34,7 @@ impl Reports {
     }
 }
 
-impl Raft {
+impl RaftCore {
     /// Logs cluster events. Called about ten times a second.
     pub(super) fn log_events(&self) {
         let Some(cluster) = &self.cluster else {
@@ -90,7 +90,7 @@ impl Raft {
             None => due.set(Some(now_ms + WITHHELD_VOTE_WARN_MS)),
             Some(due_ms) if now_ms >= due_ms => {
                 due.set(Some(u64::MAX));
-                tracing::warn!("no leader can be elected: {WITHHELD_VOTE}");
+                tracing::warn!("no leader can be elected: {WITHHELD_VOTE_MESSAGE}");
             }
             Some(_) => {}
         }

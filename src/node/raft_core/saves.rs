@@ -8,11 +8,11 @@ use crate::psync::Checkpoints;
 use crate::rt;
 use crate::storage::checkpoint::Store;
 
-use super::Raft;
+use super::RaftCore;
 
 /// The kind of checkpoint request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Save {
+pub enum SaveKind {
     /// `SAVE`: replies when the checkpoint is complete.
     Foreground,
     /// `SHUTDOWN SAVE`, `RAFT SNAPSHOT`: like `SAVE`, but waits for any running checkpoint instead of failing.
@@ -28,23 +28,23 @@ type SaveCallback = Box<dyn FnOnce(Result<(), String>)>;
 
 /// Checkpoints that clients asked for. On the Raft core.
 #[derive(Default)]
-pub struct Saves {
+pub struct SaveRequests {
     /// Callbacks that share the next checkpoint.
     callbacks: RefCell<Vec<SaveCallback>>,
     /// The kind of the running checkpoint, if a client requested it.
-    running: Cell<Option<Save>>,
+    running: Cell<Option<SaveKind>>,
     /// Another checkpoint is scheduled. Further requests do not add more.
     is_scheduled: Cell<bool>,
 }
 
-impl Saves {
+impl SaveRequests {
     pub fn on_checkpoint_done(&self) {
         self.running.set(None);
     }
 
     /// Whether the log is being rewritten because a client asked for that.
     pub fn is_rewriting(&self) -> bool {
-        self.running.get() == Some(Save::Rewrite)
+        self.running.get() == Some(SaveKind::Rewrite)
     }
 
     /// Whether a checkpoint is scheduled after the running one.
@@ -56,35 +56,37 @@ impl Saves {
     /// an automatic checkpoint counts as an AOF rewrite.
     fn admit(
         &self,
-        kind: Save,
+        kind: SaveKind,
         is_writing: bool,
     ) -> Result<(Option<&'static str>, bool), &'static str> {
         let running = match self.running.get() {
-            None if is_writing => Some(Save::Rewrite),
+            None if is_writing => Some(SaveKind::Rewrite),
             running => running,
         };
         let scheduled = match (kind, running) {
-            (Save::Foreground, Some(Save::Background { .. }))
-            | (Save::Background { .. }, Some(Save::Background { .. })) => {
+            (SaveKind::Foreground, Some(SaveKind::Background { .. }))
+            | (SaveKind::Background { .. }, Some(SaveKind::Background { .. })) => {
                 return Err("Background save already in progress");
             }
-            (Save::Rewrite, Some(Save::Rewrite)) => {
+            (SaveKind::Rewrite, Some(SaveKind::Rewrite)) => {
                 return Err("Background append only file rewriting already in progress");
             }
-            (Save::Background { schedule: false }, Some(Save::Rewrite)) => {
+            (SaveKind::Background { schedule: false }, Some(SaveKind::Rewrite)) => {
                 return Err(
                     "Another child process is active (AOF?): can't BGSAVE right now. Use BGSAVE \
                      SCHEDULE in order to schedule a BGSAVE whenever possible.",
                 );
             }
-            (Save::Background { .. }, Some(Save::Rewrite)) => "Background saving scheduled",
-            (Save::Rewrite, Some(Save::Background { .. })) => {
+            (SaveKind::Background { .. }, Some(SaveKind::Rewrite)) => "Background saving scheduled",
+            (SaveKind::Rewrite, Some(SaveKind::Background { .. })) => {
                 "Background append only file rewriting scheduled"
             }
-            (Save::Foreground | Save::Queued, _) => return Ok((None, true)),
+            (SaveKind::Foreground | SaveKind::Queued, _) => return Ok((None, true)),
             // In Redis, `SAVE` blocks other commands, so these start after it.
-            (Save::Background { .. }, _) => return Ok((Some("Background saving started"), true)),
-            (Save::Rewrite, _) => {
+            (SaveKind::Background { .. }, _) => {
+                return Ok((Some("Background saving started"), true));
+            }
+            (SaveKind::Rewrite, _) => {
                 return Ok((Some("Background append only file rewriting started"), true));
             }
         };
@@ -92,12 +94,12 @@ impl Saves {
     }
 }
 
-impl Raft {
+impl RaftCore {
     /// Handles a client's checkpoint request. Calls `respond` once: immediately with a status for a background request,
     /// with `None` when a foreground checkpoint completes, or with an error.
     pub fn save(
         &self,
-        kind: Save,
+        kind: SaveKind,
         respond: impl FnOnce(Result<Option<&'static str>, String>) + 'static,
     ) {
         let saves = &self.state_machine.saves;
@@ -118,7 +120,7 @@ impl Raft {
             saves.running.set(Some(kind));
         }
         let is_awaited = respond.is_some();
-        let on_start = move |saves: &Saves| {
+        let on_start = move |saves: &SaveRequests| {
             if !is_awaited {
                 saves.is_scheduled.set(false);
             }
@@ -135,8 +137,8 @@ impl Raft {
     /// its return value and the result.
     fn spawn_checkpoint<T>(
         &self,
-        kind: Save,
-        on_start: impl FnOnce(&Saves) -> T + 'static,
+        kind: SaveKind,
+        on_start: impl FnOnce(&SaveRequests) -> T + 'static,
         on_done: impl FnOnce(T, Result<(), String>) + 'static,
     ) {
         let (group, state_machine) = (self.group.clone(), self.state_machine.clone());
@@ -155,7 +157,7 @@ impl Raft {
     }
 }
 
-impl Checkpoints for Raft {
+impl Checkpoints for RaftCore {
     fn is_witness(&self) -> bool {
         self.group.is_witness()
     }
@@ -171,8 +173,8 @@ impl Checkpoints for Raft {
         if callbacks.borrow().len() > 1 {
             return;
         }
-        let on_start = |saves: &Saves| saves.callbacks.take();
-        self.spawn_checkpoint(Save::Queued, on_start, |callbacks, result| {
+        let on_start = |saves: &SaveRequests| saves.callbacks.take();
+        self.spawn_checkpoint(SaveKind::Queued, on_start, |callbacks, result| {
             callbacks
                 .into_iter()
                 .for_each(|callback| callback(result.clone()));
@@ -186,39 +188,49 @@ mod tests {
 
     #[test]
     fn one_checkpoint_at_a_time() {
-        let background = Save::Background { schedule: false };
-        let schedule = Save::Background { schedule: true };
+        let background = SaveKind::Background { schedule: false };
+        let schedule = SaveKind::Background { schedule: true };
         // The running checkpoint, the request, a prefix of the immediate reply (empty if none), and whether a
         // checkpoint starts.
         for (running, kind, status, starts) in [
             (None, background, "Background saving started", true),
-            (None, Save::Foreground, "", true),
-            (Some(Save::Rewrite), Save::Foreground, "", true),
-            (Some(Save::Rewrite), background, "Another child", false),
-            (Some(Save::Rewrite), schedule, "Background saving sch", true),
+            (None, SaveKind::Foreground, "", true),
+            (Some(SaveKind::Rewrite), SaveKind::Foreground, "", true),
+            (Some(SaveKind::Rewrite), background, "Another child", false),
             (
-                Some(Save::Rewrite),
-                Save::Rewrite,
+                Some(SaveKind::Rewrite),
+                schedule,
+                "Background saving sch",
+                true,
+            ),
+            (
+                Some(SaveKind::Rewrite),
+                SaveKind::Rewrite,
                 "Background append",
                 false,
             ),
-            (Some(background), Save::Rewrite, "Background append", true),
+            (
+                Some(background),
+                SaveKind::Rewrite,
+                "Background append",
+                true,
+            ),
             (Some(background), schedule, "Background save already", false),
             (
                 Some(background),
-                Save::Foreground,
+                SaveKind::Foreground,
                 "Background save al",
                 false,
             ),
-            (Some(background), Save::Queued, "", true),
+            (Some(background), SaveKind::Queued, "", true),
             (
-                Some(Save::Foreground),
-                Save::Rewrite,
+                Some(SaveKind::Foreground),
+                SaveKind::Rewrite,
                 "Background app",
                 true,
             ),
         ] {
-            let saves = Saves::default();
+            let saves = SaveRequests::default();
             saves.running.set(running);
             let started = saves.admit(kind, running.is_some());
             let (text, started) = started.unwrap_or_else(|reason| (Some(reason), false));
@@ -230,7 +242,7 @@ mod tests {
             assert_eq!(started, starts, "{running:?} {kind:?}");
         }
         // An automatic checkpoint counts as running, and at most one is scheduled.
-        let saves = Saves::default();
+        let saves = SaveRequests::default();
         assert!(saves.admit(background, true).is_err());
         let again = [(); 2].map(|()| saves.admit(schedule, true).map(|(_, starts)| starts));
         assert_eq!(again, [Ok(true), Ok(false)]);

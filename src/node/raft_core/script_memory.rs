@@ -1,7 +1,7 @@
 //! How much memory this node has for a script, which it reports through the log.
 //!
-//! Every replica runs every script, and must stop it at the same instruction. So no node applies its own figure:
-//! the catalog takes the smallest of all members', at each log position. Learners count; witnesses run no scripts.
+//! Every replica runs every script, and must stop it at the same instruction. So no node applies its own limit: at each
+//! log position, the smallest limit of all members in the catalog applies. Learners count; witnesses run no scripts.
 
 use std::cell::Cell;
 
@@ -13,23 +13,23 @@ use crate::catalog::{Catalog, Change, version};
 use crate::command::lua;
 use crate::rt::memory;
 
-use super::Raft;
+use super::RaftCore;
 
 const MIB: u64 = 1024 * 1024;
 
 /// The inputs to a node's script memory limit. Sizes are in bytes.
 #[derive(Debug, Clone, Copy)]
-struct Host {
+struct HostResources {
     /// The memory of the machine or the cgroup; 0 if unknown.
     memory: u64,
     /// 0 if there is none.
     maxmemory: u64,
-    /// What the process' resource limits leave for the Lua VMs, if it has any.
+    /// The address space that the process's resource limits leave for the Lua VMs; `None` if unlimited.
     address_space: Option<u64>,
     shards: u64,
 }
 
-impl Host {
+impl HostResources {
     /// Bytes of Lua heap for one script; 0 if the default of `script-max-memory` fits.
     fn script_bytes(self) -> u64 {
         let parts = SCRIPT_SPARE_MEMORY_DIVISOR * self.shards;
@@ -70,10 +70,10 @@ impl ScriptMemory {
         }
     }
 
-    /// As [`Host::script_bytes`], now.
-    fn bytes(&self, maxmemory: u64) -> u64 {
+    /// Computes [`HostResources::script_bytes`] from current readings.
+    fn limit_bytes(&self, maxmemory: u64) -> u64 {
         if cfg!(feature = "sim") {
-            // A seed must not depend on the machine.
+            // A simulation must not depend on the host machine.
             return 0;
         }
         let mapped = lua::mapped_bytes();
@@ -83,7 +83,7 @@ impl ScriptMemory {
         {
             self.address_space.set(free.map(|free| free + mapped));
         }
-        let host = Host {
+        let host = HostResources {
             memory: memory::total_bytes(),
             maxmemory,
             address_space: self.address_space.get(),
@@ -93,7 +93,7 @@ impl ScriptMemory {
     }
 }
 
-impl Raft {
+impl RaftCore {
     /// Adds this node's script memory limit to `change`, if the catalog's differs. A change that raises the cluster to
     /// version 3 includes it, so that no script runs in between.
     pub fn report_script_memory(&self, catalog: &Catalog, change: &mut Change) {
@@ -102,7 +102,8 @@ impl Raft {
         }
         let (node_id, bytes) = (
             self.group.state().node_id,
-            self.script_memory.bytes(self.memory.local_bytes()),
+            self.script_memory
+                .limit_bytes(self.memory_limits.local_bytes()),
         );
         let mut reported = catalog.script_memory_limits();
         let reported = reported.find(|(node, _)| *node == node_id);
@@ -124,7 +125,7 @@ mod tests {
     use super::*;
 
     fn script_mib(memory: u64, maxmemory: u64, address_space: Option<u64>, shards: u64) -> u64 {
-        let host = Host {
+        let host = HostResources {
             memory: memory * MIB,
             maxmemory: maxmemory * MIB,
             address_space: address_space.map(|free| free * MIB),
@@ -134,10 +135,10 @@ mod tests {
     }
 
     #[test]
-    fn a_script_gets_a_share_of_what_the_data_leaves() {
+    fn script_limit_is_a_share_of_the_memory_beyond_maxmemory() {
         assert_eq!(script_mib(2048, 0, None, 1), 256);
         assert_eq!(script_mib(2048, 0, None, 4), 64);
-        // The Kubernetes manifest.
+        // The sizes in the Kubernetes manifest.
         assert_eq!(script_mib(2048, 1433, None, 1), 153);
         assert_eq!(script_mib(2048, 4096, None, 1), 64);
         assert_eq!(script_mib(64, 0, None, 8), 32);

@@ -8,7 +8,7 @@ use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 use crate::node::cluster::conditions::{Conditions, Transition, format_repeats};
-use crate::node::cluster::event_log::{Line, format_duration};
+use crate::node::cluster::event_log::{LogLine, format_duration};
 
 /// The calling thread's run time in ns, its time waiting for a CPU in ns, and its number of time slices.
 const SCHEDSTAT_PATH: &str = "/proc/thread-self/schedstat";
@@ -30,12 +30,12 @@ enum Stall {
     Halted,
 }
 
-/// Lives on the Raft core.
+/// Detects stalls of the Raft core's thread.
 pub struct StallDetector {
     /// `None` if the kernel does not provide the file.
     schedstat: Option<File>,
     election_ms: u64,
-    last: Option<SchedSample>,
+    last_sample: Option<SchedSample>,
     conditions: Conditions<Stall>,
 }
 
@@ -48,19 +48,22 @@ impl StallDetector {
                 .ok()
                 .filter(|_| !cfg!(feature = "sim")),
             election_ms: election.as_millis() as u64,
-            last: None,
+            last_sample: None,
             conditions: Conditions::default(),
         }
     }
 
     /// Returns the warnings to log. Call it about ten times a second, on the monitored thread.
-    pub fn poll(&mut self, now_ms: u64) -> Vec<Line> {
-        let sample = self.schedstat.as_ref().and_then(|file| read(file, now_ms));
+    pub fn poll(&mut self, now_ms: u64) -> Vec<LogLine> {
+        let sample = self
+            .schedstat
+            .as_ref()
+            .and_then(|file| read_sample(file, now_ms));
         sample.map_or(Vec::new(), |sample| self.update(sample))
     }
 
-    fn update(&mut self, now: SchedSample) -> Vec<Line> {
-        let Some(last) = self.last.replace(now) else {
+    fn update(&mut self, now: SchedSample) -> Vec<LogLine> {
+        let Some(last) = self.last_sample.replace(now) else {
             return Vec::new();
         };
         let elapsed_ms = now.at_ms.saturating_sub(last.at_ms);
@@ -97,11 +100,11 @@ impl StallDetector {
         };
         let lines = starved.into_iter().chain(halted);
         let is_warning = true;
-        lines.map(|text| Line { is_warning, text }).collect()
+        lines.map(|text| LogLine { is_warning, text }).collect()
     }
 }
 
-fn read(file: &File, at_ms: u64) -> Option<SchedSample> {
+fn read_sample(file: &File, at_ms: u64) -> Option<SchedSample> {
     let mut bytes = [0; 96];
     let count = file.read_at(&mut bytes, 0).ok()?;
     let mut numbers = std::str::from_utf8(&bytes[..count])
@@ -151,12 +154,12 @@ mod tests {
     #[test]
     fn schedstat_reports_thread_run_time() {
         let file = File::open(SCHEDSTAT_PATH).unwrap();
-        let before = read(&file, 0).unwrap();
+        let before = read_sample(&file, 0).unwrap();
         let started = std::time::Instant::now();
         while started.elapsed() < Duration::from_millis(50) {
             std::hint::spin_loop();
         }
-        let after = read(&file, 0).unwrap();
+        let after = read_sample(&file, 0).unwrap();
         let used = |sample: SchedSample| sample.ran_ms + sample.waited_ms;
         assert!(used(after) >= used(before) + 30, "{before:?} {after:?}");
     }

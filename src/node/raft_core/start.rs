@@ -15,12 +15,12 @@ use crate::base::config::{Config, LogBackend};
 use crate::base::error::Fatal;
 use crate::base::layout::Layout;
 use crate::base::limits::WITNESS_SEGMENT_BYTES;
-use crate::features::eventual::Exchange;
+use crate::features::eventual::PeerSync;
 use crate::features::pubsub::Relay;
 use crate::net::discovery::PeerDiscovery;
 use crate::node::cluster::access_reports::AccessReports;
 use crate::node::cluster::acks::Acks;
-use crate::node::cluster::bootstrap::Promise;
+use crate::node::cluster::bootstrap::BootstrapPromise;
 use crate::node::cluster::bootstrap_guard::BootstrapGuard;
 use crate::node::cluster::cluster_id::ClusterId;
 use crate::node::cluster::digests::Digests;
@@ -44,12 +44,12 @@ use super::degraded::NodeHealth;
 use super::disk_space::DiskSpace;
 use super::memory::MemoryLimits;
 use super::migration::migrate;
-use super::reports::Reports;
+use super::reports::OperatorWarnings;
 use super::script_memory::ScriptMemory;
 use super::state_machine::StateMachine;
 use super::step_down::StepDown;
 use super::timed_log::{StageTimers, TimedLog};
-use super::{Raft, degraded};
+use super::{RaftCore, degraded};
 
 /// Seed of the hash tables' order. It is the same on all nodes, so that `SCAN` cursors and digest slices are too.
 pub const SEED: u64 = 0x5EED_0F9A_7E5C_A95E;
@@ -96,7 +96,7 @@ pub(super) fn open_log(config: &Config, store: &Store) -> Result<(Rc<dyn Log>, b
         ..log::Options::default()
     };
     let mut logged_tenth = 0;
-    let mut progress = |progress: log::Progress| {
+    let mut progress = |progress: log::RecoveryProgress| {
         // Log progress every 10 %.
         let tenth = progress.bytes_done * 10 / progress.bytes_total.max(1);
         if tenth > logged_tenth {
@@ -114,7 +114,7 @@ pub(super) fn open_log(config: &Config, store: &Store) -> Result<(Rc<dyn Log>, b
     let newest = store.newest();
     let checkpoint_index = newest.as_ref().map_or(0, |meta| meta.origin.index);
     // Only a machine crash can lose the tail of a log.
-    let received = newest.is_some_and(|meta| meta.received);
+    let received = newest.is_some_and(|meta| meta.is_ahead_of_log);
     // A witness stores an installed position as a local checkpoint, which is not marked as received.
     let is_ahead = received || config.is_witness();
     let may_be_shorter = (recovery.boot_changed || is_ahead) && !log_is_new;
@@ -133,7 +133,7 @@ pub(super) fn check_meta_complete(
     let last_term = log.last().or(log.purged()).map(|last| last.term);
     let last_term = last_term.max(store.newest().map(|meta| meta.origin.term));
     let missing = match last_term {
-        Some(_) if meta.get(membership::NODE_ID).is_none() => "this node's id",
+        Some(_) if meta.get(membership::NODE_ID_KEY).is_none() => "this node's id",
         // The initial membership is logged in term 0, before the first vote.
         Some(1..) if meta.get(VOTE).is_none() => "the vote",
         _ => return Ok(()),
@@ -145,11 +145,11 @@ pub(super) fn check_meta_complete(
 /// A node's opened storage.
 pub struct PersistentState {
     pub log: Rc<dyn Log>,
-    /// Acknowledged entries may be missing from the log, by a crash before this start.
-    pub may_have_lost: bool,
+    /// A crash before this start may have lost acknowledged entries from the log.
+    pub may_have_lost_entries: bool,
     pub meta: Rc<Meta>,
     pub store: Arc<Store>,
-    pub backend: &'static str,
+    pub log_backend: &'static str,
 }
 
 pub async fn start_raft(
@@ -157,17 +157,17 @@ pub async fn start_raft(
     layout: Layout,
     store: Arc<Store>,
     parker: Parker,
-) -> Result<Raft, Fatal> {
+) -> Result<RaftCore, Fatal> {
     // Report a bad address before opening any files.
     membership::advertised_address(config)?;
-    let (log, may_have_lost) = open_log(config, &store)?;
+    let (log, may_have_lost_entries) = open_log(config, &store)?;
     let meta = Rc::new(Meta::open(&config.dir().join("meta"))?);
     let storage = PersistentState {
         log: migrate(log, &meta, config.dir()).await?,
-        may_have_lost,
+        may_have_lost_entries,
         meta,
         store,
-        backend: match config.log_backend() {
+        log_backend: match config.log_backend() {
             LogBackend::Segment => "segment",
             LogBackend::Fjall => "fjall",
         },
@@ -180,7 +180,7 @@ impl PersistentState {
     fn check_startable(&self, config: &Config) -> Result<bool, Fatal> {
         let (log, store) = (&*self.log, &self.store);
         check_meta_complete(&self.meta, log, store, config.dir())?;
-        fence::check(&self.meta)?;
+        fence::ensure_not_fenced(&self.meta)?;
         Ok(log.last().is_none() && log.purged().is_none() && store.newest().is_none())
     }
 }
@@ -191,29 +191,34 @@ pub async fn start_raft_on(
     layout: Layout,
     storage: PersistentState,
     parker: Parker,
-) -> Result<Raft, Fatal> {
+) -> Result<RaftCore, Fatal> {
     let is_new = storage.check_startable(config)?;
     let (log, meta, store) = (storage.log, storage.meta, storage.store);
-    let catalog = CatalogProposer::new(config)?;
+    let catalog_proposer = CatalogProposer::new(config)?;
     let address = membership::advertised_address(config)?;
     let mode = BootstrapMode::from_config(config);
     membership::check_witness_flag(&meta, config, is_new.then_some(&mode)).await?;
-    let withholds_vote = record_log_loss(config, &meta, &*log, storage.may_have_lost).await?;
+    let withholds_vote =
+        record_log_loss(config, &meta, &*log, storage.may_have_lost_entries).await?;
     let local = membership::local_member(&meta, config, address.as_ref()).await?;
     let sequencer = Rc::new(Sequencer::new(local.id, parker.clone()));
     let timers = Rc::new(StageTimers::default());
-    let (log, shared_timers) = (timed(log, timers.clone()), timers.clone());
+    let (log, shared_timers) = (with_timers(log, timers.clone()), timers.clone());
     let machine = StateMachine::new(sequencer.clone(), store, layout.shards, SEED, shared_timers);
     let state_machine = Rc::new(machine.for_member(&log, local.is_witness));
-    state_machine.keep_map_in(&meta);
+    state_machine.load_group_map(&meta);
     let options = group_options(config, &local, is_new.then_some(&mode), withholds_vote);
     let transport = listen(config, local.id, address.is_some(), is_core_shared(layout)).await?;
-    let (entries, network, votes) = (log.clone(), transport.clone(), Rc::new(Votes(meta.clone())));
+    let (entries, network, votes) = (
+        log.clone(),
+        transport.clone(),
+        Rc::new(MetaVoteStore(meta.clone())),
+    );
     let group = Group::start(options, entries, votes, state_machine.clone(), network).await?;
     let cluster_id = Rc::new(ClusterId::load(meta.clone(), &group).await?);
     let acks = Rc::new(Acks::new(group.clone(), log.clone(), transport.clone()));
-    let finder = start_discovery(config, &address)?;
-    let promise = Promise::load(meta.clone())?;
+    let discovery = start_discovery(config, &address)?;
+    let bootstrap_promise = BootstrapPromise::load(meta.clone())?;
     let digests = Rc::new(Digests::new(layout.shards));
     let dispatcher = transport.zip(address).map(|(transport, address)| {
         let (relay, eventual) = peer_services(&group, &transport, &address, &parker);
@@ -227,7 +232,7 @@ pub async fn start_raft_on(
             digests: digests.clone(),
             acks: acks.clone(),
             reads_by_lease: Cell::new(false),
-            leaving: RefCell::default(),
+            leaving_learners: RefCell::default(),
         });
         let cluster = Rc::new(Cluster {
             rpc,
@@ -237,10 +242,10 @@ pub async fn start_raft_on(
             join_options: JoinOptions::new(config, &meta, is_new),
             meta,
             cluster_id: cluster_id.clone(),
-            finder,
-            promise,
+            discovery,
+            bootstrap_promise,
             last_join_error: RefCell::default(),
-            map: state_machine.map.clone(),
+            group_map: state_machine.group_map.clone(),
             partitioner: OnceCell::new(),
             peer_withholds_until_ms: Cell::new(0),
             first_group_version: Cell::new(0),
@@ -249,10 +254,10 @@ pub async fn start_raft_on(
         PeerDispatcher::start(cluster, mode, withholds_vote)
     });
     let cluster = dispatcher.as_deref().map(PeerDispatcher::cluster);
-    let raft = Raft {
+    let raft = RaftCore {
         health: NodeHealth::start(cluster.as_ref().filter(|_| !is_sole_member(&group))),
         sequencer,
-        recovered: recovered_flag(&group, &parker),
+        is_replay_done: recovered_flag(&group, &parker),
         group,
         log,
         state_machine,
@@ -260,12 +265,12 @@ pub async fn start_raft_on(
         cluster,
         cluster_id,
         digests,
-        catalog,
-        memory: MemoryLimits::default(),
+        catalog_proposer,
+        memory_limits: MemoryLimits::default(),
         script_memory: ScriptMemory::new(layout.shards),
-        reports: Reports::new(config),
+        reports: OperatorWarnings::new(config),
         acks,
-        backend: storage.backend,
+        log_backend: storage.log_backend,
         timers,
         shards_recovering: Cell::new(layout.shards),
         fresh_broadcast_ms: Cell::new(0),
@@ -275,7 +280,7 @@ pub async fn start_raft_on(
         leader_changes: Cell::new(0),
         replication_id: Cell::new(None),
     };
-    Ok(raft.started(config))
+    Ok(raft.finish_startup(config))
 }
 
 /// Records a possible loss of entries in the meta store, then clears the log's marker. Returns whether this node
@@ -286,16 +291,16 @@ async fn record_log_loss(
     log: &dyn Log,
     may_have_lost: bool,
 ) -> Result<bool, Fatal> {
-    let withholds_vote = withheld_vote::at_start(meta, may_have_lost, config).await?;
+    let withholds_vote = withheld_vote::decide_at_startup(meta, may_have_lost, config).await?;
     clear_loss_marker(log)?;
     Ok(withholds_vote)
 }
 
-impl Raft {
+impl RaftCore {
     /// Applies the settings and starts the periodic sync.
-    fn started(self, config: &Config) -> Raft {
+    fn finish_startup(self, config: &Config) -> RaftCore {
         self.configure(config);
-        self.spawn_syncs();
+        self.spawn_periodic_sync();
         self
     }
 }
@@ -311,10 +316,10 @@ fn peer_services(
     transport: &Transport,
     address: &NodeAddress,
     parker: &Parker,
-) -> (Rc<Relay>, Rc<Exchange>) {
+) -> (Rc<Relay>, Rc<PeerSync>) {
     let parts = || (group.clone(), transport.clone(), parker.clone());
     let ((group, network, waker), others) = (parts(), parts());
-    let exchange = Exchange::new(others.0, others.1, others.2);
+    let exchange = PeerSync::new(others.0, others.1, others.2);
     (
         Rc::new(Relay::new(group, network, address.clone(), waker)),
         Rc::new(exchange),
@@ -327,15 +332,15 @@ fn start_discovery(
     local: &Option<NodeAddress>,
 ) -> Result<Option<PeerDiscovery>, Fatal> {
     let local = local.as_ref().filter(|_| !config.discover().is_empty());
-    let finder = local.map(|local| PeerDiscovery::start(config.discover(), local));
-    finder.transpose().map_err(Fatal::Setup)
+    let discovery = local.map(|local| PeerDiscovery::start(config.discover(), local));
+    discovery.transpose().map_err(Fatal::Setup)
 }
 
-fn timed(log: Rc<dyn Log>, timers: Rc<StageTimers>) -> Rc<dyn Log> {
+fn with_timers(log: Rc<dyn Log>, timers: Rc<StageTimers>) -> Rc<dyn Log> {
     Rc::new(TimedLog { log, timers })
 }
 
-/// Clears the log's record of a possible loss, once the meta store has taken it over.
+/// Clears the log's marker of a possible loss, once the meta store has recorded that loss.
 pub(super) fn clear_loss_marker(log: &dyn Log) -> Result<(), Fatal> {
     let marked = log.acknowledge_loss();
     marked.map_err(|error| Fatal::Setup(format!("cannot write the shutdown marker: {error}")))
@@ -380,36 +385,36 @@ pub(super) async fn listen(
     };
     let transport = Transport::listen(TransportOptions {
         node_id,
-        bind: bind.to_string(),
+        bind_host: bind.to_string(),
         is_dual_stack: config.binds_both_wildcards(),
         peer_port: config.peer_port().unwrap_or_default(),
         is_standalone: BootstrapMode::from_config(config) == BootstrapMode::Standalone,
-        admission: admission(config),
+        admission: peer_auth_settings(config),
         architecture: match config.is_witness() {
             true => Architecture::ANY,
             false => Architecture::local(),
         },
         certificates: config
             .cluster_certificates()
-            .map(|[certificate, key, authorities]| PeerCertificates {
+            .map(|[certificate, key, ca_certificates]| PeerCertificates {
                 certificate,
                 key,
                 key_password: config.key_password().map(Into::into),
-                authorities,
+                ca_certificates,
             }),
-        shared_core: core_is_shared.then(|| config.cluster_heartbeat()),
-        scratch: config.dir().to_path_buf(),
+        shared_core_heartbeat: core_is_shared.then(|| config.cluster_heartbeat()),
+        scratch_dir: config.dir().to_path_buf(),
     })
     .await?;
     Ok(Some(transport))
 }
 
 /// The settings for authenticating peers.
-pub fn admission(config: &Config) -> Admission {
+pub fn peer_auth_settings(config: &Config) -> Admission {
     Admission {
         secret: config.cluster_secret().as_bytes().into(),
         old_secret: config.old_cluster_secret().as_bytes().into(),
-        is_open: config.takes_any_node(),
+        allows_unauthenticated: config.takes_any_node(),
     }
 }
 
@@ -456,11 +461,11 @@ pub async fn stop_raft(
         .map_err(|error| Fatal::Setup(format!("cannot close the log: {error}")))
 }
 
-/// How long tasks that hold the store of checkpoints may take to end once the group has stopped.
+/// How long tasks may keep the checkpoint store open after the group has stopped.
 const STORE_RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Cancels the node's tasks, and waits until openraft's no longer hold the store of checkpoints. The directory is
-/// then free for the next node of this process.
+/// Cancels the node's tasks, and waits until openraft's tasks have released the checkpoint store. Another node in this
+/// process can then use the directory.
 pub async fn release_store(state_machine: Weak<StateMachine>) {
     let started = Instant::now();
     rt::cancel_spawned();
@@ -473,13 +478,13 @@ pub async fn release_store(state_machine: Weak<StateMachine>) {
     }
 }
 
-/// The vote in the meta store: always synced.
-pub(super) struct Votes(pub Rc<Meta>);
+/// Stores the Raft vote in the meta store, which syncs every write.
+pub(super) struct MetaVoteStore(pub Rc<Meta>);
 
 /// Key of the vote in the meta store.
 const VOTE: &str = "vote";
 
-impl VoteStore for Votes {
+impl VoteStore for MetaVoteStore {
     fn save(&self, vote: Bytes) -> LocalBoxFuture<'_, std::io::Result<()>> {
         Box::pin(self.0.put(VOTE, vote.to_vec()))
     }
@@ -491,7 +496,7 @@ impl VoteStore for Votes {
 }
 
 /// The I/O backend that the settings ask for; `None`: the best that the kernel allows.
-pub fn wanted_backend(config: &Config) -> Option<crate::rt::Backend> {
+pub fn configured_backend(config: &Config) -> Option<crate::rt::Backend> {
     use crate::rt::Backend::{Epoll, Uring};
     [Uring, Epoll]
         .into_iter()

@@ -1,5 +1,5 @@
-//! The Raft state machine adapter: passes committed entries to the sequencer, and checkpoints in both
-//! directions.
+//! The Raft state machine adapter: passes committed entries to the sequencer, and builds, exports and installs
+//! checkpoints.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -16,43 +16,43 @@ use crate::base::clock;
 use crate::base::error::Unavailable;
 use crate::base::limits::{CHECKPOINT_LOG_SYNC_MS_MAX, LOG_FREE_SPACE_POLL_MS, SPLIT_WAIT_MS};
 use crate::node::cluster::group_map::GroupMap;
-use crate::node::groups::{STORED_MAP, stored_map};
+use crate::node::groups::{GROUP_MAP_KEY, load_stored_map};
 use crate::node::order::sequencer::Sequencer;
 use crate::psync::Replicas;
 use crate::raft::{Applier, CheckpointMeta, Chunks, Split, is_splitting};
 use crate::rt::{CoreInstant, net};
-use crate::storage::checkpoint::{Origin, Store, Writer};
+use crate::storage::checkpoint::{CheckpointOrigin, Store, Writer};
 use crate::storage::log::meta::Meta;
 use crate::storage::log::{Log, Position};
 
 use super::backlog::Backlog;
-use super::growth::Growth;
-use super::install::Incoming;
-use super::saves::Saves;
+use super::growth::LogGrowth;
+use super::install::IncomingCheckpoint;
+use super::saves::SaveRequests;
 use super::timed_log::StageTimers;
 
-/// Connects the group to the sequencer, and checkpoints to both.
+/// The Raft group's state machine.
 pub struct StateMachine {
     pub sequencer: Rc<Sequencer>,
     pub store: Arc<Store>,
     pub backlog: Backlog,
     /// Index of the last entry applied or checkpoint installed.
     applied_index: Cell<Option<u64>>,
-    /// The newest membership, opaque.
+    /// The latest applied membership, in encoded form.
     pub membership: RefCell<Bytes>,
     /// The groups of the cluster. A split in the log adds to them.
-    pub map: Rc<RefCell<GroupMap>>,
+    pub group_map: Rc<RefCell<GroupMap>>,
     /// Where the map is kept across restarts.
     meta: RefCell<Weak<Meta>>,
     /// The capture phase of the running checkpoint.
-    capturing: RefCell<Option<Capturing>>,
+    capture: RefCell<Option<CaptureProgress>>,
     /// A checkpoint that another node sends.
-    pub incoming: Incoming,
-    pub saves: Saves,
+    pub incoming: IncomingCheckpoint,
+    pub saves: SaveRequests,
     /// This node's Redis replicas.
     pub replicas: Rc<Replicas>,
     /// A local checkpoint is running.
-    writing: Cell<bool>,
+    is_writing: Cell<bool>,
     pub shards: usize,
     pub seed: u64,
     pub status: RefCell<CheckpointStatus>,
@@ -63,9 +63,9 @@ pub struct StateMachine {
     log: Option<Weak<dyn Log>>,
 }
 
-struct Capturing {
+struct CaptureProgress {
     pending_shards: usize,
-    failed: Option<String>,
+    error: Option<String>,
     /// Dropped to abort the checkpoint, which the shards then detect.
     writer: Option<Writer>,
     done: oneshot::Sender<Result<Writer, String>>,
@@ -75,12 +75,12 @@ struct Capturing {
 pub struct CheckpointStatus {
     pub started_ms: Option<u64>,
     pub last_ms: u64,
-    pub last_took_ms: Option<u64>,
+    pub last_duration_ms: Option<u64>,
     pub last_failed: bool,
-    pub growth: Growth,
-    pub complete: u64,
-    /// Checkpoints installed from other nodes. Not included in `complete`.
-    pub installed: u64,
+    pub growth: LogGrowth,
+    pub completed_count: u64,
+    /// Checkpoints installed from other nodes. Not included in `completed_count`.
+    pub installed_count: u64,
     pub last_index: u64,
 }
 
@@ -108,13 +108,13 @@ impl StateMachine {
             backlog: Backlog::default(),
             applied_index: Cell::new(newest.map(|meta| meta.origin.index)),
             membership: RefCell::new(membership.unwrap_or_default().into()),
-            map: Rc::default(),
+            group_map: Rc::default(),
             meta: RefCell::default(),
-            capturing: RefCell::new(None),
-            incoming: Incoming::default(),
-            saves: Saves::default(),
+            capture: RefCell::new(None),
+            incoming: IncomingCheckpoint::default(),
+            saves: SaveRequests::default(),
             replicas: Replicas::new(shards).into(),
-            writing: Cell::new(false),
+            is_writing: Cell::new(false),
             shards,
             seed,
             status: RefCell::new(status),
@@ -138,18 +138,18 @@ impl StateMachine {
         self
     }
 
-    /// A shard has captured its part, or could not.
-    pub fn captured(&self, result: Result<(), String>) {
-        let mut capturing = self.capturing.borrow_mut();
+    /// Records that a shard has captured its part of the checkpoint, or has failed to.
+    pub fn on_shard_captured(&self, result: Result<(), String>) {
+        let mut capturing = self.capture.borrow_mut();
         let Some(capture) = capturing.as_mut() else {
             return;
         };
         capture.pending_shards -= 1;
-        capture.failed = capture.failed.take().or(result.err());
+        capture.error = capture.error.take().or(result.err());
         if capture.pending_shards == 0
             && let Some(ended) = capturing.take()
         {
-            let result = match (ended.writer, ended.failed) {
+            let result = match (ended.writer, ended.error) {
                 (None, _) => Err("aborted to install a checkpoint from another node".to_string()),
                 (Some(_), Some(reason)) => Err(reason),
                 (Some(writer), None) => Ok(writer),
@@ -161,12 +161,12 @@ impl StateMachine {
 
     /// Whether a local checkpoint is running.
     pub fn is_writing(&self) -> bool {
-        self.writing.get()
+        self.is_writing.get()
     }
 
     /// Aborts a checkpoint that is still capturing. One that is past that phase runs to completion.
     pub fn abort_capture(&self) {
-        if let Some(capture) = &mut *self.capturing.borrow_mut() {
+        if let Some(capture) = &mut *self.capture.borrow_mut() {
             capture.writer = None;
         }
     }
@@ -175,15 +175,15 @@ impl StateMachine {
     pub fn record_install(&self, index: u64) {
         let mut status = self.status.borrow_mut();
         status.last_index = index;
-        status.installed += 1;
+        status.installed_count += 1;
         status.growth.reset();
         // A local checkpoint that was aborted for the install does not count as failed.
         status.last_failed = false;
     }
 
     /// The number of checkpoints installed from other nodes.
-    pub fn installed(&self) -> u64 {
-        self.status.borrow().installed
+    pub fn installed_count(&self) -> u64 {
+        self.status.borrow().installed_count
     }
 
     /// Whether nodes that leave in a split are still members, as of the applied log. They may yet need the split entry,
@@ -211,7 +211,7 @@ impl StateMachine {
     async fn write_checkpoint(&self) -> io::Result<CheckpointMeta> {
         self.wait_until_allowed().await?;
         let position = self.sequencer.position();
-        let origin = Origin {
+        let origin = CheckpointOrigin {
             term: position.term,
             leader: position.leader,
             index: position.index,
@@ -220,11 +220,11 @@ impl StateMachine {
         };
         let writer = self.store.start(origin)?;
         let (done, all_captured) = oneshot::channel();
-        self.replicas.mark(position.index);
+        self.replicas.mark_checkpoint(position.index);
         self.sequencer.capture(writer.sink());
-        *self.capturing.borrow_mut() = Some(Capturing {
+        *self.capture.borrow_mut() = Some(CaptureProgress {
             pending_shards: self.shards,
-            failed: None,
+            error: None,
             writer: Some(writer),
             done,
         });
@@ -241,24 +241,27 @@ impl StateMachine {
     }
 
     /// Loads the map of the groups from `meta`, and stores it there from now on.
-    pub fn keep_map_in(&self, meta: &Rc<Meta>) {
-        self.map.replace(stored_map(meta));
+    pub fn load_group_map(&self, meta: &Rc<Meta>) {
+        self.group_map.replace(load_stored_map(meta));
         self.meta.replace(Rc::downgrade(meta));
     }
 
     /// Makes the map of the groups durable: a restart does not replay the splits that a checkpoint covers.
     async fn sync_map(&self) -> io::Result<()> {
-        let (meta, seeds) = (self.meta.borrow().upgrade(), self.map.borrow().seeds());
-        let has_groups = !self.map.borrow().is_empty();
-        match meta.filter(|meta| has_groups && meta.get(STORED_MAP).as_ref() != Some(&seeds)) {
-            Some(meta) => meta.put(STORED_MAP, seeds).await,
+        let (meta, seeds) = (
+            self.meta.borrow().upgrade(),
+            self.group_map.borrow().encode_for_storage(),
+        );
+        let has_groups = !self.group_map.borrow().is_empty();
+        match meta.filter(|meta| has_groups && meta.get(GROUP_MAP_KEY).as_ref() != Some(&seeds)) {
+            Some(meta) => meta.put(GROUP_MAP_KEY, seeds).await,
             None => Ok(()),
         }
     }
 
-    /// Waits until the log is durable up to `index`. A member applies what a quorum of others has
-    /// committed, so its own log may lag, and startup takes a log that ends before the checkpoint for
-    /// one that lost files. Returns `false` if the log is waiting for the space that this checkpoint will free.
+    /// Waits until the log is durable up to `index`. A member can apply entries that a quorum of other nodes has
+    /// committed before its own log has synced them, but startup treats a log that ends before the checkpoint as
+    /// corrupt. Returns `false` if the log is waiting for the space that this checkpoint will free.
     async fn sync_log(&self, index: u64) -> io::Result<bool> {
         #[cfg(feature = "sim")]
         if crate::rt::sim::has_bug(crate::rt::sim::Bug::CheckpointAheadOfLog) {
@@ -297,7 +300,7 @@ struct CheckpointGuard<'j> {
 impl<'j> CheckpointGuard<'j> {
     /// Returns `None` if a checkpoint is already running.
     fn acquire(state_machine: &'j StateMachine) -> Option<CheckpointGuard<'j>> {
-        if state_machine.writing.replace(true) {
+        if state_machine.is_writing.replace(true) {
             return None;
         }
         let covered_bytes = state_machine.status.borrow_mut().growth.take();
@@ -315,13 +318,13 @@ impl Drop for CheckpointGuard<'_> {
             let growth = &mut self.state_machine.status.borrow_mut().growth;
             growth.restore(self.covered_bytes, clock::monotonic_ms());
         }
-        self.state_machine.writing.set(false);
+        self.state_machine.is_writing.set(false);
         self.state_machine.saves.on_checkpoint_done();
         self.state_machine.incoming.on_local_checkpoint_done();
     }
 }
 
-fn position_of(origin: &Origin) -> Position {
+fn position_of(origin: &CheckpointOrigin) -> Position {
     Position {
         term: origin.term,
         leader: origin.leader,
@@ -329,7 +332,7 @@ fn position_of(origin: &Origin) -> Position {
     }
 }
 
-fn meta_of(origin: &Origin) -> CheckpointMeta {
+fn meta_of(origin: &CheckpointOrigin) -> CheckpointMeta {
     CheckpointMeta {
         position: position_of(origin),
         membership: Bytes::from(origin.membership.clone()),
@@ -339,12 +342,12 @@ fn meta_of(origin: &Origin) -> CheckpointMeta {
 impl Applier for StateMachine {
     fn apply(&self, position: Position, tag: Option<u64>, payload: Bytes) {
         self.advance_applied(position.index);
-        self.timers.committed();
+        self.timers.record_commit();
         let payload = self.backlog.admit(payload);
         self.sequencer.committed(position, tag, payload);
     }
 
-    fn part(&self, position: Position) {
+    fn on_fragment(&self, position: Position) {
         self.advance_applied(position.index);
         self.sequencer.on_fragment(position);
     }
@@ -357,8 +360,8 @@ impl Applier for StateMachine {
         self.sequencer.skipped(position);
     }
 
-    fn split(&self, position: Position, membership: Bytes, split: Split) {
-        self.map.borrow_mut().record_split(&split);
+    fn on_split(&self, position: Position, membership: Bytes, split: Split) {
+        self.group_map.borrow_mut().record_split(&split);
         if self.is_witness.get() {
             return self.skip(position, Some(membership));
         }
@@ -405,13 +408,14 @@ impl Applier for StateMachine {
                 Ok(meta) => {
                     status.last_ms = clock::now_ms();
                     let took_ms = status.last_ms.saturating_sub(started_ms);
-                    status.last_took_ms = Some(took_ms);
-                    status.complete += 1;
+                    status.last_duration_ms = Some(took_ms);
+                    status.completed_count += 1;
                     let index = meta.position.index;
                     status.last_index = index;
                     let newest = self.store.newest();
-                    let [written_bytes, bytes] =
-                        newest.map_or([0; 2], |newest| [newest.written_bytes(), newest.bytes()]);
+                    let [written_bytes, bytes] = newest.map_or([0; 2], |newest| {
+                        [newest.newest_layer_bytes(), newest.total_bytes()]
+                    });
                     tracing::info!(index, took_ms, written_bytes, bytes, "checkpoint complete");
                 }
                 Err(error) if was_full && self.store.ran_out_of_space() => {
@@ -463,7 +467,7 @@ impl Applier for StateMachine {
         }
     }
 
-    fn failed(&self, tag: u64, reason: Unavailable) {
+    fn on_proposal_failed(&self, tag: u64, reason: Unavailable) {
         self.sequencer.failed(tag, &reason);
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::rt::{self, Parker};
 
-use super::Raft;
+use super::RaftCore;
 
 /// How often to check for pending proxied requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -21,10 +21,10 @@ pub struct StepDown {
     is_done: Rc<Cell<bool>>,
 }
 
-impl Raft {
-    /// Prepares the node for shutdown, see [`Group::leave`](crate::raft::Group::leave). Poll it until it returns true;
-    /// `parker` is woken at that point.
-    pub fn leave(&self, parker: &Parker) -> bool {
+impl RaftCore {
+    /// Prepares the node for shutdown, see [`Group::prepare_shutdown`](crate::raft::Group::prepare_shutdown). Poll it
+    /// until it returns true; `parker` is woken at that point.
+    pub fn prepare_shutdown(&self, parker: &Parker) -> bool {
         if !self.step_down.has_started.replace(true) {
             let (group, parker) = (self.group.clone(), parker.clone());
             let (is_done, sequencer) = (self.step_down.is_done.clone(), self.sequencer.clone());

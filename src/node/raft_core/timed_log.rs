@@ -9,18 +9,18 @@ use std::time::Instant;
 use futures::future::LocalBoxFuture;
 
 use crate::base::clock;
-use crate::base::metrics::{LOG_WRITE, LatencyEvents, Stage, Stages};
-use crate::storage::log::{Done, Log, Position, Record, forward_to_log};
+use crate::base::metrics::{LOG_WRITE_EVENT, LatencyEvents, Stage, StageLatencies};
+use crate::storage::log::{AppendCallback, Log, Position, Record, forward_to_log};
 
 /// Latencies of an entry's stages, measured on the Raft core.
 #[derive(Default)]
 pub struct StageTimers {
-    pub stages: RefCell<Stages>,
+    pub stages: RefCell<StageLatencies>,
     /// Log writes that took at least `slow_ms_min`. A threshold of 0 disables this.
     pub events: RefCell<LatencyEvents>,
     pub slow_ms_min: Cell<u64>,
     /// When the log last reported an append as done.
-    done: Cell<Option<Instant>>,
+    last_append_done: Cell<Option<Instant>>,
 }
 
 impl StageTimers {
@@ -31,13 +31,13 @@ impl StageTimers {
         let (ms, ms_min) = (ns / 1_000_000, self.slow_ms_min.get());
         if ms_min > 0 && ms >= ms_min && stage == Stage::Sync {
             let time_s = clock::now_ms() / 1000;
-            self.events.borrow_mut().record(LOG_WRITE, time_s, ms);
+            self.events.borrow_mut().record(LOG_WRITE_EVENT, time_s, ms);
         }
     }
 
     /// Records the time from the last completed append to this commit.
-    pub fn committed(&self) {
-        if let Some(done) = self.done.take() {
+    pub fn record_commit(&self) {
+        if let Some(done) = self.last_append_done.take() {
             self.record(Stage::Commit, done);
         }
     }
@@ -50,12 +50,12 @@ pub struct TimedLog {
 }
 
 impl Log for TimedLog {
-    fn append(&self, records: Vec<Record>, done: Done) {
+    fn append(&self, records: Vec<Record>, done: AppendCallback) {
         let started = Instant::now();
         let timers = self.timers.clone();
-        let timed: Done = Box::new(move |result| {
+        let timed: AppendCallback = Box::new(move |result| {
             timers.record(Stage::Sync, started);
-            timers.done.set(Some(Instant::now()));
+            timers.last_append_done.set(Some(Instant::now()));
             done(result);
         });
         self.log.append(records, timed);

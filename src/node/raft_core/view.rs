@@ -1,4 +1,4 @@
-//! How this node sees its cluster, as the Raft core knows it.
+//! Builds this node's view of its cluster from the Raft core's state.
 
 use crate::base::address::NodeAddress;
 use crate::base::metrics::Histogram;
@@ -7,9 +7,9 @@ use crate::node::cluster::topology::Topology;
 use crate::node::cluster::view::{ClusterCounters, ClusterView, Indexes, MemberView, address_of};
 use crate::raft::{Applier, Role, display_term};
 
-use super::Raft;
+use super::RaftCore;
 
-impl Raft {
+impl RaftCore {
     /// Returns the previous and the new leader's address, once per leader change.
     pub fn take_leader_change(&self) -> Option<[NodeAddress; 2]> {
         let leader = self.group.leader()?;
@@ -30,14 +30,14 @@ impl Raft {
     /// The cluster id, unless `DEBUG CHANGE-REPL-ID` has overridden it.
     fn effective_replication_id(&self) -> u64 {
         let overridden = self.replication_id.get();
-        overridden.unwrap_or_else(|| self.cluster_id.known())
+        overridden.unwrap_or_else(|| self.cluster_id.get())
     }
 
     /// How this node sees the groups of its cluster now.
     pub fn topology(&self) -> Topology {
         let groups = self.groups.as_ref();
         let standalone = || Topology {
-            owned: Some(crate::base::slot::SlotRange::ALL),
+            owned_slots: Some(crate::base::slot::SlotRange::ALL),
             ..Topology::default()
         };
         groups.map_or_else(standalone, |groups| groups.topology())
@@ -72,12 +72,12 @@ impl Raft {
         let counts = self.sequencer.counts();
         ClusterView {
             node_id: state.node_id,
-            cluster_id: self.cluster_id.known(),
+            cluster_id: self.cluster_id.get(),
             replication_id: self.effective_replication_id(),
-            memory_limit: self.memory.limit(),
+            memory_limit: self.memory_limits.limit(),
             role: state.role,
             term: display_term(state.term),
-            version: self.catalog.version(),
+            version: self.catalog_proposer.version(),
             version_spoken: version::supported(),
             leader_id: state.leader,
             last_leader_id: state.leader.or(last_leader),
@@ -102,7 +102,7 @@ impl Raft {
                 batches_forwarded: counts.forwarded,
                 strangers_dropped: transport.unauthenticated_dropped,
                 snapshots_sent: transport.checkpoints_sent,
-                snapshots_taken: self.state_machine.installed(),
+                snapshots_taken: self.state_machine.installed_count(),
             },
             digest: self.digests.view(),
             failure: state.failure,

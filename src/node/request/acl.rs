@@ -9,19 +9,19 @@ use std::sync::Arc;
 use crate::base::config::replace_file;
 use crate::client::{Client, Flow, Request, reply_now};
 use crate::command::{
-    DELETE_USERS, REPLACE_USERS, SET_USER, check_rules, redacted, rule_options, user_show,
-    users_of_file,
+    DELETE_USERS_ID, REPLACE_USERS_ID, SET_USER_ID, acl_replies, check_rules, load_acl_file,
+    redact_rule, rule_options,
 };
-use crate::data::acl::{DEFAULT, Password, is_name, join_selectors, without_clear_text};
+use crate::data::acl::{DEFAULT, Password, hash_password_rule, is_valid_user_name, join_selectors};
 use crate::net::resp::{Args, Error, OwnedArgs, Reply, parse_int};
 use crate::node::core::engine::Engine;
 use crate::node::core::outbox::AclDenial;
 use crate::node::core::scatter_gather::{Continuation, CoreRequest};
 
-use super::admit::context_of;
+use super::admit::acl_log_context;
 use super::handlers::SessionHandlers;
 
-pub(super) const FUNCTIONS: SessionHandlers = &[
+pub(super) const HANDLERS: SessionHandlers = &[
     ("auth", auth),
     ("acl|setuser", set_user),
     ("acl|deluser", delete_users),
@@ -29,17 +29,17 @@ pub(super) const FUNCTIONS: SessionHandlers = &[
     ("acl|save", save),
     ("acl|getuser", |engine, client, request| {
         reply_after_pending(client, || {
-            Ok(user_show::user(&engine.users, request.args.get(2)))
+            Ok(acl_replies::getuser(&engine.users, request.args.get(2)))
         })
     }),
     ("acl|list", |engine, client, _| {
-        reply_after_pending(client, || Ok(user_show::list(&engine.users)))
+        reply_after_pending(client, || Ok(acl_replies::list(&engine.users)))
     }),
     ("acl|users", |engine, client, _| {
-        reply_after_pending(client, || Ok(user_show::names(&engine.users)))
+        reply_after_pending(client, || Ok(acl_replies::names(&engine.users)))
     }),
     ("acl|dryrun", |engine, client, request| {
-        reply_after_pending(client, || user_show::dry_run(&engine.users, request.args))
+        reply_after_pending(client, || acl_replies::dry_run(&engine.users, request.args))
     }),
     ("acl|whoami", |_, client, _| {
         let name = client.session.login.name().map(<[u8]>::to_vec);
@@ -47,13 +47,13 @@ pub(super) const FUNCTIONS: SessionHandlers = &[
     }),
     ("acl|cat", |engine, client, request| {
         match request.args.len() {
-            2..=3 => reply_now(client, user_show::categories(request.args)),
+            2..=3 => reply_now(client, acl_replies::categories(request.args)),
             _ => engine.refuse(client, arity_error(request.args)),
         }
     }),
     ("acl|genpass", |engine, client, request| {
         match request.args.len() {
-            2..=3 => reply_now(client, user_show::password(request.args)),
+            2..=3 => reply_now(client, acl_replies::genpass(request.args)),
             _ => engine.refuse(client, arity_error(request.args)),
         }
     }),
@@ -112,7 +112,7 @@ pub(super) fn log_in(
     }
     if !engine.knows_users() {
         let flow = engine.await_users(client);
-        return Err(flow.unwrap_or_else(|| reply_now(client, Err(engine.no_users_yet()))));
+        return Err(flow.unwrap_or_else(|| reply_now(client, Err(engine.users_unknown_error()))));
     }
     // Hash even for an unknown name, so that timing does not reveal which users exist.
     let password = Password::of(password);
@@ -126,14 +126,14 @@ pub(super) fn log_in(
     }
     let denial = AclDenial {
         reason: "auth",
-        context: context_of(client),
+        context: acl_log_context(client),
         object: request.args.get(0),
         user: name,
-        client: client.line(),
+        client: client.client_list_line(),
     };
     engine.outbox.record_denial(&mut engine.metrics, denial);
-    engine.metrics.error_replied("WRONGPASS");
-    let seq = client.await_remote();
+    engine.metrics.record_error_reply("WRONGPASS");
+    let seq = client.reserve_remote();
     engine
         .auth_throttle
         .delay_reply(request.id, seq, &client.session.address);
@@ -149,12 +149,12 @@ fn change_users(
     arguments: &[impl AsRef<[u8]>],
 ) -> Flow {
     let arguments = OwnedArgs::unnamed(arguments);
-    engine.write_shared(client, id, command, arguments.args());
+    engine.write_shared_catalog(client, id, command, arguments.args());
     Flow::Continue
 }
 
 /// Whether a change of users must wait, for capacity or until the connection's earlier changes are applied locally.
-pub(super) fn is_busy(engine: &Engine, client: &Client) -> bool {
+pub(super) fn must_wait(engine: &Engine, client: &Client) -> bool {
     !engine.has_capacity() || client.has_ordered() || client.has_remote()
 }
 
@@ -174,23 +174,23 @@ pub(super) fn set_password(
     };
     let mut arguments = vec!["0".to_string(), "default".into()];
     arguments.extend(rules);
-    change_users(engine, client, id, SET_USER, &arguments)
+    change_users(engine, client, id, SET_USER_ID, &arguments)
 }
 
 /// `ACL SETUSER name [rule ..]`
 fn set_user(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
-    if is_busy(engine, client) {
+    if must_wait(engine, client) {
         return Flow::Wait;
     }
     let (name, words) = (request.args.get(2), request.args.iter_from(3));
-    if !is_name(name) {
+    if !is_valid_user_name(name) {
         let text = "ERR Usernames can't contain spaces or null characters";
         return reply_now(client, Err(Error::fixed(text)));
     }
     let rules = match join_selectors(&words.collect::<Vec<_>>()) {
         Ok(rules) => rules,
         Err(open) => {
-            let open = redacted(open);
+            let open = redact_rule(open);
             return reply_now(
                 client,
                 Err(Error::new(format!(
@@ -210,14 +210,14 @@ fn set_user(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> F
     arguments.extend(
         rules
             .iter()
-            .map(|rule| without_clear_text(rule).into_owned()),
+            .map(|rule| hash_password_rule(rule).into_owned()),
     );
-    change_users(engine, client, request.id, SET_USER, &arguments)
+    change_users(engine, client, request.id, SET_USER_ID, &arguments)
 }
 
 /// `ACL DELUSER name ..`
 fn delete_users(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
-    if is_busy(engine, client) {
+    if must_wait(engine, client) {
         return Flow::Wait;
     }
     let names: Vec<&[u8]> = request.args.iter_from(2).collect();
@@ -225,10 +225,10 @@ fn delete_users(engine: &mut Engine, client: &mut Client, request: Request<'_>) 
         let text = "ERR The 'default' user cannot be removed";
         return reply_now(client, Err(Error::fixed(text)));
     }
-    change_users(engine, client, request.id, DELETE_USERS, &names)
+    change_users(engine, client, request.id, DELETE_USERS_ID, &names)
 }
 
-const NO_FILE: Error = Error::fixed(
+const NO_ACL_FILE: Error = Error::fixed(
     "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the \
      ACL SETUSER command and then issue a CONFIG REWRITE (assuming you have a Redis configuration file set) \
      in order to store users in the Redis configuration.",
@@ -236,13 +236,13 @@ const NO_FILE: Error = Error::fixed(
 
 /// `ACL LOAD`: the users of this node's file become those of the whole cluster.
 fn load(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
-    if is_busy(engine, client) {
+    if must_wait(engine, client) {
         return Flow::Wait;
     }
     if engine.config.acl_file().is_none() {
-        return reply_now(client, Err(NO_FILE));
+        return reply_now(client, Err(NO_ACL_FILE));
     }
-    let users = match users_of_file(&engine.config) {
+    let users = match load_acl_file(&engine.config) {
         Ok(users) => users,
         Err(reason) => {
             return reply_now(
@@ -258,18 +258,18 @@ fn load(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
         .iter()
         .flat_map(|user| [user.name().to_vec(), user.rules()]);
     let arguments: Vec<Vec<u8>> = arguments.collect();
-    change_users(engine, client, request.id, REPLACE_USERS, &arguments)
+    change_users(engine, client, request.id, REPLACE_USERS_ID, &arguments)
 }
 
 /// `ACL SAVE`
 fn save(engine: &mut Engine, client: &mut Client, _: Request<'_>) -> Flow {
-    if is_busy(engine, client) {
+    if must_wait(engine, client) {
         return Flow::Wait;
     }
     let Some(file) = engine.config.acl_file() else {
-        return reply_now(client, Err(NO_FILE));
+        return reply_now(client, Err(NO_ACL_FILE));
     };
-    let lines = engine.users.iter().map(|user| user_show::user_line(user));
+    let lines = engine.users.iter().map(|user| acl_replies::user_line(user));
     let text: Vec<u8> = lines
         .flat_map(|line| [line, vec![b'\n']].concat())
         .collect();
@@ -284,14 +284,14 @@ fn save(engine: &mut Engine, client: &mut Client, _: Request<'_>) -> Flow {
 }
 
 /// The default count of `ACL LOG`.
-const LOG_ENTRIES: usize = 10;
+const DEFAULT_LOG_COUNT: usize = 10;
 
 /// `ACL LOG [count | RESET]`
 fn log(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let args = request.args;
-    let count = match args.at(2) {
+    let count = match args.try_get(2) {
         _ if args.len() > 3 => return engine.refuse(client, arity_error(args)),
-        None => LOG_ENTRIES,
+        None => DEFAULT_LOG_COUNT,
         Some(_) if args.is(2, "reset") => {
             return engine.query_all_cores(
                 client,

@@ -3,8 +3,8 @@
 use crate::base::metrics;
 use crate::catalog::{Change, version_of_setting};
 use crate::client::{Client, Flow, INTERNAL_CLIENT, Request, reply_now};
-use crate::command::user_show::config_line;
-use crate::command::{CATALOG, command, configure, mutation};
+use crate::command::acl_replies::config_line;
+use crate::command::{CATALOG_CHANGE_ID, command, configure, mutation};
 use crate::features::eventual;
 use crate::net::resp::{Error, OwnedArgs, Reply, encode_error};
 use crate::net::tls;
@@ -12,7 +12,7 @@ use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{
     Continuation, CoreRequest, CoreResponse, Gather, to_each_core,
 };
-use crate::node::raft_core::Save;
+use crate::node::raft_core::SaveKind;
 use crate::rt;
 use crate::shard::Caller;
 
@@ -20,14 +20,14 @@ use super::debug::debug;
 use super::handlers::SessionHandlers;
 use super::{acl, save, waiting};
 
-pub(super) const FUNCTIONS: SessionHandlers = &[
-    ("command", describe),
-    ("command|count", describe),
-    ("command|docs", describe),
-    ("command|getkeys", describe),
-    ("command|getkeysandflags", describe),
-    ("command|info", describe),
-    ("command|list", describe),
+pub(super) const HANDLERS: SessionHandlers = &[
+    ("command", command_introspection),
+    ("command|count", command_introspection),
+    ("command|docs", command_introspection),
+    ("command|getkeys", command_introspection),
+    ("command|getkeysandflags", command_introspection),
+    ("command|info", command_introspection),
+    ("command|list", command_introspection),
     ("config|get", |engine, client, request| {
         // Wait for this connection's earlier `CONFIG SET`.
         if client.has_ordered() || client.has_remote() {
@@ -40,7 +40,7 @@ pub(super) const FUNCTIONS: SessionHandlers = &[
         engine.query_all_cores(
             client,
             request.id,
-            CoreRequest::ResetCounts,
+            CoreRequest::ResetStats,
             Continuation::Done,
         )
     }),
@@ -50,12 +50,12 @@ pub(super) const FUNCTIONS: SessionHandlers = &[
         reply_now(client, Ok(Reply::Array(Vec::new())))
     }),
     ("save", |engine, client, request| {
-        let query = CoreRequest::Checkpoint(Save::Foreground);
+        let query = CoreRequest::Checkpoint(SaveKind::Foreground);
         engine.query_raft_core(client, request.id, query, Continuation::Done)
     }),
     ("bgsave", save::save_in_background),
     ("bgrewriteaof", |engine, client, request| {
-        let query = CoreRequest::Checkpoint(Save::Rewrite);
+        let query = CoreRequest::Checkpoint(SaveKind::Rewrite);
         engine.query_raft_core(client, request.id, query, Continuation::Status)
     }),
     ("lastsave", |engine, client, request| {
@@ -78,7 +78,7 @@ pub(super) const FUNCTIONS: SessionHandlers = &[
 ];
 
 /// `COMMAND ..`
-fn describe(_: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
+fn command_introspection(_: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     reply_now(client, command(request.args))
 }
 
@@ -87,7 +87,7 @@ fn info(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
     let sections = request.args.iter_from(1);
     let sections = sections.map(|name| String::from_utf8_lossy(name).to_lowercase());
     let sections: Vec<String> = sections.collect();
-    let query = match metrics::shows_commands(&sections) {
+    let query = match metrics::needs_command_stats(&sections) {
         true => CoreRequest::Report,
         false => CoreRequest::BriefReport,
     };
@@ -143,7 +143,7 @@ fn config_set(engine: &mut Engine, client: &mut Client, request: Request<'_>) ->
     }
     if config.tls_port() != 0
         && let Some(name) = changes.local.iter().find(|name| name.is_client_tls())
-        && let Err(reason) = tls::Settings::of(&config).server()
+        && let Err(reason) = tls::Settings::from_config(&config).load_server_config()
     {
         return reply_now(
             client,
@@ -162,16 +162,16 @@ fn config_set(engine: &mut Engine, client: &mut Client, request: Request<'_>) ->
     let has_local_changes = !local.is_empty() || changes.password.is_some();
     let query = CoreRequest::Configure(pairs.collect(), local);
     if changes.cluster_wide.is_empty() && changes.password.is_none() {
-        return engine.query_all_cores(client, request.id, query, Continuation::Configured);
+        return engine.query_all_cores(client, request.id, query, Continuation::ConfigSet);
     }
-    if acl::is_busy(engine, client) {
+    if acl::must_wait(engine, client) {
         return Flow::Wait;
     }
     // The node-local settings are applied by the time that the log commits the rest.
     if has_local_changes {
         let queries = to_each_core(0..engine.layout.cores, query);
         engine.scatter_gather.scatter(
-            &mut engine.outbox.mail,
+            &mut engine.outbox.mailbox,
             (INTERNAL_CLIENT, 0),
             Continuation::Done,
             queries,
@@ -202,8 +202,8 @@ fn set_cluster_wide(
     id: u64,
     settings: &[(String, String)],
 ) -> Flow {
-    let change = OwnedArgs::unnamed([Change::of_settings(settings).to_bytes()]);
-    engine.write_shared(client, id, CATALOG, change.args());
+    let change = OwnedArgs::unnamed([Change::from_settings(settings).to_bytes()]);
+    engine.write_shared_catalog(client, id, CATALOG_CHANGE_ID, change.args());
     Flow::Continue
 }
 
@@ -221,18 +221,28 @@ pub(super) fn declare_eventual(
             CoreResponse::Report(report) => Some(&report.keyspace),
             _ => None,
         });
-    let used = reports.flatten().filter(|one| one.keys > 0);
-    let change = match eventual::declare(&engine.catalog, settings, used.map(|one| one.database)) {
+    let used = reports.flatten().filter(|info| info.keys > 0);
+    let change = match eventual::plan_config_change(
+        &engine.catalog,
+        settings,
+        used.map(|info| info.database),
+    ) {
         Ok(change) => change.to_bytes(),
         Err(error) => {
             return client.complete(gather.seq, false, &mut |out| encode_error(&error, out));
         }
     };
     let caller = Caller {
-        read: false,
+        is_read: false,
         ..client.caller(engine.core, gather.client, gather.seq)
     };
     engine.writes.push(caller, true, |commands| {
-        mutation::write_slices(commands, CATALOG, mutation::MANY, 0, &[&change]);
+        mutation::write_slices(
+            commands,
+            CATALOG_CHANGE_ID,
+            mutation::NO_SINGLE_SLOT,
+            0,
+            &[&change],
+        );
     });
 }

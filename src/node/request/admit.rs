@@ -13,15 +13,15 @@
 //! - A follower in redirect mode replies with the leader's address. So does a witness, for commands that need data.
 
 use crate::base::clock;
-use crate::base::error::{Unavailable, WITHHELD_VOTE};
+use crate::base::error::{Unavailable, WITHHELD_VOTE_MESSAGE};
 use crate::base::limits::{ARGS_MAX_VERSION_1, BATCH_TIMEOUT_MS};
 use crate::base::slot::slot_of;
-use crate::catalog::{Phase, version};
+use crate::catalog::{SourcePhase, version};
 use crate::client::{Client, Flow};
 use crate::command::session::Transaction;
 use crate::command::{
-    Flags, Group, Keys, READ_ONLY, REFUSED, Route, SOURCE_BATCH, Spec, may_write, mutation,
-    permits, placement, queued_command,
+    ERROR_REPLY_ID, Flags, Group, Keys, READ_ONLY, Route, SOURCE_BATCH_ID, Spec, check_permission,
+    decode_queued, may_write_while_replicating, mutation, placement,
 };
 use crate::net::resp::{Args, Error};
 use crate::node::core::engine::Engine;
@@ -55,16 +55,18 @@ impl Engine {
         match resolved {
             // Even immediate replies queue after pending ones, so they count towards the limit.
             _ if client.is_full() => Err(Flow::Wait),
-            Ok(spec) if client.session.login.is_unrestricted() => match self.admission.is_open() {
-                true => Ok(spec),
-                false => self.admit_slow_path(client, spec, args),
-            },
+            Ok(spec) if client.session.login.is_unrestricted() => {
+                match self.admission.is_unrestricted() {
+                    true => Ok(spec),
+                    false => self.admit_slow_path(client, spec, args),
+                }
+            }
             Ok(spec) => match self.check_access(client, spec, args) {
                 Some(error) => Err(match self.await_users(client) {
                     Some(flow) => flow,
                     None => self.refuse(client, error),
                 }),
-                None if self.admission.is_open() => Ok(spec),
+                None if self.admission.is_unrestricted() => Ok(spec),
                 None => self.admit_slow_path(client, spec, args),
             },
             // A line of an HTTP request.
@@ -90,15 +92,15 @@ impl Engine {
                 client.is_postponed = true;
                 return Err(Flow::Wait);
             }
-            if !is_for_operators(spec) {
-                return Err(self.refuse(client, self.loading(NO_DATA_YET)));
+            if !is_operator_command(spec) {
+                return Err(self.refuse(client, self.loading_error(NO_DATA_YET)));
             }
         }
-        if let Some(error) = self.too_many_arguments(spec, args) {
+        if let Some(error) = self.argument_limit_error(spec, args) {
             return Err(self.refuse(client, error));
         }
         // An eventual database needs no leader, and checks memory itself.
-        if self.eventual.has(client.session.db) && is_eventual(spec) {
+        if self.eventual.is_eventual(client.session.db) && is_eventual(spec) {
             return Ok(spec);
         }
         // The owning group checks memory and leadership.
@@ -144,21 +146,23 @@ impl Engine {
             return false;
         }
         if may_free_soon {
-            self.admission.oom.waited_ms = self.now_ms;
+            self.admission.oom.last_wait_ms = self.now_ms;
         }
         may_free_soon || client.has_ordered()
     }
 
-    /// Refuses a command with more arguments than the nodes of version 1 can decode, while there may be one.
-    fn too_many_arguments(&self, spec: &Spec, args: Args<'_>) -> Option<Error> {
+    /// Rejects a command with more arguments than nodes at cluster version 1 can decode, while such nodes may exist.
+    fn argument_limit_error(&self, spec: &Spec, args: Args<'_>) -> Option<Error> {
         if self.catalog.version() >= version::SECOND {
             return None;
         }
         let mut count = args.len();
-        if spec.id == SOURCE_BATCH {
+        if spec.id == SOURCE_BATCH_ID {
             // Its arguments are whole commands.
-            let commands = args.iter_from(1).filter_map(mutation::head);
-            count = commands.map(|head| head.count as usize + 1).max()?;
+            let commands = args.iter_from(1).filter_map(mutation::parse_header);
+            count = commands
+                .map(|header| header.argument_count as usize + 1)
+                .max()?;
         }
         (count > ARGS_MAX_VERSION_1).then(|| {
             Error::new(format!(
@@ -171,21 +175,21 @@ impl Engine {
     /// The error for a write while the cluster replicates from a source, or for a read during the full sync.
     fn replica_mode_error(&self, spec: &Spec) -> Option<Error> {
         let phase = self.admission.source_phase()?;
-        if spec.flags.has(Flags::WRITE) && !may_write(spec) {
+        if spec.flags.has(Flags::WRITE) && !may_write_while_replicating(spec) {
             // A follower may not know yet that replication has ended, so it leaves the check to the log.
-            return self.leads().then_some(READ_ONLY);
+            return self.is_leader_with_quorum().then_some(READ_ONLY);
         }
         let reads_keys = matches!(spec.route, Route::Read | Route::ReadAll(_));
-        (phase == Phase::Loading && reads_keys).then_some(LOADING)
+        (phase == SourcePhase::Loading && reads_keys).then_some(LOADING)
     }
 
     fn is_paused_for(&self, client: &Client, spec: &Spec) -> bool {
         let writes = || match &client.session.transaction {
-            Some(transaction) => spec.name == "exec" && transaction.writes,
+            Some(transaction) => spec.name == "exec" && transaction.has_writes,
             None => spec.writes() || spec.publishes(),
         };
         let pause = self.admission.pause();
-        let is_held = pause.is_some_and(|pause| pause.all || writes());
+        let is_held = pause.is_some_and(|pause| pause.pauses_all || writes());
         // Pausing a replica's acknowledgements would get it disconnected.
         is_held && !client.session.is_executing() && client.replica.is_none()
     }
@@ -208,7 +212,7 @@ impl Engine {
         if !self.admission.redirects() {
             return None;
         }
-        let leader = self.status.leader.as_ref()?;
+        let leader = self.status.leader_address.as_ref()?;
         if spec.route == Route::Session
             || (spec.route == Route::Read && self.can_read_locally(client))
         {
@@ -221,7 +225,7 @@ impl Engine {
     /// The slot of the first key that a command names.
     fn first_slot(&self, spec: &Spec, args: Args<'_>) -> Option<u16> {
         let mut first = None;
-        crate::command::each_db_key(&self.catalog, spec, 0, args, &mut |_, key| {
+        crate::command::for_each_db_key(&self.catalog, spec, 0, args, &mut |_, key| {
             first.get_or_insert(slot_of(key));
         });
         first
@@ -234,7 +238,7 @@ impl Engine {
             return None;
         }
         let reason = Unavailable::Witness;
-        let text = match (&self.status.leader, self.first_slot(spec, args)) {
+        let text = match (&self.status.leader_address, self.first_slot(spec, args)) {
             (Some(leader), Some(slot)) => format!("MOVED {slot} {leader}"),
             (Some(leader), None) => format!("{reason}: ask {leader}"),
             (None, _) => format!("{reason}, and no leader is known"),
@@ -269,7 +273,8 @@ impl Engine {
             if !self.knows_users() {
                 // Even the catalog's older users may show that there is a password.
                 let is_open = self.users.default_user().is_open() || spec.flags.has(Flags::NO_AUTH);
-                return (!is_open || !is_allowed_while_loading(spec)).then(|| self.no_users_yet());
+                return (!is_open || !is_allowed_while_loading(spec))
+                    .then(|| self.users_unknown_error());
             }
             let default = self.users.default_user();
             client
@@ -282,29 +287,30 @@ impl Engine {
         if login.needs_auth(user) {
             return (!spec.flags.has(Flags::NO_AUTH)).then_some(NO_AUTH);
         }
-        let denied = match permits(user, spec, args) {
-            Ok(()) => return self.stale_script(client, spec),
+        let denied = match check_permission(user, spec, args) {
+            Ok(()) => return self.stale_script_error(client, spec),
             Err(denied) => denied,
         };
         let user = user.clone();
         client.session.last_command = spec.name;
         let refused = AclDenial {
             reason: denied.reason.name(),
-            context: context_of(client),
+            context: acl_log_context(client),
             object: denied.object(spec, args),
             user: user.name(),
-            client: client.line(),
+            client: client.client_list_line(),
         };
         self.outbox.record_denial(&mut self.metrics, refused);
         Some(denied.error(&user, spec))
     }
 
-    /// Refuses a restricted user's script whose calls the shard would check against older rules than the saved ones.
-    fn stale_script(&self, client: &Client, spec: &Spec) -> Option<Error> {
+    /// Rejects a restricted user's script if the shard would check its calls against ACL rules older than the users
+    /// saved on disk.
+    fn stale_script_error(&self, client: &Client, spec: &Spec) -> Option<Error> {
         let is_script = spec.group == Group::Scripting && spec.route == Route::Read;
         let is_stale =
-            is_script && self.user_source.saved().is_some() && self.can_read_locally(client);
-        is_stale.then(|| self.loading(NO_DATA_YET))
+            is_script && self.user_source.saved_users().is_some() && self.can_read_locally(client);
+        is_stale.then(|| self.loading_error(NO_DATA_YET))
     }
 
     /// Makes a request wait while the node does not know the users yet, as a write waits for a leader. Returns `None`
@@ -323,8 +329,8 @@ impl Engine {
         self.are_users_known || !self.status.has_peers()
     }
 
-    /// Whether a request needs a catalog that the log has yet to bring: without one, the node knows neither its
-    /// version, nor its slots, nor its eventual databases.
+    /// Whether a request needs the catalog before this node has applied one. Without it, the node does not know its
+    /// cluster version, slots or eventual databases.
     ///
     /// The embedding application has no user, and its calls wait for a leader as usual. Only those meant for an
     /// eventual database are held: in the log they would reach the hidden replicated database of that number.
@@ -340,13 +346,13 @@ impl Engine {
             || (self.config.lists_eventual(session.db) && is_eventual(spec))
     }
 
-    pub(super) fn no_users_yet(&self) -> Error {
-        self.loading(NO_USERS_YET)
+    pub(super) fn users_unknown_error(&self) -> Error {
+        self.loading_error(NO_USERS_YET)
     }
 
-    fn loading(&self, text: &str) -> Error {
+    fn loading_error(&self, text: &str) -> Error {
         Error::new(match self.status.degraded.are_votes_withheld {
-            true => format!("{text}: {WITHHELD_VOTE}"),
+            true => format!("{text}: {WITHHELD_VOTE_MESSAGE}"),
             false => {
                 format!("{text}. See its log for the reason. To change its settings, restart it")
             }
@@ -368,31 +374,31 @@ impl Engine {
         };
         let mut spans = Vec::new();
         for queued in &mut transaction.queued {
-            let Some((spec, db, args)) = queued_command(queued, &mut spans) else {
+            let Some((spec, db, args)) = decode_queued(queued, &mut spans) else {
                 continue;
             };
-            let error = permits(&user, spec, args).err().map(|denied| {
+            let error = check_permission(&user, spec, args).err().map(|denied| {
                 let refused = AclDenial {
                     reason: denied.reason.name(),
                     context: "multi",
                     object: denied.object(spec, args),
                     user: user.name(),
-                    client: client.line(),
+                    client: client.client_list_line(),
                 };
                 self.outbox.record_denial(&mut self.metrics, refused);
                 denied.error_in_exec()
             });
-            if let Some(error) = error.or_else(|| self.stale_script(client, spec)) {
+            if let Some(error) = error.or_else(|| self.stale_script_error(client, spec)) {
                 queued.clear();
                 let text = [error.0.as_bytes()];
-                mutation::write_slices(queued, REFUSED, mutation::MANY, db, &text);
+                mutation::write_slices(queued, ERROR_REPLY_ID, mutation::NO_SINGLE_SLOT, db, &text);
             }
         }
     }
 }
 
-/// Where a request was refused, as `ACL LOG` calls it.
-pub(super) fn context_of(client: &Client) -> &'static str {
+/// The `context` field of an `ACL LOG` entry.
+pub(super) fn acl_log_context(client: &Client) -> &'static str {
     match client.session.transaction {
         Some(_) => "multi",
         None => "toplevel",
@@ -410,7 +416,7 @@ fn is_allowed_while_loading(spec: &Spec) -> bool {
 }
 
 /// Whether a command inspects, configures or stops the node, and needs none of its data.
-fn is_for_operators(spec: &Spec) -> bool {
+fn is_operator_command(spec: &Spec) -> bool {
     let family = spec.name.split('|').next().unwrap_or_default();
     let families = [
         "acl", "client", "config", "latency", "raft", "shutdown", "slowlog",

@@ -10,22 +10,22 @@ use std::time::Duration;
 use crate::base::clock;
 use crate::base::config::Durability;
 use crate::base::error::Unavailable;
-use crate::client::{Client, Clients, Flow, Request, Wait};
+use crate::client::{Client, Clients, Flow, Request, WaitHandle};
 use crate::command::{Route, mutation};
 use crate::net::resp::{Args, Error};
 use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
-use crate::node::core::outbox::ShardLink;
-use crate::node::groups::usage::Use;
+use crate::node::core::outbox::ShardHost;
+use crate::node::groups::usage::SplitImpact;
 use crate::node::raft_status::RaftRole;
 use crate::shard::{Shard, UnblockReason, WaiterId, WaiterRetry};
 
-use super::dispatch::Target;
+use super::dispatch::ShardTarget;
 
 impl Engine {
     /// Dispatches a command that may block.
     #[cold]
-    pub(super) fn block(
+    pub(super) fn dispatch_blocking(
         &mut self,
         client: &mut Client,
         request: Request<'_>,
@@ -34,35 +34,40 @@ impl Engine {
         let Request { id, spec, args } = request;
         // A tracking client's invalidations queue after its pending replies, and this reply may never come.
         let must_drain = client.session.tracking.is_on() && !client.is_idle();
-        if !self.has_capacity() || client.has_remote() || !client.reads.has_capacity() || must_drain
+        if !self.has_capacity()
+            || client.has_remote()
+            || !client.read_window.has_capacity()
+            || must_drain
         {
             return Flow::Wait;
         }
-        let slot = match self.target(spec, args) {
-            Target::One(slot, _) => slot,
-            Target::Many => mutation::MANY,
+        let slot = match self.shard_target(spec, args) {
+            ShardTarget::One(slot, _) => slot,
+            ShardTarget::Many => mutation::NO_SINGLE_SLOT,
         };
-        let hash = hash_of(client, args);
+        let hash = command_hash(client, args);
         // A woken waiter writes at the server's durability, and the initial read must see all acknowledged writes.
         let may_read_first = durability.is_none()
-            && spec.waits.is_some_and(|waits| !waits.writes_when_empty)
+            && spec.blocking.is_some_and(|waits| !waits.writes_when_empty)
             && (self.status.raft.role == RaftRole::Standalone || !self.can_read_locally(client));
-        if spec.route == Route::Read || (may_read_first && client.blocking.has_waited_with(hash)) {
+        if spec.route == Route::Read
+            || (may_read_first && client.blocking.last_blocked_with_hash(hash))
+        {
             self.push_read(client, id, spec.id, slot, args);
         } else {
             self.push_write(client, id, spec.id, slot, args, durability);
         }
         client.block(hash);
         self.outbox
-            .partition
-            .record_use(Use::PerGroup, spec.name, &client.session);
+            .routing
+            .record_use(SplitImpact::PerGroup, spec.name, &client.session);
         Flow::Continue
     }
 
     /// Unblocks a waiter on its shard's core, which replies to the client.
     pub(in crate::node) fn unblock_waiter(
         &mut self,
-        wait: Wait,
+        wait: WaitHandle,
         reason: UnblockReason,
         clients: &mut impl Clients,
     ) {
@@ -71,8 +76,8 @@ impl Engine {
             let message = Message::Unblock(wait.waiter, reason);
             return self.outbox.send(core, message);
         }
-        self.with_waiters(clients, |shard, link| {
-            shard.end_wait(wait.waiter, reason, link)
+        self.with_waiters(clients, |shard, host| {
+            shard.end_wait(wait.waiter, reason, host)
         });
     }
 
@@ -85,7 +90,7 @@ impl Engine {
         let due_ms = self.shard.as_ref().and_then(Shard::next_wait_due_ms);
         let is_due = due_ms.is_some_and(|due_ms| due_ms <= clock::monotonic_ms());
         if is_due {
-            self.with_waiters(clients, |shard, link| shard.end_waits_due(link));
+            self.with_waiters(clients, |shard, host| shard.expire_waits(host));
         }
         is_due || !disconnected.is_empty()
     }
@@ -114,11 +119,11 @@ impl Engine {
     fn propose_for_waiter(&mut self, call: &WaiterRetry, clients: &mut impl Clients) {
         let caller = call.caller.for_waiter(call.waiter, self.core, call.is_read);
         let write = |commands: &mut Vec<u8>| commands.extend_from_slice(&call.command);
-        if caller.read {
+        if caller.is_read {
             return self.writes.push_read(caller, false, write);
         }
-        let level = self.durability(call.level);
-        match self.batch_for(level) {
+        let level = self.durability(call.durability);
+        match self.prepare_batch(level) {
             Some(_) => self.writes.push(caller, level >= Durability::High, write),
             None => self.on_waiter_rejected(call.waiter, &Unavailable::NoReplicas, clients),
         }
@@ -139,8 +144,8 @@ impl Engine {
                 | Unavailable::Busy(_)
         );
         let error = (!is_retryable).then(|| Error::new(reason.to_string()));
-        self.with_waiters(clients, |shard, link| {
-            shard.retry_rejected(waiter, error, link)
+        self.with_waiters(clients, |shard, host| {
+            shard.on_retry_rejected(waiter, error, host)
         });
     }
 
@@ -148,16 +153,16 @@ impl Engine {
     pub(in crate::node) fn with_waiters<C: Clients>(
         &mut self,
         clients: &mut C,
-        act: impl FnOnce(&mut Shard, &mut ShardLink<'_, C>),
+        act: impl FnOnce(&mut Shard, &mut ShardHost<'_, C>),
     ) {
         if let Some(shard) = &mut self.shard {
-            let mut link = self.outbox.link(&mut self.metrics, clients);
-            act(shard, &mut link);
+            let mut host = self.outbox.shard_host(&mut self.metrics, clients);
+            act(shard, &mut host);
         }
     }
 }
 
-fn hash_of(client: &Client, args: Args<'_>) -> u64 {
+fn command_hash(client: &Client, args: Args<'_>) -> u64 {
     let mut hasher = DefaultHasher::new();
     client.session.db.hash(&mut hasher);
     args.iter_from(0)

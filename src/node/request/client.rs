@@ -3,45 +3,47 @@
 use crate::base::clock;
 use crate::client::{Client, Flow, Request, reply_now};
 use crate::command::session::ReplyMode;
-use crate::command::{read_consistency, read_durability, timeout_ms};
+use crate::command::{parse_consistency, parse_durability, parse_timeout_ms};
 use crate::net::resp::{Args, Error, Reply, parse_int};
 use crate::node::core::admission::Pause;
 use crate::node::core::engine::Engine;
-use crate::node::core::scatter_gather::{Continuation, CoreRequest, Filter};
+use crate::node::core::scatter_gather::{ClientFilter, Continuation, CoreRequest};
 
 use super::handlers::SessionHandlers;
 use super::waiting;
 
-pub(super) const FUNCTIONS: SessionHandlers = &[
+pub(super) const HANDLERS: SessionHandlers = &[
     ("client|id", |_, client, _| {
         let id = client.session.id as i64;
         reply_now(client, Ok(Reply::Int(id)))
     }),
     ("client|info", |engine, client, request| {
-        let only = Filter {
+        let only = ClientFilter {
             ids: vec![client.session.id],
-            ..Filter::default()
+            ..ClientFilter::default()
         };
         engine.query_all_cores(
             client,
             request.id,
-            CoreRequest::Clients(only),
+            CoreRequest::ListClients(only),
             Continuation::ClientLines,
         )
     }),
-    ("client|list", |engine, client, request| {
-        match list_filter(request.args) {
+    (
+        "client|list",
+        |engine, client, request| match parse_list_filter(request.args) {
             Ok(filter) => {
-                let query = CoreRequest::Clients(filter);
+                let query = CoreRequest::ListClients(filter);
                 engine.query_all_cores(client, request.id, query, Continuation::ClientLines)
             }
             Err(error) => reply_now(client, Err(error)),
-        }
-    }),
-    ("client|kill", |engine, client, request| {
-        match kill_filter(request.args, client.session.id) {
+        },
+    ),
+    (
+        "client|kill",
+        |engine, client, request| match parse_kill_filter(request.args, client.session.id) {
             Ok((
-                Filter {
+                ClientFilter {
                     user: Some(user), ..
                 },
                 _,
@@ -50,12 +52,17 @@ pub(super) const FUNCTIONS: SessionHandlers = &[
                 Err(Error::new(format!("ERR No such user '{user}'"))),
             ),
             Ok((filter, old_form)) => {
-                let continuation = Continuation::Killed { old_form };
-                engine.query_all_cores(client, request.id, CoreRequest::Kill(filter), continuation)
+                let continuation = Continuation::ClientKill { old_form };
+                engine.query_all_cores(
+                    client,
+                    request.id,
+                    CoreRequest::KillClients(filter),
+                    continuation,
+                )
             }
             Err(error) => reply_now(client, Err(error)),
-        }
-    }),
+        },
+    ),
     ("client|getname", |_, client, _| {
         let name = &client.session.name;
         let reply = (!name.is_empty()).then(|| Reply::bulk_owned(name.clone()));
@@ -160,10 +167,10 @@ fn set_reply_mode(client: &mut Client, args: Args<'_>) -> Flow {
 /// `CLIENT DURABILITY [level]`
 fn durability(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let level = engine.durability(client.session.durability);
-    let Some(word) = request.args.at(2) else {
+    let Some(word) = request.args.try_get(2) else {
         return reply_now(client, Ok(Reply::bulk_owned(level.name().to_string())));
     };
-    let level = read_durability(word).map(|level| client.session.durability = Some(level));
+    let level = parse_durability(word).map(|level| client.session.durability = Some(level));
     reply_now(client, level.map(|()| Reply::Ok))
 }
 
@@ -172,10 +179,10 @@ fn consistency(engine: &mut Engine, client: &mut Client, request: Request<'_>) -
     let args = request.args;
     if args.len() == 2 {
         let level = client.session.consistency;
-        let level = level.unwrap_or(engine.levels.consistency);
+        let level = level.unwrap_or(engine.default_levels.consistency);
         return reply_now(client, Ok(Reply::bulk_owned(level.to_string())));
     }
-    match read_consistency(args.skip(2)) {
+    match parse_consistency(args.skip(2)) {
         Ok((level, used)) if 2 + used == args.len() => {
             client.session.consistency = Some(level);
             reply_now(client, Ok(Reply::Ok))
@@ -186,13 +193,13 @@ fn consistency(engine: &mut Engine, client: &mut Client, request: Request<'_>) -
 }
 
 /// `CLIENT LIST [TYPE type] [ID id ..]`
-fn list_filter(args: Args<'_>) -> Result<Filter, Error> {
-    let mut filter = Filter::default();
+fn parse_list_filter(args: Args<'_>) -> Result<ClientFilter, Error> {
+    let mut filter = ClientFilter::default();
     if args.len() == 2 {
         return Ok(filter);
     }
     if args.is(2, "type") && args.len() == 4 {
-        filter.kind = Some(client_type(args.get(3))?);
+        filter.kind = Some(parse_client_type(args.get(3))?);
     } else if args.is(2, "id") && args.len() > 3 {
         for id in args.iter_from(3) {
             let id = parse_int(id).filter(|id| *id > 0);
@@ -206,7 +213,7 @@ fn list_filter(args: Args<'_>) -> Result<Filter, Error> {
     Ok(filter)
 }
 
-fn client_type(word: &[u8]) -> Result<String, Error> {
+fn parse_client_type(word: &[u8]) -> Result<String, Error> {
     let word = String::from_utf8_lossy(word).to_lowercase();
     match word.as_str() {
         "slave" => Ok("replica".into()),
@@ -216,47 +223,47 @@ fn client_type(word: &[u8]) -> Result<String, Error> {
 }
 
 /// Parses `CLIENT KILL address`, or filters in pairs. Also returns whether it was the first form.
-fn kill_filter(args: Args<'_>, self_id: u64) -> Result<(Filter, bool), Error> {
-    let text = |at: usize| String::from_utf8_lossy(args.get(at)).into_owned();
+fn parse_kill_filter(args: Args<'_>, self_id: u64) -> Result<(ClientFilter, bool), Error> {
+    let text = |index: usize| String::from_utf8_lossy(args.get(index)).into_owned();
     if args.len() == 3 {
         return Ok((
-            Filter {
+            ClientFilter {
                 address: Some(text(2)),
-                ..Filter::default()
+                ..ClientFilter::default()
             },
             true,
         ));
     }
-    let mut filter = Filter {
-        except: Some(self_id),
-        ..Filter::default()
+    let mut filter = ClientFilter {
+        excluded_id: Some(self_id),
+        ..ClientFilter::default()
     };
-    for at in (2..args.len()).step_by(2) {
-        if at + 1 >= args.len() {
+    for index in (2..args.len()).step_by(2) {
+        if index + 1 >= args.len() {
             return Err(Error::SYNTAX);
         }
-        if args.is(at, "id") {
-            let id = parse_int(args.get(at + 1)).filter(|id| *id > 0);
+        if args.is(index, "id") {
+            let id = parse_int(args.get(index + 1)).filter(|id| *id > 0);
             let error = Error::fixed("ERR client-id should be greater than 0");
             filter.ids.push(id.ok_or(error)? as u64);
-        } else if args.is(at, "addr") {
-            filter.address = Some(text(at + 1));
-        } else if args.is(at, "laddr") {
-            filter.local_address = Some(text(at + 1));
-        } else if args.is(at, "user") {
-            filter.user = Some(text(at + 1));
-        } else if args.is(at, "type") {
-            filter.kind = Some(client_type(args.get(at + 1))?);
-        } else if args.is(at, "maxage") {
+        } else if args.is(index, "addr") {
+            filter.address = Some(text(index + 1));
+        } else if args.is(index, "laddr") {
+            filter.local_address = Some(text(index + 1));
+        } else if args.is(index, "user") {
+            filter.user = Some(text(index + 1));
+        } else if args.is(index, "type") {
+            filter.kind = Some(parse_client_type(args.get(index + 1))?);
+        } else if args.is(index, "maxage") {
             let error = Error::fixed("ERR maxage is not an integer or out of range");
-            let age_s = parse_int(args.get(at + 1)).ok_or(error)?;
+            let age_s = parse_int(args.get(index + 1)).ok_or(error)?;
             if age_s <= 0 {
                 return Err(Error::fixed("ERR maxage should be greater than 0"));
             }
             filter.age_s_min = Some(age_s as u64);
-        } else if args.is(at, "skipme") && args.is(at + 1, "no") {
-            filter.except = None;
-        } else if !(args.is(at, "skipme") && args.is(at + 1, "yes")) {
+        } else if args.is(index, "skipme") && args.is(index + 1, "no") {
+            filter.excluded_id = None;
+        } else if !(args.is(index, "skipme") && args.is(index + 1, "yes")) {
             return Err(Error::SYNTAX);
         }
     }
@@ -271,20 +278,20 @@ fn kill_filter(args: Args<'_>, self_id: u64) -> Result<(Filter, bool), Error> {
 /// `CLIENT PAUSE timeout [WRITE|ALL]`, the timeout in ms.
 pub(super) fn pause(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let args = request.args;
-    let timeout_ms = match args.at(3) {
+    let timeout_ms = match args.try_get(3) {
         _ if args.len() > 4 => Err(Error::fixed(
             "ERR unknown subcommand or wrong number of arguments for 'PAUSE'. Try CLIENT HELP.",
         )),
         Some(_) if !args.is(3, "write") && !args.is(3, "all") => {
             Err(Error::fixed("ERR CLIENT PAUSE mode must be WRITE or ALL"))
         }
-        _ => timeout_ms(args.get(2), clock::now_ms()),
+        _ => parse_timeout_ms(args.get(2), clock::now_ms()),
     };
     match timeout_ms {
         Ok(timeout_ms) => {
             let pause = Pause {
                 until_ms: clock::monotonic_ms().saturating_add(timeout_ms),
-                all: !args.is(3, "write"),
+                pauses_all: !args.is(3, "write"),
             };
             let query = CoreRequest::Pause(Some(pause));
             engine.query_all_cores(client, request.id, query, Continuation::Done)

@@ -4,11 +4,11 @@ use crate::base::slot::{SLOTS, shard_of, slot_of};
 use crate::client::{Client, Flow, Request, reply_now};
 use crate::net::resp::{Error, Reply, parse_int};
 use crate::node::cluster::reply::{ClusterQuery, parse_node_id};
-use crate::node::cluster::view::Change;
+use crate::node::cluster::view::ClusterChange;
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Continuation, CoreRequest};
-use crate::node::groups::usage::Use;
-use crate::node::raft_core::Save;
+use crate::node::groups::usage::SplitImpact;
+use crate::node::raft_core::SaveKind;
 
 use super::handlers::SessionHandlers;
 
@@ -26,7 +26,7 @@ macro_rules! view {
     };
 }
 
-pub(super) const FUNCTIONS: SessionHandlers = &[
+pub(super) const HANDLERS: SessionHandlers = &[
     ("asking", |_, client, _| reply_now(client, Ok(Reply::Ok))),
     ("cluster|keyslot", |_, client, request| {
         let slot = slot_of(request.args.get(2));
@@ -61,26 +61,26 @@ pub(super) const FUNCTIONS: SessionHandlers = &[
     ("raft|digest", view!(RaftDigest)),
     ("raft|snapshot", snapshot),
     ("raftsnapshot", snapshot),
-    ("raft|addpeer", change),
-    ("raftaddpeer", change),
-    ("raft|removepeer", change),
-    ("raftremovepeer", change),
-    ("raft|promote", change),
-    ("raft|demote", change),
-    ("raft|transfer", change),
-    ("raft|split", change),
+    ("raft|addpeer", change_cluster),
+    ("raftaddpeer", change_cluster),
+    ("raft|removepeer", change_cluster),
+    ("raftremovepeer", change_cluster),
+    ("raft|promote", change_cluster),
+    ("raft|demote", change_cluster),
+    ("raft|transfer", change_cluster),
+    ("raft|split", change_cluster),
     ("raft|groups", view!(RaftGroups)),
 ];
 
-/// `CLUSTER SLOTS`, `SHARDS` or `NODES`, which identify a cluster client.
+/// `CLUSTER SLOTS`, `SHARDS` or `NODES`. Also records that a cluster-aware client uses this node.
 fn slot_map(
     engine: &mut Engine,
     client: &mut Client,
     request: Request<'_>,
     query: ClusterQuery,
 ) -> Flow {
-    let partition = &mut engine.outbox.partition;
-    partition.record_use(Use::SlotMap, request.spec.name, &client.session);
+    let partition = &mut engine.outbox.routing;
+    partition.record_use(SplitImpact::SlotMap, request.spec.name, &client.session);
     engine.query_raft_core(
         client,
         request.id,
@@ -110,12 +110,12 @@ fn replicas(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> F
 
 /// `RAFT SNAPSHOT`
 fn snapshot(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
-    let core_request = CoreRequest::Checkpoint(Save::Queued);
+    let core_request = CoreRequest::Checkpoint(SaveKind::Queued);
     engine.query_raft_core(client, request.id, core_request, Continuation::Done)
 }
 
 /// `RAFT ADDPEER|REMOVEPEER|PROMOTE|DEMOTE|TRANSFER ..`: replies once the change has taken effect.
-fn change(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
+fn change_cluster(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     // `raft|addpeer` and `raftaddpeer` are aliases whose arguments start at different positions.
     let (kind, first) = match request.spec.name.split_once('|') {
         Some((_, kind)) => (kind, 2),
@@ -123,11 +123,11 @@ fn change(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flo
     };
     let words = request.args.iter_from(first).map(String::from_utf8_lossy);
     let words = words.fold(kind.to_string(), |words, word| words + " " + &word);
-    match words.parse::<Change>() {
+    match words.parse::<ClusterChange>() {
         Ok(change) => engine.query_raft_core(
             client,
             request.id,
-            CoreRequest::Change(change),
+            CoreRequest::ChangeCluster(change),
             Continuation::Done,
         ),
         Err(reason) => engine.refuse(client, Error::new(format!("ERR {reason}"))),

@@ -8,7 +8,7 @@ use crate::base::metrics::{
 };
 use crate::client::{Clients, SourceLinkStatus, replica_fields, replica_role, source_fields};
 use crate::command::session::RedirectLookup;
-use crate::command::{EXEC, by_id, by_name, latency, memory, user_show};
+use crate::command::{EXEC_ID, acl_replies, by_id, by_name, latency, memory};
 use crate::features::eventual::ReplicaStats;
 use crate::features::pubsub::{ChannelCounts, SubscriptionStats};
 use crate::features::tracking::TrackingStats;
@@ -17,7 +17,7 @@ use crate::node::cluster::raft_reply::{raft_fields, replication_fields};
 use crate::node::cluster::reply::ClusterQuery;
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{self, Continuation, CoreRequest, CoreResponse, Gather};
-use crate::psync::put_replicas;
+use crate::psync::insert_replica_fields;
 use crate::rt;
 
 use super::save::SHUTDOWN_FAILED;
@@ -75,12 +75,12 @@ impl Engine {
                 client.session.tracking.redirect_lookup =
                     Some(found.map_or(RedirectLookup::NotFound, RedirectLookup::Found));
             }
-            Continuation::Configured => {
+            Continuation::ConfigSet => {
                 let barriers =
                     scatter_gather::to_each_core(0..self.layout.cores, CoreRequest::Barrier);
                 let caller = (gather.client, gather.seq);
                 self.scatter_gather.scatter(
-                    &mut self.outbox.mail,
+                    &mut self.outbox.mailbox,
                     caller,
                     Continuation::Done,
                     barriers,
@@ -90,42 +90,47 @@ impl Engine {
                 super::admin::declare_eventual(self, &gather, settings, client)
             }
             _ => {
-                let reply = reply.unwrap_or_else(|| self.reply_of(&gather));
+                let reply = reply.unwrap_or_else(|| self.build_reply(&gather));
                 let protocol = client.session.protocol;
                 client.complete(gather.seq, false, &mut |out| encode(&reply, protocol, out));
             }
         }
     }
 
-    fn reply_of(&self, gather: &Gather) -> Reply<'static> {
+    fn build_reply(&self, gather: &Gather) -> Reply<'static> {
         let responses = &gather.responses;
-        if let Some(error) = failure(responses)
+        if let Some(error) = first_error(responses)
             && !matches!(gather.continuation, Continuation::Shutdown { .. })
         {
             return Reply::Error(error);
         }
         let total = sum_counts(responses);
         match &gather.continuation {
-            Continuation::Info(sections) => {
-                Reply::Verbatim(metrics::info(sections, &self.snapshot(responses)))
+            Continuation::Info(sections) => Reply::Verbatim(metrics::render_info(
+                sections,
+                &self.merge_reports(responses),
+            )),
+            Continuation::MemoryStats => memory::stats(&self.merge_reports(responses)),
+            Continuation::MemoryDoctor => memory::doctor(&self.merge_reports(responses)),
+            Continuation::LatencyDoctor => Reply::Verbatim(metrics::doctor_report(
+                &self.merge_reports(responses).stage_latencies,
+            )),
+            Continuation::LatencyLatest => {
+                latency::latest(&self.merge_reports(responses).latency_events)
             }
-            Continuation::MemoryStats => memory::stats(&self.snapshot(responses)),
-            Continuation::MemoryDoctor => memory::doctor(&self.snapshot(responses)),
-            Continuation::LatencyDoctor => {
-                Reply::Verbatim(metrics::doctor(&self.snapshot(responses).stages))
-            }
-            Continuation::LatencyLatest => latency::latest(&self.snapshot(responses).events),
             Continuation::LatencyHistory(name) => {
-                latency::history(&self.snapshot(responses).events, name)
+                latency::history(&self.merge_reports(responses).latency_events, name)
             }
             Continuation::LatencyGraph(name) => {
                 let now_s = clock::now_ms() / 1000;
-                latency::graph(&self.snapshot(responses).events, name, now_s)
+                latency::graph(&self.merge_reports(responses).latency_events, name, now_s)
             }
             Continuation::LatencyReset => Reply::count(events_of(responses).len()),
-            Continuation::LatencyStages => latency::stages(&self.snapshot(responses).stages),
+            Continuation::LatencyStages => {
+                latency::stages(&self.merge_reports(responses).stage_latencies)
+            }
             Continuation::LatencyHistogram(names) => {
-                latency_histogram(names, &self.snapshot(responses).commands)
+                latency_histogram(names, &self.merge_reports(responses).commands)
             }
             Continuation::ClientLines => {
                 let lines = each!(Lines in responses);
@@ -136,23 +141,23 @@ impl Engine {
             }
             Continuation::AclLog(count) => {
                 let denials = each!(AclLog in responses).flatten();
-                user_show::acl_log(denials.cloned(), *count, clock::now_ms())
+                acl_replies::acl_log(denials.cloned(), *count, clock::now_ms())
             }
             Continuation::SlowCount => {
-                let entries = each!(Slow in responses).map(Vec::len);
+                let entries = each!(SlowLog in responses).map(Vec::len);
                 Reply::count(self.config.slowlog_len_max().min(entries.sum()))
             }
-            Continuation::Killed { old_form: false } | Continuation::Unblocked => {
+            Continuation::ClientKill { old_form: false } | Continuation::ClientUnblock => {
                 Reply::count(total)
             }
-            Continuation::Killed { .. } if total == 0 => {
+            Continuation::ClientKill { .. } if total == 0 => {
                 Reply::Error(Error::fixed("ERR No such client"))
             }
-            Continuation::Aborted if total == 0 => {
+            Continuation::ShutdownAbort if total == 0 => {
                 Reply::Error(Error::fixed("ERR No shutdown in progress."))
             }
-            Continuation::Killed { .. }
-            | Continuation::Aborted
+            Continuation::ClientKill { .. }
+            | Continuation::ShutdownAbort
             | Continuation::Done
             | Continuation::Monitor => Reply::Ok,
             Continuation::Shutdown { .. } => Reply::Error(SHUTDOWN_FAILED),
@@ -167,7 +172,7 @@ impl Engine {
                 }
                 _ => Reply::Null,
             },
-            Continuation::ReplicaRole => self.role(responses).unwrap_or(Reply::Null),
+            Continuation::ReplicaRole => self.role_reply(responses).unwrap_or(Reply::Null),
             Continuation::Sentinel(query) => match responses.first() {
                 Some(CoreResponse::Cluster(view, _)) => {
                     query.reply(view, self.config.sentinel_master_name())
@@ -180,7 +185,7 @@ impl Engine {
                 _ => Reply::count(total),
             },
             Continuation::LastSave => {
-                let saved_ms = self.snapshot(responses).persistence.checkpoint_last_ms;
+                let saved_ms = self.merge_reports(responses).persistence.checkpoint_last_ms;
                 Reply::Int((saved_ms.max(self.startup.started_ms) / 1000) as i64)
             }
             // The other continuations are completed in `on_core_response`.
@@ -189,7 +194,7 @@ impl Engine {
     }
 
     /// `ROLE`, from the Raft core's report.
-    fn role(&self, responses: &[CoreResponse]) -> Option<Reply<'static>> {
+    fn role_reply(&self, responses: &[CoreResponse]) -> Option<Reply<'static>> {
         let Some(CoreResponse::Report(report)) = responses.first() else {
             return None;
         };
@@ -203,7 +208,12 @@ impl Engine {
     }
 
     /// Adds the source to the fields of `INFO replication`, which begin with the role.
-    fn put_source(&self, fields: &mut Fields, is_leader: bool, report: Option<&SourceLinkStatus>) {
+    fn add_source_fields(
+        &self,
+        fields: &mut Fields,
+        is_leader: bool,
+        report: Option<&SourceLinkStatus>,
+    ) {
         let Some(source) = self.catalog.source() else {
             return;
         };
@@ -215,7 +225,7 @@ impl Engine {
     }
 
     /// Merges the cores' reports.
-    fn snapshot(&self, responses: &[CoreResponse]) -> Snapshot {
+    fn merge_reports(&self, responses: &[CoreResponse]) -> Snapshot {
         let mut snapshot = Snapshot::default();
         let (mut all, mut commands_per_second) = (metrics::CoreMetrics::default(), 0.0);
         let (mut subscriptions, mut tracked) =
@@ -227,12 +237,12 @@ impl Engine {
             all.merge(&report.metrics);
             commands_per_second += report.commands_per_second;
             subscriptions.merge(&report.subscriptions);
-            tracked.merge(&report.tracked);
-            snapshot.clients.connected += report.clients;
-            snapshot.clients.blocked += report.blocked;
+            tracked.merge(&report.tracking);
+            snapshot.clients.connected += report.client_count;
+            snapshot.clients.blocked += report.blocked_clients;
             snapshot.clients.blocking_keys += report.blocking_keys;
-            snapshot.clients.timeouts += report.clients_with_timeout;
-            snapshot.clients.watching += report.watching;
+            snapshot.clients.blocked_with_timeout += report.clients_with_timeout;
+            snapshot.clients.watching += report.watching_clients;
             watched_keys.extend(report.watched_keys.iter().copied());
             let clients = &mut snapshot.clients;
             clients.input_bytes_max = clients.input_bytes_max.max(report.input_bytes_max);
@@ -247,14 +257,14 @@ impl Engine {
             if let Some(raft) = &report.raft {
                 let (view, persistence) = &**raft;
                 snapshot.replication = replication_fields(view);
-                put_replicas(&mut snapshot.replication, &report.replicas);
+                insert_replica_fields(&mut snapshot.replication, &report.replicas);
                 let source_link = report.source_link.as_ref();
-                self.put_source(&mut snapshot.replication, view.is_leader(), source_link);
+                self.add_source_fields(&mut snapshot.replication, view.is_leader(), source_link);
                 snapshot.raft = raft_fields(view, &self.status);
-                snapshot.cluster = report.topology.fields(view);
+                snapshot.cluster = report.topology.info_fields(view);
                 snapshot
                     .cluster
-                    .extend(self.outbox.partition.usage.fields());
+                    .extend(self.outbox.routing.usage.info_fields());
                 snapshot.persistence = persistence.clone();
                 snapshot.memory.effective_limit = view.memory_limit;
                 snapshot.has_quorum = view.has_quorum;
@@ -262,17 +272,17 @@ impl Engine {
             }
         }
         if self.eventual.is_enabled() {
-            snapshot.eventual.splice(..0, eventual.fields());
+            snapshot.eventual.splice(..0, eventual.info_fields());
         }
         snapshot.clients.clients_max = self.config.clients_max();
         snapshot.clients.watched_keys = watched_keys.len();
         snapshot.clients.subscribed = subscriptions.clients;
         snapshot.clients.tracking = tracked.clients;
-        snapshot.stats.tracked = [tracked.keys, tracked.items, tracked.prefixes.len()];
-        snapshot.stats.subscribed = subscriptions.names.map(|names| names.len());
+        snapshot.stats.tracking_counts = [tracked.keys, tracked.items, tracked.prefixes.len()];
+        snapshot.stats.pubsub_counts = subscriptions.name_hashes.map(|names| names.len());
         snapshot.stats.commands_per_second = commands_per_second;
         snapshot.server = self.server_info();
-        snapshot.cpu = cpu();
+        snapshot.cpu = cpu_usage();
         fill_memory(&mut snapshot.memory, self.memory.peak_bytes());
         snapshot.memory.used_bytes = used_bytes;
         snapshot.memory.startup_bytes = self.startup.used_bytes;
@@ -281,7 +291,7 @@ impl Engine {
         memory.limit_bytes = self.config.memory_bytes_max(memory.system_bytes);
         memory.script_limit_bytes = self.catalog.script_limits().memory_bytes;
         memory.policy = self.catalog.eviction().name();
-        (memory.scripts, memory.scripts_bytes) = self.catalog.scripts();
+        (memory.scripts, memory.scripts_bytes) = self.catalog.script_stats();
         memory.functions = self.catalog.function_count();
         for (_, library) in self.catalog.libraries() {
             memory.libraries += 1;
@@ -290,14 +300,14 @@ impl Engine {
         snapshot.counters = all.counters;
         // Hide internal commands, except that the internal transaction command is reported as `EXEC`.
         if let Some(exec) = by_name(b"exec") {
-            all.commands.rename(EXEC, exec.id);
+            all.commands.move_stats(EXEC_ID, exec.id);
         }
         let named = all.commands.iter();
         let named = named.filter_map(|(id, stats)| Some((by_id(id)?.name, stats.clone())));
         snapshot.commands = named.filter(|(name, _)| !name.starts_with("__")).collect();
         snapshot.errors = all.errors;
-        snapshot.stages = all.stages;
-        snapshot.events = all.events;
+        snapshot.stage_latencies = all.stage_latencies;
+        snapshot.latency_events = all.latency_events;
         snapshot
     }
 
@@ -311,7 +321,7 @@ impl Engine {
             port: self.config.client_port(),
             bind: self.config.bind().join(","),
             redirects: self.admission.redirects(),
-            is_partitioned: self.catalog.is_partitioned(),
+            is_multi_group: self.catalog.is_partitioned(),
             now_us: clock::now_us(),
             started_ms: self.startup.started_ms,
             executable: std::env::current_exe()
@@ -327,11 +337,11 @@ impl Engine {
                 .map(|release| format!("Linux {} {}", release.trim(), std::env::consts::ARCH))
                 .unwrap_or_default(),
             io_backend: self.startup.backend.name(),
-            multiplexing_api: self.startup.backend.api(),
+            multiplexing_api: self.startup.backend.kernel_api_name(),
             cores: self.layout.cores,
             raft_core_dedicated: self.layout.dedicated,
             durability: self.durability(None).to_string(),
-            consistency: self.levels.consistency.to_string(),
+            consistency: self.default_levels.consistency.to_string(),
         }
     }
 }
@@ -343,7 +353,7 @@ fn merge_subscriptions(responses: &[CoreResponse]) -> ChannelCounts {
     all
 }
 
-/// Builds the reply to `LATENCY HISTOGRAM` for the commands `names`.
+/// Builds the reply to `LATENCY HISTOGRAM` for the commands `name_hashes`.
 fn latency_histogram(
     names: &[Vec<u8>],
     commands: &[(&'static str, CommandStats)],
@@ -360,13 +370,13 @@ fn sum_counts(responses: &[CoreResponse]) -> usize {
 
 /// Events of the latency monitor that any core had.
 fn events_of(responses: &[CoreResponse]) -> HashSet<&'static str> {
-    let events = each!(Events in responses).flatten();
+    let events = each!(LatencyEvents in responses).flatten();
     events.copied().collect()
 }
 
 /// The newest entries of all cores' slow logs, as `SLOWLOG GET` shows them.
 fn slow_entries(responses: &[CoreResponse], count: usize) -> Reply<'static> {
-    let mut entries: Vec<_> = each!(Slow in responses).flatten().collect();
+    let mut entries: Vec<_> = each!(SlowLog in responses).flatten().collect();
     entries.sort_by_key(|entry| std::cmp::Reverse(entry.id));
     Reply::Array(
         entries
@@ -376,10 +386,10 @@ fn slow_entries(responses: &[CoreResponse], count: usize) -> Reply<'static> {
                 Reply::Array(vec![
                     Reply::Int(entry.id as i64),
                     Reply::Int(entry.time_s as i64),
-                    Reply::Int(entry.us as i64),
+                    Reply::Int(entry.duration_us as i64),
                     Reply::bulks(entry.arguments.clone()),
-                    Reply::bulk_owned(entry.address.clone()),
-                    Reply::bulk_owned(entry.name.clone()),
+                    Reply::bulk_owned(entry.client_address.clone()),
+                    Reply::bulk_owned(entry.client_name.clone()),
                 ])
             })
             .collect(),
@@ -387,8 +397,8 @@ fn slow_entries(responses: &[CoreResponse], count: usize) -> Reply<'static> {
 }
 
 /// User and system time of the process, in seconds.
-fn cpu() -> CpuInfo {
-    // SAFETY: getrusage fills a plain structure that is zero before.
+fn cpu_usage() -> CpuInfo {
+    // SAFETY: all zeros is a valid `rusage`, and `getrusage` writes only to that struct.
     let usage = unsafe {
         let mut usage: libc::rusage = std::mem::zeroed();
         libc::getrusage(libc::RUSAGE_SELF, &mut usage);
@@ -396,8 +406,8 @@ fn cpu() -> CpuInfo {
     };
     let seconds = |time: libc::timeval| time.tv_sec as f64 + time.tv_usec as f64 / 1e6;
     CpuInfo {
-        system: seconds(usage.ru_stime),
-        user: seconds(usage.ru_utime),
+        system_s: seconds(usage.ru_stime),
+        user_s: seconds(usage.ru_utime),
     }
 }
 
@@ -422,7 +432,7 @@ fn fill_memory(memory: &mut MemoryInfo, peak_bytes: u64) {
 }
 
 /// The first error among the responses.
-fn failure(responses: &[CoreResponse]) -> Option<Error> {
+fn first_error(responses: &[CoreResponse]) -> Option<Error> {
     responses.iter().find_map(|response| match response {
         CoreResponse::Done(Err(reason)) => Some(Error::new(format!("ERR {reason}"))),
         CoreResponse::Refused(error) => Some(error.clone()),

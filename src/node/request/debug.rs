@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use crate::base::config::parse_memory;
 use crate::base::glob::Pattern;
 use crate::client::{Client, Flow, Request, reply_now};
-use crate::command::{DEBUG_OBJECT, DIGEST, VALUE_DIGESTS, by_id};
+use crate::command::{DEBUG_OBJECT, DIGEST_ID, VALUE_DIGESTS, by_id};
 use crate::net::resp::{Args, Error, Protocol, Reply, Span, parse_double};
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Continuation, CoreRequest};
@@ -52,7 +52,7 @@ fn is_local(client: &Client) -> bool {
     let session = &client.session;
     let peer = session.address.parse::<SocketAddr>();
     let is_loopback = peer.is_ok_and(|peer| peer.ip().to_canonical().is_loopback());
-    is_loopback || session.is_local || session.login.name().is_none()
+    is_loopback || session.is_unix_socket || session.login.name().is_none()
 }
 
 /// `DEBUG ..`
@@ -61,7 +61,7 @@ pub(super) fn debug(engine: &mut Engine, client: &mut Client, request: Request<'
         return reply_now(client, Err(DISABLED));
     }
     let args = request.args;
-    let word = args.at(1).unwrap_or_default().to_ascii_lowercase();
+    let word = args.try_get(1).unwrap_or_default().to_ascii_lowercase();
     let outcome = match (word.as_slice(), args.len()) {
         (b"help", 2) => Ok(Reply::Array(
             HELP.iter().copied().map(Reply::Simple).collect(),
@@ -72,7 +72,7 @@ pub(super) fn debug(engine: &mut Engine, client: &mut Client, request: Request<'
         }
         (b"digest", 2) => {
             let spans = [Span { start: 0, end: 0 }];
-            return run_internal(engine, client, request, DIGEST, Args::new(b"", &spans));
+            return run_internal(engine, client, request, DIGEST_ID, Args::new(b"", &spans));
         }
         (b"object", 3) => return run_internal(engine, client, request, DEBUG_OBJECT, args.skip(1)),
         (b"digest-value", 3..) => {
@@ -98,12 +98,12 @@ pub(super) fn debug(engine: &mut Engine, client: &mut Client, request: Request<'
         (b"jmap", 2) => Ok(Reply::Verbatim(super::diagnose::NO_ALLOCATOR_STATS.into())),
         (b"stringmatch-len", 4) => matches(args.get(2), args.get(3)),
         (b"quicklist-packed-threshold", 3) => packed_threshold(args.get(2)),
-        (b"protocol", 3) => sample(args.get(2), client.session.protocol),
+        (b"protocol", 3) => protocol_sample(args.get(2), client.session.protocol),
         #[cfg(debug_assertions)]
         (b"spoil", 3) => corrupt_key(engine, client, args.get(2)),
         _ => Err(Error::new(format!(
             "ERR unknown subcommand or wrong number of arguments for '{}'. Try DEBUG HELP.",
-            args.at(1).unwrap_or_default().escape_ascii()
+            args.try_get(1).unwrap_or_default().escape_ascii()
         ))),
     };
     reply_now(client, outcome)
@@ -131,7 +131,7 @@ fn run_internal(
     }
 }
 
-/// Blocks this core, where Redis blocks the whole server.
+/// Blocks only this core, whereas Redis blocks the whole server.
 fn sleep(seconds: &[u8]) {
     let seconds = parse_double(seconds).unwrap_or(0.0).clamp(0.0, 3600.0);
     std::thread::sleep(std::time::Duration::from_secs_f64(seconds));
@@ -152,7 +152,7 @@ fn packed_threshold(size: &[u8]) -> Result<Reply<'static>, Error> {
 }
 
 /// `DEBUG PROTOCOL type`
-fn sample(kind: &[u8], protocol: Protocol) -> Result<Reply<'static>, Error> {
+fn protocol_sample(kind: &[u8], protocol: Protocol) -> Result<Reply<'static>, Error> {
     let numbers = || vec![Reply::Int(0), Reply::Int(1), Reply::Int(2)];
     let raw = |text: &'static str| Reply::Raw(text.as_bytes().into());
     let is_resp3 = protocol == Protocol::Resp3;

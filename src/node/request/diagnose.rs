@@ -20,7 +20,7 @@ macro_rules! report {
 /// Redis' reply without jemalloc.
 pub(super) const NO_ALLOCATOR_STATS: &str = "Stats not supported for the current allocator";
 
-pub(super) const FUNCTIONS: SessionHandlers = &[
+pub(super) const HANDLERS: SessionHandlers = &[
     ("memory|stats", report!(|_| Continuation::MemoryStats)),
     ("memory|doctor", report!(|_| Continuation::MemoryDoctor)),
     // The allocator releases free memory by itself, within some 10 ms.
@@ -34,7 +34,7 @@ pub(super) const FUNCTIONS: SessionHandlers = &[
     ("latency|stages", report!(|_| Continuation::LatencyStages)),
     (
         "latency|histogram",
-        report!(|args| Continuation::LatencyHistogram(names(args))),
+        report!(|args| Continuation::LatencyHistogram(name_args(args))),
     ),
     ("latency|latest", report!(|_| Continuation::LatencyLatest)),
     (
@@ -46,7 +46,7 @@ pub(super) const FUNCTIONS: SessionHandlers = &[
         report!(|args| Continuation::LatencyGraph(args.get(2).to_vec())),
     ),
     ("latency|reset", |engine, client, request| {
-        let query = CoreRequest::ResetLatencies(names(request.args));
+        let query = CoreRequest::ResetLatencies(name_args(request.args));
         engine.query_all_cores(client, request.id, query, Continuation::LatencyReset)
     }),
     ("slowlog|get", slow_entries),
@@ -68,13 +68,13 @@ pub(super) const FUNCTIONS: SessionHandlers = &[
     }),
 ];
 
-fn names(args: Args<'_>) -> Vec<Vec<u8>> {
+fn name_args(args: Args<'_>) -> Vec<Vec<u8>> {
     args.iter_from(2).map(<[u8]>::to_vec).collect()
 }
 
 /// `SLOWLOG GET [count]`
 fn slow_entries(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
-    let count = match request.args.at(2).map(parse_int) {
+    let count = match request.args.try_get(2).map(parse_int) {
         None => Some(10),
         Some(Some(-1)) => Some(usize::MAX),
         Some(count) => count.and_then(|count| usize::try_from(count).ok()),

@@ -20,16 +20,16 @@ use super::monitor;
 use super::monitor::is_immediate_in_multi;
 
 /// A request's command, or the error from looking it up.
-pub struct Resolved {
+pub struct ResolvedCommand {
     spec: Result<&'static Spec, Error>,
     /// The hash of the key whose bucket was prefetched.
     hash: Option<Hash64>,
 }
 
-impl Resolved {
+impl ResolvedCommand {
     /// Wraps an internal command, which cannot be looked up by name.
-    pub fn internal(spec: &'static Spec) -> Resolved {
-        Resolved {
+    pub fn internal(spec: &'static Spec) -> ResolvedCommand {
+        ResolvedCommand {
             spec: Ok(spec),
             hash: None,
         }
@@ -37,7 +37,7 @@ impl Resolved {
 }
 
 /// The shards that own a command's keys.
-pub(super) enum Target {
+pub(super) enum ShardTarget {
     /// All keys are on one shard: the slot and the shard.
     One(u16, usize),
     Many,
@@ -47,7 +47,7 @@ impl Engine {
     /// Looks up a request's command and, for a read of this core's shard, prefetches the key's bucket. Call it for
     /// several requests before dispatching the first.
     #[inline]
-    pub fn resolve(&self, client: &Client, args: Args<'_>) -> Resolved {
+    pub fn resolve(&self, client: &Client, args: Args<'_>) -> ResolvedCommand {
         let spec = resolve(args);
         let is_local = |shard: &Shard| {
             shard.shards() == 1 || shard_of(slot_of(args.get(1)), shard.shards()) == shard.id()
@@ -61,12 +61,12 @@ impl Engine {
             }
             _ => None,
         };
-        Resolved { spec, hash }
+        ResolvedCommand { spec, hash }
     }
 
     /// Prefetches the entry in the bucket that [`Engine::resolve`] prefetched.
     #[inline]
-    pub fn prefetch(&self, client: &Client, resolved: &Resolved) {
+    pub fn prefetch(&self, client: &Client, resolved: &ResolvedCommand) {
         if let (Some(hash), Some(shard)) = (resolved.hash, &self.shard) {
             shard
                 .keyspace()
@@ -81,7 +81,7 @@ impl Engine {
         &mut self,
         client: &mut Client,
         id: u64,
-        resolved: &Resolved,
+        resolved: &ResolvedCommand,
         args: Args<'_>,
     ) -> Flow {
         let flow = match self.outbox.monitors.is_active {
@@ -99,12 +99,12 @@ impl Engine {
         &mut self,
         client: &mut Client,
         id: u64,
-        resolved: &Resolved,
+        resolved: &ResolvedCommand,
         args: Args<'_>,
     ) -> Flow {
         let monitored = resolved.spec.as_ref().ok().filter(|spec| {
             let is_queued = client.session.transaction.is_some() && !is_immediate_in_multi(spec);
-            !is_queued && refused_by_role(client, spec).is_none()
+            !is_queued && role_error(client, spec).is_none()
         });
         let before = self.outbox.monitors.end_offsets();
         let flow = self.handle_request(client, id, resolved, args);
@@ -126,7 +126,7 @@ impl Engine {
         &mut self,
         client: &mut Client,
         id: u64,
-        resolved: &Resolved,
+        resolved: &ResolvedCommand,
         args: Args<'_>,
     ) -> Flow {
         let spec = match self.admit(client, &resolved.spec, args) {
@@ -138,10 +138,10 @@ impl Engine {
         };
         client.session.last_command = spec.name;
         let request = Request { id, spec, args };
-        if client.session.is_plain() {
+        if client.session.allows_fast_path() {
             return self.queue_or_route(client, request);
         }
-        if let Some(error) = refused_by_role(client, spec) {
+        if let Some(error) = role_error(client, spec) {
             return self.refuse(client, error);
         }
         let flow = self.queue_or_route(client, request);
@@ -154,7 +154,7 @@ impl Engine {
         if client.session.transaction.is_some() {
             return match handler_in_multi(request.spec) {
                 Some(function) => function(self, client, request),
-                None => self.queue(client, request),
+                None => self.queue_in_multi(client, request),
             };
         }
         self.route(client, request, client.session.durability)
@@ -168,10 +168,10 @@ impl Engine {
         durability: Option<Durability>,
     ) -> Flow {
         let spec = request.spec;
-        if self.eventual.has(client.session.db) && is_eventual(spec) {
+        if self.eventual.is_eventual(client.session.db) && is_eventual(spec) {
             return self.run_eventual(client, request);
         }
-        let is_plain = spec.is_single_key() && self.outbox.partition.slot_changes == 0;
+        let is_plain = spec.is_single_key() && self.outbox.routing.slot_change_count == 0;
         if is_plain || spec.route == Route::Session {
             return self.route_local(client, request, durability);
         }
@@ -192,7 +192,7 @@ impl Engine {
         }
         match spec.route {
             Route::Read | Route::Write if spec.blocks(args) => {
-                self.block(client, request, durability)
+                self.dispatch_blocking(client, request, durability)
             }
             Route::Read => self.read(client, request),
             Route::Write => self.write(client, request, durability),
@@ -208,7 +208,7 @@ impl Engine {
                 // `EXEC` only submits the queued commands.
                 let is_quick =
                     self.outbox.is_short(spec, args) || spec.flags.has(Flags::SKIP_SLOWLOG);
-                let timing = self.metrics.time(is_quick);
+                let timing = self.metrics.start_timing(is_quick);
                 let flow = session_handler(spec)(self, client, request);
                 if flow != Flow::Wait {
                     let elapsed_us = self.metrics.record_call(spec.id, timing, None);
@@ -222,10 +222,10 @@ impl Engine {
     /// Replies with an error, and marks an open transaction as failed.
     pub(in crate::node) fn refuse(&mut self, client: &mut Client, error: Error) -> Flow {
         if let Some(transaction) = &mut client.session.transaction {
-            transaction.broken = true;
+            transaction.has_queue_error = true;
         }
-        self.metrics.error_replied(&error.0);
-        client.refuse(error);
+        self.metrics.record_error_reply(&error.0);
+        client.reply_error(error);
         Flow::Continue
     }
 
@@ -271,32 +271,32 @@ impl Engine {
 
     /// Determines which shard owns a command's keys.
     #[inline]
-    pub(super) fn target(&self, spec: &Spec, args: Args<'_>) -> Target {
+    pub(super) fn shard_target(&self, spec: &Spec, args: Args<'_>) -> ShardTarget {
         let shards = self.layout.shards;
         if shards == 1 {
             // A slot in the log only saves other nodes the hashing, which is not worth it with one shard.
-            return Target::One(mutation::MANY, 0);
+            return ShardTarget::One(mutation::NO_SINGLE_SLOT, 0);
         }
         if spec.is_single_key() {
             let slot = slot_of(args.get(1));
-            return Target::One(slot, shard_of(slot, shards));
+            return ShardTarget::One(slot, shard_of(slot, shards));
         }
         if matches!(spec.route, Route::ReadAll(_) | Route::WriteAll(_)) {
-            return Target::Many;
+            return ShardTarget::Many;
         }
         if is_replicaof_command(spec) {
-            return Target::Many;
+            return ShardTarget::Many;
         }
         if matches!(spec.keys, Keys::None) {
-            return Target::One(0, 0);
+            return ShardTarget::One(0, 0);
         }
         // The keys that a script may touch depend on the catalog at its log position.
         if spec.group == Group::Scripting {
-            return Target::Many;
+            return ShardTarget::Many;
         }
         let mut target: Option<(u16, usize)> = None;
         let mut many = false;
-        let scope = crate::command::each_db_key(&self.catalog, spec, 0, args, &mut |_, key| {
+        let scope = crate::command::for_each_db_key(&self.catalog, spec, 0, args, &mut |_, key| {
             if many {
                 return;
             }
@@ -310,10 +310,10 @@ impl Engine {
             }
         });
         match target {
-            Some((slot, shard)) if !many && scope < KeyScope::All => Target::One(slot, shard),
+            Some((slot, shard)) if !many && scope < KeyScope::All => ShardTarget::One(slot, shard),
             // No key at all: the handler will report the error.
-            None => Target::One(0, 0),
-            Some(_) => Target::Many,
+            None => ShardTarget::One(0, 0),
+            Some(_) => ShardTarget::Many,
         }
     }
 
@@ -326,11 +326,11 @@ impl Engine {
         continuation: Continuation,
     ) -> Flow {
         let (to, requests) = (
-            (id, client.await_remote()),
+            (id, client.reserve_remote()),
             to_each_core(0..self.layout.cores, request),
         );
         self.scatter_gather
-            .scatter(&mut self.outbox.mail, to, continuation, requests);
+            .scatter(&mut self.outbox.mailbox, to, continuation, requests);
         Flow::Continue
     }
 
@@ -352,9 +352,13 @@ impl Engine {
         request: CoreRequest,
         continuation: Continuation,
     ) -> Flow {
-        let to = (id, client.await_remote());
-        self.scatter_gather
-            .scatter(&mut self.outbox.mail, to, continuation, [(core, request)]);
+        let to = (id, client.reserve_remote());
+        self.scatter_gather.scatter(
+            &mut self.outbox.mailbox,
+            to,
+            continuation,
+            [(core, request)],
+        );
         Flow::Continue
     }
 }
@@ -367,7 +371,7 @@ pub(super) fn is_eventual(spec: &Spec) -> bool {
 
 /// The error for a command that a subscriber, monitor or replica connection may not send.
 #[cold]
-fn refused_by_role(client: &Client, spec: &Spec) -> Option<Error> {
+fn role_error(client: &Client, spec: &Spec) -> Option<Error> {
     if client.session.is_executing() {
         // The connection subscribed inside its transaction, and `EXEC` is dispatched again for the remaining commands.
         return None;

@@ -1,45 +1,45 @@
-//! Connects requests to pub/sub, tracking, eventual databases and `PSYNC`. Each of those owns its state; what is here
-//! is what they need of the node: error accounting, the log, and scatter-gather.
+//! Connects requests to pub/sub, tracking, eventual databases and `PSYNC`. Each feature owns its state. This file
+//! supplies the node services that they need: error accounting, the log, and scatter-gather.
 
 use crate::client::{Client, Flow, Request, reply_now};
 use crate::command::{has_uncached_script, runs_script};
-use crate::features::pubsub::{Kind, Query, Scripts};
+use crate::features::pubsub::{CountsQuery, Scripts, SubscriptionKind};
 use crate::features::tracking::set_caching_override;
 use crate::net::resp::Reply;
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Continuation, CoreRequest, to_each_core};
-use crate::node::groups::usage::Use;
+use crate::node::groups::usage::SplitImpact;
 use crate::psync::{self, Pipe, SyncRequest};
 
 use super::handlers::{SessionHandler, SessionHandlers};
 
-pub(super) const FUNCTIONS: SessionHandlers = &[
+pub(super) const HANDLERS: SessionHandlers = &[
     ("subscribe", |engine, client, request| {
-        subscribe(engine, client, request, Kind::Channel)
+        subscribe(engine, client, request, SubscriptionKind::Channel)
     }),
     ("psubscribe", |engine, client, request| {
-        subscribe(engine, client, request, Kind::Pattern)
+        subscribe(engine, client, request, SubscriptionKind::Pattern)
     }),
     ("ssubscribe", |engine, client, request| {
-        subscribe(engine, client, request, Kind::Shard)
+        subscribe(engine, client, request, SubscriptionKind::Shard)
     }),
     ("unsubscribe", |engine, client, request| {
         engine
             .outbox
             .pubsub
-            .unsubscribe(client, request, Kind::Channel)
+            .unsubscribe(client, request, SubscriptionKind::Channel)
     }),
     ("punsubscribe", |engine, client, request| {
         engine
             .outbox
             .pubsub
-            .unsubscribe(client, request, Kind::Pattern)
+            .unsubscribe(client, request, SubscriptionKind::Pattern)
     }),
     ("sunsubscribe", |engine, client, request| {
         engine
             .outbox
             .pubsub
-            .unsubscribe(client, request, Kind::Shard)
+            .unsubscribe(client, request, SubscriptionKind::Shard)
     }),
     ("publish", PUBLISH),
     ("spublish", PUBLISH),
@@ -73,22 +73,27 @@ pub(super) const FUNCTIONS: SessionHandlers = &[
 const PUBLISH: SessionHandler =
     |engine, client, request| engine.outbox.pubsub.publish_request(client, request);
 
-fn subscribe(engine: &mut Engine, client: &mut Client, request: Request<'_>, kind: Kind) -> Flow {
+fn subscribe(
+    engine: &mut Engine,
+    client: &mut Client,
+    request: Request<'_>,
+    kind: SubscriptionKind,
+) -> Flow {
     let flow = engine.outbox.pubsub.subscribe(client, request, kind);
     flow.unwrap_or_else(|error| engine.refuse(client, error))
 }
 
 /// `PUBSUB ..`: asks every core, and the other nodes.
 fn pubsub(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
-    let query = match Query::of(request) {
+    let query = match CountsQuery::parse(request) {
         Ok(query) => query,
         Err(error) => return engine.refuse(client, error),
     };
-    let to = (request.id, client.await_remote());
+    let to = (request.id, client.reserve_remote());
     let peers = engine.has_other_nodes().then_some(engine.layout.raft_core);
     let requests = subscription_requests(0..engine.layout.cores, peers, query.clone());
     engine.scatter_gather.scatter(
-        &mut engine.outbox.mail,
+        &mut engine.outbox.mailbox,
         to,
         Continuation::Subscriptions(query),
         requests,
@@ -100,7 +105,7 @@ fn pubsub(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flo
 fn subscription_requests(
     cores: impl IntoIterator<Item = usize>,
     peers: Option<usize>,
-    query: Query,
+    query: CountsQuery,
 ) -> impl Iterator<Item = (usize, CoreRequest)> {
     to_each_core(cores, CoreRequest::Subscriptions(query.clone()))
         .chain(to_each_core(peers, CoreRequest::PeerSubscriptions(query)))
@@ -109,15 +114,17 @@ fn subscription_requests(
 /// `CLIENT TRACKING ..`
 fn tracking(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let out = &mut engine.outbox;
-    let flow = out.tracking.configure(client, request, |session| {
-        let requests = to_each_core(0..engine.layout.cores, CoreRequest::FindClient(session));
-        engine.scatter_gather.scatter(
-            &mut out.mail,
-            (request.id, 0),
-            Continuation::FindClient,
-            requests,
-        );
-    });
+    let flow = out
+        .tracking
+        .handle_tracking_command(client, request, |session| {
+            let requests = to_each_core(0..engine.layout.cores, CoreRequest::FindClient(session));
+            engine.scatter_gather.scatter(
+                &mut out.mailbox,
+                (request.id, 0),
+                Continuation::FindClient,
+                requests,
+            );
+        });
     flow.unwrap_or_else(|error| engine.refuse(client, error))
 }
 
@@ -127,19 +134,20 @@ fn sync(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
     if !client.is_idle() {
         return Flow::Wait;
     }
-    match SyncRequest::of(
+    match SyncRequest::parse(
         spec.name == "psync",
         args,
         &client.session,
         (engine.core, id),
     ) {
         Ok(sync) => {
-            // As from `redis-cli --rdb`. A replica is counted for as long as it is connected.
+            // Count `SYNC`, which `redis-cli --rdb` sends. `PSYNC` replicas are counted separately while they are
+            // connected.
             if spec.name == "sync" {
                 engine
                     .outbox
-                    .partition
-                    .record_use(Use::PerGroup, spec.name, &client.session);
+                    .routing
+                    .record_use(SplitImpact::PerGroup, spec.name, &client.session);
             }
             engine.query_raft_core(client, id, CoreRequest::Sync(sync), Continuation::Sync)
         }
@@ -153,7 +161,7 @@ impl Engine {
     pub(super) fn run_eventual(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let Request { spec, args, .. } = request;
         self.last_unblocked_ms = self.now_ms;
-        if let Some(error) = self.eventual.refusal(spec, args) {
+        if let Some(error) = self.eventual.admission_error(spec, args) {
             return self.refuse(client, error);
         }
         if runs_script(spec) && has_uncached_script(&self.catalog, spec, args) && self.has_quorum()
@@ -178,7 +186,7 @@ impl Engine {
                 let requests =
                     subscription_requests(cores, has_peers.then_some(self.layout.raft_core), query);
                 self.scatter_gather.scatter(
-                    &mut out.mail,
+                    &mut out.mailbox,
                     (id, 0),
                     Continuation::SubscriberCounts,
                     requests,

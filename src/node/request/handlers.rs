@@ -22,25 +22,26 @@ pub type SessionHandler = fn(&mut Engine, &mut Client, Request<'_>) -> Flow;
 pub type SessionHandlers = &'static [(&'static str, SessionHandler)];
 
 const FAMILIES: [SessionHandlers; 11] = [
-    session::FUNCTIONS,
-    transaction::FUNCTIONS,
-    client::FUNCTIONS,
-    admin::FUNCTIONS,
-    diagnose::FUNCTIONS,
-    cluster::FUNCTIONS,
-    script::FUNCTIONS,
-    features::FUNCTIONS,
-    monitor::FUNCTIONS,
-    sentinel::FUNCTIONS,
-    acl::FUNCTIONS,
+    session::HANDLERS,
+    transaction::HANDLERS,
+    client::HANDLERS,
+    admin::HANDLERS,
+    diagnose::HANDLERS,
+    cluster::HANDLERS,
+    script::HANDLERS,
+    features::HANDLERS,
+    monitor::HANDLERS,
+    sentinel::HANDLERS,
+    acl::HANDLERS,
 ];
 
 /// Handlers indexed by command id.
-static PLAIN: LazyLock<Vec<Option<SessionHandler>>> = LazyLock::new(|| by_id(&FAMILIES));
-static IN_TRANSACTION: LazyLock<Vec<Option<SessionHandler>>> =
-    LazyLock::new(|| by_id(&[transaction::BEFORE_EXEC]));
+static HANDLERS_BY_ID: LazyLock<Vec<Option<SessionHandler>>> =
+    LazyLock::new(|| index_by_id(&FAMILIES));
+static MULTI_HANDLERS_BY_ID: LazyLock<Vec<Option<SessionHandler>>> =
+    LazyLock::new(|| index_by_id(&[transaction::MULTI_HANDLERS]));
 
-fn by_id(families: &[SessionHandlers]) -> Vec<Option<SessionHandler>> {
+fn index_by_id(families: &[SessionHandlers]) -> Vec<Option<SessionHandler>> {
     let mut handlers = Vec::new();
     // Match original names regardless of `rename-command`: the node may run commands that clients cannot.
     let specs = table().iter().copied();
@@ -61,12 +62,12 @@ fn lookup(handlers: &[Option<SessionHandler>], spec: &Spec) -> Option<SessionHan
 
 #[inline]
 pub(super) fn session_handler(spec: &Spec) -> SessionHandler {
-    lookup(&PLAIN, spec).unwrap_or(fallback)
+    lookup(&HANDLERS_BY_ID, spec).unwrap_or(fallback)
 }
 
 /// A command's handler inside `MULTI`; `None` if the command is queued.
 pub(super) fn handler_in_multi(spec: &Spec) -> Option<SessionHandler> {
-    lookup(&IN_TRANSACTION, spec)
+    lookup(&MULTI_HANDLERS_BY_ID, spec)
 }
 
 /// Handles `HELP` subcommands, the only session commands without a table entry.
@@ -74,7 +75,7 @@ fn fallback(_: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let name = request.spec.name;
     match name.strip_suffix("|help") {
         Some(container) => client.reply(&help(container)),
-        None => client.refuse(Error::new(format!("ERR {name} is not supported"))),
+        None => client.reply_error(Error::new(format!("ERR {name} is not supported"))),
     }
     Flow::Continue
 }
@@ -82,16 +83,16 @@ fn fallback(_: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Route, by_full_name, public};
+    use crate::command::{Route, by_full_name, public_commands};
 
     /// Container commands have no handler, because they are never dispatched without a subcommand.
     #[test]
     fn exactly_the_session_commands_have_handlers() {
-        let all = public().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
+        let all = public_commands().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
         for spec in all {
             let is_session = spec.route == Route::Session && !spec.name.ends_with("|help");
             let is_container = !spec.subcommands.is_empty() && spec.name != "command";
-            let has_handler = lookup(&PLAIN, spec).is_some();
+            let has_handler = lookup(&HANDLERS_BY_ID, spec).is_some();
             assert_eq!(has_handler, is_session && !is_container, "{}", spec.name);
         }
         for (name, _) in FAMILIES.iter().copied().flatten() {

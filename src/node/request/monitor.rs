@@ -6,15 +6,15 @@
 use crate::base::clock;
 use crate::client::{Client, Clients, Flow, Request};
 use crate::command::session::{Role, Transaction};
-use crate::command::{Flags, Spec, mutation, queued_command, runs_script};
+use crate::command::{Flags, Spec, decode_queued, mutation, runs_script};
 use crate::net::resp::{Args, Error};
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Continuation, CoreRequest, Gather};
 
 use super::handlers::SessionHandlers;
-use super::session::database;
+use super::session::parse_database;
 
-pub(super) const FUNCTIONS: SessionHandlers = &[("monitor", monitor)];
+pub(super) const HANDLERS: SessionHandlers = &[("monitor", monitor)];
 
 /// Whether a command executes immediately inside `MULTI` instead of being queued.
 pub(super) fn is_immediate_in_multi(spec: &Spec) -> bool {
@@ -48,7 +48,7 @@ pub(super) fn activate(engine: &mut Engine, gather: &Gather, clients: &mut impl 
     }
     let client = clients.client(gather.client);
     if client.is_some_and(|client| client.session.role == Role::Monitor) {
-        engine.outbox.monitors.local.push(gather.client);
+        engine.outbox.monitors.local_clients.push(gather.client);
     } else {
         // The connection was closed or reset meanwhile.
         engine.outbox.remove_monitor(gather.client);
@@ -57,7 +57,7 @@ pub(super) fn activate(engine: &mut Engine, gather: &Gather, clients: &mut impl 
 
 /// Sends a dispatched request to the monitors.
 pub(super) fn feed(engine: &mut Engine, client: &Client, spec: &Spec, args: Args<'_>) {
-    // Redis flags scripts to show them before they run.
+    // Redis flags script commands as `SKIP_MONITOR` only because it sends them to monitors before they run.
     let is_skipped = spec.flags.has(Flags::SKIP_MONITOR) && !runs_script(spec);
     if !spec.flags.has(Flags::ADMIN) && !is_skipped {
         let session = &client.session;
@@ -76,11 +76,11 @@ pub(super) fn feed(engine: &mut Engine, client: &Client, spec: &Spec, args: Args
 pub(super) fn feed_queued(engine: &mut Engine, client: &Client, transaction: &Transaction) {
     let mut spans = Vec::new();
     for queued in &transaction.queued {
-        let Some((spec, mut db, args)) = queued_command(queued, &mut spans) else {
+        let Some((spec, mut db, args)) = decode_queued(queued, &mut spans) else {
             continue;
         };
         if spec.name == "select" {
-            db = database(args.get(1)).unwrap_or(db);
+            db = parse_database(args.get(1)).unwrap_or(db);
         }
         if !spec.flags.has(Flags::ADMIN) {
             let name = mutation::typed_name(spec.name, args);

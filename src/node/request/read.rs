@@ -12,7 +12,7 @@ use crate::node::core::engine::Engine;
 use crate::node::raft_status::RaftRole;
 use crate::shard::Caller;
 
-use super::dispatch::Target;
+use super::dispatch::ShardTarget;
 
 impl Engine {
     /// Dispatches a read. It runs at once if this core owns its shard and its connection has no write in flight.
@@ -42,7 +42,7 @@ impl Engine {
     #[inline]
     fn route_read(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let Request { spec, args, .. } = request;
-        let Target::One(slot, shard) = self.target(spec, args) else {
+        let ShardTarget::One(slot, shard) = self.shard_target(spec, args) else {
             return self.read_all(client, request);
         };
         if client.has_ordered()
@@ -52,14 +52,14 @@ impl Engine {
             return self.read_in_order(client, request, slot);
         }
         match &self.shard {
-            Some(local) if local.id() == shard && local.is_free() && !local.is_fenced() => {
+            Some(local) if local.id() == shard && local.is_readable() && !local.is_fenced() => {
                 self.read_local(client, request)
             }
             _ => self.read_remote(client, request, slot, shard),
         }
     }
 
-    /// Runs a read on this core's shard, which is free.
+    /// Runs a read directly on this core's shard, which must not be involved in a cross-shard command.
     #[inline]
     fn read_local(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let Request { id, spec, args } = request;
@@ -69,21 +69,21 @@ impl Engine {
         };
         let (db, protocol) = (client.session.db, client.session.protocol);
         let mut context = local.context(db as usize, now_ms, protocol == Protocol::Resp3);
-        let timing = self.metrics.time(self.outbox.is_short(spec, args));
-        let notifies_misses = self.outbox.pubsub.events().has(Event::Missed);
-        let absent = notifies_misses.then(|| KeyMisses::before(spec, &context, args));
+        let timing = self.metrics.start_timing(self.outbox.is_short(spec, args));
+        let notifies_misses = self.outbox.pubsub.events().contains(Event::Missed);
+        let absent = notifies_misses.then(|| KeyMisses::collect(spec, &context, args));
         let outcome = run_read(spec, &mut context, args);
         let error = outcome.as_ref().err().cloned();
         // Encoding a long reply counts towards the command's time.
-        let timing = timing.or_now(outcome.as_ref().is_ok_and(Reply::is_long));
+        let timing = timing.or_start_if(outcome.as_ref().is_ok_and(Reply::is_long));
         client.reply_with(outcome);
         if let Some(absent) = absent {
-            let missed = absent.missed(&context);
+            let missed = absent.into_missed_keys(&context);
             self.outbox.pubsub.notify_misses(db, &missed);
         }
         if client.session.tracking.tracks_reads() {
             let (out, reader) = (&mut self.outbox, ClientRef::new(self.core, id));
-            out.tracking.on_read(reader, spec, args, &mut out.mail);
+            out.tracking.on_read(reader, spec, args, &mut out.mailbox);
         }
         let error = error.as_ref().map(|error| &*error.0);
         let elapsed_us = self.metrics.record_call(spec.id, timing, error);
@@ -91,7 +91,7 @@ impl Engine {
         Flow::Continue
     }
 
-    /// A read of another core's shard, or of this one's while it is fenced or keys are lent.
+    /// Queues a read for another core's shard, or for this core's while a cross-shard command is unfinished there.
     fn read_remote(
         &mut self,
         client: &mut Client,
@@ -103,14 +103,14 @@ impl Engine {
         let (core, now_ms) = (self.layout.core_of(shard), self.leader_ms());
         let local = self.shard.as_mut().filter(|_| core == self.core);
         if local.as_ref().is_some_and(|local| !local.is_fenced()) {
-            // Lent keys return in log order, so order the read with the log too.
+            // Keys that another shard has borrowed return in log order, so order the read with the log too.
             return self.read_in_order(client, request, slot);
         }
-        if !client.reads.has_capacity() {
+        if !client.read_window.has_capacity() {
             return Flow::Wait;
         }
-        client.reads.start();
-        let seq = client.await_remote();
+        client.read_window.start();
+        let seq = client.reserve_remote();
         let caller = client.caller(self.core, id, seq);
         let command = (spec.id, slot, client.session.db);
         if let Some(local) = local {
@@ -137,7 +137,7 @@ impl Engine {
         match client
             .session
             .consistency
-            .unwrap_or(self.levels.consistency)
+            .unwrap_or(self.default_levels.consistency)
         {
             Consistency::Stale => true,
             Consistency::Bounded(ms) => {
@@ -152,25 +152,25 @@ impl Engine {
     /// Queues a read with the batch, to wait for its connection's writes or for a read index.
     fn read_in_order(&mut self, client: &mut Client, request: Request<'_>, slot: u16) -> Flow {
         let Request { id, spec, args } = request;
-        if !self.has_capacity() || !client.reads.has_capacity() {
+        if !self.has_capacity() || !client.read_window.has_capacity() {
             return Flow::Wait;
         }
         self.push_read(client, id, spec.id, slot, args);
         Flow::Continue
     }
 
-    /// A read over several shards: it takes a position in the log's order.
+    /// Dispatches a read of several shards, which runs at one position in log order.
     pub(super) fn read_all(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let Request { id, spec, args } = request;
-        if !self.has_capacity() || client.has_remote() || !client.reads.has_capacity() {
+        if !self.has_capacity() || client.has_remote() || !client.read_window.has_capacity() {
             return Flow::Wait;
         }
         let may_run_locally = self.layout.shards == 1 && !self.needs_shard_host(client, spec);
         let is_direct = may_run_locally && !client.has_ordered() && self.can_read_locally(client);
-        if is_direct && self.shard.as_ref().is_some_and(|local| local.is_free()) {
+        if is_direct && self.shard.as_ref().is_some_and(|local| local.is_readable()) {
             return self.read_local(client, request);
         }
-        self.push_read(client, id, spec.id, mutation::MANY, args);
+        self.push_read(client, id, spec.id, mutation::NO_SINGLE_SLOT, args);
         Flow::Continue
     }
 
@@ -184,10 +184,10 @@ impl Engine {
         args: Args<'_>,
     ) {
         let after_batch = self.reads_after_batch(client);
-        client.reads.start();
+        client.read_window.start();
         let seq = match after_batch {
-            true => client.await_ordered(),
-            false => client.await_at_once(),
+            true => client.reserve_ordered(),
+            false => client.reserve_immediate_read(),
         };
         let db = client.session.db;
         let caller = self.read_caller(client, id, seq);
@@ -204,7 +204,7 @@ impl Engine {
     /// The caller for request `seq` of a connection, as an ordered read.
     pub(super) fn read_caller(&self, client: &Client, id: u64, seq: u32) -> Caller {
         Caller {
-            ordered: true,
+            is_ordered: true,
             ..client.caller(self.core, id, seq)
         }
     }

@@ -15,7 +15,7 @@ use crate::data::keyspace::Database;
 use crate::features::pubsub::ChannelCounts;
 use crate::net::resp::Error;
 use crate::node::core::engine::{DefaultLevels, Engine};
-use crate::node::core::scatter_gather::{CoreRequest, CoreResponse, Filter, Report};
+use crate::node::core::scatter_gather::{ClientFilter, CoreReport, CoreRequest, CoreResponse};
 use crate::node::core::slot_scan::SlotScan;
 use crate::rt;
 use crate::shard::UnblockReason;
@@ -30,32 +30,32 @@ impl Engine {
         })
     }
 
-    /// Handles a scatter-gather request from core `from`.
-    pub(in crate::node) fn response(
+    /// Handles a scatter-gather request from core `origin_core`.
+    pub(in crate::node) fn handle_core_request(
         &mut self,
-        from: usize,
+        origin_core: usize,
         request_id: u64,
-        question: CoreRequest,
+        request: CoreRequest,
         clients: &mut impl Clients,
     ) {
-        let answer = match question {
+        let response = match request {
             CoreRequest::Report => CoreResponse::Report(Box::new(self.report(clients))),
             CoreRequest::BriefReport => CoreResponse::Report(Box::new(self.brief_report(clients))),
-            CoreRequest::Clients(filter) => {
+            CoreRequest::ListClients(filter) => {
                 let now_ms = self.now_ms;
                 let mut lines = Vec::new();
-                clients.each(&mut |view| {
-                    if filter.selects(view.session, now_ms) {
-                        lines.push(view.line(now_ms));
+                clients.for_each(&mut |view| {
+                    if filter.matches(view.session, now_ms) {
+                        lines.push(view.client_list_line(now_ms));
                     }
                 });
                 CoreResponse::Lines(lines)
             }
-            CoreRequest::Kill(filter) => {
+            CoreRequest::KillClients(filter) => {
                 let now_ms = self.now_ms;
                 let mut ids = Vec::new();
-                clients.each(&mut |view| {
-                    if filter.selects(view.session, now_ms) {
+                clients.for_each(&mut |view| {
+                    if filter.matches(view.session, now_ms) {
                         ids.push(view.id);
                     }
                 });
@@ -80,7 +80,13 @@ impl Engine {
                 CoreResponse::Done(Ok(()))
             }
             CoreRequest::Unblock(session, with_error) => {
-                match waiting::end_wait(self, session, with_error, (from, request_id), clients) {
+                match waiting::unblock_client(
+                    self,
+                    session,
+                    with_error,
+                    (origin_core, request_id),
+                    clients,
+                ) {
                     Some(ended) => CoreResponse::Count(ended),
                     None => return,
                 }
@@ -89,15 +95,12 @@ impl Engine {
                 CoreResponse::Client(self.outbox.tracking.find_client(session, clients))
             }
             CoreRequest::AbortShutdown => CoreResponse::Count(save::abort_shutdowns(self, clients)),
-            CoreRequest::ResetCounts => {
+            CoreRequest::ResetStats => {
                 self.metrics.reset();
                 self.report_usage();
-                self.outbox.partition.usage.reset();
+                self.outbox.routing.usage.reset();
                 if let Some(shard) = &self.shard {
-                    shard
-                        .keyspace()
-                        .databases()
-                        .for_each(Database::reset_lookups);
+                    shard.keyspace().databases().for_each(Database::reset_stats);
                 }
                 CoreResponse::Done(Ok(()))
             }
@@ -116,10 +119,10 @@ impl Engine {
                 CoreResponse::Done(Ok(()))
             }
             CoreRequest::SlowLog => {
-                CoreResponse::Slow(self.metrics.slow.entries().cloned().collect())
+                CoreResponse::SlowLog(self.metrics.slow_log.entries().cloned().collect())
             }
             CoreRequest::ResetSlowLog => {
-                self.metrics.slow.clear();
+                self.metrics.slow_log.clear();
                 CoreResponse::Done(Ok(()))
             }
             CoreRequest::AclLog => {
@@ -130,7 +133,7 @@ impl Engine {
                 CoreResponse::Done(Ok(()))
             }
             CoreRequest::ResetLatencies(names) => {
-                CoreResponse::Events(self.reset_latencies(&names))
+                CoreResponse::LatencyEvents(self.reset_latencies(&names))
             }
             CoreRequest::Subscriptions(query) => {
                 CoreResponse::Subscriptions(self.outbox.pubsub.channel_counts(&query))
@@ -145,12 +148,12 @@ impl Engine {
                 }
                 None => return,
             },
-            CoreRequest::Eventual(question) => {
-                CoreResponse::Eventual(self.eventual().serve(&question))
+            CoreRequest::Eventual(request) => {
+                CoreResponse::Eventual(self.eventual().serve(&request))
             }
             CoreRequest::SlotKeys { db, slot, keys_max } => {
                 return self.scatter_gather.scans.push_back(SlotScan {
-                    from,
+                    origin_core,
                     request_id,
                     db,
                     slot,
@@ -165,12 +168,12 @@ impl Engine {
             | CoreRequest::Members
             | CoreRequest::Checkpoint(_)
             | CoreRequest::Sync(_)
-            | CoreRequest::Change(_)
+            | CoreRequest::ChangeCluster(_)
             | CoreRequest::PeerSubscriptions(_) => {
-                return self.spawn_request_task(from, request_id, question);
+                return self.spawn_request_task(origin_core, request_id, request);
             }
         };
-        self.outbox.respond(from, request_id, answer);
+        self.outbox.respond(origin_core, request_id, response);
     }
 
     /// Clears the named events of the latency monitor. Without names, clears all events and the command and stage
@@ -180,13 +183,13 @@ impl Engine {
             let mut names = names.iter();
             names.len() == 0 || names.any(|name| name == event.as_bytes())
         };
-        let mut cleared = self.metrics.events.remove_if(is_selected);
+        let mut cleared = self.metrics.latency_events.remove_if(is_selected);
         if let Some(raft) = &self.raft {
             cleared.extend(raft.timers.events.borrow_mut().remove_if(is_selected));
         }
         if names.is_empty() {
             self.metrics.commands.reset_latencies();
-            self.metrics.stages.reset();
+            self.metrics.stage_latencies.reset();
             if let Some(raft) = &self.raft {
                 raft.timers.stages.borrow_mut().reset();
             }
@@ -203,7 +206,7 @@ impl Engine {
         if let Err(error) = self.config.set(&pairs) {
             tracing::error!("core {}: cannot apply setting: {error}", self.core);
         }
-        self.levels = DefaultLevels::from_config(&self.config);
+        self.default_levels = DefaultLevels::from_config(&self.config);
         self.admission.configure(&self.config);
         if let Some(raft) = &self.raft {
             raft.configure(&self.config);
@@ -213,9 +216,9 @@ impl Engine {
         self.report_usage();
     }
 
-    /// Adds this core's figures to the node's.
+    /// Publishes this core's partitioning statistics to the node's totals.
     pub(in crate::node) fn report_usage(&mut self) {
-        self.outbox.partition.report_uses();
+        self.outbox.routing.report_uses();
         let (out, shard) = (&self.outbox, self.shard.as_ref());
         let feed = out.change_buffer.as_ref();
         let ongoing = [
@@ -226,53 +229,59 @@ impl Engine {
             ("client-tracking", out.tracking.has_trackers()),
             (
                 "keyspace-notifications",
-                out.pubsub.has_notified_subscribers(),
+                out.pubsub.has_notification_subscribers(),
             ),
             ("change-feed", feed.is_some_and(|feed| feed.has_consumers())),
         ];
         let ongoing = ongoing
             .into_iter()
             .filter_map(|(name, is)| is.then_some(name));
-        let usage = &out.partition.usage;
+        let usage = &out.routing.usage;
         usage.set_ongoing(self.core, ongoing.collect(), !self.admission.redirects());
         if let Some(shard) = self.shard.as_ref().filter(|shard| !shard.is_lent()) {
             let databases = || shard.keyspace().databases();
             let keys = databases().map(|db| db.len() as u64).sum();
             let bytes = databases().map(|db| self.memory.database_bytes(db)).sum();
-            self.outbox.partition.usage.set_size(self.core, keys, bytes);
+            self.outbox.routing.usage.set_size(self.core, keys, bytes);
         }
     }
 
-    fn brief_report(&mut self, clients: &mut impl Clients) -> Report {
+    fn brief_report(&mut self, clients: &mut impl Clients) -> CoreReport {
         let commands = std::mem::take(&mut self.metrics.commands);
         let report = self.report(clients);
         self.metrics.commands = commands;
         report
     }
 
-    fn report(&mut self, clients: &mut impl Clients) -> Report {
+    fn report(&mut self, clients: &mut impl Clients) -> CoreReport {
         self.publish_memory();
         self.report_usage();
-        let mut report = Report {
+        let mut report = CoreReport {
             used_bytes: self.memory.bytes(),
             metrics: self.metrics.clone(),
             commands_per_second: self.rate.per_second(),
-            ..Report::default()
+            ..CoreReport::default()
         };
-        clients.count(&mut report.metrics.counters);
+        clients.add_counters(&mut report.metrics.counters);
         let (source_link, backup) = clients.background_status();
         report.source_link = source_link;
         if let Some(raft) = &self.raft {
-            report.metrics.stages.merge(&raft.timers.stages.borrow());
-            report.metrics.events.merge(&raft.timers.events.borrow());
+            report
+                .metrics
+                .stage_latencies
+                .merge(&raft.timers.stages.borrow());
+            report
+                .metrics
+                .latency_events
+                .merge(&raft.timers.events.borrow());
         }
-        clients.each(&mut |view| {
-            report.clients += 1;
+        clients.for_each(&mut |view| {
+            report.client_count += 1;
             let watched = view.session.watched.iter();
-            report.watching += usize::from(watched.len() > 0);
+            report.watching_clients += usize::from(watched.len() > 0);
             let hashes = watched.map(|one| xxh3_64_with_seed(&one.key, one.db.into()));
             report.watched_keys.extend(hashes);
-            report.blocked += usize::from(view.is_blocked);
+            report.blocked_clients += usize::from(view.is_blocked);
             report.clients_bytes += (view.input_bytes + view.output_bytes) as u64;
             report.input_bytes_max = report.input_bytes_max.max(view.input_bytes as u64);
             report.output_bytes_max = report.output_bytes_max.max(view.output_bytes as u64);
@@ -285,12 +294,12 @@ impl Engine {
                 report.keyspace.push(KeyspaceInfo {
                     database,
                     keys: db.len() as u64,
-                    expires: db.volatile() as u64,
+                    expires: db.volatile_keys() as u64,
                     ttl_ms_mean: 0,
                     volatile_hashes: db.volatile_hashes() as u64,
                 });
                 report.dataset_bytes += self.memory.database_bytes(db);
-                let (hits, misses) = db.lookups();
+                let (hits, misses) = db.hits_and_misses();
                 report.metrics.counters.keyspace_hits += hits;
                 report.metrics.counters.keyspace_misses += misses;
                 report.metrics.counters.fields_expired += db.expired_fields();
@@ -300,7 +309,7 @@ impl Engine {
         report.eventual = self.eventual.stats();
         report.eventual_fields = self.eventual.sync_fields();
         report.subscriptions = self.outbox.pubsub.stats();
-        report.tracked = self.outbox.tracking.stats();
+        report.tracking = self.outbox.tracking.stats();
         if let Some(raft) = &self.raft {
             let written_index = raft.sequencer.written_index();
             report.topology = raft.topology();
@@ -310,7 +319,7 @@ impl Engine {
         report.raft = self.raft.as_ref().map(|raft| {
             let persistence = PersistenceInfo {
                 backup,
-                ..raft.persistence()
+                ..raft.persistence_info()
             };
             Box::new((raft.cluster_view(), persistence))
         });
@@ -338,7 +347,7 @@ impl Engine {
                 rt::spawn(async move {
                     let remote = groups
                         .as_ref()
-                        .map(|groups| groups.acks(wait, &written, timeout));
+                        .map(|groups| groups.wait_for_acks(wait, &written, timeout));
                     let (local, remote) = join(
                         acks.wait_for_replicas(wait, timeout),
                         OptionFuture::from(remote),
@@ -360,11 +369,11 @@ impl Engine {
                     answer(CoreResponse::Cluster(view, topology.into()));
                 });
             }
-            CoreRequest::Change(requested) => {
+            CoreRequest::ChangeCluster(requested) => {
                 let cluster = raft.cluster.clone();
                 rt::spawn(async move {
                     let result = match cluster {
-                        Some(cluster) => cluster.change(&requested.to_string()).await,
+                        Some(cluster) => cluster.request_change(&requested.to_string()).await,
                         None => Err(Error::fixed(
                             "ERR this node has no peer port: set peer-port",
                         )),
@@ -385,10 +394,10 @@ impl Engine {
                 });
             }
             CoreRequest::Sync(request) => {
-                let started = self
-                    .outbox
-                    .psync
-                    .start(request, raft, &self.catalog, self.now_ms);
+                let started =
+                    self.outbox
+                        .psync
+                        .start_sync(request, raft, &self.catalog, self.now_ms);
                 answer(started.map_or_else(CoreResponse::Refused, CoreResponse::Sync));
             }
             CoreRequest::Checkpoint(requested) => raft.save(requested, move |outcome| {
@@ -403,8 +412,8 @@ impl Engine {
     }
 }
 
-impl Filter {
-    fn selects(&self, session: &Session, now_ms: u64) -> bool {
+impl ClientFilter {
+    fn matches(&self, session: &Session, now_ms: u64) -> bool {
         let is = |wanted: &Option<String>, found: &str| {
             wanted.as_deref().is_none_or(|wanted| wanted == found)
         };
@@ -416,8 +425,8 @@ impl Filter {
                 &self.user,
                 &String::from_utf8_lossy(name.unwrap_or_default()),
             )
-            && is(&self.kind, kind_of(session))
-            && self.except != Some(session.id)
+            && is(&self.kind, client_type(session))
+            && self.excluded_id != Some(session.id)
             && self
                 .age_s_min
                 .is_none_or(|age| now_ms.saturating_sub(session.connected_at_ms) / 1000 >= age)
@@ -425,7 +434,7 @@ impl Filter {
 }
 
 /// A connection's type, as `CLIENT LIST TYPE` names it.
-fn kind_of(session: &Session) -> &'static str {
+fn client_type(session: &Session) -> &'static str {
     match session.role {
         Role::Subscriber => "pubsub",
         Role::Replica => "replica",

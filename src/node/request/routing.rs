@@ -1,22 +1,22 @@
-//! Requests in a partitioned cluster: those of another group are forwarded or redirected, and those over several slots
-//! are refused. With one group, the latter are only counted.
+//! Routes requests in a partitioned cluster. A request for another group's slot is forwarded or redirected, and a
+//! cross-slot request is rejected. A cluster of one group runs cross-slot requests, and counts them.
 
 use crate::base::config::Durability;
 use crate::base::limits::FORWARD_CLIENT_BYTES;
 use crate::base::slot::Placement;
 use crate::client::{Client, Flow, Request, write_command};
 use crate::command::{
-    CACHE_SCRIPT, EXEC, Group, Route, Sha, Spec, by_id, is_replicaof_command, mutation, placement,
-    placement_error, queued_command,
+    CACHE_SCRIPT_ID, EXEC_ID, Group, Route, Sha, Spec, by_id, decode_queued, is_replicaof_command,
+    mutation, placement, placement_error,
 };
 use crate::features::pubsub::Scripts;
 use crate::net::resp::{Args, Error};
 use crate::node::core::engine::Engine;
 use crate::node::order::submission::internal_caller;
-use crate::shard::{Caller, Forward};
+use crate::shard::{Caller, ForwardedCommand};
 
 impl Engine {
-    /// Routes a command on the keyspace whose placement matters.
+    /// Routes a keyspace command by its placement: the slot or group in which it must run.
     #[inline(never)]
     pub(super) fn route_by_placement(
         &mut self,
@@ -29,7 +29,7 @@ impl Engine {
         if self.awaits_old_routes(client) {
             return Flow::Wait;
         }
-        if self.outbox.partition.slots.is_some() {
+        if self.outbox.routing.slots.is_some() {
             let is_remote = !self.runs_here(target);
             if spec.group == Group::Scripting {
                 self.remember_scripts(spec, args, is_remote);
@@ -40,10 +40,10 @@ impl Engine {
         }
         let flow = self.route_local(client, request, durability);
         if target.is_refused() && flow != Flow::Wait && !is_replicaof_command(spec) {
-            self.outbox.partition.record_cross_slot(spec.name);
+            self.outbox.routing.record_cross_slot(spec.name);
         } else if target == Placement::Anywhere && flow != Flow::Wait {
             self.outbox
-                .partition
+                .routing
                 .record_if_per_group(spec, &client.session);
         }
         flow
@@ -53,47 +53,47 @@ impl Engine {
     /// has to wait for the other groups.
     #[inline]
     pub(super) fn runs_here(&self, target: Placement) -> bool {
-        let slots = self.outbox.partition.slots;
+        let slots = self.outbox.routing.slots;
         slots.is_none_or(|slots| target != Placement::Shared && target.is_within(slots))
     }
 
-    /// Whether a connection has commands in flight that were routed before the group's slots changed. They may yet be
-    /// bounced or forwarded, and nothing may overtake them.
+    /// Whether a connection has commands in flight that were routed before the group's slots changed. They may still be
+    /// rerouted, and no later command may overtake them.
     #[inline]
     pub(super) fn awaits_old_routes(&self, client: &mut Client) -> bool {
-        let slot_changes = self.outbox.partition.slot_changes;
-        if client.forwarding.routed_at != slot_changes
+        let slot_changes = self.outbox.routing.slot_change_count;
+        if client.forwarding.routed_slots_version != slot_changes
             && (client.has_ordered() || client.has_remote())
         {
             return true;
         }
-        client.forwarding.routed_at = slot_changes;
+        client.forwarding.routed_slots_version = slot_changes;
         false
     }
 
     /// The error for a command that does not run here and is not to be forwarded.
-    pub(super) fn refusal(&self, target: Placement) -> Option<Error> {
+    pub(super) fn routing_error(&self, target: Placement) -> Option<Error> {
         let Placement::Slot(slot) = target else {
             return target.is_refused().then(|| placement_error(target));
         };
         // Until the leader is known the command is forwarded: a client would run out of redirections.
         let (group, leader) = self
             .outbox
-            .partition
+            .routing
             .routes
-            .of(slot)
+            .lookup(slot)
             .filter(|_| self.admission.redirects())?;
         let leader = leader.filter(|_| group != self.catalog.slots().start)?;
         Some(Error::new(format!("MOVED {slot} {leader}")))
     }
 
     /// Whether a connection has to wait before it forwards another command.
-    pub(super) fn awaits_forwarded(&self, client: &mut Client, target: Placement) -> bool {
+    pub(super) fn must_wait_to_forward(&self, client: &mut Client, target: Placement) -> bool {
         if !client.has_ordered() {
             client.forwarding.bytes = 0;
         }
         client.has_remote()
-            || !client.reads.has_capacity()
+            || !client.read_window.has_capacity()
             || client.forwarding.bytes > FORWARD_CLIENT_BYTES
             || target == Placement::Shared && client.has_ordered()
     }
@@ -106,10 +106,10 @@ impl Engine {
         durability: Option<Durability>,
     ) -> Flow {
         let Request { id, spec, args } = request;
-        if let Some(error) = self.refusal(target) {
+        if let Some(error) = self.routing_error(target) {
             return self.refuse(client, error);
         }
-        if self.awaits_forwarded(client, target)
+        if self.must_wait_to_forward(client, target)
             || spec.group == Group::Scripting
                 && !self.count_subscribers(client, id, Scripts::One(spec, args))
         {
@@ -120,7 +120,7 @@ impl Engine {
     }
 
     /// Writes a change of the users or of the cluster-wide settings, in the group that keeps them.
-    pub(super) fn write_shared(
+    pub(super) fn write_shared_catalog(
         &mut self,
         client: &mut Client,
         id: u64,
@@ -128,14 +128,21 @@ impl Engine {
         args: Args<'_>,
     ) {
         let durability = client.session.durability;
-        match by_id(command).filter(|_| self.outbox.partition.slots.is_some()) {
+        match by_id(command).filter(|_| self.outbox.routing.slots.is_some()) {
             Some(spec) => self.forward(
                 client,
                 Request { id, spec, args },
                 Placement::Shared,
                 (true, durability),
             ),
-            None => self.push_write(client, id, command, mutation::MANY, args, durability),
+            None => self.push_write(
+                client,
+                id,
+                command,
+                mutation::NO_SINGLE_SLOT,
+                args,
+                durability,
+            ),
         }
     }
 
@@ -148,16 +155,16 @@ impl Engine {
         (writes, durability): (bool, Option<Durability>),
     ) {
         let Request { id, spec, args } = request;
-        let level = self.write_level(spec.id, durability);
+        let level = self.write_durability(spec.id, durability);
         let mut caller = Caller {
-            read: !writes,
-            ordered: true,
+            is_read: !writes,
+            is_ordered: true,
             ..client.caller(self.core, id, 0)
         };
         let mut command = Vec::new();
         if target == Placement::Shared || !caller.needs_own_group(spec, args) {
             if let (Placement::Slot(slot), true) =
-                (target, spec.group == Group::Scripting || spec.id == EXEC)
+                (target, spec.group == Group::Scripting || spec.id == EXEC_ID)
             {
                 self.send_scripts(client, caller, (spec, args), slot);
             }
@@ -165,24 +172,28 @@ impl Engine {
             let slot = target
                 .slot()
                 .filter(|_| spec.is_single_key() && spec.group != Group::Scripting);
-            let head = (spec.id, slot.unwrap_or(mutation::MANY), client.session.db);
-            write_command(client, &self.catalog, &mut command, head, args);
+            let header = (
+                spec.id,
+                slot.unwrap_or(mutation::NO_SINGLE_SLOT),
+                client.session.db,
+            );
+            write_command(client, &self.catalog, &mut command, header, args);
         }
-        caller.seq = client.await_ordered();
+        caller.seq = client.reserve_ordered();
         if !writes {
-            client.reads.start();
+            client.read_window.start();
         }
         // The connection accepts no further request until the reply arrives.
         if target == Placement::Shared || spec.blocks(args) {
             client.block(0);
         }
         client.forwarding.bytes += command.len();
-        self.outbox.partition.forwards.push(Forward {
+        self.outbox.routing.forwards.push(ForwardedCommand {
             caller,
             placement: target,
             command,
-            level,
-            frozen_in: None,
+            durability: level,
+            returned_by_group: None,
         });
     }
 
@@ -193,19 +204,25 @@ impl Engine {
             if !matches!(name, "eval" | "eval_ro") {
                 return;
             }
-            let sha = Sha::of(body);
+            let sha = Sha::from_body(body);
             let is_new = self.catalog.script(sha.as_bytes()).is_none()
-                && self.outbox.partition.remember_script(sha, body);
+                && self.outbox.routing.remember_script(sha, body);
             if is_new && is_remote && self.has_capacity() {
                 self.writes
                     .push(internal_caller(self.core), false, |commands| {
-                        mutation::write_slices(commands, CACHE_SCRIPT, mutation::MANY, 0, &[body]);
+                        mutation::write_slices(
+                            commands,
+                            CACHE_SCRIPT_ID,
+                            mutation::NO_SINGLE_SLOT,
+                            0,
+                            &[body],
+                        );
                     });
             }
         });
     }
 
-    /// Sends the bodies of such scripts ahead of a command that names them.
+    /// Sends the bodies of remembered scripts to the target group, ahead of an `EVALSHA` that refers to them.
     fn send_scripts(
         &mut self,
         client: &mut Client,
@@ -215,7 +232,7 @@ impl Engine {
     ) {
         // Use the client's durability: an unsynced entry could keep that group's nodes from voting after a power loss.
         let level = self.durability(client.session.durability);
-        let partition = &mut self.outbox.partition;
+        let partition = &mut self.outbox.routing;
         each_script(spec, args, &mut |name, sha| {
             let sha = Sha::parse(sha).filter(|_| name.starts_with("evalsha"));
             let Some(body) = sha.and_then(|sha| partition.script_to_send(&self.catalog, sha, slot))
@@ -223,17 +240,23 @@ impl Engine {
                 return;
             };
             let mut command = Vec::new();
-            mutation::write_slices(&mut command, CACHE_SCRIPT, mutation::MANY, 0, &[&body]);
-            partition.forwards.push(Forward {
+            mutation::write_slices(
+                &mut command,
+                CACHE_SCRIPT_ID,
+                mutation::NO_SINGLE_SLOT,
+                0,
+                &[&body],
+            );
+            partition.forwards.push(ForwardedCommand {
                 caller: Caller {
-                    seq: client.await_discarded(),
-                    read: false,
+                    seq: client.reserve_discarded(),
+                    is_read: false,
                     ..caller
                 },
                 placement: Placement::Slot(slot),
                 command,
-                level: level.min(Durability::High),
-                frozen_in: None,
+                durability: level.min(Durability::High),
+                returned_by_group: None,
             });
         });
     }
@@ -241,14 +264,14 @@ impl Engine {
 
 /// Calls `each` with the name and the first argument of a command that runs a script, or of those in a transaction.
 fn each_script(spec: &Spec, args: Args<'_>, each: &mut dyn FnMut(&str, &[u8])) {
-    if spec.id == EXEC {
+    if spec.id == EXEC_ID {
         let mut spans = Vec::new();
         for queued in args.iter_from(2) {
-            if let Some((spec, _, args)) = queued_command(queued, &mut spans) {
+            if let Some((spec, _, args)) = decode_queued(queued, &mut spans) {
                 each_script(spec, args, each);
             }
         }
     } else if spec.group == Group::Scripting && matches!(spec.route, Route::Read | Route::Write) {
-        each(spec.name, args.at(1).unwrap_or_default());
+        each(spec.name, args.try_get(1).unwrap_or_default());
     }
 }

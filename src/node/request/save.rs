@@ -7,7 +7,7 @@ use crate::net::resp::{Error, Protocol, Reply, encode};
 use crate::node::core::engine::Engine;
 use crate::node::core::event::Event;
 use crate::node::core::scatter_gather::{Continuation, CoreRequest, CoreResponse, Gather};
-use crate::node::raft_core::Save;
+use crate::node::raft_core::SaveKind;
 
 /// The reply to a `SHUTDOWN` that failed or was aborted.
 pub const SHUTDOWN_FAILED: Error = Error::fixed("ERR Errors trying to SHUTDOWN. Check logs.");
@@ -23,7 +23,7 @@ pub(super) fn save_in_background(
     if args.len() > 2 || (args.len() == 2 && !schedule) {
         return engine.refuse(client, Error::SYNTAX);
     }
-    let save = Save::Background { schedule };
+    let save = SaveKind::Background { schedule };
     engine.query_raft_core(
         client,
         id,
@@ -36,9 +36,9 @@ pub(super) fn save_in_background(
 /// checkpoint, and `NOW` has no effect.
 pub(super) fn shut_down(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let Request { id, args, .. } = request;
-    let has = |word: &str| (1..args.len()).any(|at| args.is(at, word));
+    let has = |word: &str| (1..args.len()).any(|index| args.is(index, word));
     let known = ["nosave", "save", "now", "force", "abort"];
-    let is_known = |at: usize| known.iter().any(|word| args.is(at, word));
+    let is_known = |index: usize| known.iter().any(|word| args.is(index, word));
     let aborts = has("abort");
     let contradicts = has("save") && has("nosave");
     if !(1..args.len()).all(is_known) || contradicts || (aborts && args.len() > 2) {
@@ -49,7 +49,7 @@ pub(super) fn shut_down(engine: &mut Engine, client: &mut Client, request: Reque
             client,
             id,
             CoreRequest::AbortShutdown,
-            Continuation::Aborted,
+            Continuation::ShutdownAbort,
         );
     }
     if has("save") {
@@ -61,7 +61,7 @@ pub(super) fn shut_down(engine: &mut Engine, client: &mut Client, request: Reque
         return engine.query_raft_core(
             client,
             id,
-            CoreRequest::Checkpoint(Save::Queued),
+            CoreRequest::Checkpoint(SaveKind::Queued),
             continuation,
         );
     }

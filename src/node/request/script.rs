@@ -8,7 +8,7 @@ use super::handlers::SessionHandlers;
 /// Scripts cannot be killed: each must stop at the same instruction on every replica.
 const NOT_BUSY: Error = Error::fixed("NOTBUSY No scripts in execution right now.");
 
-pub(super) const FUNCTIONS: SessionHandlers = &[
+pub(super) const HANDLERS: SessionHandlers = &[
     ("script|kill", |_, client, _| {
         reply_now(client, Err(NOT_BUSY))
     }),

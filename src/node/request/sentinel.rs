@@ -10,22 +10,22 @@ use super::handlers::SessionHandlers;
 
 macro_rules! handler {
     ($query:ident) => {
-        |engine, client, request| ask_sentinel(engine, client, request, SentinelQuery::$query)
+        |engine, client, request| handle_sentinel(engine, client, request, SentinelQuery::$query)
     };
 }
 
-pub(super) const FUNCTIONS: SessionHandlers = &[
-    ("sentinel|get-master-addr-by-name", handler!(Address)),
+pub(super) const HANDLERS: SessionHandlers = &[
+    ("sentinel|get-master-addr-by-name", handler!(MasterAddress)),
     ("sentinel|master", handler!(Master)),
     ("sentinel|masters", handler!(Masters)),
     ("sentinel|replicas", handler!(Replicas)),
     ("sentinel|slaves", handler!(Replicas)),
     ("sentinel|sentinels", handler!(Sentinels)),
-    ("sentinel|ckquorum", handler!(Quorum)),
+    ("sentinel|ckquorum", handler!(CheckQuorum)),
     ("sentinel|myid", handler!(MyId)),
 ];
 
-fn ask_sentinel(
+fn handle_sentinel(
     engine: &mut Engine,
     client: &mut Client,
     request: Request<'_>,
@@ -34,16 +34,16 @@ fn ask_sentinel(
     let name = engine.config.sentinel_master_name().as_bytes();
     if request
         .args
-        .at(2)
+        .try_get(2)
         .is_some_and(|requested| requested != name)
     {
         return match query {
-            SentinelQuery::Address => reply_now(client, Ok(Reply::NullArray)),
+            SentinelQuery::MasterAddress => reply_now(client, Ok(Reply::NullArray)),
             _ => engine.refuse(client, Error::fixed("ERR No such master with that name")),
         };
     }
     let core_request = match query {
-        SentinelQuery::Replicas | SentinelQuery::Sentinels | SentinelQuery::Quorum => {
+        SentinelQuery::Replicas | SentinelQuery::Sentinels | SentinelQuery::CheckQuorum => {
             CoreRequest::Members
         }
         _ => CoreRequest::Cluster,

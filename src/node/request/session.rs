@@ -4,8 +4,8 @@ use crate::base::compat::REDIS_VERSION;
 use crate::base::config::Consistency;
 use crate::client::{Client, Flow, Request, reply_now};
 use crate::command::session::Role;
-use crate::command::{resolve, split_with};
-use crate::features::eventual::NO_LEVEL;
+use crate::command::{parse_with_prefix, resolve};
+use crate::features::eventual::DURABILITY_UNSUPPORTED;
 use crate::net::resp::{Args, Error, Protocol, Reply, parse_int};
 use crate::node::core::engine::Engine;
 use crate::node::raft_status::RaftRole;
@@ -14,7 +14,7 @@ use super::acl;
 use super::client::{INVALID_NAME, is_valid_name};
 use super::handlers::SessionHandlers;
 
-pub(super) const FUNCTIONS: SessionHandlers = &[
+pub(super) const HANDLERS: SessionHandlers = &[
     ("ping", ping),
     ("echo", |_, client, request| {
         client.reply(&Reply::bulk(request.args.get(1)));
@@ -39,7 +39,7 @@ pub(super) const FUNCTIONS: SessionHandlers = &[
         let parts = [now_us / 1_000_000, now_us % 1_000_000];
         reply_now(client, Ok(Reply::bulks(parts.map(|part| part.to_string()))))
     }),
-    ("with", with),
+    ("with", with_levels),
     // As in Redis, READONLY opts in to stale reads from a follower.
     ("readonly", |_, client, _| {
         client.session.consistency = Some(Consistency::Stale);
@@ -61,7 +61,7 @@ struct HelloArgs<'a> {
 impl<'a> HelloArgs<'a> {
     /// Parses `[version [AUTH user password] [SETNAME name]]`. The protocol defaults to `current`.
     fn parse(args: Args<'a>, current: Protocol) -> Result<HelloArgs<'a>, Error> {
-        let protocol = match args.at(1).map(parse_int) {
+        let protocol = match args.try_get(1).map(parse_int) {
             None => current,
             Some(Some(2)) => Protocol::Resp2,
             Some(Some(3)) => Protocol::Resp3,
@@ -76,17 +76,17 @@ impl<'a> HelloArgs<'a> {
             login: None,
             name: None,
         };
-        let mut at = 2;
-        while at < args.len() {
-            if args.is(at, "auth") && at + 2 < args.len() {
-                parsed.login = Some((args.get(at + 1), args.get(at + 2)));
-                at += 3;
-            } else if args.is(at, "setname") && at + 1 < args.len() {
-                parsed.name = Some(args.get(at + 1)).filter(|name| is_valid_name(name));
+        let mut index = 2;
+        while index < args.len() {
+            if args.is(index, "auth") && index + 2 < args.len() {
+                parsed.login = Some((args.get(index + 1), args.get(index + 2)));
+                index += 3;
+            } else if args.is(index, "setname") && index + 1 < args.len() {
+                parsed.name = Some(args.get(index + 1)).filter(|name| is_valid_name(name));
                 parsed.name.ok_or(INVALID_NAME)?;
-                at += 2;
+                index += 2;
             } else {
-                let option = String::from_utf8_lossy(args.get(at)).into_owned();
+                let option = String::from_utf8_lossy(args.get(index)).into_owned();
                 return Err(Error::new(format!(
                     "ERR Syntax error in HELLO option '{option}'"
                 )));
@@ -158,16 +158,16 @@ fn hello_reply(engine: &Engine, client: &Client) -> Reply<'static> {
 }
 
 /// `WITH [DURABILITY level] [CONSISTENCY level] command ..`
-fn with(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
+fn with_levels(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let Request { id, args, .. } = request;
-    let (levels, at) = match split_with(args) {
+    let (levels, index) = match parse_with_prefix(args) {
         Ok(split) => split,
         Err(error) => return engine.refuse(client, error),
     };
-    if levels.durability.is_some() && engine.eventual.has(client.session.db) {
-        return engine.refuse(client, NO_LEVEL);
+    if levels.durability.is_some() && engine.eventual.is_eventual(client.session.db) {
+        return engine.refuse(client, DURABILITY_UNSUPPORTED);
     }
-    let inner = args.skip(at);
+    let inner = args.skip(index);
     let durability = levels.durability.or(client.session.durability);
     let consistency = client.session.consistency;
     client.session.consistency = levels.consistency.or(consistency);
@@ -189,8 +189,8 @@ fn with(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
 
 /// `PING [message]`
 fn ping(_: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
-    match request.args.at(1) {
-        _ if request.args.len() > 2 => client.refuse(Error::arity("ping")),
+    match request.args.try_get(1) {
+        _ if request.args.len() > 2 => client.reply_error(Error::arity("ping")),
         _ if client.session.role == Role::Subscriber
             && client.session.protocol == Protocol::Resp2 =>
         {
@@ -205,7 +205,7 @@ fn ping(_: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
 /// `SELECT index`
 fn select(_: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let number = request.args.get(1);
-    let chosen = match database(number) {
+    let chosen = match parse_database(number) {
         Some(db) => Ok(db),
         None if parse_int(number).is_none() => Err(Error::NOT_INTEGER),
         None => Err(Error::fixed("ERR DB index is out of range")),
@@ -215,7 +215,7 @@ fn select(_: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
 }
 
 /// Parses a database number; `None` if it is invalid or out of range.
-pub(super) fn database(number: &[u8]) -> Option<u8> {
+pub(super) fn parse_database(number: &[u8]) -> Option<u8> {
     let number = u8::try_from(parse_int(number)?).ok()?;
     (usize::from(number) < crate::base::limits::DATABASES).then_some(number)
 }
@@ -224,7 +224,7 @@ pub(super) fn database(number: &[u8]) -> Option<u8> {
 fn leave_role(engine: &mut Engine, client: &Client, id: u64) -> bool {
     match client.session.role {
         Role::Normal => {}
-        _ if !engine.outbox.pubsub.is_up_to_date(client) => return false,
+        _ if !engine.outbox.pubsub.can_change_subscriptions(client) => return false,
         Role::Subscriber => engine.outbox.pubsub.unsubscribe_all(id),
         Role::Monitor => engine.outbox.remove_monitor(id),
         // A replica connection keeps its role.
@@ -235,6 +235,6 @@ fn leave_role(engine: &mut Engine, client: &Client, id: u64) -> bool {
 
 /// The `PING` reply for a subscribed RESP2 connection, which has the shape of a message.
 fn subscriber_pong(args: Args<'_>) -> Reply<'_> {
-    let text = args.at(1).unwrap_or_default();
+    let text = args.try_get(1).unwrap_or_default();
     Reply::Array(vec![Reply::bulk(b"pong"), Reply::bulk(text)])
 }

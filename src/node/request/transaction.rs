@@ -17,23 +17,23 @@ use crate::base::config::Durability;
 use crate::base::limits::{OUTPUT_BYTES_PAUSE, REPLIES_OUTSTANDING_MAX, TRANSACTION_BYTES_MAX};
 use crate::base::slot::{Placement, slot_of};
 use crate::client::{Client, Flow, Request, reply_now, write_command};
-use crate::command::session::{ExecPhase, Transaction, Watched};
+use crate::command::session::{ExecPhase, Transaction, WatchedKey};
 use crate::command::{
-    EXEC, Flags, Route, Spec, VERSION, by_id, is_replicaof_command, mutation, placement,
-    queued_command, refused_by_eventual, write_watched,
+    EXEC_ID, Flags, KEY_VERSION_ID, Route, Spec, by_id, decode_queued, encode_watched,
+    eventual_db_error, is_replicaof_command, mutation, placement,
 };
-use crate::features::eventual::NO_WATCH;
+use crate::features::eventual::WATCH_UNSUPPORTED;
 use crate::features::pubsub::Scripts;
-use crate::net::resp::{Args, Error, OwnedArgs, Reply, reply_bytes, reply_line};
+use crate::net::resp::{Args, Error, OwnedArgs, Reply, reply_len, reply_line};
 use crate::node::core::engine::Engine;
-use crate::shard::Forward;
+use crate::shard::ForwardedCommand;
 
 use super::dispatch::is_eventual;
 use super::handlers::{SessionHandlers, session_handler};
 use super::monitor;
-use super::session::database;
+use super::session::parse_database;
 
-pub(super) const FUNCTIONS: SessionHandlers = &[
+pub(super) const HANDLERS: SessionHandlers = &[
     ("multi", |_, client, _| {
         client.session.transaction = Some(Transaction {
             db: client.session.db,
@@ -58,7 +58,7 @@ pub(super) const FUNCTIONS: SessionHandlers = &[
 ];
 
 /// Handlers for the commands that are not simply queued between MULTI and EXEC.
-pub(super) const BEFORE_EXEC: SessionHandlers = &[
+pub(super) const MULTI_HANDLERS: SessionHandlers = &[
     ("exec", |engine, client, request| {
         engine.exec(client, request.id)
     }),
@@ -87,11 +87,11 @@ pub(super) const BEFORE_EXEC: SessionHandlers = &[
     ("reset", run_now),
     ("quit", run_now),
     ("select", |engine, client, request| {
-        let flow = engine.queue(client, request);
+        let flow = engine.queue_in_multi(client, request);
         // Commands queued from here on use the new database.
         if let Some(transaction) = &mut client.session.transaction
-            && !transaction.broken
-            && let Some(db) = database(request.args.get(1))
+            && !transaction.has_queue_error
+            && let Some(db) = parse_database(request.args.get(1))
         {
             transaction.db = db;
         }
@@ -100,17 +100,17 @@ pub(super) const BEFORE_EXEC: SessionHandlers = &[
     // The commands on keys run first, so they would run as the previous user.
     ("auth", reject_in_multi),
     ("hello", |engine, client, request| {
-        let logs_in = (2..request.args.len()).any(|at| request.args.is(at, "auth"));
+        let logs_in = (2..request.args.len()).any(|index| request.args.is(index, "auth"));
         match logs_in {
             true => engine.refuse(client, NOT_ALLOWED),
-            false => engine.queue(client, request),
+            false => engine.queue_in_multi(client, request),
         }
     }),
     ("client|tracking", reject_in_multi),
     ("client|caching", reject_in_multi),
     ("client|reply", |engine, client, request| {
         match request.args.is(2, "on") {
-            true => engine.queue(client, request),
+            true => engine.queue_in_multi(client, request),
             // A suppressed reply would leave EXEC's array incomplete.
             false => engine.refuse(client, NOT_ALLOWED),
         }
@@ -131,10 +131,11 @@ fn run_now(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Fl
 
 impl Engine {
     /// Queues a command until EXEC.
-    pub(super) fn queue(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
+    pub(super) fn queue_in_multi(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let Request { spec, args, .. } = request;
         let is_forbidden = spec.route == Route::Session && spec.flags.has(Flags::NO_MULTI);
-        // Sentinel sends REPLICAOF in a transaction. One that still knows the old source would replace all keys.
+        // Sentinel sends `REPLICAOF` in a transaction. A Sentinel that still knows the old source would cause all keys
+        // to be replaced.
         if is_forbidden || is_replicaof_command(spec) {
             return self.refuse(client, NOT_ALLOWED);
         }
@@ -144,18 +145,18 @@ impl Engine {
         let is_unlogged = self.is_unlogged(spec, transaction.db);
         if is_unlogged
             && spec.route != Route::Session
-            && let Some(error) = refused_by_eventual(spec, args)
+            && let Some(error) = eventual_db_error(spec, args)
         {
             return self.refuse(client, error);
         }
         let (id, db) = (spec.id, transaction.db);
-        let is_known = transaction.placement.is_refused() && self.outbox.partition.slots.is_none();
-        let placed = match is_unlogged || is_known {
+        let is_known = transaction.placement.is_refused() && self.outbox.routing.slots.is_none();
+        let target = match is_unlogged || is_known {
             true => Placement::Anywhere,
             false => placement(spec, args),
         };
-        if !self.runs_here(placed)
-            && let Some(error) = self.refusal(placed)
+        if !self.runs_here(target)
+            && let Some(error) = self.routing_error(target)
         {
             return self.refuse(client, error);
         }
@@ -164,23 +165,23 @@ impl Engine {
             client,
             &self.catalog,
             &mut queued,
-            (id, mutation::MANY, db),
+            (id, mutation::NO_SINGLE_SLOT, db),
             args,
         );
         let Some(transaction) = &mut client.session.transaction else {
             return Flow::Continue;
         };
-        if transaction.bytes + queued.len() > TRANSACTION_BYTES_MAX {
-            return self.refuse(client, too_large());
+        if transaction.queued_bytes + queued.len() > TRANSACTION_BYTES_MAX {
+            return self.refuse(client, too_large_error());
         }
-        transaction.bytes += queued.len();
-        transaction.writes |= spec.writes();
-        transaction.grows |= spec.flags.has(Flags::DENYOOM) && !is_unlogged;
+        transaction.queued_bytes += queued.len();
+        transaction.has_writes |= spec.writes();
+        transaction.may_allocate |= spec.flags.has(Flags::DENYOOM) && !is_unlogged;
         transaction.has_session_commands |= is_unlogged;
-        transaction.placement = transaction.placement.and(placed);
+        transaction.placement = transaction.placement.combine(target);
         transaction.queued.push_back(queued);
         self.outbox
-            .partition
+            .routing
             .record_if_per_group(spec, &client.session);
         reply_now(client, Ok(Reply::Simple("QUEUED")))
     }
@@ -196,11 +197,11 @@ impl Engine {
         if held || self.awaits_old_routes(client) {
             return Flow::Wait;
         }
-        let placed = self.placement_of_transaction(client);
-        let is_local = self.runs_here(placed);
+        let target = self.placement_of_transaction(client);
+        let is_local = self.runs_here(target);
         let has_capacity = match is_local {
             true => self.has_capacity() || self.is_all_unlogged(client),
-            false => !self.awaits_forwarded(client, placed),
+            false => !self.must_wait_to_forward(client, target),
         };
         if !has_capacity {
             return Flow::Wait;
@@ -208,9 +209,9 @@ impl Engine {
         let Some(mut transaction) = client.session.transaction.take() else {
             return Flow::Continue;
         };
-        if let Some(error) = self.abort_reason(&transaction, placed) {
+        if let Some(error) = self.abort_reason(&transaction, target) {
             client.session.unwatch();
-            client.refuse(error);
+            client.reply_error(error);
             return Flow::Continue;
         }
         // A database may have become eventual since the command was queued.
@@ -239,17 +240,17 @@ impl Engine {
         }
         let watched = client.session.unwatch();
         // The logged `EXEC` has the watched keys, then the queued commands.
-        let mut exec = OwnedArgs::unnamed([write_watched(&watched)]);
+        let mut exec = OwnedArgs::unnamed([encode_watched(&watched)]);
         let logged = transaction
             .queued
             .iter()
             .filter(|one| !self.is_queued_unlogged(one));
         logged.for_each(|queued| exec.push(queued));
         let args = exec.args();
-        let writes = transaction.writes;
+        let writes = transaction.has_writes;
         if has_unlogged {
             let nothing_to_send = watched.is_empty() && args.len() == 2;
-            transaction.progress = match nothing_to_send {
+            transaction.phase = match nothing_to_send {
                 true => ExecPhase::KeysReplied(b"*0\r\n".to_vec()),
                 false => ExecPhase::KeysInFlight,
             };
@@ -258,12 +259,12 @@ impl Engine {
                 return self.execute_unlogged(client, id);
             }
         }
-        self.send_transaction(client, id, args, placed, writes);
+        self.send_transaction(client, id, args, target, writes);
         if has_unlogged && !client.is_idle() {
-            client.keep_last();
+            client.divert_last_to_exec();
             return Flow::Wait;
         }
-        // Sent, or refused at once.
+        // The transaction was sent, or was rejected immediately.
         client.session.transaction = None;
         Flow::Continue
     }
@@ -273,19 +274,19 @@ impl Engine {
         let queued = client.session.transaction.as_ref().map(|one| one.placement);
         let watched = client.session.watched.iter();
         let watched = watched.map(|one| Placement::Slot(slot_of(&one.key)));
-        watched.fold(queued.unwrap_or_default(), Placement::and)
+        watched.fold(queued.unwrap_or_default(), Placement::combine)
     }
 
     /// Why `EXEC` discards a transaction, if it does.
-    fn abort_reason(&self, transaction: &Transaction, placed: Placement) -> Option<Error> {
-        if transaction.broken {
+    fn abort_reason(&self, transaction: &Transaction, target: Placement) -> Option<Error> {
+        if transaction.has_queue_error {
             let text = "EXECABORT Transaction discarded because of previous errors.";
             return Some(Error::fixed(text));
         }
-        if !self.runs_here(placed) {
-            return self.refusal(placed);
+        if !self.runs_here(target) {
+            return self.routing_error(target);
         }
-        (transaction.grows && self.is_memory_full()).then(|| {
+        (transaction.may_allocate && self.is_memory_full()).then(|| {
             let reason = Error::OUT_OF_MEMORY.0;
             Error::new(format!(
                 "EXECABORT Transaction discarded because of: {reason}"
@@ -299,27 +300,34 @@ impl Engine {
         client: &mut Client,
         id: u64,
         args: Args<'_>,
-        placed: Placement,
+        target: Placement,
         writes: bool,
     ) {
-        let (durability, is_local) = (client.session.durability, self.runs_here(placed));
-        if let Some(spec) = by_id(EXEC).filter(|_| self.outbox.partition.slots.is_some()) {
+        let (durability, is_local) = (client.session.durability, self.runs_here(target));
+        if let Some(spec) = by_id(EXEC_ID).filter(|_| self.outbox.routing.slots.is_some()) {
             self.remember_scripts(spec, args, !is_local);
             if !is_local {
                 return self.forward(
                     client,
                     Request { id, spec, args },
-                    placed,
+                    target,
                     (writes, durability),
                 );
             }
         }
-        if placed.is_refused() {
-            self.outbox.partition.record_cross_slot("exec");
+        if target.is_refused() {
+            self.outbox.routing.record_cross_slot("exec");
         }
         match writes {
-            true => self.push_write(client, id, EXEC, mutation::MANY, args, durability),
-            false => self.push_read(client, id, EXEC, mutation::MANY, args),
+            true => self.push_write(
+                client,
+                id,
+                EXEC_ID,
+                mutation::NO_SINGLE_SLOT,
+                args,
+                durability,
+            ),
+            false => self.push_read(client, id, EXEC_ID, mutation::NO_SINGLE_SLOT, args),
         }
     }
 
@@ -329,8 +337,8 @@ impl Engine {
         let Some(transaction) = &mut client.session.transaction else {
             return Flow::Continue;
         };
-        let (replies, mut at) = match std::mem::take(&mut transaction.progress) {
-            ExecPhase::SessionCommands(replies, at) => (replies, at),
+        let (replies, mut offset) = match std::mem::take(&mut transaction.phase) {
+            ExecPhase::SessionCommands(replies, offset) => (replies, offset),
             ExecPhase::KeysReplied(reply) => match reply_line(&reply) {
                 Some((b'*', count, used)) if count != b"-1" => {
                     let count = transaction.queued.len();
@@ -341,12 +349,12 @@ impl Engine {
                 _ => {
                     client.session.transaction = None;
                     client.reply(&Reply::Raw(reply.into()));
-                    client.flush_pushed();
+                    client.flush_deferred_pushes();
                     return Flow::Continue;
                 }
             },
             pending => {
-                transaction.progress = pending;
+                transaction.phase = pending;
                 return Flow::Wait;
             }
         };
@@ -357,27 +365,27 @@ impl Engine {
             let Some(transaction) = &mut client.session.transaction else {
                 break;
             };
-            transaction.progress = ExecPhase::SessionCommands(Vec::new(), 0);
+            transaction.phase = ExecPhase::SessionCommands(Vec::new(), 0);
             let Some(queued) = transaction.queued.pop_front() else {
                 if !is_idle {
                     // Keep holding push messages: they would land inside EXEC's array.
-                    transaction.progress = ExecPhase::SessionCommands(replies, at);
+                    transaction.phase = ExecPhase::SessionCommands(replies, offset);
                     return Flow::Wait;
                 }
                 client.session.transaction = None;
-                client.flush_pushed();
+                client.flush_deferred_pushes();
                 break;
             };
-            let flow = match queued_command(&queued, &mut spans) {
+            let flow = match decode_queued(&queued, &mut spans) {
                 _ if client.is_full() || client.out.len() > written_max => Flow::Wait,
                 Some((spec, db, args)) if self.is_unlogged(spec, db) => {
                     let durability = client.session.durability;
                     self.route(client, Request { id, spec, args }, durability)
                 }
                 _ => {
-                    let length = reply_bytes(&replies[at..]).unwrap_or(replies.len() - at);
-                    client.reply(&Reply::Raw(replies[at..at + length].into()));
-                    at += length;
+                    let length = reply_len(&replies[offset..]).unwrap_or(replies.len() - offset);
+                    client.reply(&Reply::Raw(replies[offset..offset + length].into()));
+                    offset += length;
                     Flow::Continue
                 }
             };
@@ -385,7 +393,7 @@ impl Engine {
                 && let Some(transaction) = &mut client.session.transaction
             {
                 transaction.queued.push_front(queued);
-                transaction.progress = ExecPhase::SessionCommands(replies, at);
+                transaction.phase = ExecPhase::SessionCommands(replies, offset);
                 return Flow::Wait;
             }
         }
@@ -394,12 +402,12 @@ impl Engine {
 
     /// Whether a queued command runs outside the mutation: a session command, or one on an eventual database.
     fn is_unlogged(&self, spec: &Spec, db: u8) -> bool {
-        spec.route == Route::Session || (self.eventual.has(db) && is_eventual(spec))
+        spec.route == Route::Session || (self.eventual.is_eventual(db) && is_eventual(spec))
     }
 
     fn is_queued_unlogged(&self, queued: &[u8]) -> bool {
-        let head = mutation::head(queued);
-        let found = head.and_then(|head| Some((by_id(head.id)?, head.db)));
+        let header = mutation::parse_header(queued);
+        let found = header.and_then(|header| Some((by_id(header.id)?, header.db)));
         found.is_some_and(|(spec, db)| self.is_unlogged(spec, db))
     }
 
@@ -414,56 +422,57 @@ impl Engine {
     /// WATCH: records the keys' versions, ordered after this connection's writes.
     fn watch(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let Request { id, args, .. } = request;
-        if self.eventual.has(client.session.db) {
-            return self.refuse(client, NO_WATCH);
+        if self.eventual.is_eventual(client.session.db) {
+            return self.refuse(client, WATCH_UNSUPPORTED);
         }
         let keys = args.len() - 1;
-        let bytes: usize = args.iter_from(1).map(Watched::bytes_of).sum();
+        let bytes: usize = args.iter_from(1).map(WatchedKey::bytes_of).sum();
         if client.session.watched_bytes + bytes > TRANSACTION_BYTES_MAX
             || keys > REPLIES_OUTSTANDING_MAX
         {
-            return self.refuse(client, too_large());
+            return self.refuse(client, too_large_error());
         }
         let slots = args.iter_from(1).map(|key| Placement::Slot(slot_of(key)));
-        let placed = slots.fold(Placement::Anywhere, Placement::and);
-        let is_local = self.runs_here(placed);
-        if let Some(error) = self.refusal(placed).filter(|_| !is_local) {
+        let target = slots.fold(Placement::Anywhere, Placement::combine);
+        let is_local = self.runs_here(target);
+        if let Some(error) = self.routing_error(target).filter(|_| !is_local) {
             return self.refuse(client, error);
         }
         let has_capacity = client.has_capacity_for(keys) && (self.has_capacity() || !is_local);
         if !has_capacity || client.has_remote() || self.awaits_old_routes(client) {
             return Flow::Wait;
         }
-        if placed.is_refused() {
-            self.outbox.partition.record_cross_slot("watch");
+        if target.is_refused() {
+            self.outbox.routing.record_cross_slot("watch");
         }
         client.session.watched_bytes += bytes;
         let db = client.session.db;
-        for at in 1..args.len() {
-            let key = args.get(at);
-            let watched = Watched {
+        for index in 1..args.len() {
+            let key = args.get(index);
+            let watched = WatchedKey {
                 db,
                 version: 0,
                 key: key.to_vec(),
             };
             let after = self.reads_after_batch(client);
-            let seq = client.await_version(watched, at + 1 == args.len());
-            client.reads.start();
+            let seq = client.reserve_watch_version(watched, index + 1 == args.len());
+            client.read_window.start();
             let caller = self.read_caller(client, id, seq);
-            let write =
-                |out: &mut Vec<u8>| mutation::write_slices(out, VERSION, slot_of(key), db, &[key]);
+            let write = |out: &mut Vec<u8>| {
+                mutation::write_slices(out, KEY_VERSION_ID, slot_of(key), db, &[key])
+            };
             if is_local {
                 self.writes.push_read(caller, after, write);
                 continue;
             }
             let mut command = Vec::new();
             write(&mut command);
-            self.outbox.partition.forwards.push(Forward {
+            self.outbox.routing.forwards.push(ForwardedCommand {
                 caller,
-                placement: placed,
+                placement: target,
                 command,
-                level: Durability::Low,
-                frozen_in: None,
+                durability: Durability::Low,
+                returned_by_group: None,
             });
         }
         Flow::Continue
@@ -471,6 +480,6 @@ impl Engine {
 }
 
 /// Watched keys count toward the size limit, because they are sent with the commands.
-fn too_large() -> Error {
+fn too_large_error() -> Error {
     Error::fixed("ERR the transaction is too large")
 }

@@ -7,7 +7,7 @@
 use crate::base::clock;
 use crate::base::limits::WAIT_ROUND_MS;
 use crate::client::{Client, Clients, Flow, Request};
-use crate::command::timeout_ms;
+use crate::command::parse_timeout_ms;
 use crate::net::resp::{Error, Reply, encode, encode_error, parse_int};
 use crate::node::cluster::acks::ReplicaWait;
 use crate::node::core::engine::Engine;
@@ -23,8 +23,8 @@ pub(super) fn wait(engine: &mut Engine, client: &mut Client, request: Request<'_
     let Some(replicas) = parse_int(args.get(1)) else {
         return engine.refuse(client, Error::NOT_INTEGER);
     };
-    match timeout_ms(args.get(2), clock::now_ms()) {
-        Err(error) => client.refuse(error),
+    match parse_timeout_ms(args.get(2), clock::now_ms()) {
+        Err(error) => client.reply_error(error),
         Ok(_) if !may_wait(client) => return Flow::Wait,
         Ok(timeout) => {
             return wait_for_acks(engine, client, id, replicas, timeout, false);
@@ -36,7 +36,7 @@ pub(super) fn wait(engine: &mut Engine, client: &mut Client, request: Request<'_
 /// `WAITAOF local replicas timeout`: fsyncs the logs if the writes did not.
 pub(super) fn waitaof(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let Request { id, args, .. } = request;
-    let [Some(local), Some(replicas)] = [1, 2].map(|at| parse_int(args.get(at))) else {
+    let [Some(local), Some(replicas)] = [1, 2].map(|index| parse_int(args.get(index))) else {
         return engine.refuse(client, Error::NOT_INTEGER);
     };
     let text = match (local, replicas) {
@@ -47,7 +47,7 @@ pub(super) fn waitaof(engine: &mut Engine, client: &mut Client, request: Request
     if !text.is_empty() {
         return engine.refuse(client, Error::fixed(text));
     }
-    match timeout_ms(args.get(3), clock::now_ms()) {
+    match parse_timeout_ms(args.get(3), clock::now_ms()) {
         Err(error) => engine.refuse(client, error),
         Ok(_) if !may_wait(client) => Flow::Wait,
         Ok(timeout) => wait_for_acks(engine, client, id, replicas, timeout, true),
@@ -68,18 +68,19 @@ fn wait_for_acks(
         timeout_ms => clock::monotonic_ms().saturating_add(timeout_ms),
     };
     let awaited = ReplicaWait {
-        index: { engine.writes.index_of(client.written) }.max(client.waited_index),
+        index: { engine.writes.index_of(client.last_write_batch) }
+            .max(client.unblocking_write_index),
         replicas: replicas.clamp(0, REPLICAS_MAX) as u8,
         on_disk,
         deadline_ms,
-        acked: 0,
+        ack_count: 0,
         started_on_primary: !engine.catalog.has_active_source(),
     };
     client.awaits_replicas = replicas > 0 && deadline_ms > 0;
     let core_request = CoreRequest::Acks(
         awaited,
-        client.forwarding.written.clone(),
-        round_ms(&awaited),
+        client.forwarding.write_positions.clone(),
+        poll_timeout_ms(&awaited),
     );
     engine.query_raft_core(client, id, core_request, Continuation::Acks(awaited))
 }
@@ -96,12 +97,12 @@ pub(super) fn unblock(engine: &mut Engine, client: &mut Client, request: Request
         return engine.refuse(client, Error::fixed(text));
     }
     let core_request = CoreRequest::Unblock(session as u64, with_error);
-    engine.query_all_cores(client, id, core_request, Continuation::Unblocked)
+    engine.query_all_cores(client, id, core_request, Continuation::ClientUnblock)
 }
 
 /// Unblocks a client of this core. Returns the number of clients unblocked, 0 or 1; or `None` if the client is blocked
 /// on a key, in which case the shard responds to `requester`.
-pub(super) fn end_wait(
+pub(super) fn unblock_client(
     engine: &mut Engine,
     session: u64,
     with_error: bool,
@@ -109,7 +110,7 @@ pub(super) fn end_wait(
     clients: &mut impl Clients,
 ) -> Option<usize> {
     let mut found = None;
-    clients.each(&mut |view| {
+    clients.for_each(&mut |view| {
         if view.session.id == session {
             found = Some(view.id);
         }
@@ -142,7 +143,7 @@ pub(super) fn end_wait(
 }
 
 /// The timeout for the next poll of the Raft core.
-fn round_ms(awaited: &ReplicaWait) -> u64 {
+fn poll_timeout_ms(awaited: &ReplicaWait) -> u64 {
     let remaining_ms = awaited.deadline_ms.saturating_sub(clock::monotonic_ms());
     remaining_ms.min(WAIT_ROUND_MS)
 }
@@ -159,8 +160,8 @@ pub(super) fn continue_wait(
     else {
         return false;
     };
-    awaited.acked = awaited.acked.max(*count);
-    let (awaited, enough) = (*awaited, awaited.acked >= usize::from(awaited.replicas));
+    awaited.ack_count = awaited.ack_count.max(*count);
+    let (awaited, enough) = (*awaited, awaited.ack_count >= usize::from(awaited.replicas));
     let timed_out = clock::monotonic_ms() >= awaited.deadline_ms;
     if enough || timed_out || clients.client(gather.client).is_none() {
         return false;
@@ -176,21 +177,25 @@ pub(super) fn continue_wait(
     let (to, continuation) = ((gather.client, gather.seq), Continuation::Acks(awaited));
     let written = clients
         .client(gather.client)
-        .map(|one| one.forwarding.written.clone());
+        .map(|one| one.forwarding.write_positions.clone());
     let core_request = (
         engine.layout.raft_core,
-        CoreRequest::Acks(awaited, written.unwrap_or_default(), round_ms(&awaited)),
+        CoreRequest::Acks(
+            awaited,
+            written.unwrap_or_default(),
+            poll_timeout_ms(&awaited),
+        ),
     );
     engine
         .scatter_gather
-        .scatter(&mut engine.outbox.mail, to, continuation, [core_request]);
+        .scatter(&mut engine.outbox.mailbox, to, continuation, [core_request]);
     true
 }
 
 impl ReplicaWait {
     /// The WAIT or WAITAOF reply for the acks counted so far.
     pub(in crate::node) fn reply(&self) -> Reply<'static> {
-        let others = Reply::count(self.acked);
+        let others = Reply::count(self.ack_count);
         match self.on_disk {
             true => Reply::Array(vec![Reply::Int(1), others]),
             false => others,

@@ -3,7 +3,9 @@
 use crate::base::config::Durability;
 use crate::base::error::Unavailable;
 use crate::client::{Client, Flow, Request, write_command};
-use crate::command::{CACHE_SCRIPT, Group, Spec, durability_floor, has_uncached_script, mutation};
+use crate::command::{
+    CACHE_SCRIPT_ID, Group, Spec, durability_floor, has_uncached_script, mutation,
+};
 use crate::features::pubsub::Scripts;
 use crate::net::resp::Args;
 use crate::node::core::engine::Engine;
@@ -11,7 +13,7 @@ use crate::node::order::submission::internal_caller;
 use crate::node::raft_status::RaftRole;
 use crate::shard::Caller;
 
-use super::dispatch::Target;
+use super::dispatch::ShardTarget;
 
 impl Engine {
     /// Appends a client's write to the current batch.
@@ -26,9 +28,9 @@ impl Engine {
         if !self.has_capacity() || client.has_remote() {
             return Flow::Wait;
         }
-        let slot = match self.target(spec, args) {
-            Target::One(slot, _) => slot,
-            Target::Many => mutation::MANY,
+        let slot = match self.shard_target(spec, args) {
+            ShardTarget::One(slot, _) => slot,
+            ShardTarget::Many => mutation::NO_SINGLE_SLOT,
         };
         if spec.group == Group::Scripting
             && !self.count_subscribers(client, id, Scripts::One(spec, args))
@@ -49,21 +51,21 @@ impl Engine {
         args: Args<'_>,
         durability: Option<Durability>,
     ) {
-        if self.writes.would_overflow(args.extent()) {
+        if self.writes.would_overflow(args.wire_len()) {
             self.submit_batch();
         }
-        let level = self.write_level(command, durability);
-        let Some(all) = self.batch_for(level) else {
-            return client.refuse(Unavailable::NoReplicas.into());
+        let level = self.write_durability(command, durability);
+        let Some(all) = self.prepare_batch(level) else {
+            return client.reply_error(Unavailable::NoReplicas.into());
         };
-        client.written = self.writes.number();
+        client.last_write_batch = self.writes.batch_number();
         let seq = match all {
-            true => client.await_guarded(),
-            false => client.await_ordered(),
+            true => client.reserve_guarded(),
+            false => client.reserve_ordered(),
         };
         let caller = Caller {
-            read: false,
-            ordered: true,
+            is_read: false,
+            is_ordered: true,
             ..client.caller(self.core, id, seq)
         };
         let db = client.session.db;
@@ -80,21 +82,27 @@ impl Engine {
 
     /// The durability level of `command`: the `requested` or default one, raised to the command's minimum.
     #[inline]
-    pub(super) fn write_level(&self, command: u16, requested: Option<Durability>) -> Durability {
+    pub(super) fn write_durability(
+        &self,
+        command: u16,
+        requested: Option<Durability>,
+    ) -> Durability {
         let floor = durability_floor(command, self.catalog.min_durability());
-        requested.unwrap_or(self.levels.durability).max(floor)
+        requested
+            .unwrap_or(self.default_levels.durability)
+            .max(floor)
     }
 
-    /// As [`Self::write_level`], for any command on keys.
+    /// Like [`Self::write_durability`], for any command on keys.
     pub(super) fn durability(&self, requested: Option<Durability>) -> Durability {
-        let level = requested.unwrap_or(self.levels.durability);
+        let level = requested.unwrap_or(self.default_levels.durability);
         level.max(self.catalog.min_durability())
     }
 
     /// Prepares the batch for a write at `level`. Returns whether its replies wait for every voter; `None` if the
     /// leader is known to reject such a batch.
     #[inline]
-    pub(in crate::node) fn batch_for(&mut self, level: Durability) -> Option<bool> {
+    pub(in crate::node) fn prepare_batch(&mut self, level: Durability) -> Option<bool> {
         let all = level == Durability::All && self.status.raft.role != RaftRole::Standalone;
         (all == self.writes.requires_all_voters() || self.start_batch(all)).then_some(all)
     }
@@ -122,7 +130,13 @@ impl Engine {
             self.writes
                 .push(internal_caller(self.core), false, |commands| {
                     let body = args.get(1);
-                    mutation::write_slices(commands, CACHE_SCRIPT, mutation::MANY, 0, &[body]);
+                    mutation::write_slices(
+                        commands,
+                        CACHE_SCRIPT_ID,
+                        mutation::NO_SINGLE_SLOT,
+                        0,
+                        &[body],
+                    );
                 });
         }
         is_new

@@ -2,7 +2,7 @@
 
 use super::*;
 
-const BACKLOG: Backlog = Backlog {
+const BACKLOG: BacklogLimits = BacklogLimits {
     bytes: 10,
     ttl_ms: Some(1000),
 };
@@ -13,27 +13,27 @@ fn request(resume_from: Option<(String, u64)>) -> StreamRequest {
         address: "here".into(),
         port: 1,
         knows_offsets: true,
-        receiver: Receiver::UnknownRedis,
+        receiver: TargetServer::UnknownRedis,
         connection: (0, 7),
     }
 }
 
-fn piece(bytes: &str, index: u64, is_mark: bool) -> Piece {
-    Piece {
+fn chunk(bytes: &str, index: u64, ends_at_checkpoint: bool) -> StreamChunk {
+    StreamChunk {
         bytes: bytes.into(),
         index,
-        is_mark,
+        ends_at_checkpoint,
     }
 }
 
-fn take(replica: &Replica) -> String {
+fn take_unsent(replica: &Replica) -> String {
     let mut out = Vec::new();
-    replica.take(&mut out);
+    replica.take_unsent(&mut out);
     String::from_utf8(out).unwrap()
 }
 
-fn stream(limit: u64) -> Stream {
-    let (stream, limit) = (Stream::default(), format!("replica {limit} 0 0"));
+fn stream_with_limit(limit: u64) -> ReplicationStream {
+    let (stream, limit) = (ReplicationStream::default(), format!("replica {limit} 0 0"));
     let words: Vec<String> = limit.split(' ').map(String::from).collect();
     let limits = crate::base::config::OutputLimits::default().with(&words);
     stream.tick(BACKLOG, limits.unwrap().replica, 0);
@@ -43,38 +43,42 @@ fn stream(limit: u64) -> Stream {
 
 #[test]
 fn a_replica_starts_at_its_checkpoint_and_resumes_from_the_backlog() {
-    let stream = stream(1000);
+    let stream = stream_with_limit(1000);
     let (first, is_partial) = stream.attach(request(None), 0);
-    assert!(!is_partial && take(&first).is_empty());
-    stream.append(piece("before", 5, true));
-    stream.append(piece("behind", 6, false));
+    assert!(!is_partial && take_unsent(&first).is_empty());
+    stream.append(chunk("before", 5, true));
+    stream.append(chunk("behind", 6, false));
     let (id, offset) = first.start_at(5).unwrap();
     assert_eq!((id.len(), offset), (40, 6));
-    assert!(!first.has_checkpoint());
-    first.snapshot_sent(0);
-    assert!(first.has_checkpoint() && take(&first).is_empty() && stream.waiting().is_empty());
+    assert!(!first.is_snapshot_sent());
+    first.mark_snapshot_sent(0);
+    assert!(
+        first.is_snapshot_sent()
+            && take_unsent(&first).is_empty()
+            && stream.connections_with_unsent_data().is_empty()
+    );
     first.acknowledge(6, 0);
-    assert_eq!(stream.waiting(), [(0, 7)]);
+    assert_eq!(stream.connections_with_unsent_data(), [(0, 7)]);
     assert_eq!(
-        (take(&first).as_str(), take(&first).as_str()),
+        (take_unsent(&first).as_str(), take_unsent(&first).as_str()),
         ("behind", "")
     );
-    assert_eq!(stream.views(6, 0)[0].index, Some(0));
+    assert_eq!(stream.views(6, 0)[0].acked_index, Some(0));
     first.acknowledge(12, 0);
-    assert_eq!(stream.views(6, 0)[0].index, None);
-    assert_eq!(stream.views(7, 0)[0].index, Some(6));
+    assert_eq!(stream.views(6, 0)[0].acked_index, None);
+    assert_eq!(stream.views(7, 0)[0].acked_index, Some(6));
 
     // A ping advances the offset.
     assert!(stream.tick(BACKLOG, OutputLimit::default(), 2 * REPLICA_PING_MS));
-    assert_eq!(take(&first), "*1\r\n$4\r\nPING\r\n");
-    assert_eq!(stream.views(6, 0)[0].index, None);
+    assert_eq!(take_unsent(&first), "*1\r\n$4\r\nPING\r\n");
+    assert_eq!(stream.views(6, 0)[0].acked_index, None);
 
     // After a disconnect, the missed bytes are still in the backlog.
     drop(first);
-    stream.append(piece("more", 7, false));
+    stream.append(chunk("more", 7, false));
     let (again, is_partial) = stream.attach(request(Some((id.clone(), 27))), 0);
     assert!(is_partial);
-    assert_eq!(take(&again), "more");
+    assert_eq!(take_unsent(&again), "more");
     drop(again);
     for (other, next) in [("other", 27), (&id, 99), (&id, 0)] {
         let (_, is_partial) = stream.attach(request(Some((other.into(), next))), 0);
@@ -83,27 +87,27 @@ fn a_replica_starts_at_its_checkpoint_and_resumes_from_the_backlog() {
     // The backlog is trimmed in whole blocks.
     for index in 8..12 {
         let block = "x".repeat(BACKLOG_BLOCK_BYTES);
-        stream.append(piece(&block, index, false));
+        stream.append(chunk(&block, index, false));
     }
     assert!(!stream.attach(request(Some((id, 27))), 0).1);
 }
 
 #[test]
 fn a_slow_replica_is_disconnected_and_its_data_released() {
-    let stream = stream(3 * BACKLOG_BLOCK_BYTES as u64);
+    let stream = stream_with_limit(3 * BACKLOG_BLOCK_BYTES as u64);
     let (slow, _) = stream.attach(request(None), 0);
     let block = "x".repeat(BACKLOG_BLOCK_BYTES);
     // Data before the replica's checkpoint does not count towards its limit.
     for index in 1..9 {
-        stream.append(piece(&block, index, index == 8));
+        stream.append(chunk(&block, index, index == 8));
     }
     assert!(slow.start_at(8).is_some());
     for index in 9..12 {
-        stream.append(piece(&block, index, false));
+        stream.append(chunk(&block, index, false));
     }
     assert!(!slow.is_disconnected());
     assert_eq!(stream.0.state.lock().blocks.len(), 3);
-    stream.append(piece("x", 12, false));
+    stream.append(chunk("x", 12, false));
     assert!(slow.is_disconnected() && stream.views(0, 0).is_empty());
     assert_eq!(stream.0.state.lock().blocks.len(), 2);
     assert!(slow.start_at(8).is_none());
@@ -111,5 +115,5 @@ fn a_slow_replica_is_disconnected_and_its_data_released() {
     // The backlog TTL passes without a replica.
     let limit = stream.0.state.lock().limit;
     stream.tick(BACKLOG, limit, clock::now_ms() + 1001);
-    assert!(!stream.is_on());
+    assert!(!stream.is_active());
 }

@@ -6,15 +6,15 @@ use openraft::raft::AppendEntriesRequest;
 
 use super::Group;
 use crate::base::limits::APPLY_LAG_ENTRIES_MAX;
-use crate::raft::types::Types;
+use crate::raft::types::TypeConfig;
 
 impl Group {
     /// Removes the commit index from `request` while many committed entries are not applied. Later requests and
     /// heartbeats repeat it.
     pub(super) fn defer_commit(
         &self,
-        mut request: AppendEntriesRequest<Types>,
-    ) -> AppendEntriesRequest<Types> {
+        mut request: AppendEntriesRequest<TypeConfig>,
+    ) -> AppendEntriesRequest<TypeConfig> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let applied = metrics.last_applied.next_index();

@@ -1,4 +1,4 @@
-//! Confirms leadership for a linearizable read by querying the voters' votes, the cheapest kind of round.
+//! The ReadIndex fast path: confirms leadership by asking the nearest quorum for its current vote.
 //!
 //! A read only has to know that no other leader had been elected when it arrived. That is certain if a quorum, this
 //! node included, had not voted in a later term by then. So the leader queries as many voters as it needs, the nearest
@@ -25,7 +25,7 @@ use crate::raft::types::Vote;
 
 use super::Group;
 
-/// The leader that a node last voted for or accepted. The vote is on disk, and no peer has seen a later one.
+/// The leader that a node last voted for or accepted. The vote is on disk, and the node has sent no later vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CurrentVote {
     pub term: u64,
@@ -33,7 +33,7 @@ pub struct CurrentVote {
 }
 
 /// Sends requests to the other voters, bypassing openraft.
-pub(super) struct Voters {
+pub(super) struct VoterClient {
     /// `None` once the group has stopped, to break a possible reference cycle.
     peers: RefCell<Option<Rc<dyn Peers>>>,
     addresses: Addresses,
@@ -52,13 +52,13 @@ struct VoterStats {
     failed_at: Option<Instant>,
 }
 
-impl Voters {
+impl VoterClient {
     pub(super) fn new(
         peers: Rc<dyn Peers>,
         addresses: Addresses,
         vote: Rc<Cell<Option<Vote>>>,
     ) -> Rc<Self> {
-        Rc::new(Voters {
+        Rc::new(VoterClient {
             peers: RefCell::new(Some(peers)),
             addresses,
             vote,
@@ -82,7 +82,7 @@ impl Voters {
             return false;
         };
         let started = Instant::now();
-        let request = peers.follows(&Peer { id, address }, vote);
+        let request = peers.confirm_leader(&Peer { id, address }, vote);
         let response = Glommio::timeout(timeout, request).await;
         let mut stats = self.stats.borrow_mut();
         let voter = stats.entry(id).or_default();
@@ -97,11 +97,11 @@ impl Voters {
         let (Some(peers), Some(address)) = (peers, self.addresses.get(id)) else {
             return false;
         };
-        let request = peers.would_lead(&Peer { id, address });
+        let request = peers.would_accept_transfer(&Peer { id, address });
         matches!(Glommio::timeout(timeout, request).await, Ok(Ok(true)))
     }
 
-    /// The `count` nearest of `voters`, and the round-trip time of the slowest. `None` if too few are available.
+    /// The `count` nearest of `voter_client`, and the round-trip time of the slowest. `None` if too few are available.
     fn nearest(&self, mut voters: Vec<u64>, count: usize) -> Option<(Vec<u64>, Duration)> {
         let mut stats = self.stats.borrow_mut();
         let backoff = Duration::from_millis(READ_ROUND_BACKOFF_MS);
@@ -123,9 +123,9 @@ impl Voters {
 }
 
 impl Group {
-    /// This node's persisted vote. A leader's names itself.
+    /// This node's persisted vote. A leader's vote is for itself.
     pub fn current_vote(&self) -> Option<CurrentVote> {
-        let leader = self.voters.vote.get()?.leader_id;
+        let leader = self.voter_client.vote.get()?.leader_id;
         Some(CurrentVote {
             term: leader.term,
             leader: leader.node_id,
@@ -134,20 +134,23 @@ impl Group {
 
     /// Whether this node's last vote is still for the leader of `vote`.
     pub(in crate::raft) fn follows(&self, vote: Vote) -> bool {
-        let saved = self.voters.vote.get();
+        let saved = self.voter_client.vote.get();
         saved.is_some_and(|saved| saved.leader_id == vote.leader_id)
     }
 
     /// Returns a read index if a quorum confirms this node as leader, or `None` if this method cannot confirm it.
     /// `requester` is a member and the vote that it reported after the read arrived.
-    pub(super) async fn quick_round(&self, requester: Option<(u64, CurrentVote)>) -> Option<u64> {
+    pub(super) async fn try_fast_read_index(
+        &self,
+        requester: Option<(u64, CurrentVote)>,
+    ) -> Option<u64> {
         #[cfg(feature = "sim")]
         if crate::rt::sim::has_bug(crate::rt::sim::Bug::TrustStaleResponses) {
             return None;
         }
         // Read the vote before the index. A vote read afterwards could be for a newly elected leader, which the voters
         // would confirm too.
-        let vote = self.voters.vote.get()?;
+        let vote = self.voter_client.vote.get()?;
         let leader = vote.leader_id;
         if leader.node_id != *self.raft.node_id() {
             return None;
@@ -162,12 +165,12 @@ impl Group {
         if missing == 0 {
             return Some(index);
         }
-        let (requests, round_trip) = self.voters.nearest(others, missing)?;
+        let (requests, round_trip) = self.voter_client.nearest(others, missing)?;
         let timeout = (round_trip * READ_ROUND_TRIPS).max(Duration::from_millis(READ_ROUND_MS));
         let timeout = timeout.min(self.lease() / 4);
         let requests = requests
             .iter()
-            .map(|id| self.voters.confirm(*id, vote, timeout));
+            .map(|id| self.voter_client.confirm(*id, vote, timeout));
         let confirmed = join_all(requests).await.into_iter().all(|follows| follows);
         confirmed.then_some(index)
     }
@@ -189,7 +192,7 @@ impl Group {
             .iter()
             .copied()
             .filter(|id| *id != server.id && Some(*id) != requester)
-            .filter(|id| self.vote_state.is_recent(acks.last_acked(*id)));
+            .filter(|id| self.vote_state.is_recent(acks.last_acked_at(*id)));
         let missing = (voters.len() / 2).saturating_sub(requester.iter().count());
         Some((others.collect(), missing))
     }
@@ -202,7 +205,7 @@ mod tests {
 
     #[test]
     fn nearest_voters_are_preferred_and_others_are_retried() {
-        let voters = Voters::new(Rc::new(NoPeers), Addresses::default(), Rc::default());
+        let voters = VoterClient::new(Rc::new(NoPeers), Addresses::default(), Rc::default());
         let learn = |id, ms, failed_at| {
             let round_trip = Duration::from_millis(ms);
             let mut stats = voters.stats.borrow_mut();

@@ -10,16 +10,16 @@ use super::Group;
 use super::membership::ChangeError;
 use crate::base::error::Unavailable;
 use crate::base::limits::CAUGHT_UP_ENTRIES_MAX;
-use crate::raft::types::{LogId, Types};
+use crate::raft::types::{LogId, TypeConfig};
 
 impl Group {
     /// Waits up to one lease for node `id`, if it is reachable, to receive the change that demoted it.
-    pub(super) async fn wait_until_informed(&self, id: u64) -> Result<(), ChangeError> {
+    pub(super) async fn wait_for_demotion_ack(&self, id: u64) -> Result<(), ChangeError> {
         let changed = self.current_membership().log_id().map(|at| at.index);
         let lease = self.lease();
-        let informed = |current: &RaftMetrics<Types>| {
+        let informed = |current: &RaftMetrics<TypeConfig>| {
             let unreachable = !is_reachable(current, id, lease);
-            (unreachable || matched(current, id).map(|at| at.index) >= changed).then_some(())
+            (unreachable || matched_log_id(current, id).map(|at| at.index) >= changed).then_some(())
         };
         self.watch_until(Instant::now() + lease, informed).await?;
         Ok(())
@@ -31,9 +31,9 @@ impl Group {
         id: u64,
         timeout: Duration,
     ) -> Result<(), ChangeError> {
-        let caught_up = |current: &RaftMetrics<Types>| {
+        let caught_up = |current: &RaftMetrics<TypeConfig>| {
             let last = current.last_log_index.unwrap_or(0);
-            let near = matched(current, id)
+            let near = matched_log_id(current, id)
                 .is_some_and(|at| at.index.saturating_add(CAUGHT_UP_ENTRIES_MAX) >= last);
             (near || !current.state.is_leader()).then_some(())
         };
@@ -43,7 +43,8 @@ impl Group {
         }
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let has = matched(&metrics, id).map_or("nothing".to_string(), |at| at.index.to_string());
+        let has =
+            matched_log_id(&metrics, id).map_or("nothing".to_string(), |at| at.index.to_string());
         let reason = format!(
             "node {id} has not caught up: it has {has} of a log that ends at {}",
             metrics.last_log_index.unwrap_or(0)
@@ -59,7 +60,7 @@ impl Group {
     ) -> Result<(), ChangeError> {
         let lease = self.lease();
         let mut reached = 0;
-        let quorum = |current: &RaftMetrics<Types>| {
+        let quorum = |current: &RaftMetrics<TypeConfig>| {
             reached = voters
                 .iter()
                 .filter(|id| is_reachable(current, **id, lease))
@@ -93,7 +94,7 @@ impl Group {
         deadline: Instant,
         mut enough: impl FnMut(&[MemberProgress]) -> bool,
     ) -> Result<Vec<MemberProgress>, Unavailable> {
-        let ready = |current: &RaftMetrics<Types>| match progress_of(current) {
+        let ready = |current: &RaftMetrics<TypeConfig>| match progress_of(current) {
             Some(progress) => enough(&progress).then_some(Some(progress)),
             None => Some(None),
         };
@@ -117,12 +118,12 @@ pub struct MemberProgress {
 }
 
 impl MemberProgress {
-    pub fn has(&self, index: u64) -> bool {
+    pub fn has_entry(&self, index: u64) -> bool {
         self.matched_index >= Some(index)
     }
 }
 
-fn progress_of(current: &RaftMetrics<Types>) -> Option<Vec<MemberProgress>> {
+fn progress_of(current: &RaftMetrics<TypeConfig>) -> Option<Vec<MemberProgress>> {
     if !current.state.is_leader() || current.running_state.is_err() {
         return None;
     }
@@ -133,24 +134,24 @@ fn progress_of(current: &RaftMetrics<Types>) -> Option<Vec<MemberProgress>> {
         id: *id,
         is_voter: voters.contains(id),
         is_witness: node.is_witness,
-        matched_index: matched(current, *id).map(|at| at.index),
+        matched_index: matched_log_id(current, *id).map(|at| at.index),
         last_acked: last_acked(current, *id),
     });
     Some(progress.collect())
 }
 
 /// How much of the leader's log `id` has, as far as the leader knows.
-pub(super) fn matched(leader: &RaftMetrics<Types>, id: u64) -> Option<LogId> {
+pub(super) fn matched_log_id(leader: &RaftMetrics<TypeConfig>, id: u64) -> Option<LogId> {
     *leader.replication.as_ref()?.get(&id)?
 }
 
 /// The send time of the newest request that `id` has acknowledged.
-pub(super) fn last_acked(leader: &RaftMetrics<Types>, id: u64) -> Option<Instant> {
+pub(super) fn last_acked(leader: &RaftMetrics<TypeConfig>, id: u64) -> Option<Instant> {
     let acked = leader.heartbeat.as_ref()?.get(&id)?;
     acked.map(|at| at.real)
 }
 
 /// Whether `id` has responded to the leader within `lease`, or is the leader.
-pub(super) fn is_reachable(leader: &RaftMetrics<Types>, id: u64, lease: Duration) -> bool {
+pub(super) fn is_reachable(leader: &RaftMetrics<TypeConfig>, id: u64, lease: Duration) -> bool {
     id == leader.id || last_acked(leader, id).is_some_and(|at| at.elapsed() < lease)
 }

@@ -10,9 +10,9 @@ use super::Group;
 use super::serve::to_io_error;
 use crate::raft::applier::CheckpointMeta;
 use crate::raft::codec;
-use crate::raft::lineage::hide_later_group;
+use crate::raft::lineage::check_vote_visible;
 use crate::raft::peers::Checkpoint;
-use crate::raft::types::{LogId, Types, Vote};
+use crate::raft::types::{LogId, TypeConfig, Vote};
 use crate::storage::log::Position;
 
 impl Group {
@@ -28,7 +28,7 @@ impl Group {
         &self,
         vote: Vote,
         checkpoint: Checkpoint,
-    ) -> io::Result<SnapshotResponse<Types>> {
+    ) -> io::Result<SnapshotResponse<TypeConfig>> {
         let Snapshot { meta, snapshot } = checkpoint;
         let wanted = {
             let metrics = self.raft.metrics();
@@ -60,9 +60,9 @@ impl Group {
         }
         let installed = self.raft.install_full_snapshot(vote, checkpoint).await;
         let response = installed.map_err(to_io_error)?;
-        hide_later_group(vote, response.vote)?;
-        // openraft responds immediately if it knows these entries to be committed, even while they are
-        // being written. The leader would count this node for `all` and `WAIT`.
+        check_vote_visible(vote, response.vote)?;
+        // openraft responds immediately if it knows these entries to be committed, even while they are being written.
+        // The leader would then wrongly count this node for durability `all` and `WAIT`.
         if response.vote == vote && last.is_some_and(|last| !self.is_durable(last)) {
             return Err(io::Error::other(
                 "the checkpoint's entries are not durable yet",

@@ -17,7 +17,7 @@ use openraft::{AsyncRuntime, ChangeMembers};
 use crate::base::error::Unavailable;
 use crate::base::limits::{CATCH_UP_MS_MAX, MEMBERSHIP_CHANGE_MS_MAX};
 use crate::raft::runtime::Glommio;
-use crate::raft::types::{self, Node, StoredMembership, Types};
+use crate::raft::types::{self, Node, StoredMembership, TypeConfig};
 
 use super::vote_state::ChangeGuard;
 use super::{Group, Member};
@@ -56,8 +56,8 @@ pub(super) fn invalid<T>(reason: impl Into<String>) -> Result<T, ChangeError> {
 type Changes = ChangeMembers<u64, Node>;
 
 /// Returns an error message if more than half of `voters` are witnesses, so that too few store data.
-pub fn too_many_witnesses(voters: &[Member]) -> Option<String> {
-    let witnesses = voters.iter().filter(|one| one.is_witness).count();
+pub fn witness_ratio_error(voters: &[Member]) -> Option<String> {
+    let witnesses = voters.iter().filter(|voter| voter.is_witness).count();
     let others = voters.len() - witnesses;
     (witnesses > others).then(|| {
         format!(
@@ -74,7 +74,7 @@ impl Group {
     /// # Errors
     /// [`ChangeError::Invalid`] if this node already belongs to a group, or is not among `voters`.
     pub async fn initialize(&self, voters: &[Member]) -> Result<(), ChangeError> {
-        if let Some(reason) = too_many_witnesses(voters) {
+        if let Some(reason) = witness_ratio_error(voters) {
             return invalid(reason);
         }
         let nodes = voters.iter().map(|member| (member.id, Node::from(member)));
@@ -99,32 +99,34 @@ impl Group {
         let _guard = self.start_change().await?;
         let members = self.current_membership();
         match members.get_node(&member.id) {
-            Some(known) if known.addr == member.address => return self.confirm(&members).await,
+            Some(known) if known.addr == member.address => {
+                return self.wait_membership_committed(&members).await;
+            }
             Some(known) => return invalid(format!("node {} is at {}", member.id, known.addr)),
             None => check_address_free(&members, &member)?,
         }
         let node = Node::from(&member);
-        self.change(Changes::AddNodes([(member.id, node)].into()))
+        self.commit_change(Changes::AddNodes([(member.id, node)].into()))
             .await
     }
 
-    /// Replaces member `old`, which lost its data, with the learner `member` at the same address. One entry does both,
+    /// Replaces member `old`, which lost its data, with the learner `to_member` at the same address. One entry does both,
     /// so the address never looks free to another group.
     ///
     /// # Errors
     /// As [`demote`](Group::demote); [`ChangeError::Invalid`] if `old` is leaving for a new group, which replaces it.
-    pub async fn supersede(&self, old: u64, member: Member) -> Result<(), ChangeError> {
+    pub async fn replace_member(&self, old: u64, member: Member) -> Result<(), ChangeError> {
         let guard = self.start_change().await?;
         let members = self.current_membership();
         check_not_leaving(&members, old)?;
         if let Some(known) = members.get_node(&member.id) {
             return invalid(format!("node {} is at {}", member.id, known.addr));
         }
-        if at_address(&members, &member) != Some(old) {
+        if other_member_at_address(&members, &member) != Some(old) {
             return invalid(format!("node {old} is not at {}", member.address));
         }
         self.demote_locked(old, &guard).await?;
-        self.change(Changes::Batch(vec![
+        self.commit_change(Changes::Batch(vec![
             Changes::RemoveNodes([old].into()),
             Changes::AddNodes([(member.id, Node::from(&member))].into()),
         ]))
@@ -156,13 +158,13 @@ impl Group {
         let _guard = self.start_change().await?;
         let members = self.current_membership();
         if members.voter_ids().any(|voter| voter == id) {
-            return self.confirm(&members).await;
+            return self.wait_membership_committed(&members).await;
         }
         check_not_leaving(&members, id)?;
         let voters: BTreeSet<u64> = members.voter_ids().chain([id]).collect();
         check_witness_ratio(&members, &voters)?;
         self.require_reachable_quorum(voters).await?;
-        self.change(Changes::AddVoterIds([id].into())).await
+        self.commit_change(Changes::AddVoterIds([id].into())).await
     }
 
     /// Demotes a voter to a learner. Does nothing to a learner. The leader transfers leadership instead of demoting
@@ -189,8 +191,8 @@ impl Group {
     pub async fn remove(&self, id: u64) -> Result<(), ChangeError> {
         let guard = self.start_change().await?;
         self.demote_locked(id, &guard).await?;
-        self.wait_until_informed(id).await?;
-        self.change(Changes::RemoveNodes([id].into())).await
+        self.wait_for_demotion_ack(id).await?;
+        self.commit_change(Changes::RemoveNodes([id].into())).await
     }
 
     /// Updates a member's address and zone, if they changed. If another member was recorded at the new address, it must
@@ -205,11 +207,11 @@ impl Group {
             return invalid(format!("node {} is not a member", member.id));
         };
         let node = Node {
-            leaves_for: known.leaves_for,
+            split_target: known.split_target,
             ..Node::from(&member)
         };
         if *known == node {
-            return self.confirm(&members).await;
+            return self.wait_membership_committed(&members).await;
         }
         if known.is_witness != member.is_witness {
             return invalid(format!(
@@ -218,7 +220,7 @@ impl Group {
             ));
         }
         let mut changed = BTreeMap::from([(member.id, node)]);
-        let other = at_address(&members, &member);
+        let other = other_member_at_address(&members, &member);
         if let Some((id, occupant)) = other.and_then(|id| Some((id, members.get_node(&id)?))) {
             let moved = Node {
                 addr: known.addr.clone(),
@@ -226,7 +228,7 @@ impl Group {
             };
             changed.insert(id, moved);
         }
-        self.change(Changes::SetNodes(changed)).await
+        self.commit_change(Changes::SetNodes(changed)).await
     }
 
     /// Takes the membership change lock on the leader, and completes any leftover joint configuration.
@@ -242,18 +244,19 @@ impl Group {
 
     /// Fails unless this node is a running leader.
     fn require_leader(&self) -> Result<(), Unavailable> {
-        if self.stopping.get() || self.failure().is_some() {
+        if self.is_stopping.get() || self.failure().is_some() {
             return Err(self.stop_reason());
         }
         match self.raft.as_leader() {
             Ok(_leader) => Ok(()),
-            Err(forward) => Err(types::not_leader(&forward)),
+            Err(forward) => Err(types::not_leader_error(&forward)),
         }
     }
 
     /// Moves from a joint configuration to its new voter set.
     pub(super) async fn complete_joint(&self) -> Result<(), ChangeError> {
-        self.change(Changes::AddVoterIds(BTreeSet::new())).await
+        self.commit_change(Changes::AddVoterIds(BTreeSet::new()))
+            .await
     }
 
     async fn demote_locked(&self, id: u64, guard: &ChangeGuard) -> Result<(), ChangeError> {
@@ -262,7 +265,7 @@ impl Group {
             return invalid(format!("node {id} is not a member"));
         }
         if !members.voter_ids().any(|voter| voter == id) {
-            return self.confirm(&members).await;
+            return self.wait_membership_committed(&members).await;
         }
         let rest: BTreeSet<u64> = members.voter_ids().filter(|voter| *voter != id).collect();
         if rest.is_empty() {
@@ -275,7 +278,7 @@ impl Group {
             return Err(Unavailable::NotLeader { leader, address }.into());
         }
         self.require_reachable_quorum(rest).await?;
-        self.change(Changes::RemoveVoters([id].into())).await
+        self.commit_change(Changes::RemoveVoters([id].into())).await
     }
 
     pub(super) fn current_membership(&self) -> Arc<StoredMembership> {
@@ -287,9 +290,9 @@ impl Group {
     /// is enough whatever the clocks do, because a deposed leader cannot commit that change.
     ///
     /// # Errors
-    /// As [`read_lease`](Group::read_lease) and [`wait_applied`](Group::wait_applied).
-    pub async fn apply_committed(&self) -> Result<(), Unavailable> {
-        let index = self.read_lease().await?;
+    /// As [`lease_read_index`](Group::lease_read_index) and [`wait_applied`](Group::wait_applied).
+    pub async fn wait_committed_applied(&self) -> Result<(), Unavailable> {
+        let index = self.lease_read_index().await?;
         let timeout = Duration::from_millis(MEMBERSHIP_CHANGE_MS_MAX);
         self.wait_applied(index, Instant::now() + timeout).await
     }
@@ -301,17 +304,23 @@ impl Group {
         let metrics = metrics.borrow_watched();
         let members = match metrics.membership_config.log_id() {
             // Every log of the cluster begins with the bootstrap's entry.
-            Some(at) if at.index == 0 => &metrics.membership_config,
+            Some(log_id) if log_id.index == 0 => &metrics.membership_config,
             _ => &metrics.committed_membership_config,
         };
         members.get_node(&metrics.id).is_some_and(|node| {
-            !as_voter || node.leaves_for.is_some() || members.voter_ids().any(|id| id == metrics.id)
+            !as_voter
+                || node.split_target.is_some()
+                || members.voter_ids().any(|id| id == metrics.id)
         })
     }
 
-    /// Completes a change that `members` shows as made. An earlier attempt may have left that entry uncommitted.
-    async fn confirm(&self, members: &StoredMembership) -> Result<(), ChangeError> {
-        let is_committed = |current: &RaftMetrics<Types>| {
+    /// Waits for the commit of a change that `members` already shows. An earlier attempt may have left that entry
+    /// uncommitted.
+    async fn wait_membership_committed(
+        &self,
+        members: &StoredMembership,
+    ) -> Result<(), ChangeError> {
+        let is_committed = |current: &RaftMetrics<TypeConfig>| {
             (current.committed_membership_config.log_id() == members.log_id()).then_some(())
         };
         let deadline = Instant::now() + self.lease();
@@ -320,7 +329,7 @@ impl Group {
     }
 
     /// Commits a change, through a joint configuration if the voters change.
-    pub(super) async fn change(&self, changes: Changes) -> Result<(), ChangeError> {
+    pub(super) async fn commit_change(&self, changes: Changes) -> Result<(), ChangeError> {
         let before = *self.current_membership().log_id();
         let timeout = Duration::from_millis(MEMBERSHIP_CHANGE_MS_MAX);
         let change = self.raft.change_membership(changes, true);
@@ -338,9 +347,9 @@ impl Group {
     }
 }
 
-fn map_write_error(error: &ClientWriteError<Types>) -> ChangeError {
+fn map_write_error(error: &ClientWriteError<TypeConfig>) -> ChangeError {
     match error {
-        ClientWriteError::ForwardToLeader(forward) => types::not_leader(forward).into(),
+        ClientWriteError::ForwardToLeader(forward) => types::not_leader_error(forward).into(),
         ClientWriteError::LogEntryDiscarded(_) => Unavailable::Uncertain.into(),
         ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_)) => {
             Unavailable::Busy("another membership change is in progress").into()
@@ -355,15 +364,15 @@ fn check_witness_ratio(
 ) -> Result<(), ChangeError> {
     let voters = voters
         .iter()
-        .filter_map(|id| Some(members.get_node(id)?.member(*id)));
-    match too_many_witnesses(&voters.collect::<Vec<_>>()) {
+        .filter_map(|id| Some(members.get_node(id)?.to_member(*id)));
+    match witness_ratio_error(&voters.collect::<Vec<_>>()) {
         Some(reason) => invalid(reason),
         None => Ok(()),
     }
 }
 
 fn check_not_leaving(members: &StoredMembership, id: u64) -> Result<(), ChangeError> {
-    match members.get_node(&id).and_then(|node| node.leaves_for) {
+    match members.get_node(&id).and_then(|node| node.split_target) {
         Some(to) => invalid(format!("node {id} is leaving for group {}", to.group)),
         None => Ok(()),
     }
@@ -371,14 +380,14 @@ fn check_not_leaving(members: &StoredMembership, id: u64) -> Result<(), ChangeEr
 
 /// Two members at one address would be one node that votes twice.
 fn check_address_free(members: &StoredMembership, member: &Member) -> Result<(), ChangeError> {
-    match at_address(members, member) {
+    match other_member_at_address(members, member) {
         Some(id) => invalid(format!("{} is the address of node {id}", member.address)),
         None => Ok(()),
     }
 }
 
-/// The id of any other member recorded at `member`'s address.
-fn at_address(members: &StoredMembership, member: &Member) -> Option<u64> {
+/// The id of any other member recorded at `to_member`'s address.
+fn other_member_at_address(members: &StoredMembership, member: &Member) -> Option<u64> {
     let mut others = members.nodes().filter(|(id, _)| **id != member.id);
     let found = others.find(|(_, node)| node.addr == member.address);
     found.map(|(id, _)| *id)

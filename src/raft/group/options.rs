@@ -27,8 +27,8 @@ pub struct GroupOptions {
     /// office without responses from a quorum.
     pub election_ms_min: u64,
     pub election_ms_max: u64,
-    /// Whether this node votes and campaigns from the start; see [`may_vote`](super::Group::may_vote). A sole voter
-    /// always does.
+    /// Whether this node votes and campaigns from the start; see [`set_may_vote`](super::Group::set_may_vote). A sole
+    /// voter always does.
     pub may_vote: bool,
     /// This node is a witness, see [`Member::is_witness`].
     pub is_witness: bool,
@@ -59,7 +59,7 @@ impl GroupOptions {
     }
 
     /// Builds openraft's configuration. `may_campaign` enables elections from the start.
-    pub(super) fn config(&self, may_campaign: bool) -> Result<Arc<Config>, Fatal> {
+    pub(super) fn to_openraft_config(&self, may_campaign: bool) -> Result<Arc<Config>, Fatal> {
         let config = Config {
             cluster_name: "quorate".to_string(),
             heartbeat_interval: self.heartbeat_ms,
@@ -72,8 +72,8 @@ impl GroupOptions {
             quorum_loss_probe_interval: Some(2 * self.election_ms_max + self.election_ms_min),
             // A restarted leader must be re-elected, since only then does it learn the commit index.
             enable_leader_restore: Some(false),
-            // Below `high`, a machine crash takes acknowledged entries from a follower's log. The
-            // leader sends them again; until then that node must not vote, see `may_vote`.
+            // Below durability `high`, a machine crash can lose acknowledged entries from a follower's log. The leader
+            // sends them again; until then that node must not vote, see `set_may_vote`.
             allow_log_reversion: Some(true),
             // Keep the backoff short, so that it adds little to a returning follower's lag.
             backoff: self.backoff(),
@@ -83,8 +83,8 @@ impl GroupOptions {
             max_in_snapshot_log_to_keep: u64::MAX,
             max_payload_entries: REPLICATE_ENTRIES_MAX,
             api_channel_size: Some(PROPOSALS_QUEUED_MAX),
-            // The whole queue fits one batch, with the message that the core holds already: the parts
-            // of a large proposal are accepted or rejected together.
+            // One batch must fit the whole queue plus the message that openraft's core already holds, so that the
+            // fragments of a large proposal are accepted or rejected together.
             api_batch_capacity: PROPOSALS_QUEUED_MAX + 1,
             notification_channel_size: Some(RAFT_NOTIFICATIONS_QUEUED_MAX),
             state_machine_channel_size: Some(STATE_MACHINE_QUEUED_MAX),

@@ -36,7 +36,10 @@ impl Group {
     ///
     /// # Errors
     /// If the group stopped first.
-    pub async fn leadership_changed(&self, known: Leadership) -> Result<Leadership, Unavailable> {
+    pub async fn wait_leadership_change(
+        &self,
+        known: Leadership,
+    ) -> Result<Leadership, Unavailable> {
         let mut server = self.raft.server_metrics();
         loop {
             let current = self.leadership();
@@ -54,10 +57,11 @@ impl Group {
         let hint = self.leader_hint().map(|leader| leader.node_id);
         let id = hint.or(metrics.current_leader)?;
         let node = metrics.membership_config.get_node(&id)?;
-        Some(node.member(id))
+        Some(node.to_member(id))
     }
 
-    /// The group that [`leader`](Group::leader) leads. In a split, that changes before the fork entry arrives.
+    /// The id of the group that [`leader`](Group::leader) leads. In a split, it changes before the new group's first
+    /// entry arrives.
     pub fn leader_group(&self) -> u16 {
         let hinted = self.leader_hint().map(|leader| leader.term);
         group_of(hinted.unwrap_or_else(|| self.raft.metrics().borrow_watched().current_term))
@@ -104,7 +108,7 @@ impl Group {
     /// until it has caught up with a leader. Together with nodes that never had them, it could elect a leader that
     /// lacks them. It replicates and acknowledges as usual. A sole voter is exempt, since it has no one to catch up
     /// with.
-    pub fn may_vote(&self, allowed: bool) {
+    pub fn set_may_vote(&self, allowed: bool) {
         self.vote_state.may_vote.set(allowed);
         self.vote_state.vote_floor.set(None);
         self.update_candidacy();
@@ -115,21 +119,21 @@ impl Group {
     /// `end` must be the largest [`log_end`](Group::log_end) of all known voters, each queried after this node started.
     /// A log that reaches it has every surviving entry. Without this, a group whose unaffected nodes are not a quorum
     /// (all lost power, or one of two did) would wait forever for a leader.
-    pub fn may_vote_for(&self, end: Option<Position>) {
+    pub fn set_vote_floor(&self, end: Option<Position>) {
         if self.vote_state.may_vote.get() {
             return;
         }
         let Some(end) = end.map(LogId::from) else {
-            return self.may_vote(true);
+            return self.set_may_vote(true);
         };
         self.vote_state.vote_floor.set(Some(end));
         let group = self.clone();
         drop(Glommio::spawn(async move {
             let mut data = group.raft.data_metrics();
-            // A later call to `may_vote` or `may_vote_for` ends this task.
+            // A later call to `set_may_vote` or `set_vote_floor` ends this task.
             while group.vote_state.vote_floor.get() == Some(end) {
                 if data.borrow_watched().last_log >= Some(end) {
-                    return group.may_vote(true);
+                    return group.set_may_vote(true);
                 }
                 if data.changed().await.is_err() {
                     return;
@@ -138,7 +142,7 @@ impl Group {
         }));
     }
 
-    /// Whether this node is a voter that votes for no candidate, see [`may_vote`](Group::may_vote).
+    /// Whether this node is a voter that votes for no candidate, see [`set_may_vote`](Group::set_may_vote).
     pub fn withholds_vote(&self) -> bool {
         let state = &self.vote_state;
         if state.may_vote.get() || state.vote_floor.get().is_some() || self.is_sole_voter() {
@@ -157,8 +161,8 @@ impl Group {
         data.last_log.map(Position::from)
     }
 
-    /// Whether this node votes normally and may become leader; see [`may_vote`](Group::may_vote). Also false for one
-    /// lease after a restart.
+    /// Whether this node votes normally and may become leader; see [`set_may_vote`](Group::set_may_vote). Also false
+    /// for one lease after a restart.
     pub fn is_voting(&self) -> bool {
         self.vote_state.is_voting()
     }

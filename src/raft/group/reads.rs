@@ -21,9 +21,9 @@ use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::metrics::RaftMetrics;
 
 use crate::base::error::Unavailable;
-use crate::raft::peers::Mark;
+use crate::raft::peers::SendWatermark;
 use crate::raft::runtime::Glommio;
-use crate::raft::types::{self, Types};
+use crate::raft::types::{self, TypeConfig};
 
 use super::{CurrentVote, Group};
 
@@ -52,7 +52,7 @@ impl Group {
     ) -> Result<u64, Unavailable> {
         match self.single_node_index() {
             Some(index) => Ok(index),
-            None => self.read_round(requester).await,
+            None => self.quorum_read_index(requester).await,
         }
     }
 
@@ -64,7 +64,7 @@ impl Group {
     ///
     /// # Errors
     /// As [`read_index`](Group::read_index); [`Unavailable::NoLeader`] immediately if the lease has expired.
-    pub async fn read_lease(&self) -> Result<u64, Unavailable> {
+    pub async fn lease_read_index(&self) -> Result<u64, Unavailable> {
         #[cfg(feature = "sim")]
         if crate::rt::sim::has_bug(crate::rt::sim::Bug::LeaseNeverExpires)
             && self.is_leader()
@@ -74,7 +74,7 @@ impl Group {
         }
         match self.single_node_index() {
             Some(index) => Ok(index),
-            None if self.started_transfer_this_term() => self.read_round(None).await,
+            None if self.started_transfer_this_term() => self.quorum_read_index(None).await,
             None if !self.holds_lease() => Err(Unavailable::NoLeader),
             None => self.linearize(ReadPolicy::LeaseRead).await,
         }
@@ -95,7 +95,7 @@ impl Group {
         if self.applied_index() >= Some(index) {
             return Ok(());
         }
-        let applied = |current: &RaftMetrics<Types>| {
+        let applied = |current: &RaftMetrics<TypeConfig>| {
             let applied = current.last_applied.map(|id| id.index);
             (applied >= Some(index)).then_some(())
         };
@@ -106,7 +106,7 @@ impl Group {
     /// Whether a quorum is still bound by its promise not to vote for another node.
     fn holds_lease(&self) -> bool {
         let acks = &self.vote_state.acks;
-        self.is_quorum(|voter| self.vote_state.is_promised(acks.last_acked(voter)))
+        self.is_quorum(|voter| self.vote_state.is_lease_valid(acks.last_acked_at(voter)))
     }
 
     /// Confirms leadership with a quorum. openraft runs the round but may consider it complete too early, so the result
@@ -116,8 +116,11 @@ impl Group {
     /// A quorum that accepted this leader's requests after the call cannot have elected another one before it.
     ///
     /// [`AckTracker`]: crate::raft::peers::AckTracker
-    async fn read_round(&self, requester: Option<(u64, CurrentVote)>) -> Result<u64, Unavailable> {
-        if let Some(index) = self.quick_round(requester).await {
+    async fn quorum_read_index(
+        &self,
+        requester: Option<(u64, CurrentVote)>,
+    ) -> Result<u64, Unavailable> {
+        if let Some(index) = self.try_fast_read_index(requester).await {
             return Ok(index);
         }
         let mark = self.vote_state.acks.mark();
@@ -130,7 +133,7 @@ impl Group {
         Ok(index)
     }
 
-    async fn wait_confirmed(&self, mark: Mark) -> Result<(), Unavailable> {
+    async fn wait_confirmed(&self, mark: SendWatermark) -> Result<(), Unavailable> {
         let mut updates = self.vote_state.acks.subscribe();
         let mut server = self.raft.server_metrics();
         while !self.is_confirmed(mark) {
@@ -146,7 +149,7 @@ impl Group {
     }
 
     /// Whether a quorum has acknowledged requests sent after `mark`.
-    fn is_confirmed(&self, mark: Mark) -> bool {
+    fn is_confirmed(&self, mark: SendWatermark) -> bool {
         #[cfg(feature = "sim")]
         if crate::rt::sim::has_bug(crate::rt::sim::Bug::TrustStaleResponses) {
             return true;
@@ -178,7 +181,7 @@ impl Group {
         let linearizer = linearizer.map_err(|error| match error {
             RaftError::Fatal(fatal) => self.map_fatal(&fatal),
             RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)) => {
-                types::not_leader(&forward)
+                types::not_leader_error(&forward)
             }
             RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)) => Unavailable::NoLeader,
         })?;
@@ -202,7 +205,7 @@ impl Group {
     pub(super) async fn watch_until<T>(
         &self,
         deadline: Instant,
-        mut ready: impl FnMut(&RaftMetrics<Types>) -> Option<T>,
+        mut ready: impl FnMut(&RaftMetrics<TypeConfig>) -> Option<T>,
     ) -> Result<Option<T>, Unavailable> {
         let mut metrics = self.raft.metrics();
         let watched = async {

@@ -20,7 +20,7 @@ use openraft::metrics::RaftMetrics;
 use crate::base::limits::{
     CHECKPOINT_REGISTER_TIMEOUT_MS, FOLLOWER_REACHABLE_LEASES, LAGGING_CHECKPOINTS_MAX,
 };
-use crate::raft::types::Types;
+use crate::raft::types::TypeConfig;
 use crate::rt;
 
 use super::Group;
@@ -29,9 +29,9 @@ use super::Group;
 #[derive(Default)]
 pub(super) struct Retention {
     /// The last indexes of recent checkpoints, as many as a follower may lag.
-    ends: RefCell<VecDeque<u64>>,
+    checkpoint_indexes: RefCell<VecDeque<u64>>,
     /// The number of completed checkpoints.
-    completed: Cell<u64>,
+    completed_count: Cell<u64>,
     /// A task of [`Group::reclaim_log`] is running.
     is_reclaiming: Cell<bool>,
 }
@@ -44,13 +44,13 @@ struct PurgeBounds {
     /// The log is purged up to here even if a follower needs it.
     floor: u64,
     /// The checkpoint's sequence number.
-    number: u64,
+    sequence: u64,
 }
 
 impl Retention {
     /// Records a completed checkpoint that ends at `index`.
-    fn complete(&self, index: u64) -> PurgeBounds {
-        let mut ends = self.ends.borrow_mut();
+    fn record_checkpoint(&self, index: u64) -> PurgeBounds {
+        let mut ends = self.checkpoint_indexes.borrow_mut();
         // A repeated checkpoint of the same state does not count against lagging followers.
         if ends.back() != Some(&index) {
             ends.push_back(index);
@@ -59,17 +59,17 @@ impl Retention {
             true => ends.pop_front().unwrap_or(0),
             false => 0,
         };
-        let number = self.completed.get() + 1;
-        self.completed.set(number);
+        let sequence = self.completed_count.get() + 1;
+        self.completed_count.set(sequence);
         PurgeBounds {
             index,
             floor,
-            number,
+            sequence,
         }
     }
 
-    fn is_newest(&self, one: PurgeBounds) -> bool {
-        self.completed.get() == one.number
+    fn is_newest(&self, bounds: PurgeBounds) -> bool {
+        self.completed_count.get() == bounds.sequence
     }
 }
 
@@ -77,15 +77,16 @@ impl Group {
     /// Starts purging the log up to `index`, the end of a checkpoint, in the background. Entries that followers need
     /// are kept.
     pub(super) async fn start_purge(&self, index: u64) {
-        let completed = self.vote_state.retention.complete(index);
-        self.await_known(index).await;
+        let completed = self.vote_state.retention.record_checkpoint(index);
+        self.wait_checkpoint_registered(index).await;
         let group = self.clone();
         rt::spawn(async move { group.purge_gradually(completed).await });
     }
 
-    /// Waits, for a limited time, until openraft knows of a checkpoint up to `index`: it purges nothing beyond.
-    async fn await_known(&self, index: u64) {
-        let known = |current: &RaftMetrics<Types>| {
+    /// Waits, for a limited time, until openraft knows of a checkpoint up to `index`. openraft does not purge past its
+    /// known checkpoint.
+    async fn wait_checkpoint_registered(&self, index: u64) {
+        let known = |current: &RaftMetrics<TypeConfig>| {
             let end = current.snapshot.as_ref().map(|end| end.index);
             (end >= Some(index)).then_some(())
         };
@@ -103,11 +104,12 @@ impl Group {
         if log.purged().is_some_and(|purged| purged.index >= end.index) {
             return;
         }
-        // A core that waits for appends to save a vote would purge only after them, and they wait for the purge.
+        // Purge directly to break a deadlock: openraft's core waits for appends before it saves a vote, the appends
+        // wait for disk space, and only the core would purge.
         if self.is_core_stuck() && log.last().is_some_and(|last| last.index >= end.index) {
             let group = self.clone();
             rt::spawn(async move {
-                group.pending.removals.update(|count| count + 1);
+                group.pending_io.removal_count.update(|count| count + 1);
                 if let Err(error) = log.purge(end).await {
                     group.proposals.poison(&error);
                 }
@@ -124,23 +126,25 @@ impl Group {
 
     /// Returns when openraft has purged the log up to the newest checkpoint, or has stopped.
     async fn purge_to_checkpoint(&self) -> Option<()> {
-        while !self.stopping.get() {
+        while !self.is_stopping.get() {
             let index = self.applier.checkpoint()?.position.index;
             self.raft.trigger().snapshot().await.ok()?;
-            self.await_known(index).await;
+            self.wait_checkpoint_registered(index).await;
             self.raft.trigger().purge_log(index).await.ok()?;
-            let purged = |current: &RaftMetrics<Types>| current.purged.map(|purged| purged.index);
+            let purged =
+                |current: &RaftMetrics<TypeConfig>| current.purged.map(|purged| purged.index);
             let is_done =
-                |current: &RaftMetrics<Types>| (purged(current) >= Some(index)).then_some(());
+                |current: &RaftMetrics<TypeConfig>| (purged(current) >= Some(index)).then_some(());
             let deadline = Instant::now() + self.lease();
             self.watch_until(deadline, is_done).await.ok()?;
             let known = purged(&self.raft.metrics().borrow_watched());
             if known >= Some(self.applier.checkpoint()?.position.index) {
                 break;
             }
-            // Elected before it learned of a purge, openraft would try forever to replicate purged entries.
+            // If this node was elected before openraft learned of a direct purge, it would try forever to replicate the
+            // purged entries.
             let actual = self.log.upgrade()?.purged().map(|purged| purged.index);
-            if known < actual && self.is_leader() && !self.pending.is_blocked() {
+            if known < actual && self.is_leader() && !self.pending_io.is_blocked() {
                 self.transfer(None).await.ok();
             }
         }
@@ -153,7 +157,7 @@ impl Group {
         let PurgeBounds { index, floor, .. } = checkpoint;
         let is_newest = || self.vote_state.retention.is_newest(checkpoint);
         let mut purged = 0;
-        while is_newest() && !self.stopping.get() {
+        while is_newest() && !self.is_stopping.get() {
             let upto = index.min(self.min_matched_index()).max(floor);
             // If the group has stopped meanwhile, nothing is purged, but the checkpoint is valid.
             if upto > purged && self.raft.trigger().purge_log(upto).await.is_err() {
@@ -188,7 +192,7 @@ mod tests {
     #[test]
     fn retention_is_limited_to_a_few_checkpoints() {
         let retention = Retention::default();
-        let floor = |end| retention.complete(end).floor;
+        let floor = |end| retention.record_checkpoint(end).floor;
         let floors: Vec<u64> = (1..=8).map(|end| floor(end * 10)).collect();
         assert_eq!(floors, [0, 0, 0, 0, 10, 20, 30, 40]);
     }
@@ -196,10 +200,10 @@ mod tests {
     #[test]
     fn repeated_checkpoints_at_one_index_do_not_raise_the_floor() {
         let retention = Retention::default();
-        let all: Vec<PurgeBounds> = (0..9).map(|_| retention.complete(10)).collect();
-        assert!(all.iter().all(|one| one.floor == 0), "{all:?}");
+        let all: Vec<PurgeBounds> = (0..9).map(|_| retention.record_checkpoint(10)).collect();
+        assert!(all.iter().all(|bounds| bounds.floor == 0), "{all:?}");
         // Only one purge task stays active, even if the indexes are equal.
-        let newest = all.iter().filter(|one| retention.is_newest(**one));
+        let newest = all.iter().filter(|bounds| retention.is_newest(**bounds));
         assert_eq!(newest.count(), 1);
     }
 }

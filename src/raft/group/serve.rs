@@ -10,8 +10,8 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 
-use crate::raft::lineage::hide_later_group;
-use crate::raft::types::{LogId, Types, Vote};
+use crate::raft::lineage::check_vote_visible;
+use crate::raft::types::{LogId, TypeConfig, Vote};
 
 use super::Group;
 use super::split::FORK_POLL;
@@ -20,16 +20,17 @@ impl Group {
     /// Handles a leader's entries or heartbeat.
     pub(in crate::raft) async fn handle_append(
         &self,
-        mut request: AppendEntriesRequest<Types>,
-    ) -> io::Result<AppendEntriesResponse<Types>> {
+        mut request: AppendEntriesRequest<TypeConfig>,
+    ) -> io::Result<AppendEntriesResponse<TypeConfig>> {
         let vote = request.vote;
-        // openraft notes the commit index even of a request that it rejects, and would pass the old group's on.
-        if let Some(local_vote) = self.voters.saved_vote() {
-            hide_later_group(vote, local_vote)?;
+        // openraft records the commit index even of a request that it rejects. After a split, it would propagate the
+        // old group's commit index to the new group.
+        if let Some(local_vote) = self.voter_client.saved_vote() {
+            check_vote_visible(vote, local_vote)?;
         }
         self.reject_if_diverged(&request)?;
-        let stopped_at = self.stop_at_split(&mut request);
-        if self.pending.is_blocked() {
+        let stopped_at = self.truncate_at_split(&mut request);
+        if self.pending_io.is_blocked() {
             self.record_leader_hint(vote);
             self.reject_if_stuck()?;
         }
@@ -43,7 +44,7 @@ impl Group {
             self.assert_written(vote, last);
         }
         match response {
-            AppendEntriesResponse::HigherVote(local_vote) => hide_later_group(vote, local_vote)?,
+            AppendEntriesResponse::HigherVote(local_vote) => check_vote_visible(vote, local_vote)?,
             _ => self.record_leader_contact(),
         }
         if stopped_at.is_some() && matches!(response, AppendEntriesResponse::Success) {
@@ -56,7 +57,7 @@ impl Group {
 
     /// Rejects entries that would replace applied ones. A learner can receive such entries if it survived a crash in
     /// which all voters lost unsynced entries; openraft would skip them as already known.
-    fn reject_if_diverged(&self, request: &AppendEntriesRequest<Types>) -> io::Result<()> {
+    fn reject_if_diverged(&self, request: &AppendEntriesRequest<TypeConfig>) -> io::Result<()> {
         let Some(committed) = self.raft.metrics().borrow_watched().local_committed else {
             return Ok(());
         };
@@ -81,7 +82,7 @@ impl Group {
             return;
         }
         assert!(
-            !self.pending.is_writing(vote, last) || self.is_in_checkpoint(last),
+            !self.pending_io.is_writing(vote, last) || self.is_in_checkpoint(last),
             "entry {last} was about to be acknowledged before it was written"
         );
     }
@@ -97,15 +98,15 @@ impl Group {
     /// If this node must not respond to the candidate.
     pub(in crate::raft) async fn handle_vote(
         &self,
-        request: VoteRequest<Types>,
-    ) -> io::Result<VoteResponse<Types>> {
-        self.fork_for(&request).await?;
-        self.check_may_vote(self.vote_state.votes_for(request.last_log_id))?;
+        request: VoteRequest<TypeConfig>,
+    ) -> io::Result<VoteResponse<TypeConfig>> {
+        self.fork_before_voting(&request).await?;
+        self.check_may_vote(self.vote_state.accepts_candidate(request.last_log_id))?;
         #[cfg(feature = "sim")]
-        let request = crate::raft::probe::vote_request(request);
+        let request = crate::raft::probe::inject_vote_bug(request);
         let candidate = request.vote;
         let response = self.raft.vote(request).await.map_err(to_io_error)?;
-        hide_later_group(candidate, response.vote)?;
+        check_vote_visible(candidate, response.vote)?;
         #[cfg(feature = "sim")]
         if response.vote_granted {
             crate::raft::probe::report_ack(response.vote, None);
@@ -119,15 +120,15 @@ impl Group {
     /// If this node must not respond to the candidate.
     pub(in crate::raft) async fn handle_pre_vote(
         &self,
-        request: VoteRequest<Types>,
-    ) -> io::Result<VoteResponse<Types>> {
-        self.fork_for(&request).await?;
-        self.check_may_vote(self.vote_state.votes_for(request.last_log_id))?;
+        request: VoteRequest<TypeConfig>,
+    ) -> io::Result<VoteResponse<TypeConfig>> {
+        self.fork_before_voting(&request).await?;
+        self.check_may_vote(self.vote_state.accepts_candidate(request.last_log_id))?;
         #[cfg(feature = "sim")]
-        let request = crate::raft::probe::vote_request(request);
+        let request = crate::raft::probe::inject_vote_bug(request);
         let candidate = request.vote;
         let response = self.raft.pre_vote(request).await.map_err(to_io_error)?;
-        hide_later_group(candidate, response.vote)?;
+        check_vote_visible(candidate, response.vote)?;
         Ok(response)
     }
 
@@ -137,8 +138,8 @@ impl Group {
     /// If this node is stalled or stopped, or is the target and declines.
     pub(in crate::raft) async fn handle_transfer(
         &self,
-        request: TransferLeaderRequest<Types>,
-    ) -> io::Result<TransferLeaderResponse<Types>> {
+        request: TransferLeaderRequest<TypeConfig>,
+    ) -> io::Result<TransferLeaderResponse<TypeConfig>> {
         self.reject_if_stuck()?;
         if request.to_node_id() == self.raft.node_id() {
             self.check_may_vote(self.would_lead())?;

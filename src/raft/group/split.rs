@@ -1,7 +1,7 @@
 //! A group splits: some of its learners become a group of their own, without a restart. See `lineage.rs` for the log.
 //!
 //! 1. The leader appends the split entry.
-//! 2. A learner that it names accepts nothing after it from the old group.
+//! 2. A learner that the split entry names accepts no later entry from the old group.
 //! 3. Once the learner knows the entry to be committed, it *forks*: it hands openraft the fork entry, as if a leader of
 //!    the new group had sent it, and then that leader's transfer to the voter with the lowest id.
 //!
@@ -19,9 +19,9 @@ use openraft::raft::{
 };
 use openraft::{AsyncRuntime, ChangeMembers, EntryPayload};
 
-use crate::raft::lineage::{self, Destination, epoch_of, group_of};
+use crate::raft::lineage::{self, SplitTarget, epoch_of, group_of};
 use crate::raft::runtime::Glommio;
-use crate::raft::types::{Entry, LogId, Membership, Node, Types, Vote};
+use crate::raft::types::{Entry, LogId, Membership, Node, TypeConfig, Vote};
 
 use super::Group;
 use super::membership::{ChangeError, invalid};
@@ -34,7 +34,7 @@ pub(super) const FORK_POLL: Duration = Duration::from_millis(2);
 #[derive(Default)]
 pub(super) struct SplitState {
     /// Every split entry naming this node that its log may hold, with the new group.
-    stops: RefCell<Vec<(LogId, u16)>>,
+    split_entries: RefCell<Vec<(LogId, u16)>>,
     is_forking: Cell<bool>,
 }
 
@@ -42,26 +42,26 @@ impl Group {
     /// The id of this group; 0 before the first split, or if this node is not a member yet.
     pub fn id(&self) -> u16 {
         let metrics = self.raft.metrics();
-        let at = *metrics.borrow_watched().membership_config.log_id();
-        at.map_or(0, |at| group_of(at.leader_id.term))
+        let log_id = *metrics.borrow_watched().membership_config.log_id();
+        log_id.map_or(0, |log_id| group_of(log_id.leader_id.term))
     }
 
     /// The epoch of this group, by the same membership entry as its id.
     pub fn epoch(&self) -> u32 {
-        let at = *self.current_membership().log_id();
-        at.map_or(0, |at| epoch_of(at.leader_id.term))
+        let log_id = *self.current_membership().log_id();
+        log_id.map_or(0, |log_id| epoch_of(log_id.leader_id.term))
     }
 
     /// Whether the membership is still the one that the cluster was bootstrapped with.
     pub fn has_initial_members(&self) -> bool {
         self.current_membership()
             .log_id()
-            .is_some_and(|at| at.index == 0)
+            .is_some_and(|log_id| log_id.index == 0)
     }
 
     /// The new group of the members that are marked as leaving.
-    pub fn split_in_progress(&self) -> Option<Destination> {
-        lineage::leaving_group(self.current_membership().membership())
+    pub fn split_in_progress(&self) -> Option<SplitTarget> {
+        lineage::split_target(self.current_membership().membership())
     }
 
     /// Whether a split entry marks this node as leaving, and it has not forked yet.
@@ -75,11 +75,11 @@ impl Group {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let node = metrics.membership_config.get_node(&id);
-        node.is_some_and(|node| node.leaves_for.is_none())
+        node.is_some_and(|node| node.split_target.is_none())
     }
 
     /// Splits off the learners `ids` as the voters of `group`, and resolves once that is committed. For `epoch`, see
-    /// [`Destination`]. Whatever the result, [`Group::replicates_to`] reflects it by then.
+    /// [`SplitTarget`]. Whatever the result, [`Group::replicates_to`] reflects it by then.
     ///
     /// # Errors
     /// [`ChangeError::Invalid`] if one of them is not a learner with data, or another split is in progress.
@@ -91,7 +91,7 @@ impl Group {
     ) -> Result<(), ChangeError> {
         let _guard = self.start_change().await?;
         let members = self.current_membership();
-        if lineage::leaving_group(members.membership()).is_some() {
+        if lineage::split_target(members.membership()).is_some() {
             return invalid("another split is in progress");
         }
         if group <= self.id() || epoch.is_some_and(|epoch| epoch <= self.epoch()) {
@@ -105,12 +105,12 @@ impl Group {
                 return invalid(format!("node {id} is not a learner with data"));
             };
             let node = Node {
-                leaves_for: Some(Destination { group, epoch }),
+                split_target: Some(SplitTarget { group, epoch }),
                 ..node.clone()
             };
             marked.insert(*id, node);
         }
-        let changed = self.change(ChangeMembers::SetNodes(marked)).await;
+        let changed = self.commit_change(ChangeMembers::SetNodes(marked)).await;
         self.wait_for_membership_metrics().await;
         changed
     }
@@ -120,10 +120,10 @@ impl Group {
         let query = self
             .raft
             .with_raft_state(|state| *state.membership_state.effective().log_id());
-        if let Ok(at) = query.await {
+        if let Ok(log_id) = query.await {
             let wait = self.raft.wait(Some(self.lease()));
             let published = wait.metrics(
-                |current| *current.membership_config.log_id() >= at,
+                |current| *current.membership_config.log_id() >= log_id,
                 "membership",
             );
             // A later leader may have truncated it.
@@ -137,30 +137,34 @@ impl Group {
             let effective = state.membership_state.effective();
             (*effective.log_id(), effective.membership().clone())
         });
-        if let Ok((Some(at), membership)) = query.await
+        if let Ok((Some(log_id), membership)) = query.await
             && let Some(to) = self.destination(&membership)
         {
             self.vote_state
-                .splitting
-                .stops
-                .replace(vec![(at, to.group)]);
+                .split_state
+                .split_entries
+                .replace(vec![(log_id, to.group)]);
         }
     }
 
     /// The group that this node leaves for according to `membership`.
-    fn destination(&self, membership: &Membership) -> Option<Destination> {
-        membership.get_node(self.raft.node_id())?.leaves_for
+    fn destination(&self, membership: &Membership) -> Option<SplitTarget> {
+        membership.get_node(self.raft.node_id())?.split_target
     }
 
-    /// Removes what follows a split entry naming this node from an append of the old group. Returns that entry if
+    /// Truncates an append request from the old group after a split entry that names this node. Returns that entry if
     /// anything was removed.
-    pub(super) fn stop_at_split(&self, request: &mut AppendEntriesRequest<Types>) -> Option<LogId> {
+    pub(super) fn truncate_at_split(
+        &self,
+        request: &mut AppendEntriesRequest<TypeConfig>,
+    ) -> Option<LogId> {
         let sender = group_of(request.vote.leader_id.term);
-        let mut stops = self.vote_state.splitting.stops.borrow_mut();
-        let follows =
-            |(at, group): &&(LogId, u16)| Some(*at) == request.prev_log_id && *group > sender;
+        let mut stops = self.vote_state.split_state.split_entries.borrow_mut();
+        let follows = |(log_id, group): &&(LogId, u16)| {
+            Some(*log_id) == request.prev_log_id && *group > sender
+        };
         let (stop, kept) = match stops.iter().find(follows) {
-            Some((at, _)) => (*at, 0),
+            Some((log_id, _)) => (*log_id, 0),
             None => {
                 let names_this = |(index, entry): (usize, &Entry)| match &entry.payload {
                     EntryPayload::Membership(membership) => {
@@ -196,14 +200,15 @@ impl Group {
         Some((split, fork))
     }
 
-    /// Forks if the split entry is known to be committed: openraft says so, or an earlier fork has saved its vote.
+    /// Forks if the split entry is known to be committed: openraft reports that, or an earlier attempt has saved the
+    /// fork's vote.
     pub(super) fn fork_when_committed(&self) {
         let Some((split, fork)) = self.pending_fork() else {
             return;
         };
         let server = self.raft.server_metrics();
         let committed = *server.borrow_watched().committed_membership_config.log_id();
-        let voted = self.voters.saved_vote().map(|vote| vote.leader_id);
+        let voted = self.voter_client.saved_vote().map(|vote| vote.leader_id);
         let is_due = committed == Some(split) || voted == Some(fork.log_id.leader_id);
         #[cfg(feature = "sim")]
         let is_due = is_due || crate::rt::sim::has_bug(crate::rt::sim::Bug::ForkBeforeCommit);
@@ -213,18 +218,19 @@ impl Group {
     }
 
     fn fork(&self, split: LogId, fork: Entry) {
-        if self.vote_state.splitting.is_forking.replace(true) {
+        if self.vote_state.split_state.is_forking.replace(true) {
             return;
         }
         crate::rt::failpoint("fork");
         let group = self.clone();
         drop(Glommio::spawn(async move {
             group.append_fork(split, fork).await;
-            group.vote_state.splitting.is_forking.set(false);
+            group.vote_state.split_state.is_forking.set(false);
         }));
     }
 
-    /// `None` if the group has stopped, or the new group has a leader already, which sends the entry.
+    /// Appends the fork entry and triggers the first election. Returns `None` if the group has stopped, or if the new
+    /// group already has a leader, which then sends the entry.
     async fn append_fork(&self, split: LogId, fork: Entry) -> Option<()> {
         let EntryPayload::Membership(membership) = &fork.payload else {
             return None;
@@ -254,18 +260,21 @@ impl Group {
     }
 
     /// Prepares for the vote request of a candidate whose log ends with a fork entry. Only a node that has forked may
-    /// grant it. Otherwise it would stop listening to the old group, and have nobody to get the split entry from if
-    /// the candidate is lost.
+    /// grant the vote. Any other node would stop accepting the old group's entries, and could never get the split entry
+    /// if the candidate failed.
     ///
     /// # Errors
     /// If this node has not forked in time.
-    pub(super) async fn fork_for(&self, request: &VoteRequest<Types>) -> io::Result<()> {
+    pub(super) async fn fork_before_voting(
+        &self,
+        request: &VoteRequest<TypeConfig>,
+    ) -> io::Result<()> {
         let last = request.last_log_id;
         let Some(last) = last.filter(|last| lineage::is_fork(last.leader_id.node_id)) else {
             return Ok(());
         };
         let deadline = Instant::now() + FORK_WAIT;
-        let voted = || self.voters.saved_vote().map(|vote| vote.leader_id);
+        let voted = || self.voter_client.saved_vote().map(|vote| vote.leader_id);
         while voted() < Some(last.leader_id) {
             if Instant::now() > deadline {
                 return Err(io::Error::other("this node has not reached the split"));

@@ -21,7 +21,7 @@ use super::Group;
 impl Group {
     /// Whether no pending write to the log or the vote store has completed for [`DISK_STALL_MS`].
     pub fn is_disk_stalled(&self) -> bool {
-        self.pending.stalled_for() > Duration::from_millis(DISK_STALL_MS)
+        self.pending_io.stalled_for() > Duration::from_millis(DISK_STALL_MS)
     }
 
     /// Whether openraft's core waits for a disk that is full or stalled.
@@ -32,7 +32,7 @@ impl Group {
                 .and_then(|log| log.disk_full_reason())
                 .is_some()
         };
-        self.pending.is_blocked() && (self.is_disk_stalled() || is_full())
+        self.pending_io.is_blocked() && (self.is_disk_stalled() || is_full())
     }
 
     /// # Errors
@@ -47,7 +47,7 @@ impl Group {
     /// Records the sender of an append or heartbeat that the core cannot handle now.
     pub(super) fn record_leader_hint(&self, vote: Vote) {
         let known = self.vote_state.leader_hint.get().map(|(vote, _)| vote);
-        if Some(vote) >= known && Some(vote) >= self.voters.saved_vote() {
+        if Some(vote) >= known && Some(vote) >= self.voter_client.saved_vote() {
             self.vote_state
                 .leader_hint
                 .set(Some((vote, Instant::now())));
@@ -72,7 +72,7 @@ impl Group {
             match Glommio::timeout(self.lease() / 8, &mut shutdown).await {
                 Ok(Ok(())) => return,
                 Ok(Err(error)) => return tracing::warn!("raft did not stop cleanly: {error}"),
-                Err(_elapsed) if self.is_core_stuck() => self.pending.abort(),
+                Err(_elapsed) if self.is_core_stuck() => self.pending_io.abort(),
                 Err(_elapsed) => {}
             }
         }

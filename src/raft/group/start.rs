@@ -11,15 +11,15 @@ use openraft::{AsyncRuntime, EntryPayload, Raft};
 
 use crate::base::error::Fatal;
 use crate::raft::applier::{Applier, VoteStore};
-use crate::raft::machine::Machine;
 use crate::raft::peers::{Addresses, Network, Peers};
 use crate::raft::proposals::Proposals;
 use crate::raft::runtime::Glommio;
+use crate::raft::state_machine::StateMachine;
 use crate::raft::store::LogStore;
 use crate::raft::types::{self, Entry, Membership, Node};
 use crate::storage::log::{Log, Position, Record};
 
-use super::confirm_leader::Voters;
+use super::confirm_leader::VoterClient;
 use super::vote_state::VoteState;
 use super::{Group, GroupOptions, Member};
 
@@ -43,7 +43,7 @@ impl Group {
         let proposals = Proposals::new(applier.clone());
         let is_witness = options.is_witness;
         let store = LogStore::open(log.clone(), votes, proposals.clone(), is_witness).await;
-        let store = store.map_err(|error| corrupt("the vote", &error))?;
+        let store = store.map_err(|error| corruption_error("the vote", &error))?;
         let empty = check_no_gap(&*log, &*applier)?;
         if empty && !options.initial_voters.is_empty() {
             if store.vote().is_some() {
@@ -54,25 +54,25 @@ impl Group {
             let written = write_membership(&*log, first, &options.initial_voters).await;
             written.map_err(|error| Fatal::Setup(format!("cannot write the log: {error}")))?;
         }
-        let machine = Machine::open(applier.clone(), proposals.clone())
-            .map_err(|error| corrupt("the checkpoint's membership", &error))?;
+        let machine = StateMachine::open(applier.clone(), proposals.clone())
+            .map_err(|error| corruption_error("the checkpoint's membership", &error))?;
 
         let has_voted = store.vote().is_some();
         let term = store.vote().map_or(0, |vote| vote.leader_id.term);
         let vote_state = VoteState::new(&options, has_voted, term);
-        let config = options.config(vote_state.is_voting() && !is_witness)?;
+        let config = options.to_openraft_config(vote_state.is_voting() && !is_witness)?;
         let addresses = Addresses::default();
-        let voters = Voters::new(peers.clone(), addresses.clone(), store.saved_vote());
+        let voter_client = VoterClient::new(peers.clone(), addresses.clone(), store.saved_vote());
         let network = Network {
             peers,
             addresses: addresses.clone(),
             acks: vote_state.acks.clone(),
             in_sync: vote_state.in_sync.clone(),
         };
-        let (log, pending) = (Rc::downgrade(&log), store.pending());
+        let (log, pending_io) = (Rc::downgrade(&log), store.pending_io());
         let raft = Raft::new(options.node_id, config, network, store, machine).await;
         let raft = raft.map_err(|fatal| match fatal {
-            RaftFatal::StorageError(error) => corrupt("the log", &error),
+            RaftFatal::StorageError(error) => corruption_error("the log", &error),
             other => Fatal::Setup(format!("cannot start raft: {other}")),
         })?;
         vote_state.in_sync.start(raft.metrics(), log.clone());
@@ -81,14 +81,14 @@ impl Group {
             applier,
             proposals,
             log,
-            pending,
-            stopping: Rc::new(Cell::new(false)),
+            pending_io,
+            is_stopping: Rc::new(Cell::new(false)),
             vote_state,
-            voters,
+            voter_client,
         };
         group.restore_split().await;
         group.elect_if_sole_voter().await;
-        group.watch(addresses);
+        group.spawn_watcher(addresses);
         Ok(group)
     }
 
@@ -117,7 +117,7 @@ impl Group {
     }
 }
 
-fn corrupt(what: &str, error: &dyn std::fmt::Display) -> Fatal {
+fn corruption_error(what: &str, error: &dyn std::fmt::Display) -> Fatal {
     Fatal::Corrupt {
         what: format!("{what}: {error}"),
     }
@@ -137,7 +137,7 @@ fn check_no_gap(log: &dyn Log, applier: &dyn Applier) -> Result<bool, Fatal> {
     Ok(log.last().is_none() && purged.is_none() && checkpoint.is_none())
 }
 
-/// Writes and syncs the membership entry that starts a group with `voters`. At index 0 it is identical on every voter,
+/// Writes and syncs the membership entry that starts a group with `voter_client`. At index 0 it is identical on every voter,
 /// so their logs agree.
 pub(in crate::raft) async fn write_membership(
     log: &dyn Log,
@@ -152,7 +152,7 @@ pub(in crate::raft) async fn write_membership(
         log_id: position.into(),
         payload: EntryPayload::Membership(membership),
     };
-    append(log, vec![types::record(entry)]).await
+    append(log, vec![types::entry_to_record(entry)]).await
 }
 
 /// Appends to the log of a group that is not running.

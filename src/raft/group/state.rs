@@ -8,7 +8,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use crate::raft::lineage::{display_term, is_fork};
 use crate::raft::types::Node;
 
-use super::followers::{last_acked, matched};
+use super::followers::{last_acked, matched_log_id};
 use super::{Group, Member};
 
 /// A member's Raft role.
@@ -40,21 +40,21 @@ impl fmt::Display for Role {
 pub struct MemberState {
     pub member: Member,
     pub is_voter: bool,
-    /// The group that it leaves for in a split.
-    pub leaves_for: Option<u16>,
-    /// The last entry that it is known to have. Only the leader knows of others.
+    /// The group to which a split is moving this member.
+    pub destination_group: Option<u16>,
+    /// The last entry that the member is known to have. Only the leader knows this for other members.
     pub matched_index: Option<u64>,
     /// Milliseconds since the last contact with this member; 0 for the local one. `None` if there never was any, and
     /// between followers.
     pub last_contact_ms: Option<u64>,
-    /// Whether it was in contact within the longest election timeout.
+    /// Whether the member was in contact within the maximum election timeout.
     pub is_reachable: bool,
 }
 
 /// A member's view of its group. An index is `None` where there is no such entry yet; the very
 /// first entry has index 0.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct State {
+pub struct GroupState {
     pub node_id: u64,
     pub role: Role,
     pub term: u64,
@@ -77,7 +77,7 @@ pub struct State {
     pub has_quorum: bool,
     pub is_voting: bool,
     /// Whether the group is in a joint configuration.
-    pub is_changing: bool,
+    pub is_joint: bool,
     /// Why this member no longer works.
     pub failure: Option<String>,
 }
@@ -112,7 +112,7 @@ impl Group {
     }
 
     /// The group's current state. Copies the membership, so not for hot paths.
-    pub fn state(&self) -> State {
+    pub fn state(&self) -> GroupState {
         let failure = self.failure();
         let (has_quorum, is_voting) = (self.has_quorum(), self.is_voting());
         let members = self.member_states();
@@ -121,7 +121,7 @@ impl Group {
         let membership = metrics.membership_config.membership();
         let member = |id: u64| {
             let node = membership.get_node(&id);
-            node.map_or_else(|| Member::new(id, ""), |node| node.member(id))
+            node.map_or_else(|| Member::new(id, ""), |node| node.to_member(id))
         };
         let hint = self.leader_hint();
         let term = hint.map_or(metrics.current_term, |hint| hint.term);
@@ -135,7 +135,7 @@ impl Group {
             ServerState::Leader => Role::Leader,
             ServerState::Shutdown => Role::Down,
         };
-        State {
+        GroupState {
             node_id: metrics.id,
             role,
             term,
@@ -152,7 +152,7 @@ impl Group {
             members,
             has_quorum,
             is_voting,
-            is_changing: membership.get_joint_config().len() > 1,
+            is_joint: membership.get_joint_config().len() > 1,
             failure,
         }
     }
@@ -176,12 +176,12 @@ impl Group {
             };
             let matched_index = match is_local {
                 true => metrics.last_log_index,
-                false => matched(&metrics, id).map(|at| at.index),
+                false => matched_log_id(&metrics, id).map(|at| at.index),
             };
             MemberState {
-                member: node.member(id),
+                member: node.to_member(id),
                 is_voter: voters.contains(&id),
-                leaves_for: node.leaves_for.map(|to| to.group),
+                destination_group: node.split_target.map(|to| to.group),
                 matched_index,
                 last_contact_ms,
                 is_reachable: last_contact_ms.is_some_and(|ms| ms < lease_ms),

@@ -9,16 +9,16 @@ use super::Group;
 
 /// A member's own view of its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Status {
+pub struct GroupStatus {
     pub term: u64,
-    /// Who leads in this term, as far as this member knows.
+    /// The leader of this term, as far as this member knows.
     pub leader: Option<u64>,
-    pub leads: bool,
+    pub is_leader: bool,
     /// This node is the only member, leads, and has applied an entry of its current term, so no other node can have
     /// acknowledged a write. Remains set after a failure.
     pub is_single_node: bool,
     /// openraft's core has stopped or failed.
-    pub failed: bool,
+    pub has_failed: bool,
     /// See [`Group::has_quorum`].
     pub has_quorum: bool,
 }
@@ -32,21 +32,21 @@ impl Group {
     }
 
     /// This member's Raft status. Takes a few dozen nanoseconds.
-    pub fn status(&self) -> Status {
+    pub fn status(&self) -> GroupStatus {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let is_running = metrics.running_state.is_ok();
         let hint = self.leader_hint();
         let leader = hint.map(|hint| hint.node_id).or(metrics.current_leader);
-        let leads = is_running && metrics.state.is_leader() && hint.is_none();
+        let is_leader = is_running && metrics.state.is_leader() && hint.is_none();
         let is_only_member = || metrics.membership_config.membership().nodes().count() == 1;
-        Status {
+        GroupStatus {
             term: hint.map_or(metrics.current_term, |hint| hint.term),
             leader: leader.filter(|id| is_running && !is_fork(*id)),
-            leads,
-            failed: !is_running,
+            is_leader,
+            has_failed: !is_running,
             has_quorum: self.has_quorum(),
-            is_single_node: (leads || !is_running)
+            is_single_node: (is_leader || !is_running)
                 && metrics
                     .last_applied
                     .is_some_and(|applied| applied.leader_id.term == metrics.current_term)

@@ -15,9 +15,9 @@ use openraft::raft::VoteRequest;
 use crate::base::error::Unavailable;
 use crate::base::limits::SHUTDOWN_TRANSFER_TIMEOUT_MS;
 use crate::raft::runtime::Glommio;
-use crate::raft::types::{LogId, Types, Vote};
+use crate::raft::types::{LogId, TypeConfig, Vote};
 
-use super::followers::{is_reachable, last_acked, matched};
+use super::followers::{is_reachable, last_acked, matched_log_id};
 use super::membership::{ChangeError, invalid};
 use super::vote_state::ChangeGuard;
 use super::{Group, Member};
@@ -54,7 +54,7 @@ impl Group {
         to: Option<u64>,
         _guard: &ChangeGuard,
     ) -> Result<Member, ChangeError> {
-        let to = self.successor(to).await?;
+        let to = self.choose_successor(to).await?;
         self.vote_state.is_transferring.set(true);
         let result = self.transfer_to(to).await;
         self.vote_state.is_transferring.set(false);
@@ -63,8 +63,8 @@ impl Group {
 
     async fn transfer_to(&self, to: u64) -> Result<Member, ChangeError> {
         // openraft sends the request only once, and a successor that lacks an entry ignores it.
-        let complete = |current: &RaftMetrics<Types>| {
-            let has = matched(current, to).map(|at| at.index);
+        let complete = |current: &RaftMetrics<TypeConfig>| {
+            let has = matched_log_id(current, to).map(|at| at.index);
             (has >= current.last_log_index || !current.state.is_leader()).then_some(())
         };
         let deadline = Instant::now() + self.vote_state.transfer_timeout;
@@ -76,8 +76,9 @@ impl Group {
         self.vote_state.transfer_term.set(term);
         let triggered = self.raft.trigger().transfer_leader(to).await;
         triggered.map_err(|fatal| self.map_fatal(&fatal))?;
-        let me = *self.raft.node_id();
-        let taken_over = |_: &RaftMetrics<Types>| self.leader().filter(|leader| leader.id != me);
+        let local_id = *self.raft.node_id();
+        let taken_over =
+            |_: &RaftMetrics<TypeConfig>| self.leader().filter(|leader| leader.id != local_id);
         let deadline = Instant::now() + NEW_LEADER_TIMEOUT_LEASES * self.lease();
         while Instant::now() < deadline {
             // The metrics of a core that is stuck on its disk do not change.
@@ -101,25 +102,25 @@ impl Group {
     pub(super) fn step_down_after_failed_transfer(&self) {
         let has_failed =
             self.started_transfer_this_term() && !self.vote_state.is_transferring.get();
-        if !has_failed || !self.is_leader() || self.pending.is_blocked() {
+        if !has_failed || !self.is_leader() || self.pending_io.is_blocked() {
             return;
         }
         let vote = Vote::new(self.vote_state.transfer_term.get() + 1, 0);
         let request = VoteRequest::new(vote, self.log_end().map(LogId::from));
         let raft = self.raft.clone();
-        // Rejected while a lease holds. The next call tries again.
+        // openraft rejects the vote while a lease is valid. The next call tries again.
         drop(Glommio::spawn(async move { raft.vote(request).await }));
     }
 
     /// Picks the successor: `to`, or the most up-to-date voter that is reachable and willing. Retries for a while, so
     /// that a new leader can get responses from its followers.
-    async fn successor(&self, to: Option<u64>) -> Result<u64, ChangeError> {
-        let me = *self.raft.node_id();
+    async fn choose_successor(&self, to: Option<u64>) -> Result<u64, ChangeError> {
+        let local_id = *self.raft.node_id();
         let members = self.current_membership();
         let is_witness = |id: &u64| members.get_node(id).is_some_and(|node| node.is_witness);
         let mut voters: Vec<u64> = members.voter_ids().collect();
         match to {
-            Some(to) if to == me => return invalid("this node is already the leader"),
+            Some(to) if to == local_id => return invalid("this node is already the leader"),
             Some(to) if !voters.contains(&to) => {
                 return invalid(format!("node {to} is not a voter"));
             }
@@ -130,12 +131,12 @@ impl Group {
         }
         voters.retain(|voter| !is_witness(voter));
         let deadline = Instant::now() + SUCCESSOR_TIMEOUT_LEASES * self.lease();
-        let is_eligible = |voter: &u64| *voter != me && to.is_none_or(|to| to == *voter);
+        let is_eligible = |voter: &u64| *voter != local_id && to.is_none_or(|to| to == *voter);
         let candidates: Vec<u64> = voters.into_iter().filter(is_eligible).collect();
         loop {
             let reachable = self.most_caught_up(&candidates);
             for voter in &reachable {
-                if self.voters.would_lead(*voter, self.lease() / 4).await {
+                if self.voter_client.would_lead(*voter, self.lease() / 4).await {
                     return Ok(*voter);
                 }
             }
@@ -152,16 +153,17 @@ impl Group {
         }
     }
 
-    /// The reachable `voters`, most up-to-date first.
+    /// The reachable `voter_client`, most up-to-date first.
     fn most_caught_up(&self, voters: &[u64]) -> Vec<u64> {
         let metrics = self.raft.metrics();
-        let current: &RaftMetrics<Types> = &metrics.borrow_watched();
+        let current: &RaftMetrics<TypeConfig> = &metrics.borrow_watched();
         let lease = self.lease();
         let reachable = voters
             .iter()
             .filter(|id| is_reachable(current, **id, lease));
         let mut reachable: Vec<u64> = reachable.copied().collect();
-        reachable.sort_by_key(|id| Reverse((matched(current, *id), last_acked(current, *id))));
+        reachable
+            .sort_by_key(|id| Reverse((matched_log_id(current, *id), last_acked(current, *id))));
         reachable
     }
 

@@ -1,7 +1,7 @@
 //! A member's vote and lease state, beyond what openraft keeps.
 //!
 //! Leases use real time, less twice the allowed clock drift. openraft's timers use the core's own clock
-//! ([`Moment`](crate::rt::Moment)), which stops while the core is stalled.
+//! ([`CoreInstant`](crate::rt::CoreInstant)), which stops while the core is stalled.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -28,7 +28,7 @@ pub(super) struct VoteState {
     pub term_at_start: u64,
     /// A witness never leads.
     pub is_witness: bool,
-    /// See [`Group::may_vote`](super::Group::may_vote).
+    /// See [`Group::set_may_vote`](super::Group::set_may_vote).
     pub may_vote: Cell<bool>,
     /// While `may_vote` is false, the log id that a candidate must have reached to get this node's vote, in addition to
     /// openraft's checks.
@@ -41,11 +41,11 @@ pub(super) struct VoteState {
     /// The newest leader that made contact while the core was blocked, and when; see `stall.rs`.
     pub leader_hint: Cell<Option<(Vote, Instant)>>,
     pub retention: Retention,
-    pub splitting: SplitState,
+    pub split_state: SplitState,
     /// A leader has contradicted an applied entry, and the error has been reported.
     pub has_diverged: Cell<bool>,
     /// Set during a membership change or leadership transfer.
-    changing: Cell<bool>,
+    is_changing: Cell<bool>,
     /// Set during a leadership transfer, which pauses proposals.
     pub is_transferring: Cell<bool>,
     /// This node is about to stop, and declines leadership.
@@ -76,9 +76,9 @@ impl VoteState {
             last_leader_contact: Cell::new(None),
             leader_hint: Cell::new(None),
             retention: Retention::default(),
-            splitting: SplitState::default(),
+            split_state: SplitState::default(),
             has_diverged: Cell::new(false),
-            changing: Cell::new(false),
+            is_changing: Cell::new(false),
             is_transferring: Cell::new(false),
             is_shutting_down: Cell::new(false),
             declines_leadership: Cell::new(false),
@@ -94,7 +94,7 @@ impl VoteState {
     }
 
     /// Whether this node may respond to a candidate whose log ends at `last`.
-    pub fn votes_for(&self, last: Option<LogId>) -> bool {
+    pub fn accepts_candidate(&self, last: Option<LogId>) -> bool {
         let floor = self.vote_floor.get();
         let reaches_floor = floor.is_some_and(|floor| last >= Some(floor));
         (self.may_vote.get() || reaches_floor) && !self.is_abstaining()
@@ -111,20 +111,20 @@ impl VoteState {
     }
 
     /// Whether a follower that acknowledged a request sent at `sent` still refuses to vote for another node.
-    pub fn is_promised(&self, sent: Option<Instant>) -> bool {
+    pub fn is_lease_valid(&self, sent: Option<Instant>) -> bool {
         sent.is_some_and(|at| at.elapsed() < self.safe_lease)
     }
 
     /// Takes the membership change lock, if it is free.
     pub fn try_lock_change(self: &Rc<Self>) -> Option<ChangeGuard> {
-        if self.changing.replace(true) {
+        if self.is_changing.replace(true) {
             return None;
         }
         Some(ChangeGuard(self.clone()))
     }
 
     pub fn is_changing(&self) -> bool {
-        self.changing.get()
+        self.is_changing.get()
     }
 }
 
@@ -133,7 +133,7 @@ pub(super) struct ChangeGuard(Rc<VoteState>);
 
 impl Drop for ChangeGuard {
     fn drop(&mut self) {
-        self.0.changing.set(false);
+        self.0.is_changing.set(false);
         self.0.is_transferring.set(false);
     }
 }
@@ -151,10 +151,10 @@ mod tests {
         let vote_state = VoteState::new(&options, false, 0);
         let drift = vote_state.lease * CLOCK_DRIFT_PERMILLE / 1000;
         let ago = |time: Duration| Instant::now().checked_sub(time);
-        assert!(vote_state.is_promised(ago(vote_state.lease / 2)));
+        assert!(vote_state.is_lease_valid(ago(vote_state.lease / 2)));
         // Both clocks are at their maximum drift.
         let nearly = ago(vote_state.lease - 2 * drift);
-        assert!(vote_state.is_recent(nearly) && !vote_state.is_promised(nearly));
-        assert!(!vote_state.is_promised(None));
+        assert!(vote_state.is_recent(nearly) && !vote_state.is_lease_valid(nearly));
+        assert!(!vote_state.is_lease_valid(None));
     }
 }

@@ -10,14 +10,14 @@ use super::Group;
 
 impl Group {
     /// Spawns the task, which runs until openraft's core stops.
-    pub(super) fn watch(&self, addresses: Addresses) {
+    pub(super) fn spawn_watcher(&self, addresses: Addresses) {
         let group = self.clone();
         drop(Glommio::spawn(async move {
             let mut server = group.raft.server_metrics();
             loop {
                 group.on_change(&addresses);
-                // No metric tells that a joint configuration or a transfer has failed to complete, or
-                // that the core is stuck on its disk.
+                // Poll as well: no metric signals an unfinished joint configuration or transfer, or that the core is
+                // stuck on its disk.
                 let interval = group.lease();
                 let changed = match group.is_joint() || group.needs_ticks() {
                     true => Glommio::timeout(interval, server.changed()).await,
@@ -46,13 +46,13 @@ impl Group {
         let ticks = self.needs_ticks() && !self.is_core_stuck();
         self.raft.runtime_config().tick(ticks);
         if self.is_joint() && self.is_leader() && !self.vote_state.is_changing() {
-            self.complete_abandoned();
+            self.complete_abandoned_change();
         }
         self.step_down_after_failed_transfer();
     }
 
     /// Completes a membership change that its leader left in a joint configuration.
-    fn complete_abandoned(&self) {
+    fn complete_abandoned_change(&self) {
         let Some(guard) = self.vote_state.try_lock_change() else {
             return;
         };

@@ -27,7 +27,7 @@ pub struct Admission {
     /// A second accepted secret, for rotation. Ignored if empty or equal to `secret`.
     pub old_secret: Rc<[u8]>,
     /// Whether to accept any peer when there is neither a secret nor certificates.
-    pub is_open: bool,
+    pub allows_unauthenticated: bool,
 }
 
 /// The current peer authentication policy.
@@ -61,7 +61,7 @@ impl PeerAuth {
     /// Whether peers on other machines may be accepted.
     pub(super) fn allows_remote(&self) -> bool {
         let admission = self.admission.borrow();
-        self.has_certificates || admission.is_open || !admission.secret.is_empty()
+        self.has_certificates || admission.allows_unauthenticated || !admission.secret.is_empty()
     }
 
     /// The secrets that the peer on `stream` may authenticate with; empty if it must be rejected.
@@ -77,9 +77,9 @@ impl PeerAuth {
 #[derive(Default)]
 pub(super) struct HandshakeLimiter {
     /// Pending handshakes from unknown addresses, and from members' addresses.
-    counts: [Cell<usize>; 2],
+    pending_counts: [Cell<usize>; 2],
     /// The addresses at which members were seen.
-    addresses: RefCell<BTreeSet<IpAddr>>,
+    member_addresses: RefCell<BTreeSet<IpAddr>>,
 }
 
 /// Counts as one pending handshake until it is dropped.
@@ -91,7 +91,7 @@ pub(super) struct HandshakePermit {
 impl HandshakeLimiter {
     /// Records the peer of `stream` as a member's address.
     pub(super) fn record_member(&self, stream: &Stream) {
-        let mut addresses = self.addresses.borrow_mut();
+        let mut addresses = self.member_addresses.borrow_mut();
         if let Some(peer) = stream.peer()
             && addresses.len() < PEER_ADDRESSES_MAX
         {
@@ -102,9 +102,9 @@ impl HandshakeLimiter {
     /// Takes a permit for the peer of `stream`, unless its quota is exhausted.
     pub(super) fn try_acquire(self: &Rc<Self>, stream: &Stream) -> Option<HandshakePermit> {
         let address = stream.peer().map(|peer| peer.ip());
-        let addresses = self.addresses.borrow();
+        let addresses = self.member_addresses.borrow();
         let is_member_address = address.is_some_and(|address| addresses.contains(&address));
-        let count = &self.counts[usize::from(is_member_address)];
+        let count = &self.pending_counts[usize::from(is_member_address)];
         (count.get() < descriptor_budget().unauthenticated_peers()).then(|| {
             count.set(count.get() + 1);
             HandshakePermit {
@@ -117,7 +117,7 @@ impl HandshakeLimiter {
 
 impl Drop for HandshakePermit {
     fn drop(&mut self) {
-        let count = &self.limiter.counts[usize::from(self.is_member_address)];
+        let count = &self.limiter.pending_counts[usize::from(self.is_member_address)];
         count.set(count.get() - 1);
     }
 }

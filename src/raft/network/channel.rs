@@ -19,11 +19,11 @@ use rustls::{
 };
 
 use super::noise::{Cipher, NoiseStream};
-use crate::net::tls::{certificates, private_key, root_store};
+use crate::net::tls::{load_certificates, load_private_key, load_root_store};
 use crate::rt::net::Stream;
 
 /// Bytes encrypted at a time. Limits how long the executor's other tasks wait.
-const ENCRYPT_BYTES: usize = 256 * 1024;
+const ENCRYPT_CHUNK_BYTES: usize = 256 * 1024;
 
 /// The PEM files for mutual TLS between nodes. The listening node's certificate must name its host.
 #[derive(Clone)]
@@ -34,42 +34,42 @@ pub struct PeerCertificates {
     /// Needed if the key is encrypted.
     pub key_password: Option<String>,
     /// The CAs that are trusted to sign a peer's certificate.
-    pub authorities: PathBuf,
+    pub ca_certificates: PathBuf,
 }
 
 impl PeerCertificates {
-    /// Reads the files as a starting node does.
+    /// Validates the files by loading them, as a node does at startup.
     ///
     /// # Errors
     /// The message names the invalid file, or the mismatch between files.
     pub fn check(&self) -> Result<(), String> {
-        Tls::read(self).map(drop)
+        PeerTlsConfig::load(self).map(drop)
     }
 }
 
 /// The client and server TLS configurations for peer connections.
 #[derive(Clone)]
-pub(super) struct Tls {
-    connecting: Arc<ClientConfig>,
-    listening: Arc<ServerConfig>,
+pub(super) struct PeerTlsConfig {
+    client: Arc<ClientConfig>,
+    server: Arc<ServerConfig>,
 }
 
-impl Tls {
+impl PeerTlsConfig {
     /// Reads the files.
     ///
     /// # Errors
     /// The message names the invalid file, or the mismatch between files.
-    pub(super) fn read(files: &PeerCertificates) -> Result<Tls, String> {
-        let authorities = Arc::new(root_store(Some(&files.authorities), None)?);
-        let chain = certificates(&files.certificate)?;
-        let key = private_key(&files.key, files.key_password.as_deref())?;
+    pub(super) fn load(files: &PeerCertificates) -> Result<PeerTlsConfig, String> {
+        let authorities = Arc::new(load_root_store(Some(&files.ca_certificates), None)?);
+        let chain = load_certificates(&files.certificate)?;
+        let key = load_private_key(&files.key, files.key_password.as_deref())?;
 
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let cert_error = |error: rustls::Error| at(&files.certificate, &error);
+        let cert_error = |error: rustls::Error| path_error(&files.certificate, &error);
         let verifier =
             WebPkiClientVerifier::builder_with_provider(authorities.clone(), provider.clone());
         let verifier = verifier.build();
-        let verifier = verifier.map_err(|error| at(&files.authorities, &error))?;
+        let verifier = verifier.map_err(|error| path_error(&files.ca_certificates, &error))?;
         let listening = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])
             .map_err(cert_error)?
@@ -82,14 +82,14 @@ impl Tls {
             .with_root_certificates(authorities)
             .with_client_auth_cert(chain, key)
             .map_err(cert_error)?;
-        Ok(Tls {
-            connecting: Arc::new(connecting),
-            listening: Arc::new(listening),
+        Ok(PeerTlsConfig {
+            client: Arc::new(connecting),
+            server: Arc::new(listening),
         })
     }
 }
 
-fn at(path: &Path, error: &dyn std::fmt::Display) -> String {
+fn path_error(path: &Path, error: &dyn std::fmt::Display) -> String {
     format!("{}: {error}", path.display())
 }
 
@@ -105,14 +105,14 @@ pub(super) struct Channel {
 /// A connection's Noise keys and reusable buffers.
 struct NoiseSession {
     cipher: RefCell<Cipher>,
-    received: RefCell<Vec<u8>>,
-    sent: RefCell<Vec<u8>>,
+    receive_buffer: RefCell<Vec<u8>>,
+    send_buffer: RefCell<Vec<u8>>,
 }
 
 struct TlsSession {
     connection: RefCell<Connection>,
     input: RefCell<TlsInput>,
-    sending: Mutex<()>,
+    send_lock: Mutex<()>,
 }
 
 impl Channel {
@@ -120,12 +120,16 @@ impl Channel {
     ///
     /// # Errors
     /// If `host` is not a valid TLS server name.
-    pub(super) fn connecting(stream: Stream, tls: Option<&Tls>, host: &str) -> io::Result<Channel> {
+    pub(super) fn outbound(
+        stream: Stream,
+        tls: Option<&PeerTlsConfig>,
+        host: &str,
+    ) -> io::Result<Channel> {
         let connection = match tls {
             None => None,
             Some(tls) => {
                 let name = ServerName::try_from(host.to_string()).map_err(io::Error::other)?;
-                let connection = ClientConnection::new(tls.connecting.clone(), name);
+                let connection = ClientConnection::new(tls.client.clone(), name);
                 Some(Connection::from(connection.map_err(io::Error::other)?))
             }
         };
@@ -136,11 +140,11 @@ impl Channel {
     ///
     /// # Errors
     /// Only if the local TLS configuration is unusable.
-    pub(super) fn accepted(stream: Stream, tls: Option<&Tls>) -> io::Result<Channel> {
+    pub(super) fn inbound(stream: Stream, tls: Option<&PeerTlsConfig>) -> io::Result<Channel> {
         let connection = match tls {
             None => None,
             Some(tls) => {
-                let connection = ServerConnection::new(tls.listening.clone());
+                let connection = ServerConnection::new(tls.server.clone());
                 Some(Connection::from(connection.map_err(io::Error::other)?))
             }
         };
@@ -154,7 +158,7 @@ impl Channel {
             Rc::new(TlsSession {
                 connection: RefCell::new(connection),
                 input: RefCell::default(),
-                sending: Mutex::new(()),
+                send_lock: Mutex::new(()),
             })
         });
         Channel {
@@ -164,22 +168,21 @@ impl Channel {
         }
     }
 
-    /// Whether the connection uses TLS.
-    pub(super) fn has_certificates(&self) -> bool {
+    pub(super) fn is_tls(&self) -> bool {
         self.tls.is_some()
     }
 
-    /// All that follows, in both directions, is encrypted with these keys.
-    pub(super) fn encrypt(&self, cipher: Cipher) {
+    /// Encrypts all further traffic, in both directions, with `cipher`.
+    pub(super) fn enable_encryption(&self, cipher: Cipher) {
         // Cannot fail: a connection has only one handshake.
         let _ = self.noise.set(NoiseSession {
             cipher: RefCell::new(cipher),
-            received: RefCell::default(),
-            sent: RefCell::default(),
+            receive_buffer: RefCell::default(),
+            send_buffer: RefCell::default(),
         });
     }
 
-    /// As [`Stream::receive`].
+    /// Receives and decrypts into `buffer`, with the semantics of [`Stream::receive`].
     pub(super) async fn receive(&self, buffer: Vec<u8>) -> (io::Result<usize>, Vec<u8>) {
         if let Some(session) = self.noise.get() {
             return session.receive(&self.stream, buffer).await;
@@ -192,13 +195,13 @@ impl Channel {
             match tls.decrypt(&mut buffer) {
                 Ok(decrypted) => {
                     self.spawn_flush(tls);
-                    if let Some(count) = decrypted {
-                        return (Ok(count), buffer);
+                    if let Some(filled) = decrypted {
+                        return (Ok(filled), buffer);
                     }
                 }
                 Err(error) => {
                     // Send the TLS alert, unless another send is in progress.
-                    if let Some(guard) = tls.sending.try_lock() {
+                    if let Some(guard) = tls.send_lock.try_lock() {
                         let _ = self.flush(tls, guard).await;
                     }
                     return (Err(error), buffer);
@@ -211,10 +214,10 @@ impl Channel {
             bytes.resize(buffer.len(), 0);
             let (received, bytes) = self.stream.receive(bytes).await;
             match received {
-                Ok(count @ 1..) => {
+                Ok(filled @ 1..) => {
                     *tls.input.borrow_mut() = TlsInput {
                         bytes,
-                        count,
+                        filled,
                         consumed: 0,
                     };
                 }
@@ -223,7 +226,7 @@ impl Channel {
         }
     }
 
-    /// As [`Stream::send`]. Data is buffered until the TLS handshake completes.
+    /// Encrypts and sends `bytes`, like [`Stream::send`]. Data is buffered until the TLS handshake completes.
     pub(super) async fn send(&self, bytes: Vec<u8>) -> (io::Result<()>, Vec<u8>) {
         if let Some(session) = self.noise.get() {
             return (session.send(&self.stream, &bytes).await, bytes);
@@ -231,12 +234,12 @@ impl Channel {
         let Some(tls) = &self.tls else {
             return self.stream.send(bytes).await;
         };
-        for piece in bytes.chunks(ENCRYPT_BYTES) {
-            let written = tls.connection.borrow_mut().writer().write_all(piece);
+        for chunk in bytes.chunks(ENCRYPT_CHUNK_BYTES) {
+            let written = tls.connection.borrow_mut().writer().write_all(chunk);
             if let Err(error) = written {
                 return (Err(error), bytes);
             }
-            let guard = tls.sending.lock().await;
+            let guard = tls.send_lock.lock().await;
             if let Err(error) = self.flush(tls, guard).await {
                 return (Err(error), bytes);
             }
@@ -246,12 +249,12 @@ impl Channel {
 
     /// Flushes pending TLS output in a new task, unless a send in progress will do so.
     fn spawn_flush(&self, tls: &Rc<TlsSession>) {
-        if !tls.connection.borrow().wants_write() || tls.sending.try_lock().is_none() {
+        if !tls.connection.borrow().wants_write() || tls.send_lock.try_lock().is_none() {
             return;
         }
         let (channel, tls) = (self.clone(), tls.clone());
         crate::rt::spawn(async move {
-            if let Some(guard) = tls.sending.try_lock() {
+            if let Some(guard) = tls.send_lock.try_lock() {
                 // The next send or receive reports a broken connection.
                 let _ = channel.flush(&tls, guard).await;
             }
@@ -312,24 +315,24 @@ impl NoiseSession {
             if !matches!(decrypted, Ok(0)) {
                 return (decrypted, buffer);
             }
-            let mut received = self.received.take();
+            let mut received = self.receive_buffer.take();
             received.resize(buffer.len(), 0);
             let (result, received) = stream.receive(received).await;
             match result {
                 Ok(count @ 1..) => self.cipher.borrow_mut().feed(&received[..count]),
                 ended => return (ended, buffer),
             }
-            self.received.replace(received);
+            self.receive_buffer.replace(received);
         }
     }
 
     async fn send(&self, stream: &Stream, bytes: &[u8]) -> io::Result<()> {
-        for piece in bytes.chunks(ENCRYPT_BYTES) {
-            let mut ciphertext = self.sent.take();
+        for chunk in bytes.chunks(ENCRYPT_CHUNK_BYTES) {
+            let mut ciphertext = self.send_buffer.take();
             ciphertext.clear();
-            self.cipher.borrow_mut().seal(piece, &mut ciphertext)?;
+            self.cipher.borrow_mut().seal(chunk, &mut ciphertext)?;
             let (sent, ciphertext) = stream.send(ciphertext).await;
-            self.sent.replace(ciphertext);
+            self.send_buffer.replace(ciphertext);
             sent?;
         }
         Ok(())
@@ -349,7 +352,7 @@ impl TlsSession {
         if input.is_empty() {
             return Ok(None);
         }
-        input.consumed += connection.read_tls(&mut input.rest())?;
+        input.consumed += connection.read_tls(&mut input.unconsumed())?;
         connection.process_new_packets().map_err(io::Error::other)?;
         read_plaintext(&mut connection, buffer)
     }
@@ -360,7 +363,7 @@ impl TlsSession {
         };
         let mut input = self.input.into_inner();
         while !input.is_empty() {
-            input.consumed += connection.read_tls(&mut input.rest())?;
+            input.consumed += connection.read_tls(&mut input.unconsumed())?;
             connection.process_new_packets().map_err(io::Error::other)?;
         }
         Ok(connection)
@@ -375,20 +378,20 @@ fn read_plaintext(connection: &mut Connection, buffer: &mut [u8]) -> io::Result<
     }
 }
 
-/// Received ciphertext. `bytes[consumed..count]` has not been passed to rustls yet.
+/// Received ciphertext. `bytes[consumed..filled]` has not been passed to rustls yet.
 #[derive(Default)]
 struct TlsInput {
     bytes: Vec<u8>,
-    count: usize,
+    filled: usize,
     consumed: usize,
 }
 
 impl TlsInput {
-    fn rest(&self) -> &[u8] {
-        &self.bytes[self.consumed..self.count]
+    fn unconsumed(&self) -> &[u8] {
+        &self.bytes[self.consumed..self.filled]
     }
 
     fn is_empty(&self) -> bool {
-        self.rest().is_empty()
+        self.unconsumed().is_empty()
     }
 }

@@ -1,4 +1,4 @@
-//! Checkpoints between two transports.
+//! Tests of checkpoint transfer between two transports.
 
 use futures::stream::StreamExt;
 use openraft::storage::Snapshot;
@@ -38,15 +38,15 @@ fn chunks(count: u8, bytes: usize) -> Vec<std::io::Result<Bytes>> {
 #[test]
 fn checkpoint_transfer_resumes_only_with_identical_chunks() {
     run_test(async {
-        let (one, two) = leader_and_member().await;
-        let peer = two.peer();
+        let (leader, follower) = leader_and_member().await;
+        let peer = follower.peer();
         let vote = Vote::new_committed(5, 1);
-        let install = |checkpoint| one.transport.install(&peer, vote, checkpoint);
+        let install = |checkpoint| leader.transport.install_checkpoint(&peer, vote, checkpoint);
         let mut broken = chunks(3, 1000);
         broken.push(Err(std::io::Error::other("the disk")));
         assert!(install(checkpoint(9, broken)).await.is_err());
-        let received = || two.transport.counters().checkpoint_bytes_received;
-        until(|| received() == 3000).await;
+        let received = || follower.transport.counters().checkpoint_bytes_received;
+        wait_until(|| received() == 3000).await;
 
         // Same metadata but different chunks: the partial transfer is discarded, and the next attempt starts over.
         let error = install(checkpoint(9, chunks(5, 999))).await.unwrap_err();
@@ -54,14 +54,14 @@ fn checkpoint_transfer_resumes_only_with_identical_chunks() {
         let response = install(checkpoint(9, chunks(5, 999))).await.unwrap();
         assert_eq!(response.vote, vote);
         let installed: Vec<Bytes> = chunks(5, 999).into_iter().flatten().collect();
-        assert_eq!(two.applier.state(), installed);
+        assert_eq!(follower.applier.state(), installed);
         assert_eq!(received(), 3000 + 5 * 999);
 
         // An installed checkpoint is not sent again, and an empty one is valid.
         install(checkpoint(9, chunks(5, 999))).await.unwrap();
         assert_eq!(received(), 3000 + 5 * 999);
         install(checkpoint(12, Vec::new())).await.unwrap();
-        assert!(two.applier.state().is_empty());
+        assert!(follower.applier.state().is_empty());
         // A deposed leader gets the newer vote before it sends any chunk.
         let old = Vote::new_committed(4, 1);
         let mut stale = checkpoint(20, chunks(1, 1));
@@ -72,51 +72,61 @@ fn checkpoint_transfer_resumes_only_with_identical_chunks() {
             },
             20,
         ));
-        let response = one.transport.install(&peer, old, stale).await.unwrap();
+        let response = leader
+            .transport
+            .install_checkpoint(&peer, old, stale)
+            .await
+            .unwrap();
         assert_eq!(response.vote, vote);
-        assert_eq!(two.group.failure(), None);
-        stop([one, two]).await;
+        assert_eq!(follower.group.failure(), None);
+        stop([leader, follower]).await;
     });
 }
 
 #[test]
 fn full_disk_discards_the_partial_checkpoint() {
     run_test(async {
-        let (one, two) = leader_and_member().await;
-        let peer = two.peer();
+        let (leader, follower) = leader_and_member().await;
+        let peer = follower.peer();
         let install = |chunks| {
             let vote = Vote::new_committed(5, 1);
-            one.transport.install(&peer, vote, checkpoint(9, chunks))
+            leader
+                .transport
+                .install_checkpoint(&peer, vote, checkpoint(9, chunks))
         };
         let mut broken = chunks(3, 1000);
         broken.push(Err(std::io::Error::other("the disk")));
         assert!(install(broken).await.is_err());
-        let received = || two.transport.counters().checkpoint_bytes_received;
-        until(|| received() == 3000).await;
+        let received = || follower.transport.counters().checkpoint_bytes_received;
+        wait_until(|| received() == 3000).await;
 
-        two.transport.0.receiver.fill_disk();
+        follower.transport.0.checkpoint_receiver.fill_disk();
         let error = install(chunks(5, 1000)).await.unwrap_err().to_string();
         assert!(error.contains("cannot store a chunk"), "{error}");
         // The next attempt starts over, with free space.
         install(chunks(5, 1000)).await.unwrap();
         assert_eq!(received(), 3000 + 5 * 1000);
-        assert_eq!(two.group.failure(), None);
-        stop([one, two]).await;
+        assert_eq!(follower.group.failure(), None);
+        stop([leader, follower]).await;
     });
 }
 
 #[test]
 fn checkpoint_transfer_respects_the_rate_limit() {
     run_test(async {
-        let (one, two) = leader_and_member().await;
-        let peer = two.peer();
-        one.transport.set_checkpoint_bytes_per_second(1_000_000);
+        let (leader, follower) = leader_and_member().await;
+        let peer = follower.peer();
+        leader.transport.set_checkpoint_bytes_per_second(1_000_000);
         let started = Instant::now();
         let vote = Vote::new_committed(5, 1);
         let sent = checkpoint(9, chunks(30, 10_000));
-        one.transport.install(&peer, vote, sent).await.unwrap();
-        let took = started.elapsed();
-        assert!(took > Duration::from_millis(280), "{took:?}");
-        stop([one, two]).await;
+        leader
+            .transport
+            .install_checkpoint(&peer, vote, sent)
+            .await
+            .unwrap();
+        let elapsed = started.elapsed();
+        assert!(elapsed > Duration::from_millis(280), "{elapsed:?}");
+        stop([leader, follower]).await;
     });
 }

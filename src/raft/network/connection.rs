@@ -14,7 +14,7 @@ use super::frame::{Deframer, Frame, FrameError, put_frame};
 use super::handshake::{HANDSHAKE_BYTES_MAX, HandshakeError};
 use super::lane::Lane;
 
-/// The receive buffer size until the connection's lane is known.
+/// The receive buffer size during the handshake.
 const HANDSHAKE_RECEIVE_BYTES: usize = 1024;
 
 /// The maximum send buffer capacity kept for reuse.
@@ -52,7 +52,7 @@ pub(super) struct Reader {
     /// The limit for the receive buffer. The buffer starts small, because most connections are idle.
     receive_bytes_max: usize,
     deframer: Deframer,
-    ready: VecDeque<Frame>,
+    ready_frames: VecDeque<Frame>,
     counters: Rc<Counters>,
 }
 
@@ -64,20 +64,20 @@ impl Reader {
             buffer: vec![0; HANDSHAKE_RECEIVE_BYTES],
             receive_bytes_max: HANDSHAKE_RECEIVE_BYTES,
             deframer: Deframer::new(HANDSHAKE_BYTES_MAX),
-            ready: VecDeque::new(),
+            ready_frames: VecDeque::new(),
             counters,
         }
     }
 
     /// After the handshake, raises the frame limit to that of `lane`, and the receive buffer's to `receive_bytes`.
-    pub(super) fn admit(&mut self, lane: Lane, receive_bytes: usize) {
+    pub(super) fn raise_limits(&mut self, lane: Lane, receive_bytes: usize) {
         self.deframer.set_limit(lane.frame_bytes_max());
         self.receive_bytes_max = receive_bytes;
     }
 
     /// Whether all received bytes have been consumed.
     pub(super) fn is_empty(&self) -> bool {
-        self.ready.is_empty() && self.deframer.is_empty()
+        self.ready_frames.is_empty() && self.deframer.is_empty()
     }
 
     /// The next frame. Not cancel-safe: dropping the future makes the connection unusable.
@@ -86,7 +86,7 @@ impl Reader {
     /// Any error ends the connection.
     pub(super) async fn next(&mut self) -> Result<Frame, ReadError> {
         loop {
-            if let Some(frame) = self.ready.pop_front() {
+            if let Some(frame) = self.ready_frames.pop_front() {
                 return Ok(frame);
             }
             let buffer = std::mem::take(&mut self.buffer);
@@ -98,8 +98,8 @@ impl Reader {
                 let error = io::Error::new(io::ErrorKind::UnexpectedEof, text);
                 return Err(ReadError::Io(error));
             }
-            self.counters.received(count);
-            let ready = &mut self.ready;
+            self.counters.record_received(count);
+            let ready = &mut self.ready_frames;
             let bytes = &self.buffer[..count];
             let fed = self.deframer.feed(bytes, |frame| ready.push_back(frame));
             fed.map_err(ReadError::Protocol)?;
@@ -116,11 +116,11 @@ impl Reader {
 pub(super) struct Outbox {
     bytes: RefCell<Vec<u8>>,
     /// Bytes passed to sends since the last [`Outbox::clear`].
-    submitted: Cell<u64>,
+    submitted_bytes: Cell<u64>,
     closed: Cell<bool>,
-    writer: RefCell<Option<Waker>>,
+    writer_waker: RefCell<Option<Waker>>,
     /// The task waiting in [`Outbox::poll_capacity`].
-    producer: RefCell<Option<Waker>>,
+    producer_waker: RefCell<Option<Waker>>,
 }
 
 impl Outbox {
@@ -144,7 +144,7 @@ impl Outbox {
         }
         drop(bytes);
         self.wake();
-        Some(self.submitted.get() + start as u64)
+        Some(self.submitted_bytes.get() + start as u64)
     }
 
     /// The number of queued bytes.
@@ -162,19 +162,19 @@ impl Outbox {
         if self.len() <= bytes_max {
             return Poll::Ready(());
         }
-        *self.producer.borrow_mut() = Some(context.waker().clone());
+        *self.producer_waker.borrow_mut() = Some(context.waker().clone());
         Poll::Pending
     }
 
     /// Whether the frame at offset `start` may have been sent.
     pub(super) fn may_have_sent(&self, start: u64) -> bool {
-        start < self.submitted.get()
+        start < self.submitted_bytes.get()
     }
 
     /// Discards the queued bytes and resets the offset, after the connection was lost.
     pub(super) fn clear(&self) {
         *self.bytes.borrow_mut() = Vec::new();
-        self.submitted.set(0);
+        self.submitted_bytes.set(0);
     }
 
     /// Stops the writer. Queued bytes are not sent.
@@ -184,7 +184,7 @@ impl Outbox {
     }
 
     fn wake(&self) {
-        if let Some(writer) = self.writer.borrow_mut().take() {
+        if let Some(writer) = self.writer_waker.borrow_mut().take() {
             writer.wake();
         }
     }
@@ -196,7 +196,7 @@ impl Outbox {
                 return Poll::Ready(());
             }
             if self.bytes.borrow().is_empty() {
-                *self.writer.borrow_mut() = Some(context.waker().clone());
+                *self.writer_waker.borrow_mut() = Some(context.waker().clone());
                 return Poll::Pending;
             }
             Poll::Ready(())
@@ -206,15 +206,15 @@ impl Outbox {
             return None;
         }
         let bytes = self.bytes.replace(spare);
-        self.submitted
-            .set(self.submitted.get() + bytes.len() as u64);
-        if let Some(producer) = self.producer.borrow_mut().take() {
+        self.submitted_bytes
+            .set(self.submitted_bytes.get() + bytes.len() as u64);
+        if let Some(producer) = self.producer_waker.borrow_mut().take() {
             producer.wake();
         }
         Some(bytes)
     }
 
-    /// Sends what is queued until the connection breaks or this is closed.
+    /// Sends queued bytes until the connection breaks or the outbox is closed.
     ///
     /// # Errors
     /// The error of the failed send.
@@ -223,7 +223,7 @@ impl Outbox {
         while let Some(bytes) = self.take(spare).await {
             let (sent, mut bytes) = channel.send(bytes).await;
             sent?;
-            counters.sent(bytes.len());
+            counters.record_sent(bytes.len());
             bytes.clear();
             bytes.shrink_to(RETAINED_BYTES_MAX);
             spare = bytes;

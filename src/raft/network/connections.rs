@@ -13,7 +13,7 @@ pub struct PeerConnection {
     pub is_own: bool,
     /// The connection's age in milliseconds.
     pub age_ms: u64,
-    /// Bytes waiting to be sent. `room_bytes` is the capacity of their buffer.
+    /// Bytes waiting to be sent. `room_bytes` is the allocated size of their buffer.
     pub queued_bytes: usize,
     pub room_bytes: usize,
 }
@@ -34,14 +34,25 @@ impl Transport {
     /// All peer connections, ordered by node id, outbound first.
     pub fn connections(&self) -> Vec<PeerConnection> {
         let links = self.0.links.borrow();
-        let accepted = self.0.accepted.borrow();
+        let accepted = self.0.inbound.borrow();
         let outbound = links.values().filter_map(|link| link.connection());
-        let inbound = accepted.values().filter_map(|one| {
-            let from = one.from?;
-            Some(PeerConnection::new(from, false, one.since, &one.outbox))
+        let inbound = accepted.values().filter_map(|connection| {
+            let from = connection.peer_id?;
+            Some(PeerConnection::new(
+                from,
+                false,
+                connection.accepted_at,
+                &connection.outbox,
+            ))
         });
         let mut all: Vec<PeerConnection> = outbound.chain(inbound).collect();
-        all.sort_by_key(|one| (one.node_id, !one.is_own, u64::MAX - one.age_ms));
+        all.sort_by_key(|connection| {
+            (
+                connection.node_id,
+                !connection.is_own,
+                u64::MAX - connection.age_ms,
+            )
+        });
         all
     }
 }

@@ -2,13 +2,13 @@
 
 use std::cell::Cell;
 
-/// Counts since the transport began to listen.
+/// Totals since the transport started listening.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TransportCounters {
     /// Connections dropped before authentication: for a protocol error, a wrong secret, a timeout, or too many pending
     /// handshakes.
     pub unauthenticated_dropped: u64,
-    /// The subset of those that had a wrong secret.
+    /// The subset of `unauthenticated_dropped` that had a wrong secret.
     pub wrong_secrets: u64,
     /// Authenticated connections dropped for a protocol error.
     pub protocol_errors: u64,
@@ -18,7 +18,7 @@ pub struct TransportCounters {
     pub bytes_received: u64,
     /// Checkpoints that were fully sent and installed.
     pub checkpoints_sent: u64,
-    /// Bytes of checkpoint chunks sent, and received and stored.
+    /// Bytes of checkpoint chunks sent. The next field counts those received and stored.
     pub checkpoint_bytes_sent: u64,
     pub checkpoint_bytes_received: u64,
     /// Chunks that did not have to be sent again after a connection broke.
@@ -29,7 +29,7 @@ pub struct TransportCounters {
 pub(super) struct Counters(Cell<TransportCounters>);
 
 impl Counters {
-    pub(super) fn read(&self) -> TransportCounters {
+    pub(super) fn snapshot(&self) -> TransportCounters {
         self.0.get()
     }
 
@@ -39,11 +39,11 @@ impl Counters {
         self.0.set(counters);
     }
 
-    pub(super) fn sent(&self, bytes: usize) {
+    pub(super) fn record_sent(&self, bytes: usize) {
         self.update(|counters| counters.bytes_sent += bytes as u64);
     }
 
-    pub(super) fn received(&self, bytes: usize) {
+    pub(super) fn record_received(&self, bytes: usize) {
         self.update(|counters| counters.bytes_received += bytes as u64);
     }
 }

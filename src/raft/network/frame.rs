@@ -17,21 +17,21 @@ use crate::base::limits::{ENTRY_BYTES_SOFT, REPLICATE_BYTES_MAX};
 /// The version of the entire peer protocol: handshake, frames and requests.
 pub(super) const VERSION: u8 = 3;
 
-const LENGTH_AT: usize = 0;
-const CHECKSUM_AT: usize = 4;
-const VERSION_AT: usize = 8;
-const KIND_AT: usize = 9;
-const ID_AT: usize = 10;
+const LENGTH_OFFSET: usize = 0;
+const CHECKSUM_OFFSET: usize = 4;
+const VERSION_OFFSET: usize = 8;
+const KIND_OFFSET: usize = 9;
+const ID_OFFSET: usize = 10;
 /// Bytes in front of the payload.
 pub(super) const HEADER_BYTES: usize = 18;
 /// The header bytes that the length field includes.
-const COUNTED_BYTES: usize = HEADER_BYTES - VERSION_AT;
+const HEADER_BYTES_IN_LENGTH: usize = HEADER_BYTES - VERSION_OFFSET;
 
 /// The most that is reserved up front for a partly received frame. An append within the soft limits needs no
 /// reallocation.
 const RESERVE_BYTES_MAX: usize = REPLICATE_BYTES_MAX + ENTRY_BYTES_SOFT;
 
-/// One frame.
+/// A decoded frame. `id` matches a response to its request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Frame {
     pub kind: u8,
@@ -77,18 +77,18 @@ pub(super) fn put_frame(
     write_payload: impl FnOnce(&mut Vec<u8>),
 ) -> bool {
     let start = out.len();
-    out.extend_from_slice(&[0; VERSION_AT]);
+    out.extend_from_slice(&[0; VERSION_OFFSET]);
     out.extend_from_slice(&[VERSION, kind]);
     out.extend_from_slice(&id.to_le_bytes());
     write_payload(out);
-    let counted = &out[start + VERSION_AT..];
+    let counted = &out[start + VERSION_OFFSET..];
     let Ok(length) = u32::try_from(counted.len()) else {
         out.truncate(start);
         return false;
     };
     let checksum = crc32fast::hash(counted);
-    out[start + LENGTH_AT..start + CHECKSUM_AT].copy_from_slice(&length.to_le_bytes());
-    out[start + CHECKSUM_AT..start + VERSION_AT].copy_from_slice(&checksum.to_le_bytes());
+    out[start + LENGTH_OFFSET..start + CHECKSUM_OFFSET].copy_from_slice(&length.to_le_bytes());
+    out[start + CHECKSUM_OFFSET..start + VERSION_OFFSET].copy_from_slice(&checksum.to_le_bytes());
     true
 }
 
@@ -139,7 +139,7 @@ impl Deframer {
             }
             let wanted = match self.frame_len(&self.partial)? {
                 Some(frame_len) => frame_len,
-                None => CHECKSUM_AT,
+                None => CHECKSUM_OFFSET,
             };
             let missing = (wanted - self.partial.len()).min(bytes.len());
             let (front, rest) = bytes.split_at(missing);
@@ -162,10 +162,10 @@ impl Deframer {
             return Ok(None);
         };
         let length = u32::from_le_bytes(*length);
-        let bytes_max = COUNTED_BYTES.saturating_add(self.payload_bytes_max);
+        let bytes_max = HEADER_BYTES_IN_LENGTH.saturating_add(self.payload_bytes_max);
         match usize::try_from(length) {
-            Ok(counted) if (COUNTED_BYTES..=bytes_max).contains(&counted) => {
-                Ok(Some(VERSION_AT + counted))
+            Ok(counted) if (HEADER_BYTES_IN_LENGTH..=bytes_max).contains(&counted) => {
+                Ok(Some(VERSION_OFFSET + counted))
             }
             _ => Err(FrameError::Length(length)),
         }
@@ -175,16 +175,20 @@ impl Deframer {
 /// Parses a complete frame, whose length was checked.
 fn parse(bytes: Bytes) -> Result<Frame, FrameError> {
     let short = FrameError::Length(bytes.len() as u32);
-    let checksum = bytes.get(CHECKSUM_AT..VERSION_AT).ok_or(short)?;
-    let counted = bytes.get(VERSION_AT..).ok_or(short)?;
+    let checksum = bytes.get(CHECKSUM_OFFSET..VERSION_OFFSET).ok_or(short)?;
+    let counted = bytes.get(VERSION_OFFSET..).ok_or(short)?;
     if checksum != crc32fast::hash(counted).to_le_bytes() {
         return Err(FrameError::Checksum);
     }
     let id = bytes
-        .get(ID_AT..)
+        .get(ID_OFFSET..)
         .and_then(|rest| rest.first_chunk())
         .ok_or(short)?;
-    let (version, kind, id) = (bytes[VERSION_AT], bytes[KIND_AT], u64::from_le_bytes(*id));
+    let (version, kind, id) = (
+        bytes[VERSION_OFFSET],
+        bytes[KIND_OFFSET],
+        u64::from_le_bytes(*id),
+    );
     if version != VERSION {
         return Err(FrameError::Version(version));
     }
@@ -201,7 +205,7 @@ mod tests {
 
     use super::*;
 
-    fn frames() -> (Vec<Frame>, Vec<u8>) {
+    fn sample_frames() -> (Vec<Frame>, Vec<u8>) {
         let frames: Vec<Frame> = [0, 1, 5, 300, 2000]
             .iter()
             .zip(0..)
@@ -223,7 +227,7 @@ mod tests {
 
     #[test]
     fn frames_are_reassembled_from_any_split() {
-        let (frames, bytes) = frames();
+        let (frames, bytes) = sample_frames();
         for split in 0..=bytes.len() {
             let (mut deframer, mut found) = (Deframer::new(2000), Vec::new());
             for part in [&bytes[..split], &bytes[split..]] {
@@ -240,15 +244,15 @@ mod tests {
 
     #[test]
     fn a_bit_flip_in_any_byte_is_detected() {
-        let (_, bytes) = frames();
+        let (_, bytes) = sample_frames();
         let mut rng = rand::rng();
-        for at in 0..bytes.len() {
+        for offset in 0..bytes.len() {
             let mut changed = bytes.clone();
-            changed[at] ^= 1 << rng.random_range(0..8);
+            changed[offset] ^= 1 << rng.random_range(0..8);
             let (mut deframer, mut found) = (Deframer::new(2000), 0);
             let fed = deframer.feed(&changed, |_| found += 1);
             // A corrupted length may exceed the input, in which case the deframer waits for more.
-            assert!(fed.is_err() || found < 5, "byte {at}");
+            assert!(fed.is_err() || found < 5, "byte {offset}");
         }
     }
 
@@ -266,10 +270,10 @@ mod tests {
         let mut deframer = Deframer::new(1000);
         let http = deframer.feed(b"GET / HTTP/1.1\r\n", |_| {});
         assert!(matches!(http, Err(FrameError::Length(_))));
-        let (_, mut bytes) = frames();
-        bytes[VERSION_AT] = VERSION + 1;
-        let checksum = crc32fast::hash(&bytes[VERSION_AT..HEADER_BYTES]);
-        bytes[CHECKSUM_AT..VERSION_AT].copy_from_slice(&checksum.to_le_bytes());
+        let (_, mut bytes) = sample_frames();
+        bytes[VERSION_OFFSET] = VERSION + 1;
+        let checksum = crc32fast::hash(&bytes[VERSION_OFFSET..HEADER_BYTES]);
+        bytes[CHECKSUM_OFFSET..VERSION_OFFSET].copy_from_slice(&checksum.to_le_bytes());
         assert_eq!(
             Deframer::new(2000).feed(&bytes, |_| {}),
             Err(FrameError::Version(VERSION + 1))

@@ -21,8 +21,8 @@
 //! Each side sends the highest cluster version that it supports. A node that does not support the other's cluster
 //! version is rejected with an upgrade hint, since it would stop at the first unknown entry.
 //!
-//! The request id of the proof's frame is the sender's [`Architecture`]; the listener refuses another one than its
-//! own. Earlier releases send 0 there and do not read it.
+//! The request id field of the proof frame carries the sender's [`Architecture`]; the listener rejects an incompatible
+//! one. Earlier releases send 0 there and do not read it.
 //!
 //! An empty secret authenticates nothing. A node with neither a secret nor certificates therefore rejects every hello
 //! from another machine ([`Admission`](super::admission::Admission)).
@@ -46,7 +46,7 @@ use crate::catalog::version;
 const MAGIC: &[u8; 8] = b"quorate\n";
 const NONCE_BYTES: usize = 32;
 
-/// Bytes of a hello, and of a challenge.
+/// The sizes of a hello and of a challenge, without the Noise message.
 const HELLO_BYTES: usize = MAGIC.len() + 2 + 17 + NONCE_BYTES;
 const CHALLENGE_BYTES: usize = 8 + 2 + NONCE_BYTES;
 
@@ -67,13 +67,13 @@ pub(super) struct Hello {
     pub to: u64,
 }
 
-/// What a peer has to be compatible with.
+/// The versions and CPU architecture that a peer must be compatible with.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Versions {
+pub(super) struct Compatibility {
     /// The highest cluster version that this node supports.
-    pub supported: u16,
+    pub supported_version: u16,
     /// The cluster's current version, as far as this node knows.
-    pub cluster: u16,
+    pub cluster_version: u16,
     pub architecture: Architecture,
 }
 
@@ -150,10 +150,10 @@ pub(super) async fn initiate(
     reader: &mut Reader,
     secret: &[u8],
     link_info: Hello,
-    versions: Versions,
+    versions: Compatibility,
 ) -> Result<u64, HandshakeError> {
-    let mut transcript = encode_hello(link_info, versions.supported, &nonce());
-    let noise_init = match secret.is_empty() || channel.has_certificates() {
+    let mut transcript = encode_hello(link_info, versions.supported_version, &random_nonce());
+    let noise_init = match secret.is_empty() || channel.is_tls() {
         true => None,
         false => {
             let (noise_init, message) =
@@ -163,14 +163,14 @@ pub(super) async fn initiate(
         }
     };
     send(channel, HELLO, &transcript).await?;
-    let challenge = expect(reader, CHALLENGE).await?;
-    let (fields, noise_response) = split(CHALLENGE, &challenge, CHALLENGE_BYTES)?;
+    let challenge = expect_payload(reader, CHALLENGE).await?;
+    let (fields, noise_response) = split_noise_message(CHALLENGE, &challenge, CHALLENGE_BYTES)?;
     transcript.extend_from_slice(&challenge);
     if let Some(noise_init) = noise_init {
         let cipher = noise_init
             .finish(noise_response)
             .ok_or(HandshakeError::WrongSecret)?;
-        encrypt(channel, reader, cipher)?;
+        enable_encryption(channel, reader, cipher)?;
     }
     let mut fields = fields;
     let (node, supported) = (fields.get_u64_le(), fields.get_u16_le());
@@ -180,8 +180,8 @@ pub(super) async fn initiate(
     versions.check(supported)?;
     let proof = transcript_mac(secret, b"proof", &transcript).finalize_bytes();
     send_frame(channel, PROOF, versions.architecture.0, &proof).await?;
-    let welcome = expect(reader, WELCOME).await?;
-    check(transcript_mac(secret, b"welcome", &transcript), &welcome)?;
+    let welcome = expect_payload(reader, WELCOME).await?;
+    verify_mac(transcript_mac(secret, b"welcome", &transcript), &welcome)?;
     Ok(node)
 }
 
@@ -194,10 +194,10 @@ pub(super) async fn accept(
     reader: &mut Reader,
     secrets: &[Rc<[u8]>],
     node: u64,
-    versions: Versions,
+    versions: Compatibility,
 ) -> Result<Hello, HandshakeError> {
-    let hello = expect(reader, HELLO).await?;
-    let (fields, noise_init) = split(HELLO, &hello, HELLO_BYTES)?;
+    let hello = expect_payload(reader, HELLO).await?;
+    let (fields, noise_init) = split_noise_message(HELLO, &hello, HELLO_BYTES)?;
     let (link_info, supported) =
         decode_hello(fields).ok_or(HandshakeError::Protocol(FrameError::Payload(HELLO)))?;
     if secrets.is_empty() {
@@ -210,22 +210,23 @@ pub(super) async fn accept(
     };
     let mut challenge = Vec::with_capacity(CHALLENGE_BYTES + NOISE_MESSAGE_BYTES);
     challenge.put_u64_le(node);
-    challenge.put_u16_le(versions.supported);
-    challenge.put_slice(&nonce());
+    challenge.put_u16_le(versions.supported_version);
+    challenge.put_slice(&random_nonce());
     let cipher = noise_keys.map(|(cipher, noise_response)| {
         challenge.put_slice(&noise_response);
         cipher
     });
     send(channel, CHALLENGE, &challenge).await?;
     if let Some(cipher) = cipher {
-        encrypt(channel, reader, cipher)?;
+        enable_encryption(channel, reader, cipher)?;
     }
     let Frame {
         id, payload: proof, ..
     } = expect_frame(reader, PROOF).await?;
     let transcript = [&hello[..], &challenge].concat();
-    let proves =
-        |secret: &&Rc<[u8]>| check(transcript_mac(secret, b"proof", &transcript), &proof).is_ok();
+    let proves = |secret: &&Rc<[u8]>| {
+        verify_mac(transcript_mac(secret, b"proof", &transcript), &proof).is_ok()
+    };
     let Some(secret) = secrets.iter().find(proves) else {
         return reject(channel, &mismatch, HandshakeError::WrongSecret).await;
     };
@@ -234,7 +235,7 @@ pub(super) async fn accept(
         return reject(channel, &text, HandshakeError::WrongNode(link_info.to)).await;
     }
     if let Err(rejection) = versions.check(supported) {
-        let text = version::unsupported_message(versions.cluster, supported);
+        let text = version::unsupported_message(versions.cluster_version, supported);
         return reject(channel, &text, rejection).await;
     }
     let (connecting, listening) = (Architecture(id), versions.architecture);
@@ -261,22 +262,26 @@ fn match_secrets<'s>(
     fields: &[u8],
     noise_init: &[u8],
 ) -> Option<(&'s [Rc<[u8]>], NoiseKeys)> {
-    let encrypts = |secret: &Rc<[u8]>| !secret.is_empty() && !channel.has_certificates();
+    let encrypts = |secret: &Rc<[u8]>| !secret.is_empty() && !channel.is_tls();
     if noise_init.is_empty() {
         return (!secrets.iter().any(encrypts)).then_some((secrets, None));
     }
-    secrets.iter().enumerate().find_map(|(at, secret)| {
+    secrets.iter().enumerate().find_map(|(index, secret)| {
         let noise_keys = encrypts(secret).then(|| noise::respond(secret, fields, noise_init));
-        Some((&secrets[at..=at], Some(noise_keys??)))
+        Some((&secrets[index..=index], Some(noise_keys??)))
     })
 }
 
 /// Switches to encryption. Fails if input is already buffered, since that plaintext would pass as encrypted.
-fn encrypt(channel: &Channel, reader: &Reader, cipher: Cipher) -> Result<(), HandshakeError> {
+fn enable_encryption(
+    channel: &Channel,
+    reader: &Reader,
+    cipher: Cipher,
+) -> Result<(), HandshakeError> {
     if !reader.is_empty() {
         return Err(HandshakeError::Protocol(FrameError::Kind(HELLO)));
     }
-    channel.encrypt(cipher);
+    channel.enable_encryption(cipher);
     Ok(())
 }
 
@@ -290,10 +295,10 @@ async fn reject<T>(
     Err(rejection)
 }
 
-impl Versions {
+impl Compatibility {
     /// Rejects a node that does not support the cluster's version.
     fn check(self, supported: u16) -> Result<(), HandshakeError> {
-        let cluster = self.cluster;
+        let cluster = self.cluster_version;
         match supported < cluster {
             true => Err(HandshakeError::TooOld { supported, cluster }),
             false => Ok(()),
@@ -305,7 +310,7 @@ fn encode_hello(link_info: Hello, supported: u16, nonce: &[u8]) -> Vec<u8> {
     let mut hello = Vec::with_capacity(HELLO_BYTES + NOISE_MESSAGE_BYTES);
     hello.put_slice(MAGIC);
     hello.put_u16_le(supported);
-    hello.put_u8(link_info.lane.number());
+    hello.put_u8(link_info.lane.to_byte());
     hello.put_u64_le(link_info.from);
     hello.put_u64_le(link_info.to);
     hello.put_slice(nonce);
@@ -316,13 +321,13 @@ fn encode_hello(link_info: Hello, supported: u16, nonce: &[u8]) -> Vec<u8> {
 fn decode_hello(mut fields: &[u8]) -> Option<(Hello, u16)> {
     fields = fields.strip_prefix(MAGIC)?;
     let supported = fields.get_u16_le();
-    let lane = Lane::of(fields.get_u8())?;
+    let lane = Lane::from_byte(fields.get_u8())?;
     let (from, to) = (fields.get_u64_le(), fields.get_u64_le());
     let link_info = Hello { lane, from, to };
     (from != 0).then_some((link_info, supported))
 }
 
-fn nonce() -> [u8; NONCE_BYTES] {
+fn random_nonce() -> [u8; NONCE_BYTES] {
     rand::random()
 }
 
@@ -345,8 +350,8 @@ impl TranscriptMac {
     }
 }
 
-/// Compares in constant time.
-fn check(expected: TranscriptMac, found: &[u8]) -> Result<(), HandshakeError> {
+/// Verifies the peer's HMAC in constant time.
+fn verify_mac(expected: TranscriptMac, found: &[u8]) -> Result<(), HandshakeError> {
     let verified = expected.0.map(|mac| mac.verify_slice(found));
     match verified {
         Some(Ok(())) => Ok(()),
@@ -370,7 +375,7 @@ async fn send_frame(
 }
 
 /// The payload of the next frame, which has to be of this kind.
-async fn expect(reader: &mut Reader, kind: u8) -> Result<Bytes, HandshakeError> {
+async fn expect_payload(reader: &mut Reader, kind: u8) -> Result<Bytes, HandshakeError> {
     Ok(expect_frame(reader, kind).await?.payload)
 }
 
@@ -390,7 +395,11 @@ async fn expect_frame(reader: &mut Reader, kind: u8) -> Result<Frame, HandshakeE
 }
 
 /// Splits a payload into its fixed fields and the optional Noise message after them.
-fn split(kind: u8, payload: &[u8], length: usize) -> Result<(&[u8], &[u8]), HandshakeError> {
+fn split_noise_message(
+    kind: u8,
+    payload: &[u8],
+    length: usize,
+) -> Result<(&[u8], &[u8]), HandshakeError> {
     match payload.split_at_checked(length) {
         Some((fields, noise_init)) if [0, NOISE_MESSAGE_BYTES].contains(&noise_init.len()) => {
             Ok((fields, noise_init))

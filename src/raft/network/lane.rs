@@ -11,9 +11,9 @@ use crate::base::limits::{
 /// One of the connections from a node to a peer. Responses return on the same connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Lane {
-    /// Votes, pre-votes, heartbeats, rounds of reads and transfers of leadership.
+    /// Votes, pre-votes, heartbeats, ReadIndex confirmations and leadership transfers.
     Votes,
-    /// Entries.
+    /// Log replication (AppendEntries).
     Entries,
     /// Checkpoints.
     Bulk,
@@ -25,22 +25,22 @@ pub(super) enum Lane {
 
 /// A request's kind, by its number on the wire. A response repeats the request's id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum RequestKind {
     Append = 1,
     Heartbeat = 2,
     Vote = 3,
     PreVote = 4,
-    Transfer = 5,
+    TransferLeader = 5,
     Call = 6,
     /// Starts or resumes a checkpoint transfer.
-    Announce = 7,
-    Chunk = 8,
+    StartCheckpoint = 7,
+    CheckpointChunk = 8,
     /// Completes a checkpoint transfer.
-    Install = 9,
-    /// Does this node still follow the sender?
-    Follows = 10,
-    /// Would this node accept a leadership transfer?
-    WouldLead = 30,
+    InstallCheckpoint = 9,
+    /// Asks whether the receiver still accepts the sender as leader, for ReadIndex.
+    ConfirmLeader = 10,
+    /// Asks whether the receiver would accept a leadership transfer.
+    PreTransfer = 30,
 }
 
 /// The frame kind of a successful response.
@@ -49,7 +49,7 @@ pub(super) const RESPONSE: u8 = 128;
 pub(super) const REFUSAL: u8 = 129;
 
 impl Lane {
-    pub(super) fn number(self) -> u8 {
+    pub(super) fn to_byte(self) -> u8 {
         match self {
             Lane::Votes => 1,
             Lane::Entries => 2,
@@ -59,7 +59,7 @@ impl Lane {
         }
     }
 
-    pub(super) fn of(number: u8) -> Option<Lane> {
+    pub(super) fn from_byte(number: u8) -> Option<Lane> {
         let all = [
             Lane::Votes,
             Lane::Entries,
@@ -67,32 +67,36 @@ impl Lane {
             Lane::Node,
             Lane::Eventual,
         ];
-        all.into_iter().find(|lane| lane.number() == number)
+        all.into_iter().find(|lane| lane.to_byte() == number)
     }
 
     /// Decodes a request's kind.
     ///
     /// # Errors
     /// If the kind is not allowed on this lane.
-    pub(super) fn kind(self, number: u8) -> Result<Kind, FrameError> {
-        let kinds: &[Kind] = match self {
+    pub(super) fn decode_kind(self, number: u8) -> Result<RequestKind, FrameError> {
+        let kinds: &[RequestKind] = match self {
             Lane::Votes => &[
-                Kind::Follows,
-                Kind::WouldLead,
-                Kind::Heartbeat,
-                Kind::Vote,
-                Kind::PreVote,
-                Kind::Transfer,
+                RequestKind::ConfirmLeader,
+                RequestKind::PreTransfer,
+                RequestKind::Heartbeat,
+                RequestKind::Vote,
+                RequestKind::PreVote,
+                RequestKind::TransferLeader,
             ],
-            Lane::Entries => &[Kind::Append],
-            Lane::Bulk => &[Kind::Announce, Kind::Chunk, Kind::Install],
-            Lane::Node | Lane::Eventual => &[Kind::Call],
+            Lane::Entries => &[RequestKind::Append],
+            Lane::Bulk => &[
+                RequestKind::StartCheckpoint,
+                RequestKind::CheckpointChunk,
+                RequestKind::InstallCheckpoint,
+            ],
+            Lane::Node | Lane::Eventual => &[RequestKind::Call],
         };
         let kind = kinds.iter().find(|kind| **kind as u8 == number);
         kind.copied().ok_or(FrameError::Kind(number))
     }
 
-    /// Payload bytes of one frame, at most.
+    /// The maximum payload size of a frame on this lane.
     pub(super) fn frame_bytes_max(self) -> usize {
         match self {
             Lane::Votes => PEER_VOTE_BYTES_MAX,
@@ -102,7 +106,7 @@ impl Lane {
     }
 
     /// The maximum receive buffer on the side that reads requests.
-    pub(super) fn request_bytes(self) -> usize {
+    pub(super) fn request_buffer_bytes(self) -> usize {
         match self {
             Lane::Votes => 4 * 1024,
             Lane::Node | Lane::Eventual => 64 * 1024,
@@ -111,7 +115,7 @@ impl Lane {
     }
 
     /// The maximum receive buffer on the side that reads responses.
-    pub(super) fn response_bytes(self) -> usize {
+    pub(super) fn response_buffer_bytes(self) -> usize {
         match self {
             Lane::Votes | Lane::Entries | Lane::Bulk => 4 * 1024,
             Lane::Node | Lane::Eventual => 64 * 1024,

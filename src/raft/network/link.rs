@@ -1,4 +1,5 @@
-//! An outbound lane to one node, which connects on demand and reconnects after a failure.
+//! An outbound connection to one node for one traffic class (lane). It connects on demand and reconnects after a
+//! failure.
 //!
 //! Requests are sent in order. While the node is unreachable they fail immediately, until the backoff ends and a
 //! request triggers a reconnect. Retrying is up to the caller. When the connection breaks, requests that may have been
@@ -17,17 +18,17 @@ use futures::future::{Either, select};
 
 use super::CallError;
 use super::admission::{HandshakeLimiter, PeerAuth};
-use super::channel::{Channel, Tls};
+use super::channel::{Channel, PeerTlsConfig};
 use super::connection::{Outbox, Reader};
 use super::connections::PeerConnection;
 use super::counters::Counters;
 use super::frame::{Frame, FrameError};
-use super::handshake::{self, HandshakeError, Hello, Versions};
-use super::lane::{Kind, Lane, REFUSAL, RESPONSE};
+use super::handshake::{self, Compatibility, HandshakeError, Hello};
+use super::lane::{Lane, REFUSAL, RESPONSE, RequestKind};
 use crate::base::address::NodeAddress;
 use crate::base::limits::{
-    PEER_BACKOFF_MS_MAX, PEER_BACKOFF_MS_MIN, PEER_CONNECT_MS, PEER_IDLE_MS, PEER_QUEUED_BYTES_MAX,
-    PEER_TCP_TIMEOUT_MS,
+    PEER_BACKOFF_MS_MAX, PEER_BACKOFF_MS_MIN, PEER_CONNECT_TIMEOUT_MS, PEER_IDLE_MS,
+    PEER_QUEUED_BYTES_MAX, PEER_TCP_TIMEOUT_MS,
 };
 use crate::base::metrics::Histogram;
 use crate::rt::CoreInstant;
@@ -37,14 +38,14 @@ use crate::rt::net::{self, Stream};
 pub(super) struct LocalNode {
     pub node_id: u64,
     pub auth: PeerAuth,
-    pub handshakes: Rc<HandshakeLimiter>,
-    pub tls: Option<Tls>,
+    pub handshake_limiter: Rc<HandshakeLimiter>,
+    pub tls: Option<PeerTlsConfig>,
     pub counters: Rc<Counters>,
-    pub versions: Cell<Versions>,
+    pub compatibility: Cell<Compatibility>,
     /// Heartbeat round-trip times by node id.
     pub round_trips: RefCell<BTreeMap<u64, Histogram>>,
     /// Alternative addresses of members that may have moved, by id and membership address.
-    pub moved: RefCell<HashMap<(u64, NodeAddress), NodeAddress>>,
+    pub alternate_addresses: RefCell<HashMap<(u64, NodeAddress), NodeAddress>>,
 }
 
 /// A link's destination. Id 0 accepts any node at the address.
@@ -60,16 +61,16 @@ pub(super) struct Link {
     target: Target,
     state: RefCell<State>,
     outbox: Outbox,
-    pending: RefCell<BTreeMap<u64, Pending>>,
-    request_id_next: Cell<u64>,
-    /// The times of the last request and response. They use the core's clock, because a busy core has not yet read what
-    /// arrived.
+    pending: RefCell<BTreeMap<u64, PendingRequest>>,
+    next_request_id: Cell<u64>,
+    /// The times of the last request and response, on the core's clock: a busy core may not have read a response yet,
+    /// which must not count as a timeout.
     last_request: Cell<CoreInstant>,
     last_response: Cell<CoreInstant>,
     backoff_ms: Cell<u64>,
     connected_before: Cell<bool>,
     /// The next attempt uses the node's alternative address, if it has one.
-    try_moved: Cell<bool>,
+    try_alternate: Cell<bool>,
 }
 
 enum State {
@@ -83,10 +84,10 @@ enum State {
 }
 
 /// A request that awaits its response.
-struct Pending {
+struct PendingRequest {
     /// The offset of its frame in the outbox's byte stream.
-    start: u64,
-    since: CoreInstant,
+    frame_offset: u64,
+    queued_at: CoreInstant,
     /// Exempt from the response timeout.
     no_timeout: bool,
     /// The peer responds immediately, so the latency measures the round trip.
@@ -105,12 +106,12 @@ impl Link {
             state: RefCell::new(State::Idle),
             outbox: Outbox::default(),
             pending: RefCell::default(),
-            request_id_next: Cell::new(1),
+            next_request_id: Cell::new(1),
             last_request: Cell::new(CoreInstant::now()),
             last_response: Cell::new(CoreInstant::now()),
             backoff_ms: Cell::new(PEER_BACKOFF_MS_MIN),
             connected_before: Cell::new(false),
-            try_moved: Cell::new(false),
+            try_alternate: Cell::new(false),
         })
     }
 
@@ -120,28 +121,33 @@ impl Link {
     /// [`CallError::NotSent`] if the request was not queued.
     pub(super) fn request(
         self: &Rc<Self>,
-        kind: Kind,
+        kind: RequestKind,
         write_payload: impl FnOnce(&mut Vec<u8>),
     ) -> Result<ResponseReceiver, CallError> {
         let now = CoreInstant::now();
         self.last_request.set(now);
-        self.make_connection(now.real)?;
-        let not_sent = |reason: &str| Err(CallError::NotSent(format!("{}: {reason}", self.name())));
+        self.ensure_connected(now.real)?;
+        let not_sent = |reason: &str| {
+            Err(CallError::NotSent(format!(
+                "{}: {reason}",
+                self.describe_target()
+            )))
+        };
         if self.outbox.len() > PEER_QUEUED_BYTES_MAX {
             return not_sent("send queue full");
         }
-        let id = self.request_id_next.get();
+        let id = self.next_request_id.get();
         let bytes_max = self.target.lane.frame_bytes_max();
-        let Some(start) = self.outbox.push(kind as u8, id, bytes_max, write_payload) else {
+        let Some(frame_offset) = self.outbox.push(kind as u8, id, bytes_max, write_payload) else {
             return not_sent("the request is too large");
         };
-        self.request_id_next.set(id + 1);
+        self.next_request_id.set(id + 1);
         let (response, receiver) = oneshot::channel();
-        let pending = Pending {
-            start,
-            since: now,
-            no_timeout: kind == Kind::Install,
-            measures_rtt: matches!(kind, Kind::Heartbeat | Kind::Follows),
+        let pending = PendingRequest {
+            frame_offset,
+            queued_at: now,
+            no_timeout: kind == RequestKind::InstallCheckpoint,
+            measures_rtt: matches!(kind, RequestKind::Heartbeat | RequestKind::ConfirmLeader),
             response,
         };
         self.pending.borrow_mut().insert(id, pending);
@@ -152,10 +158,10 @@ impl Link {
     pub(super) fn keep_warm(self: &Rc<Self>, now: CoreInstant) {
         self.last_request.set(now);
         // The next request reports the error.
-        let _ = self.make_connection(now.real);
+        let _ = self.ensure_connected(now.real);
     }
 
-    fn make_connection(self: &Rc<Self>, now: Instant) -> Result<(), CallError> {
+    fn ensure_connected(self: &Rc<Self>, now: Instant) -> Result<(), CallError> {
         let is_due = match &*self.state.borrow() {
             State::Connecting | State::Up(..) => return Ok(()),
             State::Idle => true,
@@ -164,7 +170,7 @@ impl Link {
         };
         if is_due {
             self.state.replace(State::Connecting);
-            // Without a free descriptor, the attempt has failed when this returns.
+            // If no file descriptor is free, the attempt fails before `spawn` returns.
             crate::rt::spawn(self.clone().run());
         }
         match &*self.state.borrow() {
@@ -174,7 +180,7 @@ impl Link {
         }
     }
 
-    fn name(&self) -> String {
+    fn describe_target(&self) -> String {
         match self.target.id {
             0 => self.target.address.peer(),
             id => format!("node {id} at {}", self.target.address.peer()),
@@ -183,7 +189,7 @@ impl Link {
 
     /// Runs one connection, from connect to close.
     async fn run(self: Rc<Self>) {
-        let deadline = Duration::from_millis(PEER_CONNECT_MS);
+        let deadline = Duration::from_millis(PEER_CONNECT_TIMEOUT_MS);
         let connected = match net::with_timeout(deadline, self.connect()).await {
             Some(connected) => connected,
             None => Err("timed out".to_string()),
@@ -198,7 +204,7 @@ impl Link {
             Err(reason) => reason,
         };
         // Reset the backoff after a connection that lasted a while.
-        if started.elapsed() > Duration::from_millis(PEER_CONNECT_MS) {
+        if started.elapsed() > Duration::from_millis(PEER_CONNECT_TIMEOUT_MS) {
             self.backoff_ms.set(PEER_BACKOFF_MS_MIN);
         }
         self.on_disconnect(&reason);
@@ -223,8 +229,8 @@ impl Link {
     /// The address to try next. Alternates between the membership's address and the alternative one.
     fn next_address(&self) -> NodeAddress {
         let known = (self.target.id, self.target.address.clone());
-        let try_moved = self.try_moved.replace(!self.try_moved.get());
-        let moved = self.local.moved.borrow();
+        let try_moved = self.try_alternate.replace(!self.try_alternate.get());
+        let moved = self.local.alternate_addresses.borrow();
         let found = moved.get(&known).filter(|_| try_moved).cloned();
         found.unwrap_or(known.1)
     }
@@ -237,18 +243,18 @@ impl Link {
     ) -> Result<(Channel, Reader), HandshakeError> {
         let timeout = Duration::from_millis(PEER_TCP_TIMEOUT_MS);
         stream.set_timeout(timeout).map_err(HandshakeError::Io)?;
-        let channel = Channel::connecting(stream, self.local.tls.as_ref(), host)
-            .map_err(HandshakeError::Io)?;
+        let channel =
+            Channel::outbound(stream, self.local.tls.as_ref(), host).map_err(HandshakeError::Io)?;
         let mut reader = Reader::new(channel.clone(), self.local.counters.clone());
         let hello = Hello {
             lane: self.target.lane,
             from: self.local.node_id,
             to: self.target.id,
         };
-        let versions = self.local.versions.get();
+        let versions = self.local.compatibility.get();
         handshake::initiate(&channel, &mut reader, secret, hello, versions).await?;
-        self.local.handshakes.record_member(channel.stream());
-        reader.admit(self.target.lane, self.target.lane.response_bytes());
+        self.local.handshake_limiter.record_member(channel.stream());
+        reader.raise_limits(self.target.lane, self.target.lane.response_buffer_bytes());
         Ok((channel, reader))
     }
 
@@ -268,7 +274,7 @@ impl Link {
                 .update(|counters| counters.reconnects += 1);
         }
         let written = std::pin::pin!(self.outbox.write_to(channel, &self.local.counters));
-        let read = std::pin::pin!(self.read(reader));
+        let read = std::pin::pin!(self.read_responses(reader));
         match select(written, read).await {
             Either::Left((Ok(()), _)) => "connection closed".to_string(),
             Either::Left((Err(error), _)) => error.to_string(),
@@ -276,7 +282,7 @@ impl Link {
         }
     }
 
-    async fn read(&self, mut reader: Reader) -> String {
+    async fn read_responses(&self, mut reader: Reader) -> String {
         loop {
             match reader.next().await {
                 Ok(frame) => {
@@ -304,7 +310,7 @@ impl Link {
         // A response without a pending request is ignored.
         if let Some(pending) = self.pending.borrow_mut().remove(&frame.id) {
             if pending.measures_rtt {
-                let ns = pending.since.real.elapsed().as_nanos() as u64;
+                let ns = pending.queued_at.real.elapsed().as_nanos() as u64;
                 let mut round_trips = self.local.round_trips.borrow_mut();
                 round_trips.entry(self.target.id).or_default().record(ns);
             }
@@ -315,7 +321,7 @@ impl Link {
 
     /// Handles a lost or failed connection: starts the backoff and fails the pending requests.
     fn on_disconnect(&self, reason: &str) {
-        let reason: Rc<str> = format!("{}: {reason}", self.name()).into();
+        let reason: Rc<str> = format!("{}: {reason}", self.describe_target()).into();
         let pause = Duration::from_millis(self.backoff_ms.get());
         let next_ms = (self.backoff_ms.get() * 2).min(PEER_BACKOFF_MS_MAX);
         self.backoff_ms.set(next_ms);
@@ -326,7 +332,7 @@ impl Link {
         drop(state);
         let pending = std::mem::take(&mut *self.pending.borrow_mut());
         for request in pending.into_values() {
-            let error = match self.outbox.may_have_sent(request.start) {
+            let error = match self.outbox.may_have_sent(request.frame_offset) {
                 true => CallError::NoResponse(reason.to_string()),
                 false => CallError::NotSent(reason.to_string()),
             };
@@ -349,7 +355,7 @@ impl Link {
         let oldest = pending
             .values()
             .find(|request| !request.no_timeout)
-            .map(|request| request.since);
+            .map(|request| request.queued_at);
         let silent = now - self.last_response.get() > timeout;
         let dead = silent && oldest.is_some_and(|since| now - since > timeout);
         if dead || (unused && pending.is_empty()) {
@@ -387,9 +393,10 @@ async fn connect_any(addresses: &[SocketAddr]) -> Result<Stream, String> {
     let Some((last, others)) = addresses.split_last() else {
         return Err("no known address".to_string());
     };
-    let part = Duration::from_millis(PEER_CONNECT_MS) / addresses.len() as u32;
+    let timeout_share = Duration::from_millis(PEER_CONNECT_TIMEOUT_MS) / addresses.len() as u32;
     for address in others {
-        if let Some(Ok(stream)) = net::with_timeout(part, Stream::connect(*address)).await {
+        if let Some(Ok(stream)) = net::with_timeout(timeout_share, Stream::connect(*address)).await
+        {
             return Ok(stream);
         }
     }
@@ -430,7 +437,7 @@ mod tests {
             }
             let listener = net::Listener::bind(any).unwrap();
             let addresses = [unresponsive, listener.address().unwrap()];
-            let time = Duration::from_millis(PEER_CONNECT_MS);
+            let time = Duration::from_millis(PEER_CONNECT_TIMEOUT_MS);
             let connected = net::with_timeout(time, connect_any(&addresses)).await;
             let stream = connected.expect("in time").unwrap();
             assert_eq!(stream.peer(), Some(addresses[1]));

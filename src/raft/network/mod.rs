@@ -5,8 +5,8 @@
 //!            socket -> Reader -> Session (serving) -> the group, a PeerHandler, the Receiver
 //! ```
 //!
-//! A node listens on one port. It opens up to five connections to each peer, one per [`lane`], so that votes and
-//! heartbeats never queue after bulk traffic. A leader may open one more for heartbeats while its core is busy
+//! A node listens on one port. It opens up to five connections to each peer, one per traffic class ([`lane`]), so that
+//! votes and heartbeats never wait for bulk traffic. A leader may open one more for heartbeats while its core is busy
 //! ([`repeater`]). The connecting side sends requests, and the other side responds.
 //!
 //! Each connection starts with a [`handshake`] in which both sides prove that they know the cluster's secret. Without a
@@ -15,14 +15,14 @@
 //!
 //! Invariants
 //! - Requests on one lane to one node arrive in the order they were made, or not at all.
-//! - A request ends with a response, a rejection, as certainly not sent, or without a response. In the last case it may
-//!   have been served.
+//! - A request has one of four outcomes: response, rejection, not sent, or no response. In the last case the peer may
+//!   have served it.
 //! - A connection is not trusted before its handshake, nor a frame before its checksum. No input makes this node panic,
 //!   or allocate much more than it received.
 //! - An append is acknowledged once it is on disk, a heartbeat once it is accepted.
 //! - A checkpoint reaches the group only when it is complete.
 //! - Every queue is bounded: bytes to a node, requests in flight, requests being served, pending handshakes.
-//! - Unauthenticated connections cannot crowd out members. Members connect ahead of time ([`warm`]), and their IP
+//! - Unauthenticated connections cannot crowd out members. Members connect ahead of time ([`preconnect`]), and their IP
 //!   addresses have a separate handshake quota.
 //!
 //! Retries are left to openraft and other callers, and finding nodes to `discovery/`. Certificates are read only at
@@ -31,27 +31,27 @@
 mod admission;
 mod architecture;
 mod channel;
+mod checkpoint_receiver;
+mod checkpoint_sender;
 mod connection;
 mod connections;
 mod counters;
 mod frame;
 mod handshake;
+mod inbound;
 mod lane;
 mod link;
 mod noise;
 mod peer_call;
-mod receiving;
+mod preconnect;
 mod repeater;
 mod requests;
 pub mod response;
-mod sending;
-mod serving;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]
 mod tls_tests;
 mod transport;
-mod warm;
 
 use std::fmt;
 

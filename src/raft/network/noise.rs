@@ -96,7 +96,7 @@ pub(super) struct Cipher {
     consumed: usize,
     /// A decrypted message that did not fit the caller's buffer, and how much of it was returned.
     plaintext: Vec<u8>,
-    taken: usize,
+    plaintext_offset: usize,
 }
 
 impl Cipher {
@@ -106,7 +106,7 @@ impl Cipher {
             input: Vec::new(),
             consumed: 0,
             plaintext: Vec::new(),
-            taken: 0,
+            plaintext_offset: 0,
         }
     }
 
@@ -115,13 +115,13 @@ impl Cipher {
     /// # Errors
     /// After 2^64 messages.
     pub(super) fn seal(&mut self, plaintext: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
-        for piece in plaintext.chunks(PLAINTEXT_BYTES_MAX) {
-            let (at, length) = (out.len(), piece.len() + TAG_BYTES);
+        for chunk in plaintext.chunks(PLAINTEXT_BYTES_MAX) {
+            let (offset, length) = (out.len(), chunk.len() + TAG_BYTES);
             out.extend_from_slice(&(length as u16).to_le_bytes());
-            out.resize(at + LENGTH_BYTES + length, 0);
+            out.resize(offset + LENGTH_BYTES + length, 0);
             let sealed = self
                 .keys
-                .write_message(piece, &mut out[at + LENGTH_BYTES..]);
+                .write_message(chunk, &mut out[offset + LENGTH_BYTES..]);
             sealed.map_err(io::Error::other)?;
         }
         Ok(())
@@ -139,11 +139,11 @@ impl Cipher {
     pub(super) fn open(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let mut count = 0;
         while count < buffer.len() {
-            let rest = &self.plaintext[self.taken..];
+            let rest = &self.plaintext[self.plaintext_offset..];
             if !rest.is_empty() {
                 let length = rest.len().min(buffer.len() - count);
                 buffer[count..count + length].copy_from_slice(&rest[..length]);
-                self.taken += length;
+                self.plaintext_offset += length;
                 count += length;
                 continue;
             }
@@ -157,7 +157,7 @@ impl Cipher {
                     self.plaintext.resize(message.len(), 0);
                     let opened = self.keys.read_message(message, &mut self.plaintext);
                     self.plaintext.truncate(*opened.as_ref().unwrap_or(&0));
-                    self.taken = 0;
+                    self.plaintext_offset = 0;
                     opened.map(|_| 0)
                 }
             }
@@ -175,10 +175,10 @@ impl Cipher {
     }
 }
 
-/// The message at offset `at`, and its end; `None` if it is incomplete.
-fn next_message(input: &[u8], at: usize) -> Option<(&[u8], usize)> {
-    let length = input.get(at..at + LENGTH_BYTES)?.try_into().ok()?;
-    let start = at + LENGTH_BYTES;
+/// The message at `offset`, and its end offset; `None` if it is incomplete.
+fn next_message(input: &[u8], offset: usize) -> Option<(&[u8], usize)> {
+    let length = input.get(offset..offset + LENGTH_BYTES)?.try_into().ok()?;
+    let start = offset + LENGTH_BYTES;
     let end = start + usize::from(u16::from_le_bytes(length));
     Some((input.get(start..end)?, end))
 }
@@ -223,7 +223,7 @@ impl Write for NoiseStream {
 mod tests {
     use super::*;
 
-    fn pair(secret: &[u8]) -> (Cipher, Cipher) {
+    fn cipher_pair(secret: &[u8]) -> (Cipher, Cipher) {
         let (init, message) = Initiator::new(secret, b"said").unwrap();
         assert_eq!(message.len(), NOISE_MESSAGE_BYTES);
         let (listening, response) = respond(secret, b"said", &message).unwrap();
@@ -232,22 +232,22 @@ mod tests {
 
     #[test]
     fn ciphertext_decrypts_with_any_chunk_and_buffer_size() {
-        let (mut one, mut other) = pair(b"secret");
-        let plaintext: Vec<u8> = (0..300_000u32).map(|at| (at / 3) as u8).collect();
+        let (mut sender, mut receiver) = cipher_pair(b"secret");
+        let plaintext: Vec<u8> = (0..300_000u32).map(|offset| (offset / 3) as u8).collect();
         for (step, buffer_len) in [(1_000_000, 1_000_000), (7000, 4096), (100_000, 70_000)] {
             let mut sealed = Vec::new();
-            one.seal(&plaintext, &mut sealed).unwrap();
+            sender.seal(&plaintext, &mut sealed).unwrap();
             assert!(!sealed.windows(64).any(|part| part == &plaintext[..64]));
             let (mut opened, mut buffer) = (Vec::new(), vec![0; buffer_len]);
             for bytes in sealed.chunks(step) {
-                other.feed(bytes);
-                while let count @ 1.. = other.open(&mut buffer).unwrap() {
+                receiver.feed(bytes);
+                while let count @ 1.. = receiver.open(&mut buffer).unwrap() {
                     opened.extend_from_slice(&buffer[..count]);
                 }
             }
             assert!(opened == plaintext, "{step} bytes at a time");
             // Use the other direction next.
-            std::mem::swap(&mut one, &mut other);
+            std::mem::swap(&mut sender, &mut receiver);
         }
     }
 
@@ -262,20 +262,20 @@ mod tests {
         changed[NOISE_MESSAGE_BYTES - 1] ^= 1;
         assert!(init.finish(&changed).is_none());
 
-        for at in [0, 1, 2, 20] {
-            let (mut one, mut other) = pair(b"secret");
+        for offset in [0, 1, 2, 20] {
+            let (mut sender, mut receiver) = cipher_pair(b"secret");
             let mut sealed = Vec::new();
-            one.seal(b"a word", &mut sealed).unwrap();
-            sealed[at] ^= 1;
-            other.feed(&sealed);
-            let opened = other.open(&mut [0; 100]);
-            assert!(matches!(opened, Err(_) | Ok(0)), "{at}: {opened:?}");
+            sender.seal(b"a word", &mut sealed).unwrap();
+            sealed[offset] ^= 1;
+            receiver.feed(&sealed);
+            let opened = receiver.open(&mut [0; 100]);
+            assert!(matches!(opened, Err(_) | Ok(0)), "{offset}: {opened:?}");
         }
         // A replayed message.
-        let (mut one, mut other) = pair(b"secret");
+        let (mut sender, mut receiver) = cipher_pair(b"secret");
         let mut sealed = Vec::new();
-        one.seal(b"a word", &mut sealed).unwrap();
-        other.feed(&[&sealed[..], &sealed].concat());
-        assert!(other.open(&mut [0; 100]).is_err());
+        sender.seal(b"a word", &mut sealed).unwrap();
+        receiver.feed(&[&sealed[..], &sealed].concat());
+        assert!(receiver.open(&mut [0; 100]).is_err());
     }
 }

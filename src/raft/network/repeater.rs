@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 
-use crate::base::limits::{LEADER_BUSY_MS_MAX, PEER_CONNECT_MS, PEER_VOTE_BYTES_MAX};
+use crate::base::limits::{LEADER_BUSY_MS_MAX, PEER_CONNECT_TIMEOUT_MS, PEER_VOTE_BYTES_MAX};
 use crate::base::sync::Mutex;
 use crate::raft::types::Vote;
 use crate::raft::wire;
@@ -32,66 +32,69 @@ use crate::rt::{self, CoreInstant, net};
 
 use super::channel::Duplex;
 use super::frame::{Deframer, put_frame};
-use super::lane::{Kind, RESPONSE};
+use super::lane::{RESPONSE, RequestKind};
 use super::link::{Link, Target};
-use super::transport::Shared;
+use super::transport::TransportState;
 
 /// The core's handle to the heartbeat thread.
 #[derive(Default)]
-pub(super) struct Repeater {
+pub(super) struct HeartbeatRepeater {
     /// The vote of any request sent to followers since the last keepalive.
-    sent: Cell<Option<Vote>>,
+    last_sent_vote: Cell<Option<Vote>>,
     keepalive: Arc<Mutex<Keepalive>>,
-    thread: RefCell<Option<Sender<HeartbeatConnection>>>,
-    attempts: RefCell<BTreeMap<Target, Attempt>>,
+    thread_sender: RefCell<Option<Sender<HeartbeatConnection>>>,
+    connect_attempts: RefCell<BTreeMap<Target, ConnectAttempt>>,
 }
 
 /// The last time that the core was seen running.
 #[derive(Clone, Copy)]
 struct Keepalive {
-    at: Instant,
-    /// The vote under which this node led.
+    updated_at: Instant,
+    /// This node's vote, if it was the leader at that time.
     vote: Option<Vote>,
 }
 
 impl Default for Keepalive {
     fn default() -> Self {
-        let at = Instant::now();
-        Keepalive { at, vote: None }
+        let updated_at = Instant::now();
+        Keepalive {
+            updated_at,
+            vote: None,
+        }
     }
 }
 
 /// The last attempt to give the thread a connection.
-struct Attempt {
+struct ConnectAttempt {
     started: Instant,
-    /// Alive while the attempt or its connection is.
+    /// Has a strong reference while the attempt is in progress or its connection is open.
     token: Weak<()>,
 }
 
-impl Repeater {
+impl HeartbeatRepeater {
     /// Records that the leader sent a follower a request under `vote`.
     pub(super) fn record_send(&self, vote: Vote) {
-        self.sent.set(Some(vote));
+        self.last_sent_vote.set(Some(vote));
     }
 
-    /// Stops the thread. Clears the vote first, so that it does not mistake shutdown for a busy core.
+    /// Stops the thread. Clears the vote first, so that the thread does not mistake shutdown for a busy core.
     pub(super) fn stop(&self) {
         *self.keepalive.lock() = Keepalive::default();
-        self.thread.take();
+        self.thread_sender.take();
     }
 
     /// Opens a connection to `target` for the thread, unless it has one.
-    fn ensure_connection(&self, shared: &Rc<Shared>, target: &Target, period: Duration) {
-        let mut connections = self.attempts.borrow_mut();
-        let connect_timeout = Duration::from_millis(PEER_CONNECT_MS);
-        let is_current = |last: &Attempt| {
+    fn ensure_connection(&self, shared: &Rc<TransportState>, target: &Target, period: Duration) {
+        let mut connections = self.connect_attempts.borrow_mut();
+        let connect_timeout = Duration::from_millis(PEER_CONNECT_TIMEOUT_MS);
+        let is_current = |last: &ConnectAttempt| {
             last.token.strong_count() > 0 || last.started.elapsed() < connect_timeout
         };
         if connections.get(target).is_some_and(is_current) {
             return;
         }
         let token = Arc::new(());
-        let attempt = Attempt {
+        let attempt = ConnectAttempt {
             started: Instant::now(),
             token: Arc::downgrade(&token),
         };
@@ -118,13 +121,13 @@ impl Repeater {
 
     /// Passes a connection to the thread, and starts the thread if needed.
     fn add_connection(&self, connection: HeartbeatConnection, period: Duration) {
-        let mut thread = self.thread.borrow_mut();
+        let mut thread = self.thread_sender.borrow_mut();
         if thread.is_none() {
             let (sender, receiver) = unbounded();
             let keepalive = self.keepalive.clone();
             let spawned = std::thread::Builder::new()
                 .name("heartbeat".into())
-                .spawn(move || repeat(&receiver, &keepalive, period));
+                .spawn(move || heartbeat_loop(&receiver, &keepalive, period));
             if let Err(error) = spawned {
                 return tracing::warn!("cannot start the heartbeat thread: {error}");
             }
@@ -138,25 +141,25 @@ impl Repeater {
 }
 
 /// Updates the keepalive and maintains the thread's connections, until the transport stops.
-pub(super) async fn run_keepalive(shared: Rc<Shared>, heartbeat: Duration) {
+pub(super) async fn run_keepalive(shared: Rc<TransportState>, heartbeat: Duration) {
     // A leader sends at least one request per period.
     let period = 2 * heartbeat;
     let mut last_led = None;
     while !shared.is_stopping() {
         let repeater = &shared.repeater;
         let now = CoreInstant::now();
-        if let Some(vote) = repeater.sent.take() {
+        if let Some(vote) = repeater.last_sent_vote.take() {
             last_led = Some((vote, now));
         }
-        let leads = |&(_, at): &(Vote, CoreInstant)| now - at < 2 * period && shared.leads();
+        let leads = |&(_, at): &(Vote, CoreInstant)| now - at < 2 * period && shared.is_leader();
         last_led = last_led.filter(leads);
         *repeater.keepalive.lock() = Keepalive {
-            at: now.real,
+            updated_at: now.real,
             vote: last_led.map(|(vote, _)| vote),
         };
         if last_led.is_some() {
-            let followers = shared.followers();
-            let mut connections = repeater.attempts.borrow_mut();
+            let followers = shared.heartbeat_targets();
+            let mut connections = repeater.connect_attempts.borrow_mut();
             connections.retain(|target, _| followers.contains(target));
             drop(connections);
             for follower in &followers {
@@ -168,14 +171,14 @@ pub(super) async fn run_keepalive(shared: Rc<Shared>, heartbeat: Duration) {
 }
 
 /// The thread's main loop. Sleeps while it has no connections, and otherwise checks the keepalive every `period`.
-fn repeat(
+fn heartbeat_loop(
     incoming: &Receiver<HeartbeatConnection>,
     keepalive: &Mutex<Keepalive>,
     period: Duration,
 ) {
     let busy_max = Duration::from_millis(LEADER_BUSY_MS_MAX);
     let mut connections: Vec<HeartbeatConnection> = Vec::new();
-    // The vote to which a follower responded with a higher one.
+    // The leader vote that a follower rejected with a higher one. No more heartbeats are sent under it.
     let mut outvoted = None;
     loop {
         let next = match connections.is_empty() {
@@ -190,8 +193,8 @@ fn repeat(
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return,
         }
-        let Keepalive { at, vote } = *keepalive.lock();
-        let stalled_for = at.elapsed();
+        let Keepalive { updated_at, vote } = *keepalive.lock();
+        let stalled_for = updated_at.elapsed();
         let Some(vote) = vote.filter(|_| stalled_for < busy_max) else {
             connections.clear();
             continue;
@@ -213,7 +216,7 @@ fn repeat(
 pub(super) struct HeartbeatConnection {
     stream: Box<dyn Duplex>,
     deframer: Deframer,
-    sent: u64,
+    sent_count: u64,
     _token: Arc<()>,
 }
 
@@ -222,7 +225,7 @@ impl HeartbeatConnection {
         HeartbeatConnection {
             stream,
             deframer: Deframer::new(PEER_VOTE_BYTES_MAX),
-            sent: 0,
+            sent_count: 0,
             _token: token,
         }
     }
@@ -262,11 +265,16 @@ impl HeartbeatConnection {
             entries: Vec::new(),
             leader_commit: None,
         };
-        self.sent += 1;
+        self.sent_count += 1;
         let mut frame = Vec::with_capacity(128);
-        put_frame(&mut frame, Kind::Heartbeat as u8, self.sent, |out| {
-            wire::put_append(out, &request);
-        });
+        put_frame(
+            &mut frame,
+            RequestKind::Heartbeat as u8,
+            self.sent_count,
+            |out| {
+                wire::put_append(out, &request);
+            },
+        );
         self.stream.write_all(&frame)
     }
 }
@@ -287,7 +295,7 @@ mod tests {
         follower
             .set_read_timeout(Some(Duration::from_secs(60)))
             .unwrap();
-        let (repeater, vote) = (Repeater::default(), Vote::new_committed(3, 1));
+        let (repeater, vote) = (HeartbeatRepeater::default(), Vote::new_committed(3, 1));
         repeater.keepalive.lock().vote = Some(vote);
         let connection = HeartbeatConnection::new(Box::new(leader), Arc::default());
         repeater.add_connection(connection, Duration::from_millis(10));
@@ -301,7 +309,10 @@ mod tests {
         assert!((count as u64) < bytes_max, "it never stops");
         let check = |frame: super::super::frame::Frame| {
             let request = wire::decode_append(&frame.payload).unwrap();
-            assert_eq!((frame.kind, request.vote), (Kind::Heartbeat as u8, vote));
+            assert_eq!(
+                (frame.kind, request.vote),
+                (RequestKind::Heartbeat as u8, vote)
+            );
             assert_eq!((request.prev_log_id, request.leader_commit), (None, None));
             assert!(request.entries.is_empty());
             heartbeats += 1;

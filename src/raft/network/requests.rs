@@ -1,4 +1,4 @@
-//! openraft's requests over the transport.
+//! Sends openraft's RPCs over the transport.
 
 use std::io;
 use std::time::Duration;
@@ -9,13 +9,13 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
-use super::lane::{Kind, Lane};
+use super::lane::{Lane, RequestKind};
 use super::link::{Target, await_response};
 use super::transport::Transport;
-use super::{CallError, sending};
+use super::{CallError, checkpoint_sender};
 use crate::base::limits::PEER_AWAITS_COMMITS_MS;
 use crate::raft::peers::{Checkpoint, Peer, Peers, RpcFuture};
-use crate::raft::types::{Types, Vote};
+use crate::raft::types::{TypeConfig, Vote};
 use crate::raft::wire;
 
 impl From<CallError> for io::Error {
@@ -37,7 +37,7 @@ impl Transport {
         &self,
         to: &Peer,
         lane: Lane,
-        kind: Kind,
+        kind: RequestKind,
         write: impl FnOnce(&mut Vec<u8>),
         read: fn(&[u8]) -> io::Result<T>,
     ) -> RpcFuture<T> {
@@ -54,14 +54,14 @@ impl Peers for Transport {
     fn append(
         &self,
         to: &Peer,
-        request: AppendEntriesRequest<Types>,
-    ) -> RpcFuture<AppendEntriesResponse<Types>> {
+        request: AppendEntriesRequest<TypeConfig>,
+    ) -> RpcFuture<AppendEntriesResponse<TypeConfig>> {
         self.0.repeater.record_send(request.vote);
         let write = |out: &mut Vec<u8>| wire::put_append(out, &request);
         self.rpc(
             to,
             Lane::Entries,
-            Kind::Append,
+            RequestKind::Append,
             write,
             wire::decode_append_response,
         )
@@ -70,30 +70,42 @@ impl Peers for Transport {
     fn heartbeat(
         &self,
         to: &Peer,
-        request: AppendEntriesRequest<Types>,
-    ) -> RpcFuture<AppendEntriesResponse<Types>> {
+        request: AppendEntriesRequest<TypeConfig>,
+    ) -> RpcFuture<AppendEntriesResponse<TypeConfig>> {
         self.0.repeater.record_send(request.vote);
         let write = |out: &mut Vec<u8>| wire::put_append(out, &request);
         self.rpc(
             to,
             Lane::Votes,
-            Kind::Heartbeat,
+            RequestKind::Heartbeat,
             write,
             wire::decode_append_response,
         )
     }
 
-    fn follows(&self, to: &Peer, vote: Vote) -> RpcFuture<bool> {
+    fn confirm_leader(&self, to: &Peer, vote: Vote) -> RpcFuture<bool> {
         let write = |out: &mut Vec<u8>| wire::put_vote(out, &vote);
-        self.rpc(to, Lane::Votes, Kind::Follows, write, wire::decode_bool)
+        self.rpc(
+            to,
+            Lane::Votes,
+            RequestKind::ConfirmLeader,
+            write,
+            wire::decode_bool,
+        )
     }
 
-    fn would_lead(&self, to: &Peer) -> RpcFuture<bool> {
-        self.rpc(to, Lane::Votes, Kind::WouldLead, |_| {}, wire::decode_bool)
+    fn would_accept_transfer(&self, to: &Peer) -> RpcFuture<bool> {
+        self.rpc(
+            to,
+            Lane::Votes,
+            RequestKind::PreTransfer,
+            |_| {},
+            wire::decode_bool,
+        )
     }
 
     fn awaits_commits(&self, id: u64) -> bool {
-        let last_calls = self.0.last_calls.borrow();
+        let last_calls = self.0.last_call_times.borrow();
         let window = Duration::from_millis(PEER_AWAITS_COMMITS_MS);
         last_calls.get(&id).is_some_and(|at| at.elapsed() < window)
     }
@@ -102,48 +114,56 @@ impl Peers for Transport {
         Transport::is_connected(self, id)
     }
 
-    fn vote(&self, to: &Peer, request: VoteRequest<Types>) -> RpcFuture<VoteResponse<Types>> {
+    fn vote(
+        &self,
+        to: &Peer,
+        request: VoteRequest<TypeConfig>,
+    ) -> RpcFuture<VoteResponse<TypeConfig>> {
         let write = |out: &mut Vec<u8>| wire::put_vote_request(out, &request);
         self.rpc(
             to,
             Lane::Votes,
-            Kind::Vote,
+            RequestKind::Vote,
             write,
             wire::decode_vote_response,
         )
     }
 
-    fn pre_vote(&self, to: &Peer, request: VoteRequest<Types>) -> RpcFuture<VoteResponse<Types>> {
+    fn pre_vote(
+        &self,
+        to: &Peer,
+        request: VoteRequest<TypeConfig>,
+    ) -> RpcFuture<VoteResponse<TypeConfig>> {
         let write = |out: &mut Vec<u8>| wire::put_vote_request(out, &request);
         self.rpc(
             to,
             Lane::Votes,
-            Kind::PreVote,
+            RequestKind::PreVote,
             write,
             wire::decode_vote_response,
         )
     }
 
-    fn install(
+    fn install_checkpoint(
         &self,
         to: &Peer,
         vote: Vote,
         checkpoint: Checkpoint,
-    ) -> RpcFuture<SnapshotResponse<Types>> {
+    ) -> RpcFuture<SnapshotResponse<TypeConfig>> {
         let (transport, to) = (self.clone(), to.clone());
-        Box::pin(async move { sending::send(&transport, &to, vote, checkpoint).await })
+        Box::pin(async move { checkpoint_sender::send(&transport, &to, vote, checkpoint).await })
     }
 
-    fn transfer(
+    fn transfer_leader(
         &self,
         to: &Peer,
-        request: TransferLeaderRequest<Types>,
-    ) -> RpcFuture<TransferLeaderResponse<Types>> {
+        request: TransferLeaderRequest<TypeConfig>,
+    ) -> RpcFuture<TransferLeaderResponse<TypeConfig>> {
         let write = |out: &mut Vec<u8>| wire::put_transfer(out, &request);
         self.rpc(
             to,
             Lane::Votes,
-            Kind::Transfer,
+            RequestKind::TransferLeader,
             write,
             wire::decode_transfer_response,
         )

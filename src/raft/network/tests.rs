@@ -30,11 +30,11 @@ use crate::rt::net::{self, Stream as Socket, run_test};
 
 /// Records each request and responds with `from: request`. Never responds to `silence`.
 #[derive(Default)]
-pub(super) struct Echo {
+pub(super) struct EchoHandler {
     pub(super) requests: RefCell<Vec<Bytes>>,
 }
 
-impl PeerHandler for Echo {
+impl PeerHandler for EchoHandler {
     fn call(&self, from: u64, request: Bytes) -> LocalBoxFuture<'static, Result<Bytes, String>> {
         self.requests.borrow_mut().push(request.clone());
         async move {
@@ -58,7 +58,7 @@ impl PeerHandler for Echo {
 pub(super) struct Node {
     pub(super) transport: Transport,
     pub(super) group: Group,
-    pub(super) echo: Rc<Echo>,
+    pub(super) echo: Rc<EchoHandler>,
     applier: Rc<TestApplier>,
     _folder: tempfile::TempDir,
 }
@@ -66,19 +66,19 @@ pub(super) struct Node {
 pub(super) fn options(node_id: u64, secret: &[u8], scratch: &Path) -> TransportOptions {
     TransportOptions {
         node_id,
-        bind: "127.0.0.1".to_string(),
+        bind_host: "127.0.0.1".to_string(),
         is_dual_stack: false,
         peer_port: 0,
         is_standalone: false,
         admission: Admission {
             secret: secret.into(),
             old_secret: Rc::default(),
-            is_open: false,
+            allows_unauthenticated: false,
         },
         architecture: Architecture::local(),
         certificates: None,
-        shared_core: None,
-        scratch: scratch.to_path_buf(),
+        shared_core_heartbeat: None,
+        scratch_dir: scratch.to_path_buf(),
     }
 }
 
@@ -94,15 +94,15 @@ async fn listen(node_id: u64, peer_port: u16, secret: &[u8]) -> (Transport, temp
 impl Node {
     async fn start(node_id: u64, peer_port: u16, secret: &[u8]) -> Node {
         let options = GroupOptions::single(node_id, "127.0.0.1:1");
-        Self::with(options, peer_port, secret).await
+        Self::with_options(options, peer_port, secret).await
     }
 
-    async fn with(options: GroupOptions, peer_port: u16, secret: &[u8]) -> Node {
+    async fn with_options(options: GroupOptions, peer_port: u16, secret: &[u8]) -> Node {
         let (transport, folder) = listen(options.node_id, peer_port, secret).await;
-        Self::over(options, transport, folder).await
+        Self::with_transport(options, transport, folder).await
     }
 
-    pub(super) async fn over(
+    pub(super) async fn with_transport(
         options: GroupOptions,
         transport: Transport,
         folder: tempfile::TempDir,
@@ -110,7 +110,7 @@ impl Node {
         let (log, votes, applier) = (MemoryLog::new(), MemoryVotes::new(), TestApplier::new());
         let peers = Rc::new(transport.clone());
         let group = Group::start_with(options, log, votes, applier.clone(), peers).await;
-        let (group, echo) = (group.unwrap(), Rc::new(Echo::default()));
+        let (group, echo) = (group.unwrap(), Rc::new(EchoHandler::default()));
         transport.serve(&group, echo.clone());
         Node {
             transport,
@@ -154,8 +154,8 @@ async fn two_nodes(secret: &[u8]) -> (Node, Node) {
 /// A node that leads, and one that waits for a leader.
 async fn leader_and_member() -> (Node, Node) {
     let member = GroupOptions::member(2, Vec::new());
-    let two = Node::with(member, free_port(), b"").await;
-    (Node::start(1, 0, b"").await, two)
+    let node2 = Node::with_options(member, free_port(), b"").await;
+    (Node::start(1, 0, b"").await, node2)
 }
 
 pub(super) async fn stop<const COUNT: usize>(nodes: [Node; COUNT]) {
@@ -164,7 +164,7 @@ pub(super) async fn stop<const COUNT: usize>(nodes: [Node; COUNT]) {
     }
 }
 
-pub(super) async fn until(mut ready: impl FnMut() -> bool) {
+pub(super) async fn wait_until(mut ready: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(10);
     while !ready() {
         assert!(Instant::now() < deadline, "timed out after ten seconds");
@@ -175,7 +175,7 @@ pub(super) async fn until(mut ready: impl FnMut() -> bool) {
 #[test]
 fn calls_arrive_in_order_and_responses_match_requests() {
     run_test(async {
-        let (one, two) = two_nodes(b"s").await;
+        let (node1, node2) = two_nodes(b"s").await;
         let requests: Vec<Bytes> = (0..500)
             .map(|number| match number % 50 {
                 7 => Bytes::from_static(b"late"),
@@ -185,7 +185,7 @@ fn calls_arrive_in_order_and_responses_match_requests() {
             .collect();
         let calls = requests
             .iter()
-            .map(|request| one.transport.call(&two.address(), request.clone()));
+            .map(|request| node1.transport.call(&node2.address(), request.clone()));
         // Queue all calls before awaiting any response.
         let calls: Vec<_> = calls.collect();
         let responses = join_all(calls).await;
@@ -196,72 +196,75 @@ fn calls_arrive_in_order_and_responses_match_requests() {
             };
             assert!(response.unwrap() == expected);
         }
-        assert!(*two.echo.requests.borrow() == requests);
-        let refused = one.transport.call(&two.address(), "refuse".into()).await;
+        assert!(*node2.echo.requests.borrow() == requests);
+        let refused = node1
+            .transport
+            .call(&node2.address(), "refuse".into())
+            .await;
         assert_eq!(refused, Err(CallError::Refused("as asked".into())));
         // A node can call itself, and each direction has its own connection.
-        let to_self = one.transport.call(&one.address(), "me".into()).await;
+        let to_self = node1.transport.call(&node1.address(), "me".into()).await;
         assert_eq!(to_self, Ok("1: me".into()));
-        let back = two.transport.call(&one.address(), "back".into()).await;
+        let back = node2.transport.call(&node1.address(), "back".into()).await;
         assert_eq!(back, Ok("2: back".into()));
-        let counters = one.transport.counters();
+        let counters = node1.transport.counters();
         assert_eq!(
             (counters.unauthenticated_dropped, counters.protocol_errors),
             (0, 0)
         );
-        stop([one, two]).await;
+        stop([node1, node2]).await;
     });
 }
 
 #[test]
 fn calls_fail_while_a_peer_is_down_and_reconnect_after_restart() {
     run_test(async {
-        let (one, two) = two_nodes(b"").await;
-        let address = two.address();
-        assert!(one.transport.call(&address, "a".into()).await.is_ok());
+        let (node1, node2) = two_nodes(b"").await;
+        let address = node2.address();
+        assert!(node1.transport.call(&address, "a".into()).await.is_ok());
         // A request that was sent has an unknown outcome; later ones fail as not sent.
-        let silent = one.transport.call(&address, "silence".into());
-        until(|| two.echo.requests.borrow().len() == 2).await;
-        let port = two.stop().await;
+        let silent = node1.transport.call(&address, "silence".into());
+        wait_until(|| node2.echo.requests.borrow().len() == 2).await;
+        let port = node2.stop().await;
         assert!(matches!(silent.await, Err(CallError::NoResponse(_))));
-        until(|| {
-            let call = one.transport.call(&address, "b".into());
+        wait_until(|| {
+            let call = node1.transport.call(&address, "b".into());
             matches!(call.now_or_never(), Some(Err(CallError::NotSent(_))))
         })
         .await;
-        let two = Node::start(2, port, b"").await;
+        let node2 = Node::start(2, port, b"").await;
         let started = Instant::now();
         loop {
             assert!(started.elapsed() < Duration::from_secs(60), "no reconnect");
-            match one.transport.call(&address, "c".into()).await {
+            match node1.transport.call(&address, "c".into()).await {
                 Ok(response) => break assert_eq!(response, "1: c"),
                 Err(CallError::NotSent(_)) => rt::sleep(Duration::from_millis(2)).await,
                 Err(error) => panic!("{error}"),
             }
         }
-        assert_eq!(*two.echo.requests.borrow(), ["c"]);
-        assert_eq!(one.transport.counters().reconnects, 1);
-        stop([one, two]).await;
+        assert_eq!(*node2.echo.requests.borrow(), ["c"]);
+        assert_eq!(node1.transport.counters().reconnects, 1);
+        stop([node1, node2]).await;
     });
 }
 
 #[test]
 fn unauthenticated_connections_are_dropped_and_counted() {
     run_test(async {
-        let (one, two) = (Node::start(1, 0, b"s").await, Node::start(2, 0, b"t").await);
-        let refused = one.transport.call(&two.address(), "a".into()).await;
+        let (node1, node2) = (Node::start(1, 0, b"s").await, Node::start(2, 0, b"t").await);
+        let refused = node1.transport.call(&node2.address(), "a".into()).await;
         let Err(CallError::NotSent(reason)) = refused else {
             panic!("{refused:?}");
         };
         assert!(reason.contains("secret"), "{reason}");
-        assert_eq!(two.transport.counters().wrong_secrets, 1);
-        assert_eq!(two.transport.counters().unauthenticated_dropped, 1);
-        assert!(two.echo.requests.borrow().is_empty());
+        assert_eq!(node2.transport.counters().wrong_secrets, 1);
+        assert_eq!(node2.transport.counters().unauthenticated_dropped, 1);
+        assert!(node2.echo.requests.borrow().is_empty());
 
         // Another protocol, junk bytes, and a listener that echoes its input.
         let at = |port| format!("127.0.0.1:{port}").parse().unwrap();
         for noise in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0; 100], &[255; 3000]] {
-            let socket = Socket::connect(at(two.transport.peer_port()))
+            let socket = Socket::connect(at(node2.transport.peer_port()))
                 .await
                 .unwrap();
             socket.send(noise.to_vec()).await.0.unwrap();
@@ -269,13 +272,13 @@ fn unauthenticated_connections_are_dropped_and_counted() {
             let ended = socket.receive(vec![0; 100]).await.0;
             assert!(matches!(ended, Ok(0) | Err(_)));
         }
-        until(|| two.transport.counters().unauthenticated_dropped == 4).await;
-        assert_eq!(two.transport.counters().wrong_secrets, 1);
+        wait_until(|| node2.transport.counters().unauthenticated_dropped == 4).await;
+        assert_eq!(node2.transport.counters().wrong_secrets, 1);
 
         let mirror = net::Listener::bind(at(0)).unwrap();
         let address = NodeAddress {
             peer_port: mirror.address().unwrap().port(),
-            ..two.address()
+            ..node2.address()
         };
         rt::spawn(async move {
             let socket = mirror.accept().await.unwrap();
@@ -284,36 +287,36 @@ fn unauthenticated_connections_are_dropped_and_counted() {
                 socket.send(bytes).await.0.unwrap();
             }
         });
-        let mirrored = one.transport.call(&address, "a".into()).await;
+        let mirrored = node1.transport.call(&address, "a".into()).await;
         assert!(
             matches!(mirrored, Err(CallError::NotSent(_))),
             "{mirrored:?}"
         );
-        stop([one, two]).await;
+        stop([node1, node2]).await;
     });
 }
 
 #[test]
 fn raft_requests_check_the_target_and_sender_ids() {
     run_test(async {
-        let (one, two) = two_nodes(b"").await;
-        let peer = |id| Peer { id, ..two.peer() };
+        let (node1, node2) = two_nodes(b"").await;
+        let peer = |id| Peer { id, ..node2.peer() };
         let request = VoteRequest::new(Vote::new(1, 1), None);
-        let result = one.transport.pre_vote(&peer(7), request.clone()).await;
+        let result = node1.transport.pre_vote(&peer(7), request.clone()).await;
         assert!(
             result
                 .unwrap_err()
                 .to_string()
                 .contains("the address belongs to node 2")
         );
-        let result = one.transport.pre_vote(&peer(2), request).await;
+        let result = node1.transport.pre_vote(&peer(2), request).await;
         assert!(!result.unwrap().vote_granted, "it leads its own group");
         // A node cannot send another node's vote.
         let request = VoteRequest::new(Vote::new(1, 3), None);
-        let result = one.transport.pre_vote(&peer(2), request).await;
+        let result = node1.transport.pre_vote(&peer(2), request).await;
         assert!(result.is_err());
-        until(|| two.transport.counters().protocol_errors == 1).await;
-        stop([one, two]).await;
+        wait_until(|| node2.transport.counters().protocol_errors == 1).await;
+        stop([node1, node2]).await;
     });
 }
 
@@ -321,18 +324,18 @@ fn raft_requests_check_the_target_and_sender_ids() {
 #[test]
 fn peer_below_the_cluster_version_is_rejected() {
     run_test(async {
-        let (one, two) = two_nodes(b"").await;
+        let (node1, node2) = two_nodes(b"").await;
         let supported = version::supported();
-        two.transport.set_cluster_version(supported + 1);
+        node2.transport.set_cluster_version(supported + 1);
         for (from, to, expected) in [
             (
-                &one,
-                &two,
+                &node1,
+                &node2,
                 version::unsupported_message(supported + 1, supported),
             ),
             (
-                &two,
-                &one,
+                &node2,
+                &node1,
                 format!("the peer supports only up to version {supported},"),
             ),
         ] {
@@ -342,30 +345,30 @@ fn peer_below_the_cluster_version_is_rejected() {
             };
             assert!(reason.contains(&expected), "{reason}");
         }
-        stop([one, two]).await;
+        stop([node1, node2]).await;
     });
 }
 
 #[test]
 fn random_frames_from_a_peer_do_not_stop_a_node() {
     run_test(async {
-        let (one, two) = two_nodes(b"").await;
-        let at = format!("127.0.0.1:{}", two.transport.peer_port());
+        let (node1, node2) = two_nodes(b"").await;
+        let at = format!("127.0.0.1:{}", node2.transport.peer_port());
         let mut rng = rand::rng();
         for round in 0..400u64 {
             let lane = [Lane::Votes, Lane::Entries, Lane::Bulk, Lane::Node][round as usize % 4];
             let socket = Socket::connect(at.parse().unwrap()).await.unwrap();
-            let channel = Channel::accepted(socket.clone(), None).unwrap();
+            let channel = Channel::inbound(socket.clone(), None).unwrap();
             let mut reader = Reader::new(channel.clone(), Rc::default());
             let hello = Hello {
                 lane,
                 from: 1,
                 to: 2,
             };
-            let versions = one.transport.0.local.versions.get();
+            let versions = node1.transport.0.local.compatibility.get();
             let accepted = handshake::initiate(&channel, &mut reader, b"", hello, versions).await;
             assert_eq!(accepted.unwrap(), 2);
-            reader.admit(lane, lane.response_bytes());
+            reader.raise_limits(lane, lane.response_buffer_bytes());
             let mut bytes = Vec::new();
             let kind = rng.random_range(0..12);
             // Half of the payloads start with a valid vote.
@@ -386,28 +389,28 @@ fn random_frames_from_a_peer_do_not_stop_a_node() {
             // Wait for a response or a disconnect.
             let _ = net::with_timeout(Duration::from_millis(50), reader.next()).await;
         }
-        assert!(two.transport.counters().protocol_errors > 100);
-        assert_eq!(two.transport.counters().unauthenticated_dropped, 0);
-        let call = one.transport.call(&two.address(), "still there".into());
+        assert!(node2.transport.counters().protocol_errors > 100);
+        assert_eq!(node2.transport.counters().unauthenticated_dropped, 0);
+        let call = node1.transport.call(&node2.address(), "still there".into());
         assert_eq!(call.await, Ok("1: still there".into()));
-        assert_eq!(two.group.failure(), None);
-        stop([one, two]).await;
+        assert_eq!(node2.group.failure(), None);
+        stop([node1, node2]).await;
     });
 }
 
 #[test]
 fn calls_fail_before_serve_and_after_stop() {
     run_test(async {
-        let one = Node::start(1, 0, b"").await;
+        let node1 = Node::start(1, 0, b"").await;
         let (not_serving, _folder) = listen(2, 0, b"").await;
         let address = NodeAddress {
             peer_port: not_serving.peer_port(),
-            ..one.address()
+            ..node1.address()
         };
-        let call = || one.transport.call(&address, "a".into());
+        let call = || node1.transport.call(&address, "a".into());
         assert!(matches!(call().await, Err(CallError::Refused(_))));
-        let transport = one.transport.clone();
-        one.stop().await;
+        let transport = node1.transport.clone();
+        node1.stop().await;
         let late = transport.call(&address, "a".into()).await;
         assert!(matches!(late, Err(CallError::NotSent(_))));
         not_serving.stop().await;
@@ -417,17 +420,17 @@ fn calls_fail_before_serve_and_after_stop() {
 #[test]
 fn send_queue_to_a_peer_is_bounded() {
     run_test(async {
-        let one = Node::start(1, 0, b"").await;
+        let node1 = Node::start(1, 0, b"").await;
         // Listens, and never reads.
         let unresponsive = net::Listener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = NodeAddress {
             peer_port: unresponsive.address().unwrap().port(),
-            ..one.address()
+            ..node1.address()
         };
         let megabyte = Bytes::from(vec![0; 1 << 20]);
         let mut calls = Vec::new();
         let refused = loop {
-            let mut call = one.transport.call(&address, megabyte.clone());
+            let mut call = node1.transport.call(&address, megabyte.clone());
             match (&mut call).now_or_never() {
                 None => calls.push(call),
                 Some(response) => break response,
@@ -441,6 +444,6 @@ fn send_queue_to_a_peer_is_bounded() {
         for call in calls {
             assert!(matches!(call.await, Err(CallError::NotSent(_))));
         }
-        one.stop().await;
+        node1.stop().await;
     });
 }

@@ -8,7 +8,7 @@ use futures::future::join_all;
 use super::lane::Lane;
 use super::link::{Link, Target};
 use super::repeater::HeartbeatConnection;
-use super::tests::{Node, options, stop, until};
+use super::tests::{Node, options, stop, wait_until};
 use super::*;
 use crate::raft::GroupOptions;
 use crate::raft::types::Vote;
@@ -43,18 +43,18 @@ impl TestCa {
             certificate: write("certificate.pem", certificate.pem()),
             key_password: None,
             key: write("key.pem", key.serialize_pem()),
-            authorities: write("authorities.pem", self.issuer.pem()),
+            ca_certificates: write("authorities.pem", self.issuer.pem()),
         }
     }
 }
 
-async fn listen_secured(node_id: u64, certificates: Option<PeerCertificates>) -> Node {
+async fn start_node(node_id: u64, certificates: Option<PeerCertificates>) -> Node {
     let folder = tempfile::tempdir().unwrap();
     let transport = Transport::listen(TransportOptions {
         certificates,
         ..options(node_id, b"s", folder.path())
     });
-    Node::over(
+    Node::with_transport(
         GroupOptions::single(node_id, "127.0.0.1:1"),
         transport.await.unwrap(),
         folder,
@@ -67,13 +67,13 @@ fn tls_accepts_only_peers_with_trusted_certificates() {
     run_test(async {
         let authority = TestCa::new();
         let certificates = || Some(authority.certificates("127.0.0.1"));
-        let one = listen_secured(1, certificates()).await;
-        let two = listen_secured(2, certificates()).await;
+        let node1 = start_node(1, certificates()).await;
+        let node2 = start_node(2, certificates()).await;
         // Send in both directions at once, more than the TLS and socket buffers hold.
         let large = Bytes::from(vec![7; 3_000_000]);
         let calls = (0..4).flat_map(|_| {
-            let there = one.transport.call(&two.address(), large.clone());
-            [there, two.transport.call(&one.address(), large.clone())]
+            let there = node1.transport.call(&node2.address(), large.clone());
+            [there, node2.transport.call(&node1.address(), large.clone())]
         });
         let calls: Vec<_> = calls.collect();
         for (response, from) in join_all(calls)
@@ -83,25 +83,28 @@ fn tls_accepts_only_peers_with_trusted_certificates() {
         {
             assert!(response.unwrap() == [from.as_bytes(), &large].concat());
         }
-        assert_eq!(one.transport.counters().unauthenticated_dropped, 0);
+        assert_eq!(node1.transport.counters().unauthenticated_dropped, 0);
 
         // Plaintext, another CA's certificate, and a listener's certificate for another host are all rejected.
-        let plaintext = listen_secured(3, None).await;
-        let other = listen_secured(4, Some(TestCa::new().certificates("127.0.0.1"))).await;
-        let wrong_host = listen_secured(5, Some(authority.certificates("127.0.0.2"))).await;
+        let plaintext = start_node(3, None).await;
+        let other = start_node(4, Some(TestCa::new().certificates("127.0.0.1"))).await;
+        let wrong_host = start_node(5, Some(authority.certificates("127.0.0.2"))).await;
         for untrusted in [&plaintext, &other] {
-            let call = untrusted.transport.call(&two.address(), "a".into()).await;
+            let call = untrusted.transport.call(&node2.address(), "a".into()).await;
             assert!(matches!(call, Err(CallError::NotSent(_))), "{call:?}");
         }
-        until(|| two.transport.counters().unauthenticated_dropped == 2).await;
+        wait_until(|| node2.transport.counters().unauthenticated_dropped == 2).await;
         for untrusted in [&plaintext, &other, &wrong_host] {
-            let call = one.transport.call(&untrusted.address(), "a".into()).await;
+            let call = node1.transport.call(&untrusted.address(), "a".into()).await;
             assert!(matches!(call, Err(CallError::NotSent(_))), "{call:?}");
             assert!(untrusted.echo.requests.borrow().is_empty());
         }
-        let known = wrong_host.transport.call(&two.address(), "a".into()).await;
+        let known = wrong_host
+            .transport
+            .call(&node2.address(), "a".into())
+            .await;
         assert_eq!(known, Ok("5: a".into()));
-        stop([one, two, plaintext, other, wrong_host]).await;
+        stop([node1, node2, plaintext, other, wrong_host]).await;
     });
 }
 
@@ -110,29 +113,29 @@ fn tls_accepts_only_peers_with_trusted_certificates() {
 fn detached_connection_works_with_and_without_tls() {
     run_test(async {
         let authority = TestCa::new();
-        for is_secured in [false, true] {
-            let certificates = || is_secured.then(|| authority.certificates("127.0.0.1"));
-            let one = listen_secured(1, certificates()).await;
-            let two = listen_secured(2, certificates()).await;
-            until(|| two.group.is_leader()).await;
+        for uses_tls in [false, true] {
+            let certificates = || uses_tls.then(|| authority.certificates("127.0.0.1"));
+            let node1 = start_node(1, certificates()).await;
+            let node2 = start_node(2, certificates()).await;
+            wait_until(|| node2.group.is_leader()).await;
             let target = Target {
                 id: 2,
-                address: two.address(),
+                address: node2.address(),
                 lane: Lane::Votes,
             };
-            let link = Link::new(one.transport.0.local.clone(), target);
+            let link = Link::new(node1.transport.0.local.clone(), target);
             let (channel, reader) = link.connect().await.unwrap();
             drop(reader);
             let mut connection =
                 HeartbeatConnection::new(channel.detach().unwrap(), Arc::default());
-            let term = two.group.leadership().term;
+            let term = node2.group.leadership().term;
             connection
                 .send_heartbeat(Vote::new_committed(0, 1))
                 .unwrap();
-            until(|| connection.poll_responses().unwrap()).await;
-            assert_eq!(two.group.leadership().term, term);
-            assert!(two.group.is_leader());
-            stop([one, two]).await;
+            wait_until(|| connection.poll_responses().unwrap()).await;
+            assert_eq!(node2.group.leadership().term, term);
+            assert!(node2.group.is_leader());
+            stop([node1, node2]).await;
         }
     });
 }
@@ -145,9 +148,9 @@ fn certificate_errors_name_the_file() {
         let mut bad = good.clone();
         bad.key = authority.certificates("127.0.0.2").key;
         let mut missing = good.clone();
-        missing.authorities = "/nowhere/ca.pem".into();
+        missing.ca_certificates = "/nowhere/ca.pem".into();
         let mut empty = good;
-        empty.authorities = empty.key.clone();
+        empty.ca_certificates = empty.key.clone();
         for (files, part) in [
             (bad, "certificate.pem"),
             (missing, "/nowhere/ca.pem"),

@@ -1,4 +1,4 @@
-//! The transport: one port, lanes to every peer.
+//! The peer transport: listens on one port, and keeps one connection per traffic class (lane) to each peer.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, HashMap};
@@ -28,14 +28,14 @@ use crate::storage::log::Log;
 
 use super::admission::{Admission, HandshakeLimiter, PeerAuth, SECRET_HINT};
 use super::architecture::Architecture;
-use super::channel::{PeerCertificates, Tls};
+use super::channel::{PeerCertificates, PeerTlsConfig};
+use super::checkpoint_receiver::CheckpointReceiver;
 use super::connection::Outbox;
 use super::counters::{Counters, TransportCounters};
-use super::handshake::Versions;
-use super::lane::{Kind, Lane};
+use super::handshake::Compatibility;
+use super::lane::{Lane, RequestKind};
 use super::link::{Link, LocalNode, ResponseReceiver, Target, await_response};
-use super::receiving::Receiver;
-use super::repeater::{self, Repeater};
+use super::repeater::{self, HeartbeatRepeater};
 use super::{CallError, PeerHandler};
 
 /// The configuration of a node's transport.
@@ -43,7 +43,7 @@ use super::{CallError, PeerHandler};
 pub struct TransportOptions {
     pub node_id: u64,
     /// The host, a name or an address, at which peers reach this node.
-    pub bind: String,
+    pub bind_host: String,
     /// If `bind` is a wildcard, also listen on the other IP version's wildcard, if available.
     pub is_dual_stack: bool,
     /// 0 picks a free port; see [`Transport::peer_port`].
@@ -57,61 +57,61 @@ pub struct TransportOptions {
     pub certificates: Option<PeerCertificates>,
     /// The heartbeat interval if Raft shares its core with other work, which enables the heartbeat thread. `None` if
     /// Raft has its own core.
-    pub shared_core: Option<Duration>,
+    pub shared_core_heartbeat: Option<Duration>,
     /// The folder for the unnamed temporary file of an incoming checkpoint.
-    pub scratch: PathBuf,
+    pub scratch_dir: PathBuf,
 }
 
 /// Carries requests between this node and its peers. Lives on one executor, that of its group;
 /// clones share it.
 #[derive(Clone)]
-pub struct Transport(pub(super) Rc<Shared>);
+pub struct Transport(pub(super) Rc<TransportState>);
 
-pub(super) struct Shared {
+pub(super) struct TransportState {
     pub local: Rc<LocalNode>,
     listeners: RefCell<Vec<Listener>>,
     /// The configured listen address, even while only loopback is bound.
     address: SocketAddr,
     /// The other IP version's wildcard, until binding it has been attempted.
-    second_address: Cell<Option<SocketAddr>>,
+    dual_stack_address: Cell<Option<SocketAddr>>,
     pub links: RefCell<HashMap<Target, Rc<Link>>>,
-    pub serving: RefCell<Option<Serving>>,
+    pub handlers: RefCell<Option<RequestHandlers>>,
     /// Handles calls on a node without a running group.
     pub fallback_handler: RefCell<Option<Rc<dyn PeerHandler>>>,
     /// When each node last called this one ([`PeerHandler::call`]).
-    pub last_calls: RefCell<HashMap<u64, Instant>>,
-    /// Connections from peers, by number.
-    pub accepted: RefCell<HashMap<u64, Accepted>>,
-    pub accepted_next: Cell<u64>,
-    pub receiver: Rc<Receiver>,
-    pub repeater: Repeater,
+    pub last_call_times: RefCell<HashMap<u64, Instant>>,
+    /// Connections from peers, by connection id.
+    pub inbound: RefCell<HashMap<u64, InboundConnection>>,
+    pub next_connection_id: Cell<u64>,
+    pub checkpoint_receiver: Rc<CheckpointReceiver>,
+    pub repeater: HeartbeatRepeater,
     pub checkpoint_bytes_per_second: Cell<u64>,
     stopping: Cell<bool>,
     /// The number of tasks that hold the port or an inbound connection, and the waker for when none is left.
-    running: Cell<usize>,
-    stopped: RefCell<Option<Waker>>,
+    running_tasks: Cell<usize>,
+    stop_waker: RefCell<Option<Waker>>,
 }
 
 /// A connection that a peer made.
-pub(super) struct Accepted {
+pub(super) struct InboundConnection {
     pub stream: Stream,
     /// The peer's id; `None` until it has authenticated.
-    pub from: Option<u64>,
-    pub since: Instant,
+    pub peer_id: Option<u64>,
+    pub accepted_at: Instant,
     /// Queued responses.
     pub outbox: Rc<Outbox>,
 }
 
 /// The handlers for peers' requests.
 #[derive(Clone)]
-pub(super) struct Serving {
+pub(super) struct RequestHandlers {
     pub group: Group,
     pub handler: Rc<dyn PeerHandler>,
     /// The vote of the last acknowledged append, which is therefore on disk.
     pub persisted_vote: Rc<Cell<Option<Vote>>>,
     /// The last entry that [`Bug::AcknowledgeBeforeCommit`](crate::rt::sim::Bug) acknowledged.
     #[cfg(feature = "sim")]
-    pub acknowledged_early: Rc<Cell<Option<u64>>>,
+    pub early_ack_index: Rc<Cell<Option<u64>>>,
 }
 
 impl Transport {
@@ -121,9 +121,13 @@ impl Transport {
     /// # Errors
     /// [`Fatal::Setup`] if the port cannot be bound or the certificates are unusable.
     pub async fn listen(options: TransportOptions) -> Result<Transport, Fatal> {
-        let tls = options.certificates.as_ref().map(Tls::read).transpose();
+        let tls = options
+            .certificates
+            .as_ref()
+            .map(PeerTlsConfig::load)
+            .transpose();
         let tls = tls.map_err(|error| Fatal::Setup(format!("TLS between nodes: {error}")))?;
-        let (host, port) = (&options.bind, options.peer_port);
+        let (host, port) = (&options.bind_host, options.peer_port);
         let setup =
             |error| Fatal::Setup(format!("cannot listen for peers at {host}:{port}: {error}"));
         let found = net::resolve(host, port).await.map_err(setup)?;
@@ -149,44 +153,44 @@ impl Transport {
             );
         }
         let counters = Rc::new(Counters::default());
-        let transport = Transport(Rc::new(Shared {
-            receiver: Receiver::new(options.scratch, counters.clone()),
+        let transport = Transport(Rc::new(TransportState {
+            checkpoint_receiver: CheckpointReceiver::new(options.scratch_dir, counters.clone()),
             local: Rc::new(LocalNode {
                 node_id: options.node_id,
                 auth,
-                handshakes: Rc::<HandshakeLimiter>::default(),
+                handshake_limiter: Rc::<HandshakeLimiter>::default(),
                 tls,
                 counters,
-                versions: Cell::new(Versions {
-                    supported: version::supported(),
-                    cluster: version::FIRST,
+                compatibility: Cell::new(Compatibility {
+                    supported_version: version::supported(),
+                    cluster_version: version::FIRST,
                     architecture: options.architecture,
                 }),
                 round_trips: RefCell::default(),
-                moved: RefCell::default(),
+                alternate_addresses: RefCell::default(),
             }),
             listeners: RefCell::new(vec![listener.clone()]),
             address: SocketAddr::new(address.ip(), peer_port),
-            second_address: Cell::new(has_second.then(|| SocketAddr::new(other, peer_port))),
+            dual_stack_address: Cell::new(has_second.then(|| SocketAddr::new(other, peer_port))),
             links: RefCell::default(),
-            serving: RefCell::default(),
+            handlers: RefCell::default(),
             fallback_handler: RefCell::default(),
-            last_calls: RefCell::default(),
-            accepted: RefCell::default(),
-            accepted_next: Cell::new(0),
-            repeater: Repeater::default(),
+            last_call_times: RefCell::default(),
+            inbound: RefCell::default(),
+            next_connection_id: Cell::new(0),
+            repeater: HeartbeatRepeater::default(),
             checkpoint_bytes_per_second: Cell::new(0),
             stopping: Cell::new(false),
-            running: Cell::new(0),
-            stopped: RefCell::new(None),
+            running_tasks: Cell::new(0),
+            stop_waker: RefCell::new(None),
         }));
-        crate::rt::spawn(super::serving::accept(transport.0.clone(), listener));
+        crate::rt::spawn(super::inbound::accept_loop(transport.0.clone(), listener));
         if !loopback_only {
-            transport.0.open_second();
+            transport.0.listen_dual_stack();
         }
         crate::rt::spawn(sweep(transport.0.clone()));
-        crate::rt::spawn(super::warm::keep_connected(transport.0.clone()));
-        if let Some(heartbeat) = options.shared_core {
+        crate::rt::spawn(super::preconnect::keep_connected(transport.0.clone()));
+        if let Some(heartbeat) = options.shared_core_heartbeat {
             crate::rt::spawn(repeater::run_keepalive(transport.0.clone(), heartbeat));
         }
         Ok(transport)
@@ -201,27 +205,27 @@ impl Transport {
     pub fn set_admission(&self, admission: Admission) {
         self.0.local.auth.update(admission);
         if self.0.local.auth.allows_remote() {
-            self.0.open();
+            self.0.listen_externally();
         }
     }
 
     /// Sets the cluster version. Handshakes with nodes that do not support it fail.
-    pub fn set_cluster_version(&self, cluster: u16) {
-        let versions = &self.0.local.versions;
-        versions.set(Versions {
-            cluster,
+    pub fn set_cluster_version(&self, cluster_version: u16) {
+        let versions = &self.0.local.compatibility;
+        versions.set(Compatibility {
+            cluster_version,
             ..versions.get()
         });
     }
 
     /// Starts passing Raft requests to `group`, and other nodes' calls to `handler`.
     pub fn serve(&self, group: &Group, handler: Rc<dyn PeerHandler>) {
-        *self.0.serving.borrow_mut() = Some(Serving {
+        *self.0.handlers.borrow_mut() = Some(RequestHandlers {
             group: group.clone(),
             handler,
             persisted_vote: Rc::default(),
             #[cfg(feature = "sim")]
-            acknowledged_early: Rc::default(),
+            early_ack_index: Rc::default(),
         });
     }
 
@@ -279,17 +283,19 @@ impl Transport {
             address: to.clone(),
             lane,
         };
-        let requested = self.request(target, Kind::Call, encode);
+        let requested = self.request(target, RequestKind::Call, encode);
         Box::pin(await_response(requested))
     }
 
-    /// Whether there is a connection to or from a node, or it is this one. A process that ends closes its connections at
-    /// once; a machine or a network that fails leaves them for a while.
+    /// Whether `node_id` is this node or has a connection with it, in either direction. A process that exits closes its
+    /// connections immediately; after a machine or network failure they stay open for a while.
     pub fn is_connected(&self, node_id: u64) -> bool {
-        let accepted = self.0.accepted.borrow();
+        let accepted = self.0.inbound.borrow();
         let links = self.0.links.borrow();
         node_id == self.0.local.node_id
-            || accepted.values().any(|one| one.from == Some(node_id))
+            || accepted
+                .values()
+                .any(|connection| connection.peer_id == Some(node_id))
             || links
                 .iter()
                 .any(|(target, link)| target.id == node_id && link.is_up())
@@ -297,12 +303,12 @@ impl Transport {
 
     /// Sets alternative addresses to try for members that may have moved, by id and membership address. The handshake
     /// verifies their identity.
-    pub fn set_moved(&self, moved: HashMap<(u64, NodeAddress), NodeAddress>) {
-        *self.0.local.moved.borrow_mut() = moved;
+    pub fn set_alternate_addresses(&self, moved: HashMap<(u64, NodeAddress), NodeAddress>) {
+        *self.0.local.alternate_addresses.borrow_mut() = moved;
     }
 
     pub fn counters(&self) -> TransportCounters {
-        self.0.local.counters.read()
+        self.0.local.counters.snapshot()
     }
 
     /// Heartbeat round-trip times by node id, since startup.
@@ -326,16 +332,18 @@ impl Transport {
         listeners.iter().for_each(Listener::close);
         let links = std::mem::take(&mut *self.0.links.borrow_mut());
         links.values().for_each(|link| link.close());
-        let accepted = std::mem::take(&mut *self.0.accepted.borrow_mut());
-        accepted.values().for_each(|one| one.stream.shutdown());
+        let accepted = std::mem::take(&mut *self.0.inbound.borrow_mut());
+        accepted
+            .values()
+            .for_each(|connection| connection.stream.shutdown());
         // Break the reference cycle between the group and this transport.
-        self.0.serving.borrow_mut().take();
-        self.0.receiver.discard();
+        self.0.handlers.borrow_mut().take();
+        self.0.checkpoint_receiver.discard();
         self.0.repeater.stop();
-        poll_fn(|context| match self.0.running.get() {
+        poll_fn(|context| match self.0.running_tasks.get() {
             0 => Poll::Ready(()),
             _ => {
-                *self.0.stopped.borrow_mut() = Some(context.waker().clone());
+                *self.0.stop_waker.borrow_mut() = Some(context.waker().clone());
                 Poll::Pending
             }
         })
@@ -345,7 +353,7 @@ impl Transport {
     pub(super) fn request(
         &self,
         target: Target,
-        kind: Kind,
+        kind: RequestKind,
         write_payload: impl FnOnce(&mut Vec<u8>),
     ) -> Result<ResponseReceiver, CallError> {
         if self.0.is_stopping() {
@@ -355,7 +363,7 @@ impl Transport {
     }
 }
 
-impl Shared {
+impl TransportState {
     pub(super) fn is_stopping(&self) -> bool {
         self.stopping.get()
     }
@@ -366,21 +374,21 @@ impl Shared {
             return link.clone();
         }
         // The peer must be able to connect back to this node.
-        self.open();
+        self.listen_externally();
         let link = Link::new(self.local.clone(), target.clone());
         self.links.borrow_mut().insert(target, link.clone());
         link
     }
 
-    pub(super) fn leads(&self) -> bool {
-        let serving = self.serving.borrow();
+    pub(super) fn is_leader(&self) -> bool {
+        let serving = self.handlers.borrow();
         serving
             .as_ref()
             .is_some_and(|serving| serving.group.is_leader())
     }
 
     /// The heartbeat lane of each member that this node has a link to.
-    pub(super) fn followers(&self) -> BTreeSet<Target> {
+    pub(super) fn heartbeat_targets(&self) -> BTreeSet<Target> {
         let links = self.links.borrow();
         let members = links.keys().filter(|target| target.id != 0);
         let followers = members.map(|target| Target {
@@ -390,15 +398,19 @@ impl Shared {
         followers.collect()
     }
 
-    /// Listens on the other IP version too, if that is wanted.
-    fn open_second(self: &Rc<Self>) {
-        let Some(address) = self.second_address.take().filter(|_| !self.is_stopping()) else {
+    /// Also listens on the other IP version's wildcard, if dual stack is enabled.
+    fn listen_dual_stack(self: &Rc<Self>) {
+        let Some(address) = self
+            .dual_stack_address
+            .take()
+            .filter(|_| !self.is_stopping())
+        else {
             return;
         };
         match Listener::share(address) {
             Ok(listener) => {
                 self.listeners.borrow_mut().push(listener.clone());
-                crate::rt::spawn(super::serving::accept(self.clone(), listener));
+                crate::rt::spawn(super::inbound::accept_loop(self.clone(), listener));
             }
             Err(error) if error.raw_os_error() == Some(libc::EAFNOSUPPORT) => {}
             Err(error) => tracing::error!("cannot listen for peers at {address}: {error}"),
@@ -406,8 +418,8 @@ impl Shared {
     }
 
     /// Listens at the configured address, if only loopback was bound so far.
-    fn open(self: &Rc<Self>) {
-        self.open_second();
+    fn listen_externally(self: &Rc<Self>) {
+        self.listen_dual_stack();
         let address = self.address;
         let is_bound = |listener: &Listener| listener.address().is_ok_and(|at| at == address);
         if self.is_stopping() || self.listeners.borrow().iter().any(is_bound) {
@@ -421,7 +433,7 @@ impl Shared {
         match listener {
             Ok(listener) => {
                 self.listeners.borrow_mut().push(listener.clone());
-                crate::rt::spawn(super::serving::accept(self.clone(), listener));
+                crate::rt::spawn(super::inbound::accept_loop(self.clone(), listener));
             }
             Err(error) => tracing::error!("cannot listen for peers at {address}: {error}"),
         }
@@ -429,20 +441,20 @@ impl Shared {
 }
 
 /// Counts a task as running until it is dropped.
-pub(super) struct TaskGuard(Rc<Shared>);
+pub(super) struct TaskGuard(Rc<TransportState>);
 
 impl TaskGuard {
-    pub(super) fn new(shared: &Rc<Shared>) -> Self {
-        shared.running.set(shared.running.get() + 1);
+    pub(super) fn new(shared: &Rc<TransportState>) -> Self {
+        shared.running_tasks.set(shared.running_tasks.get() + 1);
         TaskGuard(shared.clone())
     }
 }
 
 impl Drop for TaskGuard {
     fn drop(&mut self) {
-        self.0.running.set(self.0.running.get() - 1);
-        if self.0.running.get() == 0
-            && let Some(stopped) = self.0.stopped.borrow_mut().take()
+        self.0.running_tasks.set(self.0.running_tasks.get() - 1);
+        if self.0.running_tasks.get() == 0
+            && let Some(stopped) = self.0.stop_waker.borrow_mut().take()
         {
             stopped.wake();
         }
@@ -450,7 +462,7 @@ impl Drop for TaskGuard {
 }
 
 /// Periodically closes dead and idle connections, until the transport stops.
-async fn sweep(shared: Rc<Shared>) {
+async fn sweep(shared: Rc<TransportState>) {
     while !shared.is_stopping() {
         crate::rt::sleep(Duration::from_millis(PEER_SWEEP_MS)).await;
         let now = CoreInstant::now();
@@ -458,9 +470,9 @@ async fn sweep(shared: Rc<Shared>) {
         links.retain(|_, link| !link.sweep(now));
         drop(links);
         let now = now.real;
-        shared.receiver.sweep(now);
+        shared.checkpoint_receiver.sweep(now);
         let window = Duration::from_millis(PEER_AWAITS_COMMITS_MS);
-        let mut last_calls = shared.last_calls.borrow_mut();
+        let mut last_calls = shared.last_call_times.borrow_mut();
         last_calls.retain(|_, at| now.saturating_duration_since(*at) < window);
     }
 }

@@ -1,7 +1,7 @@
 //! Tracks the newest append that each node has acknowledged, and when it was sent.
 //!
-//! Leases and read rounds rely on this, because openraft's own tracking is not exact enough; see [`AckTracker`]. A
-//! round compares the appends' sequence numbers, since two may be sent at the same instant.
+//! Leases and ReadIndex rounds rely on this tracker, because openraft's own tracking is not exact enough; see
+//! [`AckTracker`]. A ReadIndex round compares sequence numbers, since two appends may be sent at the same instant.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -12,8 +12,8 @@ use openraft_rt::{Watch as _, WatchReceiver, WatchSender};
 
 use crate::raft::runtime::watch::{Receiver, Sender, Watch};
 
-/// The last append that each node accepted. When it was sent, the node had not voted in a later term, and it grants no
-/// other node a vote for one lease from then.
+/// The last append that each node accepted. When that append was sent, the node had not voted in a later term, and it
+/// grants no other candidate a vote for one lease duration from then.
 ///
 /// openraft applies one response to every append in flight that ends at the same entry. So it can count an append as
 /// acknowledged that never arrived: an empty commit notice, sent while the response to the entry itself was in flight.
@@ -22,29 +22,29 @@ pub(in crate::raft) struct AckTracker(Rc<AckState>);
 
 struct AckState {
     /// The number of appends sent to all nodes.
-    sent: Cell<u64>,
-    last: RefCell<BTreeMap<u64, Sent>>,
+    sent_count: Cell<u64>,
+    last_accepted: RefCell<BTreeMap<u64, SentAppend>>,
     /// Signalled on every ack.
     notifier: Sender<()>,
 }
 
 /// The sequence number and send time of an append.
 #[derive(Clone, Copy)]
-pub(super) struct Sent {
-    number: u64,
-    at: Instant,
+pub(super) struct SentAppend {
+    sequence: u64,
+    sent_at: Instant,
 }
 
 /// A point in the sequence of sent appends; see [`AckTracker::mark`].
 #[derive(Clone, Copy)]
-pub(in crate::raft) struct Mark(u64);
+pub(in crate::raft) struct SendWatermark(u64);
 
 impl Default for AckTracker {
     fn default() -> Self {
         let (notifier, _) = Watch::channel(());
         AckTracker(Rc::new(AckState {
-            sent: Cell::new(0),
-            last: RefCell::default(),
+            sent_count: Cell::new(0),
+            last_accepted: RefCell::default(),
             notifier,
         }))
     }
@@ -52,19 +52,19 @@ impl Default for AckTracker {
 
 impl AckTracker {
     /// Records that an append is sent now.
-    pub(super) fn record_send(&self) -> Sent {
-        let number = self.0.sent.get() + 1;
-        self.0.sent.set(number);
-        let at = Instant::now();
-        Sent { number, at }
+    pub(super) fn record_send(&self) -> SentAppend {
+        let sequence = self.0.sent_count.get() + 1;
+        self.0.sent_count.set(sequence);
+        let sent_at = Instant::now();
+        SentAppend { sequence, sent_at }
     }
 
-    /// Records that `node` accepted the append `sent`.
-    pub(super) fn record_ack(&self, node: u64, sent: Sent) {
+    /// Records that `node` accepted the append `sent_count`.
+    pub(super) fn record_ack(&self, node: u64, sent: SentAppend) {
         {
-            let mut acked = self.0.last.borrow_mut();
+            let mut acked = self.0.last_accepted.borrow_mut();
             let last = acked.entry(node).or_insert(sent);
-            if last.number < sent.number {
+            if last.sequence < sent.sequence {
                 *last = sent;
             }
         }
@@ -72,18 +72,19 @@ impl AckTracker {
     }
 
     /// The send time of the last append that `node` accepted.
-    pub(in crate::raft) fn last_acked(&self, node: u64) -> Option<Instant> {
-        Some(self.last(node)?.at)
+    pub(in crate::raft) fn last_acked_at(&self, node: u64) -> Option<Instant> {
+        Some(self.last_accepted(node)?.sent_at)
     }
 
     /// Marks the boundary between the appends sent so far and later ones.
-    pub(in crate::raft) fn mark(&self) -> Mark {
-        Mark(self.0.sent.get())
+    pub(in crate::raft) fn mark(&self) -> SendWatermark {
+        SendWatermark(self.0.sent_count.get())
     }
 
     /// Whether `node` has accepted an append that was sent after `mark`.
-    pub(in crate::raft) fn has_acked_after(&self, node: u64, mark: Mark) -> bool {
-        self.last(node).is_some_and(|last| last.number > mark.0)
+    pub(in crate::raft) fn has_acked_after(&self, node: u64, mark: SendWatermark) -> bool {
+        self.last_accepted(node)
+            .is_some_and(|last| last.sequence > mark.0)
     }
 
     /// Subscribes to future acks.
@@ -91,12 +92,12 @@ impl AckTracker {
         AckEvents(self.0.notifier.subscribe())
     }
 
-    fn last(&self, node: u64) -> Option<Sent> {
-        self.0.last.borrow().get(&node).copied()
+    fn last_accepted(&self, node: u64) -> Option<SentAppend> {
+        self.0.last_accepted.borrow().get(&node).copied()
     }
 }
 
-/// See [`AckTracker::subscribe`].
+/// A subscription to acks, from [`AckTracker::subscribe`].
 pub(in crate::raft) struct AckEvents(Receiver<()>);
 
 impl AckEvents {

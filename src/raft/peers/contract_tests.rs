@@ -13,7 +13,7 @@ use crate::raft::tests::storage_contract::{entry, id};
 
 use super::*;
 
-type Response = AppendEntriesResponse<Types>;
+type Response = AppendEntriesResponse<TypeConfig>;
 
 #[derive(Default)]
 struct ManualPeer {
@@ -21,24 +21,29 @@ struct ManualPeer {
 }
 
 impl ManualPeer {
-    fn respond(&self, number: usize, response: Response) {
-        let sender = self.appends.borrow_mut()[number].take();
+    fn respond(&self, index: usize, response: Response) {
+        let sender = self.appends.borrow_mut()[index].take();
         sender.unwrap().send(response).unwrap();
     }
 }
 
 impl Peers for ManualPeer {
-    fn append(&self, _: &Peer, _: AppendEntriesRequest<Types>) -> RpcFuture<Response> {
+    fn append(&self, _: &Peer, _: AppendEntriesRequest<TypeConfig>) -> RpcFuture<Response> {
         let (sender, receiver) = oneshot::channel();
         self.appends.borrow_mut().push(Some(sender));
         Box::pin(async { receiver.await.map_err(io::Error::other) })
     }
 
-    fn heartbeat(&self, _: &Peer, _: AppendEntriesRequest<Types>) -> RpcFuture<Response> {
+    fn heartbeat(&self, _: &Peer, _: AppendEntriesRequest<TypeConfig>) -> RpcFuture<Response> {
         Box::pin(async { Ok(Response::Success) })
     }
 
-    fn install(&self, _: &Peer, _: Vote, _: Checkpoint) -> RpcFuture<SnapshotResponse<Types>> {
+    fn install_checkpoint(
+        &self,
+        _: &Peer,
+        _: Vote,
+        _: Checkpoint,
+    ) -> RpcFuture<SnapshotResponse<TypeConfig>> {
         Box::pin(std::future::pending())
     }
 }
@@ -59,7 +64,7 @@ fn option() -> RPCOption {
     RPCOption::new(Duration::from_secs(1))
 }
 
-fn append(index: u64) -> AppendEntriesRequest<Types> {
+fn append(index: u64) -> AppendEntriesRequest<TypeConfig> {
     AppendEntriesRequest {
         vote: Vote::new_committed(1, 1),
         prev_log_id: Some(id(1, index - 1)),
@@ -123,7 +128,7 @@ fn a_rejection_ends_the_stream_and_confirms_no_leadership() {
                 Response::HigherVote(higher),
                 Some(StreamAppendError::HigherVote(higher)),
             ),
-            // More than was sent.
+            // The peer acknowledges more than was sent.
             (Response::PartialSuccess(Some(id(1, 2))), None),
         ] {
             let (peers, mut client) = client().await;
@@ -132,7 +137,7 @@ fn a_rejection_ends_the_stream_and_confirms_no_leadership() {
             peers.respond(1, Response::Success);
             let responses: Vec<_> = responses.map(Result::ok).collect().await;
             assert_eq!(responses, [expected.map(Err)]);
-            assert_eq!(client.context.acks.last_acked(2), None);
+            assert_eq!(client.context.acks.last_acked_at(2), None);
         }
     });
 }

@@ -1,17 +1,18 @@
 //! Tracks the in-sync data voters, which gate replication to witnesses and commits across zones.
 //!
-//! A witness stores log positions, and rejects candidates whose log is shorter. If it had an entry whose data only the
-//! leader has, no node could succeed that leader. So it gets an entry only once a quorum's worth of *data* voters have
-//! it. Its acknowledgement matters only when voters are out of sync and the rest are too few.
+//! A witness stores log positions, and rejects candidates whose log is shorter. If a witness had an entry whose data
+//! only the leader has, no node could succeed that leader. So a witness gets an entry only once a quorum's worth of
+//! *data* voters have it. The witness's ack matters only when too few data voters are in sync.
 //!
-//! The entry must also be on the leader's disk, at any durability level. Otherwise a crash could take it from all
-//! data nodes, and the witness would refuse every candidate for ever.
+//! The entry must also be on the leader's disk, at any durability level. Otherwise all data nodes could lose it in a
+//! crash, and the witness would reject every candidate forever.
 //!
 //! Committed entries must survive the loss of any zone. If the leader's zone has a quorum by itself, its
 //! acknowledgements count only once a data voter in another zone has the entry too.
 //!
-//! An out-of-sync voter is not waited for. A voter drops out when it is silent or has lacked an entry for
-//! [`VOTER_OUT_OF_SYNC_MS`], and returns once it lacks only entries younger than [`VOTER_IN_SYNC_LAG_MS`].
+//! The leader does not wait for an out-of-sync voter. A voter falls out of sync when it is unresponsive or has lacked
+//! an entry for [`VOTER_OUT_OF_SYNC_MS`], and is in sync again once it lacks only entries younger than
+//! [`VOTER_IN_SYNC_LAG_MS`].
 //!
 //! This module is about liveness: whether some node *can* be elected. Safety follows from Raft's own rules, which need
 //! only log positions.
@@ -29,7 +30,7 @@ use openraft::metrics::RaftMetrics;
 use crate::base::limits::{VOTER_IN_SYNC_LAG_MS, VOTER_OUT_OF_SYNC_MS};
 use crate::raft::runtime::Glommio;
 use crate::raft::runtime::watch::Receiver;
-use crate::raft::types::{Node, Types};
+use crate::raft::types::{Node, TypeConfig};
 use crate::rt::CoreInstant;
 use crate::storage::log::Log;
 
@@ -41,44 +42,48 @@ pub(super) enum EntryCondition {
     /// The entry may be sent to a witness.
     SendToWitness,
     /// This data voter's ack of the entry counts toward the commit.
-    AckCounts(u64),
+    CountAckFrom(u64),
 }
 
 /// The in-sync state, shared by a leader's replication pipelines and its group.
 #[derive(Clone)]
-pub(in crate::raft) struct InSyncVoters(Rc<Shared>);
+pub(in crate::raft) struct InSyncVoters(Rc<InSyncState>);
 
-struct Shared {
+struct InSyncState {
     /// The group's metrics; `None` until it has started.
-    metrics: RefCell<Option<Receiver<RaftMetrics<Types>>>>,
+    metrics: RefCell<Option<Receiver<RaftMetrics<TypeConfig>>>>,
     log: RefCell<Option<Weak<dyn Log>>>,
-    /// Whether the members span several zones; and whether tracking is needed at all (for zones or a witness).
+    /// Whether the members span several zones. `needs_tracking` is set if they do, or if one is a witness.
     has_zones: Cell<bool>,
-    is_needed: Cell<bool>,
+    needs_tracking: Cell<bool>,
     /// When each node last responded to any request.
     last_response: RefCell<BTreeMap<u64, CoreInstant>>,
     lag: RefCell<LagTracker>,
-    heartbeat: Duration,
+    heartbeat_interval: Duration,
     lease: Duration,
 }
 
 impl InSyncVoters {
-    /// A voter that is silent for `lease` is out of sync.
-    pub(in crate::raft) fn new(heartbeat: Duration, lease: Duration) -> InSyncVoters {
-        InSyncVoters(Rc::new(Shared {
+    /// A voter that does not respond for `lease` is out of sync.
+    pub(in crate::raft) fn new(heartbeat_interval: Duration, lease: Duration) -> InSyncVoters {
+        InSyncVoters(Rc::new(InSyncState {
             metrics: RefCell::new(None),
             log: RefCell::new(None),
             has_zones: Cell::new(true),
-            is_needed: Cell::new(true),
+            needs_tracking: Cell::new(true),
             last_response: RefCell::default(),
             lag: RefCell::new(LagTracker::new(0, CoreInstant::now())),
-            heartbeat,
+            heartbeat_interval,
             lease,
         }))
     }
 
     /// Connects the tracker to the started group.
-    pub(in crate::raft) fn start(&self, metrics: Receiver<RaftMetrics<Types>>, log: Weak<dyn Log>) {
+    pub(in crate::raft) fn start(
+        &self,
+        metrics: Receiver<RaftMetrics<TypeConfig>>,
+        log: Weak<dyn Log>,
+    ) {
         *self.0.log.borrow_mut() = Some(log);
         *self.0.metrics.borrow_mut() = Some(metrics);
     }
@@ -91,17 +96,17 @@ impl InSyncVoters {
             zones.extend(Some(&node.zone).filter(|zone| !zone.is_empty()));
         }
         self.0.has_zones.set(zones.len() > 1);
-        self.0.is_needed.set(zones.len() > 1 || has_witness);
+        self.0.needs_tracking.set(zones.len() > 1 || has_witness);
     }
 
-    /// Whether the acks of data voters are subject to the zone rule.
+    /// Whether the members span several zones, so that acks from the leader's zone may have to wait for another zone.
     pub(super) fn has_zones(&self) -> bool {
         self.0.has_zones.get()
     }
 
     /// Records a response from `node`.
     pub(super) fn record_response(&self, node: u64) {
-        if self.0.is_needed.get() {
+        if self.0.needs_tracking.get() {
             self.0
                 .last_response
                 .borrow_mut()
@@ -123,10 +128,10 @@ impl InSyncVoters {
                 if let Some(metrics) = shared.metrics.borrow().clone() {
                     break metrics;
                 }
-                Glommio::sleep(shared.heartbeat).await;
+                Glommio::sleep(shared.heartbeat_interval).await;
             };
             loop {
-                if shared.is_met(
+                if shared.is_condition_met(
                     &metrics.borrow_watched(),
                     condition,
                     (index, since),
@@ -136,7 +141,7 @@ impl InSyncVoters {
                 }
                 // The timeout also rechecks for voters that have stopped responding.
                 if let Ok(Err(_closed)) =
-                    Glommio::timeout(shared.heartbeat, metrics.changed()).await
+                    Glommio::timeout(shared.heartbeat_interval, metrics.changed()).await
                 {
                     return std::future::pending().await;
                 }
@@ -144,23 +149,23 @@ impl InSyncVoters {
             if condition == EntryCondition::SendToWitness {
                 let committed = metrics.borrow_watched().local_committed;
                 let is_committed = committed.is_some_and(|id| id.index >= index);
-                shared.synced(index, is_committed).await;
+                shared.wait_until_durable(index, is_committed).await;
             }
         })
     }
 }
 
-impl Shared {
-    /// Resolves once the leader's log is durable up to `index`; never if it fails or loses the entry.
-    async fn synced(&self, index: u64, is_committed: bool) {
+impl InSyncState {
+    /// Resolves once the leader's log is durable up to `index`. Stays pending if the log fails or loses the entry.
+    async fn wait_until_durable(&self, index: u64, is_committed: bool) {
         #[cfg(feature = "sim")]
         if crate::rt::sim::has_bug(crate::rt::sim::Bug::WitnessAheadOfData) {
             return;
         }
         let log = || self.log.borrow().as_ref().and_then(Weak::upgrade);
-        // No client waits for the witness then, so one sync can cover many entries.
+        // No client waits for the witness once the entry is committed, so delay the sync to let it cover many entries.
         if is_committed && log().is_some_and(|log| log.synced() < index) {
-            Glommio::sleep(self.heartbeat).await;
+            Glommio::sleep(self.heartbeat_interval).await;
         }
         while let Some(log) = log().filter(|log| log.last().is_some_and(|last| last.index >= index))
         {
@@ -175,9 +180,9 @@ impl Shared {
         std::future::pending().await
     }
 
-    fn is_met(
+    fn is_condition_met(
         &self,
-        metrics: &RaftMetrics<Types>,
+        metrics: &RaftMetrics<TypeConfig>,
         condition: EntryCondition,
         (index, since): (u64, CoreInstant),
         peers: &dyn Peers,
@@ -192,10 +197,11 @@ impl Shared {
         }
         let last_response = self.last_response.borrow();
         // Give voters a grace period to respond to a new leader.
-        let grace_is_over = instant - lag.since > 2 * self.heartbeat;
+        let grace_is_over = instant - lag.started_at > 2 * self.heartbeat_interval;
         let is_silent = |id: u64| {
             let idle = last_response.get(&id).map(|at| instant - *at);
-            let is_disconnected = |idle| idle > 2 * self.heartbeat && !peers.is_connected(id);
+            let is_disconnected =
+                |idle| idle > 2 * self.heartbeat_interval && !peers.is_connected(id);
             grace_is_over && idle.is_none_or(|idle| idle > self.lease || is_disconnected(idle))
         };
         let matched = metrics.replication.as_ref();
@@ -205,8 +211,8 @@ impl Shared {
                 id: *id,
                 zone: &node.zone,
                 is_witness: node.is_witness,
-                matched: matched.and_then(|all| (*all.get(id)?).map(|at| at.index)),
-                is_silent: *id != metrics.id && is_silent(*id),
+                matched_index: matched.and_then(|all| (*all.get(id)?).map(|at| at.index)),
+                is_unresponsive: *id != metrics.id && is_silent(*id),
             })
         };
         let configs = metrics.membership_config.get_joint_config().iter();
@@ -214,8 +220,8 @@ impl Shared {
         let configs: Vec<Vec<Voter>> = configs.collect();
         lag.update(&configs, index, instant - since, instant);
         let is_met = |config: &Vec<Voter>| match condition {
-            EntryCondition::SendToWitness => lag.have_data(config, index),
-            EntryCondition::AckCounts(id) => {
+            EntryCondition::SendToWitness => lag.is_on_enough_data_voters(config, index),
+            EntryCondition::CountAckFrom(id) => {
                 lag.survives_zone_loss(config, [metrics.id, id], index)
             }
         };
@@ -229,14 +235,14 @@ pub(super) struct Voter<'m> {
     pub id: u64,
     pub zone: &'m str,
     pub is_witness: bool,
-    /// The last entry that it has.
-    pub matched: Option<u64>,
-    pub is_silent: bool,
+    /// The index of the last entry known to be replicated to the voter.
+    pub matched_index: Option<u64>,
+    pub is_unresponsive: bool,
 }
 
 impl Voter<'_> {
-    fn has(&self, index: u64) -> bool {
-        self.matched >= Some(index)
+    fn has_entry(&self, index: u64) -> bool {
+        self.matched_index >= Some(index)
     }
 }
 
@@ -244,17 +250,18 @@ impl Voter<'_> {
 #[derive(Debug)]
 pub(super) struct LagTracker {
     term: u64,
-    since: CoreInstant,
+    started_at: CoreInstant,
     out_of_sync: BTreeSet<u64>,
-    /// Entries that were checked, and when: one older than [`VOTER_IN_SYNC_LAG_MS`], and all since.
+    /// The time and index of recently checked entries: the newest that is older than [`VOTER_IN_SYNC_LAG_MS`], and all
+    /// later ones.
     samples: VecDeque<(CoreInstant, u64)>,
 }
 
 impl LagTracker {
-    pub(super) fn new(term: u64, since: CoreInstant) -> LagTracker {
+    pub(super) fn new(term: u64, started_at: CoreInstant) -> LagTracker {
         LagTracker {
             term,
-            since,
+            started_at,
             out_of_sync: BTreeSet::new(),
             samples: VecDeque::new(),
         }
@@ -280,9 +287,9 @@ impl LagTracker {
         let old = self.samples.front().filter(|first| is_old(Some(first)));
         let timed_out = waited > Duration::from_millis(VOTER_OUT_OF_SYNC_MS);
         for voter in configs.iter().flatten().filter(|voter| !voter.is_witness) {
-            if !voter.has(index) && (voter.is_silent || timed_out) {
+            if !voter.has_entry(index) && (voter.is_unresponsive || timed_out) {
                 self.out_of_sync.insert(voter.id);
-            } else if !voter.is_silent && old.is_some_and(|(_, old)| voter.has(*old)) {
+            } else if !voter.is_unresponsive && old.is_some_and(|(_, old)| voter.has_entry(*old)) {
                 self.out_of_sync.remove(&voter.id);
             }
         }
@@ -293,10 +300,10 @@ impl LagTracker {
     }
 
     /// Whether a quorum's worth of data voters have the entry, or as many as are in sync.
-    pub(super) fn have_data(&self, config: &[Voter], index: u64) -> bool {
+    pub(super) fn is_on_enough_data_voters(&self, config: &[Voter], index: u64) -> bool {
         let with_data = || config.iter().filter(|voter| !voter.is_witness);
         let in_sync = with_data().filter(|voter| self.is_in_sync(voter)).count();
-        let have = with_data().filter(|voter| voter.has(index)).count();
+        let have = with_data().filter(|voter| voter.has_entry(index)).count();
         have >= in_sync.min(config.len() / 2 + 1)
     }
 
@@ -319,7 +326,7 @@ impl LagTracker {
         let other_zones =
             |voter: &&Voter| !voter.is_witness && !voter.zone.is_empty() && voter.zone != zone;
         let mut other_zones = config.iter().filter(other_zones).peekable();
-        let has = other_zones.clone().any(|voter| voter.has(index));
+        let has = other_zones.clone().any(|voter| voter.has_entry(index));
         has || !other_zones.any(|voter| self.is_in_sync(voter))
     }
 }

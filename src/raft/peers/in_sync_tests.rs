@@ -9,16 +9,16 @@ fn voter(id: u64, zone: &'static str, matched: u64) -> Voter<'static> {
         id,
         zone,
         is_witness: zone == "witness",
-        matched: Some(matched),
-        is_silent: false,
+        matched_index: Some(matched),
+        is_unresponsive: false,
     }
 }
 
 /// Two data voters, of which the first leads, and a witness.
-fn two_and_a_witness(second_has: u64) -> Vec<Voter<'static>> {
+fn two_data_voters_and_witness(follower_matched: u64) -> Vec<Voter<'static>> {
     vec![
         voter(1, "", 99),
-        voter(2, "", second_has),
+        voter(2, "", follower_matched),
         voter(3, "witness", 0),
     ]
 }
@@ -29,23 +29,48 @@ fn witness_gets_an_entry_once_all_in_sync_voters_have_it() {
     let mut tracker = LagTracker::new(1, now);
     let mut may_send = |config: Vec<Voter>, index, waited, at| {
         tracker.update(std::slice::from_ref(&config), index, waited, at);
-        tracker.have_data(&config, index)
+        tracker.is_on_enough_data_voters(&config, index)
     };
     let none = Duration::ZERO;
-    assert!(may_send(two_and_a_witness(9), 9, none, now));
-    assert!(!may_send(two_and_a_witness(8), 9, none, now));
+    assert!(may_send(two_data_voters_and_witness(9), 9, none, now));
+    assert!(!may_send(two_data_voters_and_witness(8), 9, none, now));
     // A silent or slow voter is not waited for.
-    let mut silent = two_and_a_witness(8);
-    silent[1].is_silent = true;
+    let mut silent = two_data_voters_and_witness(8);
+    silent[1].is_unresponsive = true;
     assert!(may_send(silent, 9, none, now));
     let late = Duration::from_millis(VOTER_OUT_OF_SYNC_MS + 1);
-    assert!(may_send(two_and_a_witness(8), 9, late, now));
+    assert!(may_send(two_data_voters_and_witness(8), 9, late, now));
     // It then stays out of sync until it has nearly caught up.
-    assert!(may_send(two_and_a_witness(8), 10, none, now + LAG / 2));
-    assert!(may_send(two_and_a_witness(8), 11, none, now + LAG));
-    assert!(!may_send(two_and_a_witness(9), 11, none, now + LAG));
-    assert!(!may_send(two_and_a_witness(10), 11, none, now + LAG));
-    assert!(may_send(two_and_a_witness(11), 11, none, now + LAG));
+    assert!(may_send(
+        two_data_voters_and_witness(8),
+        10,
+        none,
+        now + LAG / 2
+    ));
+    assert!(may_send(
+        two_data_voters_and_witness(8),
+        11,
+        none,
+        now + LAG
+    ));
+    assert!(!may_send(
+        two_data_voters_and_witness(9),
+        11,
+        none,
+        now + LAG
+    ));
+    assert!(!may_send(
+        two_data_voters_and_witness(10),
+        11,
+        none,
+        now + LAG
+    ));
+    assert!(may_send(
+        two_data_voters_and_witness(11),
+        11,
+        none,
+        now + LAG
+    ));
 }
 
 #[test]
@@ -59,14 +84,14 @@ fn witness_waits_for_three_of_four_data_voters() {
             .chain([voter(5, "witness", 0)])
             .collect::<Vec<_>>()
     };
-    assert!(tracker.have_data(&config([5, 5, 5, 0]), 5));
-    assert!(!tracker.have_data(&config([5, 5, 0, 0]), 5));
+    assert!(tracker.is_on_enough_data_voters(&config([5, 5, 5, 0]), 5));
+    assert!(!tracker.is_on_enough_data_voters(&config([5, 5, 0, 0]), 5));
     let mut two_silent = config([5, 0, 0, 0]);
-    two_silent[2].is_silent = true;
-    two_silent[3].is_silent = true;
+    two_silent[2].is_unresponsive = true;
+    two_silent[3].is_unresponsive = true;
     tracker.update(std::slice::from_ref(&two_silent), 5, Duration::ZERO, now);
-    assert!(!tracker.have_data(&two_silent, 5));
-    assert!(tracker.have_data(&config([5, 5, 0, 0]), 5));
+    assert!(!tracker.is_on_enough_data_voters(&two_silent, 5));
+    assert!(tracker.is_on_enough_data_voters(&config([5, 5, 0, 0]), 5));
 }
 
 #[test]
@@ -90,7 +115,7 @@ fn single_zone_quorum_waits_for_an_in_sync_voter_in_another_zone() {
     let witness = vec![voter(1, "a", 5), voter(2, "a", 5), voter(3, "witness", 4)];
     assert!(tracker.survives_zone_loss(&witness, [1, 2], 5));
     let mut lost = config(4);
-    lost[2].is_silent = true;
+    lost[2].is_unresponsive = true;
     tracker.update(std::slice::from_ref(&lost), 5, Duration::ZERO, now);
     assert!(tracker.survives_zone_loss(&lost, [1, 2], 5));
 }

@@ -31,10 +31,10 @@ use openraft::raft::{
 use openraft::storage::Snapshot;
 
 use super::applier::Chunks;
-use super::types::{LeaderId, Node, Types, Vote};
+use super::types::{LeaderId, Node, TypeConfig, Vote};
 use pipeline::Pipeline;
 
-pub(super) use acks::{AckTracker, Mark};
+pub(super) use acks::{AckTracker, SendWatermark};
 pub(super) use addresses::Addresses;
 pub(super) use in_sync::InSyncVoters;
 
@@ -49,29 +49,29 @@ pub(super) trait Peers {
     fn append(
         &self,
         to: &Peer,
-        _request: AppendEntriesRequest<Types>,
-    ) -> RpcFuture<AppendEntriesResponse<Types>> {
-        to.no_transport()
+        _request: AppendEntriesRequest<TypeConfig>,
+    ) -> RpcFuture<AppendEntriesResponse<TypeConfig>> {
+        to.no_transport_error()
     }
 
-    /// Sends an append without entries. It does not queue after appends, and may be acknowledged before earlier entries
-    /// are on disk.
+    /// Sends an append without entries. It bypasses queued appends, and may be acknowledged before earlier entries are
+    /// on disk.
     fn heartbeat(
         &self,
         to: &Peer,
-        request: AppendEntriesRequest<Types>,
-    ) -> RpcFuture<AppendEntriesResponse<Types>> {
+        request: AppendEntriesRequest<TypeConfig>,
+    ) -> RpcFuture<AppendEntriesResponse<TypeConfig>> {
         self.append(to, request)
     }
 
     /// Queries whether a node's last vote is still for the leader of `vote`.
-    fn follows(&self, to: &Peer, _vote: Vote) -> RpcFuture<bool> {
-        to.no_transport()
+    fn confirm_leader(&self, to: &Peer, _vote: Vote) -> RpcFuture<bool> {
+        to.no_transport_error()
     }
 
     /// Queries whether a node would accept a leadership transfer.
-    fn would_lead(&self, to: &Peer) -> RpcFuture<bool> {
-        to.no_transport()
+    fn would_accept_transfer(&self, to: &Peer) -> RpcFuture<bool> {
+        to.no_transport_error()
     }
 
     /// Whether node `id` called this one recently, and so may be waiting for an entry to commit.
@@ -84,30 +84,38 @@ pub(super) trait Peers {
         true
     }
 
-    fn vote(&self, to: &Peer, _request: VoteRequest<Types>) -> RpcFuture<VoteResponse<Types>> {
-        to.no_transport()
+    fn vote(
+        &self,
+        to: &Peer,
+        _request: VoteRequest<TypeConfig>,
+    ) -> RpcFuture<VoteResponse<TypeConfig>> {
+        to.no_transport_error()
     }
 
     /// Queries whether a vote would be granted. No vote is stored.
-    fn pre_vote(&self, to: &Peer, _request: VoteRequest<Types>) -> RpcFuture<VoteResponse<Types>> {
-        to.no_transport()
+    fn pre_vote(
+        &self,
+        to: &Peer,
+        _request: VoteRequest<TypeConfig>,
+    ) -> RpcFuture<VoteResponse<TypeConfig>> {
+        to.no_transport_error()
     }
 
-    fn install(
+    fn install_checkpoint(
         &self,
         to: &Peer,
         _vote: Vote,
         _checkpoint: Checkpoint,
-    ) -> RpcFuture<SnapshotResponse<Types>> {
-        to.no_transport()
+    ) -> RpcFuture<SnapshotResponse<TypeConfig>> {
+        to.no_transport_error()
     }
 
-    fn transfer(
+    fn transfer_leader(
         &self,
         to: &Peer,
-        _request: TransferLeaderRequest<Types>,
-    ) -> RpcFuture<TransferLeaderResponse<Types>> {
-        to.no_transport()
+        _request: TransferLeaderRequest<TypeConfig>,
+    ) -> RpcFuture<TransferLeaderResponse<TypeConfig>> {
+        to.no_transport_error()
     }
 }
 
@@ -119,7 +127,7 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    fn no_transport<T: 'static>(&self) -> RpcFuture<T> {
+    fn no_transport_error<T: 'static>(&self) -> RpcFuture<T> {
         let text = format!(
             "node {} at {}: this node has no transport",
             self.id, self.address
@@ -133,7 +141,7 @@ pub(super) struct NoPeers;
 
 impl Peers for NoPeers {}
 
-/// Makes openraft's clients.
+/// Creates openraft's per-peer clients.
 pub(super) struct Network {
     pub peers: Rc<dyn Peers>,
     pub addresses: Addresses,
@@ -141,7 +149,7 @@ pub(super) struct Network {
     pub in_sync: InSyncVoters,
 }
 
-impl RaftNetworkFactory<Types> for Network {
+impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Client;
 
     async fn new_client(&mut self, target: u64, node: &Node) -> Client {
@@ -153,7 +161,7 @@ impl RaftNetworkFactory<Types> for Network {
                 is_witness: node.is_witness,
             },
             addresses: self.addresses.clone(),
-            initial: Peer {
+            initial_peer: Peer {
                 id: target,
                 address: node.addr.clone(),
             },
@@ -162,9 +170,10 @@ impl RaftNetworkFactory<Types> for Network {
 }
 
 /// The responses to a stream of appends.
-type AppendResponses<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>;
+type AppendResponses<'s> =
+    BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
-/// What sending to one peer needs: the transport, and the state shared across peers.
+/// The transport and the shared replication state, as needed to send to one peer.
 #[derive(Clone)]
 pub(super) struct PeerContext {
     pub peers: Rc<dyn Peers>,
@@ -179,41 +188,41 @@ pub(super) struct Client {
     context: PeerContext,
     addresses: Addresses,
     /// The peer's id and address when this client was created.
-    initial: Peer,
+    initial_peer: Peer,
 }
 
 impl Client {
     /// The peer with its current address.
     fn peer(&self) -> Peer {
-        let id = self.initial.id;
+        let id = self.initial_peer.id;
         match self.addresses.get(id) {
             Some(address) => Peer { id, address },
-            None => self.initial.clone(),
+            None => self.initial_peer.clone(),
         }
     }
 
     /// Records any response as a sign that the peer is alive.
-    fn on_response<T>(&self, response: io::Result<T>) -> Result<T, RPCError<Types>> {
+    fn on_response<T>(&self, response: io::Result<T>) -> Result<T, RPCError<TypeConfig>> {
         if response.is_ok() {
-            self.context.in_sync.record_response(self.initial.id);
+            self.context.in_sync.record_response(self.initial_peer.id);
         }
-        response.map_err(unreachable)
+        response.map_err(unreachable_error)
     }
 }
 
-fn unreachable(error: io::Error) -> RPCError<Types> {
+fn unreachable_error(error: io::Error) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::new(&error))
 }
 
-impl RaftNetworkV2<Types> for Client {
+impl RaftNetworkV2<TypeConfig> for Client {
     type SnapshotData = Chunks;
 
     /// Not called: openraft sends entries and heartbeats through `stream_append`.
     async fn append_entries(
         &mut self,
-        request: AppendEntriesRequest<Types>,
+        request: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         let response = self.context.peers.append(&self.peer(), request).await;
         self.on_response(response)
     }
@@ -222,9 +231,9 @@ impl RaftNetworkV2<Types> for Client {
         &'s mut self,
         input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'s, Result<AppendResponses<'s>, RPCError<Types>>>
+    ) -> BoxFuture<'s, Result<AppendResponses<'s>, RPCError<TypeConfig>>>
     where
-        S: Stream<Item = AppendEntriesRequest<Types>> + Unpin + 'static,
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin + 'static,
     {
         let pipeline = Pipeline::new(self.context.clone(), self.peer(), input);
         Box::pin(async { Ok(pipeline.boxed_local()) })
@@ -232,18 +241,18 @@ impl RaftNetworkV2<Types> for Client {
 
     async fn vote(
         &mut self,
-        request: VoteRequest<Types>,
+        request: VoteRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let response = self.context.peers.vote(&self.peer(), request).await;
         self.on_response(response)
     }
 
     async fn pre_vote(
         &mut self,
-        request: VoteRequest<Types>,
+        request: VoteRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let response = self.context.peers.pre_vote(&self.peer(), request).await;
         self.on_response(response)
     }
@@ -254,11 +263,14 @@ impl RaftNetworkV2<Types> for Client {
         mut snapshot: Checkpoint,
         cancel: impl Future<Output = ReplicationClosed> + 'static,
         _option: RPCOption,
-    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         if self.context.is_witness {
             snapshot.snapshot = futures::stream::empty().boxed_local();
         }
-        let installed = self.context.peers.install(&self.peer(), vote, snapshot);
+        let installed = self
+            .context
+            .peers
+            .install_checkpoint(&self.peer(), vote, snapshot);
         match select(installed, Box::pin(cancel)).await {
             Either::Left((response, _)) => {
                 response.map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))
@@ -269,10 +281,14 @@ impl RaftNetworkV2<Types> for Client {
 
     async fn transfer_leader(
         &mut self,
-        request: TransferLeaderRequest<Types>,
+        request: TransferLeaderRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        let response = self.context.peers.transfer(&self.peer(), request).await;
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let response = self
+            .context
+            .peers
+            .transfer_leader(&self.peer(), request)
+            .await;
         self.on_response(response)
     }
 }

@@ -24,48 +24,52 @@ use crate::base::limits::{
     PEER_HELD_RESPONSES_MAX,
 };
 use crate::raft::runtime::Glommio;
-use crate::raft::types::{self, LogId, Types};
+use crate::raft::types::{self, LogId, TypeConfig};
 use crate::raft::wire;
 
-use super::acks::Sent;
+use super::acks::SentAppend;
 use super::in_sync::EntryCondition;
-use super::{Peer, PeerContext, RpcFuture, unreachable};
+use super::{Peer, PeerContext, RpcFuture, unreachable_error};
 
 /// The stream of responses to the appends of `input`, in order. Ends with the input, or after the first failure.
 pub(super) struct Pipeline<S> {
     peer: PeerContext,
     to: Peer,
-    /// `None` once it has ended.
+    /// The appends to send; `None` once the input stream has ended.
     input: Option<S>,
-    in_flight: VecDeque<InFlight>,
+    in_flight: VecDeque<InFlightAppend>,
     bytes_in_flight: usize,
     /// A heartbeat is recognized by its input stream, which has exactly one item.
     is_heartbeat: bool,
     /// The last log id sent; `None` before the first append.
-    sent_last: Option<Option<LogId>>,
+    last_sent_id: Option<Option<LogId>>,
     commit_notice: Option<CommitNotice>,
     /// An append that a witness may not get yet, and the future that releases it.
-    deferred: Option<(AppendEntriesRequest<Types>, LocalBoxFuture<'static, ()>)>,
-    /// The log ids of acks that do not count yet, and the future that releases the first.
-    held: VecDeque<Option<LogId>>,
-    held_for: Option<LocalBoxFuture<'static, ()>>,
+    deferred_append: Option<(
+        AppendEntriesRequest<TypeConfig>,
+        LocalBoxFuture<'static, ()>,
+    )>,
+    /// The log ids of acks that are withheld from openraft until another zone has the entry. `ack_release` resolves
+    /// when the first may be reported.
+    withheld_acks: VecDeque<Option<LogId>>,
+    ack_release: Option<LocalBoxFuture<'static, ()>>,
 }
 
 /// A delayed append that carries only the commit index, and its deadline.
 struct CommitNotice {
-    request: AppendEntriesRequest<Types>,
-    due: <Glommio as AsyncRuntime>::Sleep,
+    request: AppendEntriesRequest<TypeConfig>,
+    timer: <Glommio as AsyncRuntime>::Sleep,
 }
 
-struct InFlight {
-    sent: Sent,
-    previous: Option<LogId>,
-    last: Option<LogId>,
+struct InFlightAppend {
+    sent: SentAppend,
+    prev_log_id: Option<LogId>,
+    last_log_id: Option<LogId>,
     bytes: usize,
-    response: RpcFuture<AppendEntriesResponse<Types>>,
+    response: RpcFuture<AppendEntriesResponse<TypeConfig>>,
 }
 
-impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
+impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
     pub(super) fn new(peer: PeerContext, to: Peer, input: S) -> Self {
         let is_heartbeat = input.size_hint() == (1, Some(1));
         Pipeline {
@@ -75,31 +79,32 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
             in_flight: VecDeque::new(),
             bytes_in_flight: 0,
             is_heartbeat,
-            sent_last: None,
+            last_sent_id: None,
             commit_notice: None,
-            deferred: None,
-            held: VecDeque::new(),
-            held_for: None,
+            deferred_append: None,
+            withheld_acks: VecDeque::new(),
+            ack_release: None,
         }
     }
 
     fn has_capacity(&self) -> bool {
         self.in_flight.len() < PEER_APPENDS_IN_FLIGHT
             && self.bytes_in_flight < PEER_APPEND_BYTES_IN_FLIGHT
-            && self.deferred.is_none()
-            && self.held.len() < PEER_HELD_RESPONSES_MAX
+            && self.deferred_append.is_none()
+            && self.withheld_acks.len() < PEER_HELD_RESPONSES_MAX
     }
 
     /// Whether `request` is a commit notice that the peer does not need immediately.
-    fn can_delay(&self, request: &AppendEntriesRequest<Types>) -> bool {
-        let is_notice = request.entries.is_empty() && self.sent_last == Some(request.prev_log_id);
+    fn can_delay(&self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
+        let is_notice =
+            request.entries.is_empty() && self.last_sent_id == Some(request.prev_log_id);
         is_notice && !self.peer.peers.awaits_commits(self.to.id)
     }
 
-    fn enqueue(&mut self, mut request: AppendEntriesRequest<Types>) {
+    fn enqueue(&mut self, mut request: AppendEntriesRequest<TypeConfig>) {
         if request.entries.is_empty() && request.prev_log_id < request.leader_commit {
-            // The next entries were purged, and the input would repeat this request for ever.
-            // openraft switches to its current plan for this peer only when the stream ends.
+            // The next entries were purged, and the input would repeat this request forever. openraft reconsiders what
+            // to send to this peer only when the stream ends.
             self.input = None;
             return self.send(request);
         }
@@ -108,7 +113,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
         {
             let index = last.log_id.index;
             request.entries.iter_mut().for_each(types::strip_payload);
-            self.deferred = Some((request, self.wait(EntryCondition::SendToWitness, index)));
+            self.deferred_append = Some((request, self.wait(EntryCondition::SendToWitness, index)));
             return;
         }
         if !self.can_delay(&request) {
@@ -117,8 +122,8 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
         match &mut self.commit_notice {
             Some(notice) => notice.request = request,
             None => {
-                let due = Glommio::sleep(Duration::from_millis(PEER_COMMIT_DELAY_MS));
-                self.commit_notice = Some(CommitNotice { request, due });
+                let timer = Glommio::sleep(Duration::from_millis(PEER_COMMIT_DELAY_MS));
+                self.commit_notice = Some(CommitNotice { request, timer });
             }
         }
     }
@@ -131,13 +136,13 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
     /// Takes requests from the input while the pipeline has capacity.
     fn poll_input(&mut self, context: &mut Context<'_>) {
         loop {
-            if let Some((_, gate)) = &mut self.deferred {
+            if let Some((_, gate)) = &mut self.deferred_append {
                 match gate.poll_unpin(context) {
                     Poll::Ready(()) => {}
                     Poll::Pending => return,
                 }
             }
-            if let Some((request, _)) = self.deferred.take() {
+            if let Some((request, _)) = self.deferred_append.take() {
                 self.send(request);
             }
             let has_capacity = self.has_capacity();
@@ -155,21 +160,21 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
         }
     }
 
-    /// Releases the first held ack, once it counts.
-    fn poll_held(&mut self, context: &mut Context<'_>) -> Poll<Option<LogId>> {
-        let Some(first) = self.held.front().copied() else {
+    /// Releases the first withheld ack, once it may count toward the commit.
+    fn poll_withheld_acks(&mut self, context: &mut Context<'_>) -> Poll<Option<LogId>> {
+        let Some(first) = self.withheld_acks.front().copied() else {
             return Poll::Pending;
         };
         if let Some(index) = first.map(|id| id.index) {
-            let condition = EntryCondition::AckCounts(self.to.id);
-            let gate = self.held_for.take();
+            let condition = EntryCondition::CountAckFrom(self.to.id);
+            let gate = self.ack_release.take();
             let mut gate = gate.unwrap_or_else(|| self.wait(condition, index));
             if gate.poll_unpin(context).is_pending() {
-                self.held_for = Some(gate);
+                self.ack_release = Some(gate);
                 return Poll::Pending;
             }
         }
-        self.held.pop_front();
+        self.withheld_acks.pop_front();
         Poll::Ready(first)
     }
 
@@ -180,48 +185,48 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
         }
     }
 
-    fn send(&mut self, request: AppendEntriesRequest<Types>) {
+    fn send(&mut self, request: AppendEntriesRequest<TypeConfig>) {
         // This request carries the current commit index too.
         self.commit_notice = None;
         let sent = self.peer.acks.record_send();
-        let previous = request.prev_log_id;
-        let last = request.entries.last().map(|entry| entry.log_id);
+        let prev_log_id = request.prev_log_id;
+        let last_log_id = request.entries.last().map(|entry| entry.log_id);
         let bytes = request.entries.iter().map(wire::entry_bytes).sum();
         let response = match self.is_heartbeat && request.entries.is_empty() {
             true => self.peer.peers.heartbeat(&self.to, request),
             false => self.peer.peers.append(&self.to, request),
         };
-        let last = last.or(previous);
-        self.sent_last = Some(last);
+        let last_log_id = last_log_id.or(prev_log_id);
+        self.last_sent_id = Some(last_log_id);
         self.bytes_in_flight += bytes;
-        self.in_flight.push_back(InFlight {
+        self.in_flight.push_back(InFlightAppend {
             sent,
-            previous,
-            last,
+            prev_log_id,
+            last_log_id,
             bytes,
             response,
         });
     }
 }
 
-impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Stream for Pipeline<S> {
-    type Item = Result<StreamAppendResult<Types>, RPCError<Types>>;
+impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Stream for Pipeline<S> {
+    type Item = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = &mut *self;
         loop {
             this.poll_input(context);
             if let Some(notice) = &mut this.commit_notice
-                && notice.due.poll_unpin(context).is_ready()
+                && notice.timer.poll_unpin(context).is_ready()
             {
                 this.flush_commit_notice();
             }
-            if let Poll::Ready(last) = this.poll_held(context) {
+            if let Poll::Ready(last) = this.poll_withheld_acks(context) {
                 return Poll::Ready(Some(Ok(Ok(last))));
             }
             let Some(first) = this.in_flight.front_mut() else {
-                let is_over = this.input.is_none() && this.held.is_empty();
-                return match is_over && this.deferred.is_none() {
+                let is_over = this.input.is_none() && this.withheld_acks.is_empty();
+                return match is_over && this.deferred_append.is_none() {
                     false => Poll::Pending,
                     true => Poll::Ready(None),
                 };
@@ -229,31 +234,31 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Stream for Pipeline<
             let Poll::Ready(response) = first.response.poll_unpin(context) else {
                 return Poll::Pending;
             };
-            let (sent, previous, last) = (first.sent, first.previous, first.last);
+            let (sent, previous, last) = (first.sent, first.prev_log_id, first.last_log_id);
             this.bytes_in_flight -= first.bytes;
             this.in_flight.pop_front();
             let result = match response {
-                Ok(response) => outcome(response, previous, last),
-                Err(error) => Err(unreachable(error)),
+                Ok(response) => to_append_result(response, previous, last),
+                Err(error) => Err(unreachable_error(error)),
             };
             match result {
                 Ok(Ok(last)) => {
                     this.peer.acks.record_ack(this.to.id, sent);
                     this.peer.in_sync.record_response(this.to.id);
                     let counts = this.is_heartbeat || !this.peer.in_sync.has_zones();
-                    if counts && this.held.is_empty() {
+                    if counts && this.withheld_acks.is_empty() {
                         return Poll::Ready(Some(Ok(Ok(last))));
                     }
-                    this.held.push_back(last);
+                    this.withheld_acks.push_back(last);
                 }
                 other => {
                     // All later requests assumed that this one would succeed.
                     this.input = None;
                     this.in_flight.clear();
                     this.commit_notice = None;
-                    this.deferred = None;
-                    this.held.clear();
-                    this.held_for = None;
+                    this.deferred_append = None;
+                    this.withheld_acks.clear();
+                    this.ack_release = None;
                     return Poll::Ready(Some(other));
                 }
             }
@@ -261,11 +266,11 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Stream for Pipeline<
     }
 }
 
-fn outcome(
-    response: AppendEntriesResponse<Types>,
+fn to_append_result(
+    response: AppendEntriesResponse<TypeConfig>,
     previous: Option<LogId>,
     last: Option<LogId>,
-) -> Result<StreamAppendResult<Types>, RPCError<Types>> {
+) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
     match (response, previous) {
         (AppendEntriesResponse::Success, _) => Ok(Ok(last)),
         (AppendEntriesResponse::PartialSuccess(upto), _) if upto >= previous && upto <= last => {
@@ -280,7 +285,7 @@ fn outcome(
         // Nothing precedes the first entry, so nothing can conflict with it.
         (AppendEntriesResponse::Conflict | AppendEntriesResponse::PartialSuccess(_), _) => {
             let text = "the reply does not match the request";
-            Err(unreachable(std::io::Error::other(text)))
+            Err(unreachable_error(std::io::Error::other(text)))
         }
     }
 }

@@ -1,4 +1,4 @@
-//! When the pipeline delays or sends a commit notice.
+//! Tests when the pipeline delays or sends a commit notice (an empty append with a new commit index).
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -13,18 +13,18 @@ use crate::storage::log::Position;
 use super::super::{AckTracker, InSyncVoters, Peers};
 use super::*;
 
-type Request = AppendEntriesRequest<Types>;
+type Request = AppendEntriesRequest<TypeConfig>;
 
 /// A peer that accepts and records every append.
 #[derive(Default)]
 struct RecordingPeer {
-    /// The last entry and the commit of each append.
+    /// The last entry's index and the commit index of each append.
     appends: RefCell<Vec<(Option<u64>, Option<u64>)>>,
-    awaits: Cell<bool>,
+    awaits_commits: Cell<bool>,
 }
 
 impl Peers for RecordingPeer {
-    fn append(&self, _to: &Peer, request: Request) -> RpcFuture<AppendEntriesResponse<Types>> {
+    fn append(&self, _to: &Peer, request: Request) -> RpcFuture<AppendEntriesResponse<TypeConfig>> {
         let last = request.entries.last().map(|entry| entry.log_id.index);
         let committed = request.leader_commit.map(|id| id.index);
         self.appends.borrow_mut().push((last, committed));
@@ -32,7 +32,7 @@ impl Peers for RecordingPeer {
     }
 
     fn awaits_commits(&self, _id: u64) -> bool {
-        self.awaits.get()
+        self.awaits_commits.get()
     }
 }
 
@@ -119,11 +119,11 @@ fn commit_notice_is_sent_if_no_append_follows() {
         assert_eq!(peers.appends.borrow()[1], (None, Some(5)));
 
         // A peer that awaits commits gets the notice immediately.
-        peers.awaits.set(true);
+        peers.awaits_commits.set(true);
         requests.unbounded_send(request(5, false, 5)).unwrap();
         let polled = futures::poll!(pipeline.next());
         assert!(matches!(polled, Poll::Ready(Some(Ok(Ok(_))))));
-        peers.awaits.set(false);
+        peers.awaits_commits.set(false);
 
         // The end of the input flushes a delayed notice.
         requests.unbounded_send(request(5, false, 5)).unwrap();

@@ -1,8 +1,8 @@
 //! openraft's asynchronous runtime on a glommio executor.
 //!
-//! Everything that openraft spawns runs in the task queue of the task that started the group, on that
-//! one executor. The channels are built on `Rc` and `Cell`: no atomics, no allocation for a send,
-//! no clock. `tokio::sync` would add atomics and locks to every write, each of which crosses several.
+//! Everything that openraft spawns runs on one executor, in the task queue of the task that started the group. The
+//! channels are built on `Rc` and `Cell`, so a send needs no atomics, allocation or clock read. `tokio::sync` would add
+//! atomics and locks to every write, which passes through several channels.
 //!
 //! - A spawned task is detached: glommio would cancel it together with its handle.
 //! - A panic inside a spawned task ends that task only and shows in its handle. glommio by itself
@@ -41,7 +41,7 @@ pub(super) use tasks::{Glommio, JoinHandle, yield_if_needed};
 pub(super) use timer::Elapsed;
 use timer::{Sleep, Timeout};
 
-/// Why a spawned task left no value.
+/// Why a spawned task returned no value.
 #[derive(Debug)]
 pub(super) enum JoinError {
     /// The task panicked, with this message.

@@ -14,50 +14,50 @@ pub(in crate::raft) struct Mpsc;
 struct Channel<T> {
     queue: RefCell<VecDeque<T>>,
     capacity: usize,
-    senders: Cell<usize>,
+    sender_count: Cell<usize>,
     closed: Cell<bool>,
     /// The receiver's waker, kept from one wait to the next so that waiting clones nothing.
-    receiver: RefCell<Option<Waker>>,
-    /// Whether the receiver waits: one wake per wait, however many sends.
-    receiver_waits: Cell<bool>,
+    receiver_waker: RefCell<Option<Waker>>,
+    /// Whether the receiver is waiting. Ensures one wakeup per wait, however many values are sent.
+    is_receiver_waiting: Cell<bool>,
     /// Senders that found the queue full.
-    senders_waiting: RefCell<Vec<Waker>>,
+    sender_wakers: RefCell<Vec<Waker>>,
 }
 
 impl<T> Channel<T> {
     fn wake_receiver(&self) {
-        if self.receiver_waits.replace(false)
-            && let Some(waker) = &*self.receiver.borrow()
+        if self.is_receiver_waiting.replace(false)
+            && let Some(waker) = &*self.receiver_waker.borrow()
         {
             waker.wake_by_ref();
         }
     }
 
     fn wake_senders(&self) {
-        if self.senders_waiting.borrow().is_empty() {
+        if self.sender_wakers.borrow().is_empty() {
             return;
         }
-        for waker in self.senders_waiting.take() {
+        for waker in self.sender_wakers.take() {
             waker.wake();
         }
     }
 
-    fn wait_for_capacity(&self, cx: &Context<'_>) {
-        let mut waiting = self.senders_waiting.borrow_mut();
+    fn register_sender_waker(&self, cx: &Context<'_>) {
+        let mut waiting = self.sender_wakers.borrow_mut();
         if !waiting.iter().any(|waker| waker.will_wake(cx.waker())) {
             waiting.push(cx.waker().clone());
         }
     }
 
-    fn wait_for_value(&self, cx: &Context<'_>) {
-        let mut receiver = self.receiver.borrow_mut();
+    fn register_receiver_waker(&self, cx: &Context<'_>) {
+        let mut receiver = self.receiver_waker.borrow_mut();
         if !receiver
             .as_ref()
             .is_some_and(|waker| waker.will_wake(cx.waker()))
         {
             *receiver = Some(cx.waker().clone());
         }
-        self.receiver_waits.set(true);
+        self.is_receiver_waiting.set(true);
     }
 }
 
@@ -77,11 +77,11 @@ impl openraft_rt::Mpsc for Mpsc {
         let channel = Rc::new(Channel {
             queue: RefCell::new(VecDeque::new()),
             capacity: capacity.max(1),
-            senders: Cell::new(1),
+            sender_count: Cell::new(1),
             closed: Cell::new(false),
-            receiver: RefCell::new(None),
-            receiver_waits: Cell::new(false),
-            senders_waiting: RefCell::new(Vec::new()),
+            receiver_waker: RefCell::new(None),
+            is_receiver_waiting: Cell::new(false),
+            sender_wakers: RefCell::new(Vec::new()),
         });
         (Sender(channel.clone()), Receiver(channel))
     }
@@ -94,7 +94,7 @@ impl<T> openraft_rt::MpscSender<Mpsc, T> for Sender<T> {
         poll_fn(|cx| {
             let mut queue = channel.queue.borrow_mut();
             if !channel.closed.get() && queue.len() >= channel.capacity {
-                channel.wait_for_capacity(cx);
+                channel.register_sender_waker(cx);
                 return Poll::Pending;
             }
             let Some(value) = value.take() else {
@@ -118,15 +118,15 @@ impl<T> openraft_rt::MpscSender<Mpsc, T> for Sender<T> {
 
 impl<T> Clone for Sender<T> {
     fn clone(&self) -> Self {
-        self.0.senders.set(self.0.senders.get() + 1);
+        self.0.sender_count.set(self.0.sender_count.get() + 1);
         Sender(self.0.clone())
     }
 }
 
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
-        let left = self.0.senders.get() - 1;
-        self.0.senders.set(left);
+        let left = self.0.sender_count.get() - 1;
+        self.0.sender_count.set(left);
         if left == 0 {
             self.0.wake_receiver();
         }
@@ -136,11 +136,11 @@ impl<T> Drop for Sender<T> {
 impl<T> openraft_rt::MpscWeakSender<Mpsc, T> for WeakSender<T> {
     fn upgrade(&self) -> Option<Sender<T>> {
         let channel = self.0.upgrade()?;
-        let senders = channel.senders.get();
+        let senders = channel.sender_count.get();
         if senders == 0 {
             return None;
         }
-        channel.senders.set(senders + 1);
+        channel.sender_count.set(senders + 1);
         Some(Sender(channel))
     }
 }
@@ -157,7 +157,7 @@ impl<T> openraft_rt::MpscReceiver<T> for Receiver<T> {
             Ok(value) => Poll::Ready(Some(value)),
             Err(TryRecvError::Disconnected) => Poll::Ready(None),
             Err(TryRecvError::Empty) => {
-                self.0.wait_for_value(cx);
+                self.0.register_receiver_waker(cx);
                 Poll::Pending
             }
         })
@@ -171,7 +171,7 @@ impl<T> openraft_rt::MpscReceiver<T> for Receiver<T> {
                 self.0.wake_senders();
                 Ok(value)
             }
-            None if self.0.senders.get() == 0 => Err(TryRecvError::Disconnected),
+            None if self.0.sender_count.get() == 0 => Err(TryRecvError::Disconnected),
             None => Err(TryRecvError::Empty),
         }
     }
@@ -180,10 +180,10 @@ impl<T> openraft_rt::MpscReceiver<T> for Receiver<T> {
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
         self.0.closed.set(true);
-        self.0.receiver_waits.set(false);
+        self.0.is_receiver_waiting.set(false);
         // Drop both now, outside the borrows: a waker keeps its task alive, and a value may hold a sender of this
         // channel.
-        let _waker = self.0.receiver.take();
+        let _waker = self.0.receiver_waker.take();
         let _values = self.0.queue.take();
         self.0.wake_senders();
     }

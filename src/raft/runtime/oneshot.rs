@@ -103,7 +103,7 @@ impl<T> Future for Receiver<T> {
 
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
-        // The value's destructor may reach this channel again: it runs after the borrow.
+        // The value's destructor may access this channel, so it must run after the borrow ends.
         let _left = self.0.replace(Slot::Closed);
     }
 }

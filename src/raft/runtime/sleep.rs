@@ -11,21 +11,21 @@ use crate::rt::timer;
 ///
 /// openraft sleeps for up to a microsecond between two completed writes. A timer would put the core to sleep and delay
 /// the group.
-const SHORT: Duration = Duration::from_micros(50);
+const TIMER_DURATION_MIN: Duration = Duration::from_micros(50);
 
 /// Resolves once its duration has passed since it was made.
 pub(in crate::raft) enum Sleep {
-    Short { until: Instant },
-    Long(timer::Sleep),
+    Yielding { until: Instant },
+    Timer(timer::Sleep),
 }
 
 impl Sleep {
     pub(super) fn new(duration: Duration) -> Self {
-        if duration < SHORT {
+        if duration < TIMER_DURATION_MIN {
             let until = Instant::now() + duration;
-            Sleep::Short { until }
+            Sleep::Yielding { until }
         } else {
-            Sleep::Long(timer::Sleep::new(duration))
+            Sleep::Timer(timer::Sleep::new(duration))
         }
     }
 }
@@ -35,9 +35,9 @@ impl Future for Sleep {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         match &mut *self {
-            Sleep::Long(timer) => Pin::new(timer).poll(cx),
-            Sleep::Short { until } if Instant::now() >= *until => Poll::Ready(()),
-            Sleep::Short { .. } => {
+            Sleep::Timer(timer) => Pin::new(timer).poll(cx),
+            Sleep::Yielding { until } if Instant::now() >= *until => Poll::Ready(()),
+            Sleep::Yielding { .. } => {
                 cx.waker().wake_by_ref();
                 Poll::Pending
             }

@@ -9,11 +9,11 @@ use super::JoinError;
 use crate::rt::Backend;
 use crate::rt::executor::{self, Executor};
 
-/// The executor that the calling task runs on, as openraft sees it: glommio's, or with epoll its stand-in.
+/// openraft's runtime on the calling task's executor: glommio's, or its replacement on the epoll backend.
 ///
-/// The value itself is only needed to drive an executor from outside
-/// ([`AsyncRuntime::block_on`](openraft::AsyncRuntime::block_on)); inside one, the associated
-/// functions are all there is.
+/// A value is needed only to drive an executor from outside
+/// ([`AsyncRuntime::block_on`](openraft::AsyncRuntime::block_on)). Code inside an executor uses only the associated
+/// functions.
 pub(in crate::raft) struct Glommio(Executor);
 
 impl fmt::Debug for Glommio {

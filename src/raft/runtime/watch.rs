@@ -1,4 +1,4 @@
-//! A value whose changes can be waited for; only the newest is kept.
+//! A single-threaded watch channel: keeps the newest value and wakes receivers when it changes.
 
 use std::cell::{Cell, Ref, RefCell};
 use std::future::poll_fn;
@@ -14,28 +14,28 @@ struct Shared<T> {
     value: RefCell<T>,
     /// Counts the changes.
     version: Cell<u64>,
-    senders: Cell<usize>,
-    receivers: Cell<usize>,
-    waiting: RefCell<Vec<Waker>>,
+    sender_count: Cell<usize>,
+    receiver_count: Cell<usize>,
+    wakers: RefCell<Vec<Waker>>,
 }
 
 impl<T> Shared<T> {
     fn wake_all(&self) {
-        if self.waiting.borrow().is_empty() {
+        if self.wakers.borrow().is_empty() {
             return;
         }
-        let mut wakers = self.waiting.take();
+        let mut wakers = self.wakers.take();
         for waker in wakers.drain(..) {
             waker.wake();
         }
-        // Keep the allocation, unless a waker's wake put a new one in its place.
-        let mut waiting = self.waiting.borrow_mut();
+        // Reuse the allocation, unless a new waker was registered during the wakeups.
+        let mut waiting = self.wakers.borrow_mut();
         if waiting.is_empty() {
             *waiting = wakers;
         }
     }
 
-    fn changed(&self) {
+    fn notify_changed(&self) {
         self.version.set(self.version.get() + 1);
         self.wake_all();
     }
@@ -46,7 +46,7 @@ pub(in crate::raft) struct Sender<T>(Rc<Shared<T>>);
 pub(in crate::raft) struct Receiver<T> {
     shared: Rc<Shared<T>>,
     /// The version that this receiver has seen.
-    seen: u64,
+    seen_version: u64,
 }
 
 impl openraft_rt::Watch for Watch {
@@ -58,22 +58,28 @@ impl openraft_rt::Watch for Watch {
         let shared = Rc::new(Shared {
             value: RefCell::new(init),
             version: Cell::new(0),
-            senders: Cell::new(1),
-            receivers: Cell::new(1),
-            waiting: RefCell::new(Vec::new()),
+            sender_count: Cell::new(1),
+            receiver_count: Cell::new(1),
+            wakers: RefCell::new(Vec::new()),
         });
-        (Sender(shared.clone()), Receiver { shared, seen: 0 })
+        (
+            Sender(shared.clone()),
+            Receiver {
+                shared,
+                seen_version: 0,
+            },
+        )
     }
 }
 
 impl<T> openraft_rt::WatchSender<Watch, T> for Sender<T> {
     fn send(&self, value: T) -> Result<(), SendError<T>> {
-        if self.0.receivers.get() == 0 {
+        if self.0.receiver_count.get() == 0 {
             return Err(SendError(value));
         }
         // The old value's destructor runs after the borrow.
         let _old = self.0.value.replace(value);
-        self.0.changed();
+        self.0.notify_changed();
         Ok(())
     }
 
@@ -83,7 +89,7 @@ impl<T> openraft_rt::WatchSender<Watch, T> for Sender<T> {
     {
         let modified = modify(&mut self.0.value.borrow_mut());
         if modified {
-            self.0.changed();
+            self.0.notify_changed();
         }
         modified
     }
@@ -93,25 +99,25 @@ impl<T> openraft_rt::WatchSender<Watch, T> for Sender<T> {
     }
 
     fn subscribe(&self) -> Receiver<T> {
-        self.0.receivers.set(self.0.receivers.get() + 1);
+        self.0.receiver_count.set(self.0.receiver_count.get() + 1);
         Receiver {
             shared: self.0.clone(),
-            seen: self.0.version.get(),
+            seen_version: self.0.version.get(),
         }
     }
 }
 
 impl<T> Clone for Sender<T> {
     fn clone(&self) -> Self {
-        self.0.senders.set(self.0.senders.get() + 1);
+        self.0.sender_count.set(self.0.sender_count.get() + 1);
         Sender(self.0.clone())
     }
 }
 
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
-        let left = self.0.senders.get() - 1;
-        self.0.senders.set(left);
+        let left = self.0.sender_count.get() - 1;
+        self.0.sender_count.set(left);
         if left == 0 {
             self.0.wake_all();
         }
@@ -122,14 +128,14 @@ impl<T> openraft_rt::WatchReceiver<Watch, T> for Receiver<T> {
     async fn changed(&mut self) -> Result<(), RecvError> {
         poll_fn(|cx| {
             let version = self.shared.version.get();
-            if version != self.seen {
-                self.seen = version;
+            if version != self.seen_version {
+                self.seen_version = version;
                 return Poll::Ready(Ok(()));
             }
-            if self.shared.senders.get() == 0 {
+            if self.shared.sender_count.get() == 0 {
                 return Poll::Ready(Err(RecvError(())));
             }
-            let mut waiting = self.shared.waiting.borrow_mut();
+            let mut waiting = self.shared.wakers.borrow_mut();
             if !waiting.iter().any(|waker| waker.will_wake(cx.waker())) {
                 waiting.push(cx.waker().clone());
             }
@@ -143,23 +149,27 @@ impl<T> openraft_rt::WatchReceiver<Watch, T> for Receiver<T> {
     }
 
     fn borrow_and_update(&mut self) -> Ref<'_, T> {
-        self.seen = self.shared.version.get();
+        self.seen_version = self.shared.version.get();
         self.shared.value.borrow()
     }
 }
 
 impl<T> Clone for Receiver<T> {
     fn clone(&self) -> Self {
-        self.shared.receivers.set(self.shared.receivers.get() + 1);
+        self.shared
+            .receiver_count
+            .set(self.shared.receiver_count.get() + 1);
         Receiver {
             shared: self.shared.clone(),
-            seen: self.seen,
+            seen_version: self.seen_version,
         }
     }
 }
 
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
-        self.shared.receivers.set(self.shared.receivers.get() - 1);
+        self.shared
+            .receiver_count
+            .set(self.shared.receiver_count.get() - 1);
     }
 }

@@ -25,14 +25,14 @@ pub enum Event {
 pub struct TestApplier {
     pub events: RefCell<Vec<Event>>,
     state: RefCell<Vec<Bytes>>,
-    last: Cell<Option<Position>>,
+    last_applied: Cell<Option<Position>>,
     membership: RefCell<Bytes>,
     checkpoint: RefCell<Option<(CheckpointMeta, Vec<Bytes>)>>,
     /// Applying this payload panics.
     pub poison_pill: RefCell<Option<Bytes>>,
     /// Allows gaps between positions, which openraft's suite produces.
     pub holes_allowed: Cell<bool>,
-    /// The last entry is a part of a proposal.
+    /// Whether the last entry is a non-final part of a multi-entry proposal.
     is_partial: Cell<bool>,
 }
 
@@ -59,14 +59,14 @@ impl TestApplier {
     }
 
     fn restore(&self, meta: CheckpointMeta, state: Vec<Bytes>) {
-        self.last.set(Some(meta.position));
+        self.last_applied.set(Some(meta.position));
         *self.membership.borrow_mut() = meta.membership.clone();
         *self.state.borrow_mut() = state.clone();
         *self.checkpoint.borrow_mut() = Some((meta, state));
     }
 
     fn advance(&self, position: Position) {
-        if let Some(last) = self.last.get() {
+        if let Some(last) = self.last_applied.get() {
             let next = position.index == last.index + 1;
             assert!(
                 next || self.holes_allowed.get(),
@@ -74,7 +74,7 @@ impl TestApplier {
             );
             assert!(position > last);
         }
-        self.last.set(Some(position));
+        self.last_applied.set(Some(position));
         self.is_partial.set(false);
     }
 }
@@ -90,7 +90,7 @@ impl Applier for TestApplier {
         self.state.borrow_mut().push(payload);
     }
 
-    fn part(&self, position: Position) {
+    fn on_fragment(&self, position: Position) {
         self.advance(position);
         self.is_partial.set(true);
     }
@@ -113,7 +113,7 @@ impl Applier for TestApplier {
     }
 
     fn build_checkpoint(&self, at: Position) -> LocalBoxFuture<'_, io::Result<CheckpointMeta>> {
-        let last = self.last.get().filter(|_| !self.is_partial.get());
+        let last = self.last_applied.get().filter(|_| !self.is_partial.get());
         let position = last.unwrap_or(at);
         assert!(position >= at);
         let membership = self.membership.borrow().clone();
@@ -139,7 +139,7 @@ impl Applier for TestApplier {
         .boxed_local()
     }
 
-    fn failed(&self, tag: u64, reason: Unavailable) {
+    fn on_proposal_failed(&self, tag: u64, reason: Unavailable) {
         self.events.borrow_mut().push(Event::Failed(tag, reason));
     }
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::future::{FutureExt, LocalBoxFuture};
 use openraft::AsyncRuntime;
 
-use super::nodes::{member, until};
+use super::nodes::{member, wait_until};
 use super::{Lan, MemoryLog, MemoryVotes};
 use crate::base::error::Unavailable;
 use crate::base::limits::APPLY_LAG_ENTRIES_MAX;
@@ -59,10 +59,10 @@ impl Applier for StallingApplier {
         unreachable!("no checkpoints")
     }
 
-    fn failed(&self, _: u64, _: Unavailable) {}
+    fn on_proposal_failed(&self, _: u64, _: Unavailable) {}
 }
 
-/// One of two voters: every commit and every election needs both.
+/// Starts one of two voters, so that every commit and every election needs both.
 async fn start(lan: &Rc<Lan>, id: u64) -> (Group, Rc<StallingApplier>) {
     let options = GroupOptions {
         election_ms_min: 1000,
@@ -71,7 +71,7 @@ async fn start(lan: &Rc<Lan>, id: u64) -> (Group, Rc<StallingApplier>) {
     };
     let applier = Rc::new(StallingApplier::default());
     let (log, votes) = (MemoryLog::new(), MemoryVotes::new());
-    let group = Group::start_with(options, log, votes, applier.clone(), lan.port(id))
+    let group = Group::start_with(options, log, votes, applier.clone(), lan.endpoint(id))
         .await
         .unwrap();
     lan.connect(id, member(id).address, &group);
@@ -84,8 +84,9 @@ fn a_follower_under_back_pressure_acknowledges_and_votes() {
         let lan = Lan::new();
         let nodes = [start(&lan, 1).await, start(&lan, 2).await];
         let leads = |group: &Group| group.is_leader() && group.has_quorum();
-        let at = until(|| nodes.iter().position(|(group, _)| leads(group))).await;
-        let ((leader, applier), (follower, stalled)) = (&nodes[at], &nodes[1 - at]);
+        let leader_index = wait_until(|| nodes.iter().position(|(group, _)| leads(group))).await;
+        let ((leader, applier), (follower, stalled)) =
+            (&nodes[leader_index], &nodes[1 - leader_index]);
         stalled.is_stalled.set(true);
         // One at a time, so that each is a separate command to the state machine.
         for tag in 0..ENTRIES {
@@ -100,17 +101,17 @@ fn a_follower_under_back_pressure_acknowledges_and_votes() {
         assert!(queued < APPLY_LAG_ENTRIES_MAX + 100, "{queued}");
         // Heartbeats alone deliver the remaining commit index.
         stalled.is_stalled.set(false);
-        until(|| (stalled.applied.get() == ENTRIES).then_some(())).await;
+        wait_until(|| (stalled.applied.get() == ENTRIES).then_some(())).await;
         stalled.is_stalled.set(true);
         leader.propose(ENTRIES, Bytes::new(), true).unwrap();
-        until(|| (applier.applied.get() > ENTRIES).then_some(())).await;
+        wait_until(|| (applier.applied.get() > ENTRIES).then_some(())).await;
         for (from, to) in [(leader, follower), (follower, leader)] {
             from.transfer(None).await.unwrap();
-            until(|| leads(to).then_some(())).await;
+            wait_until(|| leads(to).then_some(())).await;
         }
         assert_eq!(stalled.applied.get(), ENTRIES);
         stalled.is_stalled.set(false);
-        until(|| (stalled.applied.get() > ENTRIES).then_some(())).await;
+        wait_until(|| (stalled.applied.get() > ENTRIES).then_some(())).await;
         leader.stop().await;
         follower.stop().await;
     });

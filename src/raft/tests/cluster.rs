@@ -4,7 +4,7 @@ use bytes::Bytes;
 use openraft::AsyncRuntime;
 
 use super::Event;
-use super::nodes::{Cluster, member, payloads, propose, until};
+use super::nodes::{Cluster, member, payloads, propose, wait_until};
 use crate::base::error::Unavailable;
 use crate::raft::Role;
 use crate::raft::runtime::Glommio;
@@ -13,53 +13,63 @@ use crate::raft::runtime::Glommio;
 fn elects_commits_and_fails_over() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
-        let old = cluster.leader(|_| true).await;
-        old.group
+        let old_leader = cluster.wait_for_leader(|_| true).await;
+        old_leader
+            .group
             .wait_leader_and_recovered()
             .await
             .expect("a leader");
-        propose(old, 0..50).await;
+        propose(old_leader, 0..50).await;
         cluster.wait_converged(&payloads(0..50)).await;
-        old.group.read_index().await.expect("a quorum is there");
+        old_leader
+            .group
+            .read_index()
+            .await
+            .expect("a quorum is there");
         let follower = cluster
             .nodes
             .iter()
-            .find(|node| node.id != old.id)
+            .find(|node| node.id != old_leader.id)
             .expect("three");
         assert_eq!(follower.group.state().role, Role::Follower);
-        assert_eq!(follower.group.state().leader, Some(old.id));
-        let term = old.group.state().term;
+        assert_eq!(follower.group.state().leader, Some(old_leader.id));
+        let term = old_leader.group.state().term;
         let not_leader = Unavailable::NotLeader {
-            leader: old.id,
-            address: format!("node-{}", old.id),
+            leader: old_leader.id,
+            address: format!("node-{}", old_leader.id),
         };
         assert_eq!(follower.group.read_index().await, Err(not_leader));
 
         // A proposal that the isolated leader accepts must not be acknowledged.
-        cluster.lan.isolate(old.id);
-        old.group
+        cluster.lan.isolate(old_leader.id);
+        old_leader
+            .group
             .propose(999, Bytes::from_static(b"lost"), true)
             .expect("it still leads");
-        assert!(old.group.read_index().await.is_err(), "no quorum, no read");
-        let new = cluster.leader(|id| id != old.id).await;
-        assert!(new.group.state().term > term);
-        propose(new, 50..60).await;
-        assert_eq!(old.applier.state(), payloads(0..50));
+        assert!(
+            old_leader.group.read_index().await.is_err(),
+            "no quorum, no read"
+        );
+        let new_leader = cluster.wait_for_leader(|id| id != old_leader.id).await;
+        assert!(new_leader.group.state().term > term);
+        propose(new_leader, 50..60).await;
+        assert_eq!(old_leader.applier.state(), payloads(0..50));
 
-        cluster.lan.heal(old.id);
+        cluster.lan.heal(old_leader.id);
         cluster.wait_converged(&payloads(0..60)).await;
-        assert!(!old.group.is_leader());
+        assert!(!old_leader.group.is_leader());
         let lost = Event::Failed(999, Unavailable::Uncertain);
-        assert!(old.applier.events().contains(&lost));
-        old.group
+        assert!(old_leader.applier.events().contains(&lost));
+        old_leader
+            .group
             .propose(1000, Bytes::new(), true)
             .expect("it can be asked");
         let not_leader = Unavailable::NotLeader {
-            leader: new.id,
-            address: format!("node-{}", new.id),
+            leader: new_leader.id,
+            address: format!("node-{}", new_leader.id),
         };
         let refused = Event::Failed(1000, not_leader);
-        until(|| old.applier.events().contains(&refused).then_some(())).await;
+        wait_until(|| old_leader.applier.events().contains(&refused).then_some(())).await;
         cluster.stop().await;
     });
 }
@@ -68,7 +78,7 @@ fn elects_commits_and_fails_over() {
 fn a_node_that_needs_purged_entries_receives_the_checkpoint() {
     Glommio::run(async {
         let mut cluster = Cluster::start().await;
-        let leader = cluster.leader(|_| true).await.id;
+        let leader = cluster.wait_for_leader(|_| true).await.id;
         propose(cluster.node(leader), 0..10).await;
         cluster.wait_converged(&payloads(0..10)).await;
 
@@ -83,12 +93,12 @@ fn a_node_that_needs_purged_entries_receives_the_checkpoint() {
             .await
             .expect("a checkpoint");
         let purged = || cluster.node(leader).group.state().purged_index;
-        until(|| (purged() == Some(meta.position.index)).then_some(())).await;
+        wait_until(|| (purged() == Some(meta.position.index)).then_some(())).await;
 
         cluster.restart(lagging).await;
         cluster.lan.heal(lagging);
         cluster.wait_converged(&payloads(0..40)).await;
-        propose(cluster.leader(|_| true).await, 40..45).await;
+        propose(cluster.wait_for_leader(|_| true).await, 40..45).await;
         cluster.wait_converged(&payloads(0..45)).await;
         let state = cluster.node(lagging).group.state();
         assert_eq!(state.checkpoint_index, Some(meta.position.index));
@@ -101,35 +111,35 @@ fn a_node_that_needs_purged_entries_receives_the_checkpoint() {
 fn a_restarted_node_installs_a_checkpoint_that_conflicts_with_its_log() {
     Glommio::run(async {
         let mut cluster = Cluster::start().await;
-        cluster.add_waiting(4).await;
-        let deposed = cluster.leader(|_| true).await;
-        let old = deposed.id;
+        cluster.start_unjoined(4).await;
+        let deposed = cluster.wait_for_leader(|_| true).await;
+        let old_leader = deposed.id;
         propose(deposed, 0..5).await;
         // A second membership entry proves the first one committed, even after a restart.
         deposed.group.add_learner(member(4)).await.expect("added");
         propose(deposed, 5..10).await;
 
-        cluster.lan.isolate(old);
+        cluster.lan.isolate(old_leader);
         let length = deposed.log.records().len();
         for (tag, payload) in (100..).zip(payloads(100..150)) {
             let proposed = deposed.group.propose(tag, payload, true);
             proposed.expect("the lease holds");
         }
-        until(|| (deposed.log.records().len() == length + 50).then_some(())).await;
+        wait_until(|| (deposed.log.records().len() == length + 50).then_some(())).await;
         deposed.group.stop().await;
 
-        propose(cluster.leader(|id| id != old).await, 10..20).await;
-        for node in cluster.others(old) {
-            until(|| (node.applier.state() == payloads(0..20)).then_some(())).await;
+        propose(cluster.wait_for_leader(|id| id != old_leader).await, 10..20).await;
+        for node in cluster.others(old_leader) {
+            wait_until(|| (node.applier.state() == payloads(0..20)).then_some(())).await;
             let meta = node.group.checkpoint().await.expect("a checkpoint");
             let purged = || node.group.state().purged_index;
-            until(|| (purged() == Some(meta.position.index)).then_some(())).await;
+            wait_until(|| (purged() == Some(meta.position.index)).then_some(())).await;
         }
 
-        cluster.restart(old).await;
-        cluster.lan.heal(old);
+        cluster.restart(old_leader).await;
+        cluster.lan.heal(old_leader);
         cluster.wait_converged(&payloads(0..20)).await;
-        assert_eq!(cluster.node(old).group.state().members.len(), 4);
+        assert_eq!(cluster.node(old_leader).group.state().members.len(), 4);
         cluster.stop().await;
     });
 }
@@ -138,7 +148,7 @@ fn a_restarted_node_installs_a_checkpoint_that_conflicts_with_its_log() {
 fn a_full_cluster_restart_keeps_all_acknowledged_entries() {
     Glommio::run(async {
         let mut cluster = Cluster::start().await;
-        propose(cluster.leader(|_| true).await, 0..30).await;
+        propose(cluster.wait_for_leader(|_| true).await, 0..30).await;
         cluster.stop().await;
         for id in 1..=3 {
             cluster.restart(id).await;

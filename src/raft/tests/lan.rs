@@ -17,7 +17,7 @@ use openraft::raft::{
 
 use crate::raft::peers::{Checkpoint, Peer, Peers, RpcFuture};
 use crate::raft::runtime::Glommio;
-use crate::raft::types::{Types, Vote};
+use crate::raft::types::{TypeConfig, Vote};
 use crate::raft::{Applier, Group, GroupOptions, VoteStore};
 use crate::storage::log::Log;
 
@@ -27,8 +27,8 @@ pub struct LinkFaults {
     pub is_cut: bool,
     pub delay: Duration,
     pub loss_percent: u8,
-    /// Responses are held, as on a stalled connection, until this is cleared.
-    pub holds_responses: bool,
+    /// Responses are withheld, as on a stalled connection, until this is cleared.
+    pub withholds_responses: bool,
 }
 
 /// Sender, receiver and message kind. Messages with the same key stay in order.
@@ -41,14 +41,14 @@ pub struct Lan {
     links: RefCell<HashMap<(u64, u64), LinkFaults>>,
     /// Signals the delivery of each flow's last message, which the next one waits for.
     flows: RefCell<HashMap<FlowKey, oneshot::Receiver<()>>>,
-    /// Requests that reached their node, by the kind's name.
-    served: RefCell<HashMap<&'static str, u64>>,
-    /// Dropping these wakes the held responses, which then check their link again.
-    held: RefCell<Vec<oneshot::Sender<()>>>,
-    /// State of the generator that decides what is lost.
+    /// The number of delivered requests, by message kind.
+    request_counts: RefCell<HashMap<&'static str, u64>>,
+    /// Dropping these senders wakes the withheld responses, which then check their link again.
+    withheld_responses: RefCell<Vec<oneshot::Sender<()>>>,
+    /// The state of the PRNG that decides which messages are lost.
     rng: Cell<u64>,
-    /// See [`Lan::isolate_before`].
-    pending_cut: Cell<Option<(&'static str, u64)>>,
+    /// The message kind and node id passed to [`Lan::isolate_before`].
+    pending_isolation: Cell<Option<(&'static str, u64)>>,
 }
 
 impl Lan {
@@ -57,14 +57,14 @@ impl Lan {
     }
 
     /// The network as node `id` sees it.
-    pub fn port(self: &Rc<Self>, id: u64) -> Rc<Port> {
-        Rc::new(Port {
+    pub fn endpoint(self: &Rc<Self>, id: u64) -> Rc<LanEndpoint> {
+        Rc::new(LanEndpoint {
             id,
             lan: self.clone(),
         })
     }
 
-    /// Lets `group`, node `id`, be reached at `address`.
+    /// Makes `group`, which is node `id`, reachable at `address`.
     pub fn connect(&self, id: u64, address: impl Into<String>, group: &Group) {
         let mut nodes = self.nodes.borrow_mut();
         nodes.retain(|_, (known, _)| *known != id);
@@ -72,19 +72,19 @@ impl Lan {
     }
 
     /// Sets the faults of the link from `from` to `to`.
-    pub fn set(&self, from: u64, to: u64, link: LinkFaults) {
+    pub fn set_faults(&self, from: u64, to: u64, link: LinkFaults) {
         self.links.borrow_mut().insert((from, to), link);
-        self.held.take();
+        self.withheld_responses.take();
     }
 
-    /// Holds responses from `from` to `to` until that link is reset.
-    pub fn hold_responses(&self, from: u64, to: u64) {
-        let holds_responses = true;
-        self.set(
+    /// Withholds responses from `from` to `to` until that link is reset.
+    pub fn withhold_responses(&self, from: u64, to: u64) {
+        let withholds_responses = true;
+        self.set_faults(
             from,
             to,
             LinkFaults {
-                holds_responses,
+                withholds_responses,
                 ..self.link(from, to)
             },
         );
@@ -92,7 +92,7 @@ impl Lan {
 
     pub fn cut_link(&self, from: u64, to: u64) {
         let is_cut = true;
-        self.set(
+        self.set_faults(
             from,
             to,
             LinkFaults {
@@ -103,9 +103,9 @@ impl Lan {
     }
 
     /// Cuts all links between the two sides.
-    pub fn partition(&self, one: &[u64], other: &[u64]) {
-        for a in one {
-            for b in other {
+    pub fn partition(&self, side_a: &[u64], side_b: &[u64]) {
+        for a in side_a {
+            for b in side_b {
                 self.cut_link(*a, *b);
                 self.cut_link(*b, *a);
             }
@@ -124,7 +124,7 @@ impl Lan {
 
     /// Isolates `id` as soon as a message of `kind` is sent to it.
     pub fn isolate_before(&self, kind: &'static str, id: u64) {
-        self.pending_cut.set(Some((kind, id)));
+        self.pending_isolation.set(Some((kind, id)));
     }
 
     /// Heals all links of `id`.
@@ -132,20 +132,20 @@ impl Lan {
         self.links
             .borrow_mut()
             .retain(|(from, to), _| *from != id && *to != id);
-        self.held.take();
+        self.withheld_responses.take();
     }
 
     pub fn heal_all(&self) {
         self.links.borrow_mut().clear();
-        self.held.take();
+        self.withheld_responses.take();
     }
 
     pub fn ids(&self) -> Vec<u64> {
         self.nodes.borrow().values().map(|(id, _)| *id).collect()
     }
 
-    pub fn served(&self, kind: &'static str) -> u64 {
-        self.served.borrow().get(kind).copied().unwrap_or(0)
+    pub fn request_count(&self, kind: &'static str) -> u64 {
+        self.request_counts.borrow().get(kind).copied().unwrap_or(0)
     }
 
     fn link(&self, from: u64, to: u64) -> LinkFaults {
@@ -162,10 +162,10 @@ impl Lan {
         (state >> 33) % 100 < u64::from(percent)
     }
 
-    async fn hold(&self, from: u64, to: u64) {
-        while self.link(from, to).holds_responses {
+    async fn wait_while_withheld(&self, from: u64, to: u64) {
+        while self.link(from, to).withholds_responses {
             let (held, released) = oneshot::channel();
-            self.held.borrow_mut().push(held);
+            self.withheld_responses.borrow_mut().push(held);
             // The sender signals by being dropped.
             let _ = released.await;
         }
@@ -173,8 +173,8 @@ impl Lan {
 
     /// Delivers a message, after the earlier ones of its flow.
     async fn deliver(&self, from: u64, to: u64, kind: &'static str) -> io::Result<()> {
-        if self.pending_cut.get() == Some((kind, to)) {
-            self.pending_cut.take();
+        if self.pending_isolation.get() == Some((kind, to)) {
+            self.pending_isolation.take();
             self.isolate(to);
         }
         let (ended, end) = oneshot::channel();
@@ -205,18 +205,18 @@ pub async fn start_on(
     applier: Rc<dyn Applier>,
 ) -> Group {
     let id = options.node_id;
-    let started = Group::start_with(options, log, votes, applier, lan.port(id)).await;
+    let started = Group::start_with(options, log, votes, applier, lan.endpoint(id)).await;
     let group = started.expect("it starts");
     lan.connect(id, format!("node-{id}"), &group);
     group
 }
 
-pub struct Port {
+pub struct LanEndpoint {
     id: u64,
     lan: Rc<Lan>,
 }
 
-impl Port {
+impl LanEndpoint {
     /// Sends a request. If only the return link is cut, the request is served and its response is lost.
     fn call<T, E, F>(
         &self,
@@ -236,11 +236,11 @@ impl Port {
             let reached = node.filter(|(id, _)| *id == to.id);
             let (id, node) = reached.ok_or(io::ErrorKind::HostUnreachable)?;
             lan.deliver(from, id, kind).await?;
-            *lan.served.borrow_mut().entry(kind).or_default() += 1;
+            *lan.request_counts.borrow_mut().entry(kind).or_default() += 1;
             let response = request(node)
                 .await
                 .map_err(|error| io::Error::other(error.to_string()));
-            lan.hold(id, from).await;
+            lan.wait_while_withheld(id, from).await;
             lan.deliver(id, from, kind).await?;
             response
         });
@@ -252,30 +252,34 @@ impl Port {
     }
 }
 
-impl Peers for Port {
+impl Peers for LanEndpoint {
     fn append(
         &self,
         to: &Peer,
-        request: AppendEntriesRequest<Types>,
-    ) -> RpcFuture<AppendEntriesResponse<Types>> {
+        request: AppendEntriesRequest<TypeConfig>,
+    ) -> RpcFuture<AppendEntriesResponse<TypeConfig>> {
         self.call("append", to, |node| async move {
             node.handle_append(request).await
         })
     }
 
-    fn follows(&self, to: &Peer, vote: Vote) -> RpcFuture<bool> {
+    fn confirm_leader(&self, to: &Peer, vote: Vote) -> RpcFuture<bool> {
         self.call("follows", to, move |node| async move {
             Ok::<_, io::Error>(node.follows(vote))
         })
     }
 
-    fn would_lead(&self, to: &Peer) -> RpcFuture<bool> {
+    fn would_accept_transfer(&self, to: &Peer) -> RpcFuture<bool> {
         self.call("would-lead", to, |node| async move {
             Ok::<_, io::Error>(node.would_lead())
         })
     }
 
-    fn vote(&self, to: &Peer, request: VoteRequest<Types>) -> RpcFuture<VoteResponse<Types>> {
+    fn vote(
+        &self,
+        to: &Peer,
+        request: VoteRequest<TypeConfig>,
+    ) -> RpcFuture<VoteResponse<TypeConfig>> {
         self.call(
             "vote",
             to,
@@ -283,28 +287,32 @@ impl Peers for Port {
         )
     }
 
-    fn pre_vote(&self, to: &Peer, request: VoteRequest<Types>) -> RpcFuture<VoteResponse<Types>> {
+    fn pre_vote(
+        &self,
+        to: &Peer,
+        request: VoteRequest<TypeConfig>,
+    ) -> RpcFuture<VoteResponse<TypeConfig>> {
         self.call("pre-vote", to, |node| async move {
             node.handle_pre_vote(request).await
         })
     }
 
-    fn install(
+    fn install_checkpoint(
         &self,
         to: &Peer,
         vote: Vote,
         checkpoint: Checkpoint,
-    ) -> RpcFuture<SnapshotResponse<Types>> {
+    ) -> RpcFuture<SnapshotResponse<TypeConfig>> {
         self.call("install", to, move |node| async move {
             node.handle_install(vote, checkpoint).await
         })
     }
 
-    fn transfer(
+    fn transfer_leader(
         &self,
         to: &Peer,
-        request: TransferLeaderRequest<Types>,
-    ) -> RpcFuture<TransferLeaderResponse<Types>> {
+        request: TransferLeaderRequest<TypeConfig>,
+    ) -> RpcFuture<TransferLeaderResponse<TypeConfig>> {
         self.call("transfer", to, |node| async move {
             node.handle_transfer(request).await
         })

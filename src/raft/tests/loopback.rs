@@ -20,7 +20,7 @@ struct NoCalls;
 
 impl PeerHandler for NoCalls {
     fn call(&self, _from: u64, _request: Bytes) -> LocalBoxFuture<'static, Result<Bytes, String>> {
-        async { Err("nothing is asked here".to_string()) }.boxed_local()
+        async { Err("this test makes no calls".to_string()) }.boxed_local()
     }
 }
 
@@ -61,29 +61,29 @@ impl Cluster {
             folder,
         };
         for id in 1..=3 {
-            cluster.run(id).await;
+            cluster.start_node(id).await;
         }
         cluster
     }
 
-    async fn run(&mut self, id: u64) {
-        let at = id as usize - 1;
-        let (_, peer_port) = self.members[at].address.split_once('@').expect("a port");
+    async fn start_node(&mut self, id: u64) {
+        let index = id as usize - 1;
+        let (_, peer_port) = self.members[index].address.split_once('@').expect("a port");
         let transport = Transport::listen(TransportOptions {
             node_id: id,
-            bind: "127.0.0.1".to_string(),
+            bind_host: "127.0.0.1".to_string(),
             is_dual_stack: false,
             peer_port: peer_port.parse().expect("a port"),
             is_standalone: false,
             admission: Admission::default(),
             architecture: Architecture::local(),
             certificates: None,
-            shared_core: None,
-            scratch: self.folder.path().join(id.to_string()),
+            shared_core_heartbeat: None,
+            scratch_dir: self.folder.path().join(id.to_string()),
         });
         let transport = transport.await.expect("the port is free");
         let options = GroupOptions::member(id, self.members.clone());
-        let node = &mut self.nodes[at];
+        let node = &mut self.nodes[index];
         node.applier = node.applier.restart();
         let (log, votes, applier) = (node.log.clone(), node.votes.clone(), node.applier.clone());
         let peers = Rc::new(transport.clone());
@@ -93,7 +93,7 @@ impl Cluster {
         node.running = Some((group, transport));
     }
 
-    async fn halt(&mut self, id: u64) {
+    async fn stop_node(&mut self, id: u64) {
         let (group, transport) = self.nodes[id as usize - 1].running.take().expect("it runs");
         transport.stop().await;
         group.stop().await;
@@ -126,16 +126,16 @@ impl Cluster {
     /// Whether `id` leads with a quorum. A new leader rejects writes until a quorum has acknowledged it.
     fn accepts_writes(&self, id: u64) -> bool {
         let status = self.group(id).status();
-        status.leads && status.has_quorum
+        status.is_leader && status.has_quorum
     }
 
-    async fn leader(&self) -> u64 {
-        until(|| {
+    async fn wait_for_leader(&self) -> u64 {
+        wait_until(|| {
             let running = self.nodes.iter().filter(|node| node.running.is_some());
             running.map(|node| node.id).find(|id| {
                 let status = self.group(*id).status();
                 // A new leader rejects writes until a quorum has acknowledged it.
-                status.leads && status.has_quorum
+                status.is_leader && status.has_quorum
             })
         })
         .await
@@ -151,13 +151,13 @@ impl Cluster {
         let applied =
             |event: &Event| matches!(event, Event::Applied(_, Some(last), _) if *last == tag);
         let applier = self.applier(leader);
-        until(|| applier.events.borrow().iter().any(applied).then_some(())).await;
+        wait_until(|| applier.events.borrow().iter().any(applied).then_some(())).await;
         applier.events.borrow_mut().clear();
     }
 
     async fn wait_converged(&self, count: usize) {
         let state = |node: &Node| node.applier.state();
-        until(|| {
+        wait_until(|| {
             let first = state(&self.nodes[0]);
             let all = self.nodes.iter().all(|node| state(node) == first);
             (all && first.len() == count).then_some(())
@@ -168,13 +168,13 @@ impl Cluster {
     async fn stop(mut self) {
         for id in 1..=3 {
             if self.nodes[id as usize - 1].running.is_some() {
-                self.halt(id).await;
+                self.stop_node(id).await;
             }
         }
     }
 }
 
-async fn until<T>(mut ready: impl FnMut() -> Option<T>) -> T {
+async fn wait_until<T>(mut ready: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
         if let Some(value) = ready() {
@@ -195,25 +195,25 @@ fn payloads(count: usize, bytes: usize) -> Vec<Bytes> {
 fn elects_commits_and_fails_over() {
     run_test(async {
         let mut cluster = Cluster::start().await;
-        let old = cluster.leader().await;
-        cluster.propose(old, payloads(300, 100)).await;
-        cluster.propose(old, payloads(18, 500_000)).await;
+        let old_leader = cluster.wait_for_leader().await;
+        cluster.propose(old_leader, payloads(300, 100)).await;
+        cluster.propose(old_leader, payloads(18, 500_000)).await;
         // Each of these payloads spans several entries.
-        cluster.propose(old, payloads(2, 5_000_000)).await;
+        cluster.propose(old_leader, payloads(2, 5_000_000)).await;
         cluster.wait_converged(320).await;
         cluster
-            .group(old)
+            .group(old_leader)
             .read_index()
             .await
             .expect("a quorum is there");
 
-        cluster.halt(old).await;
-        let new = cluster.leader().await;
-        cluster.propose(new, payloads(10, 10)).await;
-        cluster.run(old).await;
+        cluster.stop_node(old_leader).await;
+        let new_leader = cluster.wait_for_leader().await;
+        cluster.propose(new_leader, payloads(10, 10)).await;
+        cluster.start_node(old_leader).await;
         cluster.wait_converged(330).await;
         cluster
-            .propose(cluster.leader().await, payloads(10, 10))
+            .propose(cluster.wait_for_leader().await, payloads(10, 10))
             .await;
         cluster.wait_converged(340).await;
         for id in 1..=3 {
@@ -231,13 +231,13 @@ fn elects_commits_and_fails_over() {
 fn leadership_is_transferred_over_the_wire() {
     run_test(async {
         let cluster = Cluster::start().await;
-        let old = cluster.leader().await;
-        cluster.propose(old, payloads(5, 10)).await;
-        let new = 1 + old % 3;
-        let trigger = cluster.group(old).raft.trigger();
-        trigger.transfer_leader(new).await.expect("it leads");
-        until(|| cluster.accepts_writes(new).then_some(())).await;
-        cluster.propose(new, payloads(5, 10)).await;
+        let old_leader = cluster.wait_for_leader().await;
+        cluster.propose(old_leader, payloads(5, 10)).await;
+        let new_leader = 1 + old_leader % 3;
+        let trigger = cluster.group(old_leader).raft.trigger();
+        trigger.transfer_leader(new_leader).await.expect("it leads");
+        wait_until(|| cluster.accepts_writes(new_leader).then_some(())).await;
+        cluster.propose(new_leader, payloads(5, 10)).await;
         cluster.wait_converged(10).await;
         cluster.stop().await;
     });
@@ -247,7 +247,7 @@ fn leadership_is_transferred_over_the_wire() {
 fn heartbeats_bypass_an_entry_backlog_and_stalled_disks() {
     run_test(async {
         let cluster = Cluster::start().await;
-        let leader = cluster.leader().await;
+        let leader = cluster.wait_for_leader().await;
         cluster.propose(leader, payloads(5, 10)).await;
         cluster.wait_converged(5).await;
         let term = cluster.group(leader).state().term;
@@ -269,7 +269,7 @@ fn heartbeats_bypass_an_entry_backlog_and_stalled_disks() {
                 assert_eq!(cluster.group(id).state().term, term, "an election");
             }
             assert!(cluster.group(leader).is_leader());
-            // Read rounds use heartbeats, which do not wait for any disk.
+            // ReadIndex rounds use heartbeats, which do not wait for any disk.
             let round = cluster
                 .group(leader)
                 .raft
@@ -292,7 +292,7 @@ fn heartbeats_bypass_an_entry_backlog_and_stalled_disks() {
 fn a_stalled_core_triggers_no_election() {
     run_test(async {
         let cluster = Cluster::start().await;
-        let leader = cluster.leader().await;
+        let leader = cluster.wait_for_leader().await;
         let term = cluster.group(leader).state().term;
         for count in 1..=2 {
             std::thread::sleep(Duration::from_millis(1500));
@@ -310,9 +310,9 @@ fn a_stalled_core_triggers_no_election() {
 /// A TCP proxy between a leader and one follower, which can break a connection.
 struct Proxy {
     forwarded_bytes: Cell<u64>,
-    /// The first connection to carry more than this is broken.
+    /// The proxy breaks the first connection that carries more bytes than this.
     break_at_bytes: Cell<u64>,
-    broken: Cell<u64>,
+    broken_count: Cell<u64>,
 }
 
 impl Proxy {
@@ -324,7 +324,7 @@ impl Proxy {
                 .set(self.forwarded_bytes.get() + count as u64);
             if forwarded > self.break_at_bytes.get() {
                 self.break_at_bytes.set(u64::MAX);
-                self.broken.set(self.broken.get() + 1);
+                self.broken_count.set(self.broken_count.get() + 1);
                 break;
             }
             bytes.truncate(count);
@@ -341,18 +341,18 @@ impl Proxy {
         let proxy = Rc::new(Proxy {
             forwarded_bytes: Cell::new(0),
             break_at_bytes: Cell::new(break_at_bytes),
-            broken: Cell::new(0),
+            broken_count: Cell::new(0),
         });
         let accepting = proxy.clone();
         let to = ([127, 0, 0, 1], to_port).into();
         rt::spawn(async move {
-            while let Ok(one) = listener.accept().await {
+            while let Ok(inbound) = listener.accept().await {
                 match Stream::connect(to).await {
-                    Ok(other) => {
-                        rt::spawn(accepting.clone().forward(one.clone(), other.clone()));
-                        rt::spawn(accepting.clone().forward(other, one));
+                    Ok(outbound) => {
+                        rt::spawn(accepting.clone().forward(inbound.clone(), outbound.clone()));
+                        rt::spawn(accepting.clone().forward(outbound, inbound));
                     }
-                    Err(_) => one.shutdown(),
+                    Err(_) => inbound.shutdown(),
                 }
             }
         });
@@ -364,28 +364,28 @@ impl Proxy {
 fn a_checkpoint_transfer_resumes_after_a_broken_connection() {
     run_test(async {
         let mut cluster = Cluster::start().await;
-        let leader = cluster.leader().await;
+        let leader = cluster.wait_for_leader().await;
         let lagging = 1 + leader % 3;
-        cluster.halt(lagging).await;
+        cluster.stop_node(lagging).await;
         // 12 MB in chunks of 100 kB: three times the window.
         cluster.propose(leader, payloads(120, 100_000)).await;
         let checkpoint = cluster.group(leader).checkpoint().await;
         let index = checkpoint.expect("a checkpoint").position.index;
         let purged = || cluster.group(leader).state().purged_index;
-        until(|| (purged() == Some(index)).then_some(())).await;
+        wait_until(|| (purged() == Some(index)).then_some(())).await;
 
         // Restart the node on another port, with the proxy at its old one.
         let known = cluster.members[lagging as usize - 1].address.clone();
         let (_, known_port) = known.split_once('@').expect("a port");
         let known_port: u16 = known_port.parse().expect("a port");
-        let away_at = lagging as usize - 1;
-        cluster.members[away_at].address = format!("127.0.0.1:{lagging}@0");
-        cluster.run(lagging).await;
+        let lagging_index = lagging as usize - 1;
+        cluster.members[lagging_index].address = format!("127.0.0.1:{lagging}@0");
+        cluster.start_node(lagging).await;
         let real_port = cluster.transport(lagging).peer_port();
         let proxy = Proxy::listen_at(known_port, 8_000_000, real_port);
         cluster.wait_converged(120).await;
 
-        assert_eq!(proxy.broken.get(), 1);
+        assert_eq!(proxy.broken_count.get(), 1);
         let (sent, received) = (cluster.counters(leader), cluster.counters(lagging));
         assert_eq!(
             received.checkpoint_bytes_received, 12_000_000,

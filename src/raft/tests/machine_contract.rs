@@ -9,17 +9,17 @@ use openraft::{AsyncRuntime, EntryPayload, RaftSnapshotBuilder};
 
 use super::TestApplier;
 use super::storage_contract::id;
-use crate::raft::machine::Machine;
 use crate::raft::proposals::Proposals;
 use crate::raft::runtime::Glommio;
-use crate::raft::types::PayloadPart::{self, First, Last, Next, Unsplit};
+use crate::raft::state_machine::StateMachine;
+use crate::raft::types::PayloadPart::{self, First, Last, Middle, Unsplit};
 use crate::raft::types::{Entry, Proposal};
 
-fn open(applier: &Rc<TestApplier>) -> Machine {
-    Machine::open(applier.clone(), Proposals::new(applier.clone())).unwrap()
+fn open(applier: &Rc<TestApplier>) -> StateMachine {
+    StateMachine::open(applier.clone(), Proposals::new(applier.clone())).unwrap()
 }
 
-async fn apply(machine: &mut Machine, start: u64, parts: &[(PayloadPart, &'static str)]) {
+async fn apply(machine: &mut StateMachine, start: u64, parts: &[(PayloadPart, &'static str)]) {
     let entries = parts.iter().zip(start..).map(|(&(kind, text), index)| {
         let (payload, sync) = (Bytes::from(text), true);
         let payload = EntryPayload::Normal(Proposal {
@@ -38,7 +38,7 @@ fn every_part_advances_the_applied_index_and_only_the_last_has_an_effect() {
     Glommio::run(async {
         let applier = TestApplier::new();
         let mut machine = open(&applier);
-        apply(&mut machine, 0, &[(First, "a"), (Next, "b")]).await;
+        apply(&mut machine, 0, &[(First, "a"), (Middle, "b")]).await;
         assert_eq!(machine.applied_state().await.unwrap().0, Some(id(1, 1)));
         assert!(applier.state().is_empty());
         apply(&mut machine, 2, &[(Last, "c")]).await;
@@ -47,7 +47,7 @@ fn every_part_advances_the_applied_index_and_only_the_last_has_an_effect() {
 }
 
 #[test]
-fn parts_without_their_last_one_are_discarded() {
+fn an_incomplete_multi_part_proposal_is_discarded() {
     Glommio::run(async {
         let applier = TestApplier::new();
         let parts = [

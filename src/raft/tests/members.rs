@@ -7,7 +7,7 @@ use futures::future::{join, select};
 use openraft::AsyncRuntime;
 
 use super::lan::LinkFaults;
-use super::nodes::{Cluster, LEASE, Node, member, payloads, propose, until};
+use super::nodes::{Cluster, LEASE, Node, member, payloads, propose, wait_until};
 use crate::base::error::Unavailable;
 use crate::raft::runtime::Glommio;
 use crate::raft::{ChangeError, Member, Role};
@@ -26,10 +26,10 @@ fn member_ids(node: &Node) -> Vec<u64> {
 #[test]
 fn one_node_grows_to_three_and_shrinks_to_one() {
     Glommio::run(async {
-        let mut cluster = Cluster::of(1).await;
-        propose(cluster.leader(|_| true).await, 0..20).await;
-        cluster.add_waiting(2).await;
-        cluster.add_waiting(3).await;
+        let mut cluster = Cluster::with_voters(1).await;
+        propose(cluster.wait_for_leader(|_| true).await, 0..20).await;
+        cluster.start_unjoined(2).await;
+        cluster.start_unjoined(3).await;
         let first = cluster.node(1);
         for id in [2, 3] {
             first.group.add_learner(member(id)).await.expect("added");
@@ -41,16 +41,16 @@ fn one_node_grows_to_three_and_shrinks_to_one() {
         assert_eq!(voters(first), [1, 2, 3]);
         propose(first, 20..30).await;
         cluster.wait_converged(&payloads(0..30)).await;
-        until(|| (cluster.node(3).group.state().role == Role::Follower).then_some(())).await;
+        wait_until(|| (cluster.node(3).group.state().role == Role::Follower).then_some(())).await;
 
         // The others continue without the first node.
         cluster.lan.isolate(1);
-        let next = cluster.leader(|id| id != 1).await;
+        let next = cluster.wait_for_leader(|id| id != 1).await;
         propose(next, 30..35).await;
         cluster.lan.heal(1);
         cluster.wait_converged(&payloads(0..35)).await;
 
-        let leader = cluster.leader(|id| id == next.id).await;
+        let leader = cluster.wait_for_leader(|id| id == next.id).await;
         for other in cluster.others(leader.id) {
             leader.group.remove(other.id).await.expect("removed");
         }
@@ -69,22 +69,22 @@ fn one_node_grows_to_three_and_shrinks_to_one() {
 #[test]
 fn heartbeats_are_sent_only_while_there_are_other_members() {
     Glommio::run(async {
-        let mut cluster = Cluster::of(1).await;
-        cluster.leader(|_| true).await;
-        cluster.add_waiting(2).await;
+        let mut cluster = Cluster::with_voters(1).await;
+        cluster.wait_for_leader(|_| true).await;
+        cluster.start_unjoined(2).await;
         let first = cluster.node(1);
         Glommio::sleep(LEASE).await;
-        assert_eq!(cluster.lan.served("append"), 0);
+        assert_eq!(cluster.lan.request_count("append"), 0);
         first.group.add_learner(member(2)).await.expect("added");
-        let added = cluster.lan.served("append");
+        let added = cluster.lan.request_count("append");
         Glommio::sleep(LEASE).await;
-        let heartbeats = cluster.lan.served("append") - added;
+        let heartbeats = cluster.lan.request_count("append") - added;
         assert!((3..=12).contains(&heartbeats), "{heartbeats} in {LEASE:?}");
         first.group.remove(2).await.expect("removed");
         Glommio::sleep(LEASE / 2).await;
-        let removed = cluster.lan.served("append");
+        let removed = cluster.lan.request_count("append");
         Glommio::sleep(LEASE).await;
-        assert_eq!(cluster.lan.served("append"), removed);
+        assert_eq!(cluster.lan.request_count("append"), removed);
         cluster.stop().await;
     });
 }
@@ -92,9 +92,9 @@ fn heartbeats_are_sent_only_while_there_are_other_members() {
 #[test]
 fn initialize_on_one_node_bootstraps_the_others() {
     Glommio::run(async {
-        let mut cluster = Cluster::of(0).await;
+        let mut cluster = Cluster::with_voters(0).await;
         for id in 1..=3 {
-            cluster.add_waiting(id).await;
+            cluster.start_unjoined(id).await;
         }
         Glommio::sleep(LEASE * 2).await;
         assert!(cluster.nodes.iter().all(|node| !node.group.is_leader()));
@@ -103,7 +103,7 @@ fn initialize_on_one_node_bootstraps_the_others() {
         assert!(matches!(without_self, Err(ChangeError::Invalid(_))));
         let initialized = cluster.node(2).group.initialize(&initial).await;
         initialized.expect("it is new");
-        propose(cluster.leader(|_| true).await, 0..5).await;
+        propose(cluster.wait_for_leader(|_| true).await, 0..5).await;
         cluster.wait_converged(&payloads(0..5)).await;
         let again = cluster.node(1).group.initialize(&initial).await;
         assert!(matches!(again, Err(ChangeError::Invalid(_))));
@@ -115,7 +115,7 @@ fn initialize_on_one_node_bootstraps_the_others() {
 fn invalid_membership_changes_are_rejected_without_effect() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
-        let leader = cluster.leader(|_| true).await;
+        let leader = cluster.wait_for_leader(|_| true).await;
         let (me, other) = (leader.id, cluster.others(leader.id)[0]);
         propose(leader, 0..1).await;
         let group = &leader.group;
@@ -153,11 +153,11 @@ fn invalid_membership_changes_are_rejected_without_effect() {
 }
 
 #[test]
-fn a_second_change_at_the_same_time_is_busy() {
+fn a_concurrent_membership_change_fails_as_busy() {
     Glommio::run(async {
         let mut cluster = Cluster::start().await;
-        cluster.add_waiting(4).await;
-        let leader = cluster.leader(|_| true).await;
+        cluster.start_unjoined(4).await;
+        let leader = cluster.wait_for_leader(|_| true).await;
         propose(leader, 0..1).await;
         let both = join(
             leader.group.add_learner(member(4)),
@@ -177,8 +177,8 @@ fn a_second_change_at_the_same_time_is_busy() {
 fn a_learner_is_promoted_only_once_it_has_caught_up() {
     Glommio::run(async {
         let mut cluster = Cluster::start().await;
-        cluster.add_waiting(4).await;
-        let leader = cluster.leader(|_| true).await;
+        cluster.start_unjoined(4).await;
+        let leader = cluster.wait_for_leader(|_| true).await;
         propose(leader, 0..200).await;
         cluster.lan.isolate(4);
         leader.group.add_learner(member(4)).await.expect("added");
@@ -208,7 +208,7 @@ fn a_learner_is_promoted_only_once_it_has_caught_up() {
 fn removing_the_leader_transfers_leadership_first() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
-        let old = cluster.leader(|_| true).await;
+        let old = cluster.wait_for_leader(|_| true).await;
         propose(old, 0..10).await;
         let result = old.group.remove(old.id).await;
         let Err(ChangeError::Unavailable(Unavailable::NotLeader { leader, address })) = result
@@ -217,14 +217,14 @@ fn removing_the_leader_transfers_leadership_first() {
         };
         assert_ne!(leader, old.id);
         assert_eq!(address, member(leader).address);
-        let new = cluster.leader(|id| id == leader).await;
+        let new = cluster.wait_for_leader(|id| id == leader).await;
         // Delay the old leader, so that it receives the change long after the others.
         let delay = LEASE / 8;
         let slow = LinkFaults {
             delay,
             ..LinkFaults::default()
         };
-        cluster.lan.set(new.id, old.id, slow);
+        cluster.lan.set_faults(new.id, old.id, slow);
         new.group.remove(old.id).await.expect("removed");
         assert!(!member_ids(new).contains(&old.id));
         propose(new, 10..20).await;
@@ -242,7 +242,7 @@ fn removing_the_leader_transfers_leadership_first() {
 fn a_node_removed_while_isolated_does_not_disrupt_the_group() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
-        let leader = cluster.leader(|_| true).await;
+        let leader = cluster.wait_for_leader(|_| true).await;
         propose(leader, 0..10).await;
         let removed = cluster.others(leader.id)[0];
         cluster.lan.isolate(removed.id);
@@ -252,16 +252,16 @@ fn a_node_removed_while_isolated_does_not_disrupt_the_group() {
         Glommio::sleep(LEASE * 3).await;
         cluster.lan.heal(removed.id);
         // The removed node still considers itself a voter, and requests pre-votes.
-        let pre_votes = cluster.lan.served("pre-vote");
-        until(|| (cluster.lan.served("pre-vote") > pre_votes + 2).then_some(())).await;
+        let pre_votes = cluster.lan.request_count("pre-vote");
+        wait_until(|| (cluster.lan.request_count("pre-vote") > pre_votes + 2).then_some(())).await;
         propose(leader, 20..30).await;
         assert!(leader.group.is_leader());
         assert_eq!(leader.group.state().term, term);
 
-        // It does not win while the others change leaders either.
+        // The removed node does not win the election during a leadership transfer either.
         leader.group.transfer(None).await.expect("handed over");
         let next = cluster
-            .leader(|id| id != leader.id && id != removed.id)
+            .wait_for_leader(|id| id != leader.id && id != removed.id)
             .await;
         propose(next, 30..40).await;
         assert!(!removed.group.is_leader());
@@ -273,10 +273,10 @@ fn a_node_removed_while_isolated_does_not_disrupt_the_group() {
 fn leadership_goes_to_the_most_caught_up_voter_and_loses_nothing() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
-        let old = cluster.leader(|_| true).await;
+        let old = cluster.wait_for_leader(|_| true).await;
         let (near, far) = (cluster.others(old.id)[0], cluster.others(old.id)[1]);
         let delay = LEASE / 8;
-        cluster.lan.set(
+        cluster.lan.set_faults(
             old.id,
             far.id,
             LinkFaults {
@@ -288,7 +288,7 @@ fn leadership_goes_to_the_most_caught_up_voter_and_loses_nothing() {
         let known = near.group.leadership();
         let (new, seen) = join(
             old.group.transfer(None),
-            near.group.leadership_changed(known),
+            near.group.wait_leadership_change(known),
         )
         .await;
         assert_eq!(new.expect("handed over"), member(near.id));
@@ -303,7 +303,7 @@ fn leadership_goes_to_the_most_caught_up_voter_and_loses_nothing() {
             delay,
             ..LinkFaults::default()
         };
-        cluster.lan.set(near.id, old.id, slow);
+        cluster.lan.set_faults(near.id, old.id, slow);
         let mut refused = 0;
         let pushing = async {
             for tag in 100..400 {
@@ -324,7 +324,7 @@ fn leadership_goes_to_the_most_caught_up_voter_and_loses_nothing() {
                 .filter(|tag| near.final_event(*tag).is_some())
                 .count() as u64
         };
-        until(|| (finished() == 300 - refused).then_some(())).await;
+        wait_until(|| (finished() == 300 - refused).then_some(())).await;
         let uncertain = |tag: &u64| {
             let event = near.final_event(*tag);
             matches!(event, Some(super::Event::Failed(_, Unavailable::Uncertain)))
@@ -339,12 +339,16 @@ fn leadership_goes_to_the_most_caught_up_voter_and_loses_nothing() {
 fn a_transfer_waits_until_a_successor_may_vote() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
-        let old = cluster.leader(|_| true).await;
+        let old = cluster.wait_for_leader(|_| true).await;
         let others = cluster.others(old.id);
-        others.iter().for_each(|other| other.group.may_vote(false));
+        others
+            .iter()
+            .for_each(|other| other.group.set_may_vote(false));
         let allow_votes = async {
             Glommio::sleep(LEASE).await;
-            others.iter().for_each(|other| other.group.may_vote(true));
+            others
+                .iter()
+                .for_each(|other| other.group.set_may_vote(true));
         };
         let (new, ()) = join(old.group.transfer(None), allow_votes).await;
         assert_ne!(new.expect("handed over").id, old.id);
@@ -353,10 +357,10 @@ fn a_transfer_waits_until_a_successor_may_vote() {
 }
 
 #[test]
-fn a_transfer_to_an_unreachable_voter_leaves_the_leader_leading() {
+fn a_transfer_to_an_unreachable_voter_times_out_and_keeps_the_leader() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
-        let leader = cluster.leader(|_| true).await;
+        let leader = cluster.wait_for_leader(|_| true).await;
         let isolated = cluster.others(leader.id)[0];
         cluster.lan.isolate(isolated.id);
         Glommio::sleep(LEASE * 2).await;
@@ -383,7 +387,7 @@ fn a_transfer_to_an_unreachable_voter_leaves_the_leader_leading() {
 fn a_member_that_moved_is_reached_at_its_new_address() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
-        let leader = cluster.leader(|_| true).await;
+        let leader = cluster.wait_for_leader(|_| true).await;
         propose(leader, 0..5).await;
         let moved = cluster.others(leader.id)[0];
         cluster.lan.connect(moved.id, "elsewhere", &moved.group);
@@ -395,7 +399,7 @@ fn a_member_that_moved_is_reached_at_its_new_address() {
             .expect("noted");
         propose(leader, 5..10).await;
         cluster.wait_converged(&payloads(0..10)).await;
-        until(|| {
+        wait_until(|| {
             let states = leader.group.state().members;
             let state = states.into_iter().find(|state| state.member == member)?;
             state.is_reachable.then_some(())
@@ -409,13 +413,13 @@ fn a_member_that_moved_is_reached_at_its_new_address() {
 fn the_next_leader_completes_an_abandoned_joint_configuration() {
     Glommio::run(async {
         let mut cluster = Cluster::start().await;
-        cluster.add_waiting(4).await;
-        let old = cluster.leader(|_| true).await;
+        cluster.start_unjoined(4).await;
+        let old = cluster.wait_for_leader(|_| true).await;
         propose(old, 0..5).await;
         old.group.add_learner(member(4)).await.expect("added");
         let delay = LEASE / 10;
         for other in cluster.others(old.id) {
-            cluster.lan.set(
+            cluster.lan.set_faults(
                 old.id,
                 other.id,
                 LinkFaults {
@@ -423,7 +427,7 @@ fn the_next_leader_completes_an_abandoned_joint_configuration() {
                     ..LinkFaults::default()
                 },
             );
-            cluster.lan.set(
+            cluster.lan.set_faults(
                 other.id,
                 old.id,
                 LinkFaults {
@@ -434,11 +438,11 @@ fn the_next_leader_completes_an_abandoned_joint_configuration() {
         }
         let change = old.group.promote(4);
         let cut = async {
-            until(|| old.group.state().is_changing.then_some(())).await;
+            wait_until(|| old.group.state().is_joint.then_some(())).await;
             let log = &old.log;
             let length = log.records().len();
             let others = cluster.others(old.id);
-            until(|| {
+            wait_until(|| {
                 others
                     .iter()
                     .all(|node| node.log.records().len() >= length)
@@ -449,8 +453,8 @@ fn the_next_leader_completes_an_abandoned_joint_configuration() {
         };
         let completed = async {
             cut.await;
-            let next = cluster.leader(|id| id != old.id).await;
-            until(|| (!next.group.state().is_changing).then_some(())).await;
+            let next = cluster.wait_for_leader(|id| id != old.id).await;
+            wait_until(|| (!next.group.state().is_joint).then_some(())).await;
             assert_eq!(voters(next), [1, 2, 3, 4]);
             cluster.lan.heal(old.id);
             next
@@ -468,12 +472,12 @@ fn the_next_leader_completes_an_abandoned_joint_configuration() {
 fn a_repeated_change_is_not_confirmed_while_its_entry_is_uncommitted() {
     Glommio::run(async {
         let mut cluster = Cluster::start().await;
-        cluster.add_waiting(4).await;
-        let old = cluster.leader(|_| true).await;
+        cluster.start_unjoined(4).await;
+        let old = cluster.wait_for_leader(|_| true).await;
         propose(old, 0..5).await;
         cluster.lan.isolate(old.id);
         // The first attempt is abandoned, as after its timeout.
-        let appended = until(|| member_ids(old).contains(&4).then_some(()));
+        let appended = wait_until(|| member_ids(old).contains(&4).then_some(()));
         select(pin!(old.group.add_learner(member(4))), pin!(appended)).await;
         let group = &old.group;
         let (added, replaced) = (group.add_learner(member(4)), group.update_member(member(4)));
@@ -481,7 +485,7 @@ fn a_repeated_change_is_not_confirmed_while_its_entry_is_uncommitted() {
         assert_eq!(added.await, uncertain);
         assert!(replaced.await.is_err() && group.demote(4).await.is_err());
 
-        let next = cluster.leader(|id| id != old.id).await;
+        let next = cluster.wait_for_leader(|id| id != old.id).await;
         assert_eq!(member_ids(next), [1, 2, 3]);
         cluster.lan.heal(old.id);
         propose(next, 5..10).await;
@@ -497,19 +501,25 @@ fn a_repeated_change_is_not_confirmed_while_its_entry_is_uncommitted() {
 fn a_wiped_member_is_superseded_unless_it_is_leaving() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
-        let leader = cluster.leader(|_| true).await;
+        let leader = cluster.wait_for_leader(|_| true).await;
         let group = &leader.group;
-        let at = |id, old| Member { id, ..member(old) };
+        let replacement = |id, old| Member { id, ..member(old) };
         group.add_learner(member(4)).await.expect("added");
-        assert!(group.supersede(4, at(5, 9)).await.is_err());
+        assert!(group.replace_member(4, replacement(5, 9)).await.is_err());
         let before = group.last_index();
-        group.supersede(4, at(5, 4)).await.expect("superseded");
-        until(|| (member_ids(leader) == [1, 2, 3, 5]).then_some(())).await;
+        group
+            .replace_member(4, replacement(5, 4))
+            .await
+            .expect("superseded");
+        wait_until(|| (member_ids(leader) == [1, 2, 3, 5]).then_some(())).await;
         assert_eq!(group.last_index(), before + 1, "in one entry");
 
         group.split(&[5], 8192, None).await.expect("split");
         let leaving = ChangeError::Invalid("node 5 is leaving for group 8192".into());
-        assert_eq!(group.supersede(5, at(6, 4)).await, Err(leaving));
+        assert_eq!(
+            group.replace_member(5, replacement(6, 4)).await,
+            Err(leaving)
+        );
         assert_eq!(member_ids(leader), [1, 2, 3, 5]);
         cluster.stop().await;
     });

@@ -1,4 +1,4 @@
-//! A log and a vote store in memory, that fail and stall on demand.
+//! An in-memory log and vote store. The log fails and stalls on demand.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -11,9 +11,9 @@ use futures::channel::oneshot;
 use futures::future::{FutureExt, LocalBoxFuture, ready};
 
 use crate::raft::VoteStore;
-use crate::storage::log::{Done, Log, Position, Record};
+use crate::storage::log::{AppendCallback, Log, Position, Record};
 
-/// Keeps records in memory. It outlives a group: starting one over it again is a restart.
+/// An in-memory log. It outlives its group, so a new group started on it simulates a restart.
 #[derive(Default)]
 pub struct MemoryLog {
     records: RefCell<VecDeque<Record>>,
@@ -22,10 +22,10 @@ pub struct MemoryLog {
     failure: RefCell<Option<String>>,
     /// Makes the next append panic, like a bug in openraft's core.
     pub panics_on_append: Cell<bool>,
-    /// Completions held back while the disk "stalls".
-    stalled: RefCell<Option<Vec<Done>>>,
-    /// The durable index while it stalls.
-    stalled_at: Cell<Option<u64>>,
+    /// The completion callbacks deferred by a simulated disk stall; `None` if not stalled.
+    stalled_completions: RefCell<Option<Vec<AppendCallback>>>,
+    /// The durable index during a stall.
+    stalled_index: Cell<Option<u64>>,
 }
 
 impl MemoryLog {
@@ -40,15 +40,15 @@ impl MemoryLog {
 
     /// Holds completions back until [`resume`](Self::resume).
     pub fn stall(&self) {
-        self.stalled_at.set(Some(self.synced()));
-        *self.stalled.borrow_mut() = Some(Vec::new());
+        self.stalled_index.set(Some(self.synced()));
+        *self.stalled_completions.borrow_mut() = Some(Vec::new());
     }
 
-    /// Lets the held completions through.
+    /// Ends the stall and runs the deferred completions.
     pub fn resume(&self) {
-        self.stalled_at.take();
-        for done in self.stalled.take().unwrap_or_default() {
-            done(self.check());
+        self.stalled_index.take();
+        for done in self.stalled_completions.take().unwrap_or_default() {
+            done(self.check_failure());
         }
     }
 
@@ -63,7 +63,7 @@ impl MemoryLog {
         self.records.borrow().iter().cloned().collect()
     }
 
-    fn check(&self) -> io::Result<()> {
+    fn check_failure(&self) -> io::Result<()> {
         match &*self.failure.borrow() {
             None => Ok(()),
             Some(reason) => Err(io::Error::other(reason.clone())),
@@ -72,9 +72,9 @@ impl MemoryLog {
 }
 
 impl Log for MemoryLog {
-    fn append(&self, appended: Vec<Record>, done: Done) {
+    fn append(&self, appended: Vec<Record>, done: AppendCallback) {
         assert!(!self.panics_on_append.get(), "injected panic");
-        if let Err(error) = self.check() {
+        if let Err(error) = self.check_failure() {
             return done(Err(error));
         }
         let mut records = self.records.borrow_mut();
@@ -94,7 +94,7 @@ impl Log for MemoryLog {
             records.push_back(record);
         }
         drop(records);
-        if let Some(stalled) = &mut *self.stalled.borrow_mut() {
+        if let Some(stalled) = &mut *self.stalled_completions.borrow_mut() {
             return stalled.push(done);
         }
         done(Ok(()));
@@ -102,7 +102,7 @@ impl Log for MemoryLog {
 
     fn truncate_after(&self, last: Option<Position>) -> LocalBoxFuture<'_, io::Result<()>> {
         let keep = last.map_or(0, |last| last.index + 1);
-        let result = self.check();
+        let result = self.check_failure();
         if result.is_ok() {
             self.records
                 .borrow_mut()
@@ -112,7 +112,7 @@ impl Log for MemoryLog {
     }
 
     fn purge(&self, through: Position) -> LocalBoxFuture<'_, io::Result<()>> {
-        let result = self.check();
+        let result = self.check_failure();
         if result.is_ok() {
             self.purged.set(self.purged.get().max(Some(through)));
             self.records
@@ -157,14 +157,14 @@ impl Log for MemoryLog {
 
     fn synced(&self) -> u64 {
         let last = self.last().map_or(0, |last| last.index);
-        self.stalled_at.get().unwrap_or(last)
+        self.stalled_index.get().unwrap_or(last)
     }
 
     fn sync(&self) -> LocalBoxFuture<'_, io::Result<()>> {
         let (done, synced) = oneshot::channel();
-        match &mut *self.stalled.borrow_mut() {
+        match &mut *self.stalled_completions.borrow_mut() {
             Some(stalled) => stalled.push(Box::new(|result| drop(done.send(result)))),
-            None => drop(done.send(self.check())),
+            None => drop(done.send(self.check_failure())),
         }
         async { synced.await.map_err(io::Error::other)? }.boxed_local()
     }

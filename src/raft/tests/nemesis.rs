@@ -1,5 +1,5 @@
-//! A seeded run of everything that can happen to a group at once: partitions, loss, restarts, lost
-//! tails of logs, changes of membership and of leadership, under writes from all sides.
+//! Seeded fault injection on a group, with writes on all nodes: partitions, packet loss, restarts, lost log tails, and
+//! changes of membership and leadership.
 //!
 //! Time is real, so a seed reproduces the plan but not the exact run. To run more seeds:
 //! `NEMESIS_SEEDS=100..200 cargo test --lib nemesis`
@@ -14,7 +14,7 @@ use futures::FutureExt;
 use openraft::AsyncRuntime;
 
 use super::lan::LinkFaults;
-use super::nodes::{Cluster, LEASE, member, until};
+use super::nodes::{Cluster, LEASE, member, wait_until};
 use super::{Event, TestApplier};
 use crate::base::error::Unavailable;
 use crate::raft::runtime::Glommio;
@@ -28,30 +28,30 @@ struct Nemesis {
     cluster: Cluster,
     rng: Cell<u64>,
     /// The appliers from before each restart.
-    past: Vec<Rc<TestApplier>>,
+    past_appliers: Vec<Rc<TestApplier>>,
     /// A node that has lost entries and has not caught up yet.
-    lossy: Option<u64>,
-    tag_next: u64,
-    refused: Vec<u64>,
+    recovering_node: Option<u64>,
+    next_tag: u64,
+    rejected_tags: Vec<u64>,
 }
 
 impl Nemesis {
     async fn start(seed: u64) -> Self {
-        let mut cluster = Cluster::of(INITIAL_VOTERS).await;
+        let mut cluster = Cluster::with_voters(INITIAL_VOTERS).await;
         for id in INITIAL_VOTERS + 1..=NODES {
-            cluster.add_waiting(id).await;
+            cluster.start_unjoined(id).await;
         }
         Nemesis {
             cluster,
             rng: Cell::new(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1),
-            past: Vec::new(),
-            lossy: None,
-            tag_next: 0,
-            refused: Vec::new(),
+            past_appliers: Vec::new(),
+            recovering_node: None,
+            next_tag: 0,
+            rejected_tags: Vec::new(),
         }
     }
 
-    fn below(&self, bound: u64) -> u64 {
+    fn random_below(&self, bound: u64) -> u64 {
         let mut state = self.rng.get();
         state ^= state << 13;
         state ^= state >> 7;
@@ -60,52 +60,54 @@ impl Nemesis {
         (state >> 16) % bound
     }
 
-    fn any(&self) -> u64 {
-        1 + self.below(NODES)
+    fn random_node(&self) -> u64 {
+        1 + self.random_below(NODES)
     }
 
     async fn step(&mut self) {
-        let id = self.any();
-        match self.below(14) {
+        let id = self.random_node();
+        match self.random_below(14) {
             0 => self.cluster.lan.isolate(id),
-            1 => self.cluster.lan.cut_link(id, self.any()),
+            1 => self.cluster.lan.cut_link(id, self.random_node()),
             2..=4 => self.cluster.lan.heal_all(),
             5 => self.make_lossy(),
             6 => self.restart(id, None).await,
-            7 if self.lossy.is_none() => {
-                let lost = self.below(8);
+            7 if self.recovering_node.is_none() => {
+                let lost = self.random_below(8);
                 self.restart(id, Some(lost)).await;
             }
-            8..=11 => self.change(id).await,
+            8..=11 => self.start_random_change(id).await,
             _ => {}
         }
-        for _ in 0..self.below(10) {
+        for _ in 0..self.random_below(10) {
             self.write();
         }
-        self.readmit().await;
-        Glommio::sleep(Duration::from_millis(self.below(40))).await;
+        self.restore_vote_if_caught_up().await;
+        Glommio::sleep(Duration::from_millis(self.random_below(40))).await;
     }
 
     fn make_lossy(&self) {
         for from in 1..=NODES {
-            let delay = Duration::from_millis(self.below(8));
+            let delay = Duration::from_millis(self.random_below(8));
             let faults = LinkFaults {
                 delay,
                 loss_percent: 5,
                 ..LinkFaults::default()
             };
-            self.cluster.lan.set(from, self.any(), faults);
+            self.cluster
+                .lan
+                .set_faults(from, self.random_node(), faults);
         }
     }
 
     /// Starts a membership change or transfer on the current leader, in the background.
-    async fn change(&self, id: u64) {
+    async fn start_random_change(&self, id: u64) {
         let leading = |node: &&super::nodes::Node| node.group.is_leader();
         let Some(leader) = self.cluster.nodes.iter().find(leading) else {
             return;
         };
         let group = leader.group.clone();
-        let kind = self.below(5);
+        let kind = self.random_below(5);
         drop(Glommio::spawn(async move {
             let changed = match kind {
                 0 => group.transfer(None).await.map(|_| ()),
@@ -126,16 +128,16 @@ impl Nemesis {
     async fn restart(&mut self, id: u64, lost: Option<u64>) {
         let node = self.cluster.node(id);
         node.group.stop().await;
-        self.past.push(node.applier.clone());
+        self.past_appliers.push(node.applier.clone());
         let records = node.log.records();
         if let (Some(lost), Some(last)) = (lost, records.last()) {
             let mut synced = records.iter().rev().filter(|record| record.sync);
             let synced = synced.next().map_or(0, |record| record.position.index);
             let kept = last.position.index.saturating_sub(lost).max(synced);
             node.log.lose_after(kept);
-            self.lossy = Some(id);
+            self.recovering_node = Some(id);
         }
-        let may_vote = self.lossy != Some(id);
+        let may_vote = self.recovering_node != Some(id);
         let adjust = |options: &mut crate::raft::GroupOptions| {
             if id > INITIAL_VOTERS {
                 options.initial_voters.clear();
@@ -146,22 +148,22 @@ impl Nemesis {
     }
 
     fn write(&mut self) {
-        let node = self.cluster.node(self.any());
-        let tag = self.tag_next;
-        self.tag_next += 1;
+        let node = self.cluster.node(self.random_node());
+        let tag = self.next_tag;
+        self.next_tag += 1;
         let payload = Bytes::from(format!("entry {tag}"));
         if node
             .group
             .propose(tag, payload, tag.is_multiple_of(4))
             .is_err()
         {
-            self.refused.push(tag);
+            self.rejected_tags.push(tag);
         }
     }
 
     /// Lets the node that lost entries vote again, once it has caught up with a leader.
-    async fn readmit(&mut self) {
-        let Some(lossy) = self.lossy else {
+    async fn restore_vote_if_caught_up(&mut self) {
+        let Some(lossy) = self.recovering_node else {
             return;
         };
         let leading = |node: &&super::nodes::Node| node.group.is_leader();
@@ -170,7 +172,7 @@ impl Nemesis {
         };
         let node = self.cluster.node(lossy);
         if node.group.is_voting() {
-            self.lossy = None;
+            self.recovering_node = None;
             return;
         }
         let Ok(index) = leader.group.read_index().await else {
@@ -178,14 +180,15 @@ impl Nemesis {
         };
         let soon = Instant::now() + Duration::from_millis(5);
         if node.group.wait_applied(index, soon).await.is_ok() {
-            node.group.may_vote(true);
-            self.lossy = None;
+            node.group.set_may_vote(true);
+            self.recovering_node = None;
         }
     }
 
-    /// Sets the vote floor from all voters' log ends, for when there is no leader to catch up with.
-    fn readmit_by_all(&self) {
-        let Some(lossy) = self.lossy.map(|id| self.cluster.node(id)) else {
+    /// Lets the node that lost entries vote for candidates whose log is as long as any voter's. Needed when there is no
+    /// leader to catch up with.
+    fn restore_vote_without_leader(&self) {
+        let Some(lossy) = self.recovering_node.map(|id| self.cluster.node(id)) else {
             return;
         };
         let voters = lossy.group.state().voters;
@@ -193,7 +196,7 @@ impl Nemesis {
             .iter()
             .map(|voter| self.cluster.node(voter.id).group.log_end());
         if let Some(end) = ends.max() {
-            lossy.group.may_vote_for(end);
+            lossy.group.set_vote_floor(end);
         }
     }
 
@@ -201,7 +204,10 @@ impl Nemesis {
     fn outcomes(&self) -> HashMap<u64, Event> {
         let mut outcomes = HashMap::new();
         let now = self.cluster.nodes.iter().map(|node| &node.applier);
-        for event in now.chain(&self.past).flat_map(|applier| applier.events()) {
+        for event in now
+            .chain(&self.past_appliers)
+            .flat_map(|applier| applier.events())
+        {
             let tag = match &event {
                 Event::Applied(_, Some(tag), _) | Event::Failed(tag, _) => *tag,
                 _ => continue,
@@ -216,31 +222,31 @@ impl Nemesis {
     async fn converge(&mut self) -> Vec<Bytes> {
         self.cluster.lan.heal_all();
         let deadline = Instant::now() + Duration::from_secs(20);
-        while self.lossy.is_some() {
+        while self.recovering_node.is_some() {
             assert!(
                 Instant::now() < deadline,
                 "no leader after everything is healed"
             );
-            self.readmit().await;
-            self.readmit_by_all();
+            self.restore_vote_if_caught_up().await;
+            self.restore_vote_without_leader();
             Glommio::sleep(Duration::from_millis(5)).await;
         }
         let last = loop {
-            let leader = self.cluster.leader(|_| true).await;
-            let tag = self.tag_next;
-            self.tag_next += 1;
-            let outcome = leader.outcome(tag).await;
+            let leader = self.cluster.wait_for_leader(|_| true).await;
+            let tag = self.next_tag;
+            self.next_tag += 1;
+            let outcome = leader.propose_and_wait(tag).await;
             if outcome.is_ok() {
                 break Bytes::from(format!("entry {tag}"));
             }
             if leader.final_event(tag).is_none() {
-                self.refused.push(tag);
+                self.rejected_tags.push(tag);
             }
             assert!(Instant::now() < deadline, "nothing is taken: {outcome:?}");
             Glommio::sleep(Duration::from_millis(5)).await;
         };
-        let leader = self.cluster.leader(|_| true).await;
-        until(|| {
+        let leader = self.cluster.wait_for_leader(|_| true).await;
+        wait_until(|| {
             let members = leader.group.state().members;
             let state = leader.applier.state();
             let same = |id: u64| self.cluster.node(id).applier.state() == state;
@@ -258,11 +264,11 @@ impl Nemesis {
         }
         let outcomes = self.outcomes();
         let mut acknowledged = 0;
-        for tag in 0..self.tag_next {
+        for tag in 0..self.next_tag {
             let payload = Bytes::from(format!("entry {tag}"));
             let times = times.get(&payload).copied().unwrap_or(0);
             let expected = match outcomes.get(&tag) {
-                _ if self.refused.contains(&tag) => 0..=0,
+                _ if self.rejected_tags.contains(&tag) => 0..=0,
                 Some(Event::Applied(..)) => {
                     acknowledged += 1;
                     1..=1

@@ -13,7 +13,7 @@ use crate::base::error::Unavailable;
 use crate::raft::runtime::Glommio;
 use crate::raft::{Group, GroupOptions, Member};
 
-/// The longest election timeout of the members here.
+/// The leader lease of these test nodes, which equals their longest election timeout.
 pub const LEASE: Duration = Duration::from_millis(300);
 
 /// A test node: its persistent state and its running group.
@@ -35,10 +35,10 @@ impl Node {
     }
 
     /// Proposes `tag` and waits for its outcome.
-    pub async fn outcome(&self, tag: u64) -> Result<u64, Unavailable> {
+    pub async fn propose_and_wait(&self, tag: u64) -> Result<u64, Unavailable> {
         let payload = Bytes::from(format!("entry {tag}"));
         self.group.propose(tag, payload, true)?;
-        match until(|| self.final_event(tag)).await {
+        match wait_until(|| self.final_event(tag)).await {
             Event::Applied(index, ..) => Ok(index),
             Event::Failed(_, reason) => Err(reason),
             Event::Skipped(_) => unreachable!("a proposal is never skipped"),
@@ -78,10 +78,10 @@ pub fn without_timeouts(options: GroupOptions) -> GroupOptions {
 impl Cluster {
     /// Three voters.
     pub async fn start() -> Self {
-        Self::of(3).await
+        Self::with_voters(3).await
     }
 
-    pub async fn of(voters: u64) -> Self {
+    pub async fn with_voters(voters: u64) -> Self {
         let mut cluster = Cluster {
             lan: Lan::new(),
             nodes: Vec::new(),
@@ -94,7 +94,7 @@ impl Cluster {
 
     /// Three voters whose heartbeats and elections are minutes apart. Node 1 is told to campaign.
     pub async fn without_timeouts() -> Self {
-        let mut cluster = Self::of(0).await;
+        let mut cluster = Self::with_voters(0).await;
         for id in 1..=3 {
             cluster.add(without_timeouts(options(id, 3))).await;
         }
@@ -104,8 +104,8 @@ impl Cluster {
     }
 
     /// A cluster of these voters, which may include witnesses.
-    pub async fn of_members(members: &[Member]) -> Self {
-        let mut cluster = Self::of(0).await;
+    pub async fn with_members(members: &[Member]) -> Self {
+        let mut cluster = Self::with_voters(0).await;
         for member in members {
             let options = GroupOptions {
                 initial_voters: members.to_vec(),
@@ -117,8 +117,8 @@ impl Cluster {
         cluster
     }
 
-    /// A node that waits to be added.
-    pub async fn add_waiting(&mut self, id: u64) {
+    /// Starts a node outside the group, which a leader can add later.
+    pub async fn start_unjoined(&mut self, id: u64) {
         self.add(options(id, 0)).await;
     }
 
@@ -159,8 +159,8 @@ impl Cluster {
     }
 
     /// Waits for a leader among the `eligible` nodes.
-    pub async fn leader(&self, eligible: impl Fn(u64) -> bool) -> &Node {
-        until(|| {
+    pub async fn wait_for_leader(&self, eligible: impl Fn(u64) -> bool) -> &Node {
+        wait_until(|| {
             self.nodes
                 .iter()
                 .find(|node| eligible(node.id) && node.group.is_leader())
@@ -170,7 +170,7 @@ impl Cluster {
 
     /// Waits until every node's state is `expected`.
     pub async fn wait_converged(&self, expected: &[Bytes]) {
-        until(|| {
+        wait_until(|| {
             let all = self
                 .nodes
                 .iter()
@@ -196,13 +196,13 @@ async fn start_member(
 ) -> Group {
     let id = options.node_id;
     let (log, votes, applier) = (log.clone(), votes.clone(), applier.clone());
-    let group = Group::start_with(options, log, votes, applier, lan.port(id)).await;
+    let group = Group::start_with(options, log, votes, applier, lan.endpoint(id)).await;
     let group = group.expect("a start");
     lan.connect(id, member(id).address, &group);
     group
 }
 
-pub async fn until<T>(mut ready: impl FnMut() -> Option<T>) -> T {
+pub async fn wait_until<T>(mut ready: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + Duration::from_secs(10);
     loop {
         if let Some(value) = ready() {
@@ -221,7 +221,7 @@ pub fn payloads(numbers: Range<u64>) -> Vec<Bytes> {
 
 /// Proposes on a leader and waits for the apply. First waits for a quorum, which a new leader needs.
 pub async fn propose(node: &Node, numbers: Range<u64>) {
-    until(|| node.group.has_quorum().then_some(())).await;
+    wait_until(|| node.group.has_quorum().then_some(())).await;
     let last = numbers.end - 1;
     for (number, payload) in numbers.clone().zip(payloads(numbers)) {
         node.group
@@ -229,5 +229,5 @@ pub async fn propose(node: &Node, numbers: Range<u64>) {
             .expect("room in the queue");
     }
     let applied = |event: &Event| matches!(event, Event::Applied(_, Some(tag), _) if *tag == last);
-    until(|| node.applier.events().iter().any(applied).then_some(())).await;
+    wait_until(|| node.applier.events().iter().any(applied).then_some(())).await;
 }

@@ -8,7 +8,7 @@ use openraft::{AsyncRuntime, ReadPolicy};
 
 use super::Event;
 use super::lan::LinkFaults;
-use super::nodes::{Cluster, LEASE, member, payloads, propose, until};
+use super::nodes::{Cluster, LEASE, member, payloads, propose, wait_until};
 use crate::base::error::Unavailable;
 use crate::raft::runtime::Glommio;
 use crate::raft::{Group, MemberProgress};
@@ -22,29 +22,29 @@ fn has_leader_contact(group: &Group) -> Option<()> {
 fn a_proposal_of_a_deposed_leader_is_uncertain_until_it_is_discarded() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
-        let old = cluster.leader(|_| true).await;
+        let old = cluster.wait_for_leader(|_| true).await;
         propose(old, 0..10).await;
         cluster.lan.isolate(old.id);
-        // Accepted during the lease: the entry is only in this log, and its outcome is open.
+        // The proposal is accepted during the lease. Only the old leader has the entry, so its outcome is undecided.
         old.group
             .propose(900, Bytes::from_static(b"lost"), true)
             .expect("it still leads");
-        let new = cluster.leader(|id| id != old.id).await;
+        let new = cluster.wait_for_leader(|id| id != old.id).await;
         propose(new, 10..20).await;
         assert_eq!(old.final_event(900), None);
         // After its lease expires, the old leader rejects proposals immediately.
-        until(|| (!old.group.has_quorum()).then_some(())).await;
-        assert_eq!(old.outcome(901).await, Err(Unavailable::NoLeader));
+        wait_until(|| (!old.group.has_quorum()).then_some(())).await;
+        assert_eq!(old.propose_and_wait(901).await, Err(Unavailable::NoLeader));
 
         cluster.lan.heal(old.id);
         cluster.wait_converged(&payloads(0..20)).await;
         let unknown = Event::Failed(900, Unavailable::Uncertain);
-        assert_eq!(until(|| old.final_event(900)).await, unknown);
+        assert_eq!(wait_until(|| old.final_event(900)).await, unknown);
         let not_leader = Unavailable::NotLeader {
             leader: new.id,
             address: member(new.id).address,
         };
-        assert_eq!(old.outcome(902).await, Err(not_leader));
+        assert_eq!(old.propose_and_wait(902).await, Err(not_leader));
         cluster.stop().await;
     });
 }
@@ -53,7 +53,7 @@ fn a_proposal_of_a_deposed_leader_is_uncertain_until_it_is_discarded() {
 fn a_deposed_leaders_proposal_is_applied_if_the_next_leader_commits_it() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
-        let old = cluster.leader(|_| true).await;
+        let old = cluster.wait_for_leader(|_| true).await;
         propose(old, 0..10).await;
         // Cut the return links: the followers get the entry, but the leader gets no acks.
         let others = cluster.others(old.id);
@@ -65,16 +65,16 @@ fn a_deposed_leaders_proposal_is_applied_if_the_next_leader_commits_it() {
             .propose(900, payloads(10..11).remove(0), true)
             .expect("it still leads");
         let replicated = || others.iter().any(|node| node.log.records().len() > length);
-        until(|| replicated().then_some(())).await;
+        wait_until(|| replicated().then_some(())).await;
         cluster.lan.isolate(old.id);
         assert_eq!(old.final_event(900), None);
-        let new = cluster.leader(|id| id != old.id).await;
+        let new = cluster.wait_for_leader(|id| id != old.id).await;
         propose(new, 11..20).await;
         assert_eq!(old.final_event(900), None, "it may have happened or not");
 
         cluster.lan.heal(old.id);
         cluster.wait_converged(&payloads(0..20)).await;
-        let event = until(|| old.final_event(900)).await;
+        let event = wait_until(|| old.final_event(900)).await;
         assert!(matches!(event, Event::Applied(..)), "{event:?}");
         cluster.stop().await;
     });
@@ -84,32 +84,35 @@ fn a_deposed_leaders_proposal_is_applied_if_the_next_leader_commits_it() {
 fn an_isolated_leader_detects_quorum_loss_and_rejects_reads() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
-        let old = cluster.leader(|_| true).await;
+        let old = cluster.wait_for_leader(|_| true).await;
         propose(old, 0..10).await;
         assert_eq!(old.group.last_contact_ms(), Some(0));
         let other = cluster.others(old.id)[0];
-        until(|| has_leader_contact(&other.group)).await;
+        wait_until(|| has_leader_contact(&other.group)).await;
         // Wait until a quorum has acknowledged a request sent after `started`.
         let started = Instant::now();
         let is_renewed = |progress: &MemberProgress| progress.last_acked > Some(started);
-        until(|| old.group.progress()?.into_iter().find(is_renewed)).await;
+        wait_until(|| old.group.progress()?.into_iter().find(is_renewed)).await;
 
         cluster.lan.isolate(old.id);
         // A lease read may still succeed while no other node can be leader.
-        let leased = old.group.read_lease().await;
+        let leased = old.group.lease_read_index().await;
         assert!(leased.ok() == old.group.applied_index() || started.elapsed() > LEASE / 2);
         assert_eq!(old.group.read_index().await, Err(Unavailable::NoLeader));
-        until(|| (!old.group.has_quorum()).then_some(())).await;
+        wait_until(|| (!old.group.has_quorum()).then_some(())).await;
         assert!(started.elapsed() >= LEASE);
-        assert_eq!(old.group.read_lease().await, Err(Unavailable::NoLeader));
-        let new = cluster.leader(|id| id != old.id).await;
-        until(|| new.group.has_quorum().then_some(())).await;
+        assert_eq!(
+            old.group.lease_read_index().await,
+            Err(Unavailable::NoLeader)
+        );
+        let new = cluster.wait_for_leader(|id| id != old.id).await;
+        wait_until(|| new.group.has_quorum().then_some(())).await;
         let states = old.group.state().members;
         let reachable = states.iter().filter(|state| state.is_reachable);
         assert_eq!(reachable.count(), 1, "itself");
 
         cluster.lan.heal(old.id);
-        until(|| has_leader_contact(&old.group)).await;
+        wait_until(|| has_leader_contact(&old.group)).await;
         assert!(!old.group.is_leader());
         cluster.stop().await;
     });
@@ -120,7 +123,7 @@ fn a_lease_expires_before_another_leader_is_elected() {
     Glommio::run(async {
         for _ in 0..5 {
             let cluster = Cluster::start().await;
-            let old = cluster.leader(|_| true).await;
+            let old = cluster.wait_for_leader(|_| true).await;
             propose(old, 0..3).await;
             cluster.lan.isolate(old.id);
             loop {
@@ -128,7 +131,7 @@ fn a_lease_expires_before_another_leader_is_elected() {
                     .others(old.id)
                     .iter()
                     .any(|node| node.group.is_leader());
-                let lease = old.group.read_lease().await;
+                let lease = old.group.lease_read_index().await;
                 if elected {
                     assert_eq!(lease, Err(Unavailable::NoLeader));
                     break;
@@ -141,17 +144,17 @@ fn a_lease_expires_before_another_leader_is_elected() {
 }
 
 #[test]
-fn one_round_to_a_quorum_serves_all_reads_that_wait() {
+fn concurrent_reads_share_read_index_rounds() {
     Glommio::run(async {
         // No timer of the group fires during this test.
         let cluster = Cluster::without_timeouts().await;
-        let leader = cluster.leader(|_| true).await;
+        let leader = cluster.wait_for_leader(|_| true).await;
         propose(leader, 0..10).await;
         cluster.wait_converged(&payloads(0..10)).await;
-        let before = cluster.lan.served("append");
+        let before = cluster.lan.request_count("append");
         let reads = (0..500).map(|_| leader.group.raft.get_read_linearizer(ReadPolicy::ReadIndex));
         assert!(join_all(reads).await.iter().all(Result::is_ok));
-        let rounds = cluster.lan.served("append") - before;
+        let rounds = cluster.lan.request_count("append") - before;
         assert!((1..=12).contains(&rounds), "{rounds} requests");
         let indexes = join_all((0..500).map(|_| leader.group.read_index())).await;
         let acknowledged = leader.group.applied_index();
@@ -164,10 +167,10 @@ fn one_round_to_a_quorum_serves_all_reads_that_wait() {
 fn a_follower_sees_acknowledged_writes_after_the_read_index() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
-        let leader = cluster.leader(|_| true).await;
+        let leader = cluster.wait_for_leader(|_| true).await;
         let follower = cluster.others(leader.id)[0];
         let delay = LEASE / 20;
-        cluster.lan.set(
+        cluster.lan.set_faults(
             leader.id,
             follower.id,
             LinkFaults {
@@ -176,7 +179,10 @@ fn a_follower_sees_acknowledged_writes_after_the_read_index() {
             },
         );
         for tag in 0..20 {
-            leader.outcome(tag).await.expect("a quorum is there");
+            leader
+                .propose_and_wait(tag)
+                .await
+                .expect("a quorum is there");
             let index = leader.group.read_index().await.expect("it leads");
             let deadline = Instant::now() + Duration::from_secs(5);
             let waited = follower.group.wait_applied(index, deadline).await;
@@ -195,12 +201,12 @@ fn a_follower_sees_acknowledged_writes_after_the_read_index() {
 fn a_leader_that_can_send_but_not_receive_is_replaced() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
-        let old = cluster.leader(|_| true).await;
+        let old = cluster.wait_for_leader(|_| true).await;
         propose(old, 0..5).await;
         for other in cluster.others(old.id) {
             cluster.lan.cut_link(other.id, old.id);
         }
-        let new = cluster.leader(|id| id != old.id).await;
+        let new = cluster.wait_for_leader(|id| id != old.id).await;
         propose(new, 5..10).await;
         cluster.lan.heal_all();
         cluster.wait_converged(&payloads(0..10)).await;
@@ -212,7 +218,7 @@ fn a_leader_that_can_send_but_not_receive_is_replaced() {
 fn a_partition_between_leader_and_one_follower_causes_no_election() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
-        let leader = cluster.leader(|_| true).await;
+        let leader = cluster.wait_for_leader(|_| true).await;
         propose(leader, 0..5).await;
         let cut_off = cluster.others(leader.id)[0];
         cluster.lan.partition(&[leader.id], &[cut_off.id]);
@@ -236,12 +242,12 @@ fn a_partition_between_leader_and_one_follower_causes_no_election() {
 fn a_lossy_and_slow_network_loses_no_acknowledged_write() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
-        cluster.leader(|_| true).await;
+        cluster.wait_for_leader(|_| true).await;
         for from in 1..=3 {
             for to in 1..=3 {
                 let delay = Duration::from_millis(from + to);
                 let loss_percent = 10;
-                cluster.lan.set(
+                cluster.lan.set_faults(
                     from,
                     to,
                     LinkFaults {
@@ -254,8 +260,8 @@ fn a_lossy_and_slow_network_loses_no_acknowledged_write() {
         }
         let mut acknowledged = Vec::new();
         for tag in 0..60 {
-            let leader = cluster.leader(|_| true).await;
-            if let Ok(index) = leader.outcome(tag).await {
+            let leader = cluster.wait_for_leader(|_| true).await;
+            if let Ok(index) = leader.propose_and_wait(tag).await {
                 acknowledged.push((index, Bytes::from(format!("entry {tag}"))));
             }
         }
@@ -267,7 +273,7 @@ fn a_lossy_and_slow_network_loses_no_acknowledged_write() {
             (states[0] == states[1] && states[1] == states[2]).then(|| states[0].clone())
         };
         let last = acknowledged.last().expect("some").1.clone();
-        let state = until(|| ends().filter(|state| state.contains(&last))).await;
+        let state = wait_until(|| ends().filter(|state| state.contains(&last))).await;
         for (_, payload) in &acknowledged {
             assert!(state.contains(payload), "{payload:?}");
         }

@@ -5,55 +5,63 @@ use std::time::{Duration, Instant};
 use openraft::AsyncRuntime;
 
 use super::lan::LinkFaults;
-use super::nodes::{Cluster, LEASE, Node, payloads, propose, until};
+use super::nodes::{Cluster, LEASE, Node, payloads, propose, wait_until};
 use crate::base::error::Unavailable;
 use crate::raft::runtime::Glommio;
 use crate::raft::types::{LeaderId, Vote};
 use crate::raft::{CurrentVote, MemberProgress};
 
-/// A leader whose disk stalls on an entry that both followers have. `acked` has acknowledged it, and the ack of `late`
-/// is held in the network.
+/// A leader whose disk stalls on an entry that both followers have. `acked_follower` has acknowledged the entry, and
+/// the network withholds the ack of `late_follower`.
 struct Scenario {
     cluster: Cluster,
     leader: u64,
-    acked: u64,
-    late: u64,
+    acked_follower: u64,
+    late_follower: u64,
     /// The index of the stalled entry.
-    index: u64,
+    stalled_index: u64,
 }
 
 impl Scenario {
     async fn set_up() -> Self {
         let cluster = Cluster::start().await;
-        let leader = cluster.leader(|_| true).await;
-        let (acked, late) = match cluster.others(leader.id)[..] {
-            [acked, late] => (acked, late),
+        let leader = cluster.wait_for_leader(|_| true).await;
+        let (acked_follower, late_follower) = match cluster.others(leader.id)[..] {
+            [acked_follower, late_follower] => (acked_follower, late_follower),
             _ => unreachable!("three nodes"),
         };
         propose(leader, 0..5).await;
         cluster.wait_converged(&payloads(0..5)).await;
         // This node keeps voting, but never campaigns.
-        late.group.prepare_shutdown().await;
-        cluster.lan.hold_responses(late.id, leader.id);
+        late_follower.group.prepare_shutdown().await;
+        cluster.lan.withhold_responses(late_follower.id, leader.id);
         leader.log.stall();
-        let last = |node: &Node| node.log.records().last().map(|one| one.position.index);
-        let index = last(leader).expect("entries") + 1;
+        let last = |node: &Node| {
+            node.log
+                .records()
+                .last()
+                .map(|record| record.position.index)
+        };
+        let stalled_index = last(leader).expect("entries") + 1;
         let payload = payloads(5..6).remove(0);
         let proposed = leader.group.propose(5, payload, true);
         proposed.expect("it leads");
         let known = || {
             let progress = leader.group.progress().unwrap_or_default();
-            let has = |member: &MemberProgress| member.id == acked.id && member.has(index);
+            let has = |member: &MemberProgress| {
+                member.id == acked_follower.id && member.has_entry(stalled_index)
+            };
             progress.iter().any(has)
         };
-        until(|| (known() && last(late) >= Some(index)).then_some(())).await;
-        let (leader, acked, late) = (leader.id, acked.id, late.id);
+        wait_until(|| (known() && last(late_follower) >= Some(stalled_index)).then_some(())).await;
+        let (leader, acked_follower, late_follower) =
+            (leader.id, acked_follower.id, late_follower.id);
         Scenario {
             cluster,
             leader,
-            acked,
-            late,
-            index,
+            acked_follower,
+            late_follower,
+            stalled_index,
         }
     }
 
@@ -70,11 +78,12 @@ impl Scenario {
     async fn commit_then_release_ack(&self) {
         let leader = self.cluster.node(self.leader);
         leader.log.resume();
-        until(|| (leader.group.applied_index() == Some(self.index)).then_some(())).await;
+        wait_until(|| (leader.group.applied_index() == Some(self.stalled_index)).then_some(()))
+            .await;
         Glommio::sleep(Duration::from_millis(3)).await;
         self.cluster
             .lan
-            .set(self.late, self.leader, LinkFaults::default());
+            .set_faults(self.late_follower, self.leader, LinkFaults::default());
     }
 }
 
@@ -84,7 +93,9 @@ fn an_ack_from_before_a_new_election_confirms_no_read() {
         let scenario = Scenario::set_up().await;
         let cluster = &scenario.cluster;
         cluster.lan.isolate(scenario.leader);
-        let new = cluster.leader(|id| id == scenario.acked).await;
+        let new = cluster
+            .wait_for_leader(|id| id == scenario.acked_follower)
+            .await;
         propose(new, 6..7).await;
 
         let read = scenario.start_read().await;
@@ -107,14 +118,18 @@ fn a_read_waits_for_an_ack_from_its_own_round() {
             delay,
             ..LinkFaults::default()
         };
-        cluster.lan.set(scenario.leader, scenario.acked, slow);
-        cluster.lan.cut_link(scenario.leader, scenario.late);
+        cluster
+            .lan
+            .set_faults(scenario.leader, scenario.acked_follower, slow);
+        cluster
+            .lan
+            .cut_link(scenario.leader, scenario.late_follower);
 
         let started = Instant::now();
         let read = scenario.start_read().await;
         scenario.commit_then_release_ack().await;
         let index = read.await.expect("one of the others answers");
-        assert!(index >= scenario.index - 1, "{index}");
+        assert!(index >= scenario.stalled_index - 1, "{index}");
         assert!(started.elapsed() >= delay, "{:?}", started.elapsed());
         cluster.lan.heal_all();
         cluster.wait_converged(&payloads(0..6)).await;
@@ -128,10 +143,10 @@ fn a_read_waits_for_an_ack_from_its_own_round() {
 fn a_read_queries_only_as_many_voters_as_needed() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
-        let leader = cluster.leader(|_| true).await;
+        let leader = cluster.wait_for_leader(|_| true).await;
         propose(leader, 0..3).await;
         cluster.wait_converged(&payloads(0..3)).await;
-        let queries = || cluster.lan.served("follows");
+        let queries = || cluster.lan.request_count("follows");
         let applied = leader.group.applied_index();
         for count in 1..=5 {
             assert_eq!(leader.group.read_index().await.ok(), applied);
@@ -158,7 +173,7 @@ fn a_read_queries_only_as_many_voters_as_needed() {
 fn a_voter_follows_one_leader_at_a_time() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
-        let old = cluster.leader(|_| true).await;
+        let old = cluster.wait_for_leader(|_| true).await;
         propose(old, 0..3).await;
         cluster.wait_converged(&payloads(0..3)).await;
         let followers = |leader: CurrentVote| {
@@ -172,13 +187,13 @@ fn a_voter_follows_one_leader_at_a_time() {
                 committed,
             };
             let others = cluster.others(old.id);
-            let followers = others.iter().filter(|one| one.group.follows(vote));
+            let followers = others.iter().filter(|node| node.group.follows(vote));
             followers.count()
         };
         let old_vote = old.group.current_vote().expect("it leads");
         assert_eq!(followers(old_vote), 2);
         cluster.lan.isolate(old.id);
-        let new = cluster.leader(|id| id != old.id).await;
+        let new = cluster.wait_for_leader(|id| id != old.id).await;
         propose(new, 3..4).await;
         let new_vote = new.group.current_vote().expect("it leads");
         assert_eq!((followers(old_vote), followers(new_vote)), (0, 2));

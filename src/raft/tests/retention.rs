@@ -5,12 +5,12 @@ use std::rc::Rc;
 use openraft::AsyncRuntime;
 
 use super::lan::{Lan, start_on};
-use super::nodes::{Node, member, propose, until};
+use super::nodes::{Node, member, propose, wait_until};
 use super::{MemoryLog, MemoryVotes, TestApplier};
 use crate::raft::GroupOptions;
 use crate::raft::runtime::Glommio;
 
-/// Longer than the timeout of [`until`], so that a task that sleeps for a lease fails the test.
+/// Longer than the timeout of [`wait_until`], so that a task that sleeps for a lease fails the test.
 const LEASE_MS: u64 = 60_000;
 
 /// Starts node `id` of `voters` initial voters, from `log` and `votes`.
@@ -45,11 +45,11 @@ async fn stop_and_check_freed(lan: Rc<Lan>, nodes: Vec<Node>) {
         drop((lan, nodes));
     });
     let is_free = |applier: &Rc<TestApplier>| Rc::strong_count(applier) == 1;
-    until(|| appliers.iter().all(is_free).then_some(())).await;
+    wait_until(|| appliers.iter().all(is_free).then_some(())).await;
     ended.await.expect("an end");
 }
 
-fn disks() -> (Rc<MemoryLog>, Rc<MemoryVotes>) {
+fn new_storage() -> (Rc<MemoryLog>, Rc<MemoryVotes>) {
     (MemoryLog::new(), MemoryVotes::new())
 }
 
@@ -57,12 +57,12 @@ fn disks() -> (Rc<MemoryLog>, Rc<MemoryVotes>) {
 fn a_stopped_group_is_freed_after_a_purge() {
     Glommio::run(async {
         let lan = Lan::new();
-        let (log, votes) = disks();
+        let (log, votes) = new_storage();
         let node = start(&lan, (1, 1), (&log, &votes)).await;
         propose(&node, 0..10).await;
         let meta = node.group.checkpoint().await.expect("a checkpoint");
         let checkpoint_end = Some(meta.position.index);
-        until(|| (node.group.state().purged_index == checkpoint_end).then_some(())).await;
+        wait_until(|| (node.group.state().purged_index == checkpoint_end).then_some(())).await;
         stop_and_check_freed(lan, vec![node]).await;
     });
 }
@@ -71,18 +71,18 @@ fn a_stopped_group_is_freed_after_a_purge() {
 fn a_stopped_group_is_freed_while_it_retains_log_for_a_follower() {
     Glommio::run(async {
         let lan = Lan::new();
-        let (first, second) = (disks(), disks());
+        let (first, second) = (new_storage(), new_storage());
         let leader = start(&lan, (1, 1), (&first.0, &first.1)).await;
         let follower = start(&lan, (2, 0), (&second.0, &second.1)).await;
         let added = leader.group.add_learner(member(2)).await;
         added.expect("it can be reached");
         propose(&leader, 0..10).await;
-        until(|| (follower.applier.state().len() == 10).then_some(())).await;
+        wait_until(|| (follower.applier.state().len() == 10).then_some(())).await;
         follower.log.stall();
         propose(&leader, 10..20).await;
         let meta = leader.group.checkpoint().await.expect("a checkpoint");
         let purged = || leader.group.state().purged_index;
-        until(|| purged().is_some().then_some(())).await;
+        wait_until(|| purged().is_some().then_some(())).await;
         assert!(purged() < Some(meta.position.index), "{:?}", purged());
         follower.log.resume();
         stop_and_check_freed(lan, vec![leader, follower]).await;
@@ -93,11 +93,11 @@ fn a_stopped_group_is_freed_while_it_retains_log_for_a_follower() {
 fn a_stopped_group_is_freed_while_it_abstains_after_a_restart() {
     Glommio::run(async {
         let lan = Lan::new();
-        let (log, votes) = disks();
+        let (log, votes) = new_storage();
         let node = start(&lan, (1, 2), (&log, &votes)).await;
         let campaigned = node.group.raft.trigger().elect(false).await;
         campaigned.expect("it runs");
-        until(|| (node.group.state().term > 0).then_some(())).await;
+        wait_until(|| (node.group.state().term > 0).then_some(())).await;
         stop_and_check_freed(lan, vec![node]).await;
         let lan = Lan::new();
         let node = start(&lan, (1, 2), (&log, &votes)).await;

@@ -10,7 +10,7 @@ use crate::base::error::{Fatal, Unavailable};
 use crate::raft::runtime::Glommio;
 use crate::raft::{Group, GroupOptions, Member, Role};
 
-/// What survives a restart of the one node.
+/// The node's persistent state, which survives a restart.
 struct Node {
     log: Rc<MemoryLog>,
     votes: Rc<MemoryVotes>,
@@ -213,7 +213,7 @@ fn start_fails_if_the_checkpoint_or_log_is_lost() {
 }
 
 #[test]
-fn a_failed_write_fails_everything_and_nothing_panics() {
+fn a_log_write_failure_fails_proposals_and_reads_without_panic() {
     Glommio::run(async {
         let node = Node::new();
         let applier = TestApplier::new();
@@ -256,7 +256,7 @@ fn a_failed_write_fails_everything_and_nothing_panics() {
 }
 
 #[test]
-fn a_panic_while_applying_poisons_and_spares_the_executor() {
+fn a_panic_in_apply_poisons_the_group_but_not_the_executor() {
     Glommio::run(async {
         let node = Node::new();
         let applier = TestApplier::new();
@@ -272,7 +272,7 @@ fn a_panic_while_applying_poisons_and_spares_the_executor() {
 }
 
 #[test]
-fn a_panic_in_the_core_poisons_and_spares_the_executor() {
+fn a_panic_in_the_raft_core_poisons_the_group_but_not_the_executor() {
     Glommio::run(async {
         let node = Node::new();
         let applier = TestApplier::new();
@@ -302,7 +302,7 @@ fn a_single_voter_waits_for_no_election_timeout() {
         let group = Group::start(options, log, votes, TestApplier::new(), None)
             .await
             .unwrap();
-        super::nodes::until(|| group.is_leader().then_some(())).await;
+        super::nodes::wait_until(|| group.is_leader().then_some(())).await;
         group.stop().await;
     });
 }

@@ -8,14 +8,14 @@ use openraft::AsyncRuntime;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::storage::{Snapshot, SnapshotMeta};
 
-use super::nodes::until;
+use super::nodes::wait_until;
 use super::storage_contract::{entry, id};
 use super::{MemoryLog, MemoryVotes, TestApplier};
 use crate::raft::runtime::Glommio;
-use crate::raft::types::{Types, Vote};
+use crate::raft::types::{TypeConfig, Vote};
 use crate::raft::{Group, GroupOptions};
 
-fn heartbeat(term: u64, leader: u64) -> AppendEntriesRequest<Types> {
+fn heartbeat(term: u64, leader: u64) -> AppendEntriesRequest<TypeConfig> {
     AppendEntriesRequest {
         vote: Vote::new_committed(term, leader),
         prev_log_id: None,
@@ -24,8 +24,11 @@ fn heartbeat(term: u64, leader: u64) -> AppendEntriesRequest<Types> {
     }
 }
 
-/// A member that has applied entries 0 and 1 of node 1 and not written them, with its pending response.
-async fn stalled(is_witness: bool) -> (Group, Rc<MemoryLog>, impl Future<Output = bool>) {
+/// Starts a member that has applied entries 0 and 1 from node 1 but has not persisted them. Also returns its pending
+/// response.
+async fn start_stalled_member(
+    is_witness: bool,
+) -> (Group, Rc<MemoryLog>, impl Future<Output = bool>) {
     let options = GroupOptions {
         is_witness,
         ..GroupOptions::member(9, Vec::new())
@@ -47,18 +50,18 @@ async fn stalled(is_witness: bool) -> (Group, Rc<MemoryLog>, impl Future<Output 
     };
     let member = group.clone();
     let response = Glommio::spawn(async move { member.handle_append(request).await });
-    until(|| group.applied_index().filter(|index| *index == 1)).await;
+    wait_until(|| group.applied_index().filter(|index| *index == 1)).await;
     let is_success = async { matches!(response.await, Ok(Ok(AppendEntriesResponse::Success))) };
     (group, log, is_success)
 }
 
-/// Lets node 2 take over, until the member rejects its heartbeats.
-async fn elect_another(group: &Group) {
+/// Sends a heartbeat from node 2 as the new leader, and waits until the stalled member rejects further ones.
+async fn switch_leader(group: &Group) {
     let member = group.clone();
     drop(Glommio::spawn(async move {
         member.handle_append(heartbeat(2, 2)).await
     }));
-    until(|| group.reject_if_stuck().err()).await;
+    wait_until(|| group.reject_if_stuck().err()).await;
     group.handle_append(heartbeat(2, 2)).await.unwrap_err();
 }
 
@@ -66,16 +69,16 @@ async fn elect_another(group: &Group) {
 fn a_new_term_acknowledges_no_pending_append() {
     Glommio::run(async {
         let cases = [false, true].map(async |is_witness| {
-            let (group, log, response) = stalled(is_witness).await;
+            let (group, log, response) = start_stalled_member(is_witness).await;
             let mut response = pin!(response);
-            elect_another(&group).await;
+            switch_leader(&group).await;
             assert!(poll!(&mut response).is_pending());
             // Clients are routed to the new leader, but it gets no confirmation for its reads.
             assert_eq!(group.status().leader, Some(2));
             assert!(!group.follows(Vote::new_committed(2, 2)));
             log.resume();
             assert!(response.await);
-            until(|| group.follows(Vote::new_committed(2, 2)).then_some(())).await;
+            wait_until(|| group.follows(Vote::new_committed(2, 2)).then_some(())).await;
             group.stop().await;
         });
         futures::future::join_all(cases).await;
@@ -85,8 +88,8 @@ fn a_new_term_acknowledges_no_pending_append() {
 #[test]
 fn a_member_stops_while_its_vote_waits_for_the_disk() {
     Glommio::run(async {
-        let (group, _log, response) = stalled(false).await;
-        elect_another(&group).await;
+        let (group, _log, response) = start_stalled_member(false).await;
+        switch_leader(&group).await;
         group.stop().await;
         assert!(!response.await);
         assert_eq!(group.failure(), None);
@@ -96,7 +99,7 @@ fn a_member_stops_while_its_vote_waits_for_the_disk() {
 #[test]
 fn a_checkpoint_of_pending_entries_is_not_acknowledged() {
     Glommio::run(async {
-        let (group, log, _response) = stalled(false).await;
+        let (group, log, _response) = start_stalled_member(false).await;
         let install = || {
             let meta = SnapshotMeta {
                 last_log_id: Some(id(1, 1)),

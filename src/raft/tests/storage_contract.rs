@@ -1,5 +1,5 @@
-//! The requirements of openraft's `RaftLogStorage` and `RaftLogReader` that its own suite
-//! (`conformance.rs`) cannot reach, because its writes never stall and its reads never miss the cache.
+//! Tests the requirements of openraft's `RaftLogStorage` and `RaftLogReader` that openraft's suite (`conformance.rs`)
+//! does not cover, because that suite never stalls a write or misses the cache.
 
 use std::io;
 use std::pin::pin;
@@ -18,7 +18,7 @@ use crate::raft::proposals::Proposals;
 use crate::raft::runtime::Glommio;
 use crate::raft::store::LogStore;
 use crate::raft::types::{self, Entry, LeaderId, LogId, PayloadPart, Proposal, Vote};
-use crate::storage::log::fault::Access;
+use crate::storage::log::fault::DiskAccess;
 use crate::storage::log::{self, Backend, Log, Options};
 
 pub(in crate::raft) fn id(term: u64, index: u64) -> LogId {
@@ -47,16 +47,16 @@ struct Fixture {
     store: LogStore,
     log: Rc<dyn Log>,
     votes: Rc<MemoryVotes>,
-    fails: Arc<AtomicBool>,
+    inject_failure: Arc<AtomicBool>,
 }
 
 fn on_both_backends(test: impl AsyncFn(Fixture)) {
     for backend in [Backend::Segment, Backend::Fjall] {
         let directory = tempfile::tempdir().unwrap();
         Glommio::run(async {
-            let fails = Arc::new(AtomicBool::new(false));
-            let failing = fails.clone();
-            let fault = move |_: Access| match failing.load(Ordering::SeqCst) {
+            let inject_failure = Arc::new(AtomicBool::new(false));
+            let failing = inject_failure.clone();
+            let fault = move |_: DiskAccess| match failing.load(Ordering::SeqCst) {
                 true => Err(io::Error::other("bad sector")),
                 false => Ok(()),
             };
@@ -76,7 +76,7 @@ fn on_both_backends(test: impl AsyncFn(Fixture)) {
                 store,
                 log,
                 votes,
-                fails,
+                inject_failure,
             })
             .await;
         });
@@ -100,7 +100,7 @@ fn a_vote_waits_for_earlier_appends() {
 #[test]
 fn no_vote_is_saved_after_a_failed_append() {
     on_both_backends(async |mut fixture| {
-        fixture.fails.store(true, Ordering::SeqCst);
+        fixture.inject_failure.store(true, Ordering::SeqCst);
         fixture
             .store
             .append([entry(1, 20)], IOFlushed::noop())
@@ -156,16 +156,18 @@ fn a_limited_read_never_skips_purged_entries() {
 }
 
 #[test]
-fn an_entry_from_disk_asks_followers_for_a_sync() {
+fn entries_read_from_disk_have_the_sync_flag() {
     on_both_backends(async |mut fixture| {
         let entries = fixture.store.limited_get_log_entries(0, 5).await.unwrap();
-        let flags = entries.into_iter().map(|entry| types::record(entry).sync);
+        let flags = entries
+            .into_iter()
+            .map(|entry| types::entry_to_record(entry).sync);
         assert_eq!(flags.collect::<Vec<_>>(), [true; 5]);
     });
 }
 
 #[test]
-fn a_read_that_overlaps_a_truncation_sees_one_log() {
+fn a_read_during_truncation_never_mixes_old_and_new_entries() {
     on_both_backends(async |mut fixture| {
         let mut reader = fixture.store.get_log_reader().await;
         let mut read = pin!(futures::future::maybe_done(reader.try_get_log_entries(..)));
@@ -208,7 +210,7 @@ fn readers_see_a_vote_once_it_is_saved() {
 }
 
 #[test]
-fn a_hole_is_an_error_to_the_state_machine() {
+fn entries_stream_fails_on_a_gap() {
     on_both_backends(async |mut fixture| {
         fixture.store.purge(id(1, 5)).await.unwrap();
         let mut stream = pin!(fixture.store.entries_stream(3..10).await);

@@ -4,20 +4,20 @@ use std::time::Instant;
 
 use openraft::AsyncRuntime;
 
-use super::nodes::{Cluster, LEASE, payloads, propose, until};
+use super::nodes::{Cluster, LEASE, payloads, propose, wait_until};
 use crate::raft::runtime::Glommio;
 
 #[test]
 fn a_non_voting_node_replicates_but_grants_no_vote() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
-        let leader = cluster.leader(|_| true).await;
+        let leader = cluster.wait_for_leader(|_| true).await;
         propose(leader, 0..10).await;
         let (non_voting, other) = (cluster.others(leader.id)[0], cluster.others(leader.id)[1]);
-        non_voting.group.may_vote(false);
+        non_voting.group.set_may_vote(false);
         assert!(!non_voting.group.is_voting());
         assert!(!non_voting.group.state().is_voting);
-        // Its acks still count toward commits.
+        // The non-voting node's acks still count toward commits.
         cluster.lan.isolate(other.id);
         propose(leader, 10..20).await;
         cluster.lan.heal(other.id);
@@ -25,12 +25,12 @@ fn a_non_voting_node_replicates_but_grants_no_vote() {
 
         // Without the leader, an election needs both other nodes, and one does not vote.
         cluster.lan.isolate(leader.id);
-        let votes = cluster.lan.served("vote");
+        let votes = cluster.lan.request_count("vote");
         Glommio::sleep(LEASE * 6).await;
-        assert_eq!(cluster.lan.served("vote"), votes);
+        assert_eq!(cluster.lan.request_count("vote"), votes);
         assert!(!non_voting.group.is_leader() && !other.group.is_leader());
-        non_voting.group.may_vote(true);
-        let new = cluster.leader(|id| id != leader.id).await;
+        non_voting.group.set_may_vote(true);
+        let new = cluster.wait_for_leader(|id| id != leader.id).await;
         propose(new, 20..30).await;
         cluster.lan.heal(leader.id);
         cluster.wait_converged(&payloads(0..30)).await;
@@ -42,13 +42,13 @@ fn a_non_voting_node_replicates_but_grants_no_vote() {
 fn a_non_voting_node_declines_a_leadership_transfer() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
-        let leader = cluster.leader(|_| true).await;
+        let leader = cluster.wait_for_leader(|_| true).await;
         propose(leader, 0..10).await;
         let non_voting = cluster.others(leader.id)[0];
-        non_voting.group.may_vote(false);
+        non_voting.group.set_may_vote(false);
         // The target declines, so another node must be leader.
         leader.group.transfer(Some(non_voting.id)).await.ok();
-        let new = cluster.leader(|_| true).await;
+        let new = cluster.wait_for_leader(|_| true).await;
         assert_ne!(new.id, non_voting.id);
         propose(new, 10..20).await;
         cluster.wait_converged(&payloads(0..20)).await;
@@ -60,7 +60,7 @@ fn a_non_voting_node_declines_a_leadership_transfer() {
 fn a_follower_that_lost_acknowledged_entries_gets_them_again() {
     Glommio::run(async {
         let mut cluster = Cluster::start().await;
-        let leader = cluster.leader(|_| true).await.id;
+        let leader = cluster.wait_for_leader(|_| true).await.id;
         propose(cluster.node(leader), 0..50).await;
         cluster.wait_converged(&payloads(0..50)).await;
         let crashed = cluster.others(leader)[0].id;
@@ -82,7 +82,7 @@ fn a_follower_that_lost_acknowledged_entries_gets_them_again() {
 fn a_node_that_lost_committed_entries_elects_no_lagging_leader() {
     Glommio::run(async {
         let mut cluster = Cluster::start().await;
-        let leader = cluster.leader(|_| true).await.id;
+        let leader = cluster.wait_for_leader(|_| true).await.id;
         propose(cluster.node(leader), 0..20).await;
         cluster.wait_converged(&payloads(0..20)).await;
         // The last ten entries are only on the leader and on the node that will lose them.
@@ -104,7 +104,7 @@ fn a_node_that_lost_committed_entries_elects_no_lagging_leader() {
 
         cluster.lan.heal(leader);
         cluster.wait_converged(&payloads(0..30)).await;
-        propose(cluster.leader(|_| true).await, 30..40).await;
+        propose(cluster.wait_for_leader(|_| true).await, 30..40).await;
         cluster.wait_converged(&payloads(0..40)).await;
         cluster.stop().await;
     });
@@ -114,7 +114,7 @@ fn a_node_that_lost_committed_entries_elects_no_lagging_leader() {
 fn a_restarted_follower_abstains_for_one_lease() {
     Glommio::run(async {
         let mut cluster = Cluster::start().await;
-        let leader = cluster.leader(|_| true).await.id;
+        let leader = cluster.wait_for_leader(|_| true).await.id;
         propose(cluster.node(leader), 0..10).await;
         let follower = cluster.others(leader)[0].id;
         cluster.node(follower).group.stop().await;
@@ -122,9 +122,9 @@ fn a_restarted_follower_abstains_for_one_lease() {
         let restarted = Instant::now();
         cluster.restart(follower).await;
         assert!(!cluster.node(follower).group.is_voting());
-        let new = cluster.leader(|id| id != leader).await;
+        let new = cluster.wait_for_leader(|id| id != leader).await;
         assert!(restarted.elapsed() >= LEASE, "{:?}", restarted.elapsed());
-        until(|| cluster.node(follower).group.is_voting().then_some(())).await;
+        wait_until(|| cluster.node(follower).group.is_voting().then_some(())).await;
         propose(new, 10..20).await;
         cluster.stop().await;
     });
@@ -134,7 +134,7 @@ fn a_restarted_follower_abstains_for_one_lease() {
 fn the_longest_log_wins_after_all_nodes_lose_power() {
     Glommio::run(async {
         let mut cluster = Cluster::start().await;
-        let leader = cluster.leader(|_| true).await.id;
+        let leader = cluster.wait_for_leader(|_| true).await.id;
         propose(cluster.node(leader), 0..30).await;
         cluster.wait_converged(&payloads(0..30)).await;
         cluster.stop().await;
@@ -152,12 +152,12 @@ fn the_longest_log_wins_after_all_nodes_lose_power() {
         let end = ends.max().expect("three");
         assert_eq!(end.map(|end| end.index), Some(20));
         for node in &cluster.nodes {
-            node.group.may_vote_for(end);
+            node.group.set_vote_floor(end);
         }
-        let new = cluster.leader(|_| true).await;
+        let new = cluster.wait_for_leader(|_| true).await;
         assert_eq!(new.id, 2);
         // The first entries are the membership and a leader's blank.
-        until(|| {
+        wait_until(|| {
             cluster
                 .nodes
                 .iter()

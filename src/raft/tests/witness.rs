@@ -5,14 +5,14 @@ use openraft::AsyncRuntime;
 use openraft::raft::VoteRequest;
 
 use super::Event;
-use super::nodes::{Cluster, LEASE, Node, member, payloads, propose, until};
+use super::nodes::{Cluster, LEASE, Node, member, payloads, propose, wait_until};
 use crate::raft::runtime::Glommio;
 use crate::raft::types::{KIND_ID_ONLY, LogId, Vote};
 use crate::raft::{ChangeError, Member};
 
 const WITNESS: u64 = 3;
 
-fn two_and_a_witness() -> Vec<Member> {
+fn two_data_nodes_and_witness() -> Vec<Member> {
     let witness = |id| Member {
         is_witness: id == WITNESS,
         ..member(id)
@@ -22,7 +22,7 @@ fn two_and_a_witness() -> Vec<Member> {
 
 /// The leader, and the other member with data.
 async fn data_nodes(cluster: &Cluster) -> (&Node, &Node) {
-    let leader = cluster.leader(|_| true).await;
+    let leader = cluster.wait_for_leader(|_| true).await;
     (leader, cluster.node(WITNESS - leader.id))
 }
 
@@ -30,13 +30,13 @@ async fn data_nodes(cluster: &Cluster) -> (&Node, &Node) {
 async fn wait_converged(cluster: &Cluster, count: u64) {
     let expected = payloads(0..count);
     let have = |id: u64| cluster.node(id).applier.state() == expected;
-    until(|| (have(1) && have(2)).then_some(())).await;
+    wait_until(|| (have(1) && have(2)).then_some(())).await;
 }
 
 #[test]
 fn two_data_nodes_and_a_witness_survive_any_single_failure() {
     Glommio::run(async {
-        let cluster = Cluster::of_members(&two_and_a_witness()).await;
+        let cluster = Cluster::with_members(&two_data_nodes_and_witness()).await;
         let mut count = 0;
         for _ in 0..3 {
             let (leader, follower) = data_nodes(&cluster).await;
@@ -44,7 +44,7 @@ fn two_data_nodes_and_a_witness_survive_any_single_failure() {
                 // The previously isolated node may still be catching up.
                 wait_converged(&cluster, count).await;
                 cluster.lan.isolate(lost);
-                let leader = cluster.leader(|id| id != lost).await;
+                let leader = cluster.wait_for_leader(|id| id != lost).await;
                 propose(leader, count..count + 20).await;
                 count += 20;
                 cluster.lan.heal(lost);
@@ -53,7 +53,7 @@ fn two_data_nodes_and_a_witness_survive_any_single_failure() {
         }
         let witness = cluster.node(WITNESS);
         let has_all = || witness.group.log_end() == cluster.node(1).group.log_end();
-        until(|| has_all().then_some(())).await;
+        wait_until(|| has_all().then_some(())).await;
         let records = witness.log.records();
         let id_records = records.iter().filter(|one| one.kind == KIND_ID_ONLY);
         assert!(id_records.clone().count() >= count as usize);
@@ -68,7 +68,7 @@ fn two_data_nodes_and_a_witness_survive_any_single_failure() {
 #[test]
 fn a_witness_rejects_a_candidate_that_lacks_committed_entries() {
     Glommio::run(async {
-        let cluster = Cluster::of_members(&two_and_a_witness()).await;
+        let cluster = Cluster::with_members(&two_data_nodes_and_witness()).await;
         let (leader, follower) = data_nodes(&cluster).await;
         propose(leader, 0..5).await;
         wait_converged(&cluster, 5).await;
@@ -79,11 +79,14 @@ fn a_witness_rejects_a_candidate_that_lacks_committed_entries() {
         cluster.lan.heal(follower.id);
         cluster.lan.partition(&[leader.id], &[follower.id, WITNESS]);
         Glommio::sleep(6 * LEASE).await;
-        assert!(!follower.group.is_leader(), "it lacks what was committed");
+        assert!(
+            !follower.group.is_leader(),
+            "the follower lacks committed entries"
+        );
         assert!(!cluster.node(WITNESS).group.is_leader());
         cluster.lan.heal(leader.id);
         wait_converged(&cluster, 10).await;
-        propose(cluster.leader(|_| true).await, 10..15).await;
+        propose(cluster.wait_for_leader(|_| true).await, 10..15).await;
         wait_converged(&cluster, 15).await;
         cluster.stop().await;
     });
@@ -92,12 +95,12 @@ fn a_witness_rejects_a_candidate_that_lacks_committed_entries() {
 #[test]
 fn a_transfer_ends_when_the_leader_is_re_elected() {
     Glommio::run(async {
-        let cluster = Cluster::of_members(&two_and_a_witness()).await;
+        let cluster = Cluster::with_members(&two_data_nodes_and_witness()).await;
         let (leader, follower) = data_nodes(&cluster).await;
         propose(leader, 0..5).await;
         wait_converged(&cluster, 5).await;
         cluster.lan.isolate_before("transfer", follower.id);
-        let has_started = || cluster.lan.served("transfer") > 0;
+        let has_started = || cluster.lan.request_count("transfer") > 0;
         let transfer = async {
             // On a busy machine, the transfer may fail before it starts.
             loop {
@@ -109,7 +112,7 @@ fn a_transfer_ends_when_the_leader_is_re_elected() {
         };
         // The successor's vote request is its last message.
         let campaign = async {
-            until(|| has_started().then_some(())).await;
+            wait_until(|| has_started().then_some(())).await;
             let request = VoteRequest {
                 vote: Vote::new(leader.group.status().term + 1, follower.id),
                 last_log_id: leader.group.log_end().map(LogId::from),
@@ -130,19 +133,19 @@ fn a_transfer_ends_when_the_leader_is_re_elected() {
 #[test]
 fn a_leader_whose_successor_is_lost_leads_again() {
     Glommio::run(async {
-        let cluster = Cluster::of_members(&two_and_a_witness()).await;
+        let cluster = Cluster::with_members(&two_data_nodes_and_witness()).await;
         let (leader, follower) = data_nodes(&cluster).await;
         propose(leader, 0..5).await;
         wait_converged(&cluster, 5).await;
         cluster.lan.isolate_before("transfer", follower.id);
         // On a busy machine, the transfer may fail before it starts.
-        while cluster.lan.served("transfer") == 0 {
+        while cluster.lan.request_count("transfer") == 0 {
             let result = leader.group.transfer(Some(follower.id)).await;
             assert!(matches!(result, Err(ChangeError::Timeout(_))), "{result:?}");
         }
         let term = leader.group.status().term;
         let leads_again = || leader.group.is_leader() && leader.group.status().term > term;
-        until(|| leads_again().then_some(())).await;
+        wait_until(|| leads_again().then_some(())).await;
         propose(leader, 5..10).await;
         cluster.lan.heal(follower.id);
         wait_converged(&cluster, 10).await;
@@ -153,8 +156,8 @@ fn a_leader_whose_successor_is_lost_leads_again() {
 #[test]
 fn witnesses_cannot_lead_or_outnumber_data_voters() {
     Glommio::run(async {
-        let mut cluster = Cluster::of_members(&two_and_a_witness()).await;
-        cluster.add_waiting(4).await;
+        let mut cluster = Cluster::with_members(&two_data_nodes_and_witness()).await;
+        cluster.start_unjoined(4).await;
         let (leader, follower) = data_nodes(&cluster).await;
         propose(leader, 0..5).await;
         let (group, other) = (&leader.group, follower.id);
@@ -198,11 +201,11 @@ fn commits_continue_when_a_minority_zone_is_lost() {
             zone: if id == 3 { "small" } else { "large" }.to_string(),
             ..member(id)
         });
-        let cluster = Cluster::of_members(&zones.collect::<Vec<_>>()).await;
-        let leader = cluster.leader(|_| true).await;
+        let cluster = Cluster::with_members(&zones.collect::<Vec<_>>()).await;
+        let leader = cluster.wait_for_leader(|_| true).await;
         propose(leader, 0..20).await;
         cluster.lan.isolate(3);
-        let leader = cluster.leader(|id| id != 3).await;
+        let leader = cluster.wait_for_leader(|id| id != 3).await;
         propose(leader, 20..40).await;
         cluster.lan.heal(3);
         cluster.wait_converged(&payloads(0..40)).await;

@@ -11,11 +11,11 @@ use io_uring::types::BufRingEntry;
 /// the buffers, which small requests use, fall into different cache sets.
 pub const BUFFER_BYTES: usize = 32 * 1024 + 320;
 
-/// Receive buffers of a core: a power of two.
-pub const BUFFERS: u16 = 512;
+/// The number of receive buffers per core. It must be a power of two.
+pub const BUFFER_COUNT: u16 = 512;
 
 /// The id of the provided-buffer group that receives use.
-pub const GROUP: u16 = 0;
+pub const BUFFER_GROUP_ID: u16 = 0;
 
 /// The buffers and the ring through which they are handed to the kernel.
 pub struct Buffers {
@@ -25,8 +25,8 @@ pub struct Buffers {
     tail: u16,
 }
 
-const RING_BYTES: usize = BUFFERS as usize * size_of::<BufRingEntry>();
-const DATA_BYTES: usize = BUFFERS as usize * BUFFER_BYTES;
+const RING_BYTES: usize = BUFFER_COUNT as usize * size_of::<BufRingEntry>();
+const DATA_BYTES: usize = BUFFER_COUNT as usize * BUFFER_BYTES;
 
 impl Buffers {
     /// Maps the memory. Nothing is registered yet.
@@ -35,25 +35,25 @@ impl Buffers {
     /// When the system has no memory left.
     pub fn new() -> io::Result<Self> {
         Ok(Buffers {
-            ring: map(RING_BYTES)?.cast(),
-            data: map(DATA_BYTES)?,
+            ring: mmap_anonymous(RING_BYTES)?.cast(),
+            data: mmap_anonymous(DATA_BYTES)?,
             tail: 0,
         })
     }
 
     /// Address of the ring, for registering.
-    pub fn address(&self) -> u64 {
+    pub fn ring_address(&self) -> u64 {
         self.ring as u64
     }
 
     /// The first byte of buffer 0. The others follow it.
-    pub fn start(&self) -> *mut u8 {
+    pub fn data_ptr(&self) -> *mut u8 {
         self.data
     }
 
     /// Hands every buffer to the kernel. Call once, after registering.
-    pub fn fill(&mut self) {
-        (0..BUFFERS).for_each(|id| self.recycle(id));
+    pub fn provide_all(&mut self) {
+        (0..BUFFER_COUNT).for_each(|id| self.recycle(id));
         self.publish();
     }
 
@@ -63,7 +63,7 @@ impl Buffers {
     /// If `id` or `len` is out of range.
     #[inline]
     pub fn bytes(&self, id: u16, len: usize) -> &[u8] {
-        assert!(id < BUFFERS && len <= BUFFER_BYTES);
+        assert!(id < BUFFER_COUNT && len <= BUFFER_BYTES);
         // SAFETY: the range lies in the mapping made by `new`, which lives as long as `self`; the
         // kernel does not write to a buffer between its completion and its recycling.
         unsafe { std::slice::from_raw_parts(self.data.add(id as usize * BUFFER_BYTES), len) }
@@ -75,7 +75,7 @@ impl Buffers {
     /// If `id` or `len` is out of range.
     #[inline]
     pub fn bytes_mut(&mut self, id: u16, len: usize) -> &mut [u8] {
-        assert!(id < BUFFERS && len <= BUFFER_BYTES);
+        assert!(id < BUFFER_COUNT && len <= BUFFER_BYTES);
         // SAFETY: as in `bytes`; nobody else has a reference into the mapping while `self` is borrowed.
         unsafe { std::slice::from_raw_parts_mut(self.data.add(id as usize * BUFFER_BYTES), len) }
     }
@@ -83,11 +83,11 @@ impl Buffers {
     /// Gives buffer `id` back; the kernel sees it after [`Buffers::publish`].
     #[inline]
     pub fn recycle(&mut self, id: u16) {
-        assert!(id < BUFFERS);
+        assert!(id < BUFFER_COUNT);
         // SAFETY: the masked index is within the ring, and the kernel does not read the entry before the tail passes
         // it.
         unsafe {
-            let entry = &mut *self.ring.add((self.tail & (BUFFERS - 1)) as usize);
+            let entry = &mut *self.ring.add((self.tail & (BUFFER_COUNT - 1)) as usize);
             entry.set_addr(self.data.add(id as usize * BUFFER_BYTES) as u64);
             entry.set_len(BUFFER_BYTES as u32);
             entry.set_bid(id);
@@ -96,7 +96,7 @@ impl Buffers {
     }
 
     /// Drops the buffers' pages, and so their content. The kernel fills buffers only while this thread enters the ring.
-    pub fn release(&mut self) {
+    pub fn release_pages(&mut self) {
         // SAFETY: `self` owns the mapping, and the exclusive borrow rules out references into it.
         unsafe { libc::madvise(self.data.cast(), DATA_BYTES, libc::MADV_DONTNEED) };
     }
@@ -124,7 +124,7 @@ impl Drop for Buffers {
     }
 }
 
-fn map(bytes: usize) -> io::Result<*mut u8> {
+fn mmap_anonymous(bytes: usize) -> io::Result<*mut u8> {
     // SAFETY: this creates a new private anonymous mapping at an address that the kernel chooses.
     let address = unsafe {
         libc::mmap(

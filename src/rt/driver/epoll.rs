@@ -14,14 +14,14 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::ptr::{null, null_mut};
 use std::time::Duration;
 
-use super::buffers::{BUFFER_BYTES, BUFFERS, Buffers};
+use super::buffers::{BUFFER_BYTES, BUFFER_COUNT, Buffers};
 use super::file_threads::FileThreads;
-use super::op::{Action, Event, Op, result_of};
-use super::spin::Spin;
+use super::op::{Action, Event, Op, syscall_result};
+use super::spin::BusyPoller;
 use crate::rt::park::Doorbell;
 
 /// Ready descriptors served per iteration: few enough that each can get a receive buffer.
-const READY_MAX: usize = BUFFERS as usize / 2;
+const READY_MAX: usize = BUFFER_COUNT as usize / 2;
 
 /// The most buffers that one socket fills per iteration.
 const RECEIVES_MAX: usize = 32;
@@ -32,21 +32,21 @@ const MILLISECOND: Duration = Duration::from_millis(1);
 const READABLE: u32 = libc::EPOLLIN as u32;
 const WRITABLE: u32 = libc::EPOLLOUT as u32;
 const ONE_SHOT: u32 = libc::EPOLLONESHOT as u32;
-const BROKEN: u32 = (libc::EPOLLERR | libc::EPOLLHUP) as u32;
+const ERROR_OR_HANGUP: u32 = (libc::EPOLLERR | libc::EPOLLHUP) as u32;
 
 const SEND_FLAGS: i32 = libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT;
 
 /// The pending operations of one descriptor.
 #[derive(Default, Clone, Copy)]
-struct Slot {
+struct FdState {
     reader: Option<(Action, u64)>,
     writer: Option<(Action, u64)>,
     /// The events that the kernel watches for.
-    armed: u32,
+    armed_events: u32,
 }
 
-impl Slot {
-    fn wanted(&self) -> u32 {
+impl FdState {
+    fn wanted_events(&self) -> u32 {
         let writable = self.writer.map_or(0, |_| WRITABLE);
         match self.reader {
             Some((Action::ReceiveMulti, _)) => READABLE | writable,
@@ -62,15 +62,15 @@ pub(in crate::rt) struct Epoll {
     doorbell_fd: RawFd,
     queued: Vec<(Op, u64)>,
     /// Indexed by descriptor.
-    slots: Vec<Slot>,
+    fd_states: Vec<FdState>,
     ready: Box<[libc::epoll_event; READY_MAX]>,
     /// Sockets that filled their last buffer, and so may have more data.
-    unread: Vec<RawFd>,
+    sockets_with_data: Vec<RawFd>,
     events: Vec<Event>,
     /// The memory of the receive buffers.
     buffers: *mut u8,
-    /// A stack, so that few buffers stay hot in the cache.
-    free: Vec<u16>,
+    /// The ids of the free buffers. They are reused in LIFO order, so that a few stay hot in the CPU cache.
+    free_buffers: Vec<u16>,
     files: FileThreads,
 }
 
@@ -83,24 +83,26 @@ impl Epoll {
     pub unsafe fn new(buffers: &Buffers, doorbell: &Doorbell) -> io::Result<Epoll> {
         // SAFETY: the call takes no pointers, and the new descriptor has no other owner.
         let epoll = unsafe {
-            let fd = super::outcome(result_of(libc::epoll_create1(libc::EPOLL_CLOEXEC) as isize))?;
+            let fd = super::to_io_result(syscall_result(
+                libc::epoll_create1(libc::EPOLL_CLOEXEC) as isize
+            ))?;
             OwnedFd::from_raw_fd(fd as RawFd)
         };
         let epoll = Epoll {
             epoll,
             doorbell_fd: doorbell.as_raw_fd(),
             queued: Vec::new(),
-            slots: Vec::new(),
+            fd_states: Vec::new(),
             ready: Box::new([libc::epoll_event { events: 0, u64: 0 }; _]),
-            unread: Vec::new(),
+            sockets_with_data: Vec::new(),
             events: Vec::new(),
-            buffers: buffers.start(),
-            free: (0..BUFFERS).rev().collect(),
+            buffers: buffers.data_ptr(),
+            free_buffers: (0..BUFFER_COUNT).rev().collect(),
             files: FileThreads::new(doorbell.clone()),
         };
         // Edge-triggered: the doorbell is never read, and each write is an edge.
         let edges = READABLE | libc::EPOLLET as u32;
-        super::outcome(epoll.control(libc::EPOLL_CTL_ADD, epoll.doorbell_fd, edges))?;
+        super::to_io_result(epoll.epoll_ctl(libc::EPOLL_CTL_ADD, epoll.doorbell_fd, edges))?;
         Ok(epoll)
     }
 
@@ -111,15 +113,15 @@ impl Epoll {
 
     #[inline]
     pub fn recycle(&mut self, buffer: u16) {
-        assert!(buffer < BUFFERS);
-        self.free.push(buffer);
+        assert!(buffer < BUFFER_COUNT);
+        self.free_buffers.push(buffer);
     }
 
     /// Starts the queued operations, waits up to `sleep` for completions, and passes them to `each`.
     pub fn enter(
         &mut self,
         sleep: Option<Duration>,
-        spin: &Spin,
+        spin: &BusyPoller,
         each: impl FnMut(Event),
     ) -> io::Result<()> {
         let mut queued = std::mem::take(&mut self.queued);
@@ -132,7 +134,7 @@ impl Epoll {
         let count = self.wait(sleep.filter(|_| self.events.is_empty()), spin)?;
         for index in 0..count {
             let ready = self.ready[index];
-            self.serve(ready.u64 as RawFd, ready.events);
+            self.handle_ready(ready.u64 as RawFd, ready.events);
         }
         if count == READY_MAX {
             self.serve_peers();
@@ -150,7 +152,7 @@ impl Epoll {
                 return self.files.start(op, tag);
             }
             Action::Cancel(target) => {
-                let reader = &mut self.slot(fd).reader;
+                let reader = &mut self.fd_state(fd).reader;
                 if reader.take_if(|(_, tag)| *tag == target).is_some() {
                     self.events.push(Event::last(target, -libc::ECANCELED));
                 }
@@ -162,18 +164,18 @@ impl Epoll {
             Action::ReceiveMulti | Action::Receive(..) => self.set_reader(fd, action, tag),
             Action::Connect(address, length) => {
                 set_nonblocking(fd);
-                // A core that abandons its clients closes their sockets with operations pending.
-                *self.slot(fd) = Slot::default();
+                // Clear any stale state: a core that abandons its clients closes their sockets with operations pending.
+                *self.fd_state(fd) = FdState::default();
                 // SAFETY: the submitter of an `Op` keeps its memory valid.
-                let result = result_of(unsafe { libc::connect(fd, address, length) } as isize);
+                let result = syscall_result(unsafe { libc::connect(fd, address, length) } as isize);
                 if !matches!(-result, libc::EINPROGRESS | libc::EINTR) {
                     return self.events.push(Event::last(tag, result));
                 }
-                self.slot(fd).writer = Some((action, tag));
+                self.fd_state(fd).writer = Some((action, tag));
             }
-            Action::Send(..) | Action::SendMessage(_) => match attempt(fd, action) {
+            Action::Send(..) | Action::SendMessage(_) => match try_nonblocking(fd, action) {
                 Some(result) => return self.events.push(Event::last(tag, result)),
-                None => self.slot(fd).writer = Some((action, tag)),
+                None => self.fd_state(fd).writer = Some((action, tag)),
             },
         }
         self.arm(fd);
@@ -181,7 +183,7 @@ impl Epoll {
 
     /// Cancels any previous reader, which a dropped future may have left.
     fn set_reader(&mut self, fd: RawFd, action: Action, tag: u64) {
-        if let Some((_, displaced)) = self.slot(fd).reader.replace((action, tag)) {
+        if let Some((_, displaced)) = self.fd_state(fd).reader.replace((action, tag)) {
             self.events.push(Event::last(displaced, -libc::ECANCELED));
         }
     }
@@ -190,24 +192,24 @@ impl Epoll {
     /// O(descriptors).
     #[cold]
     fn serve_peers(&mut self) {
-        for fd in 0..self.slots.len() as RawFd {
-            if let Some(op @ (Action::Receive(..), _)) = self.slot(fd).reader
+        for fd in 0..self.fd_states.len() as RawFd {
+            if let Some(op @ (Action::Receive(..), _)) = self.fd_state(fd).reader
                 && !self.retry(fd, op)
             {
-                self.slot(fd).reader = None;
+                self.fd_state(fd).reader = None;
                 self.arm(fd);
             }
         }
     }
 
     /// Fills `ready` and returns the number of events.
-    fn wait(&mut self, sleep: Option<Duration>, spin: &Spin) -> io::Result<usize> {
+    fn wait(&mut self, sleep: Option<Duration>, spin: &BusyPoller) -> io::Result<usize> {
         let (epoll, ready) = (self.epoll.as_raw_fd(), self.ready.as_mut_ptr());
         let found = Cell::new(0);
         let poll = |timeout_ms: i32| {
             // SAFETY: `ready` has room for that many events.
             let count = unsafe { libc::epoll_wait(epoll, ready, READY_MAX as i32, timeout_ms) };
-            found.set(result_of(count as isize));
+            found.set(syscall_result(count as isize));
             count != 0
         };
         let remaining = match sleep {
@@ -230,37 +232,37 @@ impl Epoll {
         }
         match -found.get() {
             libc::EINTR => Ok(0),
-            _ => super::outcome(found.get()),
+            _ => super::to_io_result(found.get()),
         }
     }
 
     /// Runs the operations of a descriptor that is ready.
-    fn serve(&mut self, fd: RawFd, ready: u32) {
+    fn handle_ready(&mut self, fd: RawFd, ready: u32) {
         if fd == self.doorbell_fd {
             return self.events.push(Event::last(super::DOORBELL_TAG, 0));
         }
-        let mut slot = *self.slot(fd);
-        if slot.armed & ONE_SHOT != 0 {
-            slot.armed = 0;
+        let mut slot = *self.fd_state(fd);
+        if slot.armed_events & ONE_SHOT != 0 {
+            slot.armed_events = 0;
         }
-        if ready & (WRITABLE | BROKEN) != 0 {
+        if ready & (WRITABLE | ERROR_OR_HANGUP) != 0 {
             slot.writer = slot.writer.filter(|op| self.retry(fd, *op));
         }
-        if ready & (READABLE | BROKEN) != 0 {
+        if ready & (READABLE | ERROR_OR_HANGUP) != 0 {
             slot.reader = slot.reader.filter(|op| match *op {
                 (Action::ReceiveMulti, tag) => self.receive(fd, tag),
                 op => self.retry(fd, op),
             });
         }
-        *self.slot(fd) = slot;
+        *self.fd_state(fd) = slot;
         self.arm(fd);
     }
 
     /// Retries an operation. Returns whether it is still pending.
     fn retry(&mut self, fd: RawFd, (action, tag): (Action, u64)) -> bool {
-        let result = attempt(fd, action);
+        let result = try_nonblocking(fd, action);
         if let (Action::Accept(_), Some(accepted @ 0..)) = (action, result) {
-            *self.slot(accepted) = Slot::default();
+            *self.fd_state(accepted) = FdState::default();
         }
         self.events
             .extend(result.map(|result| Event::last(tag, result)));
@@ -269,13 +271,13 @@ impl Epoll {
 
     /// Fills one buffer. Returns whether the multishot receive stays active.
     fn receive(&mut self, fd: RawFd, tag: u64) -> bool {
-        let Some(&buffer) = self.free.last() else {
+        let Some(&buffer) = self.free_buffers.last() else {
             self.events.push(Event::last(tag, -libc::ENOBUFS));
             return false;
         };
         // SAFETY: the buffer is within the mapping, and a free buffer has no readers.
         let bytes = unsafe { self.buffers.add(usize::from(buffer) * BUFFER_BYTES) };
-        match attempt(fd, Action::Receive(bytes, BUFFER_BYTES as u32)) {
+        match try_nonblocking(fd, Action::Receive(bytes, BUFFER_BYTES as u32)) {
             None => true,
             Some(result @ ..=0) => {
                 self.events.push(Event::last(tag, result));
@@ -285,11 +287,11 @@ impl Epoll {
                 self.events.push(Event {
                     tag,
                     result,
-                    more: true,
-                    buffer: self.free.pop(),
+                    has_more: true,
+                    buffer: self.free_buffers.pop(),
                 });
                 if result as usize == BUFFER_BYTES {
-                    self.unread.push(fd);
+                    self.sockets_with_data.push(fd);
                 }
                 true
             }
@@ -299,35 +301,35 @@ impl Epoll {
     /// Distributes the remaining buffers round-robin among the sockets with more data.
     fn receive_more(&mut self) {
         for _ in 1..RECEIVES_MAX {
-            if self.unread.is_empty() {
+            if self.sockets_with_data.is_empty() {
                 return;
             }
-            for fd in std::mem::take(&mut self.unread) {
-                if let Some((Action::ReceiveMulti, tag)) = self.slot(fd).reader
-                    && !self.free.is_empty()
+            for fd in std::mem::take(&mut self.sockets_with_data) {
+                if let Some((Action::ReceiveMulti, tag)) = self.fd_state(fd).reader
+                    && !self.free_buffers.is_empty()
                     && !self.receive(fd, tag)
                 {
-                    self.slot(fd).reader = None;
+                    self.fd_state(fd).reader = None;
                     self.arm(fd);
                 }
             }
         }
-        self.unread.clear();
+        self.sockets_with_data.clear();
     }
 
     /// Registers the events that the descriptor's operations wait for. If that fails, so do the operations.
     fn arm(&mut self, fd: RawFd) {
-        let slot = *self.slot(fd);
-        let wanted = slot.wanted();
-        if wanted == slot.armed {
+        let slot = *self.fd_state(fd);
+        let wanted = slot.wanted_events();
+        if wanted == slot.armed_events {
             return;
         }
-        self.slot(fd).armed = wanted;
+        self.fd_state(fd).armed_events = wanted;
         if wanted != 0 {
             // A disarmed descriptor is still registered, unless it was closed since.
-            let mut result = self.control(libc::EPOLL_CTL_MOD, fd, wanted);
+            let mut result = self.epoll_ctl(libc::EPOLL_CTL_MOD, fd, wanted);
             if result == -libc::ENOENT {
-                result = self.control(libc::EPOLL_CTL_ADD, fd, wanted);
+                result = self.epoll_ctl(libc::EPOLL_CTL_ADD, fd, wanted);
             }
             if result == 0 {
                 return;
@@ -335,31 +337,31 @@ impl Epoll {
             let failed = slot.reader.into_iter().chain(slot.writer);
             self.events
                 .extend(failed.map(|(_, tag)| Event::last(tag, result)));
-            *self.slot(fd) = Slot::default();
+            *self.fd_state(fd) = FdState::default();
         }
-        self.control(libc::EPOLL_CTL_DEL, fd, 0);
+        self.epoll_ctl(libc::EPOLL_CTL_DEL, fd, 0);
     }
 
-    fn control(&self, operation: i32, fd: RawFd, events: u32) -> i32 {
+    fn epoll_ctl(&self, operation: i32, fd: RawFd, events: u32) -> i32 {
         let u64 = fd as u64;
         let mut event = libc::epoll_event { events, u64 };
         // SAFETY: the call only reads `event`.
         let done = unsafe { libc::epoll_ctl(self.epoll.as_raw_fd(), operation, fd, &mut event) };
-        result_of(done as isize)
+        syscall_result(done as isize)
     }
 
-    fn slot(&mut self, fd: RawFd) -> &mut Slot {
+    fn fd_state(&mut self, fd: RawFd) -> &mut FdState {
         let index = fd as usize;
-        if index >= self.slots.len() {
-            self.slots.resize(index + 1, Slot::default());
+        if index >= self.fd_states.len() {
+            self.fd_states.resize(index + 1, FdState::default());
         }
-        &mut self.slots[index]
+        &mut self.fd_states[index]
     }
 }
 
 /// Tries a socket operation with one non-blocking system call. Returns `None` if it would block.
 #[inline]
-fn attempt(fd: RawFd, action: Action) -> Option<i32> {
+fn try_nonblocking(fd: RawFd, action: Action) -> Option<i32> {
     // SAFETY: the submitter of an `Op` keeps its memory valid. The other pointers are null or point to locals.
     let returned = unsafe {
         match action {
@@ -385,7 +387,7 @@ fn attempt(fd: RawFd, action: Action) -> Option<i32> {
             _ => unreachable!("not a single-shot socket operation"),
         }
     };
-    let result = result_of(returned);
+    let result = syscall_result(returned);
     (!matches!(-result, libc::EAGAIN | libc::EINTR)).then_some(result)
 }
 
@@ -401,7 +403,7 @@ fn set_nonblocking(fd: RawFd) {
     }
 }
 
-/// `timeout` must be under a second.
+/// Waits up to `timeout`, which must be under a second, for `fd` to become readable.
 fn is_readable_within(fd: RawFd, timeout: Duration) -> bool {
     let mut watched = libc::pollfd {
         fd,

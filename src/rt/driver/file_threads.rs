@@ -4,11 +4,12 @@ use std::thread::JoinHandle;
 
 use crossbeam::channel::{Receiver, Sender, unbounded};
 
-use super::op::{Action, Event, Op, result_of};
+use super::op::{Action, Event, Op, syscall_result};
 use crate::rt::cpus;
 use crate::rt::park::Doorbell;
 
-/// A write must not wait for another operation's fsync. The log has few of each in flight.
+/// Maximum number of threads per core. There are several, so that a write need not wait for another operation's fsync.
+/// The log has only a few writes and fsyncs in flight.
 const THREADS_MAX: usize = 4;
 
 struct Job(Op, u64);
@@ -18,9 +19,9 @@ unsafe impl Send for Job {}
 
 /// One core's threads, started on demand. Dropping it waits for the operations in flight.
 pub(super) struct FileThreads {
-    jobs: Option<Sender<Job>>,
-    pending: Receiver<Job>,
-    done: (Sender<Event>, Receiver<Event>),
+    job_sender: Option<Sender<Job>>,
+    job_receiver: Receiver<Job>,
+    completions: (Sender<Event>, Receiver<Event>),
     doorbell: Doorbell,
     threads: Vec<JoinHandle<()>>,
     in_flight: usize,
@@ -29,11 +30,11 @@ pub(super) struct FileThreads {
 impl FileThreads {
     pub fn new(doorbell: Doorbell) -> FileThreads {
         // Both queues are bounded by the tasks that await an operation.
-        let (jobs, pending) = unbounded();
+        let (jobs, job_receiver) = unbounded();
         FileThreads {
-            jobs: Some(jobs),
-            pending,
-            done: unbounded(),
+            job_sender: Some(jobs),
+            job_receiver,
+            completions: unbounded(),
             doorbell,
             threads: Vec::new(),
             in_flight: 0,
@@ -47,9 +48,9 @@ impl FileThreads {
             self.add_thread();
         }
         // Neither send can fail, because `self` holds both receivers.
-        match &self.jobs {
+        match &self.job_sender {
             Some(jobs) if !self.threads.is_empty() => drop(jobs.send(Job(op, tag))),
-            _ => drop(self.done.0.send(run(Job(op, tag)))),
+            _ => drop(self.completions.0.send(run(Job(op, tag)))),
         }
     }
 
@@ -57,7 +58,7 @@ impl FileThreads {
     #[inline]
     pub fn reap(&mut self, events: &mut Vec<Event>) {
         while self.in_flight > 0
-            && let Ok(event) = self.done.1.try_recv()
+            && let Ok(event) = self.completions.1.try_recv()
         {
             self.in_flight -= 1;
             events.push(event);
@@ -65,7 +66,7 @@ impl FileThreads {
     }
 
     fn add_thread(&mut self) {
-        let (pending, done) = (self.pending.clone(), self.done.0.clone());
+        let (pending, done) = (self.job_receiver.clone(), self.completions.0.clone());
         let doorbell = self.doorbell.clone();
         let work = move || {
             cpus::unpin();
@@ -81,7 +82,7 @@ impl FileThreads {
 
 impl Drop for FileThreads {
     fn drop(&mut self) {
-        self.jobs = None;
+        self.job_sender = None;
         for thread in self.threads.drain(..) {
             let _ = thread.join();
         }
@@ -114,7 +115,7 @@ fn run(Job(Op { fd, action }, tag): Job) -> Event {
                 _ => unreachable!("not a file operation"),
             }
         };
-        let result = result_of(returned);
+        let result = syscall_result(returned);
         if result != -libc::EINTR {
             return Event::last(tag, result);
         }

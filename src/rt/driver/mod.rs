@@ -16,10 +16,10 @@ pub(super) use buffers::Buffers;
 pub(super) use epoll::Epoll;
 pub(super) use op::{Action, Event, Op};
 pub(super) use operations::{CompletionAction, Operations};
-pub(super) use spin::Spin;
+pub(super) use spin::BusyPoller;
 pub(super) use uring::Uring;
 
-/// The tag of the doorbell's events. No operation has it.
+/// The tag of events from the doorbell, the eventfd that wakes the core. No operation uses this tag.
 const DOORBELL_TAG: u64 = 7 << 56;
 
 pub(super) enum Driver {
@@ -28,7 +28,7 @@ pub(super) enum Driver {
 }
 
 /// An [`Event::result`] as a count, or an error.
-pub(super) fn outcome(result: i32) -> io::Result<usize> {
+pub(super) fn to_io_result(result: i32) -> io::Result<usize> {
     if result < 0 {
         Err(io::Error::from_raw_os_error(-result))
     } else {

@@ -49,7 +49,7 @@ pub(in crate::rt) struct Event {
     /// A count or a descriptor; a negated errno on failure.
     pub result: i32,
     /// More events will follow for this operation.
-    pub more: bool,
+    pub has_more: bool,
     /// The receive buffer that holds the bytes.
     pub buffer: Option<u16>,
 }
@@ -60,14 +60,14 @@ impl Event {
         Event {
             tag,
             result,
-            more: false,
+            has_more: false,
             buffer: None,
         }
     }
 }
 
 /// A system call's return value in the form of [`Event::result`].
-pub(super) fn result_of(returned: isize) -> i32 {
+pub(super) fn syscall_result(returned: isize) -> i32 {
     match returned {
         0.. => returned as i32,
         _ => -std::io::Error::last_os_error()

@@ -18,7 +18,7 @@ pub(in crate::rt) struct Operations {
     /// A file operation has completed since the main task last checked.
     pub file_completed: bool,
     /// Operations to submit at the end of the iteration, with their tags.
-    pub waiting: VecDeque<(Op, u64)>,
+    pub unsubmitted: VecDeque<(Op, u64)>,
 }
 
 struct Operation {
@@ -53,7 +53,7 @@ impl Operations {
                 self.slots.len() as u32 - 1
             }
         };
-        self.waiting.push_back((op, kind | index as u64));
+        self.unsubmitted.push_back((op, kind | index as u64));
         index
     }
 

@@ -17,7 +17,7 @@ const PREEMPTIONS_MAX: i64 = 5;
 const POLLS_PER_CLOCK_READ: u32 = 32;
 
 /// One core's spin limit and event rate. Not `Send`.
-pub(in crate::rt) struct Spin {
+pub(in crate::rt) struct BusyPoller {
     limit: Cell<Duration>,
     should_spin: Cell<bool>,
     evaluated_at: Cell<Instant>,
@@ -27,10 +27,10 @@ pub(in crate::rt) struct Spin {
     preemptions: Cell<i64>,
 }
 
-impl Spin {
-    /// Spinning is disabled until [`Spin::set_limit`] is called.
-    pub fn new() -> Spin {
-        Spin {
+impl BusyPoller {
+    /// Spinning is disabled until [`BusyPoller::set_limit`] is called.
+    pub fn new() -> BusyPoller {
+        BusyPoller {
             limit: Cell::default(),
             should_spin: Cell::default(),
             evaluated_at: Cell::new(Instant::now()),
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn busy_poll_stops_on_work_or_timeout() {
-        let (spin, second) = (Spin::new(), Duration::from_secs(1));
+        let (spin, second) = (BusyPoller::new(), Duration::from_secs(1));
         assert!(!spin.should_spin());
         spin.set_limit(Duration::from_micros(100));
         let polls = Cell::new(0);

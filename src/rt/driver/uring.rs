@@ -7,20 +7,20 @@ use std::time::Duration;
 use io_uring::types::{Fd, FsyncFlags, SubmitArgs, Timespec};
 use io_uring::{IoUring, cqueue, opcode, squeue};
 
-use super::buffers::{BUFFERS, Buffers, GROUP};
+use super::buffers::{BUFFER_COUNT, BUFFER_GROUP_ID, Buffers};
 use super::op::{Action, Event, Op};
-use super::spin::Spin;
+use super::spin::BusyPoller;
 
 /// The submission queue size: how much one iteration can queue before it must enter the kernel.
-const SUBMISSIONS: u32 = 1024;
+const SQ_ENTRIES: u32 = 1024;
 
 /// The completion queue size. Further completions go to the kernel's overflow list.
-const COMPLETIONS: u32 = 8192;
+const CQ_ENTRIES: u32 = 8192;
 
 /// `IORING_ENTER_GETEVENTS`: run deferred task work and post its completions.
 const GETEVENTS: u32 = 1;
 
-/// The kernel repeats a short send as far as it can.
+/// With `MSG_WAITALL`, the kernel itself retries a partial send where it can.
 const SEND_FLAGS: i32 = libc::MSG_NOSIGNAL | libc::MSG_WAITALL;
 
 pub(in crate::rt) struct Uring {
@@ -42,16 +42,23 @@ impl Uring {
             .setup_defer_taskrun()
             .setup_coop_taskrun()
             .setup_taskrun_flag()
-            .setup_cqsize(COMPLETIONS)
-            .build(SUBMISSIONS)?;
+            .setup_cqsize(CQ_ENTRIES)
+            .build(SQ_ENTRIES)?;
         let submitter = ring.submitter();
-        // SAFETY: the address is a page-aligned mapping of `BUFFERS` entries that outlives the ring.
-        unsafe { submitter.register_buf_ring_with_flags(buffers.address(), BUFFERS, GROUP, 0)? };
+        // SAFETY: the address is a page-aligned mapping of `BUFFER_COUNT` entries that outlives the ring.
+        unsafe {
+            submitter.register_buf_ring_with_flags(
+                buffers.ring_address(),
+                BUFFER_COUNT,
+                BUFFER_GROUP_ID,
+                0,
+            )?
+        };
         // A seccomp filter may allow the other two system calls and deny this one.
         // SAFETY: no argument is passed, and nothing is queued.
         match unsafe { submitter.enter::<()>(0, 0, GETEVENTS, None) } {
             Err(error) if !is_transient(&error) => return Err(error),
-            _ => buffers.fill(),
+            _ => buffers.provide_all(),
         }
         Ok(Uring {
             ring,
@@ -64,7 +71,7 @@ impl Uring {
     #[inline(always)]
     pub fn try_push(&mut self, op: Op, tag: u64) -> bool {
         // SAFETY: the submitter of an `Op` keeps its memory valid.
-        unsafe { self.ring.submission().push(&entry(op).user_data(tag)) }.is_ok()
+        unsafe { self.ring.submission().push(&to_sqe(op).user_data(tag)) }.is_ok()
     }
 
     /// Queues `op`.
@@ -83,7 +90,7 @@ impl Uring {
     pub fn enter(
         &mut self,
         sleep: Option<Duration>,
-        spin: &Spin,
+        spin: &BusyPoller,
         mut each: impl FnMut(Event),
     ) -> io::Result<()> {
         self.poll_doorbell();
@@ -96,11 +103,11 @@ impl Uring {
             let event = Event {
                 tag: entry.user_data(),
                 result: entry.result(),
-                more: cqueue::more(entry.flags()),
+                has_more: cqueue::more(entry.flags()),
                 buffer: cqueue::buffer_select(entry.flags()),
             };
             if event.tag == super::DOORBELL_TAG {
-                self.is_doorbell_polled = event.more;
+                self.is_doorbell_polled = event.has_more;
             }
             each(event);
         }
@@ -114,7 +121,7 @@ impl Uring {
     }
 
     /// Usually makes one system call. With `sleep`, waits for a completion, and busy-polls first if that is worthwhile.
-    fn submit_and_wait(&mut self, sleep: Option<Duration>, spin: &Spin) -> io::Result<usize> {
+    fn submit_and_wait(&mut self, sleep: Option<Duration>, spin: &BusyPoller) -> io::Result<usize> {
         let (submitter, mut submissions, mut completed) = self.ring.split();
         // SAFETY: no argument is passed, and the submitter of an `Op` keeps its memory valid.
         let enter = |to_submit| unsafe { submitter.enter::<()>(to_submit, 0, GETEVENTS, None) };
@@ -157,10 +164,10 @@ impl Uring {
 }
 
 #[inline(always)]
-fn entry(Op { fd, action }: Op) -> squeue::Entry {
+fn to_sqe(Op { fd, action }: Op) -> squeue::Entry {
     let fd = Fd(fd);
     match action {
-        Action::ReceiveMulti => opcode::RecvMulti::new(fd, GROUP).build(),
+        Action::ReceiveMulti => opcode::RecvMulti::new(fd, BUFFER_GROUP_ID).build(),
         Action::Cancel(tag) => opcode::AsyncCancel::new(tag).build(),
         Action::Accept(flags) => {
             opcode::Accept::new(fd, std::ptr::null_mut(), std::ptr::null_mut())
@@ -193,7 +200,7 @@ fn entry(Op { fd, action }: Op) -> squeue::Entry {
     }
 }
 
-/// A full completion queue, a timeout or a signal. The next iteration retries.
+/// Whether the error is a full completion queue, a timeout or a signal, after which the next iteration retries.
 fn is_transient(error: &io::Error) -> bool {
     matches!(
         error.raw_os_error(),

@@ -43,7 +43,7 @@ const EPOCH_NS: u64 = 1_800_000_000_000_000_000;
 pub struct Process {
     /// The machine it runs on; 0 for the test driver.
     pub machine: u64,
-    /// Never reused.
+    /// The process id, which is never reused.
     pub number: u64,
 }
 
@@ -91,12 +91,12 @@ pub enum Bug {
 struct World {
     tasks: RefCell<Tasks>,
     timers: RefCell<BTreeMap<(u64, u64), Waker>>,
-    timer_next: Cell<u64>,
+    next_timer_id: Cell<u64>,
     now_ns: Cell<u64>,
     rng_state: Cell<u64>,
     /// The process of the running task.
-    current: Cell<Process>,
-    process_next: Cell<u64>,
+    current_process: Cell<Process>,
+    next_process_id: Cell<u64>,
     /// Offset of each machine's wall clock, in ns.
     clock_offsets: RefCell<BTreeMap<u64, i64>>,
     steps: Cell<u64>,
@@ -115,7 +115,7 @@ fn world() -> &'static World {
     found.expect("only inside of a simulation")
 }
 
-fn active() -> Option<&'static World> {
+fn try_world() -> Option<&'static World> {
     WORLD.try_with(|world| *world.borrow()).ok().flatten()
 }
 
@@ -125,11 +125,11 @@ pub fn run<T: 'static>(seed: u64, future: impl Future<Output = T> + 'static) -> 
     let world: &'static World = Box::leak(Box::new(World {
         tasks: RefCell::default(),
         timers: RefCell::default(),
-        timer_next: Cell::new(0),
+        next_timer_id: Cell::new(0),
         now_ns: Cell::new(1_000_000_000),
         rng_state: Cell::new(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ 0x5EED),
-        current: Cell::default(),
-        process_next: Cell::new(1),
+        current_process: Cell::default(),
+        next_process_id: Cell::new(1),
         clock_offsets: RefCell::default(),
         steps: Cell::new(0),
         bug: Cell::new(None),
@@ -159,7 +159,7 @@ impl World {
         let random = random_u64();
         let next = self.tasks.borrow_mut().take_ready(random);
         let Some(task) = next else {
-            return self.next_timer();
+            return self.advance_to_next_timer();
         };
         self.advance_clock(random % POLL_NS);
         self.poll(task);
@@ -169,7 +169,7 @@ impl World {
     /// Polls a task once, as its process. The caller may be another task.
     fn poll(&self, (id, process, mut future, waker): Runnable) {
         self.steps.set(self.steps.get() + 1);
-        let caller = self.current.replace(process);
+        let caller = self.current_process.replace(process);
         let polled = future.as_mut().poll(&mut Context::from_waker(&waker));
         if polled.is_pending() {
             let dead = self.tasks.borrow_mut().put_back(id, future);
@@ -178,7 +178,7 @@ impl World {
             self.tasks.borrow_mut().remove(id);
             drop(future);
         }
-        self.current.set(caller);
+        self.current_process.set(caller);
     }
 
     fn advance_clock(&self, ns: u64) {
@@ -186,7 +186,7 @@ impl World {
         CLOCK_NS.set(Some(self.now_ns.get()));
     }
 
-    fn next_timer(&self) {
+    fn advance_to_next_timer(&self) {
         let first = self.timers.borrow().keys().next().copied();
         let (at, _) = first.expect("a simulation in which nothing can happen any more");
         self.advance_clock(at.saturating_sub(self.now_ns.get()));
@@ -224,8 +224,8 @@ impl World {
 /// Starts a task of the running process. As with both real executors, a node's task runs until it first waits
 /// before this returns. The simulation's own tasks are queued.
 pub fn spawn(future: impl Future<Output = ()> + 'static) {
-    let Some(world) = active() else { return };
-    let process = world.current.get();
+    let Some(world) = try_world() else { return };
+    let process = world.current_process.get();
     if process == Process::default() || !world.tasks.borrow().is_running(process) {
         return spawn_in(process, future);
     }
@@ -236,8 +236,8 @@ pub fn spawn(future: impl Future<Output = ()> + 'static) {
 /// Starts a process on `machine` with `future` as its first task.
 pub fn start_process(machine: u64, future: impl Future<Output = ()> + 'static) -> Process {
     let world = world();
-    let number = world.process_next.get();
-    world.process_next.set(number + 1);
+    let number = world.next_process_id.get();
+    world.next_process_id.set(number + 1);
     let process = Process { machine, number };
     spawn_in(process, future);
     process
@@ -264,15 +264,16 @@ pub fn resume(process: Process) {
 pub fn kill(process: Process, machine_crash: bool) {
     let world = world();
     let dead = world.tasks.borrow_mut().kill(process);
-    // Before dropping the tasks, so that their destructors cannot send anything from a crashed machine.
+    // Handle the sockets before dropping the tasks, so that their destructors cannot send anything from a crashed
+    // machine.
     net::process_ended(process, machine_crash);
     drop(dead);
 }
 
 /// The process of the running task.
 pub fn current() -> Process {
-    active()
-        .map(|world| world.current.get())
+    try_world()
+        .map(|world| world.current_process.get())
         .unwrap_or_default()
 }
 
@@ -284,9 +285,10 @@ pub fn now_ns() -> Option<u64> {
 /// The wall clock of the running task's machine, in Unix ns. `None` outside a simulation.
 pub fn clock_ns() -> Option<u64> {
     let now_ns = now_ns()?;
-    let world = active()?;
+    let world = try_world()?;
     let offset = world.clock_offsets.try_borrow().ok();
-    let offset = offset.and_then(|clocks| clocks.get(&world.current.get().machine).copied());
+    let offset =
+        offset.and_then(|clocks| clocks.get(&world.current_process.get().machine).copied());
     Some((EPOCH_NS + now_ns).saturating_add_signed(offset.unwrap_or(0)))
 }
 
@@ -303,7 +305,7 @@ pub fn steps() -> u64 {
 
 /// The next number of the seeded generator, which also backs `getrandom`. 0 outside a simulation.
 pub fn random_u64() -> u64 {
-    let Some(world) = active() else { return 0 };
+    let Some(world) = try_world() else { return 0 };
     let state = world.rng_state.get().wrapping_add(0x9E37_79B9_7F4A_7C15);
     world.rng_state.set(state);
     let mut z = state;
@@ -324,7 +326,7 @@ pub fn plant_bug(bug: Option<Bug>) {
 
 /// Whether `bug` is planted.
 pub fn has_bug(bug: Bug) -> bool {
-    active().is_some_and(|world| world.bug.get() == Some(bug))
+    try_world().is_some_and(|world| world.bug.get() == Some(bug))
 }
 
 /// A timer future on the virtual clock.
@@ -356,7 +358,7 @@ impl Future for Sleep {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        let Some(world) = active() else {
+        let Some(world) = try_world() else {
             return Poll::Pending;
         };
         if world.now_ns.get() >= self.until_ns {
@@ -365,8 +367,8 @@ impl Future for Sleep {
         let number = match self.timer {
             Some((_, number)) => number,
             None => {
-                let number = world.timer_next.get();
-                world.timer_next.set(number + 1);
+                let number = world.next_timer_id.get();
+                world.next_timer_id.set(number + 1);
                 number
             }
         };
@@ -382,7 +384,7 @@ impl Future for Sleep {
 
 impl Drop for Sleep {
     fn drop(&mut self) {
-        if let (Some(key), Some(world)) = (self.timer, active()) {
+        if let (Some(key), Some(world)) = (self.timer, try_world()) {
             let waker = world.timers.borrow_mut().remove(&key);
             drop(waker);
         }

@@ -47,11 +47,11 @@ impl Default for NetLink {
 /// The network of a simulation.
 #[derive(Default)]
 pub(super) struct Net {
-    listeners: RefCell<BTreeMap<SocketAddr, Rc<Port>>>,
+    listeners: RefCell<BTreeMap<SocketAddr, Rc<ListenerState>>>,
     links: RefCell<BTreeMap<(u64, u64), NetLink>>,
     pipes: RefCell<Vec<std::rc::Weak<Pipe>>>,
     /// Machines that are out of descriptors.
-    exhausted: RefCell<BTreeSet<u64>>,
+    out_of_descriptors: RefCell<BTreeSet<u64>>,
 }
 
 impl Net {
@@ -61,7 +61,7 @@ impl Net {
     }
 }
 
-struct Port {
+struct ListenerState {
     owner: Process,
     backlog: RefCell<VecDeque<Stream>>,
     acceptor: RefCell<Option<Waker>>,
@@ -158,14 +158,14 @@ pub fn net_link(from: u64, to: u64) -> NetLink {
 /// Changes the link from one machine to another.
 pub fn set_net_link(from: u64, to: u64, link: NetLink) {
     world().net.links.borrow_mut().insert((from, to), link);
-    for pipe in pipes(|pipe| pipe.from.machine == from && pipe.to.machine == to) {
+    for pipe in matching_pipes(|pipe| pipe.from.machine == from && pipe.to.machine == to) {
         pipe.wake();
     }
 }
 
 /// While set, `connect` and `accept` on `machine` fail with `EMFILE`, without waiting.
 pub fn set_out_of_descriptors(machine: u64, is_out: bool) {
-    let mut exhausted = world().net.exhausted.borrow_mut();
+    let mut exhausted = world().net.out_of_descriptors.borrow_mut();
     match is_out {
         true => exhausted.insert(machine),
         false => exhausted.remove(&machine),
@@ -173,7 +173,12 @@ pub fn set_out_of_descriptors(machine: u64, is_out: bool) {
 }
 
 fn check_descriptors() -> io::Result<()> {
-    match world().net.exhausted.borrow().contains(&current().machine) {
+    match world()
+        .net
+        .out_of_descriptors
+        .borrow()
+        .contains(&current().machine)
+    {
         true => Err(io::Error::from_raw_os_error(libc::EMFILE)),
         false => Ok(()),
     }
@@ -185,17 +190,17 @@ pub fn reset_between(one: u64, other: u64) {
         let (from, to) = (pipe.from.machine, pipe.to.machine);
         (from, to) == (one, other) || (from, to) == (other, one)
     };
-    for pipe in pipes(between) {
+    for pipe in matching_pipes(between) {
         pipe.abort();
     }
 }
 
 /// Resets the half-open connections of a crashed machine that has restarted.
 pub fn machine_restarted(machine: u64) {
-    for pipe in pipes(|pipe| pipe.half_open.get() && pipe.to.machine == machine) {
+    for pipe in matching_pipes(|pipe| pipe.half_open.get() && pipe.to.machine == machine) {
         pipe.abort();
     }
-    for pipe in pipes(|pipe| pipe.half_open.get() && pipe.from.machine == machine) {
+    for pipe in matching_pipes(|pipe| pipe.half_open.get() && pipe.from.machine == machine) {
         pipe.abort();
     }
 }
@@ -210,7 +215,7 @@ pub(super) fn process_ended(process: Process, machine_crash: bool) {
         ended
     };
     drop(ports);
-    for pipe in pipes(|pipe| pipe.from == process || pipe.to == process) {
+    for pipe in matching_pipes(|pipe| pipe.from == process || pipe.to == process) {
         if machine_crash {
             pipe.half_open.set(true);
         } else if pipe.from == process {
@@ -221,7 +226,7 @@ pub(super) fn process_ended(process: Process, machine_crash: bool) {
     }
 }
 
-fn pipes(select: impl Fn(&Pipe) -> bool) -> Vec<Rc<Pipe>> {
+fn matching_pipes(select: impl Fn(&Pipe) -> bool) -> Vec<Rc<Pipe>> {
     let pipes = world().net.pipes.borrow();
     let alive = pipes.iter().filter_map(std::rc::Weak::upgrade);
     alive.filter(|pipe| select(pipe)).collect()
@@ -240,7 +245,7 @@ struct StreamInner {
 
 impl Drop for StreamInner {
     fn drop(&mut self) {
-        if super::active().is_some() {
+        if super::try_world().is_some() {
             self.close();
         }
     }
@@ -454,7 +459,7 @@ async fn sleep_exact(ns: u64) {
 
 /// A socket that peers connect to. Clones share it.
 #[derive(Clone)]
-pub struct Listener(SocketAddr, Rc<Port>);
+pub struct Listener(SocketAddr, Rc<ListenerState>);
 
 impl Listener {
     /// # Errors
@@ -464,7 +469,7 @@ impl Listener {
         if listeners.contains_key(&address) {
             return Err(io::ErrorKind::AddrInUse.into());
         }
-        let port = Rc::new(Port {
+        let port = Rc::new(ListenerState {
             owner: current(),
             backlog: RefCell::default(),
             acceptor: RefCell::new(None),
@@ -487,7 +492,7 @@ impl Listener {
     }
 
     /// # Errors
-    /// Once it was closed.
+    /// Fails once the listener is closed.
     pub async fn accept(&self) -> io::Result<Stream> {
         poll_fn(|context| {
             if self.1.closed.get() {

@@ -13,10 +13,10 @@ use futures::task::AtomicWaker;
 
 /// A handle with which other cores wake a core.
 #[derive(Clone)]
-pub struct Doorbell(Arc<Bell>);
+pub struct Doorbell(Arc<DoorbellState>);
 
 #[derive(Default)]
-struct Bell {
+struct DoorbellState {
     rung: AtomicBool,
     waker: AtomicWaker,
 }
@@ -33,7 +33,7 @@ impl Doorbell {
         self.0.waker.wake();
     }
 
-    /// Only rings: a simulation has no other threads.
+    /// Only wakes the core, because a simulation has no other threads.
     pub(in crate::rt) fn wake_task(&self, _number: u64) {
         self.ring();
     }

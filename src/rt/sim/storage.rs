@@ -39,29 +39,29 @@ impl Device {
         found.copied().unwrap_or_default()
     }
 
-    /// Waits until it is neither stalled nor full.
+    /// Waits until the device is neither stalled nor full.
     pub async fn healthy(self) {
         while self.health() != Health::Healthy {
-            recheck().await;
+            poll_delay().await;
         }
     }
 
-    /// Waits while it is stalled.
+    /// Waits while the device is stalled.
     ///
     /// # Errors
-    /// If it is full.
+    /// Fails if the device is full.
     pub async fn writable(self) -> io::Result<()> {
         loop {
             match self.health() {
                 Health::Healthy => return Ok(()),
-                Health::Stalled => recheck().await,
+                Health::Stalled => poll_delay().await,
                 Health::Full => return Err(io::ErrorKind::StorageFull.into()),
             }
         }
     }
 }
 
-/// Random, so that devices which recover together complete in any order.
-fn recheck() -> Sleep {
+/// Sleeps for a random time, so that devices which recover together complete in any order.
+fn poll_delay() -> Sleep {
     Sleep::new(Duration::from_micros(1000 + below(20_000)))
 }

@@ -18,9 +18,9 @@ pub(super) type Runnable = (u64, Process, Task, Waker);
 #[derive(Default)]
 pub(super) struct Tasks {
     /// The future is `None` while the task is being polled.
-    all: BTreeMap<u64, (Process, Option<Task>)>,
+    by_id: BTreeMap<u64, (Process, Option<Task>)>,
     next_id: u64,
-    dead: BTreeSet<Process>,
+    dead_processes: BTreeSet<Process>,
     /// Suspended processes, with their tasks that were woken meanwhile.
     suspended: BTreeMap<Process, BTreeSet<u64>>,
 }
@@ -51,26 +51,26 @@ impl Wake for TaskWaker {
 impl Tasks {
     /// Adds a task, or returns it if its process is dead.
     pub fn add(&mut self, process: Process, task: Task) -> Option<Task> {
-        if self.dead.contains(&process) {
+        if self.dead_processes.contains(&process) {
             return Some(task);
         }
         let id = self.next_id;
         self.next_id += 1;
-        self.all.insert(id, (process, Some(task)));
+        self.by_id.insert(id, (process, Some(task)));
         READY.with(|ready| ready.borrow_mut().push(id));
         None
     }
 
     /// Whether `process` is neither dead nor suspended.
     pub fn is_running(&self, process: Process) -> bool {
-        !self.dead.contains(&process) && !self.suspended.contains_key(&process)
+        !self.dead_processes.contains(&process) && !self.suspended.contains_key(&process)
     }
 
     /// Adds a task that the caller polls at once.
     pub fn start(&mut self, process: Process, task: Task) -> Runnable {
         let id = self.next_id;
         self.next_id += 1;
-        self.all.insert(id, (process, None));
+        self.by_id.insert(id, (process, None));
         (id, process, task, Waker::from(Arc::new(TaskWaker(id))))
     }
 
@@ -88,7 +88,7 @@ impl Tasks {
                 };
                 Some(ready.remove(index))
             })?;
-            let Some((process, task)) = self.all.get_mut(&id) else {
+            let Some((process, task)) = self.by_id.get_mut(&id) else {
                 continue;
             };
             if let Some(woken) = self.suspended.get_mut(process) {
@@ -102,7 +102,7 @@ impl Tasks {
 
     /// Stores a task again after a poll, or returns it if its process was killed meanwhile.
     pub fn put_back(&mut self, id: u64, task: Task) -> Option<Task> {
-        match self.all.get_mut(&id) {
+        match self.by_id.get_mut(&id) {
             Some((_, entry)) => {
                 *entry = Some(task);
                 None
@@ -121,25 +121,25 @@ impl Tasks {
     }
 
     pub fn remove(&mut self, id: u64) {
-        self.all.remove(&id);
+        self.by_id.remove(&id);
     }
 
     /// Removes all tasks of a process, and keeps it from starting new ones.
     pub fn kill(&mut self, process: Process) -> Vec<Task> {
-        self.dead.insert(process);
+        self.dead_processes.insert(process);
         let ids: Vec<u64> = self
-            .all
+            .by_id
             .iter()
             .filter(|(_, (owner, _))| *owner == process)
             .map(|(id, _)| *id)
             .collect();
-        let taken = ids.iter().filter_map(|id| self.all.remove(id)?.1);
+        let taken = ids.iter().filter_map(|id| self.by_id.remove(id)?.1);
         taken.collect()
     }
 
     pub fn take_all(&mut self) -> Vec<Task> {
         READY.with(|ready| ready.borrow_mut().clear());
-        std::mem::take(&mut self.all)
+        std::mem::take(&mut self.by_id)
             .into_values()
             .filter_map(|(_, task)| task)
             .collect()

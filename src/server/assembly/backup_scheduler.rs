@@ -16,9 +16,9 @@ use crate::base::config::{BackupPlan, Config};
 use crate::base::metrics::BackupInfo;
 use crate::base::slot::SlotRange;
 use crate::base::sync::{Mutex, unpoisoned};
-use crate::psync::{FORMING, Pipe, PipeReader};
+use crate::psync::{GROUPS_FORMING_ERROR, Pipe, PipeReader};
 use crate::raft::NOTHING_APPLIED;
-use crate::storage::backup_store::{self, Copied, Location, StoredBackup};
+use crate::storage::backup_store::{self, CopyStats, Location, StoredBackup};
 
 /// The delay before a failed backup is retried.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
@@ -27,7 +27,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(60);
 const TAKEOVER_DELAY_MAX_S: u64 = 3600;
 
 /// How often a follower checks for another node's backup, in seconds.
-const POLL_S: u64 = 60;
+const FOLLOWER_POLL_S: u64 = 60;
 
 /// The channel on which the Raft core returns a snapshot.
 pub(crate) type SnapshotRequest = Sender<Result<Pipe, String>>;
@@ -50,7 +50,7 @@ struct State {
     has_ended: bool,
 }
 
-/// What is backed up, and how. A change ends the thread's pause.
+/// The backup settings and the slots to back up. Any change wakes the thread.
 #[derive(PartialEq, Eq)]
 struct Job {
     plan: BackupPlan,
@@ -61,9 +61,9 @@ struct Job {
 
 /// The last period whose backup was left to another node, and when this node takes over. Unix seconds.
 #[derive(Default)]
-struct Deferred {
-    period_s: u64,
-    until_s: u64,
+struct TakeoverTimer {
+    period_start_s: u64,
+    takeover_at_s: u64,
 }
 
 impl BackupScheduler {
@@ -76,14 +76,15 @@ impl BackupScheduler {
         }
     }
 
-    /// Raft core: updates the leadership and the group's slots. Returns the pending snapshot request, if any.
+    /// Updates the leadership and the group's slots, and returns the pending snapshot request, if any. Called by the
+    /// Raft core.
     pub fn update(&self, is_leader: bool, slots: SlotRange) -> Option<SnapshotRequest> {
         let mut state = self.state.lock();
         if std::mem::replace(&mut state.is_leader, is_leader) != is_leader {
             self.changed.notify_all();
         }
         if state.slots != slots {
-            // A waiting request is for the location of the old slots.
+            // Drop a pending request, because it was made for the old slots.
             (state.slots, state.request) = (slots, None);
             self.changed.notify_all();
         }
@@ -100,7 +101,7 @@ impl BackupScheduler {
     }
 
     /// Stops the thread, when the node has stopped.
-    pub fn end(&self) {
+    pub fn stop(&self) {
         let mut state = self.state.lock();
         (state.has_ended, state.request) = (true, None);
         self.changed.notify_all();
@@ -121,9 +122,9 @@ impl BackupScheduler {
 
     fn run(&self) {
         let (mut last_job, mut pause) = (None, Duration::ZERO);
-        let mut deferred = Deferred::default();
-        while let Some(job) = self.await_time(last_job.as_ref(), pause) {
-            let result = self.step(&job, &mut deferred);
+        let mut deferred = TakeoverTimer::default();
+        while let Some(job) = self.await_job(last_job.as_ref(), pause) {
+            let result = self.back_up_if_due(&job, &mut deferred);
             let mut state = self.state.lock();
             state.info.is_running = false;
             pause = match result {
@@ -133,7 +134,7 @@ impl BackupScheduler {
                 // The node is stopping, so this is not a failure.
                 Err(_) if state.has_ended => return,
                 // The cluster is still forming.
-                Err(error) if error.contains(NOTHING_APPLIED) || error == FORMING => {
+                Err(error) if error.contains(NOTHING_APPLIED) || error == GROUPS_FORMING_ERROR => {
                     Duration::from_secs(1)
                 }
                 Err(error) => {
@@ -149,7 +150,7 @@ impl BackupScheduler {
     }
 
     /// Waits for `pause`, or until the job changes. `None` if the node is stopping or backups are off.
-    fn await_time(&self, last_job: Option<&Job>, pause: Duration) -> Option<Job> {
+    fn await_job(&self, last_job: Option<&Job>, pause: Duration) -> Option<Job> {
         let started = Instant::now();
         let mut state = self.state.lock();
         loop {
@@ -171,30 +172,32 @@ impl BackupScheduler {
     }
 
     /// Makes a backup if one is due. Returns the time until the next check.
-    fn step(&self, job: &Job, deferred: &mut Deferred) -> Result<Duration, String> {
+    fn back_up_if_due(&self, job: &Job, deferred: &mut TakeoverTimer) -> Result<Duration, String> {
         let Job { plan, slots, .. } = job;
         let root = Location::parse(&plan.destination)?;
-        let location = root.of_group(*slots);
+        let location = root.for_group(*slots);
         let now_s = clock::now_ms() / 1000;
         let start_s = now_s - now_s % plan.interval_s;
         let next = Duration::from_secs(start_s + plan.interval_s - now_s);
-        let stored = location.dated()?;
-        let newest = self.observe(&stored, now_s, start_s + plan.interval_s);
+        let stored = location.list_dated_backups()?;
+        let newest = self.update_status(&stored, now_s, start_s + plan.interval_s);
         if newest.is_some_and(|newest| newest.started_s >= start_s) {
             self.state.lock().info.error = None;
             return Ok(next);
         }
-        if deferred.period_s != start_s {
+        if deferred.period_start_s != start_s {
             let delay_s = (plan.interval_s / 4).min(TAKEOVER_DELAY_MAX_S);
             // Jitter, so that the followers do not all take over at once.
             let wait_s = delay_s / 2 + rand::random::<u64>() % (delay_s / 2 + 1);
-            (deferred.period_s, deferred.until_s) = (start_s, now_s + wait_s);
+            (deferred.period_start_s, deferred.takeover_at_s) = (start_s, now_s + wait_s);
         }
-        if !self.state.lock().is_leader && now_s < deferred.until_s {
-            return Ok(Duration::from_secs(POLL_S.min(deferred.until_s - now_s)));
+        if !self.state.lock().is_leader && now_s < deferred.takeover_at_s {
+            return Ok(Duration::from_secs(
+                FOLLOWER_POLL_S.min(deferred.takeover_at_s - now_s),
+            ));
         }
-        let name = backup_store::name(now_s);
-        let copied = self.copy(&location, &name, *slots)?;
+        let name = backup_store::backup_file_name(now_s);
+        let copied = self.write_backup(&location, &name, *slots)?;
         tracing::info!("backup {}: {copied}", location.path(&name).display());
         let mut state = self.state.lock();
         state.info.last_ms = clock::now_ms();
@@ -206,36 +209,42 @@ impl BackupScheduler {
         Ok(Duration::ZERO)
     }
 
-    /// Records what the location holds, also from before a restart or from other nodes. Returns the newest backup
-    /// that is dated before the end of this period, and not in the future.
-    fn observe<'s>(
+    /// Updates the status from the stored backups, including those from before a restart or from other nodes. Returns
+    /// the newest backup that is dated before `end_s`, the end of this period, and not in the future.
+    fn update_status<'s>(
         &self,
         stored: &'s [StoredBackup],
         now_s: u64,
         end_s: u64,
     ) -> Option<&'s StoredBackup> {
-        let (future, past): (Vec<_>, Vec<_>) = stored.iter().partition(|one| one.is_future(now_s));
+        let (future, past): (Vec<_>, Vec<_>) =
+            stored.iter().partition(|backup| backup.is_future(now_s));
         let info = &mut self.state.lock().info;
         let reported = std::mem::replace(&mut info.future_files, future.len() as u64);
         if let Some(latest) = future.last().filter(|_| info.future_files > reported) {
             tracing::warn!(
                 "backup {} is dated in the future, so the schedule and backup-keep ignore it: check the \
                  clocks, then rename or delete it",
-                backup_store::name(latest.started_s)
+                backup_store::backup_file_name(latest.started_s)
             );
         }
         if info.last_ms / 1000 > now_s {
             // The clock was set back.
             (info.last_ms, info.last_bytes) = (0, 0);
         }
-        let newest = past.into_iter().rfind(|one| one.started_s < end_s)?;
+        let newest = past.into_iter().rfind(|backup| backup.started_s < end_s)?;
         if newest.started_s * 1000 > info.last_ms {
             (info.last_ms, info.last_bytes) = (newest.started_s * 1000, newest.bytes);
         }
         Some(newest)
     }
 
-    fn copy(&self, location: &Location, name: &str, slots: SlotRange) -> Result<Copied, String> {
+    fn write_backup(
+        &self,
+        location: &Location,
+        name: &str,
+        slots: SlotRange,
+    ) -> Result<CopyStats, String> {
         let (request, response) = bounded(1);
         let mut state = self.state.lock();
         if state.has_ended || state.slots != slots {
@@ -265,7 +274,7 @@ mod tests {
             (1050, 1060, 1000, 1),
             (1050, 86_400, 1100, 1),
         ] {
-            let newest = scheduler.observe(&stored, now_s, end_s).unwrap();
+            let newest = scheduler.update_status(&stored, now_s, end_s).unwrap();
             let info = &scheduler.state.lock().info;
             assert_eq!(
                 (newest.started_s, info.last_ms),

@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use crate::base::config::{Config, Name};
 use crate::base::metrics::{BackupInfo, Counters};
-use crate::client::{Client, ClientView, Clients, SourceLinkStatus, Wait};
+use crate::client::{Client, ClientView, Clients, SourceLinkStatus, WaitHandle};
 use crate::data::acl::{User, Users};
-use crate::node::{Engine, Front};
+use crate::node::{Engine, Frontend};
 use crate::rt::{Completion, Ring};
-use crate::server::inprocess::{CALL, CallSlots};
+use crate::server::inprocess::{CALL_ID_BIT, CallSlots};
 use crate::server::socket::Connections;
 
 use super::lifecycle::Lifecycle;
@@ -22,21 +22,21 @@ pub(crate) struct Fronts {
     pub connections: Connections,
     pub calls: CallSlots,
     /// Only on the Raft core. It is dropped last, after every call has its reply.
-    pub publisher: Option<Publisher>,
+    pub state_publisher: Option<StatePublisher>,
     /// Notified on this core's first tick.
-    pub starting: Option<Arc<Lifecycle>>,
+    pub startup_notifier: Option<Arc<Lifecycle>>,
 }
 
 /// Keeps the [`NodeState`] current: on every tick, and at once when the role or the users change.
-pub(crate) struct Publisher {
+pub(crate) struct StatePublisher {
     state: Arc<NodeState>,
     users: Arc<Users>,
     is_open: bool,
 }
 
-impl Publisher {
-    pub fn new(state: Arc<NodeState>) -> Publisher {
-        Publisher {
+impl StatePublisher {
+    pub fn new(state: Arc<NodeState>) -> StatePublisher {
+        StatePublisher {
             state,
             users: Arc::default(),
             is_open: false,
@@ -44,7 +44,8 @@ impl Publisher {
     }
 
     fn is_stale(&self, engine: &Engine) -> bool {
-        self.state.is_leader() != engine.leads() || !Arc::ptr_eq(&self.users, engine.users())
+        self.state.is_leader() != engine.is_leader_with_quorum()
+            || !Arc::ptr_eq(&self.users, engine.users())
     }
 
     fn publish(&mut self, engine: &Engine) {
@@ -53,39 +54,39 @@ impl Publisher {
     }
 }
 
-impl Drop for Publisher {
+impl Drop for StatePublisher {
     fn drop(&mut self) {
-        self.state.end();
+        self.state.mark_stopped();
     }
 }
 
 impl Clients for Fronts {
     #[inline]
     fn client(&mut self, id: u64) -> Option<&mut Client> {
-        match id & CALL {
+        match id & CALL_ID_BIT {
             0 => self.connections.client(id),
             _ => self.calls.client(id),
         }
     }
 
-    fn each(&mut self, visit: &mut dyn FnMut(ClientView<'_>)) {
-        self.connections.each(visit);
-        self.calls.each(visit);
+    fn for_each(&mut self, visit: &mut dyn FnMut(ClientView<'_>)) {
+        self.connections.for_each(visit);
+        self.calls.for_each(visit);
     }
 
-    fn count(&self, counters: &mut Counters) {
-        self.connections.count(counters);
-        self.calls.count(counters);
+    fn add_counters(&self, counters: &mut Counters) {
+        self.connections.add_counters(counters);
+        self.calls.add_counters(counters);
     }
 
     fn kill(&mut self, id: u64) {
-        match id & CALL {
+        match id & CALL_ID_BIT {
             0 => self.connections.kill(id),
             _ => self.calls.kill(id),
         }
     }
 
-    fn take_cancelled_waits(&mut self) -> Vec<Wait> {
+    fn take_cancelled_waits(&mut self) -> Vec<WaitHandle> {
         let mut waits = self.connections.take_cancelled_waits();
         waits.append(&mut self.calls.take_cancelled_waits());
         waits
@@ -93,7 +94,7 @@ impl Clients for Fronts {
 
     #[inline]
     fn push_target(&mut self, id: u64, bytes: usize) -> Option<&mut Client> {
-        match id & CALL {
+        match id & CALL_ID_BIT {
             0 => self.connections.push_target(id, bytes),
             // In-process calls receive no push messages.
             _ => None,
@@ -109,27 +110,27 @@ impl Clients for Fronts {
     }
 
     fn background_status(&self) -> (Option<SourceLinkStatus>, Option<BackupInfo>) {
-        let Some(Publisher { state, .. }) = &self.publisher else {
+        let Some(StatePublisher { state, .. }) = &self.state_publisher else {
             return (None, None);
         };
         // Only the leader replicates from a source.
-        let report = state.is_leader().then(|| state.replicaof.report());
+        let report = state.is_leader().then(|| state.replicaof.link_status());
         (report, state.backups.info())
     }
 
     fn configure(&mut self, config: &Config, names: &[Name]) {
         self.connections.configure(config, names);
-        if let Some(publisher) = &self.publisher {
+        if let Some(publisher) = &self.state_publisher {
             publisher.state.configure(config);
         }
     }
 }
 
-impl Front for Fronts {
+impl Frontend for Fronts {
     fn open(&mut self, ring: &Ring) {
         self.connections.open(ring);
         self.calls.open(ring);
-        if let Some(publisher) = &mut self.publisher {
+        if let Some(publisher) = &mut self.state_publisher {
             publisher.is_open = true;
         }
     }
@@ -142,7 +143,7 @@ impl Front for Fronts {
 
     fn resume(&mut self, ring: &Ring, engine: &mut Engine) -> bool {
         let resumed = self.connections.resume(ring, engine);
-        if let Some(publisher) = &mut self.publisher
+        if let Some(publisher) = &mut self.state_publisher
             && publisher.is_open
             && publisher.is_stale(engine)
         {
@@ -162,11 +163,11 @@ impl Front for Fronts {
 
     fn tick(&mut self, ring: &Ring, engine: &mut Engine) {
         self.connections.tick(ring, engine);
-        if let Some(publisher) = &mut self.publisher {
+        if let Some(publisher) = &mut self.state_publisher {
             publisher.publish(engine);
         }
         self.calls.tick(ring, engine);
-        if let Some(lifecycle) = self.starting.take() {
+        if let Some(lifecycle) = self.startup_notifier.take() {
             lifecycle.core_started();
         }
     }

@@ -20,10 +20,10 @@ struct State {
     /// Cores that have completed their first iteration.
     cores_started: usize,
     /// The node's result once it has stopped, with any error as text.
-    ended: Option<Result<(), String>>,
-    /// The wakers of pending [`Ending`] futures, by their numbers.
-    waiting: Vec<(u64, Waker)>,
-    waiting_next: u64,
+    exit_result: Option<Result<(), String>>,
+    /// The wakers of pending [`Ending`] futures, each with its waiter id.
+    waiters: Vec<(u64, Waker)>,
+    last_waiter_id: u64,
 }
 
 impl Lifecycle {
@@ -40,7 +40,7 @@ impl Lifecycle {
     pub fn wait_started(&self, cores: usize) -> Result<(), Fatal> {
         let mut state = self.state.lock();
         loop {
-            match &state.ended {
+            match &state.exit_result {
                 Some(Err(error)) => return Err(Fatal::Setup(error.clone())),
                 Some(Ok(())) => return Err(Fatal::Setup("the node was stopped".into())),
                 None if state.cores_started == cores => return Ok(()),
@@ -54,16 +54,16 @@ impl Lifecycle {
     /// Records that the node has stopped, and wakes all waiters.
     pub fn end(&self, result: Result<(), String>) {
         let mut state = self.state.lock();
-        state.ended = Some(result);
-        let waiting = std::mem::take(&mut state.waiting);
+        state.exit_result = Some(result);
+        let waiting = std::mem::take(&mut state.waiters);
         drop(state);
         self.changed.notify_all();
         waiting.into_iter().for_each(|(_, waker)| waker.wake());
     }
 
     /// The node's result, if it has stopped.
-    pub fn ended(&self) -> Option<Result<(), Error>> {
-        let ended = self.state.lock().ended.clone();
+    pub fn exit_result(&self) -> Option<Result<(), Error>> {
+        let ended = self.state.lock().exit_result.clone();
         ended.map(|result| result.map_err(Error::Stopped))
     }
 }
@@ -78,14 +78,14 @@ impl Lifecycle {
 /// Dropping the future does not affect the node.
 pub struct Ending {
     lifecycle: Arc<Lifecycle>,
-    number: Option<u64>,
+    waiter_id: Option<u64>,
 }
 
 impl Ending {
-    pub(crate) fn of(lifecycle: Arc<Lifecycle>) -> Ending {
+    pub(crate) fn new(lifecycle: Arc<Lifecycle>) -> Ending {
         Ending {
             lifecycle,
-            number: None,
+            waiter_id: None,
         }
     }
 
@@ -104,17 +104,21 @@ impl Future for Ending {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let lifecycle = self.lifecycle.clone();
         let mut state = lifecycle.state.lock();
-        if let Some(result) = state.ended.clone() {
+        if let Some(result) = state.exit_result.clone() {
             return Poll::Ready(result.map_err(Error::Stopped));
         }
-        let number = *self.number.get_or_insert_with(|| {
-            state.waiting_next += 1;
-            state.waiting_next
+        let waiter_id = *self.waiter_id.get_or_insert_with(|| {
+            state.last_waiter_id += 1;
+            state.last_waiter_id
         });
         let waker = context.waker().clone();
-        match state.waiting.iter_mut().find(|(other, _)| *other == number) {
+        match state
+            .waiters
+            .iter_mut()
+            .find(|(other, _)| *other == waiter_id)
+        {
             Some((_, known)) => *known = waker,
-            None => state.waiting.push((number, waker)),
+            None => state.waiters.push((waiter_id, waker)),
         }
         Poll::Pending
     }
@@ -122,9 +126,9 @@ impl Future for Ending {
 
 impl Drop for Ending {
     fn drop(&mut self) {
-        if let Some(number) = self.number {
+        if let Some(waiter_id) = self.waiter_id {
             let mut state = self.lifecycle.state.lock();
-            state.waiting.retain(|(other, _)| *other != number);
+            state.waiters.retain(|(other, _)| *other != waiter_id);
         }
     }
 }

@@ -66,10 +66,10 @@ impl Default for NodeState {
 }
 
 impl NodeState {
-    /// Publishes the Raft core's state, and hands the backup scheduler a snapshot if it waits for one
-    /// and the node `serves`.
-    pub fn publish(&self, engine: &Engine, serves: bool) {
-        let is_leader = engine.leads();
+    /// Publishes the Raft core's state. If the node `is_serving`, also starts any snapshot that the backup scheduler
+    /// has requested.
+    pub fn publish(&self, engine: &Engine, is_serving: bool) {
+        let is_leader = engine.is_leader_with_quorum();
         self.users.lock().clone_from(engine.users());
         self.is_loading
             .store(engine.is_loading(), Ordering::Release);
@@ -78,11 +78,11 @@ impl NodeState {
         }
         *self.slots.lock() = (engine.slots(), engine.is_changing_group());
         self.is_leader.store(is_leader, Ordering::Release);
-        self.wake();
+        self.wake_watchers();
         self.replicaof
             .update(is_leader, engine.source(), engine.cluster_version());
-        let serves = serves && engine.slots().count() > 0;
-        if serves && let Some(request) = self.backups.update(is_leader, engine.slots()) {
+        let is_serving = is_serving && engine.slots().count() > 0;
+        if is_serving && let Some(request) = self.backups.update(is_leader, engine.slots()) {
             // The send fails only if the scheduler has ended.
             engine.back_up(move |pipe| drop(request.send(pipe)));
         }
@@ -95,28 +95,28 @@ impl NodeState {
     }
 
     /// Wakes `waker` when the next view is published, or the node stops.
-    pub fn wake_at_next(&self, waker: &Waker) {
+    pub fn wake_on_publish(&self, waker: &Waker) {
         let mut watchers = self.watchers.lock();
         if !watchers.iter().any(|other| other.will_wake(waker)) {
             watchers.push(waker.clone());
         }
     }
 
-    fn wake(&self) {
+    fn wake_watchers(&self) {
         // A waker can run arbitrary code, so call it without the lock.
         let watchers = std::mem::take(&mut *self.watchers.lock());
         watchers.into_iter().for_each(Waker::wake);
     }
 
     /// Marks the node as down, stops the background threads and wakes all watchers.
-    pub fn end(&self) {
+    pub fn mark_stopped(&self) {
         let mut view = self.view.lock();
         (view.role, view.leader_id, view.has_quorum) = (Role::Down, None, false);
         self.is_leader.store(false, Ordering::Release);
-        self.replicaof.end();
-        self.backups.end();
+        self.replicaof.stop();
+        self.backups.stop();
         drop(view);
-        self.wake();
+        self.wake_watchers();
     }
 
     pub fn is_leader(&self) -> bool {

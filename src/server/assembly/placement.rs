@@ -8,7 +8,7 @@ use crate::rt::{cgroup, cpus};
 /// The layout of a server, and the CPU of each core. Cores are pinned only if CPUs are listed or the node uses all of
 /// them; otherwise several nodes on one machine would pin to the same CPUs.
 pub fn of_server(config: &Config) -> (Layout, Vec<usize>) {
-    on_host(config, &cpus::allowed(), cgroup::cpu_quota())
+    layout_for_host(config, &cpus::allowed(), cgroup::cpu_quota())
 }
 
 /// Like [`of_server`], for an embedded node. Cores are pinned only if CPUs are listed, because the application's
@@ -23,7 +23,7 @@ pub fn of_embedded(config: &Config) -> (Layout, Vec<usize>) {
     (layout(config, cores), cpus)
 }
 
-fn on_host(config: &Config, allowed: &[usize], quota: Option<f64>) -> (Layout, Vec<usize>) {
+fn layout_for_host(config: &Config, allowed: &[usize], quota: Option<f64>) -> (Layout, Vec<usize>) {
     let listed = config.core_list();
     // Rounded down: when one core overruns the quota, the kernel throttles all of them.
     let usable = quota.map_or(CORES_MAX, |cpus| cpus as usize);
@@ -60,34 +60,34 @@ mod tests {
     use super::*;
     use crate::base::config::Startup;
 
-    /// Cores, and how many are pinned.
-    fn placed(args: &str, cpus: usize, quota: Option<f64>) -> (usize, usize) {
+    /// Returns the number of cores, and how many of them are pinned.
+    fn core_counts(args: &str, cpus: usize, quota: Option<f64>) -> (usize, usize) {
         let args: Vec<String> = args.split_whitespace().map(String::from).collect();
         let Ok(Startup::Run(config)) = Config::from_args_and_rename(&args, crate::command::rename)
         else {
             panic!("valid settings");
         };
-        let (layout, pinned) = on_host(&config, &Vec::from_iter(0..cpus), quota);
+        let (layout, pinned) = layout_for_host(&config, &Vec::from_iter(0..cpus), quota);
         (layout.cores, pinned.len())
     }
 
     #[test]
     fn the_default_follows_the_quota_and_stays_within_the_maximum() {
-        assert_eq!(placed("", 8, None), (8, 8));
-        assert_eq!(placed("", 2, None), (1, 0));
-        assert_eq!(placed("", 64, Some(4.9)), (4, 0));
-        assert_eq!(placed("", 64, Some(2.0)), (1, 0));
-        assert_eq!(placed("", 64, Some(0.25)), (1, 0));
-        assert_eq!(placed("", 4, Some(16.0)), (4, 4));
-        assert_eq!(placed("", 384, None), (CORES_MAX, 0));
-        assert_eq!(placed("", 384, Some(200.0)), (CORES_MAX, 0));
+        assert_eq!(core_counts("", 8, None), (8, 8));
+        assert_eq!(core_counts("", 2, None), (1, 0));
+        assert_eq!(core_counts("", 64, Some(4.9)), (4, 0));
+        assert_eq!(core_counts("", 64, Some(2.0)), (1, 0));
+        assert_eq!(core_counts("", 64, Some(0.25)), (1, 0));
+        assert_eq!(core_counts("", 4, Some(16.0)), (4, 4));
+        assert_eq!(core_counts("", 384, None), (CORES_MAX, 0));
+        assert_eq!(core_counts("", 384, Some(200.0)), (CORES_MAX, 0));
     }
 
     #[test]
     fn settings_override_the_quota_but_not_the_maximum() {
-        assert_eq!(placed("--cores 6", 64, Some(1.0)), (6, 0));
-        assert_eq!(placed("--core-list 2-4", 64, Some(1.0)), (3, 3));
-        let pinned = placed("--core-list 0-199", 384, None);
+        assert_eq!(core_counts("--cores 6", 64, Some(1.0)), (6, 0));
+        assert_eq!(core_counts("--core-list 2-4", 64, Some(1.0)), (3, 3));
+        let pinned = core_counts("--core-list 0-199", 384, None);
         assert_eq!(pinned, (CORES_MAX, CORES_MAX));
     }
 }

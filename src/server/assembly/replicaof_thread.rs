@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use crate::base::config::{Config, Durability};
 use crate::base::sync::{Mutex, unpoisoned};
-use crate::catalog::{Dropped, Source};
+use crate::catalog::{DroppedWrites, Source};
 use crate::client::SourceLinkStatus;
-use crate::command::SOURCE_BATCH;
-use crate::features::replicaof::{Applied, Cluster, run_replication};
+use crate::command::SOURCE_BATCH_ID;
+use crate::features::replicaof::{BatchResult, Cluster, run_replication};
 use crate::net::resp_client::Endpoint;
 use crate::net::tls::{self, ClientIdentity};
 use crate::server::inprocess::{Call, CallQueue, Origin, Reply, Request};
@@ -27,12 +27,12 @@ struct State {
     source: Option<Arc<Source>>,
     cluster_version: u16,
     config: Config,
-    report: SourceLinkStatus,
+    link_status: SourceLinkStatus,
     has_ended: bool,
 }
 
 impl ReplicaofState {
-    /// Raft core: updates the leadership, the source and the cluster version.
+    /// Updates the leadership, the source and the cluster version. Called by the Raft core.
     pub fn update(&self, is_leader: bool, source: Option<&Source>, cluster_version: u16) {
         let mut state = self.state.lock();
         state.cluster_version = cluster_version;
@@ -47,12 +47,12 @@ impl ReplicaofState {
         self.state.lock().config = config.clone();
     }
 
-    pub fn report(&self) -> SourceLinkStatus {
-        self.state.lock().report.clone()
+    pub fn link_status(&self) -> SourceLinkStatus {
+        self.state.lock().link_status.clone()
     }
 
     /// Stops the thread, when the node has stopped.
-    pub fn end(&self) {
+    pub fn stop(&self) {
         self.state.lock().has_ended = true;
         self.changed.notify_all();
     }
@@ -77,18 +77,18 @@ impl ReplicaofThread {
 }
 
 impl Cluster for ReplicaofThread {
-    fn await_source(&self, at_least: Duration) -> Option<Arc<Source>> {
+    fn await_source(&self, min_delay: Duration) -> Option<Arc<Source>> {
         let started = Instant::now();
         let mut state = self.replicaof.state.lock();
-        let number = state.source.as_ref().map(|source| source.number);
+        let number = state.source.as_ref().map(|source| source.session_id);
         loop {
-            let remaining = at_least.saturating_sub(started.elapsed());
+            let remaining = min_delay.saturating_sub(started.elapsed());
             let source = state.source.clone();
             let source = source.filter(|source| state.is_leader && source.is_active());
             let waited = match source {
                 _ if state.has_ended => return None,
                 // The backoff does not apply to a new source.
-                Some(source) if remaining.is_zero() || Some(source.number) != number => {
+                Some(source) if remaining.is_zero() || Some(source.session_id) != number => {
                     return Some(source);
                 }
                 Some(_) => self.replicaof.changed.wait_timeout(state, remaining),
@@ -103,7 +103,7 @@ impl Cluster for ReplicaofThread {
 
     fn should_replicate(&self, source: &Source) -> bool {
         let state = self.replicaof.state.lock();
-        let is_same = |now: &Arc<Source>| now.number == source.number && now.is_active();
+        let is_same = |now: &Arc<Source>| now.session_id == source.session_id && now.is_active();
         state.is_leader && !state.has_ended && state.source.as_ref().is_some_and(is_same)
     }
 
@@ -136,14 +136,14 @@ impl Cluster for ReplicaofThread {
                 password: settings.key_password,
             });
             let (file, folder) = (non_empty(settings.ca_file), non_empty(settings.ca_dir));
-            endpoint.tls = Some(tls::client(file, folder, identity)?);
+            endpoint.tls = Some(tls::client_config(file, folder, identity)?);
         }
         Ok(endpoint)
     }
 
-    fn log_batch(&self, arguments: &[Vec<u8>], is_durable: bool) -> Result<Applied, String> {
+    fn log_batch(&self, arguments: &[Vec<u8>], is_durable: bool) -> Result<BatchResult, String> {
         let request =
-            Request::internal(SOURCE_BATCH, arguments).map_err(|error| error.to_string())?;
+            Request::internal(SOURCE_BATCH_ID, arguments).map_err(|error| error.to_string())?;
         let level = match is_durable {
             true => Durability::High,
             false => Durability::Low,
@@ -157,14 +157,14 @@ impl Cluster for ReplicaofThread {
             .as_bytes()
             .map(|text| String::from_utf8_lossy(text).into_owned());
         let row = rest.first().and_then(Reply::as_bytes);
-        Ok(Applied {
-            failed: *failed as u64,
+        Ok(BatchResult {
+            failed_count: *failed as u64,
             first_error: first,
-            dropped: row.and_then(Dropped::read),
+            dropped_writes: row.and_then(DroppedWrites::parse),
         })
     }
 
-    fn report(&self, change: &mut dyn FnMut(&mut SourceLinkStatus)) {
-        change(&mut self.replicaof.state.lock().report);
+    fn update_link_status(&self, change: &mut dyn FnMut(&mut SourceLinkStatus)) {
+        change(&mut self.replicaof.state.lock().link_status);
     }
 }

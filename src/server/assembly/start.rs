@@ -13,9 +13,9 @@ use crate::features::changes::FeedWriter;
 use crate::node;
 use crate::rt;
 use crate::server::inprocess::{CallQueue, CallSlots};
-use crate::server::socket::{Connections, HandoffQueue, Limits, Listening, Service};
+use crate::server::socket::{ConnectionLimits, Connections, HandoffQueue, Listening, Service};
 
-use super::fronts::{Fronts, Publisher};
+use super::fronts::{Fronts, StatePublisher};
 use super::lifecycle::Lifecycle;
 use super::node_state::NodeState;
 use super::replicaof_thread::ReplicaofThread;
@@ -42,7 +42,7 @@ pub struct Running {
 
 /// Other threads' handle to a running node. Dropping it requests a stop.
 pub(crate) struct Handle {
-    /// By core.
+    /// The call queue of each core.
     pub queues: Vec<Arc<CallQueue>>,
     /// Where in-process connections are handed over, by core.
     pub handoffs: Vec<HandoffQueue>,
@@ -51,7 +51,7 @@ pub(crate) struct Handle {
     pub node_state: Arc<NodeState>,
     pub changes: Option<FeedWriter>,
     /// Round robin for requests that any core can take.
-    pub shard_next: AtomicUsize,
+    pub next_shard: AtomicUsize,
     events: Sender<node::Event>,
 }
 
@@ -81,7 +81,7 @@ pub(crate) fn start(parts: Parts) -> Result<(Handle, Running), Fatal> {
         listening,
         service,
     } = parts;
-    fit_clients(&mut config, layout)?;
+    fit_maxclients(&mut config, layout)?;
     command::skip_scripts_of(config.skip_scripts_of_entry());
     let queues: Vec<Arc<CallQueue>> = (0..layout.cores).map(|_| Arc::default()).collect();
     let lifecycle = Arc::new(Lifecycle::default());
@@ -93,7 +93,10 @@ pub(crate) fn start(parts: Parts) -> Result<(Handle, Running), Fatal> {
         let serving = (0..layout.cores).filter(|core| layout.shard_on(*core).is_some());
         let serving: Vec<usize> = serving.collect();
         let node_state = node_state.clone();
-        let (limits, shared) = (Limits::of(&config), node_state.connections.clone());
+        let (limits, shared) = (
+            ConnectionLimits::from_config(&config),
+            node_state.connections.clone(),
+        );
         move |core: usize| {
             // A dedicated Raft core accepts no connections.
             let listeners = match layout.shard_on(core) {
@@ -109,16 +112,16 @@ pub(crate) fn start(parts: Parts) -> Result<(Handle, Running), Fatal> {
             Ok(Fronts {
                 connections: Connections::new(listeners, handoff, limits, shared.clone(), service),
                 calls: CallSlots::new(queues[core].clone(), shared.clone()),
-                publisher: is_raft_core.then(|| Publisher::new(node_state.clone())),
-                starting: Some(lifecycle.clone()),
+                state_publisher: is_raft_core.then(|| StatePublisher::new(node_state.clone())),
+                startup_notifier: Some(lifecycle.clone()),
             })
         }
     };
     node_state.configure(&config);
     let running = node::start(config, layout, cpus, fronts)?;
     for (core, doorbell) in running.doorbells().iter().enumerate() {
-        queues[core].connect(doorbell.clone());
-        handoffs[core].connect(doorbell.clone());
+        queues[core].set_doorbell(doorbell.clone());
+        handoffs[core].set_doorbell(doorbell.clone());
     }
     let replication = ReplicaofThread {
         replicaof: node_state.replicaof.clone(),
@@ -135,7 +138,7 @@ pub(crate) fn start(parts: Parts) -> Result<(Handle, Running), Fatal> {
         lifecycle: lifecycle.clone(),
         node_state: node_state.clone(),
         changes: running.changes(),
-        shard_next: AtomicUsize::new(0),
+        next_shard: AtomicUsize::new(0),
         events: running.sender(),
     };
     let running = Running {
@@ -148,7 +151,7 @@ pub(crate) fn start(parts: Parts) -> Result<(Handle, Running), Fatal> {
 }
 
 /// Lowers `maxclients` to what the limit of open files allows.
-fn fit_clients(config: &mut Config, layout: Layout) -> Result<(), Fatal> {
+fn fit_maxclients(config: &mut Config, layout: Layout) -> Result<(), Fatal> {
     let budget = rt::descriptor_budget();
     let (limit, wanted) = (budget.limit, config.clients_max());
     match config.clients_fitting(budget, layout.cores) {
@@ -178,8 +181,8 @@ impl Running {
     pub fn wait(self) -> Result<(), Fatal> {
         let result = self.running.wait();
         self.queues.iter().for_each(|queue| queue.close());
-        self.node_state.replicaof.end();
-        self.node_state.backups.end();
+        self.node_state.replicaof.stop();
+        self.node_state.backups.stop();
         self.lifecycle.end(match &result {
             Ok(()) => Ok(()),
             Err(error) => Err(error.to_string()),

@@ -35,7 +35,7 @@ pub struct Call {
 pub(crate) enum Stage {
     New(Origin, Request),
     Refused(Error),
-    Sent(Origin, Arc<Pending>),
+    Sent(Origin, Arc<PendingCall>),
     Done,
 }
 
@@ -49,12 +49,12 @@ pub(crate) enum Origin {
 /// Identifies a session, which ends when its handle and all its calls are dropped.
 pub(crate) struct SessionKey {
     pub queue: Arc<CallQueue>,
-    pub number: u64,
+    pub id: u64,
 }
 
 impl Drop for SessionKey {
     fn drop(&mut self) {
-        self.queue.end_session(self.number);
+        self.queue.end_session(self.id);
     }
 }
 
@@ -69,7 +69,7 @@ impl Origin {
     pub fn session(&self) -> Option<u64> {
         match self {
             Origin::Standalone(_) => None,
-            Origin::Session(key) => Some(key.number),
+            Origin::Session(key) => Some(key.id),
         }
     }
 }
@@ -106,7 +106,7 @@ impl Call {
     /// Runs the command even if `rename-command` has renamed or disabled it. The arguments are not checked.
     pub(crate) fn ignoring_renames(mut self) -> Call {
         if let Stage::New(_, request) = &mut self.stage {
-            request.internal = by_original_name(request.args());
+            request.resolved_spec = by_original_name(request.args());
         }
         self
     }
@@ -125,7 +125,7 @@ impl Call {
         request: Request,
         waker: &Waker,
     ) -> Poll<Result<Reply, Error>> {
-        let pending = Arc::new(Pending::new(request, waker.clone()));
+        let pending = Arc::new(PendingCall::new(request, waker.clone()));
         match origin.queue().push(origin.session(), pending.clone()) {
             Ok(()) => {
                 self.stage = Stage::Sent(origin, pending);
@@ -194,7 +194,7 @@ fn parse_reply(bytes: Vec<u8>) -> Result<Reply, Error> {
 }
 
 /// The state that a call's future and its core share.
-pub(crate) struct Pending(Mutex<State>);
+pub(crate) struct PendingCall(Mutex<State>);
 
 enum State {
     Queued(Request, Waker),
@@ -209,16 +209,16 @@ enum State {
 /// A call that its core has dequeued.
 pub(crate) struct DequeuedCall {
     pub request: Request,
-    pub call: Arc<Pending>,
+    pub call: Arc<PendingCall>,
 }
 
-impl Pending {
-    pub fn new(request: Request, waker: Waker) -> Pending {
-        Pending(Mutex::new(State::Queued(request, waker)))
+impl PendingCall {
+    pub fn new(request: Request, waker: Waker) -> PendingCall {
+        PendingCall(Mutex::new(State::Queued(request, waker)))
     }
 
     /// Moves the request to the core, unless the future was dropped.
-    pub fn take(call: Arc<Pending>) -> Option<DequeuedCall> {
+    pub fn dequeue(call: Arc<PendingCall>) -> Option<DequeuedCall> {
         let request = {
             let mut state = call.0.lock();
             match std::mem::replace(&mut *state, State::Abandoned) {

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use crate::base::sync::Mutex;
 use crate::rt::Doorbell;
 
-use super::call::{DequeuedCall, Pending};
+use super::call::{DequeuedCall, PendingCall};
 use super::error::Error;
 
 /// A FIFO is purged only once it holds at least this many abandoned calls.
@@ -26,18 +26,18 @@ pub(crate) struct CallQueue {
 #[derive(Default)]
 struct Queues {
     closed: bool,
-    calls: Fifo,
+    standalone: Fifo,
     sessions: HashMap<u64, SessionFifo>,
     /// Sessions with pending work, without duplicates.
-    ready: VecDeque<u64>,
-    session_next: u64,
+    ready_sessions: VecDeque<u64>,
+    next_session_id: u64,
 }
 
 #[derive(Default)]
 struct Fifo {
-    calls: VecDeque<Arc<Pending>>,
+    calls: VecDeque<Arc<PendingCall>>,
     /// The number of queued calls whose futures were dropped.
-    abandoned: usize,
+    abandoned_count: usize,
 }
 
 #[derive(Default)]
@@ -60,7 +60,7 @@ pub(crate) trait CallSink {
 
 impl CallQueue {
     /// Sets the doorbell that wakes the core. Called once, before the first call.
-    pub fn connect(&self, doorbell: Doorbell) {
+    pub fn set_doorbell(&self, doorbell: Doorbell) {
         // There is one core, and so one doorbell.
         let _ = self.doorbell.set(doorbell);
     }
@@ -72,21 +72,21 @@ impl CallQueue {
         }
     }
 
-    /// Opens a session and returns its number.
+    /// Opens a session and returns its id.
     pub fn open_session(&self) -> u64 {
         let mut queues = self.queues.lock();
-        let number = queues.session_next;
-        queues.session_next += 1;
-        queues.sessions.insert(number, SessionFifo::default());
-        number
+        let session_id = queues.next_session_id;
+        queues.next_session_id += 1;
+        queues.sessions.insert(session_id, SessionFifo::default());
+        session_id
     }
 
     /// Marks a session as dropped.
-    pub fn end_session(&self, number: u64) {
+    pub fn end_session(&self, session_id: u64) {
         let mut queues = self.queues.lock();
-        if let Some(session) = queues.sessions.get_mut(&number) {
+        if let Some(session) = queues.sessions.get_mut(&session_id) {
             session.ended = true;
-            queues.make_ready(number);
+            queues.make_ready(session_id);
         }
         drop(queues);
         self.wake_core();
@@ -96,7 +96,7 @@ impl CallQueue {
     ///
     /// # Errors
     /// The core has stopped.
-    pub fn push(&self, session: Option<u64>, call: Arc<Pending>) -> Result<(), Error> {
+    pub fn push(&self, session: Option<u64>, call: Arc<PendingCall>) -> Result<(), Error> {
         match self.push_all(session, [call]) {
             None => Ok(()),
             Some(_) => Err(Error::stopped()),
@@ -106,18 +106,18 @@ impl CallQueue {
     /// Enqueues calls in order. Returns them if the core has stopped.
     pub fn push_all<C>(&self, session: Option<u64>, calls: C) -> Option<C>
     where
-        C: IntoIterator<Item = Arc<Pending>>,
+        C: IntoIterator<Item = Arc<PendingCall>>,
     {
         let mut queues = self.queues.lock();
         if queues.closed {
             return Some(calls);
         }
         match session {
-            None => queues.calls.calls.extend(calls),
-            Some(number) => {
-                let fifo = queues.sessions.entry(number).or_default();
+            None => queues.standalone.calls.extend(calls),
+            Some(session_id) => {
+                let fifo = queues.sessions.entry(session_id).or_default();
                 fifo.fifo.calls.extend(calls);
-                queues.make_ready(number);
+                queues.make_ready(session_id);
             }
         }
         drop(queues);
@@ -129,8 +129,11 @@ impl CallQueue {
     pub fn record_abandoned(&self, session: Option<u64>) {
         let mut queues = self.queues.lock();
         let fifo = match session {
-            None => Some(&mut queues.calls),
-            Some(number) => queues.sessions.get_mut(&number).map(|one| &mut one.fifo),
+            None => Some(&mut queues.standalone),
+            Some(session_id) => queues
+                .sessions
+                .get_mut(&session_id)
+                .map(|entry| &mut entry.fifo),
         };
         if let Some(fifo) = fifo {
             fifo.record_abandoned();
@@ -148,33 +151,33 @@ impl CallQueue {
         self.has_work.store(false, Ordering::Release);
         let mut queues = self.queues.lock();
         let capacity = sink.capacity(None);
-        queues.calls.drain_into(None, capacity, sink);
-        for _ in 0..queues.ready.len() {
-            let Some(number) = queues.ready.pop_front() else {
+        queues.standalone.drain_into(None, capacity, sink);
+        for _ in 0..queues.ready_sessions.len() {
+            let Some(session_id) = queues.ready_sessions.pop_front() else {
                 break;
             };
-            let Some(session) = queues.sessions.get_mut(&number) else {
+            let Some(session) = queues.sessions.get_mut(&session_id) else {
                 continue;
             };
             session
                 .fifo
-                .drain_into(Some(number), sink.capacity(Some(number)), sink);
+                .drain_into(Some(session_id), sink.capacity(Some(session_id)), sink);
             session.is_ready = false;
             if !session.fifo.calls.is_empty() {
-                queues.make_ready(number);
+                queues.make_ready(session_id);
             } else if session.ended {
-                queues.sessions.remove(&number);
-                sink.end_session(number);
+                queues.sessions.remove(&session_id);
+                sink.end_session(session_id);
             }
         }
-        !queues.calls.calls.is_empty() || !queues.ready.is_empty()
+        !queues.standalone.calls.is_empty() || !queues.ready_sessions.is_empty()
     }
 
     /// Rejects all queued and future calls.
     pub fn close(&self) {
         let mut queues = self.queues.lock();
         queues.closed = true;
-        let mut refused = std::mem::take(&mut queues.calls.calls);
+        let mut refused = std::mem::take(&mut queues.standalone.calls);
         for session in queues.sessions.values_mut() {
             refused.append(&mut session.fifo.calls);
         }
@@ -186,19 +189,19 @@ impl CallQueue {
     }
 
     #[cfg(test)]
-    pub fn queued(&self) -> usize {
+    pub fn queued_count(&self) -> usize {
         let queues = self.queues.lock();
-        let of_sessions = queues.sessions.values().map(|one| one.fifo.calls.len());
-        queues.calls.calls.len() + of_sessions.sum::<usize>()
+        let of_sessions = queues.sessions.values().map(|entry| entry.fifo.calls.len());
+        queues.standalone.calls.len() + of_sessions.sum::<usize>()
     }
 }
 
 impl Queues {
-    fn make_ready(&mut self, number: u64) {
-        if let Some(session) = self.sessions.get_mut(&number)
+    fn make_ready(&mut self, session_id: u64) {
+        if let Some(session) = self.sessions.get_mut(&session_id)
             && !std::mem::replace(&mut session.is_ready, true)
         {
-            self.ready.push_back(number);
+            self.ready_sessions.push_back(session_id);
         }
     }
 }
@@ -209,22 +212,24 @@ impl Fifo {
         while dequeued < capacity
             && let Some(call) = self.calls.pop_front()
         {
-            match Pending::take(call) {
+            match PendingCall::dequeue(call) {
                 Some(call) => {
                     dequeued += 1;
                     sink.accept(session, call);
                 }
-                None => self.abandoned = self.abandoned.saturating_sub(1),
+                None => self.abandoned_count = self.abandoned_count.saturating_sub(1),
             }
         }
     }
 
     /// Purges abandoned calls once they make up half of the FIFO, which is amortized O(1) per call.
     fn record_abandoned(&mut self) {
-        self.abandoned += 1;
-        if self.abandoned >= PURGE_ABANDONED_MIN && self.abandoned * 2 >= self.calls.len() {
+        self.abandoned_count += 1;
+        if self.abandoned_count >= PURGE_ABANDONED_MIN
+            && self.abandoned_count * 2 >= self.calls.len()
+        {
             self.calls.retain(|call| !call.is_abandoned());
-            self.abandoned = 0;
+            self.abandoned_count = 0;
         }
     }
 }

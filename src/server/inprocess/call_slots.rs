@@ -9,19 +9,19 @@ use crate::base::limits::{
     CALLS_IN_FLIGHT_MAX, CALLS_PER_ITERATION_MAX, SESSION_CALLS_DEQUEUED_MAX, SESSIONS_MAX,
 };
 use crate::base::metrics::Counters;
-use crate::client::{Client, ClientView, Clients, Flow, Wait};
+use crate::client::{Client, ClientView, Clients, Flow, WaitHandle};
 use crate::command::session::{Login, Session};
-use crate::net::resp::{Protocol, reply_bytes};
-use crate::node::{Engine, Front, Resolved};
+use crate::net::resp::{Protocol, reply_len};
+use crate::node::{Engine, Frontend, ResolvedCommand};
 use crate::rt::Ring;
 use crate::server::socket::SharedClients;
 
-use super::call::{DequeuedCall, Pending};
+use super::call::{DequeuedCall, PendingCall};
 use super::call_queue::{CallQueue, CallSink};
 use super::error::Error;
 
 /// The flag bit in the client ids of calls. Connection ids are below 2^56.
-pub(crate) const CALL: u64 = 1 << 63;
+pub(crate) const CALL_ID_BIT: u64 = 1 << 63;
 
 /// The low bits of a client id hold the slot's index. The bits above them hold its generation.
 const INDEX_BITS: u32 = 24;
@@ -32,24 +32,24 @@ pub(crate) struct CallSlots {
     shared: SharedClients,
     slots: Vec<CallSlot>,
     free: Vec<u32>,
-    /// Maps session numbers to client ids.
+    /// Maps session ids to client ids.
     sessions: HashMap<u64, u64>,
     /// Standalone calls that are not dispatched yet.
     standalone: VecDeque<DequeuedCall>,
     /// The slot of the first call in `standalone`, while it waits for a response from other cores or nodes.
     standalone_slot: Option<u64>,
     /// The number of standalone calls in flight.
-    in_flight: usize,
+    standalone_in_flight: usize,
     /// Sessions with calls that were not dispatched yet.
-    waiting: Vec<u64>,
+    waiting_sessions: Vec<u64>,
     /// Slots that were written to.
-    dirty: Vec<u64>,
+    dirty_slots: Vec<u64>,
     /// The waits of abandoned blocking calls, which the engine must cancel.
-    cancelled_waits: Vec<Wait>,
+    cancelled_waits: Vec<WaitHandle>,
     /// Calls remain in the queue for lack of capacity.
     has_backlog: bool,
-    open: bool,
-    closing: bool,
+    is_open: bool,
+    is_closing: bool,
     /// Shutdown no longer waits for calls in flight.
     abandoned: bool,
 }
@@ -63,7 +63,7 @@ struct CallSlot {
     session: Option<u64>,
     /// Calls that are not dispatched yet, and calls that await their replies.
     waiting: VecDeque<DequeuedCall>,
-    in_flight: VecDeque<Arc<Pending>>,
+    in_flight: VecDeque<Arc<PendingCall>>,
     /// The session has been dropped.
     ended: bool,
     /// The session was closed by `CLIENT KILL`.
@@ -91,13 +91,13 @@ impl CallSlots {
             sessions: HashMap::new(),
             standalone: VecDeque::new(),
             standalone_slot: None,
-            in_flight: 0,
-            waiting: Vec::new(),
-            dirty: Vec::new(),
+            standalone_in_flight: 0,
+            waiting_sessions: Vec::new(),
+            dirty_slots: Vec::new(),
             cancelled_waits: Vec::new(),
             has_backlog: false,
-            open: false,
-            closing: false,
+            is_open: false,
+            is_closing: false,
             abandoned: false,
         }
     }
@@ -115,8 +115,8 @@ impl CallSlots {
             self.slots.len() as u32 - 1
         });
         let slot = &mut self.slots[index as usize];
-        (slot.is_used, slot.session, slot.client.written) = (true, session, 0);
-        slot.client.forwarding.written.clear();
+        (slot.is_used, slot.session, slot.client.last_write_batch) = (true, session, 0);
+        slot.client.forwarding.write_positions.clear();
         slot.client.session = Session {
             // A standalone call gets no `CLIENT ID`, because no command can refer to it.
             id: session.map_or(0, |_| self.shared.next_client_id()),
@@ -164,7 +164,7 @@ impl CallSlots {
             && !slot.dirty
         {
             slot.dirty = true;
-            self.dirty.push(id);
+            self.dirty_slots.push(id);
         }
     }
 
@@ -192,8 +192,8 @@ impl CallSlots {
         let proxied = request
             .bypasses_acl
             .then(|| std::mem::replace(&mut slot.client.session.login, Login::internal()));
-        let resolved = match request.internal {
-            Some(spec) => Resolved::internal(spec),
+        let resolved = match request.resolved_spec {
+            Some(spec) => ResolvedCommand::internal(spec),
             None => engine.resolve(&slot.client, request.args()),
         };
         let flow = engine.dispatch(&mut slot.client, id, &resolved, request.args());
@@ -232,7 +232,7 @@ impl CallSlots {
                 self.standalone.push_front(dequeued);
                 break;
             }
-            self.in_flight += 1;
+            self.standalone_in_flight += 1;
             any = true;
         }
         any
@@ -241,13 +241,13 @@ impl CallSlots {
     /// Dispatches each session's calls in order. Returns whether any was dispatched.
     fn run_sessions(&mut self, engine: &mut Engine) -> bool {
         let mut any = false;
-        for id in std::mem::take(&mut self.waiting) {
+        for id in std::mem::take(&mut self.waiting_sessions) {
             while let Some(dequeued) = self.get(id).and_then(|slot| slot.waiting.pop_front()) {
                 if let Some(dequeued) = self.dispatch(id, dequeued, engine) {
                     if let Some(slot) = self.get(id) {
                         slot.waiting.push_front(dequeued);
                     }
-                    self.waiting.push(id);
+                    self.waiting_sessions.push(id);
                     break;
                 }
                 any = true;
@@ -264,18 +264,18 @@ impl CallSlots {
         };
         slot.dirty = false;
         let mut out = std::mem::take(&mut slot.client.out);
-        let mut at = 0;
-        while let Some(length) = reply_bytes(&out[at..])
+        let mut offset = 0;
+        while let Some(length) = reply_len(&out[offset..])
             && let Some(call) = slot.in_flight.pop_front()
         {
             if length == out.len() {
                 call.complete(Ok(std::mem::take(&mut out)));
             } else {
-                call.complete(Ok(out[at..at + length].to_vec()));
-                at += length;
+                call.complete(Ok(out[offset..offset + length].to_vec()));
+                offset += length;
             }
         }
-        out.drain(..at);
+        out.drain(..offset);
         slot.client.out = out;
         if slot.client.is_idle() && (slot.is_cancelling || slot.killed) {
             for call in slot.in_flight.drain(..) {
@@ -284,7 +284,7 @@ impl CallSlots {
         }
         match slot.session {
             None if slot.in_flight.is_empty() && !is_queued => {
-                self.in_flight -= 1;
+                self.standalone_in_flight -= 1;
                 self.release(id);
             }
             Some(_) if slot.ended && slot.is_drained() && slot.waiting.is_empty() => {
@@ -312,11 +312,11 @@ impl CallSlots {
                             .all(|dequeued| dequeued.call.is_abandoned())
                 }
             };
-            if wait.is_some() && (is_abandoned || self.closing) {
+            if wait.is_some() && (is_abandoned || self.is_closing) {
                 slot.is_cancelling = true;
                 self.cancelled_waits.extend(slot.client.blocking.cancel());
             } else if is_abandoned {
-                self.in_flight -= usize::from(slot.session.is_none());
+                self.standalone_in_flight -= usize::from(slot.session.is_none());
                 let id = id_of(index, slot.generation);
                 self.release(id);
             }
@@ -340,7 +340,7 @@ impl CallSlots {
 
 /// A slot's client id. The generation distinguishes it from earlier uses of the slot.
 fn id_of(index: usize, generation: u32) -> u64 {
-    CALL | u64::from(generation) << INDEX_BITS | index as u64
+    CALL_ID_BIT | u64::from(generation) << INDEX_BITS | index as u64
 }
 
 fn index_of(id: u64) -> usize {
@@ -351,10 +351,10 @@ impl CallSink for CallSlots {
     fn capacity(&self, session: Option<u64>) -> usize {
         match session {
             None => CALLS_IN_FLIGHT_MAX
-                .saturating_sub(self.in_flight + self.standalone.len())
+                .saturating_sub(self.standalone_in_flight + self.standalone.len())
                 .min(CALLS_PER_ITERATION_MAX),
-            Some(number) => {
-                let id = self.sessions.get(&number);
+            Some(session_id) => {
+                let id = self.sessions.get(&session_id);
                 let waiting = id.map_or(0, |id| self.slots[index_of(*id)].waiting.len());
                 SESSION_CALLS_DEQUEUED_MAX.saturating_sub(waiting)
             }
@@ -362,19 +362,19 @@ impl CallSink for CallSlots {
     }
 
     fn accept(&mut self, session: Option<u64>, dequeued: DequeuedCall) {
-        let Some(number) = session else {
+        let Some(session_id) = session else {
             return self.standalone.push_back(dequeued);
         };
-        let id = match self.sessions.get(&number) {
+        let id = match self.sessions.get(&session_id) {
             Some(id) => *id,
             None if self.sessions.len() >= SESSIONS_MAX => {
                 let text = "BUSY too many sessions";
                 return dequeued.call.complete(Err(Error::Unavailable(text.into())));
             }
             None => {
-                let proxied = dequeued.request.proxied.as_deref();
-                let id = self.allocate(Some(number), proxied, crate::base::clock::now_ms());
-                self.sessions.insert(number, id);
+                let proxied = dequeued.request.remote_address.as_deref();
+                let id = self.allocate(Some(session_id), proxied, crate::base::clock::now_ms());
+                self.sessions.insert(session_id, id);
                 id
             }
         };
@@ -383,7 +383,7 @@ impl CallSink for CallSlots {
         };
         slot.waiting.push_back(dequeued);
         if slot.waiting.len() == 1 {
-            self.waiting.push(id);
+            self.waiting_sessions.push(id);
         }
     }
 
@@ -404,7 +404,7 @@ impl Clients for CallSlots {
         self.get(id).map(|slot| &mut slot.client)
     }
 
-    fn each(&mut self, visit: &mut dyn FnMut(ClientView<'_>)) {
+    fn for_each(&mut self, visit: &mut dyn FnMut(ClientView<'_>)) {
         for (index, slot) in self.slots.iter().enumerate() {
             if slot.is_used && slot.session.is_some() {
                 visit(ClientView {
@@ -419,8 +419,8 @@ impl Clients for CallSlots {
         }
     }
 
-    /// There are no connections, and no traffic.
-    fn count(&self, _counters: &mut Counters) {}
+    /// In-process calls have no connections or traffic to count.
+    fn add_counters(&self, _counters: &mut Counters) {}
 
     fn kill(&mut self, id: u64) {
         if let Some(slot) = self.get(id) {
@@ -428,21 +428,21 @@ impl Clients for CallSlots {
         }
     }
 
-    fn take_cancelled_waits(&mut self) -> Vec<Wait> {
+    fn take_cancelled_waits(&mut self) -> Vec<WaitHandle> {
         std::mem::take(&mut self.cancelled_waits)
     }
 
     fn configure(&mut self, _config: &Config, _names: &[Name]) {}
 }
 
-impl Front for CallSlots {
+impl Frontend for CallSlots {
     fn open(&mut self, _ring: &Ring) {
-        self.open = true;
+        self.is_open = true;
         self.has_backlog = true;
     }
 
     fn resume(&mut self, _ring: &Ring, engine: &mut Engine) -> bool {
-        if !self.open {
+        if !self.is_open {
             return false;
         }
         if self.has_backlog || self.queue.has_work() {
@@ -454,15 +454,15 @@ impl Front for CallSlots {
     }
 
     fn has_work(&self) -> bool {
-        !self.cancelled_waits.is_empty() || (self.open && self.queue.has_work())
+        !self.cancelled_waits.is_empty() || (self.is_open && self.queue.has_work())
     }
 
     fn flush(&mut self, _ring: &Ring, _now_ms: u64) {
-        let mut dirty = std::mem::take(&mut self.dirty);
+        let mut dirty = std::mem::take(&mut self.dirty_slots);
         for id in dirty.drain(..) {
             self.deliver_replies(id);
         }
-        self.dirty = dirty;
+        self.dirty_slots = dirty;
     }
 
     fn tick(&mut self, _ring: &Ring, _engine: &mut Engine) {
@@ -470,7 +470,7 @@ impl Front for CallSlots {
     }
 
     fn close(&mut self, _ring: &Ring, _is_graceful: bool) {
-        self.closing = true;
+        self.is_closing = true;
         self.queue.close();
         self.reject_waiting();
         self.cancel_abandoned();
@@ -481,7 +481,7 @@ impl Front for CallSlots {
     }
 
     fn is_closed(&self) -> bool {
-        self.closing && (self.abandoned || self.slots.iter().all(CallSlot::is_drained))
+        self.is_closing && (self.abandoned || self.slots.iter().all(CallSlot::is_drained))
     }
 }
 

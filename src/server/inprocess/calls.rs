@@ -9,7 +9,7 @@ use crate::base::config::{Consistency, Durability};
 use crate::base::sync::block_on;
 
 use super::Reply;
-use super::call::{Call, Pending, Stage};
+use super::call::{Call, PendingCall, Stage};
 use super::error::Error;
 
 /// A batch of calls, from [`Node::execute_all`](crate::api::embed::Node::execute_all) or
@@ -39,18 +39,18 @@ impl Calls {
         }
     }
 
-    fn each(self, change: impl FnMut(Call) -> Call) -> Calls {
+    fn map_calls(self, change: impl FnMut(Call) -> Call) -> Calls {
         Calls::new(self.calls.into_iter().map(change).collect())
     }
 
     /// Applies [`Call::at`] to every call.
     pub fn at(self, consistency: Consistency) -> Calls {
-        self.each(|call| call.at(consistency))
+        self.map_calls(|call| call.at(consistency))
     }
 
     /// Applies [`Call::with`] to every call.
     pub fn with(self, durability: Durability) -> Calls {
-        self.each(|call| call.with(durability))
+        self.map_calls(|call| call.with(durability))
     }
 
     /// Sends the calls and blocks until all have completed. Do not call it from async code.
@@ -75,9 +75,9 @@ impl Calls {
                 call.stage = match std::mem::replace(&mut call.stage, Stage::Done) {
                     Stage::New(origin, request) => {
                         // Only the call that is being polled gets a real waker.
-                        let one = Arc::new(Pending::new(request, Waker::noop().clone()));
-                        pending.push(one.clone());
-                        Stage::Sent(origin, one)
+                        let shared = Arc::new(PendingCall::new(request, Waker::noop().clone()));
+                        pending.push(shared.clone());
+                        Stage::Sent(origin, shared)
                     }
                     other => other,
                 };

@@ -32,7 +32,7 @@ pub use call::Call;
 pub(crate) use call::Stage;
 pub(crate) use call::{Origin, SessionKey};
 pub(crate) use call_queue::CallQueue;
-pub(crate) use call_slots::{CALL, CallSlots};
+pub(crate) use call_slots::{CALL_ID_BIT, CallSlots};
 pub use calls::Calls;
 pub use error::Error;
 pub(crate) use request::Request;

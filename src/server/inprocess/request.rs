@@ -4,26 +4,27 @@ use std::sync::Arc;
 
 use crate::base::config::{Consistency, Durability};
 use crate::base::limits::{BULK_BYTES_MAX, REQUEST_BYTES_MAX};
-use crate::command::{Spec, by_id, resolve, split_with};
+use crate::command::{Spec, by_id, parse_with_prefix, resolve};
 use crate::net::resp::{Args, OwnedArgs};
 
 use super::error::Error;
 
-const USE_CONNECTION: &str = "a call has one reply: listen on a connection to one of the nodes";
+const USE_CONNECTION_HINT: &str =
+    "a call has one reply: listen on a connection to one of the nodes";
 
 /// Commands that need a connection, each with an alternative for applications.
 const CONNECTION_COMMANDS: &[(&str, &str)] = &[
     ("quit", "there is no connection to close: drop the session"),
     ("shutdown", "the application stops its node: Node::stop"),
     ("client|reply", "each call is answered by its future"),
-    ("subscribe", USE_CONNECTION),
-    ("psubscribe", USE_CONNECTION),
-    ("ssubscribe", USE_CONNECTION),
-    ("unsubscribe", USE_CONNECTION),
-    ("punsubscribe", USE_CONNECTION),
-    ("sunsubscribe", USE_CONNECTION),
-    ("monitor", USE_CONNECTION),
-    ("client|tracking", USE_CONNECTION),
+    ("subscribe", USE_CONNECTION_HINT),
+    ("psubscribe", USE_CONNECTION_HINT),
+    ("ssubscribe", USE_CONNECTION_HINT),
+    ("unsubscribe", USE_CONNECTION_HINT),
+    ("punsubscribe", USE_CONNECTION_HINT),
+    ("sunsubscribe", USE_CONNECTION_HINT),
+    ("monitor", USE_CONNECTION_HINT),
+    ("client|tracking", USE_CONNECTION_HINT),
 ];
 
 /// Commands that change session state, and so need a session.
@@ -48,11 +49,11 @@ const SESSION_COMMANDS: &[&str] = &[
 pub(crate) struct Request {
     args: OwnedArgs,
     /// The resolved command, if it is internal or must not be looked up by name.
-    pub internal: Option<&'static Spec>,
+    pub resolved_spec: Option<&'static Spec>,
     pub consistency: Option<Consistency>,
     pub durability: Option<Durability>,
     /// The address of the remote client that the application acts for, if any.
-    pub proxied: Option<Arc<str>>,
+    pub remote_address: Option<Arc<str>>,
     /// Skip ACL checks, even for a remote client.
     pub bypasses_acl: bool,
 }
@@ -80,7 +81,7 @@ impl Request {
         if owned.args().is_empty() {
             return refused("a command has a name at least");
         }
-        Ok(Request::of(owned, None))
+        Ok(Request::from_args(owned, None))
     }
 
     /// Builds a request for the internal command `id`.
@@ -92,16 +93,16 @@ impl Request {
             let text = "ERR what is to be written together is too large";
             return Err(Error::Command(text.into()));
         }
-        Ok(Request::of(OwnedArgs::unnamed(args), by_id(id)))
+        Ok(Request::from_args(OwnedArgs::unnamed(args), by_id(id)))
     }
 
-    fn of(args: OwnedArgs, internal: Option<&'static Spec>) -> Request {
+    fn from_args(args: OwnedArgs, resolved_spec: Option<&'static Spec>) -> Request {
         Request {
             args,
-            internal,
+            resolved_spec,
             consistency: None,
             durability: None,
-            proxied: None,
+            remote_address: None,
             bypasses_acl: false,
         }
     }
@@ -114,20 +115,20 @@ impl Request {
     ///
     /// # Errors
     /// The command needs a connection, or needs a session and `in_session` is false.
-    pub fn check(&self, in_session: bool) -> Result<Option<&'static Spec>, Error> {
+    pub fn validate(&self, in_session: bool) -> Result<Option<&'static Spec>, Error> {
         let args = self.args();
         let spec = resolve(args).ok();
-        check(spec, in_session)?;
+        check_allowed(spec, in_session)?;
         if spec.is_some_and(|spec| spec.name == "with")
-            && let Ok((_, at)) = split_with(args)
+            && let Ok((_, command_index)) = parse_with_prefix(args)
         {
-            check(resolve(args.skip(at)).ok(), in_session)?;
+            check_allowed(resolve(args.skip(command_index)).ok(), in_session)?;
         }
         Ok(spec)
     }
 }
 
-fn check(spec: Option<&Spec>, in_session: bool) -> Result<(), Error> {
+fn check_allowed(spec: Option<&Spec>, in_session: bool) -> Result<(), Error> {
     let Some(name) = spec.map(|spec| spec.name) else {
         return Ok(());
     };
@@ -147,7 +148,7 @@ mod tests {
 
     fn check(words: &str, in_session: bool) -> Result<Option<&'static str>, String> {
         let request = Request::new(words.split(' ')).unwrap();
-        let found = request.check(in_session);
+        let found = request.validate(in_session);
         let name = found.map(|spec| spec.map(|spec| spec.name));
         name.map_err(|error| error.to_string())
     }
@@ -160,7 +161,7 @@ mod tests {
             .chain(SESSION_COMMANDS);
         for name in names {
             let words = name.replace('|', " ") + " a b c d";
-            // As many arguments as the command takes.
+            // Try each argument count until one fits the command's arity.
             let found = (1..7).any(|count| {
                 let request = Request::new(words.split(' ').take(count)).unwrap();
                 resolve(request.args()).is_ok_and(|spec| spec.name == *name)

@@ -4,7 +4,9 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
-use crate::base::limits::{ACCEPTS_MAX, DESCRIPTORS_FOR_PROBES, REJECTED_LINGERING_MAX};
+use crate::base::limits::{
+    ACCEPTS_PER_ITERATION_MAX, DESCRIPTORS_FOR_PROBES, REJECTED_LINGERING_MAX,
+};
 use crate::client::Client;
 use crate::command::session::Session;
 use crate::net::resp::Protocol;
@@ -20,23 +22,23 @@ use super::listener::ListenerKind;
 use super::transport::Transport;
 
 /// The reply to a remote client in protected mode.
-const DENIED: &[u8] =
+const PROTECTED_MODE_REPLY: &[u8] =
     b"-DENIED quorate is running in protected mode: only local clients are accepted because the default user \
          has no password. Set one from this machine with 'CONFIG SET requirepass', or with --requirepass. On a \
          trusted network you can use 'CONFIG SET protected-mode no' instead.\r\n";
 
-/// Replaces `DENIED` while the node cannot know whether there is a password.
-const NO_USERS: &[u8] =
+/// Replaces `PROTECTED_MODE_REPLY` while the node cannot know whether there is a password.
+const USERS_UNKNOWN_REPLY: &[u8] =
     b"-LOADING this node has not heard from its cluster yet and does not know the ACL users\r\n";
 
 /// The reply to a client above `maxclients`.
-const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
+const MAXCLIENTS_REPLY: &[u8] = b"-ERR max number of clients reached\r\n";
 
 impl Connections {
     /// Starts an accept on a listener, unless the server is closing.
     pub(super) fn accept(&mut self, ring: &Ring, token: u64) {
         if let Some(listener) = self.listeners.get(token as usize)
-            && !self.closing
+            && !self.is_closing
         {
             ring.accept(listener.as_raw_fd(), token);
         }
@@ -55,7 +57,7 @@ impl Connections {
         let admitted = first.and_then(|first| {
             self.descriptors = rt::descriptor_budget();
             self.admit(ring, token, first, now_ms);
-            for _ in 1..ACCEPTS_MAX {
+            for _ in 1..ACCEPTS_PER_ITERATION_MAX {
                 let socket = self.listeners[token as usize].accept_queued()?;
                 self.admit(ring, token, socket, now_ms);
             }
@@ -63,7 +65,7 @@ impl Connections {
         });
         match admitted {
             Err(error) if error.kind() != io::ErrorKind::WouldBlock => {
-                if !self.closing && !std::mem::replace(&mut self.accept_failed, true) {
+                if !self.is_closing && !std::mem::replace(&mut self.accept_failed, true) {
                     tracing::warn!("accept: {error}; connections wait until descriptors free up");
                 }
                 // Retry on the next tick: an immediate retry would fail again in every iteration.
@@ -82,7 +84,7 @@ impl Connections {
         if !self.descriptors.leaves_reserve(socket.as_raw_fd(), spare) {
             self.counters.connections_rejected += 1;
             if self.listeners[token as usize].kind.handshakes().is_none() {
-                Socket::accepted(socket, 0).send_last(TOO_MANY);
+                Socket::from_accepted(socket, 0).send_last(MAXCLIENTS_REPLY);
             }
             return;
         }
@@ -99,7 +101,7 @@ impl Connections {
                 handshakes.submit(socket.into(), Box::new(receiver));
             }
             Some(ListenerKind::Unix(local)) => {
-                let (core, path) = local.next();
+                let (core, path) = local.next_core();
                 core.push(Handoff::Unix(socket, path));
             }
             Some(ListenerKind::Plain) | None => {
@@ -115,7 +117,7 @@ impl Connections {
         let any = !handoffs.is_empty();
         for handoff in handoffs {
             // During shutdown, drop the connection.
-            if self.closing {
+            if self.is_closing {
                 continue;
             }
             if let Some(id) = self.register(ring, handoff, engine.now_ms()) {
@@ -130,9 +132,9 @@ impl Connections {
         let mut scratch = std::mem::take(&mut self.scratch);
         let must_queue = self.must_queue;
         if let Some(connection) = self.get(id) {
-            let (early, peer_closed) = connection.transport.take_initial_data();
-            if !early.is_empty() {
-                connection.receive(&early, id, engine, &mut scratch, must_queue);
+            let (initial_data, peer_closed) = connection.transport.take_initial_data();
+            if !initial_data.is_empty() {
+                connection.receive(&initial_data, id, engine, &mut scratch, must_queue);
             }
             if peer_closed {
                 connection.on_eof();
@@ -149,37 +151,43 @@ impl Connections {
             Handoff::Tls(socket, session) => (socket.into(), Some(session), None),
             Handoff::Unix(socket, path) => (socket, None, Some(path)),
         };
-        // A rejected client lingers for seconds, but not on the descriptors of HTTP and of TLS handshakes.
+        // A rejected connection lingers for seconds, so it must not use a descriptor reserved for HTTP or TLS
+        // handshakes.
         let shares = self.limits.descriptor_shares;
         let may_linger = self.descriptors.leaves_reserve(socket.as_raw_fd(), shares);
-        let socket = Socket::accepted(socket, self.limits.keepalive_s);
-        let rejection = if self.limits.protected
+        let socket = Socket::from_accepted(socket, self.limits.keepalive_s);
+        let rejection = if self.limits.protected_mode
             && self.needs_no_password != Some(false)
-            && socket.peer().is_some_and(|peer| !peer.ip().is_loopback())
+            && socket
+                .peer_address()
+                .is_some_and(|peer| !peer.ip().is_loopback())
         {
-            Some(self.needs_no_password.map_or(NO_USERS, |_| DENIED))
+            Some(
+                self.needs_no_password
+                    .map_or(USERS_UNKNOWN_REPLY, |_| PROTECTED_MODE_REPLY),
+            )
         } else if self.count >= CORE_CONNECTIONS_MAX
             || !self.shared.try_add_client(self.limits.clients_max)
         {
-            Some(TOO_MANY)
+            Some(MAXCLIENTS_REPLY)
         } else {
             None
         };
         if let Some(text) = rejection {
             self.counters.connections_rejected += 1;
-            if self.rejected == REJECTED_LINGERING_MAX || !may_linger {
+            if self.rejected_count == REJECTED_LINGERING_MAX || !may_linger {
                 if session.is_none() {
                     socket.send_last(text);
                 }
                 return None;
             }
-            self.rejected += 1;
+            self.rejected_count += 1;
         } else {
             self.counters.connections_received += 1;
         }
         let format_address = |address: Option<SocketAddr>| match (address, &path) {
             (Some(address), _) => address.to_string(),
-            // As Redis.
+            // Redis also shows a Unix socket as `path:0`.
             (None, Some(path)) => format!("{path}:0"),
             (None, None) => String::new(),
         };
@@ -187,22 +195,22 @@ impl Connections {
         client.session = Session {
             id: self.shared.next_client_id(),
             protocol: Protocol::Resp2,
-            address: format_address(socket.peer()),
-            local_address: format_address(socket.local()),
-            is_local: path.is_some(),
+            address: format_address(socket.peer_address()),
+            local_address: format_address(socket.local_address()),
+            is_unix_socket: path.is_some(),
             connected_at_ms: now_ms,
             last_active_ms: now_ms,
             ..Session::default()
         };
         let mut connection = Box::new(Connection::new(Transport::new(socket, session), client));
         if let Some(text) = rejection {
-            (connection.is_rejected, connection.is_client) = (true, false);
+            (connection.is_rejected, connection.counts_as_client) = (true, false);
             connection.client.out.extend_from_slice(text);
             connection.close_after_replies();
             // Most clients send a request right away.
             connection.may_be_sending = true;
         }
-        if connection.is_client {
+        if connection.counts_as_client {
             let session = &connection.client.session;
             let opened = || ConnectionEvent::Opened(session.id, session.address.clone());
             self.shared.notify(opened);

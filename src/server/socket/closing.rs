@@ -18,7 +18,7 @@ impl Connections {
                 self.abandoned_waits.extend(wait);
                 self.closed.extend(needs_cleanup.then_some(id));
             }
-            let below_limit = self.rejected < REJECTED_LINGERING_MAX;
+            let below_limit = self.rejected_count < REJECTED_LINGERING_MAX;
             let Some(connection) = self.get(id) else {
                 continue;
             };
@@ -37,10 +37,10 @@ impl Connections {
                     connection.transport.send_close_notify();
                     connection.transport.socket.shutdown_write();
                     // The client sees it as closed, so it no longer counts towards `maxclients`.
-                    let was_client = std::mem::take(&mut connection.is_client);
+                    let was_client = std::mem::take(&mut connection.counts_as_client);
                     let client = connection.client.session.id;
                     let was_counted = std::mem::replace(&mut connection.is_rejected, true);
-                    self.rejected += usize::from(!was_counted);
+                    self.rejected_count += usize::from(!was_counted);
                     if was_client {
                         self.shared.remove_client();
                         self.shared.notify(|| ConnectionEvent::Closed(client));
@@ -54,7 +54,7 @@ impl Connections {
                     if now_ms < until_ms.min(idle_until_ms) {
                         continue;
                     }
-                    connection.transport.socket.abort();
+                    connection.transport.socket.reset_on_close();
                 }
                 Phase::Draining => connection.transport.send_close_notify(),
                 Phase::Lingering { .. } | Phase::Broken => {}
@@ -75,7 +75,7 @@ impl Connections {
             && connection.phase != Phase::Broken
         {
             connection.abort();
-            connection.transport.socket.abort();
+            connection.transport.socket.reset_on_close();
             self.to_reap.push(id);
             self.mark_dirty(id);
         }
@@ -114,7 +114,7 @@ impl Connections {
 
     /// Closes the connection with the largest buffers, to enforce `maxmemory-clients`.
     #[cold]
-    pub(super) fn evict(&mut self) {
+    pub(super) fn evict_largest_client(&mut self) {
         let connections = self
             .entries
             .iter()

@@ -8,8 +8,8 @@ use crate::node::Engine;
 use crate::psync::Replica;
 use crate::rt::Ring;
 
-use super::input::Input;
-use super::requests::{DecodeScratch, Requests};
+use super::input::QueryBuffer;
+use super::requests::{DecodeScratch, RequestReader};
 use super::transport::{BUFFER_BYTES_RETAINED, Transport};
 
 /// The lifecycle state of a connection.
@@ -36,9 +36,9 @@ pub struct Connection {
     pub transport: Transport,
     pub client: Client,
     pub phase: Phase,
-    requests: Requests,
+    requests: RequestReader,
     /// Received bytes that were not dispatched yet.
-    input: Input,
+    input: QueryBuffer,
     /// The client has closed its side: it sends nothing more.
     pub peer_closed: bool,
     /// The client may still be sending when this connection ends.
@@ -46,44 +46,44 @@ pub struct Connection {
     /// Closed by another client or the idle timeout. It has no final reply to read, so it does not linger.
     pub is_killed: bool,
     /// The next request could not be dispatched yet.
-    pub waiting: bool,
+    pub is_waiting: bool,
     /// The next request waits for the reply to a blocking command.
     pub awaits_unblock: bool,
-    /// Registered as waiting, by `Connections::wait`.
+    /// The connection is registered as waiting, by `Connections::register_waiting`.
     pub is_queued: bool,
-    /// On the list of connections to be written to.
+    /// The connection is in the list of those with output to flush.
     pub dirty: bool,
-    /// Since when the output is above its soft limit; Unix ms.
-    pub over_soft_since_ms: Option<u64>,
+    /// The Unix time at which the output exceeded its soft limit.
+    pub over_soft_limit_since_ms: Option<u64>,
     /// This connection's share of its core's client memory total.
     pub counted_bytes: usize,
     /// Rejected or lingering: open only so that the client can read its final reply.
     pub is_rejected: bool,
-    /// Counts towards `maxclients`.
-    pub is_client: bool,
+    /// The connection counts towards `maxclients`.
+    pub counts_as_client: bool,
 }
 
 impl Connection {
     pub fn new(transport: Transport, mut client: Client) -> Self {
-        // Encryption copies anyway.
-        client.takes_splices = transport.session.is_none();
+        // Zero-copy sends gain nothing with TLS, because encryption copies the data.
+        client.supports_splices = transport.session.is_none();
         Connection {
             transport,
             client,
             phase: Phase::Open,
-            requests: Requests::default(),
-            input: Input::default(),
+            requests: RequestReader::default(),
+            input: QueryBuffer::default(),
             peer_closed: false,
             may_be_sending: false,
             is_killed: false,
-            waiting: false,
+            is_waiting: false,
             awaits_unblock: false,
             is_queued: false,
             dirty: false,
-            over_soft_since_ms: None,
+            over_soft_limit_since_ms: None,
             counted_bytes: 0,
             is_rejected: false,
-            is_client: true,
+            counts_as_client: true,
         }
     }
 
@@ -106,19 +106,19 @@ impl Connection {
             return;
         }
         self.client.session.last_active_ms = engine.now_ms();
-        self.waiting |= must_queue;
-        if self.input.is_empty() && !self.waiting {
+        self.is_waiting |= must_queue;
+        if self.input.is_empty() && !self.is_waiting {
             let used = self.dispatch_requests(bytes, id, engine, scratch);
             if used < bytes.len() {
-                self.input.push(&bytes[used..], self.waiting);
+                self.input.push(&bytes[used..], self.is_waiting);
             }
         } else {
-            self.input.push(bytes, self.waiting);
-            if !self.waiting {
+            self.input.push(bytes, self.is_waiting);
+            if !self.is_waiting {
                 self.resume(id, engine, scratch);
             }
         }
-        if let Some(decoder) = self.requests.incomplete() {
+        if let Some(decoder) = self.requests.partial_request() {
             self.input.reserve_for(decoder);
         }
     }
@@ -126,10 +126,10 @@ impl Connection {
     /// Resumes dispatching the buffered input.
     pub fn resume(&mut self, id: u64, engine: &mut Engine, scratch: &mut DecodeScratch) {
         let mut input = std::mem::take(&mut self.input);
-        input.take(|bytes| {
-            self.waiting = false;
+        input.consume_with(|bytes| {
+            self.is_waiting = false;
             let used = self.dispatch_requests(bytes, id, engine, scratch);
-            (used, !self.waiting && self.phase == Phase::Open)
+            (used, !self.is_waiting && self.phase == Phase::Open)
         });
         input.shrink_to(BUFFER_BYTES_RETAINED);
         self.input = input;
@@ -140,7 +140,7 @@ impl Connection {
         }
     }
 
-    /// Dispatches the requests in `bytes`. Returns the number of bytes consumed.
+    /// Dispatches the requests in `memory_bytes`. Returns the number of bytes consumed.
     #[inline]
     fn dispatch_requests(
         &mut self,
@@ -160,7 +160,7 @@ impl Connection {
             .dispatch(bytes, client, id, engine, scratch, output_max);
         match flow {
             Flow::Continue => {}
-            Flow::Wait => self.waiting = true,
+            Flow::Wait => self.is_waiting = true,
             // The client may have pipelined more requests.
             Flow::Close => (self.phase, self.may_be_sending) = (Phase::Draining, true),
         }
@@ -184,14 +184,16 @@ impl Connection {
                     replica.mark_active(clock::now_ms());
                 }
                 if has_ended {
-                    let stays_open = replica.as_ref().is_some_and(Replica::has_checkpoint);
+                    let stays_open = replica.as_ref().is_some_and(Replica::is_snapshot_sent);
                     client.snapshot = None;
                     if !stays_open {
                         self.close_after_replies();
                     }
                 }
             }
-            (None, Some(replica)) if self.phase == Phase::Open => replica.take(&mut client.out),
+            (None, Some(replica)) if self.phase == Phase::Open => {
+                replica.take_unsent(&mut client.out)
+            }
             (None, _) => {}
         }
     }
@@ -214,7 +216,7 @@ impl Connection {
     pub fn close_after_replies(&mut self) {
         if self.phase == Phase::Open {
             self.phase = Phase::Draining;
-            self.waiting = false;
+            self.is_waiting = false;
             self.drop_input();
         }
     }
@@ -222,7 +224,7 @@ impl Connection {
     /// Whether all received requests have their replies sent, or the client is blocked, possibly for ever.
     pub fn is_done(&self) -> bool {
         let has_input =
-            self.waiting || !self.input.is_empty() || self.requests.incomplete().is_some();
+            self.is_waiting || !self.input.is_empty() || self.requests.partial_request().is_some();
         self.client.is_blocked() || (!has_input && self.is_drained())
     }
 
@@ -236,7 +238,7 @@ impl Connection {
     /// Marks the connection as broken and frees its buffers, except those that the kernel still uses.
     pub fn abort(&mut self) {
         self.phase = Phase::Broken;
-        self.waiting = false;
+        self.is_waiting = false;
         self.drop_input();
         self.client.out = Vec::new();
         self.client.splices.clear();
@@ -252,7 +254,7 @@ impl Connection {
     /// After EOF, starts closing once all input is dispatched. As in Redis, requests queued after a pause or a WAIT are
     /// dropped: the wait may never end, and the client may have disconnected.
     fn close_if_eof(&mut self) {
-        if self.peer_closed && (!self.waiting || self.client.is_blocked()) {
+        if self.peer_closed && (!self.is_waiting || self.client.is_blocked()) {
             self.close_after_replies();
         }
     }
@@ -278,7 +280,7 @@ impl Connection {
     /// Whether to stop receiving because too many requests wait for the node. False if they wait for the client to read
     /// its replies: it may not read before it has sent everything.
     pub fn should_pause_input(&self) -> bool {
-        self.waiting && self.input.len() > INPUT_BYTES_PAUSE && !self.is_output_full()
+        self.is_waiting && self.input.len() > INPUT_BYTES_PAUSE && !self.is_output_full()
     }
 
     /// Whether requests wait because the client does not read its replies.
@@ -298,8 +300,8 @@ impl Connection {
 
     /// Memory beyond the connection's fixed size, as counted for `maxmemory-clients`.
     #[inline]
-    pub fn bytes(&self) -> usize {
-        self.input.capacity() + self.transport.capacity() + self.client.bytes()
+    pub fn memory_bytes(&self) -> usize {
+        self.input.capacity() + self.transport.capacity() + self.client.memory_bytes()
     }
 
     /// Frees the buffers of an idle connection.

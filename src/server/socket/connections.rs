@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use crate::base::limits::DescriptorBudget;
 use crate::base::metrics::Counters;
-use crate::client::Wait;
+use crate::client::WaitHandle;
 use crate::rt;
 
 use super::connection::Connection;
 use super::events::ConnectionEvent;
 use super::handoff::HandoffQueue;
-use super::limits::Limits;
+use super::limits::ConnectionLimits;
 use super::listener::Listener;
 use super::requests::DecodeScratch;
 use super::service::Service;
@@ -24,7 +24,7 @@ pub struct Connections {
     pub(super) listeners: Vec<Listener>,
     pub(super) handoffs: HandoffQueue,
     pub(super) entries: Vec<TableEntry>,
-    free: Vec<u32>,
+    free_indexes: Vec<u32>,
     pub(super) count: usize,
     /// Connections that receive a snapshot or replication stream.
     pub(super) streaming: Vec<u64>,
@@ -37,7 +37,7 @@ pub struct Connections {
     /// A connection joined `waiting` because its blocking command got its reply.
     pub(super) has_unblocked: bool,
     /// The waits of blocked clients that are closing or closed.
-    pub(super) abandoned_waits: Vec<Wait>,
+    pub(super) abandoned_waits: Vec<WaitHandle>,
     /// Some connections wait only for the next iteration, so new requests must queue after them.
     pub(super) must_queue: bool,
     /// Connections whose receive must be restarted.
@@ -47,15 +47,15 @@ pub struct Connections {
     /// Closed connections whose state the core has yet to clean up.
     pub(super) closed: Vec<u64>,
     /// Number of rejected or lingering connections.
-    pub(super) rejected: usize,
+    pub(super) rejected_count: usize,
     pub(super) scratch: DecodeScratch,
-    pub(super) limits: Limits,
-    /// As of the last accept: the limit of a running process can be changed.
+    pub(super) limits: ConnectionLimits,
+    /// The descriptor budget as of the last accept. It is reread because a running process' limit can change.
     pub(super) descriptors: DescriptorBudget,
     /// Whether the default user needs no password. `None` while the node knows no users.
     pub(super) needs_no_password: Option<bool>,
-    pub(super) open: bool,
-    pub(super) closing: bool,
+    pub(super) is_open: bool,
+    pub(super) is_closing: bool,
     /// Shutdown started in this iteration, so one more must run.
     pub(super) needs_poll: bool,
     /// Listeners whose accept failed; the next tick retries.
@@ -92,7 +92,7 @@ impl Connections {
     pub fn new(
         listeners: Vec<Listener>,
         handoffs: HandoffQueue,
-        limits: Limits,
+        limits: ConnectionLimits,
         shared: SharedClients,
         service: Option<Arc<Service>>,
     ) -> Self {
@@ -100,7 +100,7 @@ impl Connections {
             listeners,
             handoffs,
             entries: Vec::new(),
-            free: Vec::new(),
+            free_indexes: Vec::new(),
             count: 0,
             streaming: Vec::new(),
             dirty: Vec::new(),
@@ -112,13 +112,13 @@ impl Connections {
             to_rearm: Vec::new(),
             to_reap: Vec::new(),
             closed: Vec::new(),
-            rejected: 0,
+            rejected_count: 0,
             scratch: DecodeScratch::default(),
             limits,
             descriptors: rt::descriptor_budget(),
             needs_no_password: None,
-            open: false,
-            closing: false,
+            is_open: false,
+            is_closing: false,
             needs_poll: false,
             accept_retries: Vec::new(),
             accept_failed: false,
@@ -139,7 +139,7 @@ impl Connections {
         entry.connection.as_deref_mut()
     }
 
-    pub(super) fn ids(&self) -> Vec<u64> {
+    pub(super) fn connection_ids(&self) -> Vec<u64> {
         let open = self.entries.iter().enumerate();
         let open = open.filter(|(_, index)| index.connection.is_some());
         open.map(|(index, entry)| id_of(index, entry.generation))
@@ -158,7 +158,7 @@ impl Connections {
 
     /// Adds a connection to the table and returns its id.
     pub(super) fn insert(&mut self, connection: Box<Connection>) -> u64 {
-        let index = self.free.pop().unwrap_or_else(|| {
+        let index = self.free_indexes.pop().unwrap_or_else(|| {
             self.entries.push(TableEntry::default());
             self.entries.len() as u32 - 1
         });
@@ -175,11 +175,11 @@ impl Connections {
             return;
         };
         entry.generation = entry.generation.wrapping_add(1);
-        self.free.push(index_of(id) as u32);
+        self.free_indexes.push(index_of(id) as u32);
         self.count -= 1;
         self.memory.update(connection.counted_bytes, 0);
-        self.rejected -= usize::from(connection.is_rejected);
-        if connection.is_client {
+        self.rejected_count -= usize::from(connection.is_rejected);
+        if connection.counts_as_client {
             self.shared.remove_client();
             let closed = || ConnectionEvent::Closed(connection.client.session.id);
             self.shared.notify(closed);

@@ -5,16 +5,16 @@ use std::os::fd::AsRawFd;
 use crate::base::config::{Config, Name};
 use crate::base::limits::BUFFER_IDLE_MS;
 use crate::base::metrics::Counters;
-use crate::client::{Client, ClientView, Clients, Wait};
+use crate::client::{Client, ClientView, Clients, WaitHandle};
 use crate::command::session::Role;
 use crate::data::acl::User;
 use crate::net::tls::Settings;
-use crate::node::{Engine, Front};
+use crate::node::{Engine, Frontend};
 use crate::rt::{Completion, Ring};
 
 use super::connection::{Connection, Phase};
 use super::connections::{Connections, id_of, index_of};
-use super::limits::Limits;
+use super::limits::ConnectionLimits;
 use super::listener::ListenerKind;
 
 /// Ticks in which every connection is checked once: one second.
@@ -38,8 +38,8 @@ impl Clients for Connections {
         Some(&mut connection.client)
     }
 
-    fn each(&mut self, visit: &mut dyn FnMut(ClientView<'_>)) {
-        for id in self.ids() {
+    fn for_each(&mut self, visit: &mut dyn FnMut(ClientView<'_>)) {
+        for id in self.connection_ids() {
             // Skip connections that their clients already see as closed.
             if let Some(connection) = self.get(id)
                 && matches!(connection.phase, Phase::Open | Phase::Draining)
@@ -57,7 +57,7 @@ impl Clients for Connections {
         }
     }
 
-    fn count(&self, counters: &mut Counters) {
+    fn add_counters(&self, counters: &mut Counters) {
         counters.merge(&self.counters);
     }
 
@@ -72,7 +72,7 @@ impl Clients for Connections {
         }
     }
 
-    fn take_cancelled_waits(&mut self) -> Vec<Wait> {
+    fn take_cancelled_waits(&mut self) -> Vec<WaitHandle> {
         std::mem::take(&mut self.abandoned_waits)
     }
 
@@ -82,7 +82,7 @@ impl Clients for Connections {
         if connection.phase != Phase::Open {
             return None;
         }
-        let limit = output_limits.of(&connection.client.session);
+        let limit = output_limits.for_session(&connection.client.session);
         if limit.is_exceeded(connection.output_bytes() + bytes) {
             self.abort_for_output_limit(id);
             return None;
@@ -99,12 +99,12 @@ impl Clients for Connections {
     }
 
     fn configure(&mut self, config: &Config, names: &[Name]) {
-        self.limits = Limits::of(config);
+        self.limits = ConnectionLimits::from_config(config);
         if names.iter().any(|name| name.is_client_tls()) {
             let kinds = self.listeners.iter().map(|listener| &listener.kind);
             let handshakes = kinds.filter_map(ListenerKind::handshakes).next();
             if let Some(handshakes) = handshakes {
-                handshakes.reconfigure(Settings::of(config));
+                handshakes.reconfigure(Settings::from_config(config));
             }
         }
     }
@@ -122,14 +122,14 @@ impl Connections {
         }
         let idle_ms = connection.idle_ms(now_ms);
         let unread_bytes = connection.output_bytes();
-        let limit = output_limits.of(&connection.client.session);
+        let limit = output_limits.for_session(&connection.client.session);
         if limit.is_exceeded(unread_bytes) {
             return self.abort_for_output_limit(id);
         }
         if limit.soft_bytes == 0 || unread_bytes as u64 <= limit.soft_bytes {
-            connection.over_soft_since_ms = None;
+            connection.over_soft_limit_since_ms = None;
         } else {
-            let since_ms = *connection.over_soft_since_ms.get_or_insert(now_ms);
+            let since_ms = *connection.over_soft_limit_since_ms.get_or_insert(now_ms);
             if now_ms.saturating_sub(since_ms) > limit.soft_seconds * 1000 {
                 return self.abort_for_output_limit(id);
             }
@@ -139,7 +139,8 @@ impl Connections {
             connection.is_killed = true;
             self.to_reap.push(id);
         } else if idle_ms > BUFFER_IDLE_MS || connection.client.session.role != Role::Normal {
-            // Subscribers have no idle time to go by: their next message may come at once or in hours.
+            // Subscribers always report an idle time of 0, although their next message may come only in hours, so their
+            // buffers are freed too.
             connection.release_buffers();
             self.mark_dirty(id);
         }
@@ -149,7 +150,7 @@ impl Connections {
     #[inline]
     pub(super) fn account_memory(&mut self, id: u64) {
         if let Some(connection) = self.get(id) {
-            let bytes = connection.bytes();
+            let bytes = connection.memory_bytes();
             let before = std::mem::replace(&mut connection.counted_bytes, bytes);
             if bytes != before {
                 self.memory.update(before, bytes);
@@ -158,12 +159,12 @@ impl Connections {
     }
 }
 
-impl Front for Connections {
+impl Frontend for Connections {
     fn open(&mut self, ring: &Ring) {
-        if !self.open && !self.closing {
-            self.open = true;
-            for number in 0..self.listeners.len() {
-                self.accept(ring, number as u64);
+        if !self.is_open && !self.is_closing {
+            self.is_open = true;
+            for index in 0..self.listeners.len() {
+                self.accept(ring, index as u64);
             }
             if let Some(service) = &self.service {
                 service.step();
@@ -219,7 +220,7 @@ impl Front for Connections {
                 connection = same;
             }
             if !connection.send(ring, id) {
-                let limit = output_limits.of(&connection.client.session);
+                let limit = output_limits.for_session(&connection.client.session);
                 if limit.is_exceeded(connection.output_bytes()) {
                     // Close now: far more output could pile up before the next tick.
                     self.abort_for_output_limit(id);
@@ -241,7 +242,7 @@ impl Front for Connections {
             && bytes_max > 0
             && bytes > bytes_max
         {
-            self.evict();
+            self.evict_largest_client();
         }
         if !self.to_reap.is_empty() {
             self.reap(now_ms);
@@ -275,20 +276,20 @@ impl Front for Connections {
 
     fn close(&mut self, ring: &Ring, is_graceful: bool) {
         // One more iteration picks up the requests that the kernel has already received.
-        self.needs_poll = !self.closing;
-        if !self.closing {
-            self.closing = true;
+        self.needs_poll = !self.is_closing;
+        if !self.is_closing {
+            self.is_closing = true;
             if let Some(service) = &self.service {
                 service.stopping();
             }
-            for (number, listener) in self.listeners.iter().enumerate() {
-                ring.cancel_accept(listener.as_raw_fd(), number as u64);
+            for (index, listener) in self.listeners.iter().enumerate() {
+                ring.cancel_accept(listener.as_raw_fd(), index as u64);
             }
         }
         if self.needs_poll && is_graceful {
             return;
         }
-        for id in self.ids() {
+        for id in self.connection_ids() {
             let should_close = |connection: &mut Connection| {
                 connection.phase == Phase::Open && (!is_graceful || connection.is_done())
             };
@@ -299,7 +300,7 @@ impl Front for Connections {
     }
 
     fn abandon(&mut self) {
-        for id in self.ids() {
+        for id in self.connection_ids() {
             self.abort(id);
         }
     }

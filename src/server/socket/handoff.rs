@@ -32,7 +32,7 @@ struct QueueInner {
 
 impl HandoffQueue {
     /// Sets the core's doorbell. Call once; earlier handoffs are seen when the core next wakes.
-    pub fn connect(&self, doorbell: Doorbell) {
+    pub fn set_doorbell(&self, doorbell: Doorbell) {
         // There is one core, and so one doorbell.
         let _ = self.0.doorbell.set(doorbell);
     }

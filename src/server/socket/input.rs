@@ -10,19 +10,19 @@ const BLOCK_BYTES: usize = 1024 * 1024;
 /// Request bytes, in order. The first request is contiguous. Bytes that pile up after it while the connection waits are
 /// stored in blocks, so that a large backlog is never moved all at once.
 #[derive(Default)]
-pub struct Input {
+pub struct QueryBuffer {
     front: Vec<u8>,
     /// Bytes of `front` already consumed.
-    used: usize,
+    consumed_bytes: usize,
     overflow: VecDeque<Vec<u8>>,
     overflow_bytes: usize,
 }
 
-impl Input {
+impl QueryBuffer {
     /// Bytes not yet consumed.
     #[inline]
     pub fn len(&self) -> usize {
-        self.front.len() - self.used + self.overflow_bytes
+        self.front.len() - self.consumed_bytes + self.overflow_bytes
     }
 
     #[inline]
@@ -58,7 +58,7 @@ impl Input {
     /// Reserves capacity for the rest of the argument that `decoder` is reading, so that a large one is not copied
     /// repeatedly as it grows.
     pub fn reserve_for(&mut self, decoder: &Decoder) {
-        let wanted = decoder.missing_bytes(self.front.len() - self.used);
+        let wanted = decoder.missing_bytes(self.front.len() - self.consumed_bytes);
         if wanted > self.front.capacity() - self.front.len() {
             self.front.reserve_exact(wanted);
         }
@@ -66,27 +66,27 @@ impl Input {
 
     /// Passes contiguous input to `process`, from the first request on, until it stops or the input runs out. `process`
     /// returns the bytes consumed and whether it wants more.
-    pub fn take(&mut self, mut process: impl FnMut(&[u8]) -> (usize, bool)) {
+    pub fn consume_with(&mut self, mut process: impl FnMut(&[u8]) -> (usize, bool)) {
         loop {
-            let (used, wants_more) = process(&self.front[self.used..]);
-            self.used += used;
-            if self.used == self.front.len() {
+            let (used, wants_more) = process(&self.front[self.consumed_bytes..]);
+            self.consumed_bytes += used;
+            if self.consumed_bytes == self.front.len() {
                 self.front.clear();
-                self.used = 0;
+                self.consumed_bytes = 0;
             }
-            if !wants_more || !self.pull() {
+            if !wants_more || !self.pull_overflow_block() {
                 break;
             }
         }
         // Compact once more than half of the buffer is consumed.
-        if self.used > self.front.len() / 2 {
-            self.front.drain(..self.used);
-            self.used = 0;
+        if self.consumed_bytes > self.front.len() / 2 {
+            self.front.drain(..self.consumed_bytes);
+            self.consumed_bytes = 0;
         }
     }
 
     /// Moves the next overflow block to the front. Returns false if there is none.
-    fn pull(&mut self) -> bool {
+    fn pull_overflow_block(&mut self) -> bool {
         let Some(block) = self.overflow.pop_front() else {
             return false;
         };
@@ -94,8 +94,8 @@ impl Input {
         if self.front.is_empty() {
             self.front = block;
         } else {
-            self.front.drain(..self.used);
-            self.used = 0;
+            self.front.drain(..self.consumed_bytes);
+            self.consumed_bytes = 0;
             self.front.extend_from_slice(&block);
         }
         true
@@ -110,7 +110,7 @@ impl Input {
     }
 
     pub fn clear(&mut self) {
-        *self = Input::default();
+        *self = QueryBuffer::default();
     }
 }
 
@@ -125,7 +125,7 @@ mod tests {
             .map(|at| (at / 7 % 251) as u8)
             .collect();
         for step in [1 << 14, 300_000, BLOCK_BYTES + 1] {
-            let (mut input, mut seen, mut received) = (Input::default(), 0, 0);
+            let (mut input, mut seen, mut received) = (QueryBuffer::default(), 0, 0);
             let mut round = 0;
             while seen < bytes.len() {
                 let next = (received + step).min(bytes.len());
@@ -133,7 +133,7 @@ mod tests {
                 received = next;
                 assert_eq!(input.len(), received - seen);
                 if round % 3 == 2 || received == bytes.len() {
-                    input.take(|front| {
+                    input.consume_with(|front| {
                         assert!(front == &bytes[seen..seen + front.len()]);
                         // Leave an incomplete request unconsumed.
                         let used = front.len() - front.len() % 1000;

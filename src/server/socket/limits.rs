@@ -13,7 +13,7 @@ pub struct OutputBufferLimits {
 
 impl OutputBufferLimits {
     #[inline]
-    pub fn of(&self, session: &Session) -> OutputLimit {
+    pub fn for_session(&self, session: &Session) -> OutputLimit {
         match session.role {
             Role::Subscriber => self.pubsub,
             Role::Normal | Role::Monitor => self.normal,
@@ -24,7 +24,7 @@ impl OutputBufferLimits {
 }
 
 #[derive(Debug, Clone)]
-pub struct Limits {
+pub struct ConnectionLimits {
     /// `maxclients`, over all cores.
     pub clients_max: usize,
     /// Descriptors reserved for HTTP and TLS handshakes.
@@ -38,13 +38,13 @@ pub struct Limits {
     /// `maxmemory-clients`, over all cores; 0 = unlimited.
     pub memory_bytes_max: usize,
     /// Whether only this machine's clients are served (`protected-mode`).
-    pub protected: bool,
+    pub protected_mode: bool,
 }
 
-impl Limits {
-    pub fn of(config: &Config) -> Limits {
+impl ConnectionLimits {
+    pub fn from_config(config: &Config) -> ConnectionLimits {
         let output = config.output_limits();
-        Limits {
+        ConnectionLimits {
             clients_max: config.clients_max(),
             descriptor_shares: config.descriptor_shares(rt::descriptor_budget()),
             timeout_s: config.timeout().map_or(0, |timeout| timeout.as_secs()),
@@ -57,14 +57,14 @@ impl Limits {
             },
             query_bytes_max: config.query_bytes_max(),
             memory_bytes_max: config.clients_bytes_max(memory::total_bytes()),
-            protected: config.protected_mode(),
+            protected_mode: config.protected_mode(),
         }
     }
 }
 
-impl Default for Limits {
+impl Default for ConnectionLimits {
     fn default() -> Self {
-        Limits {
+        ConnectionLimits {
             clients_max: 10_000,
             descriptor_shares: 0,
             timeout_s: 0,
@@ -72,7 +72,7 @@ impl Default for Limits {
             output: OutputBufferLimits::default(),
             query_bytes_max: 1024 * 1024 * 1024,
             memory_bytes_max: 0,
-            protected: true,
+            protected_mode: true,
         }
     }
 }

@@ -38,14 +38,14 @@ impl ListenerKind {
 pub(super) struct UnixAcceptor {
     path: Arc<str>,
     cores: Vec<HandoffQueue>,
-    next: usize,
+    last_core: usize,
 }
 
 impl UnixAcceptor {
     /// The next core's queue, round-robin, and the socket's path.
-    pub fn next(&mut self) -> (&HandoffQueue, Arc<str>) {
-        self.next = (self.next + 1) % self.cores.len();
-        (&self.cores[self.next], self.path.clone())
+    pub fn next_core(&mut self) -> (&HandoffQueue, Arc<str>) {
+        self.last_core = (self.last_core + 1) % self.cores.len();
+        (&self.cores[self.last_core], self.path.clone())
     }
 }
 
@@ -84,7 +84,7 @@ impl Listener {
             kind: ListenerKind::Unix(UnixAcceptor {
                 path,
                 cores,
-                next: 0,
+                last_core: 0,
             }),
         }
     }

@@ -5,7 +5,7 @@ use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 
 use crate::base::config::Config;
-use crate::base::error::{Fatal, advice};
+use crate::base::error::{Fatal, os_error_hint};
 use crate::net::tls::{Handshakes, Settings};
 use crate::rt::socket;
 
@@ -20,7 +20,7 @@ pub struct Listening {
     /// The path of a Unix socket, and its permissions.
     unix_socket: Option<(String, Option<u32>)>,
     /// The group that is to own that socket.
-    group: Option<u32>,
+    socket_gid: Option<u32>,
     backlog: i32,
 }
 
@@ -32,11 +32,11 @@ impl Listening {
     pub fn of(config: &Config) -> Result<Listening, Fatal> {
         let resolve = |port: u16| match port {
             0 => Ok(Vec::new()),
-            port => resolve_bind(config.bind(), port, socket::probe),
+            port => resolve_bind(config.bind(), port, socket::check_port_free),
         };
         let handshakes = match config.tls_port() {
             0 => None,
-            _ => Some(Handshakes::new(Settings::of(config)).map_err(Fatal::Setup)?),
+            _ => Some(Handshakes::new(Settings::from_config(config)).map_err(Fatal::Setup)?),
         };
         let unix_socket = config.unix_socket();
         let group = unix_socket.and(config.unix_socket_group()).map(|name| {
@@ -44,7 +44,7 @@ impl Listening {
                 .map_err(|error| Fatal::Setup(format!("unixsocketgroup {name}: {error}")))
         });
         Ok(Listening {
-            group: group.transpose()?,
+            socket_gid: group.transpose()?,
             addresses: resolve(config.port())?,
             tls_addresses: resolve(config.tls_port())?,
             handshakes,
@@ -60,7 +60,7 @@ impl Listening {
     /// If an address cannot be bound, or the TLS handshake thread cannot start.
     pub fn open(&self, is_first: bool, cores: &[HandoffQueue]) -> Result<Vec<Listener>, Fatal> {
         let open = |address: &SocketAddr| {
-            socket::listen(*address, self.backlog).map_err(|error| cannot_listen(*address, &error))
+            socket::listen(*address, self.backlog).map_err(|error| listen_error(*address, &error))
         };
         let mut listeners = Vec::new();
         for address in &self.addresses {
@@ -77,7 +77,7 @@ impl Listening {
         if let Some((path, permissions)) = &self.unix_socket
             && is_first
         {
-            let socket = socket::listen_unix(path, *permissions, self.group, self.backlog);
+            let socket = socket::listen_unix(path, *permissions, self.socket_gid, self.backlog);
             let socket = socket.map_err(|error| {
                 Fatal::Setup(format!("cannot listen on unixsocket {path}: {error}"))
             })?;
@@ -108,7 +108,7 @@ impl fmt::Display for Listening {
     }
 }
 
-/// The addresses that `bind` names and `probe` accepts.
+/// The addresses that `bind` names and `check_port_free` accepts.
 pub(crate) fn resolve_bind(
     bind: &[String],
     port: u16,
@@ -138,8 +138,8 @@ pub(crate) fn resolve_bind(
         for address in addresses.take(1) {
             match probe(address) {
                 Ok(()) => found.push(address),
-                Err(error) if optional && is_missing(&error) => {}
-                Err(error) => return Err(cannot_listen(address, &error)),
+                Err(error) if optional && is_address_unavailable(&error) => {}
+                Err(error) => return Err(listen_error(address, &error)),
             }
         }
     }
@@ -151,12 +151,12 @@ pub(crate) fn resolve_bind(
 }
 
 /// Whether this machine has no such address, or none of its family.
-fn is_missing(error: &io::Error) -> bool {
+fn is_address_unavailable(error: &io::Error) -> bool {
     let code = error.raw_os_error();
     matches!(code, Some(libc::EADDRNOTAVAIL | libc::EAFNOSUPPORT))
 }
 
-fn cannot_listen(address: SocketAddr, error: &io::Error) -> Fatal {
+fn listen_error(address: SocketAddr, error: &io::Error) -> Fatal {
     Fatal::Setup(match error.raw_os_error() {
         Some(libc::EADDRINUSE) => {
             format!(
@@ -167,7 +167,10 @@ fn cannot_listen(address: SocketAddr, error: &io::Error) -> Fatal {
             "permission denied for {address}: use a --port above 1023, or grant CAP_NET_BIND_SERVICE"
         ),
         Some(libc::EMFILE | libc::ENFILE) => {
-            format!("cannot listen on {address}: {error}{}", advice(error))
+            format!(
+                "cannot listen on {address}: {error}{}",
+                os_error_hint(error)
+            )
         }
         _ => format!("cannot listen on {address}: {error}"),
     })

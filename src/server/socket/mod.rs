@@ -40,7 +40,7 @@ mod waiting;
 pub use connections::Connections;
 pub use events::{ConnectionEvent, ConnectionEvents};
 pub use handoff::HandoffQueue;
-pub use limits::Limits;
+pub use limits::ConnectionLimits;
 pub use listener::Listener;
 pub use listening::Listening;
 pub(crate) use listening::resolve_bind;

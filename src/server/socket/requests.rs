@@ -6,7 +6,7 @@ use crate::base::limits::{UNAUTHENTICATED_ARGS_MAX, UNAUTHENTICATED_BULK_BYTES_M
 use crate::client::{Client, Flow};
 use crate::data::keyspace::PREFETCH_BATCH;
 use crate::net::resp::{Args, Decoded, Decoder, Error, ProtocolError, Reply, Span};
-use crate::node::{Engine, Resolved};
+use crate::node::{Engine, ResolvedCommand};
 
 /// Decoding buffers, shared by all connections of a core.
 #[derive(Default)]
@@ -15,27 +15,27 @@ pub struct DecodeScratch {
     decoder: Decoder,
     /// Requests decoded and not dispatched.
     pending: Vec<DecodedRequest>,
-    /// Their arguments.
+    /// The argument spans of the requests in `pending`.
     spans: Vec<Span>,
     /// Words of the inline commands in `pending`.
-    inline: Vec<u8>,
+    inline_buffer: Vec<u8>,
     /// Bytes of empty requests after the last one decoded.
-    trailing: usize,
+    trailing_bytes: usize,
 }
 
 /// A request decoded and not dispatched.
 struct DecodedRequest {
     spans: Range<usize>,
-    /// Its length in the input, including empty requests before it.
+    /// The request's length in the input, including empty requests before it.
     bytes: usize,
-    inline: bool,
-    resolved: Resolved,
+    is_inline: bool,
+    resolved: ResolvedCommand,
 }
 
 impl DecodeScratch {
     /// Records the length of the trailing empty requests.
-    fn finish(&mut self, skipped: usize) {
-        self.trailing = skipped;
+    fn set_trailing_bytes(&mut self, skipped: usize) {
+        self.trailing_bytes = skipped;
     }
 }
 
@@ -58,16 +58,16 @@ fn check_unauthenticated_limits(
         .then(|| ProtocolError(message.into()))
 }
 
-/// The requests of one connection.
+/// Decodes and dispatches the requests of one connection.
 #[derive(Default)]
-pub struct Requests {
+pub struct RequestReader {
     /// The decoder state of a partial request.
     decoder: Option<Box<Decoder>>,
 }
 
-impl Requests {
+impl RequestReader {
     /// The decoder of a partially received request, if any.
-    pub fn incomplete(&self) -> Option<&Decoder> {
+    pub fn partial_request(&self) -> Option<&Decoder> {
         self.decoder.as_deref()
     }
 
@@ -97,8 +97,8 @@ impl Requests {
             let mut consumed = 0;
             for request in &scratch.pending {
                 let spans = &scratch.spans[request.spans.clone()];
-                let buffer = if request.inline {
-                    &scratch.inline[..]
+                let buffer = if request.is_inline {
+                    &scratch.inline_buffer[..]
                 } else {
                     &bytes[offset + consumed..]
                 };
@@ -121,7 +121,7 @@ impl Requests {
                 }
                 consumed += request.bytes;
             }
-            offset += consumed + scratch.trailing;
+            offset += consumed + scratch.trailing_bytes;
             match decoded {
                 Ok(true) => {}
                 Ok(false) => break,
@@ -147,7 +147,7 @@ impl Requests {
     ) -> Result<bool, ProtocolError> {
         scratch.pending.clear();
         Span::recycle(&mut scratch.spans);
-        scratch.inline.clear();
+        scratch.inline_buffer.clear();
         let mut partial = self.decoder.take();
         let mut offset = 0;
         // Bytes of empty requests (`\r\n`), which count towards the next request.
@@ -159,7 +159,7 @@ impl Requests {
                 // This may be the core's shared decoder: reset it for the next connection.
                 *decoder = Decoder::default();
             })?;
-            let (used, inline) = match decoded {
+            let (used, is_inline) = match decoded {
                 Decoded::Request(used) => (used, false),
                 Decoded::Inline(used) => (used, true),
                 Decoded::Incomplete => {
@@ -171,7 +171,7 @@ impl Requests {
                     self.decoder = Some(
                         state.unwrap_or_else(|| Box::new(std::mem::take(&mut scratch.decoder))),
                     );
-                    scratch.finish(skipped);
+                    scratch.set_trailing_bytes(skipped);
                     return Ok(false);
                 }
             };
@@ -187,8 +187,8 @@ impl Requests {
             let start = scratch.spans.len();
             // Spans are relative to the start of the request, including empty requests before it. Those of inline
             // commands are relative to `scratch.inline`.
-            let shift = if inline {
-                scratch.inline.len()
+            let shift = if is_inline {
+                scratch.inline_buffer.len()
             } else {
                 skipped
             };
@@ -197,21 +197,27 @@ impl Requests {
                 .spans
                 .extend(decoder.spans().iter().map(|span| span.shifted(shift)));
             let spans = start..scratch.spans.len();
-            let buffer = if inline { decoder.inline() } else { rest };
+            let buffer = if is_inline {
+                decoder.inline_buffer()
+            } else {
+                rest
+            };
             let resolved = engine.resolve(client, Args::new(buffer, decoder.spans()));
             scratch.pending.push(DecodedRequest {
                 spans,
                 bytes: used + skipped,
-                inline,
+                is_inline,
                 resolved,
             });
-            if inline {
-                scratch.inline.extend_from_slice(decoder.inline());
+            if is_inline {
+                scratch
+                    .inline_buffer
+                    .extend_from_slice(decoder.inline_buffer());
             }
             skipped = 0;
             partial = None;
         }
-        scratch.finish(skipped);
+        scratch.set_trailing_bytes(skipped);
         Ok(true)
     }
 }

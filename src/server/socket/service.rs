@@ -24,14 +24,14 @@ pub struct Service {
     /// The readiness pipe to the parent process, after daemonizing.
     parent: Mutex<Option<File>>,
     /// Remaining calls of `step` until the node is ready.
-    steps: AtomicUsize,
-    stopping: AtomicBool,
+    remaining_steps: AtomicUsize,
+    is_stopping: AtomicBool,
 }
 
 impl Service {
     /// Daemonizes if `config` says so. The parent waits until the child is ready, or fails with it, and the child keeps
     /// the terminal until then, so a failed start is visible. No other thread may exist yet. The node is ready after
-    /// `steps` calls of [`Service::step`].
+    /// `remaining_steps` calls of [`Service::step`].
     ///
     /// # Errors
     /// If the process cannot fork.
@@ -54,8 +54,8 @@ impl Service {
             has_pid_file: AtomicBool::new(false),
             systemd,
             parent: Mutex::new(parent),
-            steps: AtomicUsize::new(steps),
-            stopping: AtomicBool::new(false),
+            remaining_steps: AtomicUsize::new(steps),
+            is_stopping: AtomicBool::new(false),
         })
     }
 
@@ -72,7 +72,7 @@ impl Service {
 
     /// Completes one startup step. The last one notifies systemd and the parent process.
     pub fn step(&self) {
-        if self.steps.fetch_sub(1, Ordering::AcqRel) != 1 {
+        if self.remaining_steps.fetch_sub(1, Ordering::AcqRel) != 1 {
             return;
         }
         self.notify("READY=1\nSTATUS=Ready to accept connections\n");
@@ -86,7 +86,7 @@ impl Service {
 
     /// Notifies systemd that the node is stopping.
     pub fn stopping(&self) {
-        if !self.stopping.swap(true, Ordering::Relaxed) {
+        if !self.is_stopping.swap(true, Ordering::Relaxed) {
             self.notify("STOPPING=1\n");
         }
     }
@@ -142,7 +142,7 @@ fn daemonize() -> io::Result<File> {
     match unsafe { libc::fork() } {
         -1 => Err(io::Error::last_os_error()),
         0 => {
-            // SAFETY: a plain call; a process that was just forked leads no group, so it succeeds.
+            // SAFETY: `setsid` takes no pointers. It cannot fail, because a newly forked process leads no group.
             unsafe { libc::setsid() };
             Ok(writer)
         }

@@ -9,7 +9,7 @@ use crate::base::sync::Mutex;
 
 use super::events::{ConnectionEvent, ConnectionEvents};
 
-/// Shared by all cores.
+/// The client counters that all cores share.
 #[derive(Debug, Clone, Default)]
 pub struct SharedClients(Arc<Counts>);
 
@@ -49,9 +49,9 @@ impl SharedClients {
         }
         let event = event();
         let mut watchers = self.0.watchers.lock();
-        watchers.retain(|one| {
-            let watches = one.upgrade();
-            watches.map(|one| one.add(event.clone())).is_some()
+        watchers.retain(|watcher| {
+            let watches = watcher.upgrade();
+            watches.map(|watcher| watcher.add(event.clone())).is_some()
         });
         let is_watched = !watchers.is_empty();
         self.0.is_watched.store(is_watched, Ordering::Relaxed);

@@ -103,7 +103,7 @@ impl Connections {
         let should_pause = connection.should_pause_input();
         let over_limit = connection.input_bytes() > query_bytes_max;
         let (is_open, peer_closed) = (connection.phase == Phase::Open, connection.peer_closed);
-        let waits = connection.waiting;
+        let waits = connection.is_waiting;
         let was_queued = std::mem::replace(&mut connection.is_queued, waits);
         if should_pause && more {
             ring.cancel_receive(connection.transport.descriptor(), id);
@@ -113,7 +113,7 @@ impl Connections {
         if !is_open {
             self.to_reap.push(id);
         } else if waits && !was_queued {
-            self.wait(id);
+            self.register_waiting(id);
         }
         if over_limit {
             self.abort_for_query_limit(id);

@@ -20,14 +20,14 @@ pub struct Transport {
     pub socket: Socket,
     /// `Some` for a TLS connection.
     pub session: Option<Box<Session>>,
-    /// Replies to encrypt piece by piece, and how many of their bytes are encrypted.
+    /// Replies that are encrypted in chunks. The first `encrypted_bytes` of them are done.
     plaintext: Vec<u8>,
-    encrypted: usize,
-    /// Bytes handed to the kernel, and how many of them it took.
-    sending: Vec<u8>,
+    encrypted_bytes: usize,
+    /// The bytes of the current send.
+    send_buffer: Vec<u8>,
     splices: Splices,
     vectored: Option<Box<VectoredSend>>,
-    sent: usize,
+    sent_bytes: usize,
     send_in_flight: bool,
     pub receive_in_flight: bool,
 }
@@ -38,11 +38,11 @@ impl Transport {
             socket,
             session,
             plaintext: Vec::new(),
-            encrypted: 0,
-            sending: Vec::new(),
+            encrypted_bytes: 0,
+            send_buffer: Vec::new(),
             splices: Splices::default(),
             vectored: None,
-            sent: 0,
+            sent_bytes: 0,
             send_in_flight: false,
             receive_in_flight: false,
         }
@@ -68,33 +68,33 @@ impl Transport {
             self.plaintext.clear();
             self.plaintext.shrink_to(BUFFER_BYTES_RETAINED);
             std::mem::swap(&mut self.plaintext, out);
-            self.encrypted = 0;
+            self.encrypted_bytes = 0;
             return self.encrypt_and_send(ring, id);
         }
-        self.sending.clear();
-        self.sending.shrink_to(BUFFER_BYTES_RETAINED);
-        std::mem::swap(&mut self.sending, out);
+        self.send_buffer.clear();
+        self.send_buffer.shrink_to(BUFFER_BYTES_RETAINED);
+        std::mem::swap(&mut self.send_buffer, out);
         if !splices.is_empty() {
             std::mem::swap(&mut self.splices, splices);
         }
-        self.sent = 0;
+        self.sent_bytes = 0;
         self.send_rest(ring, id);
         true
     }
 
-    /// Encrypts and sends the next piece of `plaintext`. Returns whether a send was started.
+    /// Encrypts and sends the next chunk of `plaintext`. Returns whether a send was started.
     fn encrypt_and_send(&mut self, ring: &Ring, id: u64) -> bool {
-        let end = (self.encrypted + TLS_ENCRYPT_BYTES_MAX).min(self.plaintext.len());
-        let Some(session) = self.session.as_mut().filter(|_| self.encrypted < end) else {
+        let end = (self.encrypted_bytes + TLS_ENCRYPT_BYTES_MAX).min(self.plaintext.len());
+        let Some(session) = self.session.as_mut().filter(|_| self.encrypted_bytes < end) else {
             return false;
         };
-        self.sending.clear();
-        self.sending.shrink_to(BUFFER_BYTES_RETAINED);
-        let piece = &self.plaintext[self.encrypted..end];
-        (self.encrypted, self.sent) = (end, 0);
-        if session.encrypt(piece, &mut self.sending).is_err() {
+        self.send_buffer.clear();
+        self.send_buffer.shrink_to(BUFFER_BYTES_RETAINED);
+        let chunk = &self.plaintext[self.encrypted_bytes..end];
+        (self.encrypted_bytes, self.sent_bytes) = (end, 0);
+        if session.encrypt(chunk, &mut self.send_buffer).is_err() {
             // The TLS session has ended. After the shutdown, the receive in flight reports that.
-            (self.encrypted, self.sending) = (self.plaintext.len(), Vec::new());
+            (self.encrypted_bytes, self.send_buffer) = (self.plaintext.len(), Vec::new());
             self.socket.shutdown();
             return false;
         }
@@ -105,14 +105,20 @@ impl Transport {
     fn send_rest(&mut self, ring: &Ring, id: u64) {
         self.send_in_flight = true;
         if !self.splices.is_empty() {
-            let slices = self.splices.slices(&self.sending, self.sent);
+            let slices = self.splices.slices(&self.send_buffer, self.sent_bytes);
             let vectored = self.vectored.get_or_insert_default();
             // SAFETY: as below, for `splices` and `vectored` too.
             return unsafe { ring.send_vectored(self.socket.as_raw_fd(), slices, vectored, id) };
         }
-        // SAFETY: `sending` is not touched while a send is in flight, and the connection, boxed, is
+        // SAFETY: `send_buffer` is not touched while a send is in flight, and the connection, boxed, is
         // kept until its completion was seen.
-        unsafe { ring.send(self.socket.as_raw_fd(), &self.sending[self.sent..], id) };
+        unsafe {
+            ring.send(
+                self.socket.as_raw_fd(),
+                &self.send_buffer[self.sent_bytes..],
+                id,
+            )
+        };
     }
 
     /// Handles a send completion, and sends the remainder if `may_continue`. Returns whether a send is in flight.
@@ -127,13 +133,15 @@ impl Transport {
         may_continue: bool,
     ) -> io::Result<bool> {
         self.send_in_flight = false;
-        self.sent += result?;
-        if !self.splices.is_empty() && self.sent == self.sending.len() + self.splices.bytes() {
+        self.sent_bytes += result?;
+        if !self.splices.is_empty()
+            && self.sent_bytes == self.send_buffer.len() + self.splices.bytes()
+        {
             // Release the spliced values now: their keys may have been deleted meanwhile.
             self.splices.clear();
-            self.sent = self.sending.len();
+            self.sent_bytes = self.send_buffer.len();
         }
-        if self.sent < self.sending.len() + self.splices.bytes() && may_continue {
+        if self.sent_bytes < self.send_buffer.len() + self.splices.bytes() && may_continue {
             self.send_rest(ring, id);
         } else if may_continue {
             self.encrypt_and_send(ring, id);
@@ -142,8 +150,8 @@ impl Transport {
     }
 
     pub fn unsent_bytes(&self) -> usize {
-        self.sending.len() + self.splices.bytes() - self.sent + self.plaintext.len()
-            - self.encrypted
+        self.send_buffer.len() + self.splices.bytes() - self.sent_bytes + self.plaintext.len()
+            - self.encrypted_bytes
     }
 
     /// Memory held by the buffers, in bytes.
@@ -151,8 +159,8 @@ impl Transport {
         let session = self
             .session
             .as_ref()
-            .map_or(0, |session| session.capacity());
-        self.sending.capacity() + self.splices.bytes() + self.plaintext.capacity() + session
+            .map_or(0, |session| session.buffer_bytes());
+        self.send_buffer.capacity() + self.splices.bytes() + self.plaintext.capacity() + session
     }
 
     pub fn is_sending(&self) -> bool {
@@ -162,8 +170,8 @@ impl Transport {
     /// Frees the buffers of an idle connection.
     pub fn release_buffers(&mut self) {
         if !self.send_in_flight {
-            (self.sending, self.sent) = (Vec::new(), 0);
-            (self.plaintext, self.encrypted) = (Vec::new(), 0);
+            (self.send_buffer, self.sent_bytes) = (Vec::new(), 0);
+            (self.plaintext, self.encrypted_bytes) = (Vec::new(), 0);
             (self.splices, self.vectored) = Default::default();
         }
     }
@@ -193,7 +201,7 @@ impl Drop for Transport {
     /// Leaks the buffers that the kernel may still read. This happens only when a bug ends the core.
     fn drop(&mut self) {
         if self.send_in_flight {
-            std::mem::forget(std::mem::take(&mut self.sending));
+            std::mem::forget(std::mem::take(&mut self.send_buffer));
             std::mem::forget((std::mem::take(&mut self.splices), self.vectored.take()));
         }
     }

@@ -8,7 +8,7 @@ use super::connections::Connections;
 
 impl Connections {
     /// Registers a connection whose next request could not be dispatched.
-    pub(super) fn wait(&mut self, id: u64) {
+    pub(super) fn register_waiting(&mut self, id: u64) {
         match self.get(id) {
             Some(connection) if connection.client.is_postponed => self.postponed.push(id),
             Some(connection) if connection.client.blocking.is_in_flight() => {
@@ -48,7 +48,7 @@ impl Connections {
             let before = connection.input_bytes();
             connection.resume(id, engine, &mut scratch);
             let has_progressed = connection.input_bytes() != before;
-            let (waits, phase) = (connection.waiting, connection.phase);
+            let (waits, phase) = (connection.is_waiting, connection.phase);
             let client = &connection.client;
             let is_blocked = client.is_postponed || client.blocking.is_in_flight();
             connection.is_queued = waits;
@@ -60,7 +60,7 @@ impl Connections {
             } else if waits && has_progressed && !is_blocked {
                 progressed.push(id);
             } else if waits {
-                self.wait(id);
+                self.register_waiting(id);
             }
             any |= has_progressed;
             self.mark_dirty(id);

@@ -6,14 +6,14 @@ use crate::base::sync::block_on;
 use crate::data::keyspace::Keyspace;
 use crate::data::value::Digest;
 use crate::shard::Delivery;
-use crate::storage::checkpoint::{Origin, Store, Writer};
+use crate::storage::checkpoint::{CheckpointOrigin, Store, Writer};
 
 use super::generator::Generator;
 use super::node::Node;
 use super::{run_and_compare, run_seeds};
 
 /// The digest of the newest checkpoint.
-pub(super) fn digest_of(store: &Store, shards: usize) -> Digest {
+pub(super) fn checkpoint_digest(store: &Store, shards: usize) -> Digest {
     let keyspaces: Vec<_> = (0..shards).map(|_| Mutex::new(Keyspace::new(1))).collect();
     let sink = |shard: usize| {
         let keyspace = &keyspaces[shard];
@@ -41,7 +41,7 @@ pub(super) fn capture_delivery(writer: &Writer, before: &Delivery) -> Arc<Delive
         parts: Vec::new(),
         capture: Some(writer.sink()),
         digest: None,
-        replace: None,
+        replacement: None,
     })
 }
 
@@ -55,14 +55,14 @@ fn run_seed(seed: u64, shards: usize) {
     generator.generate(8);
     let expected = generator.reference.keyspace().digest();
     generator.generate(12);
-    let (mut script, reference, digest) = generator.end();
-    let writer = store.start(Origin::default()).unwrap();
-    let capture = capture_delivery(&writer, &script.deliveries[7]);
-    script.deliveries.insert(8, capture);
+    let (mut scenario, reference, digest) = generator.finish();
+    let writer = store.start(CheckpointOrigin::default()).unwrap();
+    let capture = capture_delivery(&writer, &scenario.deliveries[7]);
+    scenario.deliveries.insert(8, capture);
 
-    run_and_compare(seed, shards, &script, &reference, digest);
+    run_and_compare(seed, shards, &scenario, &reference, digest);
     block_on(writer.finish()).unwrap();
-    assert_eq!(digest_of(&store, shards), expected);
+    assert_eq!(checkpoint_digest(&store, shards), expected);
 }
 
 #[test]
@@ -83,28 +83,32 @@ fn run_layers(seed: u64, shards: usize) {
         generator.generate(4);
         expected.push(generator.reference.keyspace().digest());
     }
-    let (mut script, _, _) = generator.end();
-    let mut remaining = std::mem::take(&mut script.deliveries).into_iter();
+    let (mut scenario, _, _) = generator.finish();
+    let mut remaining = std::mem::take(&mut scenario.deliveries).into_iter();
     let mut node = Node::new(seed, shards);
     for (number, expected) in expected.into_iter().enumerate() {
-        script.deliveries.extend(remaining.by_ref().take(4));
-        let index = script.deliveries.last().unwrap().index;
-        block_on(store.idle());
-        let origin = Origin {
+        scenario.deliveries.extend(remaining.by_ref().take(4));
+        let index = scenario.deliveries.last().unwrap().index;
+        block_on(store.wait_idle());
+        let origin = CheckpointOrigin {
             index,
-            ..Origin::default()
+            ..CheckpointOrigin::default()
         };
         let writer = store.start(origin).unwrap();
-        let capture = capture_delivery(&writer, script.deliveries.last().unwrap());
-        script.deliveries.push(capture);
-        node.run(&script);
+        let capture = capture_delivery(&writer, scenario.deliveries.last().unwrap());
+        scenario.deliveries.push(capture);
+        node.run(&scenario);
         // After an abandoned checkpoint, the next one must cover its changes too.
         if seed.is_multiple_of(3) && number == 2 {
             drop(writer);
             continue;
         }
         block_on(writer.finish()).unwrap();
-        assert_eq!(digest_of(&store, shards), expected, "checkpoint {number}");
+        assert_eq!(
+            checkpoint_digest(&store, shards),
+            expected,
+            "checkpoint {number}"
+        );
     }
 }
 

@@ -1,39 +1,43 @@
 //! Compares the replies of a single shard with those of several shards.
 
-use super::{Check, Replies, Script};
+use super::{Check, Replies, Scenario};
 
-pub(super) fn replies_match(check: &Check, one: &[u8], many: &[u8]) -> bool {
+pub(super) fn replies_match(check: &Check, expected: &[u8], actual: &[u8]) -> bool {
     match check {
-        Check::Same | Check::SequenceLength => one == many,
-        Check::Elements | Check::AllKeys => sorted(one) == sorted(many),
-        Check::Each(checks) if one.starts_with(b"*") && !one.starts_with(b"*-1") => {
-            let (one, many) = (elements(one), elements(many));
-            one.len() == many.len()
-                && checks.len() == one.len()
+        Check::SameBytes | Check::SequenceLength => expected == actual,
+        Check::SameElements | Check::AllKeys => {
+            sorted_elements(expected) == sorted_elements(actual)
+        }
+        Check::Transaction(checks)
+            if expected.starts_with(b"*") && !expected.starts_with(b"*-1") =>
+        {
+            let (expected, actual) = (elements(expected), elements(actual));
+            expected.len() == actual.len()
+                && checks.len() == expected.len()
                 && checks
                     .iter()
-                    .zip(one.iter().zip(many))
-                    .all(|(check, (one, many))| replies_match(check, one, many))
+                    .zip(expected.iter().zip(actual))
+                    .all(|(check, (expected, actual))| replies_match(check, expected, actual))
         }
-        Check::Each(_) => one == many,
-        Check::Count => {
+        Check::Transaction(_) => expected == actual,
+        Check::SameCount => {
             let header = |bytes: &[u8]| bytes.iter().position(|byte| *byte == b'\r');
-            one[..header(one).unwrap()] == many[..header(many).unwrap()]
+            expected[..header(expected).unwrap()] == actual[..header(actual).unwrap()]
         }
-        Check::Scan | Check::Key => true,
+        Check::Scan | Check::RandomKey => true,
     }
 }
 
 /// Checks that SCAN and RANDOMKEY agree with KEYS at the same log position.
-pub(super) fn check_key_listings(script: &Script, replies: &Replies) {
+pub(super) fn check_key_listings(scenario: &Scenario, replies: &Replies) {
     let (mut scanned, mut random_keys): (Vec<&[u8]>, Vec<&[u8]>) = Default::default();
-    for (number, check) in &script.checks {
+    for (number, check) in &scenario.checks {
         let bytes = &replies.0[number].1[..];
         match check {
             Check::Scan => scanned.extend(elements(elements(bytes)[1])),
-            Check::Key => random_keys.push(bytes),
+            Check::RandomKey => random_keys.push(bytes),
             Check::AllKeys => {
-                let all = sorted(bytes);
+                let all = sorted_elements(bytes);
                 scanned.sort_unstable();
                 assert_eq!(scanned, all, "the cursors' keys");
                 for key in random_keys.drain(..) {
@@ -49,17 +53,17 @@ pub(super) fn check_key_listings(script: &Script, replies: &Replies) {
 
 /// The elements of an array.
 fn elements(bytes: &[u8]) -> Vec<&[u8]> {
-    let mut at = bytes.windows(2).position(|two| two == b"\r\n").unwrap() + 2;
+    let mut offset = bytes.windows(2).position(|two| two == b"\r\n").unwrap() + 2;
     let mut found = Vec::new();
-    while at < bytes.len() {
-        let length = crate::net::resp::reply_bytes(&bytes[at..]).unwrap();
-        found.push(&bytes[at..at + length]);
-        at += length;
+    while offset < bytes.len() {
+        let length = crate::net::resp::reply_len(&bytes[offset..]).unwrap();
+        found.push(&bytes[offset..offset + length]);
+        offset += length;
     }
     found
 }
 
-fn sorted(bytes: &[u8]) -> Vec<&[u8]> {
+fn sorted_elements(bytes: &[u8]) -> Vec<&[u8]> {
     let mut found = elements(bytes);
     found.sort_unstable();
     found

@@ -1,4 +1,4 @@
-//! Generates test scripts: deliveries of random commands, run on a reference shard as they are generated.
+//! Generates test scenarios: deliveries of random commands, run on a reference shard as they are generated.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -8,16 +8,18 @@ use crate::base::key_version::Version;
 use crate::base::slot::slot_of;
 use crate::catalog::Catalog;
 use crate::command::golden::grammar::{COLLECTIONS, STRINGS, generate, with_args};
-use crate::command::group_split::{ALLOW_DROP, RELEASE};
-use crate::command::session::Watched;
-use crate::command::{EXEC, KeyScope, Keys, Rng, Route, Spec, VERSION};
-use crate::command::{by_id, by_name, each_db_key, mutation, write_watched};
-use crate::data::keyspace::{OrderSlice, Slice};
+use crate::command::group_split::{ALLOW_DROP_ID, RELEASE_SLOTS_ID};
+use crate::command::session::WatchedKey;
+use crate::command::{EXEC_ID, KEY_VERSION_ID, KeyScope, Keys, Rng, Route, Spec};
+use crate::command::{by_id, by_name, encode_watched, for_each_db_key, mutation};
+use crate::data::keyspace::{CaptureProgress, ScanOrderRange};
 use crate::data::value::Digest;
 use crate::net::resp::{Args, Protocol};
-use crate::shard::{BatchOrigin, Caller, Delivery, Part, Shard};
+use crate::shard::{BatchOrigin, Caller, DeliveredBatch, Delivery, Shard};
 
-use super::{Check, GROUP, GROUP_DB, NOW_MS, Replies, SEQUENCE_DB, Script, TestHost, group_key};
+use super::{
+    Check, GROUP_DB, GROUP_KEY_COUNT, NOW_MS, Replies, SEQUENCE_DB, Scenario, TestHost, group_key,
+};
 
 /// Extra command templates: those that need loans, use randomness, or find their keys at run time.
 const EXTRA_COMMANDS: &[&str] = &[
@@ -51,25 +53,24 @@ const EXTRA_COMMANDS: &[&str] = &[
 ];
 
 /// Placeholder for a watched key's version until it is known.
-const UNKNOWN: u64 = u64::MAX;
+const UNKNOWN_VERSION: u64 = u64::MAX;
 
-/// Generates a script and runs it on the reference shard, which supplies the versions of watched keys.
+/// Generates a scenario and runs it on the reference shard, which supplies the versions of watched keys.
 pub(super) struct Generator {
     rng: Rng,
-    pub(super) script: Script,
+    pub(super) scenario: Scenario,
     pub(super) reference: Shard,
     replies: Replies,
     index: u64,
-    /// Commands so far.
-    commands: u64,
+    command_count: u64,
     /// The log is as a single-shard node writes it, without slots.
     omits_slots: bool,
     /// FLUSHALL and similar commands may occur, in which case no sequence keys are written.
-    flushing: bool,
+    may_flush: bool,
     /// The latest state of the key group. Even: the keys have this value. Odd: they are deleted.
     epoch: u64,
-    watched: Vec<(u64, Watched)>,
-    parts: Vec<Part>,
+    watched: Vec<(u64, WatchedKey)>,
+    parts: Vec<DeliveredBatch>,
     pub(super) payload: Vec<u8>,
     local: BatchOrigin,
 }
@@ -79,9 +80,9 @@ impl Generator {
         let mut rng = Rng::new(seed);
         Generator {
             omits_slots: rng.below(4) == 0,
-            flushing: rng.below(2) == 0,
+            may_flush: rng.below(2) == 0,
             rng,
-            script: Script {
+            scenario: Scenario {
                 shards,
                 deliveries: Vec::new(),
                 checks: BTreeMap::new(),
@@ -90,7 +91,7 @@ impl Generator {
             reference: Shard::new(0, 1, 1),
             replies: Replies::default(),
             index: 0,
-            commands: 0,
+            command_count: 0,
             epoch: 1,
             watched: Vec::new(),
             parts: Vec::new(),
@@ -99,10 +100,10 @@ impl Generator {
         }
     }
 
-    pub(super) fn script(mut self) -> (Script, Replies, Digest) {
+    pub(super) fn into_random_scenario(mut self) -> (Scenario, Replies, Digest) {
         let deliveries = 10 + self.rng.below(10);
         self.generate(deliveries);
-        self.end()
+        self.finish()
     }
 
     pub(super) fn generate(&mut self, deliveries: usize) {
@@ -118,27 +119,27 @@ impl Generator {
         }
     }
 
-    pub(super) fn end(self) -> (Script, Replies, Digest) {
+    pub(super) fn finish(self) -> (Scenario, Replies, Digest) {
         let digest = self.reference.keyspace.digest();
-        (self.script, self.replies, digest)
+        (self.scenario, self.replies, digest)
     }
 
     /// Number of the last command so far; the first is 1.
-    pub(super) fn commands(&self) -> u64 {
-        self.commands
+    pub(super) fn command_count(&self) -> u64 {
+        self.command_count
     }
 
     /// The current state as checkpoint chunks.
-    pub(super) fn image(&mut self) -> Vec<Vec<u8>> {
+    pub(super) fn checkpoint_chunks(&mut self) -> Vec<Vec<u8>> {
         let catalog = self.reference.first_chunk(0);
         let keyspace = &mut self.reference.keyspace;
-        keyspace.start_capture(None, Version::last_of(self.index).0);
+        keyspace.start_capture(None, Version::last_in_entry(self.index).0);
         let mut chunks = Vec::from_iter(catalog);
         loop {
             let mut chunk = Vec::new();
-            let slice = keyspace.capture_slice(400, &mut chunk);
+            let slice = keyspace.capture_next_chunk(400, &mut chunk);
             chunks.push(chunk);
-            if slice == Slice::Last {
+            if slice == CaptureProgress::Done {
                 keyspace.end_capture();
                 return chunks;
             }
@@ -147,16 +148,16 @@ impl Generator {
 
     pub(super) fn end_part(&mut self, commands: Range<usize>) {
         let mut local = std::mem::take(&mut self.local);
-        local.origin = self.parts.len();
+        local.core = self.parts.len();
         // A batch that another node proposed gets no replies here.
         let is_remote = local.reads.is_empty() && self.rng.below(8) == 0;
         if is_remote {
             for caller in &local.callers {
-                self.script.checks.remove(&caller.client);
+                self.scenario.checks.remove(&caller.client);
             }
         }
         let local = (!is_remote).then(|| Arc::new(local));
-        self.parts.push(Part::new(commands, local));
+        self.parts.push(DeliveredBatch::new(commands, local));
     }
 
     pub(super) fn end_delivery(&mut self) {
@@ -164,19 +165,19 @@ impl Generator {
         self.index += u64::from(writes);
         let digested = writes && self.index.is_multiple_of(3);
         let prefix_bits = (self.index % 4) as u8;
-        let id = self.script.deliveries.len() as u64 + 1;
+        let id = self.scenario.deliveries.len() as u64 + 1;
         let delivery = Arc::new(Delivery {
             id,
             index: self.index,
             now_ms: NOW_MS + id * 1000,
-            seed: self.rng.number(),
+            seed: self.rng.next_u64(),
             payload: std::mem::take(&mut self.payload).into(),
             parts: std::mem::take(&mut self.parts),
             capture: None,
-            digest: digested.then(|| OrderSlice::starting_at(0, prefix_bits)),
-            replace: None,
+            digest: digested.then(|| ScanOrderRange::starting_at(0, prefix_bits)),
+            replacement: None,
         });
-        self.script.deliveries.push(delivery.clone());
+        self.scenario.deliveries.push(delivery.clone());
         self.reference.deliver(delivery);
         let mut host = TestHost {
             shard: 0,
@@ -199,13 +200,13 @@ impl Generator {
     fn random_step(&mut self) {
         match self.rng.below(20) {
             0..=2 => self.write_group(),
-            3 if !self.flushing => self.sequence_step(),
+            3 if !self.may_flush => self.sequence_step(),
             3 => self.flush(),
             4 => self.list_keys(),
             5 => self.watch(),
             6..=8 => self.transaction(),
             9 => {
-                let keys: Vec<String> = (0..GROUP).map(group_key).collect();
+                let keys: Vec<String> = (0..GROUP_KEY_COUNT).map(group_key).collect();
                 self.push(GROUP_DB, &words(&format!("MGET {}", keys.join(" "))));
             }
             _ => {
@@ -221,8 +222,8 @@ impl Generator {
             let commands = [STRINGS, COLLECTIONS, EXTRA_COMMANDS][self.rng.below(3)];
             let words = generate(&mut self.rng, commands);
             let spec = by_name(words[0].to_lowercase().as_bytes()).unwrap();
-            let flushes = spec.name == "swapdb" && !self.flushing;
-            if spec.route != Route::Session && spec.accepts(words.len()) && !flushes {
+            let flushes = spec.name == "swapdb" && !self.may_flush;
+            if spec.route != Route::Session && spec.arity_matches(words.len()) && !flushes {
                 return words;
             }
         }
@@ -235,7 +236,7 @@ impl Generator {
             return;
         }
         self.epoch += 2 - self.epoch % 2;
-        let pairs: Vec<String> = (0..GROUP)
+        let pairs: Vec<String> = (0..GROUP_KEY_COUNT)
             .map(|n| format!("{} {}", group_key(n), self.epoch))
             .collect();
         self.push(GROUP_DB, &words(&format!("MSET {}", pairs.join(" "))));
@@ -253,44 +254,44 @@ impl Generator {
     fn sequence_step(&mut self) {
         if self.rng.below(3) == 0 {
             let number = self.push(SEQUENCE_DB, &words("DBSIZE"));
-            self.script.checks.insert(number, Check::SequenceLength);
+            self.scenario.checks.insert(number, Check::SequenceLength);
             return;
         }
-        let name = format!("row{}", self.script.sequence.len());
+        let name = format!("row{}", self.scenario.sequence.len());
         let number = self.push(SEQUENCE_DB, &words(&format!("SET {name} x")));
-        self.script.sequence.push(number);
+        self.scenario.sequence.push(number);
     }
 
     /// Lists keys in three ways: SCAN on each shard, RANDOMKEY and KEYS.
     fn list_keys(&mut self) {
-        let shards = self.script.shards;
+        let shards = self.scenario.shards;
         for shard in 0..shards {
             let cursor = shard << 7 | (shards - 1);
             let number = self.push(0, &words(&format!("SCAN {cursor} COUNT 1000")));
-            self.script.checks.insert(number, Check::Scan);
+            self.scenario.checks.insert(number, Check::Scan);
         }
         let number = self.push(0, &words("RANDOMKEY"));
-        self.script.checks.insert(number, Check::Key);
+        self.scenario.checks.insert(number, Check::RandomKey);
         let number = self.push(0, &words("KEYS *"));
-        self.script.checks.insert(number, Check::AllKeys);
+        self.scenario.checks.insert(number, Check::AllKeys);
     }
 
     fn watch(&mut self) {
         let key = ["a", "b", "c", "ab", "abc"][self.rng.below(5)];
         let number = self.next_number();
-        let watched = Watched {
+        let watched = WatchedKey {
             db: 0,
-            version: UNKNOWN,
+            version: UNKNOWN_VERSION,
             key: key.into(),
         };
         mutation::write_slices(
             &mut self.local.reads,
-            VERSION,
+            KEY_VERSION_ID,
             slot_of(key.as_bytes()),
             0,
             &[key.as_bytes()],
         );
-        self.record(number, true, Check::Same);
+        self.record(number, true, Check::SameBytes);
         self.watched.push((number, watched));
     }
 
@@ -303,7 +304,7 @@ impl Generator {
             let words = match self.rng.below(12) {
                 0 => words("DBSIZE"),
                 1 => words("KEYS *"),
-                2 if self.flushing => words("FLUSHDB"),
+                2 if self.may_flush => words("FLUSHDB"),
                 _ => self.random_command(),
             };
             let spec = by_name(words[0].to_lowercase().as_bytes()).unwrap();
@@ -311,18 +312,20 @@ impl Generator {
             checks.push(check_of(spec));
             let mut bytes = Vec::new();
             with_args(&words, |args| {
-                mutation::write(&mut bytes, spec.id, mutation::MANY, db, args);
+                mutation::write(&mut bytes, spec.id, mutation::NO_SINGLE_SLOT, db, args);
             });
             queued.push(bytes);
         }
         if writes {
             // Logged commands get the same random numbers on every replica.
-            let random = checks.iter_mut().filter(|check| **check == Check::Count);
-            random.for_each(|check| *check = Check::Same);
+            let random = checks
+                .iter_mut()
+                .filter(|check| **check == Check::SameCount);
+            random.for_each(|check| *check = Check::SameBytes);
         }
-        // Known only once the delivery of the WATCH has run.
-        let known = |(_, watched): &&(u64, Watched)| watched.version != UNKNOWN;
-        let watched: Vec<Watched> = match self.rng.below(3) {
+        // A watched key's version is known only once the delivery of its `WATCH` has run.
+        let known = |(_, watched): &&(u64, WatchedKey)| watched.version != UNKNOWN_VERSION;
+        let watched: Vec<WatchedKey> = match self.rng.below(3) {
             0 => self
                 .watched
                 .iter()
@@ -333,7 +336,7 @@ impl Generator {
                 .collect(),
             _ => Vec::new(),
         };
-        let list = write_watched(&watched);
+        let list = encode_watched(&watched);
         let mut arguments: Vec<&[u8]> = vec![&list];
         arguments.extend(queued.iter().map(|bytes| &bytes[..]));
         let number = self.next_number();
@@ -342,20 +345,20 @@ impl Generator {
         } else {
             &mut self.local.reads
         };
-        mutation::write_slices(out, EXEC, mutation::MANY, db, &arguments);
-        self.record(number, !writes, Check::Each(checks));
+        mutation::write_slices(out, EXEC_ID, mutation::NO_SINGLE_SLOT, db, &arguments);
+        self.record(number, !writes, Check::Transaction(checks));
     }
 
     fn next_number(&mut self) -> u64 {
-        self.commands += 1;
-        self.commands
+        self.command_count += 1;
+        self.command_count
     }
 
     pub(super) fn push(&mut self, db: u8, words: &[String]) -> u64 {
         let number = self.next_number();
         let name = words[0].to_lowercase();
         let internal = || {
-            (RELEASE..=ALLOW_DROP)
+            (RELEASE_SLOTS_ID..=ALLOW_DROP_ID)
                 .filter_map(by_id)
                 .find(|spec| spec.name == name)
         };
@@ -369,7 +372,7 @@ impl Generator {
         };
         with_args(words, |args| {
             let slot = match omits_slot {
-                true => mutation::MANY,
+                true => mutation::NO_SINGLE_SLOT,
                 false => slot_in_log(spec, args),
             };
             mutation::write(out, spec.id, slot, db, args);
@@ -378,14 +381,14 @@ impl Generator {
         number
     }
 
-    fn record(&mut self, number: u64, read: bool, check: Check) {
-        self.script.checks.insert(number, check);
+    fn record(&mut self, number: u64, is_read: bool, check: Check) {
+        self.scenario.checks.insert(number, check);
         self.local.callers.push(Caller {
             client: number,
             seq: 0,
             core: 0,
-            read,
-            ordered: true,
+            is_read,
+            is_ordered: true,
             protocol: match self.rng.below(2) {
                 0 => Protocol::Resp2,
                 _ => Protocol::Resp3,
@@ -396,29 +399,29 @@ impl Generator {
 
 fn check_of(spec: &Spec) -> Check {
     match spec.name {
-        "keys" => Check::Elements,
-        "srandmember" | "hrandfield" | "zrandmember" => Check::Count,
-        _ => Check::Same,
+        "keys" => Check::SameElements,
+        "srandmember" | "hrandfield" | "zrandmember" => Check::SameCount,
+        _ => Check::SameBytes,
     }
 }
 
 /// The slot that a multi-shard node logs with a command, as `node::dispatch` does.
 pub(super) fn slot_in_log(spec: &Spec, args: Args<'_>) -> u16 {
     if matches!(spec.route, Route::ReadAll(_) | Route::WriteAll(_)) {
-        return mutation::MANY;
+        return mutation::NO_SINGLE_SLOT;
     }
     if matches!(spec.keys, Keys::None) {
         return 0;
     }
     let mut slots = Vec::new();
-    let scope = each_db_key(&Catalog::default(), spec, 0, args, &mut |_, key| {
+    let scope = for_each_db_key(&Catalog::default(), spec, 0, args, &mut |_, key| {
         slots.push(slot_of(key));
     });
     slots.dedup();
     match slots[..] {
         [slot] if scope < KeyScope::All => slot,
         [] if scope < KeyScope::All => 0,
-        _ => mutation::MANY,
+        _ => mutation::NO_SINGLE_SLOT,
     }
 }
 

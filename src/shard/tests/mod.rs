@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use crate::base::metrics::Timing;
 use crate::command::{Listener, Spec};
-use crate::data::keyspace::OrderSlice;
+use crate::data::keyspace::ScanOrderRange;
 use crate::data::value::Digest;
 use crate::net::resp::{Args, Reply};
 
@@ -31,10 +31,10 @@ use node::Node;
 const NOW_MS: u64 = 1_700_000_000_000;
 
 /// Request numbers from here on are direct reads; lower ones are commands in the log.
-const DIRECT: u64 = 1 << 40;
+const FIRST_DIRECT_READ: u64 = 1 << 40;
 
 /// Size of the *group*: keys on many shards that are always written together, in their own database.
-const GROUP: usize = 8;
+const GROUP_KEY_COUNT: usize = 8;
 const GROUP_DB: u8 = 5;
 
 /// Database of the *sequence*: keys that are created in order, one per command.
@@ -44,23 +44,23 @@ const SEQUENCE_DB: u8 = 6;
 #[derive(Clone, Debug, PartialEq)]
 enum Check {
     /// The same bytes on any number of shards.
-    Same,
+    SameBytes,
     /// The same elements in any order.
-    Elements,
+    SameElements,
     /// A transaction, with the checks of its commands.
-    Each(Vec<Check>),
+    Transaction(Vec<Check>),
     /// The same number of elements. Random reads differ between nodes.
-    Count,
+    SameCount,
     /// A subset of the keys that the next [`Check::AllKeys`] returns.
     Scan,
     /// One of the keys that the next [`Check::AllKeys`] returns.
-    Key,
+    RandomKey,
     AllKeys,
     /// The number of sequence keys created so far.
     SequenceLength,
 }
 
-struct Script {
+struct Scenario {
     shards: usize,
     deliveries: Vec<Arc<Delivery>>,
     checks: BTreeMap<u64, Check>,
@@ -97,20 +97,20 @@ impl Host for TestHost<'_> {
         assert!(before.is_none(), "{} answered twice", caller.client);
     }
 
-    fn blocked(&mut self, _: usize, _: &Caller, _: WaiterId, _: bool) -> bool {
+    fn on_blocked(&mut self, _: usize, _: &Caller, _: WaiterId, _: bool) -> bool {
         true
     }
 
-    fn served_at(&mut self, _origin: usize, _caller: &Caller, _index: u64) {}
+    fn on_waiter_served(&mut self, _origin: usize, _caller: &Caller, _index: u64) {}
 
-    fn unblocked(&mut self, _requester: (usize, u64), _was_unblocked: bool) {}
+    fn on_unblock_result(&mut self, _requester: (usize, u64), _was_unblocked: bool) {}
 
     fn send(&mut self, shard: usize, message: ShardMessage) {
         assert_ne!(shard, self.shard, "a shard must not send to itself");
         self.channels[self.shard][shard].push_back(message);
     }
 
-    fn digested(&mut self, index: u64, _slice: OrderSlice, digest: Digest, _us: u64) {
+    fn report_digest(&mut self, index: u64, _slice: ScanOrderRange, digest: Digest, _us: u64) {
         *self.replies.1.entry(index).or_default() += digest;
     }
 
@@ -118,7 +118,7 @@ impl Host for TestHost<'_> {
         self.budget == 0
     }
 
-    fn time(&mut self, _spec: &Spec, _args: Args<'_>) -> Timing {
+    fn start_timing(&mut self, _spec: &Spec, _args: Args<'_>) -> Timing {
         Timing::start(true, &mut 0)
     }
 
@@ -138,41 +138,41 @@ fn group_key(n: usize) -> String {
     format!("g{n}")
 }
 
-fn show(bytes: &[u8]) -> String {
+fn format_reply(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).replace("\r\n", " ")
 }
 
-/// Runs the script on `shards` shards, and checks their replies and digest against the reference.
+/// Runs the scenario on `shards` shards, and checks their replies and digest against the reference.
 fn run_and_compare(
     seed: u64,
     shards: usize,
-    script: &Script,
+    scenario: &Scenario,
     reference: &Replies,
     digest: Digest,
 ) -> Node {
     let mut node = Node::new(seed, shards);
-    node.run(script);
-    node.check_end(script);
-    for (number, check) in &script.checks {
-        let (one, many) = (&reference.0[number].1, &node.replies.0[number].1);
+    node.run(scenario);
+    node.check_end(scenario);
+    for (number, check) in &scenario.checks {
+        let (expected, actual) = (&reference.0[number].1, &node.replies.0[number].1);
         assert!(
-            replies_match(check, one, many),
+            replies_match(check, expected, actual),
             "command {number}: {} for reference, {} on {shards} shards",
-            show(one),
-            show(many)
+            format_reply(expected),
+            format_reply(actual)
         );
     }
-    node.check_sequence(script);
+    node.check_sequence(scenario);
     assert_eq!(node.digest(), digest, "same log, same digest");
     node
 }
 
 fn run_seed(seed: u64, shards: usize) {
-    let (script, reference, digest) = Generator::new(seed, shards).script();
-    let node = run_and_compare(seed, shards, &script, &reference, digest);
+    let (scenario, reference, digest) = Generator::new(seed, shards).into_random_scenario();
+    let node = run_and_compare(seed, shards, &scenario, &reference, digest);
     assert!(!reference.1.is_empty(), "no intermediate digests");
     assert_eq!(reference.1, node.replies.1, "intermediate digests differ");
-    check_key_listings(&script, &node.replies);
+    check_key_listings(&scenario, &node.replies);
 }
 
 fn run_seeds(seeds: Range<u64>, shards: [usize; 3], run_seed: fn(u64, usize)) {
@@ -202,10 +202,10 @@ fn interleaved_shards_match_a_single_shard_at_length() {
 #[should_panic(expected = "of the group")]
 fn without_fences_a_reader_sees_half_a_command() {
     for seed in 0..200 {
-        let (script, ..) = Generator::new(seed, 4).script();
+        let (scenario, ..) = Generator::new(seed, 4).into_random_scenario();
         let mut node = Node::new(seed, 4);
         node.drop_fences();
-        node.run(&script);
+        node.run(&scenario);
     }
 }
 
@@ -222,8 +222,8 @@ fn sort_resolves_pattern_keys_on_every_shard() {
     }
     generator.end_part(0..generator.payload.len());
     generator.end_delivery();
-    let (script, reference, digest) = generator.end();
-    let node = run_and_compare(1, 4, &script, &reference, digest);
+    let (scenario, reference, digest) = generator.finish();
+    let node = run_and_compare(1, 4, &scenario, &reference, digest);
     let stored = &node.replies.0[&4].1;
-    assert_eq!(show(stored), "*3 $1 a $1 b $1 c ");
+    assert_eq!(format_reply(stored), "*3 $1 a $1 b $1 c ");
 }

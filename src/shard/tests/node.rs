@@ -1,4 +1,4 @@
-//! A test node: several shards that run a script, with concurrent direct readers.
+//! A test node: several shards that run a scenario, with concurrent direct readers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -8,10 +8,13 @@ use crate::base::slot::{ShardSet, shard_of, slot_of};
 use crate::command::{Rng, by_name, mutation};
 use crate::data::value::Digest;
 use crate::net::resp::Protocol;
-use crate::shard::{Caller, CaptureStep, Delivery, Fences, Router, Routing, Shard, ShardMessage};
+use crate::shard::{
+    Caller, CaptureStep, Delivery, Fences, PlanOptions, Router, Shard, ShardMessage,
+};
 
 use super::{
-    Check, DIRECT, GROUP, GROUP_DB, NOW_MS, Replies, SEQUENCE_DB, Script, TestHost, group_key,
+    Check, FIRST_DIRECT_READ, GROUP_DB, GROUP_KEY_COUNT, NOW_MS, Replies, SEQUENCE_DB, Scenario,
+    TestHost, group_key,
 };
 
 /// A client that reads the group's keys, one at a time.
@@ -36,14 +39,14 @@ pub(super) struct Node {
     channels: Vec<Vec<VecDeque<ShardMessage>>>,
     pub(super) replies: Replies,
     /// Next delivery of each shard.
-    next: Vec<usize>,
+    next_delivery: Vec<usize>,
     router: Router,
     /// For each published delivery, the shards that need it.
     published: Vec<ShardSet>,
     time: usize,
     readers: Vec<Reader>,
     probes: Vec<Probe>,
-    direct: u64,
+    last_direct_read: u64,
 }
 
 impl Node {
@@ -63,11 +66,11 @@ impl Node {
                 .map(|_| (0..shards).map(|_| VecDeque::new()).collect())
                 .collect(),
             replies: Replies::default(),
-            next: vec![0; shards],
+            next_delivery: vec![0; shards],
             time: 0,
             readers: (0..3).map(|_| Reader::default()).collect(),
             probes: Vec::new(),
-            direct: DIRECT,
+            last_direct_read: FIRST_DIRECT_READ,
         }
     }
 
@@ -80,7 +83,11 @@ impl Node {
         sum
     }
 
-    fn on<R>(&mut self, shard: usize, act: impl FnOnce(&mut Shard, &mut TestHost<'_>) -> R) -> R {
+    fn with_shard<R>(
+        &mut self,
+        shard: usize,
+        act: impl FnOnce(&mut Shard, &mut TestHost<'_>) -> R,
+    ) -> R {
         self.time += 1;
         let mut host = TestHost {
             shard,
@@ -93,13 +100,13 @@ impl Node {
     }
 
     /// Runs random steps until no work is left.
-    pub(super) fn run(&mut self, script: &Script) {
+    pub(super) fn run(&mut self, scenario: &Scenario) {
         let shards = self.shards.len();
         // Some shards are slow.
         let pace: Vec<usize> = (0..shards).map(|_| 1 + self.rng.below(6)).collect();
         loop {
             let lagging: Vec<usize> = (0..shards)
-                .filter(|shard| self.next[*shard] < script.deliveries.len())
+                .filter(|shard| self.next_delivery[*shard] < scenario.deliveries.len())
                 .collect();
             let mail: Vec<(usize, usize)> = (0..shards)
                 .flat_map(|from| (0..shards).map(move |to| (from, to)))
@@ -116,7 +123,7 @@ impl Node {
                 .collect();
             for shard in &capturing {
                 if self.rng.below(4) == 0 {
-                    self.on(*shard, |shard, host| {
+                    self.with_shard(*shard, |shard, host| {
                         if let CaptureStep::End(result) = shard.capture_step(300) {
                             result.unwrap();
                         }
@@ -135,30 +142,30 @@ impl Node {
             match self.rng.below(6) {
                 5 if !interrupted.is_empty() => {
                     let shard = interrupted[self.rng.below(interrupted.len())];
-                    self.on(shard, |shard, host| shard.run(host));
+                    self.with_shard(shard, |shard, host| shard.run(host));
                 }
                 4 if !replacing.is_empty() => {
                     let shard = replacing[self.rng.below(replacing.len())];
-                    self.on(shard, |shard, host| {
+                    self.with_shard(shard, |shard, host| {
                         shard.replace_step(NOW_MS, host);
                     });
                 }
                 0 => {
                     for _ in 0..4 {
-                        self.send_read(script);
+                        self.send_read(scenario);
                         self.check_reads();
                     }
                 }
                 1 if !lagging.is_empty() => {
                     let shard = lagging[self.rng.below(lagging.len())];
                     if self.rng.below(pace[shard]) == 0 {
-                        self.deliver_next(shard, script);
+                        self.deliver_next(shard, scenario);
                     }
                 }
                 2.. if !mail.is_empty() => {
                     let (from, to) = mail[self.rng.below(mail.len())];
                     let message = self.channels[from][to].pop_front().unwrap();
-                    self.on(to, |shard, host| {
+                    self.with_shard(to, |shard, host| {
                         shard.receive(message);
                         shard.resume(NOW_MS, host);
                     });
@@ -169,20 +176,21 @@ impl Node {
         }
     }
 
-    /// Gives a shard its next delivery, if it needs it. All get the last one, for their log position.
-    fn deliver_next(&mut self, shard: usize, script: &Script) {
-        let number = self.next[shard];
-        let delivery = script.deliveries[number].clone();
-        self.next[shard] += 1;
+    /// Gives a shard its next delivery, if it needs it. Every shard gets the last delivery, so that all end at the same
+    /// log index.
+    fn deliver_next(&mut self, shard: usize, scenario: &Scenario) {
+        let number = self.next_delivery[shard];
+        let delivery = scenario.deliveries[number].clone();
+        self.next_delivery[shard] += 1;
         if number == self.published.len() {
-            let routing = Routing {
+            let routing = PlanOptions {
                 layout: Layout::new(self.shards.len(), false),
                 keeps_change_order: number % 4 == 3,
             };
             self.published.push(self.router.publish(&delivery, routing));
         }
-        if self.published[number].contains(shard) || number + 1 == script.deliveries.len() {
-            self.on(shard, |shard, host| {
+        if self.published[number].contains(shard) || number + 1 == scenario.deliveries.len() {
+            self.with_shard(shard, |shard, host| {
                 shard.deliver(delivery);
                 shard.run(host);
             });
@@ -199,7 +207,7 @@ impl Node {
 
     /// Gives a shard a delivery, and runs one replacement step.
     pub(super) fn deliver(&mut self, shard: usize, delivery: Arc<Delivery>) {
-        self.on(shard, |shard, host| {
+        self.with_shard(shard, |shard, host| {
             shard.deliver(delivery);
             shard.run(host);
             shard.replace_step(NOW_MS, host);
@@ -207,11 +215,11 @@ impl Node {
     }
 
     /// Sends a direct read.
-    fn send_read(&mut self, script: &Script) {
-        self.direct += 1;
-        let number = self.direct;
-        if !script.sequence.is_empty() && self.rng.below(2) == 0 {
-            let index = self.rng.below(script.sequence.len());
+    fn send_read(&mut self, scenario: &Scenario) {
+        self.last_direct_read += 1;
+        let number = self.last_direct_read;
+        if !scenario.sequence.is_empty() && self.rng.below(2) == 0 {
+            let index = self.rng.below(scenario.sequence.len());
             let sent_at = self.time;
             self.probes.push(Probe {
                 number,
@@ -222,7 +230,7 @@ impl Node {
         }
         let reader = self.rng.below(self.readers.len());
         if self.readers[reader].in_flight.is_none() {
-            let key = self.rng.below(GROUP);
+            let key = self.rng.below(GROUP_KEY_COUNT);
             self.readers[reader].in_flight = Some((number, key));
             self.read(number, GROUP_DB, "get", &group_key(key));
         }
@@ -237,12 +245,12 @@ impl Node {
             client: number,
             seq: 0,
             core: 0,
-            read: true,
-            ordered: false,
+            is_read: true,
+            is_ordered: false,
             protocol: Protocol::Resp2,
         };
         let shard = shard_of(slot, self.shards.len());
-        self.on(shard, |shard, host| {
+        self.with_shard(shard, |shard, host| {
             shard.read(0, caller, &bytes, NOW_MS, host)
         });
     }
@@ -274,23 +282,26 @@ impl Node {
     }
 
     /// Checks that all work has finished.
-    pub(super) fn check_end(&self, script: &Script) {
+    pub(super) fn check_end(&self, scenario: &Scenario) {
         for shard in &self.shards {
             assert_eq!(shard.fault(), None);
             assert_eq!(shard.backlog(), 0, "shard {} waits for ever", shard.id());
-            assert!(shard.is_free() && shard.held_reads.is_empty());
+            assert!(shard.is_readable() && shard.held_reads.is_empty());
             assert!(shard.loans.is_empty() && shard.partial_replies.is_empty());
-            assert!(!shard.is_fenced() && shard.results.is_empty());
-            assert_eq!(shard.applied(), script.deliveries.last().unwrap().index);
+            assert!(!shard.is_fenced() && shard.pending_results.is_empty());
+            assert_eq!(
+                shard.applied_index(),
+                scenario.deliveries.last().unwrap().index
+            );
             assert_eq!(shard.catalog(), self.shards[0].catalog());
         }
-        for number in script.checks.keys() {
+        for number in scenario.checks.keys() {
             assert!(
                 self.replies.0.contains_key(number),
                 "{number} was not answered"
             );
         }
-        for number in DIRECT + 1..=self.direct {
+        for number in FIRST_DIRECT_READ + 1..=self.last_direct_read {
             let unused = self.probes.iter().all(|probe| probe.number != number);
             assert!(unused || self.replies.0.contains_key(&number));
         }
@@ -298,8 +309,8 @@ impl Node {
 
     /// If a DBSIZE counts a sequence key but not a later one, no read may miss the first key after the later one was
     /// acknowledged.
-    pub(super) fn check_sequence(&self, script: &Script) {
-        let lengths = script
+    pub(super) fn check_sequence(&self, scenario: &Scenario) {
+        let lengths = scenario
             .checks
             .iter()
             .filter(|one| *one.1 == Check::SequenceLength);
@@ -307,7 +318,7 @@ impl Node {
             let (_, bytes) = &self.replies.0[number];
             let text = String::from_utf8_lossy(bytes);
             let length: usize = text.trim_matches([':', '\r', '\n']).parse().unwrap();
-            let later = script.sequence[length..].iter();
+            let later = scenario.sequence[length..].iter();
             let Some(acknowledged) = later
                 .filter_map(|one| Some(self.replies.0.get(one)?.0))
                 .min()

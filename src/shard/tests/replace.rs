@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::base::sync::block_on;
 use crate::shard::Delivery;
-use crate::storage::checkpoint::{Origin, SnapshotReader, Store};
+use crate::storage::checkpoint::{CheckpointOrigin, SnapshotReader, Store};
 
 use super::generator::Generator;
 use super::node::Node;
@@ -17,7 +17,7 @@ pub(super) fn snapshot_reader(
     chunks: Vec<Vec<u8>>,
     shards: usize,
 ) -> SnapshotReader {
-    let writer = store.start(Origin::default()).unwrap();
+    let writer = store.start(CheckpointOrigin::default()).unwrap();
     let sink = writer.sink();
     block_on(async {
         for chunk in chunks {
@@ -39,7 +39,7 @@ pub(super) fn replace_delivery(id: u64, index: u64, reader: SnapshotReader) -> A
         parts: Vec::new(),
         capture: None,
         digest: None,
-        replace: Some(Arc::new(reader)),
+        replacement: Some(Arc::new(reader)),
     })
 }
 
@@ -48,20 +48,20 @@ fn run_seed(seed: u64, shards: usize) {
     let store = Store::open(dir.path()).unwrap();
     let mut generator = Generator::new(seed, shards);
     generator.generate(6);
-    let missed = generator.commands() + 1;
+    let missed = generator.command_count() + 1;
     generator.generate(8);
-    let missed = missed..=generator.commands();
-    let image = generator.image();
+    let missed = missed..=generator.command_count();
+    let chunks = generator.checkpoint_chunks();
     generator.generate(8);
-    let (mut script, reference, digest) = generator.end();
+    let (mut scenario, reference, digest) = generator.finish();
 
     // The shards see the first six and the last eight; in between comes the checkpoint.
-    let (id, index) = (script.deliveries[13].id, script.deliveries[13].index);
-    let replacing = replace_delivery(id, index, snapshot_reader(&store, image, shards));
-    script.deliveries.splice(6..14, [replacing]);
-    script.checks.retain(|number, _| !missed.contains(number));
+    let (id, index) = (scenario.deliveries[13].id, scenario.deliveries[13].index);
+    let replacing = replace_delivery(id, index, snapshot_reader(&store, chunks, shards));
+    scenario.deliveries.splice(6..14, [replacing]);
+    scenario.checks.retain(|number, _| !missed.contains(number));
 
-    run_and_compare(seed, shards, &script, &reference, digest);
+    run_and_compare(seed, shards, &scenario, &reference, digest);
 }
 
 #[test]
@@ -82,16 +82,16 @@ fn corrupt_checkpoint_stops_every_shard() {
     let store = Store::open(dir.path()).unwrap();
     let mut generator = Generator::new(3, 4);
     generator.generate(5);
-    let image = generator.image();
-    let (mut script, ..) = generator.end();
-    let reader = snapshot_reader(&store, image, 4);
+    let chunks = generator.checkpoint_chunks();
+    let (mut scenario, ..) = generator.finish();
+    let reader = snapshot_reader(&store, chunks, 4);
     reader.fail("row 7 is damaged".to_string());
-    script.deliveries = vec![replace_delivery(1, 9, reader)];
+    scenario.deliveries = vec![replace_delivery(1, 9, reader)];
     let mut node = Node::new(1, 4);
     for shard in 0..4 {
-        node.deliver(shard, script.deliveries[0].clone());
+        node.deliver(shard, scenario.deliveries[0].clone());
         assert_eq!(node.shards[shard].fault(), Some("row 7 is damaged"));
-        assert_eq!(node.shards[shard].applied(), 0);
-        assert!(!node.shards[shard].is_free(), "no reader sees it");
+        assert_eq!(node.shards[shard].applied_index(), 0);
+        assert!(!node.shards[shard].is_readable(), "no reader sees it");
     }
 }

@@ -3,20 +3,20 @@
 use crate::base::slot::slot_of;
 use crate::base::sync::block_on;
 use crate::shard::{CaptureStep, Shard};
-use crate::storage::checkpoint::{Origin, Store};
+use crate::storage::checkpoint::{CheckpointOrigin, Store};
 
-use super::capture::{capture_delivery, digest_of};
+use super::capture::{capture_delivery, checkpoint_digest};
 use super::generator::{Generator, words};
 use super::node::Node;
 use super::replace::{replace_delivery, snapshot_reader};
-use super::{Script, run_seeds};
+use super::{Scenario, run_seeds};
 
 const KEYS: usize = 6000;
 
 /// The index of the entry that allows the drop.
-const ALLOWED: usize = 3;
+const ALLOW_DROP_INDEX: usize = 3;
 
-fn log(generator: &mut Generator, commands: impl IntoIterator<Item = (u8, String)>) {
+fn append_entry(generator: &mut Generator, commands: impl IntoIterator<Item = (u8, String)>) {
     for (db, line) in commands {
         generator.push(db, &words(&line));
     }
@@ -28,15 +28,15 @@ fn log(generator: &mut Generator, commands: impl IntoIterator<Item = (u8, String
 fn log_allowing_drop(seed: u64, shards: usize) -> Generator {
     let mut generator = Generator::new(seed, shards);
     let set = |n: usize| ([0, 1, 15][n % 3], format!("SET key:{n} v"));
-    log(&mut generator, (0..KEYS).map(set));
-    log(&mut generator, [(0, "__release 8192".into())]);
-    log(&mut generator, [(0, "__allowdrop 8192".into())]);
+    append_entry(&mut generator, (0..KEYS).map(set));
+    append_entry(&mut generator, [(0, "__release 8192".into())]);
+    append_entry(&mut generator, [(0, "__allowdrop 8192".into())]);
     generator
 }
 
 /// Runs those of the first `count` deliveries that `node` has not run yet.
-fn run(node: &mut Node, script: &Script, count: usize) {
-    node.run(&Script {
+fn run_deliveries(node: &mut Node, script: &Scenario, count: usize) {
+    node.run(&Scenario {
         shards: script.shards,
         deliveries: script.deliveries[..count].to_vec(),
         checks: script.checks.clone(),
@@ -44,33 +44,36 @@ fn run(node: &mut Node, script: &Script, count: usize) {
     });
 }
 
-fn keys(node: &Node) -> usize {
+fn key_count(node: &Node) -> usize {
     let databases = |shard| Shard::keyspace(shard).databases();
     let all = node.shards.iter().flat_map(databases);
     all.map(|database| database.len()).sum()
 }
 
-fn owned_keys() -> usize {
+fn owned_key_count() -> usize {
     let is_owned = |n: &usize| slot_of(format!("key:{n}").as_bytes()) < 8192;
     (0..KEYS).filter(is_owned).count()
 }
 
-fn step(node: &mut Node) {
+fn drop_step_on_all(node: &mut Node) {
     node.shards.iter_mut().for_each(Shard::drop_step);
 }
 
 #[test]
 fn nothing_is_dropped_until_the_log_allows_it() {
-    let (script, ..) = log_allowing_drop(0, 2).end();
+    let (script, ..) = log_allowing_drop(0, 2).finish();
     let mut node = Node::new(0, 2);
-    run(&mut node, &script, ALLOWED - 1);
+    run_deliveries(&mut node, &script, ALLOW_DROP_INDEX - 1);
     assert!(!node.shards.iter_mut().any(Shard::poll_drop));
-    run(&mut node, &script, ALLOWED);
-    assert_eq!((keys(&node), node.shards[1].clean_slots()), (KEYS, None));
+    run_deliveries(&mut node, &script, ALLOW_DROP_INDEX);
+    assert_eq!(
+        (key_count(&node), node.shards[1].clean_slots()),
+        (KEYS, None)
+    );
     while node.shards.iter().any(|one| one.clean_slots().is_none()) {
         node.shards.iter_mut().for_each(|one| _ = one.poll_drop());
     }
-    assert_eq!(keys(&node), owned_keys());
+    assert_eq!(key_count(&node), owned_key_count());
 }
 
 #[test]
@@ -83,20 +86,23 @@ fn replicas_agree_however_much_each_has_dropped() {
                 let script = "return(redis.pcall('append','key:0',redis.pcall('dbsize')))";
                 [format!("APPEND {key} w"), format!("EVAL {script} 1 {key}")]
             });
-            log(&mut generator, commands.map(|line| (0, line)));
+            append_entry(&mut generator, commands.map(|line| (0, line)));
         }
-        log(&mut generator, [(0, "__dropped 8192".into())]);
-        let (script, reference, digest) = generator.end();
+        append_entry(&mut generator, [(0, "__dropped 8192".into())]);
+        let (script, reference, digest) = generator.finish();
         let mut node = Node::new(seed, shards);
-        for count in ALLOWED..script.deliveries.len() {
-            run(&mut node, &script, count);
+        for count in ALLOW_DROP_INDEX..script.deliveries.len() {
+            run_deliveries(&mut node, &script, count);
             if count % 3 == 0 {
-                step(&mut node);
+                drop_step_on_all(&mut node);
             }
         }
-        assert!((owned_keys() + 1..KEYS).contains(&keys(&node)));
-        run(&mut node, &script, script.deliveries.len());
-        assert_eq!((keys(&node), node.digest()), (owned_keys(), digest));
+        assert!((owned_key_count() + 1..KEYS).contains(&key_count(&node)));
+        run_deliveries(&mut node, &script, script.deliveries.len());
+        assert_eq!(
+            (key_count(&node), node.digest()),
+            (owned_key_count(), digest)
+        );
         assert_eq!(node.replies.1, reference.1, "intermediate digests differ");
     });
 }
@@ -108,21 +114,21 @@ fn checkpoints_during_a_drop_have_the_keys_of_their_start() {
         let store = Store::open(dir.path()).unwrap();
         let mut generator = log_allowing_drop(seed, shards);
         for _ in 0..3 {
-            log(&mut generator, [(0, "INCR {b}".into())]);
+            append_entry(&mut generator, [(0, "INCR {b}".into())]);
         }
-        let (script, ..) = generator.end();
+        let (script, ..) = generator.finish();
         let mut node = Node::new(seed, shards);
-        for count in ALLOWED..=script.deliveries.len() {
-            run(&mut node, &script, count);
+        for count in ALLOW_DROP_INDEX..=script.deliveries.len() {
+            run_deliveries(&mut node, &script, count);
             let (last, expected) = (&script.deliveries[count - 1], node.digest());
-            block_on(store.idle());
-            let origin = Origin {
+            block_on(store.wait_idle());
+            let origin = CheckpointOrigin {
                 index: last.index,
-                ..Origin::default()
+                ..CheckpointOrigin::default()
             };
             let writer = store.start(origin).unwrap();
             (0..shards).for_each(|shard| node.deliver(shard, capture_delivery(&writer, last)));
-            step(&mut node);
+            drop_step_on_all(&mut node);
             assert_ne!(node.digest(), expected);
             for shard in &mut node.shards {
                 while shard.is_capturing() {
@@ -132,7 +138,7 @@ fn checkpoints_during_a_drop_have_the_keys_of_their_start() {
                 }
             }
             block_on(writer.finish()).unwrap();
-            assert_eq!(digest_of(&store, shards), expected, "at {count}");
+            assert_eq!(checkpoint_digest(&store, shards), expected, "at {count}");
         }
     });
 }
@@ -143,22 +149,25 @@ fn checkpoint_install_restarts_a_finished_drop() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path()).unwrap();
         let mut generator = log_allowing_drop(seed, shards);
-        log(&mut generator, [(0, "INCR {b}".into())]);
-        let image = generator.image();
-        log(&mut generator, [(0, "__dropped 8192".into())]);
-        let (mut script, _, digest) = generator.end();
-        let missed = &mut script.deliveries[ALLOWED];
+        append_entry(&mut generator, [(0, "INCR {b}".into())]);
+        let chunks = generator.checkpoint_chunks();
+        append_entry(&mut generator, [(0, "__dropped 8192".into())]);
+        let (mut script, _, digest) = generator.finish();
+        let missed = &mut script.deliveries[ALLOW_DROP_INDEX];
         *missed = replace_delivery(
             missed.id,
             missed.index,
-            snapshot_reader(&store, image, shards),
+            snapshot_reader(&store, chunks, shards),
         );
         let mut node = Node::new(seed, shards);
-        run(&mut node, &script, ALLOWED);
-        while keys(&node) > owned_keys() {
-            step(&mut node);
+        run_deliveries(&mut node, &script, ALLOW_DROP_INDEX);
+        while key_count(&node) > owned_key_count() {
+            drop_step_on_all(&mut node);
         }
         node.run(&script);
-        assert_eq!((keys(&node), node.digest()), (owned_keys() + 1, digest));
+        assert_eq!(
+            (key_count(&node), node.digest()),
+            (owned_key_count() + 1, digest)
+        );
     });
 }

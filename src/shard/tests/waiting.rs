@@ -7,11 +7,12 @@ use std::sync::Arc;
 use crate::base::metrics::Timing;
 use crate::command::golden::grammar::with_args;
 use crate::command::{Listener, Rng, Spec, by_name, mutation};
-use crate::data::keyspace::OrderSlice;
+use crate::data::keyspace::ScanOrderRange;
 use crate::data::value::{Digest, ValueRef};
 use crate::net::resp::{Args, Error, Protocol, Reply};
 use crate::shard::{
-    BatchOrigin, Caller, Delivery, Host, Part, Shard, ShardMessage, UnblockReason, WaiterId,
+    BatchOrigin, Caller, DeliveredBatch, Delivery, Host, Shard, ShardMessage, UnblockReason,
+    WaiterId,
 };
 
 use super::generator::{slot_in_log, words};
@@ -56,13 +57,13 @@ impl Host for WaitHost<'_> {
         self.io.channels[self.shard][shard].push_back(message);
     }
 
-    fn digested(&mut self, _index: u64, _slice: OrderSlice, _digest: Digest, _us: u64) {}
+    fn report_digest(&mut self, _index: u64, _slice: ScanOrderRange, _digest: Digest, _us: u64) {}
 
     fn should_yield(&self) -> bool {
         self.budget == 0
     }
 
-    fn time(&mut self, _spec: &Spec, _args: Args<'_>) -> Timing {
+    fn start_timing(&mut self, _spec: &Spec, _args: Args<'_>) -> Timing {
         Timing::start(true, &mut 0)
     }
 
@@ -77,15 +78,15 @@ impl Host for WaitHost<'_> {
         self.budget = self.budget.saturating_sub(1);
     }
 
-    fn blocked(&mut self, _: usize, caller: &Caller, waiter: WaiterId, _: bool) -> bool {
+    fn on_blocked(&mut self, _: usize, caller: &Caller, waiter: WaiterId, _: bool) -> bool {
         let before = self.io.waiting.insert(caller.client, (self.shard, waiter));
         assert!(before.is_none());
         true
     }
 
-    fn served_at(&mut self, _origin: usize, _caller: &Caller, _index: u64) {}
+    fn on_waiter_served(&mut self, _origin: usize, _caller: &Caller, _index: u64) {}
 
-    fn unblocked(&mut self, _requester: (usize, u64), _was_unblocked: bool) {}
+    fn on_unblock_result(&mut self, _requester: (usize, u64), _was_unblocked: bool) {}
 }
 
 /// What one core is about to propose.
@@ -100,13 +101,13 @@ struct Node {
     shards: Vec<Shard>,
     io: NodeIo,
     batches: Vec<Batch>,
-    stream: Vec<Arc<Delivery>>,
-    next: Vec<usize>,
+    deliveries: Vec<Arc<Delivery>>,
+    next_delivery: Vec<usize>,
     /// Requests by the number of their client, and elements pushed so far.
     requests: BTreeMap<u64, Vec<String>>,
-    pushed: u64,
+    pushed_count: u64,
     /// The number of commands that failed as uncertain but were logged.
-    unknown: usize,
+    uncertain_count: usize,
 }
 
 impl Node {
@@ -120,15 +121,15 @@ impl Node {
                 ..NodeIo::default()
             },
             batches: (0..shards).map(|_| Batch::default()).collect(),
-            stream: Vec::new(),
-            next: vec![0; shards],
+            deliveries: Vec::new(),
+            next_delivery: vec![0; shards],
             requests: BTreeMap::new(),
-            pushed: 0,
-            unknown: 0,
+            pushed_count: 0,
+            uncertain_count: 0,
         }
     }
 
-    fn on(&mut self, shard: usize, act: impl FnOnce(&mut Shard, &mut WaitHost<'_>)) {
+    fn with_shard(&mut self, shard: usize, act: impl FnOnce(&mut Shard, &mut WaitHost<'_>)) {
         let mut host = WaitHost {
             io: &mut self.io,
             shard,
@@ -144,8 +145,9 @@ impl Node {
         let line = match self.rng.below(12) {
             0..4 => {
                 let count = 1 + self.rng.below(3) as u64;
-                let values = (self.pushed..self.pushed + count).map(|n| format!(" v{n};"));
-                self.pushed += count;
+                let values =
+                    (self.pushed_count..self.pushed_count + count).map(|n| format!(" v{n};"));
+                self.pushed_count += count;
                 format!("RPUSH {one}{}", values.collect::<String>())
             }
             4 => format!("LMOVE {one} {other} LEFT RIGHT"),
@@ -161,8 +163,8 @@ impl Node {
         let core = self.rng.below(self.shards.len());
         let batch = &mut self.batches[core];
         // A blocking command may be sent as a read, which only checks whether it must block.
-        let read = spec.waits.is_some() && self.rng.below(2) == 0;
-        let out = match read {
+        let is_read = spec.blocking.is_some() && self.rng.below(2) == 0;
+        let out = match is_read {
             true => &mut batch.local.reads,
             false => &mut batch.commands,
         };
@@ -173,8 +175,8 @@ impl Node {
             client: number,
             seq: 0,
             core: core as u8,
-            read,
-            ordered: true,
+            is_read,
+            is_ordered: true,
             protocol: Protocol::Resp2,
         });
         self.requests.insert(number, words);
@@ -186,17 +188,17 @@ impl Node {
             while let Some(retry) = self.shards[shard].next_retry(is_paused) {
                 let error = Error::fixed("UNCERTAIN");
                 match self.rng.below(8) {
-                    0 => self.on(shard, |one, host| {
-                        one.retry_rejected(retry.waiter, None, host)
+                    0 => self.with_shard(shard, |one, host| {
+                        one.on_retry_rejected(retry.waiter, None, host)
                     }),
                     1 => {
-                        self.on(shard, |one, host| {
-                            one.retry_rejected(retry.waiter, Some(error), host);
+                        self.with_shard(shard, |one, host| {
+                            one.on_retry_rejected(retry.waiter, Some(error), host);
                         });
                         // The command is logged anyway, without this node's knowledge.
                         let commands = retry.command.to_vec();
                         let local = BatchOrigin::default();
-                        self.unknown += 1;
+                        self.uncertain_count += 1;
                         self.log(vec![(commands, local)], false);
                     }
                     _ => {
@@ -218,7 +220,7 @@ impl Node {
         let batches = std::mem::take(&mut self.batches);
         self.batches = (0..self.shards.len()).map(|_| Batch::default()).collect();
         let parts = batches.into_iter().enumerate().map(|(core, mut batch)| {
-            batch.local.origin = core;
+            batch.local.core = core;
             (batch.commands, batch.local)
         });
         self.log(parts.collect(), true);
@@ -229,27 +231,27 @@ impl Node {
         for (commands, local) in batches {
             let start = payload.len();
             payload.extend(commands);
-            parts.push(Part::new(
+            parts.push(DeliveredBatch::new(
                 start..payload.len(),
                 known.then(|| Arc::new(local)),
             ));
         }
-        let id = self.stream.len() as u64 + 1;
-        self.stream.push(Arc::new(Delivery {
+        let id = self.deliveries.len() as u64 + 1;
+        self.deliveries.push(Arc::new(Delivery {
             id,
             index: id,
             now_ms: NOW_MS,
-            seed: self.rng.number(),
+            seed: self.rng.next_u64(),
             payload: payload.into(),
             parts,
             capture: None,
             digest: None,
-            replace: None,
+            replacement: None,
         }));
     }
 
     /// Ends a random wait by disconnect, timeout or `CLIENT UNBLOCK`.
-    fn end_one(&mut self) {
+    fn end_random_wait(&mut self) {
         let waiting: Vec<_> = self.io.waiting.values().copied().collect();
         if !waiting.is_empty() {
             let (shard, waiter) = waiting[self.rng.below(waiting.len())];
@@ -258,14 +260,15 @@ impl Node {
                 1 => UnblockReason::TimedOut,
                 _ => UnblockReason::Unblocked(true, (0, 0)),
             };
-            self.on(shard, |one, host| one.end_wait(waiter, reason, host));
+            self.with_shard(shard, |one, host| one.end_wait(waiter, reason, host));
         }
     }
 
     /// Runs one random step. Returns false if none is possible.
     fn step(&mut self) -> bool {
         let shards = self.shards.len();
-        let lagging = (0..shards).filter(|shard| self.next[*shard] < self.stream.len());
+        let lagging =
+            (0..shards).filter(|shard| self.next_delivery[*shard] < self.deliveries.len());
         let mut steps: Vec<(usize, Option<usize>)> = lagging.map(|shard| (shard, None)).collect();
         for from in 0..shards {
             let mail = (0..shards).filter(|to| !self.io.channels[from][*to].is_empty());
@@ -279,17 +282,17 @@ impl Node {
         let (shard, from) = steps[self.rng.below(steps.len())];
         match from {
             None => {
-                let delivery = self.stream[self.next[shard]].clone();
-                self.next[shard] += 1;
-                self.on(shard, |one, host| {
+                let delivery = self.deliveries[self.next_delivery[shard]].clone();
+                self.next_delivery[shard] += 1;
+                self.with_shard(shard, |one, host| {
                     one.deliver(delivery);
                     one.run(host);
                 });
             }
-            Some(from) if from == shard => self.on(shard, |one, host| one.run(host)),
+            Some(from) if from == shard => self.with_shard(shard, |one, host| one.run(host)),
             Some(from) => {
                 let message = self.io.channels[from][shard].pop_front().unwrap();
-                self.on(shard, |one, host| {
+                self.with_shard(shard, |one, host| {
                     one.receive(message);
                     one.resume(NOW_MS, host);
                 });
@@ -306,7 +309,10 @@ impl Node {
                 .batches
                 .iter()
                 .all(|batch| batch.local.callers.is_empty())
-                && self.next.iter().all(|next| *next == self.stream.len())
+                && self
+                    .next_delivery
+                    .iter()
+                    .all(|next| *next == self.deliveries.len())
             {
                 break;
             }
@@ -359,12 +365,16 @@ impl Node {
                 );
             }
         }
-        let lost = self.pushed as usize - seen.len();
+        let lost = self.pushed_count as usize - seen.len();
         // Each uncertain command may have popped two elements.
-        assert!(lost <= 2 * self.unknown, "{lost} lost of {}", self.pushed);
+        assert!(
+            lost <= 2 * self.uncertain_count,
+            "{lost} lost of {}",
+            self.pushed_count
+        );
         for shard in &self.shards {
             assert_eq!(shard.fault(), None);
-            assert!(shard.is_free() && shard.backlog() == 0);
+            assert!(shard.is_readable() && shard.backlog() == 0);
             assert!(shard.waiting.holds.is_empty(), "a reply is held for ever");
         }
         if self.io.waiting.is_empty() {
@@ -385,7 +395,7 @@ fn run_seed(seed: u64, shards: usize) {
                 0..2 => node.send_request(),
                 2 => node.propose_retries(round == 2),
                 3 => node.log_batches(),
-                4 if round > 0 && node.rng.below(4) == 0 => node.end_one(),
+                4 if round > 0 && node.rng.below(4) == 0 => node.end_random_wait(),
                 _ => drop(node.step()),
             }
         }
@@ -393,7 +403,7 @@ fn run_seed(seed: u64, shards: usize) {
         node.check();
     }
     while !node.io.waiting.is_empty() {
-        node.end_one();
+        node.end_random_wait();
         node.run_until_idle();
     }
     node.check();

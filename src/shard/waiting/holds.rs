@@ -21,7 +21,7 @@ pub struct HeldReply {
 /// The action to take when a hold's count reaches zero.
 pub enum OnRelease {
     Reply(HeldReply),
-    /// Release the same command's hold on this shard.
+    /// Release the same command's hold on the shard with this id.
     Notify(usize),
 }
 
@@ -36,7 +36,7 @@ pub struct Holds(HashMap<CommandId, Hold>);
 
 impl Holds {
     /// Increments the hold `id`, creating it if needed.
-    pub fn add(&mut self, id: CommandId) {
+    pub fn acquire(&mut self, id: CommandId) {
         let hold = self.0.entry(id).or_insert(Hold {
             count: 0,
             on_release: None,
@@ -61,7 +61,7 @@ impl Holds {
         self.0.remove(&id)?.on_release
     }
 
-    pub fn has(&self, id: CommandId) -> bool {
+    pub fn contains(&self, id: CommandId) -> bool {
         self.0.contains_key(&id)
     }
 

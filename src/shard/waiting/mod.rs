@@ -12,7 +12,7 @@
 //! ```
 //!
 //! Invariants
-//! - A waiter is queued at its command's log position, so it misses no push. A key of another shard is on loan at that
+//! - A waiter is queued at its command's log position, so it misses no push. A key of another shard is borrowed at that
 //!   point, and the queue update travels back with the key.
 //! - A waiter's id is the position of its first command. So queues are in arrival order, and a waiter whose retry finds
 //!   nothing keeps its position.
@@ -55,7 +55,7 @@ pub struct WaitState {
     /// Messages from other shards that are not handled yet.
     pub inbox: Vec<WaitMessage>,
     /// Keys that could not be checked for waiters yet, because they were lent.
-    pub unchecked: Vec<Key>,
+    pub unchecked_keys: Vec<Key>,
     /// The shards that lent keys to the current command, and whether each has waiters.
     pub lenders: Vec<(usize, bool)>,
     /// The update to send to those lenders.
@@ -84,7 +84,7 @@ pub struct WaiterPosition {
     pub home: usize,
     pub spec: &'static Spec,
     pub keys: Arc<[Key]>,
-    /// Selects the queue; see [`Waits::queue`](crate::command::Waits::queue).
+    /// Selects the queue; see [`crate::command::BlockingSpec::queue_name`].
     pub queue_name: Arc<[u8]>,
     /// Set if the waiter claims pending entries that have been idle this long.
     pub min_idle_ms: Option<u64>,
@@ -97,7 +97,7 @@ pub struct WaiterPosition {
 pub struct WaitUpdate {
     pub position: Option<WaiterPosition>,
     /// The keys that the command changed.
-    pub ready: Vec<ReadyKeys>,
+    pub ready_keys: Vec<ReadyKeys>,
     /// The hold to release once all waiters woken by this update are served.
     pub hold: Option<HoldId>,
 }

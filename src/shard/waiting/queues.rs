@@ -23,9 +23,9 @@ pub struct WaitQueues {
 #[derive(Debug, Clone)]
 pub enum Wake {
     Now,
-    /// Now, and the wait ends with this error unless the command has another reply.
+    /// Retry now. If the retry finds nothing, the wait ends with this error.
     Fail(Error),
-    /// Within this many milliseconds.
+    /// Retry within this many milliseconds.
     After(u64),
 }
 
@@ -40,7 +40,7 @@ struct Claimant {
 /// The clients blocked on one key by commands of one family, each with its home shard.
 struct WaitQueue {
     family: Group,
-    /// Distinguishes queues of the same family; see [`BlockingSpec::queue`].
+    /// Distinguishes queues of the same family; see [`BlockingSpec::queue_name`].
     name: Arc<[u8]>,
     waits: &'static BlockingSpec,
     waiting: BTreeMap<WaiterId, usize>,
@@ -105,7 +105,7 @@ impl WaitQueues {
         let is_match =
             |queue: &WaitQueue| queue.family == family && queue.name == position.queue_name;
         let found = queues.iter().position(is_match);
-        let at = found.unwrap_or_else(|| {
+        let index = found.unwrap_or_else(|| {
             self.group_queues += usize::from(waits.group_reader.is_some());
             queues.push(WaitQueue {
                 family,
@@ -117,15 +117,15 @@ impl WaitQueues {
             });
             queues.len() - 1
         });
-        queues[at].woken.remove(&waiter);
-        queues[at].waiting.insert(waiter, position.home);
+        queues[index].woken.remove(&waiter);
+        queues[index].waiting.insert(waiter, position.home);
         if let Some(min_idle_ms) = position.min_idle_ms {
             let claimant = Claimant {
                 home: position.home,
                 min_idle_ms,
                 covered_ms: u64::MAX,
             };
-            queues[at].claimants.insert(waiter, claimant);
+            queues[index].claimants.insert(waiter, claimant);
         }
     }
 
@@ -156,7 +156,7 @@ impl WaitQueues {
     pub fn wake(&mut self, key: &Key, value: Option<ValueRef<'_>>) -> Vec<(WaiterId, usize, Wake)> {
         let mut wakeups = Vec::new();
         for queue in self.by_key.get_mut(key).into_iter().flatten() {
-            let served = (queue.waits.serves)(value, &queue.name);
+            let served = (queue.waits.max_unblocked)(value, &queue.name);
             let reader = queue.waits.group_reader.as_ref();
             let error = reader.and_then(|reader| (reader.error)(value, &key.1, &queue.name));
             let wake = error.map_or(Wake::Now, Wake::Fail);

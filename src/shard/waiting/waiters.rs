@@ -1,4 +1,4 @@
-//! The blocked clients of a home shard: their callers, commands to retry, and deadlines.
+//! The blocked clients that one shard manages: their callers, commands to retry, and deadlines.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -25,18 +25,18 @@ pub struct Waiter {
     /// The cluster was not a replica when the wait started. If it becomes one, the wait ends.
     pub started_on_primary: bool,
     /// The durability level of retries; `None` for the server's default.
-    pub level: Option<Durability>,
-    /// On the steady clock; `None` without a timeout.
+    pub durability: Option<Durability>,
+    /// The deadline on the monotonic clock; `None` without a timeout.
     pub deadline_ms: Option<u64>,
-    /// When to retry even if no key has changed, on the steady clock.
+    /// When to retry even if no key has changed, on the monotonic clock.
     pub retry_at_ms: Option<u64>,
     pub stage: WaiterStage,
-    /// The holds to release when this waiter is served or blocks again.
+    /// The held replies of the commands that woke this waiter. They are released when it is served or blocks again.
     pub holds: Vec<HoldId>,
     /// If set, the wait ends for this reason when the next retry finds nothing.
     pub unblock_reason: Option<UnblockReason>,
     /// Applied retries that need every voter's ack, minus the ack results received. Negative if the shard lags.
-    pub unconfirmed: isize,
+    pub pending_acks: isize,
     /// The error if one of those retries may not be on every voter's disk.
     pub ack_error: Option<Error>,
 }
@@ -114,13 +114,13 @@ pub struct WaiterRetry {
     pub caller: Caller,
     pub command: Arc<[u8]>,
     pub is_read: bool,
-    pub level: Option<Durability>,
+    pub durability: Option<Durability>,
 }
 
 /// The waiters of one shard. A client blocks on one command at a time, so the number of clients bounds their number.
 #[derive(Default)]
 pub struct Waiters {
-    all: HashMap<WaiterId, Waiter>,
+    by_id: HashMap<WaiterId, Waiter>,
     /// Waiters with a timeout, ordered by deadline.
     deadlines: BTreeSet<(u64, WaiterId)>,
     /// Waiters with a retry timer, ordered by its time.
@@ -140,7 +140,7 @@ impl Waiters {
         self.retry_timers
             .extend(waiter.retry_at_ms.map(|retry| (retry, id)));
         self.any_on_primary |= waiter.started_on_primary;
-        self.all.insert(id, waiter);
+        self.by_id.insert(id, waiter);
     }
 
     /// Whether [`Waiters::take_demoted`] may return any waiter.
@@ -151,13 +151,16 @@ impl Waiters {
     /// The waiters that blocked before the cluster became a replica.
     pub fn take_demoted(&mut self) -> Vec<WaiterId> {
         self.any_on_primary = false;
-        let demoted = self.all.iter().filter(|(_, one)| one.started_on_primary);
+        let demoted = self
+            .by_id
+            .iter()
+            .filter(|(_, waiter)| waiter.started_on_primary);
         demoted.map(|(id, _)| *id).collect()
     }
 
     /// If the next run of a waiter's command finds nothing, the wait ends with this error.
     pub fn fail_if_unserved(&mut self, id: WaiterId, error: Error) {
-        if let Some(waiter) = self.all.get_mut(&id) {
+        if let Some(waiter) = self.by_id.get_mut(&id) {
             waiter
                 .unblock_reason
                 .get_or_insert(UnblockReason::Failed(error));
@@ -166,7 +169,7 @@ impl Waiters {
 
     /// Schedules a retry for no later than `retry_at_ms`.
     pub fn retry_by(&mut self, id: WaiterId, retry_at_ms: u64) {
-        let before = self.all.get(&id).and_then(|waiter| waiter.retry_at_ms);
+        let before = self.by_id.get(&id).and_then(|waiter| waiter.retry_at_ms);
         self.set_retry_timer(
             id,
             Some(before.map_or(retry_at_ms, |before| before.min(retry_at_ms))),
@@ -174,15 +177,15 @@ impl Waiters {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (WaiterId, &Waiter)> {
-        self.all.iter().map(|(id, waiter)| (*id, waiter))
+        self.by_id.iter().map(|(id, waiter)| (*id, waiter))
     }
 
     pub fn get_mut(&mut self, id: WaiterId) -> Option<&mut Waiter> {
-        self.all.get_mut(&id)
+        self.by_id.get_mut(&id)
     }
 
     pub fn remove(&mut self, id: WaiterId) -> Option<Waiter> {
-        let waiter = self.all.remove(&id)?;
+        let waiter = self.by_id.remove(&id)?;
         if let Some(deadline_ms) = waiter.deadline_ms {
             self.deadlines.remove(&(deadline_ms, id));
         }
@@ -194,7 +197,7 @@ impl Waiters {
 
     /// Replaces or clears a waiter's retry timer.
     pub fn set_retry_timer(&mut self, id: WaiterId, retry_at_ms: Option<u64>) {
-        if let Some(waiter) = self.all.get_mut(&id) {
+        if let Some(waiter) = self.by_id.get_mut(&id) {
             let before = std::mem::replace(&mut waiter.retry_at_ms, retry_at_ms);
             if let Some(before) = before {
                 self.retry_timers.remove(&(before, id));
@@ -206,7 +209,7 @@ impl Waiters {
 
     /// Wakes a waiter, unless a retry is in flight. Returns whether the waiter exists, and so will release `hold`.
     pub fn wake(&mut self, id: WaiterId, hold: Option<HoldId>) -> bool {
-        let Some(waiter) = self.all.get_mut(&id) else {
+        let Some(waiter) = self.by_id.get_mut(&id) else {
             return false;
         };
         waiter.holds.extend(hold);
@@ -227,7 +230,7 @@ impl Waiters {
         }
         loop {
             let id = self.woken.pop_front()?;
-            let waiter = self.all.get_mut(&id);
+            let waiter = self.by_id.get_mut(&id);
             let Some(waiter) = waiter.filter(|waiter| waiter.stage == WaiterStage::Woken) else {
                 continue;
             };
@@ -241,12 +244,12 @@ impl Waiters {
                 caller: waiter.caller,
                 command: waiter.command.clone(),
                 is_read: waiter.spec.route == Route::Read,
-                level: waiter.level,
+                durability: waiter.durability,
             });
         }
     }
 
-    /// The earliest deadline or retry time, on the steady clock.
+    /// The earliest deadline or retry time, on the monotonic clock.
     pub fn first_due_ms(&self) -> Option<u64> {
         let (due, retry) = (self.deadlines.first(), self.retry_timers.first());
         due.into_iter().chain(retry).map(|first| first.0).min()
@@ -263,7 +266,7 @@ impl Waiters {
     }
 
     /// The number of waiters that have a timeout.
-    pub fn with_timeout(&self) -> usize {
+    pub fn count_with_timeout(&self) -> usize {
         self.deadlines.len()
     }
 

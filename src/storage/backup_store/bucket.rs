@@ -18,9 +18,9 @@ use tokio::runtime::{self, Runtime};
 
 use crate::base::config::redact;
 
-use super::file::Target;
+use super::file::BackupWriter;
 use super::transport::Transport;
-use super::{Listing, S3};
+use super::{Listing, S3_SCHEME};
 
 /// The retry limits for transient request failures.
 const RETRIES: usize = 5;
@@ -29,8 +29,8 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 /// The idle timeout of a download.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Bytes of every part but the last: Cloudflare R2 demands equal parts. One part is held in memory, and the length of a
-/// file is not known in advance, so this bounds it at 880 GB.
+/// The size of every multipart upload part but the last: Cloudflare R2 requires equal parts. One part is buffered in
+/// memory. A file's length is not known in advance, so this size limits a file to 880 GB.
 const PART_BYTES: usize = 84 << 20;
 const PARTS_MAX: usize = 10_000;
 
@@ -50,9 +50,9 @@ impl Bucket {
     /// # Errors
     /// The name is empty, or the environment's settings are invalid.
     pub fn open(name: &str) -> Result<Arc<Bucket>, String> {
-        let named = |error: &dyn std::fmt::Display| format!("{S3}{name}: {error}");
+        let with_context = |error: &dyn std::fmt::Display| format!("{S3_SCHEME}{name}: {error}");
         if name.is_empty() {
-            return Err(format!("missing bucket name after {S3}"));
+            return Err(format!("missing bucket name after {S3_SCHEME}"));
         }
         let mut runtime = runtime::Builder::new_current_thread();
         let runtime = runtime.enable_all().build();
@@ -69,20 +69,20 @@ impl Bucket {
             name: name.into(),
             store: store
                 .build()
-                .map_err(|error| named(&format_error(&error)))?,
-            runtime: runtime.map_err(|error| named(&error))?,
+                .map_err(|error| with_context(&format_error(&error)))?,
+            runtime: runtime.map_err(|error| with_context(&error))?,
         }))
     }
 
     pub fn path(&self, folder: &str, name: &str) -> String {
-        format!("{S3}{}/{}", self.name, key(folder, name))
+        format!("{S3_SCHEME}{}/{}", self.name, object_key(folder, name))
     }
 
     /// Lists a folder's direct children.
     pub fn list(&self, folder: &str) -> Result<Listing, String> {
-        let mut files = self.list_prefix(&key(folder, ""))?;
+        let mut files = self.list_prefix(&object_key(folder, ""))?;
         if let Some(legacy) = legacy_key(folder, "") {
-            // A policy may allow only the prefix as it is written.
+            // A bucket policy may deny the legacy prefix, so ignore errors.
             for (name, bytes) in self.list_prefix(&legacy).unwrap_or_default() {
                 files.entry(name).or_insert(bytes);
             }
@@ -104,15 +104,15 @@ impl Bucket {
     pub fn remove(&self, folder: &str, name: &str) -> Result<(), String> {
         let exists = |key: &Key| self.runtime.block_on(self.store.head(key)).is_ok();
         let legacy = legacy_key(folder, name).filter(exists);
-        let key = legacy.unwrap_or_else(|| key(folder, name));
+        let key = legacy.unwrap_or_else(|| object_key(folder, name));
         let removed = self.runtime.block_on(self.store.delete(&key));
         removed.map_err(|error| format_error(&error))
     }
 
-    pub fn read(self: Arc<Self>, folder: &str, name: &str) -> Result<Download, String> {
+    pub fn start_download(self: Arc<Self>, folder: &str, name: &str) -> Result<Download, String> {
         use object_store::Error::{NotFound, PermissionDenied};
         let get = |key: &Key| self.runtime.block_on(self.store.get(key));
-        let found = match (get(&key(folder, name)), legacy_key(folder, name)) {
+        let found = match (get(&object_key(folder, name)), legacy_key(folder, name)) {
             // Without the right to list, a missing key is reported as forbidden.
             (Err(error @ (NotFound { .. } | PermissionDenied { .. })), Some(legacy)) => {
                 get(&legacy).map_err(|_| error)
@@ -126,21 +126,21 @@ impl Bucket {
         })
     }
 
-    pub fn write(self: &Arc<Self>, folder: &str, name: &str) -> Result<Upload, String> {
-        let key = key(folder, name);
+    pub fn start_upload(self: &Arc<Self>, folder: &str, name: &str) -> Result<Upload, String> {
+        let key = object_key(folder, name);
         let upload = self.runtime.block_on(self.store.put_multipart(&key));
         Ok(Upload {
             upload: upload.map_err(|error| format_error(&error))?,
             part: new_part(),
-            parts: 0,
+            part_count: 0,
             is_finished: false,
             bucket: self.clone(),
         })
     }
 }
 
-/// An error on one line, without secrets. Its URL may hold the endpoint's login or a web identity token, and after
-/// its message an S3 error document may repeat the request with the session token.
+/// Formats an error on one line, without secrets. The error's URL may contain the endpoint's login or a web identity
+/// token, and an S3 error document may echo the request, with the session token, after its message.
 fn format_error(error: &object_store::Error) -> String {
     let text = error.to_string();
     let cut = |tag: &str| Some(&text[..text.find(tag)? + tag.len()]);
@@ -154,7 +154,7 @@ fn to_io_error(error: object_store::Error) -> io::Error {
 
 /// The key of a file, or with an empty name the prefix of a folder. Only a segment that the library forbids in a key
 /// (`.`, `..`, control characters) is encoded.
-fn key(folder: &str, name: &str) -> Key {
+fn object_key(folder: &str, name: &str) -> Key {
     let segments = folder.split('/').chain([name]);
     let parts = segments.map(|text| PathPart::parse(text).unwrap_or_else(|_| text.into()));
     parts.collect()
@@ -162,7 +162,7 @@ fn key(folder: &str, name: &str) -> Key {
 
 /// The key that release 1286908 used, if it differs.
 fn legacy_key(folder: &str, name: &str) -> Option<Key> {
-    Some(Key::from(format!("{folder}/{name}"))).filter(|legacy| *legacy != key(folder, name))
+    Some(Key::from(format!("{folder}/{name}"))).filter(|legacy| *legacy != object_key(folder, name))
 }
 
 fn new_part() -> PutPayloadMut {
@@ -197,19 +197,19 @@ pub struct Upload {
     bucket: Arc<Bucket>,
     upload: Box<dyn MultipartUpload>,
     part: PutPayloadMut,
-    parts: usize,
+    part_count: usize,
     is_finished: bool,
 }
 
 impl Upload {
-    fn send(&mut self) -> io::Result<()> {
-        if self.parts == PARTS_MAX {
+    fn upload_part(&mut self) -> io::Result<()> {
+        if self.part_count == PARTS_MAX {
             let gigabytes = PART_BYTES * PARTS_MAX / 1_000_000_000;
             let reason = format!("object too large: the limit is {gigabytes} GB");
             return Err(io::Error::other(reason));
         }
         let part = std::mem::replace(&mut self.part, new_part());
-        self.parts += 1;
+        self.part_count += 1;
         let sent = self.upload.put_part(part.freeze());
         self.bucket.runtime.block_on(sent).map_err(to_io_error)
     }
@@ -220,7 +220,7 @@ impl Write for Upload {
         let count = bytes.len().min(PART_BYTES - self.part.content_length());
         self.part.extend_from_slice(&bytes[..count]);
         if self.part.content_length() == PART_BYTES {
-            self.send()?;
+            self.upload_part()?;
         }
         Ok(count)
     }
@@ -231,10 +231,10 @@ impl Write for Upload {
     }
 }
 
-impl Target for Upload {
+impl BackupWriter for Upload {
     fn finish(&mut self) -> io::Result<()> {
-        if !self.part.is_empty() || self.parts == 0 {
-            self.send()?;
+        if !self.part.is_empty() || self.part_count == 0 {
+            self.upload_part()?;
         }
         let completed = self.bucket.runtime.block_on(self.upload.complete());
         completed.map_err(to_io_error)?;

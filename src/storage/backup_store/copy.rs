@@ -5,19 +5,19 @@ use std::io::{self, Read};
 
 use crate::data::rdb::{FileReader, Item, RdbError};
 
-use super::file::Target;
+use super::file::BackupWriter;
 
 /// The prefix of [`copy`] errors caused by the target rather than the server.
 pub const WRITE_FAILED: &str = "write failed";
 
 /// The amount of data copied.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Copied {
+pub struct CopyStats {
     pub keys: u64,
     pub bytes: u64,
 }
 
-impl fmt::Display for Copied {
+impl fmt::Display for CopyStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} keys, {} bytes", self.keys, self.bytes)
     }
@@ -25,17 +25,17 @@ impl fmt::Display for Copied {
 
 /// A reader that also writes its data to a target.
 struct TeeReader<R> {
-    from: R,
-    target: Box<dyn Target>,
+    source: R,
+    target: Box<dyn BackupWriter>,
     /// The bytes of the last read, not yet written. They may extend past the end of the RDB file.
-    last: Vec<u8>,
+    last_read: Vec<u8>,
     written_bytes: u64,
     write_error: Option<io::Error>,
 }
 
 impl<R: Read> TeeReader<R> {
-    fn write_last(&mut self, count: usize) -> io::Result<()> {
-        self.target.write_all(&self.last[..count])?;
+    fn write_last_read(&mut self, count: usize) -> io::Result<()> {
+        self.target.write_all(&self.last_read[..count])?;
         self.written_bytes += count as u64;
         Ok(())
     }
@@ -44,31 +44,31 @@ impl<R: Read> TeeReader<R> {
 impl<R: Read> Read for TeeReader<R> {
     /// Another read means that the parser has not reached the end, so all earlier bytes belong to the file.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if let Err(error) = self.write_last(self.last.len()) {
+        if let Err(error) = self.write_last_read(self.last_read.len()) {
             self.write_error = Some(error);
             return Err(io::ErrorKind::Other.into());
         }
-        self.last.clear();
-        let count = self.from.read(buffer)?;
-        self.last.extend_from_slice(&buffer[..count]);
+        self.last_read.clear();
+        let count = self.source.read(buffer)?;
+        self.last_read.extend_from_slice(&buffer[..count]);
         Ok(count)
     }
 }
 
-/// Copies the RDB file at the start of `from`. Calls `on_item` with each item and the totals before it.
+/// Copies the RDB file at the start of `source`. Calls `on_item` with each item and the totals before it.
 ///
 /// # Errors
 /// A message that says whether the source or the target failed.
 pub fn copy(
-    from: impl Read,
-    target: Box<dyn Target>,
-    on_item: &mut dyn FnMut(&Item<'_>, Copied),
-) -> Result<Copied, String> {
+    source: impl Read,
+    target: Box<dyn BackupWriter>,
+    on_item: &mut dyn FnMut(&Item<'_>, CopyStats),
+) -> Result<CopyStats, String> {
     let invalid = |damage: RdbError| format!("invalid snapshot from the server: {damage}");
     let tee = TeeReader {
-        from,
+        source,
         target,
-        last: Vec::new(),
+        last_read: Vec::new(),
         written_bytes: 0,
         write_error: None,
     };
@@ -79,8 +79,8 @@ pub fn copy(
         match reader.next_item() {
             Ok(Item::End) => break Ok(()),
             Ok(item) => {
-                on_item(&item, Copied { keys, bytes });
-                keys += u64::from(matches!(item, Item::Entry(entry) if !entry.continues));
+                on_item(&item, CopyStats { keys, bytes });
+                keys += u64::from(matches!(item, Item::Entry(entry) if !entry.is_continuation));
             }
             Err(damage) => break Err(damage),
         }
@@ -92,9 +92,9 @@ pub fn copy(
     }
     end.map_err(invalid)?;
     let last = (bytes - tee.written_bytes) as usize;
-    let finished = tee.write_last(last).and_then(|()| tee.target.finish());
+    let finished = tee.write_last_read(last).and_then(|()| tee.target.finish());
     finished.map_err(|error| format!("{WRITE_FAILED}: {error}"))?;
-    Ok(Copied { keys, bytes })
+    Ok(CopyStats { keys, bytes })
 }
 
 #[cfg(test)]
@@ -103,12 +103,12 @@ mod tests {
 
     use super::super::Location;
     use crate::data::rdb::{FileWriter, RdbFormat};
-    use crate::data::value::{Kind, Text};
+    use crate::data::value::{Text, ValueKind};
 
-    fn file() -> Vec<u8> {
-        let mut writer = FileWriter::new(RdbFormat::Plain, false, &[]);
-        let value = Text::value(b"value").into_value();
-        writer.entry(0, b"key", 0, value.view());
+    fn sample_rdb() -> Vec<u8> {
+        let mut writer = FileWriter::new(RdbFormat::Redis5, false, &[]);
+        let value = Text::from_value(b"value").into_value();
+        writer.write_entry(0, b"key", 0, value.view());
         writer.finish()
     }
 
@@ -116,7 +116,7 @@ mod tests {
     fn only_a_complete_valid_file_is_stored() {
         let folder = tempfile::tempdir().unwrap();
         let location = Location::parse(folder.path().to_str().unwrap()).unwrap();
-        let intact = file();
+        let intact = sample_rdb();
         let write = |bytes: &[u8]| location.write("a.rdb", Cursor::new(bytes));
         let copied = write(&[&intact[..], b"what follows"].concat()).unwrap();
         assert_eq!((copied.keys, copied.bytes), (1, intact.len() as u64));

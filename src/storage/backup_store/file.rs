@@ -7,25 +7,25 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 /// The suffix of an unfinished file.
-pub const PARTIAL: &str = ".partial";
+pub const PARTIAL_SUFFIX: &str = ".partial";
 
 /// The error for a file that another writer has locked.
-pub const BUSY: &str = "another process is writing this file";
+pub const FILE_LOCKED_ERROR: &str = "another process is writing this file";
 
 const BUFFER_BYTES: usize = 1 << 20;
 
 /// A file being written. Dropping it before it is finished discards it.
-pub trait Target: Write {
+pub trait BackupWriter: Write {
     /// Makes the file durable under its final name.
     fn finish(&mut self) -> io::Result<()>;
 }
 
 /// Who may read a new local file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Access {
+pub enum FileAccess {
     /// As the umask allows.
     Default,
-    /// Its owner only: it holds password hashes.
+    /// Only the owner, because the file contains password hashes.
     Owner,
 }
 
@@ -38,24 +38,24 @@ pub struct LocalFile {
 
 impl LocalFile {
     /// Creates the partial file, and its folder if necessary.
-    pub fn create(path: &Path, access: Access) -> io::Result<LocalFile> {
-        fs::create_dir_all(folder(path))?;
+    pub fn create(path: &Path, access: FileAccess) -> io::Result<LocalFile> {
+        fs::create_dir_all(parent_dir(path))?;
         let mode = match access {
-            Access::Default => 0o666,
-            Access::Owner => 0o600,
+            FileAccess::Default => 0o666,
+            FileAccess::Owner => 0o600,
         };
         // A writer holds a lock, so a file without one is a leftover.
         let is_locked = |file: &File| matches!(file.try_lock(), Err(TryLockError::WouldBlock));
-        if File::open(partial(path)).is_ok_and(|file| is_locked(&file)) {
-            return Err(io::Error::other(BUSY));
+        if File::open(partial_path(path)).is_ok_and(|file| is_locked(&file)) {
+            return Err(io::Error::other(FILE_LOCKED_ERROR));
         }
         // A leftover would keep its old mode. If it cannot be removed, creation fails below.
-        let _ = fs::remove_file(partial(path));
+        let _ = fs::remove_file(partial_path(path));
         let mut options = OpenOptions::new();
         let file = options.write(true).create_new(true).mode(mode);
-        let file = file.open(partial(path))?;
+        let file = file.open(partial_path(path))?;
         if is_locked(&file) {
-            return Err(io::Error::other(BUSY));
+            return Err(io::Error::other(FILE_LOCKED_ERROR));
         }
         Ok(LocalFile {
             file: BufWriter::with_capacity(BUFFER_BYTES, file),
@@ -68,20 +68,20 @@ impl LocalFile {
     fn owns_partial_path(&self) -> bool {
         let (opened, named) = (
             self.file.get_ref().metadata(),
-            fs::metadata(partial(&self.path)),
+            fs::metadata(partial_path(&self.path)),
         );
         opened.is_ok_and(|opened| named.is_ok_and(|named| opened.ino() == named.ino()))
     }
 }
 
-fn folder(path: &Path) -> &Path {
+fn parent_dir(path: &Path) -> &Path {
     let folder = path.parent().filter(|path| !path.as_os_str().is_empty());
     folder.unwrap_or(Path::new("."))
 }
 
-fn partial(path: &Path) -> PathBuf {
+fn partial_path(path: &Path) -> PathBuf {
     let mut name = OsString::from(path);
-    name.push(PARTIAL);
+    name.push(PARTIAL_SUFFIX);
     name.into()
 }
 
@@ -95,23 +95,23 @@ impl Write for LocalFile {
     }
 }
 
-impl Target for LocalFile {
+impl BackupWriter for LocalFile {
     fn finish(&mut self) -> io::Result<()> {
         self.file.flush()?;
         self.file.get_ref().sync_all()?;
         if !self.owns_partial_path() {
-            return Err(io::Error::other(BUSY));
+            return Err(io::Error::other(FILE_LOCKED_ERROR));
         }
-        fs::rename(partial(&self.path), &self.path)?;
+        fs::rename(partial_path(&self.path), &self.path)?;
         self.is_finished = true;
-        File::open(folder(&self.path))?.sync_all()
+        File::open(parent_dir(&self.path))?.sync_all()
     }
 }
 
 impl Drop for LocalFile {
     fn drop(&mut self) {
         if !self.is_finished && self.owns_partial_path() {
-            let _ = fs::remove_file(partial(&self.path));
+            let _ = fs::remove_file(partial_path(&self.path));
         }
     }
 }

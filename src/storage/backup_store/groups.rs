@@ -5,8 +5,8 @@
 //! FOLDER/slots-0-8191/quorate-DATE.rdb
 //! FOLDER/slots-8192-16383/quorate-DATE.rdb
 //! ```
-//! A split changes the names, so both sides make a backup at once, and those from before it stay until both
-//! have enough newer ones.
+//! A split changes the folder names, so both groups make a backup immediately. Backups from before the split are
+//! retained until both groups have enough newer ones.
 
 use std::cmp::Reverse;
 use std::path::PathBuf;
@@ -15,10 +15,11 @@ use crate::base::clock;
 use crate::base::limits::BACKUP_CLOCK_SKEW_S_MAX;
 use crate::base::slot::SlotRange;
 
-use super::file::PARTIAL;
-use super::{Location, is_backup, name};
+use super::file::PARTIAL_SUFFIX;
+use super::{Location, backup_file_name, is_backup_name};
 
-/// The auxiliary field with the slots of a group's snapshot. It is the first; a snapshot of all slots has none.
+/// The RDB auxiliary field that lists the slots of a group's snapshot. It is the first field, and is absent if the
+/// snapshot has all slots.
 pub const SLOTS_FIELD: &str = "quorate-slots";
 
 /// The auxiliary field of a partial export: one for each range of slots that was left out.
@@ -53,12 +54,12 @@ pub fn missing_slots(ranges: &[SlotRange]) -> Result<Vec<SlotRange>, SlotRange> 
     let mut pairs = ranges.windows(2);
     match pairs.find_map(|pair| common_slots(pair[0], pair[1])) {
         Some(twice) => Err(twice),
-        None => Ok(slots_without(SlotRange::ALL, &ranges)),
+        None => Ok(subtract_slots(SlotRange::ALL, &ranges)),
     }
 }
 
 /// The parts of `slots` that are in none of the ranges, in slot order. The ranges may overlap.
-pub fn slots_without(slots: SlotRange, ranges: &[SlotRange]) -> Vec<SlotRange> {
+pub fn subtract_slots(slots: SlotRange, ranges: &[SlotRange]) -> Vec<SlotRange> {
     let mut ranges = ranges.to_vec();
     ranges.sort_by_key(|range| range.start);
     let (mut left, mut start) = (Vec::new(), slots.start);
@@ -73,10 +74,10 @@ pub fn slots_without(slots: SlotRange, ranges: &[SlotRange]) -> Vec<SlotRange> {
 }
 
 /// The slots that are in both ranges, if any.
-pub fn common_slots(one: SlotRange, other: SlotRange) -> Option<SlotRange> {
-    one.overlaps(other).then(|| SlotRange {
-        start: one.start.max(other.start),
-        end: one.end.min(other.end),
+pub fn common_slots(a: SlotRange, b: SlotRange) -> Option<SlotRange> {
+    a.overlaps(b).then(|| SlotRange {
+        start: a.start.max(b.start),
+        end: a.end.min(b.end),
     })
 }
 
@@ -88,34 +89,34 @@ struct BackupFile {
 
 impl BackupFile {
     /// A chronological sort key. Within one second, the smaller range is the later backup.
-    fn age_order(&self) -> (&str, Reverse<usize>) {
+    fn sort_key(&self) -> (&str, Reverse<usize>) {
         (&self.name, Reverse(self.slots.count()))
     }
 
-    /// Whether each of its slots is in `count` later backups.
+    /// Whether each slot of this backup is in at least `count` later backups.
     fn is_superseded(&self, backups: &[BackupFile], count: usize) -> bool {
         let later = backups.iter();
-        let later = later.filter(|one| one.age_order() > self.age_order());
-        let later: Vec<SlotRange> = later.map(|one| one.slots).collect();
-        // The number of backups that hold a slot falls only where one ends.
+        let later = later.filter(|backup| backup.sort_key() > self.sort_key());
+        let later: Vec<SlotRange> = later.map(|backup| backup.slots).collect();
+        // The number of backups that cover a slot drops only at the end of a backup's range, so check only those slots.
         let ends = later.iter().map(|slots| slots.end);
         ends.chain([self.slots.start])
             .filter(|slot| self.slots.contains(*slot))
-            .all(|slot| later.iter().filter(|one| one.contains(slot)).count() >= count)
+            .all(|slot| later.iter().filter(|backup| backup.contains(slot)).count() >= count)
     }
 }
 
 /// The backups that a restore takes from a location.
-pub struct Newest {
+pub struct RestorePlan {
     /// Files with the slots to take from them, in slot order.
-    pub parts: Vec<(PathBuf, SlotRange)>,
+    pub files: Vec<(PathBuf, SlotRange)>,
     /// Backups skipped because they are dated in the future.
-    pub future: Vec<PathBuf>,
+    pub future_dated: Vec<PathBuf>,
 }
 
 impl Location {
     /// The backup location of the group with these slots.
-    pub fn of_group(&self, slots: SlotRange) -> Location {
+    pub fn for_group(&self, slots: SlotRange) -> Location {
         let name = format!("{FOLDER_PREFIX}{slots}");
         match self {
             Location::Folder(folder) if slots == SlotRange::ALL => Location::Folder(folder.clone()),
@@ -130,13 +131,13 @@ impl Location {
     }
 
     /// The files of the groups, past and present, that have any of these slots.
-    fn files_with(&self, wanted: SlotRange) -> Result<Vec<BackupFile>, String> {
+    fn list_files_for_slots(&self, wanted: SlotRange) -> Result<Vec<BackupFile>, String> {
         let top: Vec<String> = self.list()?.into_keys().collect();
         let parse = |name: &String| parse_slots(name.strip_prefix(FOLDER_PREFIX)?.as_bytes()).ok();
         let mut files = Vec::new();
         for slots in top.iter().filter_map(parse) {
             if slots.overlaps(wanted) && slots != SlotRange::ALL {
-                let names = self.of_group(slots).list()?.into_keys();
+                let names = self.for_group(slots).list()?.into_keys();
                 files.extend(names.map(|name| BackupFile { name, slots }));
             }
         }
@@ -145,65 +146,80 @@ impl Location {
         Ok(files)
     }
 
-    /// The newest backups. Those dated after `now_s` are skipped, unless their slots have no other.
+    /// Selects the newest backups for a restore. Those dated after `now_s` are skipped, unless no other backup has
+    /// their slots.
     ///
-    /// Each of the `wanted` slots comes from the newest backup that holds it. Without `wanted`, files are taken whole:
-    /// one that shares slots with a newer one is from before a split, and is left out. Either way slots may be missing.
+    /// Each of the `wanted` slots comes from the newest backup that holds it. Without `wanted`, only entire files are
+    /// used: a file that shares slots with a newer one predates a split, and is skipped. In both cases some slots may
+    /// be missing.
     ///
     /// # Errors
     /// The location cannot be listed.
-    pub fn newest(&self, wanted: Option<SlotRange>, now_s: u64) -> Result<Newest, String> {
-        let mut all = self.files_with(wanted.unwrap_or_default())?;
-        all.retain(|one| is_backup(&one.name));
-        let latest = name(now_s + BACKUP_CLOCK_SKEW_S_MAX);
-        all.sort_by(|one, other| other.age_order().cmp(&one.age_order()));
-        all.sort_by_key(|one| one.name > latest);
-        let (mut parts, mut taken, mut future) = (Vec::new(), Vec::new(), Vec::new());
+    pub fn plan_restore(
+        &self,
+        wanted: Option<SlotRange>,
+        now_s: u64,
+    ) -> Result<RestorePlan, String> {
+        let mut all = self.list_files_for_slots(wanted.unwrap_or_default())?;
+        all.retain(|backup| is_backup_name(&backup.name));
+        let latest = backup_file_name(now_s + BACKUP_CLOCK_SKEW_S_MAX);
+        all.sort_by(|backup, other| other.sort_key().cmp(&backup.sort_key()));
+        all.sort_by_key(|backup| backup.name > latest);
+        let (mut files, mut taken, mut future_dated) = (Vec::new(), Vec::new(), Vec::new());
         for BackupFile { name, slots } in all {
             let offered = common_slots(slots, wanted.unwrap_or_default()).unwrap_or(slots);
-            let mut new = slots_without(offered, &taken);
+            let mut new = subtract_slots(offered, &taken);
             new.retain(|part| wanted.is_some() || *part == slots);
-            let path = self.of_group(slots).path(&name);
-            parts.extend(new.iter().map(|part| (path.clone(), *part)));
+            let path = self.for_group(slots).path(&name);
+            files.extend(new.iter().map(|part| (path.clone(), *part)));
             if new.is_empty() && name > latest {
-                future.push(path);
+                future_dated.push(path);
             }
             taken.extend(new);
         }
-        parts.sort_by_key(|(_, slots)| slots.start);
-        Ok(Newest { parts, future })
+        files.sort_by_key(|(_, slots)| slots.start);
+        Ok(RestorePlan {
+            files,
+            future_dated,
+        })
     }
 
-    /// Applies the retention after the group with these slots has `created` a backup. Its own backups are pruned to
-    /// `count`. An older one of a former group that had any of its slots is removed once each of that backup's slots
-    /// is in `count` later ones. The backups of other groups stay.
+    /// Applies retention after the group that owns `slots` has written the backup `created`. That group keeps its
+    /// newest `count` backups. An older backup of a former group with overlapping slots is removed once each slot in it
+    /// is covered by `count` later backups. Other groups' backups are kept.
     ///
     /// # Errors
     /// The location cannot be listed, or a backup cannot be removed.
     pub fn prune(&self, slots: SlotRange, count: usize, created: &str) -> Result<(), String> {
-        self.of_group(slots).retain_newest(count, created)?;
-        let mut former = self.files_with(slots)?;
-        former.retain(|one| {
-            let name = one.name.strip_suffix(PARTIAL).unwrap_or(&one.name);
-            one.slots != slots && is_backup(name) && name <= created
+        self.for_group(slots).retain_newest(count, created)?;
+        let mut former = self.list_files_for_slots(slots)?;
+        former.retain(|backup| {
+            let name = backup
+                .name
+                .strip_suffix(PARTIAL_SUFFIX)
+                .unwrap_or(&backup.name);
+            backup.slots != slots && is_backup_name(name) && name <= created
         });
-        let span = |one: SlotRange, other: SlotRange| SlotRange {
-            start: one.start.min(other.start),
-            end: one.end.max(other.end),
+        let span = |backup: SlotRange, other: SlotRange| SlotRange {
+            start: backup.start.min(other.start),
+            end: backup.end.max(other.end),
         };
-        let Some(affected) = former.iter().map(|one| one.slots).reduce(span) else {
+        let Some(affected) = former.iter().map(|backup| backup.slots).reduce(span) else {
             return Ok(());
         };
-        let (mut backups, latest) = (self.files_with(affected)?, name(clock::now_ms() / 1000));
-        backups.retain(|one| is_backup(&one.name) && one.name <= latest);
-        former.retain(|one| one.is_superseded(&backups, count));
+        let (mut backups, latest) = (
+            self.list_files_for_slots(affected)?,
+            backup_file_name(clock::now_ms() / 1000),
+        );
+        backups.retain(|backup| is_backup_name(&backup.name) && backup.name <= latest);
+        former.retain(|backup| backup.is_superseded(&backups, count));
         for BackupFile { name, slots } in former {
-            let location = self.of_group(slots);
+            let location = self.for_group(slots);
             location.remove(&name)?;
             if let Location::Folder(folder) = location
                 && slots != SlotRange::ALL
             {
-                // Fails unless that was its last file.
+                // Fails unless the folder is now empty.
                 let _ = std::fs::remove_dir(folder);
             }
         }
@@ -232,19 +248,21 @@ mod tests {
     }
 
     fn add(location: &Location, slots: &str, started_s: u64) -> PathBuf {
-        let path = location.of_group(range(slots)).path(&name(started_s));
+        let path = location
+            .for_group(range(slots))
+            .path(&backup_file_name(started_s));
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(&path, "").unwrap();
         path
     }
 
     #[test]
-    fn a_backup_from_before_a_split_yields_to_a_newer_one() {
+    fn restore_skips_a_pre_split_backup_if_a_newer_one_overlaps() {
         let folder = tempfile::tempdir().unwrap();
         let location = Location::Folder(folder.path().into());
         let add = |slots, started_s| add(&location, slots, started_s);
         let newest = || {
-            let parts = location.newest(None, 30).unwrap().parts;
+            let parts = location.plan_restore(None, 30).unwrap().files;
             Vec::from_iter(parts.into_iter().map(|(path, _)| path))
         };
         let future = vec![add("0-99", 1_000_000)];
@@ -258,7 +276,10 @@ mod tests {
         // The cluster was restored as one group.
         let whole = vec![add("0-16383", 30)];
         assert_eq!(newest(), whole);
-        assert_eq!(location.newest(None, 30).unwrap().future, future);
+        assert_eq!(
+            location.plan_restore(None, 30).unwrap().future_dated,
+            future
+        );
     }
 
     #[test]
@@ -272,17 +293,17 @@ mod tests {
             ("100-199", 9999),
         ];
         let [whole, _, middle, future] = files.map(|(slots, at_s)| add(&location, slots, at_s));
-        let newest = location.newest(Some(range("100-399")), 30).unwrap();
+        let newest = location.plan_restore(Some(range("100-399")), 30).unwrap();
         let parts = [
             (&whole, "100-199"),
             (&middle, "200-299"),
             (&whole, "300-399"),
         ];
         assert_eq!(
-            newest.parts,
+            newest.files,
             parts.map(|(path, slots)| (path.clone(), range(slots)))
         );
-        assert_eq!(newest.future, [future]);
+        assert_eq!(newest.future_dated, [future]);
     }
 
     #[test]
@@ -301,7 +322,9 @@ mod tests {
             ("200-16383", 9, [false, false, false]),
         ] {
             add(&location, slots, started_s);
-            location.prune(range(slots), 2, &name(started_s)).unwrap();
+            location
+                .prune(range(slots), 2, &backup_file_name(started_s))
+                .unwrap();
             assert_eq!(
                 old.each_ref().map(|path| path.exists()),
                 expected,
@@ -310,8 +333,16 @@ mod tests {
         }
         assert!(future.exists() && !old[2].parent().unwrap().exists());
         // Pruning one group does not affect another.
-        location.prune(range("0-99"), 1, &name(5)).unwrap();
-        let count = |slots| location.of_group(range(slots)).backups().unwrap().len();
+        location
+            .prune(range("0-99"), 1, &backup_file_name(5))
+            .unwrap();
+        let count = |slots| {
+            location
+                .for_group(range(slots))
+                .list_backups()
+                .unwrap()
+                .len()
+        };
         assert_eq!(["0-99", "100-199"].map(count), [1, 2]);
     }
 }

@@ -10,24 +10,24 @@
 
 use std::io;
 
-use crate::data::rdb::Annotator;
+use crate::data::rdb::AuxFieldInserter;
 
-use super::file::Target;
+use super::file::BackupWriter;
 
-const USER: &[u8] = b"quorate-user";
-const SETTING: &[u8] = b"quorate-setting";
+const USER_FIELD: &[u8] = b"quorate-user";
+const SETTING_FIELD: &[u8] = b"quorate-setting";
 
 /// A name and its value.
-type Pair = (Vec<u8>, Vec<u8>);
+type NameValue = (Vec<u8>, Vec<u8>);
 
 /// Users with their rules, and settings with their values.
 #[derive(Default)]
 pub struct Metadata {
-    pub users: Vec<Pair>,
-    pub settings: Vec<Pair>,
+    pub users: Vec<NameValue>,
+    pub settings: Vec<NameValue>,
 }
 
-fn split(line: &[u8]) -> Pair {
+fn split_name_value(line: &[u8]) -> NameValue {
     let mut parts = line.splitn(2, |byte| *byte == b' ');
     let mut next = || parts.next().unwrap_or_default().to_vec();
     (next(), next())
@@ -35,39 +35,40 @@ fn split(line: &[u8]) -> Pair {
 
 impl Metadata {
     /// Extracts the metadata from a file's auxiliary fields.
-    pub fn from_fields(fields: &[Pair]) -> Metadata {
+    pub fn from_fields(fields: &[NameValue]) -> Metadata {
         let all = |wanted: &[u8]| {
             let found = fields.iter().filter(|(name, _)| name == wanted);
-            found.map(|(_, value)| split(value)).collect()
+            found.map(|(_, value)| split_name_value(value)).collect()
         };
         Metadata {
-            users: all(USER),
-            settings: all(SETTING),
+            users: all(USER_FIELD),
+            settings: all(SETTING_FIELD),
         }
     }
 
     /// Adds the user of a line of `ACL LIST`.
     pub fn add_listed_user(&mut self, line: &[u8]) {
-        self.users.extend(line.strip_prefix(b"user ").map(split));
+        self.users
+            .extend(line.strip_prefix(b"user ").map(split_name_value));
     }
 
     /// The auxiliary fields: name and value.
-    pub fn fields(&self) -> Vec<(&'static [u8], Vec<u8>)> {
-        let users = self.users.iter().map(|pair| (USER, pair));
-        let settings = self.settings.iter().map(|pair| (SETTING, pair));
+    pub fn to_aux_fields(&self) -> Vec<(&'static [u8], Vec<u8>)> {
+        let users = self.users.iter().map(|pair| (USER_FIELD, pair));
+        let settings = self.settings.iter().map(|pair| (SETTING_FIELD, pair));
         let all = users.chain(settings);
         all.map(|(field, (name, value))| (field, [&name[..], value].join(&b' ')))
             .collect()
     }
 
-    /// A target that adds the fields to the RDB file that is written to it.
-    pub fn annotate(&self, target: Box<dyn Target>) -> Box<dyn Target> {
-        Box::new(Annotator::new(target, &self.fields()))
+    /// Wraps `target` so that the auxiliary fields are added to the RDB file written to it.
+    pub fn annotate(&self, target: Box<dyn BackupWriter>) -> Box<dyn BackupWriter> {
+        Box::new(AuxFieldInserter::new(target, &self.to_aux_fields()))
     }
 }
 
-impl Target for Annotator<Box<dyn Target>> {
+impl BackupWriter for AuxFieldInserter<Box<dyn BackupWriter>> {
     fn finish(&mut self) -> io::Result<()> {
-        self.end()?.finish()
+        self.write_checksum()?.finish()
     }
 }

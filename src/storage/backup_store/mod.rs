@@ -12,8 +12,9 @@
 //! ```
 //!
 //! Invariants
-//! - A backup gets its final name only when it is complete and durable. It was validated to its end while it was written.
-//! - Only older backups are removed, and the remains of attempts that failed before them.
+//! - A backup gets its final name only when it is complete and durable. The entire file is validated while it is
+//!   written.
+//! - Retention removes only older backups, and the partial files of earlier failed attempts.
 //! - A backup is removed only when each of its slots is in the configured number of newer backups.
 //! - A backup that is dated in the future neither replaces nor displaces another, and is never removed.
 //! - Every call blocks, so nothing here runs on a serving core.
@@ -39,19 +40,18 @@ use crate::base::clock;
 use crate::base::limits::BACKUP_CLOCK_SKEW_S_MAX;
 
 use bucket::Bucket;
-use file::{BUSY, LocalFile, PARTIAL};
+use file::{FILE_LOCKED_ERROR, LocalFile, PARTIAL_SUFFIX};
 
-pub use copy::{Copied, WRITE_FAILED, copy};
-pub use file::{Access, Target};
+pub use copy::{CopyStats, WRITE_FAILED, copy};
+pub use file::{BackupWriter, FileAccess};
 pub use groups::{
-    MISSING_SLOTS_FIELD, Newest, SLOTS_FIELD, common_slots, missing_slots, parse_slots,
-    slots_without,
+    MISSING_SLOTS_FIELD, SLOTS_FIELD, common_slots, missing_slots, parse_slots, subtract_slots,
 };
 pub use metadata::Metadata;
 pub use output::Output;
 
 /// The URL scheme of a bucket.
-const S3: &str = "s3://";
+const S3_SCHEME: &str = "s3://";
 
 const NAME_PREFIX: &str = "quorate-";
 const NAME_SUFFIX: &str = ".rdb";
@@ -70,7 +70,7 @@ pub struct StoredBackup {
 }
 
 impl StoredBackup {
-    /// Whether it is dated after `now_s` by more than the allowed clock skew.
+    /// Whether the backup is dated after `now_s` by more than the allowed clock skew.
     pub fn is_future(&self, now_s: u64) -> bool {
         self.started_s > now_s + BACKUP_CLOCK_SKEW_S_MAX
     }
@@ -84,14 +84,16 @@ pub enum Location {
 
 /// Whether `path` is an S3 URL.
 pub fn is_remote(path: &Path) -> bool {
-    path.to_str().is_some_and(|path| path.starts_with(S3))
+    path.to_str()
+        .is_some_and(|path| path.starts_with(S3_SCHEME))
 }
 
-/// Credentials in a URL are never used. They would become part of a path, and so of every message about it.
+/// Rejects credentials in a URL. They would become part of the path, and so appear in every message about it.
 ///
 /// `@`, `:` and `?` alone are valid in a key, and Ceph names buckets `tenant:bucket`.
 fn reject_credentials(text: &str) -> Result<(), String> {
-    const PARAMETERS: [&str; 6] = ["credential", "key", "pass", "secret", "signature", "token"];
+    const SECRET_PARAMETERS: [&str; 6] =
+        ["credential", "key", "pass", "secret", "signature", "token"];
     let Some((_, rest)) = text.split_once("://") else {
         return Ok(());
     };
@@ -102,7 +104,8 @@ fn reject_credentials(text: &str) -> Result<(), String> {
         .map_or("", |(_, query)| query)
         .to_lowercase();
     let mut pairs = query.split('&').filter_map(|pair| pair.split_once('='));
-    if has_login || pairs.any(|(name, _)| PARAMETERS.iter().any(|part| name.contains(part))) {
+    if has_login || pairs.any(|(name, _)| SECRET_PARAMETERS.iter().any(|part| name.contains(part)))
+    {
         let advice = "use s3://bucket/folder with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
         return Err(format!("credentials in a URL are not supported: {advice}"));
     }
@@ -114,22 +117,23 @@ fn reject_credentials(text: &str) -> Result<(), String> {
 /// # Errors
 /// The file is missing or unreadable.
 pub fn open(path: &Path) -> Result<Box<dyn Read>, String> {
-    if let Some(path) = path.to_str().filter(|path| path.starts_with(S3))
-        && let (Location::Bucket(bucket, folder), name) = Location::of_file(path)?
+    if let Some(path) = path.to_str().filter(|path| path.starts_with(S3_SCHEME))
+        && let (Location::Bucket(bucket, folder), name) = Location::parse_file_path(path)?
     {
-        return Ok(Box::new(bucket.read(&folder, &name)?));
+        return Ok(Box::new(bucket.start_download(&folder, &name)?));
     }
     let file = fs::File::open(path).map_err(|error| error.to_string())?;
     Ok(Box::new(file))
 }
 
 /// The file name of a backup started at this Unix time. Names sort chronologically.
-pub fn name(started_s: u64) -> String {
-    format!("{NAME_PREFIX}{}{NAME_SUFFIX}", date(started_s))
+pub fn backup_file_name(started_s: u64) -> String {
+    format!("{NAME_PREFIX}{}{NAME_SUFFIX}", format_date(started_s))
 }
 
-/// A copy that the user has renamed, such as `quorate-before-upgrade.rdb`, is neither restored nor removed.
-fn is_backup(name: &str) -> bool {
+/// Whether `backup_file_name` is a generated backup name. A copy that the user has renamed, such as `quorate-before-upgrade.rdb`,
+/// is neither restored nor removed.
+fn is_backup_name(name: &str) -> bool {
     let date = name
         .strip_prefix(NAME_PREFIX)
         .and_then(|name| name.strip_suffix(NAME_SUFFIX));
@@ -147,7 +151,7 @@ impl Location {
     /// The URL holds credentials, or the environment's S3 settings are invalid.
     pub fn parse(text: &str) -> Result<Location, String> {
         reject_credentials(text)?;
-        let Some(rest) = text.strip_prefix(S3) else {
+        let Some(rest) = text.strip_prefix(S3_SCHEME) else {
             return Ok(Location::Folder(text.into()));
         };
         let (bucket, folder) = rest.split_once('/').unwrap_or((rest, ""));
@@ -158,7 +162,7 @@ impl Location {
     ///
     /// # Errors
     /// As [`Location::parse`], or the path names no file.
-    pub fn of_file(path: &str) -> Result<(Location, String), String> {
+    pub fn parse_file_path(path: &str) -> Result<(Location, String), String> {
         reject_credentials(path)?;
         let (folder, name) = match path.rsplit_once('/') {
             Some(("", name)) => ("/", name),
@@ -166,7 +170,7 @@ impl Location {
             None => (".", path),
         };
         let is_bucket = path
-            .strip_prefix(S3)
+            .strip_prefix(S3_SCHEME)
             .is_some_and(|rest| !rest.contains('/'));
         if name.is_empty() || is_bucket {
             return Err(format!("{path}: missing file name"));
@@ -174,7 +178,7 @@ impl Location {
         Ok((Location::parse(folder)?, name.into()))
     }
 
-    /// The full path of file `name`.
+    /// The full path of file `backup_file_name`.
     pub fn path(&self, name: &str) -> PathBuf {
         match self {
             Location::Folder(folder) => folder.join(name),
@@ -186,16 +190,16 @@ impl Location {
     ///
     /// # Errors
     /// The location cannot be listed.
-    pub fn backups(&self) -> Result<Vec<String>, String> {
+    pub fn list_backups(&self) -> Result<Vec<String>, String> {
         let names = self.list()?.into_keys();
-        Ok(names.filter(|name| is_backup(name)).collect())
+        Ok(names.filter(|name| is_backup_name(name)).collect())
     }
 
     /// The backups whose names are dates, the oldest first.
     ///
     /// # Errors
     /// The location cannot be listed.
-    pub fn dated(&self) -> Result<Vec<StoredBackup>, String> {
+    pub fn list_dated_backups(&self) -> Result<Vec<StoredBackup>, String> {
         let dated = self.list()?.into_iter().filter_map(|(name, bytes)| {
             let started_s = parse_date(name.strip_prefix(NAME_PREFIX)?.strip_suffix(NAME_SUFFIX)?)?;
             Some(StoredBackup { started_s, bytes })
@@ -219,32 +223,32 @@ impl Location {
         Ok(files.collect())
     }
 
-    /// Starts a file. It replaces one of that name once it is finished.
+    /// Creates a file, which replaces any existing file of that name once it is finished.
     ///
     /// # Errors
-    /// It cannot be created.
-    pub fn create(&self, name: &str, access: Access) -> Result<Box<dyn Target>, String> {
+    /// The file cannot be created.
+    pub fn create(&self, name: &str, access: FileAccess) -> Result<Box<dyn BackupWriter>, String> {
         Ok(match self {
             Location::Folder(folder) => {
                 let file = LocalFile::create(&folder.join(name), access);
                 Box::new(file.map_err(|error| error.to_string())?)
             }
-            Location::Bucket(bucket, folder) => Box::new(bucket.write(folder, name)?),
+            Location::Bucket(bucket, folder) => Box::new(bucket.start_upload(folder, name)?),
         })
     }
 
     /// Starts a backup under a unique name, and returns that name. Waits for the next second if necessary.
     ///
     /// # Errors
-    /// It cannot be created.
-    pub fn start_backup(&self) -> Result<(String, Box<dyn Target>), String> {
+    /// The file cannot be created.
+    pub fn start_backup(&self) -> Result<(String, Box<dyn BackupWriter>), String> {
         for _ in 0..NAME_ATTEMPTS {
-            let name = name(clock::now_ms() / 1000);
-            match self.create(&name, Access::Owner) {
-                Err(reason) if reason != BUSY => {
+            let name = backup_file_name(clock::now_ms() / 1000);
+            match self.create(&name, FileAccess::Owner) {
+                Err(reason) if reason != FILE_LOCKED_ERROR => {
                     return Err(format!("{}: {reason}", self.path(&name).display()));
                 }
-                // A policy may allow writing without listing.
+                // A bucket policy may allow writing without listing.
                 Ok(target) if !self.list().unwrap_or_default().contains_key(&name) => {
                     return Ok((name, target));
                 }
@@ -261,8 +265,8 @@ impl Location {
     ///
     /// # Errors
     /// A one-line message. An existing file of that name is left unchanged.
-    pub fn write(&self, name: &str, from: impl Read) -> Result<Copied, String> {
-        let target = self.create(name, Access::Owner);
+    pub fn write(&self, name: &str, from: impl Read) -> Result<CopyStats, String> {
+        let target = self.create(name, FileAccess::Owner);
         let copied = target.and_then(|target| copy(from, target, &mut |_, _| {}));
         copied.map_err(|reason| format!("{}: {reason}", self.path(name).display()))
     }
@@ -273,12 +277,12 @@ impl Location {
     /// # Errors
     /// A file cannot be deleted.
     fn retain_newest(&self, count: usize, latest: &str) -> Result<(), String> {
-        let mut backups = self.backups()?;
+        let mut backups = self.list_backups()?;
         backups.retain(|name| name.as_str() <= latest);
         let (expired, retained) = backups.split_at(backups.len().saturating_sub(count));
         let is_left_over = |name: &&String| {
             let final_name = name
-                .strip_suffix(PARTIAL)
+                .strip_suffix(PARTIAL_SUFFIX)
                 .filter(|name| name.starts_with(NAME_PREFIX));
             final_name.is_some_and(|final_name| {
                 retained
@@ -307,9 +311,9 @@ impl Location {
 }
 
 /// A Unix time in seconds as `20261224T161500Z`.
-fn date(seconds: u64) -> String {
+fn format_date(seconds: u64) -> String {
     let (days, second) = (seconds / 86_400, seconds % 86_400);
-    // Years that begin in March, so that a leap day is the last.
+    // Count years from March, so that a leap day is the last day of its year.
     let shifted = days + 719_468;
     let (era, day_of_era) = (shifted / 146_097, shifted % 146_097);
     let year = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
@@ -327,20 +331,20 @@ fn date(seconds: u64) -> String {
     )
 }
 
-/// The inverse of [`date`].
+/// The inverse of [`format_date`].
 fn parse_date(text: &str) -> Option<u64> {
     /// The start of the year 10000.
     const END_S: u64 = 253_402_300_800;
-    // Dates sort as times do, so a binary search needs no second calendar.
+    // Formatted dates sort chronologically, so a binary search avoids inverse calendar arithmetic.
     let (mut low, mut high) = (0, END_S);
     while low < high {
         let middle = u64::midpoint(low, high);
-        match date(middle).as_str() < text {
+        match format_date(middle).as_str() < text {
             true => low = middle + 1,
             false => high = middle,
         }
     }
-    (date(low) == text).then_some(low)
+    (format_date(low) == text).then_some(low)
 }
 
 #[cfg(test)]
@@ -349,12 +353,12 @@ mod tests {
 
     #[test]
     fn dates_are_formatted_and_parsed() {
-        assert_eq!(date(0), "19700101T000000Z");
-        assert_eq!(date(951_782_400), "20000229T000000Z");
-        assert_eq!(date(1_798_129_542), "20261224T162542Z");
-        assert_eq!(date(1_767_225_599), "20251231T235959Z");
+        assert_eq!(format_date(0), "19700101T000000Z");
+        assert_eq!(format_date(951_782_400), "20000229T000000Z");
+        assert_eq!(format_date(1_798_129_542), "20261224T162542Z");
+        assert_eq!(format_date(1_767_225_599), "20251231T235959Z");
         for seconds in [0, 951_782_400, 1_767_225_599] {
-            assert_eq!(parse_date(&date(seconds)), Some(seconds));
+            assert_eq!(parse_date(&format_date(seconds)), Some(seconds));
         }
         for text in ["", "20200101-000000", "20230229T000000Z", "zz"] {
             assert_eq!(parse_date(text), None, "{text}");
@@ -368,11 +372,14 @@ mod tests {
         let (first, mut finished) = location.start_backup().unwrap();
         finished.finish().unwrap();
         let (second, mut running) = location.start_backup().unwrap();
-        assert_eq!(location.create(&second, Access::Owner).err().unwrap(), BUSY);
+        assert_eq!(
+            location.create(&second, FileAccess::Owner).err().unwrap(),
+            FILE_LOCKED_ERROR
+        );
         let (third, mut last) = location.start_backup().unwrap();
         running.finish().unwrap();
         last.finish().unwrap();
-        assert_eq!(location.backups().unwrap(), [first, second, third]);
+        assert_eq!(location.list_backups().unwrap(), [first, second, third]);
     }
 
     #[test]
@@ -396,19 +403,19 @@ mod tests {
         location.retain_newest(1, names[2]).unwrap();
         let left = names.map(|name| folder.path().join(name).exists());
         assert_eq!(left, [false, false, true, true, true, true, true, true]);
-        assert_eq!(location.backups().unwrap(), names[2..4]);
+        assert_eq!(location.list_backups().unwrap(), names[2..4]);
     }
 
     #[test]
     fn retention_ignores_future_dated_backups() {
         let folder = tempfile::tempdir().unwrap();
-        let names = [10, 20, 30, 1_000_000, 2_000_000].map(name);
+        let names = [10, 20, 30, 1_000_000, 2_000_000].map(backup_file_name);
         for name in &names {
             fs::write(folder.path().join(name), "").unwrap();
         }
         let location = Location::parse(folder.path().to_str().unwrap()).unwrap();
         location.retain_newest(2, &names[2]).unwrap();
-        assert_eq!(location.backups().unwrap(), names[1..]);
+        assert_eq!(location.list_backups().unwrap(), names[1..]);
     }
 
     #[test]
@@ -420,7 +427,10 @@ mod tests {
             "https://s3cret@host/bucket/",
             "https://host/bucket/a?X-Amz-Signature=s3cret",
         ] {
-            for reason in [Location::parse(url).err(), Location::of_file(url).err()] {
+            for reason in [
+                Location::parse(url).err(),
+                Location::parse_file_path(url).err(),
+            ] {
                 assert!(reason.unwrap().starts_with("credentials in a URL"), "{url}");
             }
         }
@@ -440,10 +450,13 @@ mod tests {
             ("/a.rdb", "/", "a.rdb"),
             ("x/y/a.rdb", "x/y", "a.rdb"),
         ] {
-            let (location, found) = Location::of_file(path).unwrap();
+            let (location, found) = Location::parse_file_path(path).unwrap();
             assert!(matches!(location, Location::Folder(at) if at == Path::new(folder)));
             assert_eq!(found, name);
         }
-        assert!(Location::of_file("x/").is_err() && Location::of_file("s3://bucket").is_err());
+        assert!(
+            Location::parse_file_path("x/").is_err()
+                && Location::parse_file_path("s3://bucket").is_err()
+        );
     }
 }

@@ -8,18 +8,18 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 
 use super::Location;
-use super::file::{Access, Target};
+use super::file::{BackupWriter, FileAccess};
 
 /// Names of standard output.
-const STDOUT: [&str; 4] = ["-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"];
+const STDOUT_PATHS: [&str; 4] = ["-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"];
 
 /// Directories whose entries are open descriptors, even if they resolve to regular files.
-const DESCRIPTORS: [&str; 2] = ["/dev/fd/", "/proc/self/fd/"];
+const DESCRIPTOR_DIRS: [&str; 2] = ["/dev/fd/", "/proc/self/fd/"];
 
 /// An open output.
 pub struct Output {
-    pub target: Box<dyn Target>,
-    /// It may be standard output, so messages must go elsewhere.
+    pub target: Box<dyn BackupWriter>,
+    /// Whether the output is a stream. A stream may be standard output, so messages must be printed elsewhere.
     pub is_stream: bool,
 }
 
@@ -27,26 +27,28 @@ impl Output {
     /// Opens `path`. A regular file or an object appears once it is finished. Opening a FIFO waits for its reader.
     ///
     /// # Errors
-    /// It cannot be created.
+    /// The output cannot be created.
     pub fn create(path: &str) -> Result<Output, String> {
-        let named = |error: &dyn std::fmt::Display| format!("{path}: {error}");
-        let is_special = DESCRIPTORS.iter().any(|folder| path.starts_with(folder))
+        let with_context = |error: &dyn std::fmt::Display| format!("{path}: {error}");
+        let is_special = DESCRIPTOR_DIRS
+            .iter()
+            .any(|folder| path.starts_with(folder))
             || fs::metadata(path).is_ok_and(|found| !found.is_file());
-        let is_stream = is_special || STDOUT.contains(&path);
-        let target: Box<dyn Target> = if STDOUT.contains(&path) {
+        let is_stream = is_special || STDOUT_PATHS.contains(&path);
+        let target: Box<dyn BackupWriter> = if STDOUT_PATHS.contains(&path) {
             Box::new(Stream(stdout().lock()))
         } else if is_special {
             let file = OpenOptions::new().write(true).open(path);
-            Box::new(Stream(file.map_err(|error| named(&error))?))
+            Box::new(Stream(file.map_err(|error| with_context(&error))?))
         } else {
-            let (location, name) = Location::of_file(path)?;
-            let created = location.create(&name, Access::Default);
-            created.map_err(|reason| named(&reason))?
+            let (location, name) = Location::parse_file_path(path)?;
+            let created = location.create(&name, FileAccess::Default);
+            created.map_err(|reason| with_context(&reason))?
         };
-        let target: Box<dyn Target> = if path.ends_with(".gz") {
+        let target: Box<dyn BackupWriter> = if path.ends_with(".gz") {
             Box::new(GzEncoder::new(target, Compression::default()))
         } else if path.ends_with(".zst") {
-            Box::new(zstd_encoder(target).map_err(|error| named(&error))?)
+            Box::new(zstd_encoder(target).map_err(|error| with_context(&error))?)
         } else {
             target
         };
@@ -54,20 +56,22 @@ impl Output {
     }
 }
 
-fn zstd_encoder(target: Box<dyn Target>) -> io::Result<zstd::Encoder<'static, Box<dyn Target>>> {
+fn zstd_encoder(
+    target: Box<dyn BackupWriter>,
+) -> io::Result<zstd::Encoder<'static, Box<dyn BackupWriter>>> {
     let mut encoder = zstd::Encoder::new(target, zstd::DEFAULT_COMPRESSION_LEVEL)?;
     encoder.include_checksum(true)?;
     Ok(encoder)
 }
 
-impl Target for GzEncoder<Box<dyn Target>> {
+impl BackupWriter for GzEncoder<Box<dyn BackupWriter>> {
     fn finish(&mut self) -> io::Result<()> {
         self.try_finish()?;
         self.get_mut().finish()
     }
 }
 
-impl Target for zstd::Encoder<'static, Box<dyn Target>> {
+impl BackupWriter for zstd::Encoder<'static, Box<dyn BackupWriter>> {
     fn finish(&mut self) -> io::Result<()> {
         self.do_finish()?;
         self.get_mut().finish()
@@ -87,7 +91,7 @@ impl<W: Write> Write for Stream<W> {
     }
 }
 
-impl<W: Write> Target for Stream<W> {
+impl<W: Write> BackupWriter for Stream<W> {
     fn finish(&mut self) -> io::Result<()> {
         self.flush()
     }

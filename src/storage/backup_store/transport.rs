@@ -24,17 +24,17 @@ use rustls::ClientConfig;
 use crate::net::http_client;
 use crate::net::tls;
 
-/// How long a request may take until its response begins. A whole part is uploaded in that time.
+/// The timeout until a response starts. It must cover the upload of an entire multipart part.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The variable that names a CA bundle, as in the AWS tools.
 const CA_BUNDLE_VAR: &str = "AWS_CA_BUNDLE";
 
-/// Opens a connection for each request: the runtime runs only during a call, so it would not notice that an idle one
-/// was closed.
+/// An HTTP client that opens a connection for each request. The tokio runtime runs only during a call, so it would not
+/// notice that an idle connection was closed.
 #[derive(Debug, Clone)]
 pub struct Transport {
-    /// An error here concerns HTTPS requests only.
+    /// The TLS configuration. A failure to load it affects only HTTPS requests.
     tls: Result<Arc<ClientConfig>, String>,
 }
 
@@ -43,15 +43,15 @@ impl Transport {
     pub fn from_env() -> Transport {
         let ca_bundle = std::env::var_os(CA_BUNDLE_VAR);
         Transport {
-            tls: tls::client(ca_bundle.as_deref().map(Path::new), None, None),
+            tls: tls::client_config(ca_bundle.as_deref().map(Path::new), None, None),
         }
     }
 
-    fn client(&self, uri: &Uri) -> Result<Client, Box<dyn Error + Send + Sync>> {
+    fn build_client(&self, uri: &Uri) -> Result<Client, Box<dyn Error + Send + Sync>> {
         let tls = match &self.tls {
             Ok(tls) => tls.clone(),
             Err(reason) if uri.scheme_str() == Some("https") => return Err(reason.clone().into()),
-            Err(_) => tls::client_without_roots()?,
+            Err(_) => tls::client_config_without_roots()?,
         };
         let mut builder = http_client::builder(&tls);
         if uri.host().is_some_and(is_instance_local) {
@@ -80,7 +80,7 @@ impl HttpConnector for Transport {
 #[async_trait]
 impl HttpService for Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let client = self.client(request.uri());
+        let client = self.build_client(request.uri());
         let client =
             client.map_err(|reason| HttpError::new_boxed(HttpErrorKind::Unknown, reason))?;
         let request = request.map(Body::wrap).try_into().map_err(to_http_error)?;
@@ -101,7 +101,7 @@ fn to_http_error(error: reqwest::Error) -> HttpError {
     } else {
         HttpErrorKind::Interrupted
     };
-    HttpError::new_boxed(kind, http_client::describe(error).into())
+    HttpError::new_boxed(kind, http_client::format_error_chain(error).into())
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! The checkpoint database: the storage engine's files with the manifest and the images.
+//! The fjall database that stores checkpoints: a manifest, and one fjall keyspace per layer (the full base or an
+//! increment).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,19 +11,20 @@ use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 use crate::base::error::Fatal;
 use crate::base::limits::CHECKPOINT_LAYERS_MAX;
 use crate::base::sync::Mutex;
-use crate::storage::lsm::{self, fatal, io_error, reopen_error};
+use crate::storage::lsm::{self, reopen_error, to_fatal, to_io_error};
 
-use super::meta::{CheckpointMeta, Layer, Origin, image_name};
+use super::meta::{CheckpointMeta, CheckpointOrigin, Layer, keyspace_name};
 use super::migration::migrate;
-use super::run_writer::WrittenRuns;
+use super::run_writer::LayerSummary;
 
-pub(super) const MANIFEST: &str = "manifest";
-pub(super) const NEWEST: &str = "newest";
+pub(super) const MANIFEST_KEYSPACE: &str = "manifest";
+pub(super) const NEWEST_KEY: &str = "newest";
 
 /// The dummy row that [`advance_seqno`] writes.
 const SEQNO_KEY: &str = "outrun";
 
-/// Exceeds the sequence numbers used by creating one keyspace and deleting all of a checkpoint's, at two each.
+/// The number of dummy writes. It exceeds the sequence numbers used to create one keyspace and delete all keyspaces of
+/// a checkpoint, at two per keyspace.
 const SEQNO_WRITES: usize = 64;
 
 const _: () = assert!(2 * (CHECKPOINT_LAYERS_MAX + 3) < SEQNO_WRITES);
@@ -34,23 +36,23 @@ const JOURNAL_BYTES: u64 = 64 * 1024 * 1024;
 /// With one worker, unsynced writes starve journal rotation, and the journals grow to gigabytes.
 const WORKER_THREADS: usize = 2;
 
-/// Written by the checkpoint thread, read by loads.
+/// The checkpoint database. The checkpoint thread writes it, and loader threads read it.
 pub(super) struct CheckpointDb {
     dir: PathBuf,
-    /// Never held across a blocking call.
-    newest: Mutex<Option<Newest>>,
+    /// This lock is never held across a blocking call.
+    newest: Mutex<Option<NewestCheckpoint>>,
     /// `None` after a failure, until the next use reopens it.
     database: Mutex<Option<Database>>,
 }
 
-struct Newest {
+struct NewestCheckpoint {
     meta: CheckpointMeta,
     /// The open keyspace of each layer. `None` while the database is closed after a failure.
-    images: Option<Vec<Keyspace>>,
+    keyspaces: Option<Vec<Keyspace>>,
 }
 
 impl CheckpointDb {
-    /// Opens the directory and deletes the images that the manifest does not reference.
+    /// Opens the directory and deletes the keyspaces that the manifest does not reference.
     pub fn open(dir: &Path) -> Result<CheckpointDb, Fatal> {
         let checkpoint_db = CheckpointDb {
             dir: dir.to_path_buf(),
@@ -59,7 +61,7 @@ impl CheckpointDb {
         };
         checkpoint_db.database()?;
         checkpoint_db
-            .sweep()
+            .remove_unreferenced()
             .map_err(|error| Fatal::io("removing an unfinished checkpoint in", dir, error))?;
         Ok(checkpoint_db)
     }
@@ -68,18 +70,18 @@ impl CheckpointDb {
         Some(self.newest.lock().as_ref()?.meta.clone())
     }
 
-    /// Returns the newest checkpoint and its images, which stay readable while held. `None` if there is no checkpoint
-    /// or a failure has closed the database.
-    pub fn pinned(&self) -> Option<(CheckpointMeta, Vec<Keyspace>)> {
+    /// Returns the newest checkpoint and its layers' keyspaces, which stay readable while referenced. `None` if there
+    /// is no checkpoint or a failure has closed the database.
+    pub fn pin_newest(&self) -> Option<(CheckpointMeta, Vec<Keyspace>)> {
         let newest = self.newest.lock();
         let newest = newest.as_ref()?;
-        Some((newest.meta.clone(), newest.images.clone()?))
+        Some((newest.meta.clone(), newest.keyspaces.clone()?))
     }
 
-    /// Like [`CheckpointDb::pinned`], but reopens the database if a failure closed it. Blocks.
-    pub fn images(&self) -> Result<Option<(CheckpointMeta, Vec<Keyspace>)>, Fatal> {
+    /// Like [`CheckpointDb::pin_newest`], but reopens the database if a failure closed it. Blocks.
+    pub fn reopen_and_pin(&self) -> Result<Option<(CheckpointMeta, Vec<Keyspace>)>, Fatal> {
         self.database()?;
-        Ok(self.pinned())
+        Ok(self.pin_newest())
     }
 
     /// Returns the database, reopening it after a failure. The manifest is then reread, since a write reported as
@@ -90,86 +92,91 @@ impl CheckpointDb {
             return Ok(database.clone());
         }
         let database = open_database(&self.dir)?;
-        lsm::guarded(&self.dir, || migrate(&self.dir, &database))?;
-        let newest = lsm::guarded(&self.dir, || read_manifest(&self.dir, &database))?;
+        lsm::catch_corruption_panic(&self.dir, || migrate(&self.dir, &database))?;
+        let newest =
+            lsm::catch_corruption_panic(&self.dir, || read_manifest(&self.dir, &database))?;
         advance_seqno(&database).map_err(|error| Fatal::io("writing to", &self.dir, error))?;
         *self.newest.lock() = newest;
         Ok(guard.insert(database).clone())
     }
 
     /// Closes a database that may be poisoned.
-    pub fn discard(&self) {
+    pub fn close(&self) {
         if let Some(newest) = &mut *self.newest.lock() {
-            newest.images = None;
+            newest.keyspaces = None;
         }
         *self.database.lock() = None;
     }
 
-    /// Creates an empty image for a checkpoint's rows. Blocks.
-    pub fn create_image(&self, generation: u64) -> io::Result<(Database, Keyspace)> {
+    /// Creates an empty keyspace for a new layer's rows. Blocks.
+    pub fn create_layer_keyspace(&self, generation: u64) -> io::Result<(Database, Keyspace)> {
         let database = self.database().map_err(reopen_error)?;
         advance_seqno(&database)?;
-        let image = database
-            .keyspace(&image_name(generation), image_options)
-            .map_err(io_error)?;
-        Ok((database, image))
+        let keyspace = database
+            .keyspace(&keyspace_name(generation), layer_keyspace_options)
+            .map_err(to_io_error)?;
+        Ok((database, keyspace))
     }
 
-    /// Records a complete image in the manifest, making it the newest. An incremental layer extends the previous
+    /// Records a complete layer in the manifest as the newest checkpoint. An incremental layer extends the previous
     /// checkpoint, which must be at log index `since`. Blocks.
     pub fn publish(
         &self,
-        (database, image): (&Database, &Keyspace),
-        (origin, received): (Origin, bool),
+        (database, keyspace): (&Database, &Keyspace),
+        (origin, is_ahead_of_log): (CheckpointOrigin, bool),
         since: Option<u64>,
-        runs_written: WrittenRuns,
+        runs_written: LayerSummary,
     ) -> io::Result<CheckpointMeta> {
-        let (mut layers, mut images) = (Vec::new(), Vec::new());
-        if !runs_written.layer.inherited.is_empty() {
-            let previous = self.pinned();
+        let (mut layers, mut keyspaces) = (Vec::new(), Vec::new());
+        if !runs_written.layer.inherited_ranges.is_empty() {
+            let previous = self.pin_newest();
             let previous = previous.filter(|(meta, _)| Some(meta.origin.index) == since);
             let Some((meta, pinned)) = previous else {
                 let reason = "the base of this incremental checkpoint has changed: this is a bug";
                 return Err(io::Error::other(reason));
             };
-            (layers, images) = (meta.layers, pinned);
+            (layers, keyspaces) = (meta.layers, pinned);
         }
         let generation = runs_written.layer.generation;
         layers.push(runs_written.layer);
-        images.push(image.clone());
+        keyspaces.push(keyspace.clone());
         let meta = CheckpointMeta {
             origin,
             generation,
-            entries: runs_written.entries,
-            received,
+            entry_count: runs_written.total_entries,
+            is_ahead_of_log,
             layers,
         };
         let manifest = database
-            .keyspace(MANIFEST, KeyspaceCreateOptions::default)
-            .map_err(io_error)?;
-        manifest.insert(NEWEST, meta.to_bytes()).map_err(io_error)?;
+            .keyspace(MANIFEST_KEYSPACE, KeyspaceCreateOptions::default)
+            .map_err(to_io_error)?;
+        manifest
+            .insert(NEWEST_KEY, meta.to_bytes())
+            .map_err(to_io_error)?;
         flush(database, &manifest)?;
-        *self.newest.lock() = Some(Newest {
+        *self.newest.lock() = Some(NewestCheckpoint {
             meta: meta.clone(),
-            images: Some(images),
+            keyspaces: Some(keyspaces),
         });
         Ok(meta)
     }
 
-    /// Repeats a failed [`CheckpointDb::publish`] of a received image, on a reopened database. Blocks.
+    /// Retries a failed [`CheckpointDb::publish`] of a received checkpoint, on a reopened database. Blocks.
     pub fn republish(
         &self,
-        origin: Origin,
-        runs_written: WrittenRuns,
+        origin: CheckpointOrigin,
+        runs_written: LayerSummary,
     ) -> io::Result<CheckpointMeta> {
-        self.discard();
+        self.close();
         let database = self.database().map_err(reopen_error)?;
-        let name = runs_written.layer.image_name();
+        let name = runs_written.layer.keyspace_name();
         if !database.keyspace_exists(&name) {
             return Err(io::Error::other(format!("{name} is missing")));
         }
-        let image = database.keyspace(&name, image_options).map_err(io_error)?;
-        self.publish((&database, &image), (origin, true), None, runs_written)
+        let keyspace = database
+            .keyspace(&name, layer_keyspace_options)
+            .map_err(to_io_error)?;
+        self.publish((&database, &keyspace), (origin, true), None, runs_written)
     }
 
     /// Whether a failure has closed the database.
@@ -182,28 +189,30 @@ impl CheckpointDb {
     }
 
     /// Converts a storage engine read error into a startup error.
-    pub fn fatal(&self, error: fjall::Error) -> Fatal {
-        fatal(&self.dir, error)
+    pub fn to_fatal(&self, error: fjall::Error) -> Fatal {
+        to_fatal(&self.dir, error)
     }
 
-    /// Removes every image that the manifest does not reference. Blocks.
-    pub fn sweep(&self) -> io::Result<()> {
+    /// Removes every layer keyspace that the manifest does not reference. Blocks.
+    pub fn remove_unreferenced(&self) -> io::Result<()> {
         let database = self.database().map_err(reopen_error)?;
         let layers = self.newest().map_or(Vec::new(), |meta| meta.layers);
-        let live: Vec<String> = layers.iter().map(Layer::image_name).collect();
+        let live: Vec<String> = layers.iter().map(Layer::keyspace_name).collect();
         for name in database.list_keyspace_names() {
-            if *name == *MANIFEST || live.iter().any(|live| **live == *name) {
+            if *name == *MANIFEST_KEYSPACE || live.iter().any(|live| **live == *name) {
                 continue;
             }
-            let image = database.keyspace(&name, image_options).map_err(io_error)?;
-            database.delete_keyspace(image).map_err(io_error)?;
+            let keyspace = database
+                .keyspace(&name, layer_keyspace_options)
+                .map_err(to_io_error)?;
+            database.delete_keyspace(keyspace).map_err(to_io_error)?;
         }
         Ok(())
     }
 }
 
 /// Rows are read rarely and only in order, so filters and compaction are disabled.
-pub(super) fn image_options() -> KeyspaceCreateOptions {
+pub(super) fn layer_keyspace_options() -> KeyspaceCreateOptions {
     KeyspaceCreateOptions::default()
         .expect_point_read_hits(true)
         .compaction_strategy(Arc::new(Leveled::default().with_l0_threshold(u8::MAX)))
@@ -217,17 +226,17 @@ pub(super) fn image_options() -> KeyspaceCreateOptions {
 /// keyspace would reuse the deleted one's id, be shadowed by its tombstone, and vanish on the next open.
 pub(super) fn advance_seqno(database: &Database) -> io::Result<()> {
     let manifest = database
-        .keyspace(MANIFEST, KeyspaceCreateOptions::default)
-        .map_err(io_error)?;
+        .keyspace(MANIFEST_KEYSPACE, KeyspaceCreateOptions::default)
+        .map_err(to_io_error)?;
     for _ in 0..SEQNO_WRITES {
-        manifest.insert(SEQNO_KEY, []).map_err(io_error)?;
+        manifest.insert(SEQNO_KEY, []).map_err(to_io_error)?;
     }
-    database.persist(PersistMode::SyncAll).map_err(io_error)
+    database.persist(PersistMode::SyncAll).map_err(to_io_error)
 }
 
 /// Syncs, then flushes the journal into tables, because a corrupt journal silently loses its tail at startup.
 pub(super) fn flush(database: &Database, keyspace: &Keyspace) -> io::Result<()> {
-    lsm::flush(database, keyspace).map_err(io_error)
+    lsm::flush(database, keyspace).map_err(to_io_error)
 }
 
 fn open_database(dir: &Path) -> Result<Database, Fatal> {
@@ -240,32 +249,39 @@ fn open_database(dir: &Path) -> Result<Database, Fatal> {
     })
 }
 
-fn read_manifest(dir: &Path, database: &Database) -> Result<Option<Newest>, Fatal> {
+fn read_manifest(dir: &Path, database: &Database) -> Result<Option<NewestCheckpoint>, Fatal> {
     let corrupt = |what: String| Fatal::Corrupt {
         what: format!("checkpoint {}: {what}", dir.display()),
     };
-    if !database.keyspace_exists(MANIFEST) {
+    if !database.keyspace_exists(MANIFEST_KEYSPACE) {
         return Ok(None);
     }
     let manifest = database
-        .keyspace(MANIFEST, KeyspaceCreateOptions::default)
-        .map_err(|error| fatal(dir, error))?;
-    let Some(row) = manifest.get(NEWEST).map_err(|error| fatal(dir, error))? else {
+        .keyspace(MANIFEST_KEYSPACE, KeyspaceCreateOptions::default)
+        .map_err(|error| to_fatal(dir, error))?;
+    let Some(row) = manifest
+        .get(NEWEST_KEY)
+        .map_err(|error| to_fatal(dir, error))?
+    else {
         return Ok(None);
     };
-    let meta = CheckpointMeta::from_bytes(&row)
-        .map_err(|reason| corrupt(format!("row {NEWEST} of {MANIFEST}: {}", reason.0)))?;
+    let meta = CheckpointMeta::from_bytes(&row).map_err(|reason| {
+        corrupt(format!(
+            "row {NEWEST_KEY} of {MANIFEST_KEYSPACE}: {}",
+            reason.0
+        ))
+    })?;
     let open = |layer: &Layer| {
-        let name = layer.image_name();
+        let name = layer.keyspace_name();
         if !database.keyspace_exists(&name) {
             return Err(corrupt(format!("{name} is missing")));
         }
         database
-            .keyspace(&name, image_options)
-            .map_err(|error| fatal(dir, error))
+            .keyspace(&name, layer_keyspace_options)
+            .map_err(|error| to_fatal(dir, error))
     };
-    Ok(Some(Newest {
-        images: Some(meta.layers.iter().map(open).collect::<Result<_, _>>()?),
+    Ok(Some(NewestCheckpoint {
+        keyspaces: Some(meta.layers.iter().map(open).collect::<Result<_, _>>()?),
         meta,
     }))
 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::Stream;
 
 use crate::base::error::Fatal;
-use crate::base::limits::CHECKPOINT_EXPORT_PIECES;
+use crate::base::limits::CHECKPOINT_EXPORT_MESSAGES;
 use crate::base::sync::{Mutex, unpoisoned};
 use crate::rt::WakeRegistration;
 
@@ -25,30 +25,30 @@ use super::store::Store;
 /// the first poll. The stream ends with an error, or with an end frame if the checkpoint is intact.
 pub struct Export {
     /// The checkpoint to read. Taken by the first poll.
-    start: Option<PinnedCheckpoint>,
+    checkpoint: Option<PinnedCheckpoint>,
     pipe: Arc<Pipe>,
-    crossing: WakeRegistration,
+    wake_registration: WakeRegistration,
 }
 
 struct PinnedCheckpoint {
     checkpoint_db: Arc<CheckpointDb>,
     meta: CheckpointMeta,
-    images: Vec<fjall::Keyspace>,
+    keyspaces: Vec<fjall::Keyspace>,
 }
 
 #[derive(Default)]
 struct Pipe {
-    state: Mutex<State>,
+    state: Mutex<PipeState>,
     not_full: Condvar,
 }
 
 #[derive(Default)]
-struct State {
+struct PipeState {
     frames: VecDeque<Vec<u8>>,
     /// The reader thread's result, once it has finished.
-    end: Option<io::Result<()>>,
+    result: Option<io::Result<()>>,
     /// The consumer has dropped the stream.
-    dropped: bool,
+    is_consumer_dropped: bool,
     waker: Option<Waker>,
 }
 
@@ -56,16 +56,16 @@ impl Store {
     /// Returns the newest checkpoint and a stream of its content, without blocking. `None` if there is no checkpoint,
     /// or if the storage engine failed and has not been reopened.
     pub fn export(&self) -> Option<(CheckpointMeta, Export)> {
-        let (meta, images) = self.checkpoint_db().pinned()?;
+        let (meta, keyspaces) = self.checkpoint_db().pin_newest()?;
         let start = PinnedCheckpoint {
             checkpoint_db: self.checkpoint_db().clone(),
             meta: meta.clone(),
-            images,
+            keyspaces,
         };
         let export = Export {
-            start: Some(start),
+            checkpoint: Some(start),
             pipe: Arc::default(),
-            crossing: WakeRegistration::default(),
+            wake_registration: WakeRegistration::default(),
         };
         Some((meta, export))
     }
@@ -75,13 +75,13 @@ impl Store {
 pub struct CheckpointScan(PinnedCheckpoint);
 
 impl Store {
-    /// The newest checkpoint's content. Does not block. `None` as for [`Store::export`].
+    /// Pins the newest checkpoint for reading, without blocking. Returns `None` in the same cases as [`Store::export`].
     pub fn scan(&self) -> Option<CheckpointScan> {
-        let (meta, images) = self.checkpoint_db().pinned()?;
+        let (meta, keyspaces) = self.checkpoint_db().pin_newest()?;
         Some(CheckpointScan(PinnedCheckpoint {
             checkpoint_db: self.checkpoint_db().clone(),
             meta,
-            images,
+            keyspaces,
         }))
     }
 }
@@ -95,12 +95,12 @@ impl CheckpointScan {
     /// Calls `sink` with each chunk in order. Blocks until all are read.
     ///
     /// # Errors
-    /// As [`Store::load`], the sink's own included.
+    /// The errors of [`Store::load`], including those from `sink`.
     pub fn read(self, sink: impl FnMut(Vec<u8>) -> Result<(), Fatal> + Send) -> Result<(), Fatal> {
         let PinnedCheckpoint {
             checkpoint_db,
             meta,
-            images,
+            keyspaces,
         } = self.0;
         // A single thread reads, so the lock is uncontended.
         let sink = Mutex::new(sink);
@@ -110,7 +110,7 @@ impl CheckpointScan {
                 sink(chunk)
             }
         };
-        read(&checkpoint_db, &meta, &images, 1, take, |_, _| {})
+        read(&checkpoint_db, &meta, &keyspaces, 1, take, |_, _| {})
     }
 }
 
@@ -119,8 +119,8 @@ impl Stream for Export {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = &mut *self;
-        if let Some(checkpoint) = this.start.take()
-            && let Err(error) = checkpoint.spawn(this.pipe.clone())
+        if let Some(checkpoint) = this.checkpoint.take()
+            && let Err(error) = checkpoint.spawn_reader(this.pipe.clone())
         {
             this.pipe.close(Err(error));
         }
@@ -129,10 +129,10 @@ impl Stream for Export {
             this.pipe.not_full.notify_one();
             return Poll::Ready(Some(Ok(frame.into())));
         }
-        match &mut state.end {
+        match &mut state.result {
             Some(end) => Poll::Ready(std::mem::replace(end, Ok(())).err().map(Err)),
             None => {
-                state.waker = Some(this.crossing.waker(context));
+                state.waker = Some(this.wake_registration.waker(context));
                 Poll::Pending
             }
         }
@@ -141,17 +141,17 @@ impl Stream for Export {
 
 impl Drop for Export {
     fn drop(&mut self) {
-        self.pipe.state.lock().dropped = true;
+        self.pipe.state.lock().is_consumer_dropped = true;
         self.pipe.not_full.notify_one();
-        if let Some(checkpoint) = self.start.take() {
-            // Dropping the last reference to a superseded image deletes its files, which must not block an executor.
+        if let Some(checkpoint) = self.checkpoint.take() {
+            // Dropping the last reference to a superseded layer deletes its files, which must not block an executor.
             let _ = std::thread::Builder::new().spawn(move || drop(checkpoint));
         }
     }
 }
 
 impl PinnedCheckpoint {
-    fn spawn(self, pipe: Arc<Pipe>) -> io::Result<()> {
+    fn spawn_reader(self, pipe: Arc<Pipe>) -> io::Result<()> {
         let read = move || pipe.close(self.read(&pipe).map_err(io::Error::other));
         std::thread::Builder::new()
             .name("checkpoint-export".into())
@@ -163,25 +163,27 @@ impl PinnedCheckpoint {
         // A single thread reads, so the lock is uncontended.
         let encoder = Mutex::<FrameEncoder>::default();
         let lock_encoder = || encoder.lock();
-        pipe.put(lock_encoder().head())?;
+        pipe.put(lock_encoder().encode_start())?;
         let sink = |_| {
             |chunk: Vec<u8>| -> Result<(), Fatal> {
                 let mut encoder = lock_encoder();
-                let mut frames = encoder.chunk(&chunk).map_err(|reason| Fatal::Corrupt {
-                    what: format!("invalid checkpoint chunk: {}", reason.0),
-                })?;
+                let mut frames = encoder
+                    .encode_chunk(&chunk)
+                    .map_err(|reason| Fatal::Corrupt {
+                        what: format!("invalid checkpoint chunk: {}", reason.0),
+                    })?;
                 frames.try_for_each(|frame| pipe.put(frame))
             }
         };
         read(
             &self.checkpoint_db,
             &self.meta,
-            &self.images,
+            &self.keyspaces,
             1,
             sink,
             |_, _| {},
         )?;
-        pipe.put(lock_encoder().end())
+        pipe.put(lock_encoder().encode_end())
     }
 }
 
@@ -189,10 +191,10 @@ impl Pipe {
     /// Queues a frame, blocking while the pipe is full.
     fn put(&self, frame: Vec<u8>) -> Result<(), Fatal> {
         let mut state = self.state.lock();
-        while state.frames.len() >= CHECKPOINT_EXPORT_PIECES && !state.dropped {
+        while state.frames.len() >= CHECKPOINT_EXPORT_MESSAGES && !state.is_consumer_dropped {
             state = unpoisoned(self.not_full.wait(state));
         }
-        if state.dropped {
+        if state.is_consumer_dropped {
             return Err(Fatal::Setup("the checkpoint's reader has closed".into()));
         }
         state.frames.push_back(frame);
@@ -204,7 +206,7 @@ impl Pipe {
 
     fn close(&self, result: io::Result<()>) {
         let mut state = self.state.lock();
-        state.end = Some(result);
+        state.result = Some(result);
         if let Some(waker) = state.waker.take() {
             waker.wake();
         }

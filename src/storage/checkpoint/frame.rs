@@ -16,71 +16,76 @@
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::base::limits::CHECKPOINT_PIECE_BYTES;
+use crate::base::limits::CHECKPOINT_MESSAGE_BYTES;
 use crate::data::value::chunk::{CHUNK_VERSION, ChunkReader, Record};
 use crate::data::value::{Digest, ImageError, ImageReader};
 
 const FRAME_VERSION: u8 = 2;
 
-const HEAD: u8 = 1;
-const PART: u8 = 2;
-const CHUNK: u8 = 3;
-const END: u8 = 4;
+const KIND_START: u8 = 1;
+const KIND_CHUNK_PART: u8 = 2;
+const KIND_CHUNK_END: u8 = 3;
+const KIND_END: u8 = 4;
 
-const SUM_BYTES: usize = 8;
-/// The size of a frame's header.
-const PREFIX_BYTES: usize = SUM_BYTES + 1 + 8;
+const CHECKSUM_BYTES: usize = 8;
+const HEADER_BYTES: usize = CHECKSUM_BYTES + 1 + 8;
 
 /// Splits chunks into frames and computes their digest.
 #[derive(Default)]
 pub(super) struct FrameEncoder {
-    chain: Chain,
+    chain: ChecksumChain,
     digest: Digest,
 }
 
-/// The last frame's checksum and the next frame's number.
+/// The last frame's checksum and the next frame's sequence number.
 #[derive(Default, Clone, Copy)]
-struct Chain {
-    sum: u64,
-    number: u64,
+struct ChecksumChain {
+    checksum: u64,
+    sequence: u64,
 }
 
 impl FrameEncoder {
-    pub fn head(&mut self) -> Vec<u8> {
-        self.frame(HEAD, &[FRAME_VERSION, CHUNK_VERSION])
+    pub fn encode_start(&mut self) -> Vec<u8> {
+        self.encode_frame(KIND_START, &[FRAME_VERSION, CHUNK_VERSION])
     }
 
     /// Encodes a chunk as frames, in order.
     ///
     /// # Errors
     /// The chunk is malformed.
-    pub fn chunk<'c>(
+    pub fn encode_chunk<'c>(
         &'c mut self,
         chunk: &'c [u8],
     ) -> Result<impl Iterator<Item = Vec<u8>> + 'c, ImageError> {
         self.digest += digest_of(chunk)?;
-        let parts = chunk.chunks(CHECKPOINT_PIECE_BYTES);
+        let parts = chunk.chunks(CHECKPOINT_MESSAGE_BYTES);
         let last = parts.len().saturating_sub(1);
-        let kind = move |part| if part == last { CHUNK } else { PART };
+        let kind = move |part| {
+            if part == last {
+                KIND_CHUNK_END
+            } else {
+                KIND_CHUNK_PART
+            }
+        };
         Ok(parts
             .enumerate()
-            .map(move |(part, content)| self.frame(kind(part), content)))
+            .map(move |(part, content)| self.encode_frame(kind(part), content)))
     }
 
-    pub fn end(&mut self) -> Vec<u8> {
+    pub fn encode_end(&mut self) -> Vec<u8> {
         let digest = self.digest.to_bytes();
-        self.frame(END, &digest)
+        self.encode_frame(KIND_END, &digest)
     }
 
-    fn frame(&mut self, kind: u8, content: &[u8]) -> Vec<u8> {
-        let mut frame = Vec::with_capacity(PREFIX_BYTES + content.len());
-        frame.extend_from_slice(&[0; SUM_BYTES]);
+    fn encode_frame(&mut self, kind: u8, content: &[u8]) -> Vec<u8> {
+        let mut frame = Vec::with_capacity(HEADER_BYTES + content.len());
+        frame.extend_from_slice(&[0; CHECKSUM_BYTES]);
         frame.push(kind);
-        frame.extend_from_slice(&self.chain.number.to_le_bytes());
+        frame.extend_from_slice(&self.chain.sequence.to_le_bytes());
         frame.extend_from_slice(content);
-        self.chain.sum = xxh3_64_with_seed(&frame[SUM_BYTES..], self.chain.sum);
-        frame[..SUM_BYTES].copy_from_slice(&self.chain.sum.to_le_bytes());
-        self.chain.number += 1;
+        self.chain.checksum = xxh3_64_with_seed(&frame[CHECKSUM_BYTES..], self.chain.checksum);
+        frame[..CHECKSUM_BYTES].copy_from_slice(&self.chain.checksum.to_le_bytes());
+        self.chain.sequence += 1;
         frame
     }
 }
@@ -100,16 +105,16 @@ fn digest_of(chunk: &[u8]) -> Result<Digest, ImageError> {
 /// Reassembles chunks from frames.
 #[derive(Default)]
 pub(super) struct FrameDecoder {
-    chain: Chain,
+    chain: ChecksumChain,
     /// The partially received chunk.
     chunk: Vec<u8>,
 }
 
 /// The result of decoding one frame.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Decoded {
-    Head,
-    Part,
+pub(super) enum DecodedFrame {
+    Start,
+    PartialChunk,
     /// This chunk is complete.
     Chunk(Vec<u8>),
     /// The end of the checkpoint, with its digest.
@@ -118,12 +123,12 @@ pub(super) enum Decoded {
 
 impl FrameDecoder {
     /// The number of frames decoded so far.
-    pub fn frames(&self) -> u64 {
-        self.chain.number
+    pub fn frame_count(&self) -> u64 {
+        self.chain.sequence
     }
 
     /// The size of the partially received chunk.
-    pub fn bytes(&self) -> usize {
+    pub fn buffered_bytes(&self) -> usize {
         self.chunk.len()
     }
 
@@ -131,41 +136,41 @@ impl FrameDecoder {
     ///
     /// # Errors
     /// The frame is corrupt or out of sequence. The decoder is unchanged.
-    pub fn decode(&mut self, frame: &Bytes) -> Result<Decoded, ImageError> {
+    pub fn decode(&mut self, frame: &Bytes) -> Result<DecodedFrame, ImageError> {
         let mut reader = ImageReader::new(frame);
-        let sum = reader.u64()?;
-        let (kind, number) = (reader.byte()?, reader.u64()?);
-        if number != self.chain.number {
+        let checksum = reader.u64()?;
+        let (kind, sequence) = (reader.byte()?, reader.u64()?);
+        if sequence != self.chain.sequence {
             return Err(ImageError("out of sequence"));
         }
-        if xxh3_64_with_seed(&frame[SUM_BYTES..], self.chain.sum) != sum {
+        if xxh3_64_with_seed(&frame[CHECKSUM_BYTES..], self.chain.checksum) != checksum {
             return Err(ImageError("checksum mismatch"));
         }
         let decoded = match kind {
-            HEAD if number == 0 => {
+            KIND_START if sequence == 0 => {
                 if reader.rest() != [FRAME_VERSION, CHUNK_VERSION] {
                     return Err(ImageError("sent by another version of quorate"));
                 }
-                Decoded::Head
+                DecodedFrame::Start
             }
-            PART | CHUNK if number > 0 => {
+            KIND_CHUNK_PART | KIND_CHUNK_END if sequence > 0 => {
                 self.chunk.extend_from_slice(reader.rest());
-                if kind == PART {
-                    Decoded::Part
+                if kind == KIND_CHUNK_PART {
+                    DecodedFrame::PartialChunk
                 } else {
-                    Decoded::Chunk(std::mem::take(&mut self.chunk))
+                    DecodedFrame::Chunk(std::mem::take(&mut self.chunk))
                 }
             }
-            END if number > 0 && self.chunk.is_empty() => {
+            KIND_END if sequence > 0 && self.chunk.is_empty() => {
                 let digest = reader.rest().try_into();
                 let digest = digest.map_err(|_| ImageError("no digest"))?;
-                Decoded::End(Digest::from_bytes(digest))
+                DecodedFrame::End(Digest::from_bytes(digest))
             }
             _ => return Err(ImageError("unexpected kind of piece")),
         };
-        self.chain = Chain {
-            sum,
-            number: number + 1,
+        self.chain = ChecksumChain {
+            checksum,
+            sequence: sequence + 1,
         };
         Ok(decoded)
     }
@@ -177,22 +182,22 @@ mod tests {
     use crate::data::value::chunk::{put_entry, start_chunk};
     use crate::data::value::{Text, Value};
 
-    /// A chunk of about that many bytes, with one entry.
+    /// A chunk of about `length` bytes, with one entry.
     fn chunk(length: usize) -> Vec<u8> {
         let mut chunk = Vec::new();
         start_chunk(&mut chunk);
-        let value = Value::String(Text::value(&vec![length as u8; length]));
+        let value = Value::String(Text::from_value(&vec![length as u8; length]));
         put_entry(&mut chunk, 0, b"key", 0, 1, value.view());
         chunk
     }
 
-    fn stream(chunks: &[Vec<u8>]) -> Vec<Bytes> {
+    fn encode_frames(chunks: &[Vec<u8>]) -> Vec<Bytes> {
         let mut encoder = FrameEncoder::default();
-        let mut frames = vec![encoder.head()];
+        let mut frames = vec![encoder.encode_start()];
         for chunk in chunks {
-            frames.extend(encoder.chunk(chunk).unwrap());
+            frames.extend(encoder.encode_chunk(chunk).unwrap());
         }
-        frames.push(encoder.end());
+        frames.push(encoder.encode_end());
         frames.into_iter().map(Bytes::from).collect()
     }
 
@@ -201,22 +206,22 @@ mod tests {
         let lengths = [
             1,
             9,
-            CHECKPOINT_PIECE_BYTES - 100,
-            3 * CHECKPOINT_PIECE_BYTES + 1,
+            CHECKPOINT_MESSAGE_BYTES - 100,
+            3 * CHECKPOINT_MESSAGE_BYTES + 1,
         ];
         let chunks = lengths.map(chunk).to_vec();
-        let frames = stream(&chunks);
+        let frames = encode_frames(&chunks);
         assert_eq!(frames.len(), 1 + 1 + 1 + 1 + 4 + 1);
         let mut decoder = FrameDecoder::default();
         let mut received = Vec::new();
-        for (number, frame) in frames.iter().enumerate() {
+        for (sequence, frame) in frames.iter().enumerate() {
             match decoder.decode(frame).unwrap() {
-                Decoded::Head => assert_eq!(number, 0),
-                Decoded::Chunk(chunk) => received.push(chunk),
-                Decoded::End(digest) => {
-                    assert_eq!((number, digest.entries()), (frames.len() - 1, 4));
+                DecodedFrame::Start => assert_eq!(sequence, 0),
+                DecodedFrame::Chunk(chunk) => received.push(chunk),
+                DecodedFrame::End(digest) => {
+                    assert_eq!((sequence, digest.entry_count()), (frames.len() - 1, 4));
                 }
-                Decoded::Part => {}
+                DecodedFrame::PartialChunk => {}
             }
             assert!(decoder.decode(frame).is_err(), "a duplicate is rejected");
         }
@@ -225,27 +230,30 @@ mod tests {
 
     #[test]
     fn an_invalid_frame_is_rejected_without_changing_the_decoder() {
-        let frames = stream(&[chunk(40), chunk(41)]);
-        let other = stream(&[chunk(42), chunk(41)]);
+        let frames = encode_frames(&[chunk(40), chunk(41)]);
+        let other = encode_frames(&[chunk(42), chunk(41)]);
         let mut decoder = FrameDecoder::default();
-        for (number, frame) in frames.iter().enumerate() {
-            for at in 0..frame.len() {
+        for (sequence, frame) in frames.iter().enumerate() {
+            for offset in 0..frame.len() {
                 let mut flipped = frame.to_vec();
-                flipped[at] ^= 0x80;
+                flipped[offset] ^= 0x80;
                 assert!(
                     decoder.decode(&flipped.into()).is_err(),
-                    "{number}, byte {at}"
+                    "{sequence}, byte {offset}"
                 );
                 assert!(
-                    decoder.decode(&frame.slice(..at)).is_err(),
-                    "{number}, cut {at}"
+                    decoder.decode(&frame.slice(..offset)).is_err(),
+                    "{sequence}, cut {offset}"
                 );
             }
-            if let Some(later) = frames.get(number + 1) {
+            if let Some(later) = frames.get(sequence + 1) {
                 assert!(decoder.decode(later).is_err(), "a hole");
             }
-            if number > 1 {
-                assert!(decoder.decode(&other[number]).is_err(), "of another image");
+            if sequence > 1 {
+                assert!(
+                    decoder.decode(&other[sequence]).is_err(),
+                    "of another image"
+                );
             }
             decoder.decode(frame).unwrap();
         }

@@ -1,4 +1,4 @@
-//! Receives another node's checkpoint: verifies its frames and writes them as a local image.
+//! Receives another node's checkpoint: verifies its frames and stores them as a local checkpoint.
 
 use std::io;
 
@@ -7,8 +7,8 @@ use futures::stream::{Stream, StreamExt};
 
 use crate::data::value::{Digest, ImageError};
 
-use super::frame::{Decoded, FrameDecoder};
-use super::meta::{CheckpointMeta, Origin};
+use super::frame::{DecodedFrame, FrameDecoder};
+use super::meta::{CheckpointMeta, CheckpointOrigin};
 use super::queue::PutError;
 use super::store::Store;
 use super::writer::{ChunkSink, Writer};
@@ -23,7 +23,7 @@ pub struct Import {
     decoder: FrameDecoder,
     /// The sender's digest, once the end frame has arrived.
     expected_digest: Option<Digest>,
-    sealed: bool,
+    is_verified: bool,
 }
 
 impl Store {
@@ -31,14 +31,14 @@ impl Store {
     ///
     /// # Errors
     /// `WouldBlock` while another checkpoint is being written or cleaned up.
-    pub fn import(&self, origin: Origin) -> io::Result<Import> {
+    pub fn import(&self, origin: CheckpointOrigin) -> io::Result<Import> {
         let writer = self.start_with(origin, true)?;
         Ok(Import {
             sink: writer.sink(),
             writer,
             decoder: FrameDecoder::default(),
             expected_digest: None,
-            sealed: false,
+            is_verified: false,
         })
     }
 }
@@ -60,7 +60,7 @@ impl Import {
             };
             self.receive(&frame?).await?;
         }
-        self.seal().await
+        self.sync_and_verify().await
     }
 
     /// Receives the next frame, waiting for queue capacity. If cancelled, the frame is not consumed.
@@ -70,30 +70,32 @@ impl Import {
     pub async fn receive(&mut self, frame: &Bytes) -> io::Result<()> {
         // This is the only producer, so the capacity is still available after the wait.
         self.sink
-            .wait_for_capacity(self.decoder.bytes() + frame.len())
+            .wait_for_capacity(self.decoder.buffered_bytes() + frame.len())
             .await;
-        let number = self.decoder.frames();
+        let number = self.decoder.frame_count();
         let decoded = self.decoder.decode(frame);
-        match decoded.map_err(|error| bad_frame(number, &error))? {
-            Decoded::End(digest) => self.expected_digest = Some(digest),
-            Decoded::Head | Decoded::Part => {}
-            Decoded::Chunk(chunk) => self.sink.try_put(chunk).map_err(|refused| match refused {
-                PutError::Failed(error) => error,
-                PutError::Full(_) => {
-                    io::Error::other("another producer filled the checkpoint queue: this is a bug")
-                }
-            })?,
+        match decoded.map_err(|error| frame_error(number, &error))? {
+            DecodedFrame::End(digest) => self.expected_digest = Some(digest),
+            DecodedFrame::Start | DecodedFrame::PartialChunk => {}
+            DecodedFrame::Chunk(chunk) => {
+                self.sink.try_put(chunk).map_err(|refused| match refused {
+                    PutError::Failed(error) => error,
+                    PutError::Full(_) => io::Error::other(
+                        "another producer filled the checkpoint queue: this is a bug",
+                    ),
+                })?
+            }
         }
         Ok(())
     }
 
-    async fn seal(&mut self) -> io::Result<()> {
-        if self.sealed {
+    async fn sync_and_verify(&mut self) -> io::Result<()> {
+        if self.is_verified {
             return Ok(());
         }
         if let Some(digest) = self.expected_digest {
             self.writer.seal(digest).await?;
-            self.sealed = true;
+            self.is_verified = true;
         }
         Ok(())
     }
@@ -104,14 +106,14 @@ impl Import {
     /// # Errors
     /// Frames are missing; the previous checkpoint remains. A failed write is retried until the store is dropped.
     pub async fn finish(self) -> io::Result<CheckpointMeta> {
-        if !self.sealed {
+        if !self.is_verified {
             return Err(io::Error::other("the incoming checkpoint is incomplete"));
         }
         self.writer.finish().await
     }
 }
 
-fn bad_frame(number: u64, error: &ImageError) -> io::Error {
+fn frame_error(number: u64, error: &ImageError) -> io::Error {
     let message = format!("piece {number} of the incoming checkpoint: {}", error.0);
     io::Error::new(io::ErrorKind::InvalidData, message)
 }

@@ -7,20 +7,20 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream;
 
-use crate::base::limits::CHECKPOINT_PIECE_BYTES;
+use crate::base::limits::CHECKPOINT_MESSAGE_BYTES;
 use crate::base::sync::block_on;
 use crate::data::keyspace::Keyspace;
 use crate::data::value::Digest;
 use crate::data::value::chunk::{put_catalog, start_chunk};
 
-use super::tests::{crash_copy, load, model, write};
+use super::tests::{crash_copy, generate_model, load, write_checkpoint};
 use super::*;
 
 /// Writes a checkpoint to a temporary store, and returns its metadata and frames.
 fn export_frames(seed: u64, index: u64, entries: u64) -> (CheckpointMeta, Vec<Bytes>) {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
-    write(&store, index, &model(seed, entries), 3);
+    write_checkpoint(&store, index, &generate_model(seed, entries), 3);
     let (meta, export) = store.export().unwrap();
     let frames = block_on(export.map(|frame| frame.unwrap()).collect::<Vec<Bytes>>());
     (meta, frames)
@@ -31,8 +31,8 @@ fn receive_all(import: &mut Import, frames: &[Bytes]) -> std::io::Result<()> {
 }
 
 /// Starts an import once the previous checkpoint is cleaned up.
-fn import(store: &Store, meta: &CheckpointMeta) -> Import {
-    block_on(store.idle());
+fn start_import(store: &Store, meta: &CheckpointMeta) -> Import {
+    block_on(store.wait_idle());
     store.import(meta.origin.clone()).unwrap()
 }
 
@@ -43,21 +43,21 @@ fn a_corrupt_frame_fails_the_import_and_keeps_the_previous_checkpoint() {
     assert!(
         frames
             .iter()
-            .all(|frame| frame.len() < 2 * CHECKPOINT_PIECE_BYTES)
+            .all(|frame| frame.len() < 2 * CHECKPOINT_MESSAGE_BYTES)
     );
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
-    let local = model(1, 300);
-    write(&store, 5, &local, 2);
-    let flipped = |at: usize| {
+    let local = generate_model(1, 300);
+    write_checkpoint(&store, 5, &local, 2);
+    let flipped = |index: usize| {
         let mut frames = frames.clone();
-        let mut bytes = frames[at].to_vec();
+        let mut bytes = frames[index].to_vec();
         let middle = bytes.len() / 2 + 9;
         bytes[middle] ^= 1;
-        frames[at] = bytes.into();
+        frames[index] = bytes.into();
         frames
     };
-    let without = |at: usize| [&frames[..at], &frames[at + 1..]].concat();
+    let without = |index: usize| [&frames[..index], &frames[index + 1..]].concat();
     let last = frames.len() - 1;
     for bad in [
         flipped(0),
@@ -66,27 +66,27 @@ fn a_corrupt_frame_fails_the_import_and_keeps_the_previous_checkpoint() {
         without(0),
         without(4),
     ] {
-        let mut import = import(&store, &meta);
+        let mut import = start_import(&store, &meta);
         assert!(receive_all(&mut import, &bad).is_err());
         assert!(block_on(import.finish()).is_err());
         assert_eq!(store.newest().unwrap().origin.index, 5);
     }
     for broken in [0, 5, last] {
-        let mut import = import(&store, &meta);
+        let mut import = start_import(&store, &meta);
         let error = receive_all(&mut import, &frames[..broken]).unwrap_err();
         assert_eq!(error.kind(), std::io::ErrorKind::UnexpectedEof);
         assert!(block_on(import.finish()).is_err());
     }
-    let mut import = import(&store, &meta);
+    let mut import = start_import(&store, &meta);
     receive_all(&mut import, &frames).unwrap();
     // Fully received, but not yet published.
     assert!(load(&store, 2).unwrap().unwrap().1 == local);
     let received = block_on(import.finish()).unwrap();
     assert_eq!(
-        (received.entries, received.origin),
-        (meta.entries, meta.origin)
+        (received.entry_count, received.origin),
+        (meta.entry_count, meta.origin)
     );
-    assert!(load(&store, 2).unwrap().unwrap().1 == model(2, 2000));
+    assert!(load(&store, 2).unwrap().unwrap().1 == generate_model(2, 2000));
 }
 
 /// Every frame is valid, but the sender's digest does not match their content.
@@ -99,10 +99,10 @@ fn a_digest_mismatch_fails_the_import() {
         frame::FrameDecoder::default(),
         frame::FrameEncoder::default(),
     );
-    let mut forged: Vec<Bytes> = vec![encoder.head().into()];
+    let mut forged: Vec<Bytes> = vec![encoder.encode_start().into()];
     for frame in &good {
-        if let frame::Decoded::Chunk(chunk) = decoder.decode(frame).unwrap() {
-            let frames = encoder.chunk(&chunk).unwrap();
+        if let frame::DecodedFrame::Chunk(chunk) = decoder.decode(frame).unwrap() {
+            let frames = encoder.encode_chunk(&chunk).unwrap();
             forged.extend(frames.map(Bytes::from));
         }
     }
@@ -111,9 +111,9 @@ fn a_digest_mismatch_fails_the_import() {
     start_chunk(&mut chunk);
     put_catalog(&mut chunk, b"catalog");
     // Add it to the digest without sending its frames.
-    drop(encoder.chunk(&chunk).unwrap());
-    forged.push(encoder.end().into());
-    let mut import = import(&store, &meta);
+    drop(encoder.encode_chunk(&chunk).unwrap());
+    forged.push(encoder.encode_end().into());
+    let mut import = start_import(&store, &meta);
     let error = receive_all(&mut import, &forged).unwrap_err();
     assert!(error.to_string().contains(", expected"), "{error}");
     assert!(block_on(import.finish()).is_err());
@@ -124,9 +124,9 @@ fn a_digest_mismatch_fails_the_import() {
 fn a_crash_during_an_import_leaves_one_intact_checkpoint() {
     let (meta, frames) = export_frames(2, 9, 3000);
     let (dir, copies) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let local = model(1, 300);
+    let local = generate_model(1, 300);
     let store = Store::open(dir.path()).unwrap();
-    write(&store, 5, &local, 2);
+    write_checkpoint(&store, 5, &local, 2);
     let mut crashes = Vec::new();
     let mut crash_point = |name: &str| loop {
         // The engine's own threads may write at any time.
@@ -135,7 +135,7 @@ fn a_crash_during_an_import_leaves_one_intact_checkpoint() {
         }
     };
     crash_point("before");
-    let mut import = import(&store, &meta);
+    let mut import = start_import(&store, &meta);
     crash_point("begun");
     for frame in &frames[..frames.len() / 2] {
         block_on(import.receive(frame)).unwrap();
@@ -144,7 +144,7 @@ fn a_crash_during_an_import_leaves_one_intact_checkpoint() {
     receive_all(&mut import, &frames[frames.len() / 2..]).unwrap();
     crash_point("received");
     block_on(import.finish()).unwrap();
-    block_on(store.idle());
+    block_on(store.wait_idle());
     crash_point("installed");
     let found: Vec<u64> = crashes
         .iter()
@@ -156,10 +156,10 @@ fn a_crash_during_an_import_leaves_one_intact_checkpoint() {
                 all == if is_local {
                     local.clone()
                 } else {
-                    model(2, 3000)
+                    generate_model(2, 3000)
                 }
             );
-            assert_eq!(newest.received, !is_local);
+            assert_eq!(newest.is_ahead_of_log, !is_local);
             newest.origin.index
         })
         .collect();
@@ -174,7 +174,7 @@ fn imports_and_local_checkpoints_exclude_each_other() {
     let local = store.start(meta.origin.clone()).unwrap();
     assert!(store.import(meta.origin.clone()).is_err());
     drop(local);
-    let mut import = import(&store, &meta);
+    let mut import = start_import(&store, &meta);
     assert!(store.start(meta.origin.clone()).is_err());
     receive_all(&mut import, &frames).unwrap();
     assert!(
@@ -182,19 +182,19 @@ fn imports_and_local_checkpoints_exclude_each_other() {
         "busy until published or dropped"
     );
     drop(import);
-    block_on(store.idle());
+    block_on(store.wait_idle());
     assert!(store.newest().is_none());
-    write(&store, 5, &model(1, 10), 1);
+    write_checkpoint(&store, 5, &generate_model(1, 10), 1);
 }
 
 /// Installs one shard's chunks until the reader reports completion or failure.
-fn load_shard(reader: &SnapshotReader, shard: usize, keyspace: &mut Keyspace) -> SnapshotPart {
+fn load_shard(reader: &SnapshotReader, shard: usize, keyspace: &mut Keyspace) -> SnapshotPoll {
     loop {
-        match reader.take(shard) {
-            SnapshotPart::Chunk(chunk) => {
+        match reader.poll_chunk(shard) {
+            SnapshotPoll::Chunk(chunk) => {
                 keyspace.install_chunk(&chunk).unwrap();
             }
-            SnapshotPart::Pending => block_on(reader.ready(shard)),
+            SnapshotPoll::Pending => block_on(reader.ready(shard)),
             end => return end,
         }
     }
@@ -204,7 +204,7 @@ fn load_shard(reader: &SnapshotReader, shard: usize, keyspace: &mut Keyspace) ->
 fn snapshot_reader_completes_only_when_all_shards_have_loaded() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
-    let meta = write(&store, 5, &model(1, 3000), 2);
+    let meta = write_checkpoint(&store, 5, &generate_model(1, 3000), 2);
     let mut first = None;
     for shards in [1, 4] {
         let reader = Arc::new(store.snapshot_reader(shards).unwrap());
@@ -219,7 +219,7 @@ fn snapshot_reader_completes_only_when_all_shards_have_loaded() {
                 scope.spawn(move || {
                     assert!(matches!(
                         load_shard(&reader, shard, keyspace),
-                        SnapshotPart::Complete
+                        SnapshotPoll::Complete
                     ));
                     assert!(
                         done.load(Ordering::SeqCst),
@@ -230,21 +230,21 @@ fn snapshot_reader_completes_only_when_all_shards_have_loaded() {
             std::thread::sleep(std::time::Duration::from_millis(100));
             block_on(reader.ready(shards - 1));
             assert!(matches!(
-                reader.take(shards - 1),
-                SnapshotPart::Chunk(chunk) if last.install_chunk(&chunk).is_ok()
+                reader.poll_chunk(shards - 1),
+                SnapshotPoll::Chunk(chunk) if last.install_chunk(&chunk).is_ok()
             ));
             done.store(true, Ordering::SeqCst);
             assert!(matches!(
                 load_shard(&reader, shards - 1, last),
-                SnapshotPart::Complete
+                SnapshotPoll::Complete
             ));
         });
-        block_on(reader.completed()).unwrap();
+        block_on(reader.wait_complete()).unwrap();
         let mut sum = Digest::default();
         for keyspace in &keyspaces {
             sum += keyspace.digest();
         }
-        assert_eq!(sum.entries(), meta.entries);
+        assert_eq!(sum.entry_count(), meta.entry_count);
         assert_eq!(*first.get_or_insert(sum), sum, "{shards} shards");
     }
 }
@@ -254,15 +254,15 @@ fn a_snapshot_reader_failure_reaches_every_shard() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
     assert!(store.snapshot_reader(1).is_err(), "no checkpoint yet");
-    write(&store, 5, &model(1, 3000), 2);
+    write_checkpoint(&store, 5, &generate_model(1, 3000), 2);
     let reader = store.snapshot_reader(2).unwrap();
     let mut keyspace = Keyspace::new(1);
     reader.fail("shard 1 cannot".into());
-    let SnapshotPart::Failed(reason) = load_shard(&reader, 0, &mut keyspace) else {
+    let SnapshotPoll::Failed(reason) = load_shard(&reader, 0, &mut keyspace) else {
         panic!("expected a failure");
     };
     assert_eq!(reason, "shard 1 cannot");
-    assert!(block_on(reader.completed()).is_err());
+    assert!(block_on(reader.wait_complete()).is_err());
     // Dropping an unconsumed reader stops its thread, so the store can be dropped.
     let unread = store.snapshot_reader(1).unwrap();
     block_on(unread.ready(0));

@@ -6,20 +6,20 @@ use crate::rt::test_rng::TestRng;
 
 use super::row::{META_SLOT, REMOVED_SLOT};
 use super::tests::{
-    Model, Previous, check_crash_points, expect_corrupt, feed, images, load, model, row_of,
-    start_checkpoint, tamper, write,
+    Model, PreviousCheckpoint, check_crash_points, expect_corrupt, find_row, generate_model,
+    layer_keyspace_names, load, start_checkpoint, tamper, write_checkpoint, write_model,
 };
 use super::*;
 
 const ALL_DATABASES: u16 = u16::MAX >> (16 - DATABASES);
 
 /// Changes, removes and adds a few keys, both small and multi-row ones.
-fn change(model: &mut Model, rng: &mut TestRng) {
+fn mutate_randomly(model: &mut Model, rng: &mut TestRng) {
     let values: Vec<_> = model.values().cloned().collect();
     let keys: Vec<_> = model.keys().cloned().collect();
     for number in 0..30 {
         let key = keys[rng.below(keys.len())].clone();
-        // The last ones are the large ones: they shrink, grow and vanish more often than others.
+        // The last keys have the large values. They are shrunk, grown and deleted more often than the others.
         let large = keys[keys.len() - 1 - rng.below(9)].clone();
         let value = values[rng.below(values.len())].clone();
         let large_value = values[values.len() - 1 - rng.below(9)].clone();
@@ -38,16 +38,16 @@ fn change(model: &mut Model, rng: &mut TestRng) {
 fn write_changes(
     store: &Store,
     index: u64,
-    (before, now): (&Model, &Model),
+    (before, current): (&Model, &Model),
     databases: u16,
     shards: usize,
 ) -> CheckpointMeta {
     let writer = start_checkpoint(store, index);
-    let before = writer.sink().since().map(|_| Previous {
+    let before = writer.sink().previous_index().map(|_| PreviousCheckpoint {
         model: before,
         databases,
     });
-    feed(&writer, now, before, shards);
+    write_model(&writer, current, before, shards);
     block_on(writer.finish()).unwrap()
 }
 
@@ -56,24 +56,24 @@ fn incremental_checkpoints_match_the_model() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = Store::open(dir.path()).unwrap();
     let mut rng = TestRng(7);
-    let mut now = model(1, 3000);
-    let mut newest = write(&store, 1, &now, 3);
+    let mut current = generate_model(1, 3000);
+    let mut newest = write_checkpoint(&store, 1, &current, 3);
     let (mut layers, mut bases) = (0, 0);
     for index in 2..30 {
-        let before = now.clone();
-        change(&mut now, &mut rng);
+        let before = current.clone();
+        mutate_randomly(&mut current, &mut rng);
         if rng.below(4) == 0 {
             // An aborted checkpoint must leave no trace.
             let writer = start_checkpoint(&store, index);
-            feed(&writer, &model(index, 100), None, 2);
+            write_model(&writer, &generate_model(index, 100), None, 2);
             drop(writer);
-            block_on(store.idle());
+            block_on(store.wait_idle());
         }
         // Sometimes a database is flushed, or its changes are not tracked.
         let databases = match rng.below(4) {
             0 => {
-                now.retain(|(db, _), _| *db != 1);
-                now.insert(
+                current.retain(|(db, _), _| *db != 1);
+                current.insert(
                     (1, b"new".to_vec()),
                     before.values().next().unwrap().clone(),
                 );
@@ -82,14 +82,14 @@ fn incremental_checkpoints_match_the_model() {
             _ => ALL_DATABASES,
         };
         let shards = 1 + rng.below(4);
-        let meta = write_changes(&store, index, (&before, &now), databases, shards);
-        match newest.allows_layer() {
+        let meta = write_changes(&store, index, (&before, &current), databases, shards);
+        match newest.allows_incremental() {
             true => layers += 1,
             false => bases += 1,
         }
         assert_eq!(
             meta.layers.len(),
-            if newest.allows_layer() {
+            if newest.allows_incremental() {
                 newest.layers.len() + 1
             } else {
                 1
@@ -101,12 +101,12 @@ fn incremental_checkpoints_match_the_model() {
             store = Store::open(dir.path()).unwrap();
         }
         let (loaded, all) = load(&store, 1 + rng.below(5)).unwrap().unwrap();
-        assert!(all == now, "checkpoint {index}");
+        assert!(all == current, "checkpoint {index}");
         assert_eq!(loaded, newest);
     }
     assert!(layers > 5 && bases > 1, "{layers} layers, {bases} bases");
     drop(store);
-    assert_eq!(images(dir.path()).len(), newest.layers.len());
+    assert_eq!(layer_keyspace_names(dir.path()).len(), newest.layers.len());
 }
 
 /// A few changed keys cost a few rows, and the number of layers is bounded.
@@ -114,21 +114,25 @@ fn incremental_checkpoints_match_the_model() {
 fn layer_size_is_proportional_to_the_changes() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
-    let mut now = model(1, 3000);
-    let base = write(&store, 1, &now, 1);
+    let mut current = generate_model(1, 3000);
+    let base = write_checkpoint(&store, 1, &current, 1);
     for number in 0..CHECKPOINT_LAYERS_MAX as u64 + 1 {
-        let before = now.clone();
-        let value = now[&(1, b"key:1".to_vec())].clone();
-        now.insert((0, format!("key:{number}").into_bytes()), value);
-        let meta = write_changes(&store, 2 + number, (&before, &now), ALL_DATABASES, 1);
+        let before = current.clone();
+        let value = current[&(1, b"key:1".to_vec())].clone();
+        current.insert((0, format!("key:{number}").into_bytes()), value);
+        let meta = write_changes(&store, 2 + number, (&before, &current), ALL_DATABASES, 1);
         let layer = meta.layers.last().unwrap();
         if number < CHECKPOINT_LAYERS_MAX as u64 {
-            assert!(layer.bytes < base.bytes() / 1000, "{} bytes", layer.bytes);
+            assert!(
+                layer.bytes < base.total_bytes() / 1000,
+                "{} bytes",
+                layer.bytes
+            );
         } else {
             assert_eq!(meta.layers.len(), 1);
         }
     }
-    assert!(load(&store, 2).unwrap().unwrap().1 == now);
+    assert!(load(&store, 2).unwrap().unwrap().1 == current);
 }
 
 #[test]
@@ -136,20 +140,20 @@ fn a_crash_never_mixes_two_checkpoints() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
     let mut rng = TestRng(3);
-    let mut now = model(1, 1000);
-    write(&store, 1, &now, 2);
+    let mut current = generate_model(1, 1000);
+    write_checkpoint(&store, 1, &current, 2);
     // Two layers, then a base that replaces everything.
     for (index, is_full) in [(2, false), (3, false), (4, true)] {
-        let before = now.clone();
-        change(&mut now, &mut rng);
+        let before = current.clone();
+        mutate_randomly(&mut current, &mut rng);
         let writer = start_checkpoint(&store, index);
-        let previous = Previous {
+        let previous = PreviousCheckpoint {
             model: &before,
             databases: ALL_DATABASES,
         };
-        assert!(writer.sink().since().is_some());
-        feed(&writer, &now, Some(previous).filter(|_| !is_full), 2);
-        check_crash_points((dir.path(), &store), writer, (&before, &now));
+        assert!(writer.sink().previous_index().is_some());
+        write_model(&writer, &current, Some(previous).filter(|_| !is_full), 2);
+        check_crash_points((dir.path(), &store), writer, (&before, &current));
         let layers = store.newest().unwrap().layers.len() as u64;
         assert_eq!(layers, if is_full { 1 } else { index });
     }
@@ -160,16 +164,16 @@ fn a_missing_row_in_any_layer_is_detected() {
     let original = tempfile::tempdir().unwrap();
     {
         let store = Store::open(original.path()).unwrap();
-        let before = model(1, 300);
-        write(&store, 1, &before, 1);
-        let mut now = before.clone();
-        now.remove(&(0, b"key:8".to_vec()));
-        now.insert(
+        let before = generate_model(1, 300);
+        write_checkpoint(&store, 1, &before, 1);
+        let mut current = before.clone();
+        current.remove(&(0, b"key:8".to_vec()));
+        current.insert(
             (0, b"key:10".to_vec()),
             before[&(1, b"key:11".to_vec())].clone(),
         );
-        write_changes(&store, 2, (&before, &now), ALL_DATABASES, 1);
-        assert!(load(&store, 2).unwrap().unwrap().1 == now);
+        write_changes(&store, 2, (&before, &current), ALL_DATABASES, 1);
+        assert!(load(&store, 2).unwrap().unwrap().1 == current);
     }
     let is_removed = |row: &[u8]| row.starts_with(&REMOVED_SLOT.to_be_bytes());
     for (image, key, removal) in [
@@ -179,9 +183,9 @@ fn a_missing_row_in_any_layer_is_detected() {
         ("image-2", b"key:8", true),
     ] {
         let dir = tempfile::tempdir().unwrap();
-        super::tests::copy(original.path(), dir.path());
+        super::tests::copy_dir(original.path(), dir.path());
         tamper(dir.path(), image, |rows| {
-            let (row, _) = row_of(rows, key);
+            let (row, _) = find_row(rows, key);
             assert_eq!(is_removed(&row), removal);
             rows.remove(row).unwrap();
         });

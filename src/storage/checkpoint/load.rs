@@ -12,8 +12,8 @@ use crate::data::value::chunk::{Record, start_chunk};
 use crate::storage::lsm;
 
 use super::database::CheckpointDb;
-use super::merge::{Merge, MinLayers, RowError, RowErrorKind};
-use super::meta::{CheckpointMeta, image_name};
+use super::merge::{LayerMerge, OldestLiveLayers, RowError, RowErrorKind};
+use super::meta::{CheckpointMeta, keyspace_name};
 use super::row::{LayerChecksum, META_SLOT, RowReader};
 use super::store::Store;
 
@@ -22,29 +22,29 @@ const PROGRESS_ENTRIES: u64 = 65_536;
 
 /// Whether a shard gets its entries before or after the metadata records, which hold each database's entry count.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Order {
+enum LoadOrder {
     EntriesFirst,
     CountsFirst,
 }
 
 /// State shared by the threads of a load.
-struct Load<'l> {
+struct Loader<'l> {
     checkpoint_db: &'l CheckpointDb,
     meta: &'l CheckpointMeta,
-    /// One per layer.
-    images: &'l [Keyspace],
-    min_layers: MinLayers,
-    shards: usize,
-    order: Order,
+    /// The fjall keyspace of each layer.
+    keyspaces: &'l [Keyspace],
+    oldest_live: OldestLiveLayers,
+    shard_count: usize,
+    order: LoadOrder,
     next_shard: AtomicUsize,
-    entries: AtomicU64,
+    loaded_entries: AtomicU64,
     /// Set when a thread fails, so that the others stop.
     failed: AtomicBool,
     progress: &'l (dyn Fn(u64, u64) + Sync),
 }
 
 impl Store {
-    /// Loads the newest checkpoint for a node with `shards` shards. Returns `None` if there is none.
+    /// Loads the newest checkpoint for a node with `shard_count` shards. Returns `None` if there is none.
     ///
     /// `sink(shard)` creates the consumer of that shard's chunks. Each entry is delivered once, after the metadata
     /// records. Consumers run on the loader threads and may block to apply back-pressure. Any of these threads may call
@@ -62,11 +62,11 @@ impl Store {
     where
         S: FnMut(Vec<u8>) -> Result<(), Fatal>,
     {
-        let Some((meta, images)) = self.checkpoint_db().images()? else {
+        let Some((meta, keyspaces)) = self.checkpoint_db().reopen_and_pin()? else {
             return Ok(None);
         };
-        let to = (shards, Order::CountsFirst);
-        read_in_order(self.checkpoint_db(), &meta, &images, to, sink, progress)?;
+        let to = (shards, LoadOrder::CountsFirst);
+        read_in_order(self.checkpoint_db(), &meta, &keyspaces, to, sink, progress)?;
         Ok(Some(meta))
     }
 }
@@ -75,7 +75,7 @@ impl Store {
 pub(super) fn read<S>(
     checkpoint_db: &CheckpointDb,
     meta: &CheckpointMeta,
-    images: &[Keyspace],
+    keyspaces: &[Keyspace],
     shards: usize,
     sink: impl Fn(usize) -> S + Sync,
     progress: impl Fn(u64, u64) + Sync,
@@ -86,8 +86,8 @@ where
     read_in_order(
         checkpoint_db,
         meta,
-        images,
-        (shards, Order::EntriesFirst),
+        keyspaces,
+        (shards, LoadOrder::EntriesFirst),
         sink,
         progress,
     )
@@ -96,31 +96,35 @@ where
 fn read_in_order<S>(
     checkpoint_db: &CheckpointDb,
     meta: &CheckpointMeta,
-    images: &[Keyspace],
-    (shards, order): (usize, Order),
+    keyspaces: &[Keyspace],
+    (shard_count, order): (usize, LoadOrder),
     sink: impl Fn(usize) -> S + Sync,
     progress: impl Fn(u64, u64) + Sync,
 ) -> Result<(), Fatal>
 where
     S: FnMut(Vec<u8>) -> Result<(), Fatal>,
 {
-    let load = Load {
+    let load = Loader {
         checkpoint_db,
         meta,
-        images,
-        min_layers: MinLayers::new(&meta.layers),
-        shards,
+        keyspaces,
+        oldest_live: OldestLiveLayers::new(&meta.layers),
+        shard_count,
         order,
         next_shard: AtomicUsize::new(0),
-        entries: AtomicU64::new(0),
+        loaded_entries: AtomicU64::new(0),
         failed: AtomicBool::new(false),
         progress: &progress,
     };
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let results: Vec<Result<Vec<LayerChecksum>, Fatal>> = std::thread::scope(|scope| {
         let (load, sink) = (&load, &sink);
-        let handles: Vec<_> = (0..threads.min(shards))
-            .map(|_| scope.spawn(move || lsm::guarded(checkpoint_db.dir(), || load.run(sink))))
+        let handles: Vec<_> = (0..threads.min(shard_count))
+            .map(|_| {
+                scope.spawn(move || {
+                    lsm::catch_corruption_panic(checkpoint_db.dir(), || load.run(sink))
+                })
+            })
             .collect();
         let joined = handles.into_iter().map(|handle| handle.join());
         joined
@@ -133,18 +137,18 @@ where
     });
     let mut checksums = vec![LayerChecksum::default(); meta.layers.len()];
     for result in results {
-        add(&mut checksums, &result?);
+        add_checksums(&mut checksums, &result?);
     }
     load.verify(&checksums)
 }
 
-fn add(checksums: &mut [LayerChecksum], others: &[LayerChecksum]) {
+fn add_checksums(checksums: &mut [LayerChecksum], others: &[LayerChecksum]) {
     for (checksum, other) in checksums.iter_mut().zip(others) {
         *checksum += *other;
     }
 }
 
-impl Load<'_> {
+impl Loader<'_> {
     /// Loads shards on this thread until none is left. Returns the checksum of the rows read, per layer.
     fn run<S>(&self, sink: &(impl Fn(usize) -> S + Sync)) -> Result<Vec<LayerChecksum>, Fatal>
     where
@@ -153,14 +157,14 @@ impl Load<'_> {
         let mut checksums = vec![LayerChecksum::default(); self.meta.layers.len()];
         loop {
             let shard = self.next_shard.fetch_add(1, Ordering::Relaxed);
-            if shard >= self.shards || self.failed.load(Ordering::Relaxed) {
+            if shard >= self.shard_count || self.failed.load(Ordering::Relaxed) {
                 return Ok(checksums);
             }
             let result = self.load_shard(shard, sink(shard));
             if result.is_err() {
                 self.failed.store(true, Ordering::Relaxed);
             }
-            add(&mut checksums, &result?);
+            add_checksums(&mut checksums, &result?);
         }
     }
 
@@ -172,16 +176,16 @@ impl Load<'_> {
         let layers = &self.meta.layers;
         let mut checksums = vec![LayerChecksum::default(); layers.len()];
         let mut chunk = Vec::new();
-        let mut ranges: Vec<_> = slots_of(shard, self.shards).collect();
+        let mut ranges: Vec<_> = slots_of(shard, self.shard_count).collect();
         ranges.push(META_SLOT..META_SLOT + 1);
-        if self.order == Order::CountsFirst {
+        if self.order == LoadOrder::CountsFirst {
             ranges.rotate_right(1);
         }
         for slots in ranges {
             let is_meta = slots.start == META_SLOT;
             let fault = |fault| self.to_fatal(fault);
             let mut rows =
-                Merge::new(layers, self.images, &self.min_layers, slots).map_err(fault)?;
+                LayerMerge::new(layers, self.keyspaces, &self.oldest_live, slots).map_err(fault)?;
             let (mut reader, mut last) = (RowReader::default(), None);
             while let Some(row) = rows.next().map_err(fault)? {
                 // Every layer has all metadata records, so only the newest layer's apply.
@@ -192,7 +196,7 @@ impl Load<'_> {
                 let read = reader.read(&row.key, &row.value, |record, bytes| {
                     let is_stale =
                         matches!(&record, Record::Entry(entry) if rows.supersedes(&row, entry.key));
-                    if !is_stale && self.wants(shard, &record) {
+                    if !is_stale && self.count_and_filter(shard, &record) {
                         chunk.extend_from_slice(bytes);
                     }
                 });
@@ -210,7 +214,7 @@ impl Load<'_> {
             }
             // Every shard reads the metadata rows; count them only once.
             if !is_meta || shard == 0 {
-                add(&mut checksums, &rows.checksums);
+                add_checksums(&mut checksums, &rows.checksums);
             }
         }
         if !chunk.is_empty() {
@@ -220,18 +224,18 @@ impl Load<'_> {
     }
 
     /// Updates the progress, and returns whether the shard needs this record.
-    fn wants(&self, shard: usize, record: &Record<'_>) -> bool {
+    fn count_and_filter(&self, shard: usize, record: &Record<'_>) -> bool {
         match record {
             Record::Entry(_) => {
-                let entries = self.entries.fetch_add(1, Ordering::Relaxed) + 1;
-                if entries.is_multiple_of(PROGRESS_ENTRIES) || entries == self.meta.entries {
-                    (self.progress)(entries, self.meta.entries);
+                let entries = self.loaded_entries.fetch_add(1, Ordering::Relaxed) + 1;
+                if entries.is_multiple_of(PROGRESS_ENTRIES) || entries == self.meta.entry_count {
+                    (self.progress)(entries, self.meta.entry_count);
                 }
                 true
             }
             Record::Tombstones(tombs) => tombs
                 .iter()
-                .any(|(slot, _)| shard_of(slot, self.shards) == shard),
+                .any(|(slot, _)| shard_of(slot, self.shard_count) == shard),
             _ => true,
         }
     }
@@ -242,7 +246,7 @@ impl Load<'_> {
             if layer.checksum != *found {
                 let what = format!(
                     "checkpoint {}: found {} rows with checksum {:016x}, expected {} with {:016x}",
-                    layer.image_name(),
+                    layer.keyspace_name(),
                     found.rows,
                     found.sum,
                     layer.checksum.rows,
@@ -251,11 +255,14 @@ impl Load<'_> {
                 return Err(Fatal::Corrupt { what });
             }
         }
-        let (found, written) = (self.entries.load(Ordering::Relaxed), self.meta.entries);
+        let (found, written) = (
+            self.loaded_entries.load(Ordering::Relaxed),
+            self.meta.entry_count,
+        );
         if found != written {
             let what = format!(
                 "checkpoint {}: found {found} entries, expected {written}",
-                image_name(self.meta.generation)
+                keyspace_name(self.meta.generation)
             );
             return Err(Fatal::Corrupt { what });
         }
@@ -266,7 +273,7 @@ impl Load<'_> {
         Fatal::Corrupt {
             what: format!(
                 "checkpoint {}: row {}: {}",
-                self.meta.layers[layer].image_name(),
+                self.meta.layers[layer].keyspace_name(),
                 format_row_key(row),
                 reason.0
             ),
@@ -280,11 +287,11 @@ impl Load<'_> {
             }
             RowErrorKind::Unreadable(error) => error,
         };
-        match self.checkpoint_db.fatal(error) {
+        match self.checkpoint_db.to_fatal(error) {
             Fatal::Corrupt { what } => Fatal::Corrupt {
                 what: format!(
                     "{what} ({}, after row {})",
-                    self.meta.layers[fault.layer].image_name(),
+                    self.meta.layers[fault.layer].keyspace_name(),
                     format_row_key(&fault.row)
                 ),
             },

@@ -8,41 +8,43 @@ use std::ops::{Bound, Range};
 use fjall::{Keyspace, UserKey, UserValue};
 
 use crate::base::disk;
-use crate::base::error::system_error;
+use crate::base::error::find_os_error;
 use crate::base::limits::DATABASES;
 use crate::base::slot::SLOTS;
 use crate::data::value::ImageError;
-use crate::storage::lsm::io_error;
+use crate::storage::lsm::to_io_error;
 
 use super::meta::Layer;
 use super::row::{
-    GROUP_BYTES, LayerChecksum, META_SLOT, REMOVED_PREFIX_BYTES, REMOVED_SLOT, check, entry_name,
-    is_pack,
+    LayerChecksum, META_SLOT, REMOVED_PREFIX_BYTES, REMOVED_SLOT, SLOT_DB_PREFIX_BYTES, entry_name,
+    is_pack, verify_row,
 };
 
 /// The oldest layer that still applies, per slot and database.
-pub(super) struct MinLayers(Vec<[u8; DATABASES]>);
+pub(super) struct OldestLiveLayers(Vec<[u8; DATABASES]>);
 
-impl MinLayers {
+impl OldestLiveLayers {
     /// O(slots × databases × layers).
-    pub fn new(layers: &[Layer]) -> MinLayers {
-        let mut min_layers = vec![[0; DATABASES]; SLOTS];
+    pub fn new(layers: &[Layer]) -> OldestLiveLayers {
+        let mut oldest_live = vec![[0; DATABASES]; SLOTS];
         for (number, layer) in (0u8..).zip(layers).skip(1) {
             let mut inherited = vec![0u16; SLOTS];
-            for range in &layer.inherited {
+            for range in &layer.inherited_ranges {
                 let slots = range.slot_first as usize..(range.slot_end as usize).min(SLOTS);
                 let slots = inherited.get_mut(slots).unwrap_or_default();
-                slots.iter_mut().for_each(|slot| *slot |= range.databases);
+                slots
+                    .iter_mut()
+                    .for_each(|slot| *slot |= range.database_mask);
             }
-            for (min_layers, inherited) in min_layers.iter_mut().zip(inherited) {
-                for (db, min_layer) in min_layers.iter_mut().enumerate() {
+            for (oldest_live, inherited) in oldest_live.iter_mut().zip(inherited) {
+                for (db, min_layer) in oldest_live.iter_mut().enumerate() {
                     if inherited >> db & 1 == 0 {
                         *min_layer = number;
                     }
                 }
             }
         }
-        MinLayers(min_layers)
+        OldestLiveLayers(oldest_live)
     }
 
     /// Whether `layer` still applies to the slot and database of this row key.
@@ -78,7 +80,7 @@ pub(super) enum RowErrorKind {
 }
 
 /// One sorted stream of rows.
-struct Source {
+struct RowCursor {
     rows: fjall::Iter,
     /// The keyspace and key range that `rows` iterates over.
     range: Box<(Keyspace, Range<UserKey>)>,
@@ -90,38 +92,39 @@ struct Source {
     layer: usize,
 }
 
-/// The rows of a range of slots.
-pub(super) struct Merge<'l> {
-    min_layers: &'l MinLayers,
-    /// The source with the lowest key is on top; ties go to the newest layer.
-    sources: BinaryHeap<Source>,
-    last: Option<(UserKey, usize)>,
-    /// The keys that layers set or remove in the last row's slot and database. Packs come after them.
-    superseded: HashSet<Box<[u8]>, foldhash::fast::RandomState>,
+/// A merging iterator over all layers' rows in a range of slots.
+pub(super) struct LayerMerge<'l> {
+    oldest_live: &'l OldestLiveLayers,
+    /// The cursor with the lowest key is on top; ties go to the newest layer.
+    cursors: BinaryHeap<RowCursor>,
+    last_row: Option<(UserKey, usize)>,
+    /// The keys that incremental layers set or remove in the last row's slot and database. Pack rows, which hold many
+    /// entries, sort after these keys' rows and are filtered against this set.
+    superseded_keys: HashSet<Box<[u8]>, foldhash::fast::RandomState>,
     /// The checksum of all rows read, per layer.
     pub checksums: Vec<LayerChecksum>,
 }
 
-impl<'l> Merge<'l> {
-    /// Starts reading `slots` from all layers. `images` has one keyspace per layer.
+impl<'l> LayerMerge<'l> {
+    /// Starts reading `slots` from all layers. `keyspaces` has one fjall keyspace per layer.
     pub fn new(
         layers: &[Layer],
-        images: &[Keyspace],
-        min_layers: &'l MinLayers,
+        keyspaces: &[Keyspace],
+        oldest_live: &'l OldestLiveLayers,
         slots: Range<u16>,
     ) -> Result<Self, RowError> {
-        let mut merge = Merge {
-            min_layers,
-            sources: BinaryHeap::new(),
-            last: None,
-            superseded: HashSet::default(),
+        let mut merge = LayerMerge {
+            oldest_live,
+            cursors: BinaryHeap::new(),
+            last_row: None,
+            superseded_keys: HashSet::default(),
             checksums: vec![LayerChecksum::default(); layers.len()],
         };
         let [first, end] = [slots.start, slots.end].map(u16::to_be_bytes);
-        for (number, (layer, image)) in layers.iter().zip(images).enumerate() {
-            merge.add(number, 0, image, first.into()..end.into())?;
+        for (number, (layer, keyspace)) in layers.iter().zip(keyspaces).enumerate() {
+            merge.add_cursor(number, 0, keyspace, first.into()..end.into())?;
             let runs = if slots.start < META_SLOT {
-                layer.removed_runs
+                layer.removal_run_count
             } else {
                 0
             };
@@ -130,77 +133,78 @@ impl<'l> Merge<'l> {
                 let [run_high, run_low] = run.to_be_bytes();
                 let row_key = |slot: [u8; 2]| [high, low, run_high, run_low, slot[0], slot[1]];
                 let keys = row_key(first).into()..row_key(end).into();
-                merge.add(number, REMOVED_PREFIX_BYTES, image, keys)?;
+                merge.add_cursor(number, REMOVED_PREFIX_BYTES, keyspace, keys)?;
             }
         }
         Ok(merge)
     }
 
-    fn add(
+    fn add_cursor(
         &mut self,
         layer: usize,
         prefix_bytes: usize,
-        image: &Keyspace,
+        keyspace: &Keyspace,
         keys: Range<UserKey>,
     ) -> Result<(), RowError> {
-        let mut source = Source {
-            rows: image.range(keys.clone()),
-            range: Box::new((image.clone(), keys)),
+        let mut cursor = RowCursor {
+            rows: keyspace.range(keys.clone()),
+            range: Box::new((keyspace.clone(), keys)),
             key: UserKey::new(&[]),
             value: UserValue::new(&[]),
             prefix_bytes,
             layer,
         };
-        if let Some((key, value)) = source.read(&mut self.checksums[layer])? {
-            (source.key, source.value) = (key, value);
-            self.sources.push(source);
+        if let Some((key, value)) = cursor.read(&mut self.checksums[layer])? {
+            (cursor.key, cursor.value) = (key, value);
+            self.cursors.push(cursor);
         }
         Ok(())
     }
 
     /// Returns the next live row, or `None` at the end.
     pub fn next(&mut self) -> Result<Option<Row>, RowError> {
-        while let Some(mut source) = self.sources.peek_mut() {
-            let (layer, prefix_bytes) = (source.layer, source.prefix_bytes);
-            let (key, value) = match source.read(&mut self.checksums[layer])? {
+        while let Some(mut cursor) = self.cursors.peek_mut() {
+            let (layer, prefix_bytes) = (cursor.layer, cursor.prefix_bytes);
+            let (key, value) = match cursor.read(&mut self.checksums[layer])? {
                 Some((key, value)) => (
-                    std::mem::replace(&mut source.key, key),
-                    std::mem::replace(&mut source.value, value),
+                    std::mem::replace(&mut cursor.key, key),
+                    std::mem::replace(&mut cursor.value, value),
                 ),
                 None => {
-                    let ended = PeekMut::pop(source);
+                    let ended = PeekMut::pop(cursor);
                     (ended.key, ended.value)
                 }
             };
             let merged = &key[prefix_bytes..];
-            let last = self.last.as_ref();
+            let last = self.last_row.as_ref();
             if last.is_some_and(|(key, prefix_bytes)| key[*prefix_bytes..] == *merged) {
                 continue;
             }
-            let group =
-                last.and_then(|(key, prefix_bytes)| key[*prefix_bytes..].get(..GROUP_BYTES));
-            if !self.superseded.is_empty() && group != merged.get(..GROUP_BYTES) {
-                self.superseded = HashSet::default();
+            let group = last
+                .and_then(|(key, prefix_bytes)| key[*prefix_bytes..].get(..SLOT_DB_PREFIX_BYTES));
+            if !self.superseded_keys.is_empty() && group != merged.get(..SLOT_DB_PREFIX_BYTES) {
+                self.superseded_keys = HashSet::default();
             }
             if layer > 0 {
-                self.superseded.extend(entry_name(merged).map(Box::from));
+                self.superseded_keys
+                    .extend(entry_name(merged).map(Box::from));
             }
-            self.last = Some((key.clone(), prefix_bytes));
-            if prefix_bytes == 0 && self.min_layers.applies(layer, merged) {
+            self.last_row = Some((key.clone(), prefix_bytes));
+            if prefix_bytes == 0 && self.oldest_live.applies(layer, merged) {
                 return Ok(Some(Row { key, value, layer }));
             }
         }
         Ok(None)
     }
 
-    /// Whether a layer has set or removed `key`, an entry of the `row` returned last.
+    /// Whether an incremental layer has set or removed `key`, which is an entry in `row`, the row returned last.
     #[inline]
     pub fn supersedes(&self, row: &Row, key: &[u8]) -> bool {
-        !self.superseded.is_empty() && is_pack(&row.key) && self.superseded.contains(key)
+        !self.superseded_keys.is_empty() && is_pack(&row.key) && self.superseded_keys.contains(key)
     }
 }
 
-impl Source {
+impl RowCursor {
     /// Reads and verifies the row after `key`.
     fn read(
         &mut self,
@@ -220,23 +224,23 @@ impl Source {
         };
         let (key, value) =
             row.map_err(|error| fault(&self.key, RowErrorKind::Unreadable(error)))?;
-        *checksum +=
-            check(&key, &value).map_err(|reason| fault(&key, RowErrorKind::Corrupt(reason)))?;
+        *checksum += verify_row(&key, &value)
+            .map_err(|reason| fault(&key, RowErrorKind::Corrupt(reason)))?;
         Ok(Some((key, value)))
     }
 
-    /// Reads the row after `key` with a new iterator, once the storage engine can open its table.
+    /// Reads the row after `key` with a new iterator, retrying until a file descriptor is free for the table file.
     #[cold]
     fn resume(&mut self) -> Option<fjall::Result<(UserKey, UserValue)>> {
-        let (image, keys) = &*self.range;
+        let (keyspace, keys) = &*self.range;
         let start = match self.key.is_empty() {
             true => Bound::Included(keys.start.clone()),
             false => Bound::Excluded(self.key.clone()),
         };
-        let row = disk::retry_open(image.path(), || {
-            self.rows = image.range((start.clone(), Bound::Excluded(keys.end.clone())));
+        let row = disk::retry_open(keyspace.path(), || {
+            self.rows = keyspace.range((start.clone(), Bound::Excluded(keys.end.clone())));
             match self.rows.next().map(fjall::Guard::into_inner) {
-                Some(Err(error)) if lacks_descriptors(&error) => Err(io_error(error)),
+                Some(Err(error)) if lacks_descriptors(&error) => Err(to_io_error(error)),
                 row => Ok(row),
             }
         });
@@ -253,10 +257,10 @@ impl Source {
 }
 
 fn lacks_descriptors(error: &fjall::Error) -> bool {
-    system_error(error).is_some_and(|error| disk::lacks_descriptors(&error))
+    find_os_error(error).is_some_and(|error| disk::lacks_descriptors(&error))
 }
 
-impl Ord for Source {
+impl Ord for RowCursor {
     fn cmp(&self, other: &Self) -> Ordering {
         let lower_key = || other.merged_key().cmp(self.merged_key());
         lower_key()
@@ -266,16 +270,16 @@ impl Ord for Source {
     }
 }
 
-impl PartialOrd for Source {
+impl PartialOrd for RowCursor {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Source {
+impl PartialEq for RowCursor {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other).is_eq()
     }
 }
 
-impl Eq for Source {}
+impl Eq for RowCursor {}

@@ -8,7 +8,7 @@
 //! | 8, 8, 8 | term, leader, index |
 //! | 8 | hash table seed |
 //! | 8 | entries |
-//! | 1 | 1 if the log may end before it, as when it was received from another node |
+//! | 1 | 1 if the log may end before the checkpoint, as when that was received from another node |
 //! | 4, .. | length of the membership, the membership |
 //! | 2 | number of layers, including the base |
 //! | .. | per layer, base first: generation, rows, sum of row checksums, bytes (8 each); runs of removed keys (2); number of inherited ranges (2); per range: database mask, first slot, exclusive end slot (2 each) |
@@ -29,10 +29,10 @@ const SCANS_PER_WRITE: u64 = 8;
 
 /// A checkpoint's log position, and the other node state at that position.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Origin {
+pub struct CheckpointOrigin {
     pub term: u64,
     pub leader: u64,
-    /// The last entry of the log that the image contains.
+    /// The index of the last log entry that the checkpoint includes.
     pub index: u64,
     /// The membership at that entry. Opaque here.
     pub membership: Vec<u8>,
@@ -43,13 +43,14 @@ pub struct Origin {
 /// A complete checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CheckpointMeta {
-    pub origin: Origin,
-    /// Higher than that of every complete checkpoint before it in this directory.
+    pub origin: CheckpointOrigin,
+    /// A counter that is higher than that of every earlier complete checkpoint in this directory.
     pub generation: u64,
     /// The number of entries, including expired ones not yet removed.
-    pub entries: u64,
-    /// This node's log may end before it: it came from another node, or was written while the log waited for space.
-    pub received: bool,
+    pub entry_count: u64,
+    /// Whether this node's log may end before the checkpoint, because the checkpoint came from another node or was
+    /// written while the log waited for disk space.
+    pub is_ahead_of_log: bool,
     /// The base, then the incremental layers, oldest first.
     pub(super) layers: Vec<Layer>,
 }
@@ -62,35 +63,35 @@ pub(super) struct Layer {
     /// The size of all rows, excluding storage engine overhead.
     pub bytes: u64,
     /// The number of sorted runs that hold removal rows.
-    pub removed_runs: u16,
+    pub removal_run_count: u16,
     /// The slots and databases in which older layers still apply. Empty for a base.
-    pub inherited: Vec<InheritedRange>,
+    pub inherited_ranges: Vec<InheritedRange>,
 }
 
 impl CheckpointMeta {
     /// The size of all rows, including superseded ones and excluding storage engine overhead.
-    pub fn bytes(&self) -> u64 {
+    pub fn total_bytes(&self) -> u64 {
         self.layers.iter().map(|layer| layer.bytes).sum()
     }
 
     /// The size of the newest layer.
-    pub fn written_bytes(&self) -> u64 {
+    pub fn newest_layer_bytes(&self) -> u64 {
         self.layers.last().map_or(0, |layer| layer.bytes)
     }
 
     /// Whether the next checkpoint may be a layer on this one.
-    pub(super) fn allows_layer(&self) -> bool {
+    pub(super) fn allows_incremental(&self) -> bool {
         let base_bytes = self.layers.first().map_or(0, |base| base.bytes);
-        let layer_bytes = self.bytes() - base_bytes;
+        let layer_bytes = self.total_bytes() - base_bytes;
         self.layers.len() <= CHECKPOINT_LAYERS_MAX
             && layer_bytes <= base_bytes / CHECKPOINT_LAYERS_DIVISOR
     }
 
     /// Estimates the next checkpoint's fixed cost, excluding future changes, in equivalent bytes written.
     pub fn next_cost_bytes(&self) -> u64 {
-        match self.allows_layer() {
-            true => self.bytes() / SCANS_PER_WRITE,
-            false => self.bytes(),
+        match self.allows_incremental() {
+            true => self.total_bytes() / SCANS_PER_WRITE,
+            false => self.total_bytes(),
         }
     }
 
@@ -103,25 +104,25 @@ impl CheckpointMeta {
             origin.leader,
             origin.index,
             origin.seed,
-            self.entries,
+            self.entry_count,
         ];
-        put_numbers(&mut bytes, numbers);
-        bytes.push(self.received as u8);
+        put_u64s(&mut bytes, numbers);
+        bytes.push(self.is_ahead_of_log as u8);
         bytes.extend_from_slice(&(origin.membership.len() as u32).to_le_bytes());
         bytes.extend_from_slice(&origin.membership);
-        put_shorts(&mut bytes, [self.layers.len() as u16]);
+        put_u16s(&mut bytes, [self.layers.len() as u16]);
         for layer in &self.layers {
             let LayerChecksum { rows, sum } = layer.checksum;
-            put_numbers(&mut bytes, [layer.generation, rows, sum, layer.bytes]);
-            put_shorts(
+            put_u64s(&mut bytes, [layer.generation, rows, sum, layer.bytes]);
+            put_u16s(
                 &mut bytes,
-                [layer.removed_runs, layer.inherited.len() as u16],
+                [layer.removal_run_count, layer.inherited_ranges.len() as u16],
             );
-            for inherited in &layer.inherited {
-                put_shorts(
+            for inherited in &layer.inherited_ranges {
+                put_u16s(
                     &mut bytes,
                     [
-                        inherited.databases,
+                        inherited.database_mask,
                         inherited.slot_first,
                         inherited.slot_end,
                     ],
@@ -144,22 +145,22 @@ impl CheckpointMeta {
             return Err(ImageError("written by another version of quorate"));
         }
         let generation = reader.u64()?;
-        let mut origin = Origin {
+        let mut origin = CheckpointOrigin {
             term: reader.u64()?,
             leader: reader.u64()?,
             index: reader.u64()?,
             seed: reader.u64()?,
             membership: Vec::new(),
         };
-        let entries = reader.u64()?;
-        let received = reader.byte()? == 1;
+        let entry_count = reader.u64()?;
+        let is_ahead_of_log = reader.byte()? == 1;
         origin.membership = reader.field()?.to_vec();
         let layers = reader.u16()?;
         Ok(CheckpointMeta {
             origin,
             generation,
-            entries,
-            received,
+            entry_count,
+            is_ahead_of_log,
             layers: (0..layers)
                 .map(|_| read_layer(&mut reader))
                 .collect::<Result<_, _>>()?,
@@ -168,21 +169,21 @@ impl CheckpointMeta {
 }
 
 impl Layer {
-    /// Name of the storage engine's keyspace that holds its rows.
-    pub fn image_name(&self) -> String {
-        image_name(self.generation)
+    /// The name of the fjall keyspace that holds this layer's rows.
+    pub fn keyspace_name(&self) -> String {
+        keyspace_name(self.generation)
     }
 }
 
-pub(super) fn image_name(generation: u64) -> String {
+pub(super) fn keyspace_name(generation: u64) -> String {
     format!("image-{generation}")
 }
 
-fn put_numbers<const N: usize>(bytes: &mut Vec<u8>, numbers: [u64; N]) {
+fn put_u64s<const N: usize>(bytes: &mut Vec<u8>, numbers: [u64; N]) {
     bytes.extend(numbers.iter().flat_map(|number| number.to_le_bytes()));
 }
 
-fn put_shorts<const N: usize>(bytes: &mut Vec<u8>, numbers: [u16; N]) {
+fn put_u16s<const N: usize>(bytes: &mut Vec<u8>, numbers: [u16; N]) {
     bytes.extend(numbers.iter().flat_map(|number| number.to_le_bytes()));
 }
 
@@ -193,10 +194,10 @@ fn read_layer(reader: &mut ImageReader<'_>) -> Result<Layer, ImageError> {
         sum: reader.u64()?,
     };
     let bytes = reader.u64()?;
-    let removed_runs = reader.u16()?;
+    let removal_run_count = reader.u16()?;
     let inherited = (0..reader.u16()?).map(|_| {
         Ok(InheritedRange {
-            databases: reader.u16()?,
+            database_mask: reader.u16()?,
             slot_first: reader.u16()?,
             slot_end: reader.u16()?,
         })
@@ -205,8 +206,8 @@ fn read_layer(reader: &mut ImageReader<'_>) -> Result<Layer, ImageError> {
         generation,
         checksum,
         bytes,
-        removed_runs,
-        inherited: inherited.collect::<Result<_, _>>()?,
+        removal_run_count,
+        inherited_ranges: inherited.collect::<Result<_, _>>()?,
     })
 }
 
@@ -215,20 +216,20 @@ mod tests {
     use super::*;
 
     fn sample() -> CheckpointMeta {
-        let layer = |generation, bytes, inherited| Layer {
+        let layer = |generation, bytes, inherited_ranges| Layer {
             generation,
             checksum: LayerChecksum { rows: 5, sum: 99 },
             bytes,
-            removed_runs: 2,
-            inherited,
+            removal_run_count: 2,
+            inherited_ranges,
         };
-        let inherited = InheritedRange {
-            databases: 3,
+        let inherited_ranges = InheritedRange {
+            database_mask: 3,
             slot_first: 0,
             slot_end: 99,
         };
         CheckpointMeta {
-            origin: Origin {
+            origin: CheckpointOrigin {
                 term: 3,
                 leader: 1,
                 index: 77,
@@ -236,11 +237,11 @@ mod tests {
                 seed: 9,
             },
             generation: 12,
-            entries: 7,
-            received: true,
+            entry_count: 7,
+            is_ahead_of_log: true,
             layers: vec![
                 layer(10, 4096, vec![]),
-                layer(12, 100, vec![inherited, inherited]),
+                layer(12, 100, vec![inherited_ranges, inherited_ranges]),
             ],
         }
     }
@@ -250,13 +251,16 @@ mod tests {
         let meta = sample();
         let bytes = meta.to_bytes();
         assert_eq!(CheckpointMeta::from_bytes(&bytes).unwrap(), meta);
-        for at in 0..bytes.len() {
+        for offset in 0..bytes.len() {
             let mut flipped = bytes.clone();
-            flipped[at] ^= 1;
-            assert!(CheckpointMeta::from_bytes(&flipped).is_err(), "byte {at}");
+            flipped[offset] ^= 1;
             assert!(
-                CheckpointMeta::from_bytes(&bytes[..at]).is_err(),
-                "cut {at}"
+                CheckpointMeta::from_bytes(&flipped).is_err(),
+                "byte {offset}"
+            );
+            assert!(
+                CheckpointMeta::from_bytes(&bytes[..offset]).is_err(),
+                "cut {offset}"
             );
         }
     }
@@ -265,15 +269,15 @@ mod tests {
     fn layer_count_and_size_are_bounded() {
         let mut meta = sample();
         let layer = meta.layers[1].clone();
-        assert!(meta.allows_layer());
+        assert!(meta.allows_incremental());
         assert_eq!(meta.next_cost_bytes(), 4196 / SCANS_PER_WRITE);
         meta.layers[1].bytes = 4096 / CHECKPOINT_LAYERS_DIVISOR + 1;
-        assert!(!meta.allows_layer(), "too many bytes");
-        assert_eq!(meta.next_cost_bytes(), meta.bytes());
+        assert!(!meta.allows_incremental(), "too many bytes");
+        assert_eq!(meta.next_cost_bytes(), meta.total_bytes());
         meta.layers[1].bytes = 0;
         meta.layers.resize(CHECKPOINT_LAYERS_MAX, layer.clone());
-        assert!(meta.allows_layer());
+        assert!(meta.allows_incremental());
         meta.layers.push(layer);
-        assert!(!meta.allows_layer(), "too many layers");
+        assert!(!meta.allows_incremental(), "too many layers");
     }
 }

@@ -1,6 +1,6 @@
 //! Rewrites a legacy checkpoint ([`crate::base::legacy`]) as the next generation.
 //!
-//! The legacy image stays until the manifest names the new one, so a crash only restarts the copy.
+//! The legacy keyspace is kept until the manifest references the new one, so a crash only restarts the copy.
 
 use std::path::Path;
 
@@ -12,36 +12,43 @@ use crate::base::limits::CHECKPOINT_READ_BYTES;
 use crate::data::value::Digest;
 use crate::data::value::chunk::{ChunkReader, Record, start_chunk};
 use crate::rt::failpoint;
-use crate::storage::lsm::fatal;
+use crate::storage::lsm::to_fatal;
 
-use super::database::{MANIFEST, NEWEST, advance_seqno, flush, image_options};
-use super::meta::{CheckpointMeta, Origin, image_name};
-use super::run_writer::{RunWriter, WrittenRuns};
+use super::database::{
+    MANIFEST_KEYSPACE, NEWEST_KEY, advance_seqno, flush, layer_keyspace_options,
+};
+use super::meta::{CheckpointMeta, CheckpointOrigin, keyspace_name};
+use super::run_writer::{LayerSummary, RunWriter};
 
-/// Does nothing unless the manifest is a legacy one. Leaves the legacy image for the next sweep. Blocks.
+/// Migrates the checkpoint if the manifest is a legacy one. The legacy keyspace is deleted later, as unreferenced.
+/// Blocks.
 pub(super) fn migrate(dir: &Path, database: &Database) -> Result<(), Fatal> {
-    if !database.keyspace_exists(MANIFEST) {
+    if !database.keyspace_exists(MANIFEST_KEYSPACE) {
         return Ok(());
     }
-    let failed = |error| fatal(dir, error);
-    let manifest = database.keyspace(MANIFEST, KeyspaceCreateOptions::default);
+    let failed = |error| to_fatal(dir, error);
+    let manifest = database.keyspace(MANIFEST_KEYSPACE, KeyspaceCreateOptions::default);
     let manifest = manifest.map_err(failed)?;
-    let row = manifest.get(NEWEST).map_err(failed)?;
-    let Some(old) = row.and_then(|row| Manifest::read(&row)) else {
+    let row = manifest.get(NEWEST_KEY).map_err(failed)?;
+    let Some(old) = row.and_then(|row| Manifest::decode(&row)) else {
         return Ok(());
     };
     tracing::info!("migrating the checkpoint of release 1d47c92");
     let generation = old.generation + 1;
-    let [source, target] = [old.generation, generation].map(image_name);
+    let [source, target] = [old.generation, generation].map(keyspace_name);
     if !database.keyspace_exists(&source) {
-        return Err(corrupt(dir, &format!("{source} is missing")));
+        return Err(corrupt_error(dir, &format!("{source} is missing")));
     }
-    let open = |name: &str| database.keyspace(name, image_options).map_err(failed);
-    advance_seqno(database).map_err(|error| unwritable(dir, error))?;
+    let open = |name: &str| {
+        database
+            .keyspace(name, layer_keyspace_options)
+            .map_err(failed)
+    };
+    advance_seqno(database).map_err(|error| write_error(dir, error))?;
     if database.keyspace_exists(&target) {
         database.delete_keyspace(open(&target)?).map_err(failed)?;
         failpoint("partial-image-removed");
-        advance_seqno(database).map_err(|error| unwritable(dir, error))?;
+        advance_seqno(database).map_err(|error| write_error(dir, error))?;
     }
     let image = open(&target)?;
     failpoint("image-created");
@@ -54,7 +61,7 @@ pub(super) fn migrate(dir: &Path, database: &Database) -> Result<(), Fatal> {
     )?;
     failpoint("image-written");
     let meta = CheckpointMeta {
-        origin: Origin {
+        origin: CheckpointOrigin {
             term: old.term,
             leader: old.leader,
             index: old.index,
@@ -62,13 +69,15 @@ pub(super) fn migrate(dir: &Path, database: &Database) -> Result<(), Fatal> {
             membership: old.membership,
         },
         generation,
-        entries: written.entries,
-        received: old.received,
+        entry_count: written.total_entries,
+        is_ahead_of_log: old.is_from_peer,
         layers: vec![written.layer],
     };
-    manifest.insert(NEWEST, meta.to_bytes()).map_err(failed)?;
+    manifest
+        .insert(NEWEST_KEY, meta.to_bytes())
+        .map_err(failed)?;
     failpoint("manifest-written");
-    flush(database, &manifest).map_err(|error| unwritable(dir, error))
+    flush(database, &manifest).map_err(|error| write_error(dir, error))
 }
 
 /// Copies all records, and verifies them against the legacy manifest's digest.
@@ -77,28 +86,33 @@ fn copy(
     source: &Keyspace,
     mut writer: RunWriter<'_>,
     expected: Digest,
-) -> Result<WrittenRuns, Fatal> {
+) -> Result<LayerSummary, Fatal> {
     let mut digest = Digest::default();
     let mut flush = |chunk: Vec<u8>| {
-        let mut records = ChunkReader::new(&chunk).map_err(|reason| corrupt(dir, reason.0))?;
+        let mut records =
+            ChunkReader::new(&chunk).map_err(|reason| corrupt_error(dir, reason.0))?;
         while let Some((record, _)) = records
             .next_record()
-            .map_err(|reason| corrupt(dir, reason.0))?
+            .map_err(|reason| corrupt_error(dir, reason.0))?
         {
             if let Record::Entry(entry) = record {
                 digest += entry.digest();
             }
         }
-        writer.chunk(chunk).map_err(|error| unwritable(dir, error))
+        writer
+            .add_chunk(chunk)
+            .map_err(|error| write_error(dir, error))
     };
     let (mut reader, mut chunk) = (RowReader::default(), Vec::new());
     start_chunk(&mut chunk);
     for row in source.iter() {
-        let (key, value) = row.into_inner().map_err(|error| fatal(dir, error))?;
-        reader.read(&key, &value, &mut chunk).map_err(|reason| {
-            let key = key[..key.len().min(64)].escape_ascii();
-            corrupt(dir, &format!("row \"{key}\": {reason}"))
-        })?;
+        let (key, value) = row.into_inner().map_err(|error| to_fatal(dir, error))?;
+        reader
+            .append_row(&key, &value, &mut chunk)
+            .map_err(|reason| {
+                let key = key[..key.len().min(64)].escape_ascii();
+                corrupt_error(dir, &format!("row \"{key}\": {reason}"))
+            })?;
         if reader.is_complete() && chunk.len() >= CHECKPOINT_READ_BYTES {
             flush(std::mem::take(&mut chunk))?;
             start_chunk(&mut chunk);
@@ -107,16 +121,16 @@ fn copy(
     flush(chunk)?;
     if digest != expected {
         let what = format!("digest {digest} does not match the manifest's {expected}");
-        return Err(corrupt(dir, &what));
+        return Err(corrupt_error(dir, &what));
     }
-    writer.complete().map_err(|error| unwritable(dir, error))
+    writer.complete().map_err(|error| write_error(dir, error))
 }
 
-fn corrupt(dir: &Path, what: &str) -> Fatal {
+fn corrupt_error(dir: &Path, what: &str) -> Fatal {
     let what = format!("checkpoint {}: {what}", dir.display());
     Fatal::Corrupt { what }
 }
 
-fn unwritable(dir: &Path, error: std::io::Error) -> Fatal {
+fn write_error(dir: &Path, error: std::io::Error) -> Fatal {
     Fatal::io("migrating the checkpoint in", dir, error)
 }

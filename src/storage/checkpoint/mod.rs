@@ -4,14 +4,14 @@
 //! the previous checkpoint. A new base is written when the layers grow too many or too large ([`crate::base::limits`]), or
 //! when a shard has not tracked its changes.
 //!
-//! Each base or layer has its own fjall keyspace, called an image (`image-<generation>`). The manifest references an
-//! image only after all its rows are durable, and obsolete images are deleted only after that. So after the first
-//! checkpoint, a complete one always exists.
+//! Each base or layer has its own fjall keyspace, named `image-<generation>`. The manifest references a keyspace only
+//! after all its rows are durable, and obsolete keyspaces are deleted only after that. So after the first checkpoint, a
+//! complete one always exists.
 //!
 //! | keyspace | key | value |
 //! |---|---|---|
 //! | `manifest` | `newest` | the [`CheckpointMeta`] with its layers, see `meta.rs` |
-//! | `image-<generation>` | slot, database, form, .. see `row.rs` | checksum, record of a chunk |
+//! | `image-<generation>` | slot, database, row type, .. see `row.rs` | checksum, record of a chunk |
 //!
 //! Readers merge the layers (`merge.rs`), and the newest row of each key wins. Whether older layers still apply is
 //! recorded per shard and database.
@@ -20,7 +20,7 @@
 //! slot range, can read their ranges in parallel.
 //!
 //! To transfer a checkpoint, the sender's [`Export`] streams frames (`frame.rs`) to the receiver's [`Import`], which
-//! writes an ordinary image. A [`SnapshotReader`] then feeds it to the running shards.
+//! stores them as an ordinary base. A [`SnapshotReader`] then feeds it to the running shards.
 //!
 //! Invariants
 //! - The storage engine blocks, so it is only called on the thread of the [`Store`] (`checkpoint`),
@@ -70,11 +70,11 @@ mod writer;
 pub use export::{CheckpointScan, Export};
 #[cfg(not(feature = "sim"))]
 pub use import::Import;
-pub use meta::{CheckpointMeta, Origin};
+pub use meta::{CheckpointMeta, CheckpointOrigin};
 pub use queue::PutError;
 #[cfg(feature = "sim")]
 pub use simulated::{CheckpointDb, CheckpointScan, ChunkSink, Export, Import, Store, Writer};
-pub use snapshot_reader::{SnapshotPart, SnapshotReader};
+pub use snapshot_reader::{SnapshotPoll, SnapshotReader};
 #[cfg(not(feature = "sim"))]
 pub use store::Store;
 #[cfg(not(feature = "sim"))]

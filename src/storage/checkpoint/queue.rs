@@ -26,26 +26,26 @@ pub enum PutError {
 }
 
 /// The channel for a checkpoint's result.
-pub(super) type Outcome = oneshot::Sender<io::Result<CheckpointMeta>>;
+pub(super) type ResultSender = oneshot::Sender<io::Result<CheckpointMeta>>;
 
-/// A request to verify an image: the expected digest and the channel for the result.
-pub(super) struct Seal {
+/// A request to sync and verify the written rows: the expected digest and the channel for the result.
+pub(super) struct SealRequest {
     pub digest: Digest,
-    pub outcome: oneshot::Sender<io::Result<()>>,
+    pub result_sender: oneshot::Sender<io::Result<()>>,
 }
 
 /// A work item for the checkpoint thread.
 pub(super) enum Work {
     Chunk(Vec<u8>),
     /// All chunks are consumed: sync and verify the rows, then wait for `Finish` or `Abort`.
-    Seal(Seal),
+    Seal(SealRequest),
     /// All chunks are consumed: publish the checkpoint.
-    Finish(Outcome),
+    Finish(ResultSender),
     Abort,
 }
 
-enum End {
-    Finish(Outcome),
+enum CloseRequest {
+    Finish(ResultSender),
     Abort,
 }
 
@@ -54,13 +54,13 @@ struct State {
     chunks: VecDeque<Vec<u8>>,
     bytes: usize,
     /// Processed after the queued chunks.
-    seal: Option<Seal>,
+    seal: Option<SealRequest>,
     /// See [`Writer::mark_ahead_of_log`](super::Writer::mark_ahead_of_log).
     is_ahead_of_log: bool,
-    /// No more chunks will come.
-    end: Option<End>,
+    /// Set once no more chunks will be queued.
+    close_request: Option<CloseRequest>,
     /// Once set, all further chunks are rejected with this error.
-    failed: Option<(io::ErrorKind, String)>,
+    error: Option<(io::ErrorKind, String)>,
     /// Producers waiting for capacity, at most one waker each.
     wakers: Vec<Waker>,
 }
@@ -68,22 +68,22 @@ struct State {
 /// One checkpoint's chunks.
 #[derive(Default)]
 pub(super) struct Queue {
-    /// Log index of the checkpoint that this one may be a layer on.
-    since: Option<u64>,
+    /// The log index of the previous checkpoint, if this one may be an incremental layer on top of it.
+    previous_index: Option<u64>,
     state: Mutex<State>,
     not_empty: Condvar,
 }
 
 impl Queue {
-    pub fn new(since: Option<u64>) -> Queue {
+    pub fn new(previous_index: Option<u64>) -> Queue {
         Queue {
-            since,
+            previous_index,
             ..Queue::default()
         }
     }
 
-    pub fn since(&self) -> Option<u64> {
-        self.since
+    pub fn previous_index(&self) -> Option<u64> {
+        self.previous_index
     }
 
     pub fn mark_ahead_of_log(&self) {
@@ -97,7 +97,7 @@ impl Queue {
     /// Queues a chunk if it fits. An empty queue accepts a chunk of any size.
     pub fn try_put(&self, chunk: Vec<u8>) -> Result<(), PutError> {
         let mut state = self.state.lock();
-        if state.failed.is_some() || state.end.is_some() {
+        if state.error.is_some() || state.close_request.is_some() {
             return Err(PutError::Failed(state.failure()));
         }
         if !state.has_capacity(chunk.len()) {
@@ -114,7 +114,7 @@ impl Queue {
     pub async fn wait_for_capacity(&self, bytes: usize) {
         let capacity = poll_fn(|context| {
             let mut state = self.state.lock();
-            if state.failed.is_some() || state.end.is_some() || state.has_capacity(bytes) {
+            if state.error.is_some() || state.close_request.is_some() || state.has_capacity(bytes) {
                 return Poll::Ready(());
             }
             let waker = context.waker();
@@ -127,11 +127,11 @@ impl Queue {
     }
 
     /// Requests a sync and verification after the queued chunks.
-    pub fn seal(&self, seal: Seal) {
+    pub fn seal(&self, seal: SealRequest) {
         let mut state = self.state.lock();
-        if state.failed.is_some() || state.end.is_some() {
+        if state.error.is_some() || state.close_request.is_some() {
             // The receiver may have been dropped.
-            let _ = seal.outcome.send(Err(state.failure()));
+            let _ = seal.result_sender.send(Err(state.failure()));
             return;
         }
         state.seal = Some(seal);
@@ -139,13 +139,13 @@ impl Queue {
     }
 
     /// Completes the checkpoint after the queued chunks, unless it fails or is aborted first.
-    pub fn finish(&self, outcome: Outcome) {
+    pub fn finish(&self, outcome: ResultSender) {
         let mut state = self.state.lock();
-        if state.failed.is_some() || state.end.is_some() {
+        if state.error.is_some() || state.close_request.is_some() {
             let _ = outcome.send(Err(state.failure()));
             return;
         }
-        state.end = Some(End::Finish(outcome));
+        state.close_request = Some(CloseRequest::Finish(outcome));
         state.wake_all();
         self.not_empty.notify_one();
     }
@@ -157,15 +157,13 @@ impl Queue {
     }
 
     pub fn is_aborted(&self) -> bool {
-        matches!(self.state.lock().end, Some(End::Abort))
+        matches!(self.state.lock().close_request, Some(CloseRequest::Abort))
     }
 
     /// Rejects all further work. A pending `finish` receives the error too.
     pub fn fail(&self, error: &io::Error) {
         let mut state = self.state.lock();
-        state
-            .failed
-            .get_or_insert((error.kind(), error.to_string()));
+        state.error.get_or_insert((error.kind(), error.to_string()));
         state.abort();
     }
 
@@ -181,11 +179,11 @@ impl Queue {
             if let Some(seal) = state.seal.take() {
                 return Work::Seal(seal);
             }
-            match state.end.take() {
-                Some(End::Finish(outcome)) => return Work::Finish(outcome),
-                Some(End::Abort) => {
+            match state.close_request.take() {
+                Some(CloseRequest::Finish(outcome)) => return Work::Finish(outcome),
+                Some(CloseRequest::Abort) => {
                     // Keep the state, so that later chunks are rejected.
-                    state.end = Some(End::Abort);
+                    state.close_request = Some(CloseRequest::Abort);
                     return Work::Abort;
                 }
                 None => {}
@@ -195,7 +193,7 @@ impl Queue {
     }
 
     #[cfg(test)]
-    pub fn bytes(&self) -> usize {
+    pub fn queued_bytes(&self) -> usize {
         self.state.lock().bytes
     }
 }
@@ -206,7 +204,7 @@ impl State {
     }
 
     fn failure(&self) -> io::Error {
-        match &self.failed {
+        match &self.error {
             Some((kind, reason)) => io::Error::new(*kind, reason.clone()),
             None => io::Error::other("the checkpoint was aborted"),
         }
@@ -218,7 +216,8 @@ impl State {
         self.bytes = 0;
         // Dropping the sender cancels a pending seal.
         self.seal = None;
-        if let Some(End::Finish(outcome)) = self.end.replace(End::Abort) {
+        if let Some(CloseRequest::Finish(outcome)) = self.close_request.replace(CloseRequest::Abort)
+        {
             let _ = outcome.send(Err(self.failure()));
         }
         self.wake_all();
@@ -261,7 +260,7 @@ mod tests {
             chunk = vec![0; 100_000];
         };
         assert_eq!(taken, CHECKPOINT_QUEUE_BYTES / 100_000);
-        assert!(queue.bytes() <= CHECKPOINT_QUEUE_BYTES);
+        assert!(queue.queued_bytes() <= CHECKPOINT_QUEUE_BYTES);
         assert_eq!(chunk.len(), 100_000, "returned intact");
         // Freed capacity wakes a waiting producer.
         let waiting = {
@@ -293,6 +292,6 @@ mod tests {
             block_on(done).unwrap().unwrap_err().to_string(),
             "the disk is full"
         );
-        assert_eq!(queue.bytes(), 0);
+        assert_eq!(queue.queued_bytes(), 0);
     }
 }

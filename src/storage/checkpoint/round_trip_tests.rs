@@ -2,10 +2,10 @@
 
 use std::sync::Mutex;
 
-use crate::base::limits::{CAPTURE_SLICE_BYTES, CHECKPOINT_RUN_BYTES_MIN};
+use crate::base::limits::{CAPTURE_SLICE_BYTES, CHECKPOINT_SORT_BYTES_MIN};
 use crate::base::slot::{shard_of, slot_of};
 use crate::base::sync::block_on;
-use crate::data::keyspace::{Keyspace, Slice};
+use crate::data::keyspace::{CaptureProgress, Keyspace};
 use crate::data::value::Digest;
 
 use super::tests::start_checkpoint;
@@ -13,7 +13,7 @@ use super::*;
 
 const SHARDS: usize = 3;
 
-fn fill(shard: usize) -> Keyspace {
+fn populated_keyspace(shard: usize) -> Keyspace {
     let mut keyspace = Keyspace::new(7);
     for n in 0..12_000u64 {
         let key = format!("key:{n}");
@@ -41,15 +41,15 @@ fn sum(digests: impl Iterator<Item = Digest>) -> Digest {
     })
 }
 
-/// Captures a shard into a checkpoint, with writes between the slices.
+/// Writes a shard into a checkpoint step by step, and modifies keys between the steps.
 fn capture(keyspace: &mut Keyspace, sink: &ChunkSink) {
     keyspace.start_capture(None, 20_000);
     let mut version = 20_000;
     loop {
         let mut chunk = Vec::new();
-        let slice = keyspace.capture_slice(CAPTURE_SLICE_BYTES, &mut chunk);
+        let slice = keyspace.capture_next_chunk(CAPTURE_SLICE_BYTES, &mut chunk);
         block_on(sink.put(chunk)).unwrap();
-        if slice == Slice::Last {
+        if slice == CaptureProgress::Done {
             break;
         }
         for n in 0..50 {
@@ -67,14 +67,14 @@ fn capture(keyspace: &mut Keyspace, sink: &ChunkSink) {
 fn keyspaces_round_trip_with_any_number_of_shards() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
-    let mut keyspaces: Vec<Keyspace> = (0..SHARDS).map(fill).collect();
+    let mut keyspaces: Vec<Keyspace> = (0..SHARDS).map(populated_keyspace).collect();
     let digest = sum(keyspaces.iter().map(Keyspace::digest));
     let removed: Vec<(String, u64)> = (0..12_000)
         .step_by(7)
         .map(|n| format!("key:{n}"))
         .map(|key| {
             let shard = shard_of(slot_of(key.as_bytes()), SHARDS);
-            let version = keyspaces[shard].db(0).removed_version(key.as_bytes());
+            let version = keyspaces[shard].db(0).tombstone_version(key.as_bytes());
             (key, version)
         })
         .collect();
@@ -88,9 +88,9 @@ fn keyspaces_round_trip_with_any_number_of_shards() {
         }
     });
     let meta = block_on(writer.finish()).unwrap();
-    assert_eq!(meta.entries, digest.entries());
+    assert_eq!(meta.entry_count, digest.entry_count());
     assert!(
-        meta.bytes() > CHECKPOINT_RUN_BYTES_MIN as u64,
+        meta.total_bytes() > CHECKPOINT_SORT_BYTES_MIN as u64,
         "several runs"
     );
 
@@ -113,7 +113,7 @@ fn keyspaces_round_trip_with_any_number_of_shards() {
         for (key, version) in &removed {
             let shard = shard_of(slot_of(key.as_bytes()), shards);
             let key = key.as_bytes();
-            assert_eq!(all[shard].db(0).removed_version(key), *version);
+            assert_eq!(all[shard].db(0).tombstone_version(key), *version);
         }
     }
 }

@@ -1,17 +1,18 @@
-//! Rows of an image.
+//! The key-value encoding of a checkpoint, which is a full base plus incremental layers.
 //!
 //! | key bytes | meaning |
 //! |---|---|
 //! | 2 | slot, big-endian; [`META_SLOT`] for metadata records; [`REMOVED_SLOT`] for removed keys |
 //! | 1 | database |
-//! | 1 | form |
-//! | .. | form 0, an entry: its name |
-//! | 8, 4 | form 1, part of a long record: number of the record, number of the part, both big-endian |
-//! | 8 | form 2, a metadata record: its number, big-endian |
-//! | 8 | form 3, a pack: its number, big-endian |
+//! | 1 | row type |
+//! | .. | type 0, an entry: its name |
+//! | 8, 4 | type 1, part of a multi-part record: number of the record, number of the part, both big-endian |
+//! | 8 | type 2, a metadata record: its number, big-endian |
+//! | 8 | type 3, a pack of entries: its number, big-endian |
 //!
-//! A removal row's key is [`REMOVED_SLOT`], a run number (2 bytes), then the row key of the removed entry. Runs
-//! overlap. If a layer has both a removal and an entry for a key, the entry wins.
+//! A removal row's key is [`REMOVED_SLOT`], the number of the sorted run that wrote it (2 bytes), then the row key of
+//! the removed entry. Several sorted runs may cover the same keys. If a layer has both a removal and an entry for a
+//! key, the entry wins.
 //!
 //! A pack holds the records of several short entries of its slot and database, since the storage engine's cost is per
 //! row. Only a base has packs, from cluster version 2 on. A layer's row of the same key supersedes a packed entry.
@@ -46,16 +47,16 @@ pub(super) const REMOVED_PREFIX_BYTES: usize = 4;
 /// The longest key that is stored verbatim in a row key. The storage engine's limit is 65535 bytes.
 const KEY_BYTES_MAX: usize = 60_000;
 
-const ENTRY: u8 = 0;
-const PART: u8 = 1;
-const META: u8 = 2;
-const PACK: u8 = 3;
+const ROW_ENTRY: u8 = 0;
+const ROW_PART: u8 = 1;
+const ROW_META: u8 = 2;
+const ROW_PACK: u8 = 3;
 
 /// Bytes of a row's slot and database.
-pub(super) const GROUP_BYTES: usize = 3;
+pub(super) const SLOT_DB_PREFIX_BYTES: usize = 3;
 
-/// Replaces the record kind in a reference to a multi-part record.
-const LONG: u8 = 0;
+/// The first content byte of a row that points to a multi-part record.
+const MULTIPART_REF_TAG: u8 = 0;
 
 const CHECKSUM_BYTES: usize = 8;
 
@@ -63,60 +64,60 @@ const CHECKSUM_BYTES: usize = 8;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct RowPrefix {
     /// Zero-padded after `length`.
-    head: [u8; 12],
+    buffer: [u8; 12],
     length: u8,
 }
 
 impl RowPrefix {
-    fn new(slot: u16, db: u8, form: u8) -> RowPrefix {
+    fn new(slot: u16, db: u8, row_type: u8) -> RowPrefix {
         let [high, low] = slot.to_be_bytes();
-        let mut head = [0; 12];
-        head[..4].copy_from_slice(&[high, low, db, form]);
-        RowPrefix { head, length: 4 }
+        let mut buffer = [0; 12];
+        buffer[..4].copy_from_slice(&[high, low, db, row_type]);
+        RowPrefix { buffer, length: 4 }
     }
 
-    pub fn numbered(mut self, number: u64) -> RowPrefix {
-        self.head[4..].copy_from_slice(&number.to_be_bytes());
+    pub fn with_number(mut self, number: u64) -> RowPrefix {
+        self.buffer[4..].copy_from_slice(&number.to_be_bytes());
         self.length = 12;
         self
     }
 
     /// The prefix of an entry's row. The name follows.
-    pub fn of_entry(db: u8, key: &[u8]) -> RowPrefix {
-        RowPrefix::new(slot_of(key), db, ENTRY)
+    pub fn for_entry(db: u8, key: &[u8]) -> RowPrefix {
+        RowPrefix::new(slot_of(key), db, ROW_ENTRY)
     }
 
     /// The prefix of a pack. The pack number follows.
-    pub fn of_packed(db: u8, key: &[u8]) -> RowPrefix {
-        RowPrefix::new(slot_of(key), db, PACK)
+    pub fn for_pack(db: u8, key: &[u8]) -> RowPrefix {
+        RowPrefix::new(slot_of(key), db, ROW_PACK)
     }
 
     /// The prefix of a multi-part record. The part number follows.
-    pub fn of_parts(db: u8, key: &[u8], number: u64) -> RowPrefix {
-        RowPrefix::new(slot_of(key), db, PART).numbered(number)
+    pub fn for_multipart(db: u8, key: &[u8], number: u64) -> RowPrefix {
+        RowPrefix::new(slot_of(key), db, ROW_PART).with_number(number)
     }
 
     /// The key of a metadata record.
-    pub fn of_meta(db: u8, number: u64) -> RowPrefix {
-        RowPrefix::new(META_SLOT, db, META).numbered(number)
+    pub fn for_metadata(db: u8, number: u64) -> RowPrefix {
+        RowPrefix::new(META_SLOT, db, ROW_META).with_number(number)
     }
 
     /// The prefix of a removal row. The name follows.
-    pub fn of_removed(run: u16, db: u8, key: &[u8]) -> RowPrefix {
-        let mut head = [0; 12];
-        head[..2].copy_from_slice(&REMOVED_SLOT.to_be_bytes());
-        head[2..4].copy_from_slice(&run.to_be_bytes());
-        head[4..8].copy_from_slice(&RowPrefix::of_entry(db, key).head[..4]);
-        RowPrefix { head, length: 8 }
+    pub fn for_removal(run: u16, db: u8, key: &[u8]) -> RowPrefix {
+        let mut buffer = [0; 12];
+        buffer[..2].copy_from_slice(&REMOVED_SLOT.to_be_bytes());
+        buffer[2..4].copy_from_slice(&run.to_be_bytes());
+        buffer[4..8].copy_from_slice(&RowPrefix::for_entry(db, key).buffer[..4]);
+        RowPrefix { buffer, length: 8 }
     }
 
-    fn bytes(&self) -> &[u8] {
-        &self.head[..self.length as usize]
+    fn as_bytes(&self) -> &[u8] {
+        &self.buffer[..self.length as usize]
     }
 }
 
 /// The shortened name of an overlong key, or `None` if the key is stored verbatim.
-pub(super) fn long_name(key: &[u8]) -> Option<Vec<u8>> {
+pub(super) fn hashed_name(key: &[u8]) -> Option<Vec<u8>> {
     let front = key
         .get(..KEY_BYTES_MAX)
         .filter(|_| key.len() > KEY_BYTES_MAX)?;
@@ -125,15 +126,15 @@ pub(super) fn long_name(key: &[u8]) -> Option<Vec<u8>> {
 
 /// The name in the key of an entry's row; `None` for another row.
 pub(super) fn entry_name(key: &[u8]) -> Option<&[u8]> {
-    key.get(GROUP_BYTES..)?.strip_prefix(&[ENTRY])
+    key.get(SLOT_DB_PREFIX_BYTES..)?.strip_prefix(&[ROW_ENTRY])
 }
 
 pub(super) fn is_pack(key: &[u8]) -> bool {
-    key.get(GROUP_BYTES) == Some(&PACK)
+    key.get(SLOT_DB_PREFIX_BYTES) == Some(&ROW_PACK)
 }
 
 /// Whether a record must be split across rows.
-pub(super) fn is_long(record: &[u8]) -> bool {
+pub(super) fn needs_multipart(record: &[u8]) -> bool {
     record.len() > CHECKPOINT_ROW_BYTES
 }
 
@@ -156,14 +157,14 @@ impl AddAssign for LayerChecksum {
 pub(super) struct RowWriter {
     pub checksum: LayerChecksum,
     /// Bytes of keys and values.
-    pub bytes: u64,
+    pub written_bytes: u64,
     key: Vec<u8>,
     value: Vec<u8>,
 }
 
 impl RowWriter {
     /// Emits one row, with a key of `prefix` and `name`, and `content` as its value.
-    fn row<E>(
+    fn emit_row<E>(
         &mut self,
         prefix: &RowPrefix,
         name: &[u8],
@@ -171,7 +172,7 @@ impl RowWriter {
         emit: &mut impl FnMut(&[u8], &[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         self.key.clear();
-        self.key.extend_from_slice(prefix.bytes());
+        self.key.extend_from_slice(prefix.as_bytes());
         self.key.extend_from_slice(name);
         self.value.clear();
         self.value.extend_from_slice(&[0; CHECKSUM_BYTES]);
@@ -181,34 +182,39 @@ impl RowWriter {
         let sum = checksum(&self.key, &self.value[CHECKSUM_BYTES..]);
         self.value[..CHECKSUM_BYTES].copy_from_slice(&sum.to_le_bytes());
         self.checksum += LayerChecksum { rows: 1, sum };
-        self.bytes += (self.key.len() + self.value.len()) as u64;
+        self.written_bytes += (self.key.len() + self.value.len()) as u64;
         emit(&self.key, &self.value)
     }
 
-    /// Emits a single-row record, or a removal row if `record` is empty.
-    pub fn record<E>(
+    /// Emits a single-row record, or a removal row if `emit_record` is empty.
+    pub fn emit_record<E>(
         &mut self,
         prefix: &RowPrefix,
         name: &[u8],
         record: &[u8],
         mut emit: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
-        self.row(prefix, name, [record, &[]], &mut emit)
+        self.emit_row(prefix, name, [record, &[]], &mut emit)
     }
 
-    /// Emits an entry row that refers to multi-part record `number`.
-    pub fn reference<E>(
+    /// Emits an entry row that refers to multi-part record `record_number`.
+    pub fn emit_reference<E>(
         &mut self,
         prefix: &RowPrefix,
         name: &[u8],
         number: u64,
         mut emit: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
-        self.row(prefix, name, [&[LONG], &number.to_le_bytes()], &mut emit)
+        self.emit_row(
+            prefix,
+            name,
+            [&[MULTIPART_REF_TAG], &number.to_le_bytes()],
+            &mut emit,
+        )
     }
 
     /// Emits the rows of a multi-part record in order.
-    pub fn parts<E>(
+    pub fn emit_multipart<E>(
         &mut self,
         prefix: &RowPrefix,
         record: &[u8],
@@ -217,7 +223,7 @@ impl RowWriter {
         let length = (record.len() as u64).to_le_bytes();
         for (part, content) in (0u32..).zip(record.chunks(CHECKPOINT_ROW_BYTES)) {
             let head = if part == 0 { &length[..] } else { &[] };
-            self.row(prefix, &part.to_be_bytes(), [head, content], &mut emit)?;
+            self.emit_row(prefix, &part.to_be_bytes(), [head, content], &mut emit)?;
         }
         Ok(())
     }
@@ -231,7 +237,7 @@ fn checksum(key: &[u8], content: &[u8]) -> u64 {
 ///
 /// # Errors
 /// The row is corrupt.
-pub(super) fn check(key: &[u8], value: &[u8]) -> Result<LayerChecksum, ImageError> {
+pub(super) fn verify_row(key: &[u8], value: &[u8]) -> Result<LayerChecksum, ImageError> {
     let (sum, content) = value
         .split_first_chunk::<CHECKSUM_BYTES>()
         .ok_or(ImageError("too short"))?;
@@ -246,15 +252,15 @@ pub(super) fn check(key: &[u8], value: &[u8]) -> Result<LayerChecksum, ImageErro
 #[derive(Default)]
 pub(super) struct RowReader {
     /// The numbers of referenced records whose parts have not been read yet.
-    awaited: HashSet<u64>,
+    pending_references: HashSet<u64>,
     /// The multi-part record being reassembled.
-    parts: Option<Parts>,
+    partial_record: Option<PartialRecord>,
 }
 
-struct Parts {
-    number: u64,
-    next: u32,
-    length: usize,
+struct PartialRecord {
+    record_number: u64,
+    next_part: u32,
+    total_len: usize,
     bytes: Vec<u8>,
 }
 
@@ -273,10 +279,10 @@ impl RowReader {
         let (head, name) = key
             .split_first_chunk::<4>()
             .ok_or(ImageError("key too short"))?;
-        if head[3] == PART {
+        if head[3] == ROW_PART {
             return self.read_part(name, content, emit);
         }
-        if head[3] == PACK {
+        if head[3] == ROW_PACK {
             let mut rest = content;
             while !rest.is_empty() {
                 let (record @ Record::Entry(_), length) = read_record(rest)? else {
@@ -287,15 +293,15 @@ impl RowReader {
             }
             return Ok(());
         }
-        if let Some((&LONG, number)) = content.split_first() {
+        if let Some((&MULTIPART_REF_TAG, number)) = content.split_first() {
             let number = number.try_into().map_err(|_| ImageError("too short"))?;
-            self.awaited.insert(u64::from_le_bytes(number));
+            self.pending_references.insert(u64::from_le_bytes(number));
             return Ok(());
         }
         let record = read_exact_record(content)?;
         if let Record::Entry(entry) = &record
             && entry.key != name
-            && long_name(entry.key).as_deref() != Some(name)
+            && hashed_name(entry.key).as_deref() != Some(name)
         {
             return Err(ImageError("key mismatch"));
         }
@@ -309,50 +315,53 @@ impl RowReader {
         content: &[u8],
         emit: impl FnOnce(Record<'_>, &[u8]),
     ) -> Result<(), ImageError> {
-        let (number, part) = numbers
+        let (record_number, part) = numbers
             .split_first_chunk::<8>()
             .ok_or(ImageError("key too short"))?;
-        let number = u64::from_be_bytes(*number);
+        let record_number = u64::from_be_bytes(*record_number);
         let part = part.try_into().map_err(|_| ImageError("key too short"))?;
         let part = u32::from_be_bytes(part);
         let mut content = content;
         if part == 0 {
             // Skip an unreferenced record: a newer row has superseded its entry.
-            if !self.awaited.remove(&number) {
+            if !self.pending_references.remove(&record_number) {
                 return Ok(());
             }
             self.check_no_partial()?;
-            let (length, rest) = content
+            let (total_len, rest) = content
                 .split_first_chunk::<8>()
                 .ok_or(ImageError("too short"))?;
             content = rest;
-            let length =
-                usize::try_from(u64::from_le_bytes(*length)).map_err(|_| ImageError("too long"))?;
-            self.parts = Some(Parts {
-                number,
-                next: 0,
-                length,
+            let total_len = usize::try_from(u64::from_le_bytes(*total_len))
+                .map_err(|_| ImageError("too long"))?;
+            self.partial_record = Some(PartialRecord {
+                record_number,
+                next_part: 0,
+                total_len,
                 bytes: Vec::new(),
             });
         }
-        let Some(parts) = &mut self.parts else {
+        let Some(parts) = &mut self.partial_record else {
             return Ok(());
         };
-        if (parts.number, parts.next) != (number, part) {
+        if (parts.record_number, parts.next_part) != (record_number, part) {
             return Err(ImageError("the preceding part is missing"));
         }
-        parts.next += 1;
+        parts.next_part += 1;
         parts.bytes.extend_from_slice(content);
-        if parts.bytes.len() < parts.length {
+        if parts.bytes.len() < parts.total_len {
             return Ok(());
         }
-        let bytes = self.parts.take().map_or(Vec::new(), |parts| parts.bytes);
+        let bytes = self
+            .partial_record
+            .take()
+            .map_or(Vec::new(), |parts| parts.bytes);
         emit(read_exact_record(&bytes)?, &bytes);
         Ok(())
     }
 
     fn check_no_partial(&self) -> Result<(), ImageError> {
-        match self.parts {
+        match self.partial_record {
             None => Ok(()),
             Some(_) => Err(ImageError("preceding parts are missing")),
         }
@@ -364,7 +373,7 @@ impl RowReader {
     /// When parts of an entry are missing.
     pub fn finish(&self) -> Result<(), ImageError> {
         self.check_no_partial()?;
-        match self.awaited.is_empty() {
+        match self.pending_references.is_empty() {
             true => Ok(()),
             false => Err(ImageError("a preceding record is missing")),
         }

@@ -1,8 +1,8 @@
-//! Writes chunks to disk as sorted runs.
+//! Writes checkpoint chunks to disk as sorted runs, as in an external merge sort.
 //!
-//! Chunks arrive in the order of the shards' tables. Each run is sorted into row order and ingested
-//! as tables of its own, bypassing the storage engine's journal and memtable: a row is written once.
-//! Runs overlap; reads merge them.
+//! Chunks arrive in the order of the shards' hash tables. Each run is sorted by row key and ingested directly as
+//! SSTables, bypassing fjall's journal and memtable, so a row is written only once. The key ranges of runs overlap, and
+//! reads merge them.
 
 use std::io;
 
@@ -10,190 +10,194 @@ use fjall::Keyspace;
 
 use crate::base::disk;
 use crate::base::limits::{
-    CHECKPOINT_PACK_BYTES, CHECKPOINT_PACKED_BYTES_MAX, CHECKPOINT_RESERVE_BYTES,
-    CHECKPOINT_RUN_BYTES_MAX, CHECKPOINT_RUN_BYTES_MIN, CHECKPOINT_RUN_DIVISOR,
+    CHECKPOINT_PACKED_RECORD_BYTES_MAX, CHECKPOINT_PACKED_ROW_BYTES, CHECKPOINT_RESERVE_BYTES,
+    CHECKPOINT_SORT_BYTES_MAX, CHECKPOINT_SORT_BYTES_MIN, CHECKPOINT_SORT_DIVISOR,
 };
-use crate::data::value::chunk::{ChunkReader, ENTRY_KEY_AT, REMOVED_KEY_AT, Record, read_record};
+use crate::data::value::chunk::{
+    ChunkReader, ENTRY_KEY_OFFSET, REMOVED_KEY_OFFSET, Record, read_record,
+};
 use crate::data::value::{Digest, ImageError};
 use crate::rt::memory;
-use crate::storage::lsm::io_error;
+use crate::storage::lsm::to_io_error;
 
 use super::meta::Layer;
-use super::row::{RowPrefix, RowWriter, is_long, long_name};
+use super::row::{RowPrefix, RowWriter, hashed_name, needs_multipart};
 
 /// Writes the rows of one checkpoint.
 pub(super) struct RunWriter<'d> {
-    image: &'d Keyspace,
+    keyspace: &'d Keyspace,
     layer: Layer,
-    run: Run,
+    run: PendingRun,
     /// The memory limit of a run.
-    run_bytes: usize,
-    rows: RowWriter,
+    run_bytes_max: usize,
+    row_writer: RowWriter,
     /// The last record number assigned. Each generation has its own range.
-    number: u64,
+    last_record_number: u64,
     digest: Digest,
     /// The entry count that the shards reported.
     expected_entries: u64,
-    /// Short entries go into packs.
-    packs: bool,
+    /// Whether several short entries are packed into one row.
+    use_packs: bool,
 }
 
 /// A summary of the written layer.
 #[derive(Clone)]
-pub(super) struct WrittenRuns {
-    /// Covers this layer only.
+pub(super) struct LayerSummary {
+    /// The digest of this layer only.
     pub digest: Digest,
-    /// Covers all layers.
-    pub entries: u64,
+    /// The entry count of the entire checkpoint, across all layers.
+    pub total_entries: u64,
     pub layer: Layer,
 }
 
-/// Chunks that wait to be written together.
+/// Buffered chunks, to be sorted and written as one run.
 #[derive(Default)]
-struct Run {
+struct PendingRun {
     chunks: Vec<Vec<u8>>,
     bytes: usize,
-    items: Vec<Item>,
-    has_removed: bool,
+    rows: Vec<PendingRow>,
+    has_removals: bool,
 }
 
 /// A pending row, which points into the run's chunks.
-struct Item {
+struct PendingRow {
     prefix: RowPrefix,
     name: Span,
-    content: Content,
+    content: RowContent,
 }
 
-enum Content {
+enum RowContent {
     Record(Span),
     /// The start of a multi-part record.
-    Parts(Span),
+    Multipart(Span),
     /// The number of a multi-part record.
     Reference(u64),
     Removed,
-    /// A record in the pack of its neighbours.
+    /// A short record that shares a row with its neighbours in the same slot and database.
     Packed(Span),
 }
 
-/// A byte range in one of a run's chunks. `bytes` is meaningful only for data that fits in one row.
+/// A byte range in one of a run's chunks. `len` is meaningful only for data that fits in one row.
 #[derive(Clone, Copy, Default)]
 struct Span {
-    chunk: u32,
-    bytes: u32,
-    at: usize,
+    chunk_index: u32,
+    len: u32,
+    offset: usize,
 }
 
-const _: () = assert!(size_of::<Item>() <= 56);
+const _: () = assert!(size_of::<PendingRow>() <= 56);
 
 impl<'d> RunWriter<'d> {
     /// Starts an empty base or layer for `generation`.
-    pub fn new(image: &'d Keyspace, generation: u64, packs: bool) -> Self {
-        let run_bytes = (memory::in_use() / CHECKPOINT_RUN_DIVISOR) as usize;
+    pub fn new(keyspace: &'d Keyspace, generation: u64, use_packs: bool) -> Self {
+        let run_bytes = (memory::used_bytes() / CHECKPOINT_SORT_DIVISOR) as usize;
         RunWriter {
-            image,
+            keyspace,
             layer: Layer {
                 generation,
                 ..Layer::default()
             },
-            run: Run::default(),
-            run_bytes: run_bytes.clamp(CHECKPOINT_RUN_BYTES_MIN, CHECKPOINT_RUN_BYTES_MAX),
-            rows: RowWriter::default(),
-            number: generation << 32,
+            run: PendingRun::default(),
+            run_bytes_max: run_bytes.clamp(CHECKPOINT_SORT_BYTES_MIN, CHECKPOINT_SORT_BYTES_MAX),
+            row_writer: RowWriter::default(),
+            last_record_number: generation << 32,
             digest: Digest::default(),
             expected_entries: 0,
-            packs,
+            use_packs,
         }
     }
 
     /// Takes the records of a chunk, and writes a run when it is full.
-    pub fn chunk(&mut self, chunk: Vec<u8>) -> io::Result<()> {
-        let mut reader = ChunkReader::new(&chunk).map_err(bad_chunk)?;
+    pub fn add_chunk(&mut self, chunk: Vec<u8>) -> io::Result<()> {
+        let mut reader = ChunkReader::new(&chunk).map_err(chunk_error)?;
         let mut record_span = Span {
-            chunk: self.run.chunks.len() as u32,
-            at: chunk.len() - reader.rest_bytes(),
-            bytes: 0,
+            chunk_index: self.run.chunks.len() as u32,
+            offset: chunk.len() - reader.remaining_bytes(),
+            len: 0,
         };
         let mut long_names = Vec::new();
-        while let Some((record, bytes)) = reader.next_record().map_err(bad_chunk)? {
-            record_span.bytes = bytes.len() as u32;
+        while let Some((record, bytes)) = reader.next_record().map_err(chunk_error)? {
+            record_span.len = bytes.len() as u32;
             match record {
                 Record::Entry(entry)
-                    if self.packs && bytes.len() <= CHECKPOINT_PACKED_BYTES_MAX =>
+                    if self.use_packs && bytes.len() <= CHECKPOINT_PACKED_RECORD_BYTES_MAX =>
                 {
                     self.digest += entry.digest();
-                    let name = record_span.key(ENTRY_KEY_AT, entry.key, &mut long_names);
-                    let prefix = RowPrefix::of_packed(entry.db, entry.key);
-                    self.run.add(prefix, name, Content::Packed(record_span));
+                    let name = record_span.name_span(ENTRY_KEY_OFFSET, entry.key, &mut long_names);
+                    let prefix = RowPrefix::for_pack(entry.db, entry.key);
+                    self.run.add(prefix, name, RowContent::Packed(record_span));
                 }
                 Record::Entry(entry) => {
                     self.digest += entry.digest();
-                    let name = record_span.key(ENTRY_KEY_AT, entry.key, &mut long_names);
-                    let prefix = RowPrefix::of_entry(entry.db, entry.key);
-                    if is_long(bytes) {
-                        self.number += 1;
-                        let parts = RowPrefix::of_parts(entry.db, entry.key, self.number);
-                        self.run.add(prefix, name, Content::Reference(self.number));
+                    let name = record_span.name_span(ENTRY_KEY_OFFSET, entry.key, &mut long_names);
+                    let prefix = RowPrefix::for_entry(entry.db, entry.key);
+                    if needs_multipart(bytes) {
+                        self.last_record_number += 1;
+                        let parts =
+                            RowPrefix::for_multipart(entry.db, entry.key, self.last_record_number);
                         self.run
-                            .add(parts, Span::default(), Content::Parts(record_span));
+                            .add(prefix, name, RowContent::Reference(self.last_record_number));
+                        self.run
+                            .add(parts, Span::default(), RowContent::Multipart(record_span));
                     } else {
-                        self.run.add(prefix, name, Content::Record(record_span));
+                        self.run.add(prefix, name, RowContent::Record(record_span));
                     }
                 }
                 Record::Removed { db, key } => {
-                    let name = record_span.key(REMOVED_KEY_AT, key, &mut long_names);
-                    let prefix = RowPrefix::of_removed(self.layer.removed_runs, db, key);
-                    self.run.add(prefix, name, Content::Removed);
-                    self.run.has_removed = true;
+                    let name = record_span.name_span(REMOVED_KEY_OFFSET, key, &mut long_names);
+                    let prefix = RowPrefix::for_removal(self.layer.removal_run_count, db, key);
+                    self.run.add(prefix, name, RowContent::Removed);
+                    self.run.has_removals = true;
                 }
-                Record::Inherited(range) => self.layer.inherited.push(range),
+                Record::Inherited(range) => self.layer.inherited_ranges.push(range),
                 Record::Database { db, entries, .. } => {
                     self.expected_entries += entries;
                     self.add_meta(db, record_span);
                 }
-                Record::Catalog(image) => {
-                    self.digest += Digest::of_catalog(image);
+                Record::Catalog(catalog) => {
+                    self.digest += Digest::of_catalog(catalog);
                     self.add_meta(0, record_span);
                 }
                 Record::Tombstones(tombs) => self.add_meta(tombs.db, record_span),
             }
-            record_span.at += bytes.len();
+            record_span.offset += bytes.len();
         }
         self.run.bytes += chunk.len();
         self.run.chunks.push(chunk);
         self.run.chunks.append(&mut long_names);
-        if self.run.memory_bytes() >= self.run_bytes {
+        if self.run.memory_bytes() >= self.run_bytes_max {
             self.write_run()?;
         }
         Ok(())
     }
 
     fn add_meta(&mut self, db: u8, record: Span) {
-        self.number += 1;
-        let prefix = RowPrefix::of_meta(db, self.number);
+        self.last_record_number += 1;
+        let prefix = RowPrefix::for_metadata(db, self.last_record_number);
         self.run
-            .add(prefix, Span::default(), Content::Record(record));
+            .add(prefix, Span::default(), RowContent::Record(record));
     }
 
     /// Makes the rows durable. Idempotent.
     ///
     /// # Errors
-    /// When they cannot be written, or when entries are missing.
-    pub fn complete(&mut self) -> io::Result<WrittenRuns> {
-        let (found, announced) = (self.digest.entries(), self.expected_entries);
+    /// The rows cannot be written, or the entry count differs from what the shards reported.
+    pub fn complete(&mut self) -> io::Result<LayerSummary> {
+        let (found, announced) = (self.digest.entry_count(), self.expected_entries);
         // An incremental layer may hold fewer entries than the total.
-        if found > announced || (found < announced && self.layer.inherited.is_empty()) {
+        if found > announced || (found < announced && self.layer.inherited_ranges.is_empty()) {
             return Err(io::Error::other(format!(
                 "captured {found} entries, expected {announced}: this is a bug"
             )));
         }
-        if !self.run.items.is_empty() {
+        if !self.run.rows.is_empty() {
             self.write_run()?;
         }
-        self.layer.checksum = self.rows.checksum;
-        self.layer.bytes = self.rows.bytes;
-        Ok(WrittenRuns {
+        self.layer.checksum = self.row_writer.checksum;
+        self.layer.bytes = self.row_writer.written_bytes;
+        Ok(LayerSummary {
             digest: self.digest,
-            entries: announced,
+            total_entries: announced,
             layer: self.layer.clone(),
         })
     }
@@ -201,75 +205,83 @@ impl<'d> RunWriter<'d> {
     /// Writes the run as tables, synced when this returns.
     fn write_run(&mut self) -> io::Result<()> {
         let needed_bytes = self.run.bytes as u64 + CHECKPOINT_RESERVE_BYTES;
-        disk::require_free(self.image.path(), needed_bytes)?;
+        disk::require_free(self.keyspace.path(), needed_bytes)?;
         let mut run = std::mem::take(&mut self.run);
         let chunks = run.chunks;
-        run.items.sort_unstable_by(|a, b| {
+        run.rows.sort_unstable_by(|a, b| {
             a.prefix
                 .cmp(&b.prefix)
-                .then_with(|| a.name.of(&chunks).cmp(b.name.of(&chunks)))
+                .then_with(|| a.name.resolve(&chunks).cmp(b.name.resolve(&chunks)))
         });
-        let mut tables = self.image.start_ingestion().map_err(io_error)?;
-        let mut previous: Option<&Item> = None;
+        let mut tables = self.keyspace.start_ingestion().map_err(to_io_error)?;
+        let mut previous: Option<&PendingRow> = None;
         let mut pack = Vec::new();
-        for (at, item) in run.items.iter().enumerate() {
-            let name = item.name.of(&chunks);
+        for (index, item) in run.rows.iter().enumerate() {
+            let name = item.name.resolve(&chunks);
             let is_duplicate = previous.is_some_and(|previous| {
-                previous.prefix == item.prefix && previous.name.of(&chunks) == name
+                previous.prefix == item.prefix && previous.name.resolve(&chunks) == name
             });
             previous = Some(item);
             let emit = |key: &[u8], value: &[u8]| tables.write(key, value);
             let written = match item.content {
                 // The key was removed, recreated and removed again.
-                Content::Removed if is_duplicate => Ok(()),
+                RowContent::Removed if is_duplicate => Ok(()),
                 _ if is_duplicate => {
                     let reason = "an entry was captured twice: this is a bug";
                     return Err(io::Error::other(reason));
                 }
-                Content::Removed => self.rows.record(&item.prefix, name, &[], emit),
-                Content::Record(record) => {
-                    let record = record.of(&chunks);
-                    self.rows.record(&item.prefix, name, record, emit)
+                RowContent::Removed => self.row_writer.emit_record(&item.prefix, name, &[], emit),
+                RowContent::Record(record) => {
+                    let record = record.resolve(&chunks);
+                    self.row_writer
+                        .emit_record(&item.prefix, name, record, emit)
                 }
-                Content::Packed(record) => {
-                    pack.extend_from_slice(record.of(&chunks));
-                    let next = run.items.get(at + 1);
-                    if pack.len() < CHECKPOINT_PACK_BYTES
+                RowContent::Packed(record) => {
+                    pack.extend_from_slice(record.resolve(&chunks));
+                    let next = run.rows.get(index + 1);
+                    if pack.len() < CHECKPOINT_PACKED_ROW_BYTES
                         && next.is_some_and(|next| next.prefix == item.prefix)
                     {
                         continue;
                     }
-                    self.number += 1;
-                    let written =
-                        self.rows
-                            .record(&item.prefix.numbered(self.number), &[], &pack, emit);
+                    self.last_record_number += 1;
+                    let written = self.row_writer.emit_record(
+                        &item.prefix.with_number(self.last_record_number),
+                        &[],
+                        &pack,
+                        emit,
+                    );
                     pack.clear();
                     written
                 }
-                Content::Reference(number) => self.rows.reference(&item.prefix, name, number, emit),
-                Content::Parts(start) => {
-                    let chunk = &chunks[start.chunk as usize][start.at..];
-                    let (_, length) = read_record(chunk).map_err(bad_chunk)?;
-                    self.rows.parts(&item.prefix, &chunk[..length], emit)
+                RowContent::Reference(number) => {
+                    self.row_writer
+                        .emit_reference(&item.prefix, name, number, emit)
+                }
+                RowContent::Multipart(start) => {
+                    let chunk = &chunks[start.chunk_index as usize][start.offset..];
+                    let (_, length) = read_record(chunk).map_err(chunk_error)?;
+                    self.row_writer
+                        .emit_multipart(&item.prefix, &chunk[..length], emit)
                 }
             };
-            written.map_err(io_error)?;
+            written.map_err(to_io_error)?;
         }
-        self.layer.removed_runs += run.has_removed as u16;
+        self.layer.removal_run_count += run.has_removals as u16;
         // Reuse the allocation for the next run.
-        run.items.clear();
-        self.run.items = run.items;
-        tables.finish().map_err(io_error)
+        run.rows.clear();
+        self.run.rows = run.rows;
+        tables.finish().map_err(to_io_error)
     }
 }
 
-impl Run {
+impl PendingRun {
     fn memory_bytes(&self) -> usize {
-        self.bytes + self.items.len() * size_of::<Item>()
+        self.bytes + self.rows.len() * size_of::<PendingRow>()
     }
 
-    fn add(&mut self, prefix: RowPrefix, name: Span, content: Content) {
-        self.items.push(Item {
+    fn add(&mut self, prefix: RowPrefix, name: Span, content: RowContent) {
+        self.rows.push(PendingRow {
             prefix,
             name,
             content,
@@ -278,33 +290,33 @@ impl Run {
 }
 
 impl Span {
-    fn of(self, chunks: &[Vec<u8>]) -> &[u8] {
-        let chunk = chunks.get(self.chunk as usize);
-        let end = self.at + self.bytes as usize;
-        let bytes = chunk.and_then(|chunk| chunk.get(self.at..end));
+    fn resolve(self, chunks: &[Vec<u8>]) -> &[u8] {
+        let chunk = chunks.get(self.chunk_index as usize);
+        let end = self.offset + self.len as usize;
+        let bytes = chunk.and_then(|chunk| chunk.get(self.offset..end));
         bytes.unwrap_or_default()
     }
 
-    /// Returns the span of the name for the key at offset `at` in this record. A shortened name is pushed to
+    /// Returns the span of the row name for the key at `key_offset` in this record. A hashed name is pushed to
     /// `long_names`, which the caller appends after this chunk.
-    fn key(self, at: usize, key: &[u8], long_names: &mut Vec<Vec<u8>>) -> Span {
-        let Some(name) = long_name(key) else {
+    fn name_span(self, key_offset: usize, key: &[u8], long_names: &mut Vec<Vec<u8>>) -> Span {
+        let Some(name) = hashed_name(key) else {
             return Span {
-                at: self.at + at,
-                bytes: key.len() as u32,
+                offset: self.offset + key_offset,
+                len: key.len() as u32,
                 ..self
             };
         };
-        let bytes = name.len() as u32;
+        let len = name.len() as u32;
         long_names.push(name);
         Span {
-            chunk: self.chunk + long_names.len() as u32,
-            bytes,
-            at: 0,
+            chunk_index: self.chunk_index + long_names.len() as u32,
+            len,
+            offset: 0,
         }
     }
 }
 
-fn bad_chunk(error: ImageError) -> io::Error {
+fn chunk_error(error: ImageError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error.0)
 }

@@ -22,36 +22,36 @@ use crate::data::value::Digest;
 use crate::data::value::chunk::{ChunkReader, InheritedRange, Record, start_chunk};
 use crate::rt::sim::{self, storage::Device};
 
-use super::meta::{CheckpointMeta, Layer, Origin};
+use super::meta::{CheckpointMeta, CheckpointOrigin, Layer};
 use super::queue::PutError;
 use super::snapshot_reader::SnapshotReader;
 
-/// The disk of a node's checkpoints, which outlives its processes.
+/// A node's simulated checkpoint storage, which survives restarts.
 #[derive(Default)]
 pub struct CheckpointDb(Mutex<Option<(CheckpointMeta, Vec<Bytes>)>>);
 
 /// The checkpoints of one node.
 pub struct Store {
     checkpoint_db: Arc<CheckpointDb>,
-    busy: Arc<Busy>,
+    busy: Arc<BusyState>,
 }
 
 #[derive(Default)]
-struct Busy {
+struct BusyState {
     is_busy: AtomicBool,
     wakers: Mutex<Vec<Waker>>,
 }
 
 /// A checkpoint being written.
 struct PendingCheckpoint {
-    origin: Origin,
-    received: bool,
-    since: Option<u64>,
+    origin: CheckpointOrigin,
+    is_import: bool,
+    previous_index: Option<u64>,
     chunks: Mutex<Vec<Bytes>>,
     is_ahead_of_log: AtomicBool,
-    ended: AtomicBool,
+    is_closed: AtomicBool,
     checkpoint_db: Arc<CheckpointDb>,
-    busy: Arc<Busy>,
+    busy: Arc<BusyState>,
 }
 
 impl PendingCheckpoint {
@@ -64,14 +64,14 @@ impl PendingCheckpoint {
             bytes: chunks.iter().map(|chunk| chunk.len() as u64).sum(),
             ..Layer::default()
         };
-        let mut image = Image::default();
-        image.add_chunks(chunks, &mut layer.inherited)?;
-        let previous = previous.filter(|_| !layer.inherited.is_empty());
+        let mut merged = MergedCheckpoint::default();
+        merged.add_chunks(chunks, &mut layer.inherited_ranges)?;
+        let previous = previous.filter(|_| !layer.inherited_ranges.is_empty());
         if let Some((_, chunks)) = previous {
-            image.inherit(chunks, &layer.inherited)?;
+            merged.inherit(chunks, &layer.inherited_ranges)?;
         }
-        if image.entries.len() as u64 != image.expected_entries {
-            let (found, announced) = (image.entries.len(), image.expected_entries);
+        if merged.entries.len() as u64 != merged.expected_entries {
+            let (found, announced) = (merged.entries.len(), merged.expected_entries);
             let what = format!("found {found} entries, expected {announced}: this is a bug");
             return Err(io::Error::other(what));
         }
@@ -80,18 +80,18 @@ impl PendingCheckpoint {
         let meta = CheckpointMeta {
             origin: self.origin.clone(),
             generation: layer.generation,
-            entries: image.expected_entries,
-            received: self.received || self.is_ahead_of_log.load(Ordering::Relaxed),
+            entry_count: merged.expected_entries,
+            is_ahead_of_log: self.is_import || self.is_ahead_of_log.load(Ordering::Relaxed),
             layers,
         };
-        *checkpoint_db = Some((meta.clone(), vec![image.into_chunk().into()]));
+        *checkpoint_db = Some((meta.clone(), vec![merged.into_chunk().into()]));
         Ok(meta)
     }
 }
 
 /// The merged content of a checkpoint.
 #[derive(Default)]
-struct Image {
+struct MergedCheckpoint {
     /// Records of entries, by database and key.
     entries: BTreeMap<(u8, Vec<u8>), Vec<u8>>,
     removed: BTreeSet<(u8, Vec<u8>)>,
@@ -99,7 +99,7 @@ struct Image {
     expected_entries: u64,
 }
 
-impl Image {
+impl MergedCheckpoint {
     /// Adds the shards' chunks.
     fn add_chunks(
         &mut self,
@@ -137,7 +137,7 @@ impl Image {
                 };
                 let (key, slot) = ((entry.db, entry.key.to_vec()), slot_of(entry.key));
                 let covers = |range: &InheritedRange| {
-                    range.databases >> entry.db & 1 == 1
+                    range.database_mask >> entry.db & 1 == 1
                         && (range.slot_first..range.slot_end).contains(&slot)
                 };
                 if inherited.iter().any(covers) && !self.removed.contains(&key) {
@@ -189,8 +189,8 @@ fn each_record(chunk: &[u8], mut visit: impl FnMut(&Record<'_>, &[u8])) -> io::R
     Ok(())
 }
 
-/// The part of an image that shard `shard` of `shards` gets, as one chunk.
-fn part_of(chunks: &[Bytes], shard: usize, shards: usize) -> io::Result<Vec<u8>> {
+/// The records that shard `shard` of `shards` loads, as one chunk.
+fn chunk_for_shard(chunks: &[Bytes], shard: usize, shards: usize) -> io::Result<Vec<u8>> {
     let mut part = Vec::new();
     start_chunk(&mut part);
     for chunk in chunks {
@@ -213,11 +213,11 @@ impl Store {
     /// # Errors
     /// None.
     pub fn open(_dir: &Path) -> Result<Store, Fatal> {
-        Ok(Store::on(Arc::default()))
+        Ok(Store::with_database(Arc::default()))
     }
 
-    /// The store on this disk.
-    pub fn on(checkpoint_db: Arc<CheckpointDb>) -> Store {
+    /// Opens a store on the given simulated storage.
+    pub fn with_database(checkpoint_db: Arc<CheckpointDb>) -> Store {
         let busy = Arc::default();
         Store {
             checkpoint_db,
@@ -226,7 +226,7 @@ impl Store {
     }
 
     /// # Errors
-    /// The image is corrupt.
+    /// The checkpoint is corrupt.
     pub fn load<S>(
         &self,
         shards: usize,
@@ -240,7 +240,7 @@ impl Store {
             return Ok(None);
         };
         for shard in 0..shards {
-            let part = part_of(&chunks, shard, shards);
+            let part = chunk_for_shard(&chunks, shard, shards);
             let part = part.map_err(|error| Fatal::Corrupt {
                 what: error.to_string(),
             })?;
@@ -249,41 +249,41 @@ impl Store {
         Ok(Some(meta))
     }
 
-    /// The model has no size.
+    /// Always false: the simulated store does not track disk space.
     pub fn ran_out_of_space(&self) -> bool {
         false
     }
 
-    /// The model has no rows.
+    /// Does nothing: the simulated store has no row format.
     pub fn allow_packs(&self) {}
 
     /// # Errors
-    /// `WouldBlock` while another is being written.
-    pub fn start(&self, origin: Origin) -> io::Result<Writer> {
+    /// `WouldBlock` while another checkpoint is being written.
+    pub fn start(&self, origin: CheckpointOrigin) -> io::Result<Writer> {
         self.start_with(origin, false)
     }
 
-    fn start_with(&self, origin: Origin, received: bool) -> io::Result<Writer> {
+    fn start_with(&self, origin: CheckpointOrigin, is_import: bool) -> io::Result<Writer> {
         if self.busy.is_busy.swap(true, Ordering::AcqRel) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         let newest = self
             .newest()
-            .filter(|newest| !received && newest.allows_layer());
+            .filter(|newest| !is_import && newest.allows_incremental());
         Ok(Writer(Arc::new(PendingCheckpoint {
             origin,
-            received,
-            since: newest.map(|newest| newest.origin.index),
+            is_import,
+            previous_index: newest.map(|newest| newest.origin.index),
             chunks: Mutex::default(),
             is_ahead_of_log: AtomicBool::new(false),
-            ended: AtomicBool::new(false),
+            is_closed: AtomicBool::new(false),
             checkpoint_db: self.checkpoint_db.clone(),
             busy: self.busy.clone(),
         })))
     }
 
     /// Resolves when no checkpoint is being written.
-    pub async fn idle(&self) {
+    pub async fn wait_idle(&self) {
         poll_fn(|context| {
             if !self.busy.is_busy.load(Ordering::Acquire) {
                 return Poll::Ready(());
@@ -311,8 +311,8 @@ impl Store {
     }
 
     /// # Errors
-    /// `WouldBlock` while another is being written.
-    pub fn import(&self, origin: Origin) -> io::Result<Import> {
+    /// `WouldBlock` while another checkpoint is being written.
+    pub fn import(&self, origin: CheckpointOrigin) -> io::Result<Import> {
         let writer = self.start_with(origin, true)?;
         Ok(Import { writer })
     }
@@ -323,7 +323,7 @@ impl Store {
         let checkpoint_db = self.checkpoint_db.0.lock().clone();
         let none = || io::Error::other("there is no checkpoint to read");
         let (_, chunks) = checkpoint_db.ok_or_else(none)?;
-        let parts = (0..shards).map(|shard| part_of(&chunks, shard, shards));
+        let parts = (0..shards).map(|shard| chunk_for_shard(&chunks, shard, shards));
         Ok(SnapshotReader::from_chunks(
             parts.collect::<io::Result<_>>()?,
         ))
@@ -385,8 +385,8 @@ impl Import {
         &mut self,
         mut frames: impl Stream<Item = io::Result<Bytes>> + Unpin,
     ) -> io::Result<()> {
-        let early = || io::Error::from(io::ErrorKind::UnexpectedEof);
-        let announced = frames.next().await.ok_or_else(early)??;
+        let eof_error = || io::Error::from(io::ErrorKind::UnexpectedEof);
+        let announced = frames.next().await.ok_or_else(eof_error)??;
         while let Some(frame) = frames.next().await {
             disk_delay(300).await;
             Device::Checkpoints.writable().await?;
@@ -394,7 +394,7 @@ impl Import {
         }
         let digest = digest_of(&self.writer.0.chunks.lock())?;
         if digest.to_bytes()[..] != announced[..] {
-            return Err(early());
+            return Err(eof_error());
         }
         Ok(())
     }
@@ -426,11 +426,11 @@ impl Writer {
     /// A chunk is corrupt, or the disk is full.
     pub async fn finish(self) -> io::Result<CheckpointMeta> {
         disk_delay(20_000).await;
-        match self.0.received {
+        match self.0.is_import {
             true => Device::Checkpoints.healthy().await,
             false => Device::Checkpoints.writable().await?,
         }
-        self.0.ended.store(true, Ordering::Relaxed);
+        self.0.is_closed.store(true, Ordering::Relaxed);
         let chunks = std::mem::take(&mut *self.0.chunks.lock());
         let meta = self.0.publish(&chunks)?;
         // A crash during this delay leaves the checkpoint complete but unacknowledged.
@@ -443,15 +443,15 @@ impl Writer {
 
 impl ChunkSink {
     /// The previous checkpoint's log index, if this one may be incremental.
-    pub fn since(&self) -> Option<u64> {
-        self.0.upgrade()?.since
+    pub fn previous_index(&self) -> Option<u64> {
+        self.0.upgrade()?.previous_index
     }
 
     /// # Errors
     /// [`PutError::Failed`] if the checkpoint was aborted.
     pub fn try_put(&self, chunk: Vec<u8>) -> Result<(), PutError> {
         match self.0.upgrade() {
-            Some(pending) if !pending.ended.load(Ordering::Relaxed) => {
+            Some(pending) if !pending.is_closed.load(Ordering::Relaxed) => {
                 pending.chunks.lock().push(chunk.into());
                 Ok(())
             }

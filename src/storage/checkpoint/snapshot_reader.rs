@@ -1,9 +1,8 @@
-//! Streams the newest image to the shards of a running node: reader threads produce chunks, and each
-//! shard's core takes them without blocking.
+//! Streams the newest checkpoint to the shards of a running node: reader threads produce chunks, and each shard's core
+//! takes them without blocking.
 //!
-//! A shard sees the end of the image only after every shard has loaded its part and the whole image
-//! is verified. So no shard serves the new state while another serves the old one, provided that
-//! none serves in between.
+//! A shard sees the end of the stream only after every shard has loaded its part and the entire checkpoint is verified.
+//! Shards must not serve requests while they load; then no shard serves the new state while another serves the old one.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -16,20 +15,20 @@ use crate::base::limits::CHECKPOINT_INSTALL_CHUNKS;
 use crate::base::sync::{Mutex, unpoisoned};
 use crate::rt::cross_thread;
 
-/// An image shared by all shards. Dropping it stops the reading.
+/// A checkpoint stream shared by all shards. Dropping it stops the reader threads.
 pub struct SnapshotReader {
     shared: Arc<Shared>,
 }
 
 /// The result of polling for a shard's next chunk.
 #[derive(Debug)]
-pub enum SnapshotPart {
+pub enum SnapshotPoll {
     Chunk(Vec<u8>),
     /// The next chunk is not ready, or another shard is still loading. Wait for [`SnapshotReader::ready`].
     Pending,
     /// Every shard has loaded its part.
     Complete,
-    /// The image is corrupt, or a shard failed to load it. The data loaded so far must not be served.
+    /// The checkpoint is corrupt, or a shard failed to load it. The data loaded so far must not be served.
     Failed(String),
 }
 
@@ -42,11 +41,11 @@ struct Shared {
 #[derive(Default)]
 struct State {
     queues: Vec<ShardQueue>,
-    /// The entire image has been read and verified.
+    /// The entire checkpoint has been read and verified.
     is_verified: bool,
-    failed: Option<String>,
+    error: Option<String>,
     /// The reader has been dropped.
-    dropped: bool,
+    is_reader_dropped: bool,
     wakers: Vec<Waker>,
 }
 
@@ -64,9 +63,9 @@ impl super::Store {
     /// # Errors
     /// There is no checkpoint, or the thread cannot be spawned.
     pub fn snapshot_reader(&self, shards: usize) -> io::Result<SnapshotReader> {
-        let (meta, images) = self
+        let (meta, keyspaces) = self
             .checkpoint_db()
-            .pinned()
+            .pin_newest()
             .ok_or_else(|| io::Error::other("there is no checkpoint to read"))?;
         let shared = Arc::<Shared>::default();
         shared
@@ -80,7 +79,8 @@ impl super::Store {
                 let producer = &producer;
                 move |chunk| producer.put(shard, chunk)
             };
-            let result = super::load::read(&checkpoint_db, &meta, &images, shards, sink, |_, _| {});
+            let result =
+                super::load::read(&checkpoint_db, &meta, &keyspaces, shards, sink, |_, _| {});
             let mut state = producer.state.lock();
             match result {
                 Ok(()) => state.is_verified = true,
@@ -96,7 +96,7 @@ impl super::Store {
 }
 
 impl SnapshotReader {
-    /// An image that is in memory already, as one chunk for each shard.
+    /// Creates a reader from a checkpoint in memory, given as one chunk per shard.
     #[cfg(feature = "sim")]
     pub(super) fn from_chunks(parts: Vec<Vec<u8>>) -> SnapshotReader {
         let shared = Arc::<Shared>::default();
@@ -110,14 +110,14 @@ impl SnapshotReader {
     }
 
     /// Polls for the next chunk of `shard`. Each call confirms that the shard has loaded all earlier chunks.
-    pub fn take(&self, shard: usize) -> SnapshotPart {
+    pub fn poll_chunk(&self, shard: usize) -> SnapshotPoll {
         let mut state = self.shared.state.lock();
-        if let Some(reason) = &state.failed {
-            return SnapshotPart::Failed(reason.clone());
+        if let Some(reason) = &state.error {
+            return SnapshotPoll::Failed(reason.clone());
         }
         if let Some(chunk) = state.queues[shard].chunks.pop_front() {
             self.shared.not_full.notify_all();
-            return SnapshotPart::Chunk(chunk);
+            return SnapshotPoll::Chunk(chunk);
         }
         if state.is_verified && !state.queues[shard].is_done {
             state.queues[shard].is_done = true;
@@ -126,9 +126,9 @@ impl SnapshotReader {
             }
         }
         if state.is_complete() {
-            SnapshotPart::Complete
+            SnapshotPoll::Complete
         } else {
-            SnapshotPart::Pending
+            SnapshotPoll::Pending
         }
     }
 
@@ -140,14 +140,14 @@ impl SnapshotReader {
         self.shared.not_full.notify_all();
     }
 
-    /// Resolves when `shard` should poll again after [`SnapshotPart::Pending`]. Cancel-safe.
+    /// Resolves when `shard` should poll again after [`SnapshotPoll::Pending`]. Cancel-safe.
     pub async fn ready(&self, shard: usize) {
         self.shared
             .wait(|state| {
                 let queue = &state.queues[shard];
                 let can_progress =
                     !queue.chunks.is_empty() || (state.is_verified && !queue.is_done);
-                (can_progress || state.is_complete() || state.failed.is_some()).then_some(())
+                (can_progress || state.is_complete() || state.error.is_some()).then_some(())
             })
             .await;
     }
@@ -155,9 +155,9 @@ impl SnapshotReader {
     /// Resolves when every shard has loaded its part.
     ///
     /// # Errors
-    /// The image is corrupt, or a shard failed to load it.
-    pub async fn completed(&self) -> io::Result<()> {
-        let wait = self.shared.wait(|state| match &state.failed {
+    /// The checkpoint is corrupt, or a shard failed to load it.
+    pub async fn wait_complete(&self) -> io::Result<()> {
+        let wait = self.shared.wait(|state| match &state.error {
             Some(reason) => Some(Err(io::Error::other(reason.clone()))),
             None => state.is_complete().then_some(Ok(())),
         });
@@ -167,7 +167,7 @@ impl SnapshotReader {
 
 impl Drop for SnapshotReader {
     fn drop(&mut self) {
-        self.shared.state.lock().dropped = true;
+        self.shared.state.lock().is_reader_dropped = true;
         self.shared.not_full.notify_all();
     }
 }
@@ -176,7 +176,7 @@ impl Shared {
     /// Queues a chunk, blocking while the shard's queue is full.
     fn put(&self, shard: usize, chunk: Vec<u8>) -> Result<(), Fatal> {
         let mut state = self.state.lock();
-        let is_stopped = |state: &State| state.dropped || state.failed.is_some();
+        let is_stopped = |state: &State| state.is_reader_dropped || state.error.is_some();
         while state.queues[shard].chunks.len() >= CHECKPOINT_INSTALL_CHUNKS && !is_stopped(&state) {
             state = unpoisoned(self.not_full.wait(state));
         }
@@ -208,12 +208,12 @@ impl Shared {
 
 impl State {
     fn is_complete(&self) -> bool {
-        self.failed.is_none() && self.is_verified && self.queues.iter().all(|queue| queue.is_done)
+        self.error.is_none() && self.is_verified && self.queues.iter().all(|queue| queue.is_done)
     }
 
-    /// Keeps only the first reason.
+    /// Records a failure, unless an earlier one is recorded.
     fn fail(&mut self, reason: String) {
-        self.failed.get_or_insert(reason);
+        self.error.get_or_insert(reason);
     }
 
     fn wake_all(&mut self) {

@@ -19,7 +19,7 @@ use crate::data::value::Digest;
 use crate::rt::cross_thread;
 
 use super::database::CheckpointDb;
-use super::meta::{CheckpointMeta, Origin};
+use super::meta::{CheckpointMeta, CheckpointOrigin};
 use super::queue::{Queue, Work};
 use super::run_writer::RunWriter;
 use super::writer::Writer;
@@ -28,31 +28,31 @@ use super::writer::Writer;
 pub struct Store {
     checkpoint_db: Arc<CheckpointDb>,
     jobs: Option<Sender<Job>>,
-    busy: Arc<Busy>,
+    busy: Arc<BusyState>,
     /// The queue of the checkpoint being written, if any.
-    current: Mutex<Weak<Queue>>,
-    packs: AtomicBool,
+    current_queue: Mutex<Weak<Queue>>,
+    use_packs: AtomicBool,
     thread: Option<JoinHandle<()>>,
 }
 
 struct Job {
-    origin: Origin,
-    received: bool,
-    packs: bool,
+    origin: CheckpointOrigin,
+    is_import: bool,
+    use_packs: bool,
     queue: Arc<Queue>,
 }
 
 /// Tracks whether a checkpoint is being written or cleaned up, and the tasks waiting for that to end.
 #[derive(Default)]
-struct Busy {
+struct BusyState {
     is_busy: AtomicBool,
     /// The last checkpoint did not fit on the disk.
     ran_out_of_space: AtomicBool,
     wakers: Mutex<Vec<Waker>>,
 }
 
-impl Busy {
-    fn end(&self) {
+impl BusyState {
+    fn set_idle(&self) {
         self.is_busy.store(false, Ordering::Release);
         self.wakers.lock().drain(..).for_each(Waker::wake);
     }
@@ -62,11 +62,11 @@ impl Store {
     /// Opens or creates the store in `dir`, deletes unfinished checkpoints and starts the thread. Blocks.
     ///
     /// # Errors
-    /// `dir` is unusable or locked, or its manifest is corrupt or references a missing image.
+    /// `dir` is unusable or locked, or its manifest is corrupt or references a missing layer.
     pub fn open(dir: &Path) -> Result<Store, Fatal> {
         let checkpoint_db = Arc::new(CheckpointDb::open(dir)?);
         let generation = checkpoint_db.newest().map_or(0, |meta| meta.generation);
-        let busy = Arc::<Busy>::default();
+        let busy = Arc::<BusyState>::default();
         let (jobs, queue) = bounded(1);
         let thread = {
             let (checkpoint_db, busy) = (checkpoint_db.clone(), busy.clone());
@@ -79,27 +79,32 @@ impl Store {
             checkpoint_db,
             jobs: Some(jobs),
             busy,
-            current: Mutex::default(),
-            packs: AtomicBool::new(false),
+            current_queue: Mutex::default(),
+            use_packs: AtomicBool::new(false),
             thread: Some(thread),
         })
     }
 
-    /// Enables packs (`row.rs`) in future bases. A release of cluster version 1 cannot read them.
+    /// Lets future full checkpoints pack several entries into one row (`row.rs`). A release of cluster version 1 cannot
+    /// read such rows.
     pub fn allow_packs(&self) {
-        self.packs.store(true, Ordering::Relaxed);
+        self.use_packs.store(true, Ordering::Relaxed);
     }
 
     /// Starts a checkpoint of the state at `origin`. Does not block.
     ///
     /// # Errors
-    /// `WouldBlock` while another is being written or cleaned up.
-    pub fn start(&self, origin: Origin) -> io::Result<Writer> {
+    /// `WouldBlock` while another checkpoint is being written or cleaned up.
+    pub fn start(&self, origin: CheckpointOrigin) -> io::Result<Writer> {
         self.start_with(origin, false)
     }
 
-    /// Like [`Store::start`]. `received` is true if the content comes from another node.
-    pub(super) fn start_with(&self, origin: Origin, received: bool) -> io::Result<Writer> {
+    /// Like [`Store::start`]. `is_import` is true if the content comes from another node.
+    pub(super) fn start_with(
+        &self,
+        origin: CheckpointOrigin,
+        is_import: bool,
+    ) -> io::Result<Writer> {
         if self.busy.is_busy.swap(true, Ordering::AcqRel) {
             let reason = "another checkpoint is being written";
             return Err(io::Error::new(io::ErrorKind::WouldBlock, reason));
@@ -107,19 +112,19 @@ impl Store {
         // A received checkpoint is always a full base.
         let newest = self
             .newest()
-            .filter(|newest| !received && newest.allows_layer());
+            .filter(|newest| !is_import && newest.allows_incremental());
         let queue = Arc::new(Queue::new(newest.map(|newest| newest.origin.index)));
         let job = Job {
             origin,
-            received,
-            packs: queue.since().is_none() && self.packs.load(Ordering::Relaxed),
+            is_import,
+            use_packs: queue.previous_index().is_none() && self.use_packs.load(Ordering::Relaxed),
             queue: queue.clone(),
         };
         // The thread clears `busy` only when it is about to wait for the next job: the channel is empty.
         if let Some(jobs) = &self.jobs
             && jobs.try_send(job).is_ok()
         {
-            let mut current = self.current.lock();
+            let mut current = self.current_queue.lock();
             *current = Arc::downgrade(&queue);
             return Ok(Writer::new(queue));
         }
@@ -127,10 +132,10 @@ impl Store {
     }
 
     /// Resolves when no checkpoint is being written or cleaned up. Another task may then start one first. Cancel-safe.
-    pub async fn idle(&self) {
+    pub async fn wait_idle(&self) {
         let idle = poll_fn(|context| {
             let mut waiting = self.busy.wakers.lock();
-            // Check under the lock, so that the wakeup from `Busy::end` cannot be missed.
+            // Check under the lock, so that the wakeup from `BusyState::set_idle` cannot be missed.
             if !self.busy.is_busy.load(Ordering::Acquire) {
                 return Poll::Ready(());
             }
@@ -161,7 +166,7 @@ impl Store {
 impl Drop for Store {
     fn drop(&mut self) {
         self.jobs = None;
-        let current = self.current.lock();
+        let current = self.current_queue.lock();
         if let Some(queue) = current.upgrade() {
             queue.abort();
         }
@@ -173,7 +178,7 @@ impl Drop for Store {
 }
 
 /// The checkpoint thread: runs one job at a time until the store is dropped.
-fn run_jobs(checkpoint_db: &CheckpointDb, generation: u64, jobs: &Receiver<Job>, busy: &Busy) {
+fn run_jobs(checkpoint_db: &CheckpointDb, generation: u64, jobs: &Receiver<Job>, busy: &BusyState) {
     for generation in generation + 1.. {
         let Some(job) = next_job(checkpoint_db, jobs) else {
             return;
@@ -183,20 +188,20 @@ fn run_jobs(checkpoint_db: &CheckpointDb, generation: u64, jobs: &Receiver<Job>,
             queue: &job.queue,
             busy,
         };
-        let result = write(checkpoint_db, &job, generation);
+        let result = write_checkpoint(checkpoint_db, &job, generation);
         let is_full = result.as_ref().is_err_and(disk::is_full);
         busy.ran_out_of_space.store(is_full, Ordering::Relaxed);
         if let Err(error) = result {
             // The node retries local checkpoints on a full disk, and logs the first failure.
-            if !is_full || job.received {
+            if !is_full || job.is_import {
                 tracing::warn!(%error, "cannot write the checkpoint; keeping the previous one");
             }
             job.queue.fail(&error);
-            checkpoint_db.discard();
+            checkpoint_db.close();
         }
-        if let Err(error) = checkpoint_db.sweep() {
+        if let Err(error) = checkpoint_db.remove_unreferenced() {
             tracing::warn!(%error, "cannot remove a superseded checkpoint");
-            checkpoint_db.discard();
+            checkpoint_db.close();
         }
     }
 }
@@ -208,8 +213,8 @@ fn next_job(checkpoint_db: &CheckpointDb, jobs: &Receiver<Job>) -> Option<Job> {
             Ok(job) => return Some(job),
             Err(RecvTimeoutError::Disconnected) => return None,
             Err(RecvTimeoutError::Timeout) => checkpoint_db
-                .sweep()
-                .unwrap_or_else(|_| checkpoint_db.discard()),
+                .remove_unreferenced()
+                .unwrap_or_else(|_| checkpoint_db.close()),
         }
     }
     jobs.recv().ok()
@@ -217,53 +222,53 @@ fn next_job(checkpoint_db: &CheckpointDb, jobs: &Receiver<Job>) -> Option<Job> {
 
 struct JobGuard<'j> {
     queue: &'j Queue,
-    busy: &'j Busy,
+    busy: &'j BusyState,
 }
 
 impl Drop for JobGuard<'_> {
     fn drop(&mut self) {
         self.queue
             .fail(&io::Error::other("the checkpoint was aborted"));
-        self.busy.end();
+        self.busy.set_idle();
     }
 }
 
 /// Writes one checkpoint and publishes it in the manifest.
-fn write(checkpoint_db: &CheckpointDb, job: &Job, generation: u64) -> io::Result<()> {
-    let (database, image) = checkpoint_db.create_image(generation)?;
-    let mut run_writer = RunWriter::new(&image, generation, job.packs);
+fn write_checkpoint(checkpoint_db: &CheckpointDb, job: &Job, generation: u64) -> io::Result<()> {
+    let (database, keyspace) = checkpoint_db.create_layer_keyspace(generation)?;
+    let mut run_writer = RunWriter::new(&keyspace, generation, job.use_packs);
     let outcome = loop {
         match job.queue.take() {
-            Work::Chunk(chunk) => run_writer.chunk(chunk)?,
+            Work::Chunk(chunk) => run_writer.add_chunk(chunk)?,
             Work::Seal(seal) => {
                 let sealed = sync_and_verify(&mut run_writer, seal.digest);
                 let failure = clone_error(&sealed);
                 // A caller that dropped the receiver also aborts the checkpoint.
-                let _ = seal.outcome.send(sealed);
+                let _ = seal.result_sender.send(sealed);
                 failure.map_or(Ok(()), Err)?;
             }
             Work::Finish(outcome) => break outcome,
             Work::Abort => return Ok(()),
         }
     };
-    let runs_written = run_writer.complete();
+    let summary = run_writer.complete();
     drop(run_writer);
-    let result = runs_written.and_then(|runs_written| {
-        let is_ahead_of_log = job.received || job.queue.is_ahead_of_log();
+    let result = summary.and_then(|summary| {
+        let is_ahead_of_log = job.is_import || job.queue.is_ahead_of_log();
         let origin = (job.origin.clone(), is_ahead_of_log);
         let mut result = checkpoint_db.publish(
-            (&database, &image),
+            (&database, &keyspace),
             origin,
-            job.queue.since(),
-            runs_written.clone(),
+            job.queue.previous_index(),
+            summary.clone(),
         );
-        drop((database, image));
+        drop((database, keyspace));
         // Raft has accepted a received checkpoint by now: an error would stop the node until a restart.
-        if let (Err(error), true) = (&result, job.received) {
+        if let (Err(error), true) = (&result, job.is_import) {
             tracing::error!(%error, "cannot publish the received checkpoint; retrying");
             while result.is_err() && !job.queue.is_aborted() {
                 std::thread::sleep(Duration::from_millis(CHECKPOINT_REOPEN_MS));
-                result = checkpoint_db.republish(job.origin.clone(), runs_written.clone());
+                result = checkpoint_db.republish(job.origin.clone(), summary.clone());
             }
         }
         result
@@ -275,15 +280,15 @@ fn write(checkpoint_db: &CheckpointDb, job: &Job, generation: u64) -> io::Result
 
 /// Makes the rows durable and verifies them against the sender's digest.
 fn sync_and_verify(run_writer: &mut RunWriter<'_>, digest: Digest) -> io::Result<()> {
-    let runs_written = run_writer.complete()?;
-    if runs_written.digest == digest {
+    let summary = run_writer.complete()?;
+    if summary.digest == digest {
         return Ok(());
     }
     let message = format!(
         "the received checkpoint has {} entries with digest {}, expected {} with {digest}",
-        runs_written.digest.entries(),
-        runs_written.digest,
-        digest.entries()
+        summary.digest.entry_count(),
+        summary.digest,
+        digest.entry_count()
     );
     Err(io::Error::new(io::ErrorKind::InvalidData, message))
 }

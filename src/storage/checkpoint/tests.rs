@@ -21,8 +21,8 @@ use super::*;
 
 pub(super) type Model = BTreeMap<(u8, Vec<u8>), (Vec<u8>, u64, u64)>;
 
-pub(super) fn origin(index: u64) -> Origin {
-    Origin {
+pub(super) fn origin(index: u64) -> CheckpointOrigin {
+    CheckpointOrigin {
         term: 2,
         leader: 1,
         index,
@@ -31,23 +31,23 @@ pub(super) fn origin(index: u64) -> Origin {
     }
 }
 
-fn image_of(value: &[u8]) -> Vec<u8> {
-    let mut image = Vec::new();
-    Value::String(Text::value(value)).write_image(&mut image);
-    image
+fn encode_value(value: &[u8]) -> Vec<u8> {
+    let mut encoded = Vec::new();
+    Value::String(Text::from_value(value)).write_image(&mut encoded);
+    encoded
 }
 
 /// Builds entries of all sizes, including multi-row values, overlong keys and an empty entry.
-pub(super) fn model(seed: u64, entries: u64) -> Model {
+pub(super) fn generate_model(seed: u64, entries: u64) -> Model {
     let mut model = Model::new();
     for n in 0..entries {
         let value = format!("value {n} of {seed}").repeat((n % 7) as usize);
-        let content = (image_of(value.as_bytes()), n % 3 * 1000, n << 24);
+        let content = (encode_value(value.as_bytes()), n % 3 * 1000, n << 24);
         model.insert(((n % 2) as u8, format!("key:{n}").into_bytes()), content);
     }
     let mut add = |key: Vec<u8>, length: usize| {
         let value: Vec<u8> = (0..length).map(|n| (n as u64 * seed / 7) as u8).collect();
-        model.insert((9, key), (image_of(&value), 0, 1));
+        model.insert((9, key), (encode_value(&value), 0, 1));
     };
     add(b"".to_vec(), 0);
     add(b"large".to_vec(), 3_500_000);
@@ -61,19 +61,24 @@ pub(super) fn model(seed: u64, entries: u64) -> Model {
 
 /// The previous checkpoint's content, and the databases that inherit from it.
 #[derive(Clone, Copy)]
-pub(super) struct Previous<'m> {
+pub(super) struct PreviousCheckpoint<'m> {
     pub model: &'m Model,
     pub databases: u16,
 }
 
-impl Previous<'_> {
+impl PreviousCheckpoint<'_> {
     fn is_inherited(&self, db: u8) -> bool {
         self.databases >> db & 1 == 1
     }
 }
 
 /// Writes `model` from one thread per shard: all of it, or only its differences from `previous`.
-pub(super) fn feed(writer: &Writer, model: &Model, previous: Option<Previous<'_>>, shards: usize) {
+pub(super) fn write_model(
+    writer: &Writer,
+    model: &Model,
+    previous: Option<PreviousCheckpoint<'_>>,
+    shards: usize,
+) {
     std::thread::scope(|scope| {
         for shard in 0..shards {
             let sink = writer.sink();
@@ -122,13 +127,13 @@ pub(super) fn feed(writer: &Writer, model: &Model, previous: Option<Previous<'_>
 /// Writes the inherited ranges and the removed keys. Some of these keys are recreated by later entries.
 fn put_changes(
     chunk: &mut Vec<u8>,
-    previous: Previous<'_>,
+    previous: PreviousCheckpoint<'_>,
     model: &Model,
     sharding: (usize, usize),
 ) {
     for slots in slots_of(sharding.0, sharding.1) {
         let range = InheritedRange {
-            databases: previous.databases,
+            database_mask: previous.databases,
             slot_first: slots.start,
             slot_end: slots.end,
         };
@@ -157,9 +162,14 @@ pub(super) fn start_checkpoint(store: &Store, index: u64) -> Writer {
     }
 }
 
-pub(super) fn write(store: &Store, index: u64, model: &Model, shards: usize) -> CheckpointMeta {
+pub(super) fn write_checkpoint(
+    store: &Store,
+    index: u64,
+    model: &Model,
+    shards: usize,
+) -> CheckpointMeta {
     let writer = start_checkpoint(store, index);
-    feed(&writer, model, None, shards);
+    write_model(&writer, model, None, shards);
     block_on(writer.finish()).unwrap()
 }
 
@@ -208,26 +218,26 @@ pub(super) fn load(store: &Store, shards: usize) -> Result<Option<(CheckpointMet
     let all = all.into_inner().unwrap();
     let expected: BTreeMap<u16, u64> = (1..256).map(|slot| (slot, slot as u64)).collect();
     assert_eq!(tombstones.into_inner().unwrap(), expected);
-    assert_eq!(loaded.entries, all.len() as u64);
+    assert_eq!(loaded.entry_count, all.len() as u64);
     let (entries, of) = *last.lock().unwrap();
     assert_eq!((entries, of), (all.len() as u64, all.len() as u64));
     Ok(Some((loaded, all)))
 }
 
-/// Empty if the store has just removed `dir`, as it does with a replaced image.
-fn entries_of(dir: &Path) -> Vec<std::fs::DirEntry> {
+/// Lists `dir`. Empty if the store has just removed it, as happens to a superseded layer.
+fn list_dir(dir: &Path) -> Vec<std::fs::DirEntry> {
     match std::fs::read_dir(dir) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
         entries => entries.unwrap().flatten().collect(),
     }
 }
 
-pub(super) fn copy(from: &Path, to: &Path) {
+pub(super) fn copy_dir(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
-    for entry in entries_of(from) {
+    for entry in list_dir(from) {
         let target = to.join(entry.file_name());
         if entry.path().is_dir() {
-            copy(&entry.path(), &target);
+            copy_dir(&entry.path(), &target);
         } else {
             // A file deleted meanwhile stays missing, as it would after a crash.
             let _ = std::fs::copy(entry.path(), target);
@@ -238,7 +248,7 @@ pub(super) fn copy(from: &Path, to: &Path) {
 /// Every file below `dir` with its length and when it was last written.
 fn file_stats(dir: &Path) -> Vec<(PathBuf, u64, SystemTime)> {
     let mut found = Vec::new();
-    for entry in entries_of(dir) {
+    for entry in list_dir(dir) {
         match entry.metadata() {
             Ok(meta) if meta.is_dir() => found.extend(file_stats(&entry.path())),
             Ok(meta) => found.push((entry.path(), meta.len(), meta.modified().unwrap())),
@@ -255,11 +265,11 @@ pub(crate) fn crash_copy(from: &Path, to: &Path) -> Option<PathBuf> {
     // Remove the leftovers of an earlier attempt.
     let _ = std::fs::remove_dir_all(to);
     let before = file_stats(from);
-    copy(from, to);
+    copy_dir(from, to);
     (file_stats(from) == before).then(|| to.to_path_buf())
 }
 
-pub(super) fn images(dir: &Path) -> Vec<String> {
+pub(super) fn layer_keyspace_names(dir: &Path) -> Vec<String> {
     let database = Database::builder(dir).open().unwrap();
     let names = database.list_keyspace_names();
     let mut names: Vec<String> = names
@@ -274,17 +284,17 @@ pub(super) fn images(dir: &Path) -> Vec<String> {
 #[test]
 fn a_checkpoint_loads_with_any_number_of_shards() {
     let dir = tempfile::tempdir().unwrap();
-    let (first, second) = (model(1, 2000), model(2, 3000));
+    let (first, second) = (generate_model(1, 2000), generate_model(2, 3000));
     {
         let store = Store::open(dir.path()).unwrap();
         assert!(store.newest().is_none());
         assert!(load(&store, 2).unwrap().is_none());
-        write(&store, 5, &first, 1);
-        let meta = write(&store, 77, &second, 3);
+        write_checkpoint(&store, 5, &first, 1);
+        let meta = write_checkpoint(&store, 77, &second, 3);
         assert_eq!(meta.origin, origin(77));
         assert_eq!(store.newest(), Some(meta));
     }
-    assert_eq!(images(dir.path()), ["image-2"]);
+    assert_eq!(layer_keyspace_names(dir.path()), ["image-2"]);
     let store = Store::open(dir.path()).unwrap();
     assert_eq!(store.newest().unwrap().origin, origin(77));
     for shards in [1, 2, 3, 5, 128] {
@@ -297,12 +307,12 @@ fn a_checkpoint_loads_with_any_number_of_shards() {
 #[test]
 fn an_unfinished_checkpoint_keeps_the_previous_one() {
     let dir = tempfile::tempdir().unwrap();
-    let (first, second) = (model(1, 500), model(2, 2000));
+    let (first, second) = (generate_model(1, 500), generate_model(2, 2000));
     let store = Store::open(dir.path()).unwrap();
-    write(&store, 5, &first, 2);
+    write_checkpoint(&store, 5, &first, 2);
     let writer = start_checkpoint(&store, 6);
     assert!(store.start(origin(7)).is_err(), "one at a time");
-    feed(&writer, &second, None, 2);
+    write_model(&writer, &second, None, 2);
     let sink = writer.sink();
     drop(writer);
     assert!(block_on(sink.put(vec![1])).is_err());
@@ -311,26 +321,26 @@ fn an_unfinished_checkpoint_keeps_the_previous_one() {
 
     // The same holds if the store is dropped during the write.
     let writer = start_checkpoint(&store, 8);
-    feed(&writer, &second, None, 2);
+    write_model(&writer, &second, None, 2);
     drop(store);
     assert!(block_on(writer.finish()).is_err());
     let store = Store::open(dir.path()).unwrap();
     assert!(load(&store, 3).unwrap().unwrap().1 == first);
     drop(store);
-    assert_eq!(images(dir.path()), ["image-1"]);
+    assert_eq!(layer_keyspace_names(dir.path()), ["image-1"]);
 }
 
-/// The thread is still creating the image when the store is dropped, so every chunk is still queued.
+/// The thread is still creating the fjall keyspace when the store is dropped, so every chunk is still queued.
 #[test]
 fn a_shutdown_after_finish_never_publishes_a_truncated_checkpoint() {
     let dir = tempfile::tempdir().unwrap();
-    let small = |seed| -> Model { model(seed, 50).into_iter().take(50).collect() };
+    let small = |seed| -> Model { generate_model(seed, 50).into_iter().take(50).collect() };
     let (first, second) = (small(1), small(2));
     for round in 0..20 {
         let store = Store::open(dir.path()).unwrap();
-        write(&store, 2 * round + 1, &first, 1);
+        write_checkpoint(&store, 2 * round + 1, &first, 1);
         let writer = start_checkpoint(&store, 2 * round + 2);
-        feed(&writer, &second, None, 1);
+        write_model(&writer, &second, None, 1);
         let mut finishing = Box::pin(writer.finish());
         let early = (&mut finishing).now_or_never();
         drop(store);
@@ -382,15 +392,15 @@ pub(super) fn check_crash_points(
 #[test]
 fn a_crash_during_a_write_leaves_one_intact_checkpoint() {
     let dir = tempfile::tempdir().unwrap();
-    let (first, second) = (model(1, 300), model(2, 3000));
+    let (first, second) = (generate_model(1, 300), generate_model(2, 3000));
     let store = Store::open(dir.path()).unwrap();
-    write(&store, 5, &first, 2);
+    write_checkpoint(&store, 5, &first, 2);
     let writer = start_checkpoint(&store, 6);
-    feed(&writer, &second, None, 2);
+    write_model(&writer, &second, None, 2);
     check_crash_points((dir.path(), &store), writer, (&first, &second));
 }
 
-/// Modifies an image's rows directly in the storage engine.
+/// Modifies a layer's rows directly in the storage engine.
 pub(super) fn tamper(dir: &Path, image: &str, change: impl FnOnce(&fjall::Keyspace)) {
     let database = Database::builder(dir).open().unwrap();
     let image = database
@@ -400,7 +410,7 @@ pub(super) fn tamper(dir: &Path, image: &str, change: impl FnOnce(&fjall::Keyspa
     database.persist(PersistMode::SyncAll).unwrap();
 }
 
-pub(super) fn row_of(image: &fjall::Keyspace, key: &[u8]) -> (Vec<u8>, Vec<u8>) {
+pub(super) fn find_row(image: &fjall::Keyspace, key: &[u8]) -> (Vec<u8>, Vec<u8>) {
     image
         .iter()
         .map(|row| row.into_inner().unwrap())
@@ -423,40 +433,45 @@ pub(super) fn expect_corrupt(dir: &Path) -> String {
 #[test]
 fn a_corrupt_row_fails_the_load_and_is_named() {
     let original = tempfile::tempdir().unwrap();
-    write(&Store::open(original.path()).unwrap(), 5, &model(1, 300), 2);
+    write_checkpoint(
+        &Store::open(original.path()).unwrap(),
+        5,
+        &generate_model(1, 300),
+        2,
+    );
     type Change = fn(&fjall::Keyspace);
     let changes: [(&str, Change); 6] = [
         ("key:123\": checksum mismatch", |image| {
-            let (row, mut value) = row_of(image, b"key:123");
+            let (row, mut value) = find_row(image, b"key:123");
             let last = value.len() - 1;
             value[last] ^= 1;
             image.insert(row, value).unwrap();
         }),
         ("key:124\": checksum mismatch", |image| {
-            let (row, _) = row_of(image, b"key:124");
-            let (_, value) = row_of(image, b"key:125");
+            let (row, _) = find_row(image, b"key:124");
+            let (_, value) = find_row(image, b"key:125");
             image.insert(row, value).unwrap();
         }),
         ("key:126\": too short", |image| {
-            let (row, _) = row_of(image, b"key:126");
+            let (row, _) = find_row(image, b"key:126");
             image.insert(row, b"").unwrap();
         }),
         ("rows with checksum", |image| {
-            let (row, _) = row_of(image, b"key:127");
+            let (row, _) = find_row(image, b"key:127");
             image.remove(row).unwrap();
         }),
         ("preceding part is missing", |image| {
-            let (row, _) = row_of(image, &2u32.to_be_bytes());
+            let (row, _) = find_row(image, &2u32.to_be_bytes());
             image.remove(row).unwrap();
         }),
         ("preceding parts are missing", |image| {
-            let (row, _) = row_of(image, &3u32.to_be_bytes());
+            let (row, _) = find_row(image, &3u32.to_be_bytes());
             image.remove(row).unwrap();
         }),
     ];
     for (expected, change) in changes {
         let dir = tempfile::tempdir().unwrap();
-        copy(original.path(), dir.path());
+        copy_dir(original.path(), dir.path());
         tamper(dir.path(), "image-1", change);
         let what = expect_corrupt(dir.path());
         assert!(
@@ -469,8 +484,8 @@ fn a_corrupt_row_fails_the_load_and_is_named() {
 #[test]
 fn a_flipped_byte_on_disk_is_never_served() {
     let original = tempfile::tempdir().unwrap();
-    let content = model(1, 300);
-    write(&Store::open(original.path()).unwrap(), 5, &content, 2);
+    let content = generate_model(1, 300);
+    write_checkpoint(&Store::open(original.path()).unwrap(), 5, &content, 2);
     let mut tables = Vec::new();
     let mut folders = vec![original.path().to_path_buf()];
     while let Some(folder) = folders.pop() {
@@ -489,7 +504,7 @@ fn a_flipped_byte_on_disk_is_never_served() {
     let mut rejected = 0;
     for step in 0..12 {
         let dir = tempfile::tempdir().unwrap();
-        copy(original.path(), dir.path());
+        copy_dir(original.path(), dir.path());
         let path = dir
             .path()
             .join(table.strip_prefix(original.path()).unwrap());
@@ -509,9 +524,9 @@ fn a_flipped_byte_on_disk_is_never_served() {
 #[test]
 fn a_disk_error_fails_only_the_current_checkpoint() {
     let dir = tempfile::tempdir().unwrap();
-    let (first, second) = (model(1, 300), model(2, 300));
+    let (first, second) = (generate_model(1, 300), generate_model(2, 300));
     let store = Store::open(dir.path()).unwrap();
-    write(&store, 5, &first, 2);
+    write_checkpoint(&store, 5, &first, 2);
     // Replace the keyspaces folder with a file, so that creating a keyspace fails.
     let (folder, aside) = (dir.path().join("keyspaces"), dir.path().join("aside"));
     std::fs::rename(&folder, &aside).unwrap();
@@ -521,7 +536,7 @@ fn a_disk_error_fails_only_the_current_checkpoint() {
     assert_eq!(store.newest().unwrap().origin.index, 5);
     std::fs::remove_file(&folder).unwrap();
     std::fs::rename(&aside, &folder).unwrap();
-    write(&store, 7, &second, 2);
+    write_checkpoint(&store, 7, &second, 2);
     assert!(load(&store, 1).unwrap().unwrap().1 == second);
 }
 
@@ -529,7 +544,7 @@ fn a_disk_error_fails_only_the_current_checkpoint() {
 fn a_malformed_or_missing_chunk_fails_the_checkpoint() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
-    write(&store, 5, &model(1, 10), 1);
+    write_checkpoint(&store, 5, &generate_model(1, 10), 1);
     let writer = start_checkpoint(&store, 6);
     writer
         .sink()
@@ -548,16 +563,16 @@ fn a_malformed_or_missing_chunk_fails_the_checkpoint() {
         "{error}"
     );
     assert_eq!(store.newest().unwrap().origin.index, 5);
-    write(&store, 8, &model(1, 10), 1);
+    write_checkpoint(&store, 8, &generate_model(1, 10), 1);
 }
 
 #[test]
 fn an_export_stays_importable_after_it_is_superseded() {
     let (dir, follower_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (first, second) = (model(1, 2000), model(2, 2000));
+    let (first, second) = (generate_model(1, 2000), generate_model(2, 2000));
     let store = Store::open(dir.path()).unwrap();
     assert!(store.export().is_none());
-    write(&store, 5, &first, 2);
+    write_checkpoint(&store, 5, &first, 2);
     let (meta, mut export) = store.export().unwrap();
     let (_, mut late) = store.export().unwrap();
     let (_, unread) = store.export().unwrap();
@@ -569,21 +584,21 @@ fn an_export_stays_importable_after_it_is_superseded() {
     block_on(import.receive(&block_on(export.next()).unwrap().unwrap())).unwrap();
     // The export continues while newer checkpoints replace its source.
     for index in 6..9 {
-        write(&store, index, &second, 2);
+        write_checkpoint(&store, index, &second, 2);
     }
     block_on(import.receive_all(export)).unwrap();
     let copied = block_on(import.finish()).unwrap();
     assert_eq!(
-        (copied.entries, &copied.origin),
-        (meta.entries, &meta.origin)
+        (copied.entry_count, &copied.origin),
+        (meta.entry_count, &meta.origin)
     );
-    assert!(copied.received && !meta.received);
+    assert!(copied.is_ahead_of_log && !meta.is_ahead_of_log);
     assert!(load(&follower, 2).unwrap().unwrap().1 == first);
     let mut bytes = 0;
     while let Some(frame) = block_on(late.next()) {
         bytes += frame.unwrap().len() as u64;
     }
-    assert!(bytes > meta.bytes() / 2);
+    assert!(bytes > meta.total_bytes() / 2);
 }
 
 #[test]

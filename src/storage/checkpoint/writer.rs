@@ -9,7 +9,7 @@ use crate::data::value::Digest;
 use crate::rt::file::receive_from_thread;
 
 use super::meta::CheckpointMeta;
-use super::queue::{PutError, Queue, Seal};
+use super::queue::{PutError, Queue, SealRequest};
 
 /// A checkpoint being written. Dropping it without [`Writer::finish`] aborts it.
 pub struct Writer {
@@ -49,8 +49,11 @@ impl Writer {
     /// # Errors
     /// A write fails, or the digest does not match.
     pub(super) async fn seal(&self, digest: Digest) -> io::Result<()> {
-        let (outcome, done) = oneshot::channel();
-        self.queue.seal(Seal { digest, outcome });
+        let (result_sender, done) = oneshot::channel();
+        self.queue.seal(SealRequest {
+            digest,
+            result_sender,
+        });
         let done = receive_from_thread(done).await;
         done.unwrap_or_else(|| Err(io::Error::other("the checkpoint was aborted")))
     }
@@ -82,8 +85,8 @@ impl Drop for Writer {
 impl ChunkSink {
     /// The previous checkpoint's log index if this one may be incremental (see
     /// [`chunk::put_inherited`](crate::data::value::chunk::put_inherited)), or `None` if it must be full.
-    pub fn since(&self) -> Option<u64> {
-        self.queue.since()
+    pub fn previous_index(&self) -> Option<u64> {
+        self.queue.previous_index()
     }
 
     /// Queues a chunk if it fits.

@@ -5,7 +5,7 @@ use std::io::{self, Read, Seek, Write};
 use std::os::fd::AsRawFd;
 use std::path::Path;
 
-use crate::base::error::{Fatal, advice};
+use crate::base::error::{Fatal, os_error_hint};
 
 /// Name of the lock file inside a locked directory. It holds its owner's process id.
 pub const LOCK_FILE: &str = "LOCK";
@@ -17,7 +17,7 @@ pub struct DirectoryLock {
 }
 
 impl Drop for DirectoryLock {
-    /// Closing alone would not do: a child process shares the lock between its `fork` and its `exec`.
+    /// Unlocks explicitly. Closing is not enough, because a child process shares the lock between `fork` and `exec`.
     fn drop(&mut self) {
         let _ = self.file.unlock();
     }
@@ -37,7 +37,7 @@ impl DirectoryLock {
             .create(true)
             .truncate(false)
             .open(&path)
-            .map_err(|error| unusable(directory, error))?;
+            .map_err(|error| unusable_error(directory, error))?;
         // SAFETY: no memory is passed; `file` is open.
         if unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) } != 0 {
             let error = io::Error::last_os_error();
@@ -45,7 +45,7 @@ impl DirectoryLock {
                 return Err(Fatal::io("locking", path, error));
             }
             let mut holder = String::new();
-            // Best effort: the holder may be about to write it.
+            // Best effort: the holder may not have written its process id yet.
             let _ = file.read_to_string(&mut holder);
             let holder = match holder.trim() {
                 "" => "another process".to_owned(),
@@ -59,7 +59,7 @@ impl DirectoryLock {
         file.set_len(0)
             .and_then(|()| file.rewind())
             .and_then(|()| writeln!(file, "{}", std::process::id()))
-            .map_err(|error| unusable(directory, error))?;
+            .map_err(|error| unusable_error(directory, error))?;
         Ok(DirectoryLock { file })
     }
 }
@@ -72,7 +72,7 @@ pub fn create(directory: &Path) -> Result<(), Fatal> {
     if directory.is_dir() {
         return Ok(());
     }
-    fs::create_dir_all(directory).map_err(|error| unusable(directory, error))?;
+    fs::create_dir_all(directory).map_err(|error| unusable_error(directory, error))?;
     if let Some(parent) = directory.parent().filter(|p| !p.as_os_str().is_empty()) {
         sync(parent).map_err(|error| Fatal::io("syncing", parent, error))?;
     }
@@ -84,8 +84,8 @@ pub fn sync(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-pub(crate) fn unusable(directory: &Path, error: io::Error) -> Fatal {
-    let hint = advice(&error);
+pub(crate) fn unusable_error(directory: &Path, error: io::Error) -> Fatal {
+    let hint = os_error_hint(&error);
     Fatal::Setup(format!(
         "cannot use the directory {} ({error}){hint}",
         directory.display()
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn second_lock_is_refused_with_the_holders_process_id() {
-        let directory = super::super::tests::Scratch::new("lock");
+        let directory = super::super::tests::ScratchDir::new("lock");
         let held = DirectoryLock::acquire(&directory).expect("first lock");
         let refusal = DirectoryLock::acquire(&directory).expect_err("second lock");
         let text = refusal.to_string();

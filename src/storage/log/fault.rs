@@ -8,22 +8,22 @@ use super::failure_marker;
 
 /// One access to the disk that is about to happen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Access {
+pub enum DiskAccess {
     /// A write that the operating system may keep in memory.
     Write,
-    /// A write that must be on disk before it is acknowledged. In the segment log, an [`Access::Sync`] follows.
+    /// A write that must be on disk before it is acknowledged. In the segment log, an [`DiskAccess::Sync`] follows.
     WriteDurable,
     /// A sync of what was written before.
     Sync,
     /// The preallocation of a new segment.
-    Prepare,
+    Preallocate,
 }
 
 /// Decides whether an access goes through (`Ok`) or fails with the given error instead.
-pub type Faults = Arc<dyn Fn(Access) -> io::Result<()> + Send + Sync>;
+pub type FaultHook = Arc<dyn Fn(DiskAccess) -> io::Result<()> + Send + Sync>;
 
 /// Runs the fault hook, if there is one.
-pub(crate) fn check(faults: &Option<Faults>, access: Access) -> io::Result<()> {
+pub(crate) fn check(faults: &Option<FaultHook>, access: DiskAccess) -> io::Result<()> {
     faults.as_ref().map_or(Ok(()), |decide| decide(access))
 }
 
@@ -31,44 +31,47 @@ pub(crate) fn check(faults: &Option<Faults>, access: Access) -> io::Result<()> {
 #[derive(Debug, Clone)]
 pub(crate) struct Poison {
     kind: io::ErrorKind,
-    text: String,
+    message: String,
 }
 
 impl Poison {
-    /// Also sets the failure marker in `directory` for the next recovery, unless the write was [`Abandoned`].
+    /// Logs the failure, and sets the failure marker in `directory` for the next recovery unless the error is an
+    /// [`AbandonedWrite`].
     pub(crate) fn new(directory: &Path, action: &str, error: &io::Error) -> Self {
-        let text = format!("{action} failed: {error}");
-        tracing::error!("log failure, no further writes are acknowledged: {text}");
-        let is_abandoned = error.get_ref().is_some_and(|inner| inner.is::<Abandoned>());
+        let message = format!("{action} failed: {error}");
+        tracing::error!("log failure, no further writes are acknowledged: {message}");
+        let is_abandoned = error
+            .get_ref()
+            .is_some_and(|inner| inner.is::<AbandonedWrite>());
         if !is_abandoned && let Err(error) = failure_marker::set(directory) {
             tracing::warn!("cannot record the log failure; reboot before restarting: {error}");
         }
         Poison {
             kind: error.kind(),
-            text,
+            message,
         }
     }
 
     pub(crate) fn error(&self) -> io::Error {
-        io::Error::new(self.kind, self.text.clone())
+        io::Error::new(self.kind, self.message.clone())
     }
 }
 
 /// A write that was still waiting for space or a descriptor when the log was closed. It never reached the disk, so
 /// nothing is lost.
 #[derive(Debug)]
-pub(super) struct Abandoned(String);
+pub(super) struct AbandonedWrite(String);
 
-impl Abandoned {
+impl AbandonedWrite {
     pub(super) fn error(shortage: &io::Error) -> io::Error {
-        io::Error::new(shortage.kind(), Abandoned(shortage.to_string()))
+        io::Error::new(shortage.kind(), AbandonedWrite(shortage.to_string()))
     }
 }
 
-impl std::fmt::Display for Abandoned {
+impl std::fmt::Display for AbandonedWrite {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl std::error::Error for Abandoned {}
+impl std::error::Error for AbandonedWrite {}

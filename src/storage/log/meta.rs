@@ -1,10 +1,11 @@
 //! The meta store: a few small keys that must be durable before they are used (vote, committed position, manifest, node
 //! id).
 //!
-//! It is a separate fjall database, written by its own thread (fjall blocks) and synced on every write. Reads come from
-//! a copy in memory. To detect lost writes, the write count is stored both in the database and in a `WriteCounter`
-//! file, `DIRECTORY.count`. On a full disk the store uses a `Reserve`, and waits for space once that is exhausted. If a
-//! shortage of space or descriptors poisons fjall anyway, the database is reopened and the write repeated.
+//! The store is a separate fjall database, written by its own thread (fjall blocks) and synced on every write. Reads
+//! come from a copy in memory. To detect lost writes, the write count is stored both in the database and in a
+//! `WriteCounter` file, `DIRECTORY.write_count`. On a full disk the store uses preallocated space (`Reserve`), and waits once
+//! that is exhausted. If a shortage of space or descriptors poisons fjall anyway, the database is reopened and the
+//! write repeated.
 //!
 //! It is not meant for large values or frequent writes.
 
@@ -33,7 +34,7 @@ use super::write_counter::WriteCounter;
 type Rows = BTreeMap<String, Vec<u8>>;
 
 /// Key of the row that counts writes.
-const COUNT: &str = "count";
+const WRITE_COUNT_KEY: &str = "count";
 
 struct Request {
     key: String,
@@ -56,24 +57,26 @@ impl Meta {
     /// synced writes.
     pub fn open(directory: &Path) -> Result<Self, Fatal> {
         directory::create(directory)?;
-        let failed = |error| lsm::fatal(directory, error);
+        let failed = |error| lsm::to_fatal(directory, error);
         let (database, keyspace) = open_database(directory)?;
         let mut rows = Rows::new();
-        lsm::guarded(directory, || {
+        lsm::catch_corruption_panic(directory, || {
             for row in keyspace.iter() {
                 let (key, value) = row.into_inner().map_err(failed)?;
                 rows.insert(String::from_utf8_lossy(&key).into_owned(), value.to_vec());
             }
             Ok(())
         })?;
-        let count = rows.remove(COUNT).map_or(0, |row| count_of(&row));
+        let write_count = rows
+            .remove(WRITE_COUNT_KEY)
+            .map_or(0, |row| decode_count(&row));
         let counter_path = directory.with_extension("count");
         let (write_counter, expected) = WriteCounter::open(&counter_path)
             .map_err(|error| Fatal::io("opening", &counter_path, error))?;
-        if count < expected {
+        if write_count < expected {
             return Err(Fatal::Corrupt {
                 what: format!(
-                    "{}: only {count} of {expected} writes are present",
+                    "{}: only {write_count} of {expected} writes are present",
                     directory.display()
                 ),
             });
@@ -81,7 +84,7 @@ impl Meta {
         let writer = Writer {
             directory: directory.to_owned(),
             database: Some((database, keyspace)),
-            count,
+            write_count,
             write_counter,
             reserve: Reserve::open(directory)
                 .map_err(|error| Fatal::io("opening the reserve of", directory, error))?,
@@ -92,7 +95,7 @@ impl Meta {
             .name("log-meta".to_owned())
             .spawn({
                 let rows = rows.clone();
-                move || work(writer, &rows, &inbox)
+                move || writer_loop(writer, &rows, &inbox)
             })
             .map_err(|error| Fatal::io("starting a thread for", directory, error))?;
         Ok(Meta {
@@ -122,14 +125,14 @@ impl Meta {
         let refused = match self.requests.as_ref().map(|r| r.try_send(request)) {
             Some(Ok(())) => None,
             Some(Err(TrySendError::Full(_))) => Some(io::ErrorKind::WouldBlock.into()),
-            Some(Err(TrySendError::Disconnected(_))) | None => Some(thread_exited()),
+            Some(Err(TrySendError::Disconnected(_))) | None => Some(thread_exited_error()),
         };
         async move {
             match refused {
                 Some(error) => Err(error),
                 None => rt::file::receive_from_thread(receiver)
                     .await
-                    .unwrap_or_else(|| Err(thread_exited())),
+                    .unwrap_or_else(|| Err(thread_exited_error())),
             }
         }
     }
@@ -145,7 +148,7 @@ impl Drop for Meta {
     }
 }
 
-fn thread_exited() -> io::Error {
+fn thread_exited_error() -> io::Error {
     io::Error::other("the meta store thread has exited")
 }
 
@@ -153,12 +156,12 @@ fn open_database(directory: &Path) -> Result<(Database, Keyspace), Fatal> {
     let database = lsm::open(directory, |builder| builder.worker_threads(1))?;
     let keyspace = database
         .keyspace("meta", KeyspaceCreateOptions::default)
-        .map_err(|error| lsm::fatal(directory, error))?;
+        .map_err(|error| lsm::to_fatal(directory, error))?;
     Ok((database, keyspace))
 }
 
 /// Decodes the count row. A wrong length, which is never written, reads as 0.
-fn count_of(row: &[u8]) -> u64 {
+fn decode_count(row: &[u8]) -> u64 {
     row.try_into().map_or(0, u64::from_le_bytes)
 }
 
@@ -168,7 +171,7 @@ struct Writer {
     /// `None` from a failure until it is reopened.
     database: Option<(Database, Keyspace)>,
     /// The number of writes so far.
-    count: u64,
+    write_count: u64,
     write_counter: WriteCounter,
     reserve: Reserve,
 }
@@ -186,33 +189,34 @@ impl Writer {
             Some(open) => open,
             None => self.reopen()?,
         };
-        let count = self.count + requests.len() as u64;
+        let count = self.write_count + requests.len() as u64;
         let mut batch = database.batch().durability(Some(PersistMode::SyncAll));
         for request in requests {
             batch.insert(&keyspace, request.key.as_str(), request.value.as_slice());
         }
-        batch.insert(&keyspace, COUNT, count.to_le_bytes());
-        batch.commit().map_err(lsm::io_error)?;
-        (self.database, self.count) = (Some((database, keyspace)), count);
+        batch.insert(&keyspace, WRITE_COUNT_KEY, count.to_le_bytes());
+        batch.commit().map_err(lsm::to_io_error)?;
+        (self.database, self.write_count) = (Some((database, keyspace)), count);
         if let Err(error) = self.write_counter.record(count) {
             // Not fatal: the data itself is on disk.
             tracing::warn!("cannot write the meta store's write counter: {error}");
         }
-        // Tried again before the next write.
+        // A failed refill is retried before the next write.
         let _ = self.reserve.refill();
         Ok(())
     }
 
     fn reopen(&self) -> io::Result<(Database, Keyspace)> {
         let (database, keyspace) = open_database(&self.directory).map_err(lsm::reopen_error)?;
-        let row = keyspace.get(COUNT).map_err(lsm::io_error)?;
-        match row.map_or(0, |row| count_of(&row)) >= self.count {
+        let row = keyspace.get(WRITE_COUNT_KEY).map_err(lsm::to_io_error)?;
+        match row.map_or(0, |row| decode_count(&row)) >= self.write_count {
             true => Ok((database, keyspace)),
             false => Err(io::Error::other("synced writes are missing from the disk")),
         }
     }
 
-    /// As [`Writer::write`], and waits out a shortage, collecting requests meanwhile. `None` if the store was dropped.
+    /// Like [`Writer::write`], but retries while disk space or descriptors are short, and collects new requests
+    /// meanwhile. `None` if the store was dropped.
     fn write_or_wait(
         &mut self,
         inbox: &Receiver<Request>,
@@ -244,7 +248,7 @@ impl Writer {
     }
 }
 
-fn work(mut writer: Writer, rows: &Mutex<Rows>, inbox: &Receiver<Request>) {
+fn writer_loop(mut writer: Writer, rows: &Mutex<Rows>, inbox: &Receiver<Request>) {
     let mut poison: Option<String> = None;
     // An upgraded directory has no reserve yet. A failure is retried before the next write.
     let _ = writer.reserve.refill();
@@ -276,14 +280,14 @@ fn work(mut writer: Writer, rows: &Mutex<Rows>, inbox: &Receiver<Request>) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::Scratch;
+    use super::super::tests::ScratchDir;
     use super::*;
     use crate::rt::file::run_test;
 
     #[test]
     fn values_survive_a_reopen() {
         run_test(async {
-            let scratch = Scratch::new("meta");
+            let scratch = ScratchDir::new("meta");
             let directory = scratch.join("meta");
             let meta = Meta::open(&directory).expect("open");
             assert_eq!(meta.get("vote"), None);
@@ -301,7 +305,7 @@ mod tests {
 
     #[test]
     fn a_second_open_is_refused() {
-        let scratch = Scratch::new("meta-twice");
+        let scratch = ScratchDir::new("meta-twice");
         let directory = scratch.join("meta");
         let meta = Meta::open(&directory).expect("open");
         assert!(matches!(Meta::open(&directory), Err(Fatal::Setup(_))));
@@ -312,7 +316,7 @@ mod tests {
     #[test]
     fn a_lost_write_fails_the_open() {
         run_test(async {
-            let scratch = Scratch::new("meta-lost");
+            let scratch = ScratchDir::new("meta-lost");
             let directory = scratch.join("meta");
             let put = async |value: &str| {
                 let meta = Meta::open(&directory).expect("open");
@@ -324,22 +328,22 @@ mod tests {
                 bytes
                     .iter()
                     .rposition(|byte| *byte != 0)
-                    .map_or(0, |at| at + 1)
+                    .map_or(0, |offset| offset + 1)
             };
             let start = end_of(&std::fs::read(&journal).expect("a journal"));
             put("newer").await;
             let intact = std::fs::read(&journal).expect("a journal");
             let mut counted = 0;
-            for at in start..end_of(&intact) {
+            for offset in start..end_of(&intact) {
                 let mut bytes = intact.clone();
-                bytes[at] ^= 1;
+                bytes[offset] ^= 1;
                 std::fs::write(&journal, &bytes).expect("a flip");
                 match Meta::open(&directory) {
                     // The flip may hit an unused byte.
                     Ok(meta) => assert_eq!(
                         meta.get("vote").as_deref(),
                         Some(&b"newer"[..]),
-                        "byte {at}"
+                        "byte {offset}"
                     ),
                     Err(refused) => {
                         let refused = refused.to_string();

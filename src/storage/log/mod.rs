@@ -9,19 +9,20 @@
 //!   so they may call back into the log.
 //! - Nothing is acknowledged after a failed write or sync: the log is poisoned until the process restarts and reads
 //!   what the disk really holds.
-//! - Recovery returns a prefix of what was appended. It truncates only what was never promised: a torn last write or,
-//!   after a machine crash, unsynced records. Any other missing or corrupt data makes `open` fail with the file, offset
-//!   and record.
-//! - A lack of disk space or file descriptors is a wait, not a failure, and a purge overtakes the appends that wait.
+//! - Recovery returns a prefix of what was appended. It truncates only data that was never acknowledged as durable: a
+//!   torn last write or, after a machine crash, unsynced records. Any other missing or corrupt data makes `open` fail
+//!   with the file, offset and record.
+//! - When disk space or file descriptors run out, writes wait instead of failing, and a purge runs ahead of the waiting
+//!   appends.
 //! - Only one process uses the directory ([`directory::DirectoryLock`]).
 //!
 //! The layers above decide what to purge (after a checkpoint) and bound the write queue: the Raft core keeps few
 //! entries in flight, and openraft limits a follower's.
 
+mod cache;
 pub mod directory;
 mod failure_marker;
 pub mod fault;
-mod memory;
 #[cfg_attr(feature = "sim", path = "simulated_meta.rs")]
 pub mod meta;
 mod queue;
@@ -61,11 +62,11 @@ pub struct Position {
 #[derive(Debug, Clone)]
 pub struct Record {
     pub position: Position,
-    /// What the payload is, for the layer above (blank, normal, membership). Opaque here.
+    /// The payload's type (blank, normal, membership), which only the Raft layer interprets.
     pub kind: u8,
-    /// Whether `done` must wait until this record is on disk (`high`, `all`), or may follow as
-    /// soon as the operating system has it (`low`, `medium`). Not kept on disk: a record that is read
-    /// back from there has it set, since a follower takes its durability from this flag.
+    /// Whether the append completes only once this record is on disk (durability `high`, `all`), rather than once it is
+    /// in the page cache (`low`, `medium`). The flag is not persisted. It is always set on a record read from disk,
+    /// since a follower takes its durability from it.
     pub sync: bool,
     pub payload: Bytes,
 }
@@ -75,12 +76,12 @@ pub struct Record {
 pub struct Space {
     /// `u64::MAX` if the file system reports no size.
     pub free_bytes: u64,
-    /// Appends wait for space, or for [`Log::limit_growth`].
+    /// Whether appends are waiting for disk space, or for the next [`Log::limit_growth`].
     pub is_waiting: bool,
 }
 
 /// Called once, on the executor that appended, when a batch has reached its requested durability.
-pub type Done = Box<dyn FnOnce(io::Result<()>)>;
+pub type AppendCallback = Box<dyn FnOnce(io::Result<()>)>;
 
 /// A durable log. Lives on one executor; nothing here is `Send`.
 ///
@@ -92,7 +93,7 @@ pub trait Log {
     ///
     /// # Panics
     /// If an index does not follow the previous one. An empty log accepts any first index.
-    fn append(&self, records: Vec<Record>, done: Done);
+    fn append(&self, records: Vec<Record>, done: AppendCallback);
 
     /// Removes every record after `last` (`None`: all). The call itself updates memory and fixes the order relative to
     /// appends. The change is durable when the future resolves.
@@ -123,16 +124,16 @@ pub trait Log {
     /// Makes everything appended so far durable. Called once a second for `medium`.
     fn sync(&self) -> LocalBoxFuture<'_, io::Result<()>>;
 
-    /// To be called once a second. After a few calls that find every record synced, with no unsynced
-    /// append between them, a machine crash no longer counts as a possible loss.
+    /// Must be called once a second. Once several consecutive calls find every record synced, with no unsynced append
+    /// in between, recovery after a machine crash no longer reports a possible loss.
     fn report_synced(&self) {}
 
-    /// The error message while appends wait for disk space. They complete once there is some.
+    /// The error message while appends wait for disk space. They complete once space is available.
     fn disk_full_reason(&self) -> Option<String> {
         None
     }
 
-    /// The state of the log's disk. `None` for a log that has none of its own.
+    /// The state of the log's disk. `None` for a log that is not backed by a disk.
     fn space(&self) -> Option<Space> {
         None
     }
@@ -162,7 +163,7 @@ pub trait Log {
     fn set_cache_limit(&self, bytes_max: usize);
 }
 
-/// For a [`Log`] that wraps the one in its field `log`: the methods other than `append`, `truncate_after` and `read`.
+/// Implements all [`Log`] methods except `append`, `truncate_after` and `read` by delegating to the field `log`.
 macro_rules! forward_to_log {
     () => {
         fn purge(&self, through: Position) -> LocalBoxFuture<'_, io::Result<()>> {
@@ -241,7 +242,7 @@ pub struct Options {
     /// Bytes of recent payloads kept in memory.
     pub recent_bytes_max: usize,
     /// Fault injection: called before every disk access, which fails with any error that it returns.
-    pub faults: Option<fault::Faults>,
+    pub faults: Option<fault::FaultHook>,
     /// Overrides the kernel's boot id.
     pub boot_id: Option<String>,
 }
@@ -259,7 +260,7 @@ impl Default for Options {
 
 /// The progress of recovery, for reporting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Progress {
+pub struct RecoveryProgress {
     pub bytes_done: u64,
     pub bytes_total: u64,
 }
@@ -280,13 +281,13 @@ pub struct TruncatedTail {
 /// The result of recovery in `open`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Recovery {
-    /// Records in the log now.
-    pub records: u64,
-    /// The last stop was a clean one.
-    pub clean: bool,
+    /// The number of records in the recovered log.
+    pub record_count: u64,
+    /// Whether the last shutdown was clean.
+    pub was_clean_shutdown: bool,
     /// The machine has rebooted since the log was last open, or a write has failed: either loses unsynced data.
     pub boot_changed: bool,
-    pub truncated: Option<TruncatedTail>,
+    pub truncated_tail: Option<TruncatedTail>,
     /// Records acknowledged at `low` or `medium` may be lost: the machine went down while the log held some. The node
     /// must not vote until it has caught up. Every open reports this until [`Log::acknowledge_loss`] is called.
     pub acknowledged_may_be_lost: bool,
@@ -302,9 +303,9 @@ pub fn open(
     directory: &Path,
     backend: Backend,
     options: Options,
-    progress: &mut dyn FnMut(Progress),
+    progress: &mut dyn FnMut(RecoveryProgress),
 ) -> Result<(Rc<dyn Log>, Recovery), Fatal> {
-    refuse_other_backend(directory, backend)?;
+    reject_other_backend(directory, backend)?;
     let (log, recovery): (Rc<dyn Log>, Recovery) = match backend {
         Backend::Segment => {
             let (log, recovery) = segment::SegmentLog::open(directory, options, progress)?;
@@ -315,7 +316,7 @@ pub fn open(
             (Rc::new(log), recovery)
         }
     };
-    if let Some(truncated) = &recovery.truncated {
+    if let Some(truncated) = &recovery.truncated_tail {
         tracing::warn!(
             file = %truncated.file.display(),
             offset = truncated.offset,
@@ -328,7 +329,7 @@ pub fn open(
 }
 
 /// Fails if `directory` holds the other backend's log. Otherwise the node would ignore it and start empty.
-pub(crate) fn refuse_other_backend(directory: &Path, backend: Backend) -> Result<(), Fatal> {
+pub(crate) fn reject_other_backend(directory: &Path, backend: Backend) -> Result<(), Fatal> {
     let (found, name) = match backend {
         Backend::Segment => (rows::exists_in(directory), "fjall"),
         Backend::Fjall => (segment::exists_in(directory), "segment"),

@@ -1,17 +1,17 @@
 //! The operations that wait for a log's writer, in either backend.
 //!
-//! They are written in order, with one exception: a purge frees the space that appends may be waiting for, so it
-//! overtakes those.
+//! Operations are written in order, with one exception: a purge runs ahead of appends that wait for disk space, because
+//! it frees that space.
 
 use std::collections::VecDeque;
 
 use super::space::Priority;
-use super::{Done, Position, Record};
+use super::{AppendCallback, Position, Record};
 
 /// A change to the log.
 #[derive(Clone)]
 pub(super) enum Operation {
-    Records(Vec<Record>),
+    Append(Vec<Record>),
     Truncate(Option<Position>),
     Purge(Position),
 }
@@ -19,8 +19,8 @@ pub(super) enum Operation {
 impl Operation {
     pub(super) fn priority(&self) -> Priority {
         match self {
-            Operation::Records(records) => {
-                let lowest = records.iter().map(Priority::of).min();
+            Operation::Append(records) => {
+                let lowest = records.iter().map(Priority::for_record).min();
                 lowest.unwrap_or(Priority::Control)
             }
             Operation::Truncate(_) => Priority::Control,
@@ -33,11 +33,11 @@ impl Operation {
 pub(super) struct Batch {
     pub(super) operation: Operation,
     pub(super) sync: bool,
-    pub(super) done: Done,
+    pub(super) done: AppendCallback,
 }
 
 /// The lowest priority in a group of batches that is written together.
-pub(super) fn priority(batches: &[Batch]) -> Priority {
+pub(super) fn lowest_priority(batches: &[Batch]) -> Priority {
     let priorities = batches.iter().map(|batch| batch.operation.priority());
     priorities.min().unwrap_or(Priority::Control)
 }
@@ -45,20 +45,20 @@ pub(super) fn priority(batches: &[Batch]) -> Priority {
 /// Puts `waiting` back at the head of `queue`, and moves the first purge ahead of the appends before it. Returns
 /// whether a purge has moved.
 ///
-/// Those appends lose the records that the purge covers, which leaves the same log. They still complete in order,
-/// after the purge is durable: a checkpoint holds their records.
+/// The records that the purge covers are removed from those appends, so the resulting log is the same. The appends
+/// still complete in order, once the purge is durable, because a checkpoint holds the removed records.
 pub(super) fn requeue(queue: &mut VecDeque<Batch>, waiting: Vec<Batch>) -> bool {
     for batch in waiting.into_iter().rev() {
         queue.push_front(batch);
     }
-    let is_append = |batch: &&Batch| matches!(batch.operation, Operation::Records(_));
+    let is_append = |batch: &&Batch| matches!(batch.operation, Operation::Append(_));
     let appends = queue.iter().take_while(is_append).count();
     let through = match queue.get(appends).map(|batch| &batch.operation) {
         Some(Operation::Purge(through)) if appends > 0 => through.index,
         _ => return false,
     };
     for batch in queue.iter_mut().take(appends) {
-        if let Operation::Records(records) = &mut batch.operation {
+        if let Operation::Append(records) = &mut batch.operation {
             records.retain(|record| record.position.index > through);
         }
     }
@@ -66,8 +66,8 @@ pub(super) fn requeue(queue: &mut VecDeque<Batch>, waiting: Vec<Batch>) -> bool 
     true
 }
 
-/// Takes the batches for the next write from `queue`, up to a soft bound on their `bytes`. A purge at the head goes
-/// alone, since it may be written when nothing else can.
+/// Takes the batches for the next write from `queue`, up to a soft limit on their size. A purge at the head is taken by
+/// itself, since it may be written on a disk that is too full for anything else.
 pub(super) fn take_group(
     queue: &mut VecDeque<Batch>,
     bytes: impl Fn(&Operation) -> u64,
@@ -90,7 +90,7 @@ pub(super) fn take_group(
 }
 
 /// The number of truncations among `batches`.
-pub(super) fn truncations(batches: &[Batch]) -> usize {
+pub(super) fn count_truncations(batches: &[Batch]) -> usize {
     let is_truncation = |batch: &&Batch| matches!(batch.operation, Operation::Truncate(_));
     batches.iter().filter(is_truncation).count()
 }

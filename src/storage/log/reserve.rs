@@ -1,8 +1,8 @@
 //! Disk space set aside for the meta store.
 //!
-//! fjall is poisoned for good by `ENOSPC`, and a full disk causes exactly the election that has to
-//! save a vote. So the store holds a file of allocated blocks, frees some before each write, and
-//! takes back what the write did not use. The file has no content, and is recreated at startup.
+//! `ENOSPC` poisons fjall permanently, and a full disk tends to trigger an election, which must save a vote. So the
+//! store keeps a file of preallocated blocks, frees some before each write, and reallocates what the write did not use.
+//! The file has no content, and is recreated at startup.
 
 use std::fs::File;
 use std::io;
@@ -13,7 +13,7 @@ use crate::base::disk;
 use crate::base::limits::{META_RESERVE_BYTES, META_WRITE_BYTES};
 use crate::rt::file::BLOCK_BYTES;
 
-/// The file stays open, so that using it needs no descriptor.
+/// A file of preallocated blocks. It stays open, so that using it needs no new descriptor.
 pub(super) struct Reserve(File);
 
 impl Reserve {
@@ -34,7 +34,7 @@ impl Reserve {
             let rest = metadata.len().checked_sub(META_WRITE_BYTES);
             self.0.set_len(rest.ok_or(io::ErrorKind::StorageFull)?)
         });
-        // Any other error, such as a file system without fallocate, leaves the verdict to the write.
+        // After any other error, such as on a file system without fallocate, let the write be attempted.
         released.is_ok() || !refilled.is_err_and(|error| disk::is_full(&error))
     }
 

@@ -1,8 +1,9 @@
 //! The shutdown marker beside a log: the machine boot in which the log was last open, whether it was
 //! closed cleanly, and whether it held records acknowledged before fsync.
 //!
-//! A text file, replaced by rename and synced. Only the `relaxed` digit is overwritten in place, which needs
-//! neither a descriptor nor disk space. The core's helper thread does that, in order, since a disk may stall.
+//! The marker is a text file, replaced by rename and synced. Only the `relaxed` flag is overwritten in place, which
+//! needs neither a descriptor nor disk space. The core's helper thread performs those writes in order, since the disk
+//! may stall.
 //! ```text
 //! version 2
 //! boot 6f1c0f3e-...        the kernel's boot id
@@ -25,13 +26,13 @@ use crate::rt;
 
 use super::directory;
 
-const FILE: &str = "mark";
+const FILE_NAME: &str = "mark";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Content {
-    boot: String,
+struct MarkerContent {
+    boot_id: String,
     relaxed: bool,
-    clean: u64,
+    clean_end: u64,
     lost: bool,
 }
 
@@ -39,24 +40,24 @@ struct Content {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PreviousShutdown {
     pub(crate) boot_changed: bool,
-    pub(crate) relaxed: bool,
+    pub(crate) had_unsynced_acks: bool,
     /// The end of the log, if it was closed cleanly.
-    pub(crate) clean: Option<u64>,
+    pub(crate) clean_end: Option<u64>,
     /// An earlier open detected a possible loss of acknowledged records, which is not yet persisted elsewhere.
-    lost: bool,
+    has_unreported_loss: bool,
 }
 
 /// The shutdown marker of an open log.
 pub(crate) struct ShutdownMarker {
     directory: PathBuf,
-    content: Content,
-    /// The file and the offset of the `relaxed` digit, once it has been written.
-    digit: Option<(Arc<File>, u64)>,
-    quiet: QuietPeriod,
+    content: MarkerContent,
+    /// The open file and the offset of its `relaxed` flag, once the file has been written.
+    flag_location: Option<(Arc<File>, u64)>,
+    quiet_period: QuietPeriod,
 }
 
-/// Decides when `relaxed` is cleared. Setting it again delays a write by an fsync, so the period doubles
-/// while unsynced writes keep returning.
+/// The time without unsynced writes after which `relaxed` is cleared. Setting the flag again delays a write by an
+/// fsync, so the period doubles each time unsynced writes resume.
 struct QuietPeriod {
     /// Seconds since the last unsynced record.
     elapsed_s: u32,
@@ -97,48 +98,48 @@ impl ShutdownMarker {
             Some(id) => id.to_owned(),
             None => kernel_boot_id(),
         };
-        let path = directory.join(FILE);
+        let path = directory.join(FILE_NAME);
         let previous = match fs::read_to_string(&path) {
             Ok(text) => match parse(&text) {
                 Some(last) => PreviousShutdown {
-                    boot_changed: last.boot != boot,
-                    relaxed: last.relaxed,
-                    clean: (last.clean > 0).then_some(last.clean),
-                    lost: last.lost,
+                    boot_changed: last.boot_id != boot,
+                    had_unsynced_acks: last.relaxed,
+                    clean_end: (last.clean_end > 0).then_some(last.clean_end),
+                    has_unreported_loss: last.lost,
                 },
                 None => {
                     tracing::warn!(file = %path.display(), "unreadable shutdown marker: assuming an unclean shutdown");
-                    PreviousShutdown::WORST
+                    PreviousShutdown::WORST_CASE
                 }
             },
-            Err(error) if error.kind() == io::ErrorKind::NotFound => PreviousShutdown::WORST,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => PreviousShutdown::WORST_CASE,
             Err(error) => return Err(Fatal::io("reading", path, error)),
         };
-        let content = Content {
-            boot,
+        let content = MarkerContent {
+            boot_id: boot,
             // `open` is called only after all recovered records are synced.
             relaxed: false,
-            clean: 0,
+            clean_end: 0,
             lost: false,
         };
         let marker = ShutdownMarker {
             directory: directory.to_owned(),
             content,
-            digit: None,
-            quiet: QuietPeriod::NEW,
+            flag_location: None,
+            quiet_period: QuietPeriod::NEW,
         };
         Ok((marker, previous))
     }
 
     /// Marks the log as open in this boot. Call after the recovered records are synced and before the first write. This
-    /// erases the evidence of a crash, so `lost` is stored until [`ShutdownMarker::loss_persisted`].
+    /// erases the evidence of a crash, so `lost` is stored until [`ShutdownMarker::clear_lost`].
     pub(crate) fn open(&mut self, lost: bool) -> io::Result<()> {
         self.content.lost = lost;
         self.store()
     }
 
     /// Clears `lost` once the caller has persisted the possible loss elsewhere.
-    pub(crate) fn loss_persisted(&mut self) -> io::Result<()> {
+    pub(crate) fn clear_lost(&mut self) -> io::Result<()> {
         if !self.content.lost {
             return Ok(());
         }
@@ -150,32 +151,38 @@ impl ShutdownMarker {
     #[inline]
     pub(crate) fn admits_unsynced(&mut self) -> bool {
         if self.content.relaxed {
-            self.quiet.restart();
+            self.quiet_period.restart();
         }
         self.content.relaxed
     }
 
     /// Sets `relaxed` if necessary. The log must not write until the returned future resolves.
-    pub(crate) fn relax(&mut self) -> Option<impl Future<Output = io::Result<()>> + use<>> {
-        self.quiet.restart();
-        let write = (!self.content.relaxed).then(|| self.digit_writer(true))?;
+    pub(crate) fn set_relaxed(&mut self) -> Option<impl Future<Output = io::Result<()>> + use<>> {
+        self.quiet_period.restart();
+        let write = (!self.content.relaxed).then(|| self.prepare_flag_write(true))?;
         Some(rt::file::blocking(move || write()?.sync_data()))
     }
 
     /// See [`Log::report_synced`](super::Log::report_synced). Best effort: a marker that stays set is safe.
     pub(crate) fn report_synced(&mut self) {
-        if self.quiet.tick() && self.content.relaxed {
-            let (write, path) = (self.digit_writer(false), self.directory.join(FILE));
-            // Use a separate descriptor, so that this sync cannot consume the error of a later `relax`.
+        if self.quiet_period.tick() && self.content.relaxed {
+            let (write, path) = (
+                self.prepare_flag_write(false),
+                self.directory.join(FILE_NAME),
+            );
+            // Use a separate descriptor, so that this sync cannot consume the error of a later `set_relaxed`.
             rt::file::in_background(move || {
                 drop(write().and_then(|_| File::open(path)?.sync_data()))
             });
         }
     }
 
-    /// Changes `relaxed` in memory, and returns the blocking write.
-    fn digit_writer(&mut self, relaxed: bool) -> impl FnOnce() -> io::Result<Arc<File>> + use<> {
-        let (file, offset) = self.digit.clone().expect("the marker is open");
+    /// Changes `relaxed` in memory, and returns a blocking closure that writes it to the file.
+    fn prepare_flag_write(
+        &mut self,
+        relaxed: bool,
+    ) -> impl FnOnce() -> io::Result<Arc<File>> + use<> {
+        let (file, offset) = self.flag_location.clone().expect("the marker is open");
         self.content.relaxed = relaxed;
         move || {
             file.write_all_at(&[b'0' + u8::from(relaxed)], offset)?;
@@ -185,7 +192,7 @@ impl ShutdownMarker {
 
     /// Records a clean shutdown at `end`, which is nonzero.
     pub(crate) fn close(&mut self, end: u64) -> io::Result<()> {
-        self.content.clean = end.max(1);
+        self.content.clean_end = end.max(1);
         self.store()
     }
 
@@ -197,44 +204,44 @@ impl ShutdownMarker {
             .create(true)
             .truncate(false)
             .open(&partial)?;
-        let Content {
-            boot,
+        let MarkerContent {
+            boot_id,
             relaxed,
-            clean,
+            clean_end,
             lost,
         } = &self.content;
         let (relaxed, lost) = (u8::from(*relaxed), u8::from(*lost));
-        let head = format!("version 2\nboot {boot}\nrelaxed ");
-        let text = format!("{head}{relaxed}\nclean {clean}\nlost {lost}\n");
+        let head = format!("version 2\nboot {boot_id}\nrelaxed ");
+        let text = format!("{head}{relaxed}\nclean {clean_end}\nlost {lost}\n");
         file.write_all(text.as_bytes())?;
         file.set_len(text.len() as u64)?;
         file.sync_all()?;
-        fs::rename(&partial, self.directory.join(FILE))?;
-        self.digit = Some((Arc::new(file), head.len() as u64));
+        fs::rename(&partial, self.directory.join(FILE_NAME))?;
+        self.flag_location = Some((Arc::new(file), head.len() as u64));
         directory::sync(&self.directory)?;
-        // Holds a block for the next change, which may come when the disk is full. Best effort.
+        // Reserve a block for the next update, which may happen on a full disk. Best effort.
         let _ = fs::write(partial, "\n");
         Ok(())
     }
 }
 
 impl PreviousShutdown {
-    const WORST: PreviousShutdown = PreviousShutdown {
+    const WORST_CASE: PreviousShutdown = PreviousShutdown {
         boot_changed: true,
-        relaxed: true,
-        clean: None,
-        lost: false,
+        had_unsynced_acks: true,
+        clean_end: None,
+        has_unreported_loss: false,
     };
 
     /// Whether records acknowledged before fsync may be lost: the machine crashed during the last run, or during an
     /// earlier one whose loss was never persisted. Always false for a new log.
     pub(crate) fn acknowledged_may_be_lost(&self, is_new: bool) -> bool {
-        let crashed = self.boot_changed && self.relaxed && self.clean.is_none();
-        !is_new && (crashed || self.lost)
+        let crashed = self.boot_changed && self.had_unsynced_acks && self.clean_end.is_none();
+        !is_new && (crashed || self.has_unreported_loss)
     }
 }
 
-fn parse(text: &str) -> Option<Content> {
+fn parse(text: &str) -> Option<MarkerContent> {
     let mut lines = text.lines();
     let mut field = |name: &str| -> Option<String> {
         let (key, value) = lines.next()?.split_once(' ')?;
@@ -244,10 +251,10 @@ fn parse(text: &str) -> Option<Content> {
     if !(1..=2).contains(&version) {
         return None;
     }
-    Some(Content {
-        boot: field("boot")?,
+    Some(MarkerContent {
+        boot_id: field("boot")?,
         relaxed: field("relaxed")? == "1",
-        clean: field("clean")?.parse().ok()?,
+        clean_end: field("clean")?.parse().ok()?,
         lost: version > 1 && field("lost")? == "1",
     })
 }
@@ -265,7 +272,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_quiet_period_grows_while_unsynced_writes_return() {
+    fn quiet_period_doubles_when_unsynced_writes_resume() {
         let mut quiet = QuietPeriod::NEW;
         let mut seconds_after_write = |idle_s: u32| {
             for _ in 0..idle_s {
@@ -282,45 +289,45 @@ mod tests {
     }
 
     #[test]
-    fn the_helper_thread_writes_the_digit_in_order() {
+    fn helper_thread_writes_the_relaxed_flag_in_order() {
         let directory = tempfile::tempdir().unwrap();
         let read = || ShutdownMarker::read(directory.path(), Some("boot")).unwrap();
         let (mut marker, _) = read();
         marker.open(false).unwrap();
         rt::file::run_test(async {
             assert!(!marker.admits_unsynced());
-            marker.relax().unwrap().await.unwrap();
-            assert!(marker.admits_unsynced() && marker.relax().is_none());
+            marker.set_relaxed().unwrap().await.unwrap();
+            assert!(marker.admits_unsynced() && marker.set_relaxed().is_none());
 
             let (resume, resumed) = crossbeam::channel::bounded::<()>(1);
             rt::file::in_background(move || resumed.recv().unwrap());
             (0..MARKER_QUIET_S_MAX).for_each(|_| marker.report_synced());
             assert!(!marker.admits_unsynced());
-            assert!(read().1.relaxed, "the helper thread is blocked");
-            let set = marker.relax().unwrap();
+            assert!(read().1.had_unsynced_acks, "the helper thread is blocked");
+            let set = marker.set_relaxed().unwrap();
             resume.send(()).unwrap();
             set.await.unwrap();
-            assert!(read().1.relaxed);
+            assert!(read().1.had_unsynced_acks);
 
             (0..MARKER_QUIET_S_MAX).for_each(|_| marker.report_synced());
             rt::file::blocking(|| ()).await;
-            assert!(!read().1.relaxed);
+            assert!(!read().1.had_unsynced_acks);
         });
     }
 
     #[test]
     fn a_version_1_marker_is_parsed() {
         let first = "version 1\nboot abc\nrelaxed 1\nclean 7\n";
-        let content = Content {
-            boot: "abc".to_owned(),
+        let content = MarkerContent {
+            boot_id: "abc".to_owned(),
             relaxed: true,
-            clean: 7,
+            clean_end: 7,
             lost: false,
         };
         assert_eq!(parse(first), Some(content.clone()));
         let second = first.replace("version 1", "version 2") + "lost 1\n";
         let lost = true;
-        assert_eq!(parse(&second), Some(Content { lost, ..content }));
+        assert_eq!(parse(&second), Some(MarkerContent { lost, ..content }));
         for invalid in [
             "version 2\nboot abc\nrelaxed 1\nclean 7\n",
             "version 3\n",

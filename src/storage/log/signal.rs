@@ -11,7 +11,7 @@ pub(crate) struct Signal {
 }
 
 impl Signal {
-    /// Wakes the waiting task, or keeps the next `wait` from waiting.
+    /// Wakes the waiting task, or makes the next `wait` return immediately.
     pub(crate) fn raise(&self) {
         self.raised.set(true);
         let waiter = self.waiter.borrow_mut().take();

@@ -20,19 +20,19 @@ pub struct MetaDisk {
     durable_rows: RefCell<Rows>,
     /// Planted bug: votes are acknowledged without fsync. The first vote is synced, and each later one only when the
     /// next is written. A crash thus leaves an older vote; a missing vote would be detected at startup.
-    pub is_unsynced: Cell<bool>,
+    pub skips_vote_sync: Cell<bool>,
 }
 
 impl MetaDisk {
     /// Simulates a machine crash.
     pub fn crash(&self) {
-        if self.is_unsynced.get() {
+        if self.skips_vote_sync.get() {
             *self.rows.borrow_mut() = self.durable_rows.borrow().clone();
         }
     }
 
     /// The value of `key` that would survive a crash.
-    pub fn durable(&self, key: &str) -> Option<Vec<u8>> {
+    pub fn durable_value(&self, key: &str) -> Option<Vec<u8>> {
         self.durable_rows.borrow().get(key).cloned()
     }
 
@@ -45,7 +45,7 @@ impl MetaDisk {
     fn persist(&self, key: String, value: Vec<u8>) {
         let before = self.rows.borrow_mut().insert(key.clone(), value.clone());
         let synced = match before {
-            Some(before) if self.is_unsynced.get() && key == "vote" => before,
+            Some(before) if self.skips_vote_sync.get() && key == "vote" => before,
             _ => value,
         };
         self.durable_rows.borrow_mut().insert(key, synced);
@@ -61,11 +61,11 @@ impl Meta {
     /// # Errors
     /// None.
     pub fn open(_directory: &Path) -> Result<Meta, Fatal> {
-        Ok(Meta::on(Rc::default()))
+        Ok(Meta::with_disk(Rc::default()))
     }
 
-    /// The store on this disk.
-    pub fn on(disk: Rc<MetaDisk>) -> Meta {
+    /// Opens a store on the given simulated disk.
+    pub fn with_disk(disk: Rc<MetaDisk>) -> Meta {
         Meta(disk)
     }
 

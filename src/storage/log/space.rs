@@ -2,9 +2,9 @@
 //!
 //! The next write waits for one of three reasons:
 //! - The disk is full. That is reported at once.
-//! - The log has used up its allowance, and the rest of the disk is set aside for a checkpoint. That is back-pressure,
-//!   and counts as a full disk only if it lasts.
-//! - No descriptor is free for the next file. To the node that is a stalled disk.
+//! - The log has reached its growth limit, because the rest of the disk is reserved for a checkpoint. This is
+//!   back-pressure, and is reported as a full disk only if it persists.
+//! - No file descriptor is free for the next file. The node treats this as a stalled disk.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,12 +15,12 @@ use crate::base::limits::{
     DISK_STALL_MS, LOG_FREE_SPACE_POLL_MS, LOG_RESERVE_BYTES, LOG_THROTTLE_POLL_MS,
 };
 
-use super::fault::Abandoned;
+use super::fault::AbandonedWrite;
 use super::{Record, Space};
 
 /// Why the next write cannot start.
 pub(super) enum Shortage {
-    Allowance,
+    GrowthLimit,
     /// An error for which [`disk::is_shortage`] holds.
     System(io::Error),
 }
@@ -37,7 +37,7 @@ pub(super) enum Priority {
 }
 
 impl Priority {
-    pub(super) fn of(record: &Record) -> Priority {
+    pub(super) fn for_record(record: &Record) -> Priority {
         match record.payload.is_empty() {
             true => Priority::Control,
             false => Priority::Data,
@@ -57,7 +57,7 @@ impl Priority {
 /// Tracks a log's growth allowance and the shortage that blocks its writer.
 pub(super) struct Throttle {
     directory: PathBuf,
-    /// See [`Log::limit_growth`](super::Log::limit_growth).
+    /// The bytes that the log may still grow by; see [`Log::limit_growth`](super::Log::limit_growth).
     allowance_bytes: u64,
     /// When writes started waiting for space.
     waiting_since: Option<Instant>,
@@ -116,10 +116,12 @@ impl Throttle {
     /// Records that the next write has to wait. Returns the time until the next attempt.
     ///
     /// # Errors
-    /// [`Abandoned`] if the log is closing.
-    pub(super) fn wait(&mut self, shortage: Shortage) -> io::Result<Duration> {
+    /// [`AbandonedWrite`] if the log is closing.
+    pub(super) fn record_shortage(&mut self, shortage: Shortage) -> io::Result<Duration> {
         match shortage {
-            Shortage::System(error) if self.is_closing => return Err(Abandoned::error(&error)),
+            Shortage::System(error) if self.is_closing => {
+                return Err(AbandonedWrite::error(&error));
+            }
             Shortage::System(error) if disk::lacks_descriptors(&error) => {
                 if !std::mem::replace(&mut self.lacks_descriptors, true) {
                     tracing::error!("the log is waiting for a file descriptor: {error}");
@@ -129,7 +131,7 @@ impl Throttle {
                 self.waiting_since.get_or_insert_with(Instant::now);
                 self.report_full(&error.to_string());
             }
-            Shortage::Allowance => {
+            Shortage::GrowthLimit => {
                 let since = self.waiting_since.get_or_insert_with(Instant::now);
                 if since.elapsed() < Duration::from_millis(DISK_STALL_MS) {
                     return Ok(Duration::from_millis(LOG_THROTTLE_POLL_MS));

@@ -10,19 +10,19 @@ use futures::channel::oneshot;
 use crate::rt::file::run_test;
 use crate::rt::yield_now;
 
-use super::fault::Access;
+use super::fault::DiskAccess;
 use super::*;
 
 /// A temporary directory, removed on drop.
-pub(crate) struct Scratch(tempfile::TempDir);
+pub(crate) struct ScratchDir(tempfile::TempDir);
 
-impl Scratch {
+impl ScratchDir {
     pub(crate) fn new(name: &str) -> Self {
-        Scratch(tempfile::TempDir::with_prefix(format!("quorate-{name}-")).unwrap())
+        ScratchDir(tempfile::TempDir::with_prefix(format!("quorate-{name}-")).unwrap())
     }
 }
 
-impl std::ops::Deref for Scratch {
+impl std::ops::Deref for ScratchDir {
     type Target = Path;
 
     fn deref(&self) -> &Path {
@@ -47,7 +47,7 @@ impl Random {
 }
 
 /// Options with the minimum segment size, so that tests rotate often.
-pub(crate) fn small() -> Options {
+pub(crate) fn small_options() -> Options {
     Options {
         segment_bytes: 64 << 10,
         recent_bytes_max: 4 << 10,
@@ -75,7 +75,7 @@ pub(crate) fn append(log: &dyn Log, records: Vec<Record>) -> oneshot::Receiver<i
     receiver
 }
 
-pub(crate) async fn append_all(log: &dyn Log, records: Vec<Record>) {
+pub(crate) async fn append_and_wait(log: &dyn Log, records: Vec<Record>) {
     append(log, records)
         .await
         .expect("done is called")
@@ -83,7 +83,7 @@ pub(crate) async fn append_all(log: &dyn Log, records: Vec<Record>) {
 }
 
 /// Reads all records.
-pub(crate) async fn contents(log: &dyn Log) -> Vec<(Position, u8, Bytes)> {
+pub(crate) async fn read_all(log: &dyn Log) -> Vec<(Position, u8, Bytes)> {
     let mut all = Vec::new();
     let mut next = 0;
     loop {
@@ -121,16 +121,16 @@ fn a_reboot_after_the_quiet_period_reports_no_loss() {
                 (false, false, true),
                 (true, true, true),
             ] {
-                let directory = Scratch::new("quiet");
+                let directory = ScratchDir::new("quiet");
                 let open = |boot: &str| {
                     let options = Options {
                         boot_id: Some(boot.to_owned()),
-                        ..small()
+                        ..small_options()
                     };
                     open_quietly(&directory, backend, options).expect("opens")
                 };
                 let (log, _) = open("first");
-                append_all(&*log, vec![record(1, 1, b"low", false)]).await;
+                append_and_wait(&*log, vec![record(1, 1, b"low", false)]).await;
                 if is_synced {
                     log.sync().await.expect("a sync");
                 }
@@ -138,7 +138,7 @@ fn a_reboot_after_the_quiet_period_reports_no_loss() {
                 // The helper thread clears the marker.
                 crate::rt::file::blocking(|| ()).await;
                 if writes_again {
-                    append_all(&*log, vec![record(1, 2, b"low", false)]).await;
+                    append_and_wait(&*log, vec![record(1, 2, b"low", false)]).await;
                 }
                 kill(log).await;
                 let (log, recovery) = open("second");
@@ -153,17 +153,17 @@ fn a_reboot_after_the_quiet_period_reports_no_loss() {
 fn a_possible_loss_is_reported_on_every_open_until_persisted() {
     run_test(async {
         for backend in [Backend::Segment, Backend::Fjall] {
-            let directory = Scratch::new("told");
+            let directory = ScratchDir::new("told");
             let open = |boot: &str| {
                 let options = Options {
                     boot_id: Some(boot.to_owned()),
-                    ..small()
+                    ..small_options()
                 };
                 open_quietly(&directory, backend, options).expect("opens")
             };
             let (log, recovery) = open("first");
             assert!(!recovery.acknowledged_may_be_lost, "a new log has none");
-            append_all(&*log, vec![record(1, 1, b"low", false)]).await;
+            append_and_wait(&*log, vec![record(1, 1, b"low", false)]).await;
             kill(log).await;
             let (log, recovery) = open("second");
             assert!(recovery.acknowledged_may_be_lost);
@@ -174,7 +174,7 @@ fn a_possible_loss_is_reported_on_every_open_until_persisted() {
             log.close().await.expect("a clean stop");
             kill(log).await;
             let (log, recovery) = open("second");
-            assert!(recovery.acknowledged_may_be_lost && recovery.clean);
+            assert!(recovery.acknowledged_may_be_lost && recovery.was_clean_shutdown);
             log.acknowledge_loss().expect("the mark");
             kill(log).await;
             let (log, recovery) = open("second");
@@ -203,7 +203,7 @@ impl Model {
             .iter()
             .map(|r| (r.position, r.kind, r.payload.clone()))
             .collect();
-        let found = contents(log).await;
+        let found = read_all(log).await;
         assert_eq!(found.len(), expected.len(), "records, {when}");
         for (found, expected) in found.iter().zip(&expected) {
             assert_eq!(found.0, expected.0, "position, {when}");
@@ -213,11 +213,11 @@ impl Model {
 }
 
 async fn random_walk(backend: Backend, seed: u64, steps: u64) {
-    let directory = Scratch::new("walk");
+    let directory = ScratchDir::new("walk");
     let mut random = Random::new(seed);
     let mut model = Model::default();
     let mut term = 1;
-    let (mut log, _) = open_quietly(&directory, backend, small()).expect("open");
+    let (mut log, _) = open_quietly(&directory, backend, small_options()).expect("open");
     for step in 0..steps {
         let when = format!("{backend:?} seed {seed} step {step}");
         match random.below(100) {
@@ -280,11 +280,11 @@ async fn random_walk(backend: Backend, seed: u64, steps: u64) {
                 }
                 kill(log).await;
                 let (again, recovery) =
-                    open_quietly(&directory, backend, small()).expect("open again");
+                    open_quietly(&directory, backend, small_options()).expect("open again");
                 log = again;
-                assert_eq!(recovery.clean, clean, "{when}");
-                assert_eq!(recovery.truncated, None, "{when}");
-                assert_eq!(recovery.records, model.records.len() as u64, "{when}");
+                assert_eq!(recovery.was_clean_shutdown, clean, "{when}");
+                assert_eq!(recovery.truncated_tail, None, "{when}");
+                assert_eq!(recovery.record_count, model.records.len() as u64, "{when}");
                 model.check(&*log, &when).await;
             }
         }
@@ -309,17 +309,17 @@ fn fjall_log_matches_the_model() {
 #[test]
 fn a_failed_write_or_sync_poisons_the_fjall_log() {
     run_test(async {
-        assert_poisons(Backend::Fjall, Access::WriteDurable, 3, libc::EIO, true).await;
-        assert_poisons(Backend::Fjall, Access::Write, 3, libc::ENOSPC, false).await;
-        assert_poisons(Backend::Fjall, Access::Sync, 3, libc::EIO, false).await;
+        assert_poisons(Backend::Fjall, DiskAccess::WriteDurable, 3, libc::EIO, true).await;
+        assert_poisons(Backend::Fjall, DiskAccess::Write, 3, libc::ENOSPC, false).await;
+        assert_poisons(Backend::Fjall, DiskAccess::Sync, 3, libc::EIO, false).await;
     });
 }
 
 #[test]
 fn done_is_called_in_append_order_and_inline_if_the_queue_is_empty() {
     run_test(async {
-        let directory = Scratch::new("order");
-        let (log, _) = open_quietly(&directory, Backend::Segment, small()).expect("open");
+        let directory = ScratchDir::new("order");
+        let (log, _) = open_quietly(&directory, Backend::Segment, small_options()).expect("open");
         let order = Rc::new(std::cell::RefCell::new(Vec::new()));
         let push = |index: u64, sync: bool| {
             let order = order.clone();
@@ -340,7 +340,7 @@ fn done_is_called_in_append_order_and_inline_if_the_queue_is_empty() {
             push(index, index % 5 == 3);
         }
         assert_eq!(*order.borrow(), [1, 2], "appends wait for a pending sync");
-        append_all(&*log, vec![record(1, 20, b"x", true)]).await;
+        append_and_wait(&*log, vec![record(1, 20, b"x", true)]).await;
         assert_eq!(*order.borrow(), (1..20).collect::<Vec<_>>());
         assert_eq!(log.synced(), 20);
         push(21, false);
@@ -352,11 +352,11 @@ fn done_is_called_in_append_order_and_inline_if_the_queue_is_empty() {
 }
 
 /// Faults that let `allowed` accesses of one kind through and then fail them all.
-fn failing(access: Access, allowed: usize, code: i32) -> Options {
+fn failing_options(access: DiskAccess, allowed: usize, code: i32) -> Options {
     let left = Arc::new(AtomicUsize::new(allowed));
     Options {
-        faults: Some(Arc::new(move |now| {
-            let counted = now == access;
+        faults: Some(Arc::new(move |actual| {
+            let counted = actual == access;
             if counted
                 && left
                     .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1))
@@ -366,13 +366,19 @@ fn failing(access: Access, allowed: usize, code: i32) -> Options {
             }
             Ok(())
         })),
-        ..small()
+        ..small_options()
     }
 }
 
-async fn assert_poisons(backend: Backend, access: Access, allowed: usize, code: i32, sync: bool) {
-    let directory = Scratch::new("poison");
-    let options = failing(access, allowed, code);
+async fn assert_poisons(
+    backend: Backend,
+    access: DiskAccess,
+    allowed: usize,
+    code: i32,
+    sync: bool,
+) {
+    let directory = ScratchDir::new("poison");
+    let options = failing_options(access, allowed, code);
     let (log, _) = open_quietly(&directory, backend, options).expect("open");
     let mut acknowledged = 0;
     let mut index = 1;
@@ -380,7 +386,7 @@ async fn assert_poisons(backend: Backend, access: Access, allowed: usize, code: 
         assert!(index < 1000, "{access:?} never failed");
         let completion = append(&*log, vec![record(1, index, &[7; 3000], sync)]);
         let mut result = completion.await.expect("done is called");
-        if !sync && access == Access::Sync && result.is_ok() {
+        if !sync && access == DiskAccess::Sync && result.is_ok() {
             result = log.sync().await;
         }
         match result {
@@ -400,9 +406,9 @@ async fn assert_poisons(backend: Backend, access: Access, allowed: usize, code: 
     log.truncate_after(None).await.expect_err("poisoned");
     log.close().await.expect_err("poisoned");
     kill(log).await;
-    let (_log, recovery) = open_quietly(&directory, backend, small()).expect("open again");
+    let (_log, recovery) = open_quietly(&directory, backend, small_options()).expect("open again");
     assert!(
-        recovery.records >= acknowledged,
+        recovery.record_count >= acknowledged,
         "acknowledged records are there"
     );
 }
@@ -410,12 +416,33 @@ async fn assert_poisons(backend: Backend, access: Access, allowed: usize, code: 
 #[test]
 fn a_failed_write_or_sync_poisons_the_segment_log() {
     run_test(async {
-        assert_poisons(Backend::Segment, Access::WriteDurable, 3, libc::EIO, true).await;
-        assert_poisons(Backend::Segment, Access::Write, 3, libc::ENOSPC, false).await;
-        assert_poisons(Backend::Segment, Access::Sync, 3, libc::EIO, false).await;
-        assert_poisons(Backend::Segment, Access::Sync, 3, libc::EIO, true).await;
-        assert_poisons(Backend::Segment, Access::Prepare, 2, libc::EIO, true).await;
-        assert_poisons(Backend::Segment, Access::Prepare, 2, libc::EIO, false).await;
+        assert_poisons(
+            Backend::Segment,
+            DiskAccess::WriteDurable,
+            3,
+            libc::EIO,
+            true,
+        )
+        .await;
+        assert_poisons(Backend::Segment, DiskAccess::Write, 3, libc::ENOSPC, false).await;
+        assert_poisons(Backend::Segment, DiskAccess::Sync, 3, libc::EIO, false).await;
+        assert_poisons(Backend::Segment, DiskAccess::Sync, 3, libc::EIO, true).await;
+        assert_poisons(
+            Backend::Segment,
+            DiskAccess::Preallocate,
+            2,
+            libc::EIO,
+            true,
+        )
+        .await;
+        assert_poisons(
+            Backend::Segment,
+            DiskAccess::Preallocate,
+            2,
+            libc::EIO,
+            false,
+        )
+        .await;
     });
 }
 
@@ -423,17 +450,17 @@ fn a_failed_write_or_sync_poisons_the_segment_log() {
 fn appends_wait_on_a_full_disk_and_then_resume() {
     run_test(async {
         for sync in [true, false] {
-            let directory = Scratch::new("full");
+            let directory = ScratchDir::new("full");
             let is_full = Arc::new(AtomicBool::new(false));
             let full = is_full.clone();
             let options = Options {
                 faults: Some(Arc::new(move |access| {
-                    match access == Access::Prepare && full.load(Ordering::Relaxed) {
+                    match access == DiskAccess::Preallocate && full.load(Ordering::Relaxed) {
                         true => Err(io::Error::from_raw_os_error(libc::ENOSPC)),
                         false => Ok(()),
                     }
                 })),
-                ..small()
+                ..small_options()
             };
             let (log, _) = open_quietly(&directory, Backend::Segment, options).expect("open");
             is_full.store(true, Ordering::Relaxed);
@@ -466,16 +493,17 @@ fn appends_wait_on_a_full_disk_and_then_resume() {
 #[test]
 fn shutdown_on_a_full_disk_reports_no_loss() {
     run_test(async {
-        let directory = Scratch::new("full-stop");
+        let directory = ScratchDir::new("full-stop");
         let is_full = Arc::new(AtomicBool::new(false));
         let full = is_full.clone();
-        let faults = move |access| match access == Access::Prepare && full.load(Ordering::Relaxed) {
-            true => Err(io::Error::from_raw_os_error(libc::ENOSPC)),
-            false => Ok(()),
-        };
+        let faults =
+            move |access| match access == DiskAccess::Preallocate && full.load(Ordering::Relaxed) {
+                true => Err(io::Error::from_raw_os_error(libc::ENOSPC)),
+                false => Ok(()),
+            };
         let options = Options {
             faults: Some(Arc::new(faults)),
-            ..small()
+            ..small_options()
         };
         let (log, _) = open_quietly(&directory, Backend::Segment, options).expect("open");
         is_full.store(true, Ordering::Relaxed);
@@ -491,7 +519,8 @@ fn shutdown_on_a_full_disk_reports_no_loss() {
         drop(log);
         let last = completions.pop().unwrap().try_recv().unwrap();
         last.expect("done is called").expect_err("it is abandoned");
-        let (log, recovery) = open_quietly(&directory, Backend::Segment, small()).expect("open");
+        let (log, recovery) =
+            open_quietly(&directory, Backend::Segment, small_options()).expect("open");
         assert!(!recovery.acknowledged_may_be_lost);
         kill(log).await;
     });
@@ -505,26 +534,30 @@ fn a_purge_overtakes_appends_that_wait_for_space() {
             .into_iter()
             .flat_map(|backend| [30, 42, 44].map(|through| (backend, through)))
         {
-            let directory = Scratch::new("overtake");
-            let (log, _) = open_quietly(&directory, backend, small()).expect("open");
-            let one = |index| vec![record(1, index, &[7; 3000], true)];
-            append_all(&*log, (1..=40).flat_map(one).collect()).await;
+            let directory = ScratchDir::new("overtake");
+            let (log, _) = open_quietly(&directory, backend, small_options()).expect("open");
+            let single_record = |index| vec![record(1, index, &[7; 3000], true)];
+            append_and_wait(&*log, (1..=40).flat_map(single_record).collect()).await;
             log.limit_growth(0);
-            let waiting: Vec<_> = (41..=44).map(|index| append(&*log, one(index))).collect();
+            let waiting: Vec<_> = (41..=44)
+                .map(|index| append(&*log, single_record(index)))
+                .collect();
             while !log.space().is_some_and(|space| space.is_waiting) {
                 yield_now().await;
             }
-            log.purge(one(through)[0].position).await.expect("a purge");
+            log.purge(single_record(through)[0].position)
+                .await
+                .expect("a purge");
             assert_eq!(log.synced(), through.max(40), "{backend:?}");
             log.limit_growth(u64::MAX);
             for completion in waiting {
                 completion.await.expect("done is called").expect("written");
             }
-            append_all(&*log, one(45)).await;
+            append_and_wait(&*log, single_record(45)).await;
             assert!(log.space().is_some_and(|space| !space.is_waiting));
             kill(log).await;
-            let (log, _) = open_quietly(&directory, backend, small()).expect("open again");
-            let found = contents(&*log).await;
+            let (log, _) = open_quietly(&directory, backend, small_options()).expect("open again");
+            let found = read_all(&*log).await;
             let indexes = found.iter().map(|(position, ..)| position.index);
             assert!(indexes.eq(through + 1..=45), "{backend:?} {through}");
             kill(log).await;
@@ -537,21 +570,22 @@ fn a_purge_overtakes_appends_that_wait_for_space() {
 fn a_failed_sync_counts_as_a_machine_crash_once() {
     run_test(async {
         for backend in [Backend::Segment, Backend::Fjall] {
-            let directory = Scratch::new("failed-sync");
+            let directory = ScratchDir::new("failed-sync");
             let fail_syncs = |access| match access {
-                Access::Sync => Err(io::Error::from_raw_os_error(libc::EIO)),
+                DiskAccess::Sync => Err(io::Error::from_raw_os_error(libc::EIO)),
                 _ => Ok(()),
             };
             let options = Options {
                 faults: Some(Arc::new(fail_syncs)),
-                ..small()
+                ..small_options()
             };
             let (log, _) = open_quietly(&directory, backend, options).expect("open");
-            append_all(&*log, vec![record(1, 1, b"low", false)]).await;
+            append_and_wait(&*log, vec![record(1, 1, b"low", false)]).await;
             log.sync().await.expect_err("the sync fails");
             kill(log).await;
             for is_lost in [true, false] {
-                let (log, recovery) = open_quietly(&directory, backend, small()).expect("open");
+                let (log, recovery) =
+                    open_quietly(&directory, backend, small_options()).expect("open");
                 assert_eq!(recovery.acknowledged_may_be_lost, is_lost, "{backend:?}");
                 log.acknowledge_loss().expect("the marker is written");
                 kill(log).await;
@@ -563,9 +597,9 @@ fn a_failed_sync_counts_as_a_machine_crash_once() {
 #[test]
 fn second_open_of_a_directory_is_refused() {
     run_test(async {
-        let directory = Scratch::new("twice");
-        let (log, _) = open_quietly(&directory, Backend::Segment, small()).expect("open");
-        let error = open_quietly(&directory, Backend::Segment, small())
+        let directory = ScratchDir::new("twice");
+        let (log, _) = open_quietly(&directory, Backend::Segment, small_options()).expect("open");
+        let error = open_quietly(&directory, Backend::Segment, small_options())
             .err()
             .expect("refused");
         assert!(matches!(error, Fatal::Setup(_)), "{error}");
@@ -576,16 +610,17 @@ fn second_open_of_a_directory_is_refused() {
 #[test]
 fn a_large_record_makes_its_segment_longer() {
     run_test(async {
-        let directory = Scratch::new("large");
-        let (log, _) = open_quietly(&directory, Backend::Segment, small()).expect("open");
+        let directory = ScratchDir::new("large");
+        let (log, _) = open_quietly(&directory, Backend::Segment, small_options()).expect("open");
         let sizes = [10, 1 << 20, 100, 20 << 20, 5];
         for (index, size) in sizes.iter().enumerate() {
             let sync = index % 2 == 1;
-            append_all(&*log, vec![record(1, index as u64, &vec![3; *size], sync)]).await;
+            append_and_wait(&*log, vec![record(1, index as u64, &vec![3; *size], sync)]).await;
         }
         kill(log).await;
-        let (log, _) = open_quietly(&directory, Backend::Segment, small()).expect("open again");
-        let read = contents(&*log).await;
+        let (log, _) =
+            open_quietly(&directory, Backend::Segment, small_options()).expect("open again");
+        let read = read_all(&*log).await;
         let found: Vec<_> = read.iter().map(|(_, _, payload)| payload.len()).collect();
         assert_eq!(found, sizes);
     });

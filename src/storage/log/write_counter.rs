@@ -12,7 +12,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-const BYTES: usize = 12;
+const FILE_BYTES: usize = 12;
 
 pub(super) struct WriteCounter(File);
 
@@ -22,7 +22,7 @@ impl WriteCounter {
         let mut options = OpenOptions::new();
         let options = options.read(true).write(true).create(true).truncate(false);
         let file = options.open(path)?;
-        let mut bytes = [0; BYTES];
+        let mut bytes = [0; FILE_BYTES];
         let count = match file.read_exact_at(&mut bytes, 0) {
             Ok(()) => decode(bytes).unwrap_or(0),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => 0,
@@ -37,15 +37,15 @@ impl WriteCounter {
     }
 }
 
-fn encode(count: u64) -> [u8; BYTES] {
-    let mut bytes = [0; BYTES];
+fn encode(count: u64) -> [u8; FILE_BYTES] {
+    let mut bytes = [0; FILE_BYTES];
     bytes[..8].copy_from_slice(&count.to_le_bytes());
     let checksum = crc32fast::hash(&bytes[..8]);
     bytes[8..].copy_from_slice(&checksum.to_le_bytes());
     bytes
 }
 
-fn decode(bytes: [u8; BYTES]) -> Option<u64> {
+fn decode(bytes: [u8; FILE_BYTES]) -> Option<u64> {
     let mut count = [0; 8];
     count.copy_from_slice(&bytes[..8]);
     let count = u64::from_le_bytes(count);

@@ -9,9 +9,9 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, absolute};
 
 /// The bit of `CAP_NET_BIND_SERVICE` in a capability set.
-const BIND_SERVICE: u64 = 1 << 10;
+const CAP_NET_BIND_SERVICE: u64 = 1 << 10;
 
-fn error(code: i32) -> io::Result<()> {
+fn fail_with_errno(code: i32) -> io::Result<()> {
     Err(io::Error::from_raw_os_error(code))
 }
 
@@ -32,16 +32,16 @@ pub fn can_use_directory(path: &Path) -> io::Result<()> {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
             Err(_) if !ancestor.is_symlink() => continue,
             // A file, or a dangling link.
-            _ => error(libc::EEXIST),
+            _ => fail_with_errno(libc::EEXIST),
         };
     }
-    error(libc::ENOENT)
+    fail_with_errno(libc::ENOENT)
 }
 
 /// Whether a file can be opened for writing, or created. `created` is a directory that will exist by then.
 pub fn can_write_file(path: &Path, created: Option<&Path>) -> io::Result<()> {
     match fs::metadata(path) {
-        Ok(found) if found.is_dir() => error(libc::EISDIR),
+        Ok(found) if found.is_dir() => fail_with_errno(libc::EISDIR),
         Ok(_) => access(path, libc::W_OK),
         Err(error) if error.kind() == ErrorKind::NotFound => can_create(path, created),
         Err(error) => Err(error),
@@ -64,7 +64,7 @@ pub fn can_create_socket(path: &Path, created: &Path) -> io::Result<()> {
         return Err(io::Error::other("the path is too long"));
     }
     match fs::symlink_metadata(path) {
-        Ok(found) if !found.file_type().is_socket() => error(libc::EADDRINUSE),
+        Ok(found) if !found.file_type().is_socket() => fail_with_errno(libc::EADDRINUSE),
         _ => can_create(path, Some(created)),
     }
 }
@@ -90,12 +90,12 @@ pub fn can_listen(address: SocketAddr) -> io::Result<()> {
         // If the interfaces cannot be listed, assume that the address is local.
         || interface_addresses().is_none_or(|all| all.contains(&ip));
     if !is_local {
-        return error(libc::EADDRNOTAVAIL);
+        return fail_with_errno(libc::EADDRNOTAVAIL);
     }
     let first_free = sysctl("ipv4/ip_unprivileged_port_start").unwrap_or(0);
-    let is_unprivileged = || capabilities().is_some_and(|set| set & BIND_SERVICE == 0);
+    let is_unprivileged = || capabilities().is_some_and(|set| set & CAP_NET_BIND_SERVICE == 0);
     match address.port() < first_free && is_unprivileged() {
-        true => error(libc::EACCES),
+        true => fail_with_errno(libc::EACCES),
         false => Ok(()),
     }
 }

@@ -17,7 +17,7 @@ use clap::{Arg, ValueHint};
 use tracing_subscriber::filter::Targets;
 
 use crate::base::config::{Config, LogBackend, Startup, redact};
-use crate::base::error::{Fatal, advice};
+use crate::base::error::{Fatal, os_error_hint};
 use crate::catalog;
 use crate::command::{self, ConfiguredUsers};
 use crate::net::discovery;
@@ -52,24 +52,24 @@ the node runs. Run it as the node's user, in the node's working directory.",
 
 type Check = fn(&Config) -> Result<(), String>;
 
-/// In the order of start-up, so the first error is the one that a start would report.
+/// The checks in start-up order, so that the first error is the one that a start would report.
 const CHECKS: [Check; 12] = [
-    logging,
-    client_tls,
-    client_ports,
-    http,
-    directory,
-    unix_socket,
-    |config| advertised_address(config).map(drop).map_err(text),
+    check_logging,
+    check_client_tls,
+    check_client_ports,
+    check_http,
+    check_directory,
+    check_unix_socket,
+    |config| advertised_address(config).map(drop).map_err(error_text),
     |config| ConfiguredUsers::read(config).map(drop),
-    witness,
-    peers,
-    discover,
-    backup_location,
+    check_witness,
+    check_peers,
+    check_discovery,
+    check_backup_location,
 ];
 
 fn run(args: &[String]) -> Result<(), Failure> {
-    let config = match Config::from_args_and_rename(args, command::rename).map_err(text)? {
+    let config = match Config::from_args_and_rename(args, command::rename).map_err(error_text)? {
         Startup::Run(config) | Startup::Recover { config, .. } => config,
         Startup::Print(text) => {
             outln!("{}", text.trim_end());
@@ -99,7 +99,7 @@ fn run(args: &[String]) -> Result<(), Failure> {
     }
 }
 
-fn text(error: Fatal) -> String {
+fn error_text(error: Fatal) -> String {
     error.to_string()
 }
 
@@ -129,7 +129,7 @@ fn warnings(config: &Config) -> Vec<String> {
     warnings
 }
 
-fn logging(config: &Config) -> Result<(), String> {
+fn check_logging(config: &Config) -> Result<(), String> {
     if let Ok(filter) = std::env::var("QUORATE_LOG")
         && let Err(error) = filter.parse::<Targets>()
     {
@@ -140,33 +140,33 @@ fn logging(config: &Config) -> Result<(), String> {
     };
     // The log is opened before the data directory is created.
     machine::can_write_file(path, None)
-        .map_err(|error| text(Fatal::io("opening the logfile", path, error)))
+        .map_err(|error| error_text(Fatal::io("opening the logfile", path, error)))
 }
 
-fn client_tls(config: &Config) -> Result<(), String> {
+fn check_client_tls(config: &Config) -> Result<(), String> {
     match config.tls_port() {
         0 => Ok(()),
-        _ => Settings::of(config).server().map(drop),
+        _ => Settings::from_config(config).load_server_config().map(drop),
     }
 }
 
-fn client_ports(config: &Config) -> Result<(), String> {
+fn check_client_ports(config: &Config) -> Result<(), String> {
     for port in [config.port(), config.tls_port()] {
         if port != 0 {
-            resolve_bind(config.bind(), port, machine::can_listen).map_err(text)?;
+            resolve_bind(config.bind(), port, machine::can_listen).map_err(error_text)?;
         }
     }
     Ok(())
 }
 
-fn http(config: &Config) -> Result<(), String> {
+fn check_http(config: &Config) -> Result<(), String> {
     let port = config.http_port();
     if port == 0 {
         return Ok(());
     }
     if config.http_tls() {
-        let settings = Settings::of(config).without_client_certificates();
-        settings.server()?;
+        let settings = Settings::from_config(config).without_client_certificates();
+        settings.load_server_config()?;
     }
     let mut listens = config.http_bind().is_empty();
     for host in config.http_bind() {
@@ -179,7 +179,7 @@ fn http(config: &Config) -> Result<(), String> {
                 if optional.is_some()
                     && (is_unknown || error.kind() == ErrorKind::AddrNotAvailable) => {}
             Err(error) => {
-                let advice = advice(&error);
+                let advice = os_error_hint(&error);
                 return Err(format!(
                     "cannot listen for HTTP on {host}, port {port}: {error}{advice}"
                 ));
@@ -190,24 +190,24 @@ fn http(config: &Config) -> Result<(), String> {
     listens.then_some(()).ok_or_else(|| none.into())
 }
 
-fn directory(config: &Config) -> Result<(), String> {
+fn check_directory(config: &Config) -> Result<(), String> {
     let directory = config.dir();
-    let unusable = |error| text(log::directory::unusable(directory, error));
+    let unusable = |error| error_text(log::directory::unusable_error(directory, error));
     machine::can_use_directory(directory).map_err(unusable)?;
     let lock = directory.join(log::directory::LOCK_FILE);
     machine::can_write_file(&lock, Some(directory)).map_err(unusable)?;
     // Where the version file exists, this only reads it.
-    if directory.join(catalog::directory::FILE).exists() {
-        catalog::directory::check_or_init(directory).map_err(text)?;
+    if directory.join(catalog::directory::VERSION_FILE).exists() {
+        catalog::directory::check_or_init(directory).map_err(error_text)?;
     }
     let backend = match config.log_backend() {
         LogBackend::Segment => log::Backend::Segment,
         LogBackend::Fjall => log::Backend::Fjall,
     };
-    log::refuse_other_backend(&directory.join("log"), backend).map_err(text)
+    log::reject_other_backend(&directory.join("log"), backend).map_err(error_text)
 }
 
-fn unix_socket(config: &Config) -> Result<(), String> {
+fn check_unix_socket(config: &Config) -> Result<(), String> {
     let Some((path, _)) = config.unix_socket() else {
         return Ok(());
     };
@@ -218,7 +218,7 @@ fn unix_socket(config: &Config) -> Result<(), String> {
         .map_err(|error| format!("cannot listen on unixsocket {path}: {error}"))
 }
 
-fn witness(config: &Config) -> Result<(), String> {
+fn check_witness(config: &Config) -> Result<(), String> {
     let is_new = !config.dir().join("log").exists();
     match config.is_witness()
         && is_new
@@ -229,20 +229,20 @@ fn witness(config: &Config) -> Result<(), String> {
     }
 }
 
-fn peers(config: &Config) -> Result<(), String> {
+fn check_peers(config: &Config) -> Result<(), String> {
     let Some(port) = config.peer_port() else {
         return Ok(());
     };
     let certificates = config.cluster_certificates();
     let admits_remote_peers =
         certificates.is_some() || config.takes_any_node() || !config.cluster_secret().is_empty();
-    if let Some([certificate, key, authorities]) = certificates {
+    if let Some([certificate, key, ca_certificates]) = certificates {
         let key_password = config.key_password().map(Into::into);
         let files = PeerCertificates {
             certificate,
             key,
             key_password,
-            authorities,
+            ca_certificates,
         };
         files
             .check()
@@ -251,7 +251,7 @@ fn peers(config: &Config) -> Result<(), String> {
     let first = config.bind().first();
     let host = first.map_or("127.0.0.1", |host| host.trim_start_matches('-'));
     let listened = machine::resolve(host, port).and_then(|mut address| {
-        // Such a node listens on the loopback until it gets a secret.
+        // A standalone node that admits no remote peers listens on loopback until it gets a secret.
         if !admits_remote_peers && BootstrapMode::from_config(config) == BootstrapMode::Standalone {
             address.set_ip(IpAddr::from([127, 0, 0, 1]));
         }
@@ -260,16 +260,16 @@ fn peers(config: &Config) -> Result<(), String> {
     listened.map_err(|error| format!("cannot listen for peers at {host}:{port}: {error}"))
 }
 
-fn discover(config: &Config) -> Result<(), String> {
+fn check_discovery(config: &Config) -> Result<(), String> {
     // An address that is wrong has been reported already.
     let Ok(Some(address)) = advertised_address(config) else {
         return Ok(());
     };
-    discovery::sources(config.discover(), &address).map(drop)
+    discovery::build_sources(config.discover(), &address).map(drop)
 }
 
 /// A node starts with an invalid bucket URL, but every backup then fails.
-fn backup_location(config: &Config) -> Result<(), String> {
+fn check_backup_location(config: &Config) -> Result<(), String> {
     let Some(plan) = config.backup_plan() else {
         return Ok(());
     };

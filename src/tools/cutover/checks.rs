@@ -10,7 +10,7 @@ const PING_BYTES: u64 = 14;
 /// Why a cutover is refused.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// A reconnect of the target may resolve it.
+    /// The problem may go away when the target reconnects.
     Transient(String),
     Permanent(String),
 }
@@ -104,15 +104,16 @@ pub fn dropped_writes(target: &Info) -> Vec<String> {
                      version 2 on, which starts once every node is upgraded"
             .into()];
     }
-    let lines = (0..).map_while(|at| {
-        let field = target.text(&format!("quorate_source_left_out_{at}"));
+    let lines = (0..).map_while(|index| {
+        let field = target.text(&format!("quorate_source_left_out_{index}"));
         let (count, reason) = field.strip_prefix("count=")?.split_once(",reason=")?;
         Some(format!("{count} x {reason}"))
     });
     lines.collect()
 }
 
-/// Nothing is evicted or refused while a cluster replicates a source, so it may hold more than it can keep.
+/// Describes the excess if the target is over its `maxmemory`. That can happen because a cluster neither evicts nor
+/// rejects writes while it replicates a source.
 pub fn over_memory_limit(memory: &Info) -> Option<String> {
     let limits = ["maxmemory", "maxmemory_smallest"].map(|name| memory.number(name).unwrap_or(0));
     let limit = limits.into_iter().filter(|limit| *limit > 0).min()?;
@@ -126,7 +127,7 @@ pub fn over_memory_limit(memory: &Info) -> Option<String> {
 }
 
 /// Whether a source whose offset went from `before` to `after` in this time can have sent only pings.
-pub fn is_idle(before: u64, after: u64, elapsed: Duration) -> bool {
+pub fn sent_only_pings(before: u64, after: u64, elapsed: Duration) -> bool {
     after.checked_sub(before).is_some_and(|bytes| {
         bytes.is_multiple_of(PING_BYTES) && bytes / PING_BYTES <= elapsed.as_secs() + 1
     })
@@ -138,7 +139,7 @@ mod tests {
 
     #[test]
     fn only_pings_count_as_idle() {
-        let idle = |after, ms| is_idle(100, after, Duration::from_millis(ms));
+        let idle = |after, ms| sent_only_pings(100, after, Duration::from_millis(ms));
         assert!(idle(100, 0) && idle(114, 0) && idle(128, 1000));
         // A short SET has the length of two pings.
         assert!(!idle(128, 900) && !idle(127, 9000) && !idle(86, 9000));

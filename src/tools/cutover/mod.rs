@@ -25,7 +25,9 @@ use super::outcome::{ALLOW_PARTIAL, Failure};
 use super::output::{errln, outln};
 use super::{Run, Tool};
 
-use checks::{Refusal, check_history, check_link, dropped_writes, is_idle, over_memory_limit};
+use checks::{
+    Refusal, check_history, check_link, dropped_writes, over_memory_limit, sent_only_pings,
+};
 
 pub const TOOL: Tool = Tool {
     name: "cutover",
@@ -50,7 +52,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Errors after which a command has certainly not run.
-const REJECTIONS: [&str; 4] = ["ERR", "NOPERM", "NOAUTH", "MOVED"];
+const REJECTION_CODES: [&str; 4] = ["ERR", "NOPERM", "NOAUTH", "MOVED"];
 
 struct Cutover {
     source: Link,
@@ -58,7 +60,7 @@ struct Cutover {
     /// Cleared if the target's leader cannot be reached from here. A follower knows the replication id and the
     /// offset, which prove that everything has arrived, but not the state of the link.
     uses_leader: bool,
-    hold: Duration,
+    pause_duration: Duration,
     allows_partial: bool,
 }
 
@@ -82,29 +84,34 @@ fn define(command: Command) -> Command {
 }
 
 fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let hold = Duration::from_secs(arguments.number("--hold")?.unwrap_or(30).max(1));
-    let source = arguments.source(&arguments.positional[0])?;
+    let pause_duration = Duration::from_secs(arguments.number("--hold")?.unwrap_or(30).max(1));
+    let source = arguments.source_endpoint(&arguments.positional[0])?;
     let target = arguments.endpoint(&arguments.positional[1])?;
     let mut cutover = Cutover {
         source: Link::connect(source.clone(), TIMEOUT)?,
         target: Link::connect(target.clone(), TIMEOUT)?,
         uses_leader: true,
-        hold,
+        pause_duration,
         allows_partial: arguments.has(ALLOW_PARTIAL),
     };
     let prepared = cutover.prepare();
     prepared.map_err(|reason| format!("{reason}\nNothing was changed."))?;
 
-    let paused = Instant::now();
-    let pause = ["CLIENT", "PAUSE", &hold.as_millis().to_string(), "WRITE"];
+    let paused_at = Instant::now();
+    let pause = [
+        "CLIENT",
+        "PAUSE",
+        &pause_duration.as_millis().to_string(),
+        "WRITE",
+    ];
     let reply = cutover.source.call(&pause);
     if let Reply::Error(error) = reply.map_err(|reason| cutover.abort(&reason))? {
         return Err(format!("{source}: CLIENT PAUSE: {error}\nNothing was changed.").into());
     }
-    let checked = cutover.catch_up(paused);
+    let checked = cutover.catch_up(paused_at);
     let checked = checked.map_err(|reason| cutover.abort(&reason))?;
-    cutover.switch(paused)?;
-    cutover.verify(&checked, paused).map_err(|reason| {
+    cutover.switch(paused_at)?;
+    cutover.verify(&checked, paused_at).map_err(|reason| {
         format!("{target} takes writes now, but may lack some of {source}: {reason}\nKeep {source} and compare the two.")
     })?;
 
@@ -116,13 +123,13 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
         true => outln!("{target} has all up to offset {offset} and takes writes."),
         false => outln!("{target} is at offset {offset}, with omissions, and takes writes."),
     }
-    let remaining = hold.saturating_sub(paused.elapsed()).as_secs();
+    let remaining = pause_duration.saturating_sub(paused_at.elapsed()).as_secs();
     outln!("Move your clients there now: {source} stays paused for {remaining} more seconds.");
     Ok(())
 }
 
 impl Cutover {
-    /// The first check, which gives the target time to reconnect.
+    /// Runs the checks before the pause, and retries them while the target reconnects.
     fn prepare(&mut self) -> Result<(), String> {
         if !self
             .source
@@ -141,10 +148,10 @@ impl Cutover {
         }
         let started = Instant::now();
         loop {
-            self.find_leader()?;
+            self.connect_to_leader()?;
             match self.check() {
                 Err(Refusal::Transient(_))
-                    if started.elapsed() < RECONNECT_TIMEOUT.min(self.hold / 2) =>
+                    if started.elapsed() < RECONNECT_TIMEOUT.min(self.pause_duration / 2) =>
                 {
                     std::thread::sleep(10 * POLL_INTERVAL);
                 }
@@ -154,7 +161,7 @@ impl Cutover {
     }
 
     /// Moves the connection from a Raft follower to its leader.
-    fn find_leader(&mut self) -> Result<(), String> {
+    fn connect_to_leader(&mut self) -> Result<(), String> {
         let raft = self.target.info("raft")?;
         let address = raft.text("raft_leader_address");
         if !self.uses_leader || address.is_empty() || raft.text("raft_role") == "leader" {
@@ -200,7 +207,7 @@ impl Cutover {
         check_history(&source, &target)?;
         check_link(&source, self.uses_leader.then_some(&target))?;
         let mut omissions = dropped_writes(&target);
-        omissions.extend(self.other_shards().map_err(Refusal::Permanent)?);
+        omissions.extend(self.describe_other_shards().map_err(Refusal::Permanent)?);
         let memory = self.target.info("memory").map_err(Refusal::Permanent)?;
         omissions.extend(over_memory_limit(&memory));
         if !omissions.is_empty() && !self.allows_partial {
@@ -219,11 +226,11 @@ impl Cutover {
     }
 
     /// Describes the keys that the source lacks if it is one of several masters of a Redis Cluster.
-    fn other_shards(&mut self) -> Result<Option<String>, String> {
+    fn describe_other_shards(&mut self) -> Result<Option<String>, String> {
         if self.source.info("cluster")?.is_cluster() != Some(true) {
             return Ok(None);
         }
-        let others = match self.source.call(&["CLUSTER", "NODES"])?.ok() {
+        let others = match self.source.call(&["CLUSTER", "NODES"])?.into_result() {
             Ok(nodes) => other_masters(&nodes.text()).join(", "),
             Err(error) => format!("CLUSTER NODES: {error}"),
         };
@@ -233,7 +240,7 @@ impl Cutover {
     }
 
     /// Waits for the last writes of the paused source, and checks again.
-    fn catch_up(&mut self, paused: Instant) -> Result<CheckResult, String> {
+    fn catch_up(&mut self, paused_at: Instant) -> Result<CheckResult, String> {
         let source = self.source.info("replication")?;
         let end = source.number("master_repl_offset")?;
         loop {
@@ -243,7 +250,7 @@ impl Cutover {
             if offset >= end {
                 break;
             }
-            if paused.elapsed() > CATCH_UP_TIMEOUT.min(self.hold / 2) {
+            if paused_at.elapsed() > CATCH_UP_TIMEOUT.min(self.pause_duration / 2) {
                 return Err(format!(
                     "the target has not caught up: it is at offset {offset} of {end}"
                 ));
@@ -251,12 +258,12 @@ impl Cutover {
             std::thread::sleep(POLL_INTERVAL);
         }
         let checked = self.check().map_err(Refusal::message)?;
-        // The last quarter is left for the switch.
-        if paused.elapsed() > self.hold - self.hold / 4 {
+        // The last quarter of the pause is reserved for the switch.
+        if paused_at.elapsed() > self.pause_duration - self.pause_duration / 4 {
             return Err("the pause ends before the switch: give a longer --hold".into());
         }
         if checked.replication_id != source.text("master_replid")
-            || !is_idle(end, checked.source_offset, paused.elapsed())
+            || !sent_only_pings(end, checked.source_offset, paused_at.elapsed())
         {
             return Err("the source has taken writes during the pause".into());
         }
@@ -269,26 +276,28 @@ impl Cutover {
     /// Lifts the pause. Returns `reason`, extended with whether that worked.
     fn abort(&self, reason: &str) -> String {
         let source = &self.source.endpoint;
-        // The first connection may be broken, or owe a reply.
+        // Use a new connection, because the first one may be broken or have a reply outstanding.
         let connected = Link::connect(source.clone(), TIMEOUT);
         match connected.and_then(|mut server| server.call_text(&["CLIENT", "UNPAUSE"])) {
             Ok(_) => format!("{reason}\nNothing was switched: {source} takes writes as before."),
             Err(error) => format!(
                 "{reason}\nNothing was switched, but {source} may stay paused for {} seconds: {error}",
-                self.hold.as_secs()
+                self.pause_duration.as_secs()
             ),
         }
     }
 
-    fn switch(&mut self, paused: Instant) -> Result<(), String> {
-        let remaining = self.hold.saturating_sub(paused.elapsed());
+    fn switch(&mut self, paused_at: Instant) -> Result<(), String> {
+        let remaining = self.pause_duration.saturating_sub(paused_at.elapsed());
         let timeout = self
             .target
-            .remote
+            .client
             .set_timeout(Some(remaining.max(POLL_INTERVAL)));
         timeout.map_err(|error| self.abort(&error.to_string()))?;
         let reason = match self.target.call(&["REPLICAOF", "NO", "ONE"]) {
-            Ok(Reply::Error(error)) if REJECTIONS.iter().any(|code| error.starts_with(code)) => {
+            Ok(Reply::Error(error))
+                if REJECTION_CODES.iter().any(|code| error.starts_with(code)) =>
+            {
                 return Err(self.abort(&format!("{}: REPLICAOF: {error}", self.target.endpoint)));
             }
             Ok(Reply::Error(reason)) | Err(reason) => reason,
@@ -300,19 +309,19 @@ impl Cutover {
             "{reason}\nIt is unknown whether {target} takes writes. Repeat REPLICAOF NO ONE there until it answers, \
              before the pause at {source} ends, {} seconds after it began. If {target} is still a replica, CLIENT \
              UNPAUSE at {source} cancels the cutover.",
-            self.hold.as_secs()
+            self.pause_duration.as_secs()
         ))
     }
 
-    fn verify(&mut self, checked: &CheckResult, paused: Instant) -> Result<(), String> {
+    fn verify(&mut self, checked: &CheckResult, paused_at: Instant) -> Result<(), String> {
         let source = self.source.info("replication")?;
         let offset = source.number("master_repl_offset")?;
         if source.text("master_replid") != checked.replication_id
-            || !is_idle(checked.source_offset, offset, paused.elapsed())
+            || !sent_only_pings(checked.source_offset, offset, paused_at.elapsed())
         {
             return Err("the source has taken writes during the switch".into());
         }
-        if paused.elapsed() >= self.hold {
+        if paused_at.elapsed() >= self.pause_duration {
             return Err("the pause has ended during the switch".into());
         }
         let started = Instant::now();

@@ -7,14 +7,14 @@ use crate::base::slot::SlotRange;
 use crate::net::resp_client::Endpoint;
 use crate::storage::backup_store::parse_slots;
 
-use super::probe::{self, MemberLine, ProbeError, ProbeResults, ProbedNode};
+use super::probe::{self, InfoRecord, ProbeError, ProbeResults, ProbedNode};
 use super::report::{Health, Report};
 
-/// This bounds the threads, whatever a server claims.
+/// Bounds the probe threads, however many groups a server reports.
 const CONCURRENT_GROUPS_MAX: usize = 32;
 
-pub struct Group {
-    /// The first slot is its id.
+pub struct GroupStatus {
+    /// The first and last slot. The first is also the group's id.
     pub slots: [u64; 2],
     pub keys: Option<u64>,
     pub bytes: Option<u64>,
@@ -22,17 +22,17 @@ pub struct Group {
 }
 
 /// The state that a group reports for itself. Unlike a node's map, it can contradict the other groups.
-pub struct Claim {
+pub struct GroupClaim {
     /// `None` while the group waits for its slots.
     slots: Option<SlotRange>,
     is_split_undecided: bool,
     catalog_digest: String,
 }
 
-impl Claim {
-    pub fn of(status: &ProbedNode) -> Option<Claim> {
+impl GroupClaim {
+    pub fn from_node(status: &ProbedNode) -> Option<GroupClaim> {
         let info = &status.info;
-        Some(Claim {
+        Some(GroupClaim {
             slots: parse_slots(info.field("cluster_owned_slots")?.as_bytes()).ok(),
             is_split_undecided: info.text("cluster_split_undecided") == "1",
             catalog_digest: info.text("cluster_catalog_digest").into(),
@@ -50,8 +50,13 @@ struct GroupProber<'s> {
 }
 
 /// The report on the whole cluster, given the probe results of the seed's group.
-pub fn report(server: &Endpoint, probes: &ProbeResults, timeout: Duration, lag_max: u64) -> Report {
-    let mut report = Report::of(probes, lag_max);
+pub fn cluster_report(
+    server: &Endpoint,
+    probes: &ProbeResults,
+    timeout: Duration,
+    lag_max: u64,
+) -> Report {
+    let mut report = Report::from_probes(probes, lag_max);
     let Some(Ok(seed)) = probes.nodes.get(&probes.seed_id) else {
         return report;
     };
@@ -65,17 +70,18 @@ pub fn report(server: &Endpoint, probes: &ProbeResults, timeout: Duration, lag_m
         timeout,
         lag_max,
     };
-    let lines: Vec<MemberLine<'_>> = seed.groups().collect();
+    let lines: Vec<InfoRecord<'_>> = seed.groups().collect();
     for lines in lines.chunks(CONCURRENT_GROUPS_MAX) {
         std::thread::scope(|scope| {
-            let start =
-                |&line| std::thread::Builder::new().spawn_scoped(scope, move || prober.group(line));
+            let start = |&line| {
+                std::thread::Builder::new().spawn_scoped(scope, move || prober.group_status(line))
+            };
             let threads: Vec<_> = lines.iter().map(start).collect();
             for (thread, line) in threads.into_iter().zip(lines) {
                 let group = thread.ok().and_then(|thread| thread.join().ok());
                 report
                     .groups
-                    .push(group.unwrap_or_else(|| prober.group(*line)));
+                    .push(group.unwrap_or_else(|| prober.group_status(*line)));
             }
         });
     }
@@ -96,11 +102,11 @@ fn summarize(report: &mut Report, is_forming: bool) {
     }
     let coverage = match is_forming {
         true => vec!["the cluster is still forming its groups".into()],
-        false => coverage(&report.groups),
+        false => coverage_problems(&report.groups),
     };
     for (health, problems) in [
         (Health::Unavailable, coverage),
-        (Health::Degraded, catalogs(&report.groups)),
+        (Health::Degraded, catalog_problems(&report.groups)),
     ] {
         if !problems.is_empty() {
             report.health = report.health.max(health);
@@ -109,23 +115,26 @@ fn summarize(report: &mut Report, is_forming: bool) {
     }
 }
 
-impl Group {
+impl GroupStatus {
     /// The claim of the group's leader. Any other node may be stale.
-    fn claim(&self) -> Option<&Claim> {
+    fn claim(&self) -> Option<&GroupClaim> {
         self.report.leader.as_ref().and(self.report.claim.as_ref())
     }
 
     /// The slots that the group serves: by its own claim, or else by the seed's map.
-    fn served(&self) -> Option<SlotRange> {
+    fn served_slots(&self) -> Option<SlotRange> {
         let [first, last] = self.slots;
         let mapped = || parse_slots(format!("{first}-{last}").as_bytes()).ok();
         self.claim().map_or_else(mapped, |claim| claim.slots)
     }
 }
 
-/// The slots that have two owners, or none.
-fn coverage(groups: &[Group]) -> Vec<String> {
-    let mut served: Vec<SlotRange> = groups.iter().filter_map(Group::served).collect();
+/// Describes the slot ranges that have two owners or none, and any undecided split.
+fn coverage_problems(groups: &[GroupStatus]) -> Vec<String> {
+    let mut served: Vec<SlotRange> = groups
+        .iter()
+        .filter_map(GroupStatus::served_slots)
+        .collect();
     served.sort_by_key(|slots| slots.start);
     let none = SlotRange { start: 0, end: 0 };
     let last = SlotRange {
@@ -163,18 +172,18 @@ fn coverage(groups: &[Group]) -> Vec<String> {
     problems
 }
 
-/// The groups whose shared catalog is not the first group's.
-fn catalogs(groups: &[Group]) -> Vec<String> {
+/// Describes the groups whose shared catalog differs from the first group's.
+fn catalog_problems(groups: &[GroupStatus]) -> Vec<String> {
     let first = groups
         .iter()
         .find(|group| group.slots[0] == 0)
-        .and_then(Group::claim);
-    let differs = |group: &&Group| {
+        .and_then(GroupStatus::claim);
+    let differs = |group: &&GroupStatus| {
         first
             .zip(group.claim())
             .is_some_and(|(first, claim)| claim.catalog_digest != first.catalog_digest)
     };
-    let problem = |group: &Group| {
+    let problem = |group: &GroupStatus| {
         format!(
             "group {}: its users, functions, scripts or settings differ from group 0's",
             group.slots[0]
@@ -184,16 +193,16 @@ fn catalogs(groups: &[Group]) -> Vec<String> {
 }
 
 impl GroupProber<'_> {
-    fn group(&self, line: MemberLine<'_>) -> Group {
+    fn group_status(&self, line: InfoRecord<'_>) -> GroupStatus {
         let (first, last) = line.get("slots").split_once('-').unwrap_or_default();
         let report = match line.get("id") == self.seed.info.text("cluster_group") {
-            true => Report::of(self.probes, self.lag_max),
+            true => Report::from_probes(self.probes, self.lag_max),
             false => match self.probe(line) {
-                Ok(probes) => Report::of(&probes, self.lag_max),
+                Ok(probes) => Report::from_probes(&probes, self.lag_max),
                 Err(errors) => report_from_seed(line, &errors),
             },
         };
-        Group {
+        GroupStatus {
             slots: [first, last].map(|slot| slot.parse().unwrap_or(0)),
             keys: line.get("keys").parse().ok(),
             bytes: line.get("bytes").parse().ok(),
@@ -202,11 +211,13 @@ impl GroupProber<'_> {
     }
 
     /// Finds a responding member of another group, and probes the members that it lists.
-    fn probe(&self, line: MemberLine<'_>) -> Result<ProbeResults, Vec<ProbeError>> {
+    fn probe(&self, line: InfoRecord<'_>) -> Result<ProbeResults, Vec<ProbeError>> {
         let id = line.get("id");
         let members = self.seed.group_members.get(id).into_iter().flatten();
         let leader = line.get("leader");
-        let others = members.map(String::as_str).filter(|one| *one != leader);
+        let others = members
+            .map(String::as_str)
+            .filter(|member| *member != leader);
         let endpoint = |address: &str| {
             let NodeAddress { host, port, .. } = address.parse().ok()?;
             Some(Endpoint {
@@ -240,7 +251,7 @@ impl GroupProber<'_> {
 }
 
 /// Builds the report on a group from the seed's view, when none of its members responded.
-fn report_from_seed(line: MemberLine<'_>, errors: &[ProbeError]) -> Report {
+fn report_from_seed(line: InfoRecord<'_>, errors: &[ProbeError]) -> Report {
     let note = |error: &ProbeError| format!("cannot ask {}", error.message());
     let mut report = Report {
         notes: errors.iter().map(note).collect(),
@@ -261,14 +272,14 @@ mod tests {
     use super::*;
 
     /// A group with a leader that claims `slots`, whatever the map says.
-    fn group(slots: &str, catalog_digest: &str) -> Group {
+    fn group(slots: &str, catalog_digest: &str) -> GroupStatus {
         let slots = parse_slots(slots.as_bytes()).unwrap();
-        let claim = Claim {
+        let claim = GroupClaim {
             slots: Some(slots),
             is_split_undecided: false,
             catalog_digest: catalog_digest.into(),
         };
-        Group {
+        GroupStatus {
             slots: [slots.start.into(); 2],
             keys: None,
             bytes: None,
@@ -280,7 +291,7 @@ mod tests {
         }
     }
 
-    fn summary(groups: Vec<Group>) -> (Health, Vec<String>) {
+    fn summary(groups: Vec<GroupStatus>) -> (Health, Vec<String>) {
         let mut report = Report {
             groups,
             ..Report::default()

@@ -12,7 +12,7 @@ mod report;
 use std::time::Duration;
 
 use super::arguments::Arguments;
-use super::options::{SERVER_NOTE, connection, flag, option, positional};
+use super::options::{SERVER_NOTE, connection_args, flag, option, positional};
 use super::outcome::Failure;
 use super::output::{errln, outln};
 use super::{Run, Tool};
@@ -34,7 +34,7 @@ members with the same credentials. The user needs +info +raft|peers, and in a pa
             .arg(flag("--json", "Print one JSON object"))
             .arg(option("--timeout", "SECONDS", timeout))
             .arg(option("--max-lag", "ENTRIES", lag))
-            .args(connection())
+            .args(connection_args())
             .after_help(format!("{SERVER_NOTE}\n\n{EXIT_NOTE}"))
     },
     run: Run::Parsed(run),
@@ -55,19 +55,19 @@ const TIMEOUT_MAX_S: f64 = 3600.0;
 const LAG_DEFAULT_MAX: u64 = 10_000;
 
 fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let timeout = timeout(arguments)?;
+    let timeout = parse_timeout(arguments)?;
     let lag_max = arguments.number("--max-lag")?.unwrap_or(LAG_DEFAULT_MAX);
     let server = arguments.endpoint(&arguments.positional[0])?;
     let report = match probe::probe_cluster(&server, timeout) {
-        Ok(probes) => groups::report(&server, &probes, timeout, lag_max),
+        Ok(probes) => groups::cluster_report(&server, &probes, timeout, lag_max),
         Err(error) => Report::from_error(error),
     };
     if arguments.has("--json") {
-        outln!("{:#}", render::json(&report));
+        outln!("{:#}", render::to_json(&report));
     } else if matches!(report.health, Health::Error | Health::Unreachable) {
         errln!("quorate status: {}", report.problems.join("\n"));
     } else {
-        outln!("{}", render::text(&report).trim_end());
+        outln!("{}", render::to_text(&report).trim_end());
     }
     match report.health {
         Health::Healthy => Ok(()),
@@ -75,7 +75,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     }
 }
 
-fn timeout(arguments: &Arguments) -> Result<Duration, String> {
+fn parse_timeout(arguments: &Arguments) -> Result<Duration, String> {
     let seconds = arguments.value("--timeout").map(str::parse);
     match seconds.unwrap_or(Ok(TIMEOUT_DEFAULT_S)) {
         Ok(seconds @ 0.001..=TIMEOUT_MAX_S) => Ok(Duration::from_secs_f64(seconds)),

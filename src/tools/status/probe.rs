@@ -10,10 +10,10 @@ use crate::base::slot::{SLOTS, SlotRange};
 use crate::net::resp_client::{Endpoint, Info, Reply};
 use crate::tools::output::redacted;
 
-/// A cluster has fewer members. This bounds the threads, whatever a server claims.
+/// Above any real cluster size. Bounds the probe threads, however many members a server reports.
 const MEMBERS_MAX: usize = 64;
 
-/// After a restart without a quorum, a member answers as a new node does.
+/// Covers two cases, because a member that restarts without a quorum replies like a new node.
 pub const NOT_JOINED: &str =
     "the node has not joined a cluster, or has found no leader since it started";
 
@@ -21,7 +21,7 @@ pub const NOT_JOINED: &str =
 pub struct ProbedNode {
     pub info: Info,
     /// The ids of the members that a follower's leader cannot reach. `INFO` lacks them.
-    pub down: Option<Vec<String>>,
+    pub unreachable_ids: Option<Vec<String>>,
     /// The addresses of each group's members, by group id. Only from the seed, and if the user may run `RAFT GROUPS`.
     pub group_members: BTreeMap<String, Vec<String>>,
 }
@@ -40,15 +40,15 @@ pub enum ProbeError {
 pub struct ProbeResults {
     /// The id of the node that the user named.
     pub seed_id: String,
-    /// By id, that node included.
+    /// Results by node id, including the seed's.
     pub nodes: BTreeMap<String, Result<ProbedNode, ProbeError>>,
 }
 
 /// A `raft_memberN` or `cluster_groupN` field of `INFO`.
 #[derive(Clone, Copy)]
-pub struct MemberLine<'a>(&'a str);
+pub struct InfoRecord<'a>(&'a str);
 
-impl<'a> MemberLine<'a> {
+impl<'a> InfoRecord<'a> {
     /// Empty if the field is missing.
     pub fn get(self, name: &str) -> &'a str {
         let mut fields = self.0.split(',');
@@ -63,10 +63,10 @@ impl<'a> MemberLine<'a> {
 }
 
 impl ProbedNode {
-    pub fn of(info: Info) -> ProbedNode {
+    pub fn from_info(info: Info) -> ProbedNode {
         ProbedNode {
             info,
-            down: None,
+            unreachable_ids: None,
             group_members: BTreeMap::new(),
         }
     }
@@ -74,20 +74,20 @@ impl ProbedNode {
     pub fn is_partitioned(&self) -> bool {
         let slots = self.info.field("cluster_group_slots");
         slots.is_some_and(|slots| slots != SlotRange::ALL.to_string())
-            || self.number("cluster_groups") > Some(1)
+            || self.info_number("cluster_groups") > Some(1)
             || self.info.text("cluster_forming") == "1"
     }
 
-    pub fn groups(&self) -> impl Iterator<Item = MemberLine<'_>> {
-        let line = |at| self.info.field(&format!("cluster_group{at}"));
-        (0..SLOTS).map_while(line).map(MemberLine)
+    pub fn groups(&self) -> impl Iterator<Item = InfoRecord<'_>> {
+        let line = |index| self.info.field(&format!("cluster_group{index}"));
+        (0..SLOTS).map_while(line).map(InfoRecord)
     }
 
     pub fn id(&self) -> &str {
         self.info.text("raft_node_id")
     }
 
-    pub fn number(&self, name: &str) -> Option<u64> {
+    pub fn info_number(&self, name: &str) -> Option<u64> {
         self.info.number(name).ok()
     }
 
@@ -95,9 +95,9 @@ impl ProbedNode {
         self.info.text("raft_role") == "leader"
     }
 
-    pub fn members(&self) -> impl Iterator<Item = MemberLine<'_>> {
-        let line = |at| self.info.field(&format!("raft_member{at}"));
-        (0..MEMBERS_MAX).map_while(line).map(MemberLine)
+    pub fn members(&self) -> impl Iterator<Item = InfoRecord<'_>> {
+        let line = |index| self.info.field(&format!("raft_member{index}"));
+        (0..MEMBERS_MAX).map_while(line).map(InfoRecord)
     }
 }
 
@@ -186,12 +186,12 @@ fn probe(
         true => ProbeError::Joining(with_endpoint(&NOT_JOINED)),
         false => ProbeError::Refused(with_endpoint(&format!("{what}: {reason}"))),
     };
-    // The caller's deadline comes first, so a silent node always gets the same message.
+    // The socket timeout exceeds the caller's deadline, so an unresponsive node always yields the same message.
     let open = || endpoint.open(2 * timeout).map_err(broken);
     let mut remote = open()?;
     remote.set_timeout(Some(timeout / 2)).map_err(broken)?;
     let login = match endpoint.authenticate(&mut remote) {
-        // A node that has no password of its own holds `AUTH` until it knows the cluster's users, but answers `INFO`.
+        // A node without a local password delays `AUTH` until it knows the cluster's users, but replies to `INFO`.
         Err(error) if error.kind() == io::ErrorKind::TimedOut => {
             remote = open()?;
             Err(ProbeError::Unreachable(with_endpoint(&"no answer to AUTH")))
@@ -206,8 +206,8 @@ fn probe(
     if !is_member && matches!(login, Err(ProbeError::Refused(_))) {
         login.clone()?;
     }
-    let info = match remote.call(&["INFO"]).map_err(broken)?.ok() {
-        Ok(reply) => Info::of(&reply),
+    let info = match remote.call(&["INFO"]).map_err(broken)?.into_result() {
+        Ok(reply) => Info::from_reply(&reply),
         Err(reason) => return Err(login.err().unwrap_or_else(|| refused("INFO", reason))),
     };
     if info.field("raft_node_id").is_none() {
@@ -219,20 +219,26 @@ fn probe(
         let reason = format!("not a quorate server{product}");
         return Err(ProbeError::Refused(with_endpoint(&reason)));
     }
-    let mut node = ProbedNode::of(info);
+    let mut node = ProbedNode::from_info(info);
     if !node.is_leader() && node.info.text("raft_has_quorum") == "1" {
-        let peers = remote.call(&["RAFT", "PEERS"]).map_err(broken)?.ok();
-        node.down = peers.ok().map(|peers| unreachable_ids(&peers));
+        let peers = remote
+            .call(&["RAFT", "PEERS"])
+            .map_err(broken)?
+            .into_result();
+        node.unreachable_ids = peers.ok().map(|peers| unreachable_ids(&peers));
     }
     if !is_member && node.is_partitioned() {
-        let groups = remote.call(&["RAFT", "GROUPS"]).map_err(broken)?.ok();
+        let groups = remote
+            .call(&["RAFT", "GROUPS"])
+            .map_err(broken)?
+            .into_result();
         let groups = groups.iter().flat_map(Reply::items);
-        node.group_members = groups.filter_map(members_of).collect();
+        node.group_members = groups.filter_map(parse_group_members).collect();
     }
     Ok(node)
 }
 
-fn members_of(group: &Reply) -> Option<(String, Vec<String>)> {
+fn parse_group_members(group: &Reply) -> Option<(String, Vec<String>)> {
     let Reply::Int(id) = group.field("id")? else {
         return None;
     };

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::groups::Group;
+use super::groups::GroupStatus;
 use crate::base::build_info;
 
 use super::report::{Backup, Health, Member, Report};
@@ -11,7 +11,7 @@ const HEADINGS: [&str; 8] = [
     "ADDRESS", "ROLE", "STATE", "LAG", "APPLIED", "ZONE", "VERSION", "ID",
 ];
 
-fn name(health: Health) -> &'static str {
+fn health_label(health: Health) -> &'static str {
     match health {
         Health::Healthy => "healthy",
         Health::Error => "error",
@@ -21,7 +21,7 @@ fn name(health: Health) -> &'static str {
     }
 }
 
-pub fn json(report: &Report) -> Value {
+pub fn to_json(report: &Report) -> Value {
     let member = |member: &Member| {
         json!({
             "id": member.id,
@@ -44,7 +44,7 @@ pub fn json(report: &Report) -> Value {
         })
     };
     let mut object = json!({
-        "health": name(report.health),
+        "health": health_label(report.health),
         "problems": report.problems,
         "notes": report.notes,
         "cluster_id": report.cluster_id,
@@ -60,8 +60,8 @@ pub fn json(report: &Report) -> Value {
     object
 }
 
-fn group_json(group: &Group) -> Value {
-    let mut object = json(&group.report);
+fn group_json(group: &GroupStatus) -> Value {
+    let mut object = to_json(&group.report);
     object["id"] = group.slots[0].into();
     object["slots"] = json!(group.slots);
     object["keys"] = group.keys.into();
@@ -69,18 +69,18 @@ fn group_json(group: &Group) -> Value {
     object
 }
 
-pub fn text(report: &Report) -> String {
-    let mut out = format!("health:  {}\n", name(report.health));
+pub fn to_text(report: &Report) -> String {
+    let mut out = format!("health:  {}\n", health_label(report.health));
     match report.groups.len() {
-        0 => out += &members(report),
+        0 => out += &format_members(report),
         count => out += &format!("groups:  {count}\n\n"),
     }
     for group in &report.groups {
-        let ([first, last], health) = (group.slots, name(group.report.health));
-        let (keys, bytes) = (number(group.keys), number(group.bytes));
+        let ([first, last], health) = (group.slots, health_label(group.report.health));
+        let (keys, bytes) = (number_or_dash(group.keys), number_or_dash(group.bytes));
         out += &format!("group:   {first} ({health})\n");
         out += &format!("slots:   {first}-{last}, {keys} keys, {bytes} bytes\n");
-        out += &members(&group.report);
+        out += &format_members(&group.report);
         if group.report.members.is_empty() {
             out += "\n";
         }
@@ -94,23 +94,29 @@ pub fn text(report: &Report) -> String {
     out
 }
 
-fn members(report: &Report) -> String {
+fn format_members(report: &Report) -> String {
     if report.members.is_empty() {
         return String::new();
     }
     let leader = report.leader.as_deref().unwrap_or("none");
-    let (term, committed) = (number(report.term), number(report.committed_index));
-    let (backup, table) = (backup(report.backup.as_ref()), table(&report.members));
+    let (term, committed) = (
+        number_or_dash(report.term),
+        number_or_dash(report.committed_index),
+    );
+    let (backup, table) = (
+        format_backup(report.backup.as_ref()),
+        format_table(&report.members),
+    );
     format!(
         "leader:  {leader} (term {term}, committed index {committed})\nbackup:  {backup}\n\n{table}\n"
     )
 }
 
-fn number(value: Option<u64>) -> String {
+fn number_or_dash(value: Option<u64>) -> String {
     value.map_or("-".into(), |value| value.to_string())
 }
 
-fn backup(backup: Option<&Backup>) -> String {
+fn format_backup(backup: Option<&Backup>) -> String {
     let Some(backup) = backup else {
         return "none scheduled on the nodes that answered".into();
     };
@@ -120,10 +126,10 @@ fn backup(backup: Option<&Backup>) -> String {
         Some(seconds @ ..7200) => format!("{} min", seconds / 60),
         Some(seconds) => format!("{} h", seconds / 3600),
     };
-    format!("{age} ago, {} bytes", number(backup.bytes))
+    format!("{age} ago, {} bytes", number_or_dash(backup.bytes))
 }
 
-fn table(members: &[Member]) -> String {
+fn format_table(members: &[Member]) -> String {
     let mut rows = vec![HEADINGS.map(String::from)];
     for member in members {
         let state = match member.reachable {
@@ -135,10 +141,10 @@ fn table(members: &[Member]) -> String {
             member.address.clone(),
             member.role.clone(),
             state.into(),
-            number(member.lag_entries),
-            number(member.applied_index),
+            number_or_dash(member.lag_entries),
+            number_or_dash(member.applied_index),
             member.zone.clone().unwrap_or("-".into()),
-            build_info::label(
+            build_info::version_label(
                 member.version.as_deref().unwrap_or("-"),
                 member.commit.as_deref().unwrap_or_default(),
             ),

@@ -1,14 +1,14 @@
 //! Evaluates the probe results. It uses the leader's view, or else that of a follower that has a leader.
 
 use crate::base::clock;
-use crate::base::error::WITHHELD_VOTE;
+use crate::base::error::WITHHELD_VOTE_MESSAGE;
 use crate::base::limits::CLOCK_SKEW_WARN_MS;
 
-use super::groups::Claim;
-use super::groups::Group;
-use super::probe::{MemberLine, NOT_JOINED, ProbeError, ProbeResults, ProbedNode};
+use super::groups::GroupClaim;
+use super::groups::GroupStatus;
+use super::probe::{InfoRecord, NOT_JOINED, ProbeError, ProbeResults, ProbedNode};
 
-/// The verdict. Its number is the exit status.
+/// The cluster's health. The discriminant is the exit status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Health {
     #[default]
@@ -27,7 +27,7 @@ pub struct Report {
     /// Information that could not be obtained. It does not affect the health.
     pub notes: Vec<String>,
     /// The slots and catalog that the group's best-informed node reports; `None` from an older release.
-    pub claim: Option<Claim>,
+    pub claim: Option<GroupClaim>,
     pub cluster_id: Option<String>,
     pub term: Option<u64>,
     pub committed_index: Option<u64>,
@@ -38,7 +38,7 @@ pub struct Report {
     pub backup: Option<Backup>,
     /// Empty unless the cluster is partitioned. Then the health and the messages cover all groups, and the other fields
     /// describe the seed's group.
-    pub groups: Vec<Group>,
+    pub groups: Vec<GroupStatus>,
 }
 
 pub struct Member {
@@ -48,14 +48,14 @@ pub struct Member {
     pub zone: Option<String>,
     /// As seen by the leader; without a leader, by this tool.
     pub reachable: Option<bool>,
-    /// Entries of the leader's log that it lacks.
+    /// How many entries of the leader's log the member lacks.
     pub lag_entries: Option<u64>,
     pub applied_index: Option<u64>,
     pub version: Option<String>,
     pub commit: Option<String>,
 }
 
-/// The newest scheduled backup. The options are `None` before the first one.
+/// The newest scheduled backup. The optional fields are `None` until one has been made.
 pub struct Backup {
     pub time_s: Option<u64>,
     pub age_s: Option<u64>,
@@ -76,11 +76,14 @@ impl Report {
         }
     }
 
-    pub fn of(probes: &ProbeResults, lag_max: u64) -> Report {
+    pub fn from_probes(probes: &ProbeResults, lag_max: u64) -> Report {
         let responders: Vec<&ProbedNode> = probes.nodes.values().flatten().collect();
         let has_quorum = |status: &ProbedNode| status.info.text("raft_has_quorum") == "1";
         let rank = |status: &&&ProbedNode| {
-            let (term, is_seed) = (status.number("raft_term"), status.id() == probes.seed_id);
+            let (term, is_seed) = (
+                status.info_number("raft_term"),
+                status.id() == probes.seed_id,
+            );
             (has_quorum(status), term, status.is_leader(), is_seed)
         };
         let Some(view) = responders.iter().max_by_key(rank) else {
@@ -88,12 +91,12 @@ impl Report {
         };
         let leader = has_quorum(view).then(|| view.info.text("raft_leader_address"));
         let mut report = Report {
-            cluster_id: text(view.info.text("raft_cluster_id")),
-            term: view.number("raft_term"),
-            committed_index: view.number("raft_committed_index"),
-            leader: leader.and_then(text),
-            backup: backup(&responders),
-            claim: Claim::of(view),
+            cluster_id: non_empty(view.info.text("raft_cluster_id")),
+            term: view.info_number("raft_term"),
+            committed_index: view.info_number("raft_committed_index"),
+            leader: leader.and_then(non_empty),
+            backup: newest_backup(&responders),
+            claim: GroupClaim::from_node(view),
             ..Report::default()
         };
         if view.members().next().is_none() {
@@ -108,7 +111,7 @@ impl Report {
             let reason = "the node that was asked is not a member of the cluster";
             report.problems.push(reason.into());
         }
-        let mut lines: Vec<MemberLine<'_>> = view.members().collect();
+        let mut lines: Vec<InfoRecord<'_>> = view.members().collect();
         lines.sort_by_key(|line| line.address());
         for line in lines {
             report.add_member(line, view, probes.nodes.get(line.get("id")), lag_max);
@@ -124,7 +127,7 @@ impl Report {
 
     fn add_member(
         &mut self,
-        line: MemberLine<'_>,
+        line: InfoRecord<'_>,
         view: &ProbedNode,
         probed: Option<&Result<ProbedNode, ProbeError>>,
         lag_max: u64,
@@ -133,9 +136,9 @@ impl Report {
         let status = probed.and_then(|probed| probed.as_ref().ok());
         let error = probed.and_then(|probed| probed.as_ref().err());
         let has_leader = self.leader.is_some();
-        let reachable = match &view.down {
+        let reachable = match &view.unreachable_ids {
             _ if !has_leader => probed.map(|_| !matches!(error, Some(ProbeError::Unreachable(_)))),
-            // A follower's `INFO` is right about its leader only.
+            // A follower's `INFO` reports reachability correctly only for its leader.
             _ if view.is_leader() || line.get("role") == "leader" => {
                 Some(line.get("reachable") == "1")
             }
@@ -143,7 +146,7 @@ impl Report {
             None => status.map(|status| status.info.text("raft_has_quorum") == "1"),
         };
         let matched = line.get("matched_index").parse::<u64>().ok();
-        let last = view.number("raft_last_index");
+        let last = view.info_number("raft_last_index");
         let lag_entries = last
             .filter(|_| has_leader && view.is_leader())
             .map(|last| last.saturating_sub(matched.unwrap_or(0)))
@@ -173,17 +176,17 @@ impl Report {
             id: id.into(),
             address: address.into(),
             role: role.into(),
-            zone: text(line.get("zone")),
+            zone: non_empty(line.get("zone")),
             reachable,
             lag_entries,
-            applied_index: status.and_then(|status| status.number("raft_applied_index")),
-            version: status.and_then(|status| text(status.info.text("quorate_version"))),
-            commit: status.and_then(|status| text(status.info.text("quorate_commit"))),
+            applied_index: status.and_then(|status| status.info_number("raft_applied_index")),
+            version: status.and_then(|status| non_empty(status.info.text("quorate_version"))),
+            commit: status.and_then(|status| non_empty(status.info.text("quorate_commit"))),
         });
     }
 }
 
-fn text(field: &str) -> Option<String> {
+fn non_empty(field: &str) -> Option<String> {
     (!field.is_empty()).then(|| field.into())
 }
 
@@ -195,7 +198,7 @@ fn faults(status: &ProbedNode) -> Vec<String> {
         ("replica divergence detected", "raft_digest_mismatch"),
         ("backup failed", "backup_trouble"),
     ] {
-        faults.extend(text(status.info.text(field)).map(|reason| format!("{what}: {reason}")));
+        faults.extend(non_empty(status.info.text(field)).map(|reason| format!("{what}: {reason}")));
     }
     if status.info.text("rdb_last_bgsave_status") == "err" {
         faults.push("checkpoint failed".into());
@@ -207,25 +210,27 @@ fn faults(status: &ProbedNode) -> Vec<String> {
     if status.info.text("raft_vote_withheld") == "1" {
         faults.push(match status.info.text("raft_has_quorum") {
             "1" => "does not vote until it has caught up after a machine crash".into(),
-            _ => format!("does not vote: {WITHHELD_VOTE}"),
+            _ => format!("does not vote: {WITHHELD_VOTE_MESSAGE}"),
         });
     }
     faults
 }
 
-fn backup(responders: &[&ProbedNode]) -> Option<Backup> {
-    let time_s = |status: &ProbedNode| status.number("backup_last_time");
+fn newest_backup(responders: &[&ProbedNode]) -> Option<Backup> {
+    let time_s = |status: &ProbedNode| status.info_number("backup_last_time");
     let newest = responders.iter().max_by_key(|status| time_s(status))?;
     let time_s = Some(time_s(newest)?).filter(|time_s| *time_s > 0);
     // Use that node's clock, which also dated the backup.
-    let now_s = newest.number("server_time_usec").map(|us| us / 1_000_000);
+    let now_s = newest
+        .info_number("server_time_usec")
+        .map(|us| us / 1_000_000);
     let is_failing = |status: &&ProbedNode| status.info.text("backup_last_status") == "err";
     Some(Backup {
         time_s,
         age_s: now_s
             .zip(time_s)
             .map(|(now, then)| now.saturating_sub(then)),
-        bytes: time_s.and(newest.number("backup_last_bytes")),
+        bytes: time_s.and(newest.info_number("backup_last_bytes")),
         is_failing: responders.iter().any(is_failing),
     })
 }
@@ -245,7 +250,7 @@ mod tests {
              raft_member1:id=2,address=b:1,role=follower,reachable=1,matched_index=90,zone=\n\
              raft_member2:id=3,address=c:1,role=witness,reachable=1,matched_index=100,zone="
         ));
-        ProbedNode::of(info)
+        ProbedNode::from_info(info)
     }
 
     /// The first node is the seed.
@@ -256,14 +261,14 @@ mod tests {
             .into_iter()
             .map(|member| (member.id().into(), Ok(member)));
         let nodes = silent.into_iter().chain(nodes).collect();
-        Report::of(&ProbeResults { seed_id, nodes }, lag_max)
+        Report::from_probes(&ProbeResults { seed_id, nodes }, lag_max)
     }
 
     #[test]
     fn members_show_their_commit_if_they_report_one() {
         let new = node(1, "quorate_version:0.2.0\nquorate_commit:1a2b3c4d");
         let report = report(vec![new, node(2, "quorate_version:0.1.0")], 10);
-        let text = crate::tools::status::render::text(&report);
+        let text = crate::tools::status::render::to_text(&report);
         assert!(
             text.contains(" 0.2.0 (1a2b3c4d) ") && text.contains(" 0.1.0  "),
             "{text}"
@@ -282,7 +287,8 @@ mod tests {
     fn a_followers_view_is_used_when_the_leader_is_unreachable() {
         let through = |down: Option<&[&str]>| {
             let mut follower = node(2, "");
-            follower.down = down.map(|ids| ids.iter().map(ToString::to_string).collect());
+            follower.unreachable_ids =
+                down.map(|ids| ids.iter().map(ToString::to_string).collect());
             report(vec![follower], 0)
         };
         let healthy = through(Some(&[]));

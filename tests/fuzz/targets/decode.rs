@@ -7,7 +7,8 @@
 mod decode;
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    // Derived from a checksum, not a prefix byte, so that the whole input is a request, as in the seeds.
+    // The read size is derived from a checksum, not a prefix byte, so that the whole input is a request, as in the
+    // seeds.
     let cut = data.iter().fold(0, |sum: u8, byte| sum.wrapping_add(*byte));
     decode::check(cut, data);
 });

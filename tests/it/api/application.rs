@@ -1,10 +1,10 @@
-//! Extensions by an embedding application, which this test acts as: custom types and commands, and the change feed.
+//! Custom types, custom commands and the change feed. The test process is the embedding application.
 
 use std::path::Path;
 
 use quorate::{ChangeSet, Event, Gone, Node, Reply};
 
-use crate::api::embedded::register;
+use crate::api::embedded::register_custom_commands;
 use crate::kit::{
     Server, TestClient, Value, bulk, eventually, free_port, integer, ok, run_to_exit,
 };
@@ -22,7 +22,7 @@ fn texts(reply: &Value) -> Vec<String> {
 
 #[test]
 fn custom_values_behave_like_built_in_types() {
-    register();
+    register_custom_commands();
     for cores in [1, 3] {
         let folder = tempfile::tempdir().unwrap();
         let port = free_port();
@@ -35,7 +35,7 @@ fn custom_values_behave_like_built_in_types() {
         assert!(client.run("MEMORY USAGE a").int() > 6);
         let found = client.run("SCAN 0 TYPE notes COUNT 100");
         let others = client.run("SCAN 0 TYPE list COUNT 100");
-        // With several shards, the key may be on the next one.
+        // With several shards, the key may only appear on a later page.
         assert!(cores > 1 || texts(&found.elements()[1]) == ["a"]);
         assert!(others.elements()[1].elements().is_empty());
         assert!(client.run("GET a").is_error("WRONGTYPE"));
@@ -46,7 +46,7 @@ fn custom_values_behave_like_built_in_types() {
         assert!(refused.is_error("ERR Write commands are not allowed"));
         assert!(client.run("NOTES none").elements().is_empty());
 
-        // Keys of several shards, moved, copied, in a transaction, in a script.
+        // Custom values can be combined across shards, copied and renamed, and used in transactions and scripts.
         for key in 0..8 {
             client.run(&format!("NOTE from{key} {key}"));
             assert_eq!(
@@ -112,7 +112,7 @@ fn custom_values_behave_like_built_in_types() {
 /// A server has neither the commands nor the types of an application.
 #[test]
 fn a_server_without_the_custom_type_or_command_fails_to_start() {
-    register();
+    register_custom_commands();
     let folder = tempfile::tempdir().unwrap();
     for (line, expected) in [
         ("NOTES a", "the log contains the custom command 'note'"),
@@ -163,7 +163,7 @@ fn read_until(changes: &mut quorate::Changes, key: &str) -> Vec<ChangeSet> {
 
 #[test]
 fn the_change_feed_is_ordered_and_replays_after_a_restart() {
-    register();
+    register_custom_commands();
     for cores in [1, 3] {
         let folder = tempfile::tempdir().unwrap();
         let port = free_port();
@@ -203,8 +203,8 @@ fn the_change_feed_is_ordered_and_replays_after_a_restart() {
             expected.extend(events.iter().map(ToString::to_string));
         }
         let sets = read_until(&mut changes, "last");
-        let told: Vec<String> = sets.iter().flat_map(format_changes).collect();
-        assert_eq!(told, expected);
+        let received: Vec<String> = sets.iter().flat_map(format_changes).collect();
+        assert_eq!(received, expected);
         assert!(sets.is_sorted_by_key(|set| set.index));
 
         // The feed replays from any index after recovery from the log, a checkpoint, or both.
@@ -233,7 +233,7 @@ fn the_change_feed_is_ordered_and_replays_after_a_restart() {
 /// A joining node has the same changes from its checkpoint on, and reports a gap before that.
 #[test]
 fn every_node_has_the_same_change_feed() {
-    register();
+    register_custom_commands();
     let folder = tempfile::tempdir().unwrap();
     let addresses = [0, 1].map(|_| format!("127.0.0.1:{}@{}", free_port(), free_port()));
     let build = |number: usize| {
@@ -270,7 +270,7 @@ fn every_node_has_the_same_change_feed() {
 
 #[test]
 fn connect_and_disconnect_emit_events() {
-    register();
+    register_custom_commands();
     let folder = tempfile::tempdir().unwrap();
     let port = free_port();
     let node = start(folder.path(), 1, port);
@@ -295,7 +295,7 @@ fn connect_and_disconnect_emit_events() {
 
 #[test]
 fn execute_all_returns_replies_in_order() {
-    register();
+    register_custom_commands();
     for cores in [1, 3] {
         let folder = tempfile::tempdir().unwrap();
         let node = start(folder.path(), cores, free_port());
@@ -304,12 +304,12 @@ fn execute_all_returns_replies_in_order() {
         all[7] = vec!["GET"];
         all[8] = vec!["HGET", "key:1", "x"];
         let replies = node.execute_all(&all).wait();
-        for (at, reply) in replies.iter().enumerate() {
-            match at {
+        for (index, reply) in replies.iter().enumerate() {
+            match index {
                 7 => assert!(reply.is_err()),
                 // This races with the APPEND that makes its key a string.
                 8 => {}
-                _ => assert_eq!(reply, &Ok(Reply::Int(keys[at].len() as i64))),
+                _ => assert_eq!(reply, &Ok(Reply::Int(keys[index].len() as i64))),
             }
         }
         assert!(node.execute_all([["GET"; 0]; 0]).wait().is_empty());

@@ -1,5 +1,5 @@
-//! Nodes embedded in an application, which this test acts as: in a cluster with a server, and with a port for Redis
-//! clients.
+//! Embedded nodes that form a cluster with a server, or serve Redis clients on a port. The test process is the
+//! embedding application.
 
 use std::process::Command;
 use std::sync::Once;
@@ -28,7 +28,7 @@ impl Notes {
     }
 }
 
-/// Commands on notes.
+/// Registers the `Notes` type and its commands.
 fn register_notes() {
     Notes::register().unwrap();
     assert!(Notes::register().is_err());
@@ -67,7 +67,7 @@ fn register_notes() {
 }
 
 /// Registers the custom commands. Must be called before the process starts its first node.
-pub fn register() {
+pub fn register_custom_commands() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         register_notes();
@@ -98,7 +98,7 @@ pub fn register() {
 
 #[test]
 fn custom_commands_behave_like_built_in_ones() {
-    register();
+    register_custom_commands();
     for cores in [1, 3] {
         let folder = tempfile::tempdir().unwrap();
         let port = free_port();
@@ -160,7 +160,7 @@ fn custom_commands_behave_like_built_in_ones() {
 
 #[test]
 fn an_embedded_node_and_a_server_form_one_cluster() {
-    register();
+    register_custom_commands();
     let folder = tempfile::tempdir().unwrap();
     let address = format!("127.0.0.1:{}@{}", free_port(), free_port());
     let node = Node::builder()
@@ -193,10 +193,10 @@ fn an_embedded_node_and_a_server_form_one_cluster() {
     assert_eq!(client.run("GET a"), bulk("3"));
 }
 
-/// The call has no session to hold it while the subscribers of the other cores are counted.
+/// The call must wait while the other cores count their subscribers, although it has no session.
 #[test]
-fn a_script_of_the_application_publishes_to_its_clients() {
-    register();
+fn an_embedded_eval_publishes_to_subscribers_on_all_cores() {
+    register_custom_commands();
     let (folder, port) = (tempfile::tempdir().unwrap(), free_port());
     let builder = Node::builder().dir(folder.path()).cores(4).port(port);
     let node = builder.start().unwrap();
@@ -215,7 +215,7 @@ fn a_script_of_the_application_publishes_to_its_clients() {
 
 #[test]
 fn an_embedded_node_serves_redis_clients_on_a_port() {
-    register();
+    register_custom_commands();
     for cores in [1, 3] {
         let folder = tempfile::tempdir().unwrap();
         let port = free_port();
@@ -225,29 +225,29 @@ fn an_embedded_node_serves_redis_clients_on_a_port() {
         let url = format!("redis://127.0.0.1:{port}/");
         let client = redis::Client::open(url).unwrap();
         let mut redis = client.get_connection().unwrap();
-        let mut wire = TestClient::connect(port);
-        // Both see what the other wrote, transactions and WATCH included.
+        let mut raw_client = TestClient::connect(port);
+        // The application and Redis clients see each other's writes, also with transactions and WATCH.
         for number in 0..50 {
             let key = format!("k{number}");
             let write = node.execute(["SET", &key, "typed"]).wait().unwrap();
             assert!(write.is_ok());
             let read: String = redis::cmd("GET").arg(&key).query(&mut redis).unwrap();
             assert_eq!(read, "typed");
-            assert_eq!(wire.run(&format!("APPEND {key} +wire")), integer(10));
+            assert_eq!(raw_client.run(&format!("APPEND {key} +wire")), integer(10));
             let read = node.execute(["GET", &key]).wait();
             assert_eq!(read, Ok(Reply::Bytes("typed+wire".into())));
         }
-        assert_eq!(wire.run("WATCH k1"), ok());
+        assert_eq!(raw_client.run("WATCH k1"), ok());
         assert!(node.execute(["SET", "k1", "other"]).wait().is_ok());
-        wire.run("MULTI");
-        wire.run("SET k1 lost");
-        assert!(wire.run("EXEC") != ok());
-        assert_eq!(wire.run("GET k1"), bulk("other"));
+        raw_client.run("MULTI");
+        raw_client.run("SET k1 lost");
+        assert!(raw_client.run("EXEC") != ok());
+        assert_eq!(raw_client.run("GET k1"), bulk("other"));
         // Sessions and connections have distinct client ids, and CLIENT KILL ends a session too.
         let session = node.session();
         let session_id = session.execute(["CLIENT", "ID"]).wait().unwrap();
         let session_id = session_id.as_int().unwrap();
-        let list = wire.run("CLIENT LIST").text();
+        let list = raw_client.run("CLIENT LIST").text();
         let mut ids: Vec<&str> = list
             .lines()
             .filter_map(|line| line.split(' ').next())
@@ -259,10 +259,10 @@ fn an_embedded_node_serves_redis_clients_on_a_port() {
             list.contains(&format!("id={session_id} addr=embedded ")),
             "{list}"
         );
-        let info = wire.run("INFO clients").text();
+        let info = raw_client.run("INFO clients").text();
         assert_eq!(field(&info, "connected_clients"), Some("3"));
         assert_eq!(
-            wire.run(&format!("CLIENT KILL ID {session_id}")),
+            raw_client.run(&format!("CLIENT KILL ID {session_id}")),
             integer(1)
         );
         assert!(session.execute(["GET", "k1"]).wait().is_err());
@@ -270,28 +270,29 @@ fn an_embedded_node_serves_redis_clients_on_a_port() {
         let other = node.session();
         let call = other.execute(["ECHO", "last"]);
         assert_eq!(call.wait(), Ok(Reply::Bytes("last".into())));
-        assert_eq!(wire.run("SET kept 1"), ok());
+        assert_eq!(raw_client.run("SET kept 1"), ok());
         assert_eq!(node.stop().wait(), Ok(()));
-        wire.expect_close();
+        raw_client.expect_close();
         assert!(redis::cmd("PING").query::<String>(&mut redis).is_err());
         assert!(other.execute(["GET", "kept"]).wait().is_err());
         // The port is free again, and a client may shut the node down.
         let again = build().start().unwrap();
         again.ready().wait().unwrap();
-        let mut wire = TestClient::connect(port);
-        assert_eq!(wire.run("GET kept"), bulk("1"));
-        wire.send("SHUTDOWN\r\n");
+        let mut raw_client = TestClient::connect(port);
+        assert_eq!(raw_client.run("GET kept"), bulk("1"));
+        raw_client.send("SHUTDOWN\r\n");
         assert_eq!(again.ended().wait(), Ok(()));
     }
 }
 
 /// The command that runs an example: from the folder `QUORATE_TEST_EXAMPLES`, or else through cargo.
-fn example(name: &str) -> Command {
+fn example_command(name: &str) -> Command {
     if let Some(folder) = std::env::var_os("QUORATE_TEST_EXAMPLES") {
         return Command::new(std::path::Path::new(&folder).join(name));
     }
     let mut cargo = Command::new(env!("CARGO"));
-    // Cargo sets these for a test. Build scripts of dependencies watch them, and all would be rebuilt.
+    // Cargo sets these variables for tests. Dependencies' build scripts watch them, so passing them on would force a
+    // rebuild.
     for (name, _) in std::env::vars() {
         let prefixes = ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"];
         if prefixes.iter().any(|prefix| name.starts_with(prefix)) {
@@ -305,7 +306,7 @@ fn example(name: &str) -> Command {
 
 /// Runs an example to its end, and returns its output.
 fn run_example(name: &str) -> String {
-    let ran = example(name).output().unwrap();
+    let ran = example_command(name).output().unwrap();
     let output = String::from_utf8_lossy(&ran.stderr);
     assert!(ran.status.success(), "{output}");
     String::from_utf8_lossy(&ran.stdout).into_owned()

@@ -9,11 +9,11 @@ use redis::geo::{Coord, RadiusOptions, RadiusOrder, RadiusSearchResult, Unit};
 use redis::streams::{StreamMaxlen, StreamReadOptions, StreamReadReply};
 use redis::{ConnectionLike, RedisResult, ValueType};
 
-use crate::api::embedded::register;
+use crate::api::embedded::register_custom_commands;
 use crate::kit::free_port;
 
 /// Settings, a pipeline, a scan, a transaction and a script.
-fn basics(con: &mut impl ConnectionLike) -> RedisResult<()> {
+fn check_basics(con: &mut impl ConnectionLike) -> RedisResult<()> {
     use redis::Commands;
 
     let settings: HashMap<String, i64> = redis::cmd("CONFIG")
@@ -54,7 +54,7 @@ fn basics(con: &mut impl ConnectionLike) -> RedisResult<()> {
 }
 
 /// The crate's typed command API.
-fn typed(con: &mut impl ConnectionLike) -> RedisResult<()> {
+fn check_typed_commands(con: &mut impl ConnectionLike) -> RedisResult<()> {
     use redis::TypedCommands;
 
     con.set("hello", "world")?;
@@ -69,7 +69,7 @@ fn typed(con: &mut impl ConnectionLike) -> RedisResult<()> {
 }
 
 /// Entries of several streams, read by a group.
-fn streams(con: &mut impl ConnectionLike) -> RedisResult<()> {
+fn check_streams(con: &mut impl ConnectionLike) -> RedisResult<()> {
     use redis::Commands;
 
     let names = ["dogs", "cats"];
@@ -93,7 +93,7 @@ fn streams(con: &mut impl ConnectionLike) -> RedisResult<()> {
     Ok(())
 }
 
-fn geo(con: &mut impl ConnectionLike) -> RedisResult<()> {
+fn check_geo(con: &mut impl ConnectionLike) -> RedisResult<()> {
     use redis::Commands;
 
     let cities = [
@@ -118,7 +118,7 @@ fn geo(con: &mut impl ConnectionLike) -> RedisResult<()> {
     Ok(())
 }
 
-fn users(con: &mut impl ConnectionLike) -> RedisResult<()> {
+fn check_acl_users(con: &mut impl ConnectionLike) -> RedisResult<()> {
     use redis::Commands;
 
     let rules = [
@@ -135,7 +135,7 @@ fn users(con: &mut impl ConnectionLike) -> RedisResult<()> {
 }
 
 /// Concurrent async tasks, and a scan as a stream.
-async fn tasks<C>(cons: Vec<C>) -> RedisResult<()>
+async fn check_async_tasks<C>(cons: Vec<C>) -> RedisResult<()>
 where
     C: redis::AsyncCommands + Send + 'static,
 {
@@ -161,16 +161,16 @@ where
 
 fn run_all(con: &mut impl ConnectionLike) -> RedisResult<()> {
     redis::cmd("FLUSHALL").exec(con)?;
-    basics(con)?;
-    typed(con)?;
-    streams(con)?;
-    geo(con)?;
-    users(con)
+    check_basics(con)?;
+    check_typed_commands(con)?;
+    check_streams(con)?;
+    check_geo(con)?;
+    check_acl_users(con)
 }
 
 #[test]
 fn programs_of_the_redis_crate_run_in_process() {
-    register();
+    register_custom_commands();
     let folder = tempfile::tempdir().unwrap();
     let port = free_port();
     let node = Node::builder()
@@ -187,6 +187,6 @@ fn programs_of_the_redis_crate_run_in_process() {
         .build()
         .unwrap();
     let sessions = (0..5).map(|_| node.session()).collect();
-    runtime.block_on(tasks(sessions)).unwrap();
+    runtime.block_on(check_async_tasks(sessions)).unwrap();
     node.stop().wait().unwrap();
 }

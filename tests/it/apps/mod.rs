@@ -1,7 +1,7 @@
-//! Real applications, unmodified from PyPI and npm, against the binary. Each script in this folder exercises the
-//! typical use of one.
+//! Runs real applications, unmodified from PyPI and npm, against the server. Each script in this folder exercises one
+//! application's typical use.
 //!
-//! - On one node, with one shard and with three, which stand for the many cores of a server.
+//! - On one node, with one shard and with three.
 //! - On three nodes, with a worker at each, while the leader is killed. If the application acknowledges jobs, all
 //!   complete; otherwise only those being popped at that time may be lost.
 //!
@@ -11,31 +11,31 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::clients::{python, run, timed_command};
-use crate::kit::{Cluster, Forwarder, Script, Server};
+use crate::clients::{python, run_program, timed_command};
+use crate::kit::{ChildProgram, Cluster, Server, TcpProxy};
 
 /// Core counts that give one shard and three.
-const CORES: [usize; 2] = [1, 4];
+const CORE_COUNTS: [usize; 2] = [1, 4];
 
 fn nodejs() -> PathBuf {
     "node".into()
 }
 
-fn path(script: &str) -> PathBuf {
+fn script_path(script: &str) -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     root.join("tests/it/apps").join(script)
 }
 
-/// Runs a script on a single node for each of [`CORES`], in parallel, because it mostly waits.
+/// Runs a script on a single node for each of [`CORE_COUNTS`], in parallel, because scripts mostly wait.
 fn check_single_node(interpreter: &Path, script: &str) {
     std::thread::scope(|scope| {
-        for cores in CORES {
+        for cores in CORE_COUNTS {
             scope.spawn(move || {
                 let server = Server::start(cores, &[]);
                 let address = format!("127.0.0.1:{}", server.port());
-                let output = run(
+                let output = run_program(
                     interpreter,
-                    &[path(script).display().to_string(), address],
+                    &[script_path(script).display().to_string(), address],
                     None,
                 );
                 assert!(output.contains("all well"), "{output}");
@@ -46,45 +46,45 @@ fn check_single_node(interpreter: &Path, script: &str) {
 
 /// Runs a script on three nodes, through a follower.
 fn check_through_follower(interpreter: &Path, script: &str) {
-    let cluster = Cluster::of_three(&[]);
+    let cluster = Cluster::start_three(&[]);
     let mut command = timed_command(interpreter);
     let follower = cluster.follower();
-    command.arg(path(script)).arg(cluster.address(follower));
+    command
+        .arg(script_path(script))
+        .arg(cluster.address(follower));
     cluster.set_namespace(follower, &mut command);
-    let output = Script::start(command).line();
+    let output = ChildProgram::start(command).read_line();
     assert!(output.contains("all well"), "{output}");
 }
 
 /// How workers find another node when theirs dies.
 enum Failover {
-    /// They are given all addresses.
+    /// Workers are given the addresses of all nodes.
     ClientSide,
-    /// By a [`Forwarder`].
-    Forwarded,
+    /// Workers connect through a [`TcpProxy`].
+    Proxied,
 }
 
 /// Runs workers at three nodes, and kills the leader when half of the jobs are submitted.
 fn check_failover(interpreter: &Path, script: &str, failover: Failover) {
-    let mut cluster = Cluster::of_three(&[]);
-    let forwarders: Vec<Forwarder> = match failover {
+    let mut cluster = Cluster::start_three(&[]);
+    let forwarders: Vec<TcpProxy> = match failover {
         Failover::ClientSide => Vec::new(),
-        Failover::Forwarded => (0..3)
-            .map(|node| Forwarder::start(&cluster, node))
-            .collect(),
+        Failover::Proxied => (0..3).map(|node| TcpProxy::start(&cluster, node)).collect(),
     };
     let addresses: Vec<String> = match failover {
         Failover::ClientSide => (0..3).map(|node| cluster.address(node)).collect(),
-        Failover::Forwarded => forwarders.iter().map(Forwarder::address).collect(),
+        Failover::Proxied => forwarders.iter().map(TcpProxy::address).collect(),
     };
     let mut command = timed_command(interpreter);
-    command.arg(path(script)).args(addresses);
+    command.arg(script_path(script)).args(addresses);
     cluster.set_namespace(0, &mut command);
-    let mut script = Script::start(command);
-    assert_eq!(script.line(), "kill");
+    let mut script = ChildProgram::start(command);
+    assert_eq!(script.read_line(), "kill");
     let leader = cluster.leader();
     cluster.kill(leader);
     script.send_line("killed");
-    let output = script.line();
+    let output = script.read_line();
     assert!(output.contains("all well"), "{output}");
 }
 
@@ -128,7 +128,7 @@ fn ioredis_with_node_redis() {
     check_single_node(&nodejs(), "two_clients.js");
 }
 
-/// For applications whose scripts publish.
+/// For applications whose Lua scripts publish messages, which must also work through a follower.
 fn check_single_node_and_follower(interpreter: &Path, script: &str) {
     check_single_node(interpreter, script);
     check_through_follower(interpreter, script);
@@ -161,14 +161,14 @@ fn celery_survives_a_leader_crash() {
 
 #[test]
 fn bullmq_survives_a_leader_crash() {
-    check_failover(&nodejs(), "bullmq_jobs.js", Failover::Forwarded);
+    check_failover(&nodejs(), "bullmq_jobs.js", Failover::Proxied);
 }
 
 #[test]
 #[ignore = "takes long"]
 fn rq_huey_and_dramatiq_survive_a_leader_crash() {
     for script in ["rq_jobs.py", "huey_jobs.py", "dramatiq_jobs.py"] {
-        check_failover(&python(), script, Failover::Forwarded);
+        check_failover(&python(), script, Failover::Proxied);
     }
 }
 

@@ -1,10 +1,10 @@
-//! redis-benchmark's default suite: that it runs, not how fast.
+//! Checks that redis-benchmark's default suite runs without errors. Speed is not measured.
 
 use std::path::Path;
 
 use crate::kit::{Server, for_each_core_count};
 
-use super::run;
+use super::run_program;
 
 /// Tests of the default suite, by the names that `-q` prints.
 const SUITE: &[&str] = &[
@@ -33,7 +33,7 @@ fn benchmark(server: &Server, args: &[&str]) {
     let port = server.port().to_string();
     let mut all: Vec<String> = ["-p", &port, "-q"].map(String::from).into();
     all.extend(args.iter().map(ToString::to_string));
-    let output = run(Path::new("redis-benchmark"), &all, None);
+    let output = run_program(Path::new("redis-benchmark"), &all, None);
     for name in SUITE {
         let line = output
             .split(['\r', '\n'])

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use crate::kit::{Server, for_each_core_count};
 
-use super::{python, run, run_script, timed_command};
+use super::{python, run_program, run_script, timed_command};
 
 #[test]
 fn redis_py_cluster() {
@@ -30,7 +30,7 @@ fn redis_cli_cluster_commands_work() {
         let cli = |words: &[&str]| {
             let mut all = ["-c", "-p", &port].map(String::from).to_vec();
             all.extend(words.iter().map(ToString::to_string));
-            run(Path::new("redis-cli"), &all, None)
+            run_program(Path::new("redis-cli"), &all, None)
         };
         assert_eq!(cli(&["SET", "foo", "1"]), "OK\n");
         assert_eq!(cli(&["MGET", "foo", "bar"]), "1\n\n");

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 
 use crate::kit::{Server, command, for_each_core_count, integer};
 
-use super::run;
+use super::run_program;
 
 fn cli(server: &Server, args: &[&str], input: Option<PathBuf>) -> String {
     let mut all = vec!["-p".to_string(), server.port().to_string()];
     all.extend(args.iter().map(ToString::to_string));
-    run(Path::new("redis-cli"), &all, input)
+    run_program(Path::new("redis-cli"), &all, input)
 }
 
 #[test]

@@ -16,14 +16,14 @@ use std::process::{Command, Output, Stdio};
 
 use crate::kit::{Cluster, Server, for_each_core_count};
 
-fn root() -> &'static Path {
+fn repository_root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
 /// A command for a program with a five-minute limit, so that it exits even if its test is killed.
-pub fn timed_command(name: &Path) -> Command {
+pub fn timed_command(program: &Path) -> Command {
     let mut command = Command::new("timeout");
-    command.args(["--kill-after=5", "300"]).arg(name);
+    command.args(["--kill-after=5", "300"]).arg(program);
     command
 }
 
@@ -31,12 +31,12 @@ pub fn timed_command(name: &Path) -> Command {
 ///
 /// # Panics
 /// If the program fails, with its output.
-pub fn run(name: &Path, args: &[String], input: Option<PathBuf>) -> String {
+pub fn run_program(program: &Path, args: &[String], input: Option<PathBuf>) -> String {
     let stdin = match input {
         Some(path) => Stdio::from(std::fs::File::open(path).unwrap()),
         None => Stdio::null(),
     };
-    let output = timed_command(name).args(args).stdin(stdin).output();
+    let output = timed_command(program).args(args).stdin(stdin).output();
     let Output {
         status,
         stdout,
@@ -46,7 +46,7 @@ pub fn run(name: &Path, args: &[String], input: Option<PathBuf>) -> String {
     assert!(
         status.success(),
         "{} {args:?}: {status}; scripts/install installs the clients\n{stdout}\n{}",
-        name.display(),
+        program.display(),
         String::from_utf8_lossy(&stderr)
     );
     stdout
@@ -54,13 +54,13 @@ pub fn run(name: &Path, args: &[String], input: Option<PathBuf>) -> String {
 
 /// redis-py's interpreter.
 pub fn python() -> PathBuf {
-    root().join(".venv/bin/python")
+    repository_root().join(".venv/bin/python")
 }
 
 fn run_script(interpreter: &Path, script: &str, server: &Server) {
-    let path = root().join("tests/it/clients").join(script);
+    let path = repository_root().join("tests/it/clients").join(script);
     let args = [path.display().to_string(), server.port().to_string()];
-    let output = run(interpreter, &args, None);
+    let output = run_program(interpreter, &args, None);
     assert!(output.contains("all well"), "{output}");
 }
 
@@ -83,7 +83,7 @@ fn redis_py_client_side_caching_through_a_follower() {
         address.rsplit(':').next().unwrap().to_string()
     });
     let mut command = timed_command(&python());
-    command.arg(root().join("tests/it/clients/redis_py_cache.py"));
+    command.arg(repository_root().join("tests/it/clients/redis_py_cache.py"));
     cluster.set_namespace(0, command.args(ports));
     let output = command.output().expect("Python starts");
     let stderr = String::from_utf8_lossy(&output.stderr);

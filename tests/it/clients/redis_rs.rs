@@ -1,4 +1,4 @@
-//! The crate `redis`.
+//! Tests with the `redis_rs_connection` crate (redis-rs).
 
 use std::collections::{HashMap, HashSet};
 
@@ -12,7 +12,7 @@ use crate::kit::for_each_core_count;
 #[test]
 fn redis_rs() {
     for_each_core_count(|server| {
-        let mut r = server.redis();
+        let mut r = server.redis_rs_connection();
         let _: () = r.set("a", 1).unwrap();
         assert_eq!(r.get::<_, i64>("a").unwrap(), 1);
         assert_eq!(r.get::<_, Option<String>>("missing").unwrap(), None);
@@ -54,7 +54,7 @@ fn redis_rs() {
 #[test]
 fn redis_rs_streams() {
     for_each_core_count(|server| {
-        let mut r = server.redis();
+        let mut r = server.redis_rs_connection();
         let _: () = r.xgroup_create_mkstream("jobs", "workers", "0").unwrap();
         let first: String = r.xadd("jobs", "*", &[("n", "1")]).unwrap();
         let _: String = r.xadd("jobs", "*", &[("n", "2")]).unwrap();
@@ -89,7 +89,7 @@ fn redis_rs_optimistic_transactions() {
         std::thread::scope(|scope| {
             for _ in 0..4 {
                 scope.spawn(|| {
-                    let mut r = server.redis();
+                    let mut r = server.redis_rs_connection();
                     for _ in 0..50 {
                         let key = "count";
                         loop {
@@ -107,6 +107,9 @@ fn redis_rs_optimistic_transactions() {
                 });
             }
         });
-        assert_eq!(server.redis().get::<_, i64>("count").unwrap(), 200);
+        assert_eq!(
+            server.redis_rs_connection().get::<_, i64>("count").unwrap(),
+            200
+        );
     });
 }

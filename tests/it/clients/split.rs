@@ -4,9 +4,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::groups::serves_all_slots;
-use crate::kit::{Cluster, Script, ok};
+use crate::kit::{ChildProgram, Cluster, ok};
 
-use super::{python, root, timed_command};
+use super::{python, repository_root, timed_command};
 
 /// BullMQ's prefix. Its slot, 12182, goes to the new group.
 const PREFIX: &str = "{foo}";
@@ -17,14 +17,15 @@ const RUN_AFTER_SPLIT: Duration = Duration::from_secs(2);
 /// Starts the nodes from `first` on as learners of node 0's group.
 pub fn join_learners(cluster: &mut Cluster, first: usize) {
     let seed = cluster.address(0);
-    for node in first..cluster.count() {
+    for node in first..cluster.node_count() {
         cluster.start(node, &["--join", &seed, "--join-as", "learner"]);
     }
 }
 
-/// Gives the upper half of the slots to those learners, and waits until every node knows both groups.
+/// Splits off the upper half of the slots to the learners from `first` on, and waits until every node knows both
+/// groups.
 pub fn split(cluster: &Cluster, first: usize) {
-    let learners: Vec<String> = (first..cluster.count())
+    let learners: Vec<String> = (first..cluster.node_count())
         .map(|node| cluster.address(node))
         .collect();
     let command = format!("RAFT SPLIT {} SLOT 8192 FORCE", learners.join(" "));
@@ -34,15 +35,16 @@ pub fn split(cluster: &Cluster, first: usize) {
             eprintln!("{command}: {reply:?}");
             std::thread::sleep(Duration::from_millis(250));
         }
-        (reply == Some(ok()) || cluster.info(0, "cluster", "cluster_groups") == "2").then_some(())
+        (reply == Some(ok()) || cluster.info_field(0, "cluster", "cluster_groups") == "2")
+            .then_some(())
     });
     await_groups(cluster, 2);
 }
 
-/// Waits until every node knows `count` groups that serve all slots.
+/// Waits until every node knows `node_count` groups that serve all slots.
 pub fn await_groups(cluster: &Cluster, count: usize) {
     let size = format!("cluster_size:{count}\r");
-    for node in 0..cluster.count() {
+    for node in 0..cluster.node_count() {
         cluster.await_some("all groups serve", |cluster| {
             let info = cluster.try_run(node, "CLUSTER INFO")?;
             let info = (!info.is_error("")).then(|| info.text())?;
@@ -59,9 +61,9 @@ fn cluster_clients_and_bullmq_run_through_a_split() {
     let address = cluster.address(0);
     let start = |(interpreter, script): (&Path, &str)| {
         let mut command = timed_command(interpreter);
-        command.arg(root().join("tests/it").join(script));
+        command.arg(repository_root().join("tests/it").join(script));
         cluster.set_namespace(0, command.args([&address, PREFIX]));
-        Script::start(command)
+        ChildProgram::start(command)
     };
     let mut scripts = [
         (python().as_path(), "clients/split_writers.py"),
@@ -70,7 +72,7 @@ fn cluster_clients_and_bullmq_run_through_a_split() {
     ]
     .map(start);
     for script in &mut scripts {
-        assert_eq!(script.line(), "running");
+        assert_eq!(script.read_line(), "running");
     }
     split(&cluster, 3);
     std::thread::sleep(RUN_AFTER_SPLIT);
@@ -78,7 +80,7 @@ fn cluster_clients_and_bullmq_run_through_a_split() {
         script.send_line("stop");
     }
     for script in &mut scripts {
-        assert_eq!(script.line(), "all well");
+        assert_eq!(script.read_line(), "all well");
     }
 
     let mut check = timed_command(Path::new("redis-cli"));

@@ -2,27 +2,29 @@
 
 use redis::{Commands, TlsCertificates};
 
-use crate::kit::{CORES, Certificates, Server, free_port};
+use crate::kit::{CORE_COUNTS, Certificates, Server, free_port};
 
-use super::{python, run};
+use super::{python, run_program};
 
 #[test]
 fn clients_connect_with_mutual_tls() {
     let certificates = Certificates::new();
     let files = ["ca.pem", "client.pem", "client.key"].map(|name| certificates.path(name));
-    for cores in CORES {
+    for cores in CORE_COUNTS {
         let port = free_port();
-        let mut args = certificates.arguments(port);
+        let mut args = certificates.server_args(port);
         args.extend(["--requirepass", "main"].map(String::from));
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
         let _server = Server::start(cores, &args);
         let port = port.to_string();
 
         for (interpreter, script) in [(python(), "secured.py"), ("node".into(), "secured.js")] {
-            let path = super::root().join("tests/it/clients").join(script);
+            let path = super::repository_root()
+                .join("tests/it/clients")
+                .join(script);
             let mut words = vec![path.display().to_string(), port.clone()];
             words.extend(files.clone());
-            assert!(run(&interpreter, &words, None).contains("all well"));
+            assert!(run_program(&interpreter, &words, None).contains("all well"));
         }
 
         let tls = [
@@ -33,7 +35,7 @@ fn clients_connect_with_mutual_tls() {
             let words = [&login, &tls[..], more].concat();
             words.iter().map(ToString::to_string).collect()
         };
-        let output = run(
+        let output = run_program(
             "redis-cli".as_ref(),
             &words(&["--no-auth-warning", "INCR", "n"]),
             None,
@@ -51,7 +53,7 @@ fn clients_connect_with_mutual_tls() {
                 "-d",
                 "100",
             ];
-            let output = run("redis-benchmark".as_ref(), &words(&more), None);
+            let output = run_program("redis-benchmark".as_ref(), &words(&more), None);
             assert!(
                 output.contains("LRANGE_600") && !output.to_lowercase().contains("error"),
                 "{output}"

@@ -6,14 +6,14 @@ use redis::Commands;
 
 use crate::kit::for_each_core_count;
 
-use super::{python, run, run_script};
+use super::{python, run_program, run_script};
 
 #[test]
 fn clients_log_in() {
     for_each_core_count(|server| {
-        let mut wire = server.client();
-        wire.run("ACL SETUSER alice on >secret ~a* &* +@all -@dangerous");
-        wire.run("CONFIG SET requirepass main");
+        let mut admin = server.client();
+        admin.run("ACL SETUSER alice on >secret ~a* &* +@all -@dangerous");
+        admin.run("CONFIG SET requirepass main");
         run_script(&python(), "users.py", &server);
         run_script(Path::new("node"), "users.js", &server);
 
@@ -31,7 +31,7 @@ fn clients_log_in() {
             .concat();
             let words: Vec<String> = words.iter().map(ToString::to_string).collect();
             assert_eq!(
-                run(Path::new("redis-cli"), &words, None),
+                run_program(Path::new("redis-cli"), &words, None),
                 format!("{name}\n")
             );
         }
@@ -48,6 +48,6 @@ fn clients_log_in() {
         assert!(connect(":main@").unwrap().get::<_, i64>("a").is_ok());
         let unauthenticated = connect("").and_then(|mut other| other.get::<_, i64>("a"));
         assert_eq!(unauthenticated.unwrap_err().code(), Some("NOAUTH"));
-        wire.run("CONFIG SET requirepass ''");
+        admin.run("CONFIG SET requirepass ''");
     });
 }

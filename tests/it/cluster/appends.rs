@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::client::{Client, Outcome, Run};
+use super::client::{Outcome, WorkloadClient, WorkloadRun};
 use crate::kit::{Cluster, NodeEndpoint, Value};
 
 /// The record of one client's appends.
@@ -12,26 +12,26 @@ pub struct AppendHistory {
     /// The acknowledged numbers, and those with an unknown outcome, ascending.
     acknowledged: Vec<u64>,
     unknown: BTreeSet<u64>,
-    pub acknowledged_us: Vec<i64>,
+    pub ack_times_us: Vec<i64>,
 }
 
-/// Runs one client until the run ends. `bytes` of filler per append grow the log, so that a node that was down needs a
-/// checkpoint.
+/// Runs one client until the run ends. Each append also writes `filler_bytes` to grow the log, so that a node that was
+/// down needs a checkpoint.
 pub fn run_client(
     endpoint: NodeEndpoint,
     number: usize,
-    bytes: usize,
+    filler_bytes: usize,
     pause: Duration,
-    run: &Run,
+    run: &WorkloadRun,
 ) -> AppendHistory {
-    let mut client = Client::of(endpoint, run);
+    let mut client = WorkloadClient::new(endpoint, run);
     let mut history = AppendHistory {
         name: format!("ledger:{number}"),
         acknowledged: Vec::new(),
         unknown: BTreeSet::new(),
-        acknowledged_us: Vec::new(),
+        ack_times_us: Vec::new(),
     };
-    let filler = "x".repeat(bytes);
+    let filler = "x".repeat(filler_bytes);
     let mut next = 0;
     while client.connect() {
         std::thread::sleep(pause);
@@ -51,18 +51,18 @@ pub fn run_client(
             Outcome::Refused => {}
         }
     }
-    history.acknowledged_us = std::mem::take(&mut client.acknowledged_us);
+    history.ack_times_us = std::mem::take(&mut client.ack_times_us);
     history
 }
 
 impl AppendHistory {
-    /// How many acknowledged appends are missing on a node. Everything else must be as it was
-    /// written: in order, nothing twice, and nothing that was refused.
-    pub fn missing(&self, cluster: &Cluster, node: usize) -> usize {
+    /// Counts the acknowledged appends that are missing on a node. Also asserts that the list is in order, without
+    /// duplicates or rejected appends.
+    pub fn missing_count(&self, cluster: &Cluster, node: usize) -> usize {
         let found = cluster
             .connect(node)
             .run(&format!("LRANGE {} 0 -1", self.name));
-        let found: Vec<u64> = found.elements().iter().map(number).collect();
+        let found: Vec<u64> = found.elements().iter().map(parse_number).collect();
         let ascending = found.windows(2).all(|pair| pair[0] < pair[1]);
         assert!(ascending, "{} is out of order on node {node}", self.name);
         let found: BTreeSet<u64> = found.into_iter().collect();
@@ -78,11 +78,11 @@ impl AppendHistory {
         acknowledged.difference(&found).count()
     }
 
-    pub fn count(&self) -> usize {
+    pub fn acknowledged_count(&self) -> usize {
         self.acknowledged.len()
     }
 }
 
-fn number(value: &Value) -> u64 {
+fn parse_number(value: &Value) -> u64 {
     value.text().parse().expect("a number that was appended")
 }

@@ -2,7 +2,7 @@
 
 use crate::kit::{Cluster, eventually, ok};
 
-const OTHER: (&str, &str) = ("QUORATE_ARCHITECTURE", "vax");
+const OTHER_ARCHITECTURE_ENV: (&str, &str) = ("QUORATE_ARCHITECTURE", "vax");
 
 #[test]
 fn a_node_of_another_architecture_is_refused_and_a_witness_is_not() {
@@ -10,13 +10,17 @@ fn a_node_of_another_architecture_is_refused_and_a_witness_is_not() {
     let peers = cluster.peers(2);
     let args = ["--cluster-peers", &peers, "--expect", "2"];
     cluster.start(0, &args);
-    cluster.start_with(1, &[&args[..], &["--witness", "yes"]].concat(), Some(OTHER));
+    cluster.start_with(
+        1,
+        &[&args[..], &["--witness", "yes"]].concat(),
+        Some(OTHER_ARCHITECTURE_ENV),
+    );
     eventually("a write is acknowledged", || {
         cluster.try_run(0, "SET a 1") == Some(ok())
     });
 
     let address = cluster.address(0);
-    cluster.start_with(2, &["--join", &address], Some(OTHER));
+    cluster.start_with(2, &["--join", &address], Some(OTHER_ARCHITECTURE_ENV));
     for node in [0, 2] {
         cluster.await_some("the refusal is logged", |cluster| {
             let output = cluster.output(node);

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::client::Run;
+use super::client::WorkloadRun;
 use super::queues;
 use crate::kit::{Cluster, Connection, SMALL_LOG, Value, bulk, eventually, field, integer, ok};
 
@@ -25,7 +25,7 @@ fn blocked_client(cluster: &Cluster, node: usize, request: &str, count: u64) -> 
     connection
 }
 
-fn popped(key: &str, element: &str) -> Value {
+fn pop_reply(key: &str, element: &str) -> Value {
     Value::Array(vec![bulk(key), bulk(element)])
 }
 
@@ -43,7 +43,7 @@ fn every_node_serves_its_waiters() {
             let mut seen: Vec<Value> = Vec::new();
             seen.extend(waiters.iter_mut().map(|one| one.reply().unwrap()));
             seen.sort_by_key(|reply| reply.elements()[1].text());
-            assert_eq!(seen, ["1", "2", "3"].map(|one| popped("q", one)));
+            assert_eq!(seen, ["1", "2", "3"].map(|one| pop_reply("q", one)));
             assert_eq!(pusher.run("LPOP q"), bulk("4"));
         }
         // Among the clients of one node, a chain of moves behaves exactly as in Redis.
@@ -64,11 +64,11 @@ fn every_node_serves_its_waiters() {
     }
 }
 
-/// A job may be lost only with the reply to its pop: at most one for each worker on the killed node.
+/// A job may be lost only if the reply to its pop is lost: at most one for each worker on the killed node.
 #[test]
 fn a_leader_crash_loses_only_jobs_with_a_pop_in_flight() {
-    let mut cluster = Cluster::of_three(&[]);
-    let run = Run::start();
+    let mut cluster = Cluster::start_three(&[]);
+    let run = WorkloadRun::start();
     let leader = cluster.leader();
     let (on_followers, on_leader) = std::thread::scope(|scope| {
         let endpoints: Vec<_> = (0..3).map(|node| cluster.endpoint(node)).collect();
@@ -83,8 +83,8 @@ fn a_leader_crash_loses_only_jobs_with_a_pop_in_flight() {
             for number in 0..4 {
                 let (endpoint, number) = (endpoint.clone(), (node * 8 + number) as u64);
                 running.push(scope.spawn(move || match number % 4 {
-                    0 => queues::push(endpoint, number, pause, run),
-                    _ => queues::pop(endpoint, number, run),
+                    0 => queues::run_producer(endpoint, number, pause, run),
+                    _ => queues::run_consumer(endpoint, number, run),
                 }));
             }
         }
@@ -127,30 +127,30 @@ fn installing_a_checkpoint_unblocks_waiters() {
         cluster.network().isolate(lagging);
         let mut pusher = cluster.connect(leader);
         assert_eq!(pusher.run("RPUSH q x"), integer(1));
-        let pushed = cluster.number(leader, "raft_last_index");
+        let pushed = cluster.raft_number(leader, "raft_last_index");
         let filler = "x".repeat(100_000);
         cluster.await_some("the log to be purged", |cluster| {
             for n in 0..10 {
                 cluster.try_run(leader, &format!("SET filler:{n} {filler}"))?;
             }
             cluster.try_run(leader, "RAFT SNAPSHOT")?;
-            (cluster.number(leader, "raft_purged_index") > pushed).then_some(())
+            (cluster.raft_number(leader, "raft_purged_index") > pushed).then_some(())
         });
         cluster.network().heal();
-        assert_eq!(waiter.reply().unwrap(), popped("q", "x"));
+        assert_eq!(waiter.reply().unwrap(), pop_reply("q", "x"));
         let replaced = "installed a checkpoint from another node";
         assert!(
             cluster.output(lagging).contains(replaced),
             "it was not behind enough"
         );
         pusher.run("RPUSH none y");
-        assert_eq!(other.reply().unwrap(), popped("none", "y"));
+        assert_eq!(other.reply().unwrap(), pop_reply("none", "y"));
     }
 }
 
 #[test]
 fn a_redirecting_follower_redirects_blocking_commands() {
-    let cluster = Cluster::of_three(&["--follower-mode", "redirect"]);
+    let cluster = Cluster::start_three(&["--follower-mode", "redirect"]);
     let mut connection = cluster.connect(cluster.follower());
     assert!(connection.run("BLPOP q 0").is_error("MOVED "));
     assert!(connection.run("BLMOVE q p LEFT LEFT 0").is_error("MOVED "));
@@ -159,7 +159,7 @@ fn a_redirecting_follower_redirects_blocking_commands() {
 /// A pop for a waiter uses the waiter's durability level.
 #[test]
 fn a_waiter_with_durability_all_waits_for_every_voter() {
-    let mut cluster = Cluster::of_three(&[]);
+    let mut cluster = Cluster::start_three(&[]);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     for node in [leader, follower] {
         for request in ["BLPOP q 0", "BLPOP none 0.01\r\nBLPOP none q 0"] {
@@ -172,7 +172,7 @@ fn a_waiter_with_durability_all_waits_for_every_voter() {
             await_blocked(&cluster, node, 1);
             let mut pusher = cluster.connect(node);
             assert_eq!(pusher.run("RPUSH q x"), integer(1));
-            assert_eq!(waiter.reply().unwrap(), popped("q", "x"));
+            assert_eq!(waiter.reply().unwrap(), pop_reply("q", "x"));
             assert_eq!(waiter.run("WAIT 2 10000"), integer(2));
         }
     }

@@ -10,16 +10,16 @@ fn stall(cluster: &Cluster, node: usize, seconds: &str) {
 }
 
 fn expect_term(cluster: &Cluster, term: u64) {
-    for node in 0..cluster.count() {
-        assert_eq!(cluster.number(node, "raft_term"), term, "node {node}");
+    for node in 0..cluster.node_count() {
+        assert_eq!(cluster.raft_number(node, "raft_term"), term, "node {node}");
     }
 }
 
 #[test]
 fn a_short_stall_causes_no_election_and_a_long_one_replaces_the_leader() {
-    let cluster = Cluster::of_three(&[]);
+    let cluster = Cluster::start_three(&[]);
     let (leader, follower) = (cluster.leader(), cluster.follower());
-    let term = cluster.number(leader, "raft_term");
+    let term = cluster.raft_number(leader, "raft_term");
     // This also gives the leader time to prepare for its own stall.
     stall(&cluster, follower, "2");
     expect_term(&cluster, term);
@@ -36,6 +36,6 @@ fn a_short_stall_causes_no_election_and_a_long_one_replaces_the_leader() {
 
     stall(&cluster, leader, "6");
     assert_ne!(cluster.leader(), leader);
-    assert!(cluster.number(follower, "raft_term") > term);
+    assert!(cluster.raft_number(follower, "raft_term") > term);
     assert_eq!(cluster.connect(leader).run("SET afterwards 1"), ok());
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::kit::{Connection, NodeEndpoint, Value};
 
-/// Above any timeout of a node.
+/// Longer than any of a node's own timeouts.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 
 const RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -21,7 +21,7 @@ pub enum Outcome {
 }
 
 /// State shared by all clients of a test run: the stop flag and outcome counters.
-pub struct Run {
+pub struct WorkloadRun {
     pub started: Instant,
     pub stopping: AtomicBool,
     pub done: AtomicU64,
@@ -29,9 +29,9 @@ pub struct Run {
     pub unknown: AtomicU64,
 }
 
-impl Run {
-    pub fn start() -> Run {
-        Run {
+impl WorkloadRun {
+    pub fn start() -> WorkloadRun {
+        WorkloadRun {
             started: Instant::now(),
             stopping: AtomicBool::new(false),
             done: AtomicU64::new(0),
@@ -45,7 +45,7 @@ impl Run {
     }
 
     /// Requests of all clients so far, whatever their outcome.
-    pub fn requests(&self) -> u64 {
+    pub fn request_count(&self) -> u64 {
         let counters = [&self.done, &self.refused, &self.unknown];
         let counts = counters.map(|one| one.load(Ordering::Relaxed));
         counts.iter().sum()
@@ -57,19 +57,19 @@ impl Run {
 }
 
 /// A client of one node.
-pub struct Client<'run> {
+pub struct WorkloadClient<'run> {
     endpoint: NodeEndpoint,
     connection: Option<Connection>,
-    run: &'run Run,
-    /// When its writes were acknowledged, in microseconds of the run.
-    pub acknowledged_us: Vec<i64>,
+    run: &'run WorkloadRun,
+    /// The times at which its writes were acknowledged, in microseconds since the run started.
+    pub ack_times_us: Vec<i64>,
 }
 
 /// Classifies the error reply to a write.
 ///
 /// # Panics
 /// If no fault explains the error.
-fn outcome_of(text: &str) -> Outcome {
+fn classify_error(text: &str) -> Outcome {
     let code = text.split(' ').next().unwrap_or_default();
     match code {
         "UNCERTAIN" => Outcome::Unknown,
@@ -80,13 +80,13 @@ fn outcome_of(text: &str) -> Outcome {
     }
 }
 
-impl<'run> Client<'run> {
-    pub fn of(endpoint: NodeEndpoint, run: &'run Run) -> Client<'run> {
-        Client {
+impl<'run> WorkloadClient<'run> {
+    pub fn new(endpoint: NodeEndpoint, run: &'run WorkloadRun) -> WorkloadClient<'run> {
+        WorkloadClient {
             endpoint,
             connection: None,
             run,
-            acknowledged_us: Vec::new(),
+            ack_times_us: Vec::new(),
         }
     }
 
@@ -126,7 +126,7 @@ impl<'run> Client<'run> {
 
     /// Records that a write was acknowledged just now.
     pub fn record_ack(&mut self) {
-        self.acknowledged_us.push(self.run.now_us());
+        self.ack_times_us.push(self.run.now_us());
     }
 
     fn exchange(&mut self, lines: &[String]) -> Outcome {
@@ -135,7 +135,7 @@ impl<'run> Client<'run> {
         };
         match connection.pipeline(lines) {
             Ok(replies) => match replies.last() {
-                Some(Value::Error(text)) => outcome_of(text),
+                Some(Value::Error(text)) => classify_error(text),
                 _ => Outcome::Done(replies),
             },
             Err(_) => {

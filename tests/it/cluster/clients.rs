@@ -3,34 +3,34 @@
 use std::path::Path;
 
 use crate::clients::{python, timed_command};
-use crate::kit::{Cluster, Script, Value, eventually, ok};
+use crate::kit::{ChildProgram, Cluster, Value, eventually, ok};
 
 /// Starts a script that checks its client once for each input line.
-fn start(cluster: &Cluster, interpreter: &Path, name: &str) -> Script {
+fn start_script(cluster: &Cluster, interpreter: &Path, name: &str) -> ChildProgram {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut command = timed_command(interpreter);
     command.arg(root.join("tests/it/cluster").join(name));
-    for node in 0..cluster.count() {
+    for node in 0..cluster.node_count() {
         command.arg(port(cluster, node));
     }
     // `scripts/install` puts the JavaScript clients there.
     command.env("NODE_PATH", root.join("tests/it/clients/node_modules"));
     cluster.set_namespace(0, &mut command);
-    Script::start(command)
+    ChildProgram::start(command)
 }
 
-fn expect_it_works(script: &mut Script) -> String {
+fn expect_client_works(script: &mut ChildProgram) -> String {
     script.send_line("");
-    let line = script.line();
+    let line = script.read_line();
     assert!(line.starts_with("works"), "{line}");
     line
 }
 
 /// Asserts that the client works and soon sends to the leader. A client refreshes its topology in the background, and
 /// may ask a node that does not know the new leader yet.
-fn expect_it_finds_the_leader(script: &mut Script, cluster: &Cluster) {
+fn expect_client_finds_leader(script: &mut ChildProgram, cluster: &Cluster) {
     eventually("the client sends to the leader", || {
-        expect_it_works(script) == format!("works {}", port(cluster, cluster.leader()))
+        expect_client_works(script) == format!("works {}", port(cluster, cluster.leader()))
     });
 }
 
@@ -41,25 +41,25 @@ fn port(cluster: &Cluster, node: usize) -> String {
 
 fn check_follows_leader(interpreter: &Path, name: &str) {
     for mode in ["forward", "redirect"] {
-        let mut cluster = Cluster::of_three(&["--follower-mode", mode]);
-        let mut script = start(&cluster, interpreter, name);
-        let line = script.line();
+        let mut cluster = Cluster::start_three(&["--follower-mode", mode]);
+        let mut script = start_script(&cluster, interpreter, name);
+        let line = script.read_line();
         assert!(line.starts_with("ready"), "{mode}: {line}");
         if mode == "redirect" {
-            expect_it_finds_the_leader(&mut script, &cluster);
+            expect_client_finds_leader(&mut script, &cluster);
         }
         let leader = cluster.leader();
         cluster.kill(leader);
-        expect_it_works(&mut script);
+        expect_client_works(&mut script);
         cluster.start(leader, &[]);
         cluster.wait_for_all(3);
-        expect_it_works(&mut script);
+        expect_client_works(&mut script);
         let before = cluster.leader();
         let moved = cluster.try_run(before, "RAFT TRANSFER");
         assert_eq!(moved, Some(ok()));
-        expect_it_works(&mut script);
+        expect_client_works(&mut script);
         if mode == "redirect" {
-            expect_it_finds_the_leader(&mut script, &cluster);
+            expect_client_finds_leader(&mut script, &cluster);
         }
     }
 }
@@ -76,15 +76,18 @@ fn ioredis_follows_the_leader() {
 
 /// Checks a client that discovers the leader by the Sentinel protocol, across a failover.
 fn check_sentinel_client(interpreter: &Path, name: &str) {
-    let mut cluster = Cluster::of_three(&[]);
-    let mut script = start(&cluster, interpreter, name);
+    let mut cluster = Cluster::start_three(&[]);
+    let mut script = start_script(&cluster, interpreter, name);
     let leader = cluster.leader();
-    assert_eq!(script.line(), format!("ready {}", port(&cluster, leader)));
+    assert_eq!(
+        script.read_line(),
+        format!("ready {}", port(&cluster, leader))
+    );
     cluster.kill(leader);
-    expect_it_finds_the_leader(&mut script, &cluster);
+    expect_client_finds_leader(&mut script, &cluster);
     cluster.start(leader, &[]);
     cluster.wait_for_all(3);
-    expect_it_works(&mut script);
+    expect_client_works(&mut script);
 }
 
 #[test]
@@ -103,14 +106,14 @@ fn node_redis_finds_the_leader_by_sentinel() {
 }
 
 /// The replica ports that a node lists in `SENTINEL REPLICAS` and in `CLUSTER SLOTS`.
-fn replicas(cluster: &Cluster, node: usize) -> [Vec<String>; 2] {
+fn replica_ports(cluster: &Cluster, node: usize) -> [Vec<String>; 2] {
     let replies = ["SENTINEL REPLICAS mymaster", "CLUSTER SLOTS"].map(|line| {
         let reply = cluster.try_run(node, line);
         reply.expect("a node that answers")
     });
     let text = |fields: &[Value], name: &str| {
-        let at = fields.iter().position(|field| field.text() == name);
-        fields[at.expect("the field") + 1].text()
+        let index = fields.iter().position(|field| field.text() == name);
+        fields[index.expect("the field") + 1].text()
     };
     let usable = replies[0].elements().iter().map(Value::elements);
     let usable = usable.filter(|fields| text(fields, "flags") == "slave");
@@ -123,11 +126,11 @@ fn replicas(cluster: &Cluster, node: usize) -> [Vec<String>; 2] {
     ]
 }
 
-/// Some clients wait for ever for a listed node.
+/// Some clients wait forever for any node that is listed.
 #[test]
 fn a_dead_node_is_not_advertised_to_clients() {
     // Keeps elections and heartbeat timeouts out of this test.
-    let mut cluster = Cluster::of_three(&["--cluster-election-ms", "300000"]);
+    let mut cluster = Cluster::start_three(&["--cluster-election-ms", "300000"]);
     cluster.wait_for_all(3);
     let leader = cluster.leader();
     let [killed, survivor] = [1, 2].map(|step| (leader + step) % 3);
@@ -135,7 +138,7 @@ fn a_dead_node_is_not_advertised_to_clients() {
     for node in [leader, survivor] {
         eventually("both name the one that is left", || {
             let remaining = vec![port(&cluster, survivor)];
-            replicas(&cluster, node) == [remaining.clone(), remaining]
+            replica_ports(&cluster, node) == [remaining.clone(), remaining]
         });
     }
     cluster.kill(leader);

@@ -1,4 +1,4 @@
-//! A follower whose wall clock is wrong decides expiry by the leader's, and reports the skew.
+//! A follower with a wrong wall clock decides expiry by the leader's clock, and reports the skew.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -6,7 +6,7 @@ use std::process::Command;
 use crate::kit::{Cluster, Value, bulk, eventually, integer, ok, program};
 
 /// Shifts the wall clock of the process that preloads it.
-const SHIFT: &str = r"
+const CLOCK_SHIFT_SOURCE: &str = r"
 #define _GNU_SOURCE
 #include <sys/syscall.h>
 #include <time.h>
@@ -18,9 +18,9 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 }
 ";
 
-fn shifted_clock(folder: &Path, seconds: i64) -> PathBuf {
+fn build_clock_shift_library(folder: &Path, seconds: i64) -> PathBuf {
     let (source, library) = (folder.join("shift.c"), folder.join(format!("{seconds}.so")));
-    std::fs::write(&source, SHIFT).unwrap();
+    std::fs::write(&source, CLOCK_SHIFT_SOURCE).unwrap();
     let mut cc = Command::new("cc");
     cc.args(["-shared", "-fPIC", &format!("-DSECONDS={seconds}"), "-o"]);
     assert!(cc.args([&library, &source]).status().unwrap().success());
@@ -37,12 +37,12 @@ fn a_follower_with_a_skewed_clock_expires_keys_by_the_leaders_clock() {
     let leader = cluster.address(0);
     assert_eq!(cluster.connect(0).run("DEBUG SET-ACTIVE-EXPIRE 0"), ok());
     for (node, seconds) in [(1, -3600), (2, 3600)] {
-        let library = shifted_clock(folder.path(), seconds);
-        // Learners, so that the leader stays.
+        let library = build_clock_shift_library(folder.path(), seconds);
+        // The nodes join as learners, so that the leader cannot change.
         let args = ["--join", &leader, "--join-as", "learner"];
         cluster.start_with(node, &args, Some(("LD_PRELOAD", library.to_str().unwrap())));
         eventually("an idle follower reports its skew", || {
-            let skew_ms = cluster.field(node, "raft_clock_skew_ms").parse();
+            let skew_ms = cluster.raft_field(node, "raft_clock_skew_ms").parse();
             skew_ms.is_ok_and(|skew_ms: i64| skew_ms.abs_diff(seconds * 1000) < 1000)
                 && cluster.output(node).contains("clock skew detected")
         });

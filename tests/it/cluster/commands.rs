@@ -36,74 +36,74 @@ fn pipelined_replies_are_in_order_on_every_node() {
 
 #[test]
 fn transactions_run_through_any_node() {
-    let cluster = Cluster::of_three(&[]);
+    let cluster = Cluster::start_three(&[]);
     for node in 0..3 {
         let other = (node + 1) % 3;
-        let mut one = cluster.connect(node);
-        let mut two = cluster.connect(other);
+        let mut first = cluster.connect(node);
+        let mut second = cluster.connect(other);
         let key = format!("t:{node}");
-        assert_eq!(one.run("MULTI"), ok());
+        assert_eq!(first.run("MULTI"), ok());
         assert_eq!(
-            one.run(&format!("SET {key} 1")),
+            first.run(&format!("SET {key} 1")),
             Value::Simple("QUEUED".into())
         );
         assert_eq!(
-            one.run(&format!("INCR {key}")),
+            first.run(&format!("INCR {key}")),
             Value::Simple("QUEUED".into())
         );
         assert_eq!(
-            one.run(&format!("GET {key}")),
+            first.run(&format!("GET {key}")),
             Value::Simple("QUEUED".into())
         );
         let done = Value::Array(vec![ok(), integer(2), bulk("2")]);
-        assert_eq!(one.run("EXEC"), done);
+        assert_eq!(first.run("EXEC"), done);
         // A write through another node aborts the transaction.
-        assert_eq!(one.run(&format!("WATCH {key}")), ok());
-        assert_eq!(one.run(&format!("GET {key}")), bulk("2"));
-        assert_eq!(two.run(&format!("SET {key} 9")), ok());
-        one.run("MULTI");
-        one.run(&format!("INCR {key}"));
-        assert_eq!(one.run("EXEC"), Value::Nil);
-        // A read through another node does not.
-        assert_eq!(one.run(&format!("WATCH {key}")), ok());
-        assert_eq!(two.run(&format!("GET {key}")), bulk("9"));
-        one.run("MULTI");
-        one.run(&format!("INCR {key}"));
-        assert_eq!(one.run("EXEC"), Value::Array(vec![integer(10)]));
-        assert_eq!(two.run(&format!("GET {key}")), bulk("10"));
+        assert_eq!(first.run(&format!("WATCH {key}")), ok());
+        assert_eq!(first.run(&format!("GET {key}")), bulk("2"));
+        assert_eq!(second.run(&format!("SET {key} 9")), ok());
+        first.run("MULTI");
+        first.run(&format!("INCR {key}"));
+        assert_eq!(first.run("EXEC"), Value::Nil);
+        // A read through another node does not abort the transaction.
+        assert_eq!(first.run(&format!("WATCH {key}")), ok());
+        assert_eq!(second.run(&format!("GET {key}")), bulk("9"));
+        first.run("MULTI");
+        first.run(&format!("INCR {key}"));
+        assert_eq!(first.run("EXEC"), Value::Array(vec![integer(10)]));
+        assert_eq!(second.run(&format!("GET {key}")), bulk("10"));
     }
 }
 
 #[test]
 fn watch_survives_a_leadership_transfer() {
-    let cluster = Cluster::of_three(&[]);
+    let cluster = Cluster::start_three(&[]);
     for round in 0..4 {
         let (leader, follower) = (cluster.leader(), cluster.follower());
-        let mut one = cluster.connect(follower);
-        let mut two = cluster.connect(leader);
-        assert_eq!(one.run("SET w 1"), ok());
-        assert_eq!(one.run("WATCH w"), ok());
+        let mut first = cluster.connect(follower);
+        let mut second = cluster.connect(leader);
+        assert_eq!(first.run("SET w 1"), ok());
+        assert_eq!(first.run("WATCH w"), ok());
         let touched = round % 2 == 0;
         if touched {
-            assert_eq!(two.run("SET w 5"), ok());
+            assert_eq!(second.run("SET w 5"), ok());
         }
-        assert_eq!(two.run("RAFT TRANSFER"), ok());
+        assert_eq!(second.run("RAFT TRANSFER"), ok());
         cluster.await_some("another leads", |cluster| {
             (cluster.leader() != leader).then_some(())
         });
-        one.run("MULTI");
-        one.run("INCR w");
+        first.run("MULTI");
+        first.run("INCR w");
         let expected = match touched {
             true => Value::Nil,
             false => Value::Array(vec![integer(2)]),
         };
-        assert_eq!(one.run("EXEC"), expected, "touched: {touched}");
+        assert_eq!(first.run("EXEC"), expected, "touched: {touched}");
     }
 }
 
 #[test]
 fn every_node_serves_every_durability_and_consistency_level() {
-    let cluster = Cluster::of_three(&[]);
+    let cluster = Cluster::start_three(&[]);
     for node in 0..3 {
         let mut connection = cluster.connect(node);
         for durability in ["low", "medium", "high", "all"] {
@@ -125,7 +125,7 @@ fn every_node_serves_every_durability_and_consistency_level() {
 
 #[test]
 fn large_values_replicate_from_any_node() {
-    let cluster = Cluster::of_three(&[]);
+    let cluster = Cluster::start_three(&[]);
     let value = "x".repeat(3 << 20);
     for node in 0..3 {
         let mut connection = cluster.connect(node);
@@ -139,7 +139,7 @@ fn large_values_replicate_from_any_node() {
 
 #[test]
 fn a_follower_in_redirect_mode_replies_moved() {
-    let cluster = Cluster::of_three(&["--follower-mode", "redirect"]);
+    let cluster = Cluster::start_three(&["--follower-mode", "redirect"]);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let mut connection = cluster.connect(follower);
     let moved = error(&format!("MOVED 12182 {}", cluster.address(leader)));
@@ -164,7 +164,7 @@ fn a_follower_in_redirect_mode_replies_moved() {
 /// Covers expiring hash fields, consumer groups, geo indexes and HyperLogLogs.
 #[test]
 fn newer_data_types_replicate_identically() {
-    let cluster = Cluster::of_three(&[]);
+    let cluster = Cluster::start_three(&[]);
     for node in 0..3 {
         let mut client = cluster.connect(node);
         client.run(&format!("HSETEX h:{node} PX 300 FIELDS 2 a 1 b 2"));
@@ -188,7 +188,7 @@ fn newer_data_types_replicate_identically() {
 
 #[test]
 fn cluster_links_and_replicas_list_the_members() {
-    let cluster = Cluster::of_three(&[]);
+    let cluster = Cluster::start_three(&[]);
     let leader = cluster.leader();
     let run = |node: usize, line: &str| cluster.connect(node).run(line);
     let id = run(leader, "CLUSTER MYID").text();

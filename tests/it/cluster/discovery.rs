@@ -41,30 +41,35 @@ impl Drop for Sidecar {
     }
 }
 
-fn start(cluster: &mut Cluster, nodes: std::ops::Range<usize>, source: &str, expected: &str) {
+fn start_with_discovery(
+    cluster: &mut Cluster,
+    nodes: std::ops::Range<usize>,
+    source: &str,
+    expected: &str,
+) {
     for node in nodes {
         cluster.start(node, &["--discover", source, "--expect", expected]);
     }
 }
 
-/// Asserts that the first `count` nodes are voters of one cluster.
+/// Asserts that the first `node_count` nodes are voters of one cluster.
 fn expect_one_cluster(cluster: &Cluster, count: usize) {
     cluster.wait_for_all(count);
-    let id = |node: usize| cluster.field(node, "raft_cluster_id");
+    let id = |node: usize| cluster.raft_field(node, "raft_cluster_id");
     eventually("they know their cluster", || {
         !id(0).trim_matches('0').is_empty()
     });
     for node in 0..count {
         eventually("it is the same", || id(node) == id(0));
-        let voters = || cluster.field(node, "raft_voters").split(',').count();
+        let voters = || cluster.raft_field(node, "raft_voters").split(',').count();
         eventually("all are voters", || voters() == count);
     }
     assert_eq!(cluster.try_run(count - 1, "SET a 1"), Some(ok()));
 }
 
 /// Writes a script that prints the nodes' current addresses, and returns its `exec:` source.
-fn write_program(cluster: &Cluster, path: &Path) -> String {
-    let lines = cluster.peers(cluster.count()).replace(',', "\n");
+fn write_discovery_script(cluster: &Cluster, path: &Path) -> String {
+    let lines = cluster.peers(cluster.node_count()).replace(',', "\n");
     std::fs::write(path, format!("#!/bin/sh\ncat <<END\n{lines}\nEND\n")).unwrap();
     std::fs::set_permissions(path, Permissions::from_mode(0o755)).unwrap();
     format!("exec:{}", path.display())
@@ -75,11 +80,11 @@ fn write_program(cluster: &Cluster, path: &Path) -> String {
 fn concurrent_starts_bootstrap_exactly_one_cluster() {
     let mut cluster = Cluster::on_loopback(5, 1, &[]);
     let folder = tempfile::tempdir().unwrap();
-    let source = write_program(&cluster, &folder.path().join("nodes"));
-    start(&mut cluster, 0..5, &source, "3");
+    let source = write_discovery_script(&cluster, &folder.path().join("nodes"));
+    start_with_discovery(&mut cluster, 0..5, &source, "3");
     cluster.await_some("a node answers", |cluster| cluster.try_run(2, "PING"));
     cluster.kill(2);
-    start(&mut cluster, 2..3, &source, "3");
+    start_with_discovery(&mut cluster, 2..3, &source, "3");
     expect_one_cluster(&cluster, 5);
 }
 
@@ -89,14 +94,14 @@ fn a_cluster_survives_a_change_of_all_addresses() {
     let mut cluster = Cluster::on_loopback(3, 1, &[]);
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("nodes");
-    let source = write_program(&cluster, &path);
-    start(&mut cluster, 0..3, &source, "3");
+    let source = write_discovery_script(&cluster, &path);
+    start_with_discovery(&mut cluster, 0..3, &source, "3");
     expect_one_cluster(&cluster, 3);
     (0..3).for_each(|node| cluster.kill(node));
     cluster.swap_ports(0, 1);
-    cluster.move_port(2);
-    write_program(&cluster, &path);
-    start(&mut cluster, 0..3, &source, "3");
+    cluster.change_port(2);
+    write_discovery_script(&cluster, &path);
+    start_with_discovery(&mut cluster, 0..3, &source, "3");
     expect_one_cluster(&cluster, 3);
 }
 
@@ -131,11 +136,11 @@ fn nodes_find_each_other_by_dns() {
     let (one, all) = (names(1), names(3));
     let server = Sidecar::start(&cluster, "dnsmasq", &one);
     let source = format!("dns:_quorate._tcp.test@127.0.0.1:{port}");
-    start(&mut cluster, 0..3, &source, "3");
+    start_with_discovery(&mut cluster, 0..3, &source, "3");
     eventually("they have asked", || {
         cluster.output(2).contains(" found 127.0.0.1")
     });
-    assert_eq!(cluster.field(0, "raft_voters"), "");
+    assert_eq!(cluster.raft_field(0, "raft_voters"), "");
     // DNS records that are added later are picked up.
     drop(server);
     let _server = Sidecar::start(&cluster, "dnsmasq", &all);
@@ -148,7 +153,7 @@ fn nodes_find_each_other_by_nats() {
     let port = crate::kit::free_port();
     let args = ["-a", "127.0.0.1", "-p", &port.to_string()].map(String::from);
     // The nodes start before the NATS server.
-    start(
+    start_with_discovery(
         &mut cluster,
         0..3,
         &format!("nats://127.0.0.1:{port}/test.nodes"),

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::failure::{Mounted, is_root};
+use crate::failure::{MountedFs, is_root};
 use crate::kit::{Cluster, SMALL_LOG, Value, bulk, ok};
 
 /// Upper bound for a reply, on a busy machine.
@@ -71,13 +71,13 @@ fn a_member_with_a_full_disk_proxies_and_recovers() {
     if !is_root("a_member_with_a_full_disk_proxies_and_recovers") {
         return;
     }
-    let Some(disk) = Mounted::tmpfs(48 * 1024) else {
+    let Some(disk) = MountedFs::tmpfs(48 * 1024) else {
         return;
     };
     let mut cluster = Cluster::on_loopback(3, 1, &SMALL_LOG[2..]);
-    cluster.move_directory(0, &disk.data());
+    cluster.set_directory(0, &disk.data_dir());
     cluster.bootstrap(3);
-    let node_id = cluster.field(0, "raft_node_id");
+    let node_id = cluster.raft_field(0, "raft_node_id");
     let made_leader = || {
         let led = cluster.leader() == 0;
         if !led {
@@ -95,7 +95,7 @@ fn a_member_with_a_full_disk_proxies_and_recovers() {
     let started = Instant::now();
     let mut number = 0;
     while !cluster.output(0).contains("No space left") {
-        // Through another node: each write is acknowledged, whichever node leads.
+        // Writes go through another node, and must be acknowledged whichever node leads.
         let line = format!("SET load:{} {value}", number % 10);
         assert_eq!(
             cluster.try_run(1, &line),

@@ -23,9 +23,9 @@ fn move_log(cluster: &mut Cluster, node: usize, volume: &Volume) {
     cluster.start(node, &[]);
 }
 
-fn elect(cluster: &Cluster, node: usize) {
+fn make_leader(cluster: &Cluster, node: usize) {
     cluster.await_some("the transfer", |cluster| {
-        let (leader, id) = (cluster.leader(), cluster.field(node, "raft_node_id"));
+        let (leader, id) = (cluster.leader(), cluster.raft_field(node, "raft_node_id"));
         cluster.try_run(leader, &format!("RAFT TRANSFER {id}"));
         (leader == node).then_some(())
     });
@@ -35,14 +35,14 @@ fn elect(cluster: &Cluster, node: usize) {
 /// is in flight at a time, so a write would queue behind a digest that cannot commit.
 fn await_idle_log(cluster: &Cluster, leader: usize) {
     cluster.await_some("an idle log", |cluster| {
-        let last = cluster.number(leader, "raft_last_index");
+        let last = cluster.raft_number(leader, "raft_last_index");
         std::thread::sleep(Duration::from_millis(DIGEST_SWEEP_MS_MIN * 3 / 2));
-        (cluster.number(leader, "raft_last_index") == last).then_some(())
+        (cluster.raft_number(leader, "raft_last_index") == last).then_some(())
     });
 }
 
-/// Both followers hold an entry that their logs cannot write, and then hold an election. Their
-/// responses still reach the old leader.
+/// Both followers receive an entry that their logs cannot write, and then start an election. Their responses still
+/// reach the old leader, and must not acknowledge the entry.
 fn pending_appends_are_not_acknowledged(backend: &str, degrade: fn(&Volume)) {
     let args = [&SMALL_LOG[2..], &["--log-backend", backend]].concat();
     let mut cluster = Cluster::on_loopback(3, 1, &args);
@@ -52,7 +52,7 @@ fn pending_appends_are_not_acknowledged(backend: &str, degrade: fn(&Volume)) {
     cluster.bootstrap(3);
     (1..3).for_each(|node| move_log(&mut cluster, node, &volume));
     cluster.wait_for_all(3);
-    elect(&cluster, 0);
+    make_leader(&cluster, 0);
     // The shutdown marker is cleared seconds after this write, often on the degraded disk.
     cluster.await_some("a write at low", |cluster| {
         (cluster.try_run(0, "WITH DURABILITY low SET low 1")? == ok()).then_some(())
@@ -103,12 +103,12 @@ fn a_node_with_a_full_disk_votes_serves_and_stops() {
     let Some(volume) = Volume::mount(64) else {
         return;
     };
-    cluster.move_directory(2, &volume.path().join("data"));
+    cluster.set_directory(2, &volume.path().join("data"));
     cluster.bootstrap(3);
     volume.fill();
     // More votes than fit into the last block of the vote store.
     for round in 0..40 {
-        elect(&cluster, round % 2);
+        make_leader(&cluster, round % 2);
     }
     cluster.wait_for_all(3);
 
@@ -121,7 +121,7 @@ fn a_node_with_a_full_disk_votes_serves_and_stops() {
             .then_some(())
     });
     for leader in [0, 1] {
-        elect(&cluster, leader);
+        make_leader(&cluster, leader);
         cluster.await_some("a write through the full node", |cluster| {
             (cluster.try_run(2, &format!("SET key {leader}"))? == ok()).then_some(())
         });

@@ -59,7 +59,8 @@ fn the_secret_is_rotated_node_by_node() {
     let old = "of the test";
     for node in 0..3 {
         set_secrets(&cluster, node, "another", old);
-        // The restart reopens all its connections, to peers with one secret and with two.
+        // The restart reopens all of the node's connections, both to peers that have the new secret and to peers that
+        // do not.
         cluster.kill(node);
         cluster.start(
             node,
@@ -71,7 +72,7 @@ fn the_secret_is_rotated_node_by_node() {
     let join = ["--join", &cluster.address(0)];
     cluster.start(3, &join);
     cluster.wait_for_all(4);
-    let id = cluster.field(3, "raft_node_id");
+    let id = cluster.raft_field(3, "raft_node_id");
     let removed = cluster.connect(0).run(&format!("RAFT REMOVEPEER {id}"));
     assert_eq!(removed, ok());
     cluster.kill(3);
@@ -84,7 +85,7 @@ fn the_secret_is_rotated_node_by_node() {
         let output = cluster.output(3);
         output.contains("cluster-secret mismatch").then_some(())
     });
-    assert_eq!(cluster.field(3, "raft_voters"), "");
+    assert_eq!(cluster.raft_field(3, "raft_voters"), "");
     let reply = cluster.connect(0).run("CONFIG GET cluster-secret-old");
     assert!(!matches!(&reply, Value::Array(reply) if reply.contains(&bulk("another"))));
 }

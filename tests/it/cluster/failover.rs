@@ -6,11 +6,10 @@ use std::time::Duration;
 use super::heartbeats::StopOnDrop;
 use crate::kit::{Cluster, NodeEndpoint, eventually, ok};
 
-/// Writers per node.
-const WRITERS: usize = 4;
+const WRITERS_PER_NODE: usize = 4;
 
 /// Writes continuously until `stopping` is set.
-fn write(
+fn write_until_stopped(
     endpoint: NodeEndpoint,
     node: usize,
     number: usize,
@@ -51,7 +50,7 @@ pub(super) fn await_writes(acknowledged: &AtomicU64) {
 
 #[test]
 fn a_dead_leader_is_replaced() {
-    let mut cluster = Cluster::of_three(&[]);
+    let mut cluster = Cluster::start_three(&[]);
     for _ in 0..3 {
         let leader = cluster.leader();
         let acknowledged: [AtomicU64; 3] = Default::default();
@@ -59,9 +58,11 @@ fn a_dead_leader_is_replaced() {
         std::thread::scope(|scope| {
             let _stop = StopOnDrop(&stopping);
             for (node, count) in acknowledged.iter().enumerate() {
-                for number in 0..WRITERS {
+                for number in 0..WRITERS_PER_NODE {
                     let (endpoint, stopping) = (cluster.endpoint(node), &stopping);
-                    scope.spawn(move || write(endpoint, node, number, count, stopping));
+                    scope.spawn(move || {
+                        write_until_stopped(endpoint, node, number, count, stopping)
+                    });
                 }
             }
             acknowledged.iter().for_each(await_writes);

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 use adya::Workload;
 
 use super::appends::{self, AppendHistory};
-use super::client::Run;
+use super::client::WorkloadRun;
 use super::nemesis::{Fault, NETWORK_FAULTS, Nemesis, PROCESS_FAULTS};
 use super::queues::{self, QueueHistory};
 use super::{registers, transactions};
-use crate::failure::Mounted;
+use crate::failure::MountedFs;
 use crate::kit::{Cluster, SMALL_LOG, SeededRng, seed_from_env};
 use crate::node::order::key::KeyModel;
 use crate::node::order::transaction::{Recorder, expect_valid};
@@ -29,29 +29,31 @@ const DISK_KIB: usize = 64 * 1024;
 struct Histories {
     registers: Vec<porcupine_rs::Operation<KeyModel>>,
     appends: Recorder,
-    texts: Recorder,
+    strings: Recorder,
     append_histories: Vec<AppendHistory>,
     queues: Vec<QueueHistory>,
-    acknowledged_us: Vec<i64>,
+    ack_times_us: Vec<i64>,
 }
 
 /// Runs clients on every node while `plan` injects faults.
-fn record<'run>(
+fn record_histories<'run>(
     nemesis: &mut Nemesis<'run>,
-    run: &'run Run,
+    run: &'run WorkloadRun,
     seed: u64,
     plan: impl FnOnce(&mut Nemesis<'run>),
 ) -> Histories {
-    let count = nemesis.cluster.count();
+    let count = nemesis.cluster.node_count();
     let mut histories = Histories {
         registers: Vec::new(),
         appends: Recorder::default(),
-        texts: Recorder::default(),
+        strings: Recorder::default(),
         append_histories: Vec::new(),
         queues: Vec::new(),
-        acknowledged_us: Vec::new(),
+        ack_times_us: Vec::new(),
     };
-    let Histories { appends, texts, .. } = &histories;
+    let Histories {
+        appends, strings, ..
+    } = &histories;
     let (registers, append_histories, queues) = std::thread::scope(|scope| {
         let (mut keys, mut lists, mut workers) = (Vec::new(), Vec::new(), Vec::new());
         for node in 0..count {
@@ -74,15 +76,22 @@ fn record<'run>(
             });
             let (endpoint, number) = client(4);
             scope.spawn(move || {
-                transactions::run_client(endpoint, number, Workload::RwRegister, seed, texts, run);
+                transactions::run_client(
+                    endpoint,
+                    number,
+                    Workload::RwRegister,
+                    seed,
+                    strings,
+                    run,
+                );
             });
             let (endpoint, _) = client(5);
             let pause = Duration::from_millis(8);
             lists.push(scope.spawn(move || appends::run_client(endpoint, node, 3000, pause, run)));
             let (endpoint, number) = client(6);
-            workers.push(scope.spawn(move || queues::push(endpoint, number, pause, run)));
+            workers.push(scope.spawn(move || queues::run_producer(endpoint, number, pause, run)));
             let (endpoint, number) = client(7);
-            workers.push(scope.spawn(move || queues::pop(endpoint, number, run)));
+            workers.push(scope.spawn(move || queues::run_consumer(endpoint, number, run)));
         }
         // Stop the clients even if the plan panics.
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| plan(nemesis)));
@@ -106,10 +115,10 @@ fn record<'run>(
     });
     for (operations, acknowledged_us) in registers {
         histories.registers.extend(operations);
-        histories.acknowledged_us.extend(acknowledged_us);
+        histories.ack_times_us.extend(acknowledged_us);
     }
     for history in append_histories {
-        histories.acknowledged_us.extend(&history.acknowledged_us);
+        histories.ack_times_us.extend(&history.ack_times_us);
         histories.append_histories.push(history);
     }
     histories.queues = queues;
@@ -139,15 +148,15 @@ fn check_histories(name: &str, nemesis: &Nemesis<'_>, mut histories: Histories) 
     let (run, cluster) = (nemesis.run, &nemesis.cluster);
     cluster.expect_equal_digests();
     let mut lost = 0;
-    for node in 0..cluster.count() {
+    for node in 0..cluster.node_count() {
         lost += histories
             .append_histories
             .iter()
-            .map(|one| one.missing(cluster, node))
+            .map(|one| one.missing_count(cluster, node))
             .sum::<usize>();
     }
     let (leaderless_ms, concurrent_faults) =
-        leaderless_ms_max(&mut histories.acknowledged_us, &nemesis.injected);
+        leaderless_ms_max(&mut histories.ack_times_us, &nemesis.injected);
     let count = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed);
     eprintln!(
         "{name}: {} operations ({} refused, {} uncertain), {} faults in {} s, {} lost acknowledged \
@@ -162,7 +171,7 @@ fn check_histories(name: &str, nemesis: &Nemesis<'_>, mut histories: Histories) 
         histories
             .append_histories
             .iter()
-            .map(AppendHistory::count)
+            .map(AppendHistory::acknowledged_count)
             .sum::<usize>(),
         nemesis.checkpoints_installed,
     );
@@ -181,7 +190,7 @@ fn check_histories(name: &str, nemesis: &Nemesis<'_>, mut histories: Histories) 
     let keys = started.elapsed();
     expect_valid(&histories.appends.into_events(), Workload::ListAppend);
     let lists = started.elapsed() - keys;
-    expect_valid(&histories.texts.into_events(), Workload::RwRegister);
+    expect_valid(&histories.strings.into_events(), Workload::RwRegister);
     let texts = started.elapsed() - keys - lists;
     eprintln!("{name}: 0 stale reads; checked in {keys:.1?}, {lists:.1?}, {texts:.1?}");
 }
@@ -190,34 +199,34 @@ fn check_histories(name: &str, nemesis: &Nemesis<'_>, mut histories: Histories) 
 fn run_with_faults(
     name: &str,
     cluster: Cluster,
-    disk: Option<&Mounted>,
+    disk: Option<&MountedFs>,
     plan: impl FnOnce(&mut Nemesis<'_>),
 ) {
     let seed = seed_from_env(SEED_VARIABLE);
     eprintln!("{name}: {SEED_VARIABLE}={seed}");
     let mut cluster = cluster;
     if let Some(disk) = disk {
-        cluster.move_directory(2, &disk.data());
+        cluster.set_directory(2, &disk.data_dir());
     }
     cluster.bootstrap(3);
-    let run = Run::start();
+    let run = WorkloadRun::start();
     let mut nemesis = Nemesis {
         cluster,
         run: &run,
         rng: SeededRng::new(seed),
-        disk: disk.map(Mounted::mount_point),
+        disk: disk.map(MountedFs::mount_point),
         injected: Vec::new(),
         checkpoints_installed: 0,
-        installed_before: [0; 3],
+        last_install_counts: [0; 3],
     };
-    let histories = record(&mut nemesis, &run, seed, plan);
+    let histories = record_histories(&mut nemesis, &run, seed, plan);
     check_histories(name, &nemesis, histories);
 }
 
 /// Repeats the `Fault` that `QUORATE_FAULT` names (default `MuteLeader`), each time for `QUORATE_FAULT_MS`.
 #[test]
 #[ignore = "for debugging one kind of fault"]
-fn one_kind() {
+fn histories_are_valid_under_one_chosen_fault() {
     let wanted = std::env::var("QUORATE_FAULT").unwrap_or("MuteLeader".into());
     let mut all = [&PROCESS_FAULTS[..], &NETWORK_FAULTS].concat().into_iter();
     let fault = all.find(|fault| format!("{fault:?}") == wanted);
@@ -271,7 +280,7 @@ fn histories_are_valid_with_eight_shards() {
         None,
         |nemesis| {
             for node in 0..3 {
-                assert_eq!(nemesis.cluster.shards(node), 8, "node {node}");
+                assert_eq!(nemesis.cluster.shard_count(node), 8, "node {node}");
             }
             for fault in [
                 Fault::KillLeader,
@@ -290,7 +299,7 @@ fn histories_are_valid_when_a_disk_fills() {
     if !crate::failure::is_root("histories_are_valid_when_a_disk_fills") {
         return;
     }
-    let Some(disk) = Mounted::tmpfs(DISK_KIB) else {
+    let Some(disk) = MountedFs::tmpfs(DISK_KIB) else {
         return;
     };
     run_with_faults(
@@ -300,7 +309,7 @@ fn histories_are_valid_when_a_disk_fills() {
         |nemesis| {
             nemesis.run_fault(Fault::FullDisk, Duration::from_secs(5));
             // Repeat with that node as the leader.
-            let id = nemesis.cluster.field(2, "raft_node_id");
+            let id = nemesis.cluster.raft_field(2, "raft_node_id");
             let reply = nemesis
                 .cluster
                 .connect(0)
@@ -314,7 +323,7 @@ fn histories_are_valid_when_a_disk_fills() {
 /// Random faults for ten minutes; `scripts/test --long`.
 #[test]
 #[ignore = "takes ten minutes"]
-fn long() {
+fn histories_are_valid_under_random_faults() {
     let length = Duration::from_secs(150);
     for (has_network, cores) in [(true, 1), (false, 1), (true, 9), (false, 9)] {
         let cluster = match has_network {
@@ -322,7 +331,7 @@ fn long() {
             false => Some(Cluster::on_loopback(3, cores, &SMALL_LOG)),
         };
         let Some(cluster) = cluster else { continue };
-        let disk = Mounted::tmpfs(4 * DISK_KIB);
+        let disk = MountedFs::tmpfs(4 * DISK_KIB);
         run_with_faults(
             &format!("long, {cores} cores"),
             cluster,

@@ -11,7 +11,7 @@ use crate::kit::{Cluster, NodeEndpoint, PEER_OFFSET, ok};
 const CONNECTIONS: usize = 250;
 
 /// Far above a normal failover, and far below one that the flood delays.
-const FAILOVER_MAX: Duration = Duration::from_secs(8);
+const FAILOVER_TIME_MAX: Duration = Duration::from_secs(8);
 
 /// Keeps `CONNECTIONS` silent connections open, and reopens those that the node drops.
 fn flood(port: &NodeEndpoint, attempts: &AtomicU64, stopping: &AtomicBool) {
@@ -50,7 +50,7 @@ fn a_connection_flood_does_not_delay_failover() {
             let (host, client_port) = host.rsplit_once(':').expect("an address");
             let peer_port = client_port.parse::<u16>().expect("a port") + PEER_OFFSET;
             let address = format!("{host}:{peer_port}").parse().expect("an address");
-            let (port, attempts, stopping) = (port.at(address), &attempts, &stopping);
+            let (port, attempts, stopping) = (port.with_address(address), &attempts, &stopping);
             scope.spawn(move || flood(&port, attempts, stopping));
         }
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
@@ -61,7 +61,7 @@ fn a_connection_flood_does_not_delay_failover() {
             let started = Instant::now();
             cluster.kill(leader);
             while connection.run("SET a 1") != ok() {
-                assert!(started.elapsed() < FAILOVER_MAX, "nobody leads");
+                assert!(started.elapsed() < FAILOVER_TIME_MAX, "nobody leads");
             }
             let elapsed = started.elapsed();
             cluster.start(leader, &[]);
@@ -74,7 +74,7 @@ fn a_connection_flood_does_not_delay_failover() {
     let attempts = attempts.into_inner();
     eprintln!("replaced after {elapsed:?}, while strangers knocked {attempts} times");
     assert!(attempts > 3 * CONNECTIONS as u64);
-    assert!(elapsed < FAILOVER_MAX, "{elapsed:?}");
-    let dropped = (0..3).map(|node| cluster.number(node, "raft_strangers_dropped"));
+    assert!(elapsed < FAILOVER_TIME_MAX, "{elapsed:?}");
+    let dropped = (0..3).map(|node| cluster.raft_number(node, "raft_strangers_dropped"));
     assert!(dropped.sum::<u64>() > 0);
 }

@@ -14,18 +14,18 @@ fn start_cluster() -> Cluster {
     cluster
 }
 
-fn connections(cluster: &Cluster) -> Vec<Connection> {
+fn connect_all(cluster: &Cluster) -> Vec<Connection> {
     (0..3).map(|node| cluster.connect(node)).collect()
 }
 
 /// The leader and the two followers.
-fn roles(cluster: &Cluster) -> (usize, [usize; 2]) {
+fn leader_and_followers(cluster: &Cluster) -> (usize, [usize; 2]) {
     let leader = cluster.leader();
     (leader, [(leader + 1) % 3, (leader + 2) % 3])
 }
 
 /// The fields of `RAFT DIGEST`: state, agreed index, mismatch.
-fn digest(connection: &mut Connection) -> (String, i64, String) {
+fn digest_report(connection: &mut Connection) -> (String, i64, String) {
     let report = connection.run("RAFT DIGEST");
     let report = report.elements();
     let agreed = match &report[3] {
@@ -40,7 +40,7 @@ fn digest(connection: &mut Connection) -> (String, i64, String) {
 }
 
 /// Sends writes of many kinds, some across shards, through each node.
-fn load(cluster: &Cluster, round: usize) {
+fn send_mixed_writes(cluster: &Cluster, round: usize) {
     for node in 0..3 {
         let mut connection = cluster.connect(node);
         let lines = (0..100).flat_map(|n| {
@@ -67,12 +67,12 @@ fn load(cluster: &Cluster, round: usize) {
 #[test]
 fn digests_agree_under_load_and_detect_a_corrupted_replica() {
     let cluster = start_cluster();
-    let mut connections = connections(&cluster);
+    let mut connections = connect_all(&cluster);
     let mut seen = 0;
     for round in 0..4 {
-        load(&cluster, round);
+        send_mixed_writes(&cluster, round);
         eventually("a later index at which all agree, known to all", || {
-            let report: Vec<_> = connections.iter_mut().map(digest).collect();
+            let report: Vec<_> = connections.iter_mut().map(digest_report).collect();
             for (_, _, mismatch) in &report {
                 assert_eq!(mismatch, "", "in round {round}");
             }
@@ -85,16 +85,18 @@ fn digests_agree_under_load_and_detect_a_corrupted_replica() {
             all
         });
     }
-    // The node with one shard, whichever role it has.
+    // Corrupts a key on the single-shard node, whichever role it has.
     assert_eq!(connections[0].run("DEBUG SPOIL key:1:5"), ok());
     let mut round = 4;
     eventually("an alarm on every node", || {
-        load(&cluster, round);
+        send_mixed_writes(&cluster, round);
         round += 1;
-        connections.iter_mut().all(|one| digest(one).0 == "alarm")
+        connections
+            .iter_mut()
+            .all(|one| digest_report(one).0 == "alarm")
     });
     for connection in &mut connections {
-        let (_, _, mismatch) = digest(connection);
+        let (_, _, mismatch) = digest_report(connection);
         assert!(mismatch.starts_with("at index "), "{mismatch}");
         // A node whose digest had not arrived yet is not listed.
         let is_named = |node: &usize| mismatch.contains(&cluster.address(*node));
@@ -102,17 +104,17 @@ fn digests_agree_under_load_and_detect_a_corrupted_replica() {
         assert!(is_named(&0) && named >= 2, "{mismatch}");
     }
     for node in 0..3 {
-        assert_eq!(cluster.field(node, "raft_digest_alarm"), "1");
+        assert_eq!(cluster.raft_field(node, "raft_digest_alarm"), "1");
     }
 }
 
 #[test]
 fn only_the_leader_proposes_expiry() {
     let cluster = start_cluster();
-    let (leader, followers) = roles(&cluster);
-    let mut connections = connections(&cluster);
+    let (leader, followers) = leader_and_followers(&cluster);
+    let mut connections = connect_all(&cluster);
     let size = connections[leader].run("DBSIZE");
-    let forwarded = |node| cluster.number(node, "raft_batches_forwarded");
+    let forwarded = |node| cluster.raft_number(node, "raft_batches_forwarded");
     let is_clean = |_| {
         let before = followers.map(forwarded);
         for n in 0..50 {
@@ -141,8 +143,8 @@ fn lease_reads_need_no_quorum_round_until_the_lease_expires() {
         "2000",
     ];
     let args = [&times[..], &["--read-lease", "yes"]].concat();
-    let mut cluster = Cluster::of_three(&args);
-    let (leader, mut followers) = roles(&cluster);
+    let mut cluster = Cluster::start_three(&args);
+    let (leader, mut followers) = leader_and_followers(&cluster);
     let (heartbeat, lease) = (Duration::from_millis(100), Duration::from_secs(3));
     let mut connection = cluster.connect(leader);
     assert_eq!(connection.run("SET key 1"), ok());
@@ -157,7 +159,7 @@ fn lease_reads_need_no_quorum_round_until_the_lease_expires() {
         if !in_time {
             // The machine stalled: another node may be elected now.
             followers.iter().for_each(|node| cluster.resume(*node));
-            let (leader, others) = roles(&cluster);
+            let (leader, others) = leader_and_followers(&cluster);
             (connection, followers) = (cluster.connect(leader), others);
             eventually("reads again", || connection.run("GET key") == value);
         }
@@ -174,7 +176,7 @@ fn lease_reads_need_no_quorum_round_until_the_lease_expires() {
     assert_eq!(connection.run("GET key"), value);
 }
 
-fn expect_all_voters(connections: &mut [Connection]) {
+fn await_writes_succeed(connections: &mut [Connection]) {
     for connection in connections {
         eventually("all voters again", || {
             connection.run("SET key again") == ok()
@@ -182,10 +184,14 @@ fn expect_all_voters(connections: &mut [Connection]) {
     }
 }
 
-/// With a voter paused: whether writes at durability `all` through each of `nodes` wait for it, while other writes
-/// complete first. False if the machine stalled so long that the voter was already known to be down, or the writes had
-/// timed out.
-fn are_overtaken(cluster: &Cluster, connections: &mut [Connection], nodes: [usize; 2]) -> bool {
+/// With a voter paused, sends a write at durability `all` through each of `nodes`. Returns whether these writes waited
+/// while later ones completed. False if the machine stalled so long that the voter was already known to be down, or the
+/// writes had timed out.
+fn later_writes_overtake(
+    cluster: &Cluster,
+    connections: &mut [Connection],
+    nodes: [usize; 2],
+) -> bool {
     let started = Instant::now();
     for node in nodes {
         let increment = command(&["INCR", "key"]);
@@ -193,7 +199,7 @@ fn are_overtaken(cluster: &Cluster, connections: &mut [Connection], nodes: [usiz
     }
     let mut overtaken = true;
     for node in nodes {
-        // On the same core.
+        // A write at the default durability, through the same node.
         assert_eq!(cluster.connect(node).run("SET besides 1"), ok());
         overtaken &= connections[node].is_quiet();
     }
@@ -210,9 +216,9 @@ fn are_overtaken(cluster: &Cluster, connections: &mut [Connection], nodes: [usiz
 #[test]
 fn durability_all_waits_for_every_voter_without_delaying_other_writes() {
     let mut cluster = start_cluster();
-    let (leader, followers) = roles(&cluster);
+    let (leader, followers) = leader_and_followers(&cluster);
     let [paused, other] = followers;
-    let mut connections = connections(&cluster);
+    let mut connections = connect_all(&cluster);
     for (node, connection) in connections.iter_mut().enumerate() {
         assert_eq!(connection.run("CLIENT DURABILITY all"), ok());
         assert_eq!(connection.run("SET key all"), ok(), "through node {node}");
@@ -235,10 +241,10 @@ fn durability_all_waits_for_every_voter_without_delaying_other_writes() {
         "writes at all are in flight while the voter is paused",
         || {
             cluster.pause(paused);
-            let overtaken = are_overtaken(&cluster, &mut connections, [leader, other]);
+            let overtaken = later_writes_overtake(&cluster, &mut connections, [leader, other]);
             if !overtaken {
                 cluster.resume(paused);
-                expect_all_voters(&mut connections);
+                await_writes_succeed(&mut connections);
             }
             overtaken
         },
@@ -268,14 +274,14 @@ fn durability_all_waits_for_every_voter_without_delaying_other_writes() {
         assert_eq!(replies[1], before);
     }
     cluster.resume(paused);
-    expect_all_voters(&mut connections);
+    await_writes_succeed(&mut connections);
 }
 
 #[test]
 fn wait_counts_the_other_nodes_that_have_a_write() {
     let mut cluster = start_cluster();
-    let (leader, [paused, other]) = roles(&cluster);
-    let mut connections = connections(&cluster);
+    let (leader, [paused, other]) = leader_and_followers(&cluster);
+    let mut connections = connect_all(&cluster);
     let acks = |local, others| Value::Array(vec![Value::Int(local), Value::Int(others)]);
     for connection in &mut connections {
         // WAIT returns at once if nothing was written, or all nodes have the write.
@@ -327,7 +333,7 @@ fn wait_counts_the_other_nodes_that_have_a_write() {
     }
     connections[other].send(&requests).expect("sent");
     assert_eq!(connections[other].reply().expect("a reply"), ok());
-    // A client that disconnects meanwhile does not disturb it.
+    // Another client that disconnects meanwhile does not disturb the pending WAIT.
     let mut disconnected = cluster.connect(leader);
     assert_eq!(disconnected.run("SET key 3"), ok());
     disconnected

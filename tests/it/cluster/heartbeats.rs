@@ -7,14 +7,14 @@ use crate::kit::{Cluster, NodeEndpoint, encode, ok};
 
 /// Connections per node, and requests in flight on each.
 const CONNECTIONS: usize = 8;
-const PIPELINE: usize = 16;
+const PIPELINE_DEPTH: usize = 16;
 
 /// Minimum size of a checkpoint.
 const DATA_BYTES: usize = 32 << 20;
 const VALUE_BYTES: usize = 16 * 1024;
 
 /// Sends pipelines as fast as the node replies, until `stopping` is set.
-fn load(endpoint: NodeEndpoint, number: usize, done: &AtomicU64, stopping: &AtomicBool) {
+fn generate_load(endpoint: NodeEndpoint, number: usize, done: &AtomicU64, stopping: &AtomicBool) {
     let Ok(mut connection) = endpoint.open(Duration::from_secs(30)) else {
         return;
     };
@@ -22,7 +22,7 @@ fn load(endpoint: NodeEndpoint, number: usize, done: &AtomicU64, stopping: &Atom
     let mut step = 0;
     while !stopping.load(Ordering::SeqCst) {
         let mut bytes = Vec::new();
-        for _ in 0..PIPELINE {
+        for _ in 0..PIPELINE_DEPTH {
             step += 1;
             let key = format!("load:{}", (step * 7919 + number * 31) % 20_000);
             match step % 2 {
@@ -33,7 +33,7 @@ fn load(endpoint: NodeEndpoint, number: usize, done: &AtomicU64, stopping: &Atom
         if connection.send(&bytes).is_err() {
             return;
         }
-        for _ in 0..PIPELINE {
+        for _ in 0..PIPELINE_DEPTH {
             if connection.reply().is_err() {
                 return;
             }
@@ -51,19 +51,19 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-fn fill(cluster: &Cluster, node: usize) {
+fn populate(cluster: &Cluster, node: usize) {
     let value = "y".repeat(VALUE_BYTES);
     let mut connection = cluster.connect(node);
-    for round in 0..DATA_BYTES / VALUE_BYTES / PIPELINE {
+    for round in 0..DATA_BYTES / VALUE_BYTES / PIPELINE_DEPTH {
         let mut bytes = Vec::new();
-        for step in 0..PIPELINE {
+        for step in 0..PIPELINE_DEPTH {
             encode(
                 &["SET", &format!("data:{round}:{step}"), &value],
                 &mut bytes,
             );
         }
         connection.send(&bytes).expect("a request");
-        for _ in 0..PIPELINE {
+        for _ in 0..PIPELINE_DEPTH {
             assert_eq!(connection.reply().expect("a reply"), ok());
         }
     }
@@ -72,12 +72,12 @@ fn fill(cluster: &Cluster, node: usize) {
 /// Asserts that the term is unchanged after `duration` of full load, back-to-back checkpoints, and a follower that is
 /// repeatedly wiped and sent a checkpoint.
 fn expect_stable_term(duration: Duration) {
-    let mut cluster = Cluster::of_three(&["--checkpoint-log-size", "16mb"]);
+    let mut cluster = Cluster::start_three(&["--checkpoint-log-size", "16mb"]);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let started = Instant::now();
-    fill(&cluster, leader);
+    populate(&cluster, leader);
     eprintln!("filled after {:?}", started.elapsed());
-    let term = cluster.number(leader, "raft_term");
+    let term = cluster.raft_number(leader, "raft_term");
     let (done, stopping) = (AtomicU64::new(0), AtomicBool::new(false));
     let started = Instant::now();
     let (mut rejoined, mut checkpoints) = (0, 0);
@@ -86,7 +86,7 @@ fn expect_stable_term(duration: Duration) {
             for number in 0..CONNECTIONS {
                 let endpoint = cluster.endpoint(node);
                 let (done, stopping) = (&done, &stopping);
-                scope.spawn(move || load(endpoint, node * 100 + number, done, stopping));
+                scope.spawn(move || generate_load(endpoint, node * 100 + number, done, stopping));
             }
         }
         let _stop = StopOnDrop(&stopping);
@@ -109,12 +109,12 @@ fn expect_stable_term(duration: Duration) {
          checkpoints asked for; term {term} became {}",
         done.load(Ordering::Relaxed),
         started.elapsed(),
-        cluster.number(leader, "raft_term"),
+        cluster.raft_number(leader, "raft_term"),
     );
     assert!(installed > 0, "no checkpoint was sent");
     assert_eq!(cluster.leader(), leader, "another leads");
     for node in 0..3 {
-        assert_eq!(cluster.number(node, "raft_term"), term, "node {node}");
+        assert_eq!(cluster.raft_number(node, "raft_term"), term, "node {node}");
     }
     let ended = started.elapsed();
     cluster.expect_equal_digests();

@@ -19,7 +19,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a node may catch up before it reports that it is loading.
 const LOADING_AFTER: Duration = Duration::from_millis(500);
 
-const READY: &str = "ready to accept connections";
+const READY_LOG_LINE: &str = "ready to accept connections";
 
 fn write_backlog(cluster: &Cluster, node: usize) {
     let mut connection = cluster.connect(node);
@@ -34,9 +34,9 @@ fn write_backlog(cluster: &Cluster, node: usize) {
 
 #[test]
 fn a_lagging_node_reports_loading_until_it_is_ready() {
-    let mut cluster = Cluster::of_three(&[]);
+    let mut cluster = Cluster::start_three(&[]);
     let lagging = cluster.follower();
-    assert!(cluster.output(lagging).contains(READY));
+    assert!(cluster.output(lagging).contains(READY_LOG_LINE));
     cluster.stop(lagging);
     write_backlog(&cluster, cluster.leader());
     cluster.start(lagging, &[]);
@@ -59,11 +59,11 @@ fn a_lagging_node_reports_loading_until_it_is_ready() {
     let begun = Instant::now();
     loop {
         // If the node logged that it is ready before the request, it must serve it.
-        let ready = cluster.output(lagging).contains(READY);
+        let ready = cluster.output(lagging).contains(READY_LOG_LINE);
         let started = Instant::now();
         let reply = cluster.try_run(lagging, "GET key");
         assert!(started.elapsed() < REPLY_TIMEOUT, "{reply:?}");
-        let flag = cluster.info(lagging, "persistence", "loading");
+        let flag = cluster.info_field(lagging, "persistence", "loading");
         match reply {
             Some(Value::Error(text)) => {
                 assert!(text.starts_with("LOADING "), "{text}");
@@ -77,7 +77,7 @@ fn a_lagging_node_reports_loading_until_it_is_ready() {
                     break;
                 }
             }
-            // Its port is not open yet.
+            // The node's port is not open yet.
             None => {}
         }
         assert!(begun.elapsed() < Duration::from_secs(120), "never ready");

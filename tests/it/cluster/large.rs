@@ -9,7 +9,11 @@ use crate::kit::{Cluster, NodeEndpoint, TEST_TIMEOUT, Value, bulk, encode, ok};
 const LARGE_VALUE_TIMEOUT: Duration = Duration::from_secs(400);
 
 /// Writes and reads a small value until `stopping` is set. Returns the number of rounds and the longest latency.
-fn small_traffic(endpoint: &NodeEndpoint, name: &str, stopping: &AtomicBool) -> (u64, Duration) {
+fn run_small_traffic(
+    endpoint: &NodeEndpoint,
+    name: &str,
+    stopping: &AtomicBool,
+) -> (u64, Duration) {
     let mut connection = endpoint
         .open(LARGE_VALUE_TIMEOUT)
         .expect("a node that serves");
@@ -30,15 +34,16 @@ fn small_traffic(endpoint: &NodeEndpoint, name: &str, stopping: &AtomicBool) -> 
 /// Sets a value of `bytes` through the leader and then through a follower, with small traffic on all nodes. Asserts
 /// that no election happens and every node has the value. `election_ms` is shorter than the whole transfer.
 fn replicate_large_value(bytes: usize, election_ms: &str) {
-    let cluster = Cluster::of_three(&["--cluster-election-ms", election_ms]);
+    let cluster = Cluster::start_three(&["--cluster-election-ms", election_ms]);
     let (leader, follower) = (cluster.leader(), cluster.follower());
-    let term = cluster.field(leader, "raft_term");
+    let term = cluster.raft_field(leader, "raft_term");
     let stopping = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let others: Vec<_> = (0..3)
             .map(|node| {
                 let (endpoint, stopping) = (cluster.endpoint(node), &stopping);
-                scope.spawn(move || small_traffic(&endpoint, &format!("small:{node}"), stopping))
+                scope
+                    .spawn(move || run_small_traffic(&endpoint, &format!("small:{node}"), stopping))
             })
             .collect();
         let set = || {
@@ -77,7 +82,11 @@ fn replicate_large_value(bytes: usize, election_ms: &str) {
             let end = connection.call(&["GETRANGE", key, "-5", "-1"]);
             assert_eq!(end.expect("a reply"), bulk("xxend"), "node {node}");
         }
-        assert_eq!(cluster.field(node, "raft_term"), term, "a leader was lost");
+        assert_eq!(
+            cluster.raft_field(node, "raft_term"),
+            term,
+            "a leader was lost"
+        );
     }
 }
 

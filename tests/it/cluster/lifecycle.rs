@@ -5,12 +5,12 @@ use std::time::Duration;
 use crate::kit::{Cluster, Value, bulk, eventually, ok};
 
 fn node_id(cluster: &Cluster, node: usize) -> String {
-    cluster.field(node, "raft_node_id")
+    cluster.raft_field(node, "raft_node_id")
 }
 
-/// The ids of a list, as in `raft_voters`.
-fn ids(cluster: &Cluster, node: usize, list: &str) -> Vec<String> {
-    let text = cluster.field(node, list);
+/// The node ids in a comma-separated field of `INFO raft`, such as `raft_voters`.
+fn listed_ids(cluster: &Cluster, node: usize, list: &str) -> Vec<String> {
+    let text = cluster.raft_field(node, list);
     let ids = text.split(',').filter(|id| !id.is_empty());
     ids.map(String::from).collect()
 }
@@ -20,7 +20,7 @@ fn expect_voters(cluster: &Cluster, nodes: &[usize]) {
     expected.sort();
     for node in nodes {
         cluster.await_some(&format!("{nodes:?} are the voters on {node}"), |cluster| {
-            let mut found = ids(cluster, *node, "raft_voters");
+            let mut found = listed_ids(cluster, *node, "raft_voters");
             found.sort();
             (found == expected).then_some(())
         });
@@ -59,7 +59,7 @@ fn bootstrap_waits_for_all_expected_nodes() {
     cluster.start(1, &args);
     cluster.connect(1);
     std::thread::sleep(Duration::from_millis(500));
-    assert_eq!(cluster.field(1, "raft_voters"), "");
+    assert_eq!(cluster.raft_field(1, "raft_voters"), "");
     let refused = cluster.connect(1).run("SET a 1");
     assert!(
         matches!(&refused, Value::Error(text) if text.starts_with("LOADING")),
@@ -92,7 +92,7 @@ fn a_node_joins_and_becomes_a_voter() {
     cluster.start(0, &[]);
     assert_eq!(cluster.connect(0).run("SET a 1"), ok());
     for node in 1..4 {
-        // Any member will do.
+        // A node can join through any member.
         let member = cluster.address(node - 1);
         cluster.start(node, &["--join", &member]);
         cluster.wait_for_all(node + 1);
@@ -108,7 +108,7 @@ fn a_node_joins_and_becomes_a_voter() {
 
 #[test]
 fn restarts_need_no_flags() {
-    let mut cluster = Cluster::of_three(&[]);
+    let mut cluster = Cluster::start_three(&[]);
     assert_eq!(cluster.connect(1).run("SET a 1"), ok());
     let before: Vec<String> = (0..3).map(|node| node_id(&cluster, node)).collect();
     for node in 0..3 {
@@ -129,11 +129,11 @@ fn restarts_need_no_flags() {
 
 #[test]
 fn a_node_rejoins_at_another_port() {
-    let mut cluster = Cluster::of_three(&[]);
+    let mut cluster = Cluster::start_three(&[]);
     let node = cluster.follower();
     let (id, before) = (node_id(&cluster, node), cluster.address(node));
     cluster.stop(node);
-    cluster.move_port(node);
+    cluster.change_port(node);
     cluster.start(node, &[]);
     cluster.wait_for_all(3);
     assert_eq!(node_id(&cluster, node), id);
@@ -159,7 +159,7 @@ fn debug_bytes(address: &str) -> String {
 
 #[test]
 fn a_wiped_node_joins_as_a_new_one() {
-    let mut cluster = Cluster::of_three(&[]);
+    let mut cluster = Cluster::start_three(&[]);
     let node = cluster.follower();
     let before = node_id(&cluster, node);
     cluster.kill(node);
@@ -169,7 +169,7 @@ fn a_wiped_node_joins_as_a_new_one() {
     cluster.await_some("the log to be purged", |cluster| {
         cluster.try_run(leader, "SET b 1")?;
         cluster.try_run(leader, "RAFT SNAPSHOT")?;
-        (cluster.field(leader, "raft_purged_index") != "0").then_some(())
+        (cluster.raft_field(leader, "raft_purged_index") != "0").then_some(())
     });
     let member = cluster.address(leader);
     cluster.start(node, &["--join", &member]);
@@ -179,18 +179,18 @@ fn a_wiped_node_joins_as_a_new_one() {
     expect_voters(&cluster, &[0, 1, 2]);
     assert_eq!(cluster.connect(node).run("GET a"), bulk("1"));
     for other in 0..3 {
-        assert!(!ids(&cluster, other, "raft_voters").contains(&before));
+        assert!(!listed_ids(&cluster, other, "raft_voters").contains(&before));
     }
     // Sender and receiver both count the checkpoint transfer.
-    assert_ne!(cluster.field(leader, "raft_snapshots_sent"), "0");
-    assert_eq!(cluster.field(leader, "raft_snapshots_taken"), "0");
-    assert_ne!(cluster.field(node, "raft_snapshots_taken"), "0");
+    assert_ne!(cluster.raft_field(leader, "raft_snapshots_sent"), "0");
+    assert_eq!(cluster.raft_field(leader, "raft_snapshots_taken"), "0");
+    assert_ne!(cluster.raft_field(node, "raft_snapshots_taken"), "0");
     // The cluster id is the same on all nodes.
-    let id = cluster.field(leader, "raft_cluster_id");
+    let id = cluster.raft_field(leader, "raft_cluster_id");
     assert!(id.len() == 40 && id != "0".repeat(40), "{id}");
     for other in 0..3 {
         cluster.await_some("the cluster's id is known", |cluster| {
-            (cluster.field(other, "raft_cluster_id") == id).then_some(())
+            (cluster.raft_field(other, "raft_cluster_id") == id).then_some(())
         });
         let shard = cluster.connect(other).run("CLUSTER MYSHARDID");
         assert_eq!(shard, bulk(&id));
@@ -217,18 +217,18 @@ fn checkpoint_send_rate_limits_the_transfer() {
     cluster.await_some("the log to be purged", |cluster| {
         cluster.try_run(leader, "SET b 1")?;
         cluster.try_run(leader, "RAFT SNAPSHOT")?;
-        (cluster.field(leader, "raft_purged_index") != "0").then_some(())
+        (cluster.raft_field(leader, "raft_purged_index") != "0").then_some(())
     });
     cluster.start(node, &["--join", &cluster.address(leader)]);
     cluster.await_some("it is a learner", |cluster| {
-        (!cluster.field(leader, "raft_learners").is_empty()).then_some(())
+        (!cluster.raft_field(leader, "raft_learners").is_empty()).then_some(())
     });
     std::thread::sleep(Duration::from_secs(3));
-    assert_eq!(cluster.field(leader, "raft_snapshots_sent"), "0");
+    assert_eq!(cluster.raft_field(leader, "raft_snapshots_sent"), "0");
     let faster = "CONFIG SET checkpoint-send-rate 0";
     assert_eq!(connection.run(faster), ok());
     cluster.await_some("it is sent", |cluster| {
-        (cluster.field(leader, "raft_snapshots_sent") != "0").then_some(())
+        (cluster.raft_field(leader, "raft_snapshots_sent") != "0").then_some(())
     });
     cluster.wait_for_all(3);
     let size = connection.run("DBSIZE");
@@ -238,7 +238,7 @@ fn checkpoint_send_rate_limits_the_transfer() {
 /// A lost disk, in a deployment that gives all nodes the same flags at every start.
 #[test]
 fn a_wiped_node_with_bootstrap_flags_joins_the_existing_cluster() {
-    let mut cluster = Cluster::of_three(&[]);
+    let mut cluster = Cluster::start_three(&[]);
     // Node 0 would bootstrap a new cluster if it did not ask its peers first.
     let peers = cluster.peers(3);
     assert_eq!(cluster.connect(1).run("SET a 1"), ok());
@@ -254,7 +254,7 @@ fn a_wiped_node_with_bootstrap_flags_joins_the_existing_cluster() {
 
 #[test]
 fn a_membership_change_waits_for_a_leader() {
-    let mut cluster = Cluster::of_three(&[]);
+    let mut cluster = Cluster::start_three(&[]);
     let leader = cluster.leader();
     (0..3).for_each(|node| cluster.kill(node));
     cluster.start(leader, &[]);
@@ -278,7 +278,7 @@ fn membership_commands_work_through_any_node() {
     let id = node_id(&cluster, 3);
     assert_eq!(connection.run(&format!("RAFT DEMOTE {id}")), ok());
     cluster.await_some("a learner", |cluster| {
-        (ids(cluster, follower, "raft_learners") == [id.clone()]).then_some(())
+        (listed_ids(cluster, follower, "raft_learners") == [id.clone()]).then_some(())
     });
     // A learner has all data too.
     assert_eq!(connection.run("SET a 1"), ok());
@@ -325,14 +325,14 @@ fn the_leader_can_be_removed() {
     assert_eq!(connection.run(&format!("RAFT REMOVEPEER {id}")), ok());
     cluster.await_some("another leads", |cluster| {
         let others = (0..4).filter(|node| *node != leader);
-        let leads = |node: &usize| cluster.field(*node, "raft_role") == "leader";
+        let leads = |node: &usize| cluster.raft_field(*node, "raft_role") == "leader";
         others.into_iter().find(leads)
     });
     assert_eq!(connection.run("SET a 2"), ok());
     assert_eq!(connection.run("GET a"), bulk("2"));
     // A follower learns of the removal a little later.
     cluster.await_some("three are left", |cluster| {
-        (ids(cluster, follower, "raft_voters").len() == 3).then_some(())
+        (listed_ids(cluster, follower, "raft_voters").len() == 3).then_some(())
     });
 }
 
@@ -353,7 +353,7 @@ fn raft_addpeer_adds_waiting_nodes() {
     let voter = format!("RAFTADDPEER {}", cluster.address(2));
     assert_eq!(connection.run(&voter), ok());
     cluster.await_some("two voters", |cluster| {
-        (ids(cluster, 0, "raft_voters").len() >= 2).then_some(())
+        (listed_ids(cluster, 0, "raft_voters").len() >= 2).then_some(())
     });
     assert_eq!(connection.run("SET a 1"), ok());
     for node in 0..3 {

@@ -3,7 +3,7 @@
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::failure::{Mounted, is_root};
+use crate::failure::{MountedFs, is_root};
 use crate::kit::{Cluster, Value, ok};
 
 /// Waits until one line of a node's log contains all `parts`.
@@ -18,7 +18,7 @@ fn await_line(cluster: &Cluster, node: usize, parts: &[&str]) {
 }
 
 /// The unexpected WARN and ERROR lines.
-fn alerts(output: &str) -> Vec<&str> {
+fn unexpected_alerts(output: &str) -> Vec<&str> {
     let is_alert = |line: &&str| line.contains(" WARN ") || line.contains("ERROR ");
     // Tests may run on a machine that is short of CPU, or without io_uring.
     let expected = [
@@ -33,7 +33,7 @@ fn alerts(output: &str) -> Vec<&str> {
 
 #[test]
 fn failures_and_membership_changes_are_logged_with_addresses() {
-    let mut cluster = Cluster::of_three(&[]);
+    let mut cluster = Cluster::start_three(&[]);
     cluster.await_cluster_id();
     let leader = cluster.leader();
     let address = cluster.address(leader);
@@ -89,24 +89,24 @@ fn failures_and_membership_changes_are_logged_with_addresses() {
             "quorum lost: no majority of the 3 voters is reachable",
         ],
     );
-    // One node unreachable earlier, two now, and at most two lines about blocked writes.
+    // Expected: one unreachable node earlier, two now, and at most two lines about blocked writes.
     let output = cluster.output(next);
-    assert!(alerts(&output).len() <= 5, "{output}");
+    assert!(unexpected_alerts(&output).len() <= 5, "{output}");
 }
 
 #[test]
 fn clean_shutdown_logs_only_expected_alerts() {
-    let mut cluster = Cluster::of_three(&[]);
+    let mut cluster = Cluster::start_three(&[]);
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
     let last = 3 - leader - follower;
     let stopped = [follower, leader].map(|node| cluster.stop(node));
     for output in &stopped {
         // The leader logs that the follower is unreachable.
-        assert!(alerts(output).len() <= 1, "{output}");
+        assert!(unexpected_alerts(output).len() <= 1, "{output}");
     }
     let output = cluster.stop(last);
-    assert!(alerts(&output).len() <= 3, "{output}");
+    assert!(unexpected_alerts(&output).len() <= 3, "{output}");
 }
 
 /// Repeated errors must not bury the useful line.
@@ -115,12 +115,12 @@ fn a_full_disk_is_logged_once() {
     if !is_root("a_full_disk_is_logged_once") {
         return;
     }
-    let Some(disk) = Mounted::tmpfs(12 * 1024) else {
+    let Some(disk) = MountedFs::tmpfs(12 * 1024) else {
         return;
     };
     let mut cluster = Cluster::on_loopback(3, 1, &["--log-segment-size", "1mb"]);
     let full = 2;
-    cluster.move_directory(full, &disk.data());
+    cluster.set_directory(full, &disk.data_dir());
     cluster.bootstrap(3);
     let leader = cluster.leader();
     let value = "x".repeat(100_000);
@@ -132,9 +132,9 @@ fn a_full_disk_is_logged_once() {
     await_line(&cluster, full, &["ERROR", "No space left"]);
     std::thread::sleep(std::time::Duration::from_secs(3));
     let output = cluster.output(full);
-    // A checkpoint may fill the disk and free it again, which is an episode of its own.
+    // A checkpoint may fill the disk and free it again; each such episode is logged separately.
     let episodes = output.matches("log writes resumed").count();
-    assert!(alerts(&output).len() <= 3 + episodes, "{output}");
+    assert!(unexpected_alerts(&output).len() <= 3 + episodes, "{output}");
     assert!(matches!(
         cluster.try_run(full, "PING"),
         Some(Value::Simple(_))
@@ -158,8 +158,8 @@ fn hog_cpu(cpu: usize, is_over: &AtomicBool) -> bool {
 }
 
 /// Gives a process the lowest priority.
-fn set_idle_priority(process: u32) {
-    let tasks = fs::read_dir(format!("/proc/{process}/task")).expect("a process");
+fn set_idle_priority(pid: u32) {
+    let tasks = fs::read_dir(format!("/proc/{pid}/task")).expect("a process");
     for task in tasks.flatten() {
         let task = task
             .file_name()
@@ -177,7 +177,7 @@ fn set_idle_priority(process: u32) {
 /// These lines let an operator find the cause of an election.
 #[test]
 fn stalls_and_cpu_starvation_are_logged() {
-    let mut cluster = Cluster::of_three(&[]);
+    let mut cluster = Cluster::start_three(&[]);
     let halted = cluster.follower();
     cluster.pause(halted);
     std::thread::sleep(std::time::Duration::from_secs(2));

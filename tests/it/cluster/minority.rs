@@ -6,17 +6,20 @@ use crate::kit::{Cluster, Connection, Value, bulk, ok};
 
 /// Time within which a node without a quorum must reject a request: its timeout for finding a leader, plus a margin for
 /// a loaded machine.
-const REFUSAL_MAX: Duration = Duration::from_secs(10);
+const REJECTION_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// Allowed margin of the median stale read over PING, which a loaded machine delays equally.
+/// How much slower than PING the median stale read may be. A loaded machine delays both equally.
 const STALE_READ_MARGIN: Duration = Duration::from_millis(20);
 
-/// Runs a command, and asserts that the reply arrives within [`REFUSAL_MAX`].
+/// Runs a command, and asserts that the reply arrives within [`REJECTION_TIME_MAX`].
 fn run_timed(connection: &mut Connection, line: &str) -> Value {
     let started = Instant::now();
     let reply = connection.run(line);
     let latency = started.elapsed();
-    assert!(latency < REFUSAL_MAX, "{line}: {reply:?} after {latency:?}");
+    assert!(
+        latency < REJECTION_TIME_MAX,
+        "{line}: {reply:?} after {latency:?}"
+    );
     reply
 }
 
@@ -38,7 +41,7 @@ fn run_concurrently(cluster: &Cluster, node: usize, lines: &[&str]) -> Vec<Value
 }
 
 /// Asserts that an isolated node rejects writes and all but stale reads.
-fn expect_refusals(cluster: &Cluster, node: usize, name: &str) {
+fn expect_rejections(cluster: &Cluster, node: usize, name: &str) {
     let mut connection = cluster.connect(node);
     // The first write may be proposed before the node notices the partition.
     let first = run_timed(&mut connection, "SET cut 1");
@@ -62,7 +65,7 @@ fn expect_refusals(cluster: &Cluster, node: usize, name: &str) {
     let limit = 3 * pings[50] + STALE_READ_MARGIN;
     assert!(latency[50] < limit, "{name}: {latency:?}, pings {pings:?}");
     // No stale read waits for the leader timeout.
-    assert!(latency[99] < REFUSAL_MAX / 2, "{name}: {latency:?}");
+    assert!(latency[99] < REJECTION_TIME_MAX / 2, "{name}: {latency:?}");
     let lines = [
         "SET cut 2",
         "WITH DURABILITY low SET cut 3",
@@ -105,7 +108,7 @@ fn a_minority_rejects_requests_and_the_majority_keeps_serving() {
         let mut outside = cluster.connect(rest);
         assert_eq!(inside.run("SET shared 1"), ok());
         cluster.network().isolate(isolated);
-        expect_refusals(&cluster, isolated, name);
+        expect_rejections(&cluster, isolated, name);
         cluster.await_some("the majority writes", |cluster| {
             (cluster.try_run(rest, "SET shared 2") == Some(ok())).then_some(())
         });
@@ -129,14 +132,14 @@ fn a_minority_rejects_requests_and_the_majority_keeps_serving() {
 
 #[test]
 fn the_last_surviving_node_rejects_requests() {
-    let mut cluster = Cluster::of_three(&[]);
+    let mut cluster = Cluster::start_three(&[]);
     let leader = cluster.leader();
     let mut connection = cluster.connect(leader);
     assert_eq!(connection.run("SET known yes"), ok());
     for node in (0..3).filter(|node| *node != leader) {
         cluster.kill(node);
     }
-    expect_refusals(&cluster, leader, "the last one");
+    expect_rejections(&cluster, leader, "the last one");
     for node in (0..3).filter(|node| *node != leader) {
         cluster.start(node, &[]);
     }
@@ -163,7 +166,7 @@ fn a_node_with_the_wrong_secret_cannot_join() {
     cluster.wait_for_all(3);
     let member = cluster.address(cluster.leader());
     let dropped = |cluster: &Cluster| {
-        let each = (0..3).map(|node| cluster.number(node, "raft_strangers_dropped"));
+        let each = (0..3).map(|node| cluster.raft_number(node, "raft_strangers_dropped"));
         each.sum::<u64>()
     };
     for secret in ["wrong", ""] {
@@ -174,7 +177,7 @@ fn a_node_with_the_wrong_secret_cannot_join() {
         cluster.await_some("rejected peers are counted", |cluster| {
             (dropped(cluster) > before + 2).then_some(())
         });
-        assert_eq!(cluster.field(3, "raft_voters"), "", "{secret:?}");
+        assert_eq!(cluster.raft_field(3, "raft_voters"), "", "{secret:?}");
         cluster.await_some("it says why", |cluster| {
             let output = cluster.output(3);
             let reason = "refused: cluster-secret mismatch";

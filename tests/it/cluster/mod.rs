@@ -6,7 +6,7 @@
 //! - `commands`: any node accepts any command.
 //! - `blocking`: blocking commands on any node.
 //! - `pubsub`: a message published on one node is delivered on all.
-//! - `script_pubsub`, `gaps`: publishing from scripts; no subscriber silently misses a message.
+//! - `script_pubsub`, `pubsub_gaps`: publishing from scripts; no subscriber silently misses a message.
 //! - `clients`: real client libraries follow the leader.
 //! - `minority`: what a node without a quorum serves and rejects.
 //! - `log_lines`: log messages for cluster events.
@@ -20,13 +20,13 @@
 //! - `encryption`: confidentiality of the traffic between nodes.
 //! - `flood`: unauthenticated connections to the peer port.
 //! - `large`: large values that could delay other traffic.
-//! - `lagging`: a node that has much to catch up with.
+//! - `lagging`: a node that restarts far behind the leader.
 //! - `disk_full`: a node whose disk is full.
 //! - `disks`, `soak`: elections on full and stalled disks, and many such faults at once.
 //! - `witness`: two data nodes and a witness; and zones.
 //! - `failover`, `heartbeats`: a dead leader is replaced, and a healthy one is not.
 //!
-//! Not done here: power loss (see `crash` and the simulation), and more than one machine.
+//! Not covered here: power loss (see `crash` and the simulation), and clusters that span machines.
 
 mod appends;
 mod architecture;
@@ -43,7 +43,6 @@ mod encryption;
 mod failover;
 mod faults;
 mod flood;
-mod gaps;
 mod guarantees;
 mod heartbeats;
 mod lagging;
@@ -53,6 +52,7 @@ mod log_lines;
 mod minority;
 mod nemesis;
 mod pubsub;
+mod pubsub_gaps;
 mod queues;
 mod reboots;
 mod recover;

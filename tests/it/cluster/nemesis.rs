@@ -1,9 +1,9 @@
-//! Injects one fault at a time, holds it for a while, and heals it.
+//! Injects one fault at a time, keeps it active for a while, and heals it.
 
 use std::path::Path;
 use std::time::Duration;
 
-use super::client::Run;
+use super::client::WorkloadRun;
 use crate::kit::{Cluster, LinkFaults, SeededRng};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,34 +69,34 @@ impl Fault {
 /// Injects faults, and records them.
 pub struct Nemesis<'run> {
     pub cluster: Cluster,
-    pub run: &'run Run,
+    pub run: &'run WorkloadRun,
     pub rng: SeededRng,
     /// The mount point of the last node's small disk.
     pub disk: Option<&'run Path>,
     /// Each fault with its start and end, in microseconds of the run.
     pub injected: Vec<(Fault, i64, i64)>,
     pub checkpoints_installed: usize,
-    pub installed_before: [usize; 3],
+    pub last_install_counts: [usize; 3],
 }
 
 impl Nemesis<'_> {
-    /// Injects a fault, holds it, heals it, and waits until all nodes serve again.
-    pub fn run_fault(&mut self, fault: Fault, hold: Duration) {
+    /// Injects a fault, heals it after about `duration`, and waits until all nodes serve again.
+    pub fn run_fault(&mut self, fault: Fault, duration: Duration) {
         let started = self.run.now_us();
         let leader = self.cluster.leader();
         let node = self.inject(fault, leader);
-        std::thread::sleep(hold + Duration::from_millis(self.rng.below(400)));
+        std::thread::sleep(duration + Duration::from_millis(self.rng.below(400)));
         self.heal(fault, node);
-        self.cluster.wait_for_all(self.cluster.count());
+        self.cluster.wait_for_all(self.cluster.node_count());
         self.injected.push((fault, started, self.run.now_us()));
-        for node in 0..self.cluster.count() {
+        for node in 0..self.cluster.node_count() {
             let output = self.cluster.output(node);
             let installed = output
                 .matches("installed a checkpoint from another node")
                 .count();
-            // A restarted node has a new log, so its count starts at zero.
-            self.checkpoints_installed += installed.saturating_sub(self.installed_before[node]);
-            self.installed_before[node] = installed;
+            // A restarted node has a new output file, so its count starts at zero.
+            self.checkpoints_installed += installed.saturating_sub(self.last_install_counts[node]);
+            self.last_install_counts[node] = installed;
         }
         let took_ms = (self.run.now_us() - started) / 1000;
         eprintln!("{fault:?} of node {node} (leader {leader}): {took_ms} ms");
@@ -105,7 +105,7 @@ impl Nemesis<'_> {
     /// Returns the affected node.
     fn inject(&mut self, fault: Fault, leader: usize) -> usize {
         let follower = self.cluster.follower();
-        let other = self.cluster.count() - leader - follower;
+        let other = self.cluster.node_count() - leader - follower;
         let cluster = &mut self.cluster;
         match fault {
             Fault::KillLeader => cluster.kill(leader),
@@ -114,7 +114,7 @@ impl Nemesis<'_> {
                 cluster.kill(follower);
                 cluster.wipe(follower);
             }
-            Fault::KillAll => (0..cluster.count()).for_each(|node| cluster.kill(node)),
+            Fault::KillAll => (0..cluster.node_count()).for_each(|node| cluster.kill(node)),
             Fault::PauseLeader => cluster.pause(leader),
             Fault::PauseFollower => cluster.pause(follower),
             Fault::IsolateLeader => cluster.network().isolate(leader),
@@ -145,7 +145,7 @@ impl Nemesis<'_> {
                 let junk = self.disk.expect("a small disk").join("junk");
                 // Write as much as fits.
                 let _full = std::fs::write(junk, vec![1; 64 << 20]);
-                return cluster.count() - 1;
+                return cluster.node_count() - 1;
             }
         }
         match fault {
@@ -159,13 +159,13 @@ impl Nemesis<'_> {
         let cluster = &mut self.cluster;
         match fault {
             Fault::KillLeader | Fault::KillFollower => cluster.start(node, &[]),
-            Fault::KillAll => (0..cluster.count()).for_each(|node| cluster.start(node, &[])),
+            Fault::KillAll => (0..cluster.node_count()).for_each(|node| cluster.start(node, &[])),
             Fault::WipeFollower => {
                 // Purge the log, so that the node needs a checkpoint however little was written.
                 cluster.await_some("the log to be purged", |cluster| {
                     let leader = cluster.leader();
                     cluster.try_run(leader, "RAFT SNAPSHOT")?;
-                    (cluster.number(leader, "raft_purged_index") > 0).then_some(())
+                    (cluster.raft_number(leader, "raft_purged_index") > 0).then_some(())
                 });
                 let member = cluster.address(cluster.leader());
                 cluster.start(node, &["--join", &member]);
@@ -184,10 +184,10 @@ impl Nemesis<'_> {
     }
 
     fn restart_all(&mut self) {
-        for node in 0..self.cluster.count() {
+        for node in 0..self.cluster.node_count() {
             self.cluster.stop(node);
             self.cluster.start(node, &[]);
-            self.cluster.wait_for_all(self.cluster.count());
+            self.cluster.wait_for_all(self.cluster.node_count());
         }
     }
 }

@@ -11,7 +11,7 @@ fn subscribe(cluster: &Cluster, node: usize, channel: &str) -> Connection {
     connection
 }
 
-fn text_of(message: &Value) -> String {
+fn message_payload(message: &Value) -> String {
     match message.elements() {
         [kind, _, text] if kind.text() == "message" => text.text(),
         _ => panic!("no message: {message:?}"),
@@ -24,7 +24,7 @@ fn every_node_delivers_each_publishers_messages_in_order() {
     let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[1, 3, 1]);
     cluster.bootstrap(3);
     let mut subscribers: Vec<_> = (0..6)
-        .map(|at| subscribe(&cluster, at % 3, "news"))
+        .map(|index| subscribe(&cluster, index % 3, "news"))
         .collect();
     std::thread::scope(|scope| {
         for node in 0..3 {
@@ -41,7 +41,7 @@ fn every_node_delivers_each_publishers_messages_in_order() {
             scope.spawn(move || {
                 let mut next = [0; 3];
                 for _ in 0..3 * MESSAGES {
-                    let text = text_of(&subscriber.reply().expect("a message"));
+                    let text = message_payload(&subscriber.reply().expect("a message"));
                     let (node, number) = text.split_once(':').unwrap();
                     let next = &mut next[node.parse::<usize>().unwrap()];
                     assert_eq!(number.parse(), Ok(*next), "of node {node}");
@@ -63,7 +63,7 @@ fn every_node_delivers_each_publishers_messages_in_order() {
 /// Also covers PUBLISH in a transaction, and the old leader's restart.
 #[test]
 fn pubsub_works_across_a_failover() {
-    let mut cluster = Cluster::of_three(&[]);
+    let mut cluster = Cluster::start_three(&[]);
     let leader = cluster.leader();
     let [one, other] = [1, 2].map(|step| (leader + step) % 3);
     let (mut news, mut switches) = (
@@ -74,34 +74,34 @@ fn pubsub_works_across_a_failover() {
     cluster.kill(leader);
     // PUBLISH needs no leader.
     assert_eq!(publisher.run("PUBLISH news 1"), integer(1));
-    assert_eq!(text_of(&news.reply().unwrap()), "1");
+    assert_eq!(message_payload(&news.reply().unwrap()), "1");
     let port = |node: usize| cluster.address(node).replace(':', " ");
     let next = cluster.leader();
     let switched = format!("mymaster {} {}", port(leader), port(next));
-    assert_eq!(text_of(&switches.reply().unwrap()), switched);
+    assert_eq!(message_payload(&switches.reply().unwrap()), switched);
     let found = publisher.run("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster");
     let found: Vec<String> = found.elements().iter().map(Value::text).collect();
     assert_eq!(found.join(" "), port(next));
     let lines = ["MULTI", "SET k v", "PUBLISH news 2", "EXEC"];
     let replies = publisher.pipeline(&lines).unwrap();
     assert_eq!(replies[3].elements()[1], integer(1));
-    assert_eq!(text_of(&news.reply().unwrap()), "2");
+    assert_eq!(message_payload(&news.reply().unwrap()), "2");
     cluster.start(leader, &[]);
     cluster.wait_for_all(3);
     let mut on_restarted = subscribe(&cluster, leader, "news");
     eventually("the node that came back hears", || {
         publisher.run("PUBLISH news 3") == integer(2)
     });
-    // What was queued for the node while it was down may arrive after the subscription.
-    let mut received = std::iter::repeat_with(|| text_of(&on_restarted.reply().unwrap()));
+    // Messages queued for the node while it was down may arrive after the subscription.
+    let mut received = std::iter::repeat_with(|| message_payload(&on_restarted.reply().unwrap()));
     let first_new = received.find(|text| text != "1" && text != "2");
     assert_eq!(first_new.unwrap(), "3");
 }
 
-/// Publishers wait for a stalled node only once, for a bounded time. It gets the queued messages when it resumes.
+/// Publishers wait for a stalled node only once, for a bounded time. The node gets the queued messages when it resumes.
 #[test]
 fn a_stalled_node_does_not_block_publishers() {
-    let mut cluster = Cluster::of_three(&[]);
+    let mut cluster = Cluster::start_three(&[]);
     let follower = cluster.follower();
     let other = (0..3).find(|node| *node != follower).unwrap();
     let mut on_paused = subscribe(&cluster, follower, "news");
@@ -118,7 +118,10 @@ fn a_stalled_node_does_not_block_publishers() {
     cluster.resume(follower);
     for subscriber in [&mut on_running, &mut on_paused] {
         for number in 0..200 {
-            assert_eq!(text_of(&subscriber.reply().unwrap()), number.to_string());
+            assert_eq!(
+                message_payload(&subscriber.reply().unwrap()),
+                number.to_string()
+            );
         }
     }
     eventually("it is counted again", || {
@@ -129,13 +132,13 @@ fn a_stalled_node_does_not_block_publishers() {
 
 #[test]
 fn every_node_sends_keyspace_notifications_when_it_applies_a_write() {
-    let cluster = Cluster::of_three(&["--notify-keyspace-events", "E$"]);
+    let cluster = Cluster::start_three(&["--notify-keyspace-events", "E$"]);
     let mut subscribers = [0, 1, 2].map(|node| subscribe(&cluster, node, "__keyevent@0__:set"));
     cluster.connect(1).run("SET told 1");
     for subscriber in &mut subscribers {
         loop {
-            // A lagging node may still apply the kit's writes from the bootstrap.
-            let key = text_of(&subscriber.reply().unwrap());
+            // A lagging node may still be applying the `kit:alive` writes of `Cluster::bootstrap`.
+            let key = message_payload(&subscriber.reply().unwrap());
             if key != "kit:alive" {
                 assert_eq!(key, "told");
                 break;

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::client::{Client, Outcome, Run};
+use super::client::{Outcome, WorkloadClient, WorkloadRun};
 use crate::kit::{Cluster, NodeEndpoint, SeededRng, Value};
 
 const QUEUES: usize = 3;
@@ -20,19 +20,24 @@ pub struct QueueHistory {
     pub pops_in_doubt: usize,
 }
 
-fn queue(number: usize) -> String {
+fn queue_key(number: usize) -> String {
     format!("jobs:{number}")
 }
 
 /// Pushes jobs until the run ends. `number` must be unique among clients.
-pub fn push(endpoint: NodeEndpoint, number: u64, pause: Duration, run: &Run) -> QueueHistory {
-    let mut client = Client::of(endpoint, run);
+pub fn run_producer(
+    endpoint: NodeEndpoint,
+    number: u64,
+    pause: Duration,
+    run: &WorkloadRun,
+) -> QueueHistory {
+    let mut client = WorkloadClient::new(endpoint, run);
     let (mut history, mut rng) = (QueueHistory::default(), SeededRng::new(number));
     let mut next = number << 32;
     while client.connect() {
         std::thread::sleep(pause);
         next += 1;
-        let to = queue(rng.below(QUEUES));
+        let to = queue_key(rng.below(QUEUES));
         let lines = match rng.below(3) {
             0 => vec![format!("LPUSH {to} {next}")],
             1 => vec![format!("RPUSH {to} {next}")],
@@ -50,18 +55,18 @@ pub fn push(endpoint: NodeEndpoint, number: u64, pause: Duration, run: &Run) -> 
 }
 
 /// Runs blocking pops until the run ends.
-pub fn pop(endpoint: NodeEndpoint, number: u64, run: &Run) -> QueueHistory {
-    let mut client = Client::of(endpoint, run);
+pub fn run_consumer(endpoint: NodeEndpoint, number: u64, run: &WorkloadRun) -> QueueHistory {
+    let mut client = WorkloadClient::new(endpoint, run);
     let (mut history, mut rng) = (QueueHistory::default(), SeededRng::new(number));
     while client.connect() {
-        let (one, other) = (queue(rng.below(QUEUES)), queue(rng.below(QUEUES)));
+        let (one, other) = (queue_key(rng.below(QUEUES)), queue_key(rng.below(QUEUES)));
         let line = match rng.below(3) {
             0 => format!("BLPOP {one} {other} 0.4"),
             1 => format!("BRPOP {one} 0.2"),
             _ => format!("BLMPOP 0.3 2 {one} {other} LEFT"),
         };
         match client.execute(&[line]) {
-            Outcome::Done(replies) => history.popped.extend(job(&replies[0])),
+            Outcome::Done(replies) => history.popped.extend(popped_job(&replies[0])),
             Outcome::Unknown => history.pops_in_doubt += 1,
             Outcome::Refused => {}
         }
@@ -70,7 +75,7 @@ pub fn pop(endpoint: NodeEndpoint, number: u64, run: &Run) -> QueueHistory {
 }
 
 /// The job in a pop's reply, if any.
-fn job(reply: &Value) -> Option<u64> {
+fn popped_job(reply: &Value) -> Option<u64> {
     let Value::Array(parts) = reply else {
         return None;
     };
@@ -90,7 +95,7 @@ pub fn count_lost(all: &[QueueHistory], cluster: &Cluster) -> (usize, usize) {
         .for_each(|job| see(*job));
     let popped = all.iter().map(|one| one.popped.len()).sum();
     for number in 0..QUEUES {
-        let request = format!("LRANGE {} 0 -1", queue(number));
+        let request = format!("LRANGE {} 0 -1", queue_key(number));
         let remaining = cluster.connect(cluster.leader()).run(&request);
         let remaining = remaining
             .elements()

@@ -1,10 +1,12 @@
-//! Elections after machines have crashed. The simulator also loses their unsynced entries.
+//! Elections after machine crashes. No data is lost here; the simulator covers the loss of unsynced entries.
+//!
+//! A node's shutdown marker is *relaxed* while the node may have acknowledged unsynced entries.
 
 use std::process::Command;
 
 use crate::kit::{Cluster, Value, bulk, eventually, ok, program};
 
-const SETTING: &str = "cluster-vote-after-loss";
+const VOTE_AFTER_LOSS_SETTING: &str = "cluster-vote-after-loss";
 
 fn has_relaxed_marker(cluster: &Cluster, node: usize) -> bool {
     let marker = std::fs::read_to_string(cluster.directory(node).join("log/mark"));
@@ -28,8 +30,8 @@ fn a_majority_serves_after_a_power_loss_at_high() {
     assert_eq!(follower.run("EVAL_RO return(1) 0"), Value::Int(1));
     eventually("expiry and a digest are logged", || {
         let leader = cluster.leader();
-        cluster.info(leader, "stats", "expired_keys") == "1"
-            && cluster.number(leader, "raft_digest_agreed_index") > 0
+        cluster.info_field(leader, "stats", "expired_keys") == "1"
+            && cluster.raft_number(leader, "raft_digest_agreed_index") > 0
     });
     assert!(!(0..3).any(|node| has_relaxed_marker(&cluster, node)));
     (0..3).for_each(|node| cluster.reboot(node));
@@ -40,7 +42,7 @@ fn a_majority_serves_after_a_power_loss_at_high() {
 #[test]
 fn a_rebooted_leader_votes_if_its_relaxed_marker_was_cleared() {
     for backend in ["segment", "fjall"] {
-        let mut cluster = Cluster::of_three(&["--log-backend", backend]);
+        let mut cluster = Cluster::start_three(&["--log-backend", backend]);
         let (leader, stopped) = (cluster.leader(), cluster.follower());
         cluster.stop(stopped);
         let reply = cluster.try_run(leader, "WITH DURABILITY low SET k v");
@@ -56,10 +58,10 @@ fn a_rebooted_leader_votes_if_its_relaxed_marker_was_cleared() {
 
 #[test]
 fn a_withheld_vote_is_reported_with_its_remedy() {
-    let mut cluster = Cluster::of_three(&["--durability", "low"]);
+    let mut cluster = Cluster::start_three(&["--durability", "low"]);
     let (mut leader, stopped) = (cluster.leader(), cluster.follower());
     cluster.stop(stopped);
-    // The marker stays set for two seconds, which a loaded machine may need for the kill.
+    // Retry: the marker stays set for only two seconds, and on a loaded machine the kill may come later.
     eventually("a reboot of the leader with its marker set", || {
         leader = cluster.leader();
         let is_written = cluster.try_run(leader, "SET k v") == Some(ok());
@@ -78,7 +80,7 @@ fn a_withheld_vote_is_reported_with_its_remedy() {
             scope.spawn(move || {
                 eventually("the error names the setting", || {
                     let reply = cluster.try_run(node, "GET k");
-                    matches!(reply, Some(Value::Error(text)) if text.contains(SETTING))
+                    matches!(reply, Some(Value::Error(text)) if text.contains(VOTE_AFTER_LOSS_SETTING))
                 });
                 eventually("the log names the cause", || {
                     cluster.output(node).contains("no leader can be elected")
@@ -92,14 +94,17 @@ fn a_withheld_vote_is_reported_with_its_remedy() {
     let status = status.output().unwrap();
     let text = String::from_utf8_lossy(&status.stdout);
     let cause = format!("{}: does not vote", cluster.address(leader));
-    assert!(text.contains(&cause) && text.contains(SETTING), "{text}");
+    assert!(
+        text.contains(&cause) && text.contains(VOTE_AFTER_LOSS_SETTING),
+        "{text}"
+    );
     assert_eq!(status.status.code(), Some(4));
 
     cluster.stop(other);
     let dry_run = cluster.run_to_exit(other, &["--cluster-recover"]).output;
     let rebooted = format!("The rebooted nodes are {}.", cluster.address(leader));
     assert!(
-        dry_run.contains(SETTING) && dry_run.contains(&rebooted),
+        dry_run.contains(VOTE_AFTER_LOSS_SETTING) && dry_run.contains(&rebooted),
         "{dry_run}"
     );
 
@@ -112,7 +117,7 @@ fn a_withheld_vote_is_reported_with_its_remedy() {
 /// The checkpoints are older than the setting, and the write is admitted before there is a leader.
 #[test]
 fn min_durability_applies_to_writes_that_wait_for_the_first_election() {
-    let mut cluster = Cluster::of_three(&["--durability", "low"]);
+    let mut cluster = Cluster::start_three(&["--durability", "low"]);
     for node in 0..3 {
         assert_eq!(cluster.try_run(node, "SAVE"), Some(ok()));
     }

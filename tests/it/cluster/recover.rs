@@ -1,4 +1,4 @@
-//! Operator procedures after nodes are lost for good.
+//! Operator procedures after nodes are permanently lost.
 
 use crate::kit::{Cluster, NodeExit, Value, bulk, ok};
 
@@ -11,7 +11,7 @@ fn expect_success(exit: NodeExit) -> String {
 /// Two of three nodes are believed to have lost their disks.
 #[test]
 fn cluster_recover_forces_a_new_cluster_from_one_survivor() {
-    let mut cluster = Cluster::of_three(&[]);
+    let mut cluster = Cluster::start_three(&[]);
     cluster.await_cluster_id();
     let peers = cluster.peers(3);
     let bootstrap_args = ["--cluster-peers", &peers, "--expect", "3"];
@@ -20,7 +20,7 @@ fn cluster_recover_forces_a_new_cluster_from_one_survivor() {
     let lines: Vec<String> = (0..100).map(|n| format!("SET key:{n} {n}")).collect();
     cluster.connect(survivor).pipeline(&lines).unwrap();
     cluster.expect_equal_digests();
-    let cluster_id = cluster.field(one, "raft_cluster_id");
+    let cluster_id = cluster.raft_field(one, "raft_cluster_id");
     cluster.stop(survivor);
     let refused = cluster.run_to_exit(survivor, &["--cluster-recover", "--yes"]);
     let expected = "Together with this node they form a quorum";
@@ -35,7 +35,7 @@ fn cluster_recover_forces_a_new_cluster_from_one_survivor() {
     }
     cluster.wipe(other);
     let old = cluster.directory(one).to_path_buf();
-    cluster.move_directory(one, &old.with_extension("new"));
+    cluster.set_directory(one, &old.with_extension("new"));
     // A dry run changes nothing, so a second one prints the same.
     let dry_run =
         [(); 2].map(|()| expect_success(cluster.run_to_exit(survivor, &["--cluster-recover"])));
@@ -70,15 +70,15 @@ fn cluster_recover_forces_a_new_cluster_from_one_survivor() {
     assert_eq!(cluster.connect(one).run("GET key:99"), bulk("new"));
     assert_eq!(cluster.connect(other).run("GET key:0"), bulk("0"));
     cluster.expect_equal_digests();
-    let new_id = cluster.field(survivor, "raft_cluster_id");
+    let new_id = cluster.raft_field(survivor, "raft_cluster_id");
     assert_ne!(new_id, cluster_id);
 
     // An old member comes back with its disk.
     cluster.stop(one);
-    cluster.move_directory(one, &old);
+    cluster.set_directory(one, &old);
     cluster.start(one, &bootstrap_args);
     cluster.await_some("the old cluster id", |cluster| {
-        (cluster.field(one, "raft_cluster_id") == cluster_id).then_some(())
+        (cluster.raft_field(one, "raft_cluster_id") == cluster_id).then_some(())
     });
     let refused = cluster.connect(one).run("SET key:99 old");
     assert!(matches!(refused, Value::Error(_)), "{refused:?}");
@@ -90,9 +90,9 @@ fn cluster_recover_forces_a_new_cluster_from_one_survivor() {
             .contains("belongs to another cluster now")
             .then_some(())
     });
-    let voters = cluster.field(survivor, "raft_voters");
+    let voters = cluster.raft_field(survivor, "raft_voters");
     assert!(
-        !voters.contains(&cluster.field(one, "raft_node_id")),
+        !voters.contains(&cluster.raft_field(one, "raft_node_id")),
         "{voters}"
     );
     let refused = cluster
@@ -101,16 +101,19 @@ fn cluster_recover_forces_a_new_cluster_from_one_survivor() {
     assert!(refused.is_error("ERR "), "{refused:?}");
 }
 
-/// With its data and without, each by the command that `docs/recovery.md` gives.
+/// Covers rejoining with and without data, using the commands from `docs/recovery.md`.
 #[test]
 fn a_removed_node_can_rejoin() {
-    let mut cluster = Cluster::of_three(&[]);
+    let mut cluster = Cluster::start_three(&[]);
     cluster.await_cluster_id();
     let (leader, node) = (cluster.leader(), cluster.follower());
     let mut connection = cluster.connect(leader);
-    let (id, address) = (cluster.field(node, "raft_node_id"), cluster.address(node));
+    let (id, address) = (
+        cluster.raft_field(node, "raft_node_id"),
+        cluster.address(node),
+    );
     let votes = |cluster: &Cluster, id: &str| {
-        let voters = cluster.field(leader, "raft_voters");
+        let voters = cluster.raft_field(leader, "raft_voters");
         voters.split(',').any(|voter| voter == id).then_some(())
     };
     for is_notified in [true, false] {
@@ -140,6 +143,6 @@ fn a_removed_node_can_rejoin() {
     cluster.wipe(node);
     cluster.start(node, &["--join", &cluster.address(leader)]);
     cluster.wait_for_all(3);
-    assert_ne!(cluster.field(node, "raft_node_id"), id);
+    assert_ne!(cluster.raft_field(node, "raft_node_id"), id);
     assert_eq!(cluster.connect(node).run("GET a"), bulk("1"));
 }

@@ -1,4 +1,4 @@
-//! Single keys under faults: linearizable, as `porcupine` checks it.
+//! A single-key workload under faults, which `porcupine` checks for linearizability.
 //!
 //! Each key is used only for a while: an operation with an unknown outcome stays open until the end of its key's
 //! history, and many of them make the check expensive.
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use porcupine_rs::{CheckResult, Operation};
 
-use super::client::{Client, Outcome, Run};
+use super::client::{Outcome, WorkloadClient, WorkloadRun};
 use crate::kit::{NodeEndpoint, SeededRng};
 use crate::node::order::key::{
     KeyId, KeyModel, KeyOp, expect_linearizable, random_op, with_a_stale_read, with_result,
@@ -24,15 +24,15 @@ pub fn run_client(
     endpoint: NodeEndpoint,
     number: u64,
     seed: u64,
-    run: &Run,
+    run: &WorkloadRun,
 ) -> (Vec<Operation<KeyModel>>, Vec<i64>) {
-    let mut client = Client::of(endpoint, run);
+    let mut client = WorkloadClient::new(endpoint, run);
     let mut seed = SeededRng::new(seed ^ number << 32);
     let mut done = Vec::new();
     let mut writes = 0;
     while client.connect() {
         std::thread::sleep(Duration::from_micros(seed.below(12_000)));
-        let name = KeyId(run.requests() / GENERATION_REQUESTS, seed.below(KEYS));
+        let name = KeyId(run.request_count() / GENERATION_REQUESTS, seed.below(KEYS));
         // Values are unique per client and write, and so far apart that increments never reach another.
         writes += 1;
         let value = (number as i64) << 44 | writes << 16;
@@ -61,7 +61,7 @@ pub fn run_client(
             metadata: Some(name),
         });
     }
-    (done, client.acknowledged_us)
+    (done, client.ack_times_us)
 }
 
 /// Checks that every key is linearizable, and that the checker detects a planted stale read.

@@ -1,4 +1,4 @@
-//! A member stays the voter or learner that the operator made it.
+//! A member keeps the role, voter or learner, that the operator gave it.
 
 use std::time::Duration;
 
@@ -11,10 +11,11 @@ fn expect_learner(cluster: &Cluster, node: usize) {
         let serves = cluster.try_run(node, "GET absent") == Some(Value::Nil);
         (serves && peers.contains(&cluster.address(node))).then_some(())
     });
-    // No event shows that a request is never made, so sleep. A node that wants promotion would ask five times.
+    // Sleep, because the absence of a request cannot be awaited. A node seeking promotion would have asked five times
+    // by then.
     std::thread::sleep(Duration::from_secs(1));
-    let id = cluster.field(node, "raft_node_id");
-    assert_eq!(cluster.field(0, "raft_learners"), id);
+    let id = cluster.raft_field(node, "raft_node_id");
+    assert_eq!(cluster.raft_field(0, "raft_learners"), id);
 }
 
 #[test]
@@ -38,9 +39,9 @@ fn a_learner_stays_a_learner_across_restarts() {
     cluster.start(1, &join);
     expect_learner(&cluster, 1);
 
-    // At another address, and with the flags of a bootstrap.
+    // Restart at another address, and with bootstrap flags.
     cluster.kill(1);
-    cluster.move_port(1);
+    cluster.change_port(1);
     cluster.start(1, &["--cluster-peers", &cluster.peers(2)]);
     expect_learner(&cluster, 1);
 
@@ -59,7 +60,7 @@ fn an_interrupted_join_is_completed_after_a_restart() {
     let witness = ["--join", &first, "--witness", "yes"];
     let await_voters = |cluster: &Cluster, count: usize| {
         cluster.await_some("the voters", |cluster| {
-            (cluster.field(0, "raft_voters").split(',').count() == count).then_some(())
+            (cluster.raft_field(0, "raft_voters").split(',').count() == count).then_some(())
         });
     };
     cluster.start(1, &witness);
@@ -67,8 +68,8 @@ fn an_interrupted_join_is_completed_after_a_restart() {
     // A second witness is not promoted while there is only one data node.
     cluster.start(2, &witness);
     cluster.await_some("a learner with a log", |cluster| {
-        let is_learner = cluster.field(2, "raft_role") == "learner";
-        (is_learner && cluster.number(2, "raft_synced_index") > 0).then_some(())
+        let is_learner = cluster.raft_field(2, "raft_role") == "learner";
+        (is_learner && cluster.raft_number(2, "raft_synced_index") > 0).then_some(())
     });
     cluster.stop(2);
     cluster.start(3, &witness[..2]);
@@ -90,18 +91,18 @@ fn lose_join_entry(has_checkpoint: bool) -> (Cluster, [usize; 2]) {
         cluster.await_some("a purged log", |cluster| {
             cluster.try_run(leader, &format!("SET filler {}", "x".repeat(1 << 20)))?;
             cluster.try_run(leader, "RAFT SNAPSHOT")?;
-            (cluster.number(leader, "raft_purged_index") > 0).then_some(())
+            (cluster.raft_number(leader, "raft_purged_index") > 0).then_some(())
         });
     }
     let followers = [(leader + 1) % 3, (leader + 2) % 3];
     followers.iter().for_each(|node| cluster.kill(*node));
     cluster.start(3, &["--join", &cluster.address(leader)]);
     cluster.await_some("the uncommitted entry arrives", |cluster| {
-        let is_listed = !cluster.field(3, "raft_learners").is_empty();
-        (is_listed && cluster.number(3, "raft_synced_index") > 0).then_some(())
+        let is_listed = !cluster.raft_field(3, "raft_learners").is_empty();
+        (is_listed && cluster.raft_number(3, "raft_synced_index") > 0).then_some(())
     });
     assert_eq!(
-        cluster.number(3, "raft_snapshots_taken") > 0,
+        cluster.raft_number(3, "raft_snapshots_taken") > 0,
         has_checkpoint
     );
     cluster.kill(3);
@@ -117,7 +118,7 @@ fn a_join_whose_entry_was_lost_is_repeated_after_a_restart() {
         let member = followers[0];
         cluster.start(3, &["--join", &cluster.address(member)]);
         cluster.await_some("four voters", |cluster| {
-            let voters = cluster.field(member, "raft_voters");
+            let voters = cluster.raft_field(member, "raft_voters");
             (voters.split(',').count() == 4).then_some(())
         });
     }
@@ -132,9 +133,9 @@ fn a_lost_join_is_not_repeated_in_another_cluster() {
         let is_refused = cluster.output(3).contains("belongs to another cluster");
         is_refused.then_some(())
     });
-    assert_eq!(cluster.field(4, "raft_learners"), "");
+    assert_eq!(cluster.raft_field(4, "raft_learners"), "");
     assert_eq!(
-        cluster.field(4, "raft_voters"),
-        cluster.field(4, "raft_node_id")
+        cluster.raft_field(4, "raft_voters"),
+        cluster.raft_field(4, "raft_node_id")
     );
 }

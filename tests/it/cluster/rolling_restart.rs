@@ -6,14 +6,18 @@ use super::failover::await_writes;
 use super::heartbeats::StopOnDrop;
 use crate::kit::{Cluster, NodeEndpoint, TEST_TIMEOUT, encode, ok};
 
-/// Writers on each of the other nodes.
-const WRITERS: usize = 4;
+const WRITERS_PER_NODE: usize = 4;
 
 /// Requests in flight on the node when it gets SIGTERM.
-const PIPELINE: usize = 500;
+const PIPELINE_DEPTH: usize = 500;
 
 /// Writes continuously until `stopping` is set. No write may be refused.
-fn write(endpoint: &NodeEndpoint, number: usize, acknowledged: &AtomicU64, stopping: &AtomicBool) {
+fn write_until_stopped(
+    endpoint: &NodeEndpoint,
+    number: usize,
+    acknowledged: &AtomicU64,
+    stopping: &AtomicBool,
+) {
     let mut connection = endpoint.open(TEST_TIMEOUT).expect("a node that serves");
     for step in 0u64.. {
         if stopping.load(Ordering::SeqCst) {
@@ -28,22 +32,27 @@ fn write(endpoint: &NodeEndpoint, number: usize, acknowledged: &AtomicU64, stopp
 
 /// Stops a node under load, and starts it again. Returns whether it transferred the leadership, so
 /// that no client had to wait for an election timeout.
-fn restart(cluster: &mut Cluster, node: usize) -> bool {
+fn restart_under_load(cluster: &mut Cluster, node: usize) -> bool {
     let (acknowledged, stopping) = (&AtomicU64::new(0), &AtomicBool::new(false));
     let output = std::thread::scope(|scope| {
         let _stop = StopOnDrop(stopping);
         for other in (0..3).filter(|other| *other != node) {
-            for number in 0..WRITERS {
+            for number in 0..WRITERS_PER_NODE {
                 let endpoint = cluster.endpoint(other);
                 scope.spawn(move || {
-                    write(&endpoint, other * WRITERS + number, acknowledged, stopping)
+                    write_until_stopped(
+                        &endpoint,
+                        other * WRITERS_PER_NODE + number,
+                        acknowledged,
+                        stopping,
+                    )
                 });
             }
         }
         let mut client = cluster.connect(node);
         await_writes(acknowledged);
         let mut requests = Vec::new();
-        for number in 0..PIPELINE {
+        for number in 0..PIPELINE_DEPTH {
             encode(&["SET", &format!("own:{number}"), "x"], &mut requests);
         }
         client.send(&requests).expect("it listens");
@@ -52,7 +61,7 @@ fn restart(cluster: &mut Cluster, node: usize) -> bool {
         let replies = client.read_to_end().expect("an end");
         assert_eq!(
             String::from_utf8_lossy(&replies),
-            "+OK\r\n".repeat(PIPELINE)
+            "+OK\r\n".repeat(PIPELINE_DEPTH)
         );
         await_writes(acknowledged);
         output
@@ -67,10 +76,10 @@ fn restart(cluster: &mut Cluster, node: usize) -> bool {
 
 /// Stops the leader under load, again and again. A transfer may time out on a busy machine.
 fn restart_leader_repeatedly(count: usize) {
-    let mut cluster = Cluster::of_three(&[]);
+    let mut cluster = Cluster::start_three(&[]);
     let stop_leader = |_: &usize| {
         let leader = cluster.leader();
-        restart(&mut cluster, leader)
+        restart_under_load(&mut cluster, leader)
     };
     let transfers = (0..count).filter(stop_leader).count();
     assert!(
@@ -93,10 +102,10 @@ fn thirty_leader_stops_reject_no_write() {
 #[test]
 #[ignore = "takes minutes"]
 fn thirty_rolling_restarts_reject_no_write() {
-    let mut cluster = Cluster::of_three(&[]);
+    let mut cluster = Cluster::start_three(&[]);
     // Each rolling restart stops a leader at least once.
     let transfers = (0..90)
-        .filter(|step| restart(&mut cluster, step % 3))
+        .filter(|step| restart_under_load(&mut cluster, step % 3))
         .count();
     assert!(transfers > 15, "{transfers} transfers");
 }
@@ -104,7 +113,7 @@ fn thirty_rolling_restarts_reject_no_write() {
 /// The last nodes stop although no successor is left, and the data survives.
 #[test]
 fn a_whole_cluster_stops_and_restarts() {
-    let mut cluster = Cluster::of_three(&[]);
+    let mut cluster = Cluster::start_three(&[]);
     assert_eq!(cluster.connect(0).run("SET a 1"), ok());
     for node in 0..3 {
         cluster.stop(node);

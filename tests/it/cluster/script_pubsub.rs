@@ -5,15 +5,15 @@ use crate::kit::{
 };
 
 /// Publishes the new value of a counter to its key's channel, and stores the count of subscribers.
-const COUNT_UP: &str = "local n = redis.call('incr', 'n')
+const INCR_AND_PUBLISH: &str = "local n = redis.call('incr', 'n')
     redis.call('set', 'heard', redis.call('publish', KEYS[1], n)) return n";
 
-fn subscriber(mut connection: Connection, line: &str) -> Connection {
+fn subscribe(mut connection: Connection, line: &str) -> Connection {
     assert!(matches!(connection.run(line), Value::Array(_)), "{line}");
     connection
 }
 
-fn next_text(subscriber: &mut Connection) -> String {
+fn next_payload(subscriber: &mut Connection) -> String {
     let message = subscriber.reply().expect("a message");
     message.elements().last().unwrap().text()
 }
@@ -24,12 +24,15 @@ fn expect_no_more(subscriber: &mut Connection) {
     assert_eq!(format_reply(&subscriber.run("PING")), "[pong ]");
 }
 
-fn count_up(connection: &mut Connection) -> Value {
-    connection.call(&["EVAL", COUNT_UP, "1", "news"]).unwrap()
+fn incr_and_publish(connection: &mut Connection) -> Value {
+    connection
+        .call(&["EVAL", INCR_AND_PUBLISH, "1", "news"])
+        .unwrap()
 }
 
-/// `connect` takes the number of a node.
-fn counts_are_exact_for_keys_and_arguments(connect: impl Fn(usize) -> Connection) {
+/// Checks that scripts get exact subscriber counts for channels passed as keys or arguments. `connect` takes a node's
+/// number.
+fn check_subscriber_counts(connect: impl Fn(usize) -> Connection) {
     let mut connection = connect(0);
     let mut eval = |script: &str, rest: &[&str]| {
         let reply = connection.call(&[&["EVAL", script], rest].concat());
@@ -38,15 +41,15 @@ fn counts_are_exact_for_keys_and_arguments(connect: impl Fn(usize) -> Connection
     let by_key = "return redis.call('publish', KEYS[1], 'm')";
     let computed = "return redis.call('PUBLISH', KEYS[1] .. 's', 'm')";
     let as_redisson = "return redis.call(ARGV[1], ARGV[2], 'm')";
-    // Other channels than below: a lagging node may apply these after its clients have subscribed.
+    // These use a separate channel, because a lagging node may apply them after the subscriptions below.
     assert_eq!(eval(by_key, &["1", "early"]), ":0");
     assert_eq!(eval(computed, &["1", "early"]), ":0");
     // Several per node, so that some land on other cores.
     let mut plain: Vec<_> = (0..6)
-        .map(|at| subscriber(connect(at % 3), "SUBSCRIBE news"))
+        .map(|index| subscribe(connect(index % 3), "SUBSCRIBE news"))
         .collect();
-    let mut pattern = subscriber(connect(1), "PSUBSCRIBE n*");
-    let mut shard = subscriber(connect(2), "SSUBSCRIBE news");
+    let mut pattern = subscribe(connect(1), "PSUBSCRIBE n*");
+    let mut shard = subscribe(connect(2), "SSUBSCRIBE news");
     assert_eq!(eval(by_key, &["1", "news"]), ":7");
     assert_eq!(eval(by_key, &["1", "other"]), ":0");
     assert_eq!(eval(as_redisson, &["0", "PUBLISH", "news"]), ":7");
@@ -95,7 +98,7 @@ fn counts_are_exact_for_keys_and_arguments(connect: impl Fn(usize) -> Connection
     assert_eq!(replies, [":7", ":0", "[:7 :0]"]);
     assert_eq!(connection.run("PUBLISH news end"), integer(7));
     for subscriber in plain.iter_mut().chain([&mut pattern]) {
-        let texts = [(); 6].map(|()| next_text(subscriber));
+        let texts = [(); 6].map(|()| next_payload(subscriber));
         assert_eq!(texts, ["m", "m", "m", "m", "m", "end"]);
         expect_no_more(subscriber);
     }
@@ -108,7 +111,7 @@ fn a_script_counts_the_subscribers_of_one_node() {
     for cores in [1, 5] {
         let server = Server::start(cores, &[]);
         let connect = |_| Connection::open(server.port(), crate::kit::TEST_TIMEOUT).unwrap();
-        counts_are_exact_for_keys_and_arguments(connect);
+        check_subscriber_counts(connect);
     }
 }
 
@@ -117,7 +120,7 @@ fn a_script_counts_the_subscribers_of_all_nodes() {
     let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[1, 4, 2]);
     cluster.bootstrap(3);
     let follower = cluster.follower();
-    counts_are_exact_for_keys_and_arguments(|at| cluster.connect((follower + at) % 3));
+    check_subscriber_counts(|index| cluster.connect((follower + index) % 3));
     cluster.expect_equal_digests();
 }
 
@@ -128,14 +131,14 @@ fn a_script_message_arrives_after_its_writes_and_in_publish_order() {
     cluster.bootstrap(3);
     std::thread::scope(|scope| {
         for node in 0..3 {
-            let mut news = subscriber(cluster.connect(node), "SUBSCRIBE news");
+            let mut news = subscribe(cluster.connect(node), "SUBSCRIBE news");
             let mut reader = cluster.connect(node);
             assert_eq!(reader.run("CLIENT CONSISTENCY stale"), ok());
             scope.spawn(move || {
                 for round in 1..=ROUNDS {
-                    assert_eq!(next_text(&mut news), round.to_string());
+                    assert_eq!(next_payload(&mut news), round.to_string());
                     assert!(reader.run("GET n").text().parse::<i64>().unwrap() >= round);
-                    assert_eq!(next_text(&mut news), "plain");
+                    assert_eq!(next_payload(&mut news), "plain");
                 }
                 expect_no_more(&mut news);
             });
@@ -143,7 +146,7 @@ fn a_script_message_arrives_after_its_writes_and_in_publish_order() {
         let mut publishers = [0, 1, 2].map(|node| cluster.connect(node));
         for round in 1..=ROUNDS {
             let publisher = &mut publishers[round as usize % 3];
-            assert_eq!(count_up(publisher), integer(round));
+            assert_eq!(incr_and_publish(publisher), integer(round));
             assert_eq!(publisher.run("PUBLISH news plain"), integer(3));
         }
     });
@@ -154,22 +157,22 @@ fn a_script_message_arrives_after_its_writes_and_in_publish_order() {
 /// The node that accepted the scripts is killed. On restart it replays its log and the entries that it missed.
 #[test]
 fn each_committed_message_arrives_once_and_none_from_a_replay() {
-    let mut cluster = Cluster::of_three(&["--notify-keyspace-events", "E$"]);
+    let mut cluster = Cluster::start_three(&["--notify-keyspace-events", "E$"]);
     let (leader, survivor) = (cluster.leader(), cluster.follower());
-    let mut news = subscriber(cluster.connect(survivor), "SUBSCRIBE news");
+    let mut news = subscribe(cluster.connect(survivor), "SUBSCRIBE news");
     let mut doomed = cluster.connect(leader);
     doomed
-        .send(&command(&["EVAL", COUNT_UP, "1", "news"]).repeat(500))
+        .send(&command(&["EVAL", INCR_AND_PUBLISH, "1", "news"]).repeat(500))
         .unwrap();
     assert_eq!(doomed.reply().unwrap(), integer(1));
     cluster.kill(leader);
     cluster.leader();
     let mut connection = cluster.connect(survivor);
-    let last = count_up(&mut connection).int();
+    let last = incr_and_publish(&mut connection).int();
     for number in 1..=last {
-        assert_eq!(next_text(&mut news), number.to_string());
+        assert_eq!(next_payload(&mut news), number.to_string());
     }
-    // It cannot be known whether a node that does not answer has subscribers.
+    // An unresponsive node may have subscribers, so the count is 1.
     let unsubscribed = [
         "EVAL",
         "return redis.call('publish', KEYS[1], 'm')",
@@ -191,10 +194,10 @@ fn each_committed_message_arrives_once_and_none_from_a_replay() {
         format_reply(&late.run("SUBSCRIBE __keyevent@0__:incrby")),
         "[subscribe __keyevent@0__:incrby :2]"
     );
-    assert_eq!(count_up(&mut connection), integer(last + 1));
-    assert_eq!(next_text(&mut late), "n");
+    assert_eq!(incr_and_publish(&mut connection), integer(last + 1));
+    assert_eq!(next_payload(&mut late), "n");
     for subscriber in [&mut news, &mut late] {
-        assert_eq!(next_text(subscriber), (last + 1).to_string());
+        assert_eq!(next_payload(subscriber), (last + 1).to_string());
         expect_no_more(subscriber);
     }
     eventually("the count is exact again", || {
@@ -203,7 +206,7 @@ fn each_committed_message_arrives_once_and_none_from_a_replay() {
     cluster.expect_equal_digests();
 }
 
-/// Neither a witness nor an eventual database has the script in a log.
+/// In both cases, the subscriber's node does not get the script from the log.
 #[test]
 fn script_messages_work_with_a_witness_and_an_eventual_database() {
     let mut cluster = Cluster::on_loopback(3, 1, &["--eventual-databases", "15"]);
@@ -212,9 +215,9 @@ fn script_messages_work_with_a_witness_and_an_eventual_database() {
         cluster.start(node, &["--cluster-peers", &peers, "--witness", witness]);
     }
     cluster.wait_for_all(3);
-    let mut subscribers = [0, 1, 2].map(|node| subscriber(cluster.connect(node), "SUBSCRIBE news"));
+    let mut subscribers = [0, 1, 2].map(|node| subscribe(cluster.connect(node), "SUBSCRIBE news"));
     let mut connection = cluster.connect(1);
-    assert_eq!(count_up(&mut connection), integer(1));
+    assert_eq!(incr_and_publish(&mut connection), integer(1));
     assert_eq!(connection.run("GET heard"), bulk("3"));
     assert_eq!(connection.run("PUBLISH news 2"), integer(3));
     assert_eq!(connection.run("SELECT 15"), ok());
@@ -245,7 +248,7 @@ fn script_messages_work_with_a_witness_and_an_eventual_database() {
     assert_eq!(connection.call(&publish).unwrap(), integer(3));
     for subscriber in &mut subscribers {
         assert_eq!(
-            [(); 4].map(|()| next_text(subscriber)),
+            [(); 4].map(|()| next_payload(subscriber)),
             ["1", "2", "3", "3"]
         );
         expect_no_more(subscriber);

@@ -1,5 +1,5 @@
-//! A cluster from each release's directories serves `redis-benchmark` through rounds of overlapping
-//! disk, pause and partition faults, and every acknowledged write is read back from every node.
+//! Starts a cluster on the data directories of each earlier release, and runs `redis-benchmark` through rounds of
+//! overlapping disk, pause and partition faults. Every acknowledged write is then read back from every node.
 //!
 //! `QUORATE_SOAK_BINARY` names the build under test, `QUORATE_SOAK_ROUNDS` and `QUORATE_SOAK_SEED` the run.
 
@@ -13,24 +13,24 @@ use std::time::Duration;
 use crate::kit::{
     Cluster, NodeEndpoint, SeededRng, Value, Volume, bulk, ok, program, seed_from_env,
 };
-use crate::releases::{RELEASES, binary};
+use crate::releases::{RELEASES, release_binary};
 
 /// Bounds the writers' traffic, whatever the number of rounds.
 const WRITES_MAX: u64 = 1_000_000;
 
 /// Keys whose `SET` was acknowledged. Each key's value is its name.
 #[derive(Default)]
-struct Writes {
+struct AckedWrites {
     acknowledged: Mutex<Vec<String>>,
     stop: AtomicBool,
 }
 
-impl Writes {
+impl AckedWrites {
     fn count(&self) -> usize {
         self.acknowledged.lock().unwrap().len()
     }
 
-    fn write(&self, endpoint: &NodeEndpoint, writer: usize) {
+    fn run_writer(&self, endpoint: &NodeEndpoint, writer: usize) {
         let mut connection = None;
         for number in (0..WRITES_MAX).take_while(|_| !self.stop.load(Ordering::Relaxed)) {
             sleep(Duration::from_millis(5));
@@ -47,7 +47,7 @@ impl Writes {
         }
     }
 
-    /// Reads the node's own copy.
+    /// Checks with stale reads that the node itself has every acknowledged write.
     fn verify(&self, cluster: &Cluster, node: usize) {
         let mut connection = cluster.connect(node);
         assert_eq!(connection.run("CLIENT CONSISTENCY stale"), ok());
@@ -62,7 +62,7 @@ impl Writes {
     }
 }
 
-struct StopWriters(Arc<Writes>);
+struct StopWriters(Arc<AckedWrites>);
 
 impl Drop for StopWriters {
     fn drop(&mut self) {
@@ -96,8 +96,8 @@ impl Drop for Benchmark {
     }
 }
 
-/// One disk fault, one partition and one pause, each still in force when the next begins.
-fn round(cluster: &mut Cluster, volumes: &[Volume], rng: &mut SeededRng) {
+/// Injects a disk fault, a partition and a pause, each while the previous ones are still active.
+fn run_fault_round(cluster: &mut Cluster, volumes: &[Volume], rng: &mut SeededRng) {
     let wait = |rng: &mut SeededRng, ms: u64| sleep(Duration::from_millis(rng.below(ms)));
     let leader = cluster.leader();
     let victim = |rng: &mut SeededRng| {
@@ -122,7 +122,7 @@ fn round(cluster: &mut Cluster, volumes: &[Volume], rng: &mut SeededRng) {
     }
     let paused = victim(rng);
     // Not `Cluster::pause`, which would wait for threads that are stuck on a frozen disk.
-    // SAFETY: no memory is involved, and the id is that of a child that was not waited for.
+    // SAFETY: kill takes no pointers, and the pid belongs to a child that has not been reaped.
     unsafe { libc::kill(cluster.process_id(paused) as i32, libc::SIGSTOP) };
     wait(rng, 2500);
     cluster.resume(paused);
@@ -157,14 +157,14 @@ fn soak(release: &str) {
     let mut cluster = cluster.with_cores(&[1, 2, 4]);
     let volumes: Option<Vec<Volume>> = (0..3).map(|_| Volume::mount(512)).collect();
     let Some(volumes) = volumes else { return };
-    (0..3).for_each(|node| cluster.move_directory(node, &volumes[node].path().join("data")));
-    cluster.set_program(binary(release));
+    (0..3).for_each(|node| cluster.set_directory(node, &volumes[node].path().join("data")));
+    cluster.set_program(release_binary(release));
     cluster.bootstrap(3);
-    let writes = Arc::new(Writes::default());
+    let writes = Arc::new(AckedWrites::default());
     let stop = StopWriters(writes.clone());
     let writers = [0, 1, 2].map(|node| {
         let (writes, endpoint) = (writes.clone(), cluster.endpoint(node));
-        spawn(move || writes.write(&endpoint, node))
+        spawn(move || writes.run_writer(&endpoint, node))
     });
     let progress = |cluster: &Cluster, count: usize| {
         let goal = writes.count() + count;
@@ -182,7 +182,7 @@ fn soak(release: &str) {
     let rounds = std::env::var("QUORATE_SOAK_ROUNDS").map_or(100, |text| text.parse().unwrap());
     let mut rng = SeededRng::new(seed_from_env("QUORATE_SOAK_SEED"));
     for number in 1..=rounds {
-        round(&mut cluster, &volumes, &mut rng);
+        run_fault_round(&mut cluster, &volumes, &mut rng);
         progress(&cluster, 10);
         eprintln!(
             "{release}: round {number}, {} writes acknowledged",

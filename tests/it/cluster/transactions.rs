@@ -1,11 +1,11 @@
-//! Transactions over several shards under faults: strictly serializable, as `adya` checks it.
+//! A cross-shard transaction workload under faults, which `adya` checks for strict serializability.
 
 use std::time::Duration;
 
 use adya::Workload;
 
-use super::client::{Client, Outcome, Run};
-use crate::history::{Kind, MicroOp};
+use super::client::{Outcome, WorkloadClient, WorkloadRun};
+use crate::history::{EventKind, MicroOp};
 use crate::kit::{NodeEndpoint, SeededRng, Value};
 use crate::node::order::transaction::{
     Recorder, command, multi_key_command, random_transaction, with_result, with_results,
@@ -22,9 +22,9 @@ pub fn run_client(
     workload: Workload,
     seed: u64,
     recorder: &Recorder,
-    run: &Run,
+    run: &WorkloadRun,
 ) {
-    let mut client = Client::of(endpoint, run);
+    let mut client = WorkloadClient::new(endpoint, run);
     let mut seed = SeededRng::new(seed ^ number << 40);
     let mut process = number;
     let mut values = 0;
@@ -35,18 +35,18 @@ pub fn run_client(
     };
     while client.connect() {
         std::thread::sleep(Duration::from_micros(seed.below(pause_us)));
-        let generation = run.requests() / GENERATION_REQUESTS;
-        let parts = random_transaction(&mut seed, workload, generation, number, &mut values);
-        recorder.record(process, Kind::Invoke, &parts);
+        let generation = run.request_count() / GENERATION_REQUESTS;
+        let ops = random_transaction(&mut seed, workload, generation, number, &mut values);
+        recorder.record(process, EventKind::Invoke, &ops);
         let outcome = match (workload, seed.below(3)) {
-            (Workload::RwRegister, 0..2) => run_multi_key(&mut client, &parts),
-            _ => transact(&mut client, &parts, &mut seed),
+            (Workload::RwRegister, 0..2) => run_multi_key(&mut client, &ops),
+            _ => run_transaction(&mut client, &ops, &mut seed),
         };
         match outcome {
-            Some(Ok(done)) => recorder.record(process, Kind::Ok, &done),
-            Some(Err(Refused)) => recorder.record(process, Kind::Fail, &parts),
+            Some(Ok(done)) => recorder.record(process, EventKind::Ok, &done),
+            Some(Err(Refused)) => recorder.record(process, EventKind::Fail, &ops),
             None => {
-                recorder.record(process, Kind::Info, &parts);
+                recorder.record(process, EventKind::Info, &ops);
                 process += 1000;
             }
         }
@@ -60,26 +60,26 @@ struct Refused;
 type TransactionOutcome = Option<Result<Vec<MicroOp>, Refused>>;
 
 /// MSET or MGET.
-fn run_multi_key(client: &mut Client<'_>, parts: &[MicroOp]) -> TransactionOutcome {
-    match client.execute(&[multi_key_command(parts)]) {
-        Outcome::Done(replies) => Some(Ok(with_results(parts, &replies[0]))),
+fn run_multi_key(client: &mut WorkloadClient<'_>, ops: &[MicroOp]) -> TransactionOutcome {
+    match client.execute(&[multi_key_command(ops)]) {
+        Outcome::Done(replies) => Some(Ok(with_results(ops, &replies[0]))),
         Outcome::Refused => Some(Err(Refused)),
         Outcome::Unknown => None,
     }
 }
 
 /// MULTI and EXEC, sometimes preceded by WATCH and a read.
-fn transact(
-    client: &mut Client<'_>,
-    parts: &[MicroOp],
-    seed: &mut SeededRng,
+fn run_transaction(
+    client: &mut WorkloadClient<'_>,
+    ops: &[MicroOp],
+    rng: &mut SeededRng,
 ) -> TransactionOutcome {
-    let (mut done, mut rest) = (Vec::new(), parts);
-    if let MicroOp::List(key, _) = parts[0]
-        && parts.len() > 1
-        && seed.below(3) == 0
+    let (mut done, mut rest) = (Vec::new(), ops);
+    if let MicroOp::ReadList(key, _) = ops[0]
+        && ops.len() > 1
+        && rng.below(3) == 0
     {
-        let watched = [format!("WATCH list:{key}"), command(&parts[0])];
+        let watched = [format!("WATCH list:{key}"), command(&ops[0])];
         let Outcome::Done(replies) = client.execute(&watched) else {
             // Nothing was written.
             client.disconnect();
@@ -89,8 +89,8 @@ fn transact(
             client.disconnect();
             return Some(Err(Refused));
         }
-        done.push(with_result(&parts[0], &replies[1]));
-        rest = &parts[1..];
+        done.push(with_result(&ops[0], &replies[1]));
+        rest = &ops[1..];
     }
     let mut lines = vec!["MULTI".to_string()];
     lines.extend(rest.iter().map(command));

@@ -16,7 +16,7 @@ fn restart_with(cluster: &mut Cluster, node: usize, args: &[&str]) {
 }
 
 /// Two nodes without a cluster secret, in separate namespaces.
-fn without_secret() -> Option<Cluster> {
+fn cluster_without_secret() -> Option<Cluster> {
     let open = ["--cluster-secret", "", "--protected-mode", "no"];
     Cluster::with_network(2, 1, &open)
 }
@@ -30,15 +30,15 @@ fn expect_logged(cluster: &Cluster, node: usize, texts: &[&str]) {
 }
 
 fn expect_single_member(cluster: &Cluster) {
-    let node_id = cluster.field(0, "raft_node_id");
-    assert_eq!(cluster.field(0, "raft_voters"), node_id);
-    assert_eq!(cluster.field(0, "raft_learners"), "");
+    let node_id = cluster.raft_field(0, "raft_node_id");
+    assert_eq!(cluster.raft_field(0, "raft_voters"), node_id);
+    assert_eq!(cluster.raft_field(0, "raft_learners"), "");
     assert_eq!(cluster.connect(0).run("SET a 1"), ok());
 }
 
 #[test]
 fn a_standalone_node_rejects_remote_peers_until_both_have_the_secret() {
-    let Some(mut cluster) = without_secret() else {
+    let Some(mut cluster) = cluster_without_secret() else {
         return;
     };
     cluster.start(0, &[]);
@@ -61,7 +61,7 @@ fn a_standalone_node_rejects_remote_peers_until_both_have_the_secret() {
 
 #[test]
 fn a_member_rejects_unauthenticated_peers_unless_cluster_insecure_is_set() {
-    let Some(mut cluster) = without_secret() else {
+    let Some(mut cluster) = cluster_without_secret() else {
         return;
     };
     let peers = cluster.peers(2);

@@ -9,19 +9,19 @@ use std::time::Duration;
 use quorate::catalog::version::NEWEST;
 
 use super::appends;
-use super::client::Run;
+use super::client::WorkloadRun;
 use crate::kit::{Cluster, SMALL_LOG, Value, bulk, integer, ok};
 
 /// `catalog::version::OVERRIDE_VAR`, with the version after the newest.
-const NEXT: (&str, &str) = ("QUORATE_SPEAKS", "4");
-const _: () = assert!(NEWEST == 3, "raise NEXT");
+const NEXT_VERSION_ENV: (&str, &str) = ("QUORATE_SPEAKS", "4");
+const _: () = assert!(NEWEST == 3, "raise NEXT_VERSION_ENV");
 
 const CLIENTS: usize = 3;
 
 /// Stops a node and starts it as the next release, or as this one.
-fn replace(cluster: &mut Cluster, node: usize, next: bool) {
+fn restart_as_version(cluster: &mut Cluster, node: usize, is_next_version: bool) {
     cluster.stop(node);
-    cluster.start_with(node, &[], next.then_some(NEXT));
+    cluster.start_with(node, &[], is_next_version.then_some(NEXT_VERSION_ENV));
     cluster.wait_for_all(3);
 }
 
@@ -30,13 +30,14 @@ fn expect_version(cluster: &Cluster, version: u16) {
         cluster.await_some(
             &format!("node {node} is at cluster version {version}"),
             |cluster| {
-                (cluster.number(node, "raft_cluster_version") == u64::from(version)).then_some(())
+                (cluster.raft_number(node, "raft_cluster_version") == u64::from(version))
+                    .then_some(())
             },
         );
     }
 }
 
-fn refusal(reply: &Value) -> &str {
+fn error_text(reply: &Value) -> &str {
     match reply {
         Value::Error(text) => text,
         other => panic!("not refused: {other:?}"),
@@ -46,19 +47,22 @@ fn refusal(reply: &Value) -> &str {
 fn upgrade(cluster: &mut Cluster) {
     let append = "APPEND.NEXT new x";
     // Upgrade two of three, and roll one back.
-    replace(cluster, 0, true);
-    replace(cluster, 1, true);
-    replace(cluster, 1, false);
+    restart_as_version(cluster, 0, true);
+    restart_as_version(cluster, 1, true);
+    restart_as_version(cluster, 1, false);
     expect_version(cluster, NEWEST);
     let early = cluster.connect(0).run(append);
-    let early = refusal(&early);
+    let early = error_text(&early);
     let required = format!("requires cluster version {}", NEWEST + 1);
     assert!(early.contains(&required), "{early}");
     let unknown = cluster.connect(2).run(append);
-    assert!(refusal(&unknown).contains("unknown command"), "{unknown:?}");
-    replace(cluster, 1, true);
+    assert!(
+        error_text(&unknown).contains("unknown command"),
+        "{unknown:?}"
+    );
+    restart_as_version(cluster, 1, true);
     expect_version(cluster, NEWEST);
-    replace(cluster, 2, true);
+    restart_as_version(cluster, 2, true);
     expect_version(cluster, NEWEST + 1);
     for node in 0..3 {
         let reply = cluster.connect(node).run(append);
@@ -79,13 +83,13 @@ fn a_joining_node_adopts_cluster_wide_settings() {
             cluster.connect(0).run(&format!("SET filler {filler}")),
             ok()
         );
-        (cluster.number(0, "raft_purged_index") > 10).then_some(())
+        (cluster.raft_number(0, "raft_purged_index") > 10).then_some(())
     });
     let join = ["--join", &cluster.address(0)];
     let local_setting = ["--hash-max-listpack-entries", "9"];
     cluster.start(1, &[join, local_setting].concat());
     cluster.wait_for_all(2);
-    assert!(cluster.number(1, "raft_snapshots_taken") > 0);
+    assert!(cluster.raft_number(1, "raft_snapshots_taken") > 0);
     let reply = cluster
         .connect(1)
         .run("CONFIG GET hash-max-listpack-entries");
@@ -100,8 +104,8 @@ fn a_joining_node_adopts_cluster_wide_settings() {
 
 #[test]
 fn a_cluster_is_upgraded_node_by_node() {
-    let mut cluster = Cluster::of_three(&[]);
-    let run = Run::start();
+    let mut cluster = Cluster::start_three(&[]);
+    let run = WorkloadRun::start();
     let histories = std::thread::scope(|scope| {
         let clients: Vec<_> = (0..CLIENTS)
             .map(|number| {
@@ -124,9 +128,9 @@ fn a_cluster_is_upgraded_node_by_node() {
     cluster.expect_equal_digests();
     for history in histories {
         let history = history.expect("a client's account");
-        assert!(history.count() > 0);
+        assert!(history.acknowledged_count() > 0);
         for node in 0..3 {
-            assert_eq!(history.missing(&cluster, node), 0, "on node {node}");
+            assert_eq!(history.missing_count(&cluster, node), 0, "on node {node}");
         }
     }
 

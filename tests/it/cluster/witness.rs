@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::appends::{self, AppendHistory};
-use super::client::Run;
+use super::client::WorkloadRun;
 use crate::kit::{Cluster, SMALL_LOG, Value, bulk, ok};
 
 /// The witness has the first address, so the bootstrap must choose another node.
@@ -22,7 +22,7 @@ const SLOW_ELECTION: [&str; 4] = [
 /// A value that must appear only on the disks of data nodes.
 const SECRET: &str = "known-to-those-with-data";
 
-fn two_and_a_witness(args: &[&str]) -> Cluster {
+fn start_two_nodes_and_a_witness(args: &[&str]) -> Cluster {
     let mut cluster = Cluster::on_loopback(3, 1, &[&SLOW_ELECTION, args].concat());
     let peers = cluster.peers(3);
     for node in 0..3 {
@@ -42,8 +42,8 @@ fn witness_flag(node: usize) -> &'static str {
 /// Waits until all three nodes have applied the leader's whole log.
 fn await_caught_up(cluster: &Cluster) {
     cluster.await_some("all nodes to catch up", |cluster| {
-        let last = cluster.number(cluster.leader(), "raft_last_index");
-        let has = |node| cluster.number(node, "raft_applied_index") >= last;
+        let last = cluster.raft_number(cluster.leader(), "raft_last_index");
+        let has = |node| cluster.raft_number(node, "raft_applied_index") >= last;
         (0..3).all(has).then_some(())
     });
 }
@@ -51,7 +51,7 @@ fn await_caught_up(cluster: &Cluster) {
 /// Kills a node under write load, checks that writes continue, and restarts it.
 fn kill_under_load(cluster: &mut Cluster, lost: usize, histories: &mut Vec<AppendHistory>) {
     await_caught_up(cluster);
-    let run = Run::start();
+    let run = WorkloadRun::start();
     let acknowledged = |count: u64| {
         let before = run.done.load(Ordering::Relaxed);
         let started = Instant::now();
@@ -102,7 +102,7 @@ fn any_file_contains(directory: &Path, bytes: &[u8]) -> bool {
 
 #[test]
 fn two_nodes_and_a_witness_survive_the_loss_of_any_one() {
-    let mut cluster = two_and_a_witness(&SMALL_LOG);
+    let mut cluster = start_two_nodes_and_a_witness(&SMALL_LOG);
     let mut connection = cluster.connect(1);
     assert_eq!(connection.run(&format!("SET secret {SECRET}")), ok());
     let mut histories = Vec::new();
@@ -115,7 +115,9 @@ fn two_nodes_and_a_witness_survive_the_loss_of_any_one() {
     }
     await_caught_up(&cluster);
     for node in [1, 2] {
-        let missing = histories.iter().map(|one| one.missing(&cluster, node));
+        let missing = histories
+            .iter()
+            .map(|one| one.missing_count(&cluster, node));
         assert_eq!(missing.sum::<usize>(), 0, "lost on node {node}");
         assert_eq!(cluster.connect(node).run("GET secret"), bulk(SECRET));
     }
@@ -129,7 +131,7 @@ fn two_nodes_and_a_witness_survive_the_loss_of_any_one() {
 
 #[test]
 fn a_witness_serves_no_data_and_is_not_counted_by_wait() {
-    let mut cluster = two_and_a_witness(&SMALL_LOG);
+    let mut cluster = start_two_nodes_and_a_witness(&SMALL_LOG);
     let leader = cluster.leader();
     let address = cluster.address(WITNESS);
     let mut witness = cluster.connect(WITNESS);
@@ -160,20 +162,21 @@ fn a_witness_serves_no_data_and_is_not_counted_by_wait() {
     let slots = format!("{:?}", connection.run("CLUSTER SLOTS"));
     assert!(!slots.contains(port), "{slots}");
 
-    // Durability `all` does not wait for the witness. After a log purge, it needs only a log position to catch up.
+    // Durability `all` does not wait for the witness. After a log purge, the witness needs only a log position to catch
+    // up.
     cluster.kill(WITNESS);
     assert_eq!(connection.run("WITH DURABILITY all SET a 2"), ok());
-    let last = cluster.number(leader, "raft_last_index");
+    let last = cluster.raft_number(leader, "raft_last_index");
     let filler = "x".repeat(100_000);
     let lines: Vec<String> = (0..60).map(|n| format!("SET key:{n} {filler}")).collect();
     connection.pipeline(&lines).unwrap();
     assert_eq!(connection.run("RAFT SNAPSHOT"), ok());
     cluster.await_some("the log to be purged", |cluster| {
-        (cluster.number(leader, "raft_purged_index") > last).then_some(())
+        (cluster.raft_number(leader, "raft_purged_index") > last).then_some(())
     });
     cluster.start(WITNESS, &["--witness", "yes"]);
     await_caught_up(&cluster);
-    assert!(cluster.number(WITNESS, "raft_snapshots_taken") > 0);
+    assert!(cluster.raft_number(WITNESS, "raft_snapshots_taken") > 0);
     cluster.kill(3 - leader);
     assert_eq!(connection.run("SET a 3"), ok());
     cluster.kill(WITNESS);
@@ -190,7 +193,7 @@ fn a_witness_serves_no_data_and_is_not_counted_by_wait() {
 /// forced recovery may discard the entry.
 #[test]
 fn a_witness_blocks_the_election_of_a_node_that_lacks_committed_entries() {
-    let mut cluster = two_and_a_witness(&[]);
+    let mut cluster = start_two_nodes_and_a_witness(&[]);
     let peers = cluster.peers(3);
     let (lost, survivor) = (cluster.leader(), 3 - cluster.leader());
     let mut connection = cluster.connect(lost);
@@ -249,7 +252,7 @@ fn a_write_waits_for_a_second_zone_unless_that_zone_is_down() {
         assert_eq!(reply, ok());
     }
     let leader = cluster.leader();
-    assert_eq!(cluster.field(leader, "raft_zone"), "large");
+    assert_eq!(cluster.raft_field(leader, "raft_zone"), "large");
     let mut connection = cluster.connect(leader);
     assert_eq!(connection.run("SET a 1"), ok());
     cluster.pause(2);

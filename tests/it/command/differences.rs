@@ -11,11 +11,15 @@ use crate::kit::{
 };
 
 /// Runs requests on quorate and on Redis. Each tuple has a request and the prefixes of both expected replies.
-fn expect_both(exchanges: &[(&str, &str, &str)]) {
+fn expect_replies_of_both(exchanges: &[(&str, &str, &str)]) {
     let (server, redis) = (Server::start(2, &[]), Redis::start());
-    let (mut ours, mut theirs) = (server.client(), TestClient::connect(redis.port()));
+    let (mut quorate_client, mut redis_client) =
+        (server.client(), TestClient::connect(redis.port()));
     for (request, our_reply, their_reply) in exchanges {
-        for (client, expected) in [(&mut ours, our_reply), (&mut theirs, their_reply)] {
+        for (client, expected) in [
+            (&mut quorate_client, our_reply),
+            (&mut redis_client, their_reply),
+        ] {
             let reply = format_reply(&client.run(request));
             assert!(reply.starts_with(expected), "{request}: {reply}");
         }
@@ -27,11 +31,14 @@ fn hello_and_info_report_redis_7_4_and_the_server_name() {
     let server = Server::start(1, &[]);
     let mut client = server.client();
     assert!(format_reply(&client.run("HELLO")).starts_with("[server redis version 7.4.0 "));
-    assert_eq!(client.info("redis_version"), "7.4.0");
-    assert_eq!(client.info("server_name"), "quorate");
-    assert_eq!(client.info("quorate_version"), env!("CARGO_PKG_VERSION"));
+    assert_eq!(client.info_field("redis_version"), "7.4.0");
+    assert_eq!(client.info_field("server_name"), "quorate");
     assert_eq!(
-        client.info("quorate_commit"),
+        client.info_field("quorate_version"),
+        env!("CARGO_PKG_VERSION")
+    );
+    assert_eq!(
+        client.info_field("quorate_commit"),
         quorate::base::build_info::COMMIT
     );
     assert!(client.run("INFO prometheus").text().contains("# TYPE "));
@@ -65,7 +72,7 @@ fn writes_wait_for_the_disk_by_default() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("empty.conf");
     std::fs::write(&file, "").unwrap();
-    let server = Server::start_from(&file, 1);
+    let server = Server::start_with_config(&file, 1);
     server.client().expect(&[
         ("CLIENT DURABILITY", "high"),
         ("CONFIG GET appendfsync", "[appendfsync always]"),
@@ -75,7 +82,7 @@ fn writes_wait_for_the_disk_by_default() {
 #[test]
 fn defaults_and_limits_of_settings_differ() {
     let buffers = "[client-output-buffer-limit normal";
-    expect_both(&[
+    expect_replies_of_both(&[
         (
             "CONFIG GET client-output-buffer-limit",
             &format!("{buffers} 1073741824 0 0"),
@@ -112,7 +119,7 @@ fn there_are_always_16_databases() {
 
 #[test]
 fn geosearch_finds_places_at_the_edges_of_the_map() {
-    expect_both(&[
+    expect_replies_of_both(&[
         ("GEOADD g 180 0 east 10 85.05112878 north", ":2", ":2"),
         (
             "GEOSEARCH g FROMLONLAT 179.9 0 BYRADIUS 100 km",
@@ -129,7 +136,7 @@ fn geosearch_finds_places_at_the_edges_of_the_map() {
 
 #[test]
 fn object_reports_accesses_only_under_a_policy_that_needs_them() {
-    expect_both(&[
+    expect_replies_of_both(&[
         ("SET k 1", "OK", "OK"),
         ("OBJECT REFCOUNT k", ":1", ":"),
         ("OBJECT IDLETIME k", "-ERR idle time is tracked while", ":"),
@@ -202,7 +209,7 @@ fn a_scan_starts_again_when_the_number_of_cores_changes() {
 }
 
 #[test]
-fn random_member_commands_return_at_most_4_mebi_members() {
+fn random_member_commands_reject_counts_above_4194304() {
     let server = Server::start(1, &[]);
     let mut client = server.client();
     for request in ["SADD s a", "HSET h f v", "ZADD z 1 a"] {
@@ -226,7 +233,7 @@ fn a_transaction_rejects_commands_that_change_the_connection() {
         "CLIENT TRACKING on",
         "CLIENT CACHING yes",
     ] {
-        expect_both(&[("MULTI", "OK", "OK"), (request, refused, "QUEUED")]);
+        expect_replies_of_both(&[("MULTI", "OK", "OK"), (request, refused, "QUEUED")]);
     }
 }
 
@@ -250,8 +257,8 @@ fn a_transaction_runs_server_commands_after_those_on_keys() {
 }
 
 #[test]
-fn watching_an_absent_key_notices_removals_in_its_slot() {
-    expect_both(&[
+fn watch_on_an_absent_key_is_aborted_by_a_deletion_in_its_slot() {
+    expect_replies_of_both(&[
         ("SET {slot}other v", "OK", "OK"),
         ("WATCH {slot}absent", "OK", "OK"),
         ("DEL {slot}other", ":1", ":1"),
@@ -289,11 +296,12 @@ fn saving_writes_checkpoints_and_neither_rdb_nor_aof_files() {
     let mut server = Server::start(1, &[]);
     let mut client = server.client();
     for command in ["SAVE", "BGSAVE", "BGREWRITEAOF"] {
-        let before = client.info("rdb_saves");
+        let before = client.info_field("rdb_saves");
         client.run(&format!("SET {command} v"));
         assert!(!client.run(command).is_error(""), "{command}");
         eventually(command, || {
-            client.info("rdb_saves") != before && client.info("rdb_bgsave_in_progress") == "0"
+            client.info_field("rdb_saves") != before
+                && client.info_field("rdb_bgsave_in_progress") == "0"
         });
     }
     client.expect(&[("DEBUG RELOAD", "OK"), ("SET unsaved v", "OK")]);
@@ -308,17 +316,21 @@ fn saving_writes_checkpoints_and_neither_rdb_nor_aof_files() {
     server.launch();
     let mut client = server.client();
     assert_eq!(client.run("DBSIZE"), integer(4));
-    assert_ne!(client.info("rdb_changes_since_last_save"), "0");
+    assert_ne!(client.info_field("rdb_changes_since_last_save"), "0");
 }
 
 #[test]
-fn debug_digest_is_not_that_of_redis() {
+fn debug_digest_differs_from_redis() {
     let (server, redis) = (Server::start(1, &[]), Redis::start());
-    let [ours, theirs] = [server.client(), TestClient::connect(redis.port())].map(|mut client| {
-        client.run("SET k v");
-        client.run("DEBUG DIGEST").text()
-    });
-    assert!(ours.len() == theirs.len() && ours != theirs, "{ours}");
+    let [quorate_client, redis_client] =
+        [server.client(), TestClient::connect(redis.port())].map(|mut client| {
+            client.run("SET k v");
+            client.run("DEBUG DIGEST").text()
+        });
+    assert!(
+        quorate_client.len() == redis_client.len() && quorate_client != redis_client,
+        "{quorate_client}"
+    );
 }
 
 #[test]
@@ -327,13 +339,13 @@ fn restore_refuses_types_that_are_not_supported() {
     let Some(redis) = Redis::start_pinned("redis-8", directory.path(), &[]) else {
         return;
     };
-    let (server, mut theirs) = (Server::start(1, &[]), TestClient::connect(redis.port()));
+    let (server, mut redis_client) = (Server::start(1, &[]), TestClient::connect(redis.port()));
     for (key, request) in [
         ("vectors", "VADD vectors VALUES 2 1 0 a"),
         ("array", "ARSET array 0 v"),
     ] {
-        assert_eq!(theirs.run(request), integer(1));
-        let dump = theirs.run(&format!("DUMP {key}"));
+        assert_eq!(redis_client.run(request), integer(1));
+        let dump = redis_client.run(&format!("DUMP {key}"));
         let reply = server
             .client()
             .call(&[b"RESTORE", key.as_bytes(), b"0", dump.bytes()]);
@@ -344,25 +356,27 @@ fn restore_refuses_types_that_are_not_supported() {
 #[test]
 fn a_redis_replica_is_not_sent_published_messages() {
     let (server, redis) = (Server::start(2, &[]), Redis::start());
-    let [mut theirs, mut subscriber] = [(); 2].map(|()| TestClient::connect(redis.port()));
+    let [mut redis_client, mut subscriber] = [(); 2].map(|()| TestClient::connect(redis.port()));
     assert_eq!(
-        theirs.run(&format!("REPLICAOF 127.0.0.1 {}", server.port())),
+        redis_client.run(&format!("REPLICAOF 127.0.0.1 {}", server.port())),
         ok()
     );
     eventually("the replication link", || {
-        theirs.info("master_link_status") == "up"
+        redis_client.info_field("master_link_status") == "up"
     });
     subscriber.run("SUBSCRIBE channel");
     server
         .client()
         .expect(&[("PUBLISH channel lost", ":0"), ("SET after v", "OK")]);
-    eventually("the write arrives", || theirs.run("GET after") == bulk("v"));
+    eventually("the write arrives", || {
+        redis_client.run("GET after") == bulk("v")
+    });
     assert_eq!(format_reply(&subscriber.run("PING")), "[pong ]");
 }
 
 #[test]
 fn a_redis_replica_is_not_sent_values_of_custom_types() {
-    crate::api::embedded::register();
+    crate::api::embedded::register_custom_commands();
     let (directory, port, redis) = (tempfile::tempdir().unwrap(), free_port(), Redis::start());
     let node = quorate::Node::builder()
         .dir(directory.path())
@@ -370,15 +384,21 @@ fn a_redis_replica_is_not_sent_values_of_custom_types() {
         .port(port);
     let node = node.start().unwrap();
     node.ready().wait().unwrap();
-    let (mut ours, mut theirs) = (TestClient::connect(port), TestClient::connect(redis.port()));
-    ours.expect(&[("NOTE synced one", ":1")]);
-    assert_eq!(theirs.run(&format!("REPLICAOF 127.0.0.1 {port}")), ok());
+    let (mut quorate_client, mut redis_client) =
+        (TestClient::connect(port), TestClient::connect(redis.port()));
+    quorate_client.expect(&[("NOTE synced one", ":1")]);
+    assert_eq!(
+        redis_client.run(&format!("REPLICAOF 127.0.0.1 {port}")),
+        ok()
+    );
     eventually("the replication link", || {
-        theirs.info("master_link_status") == "up"
+        redis_client.info_field("master_link_status") == "up"
     });
-    ours.expect(&[("NOTE streamed one", ":1"), ("SET after v", "OK")]);
-    eventually("the write arrives", || theirs.run("GET after") == bulk("v"));
-    theirs.expect(&[("KEYS *", "[after]")]);
+    quorate_client.expect(&[("NOTE streamed one", ":1"), ("SET after v", "OK")]);
+    eventually("the write arrives", || {
+        redis_client.run("GET after") == bulk("v")
+    });
+    redis_client.expect(&[("KEYS *", "[after]")]);
     node.stop().wait().unwrap();
 }
 
@@ -417,20 +437,21 @@ fn eventual_databases_are_outside_of_transactions_scripts_and_checkpoints() {
 
 #[test]
 fn client_pause_and_debug_act_on_one_node() {
-    let cluster = Cluster::of_three(&[]);
+    let cluster = Cluster::start_three(&[]);
     let (paused, other) = (cluster.follower(), cluster.leader());
     let (mut on_paused, mut on_leader) = (cluster.connect(paused), cluster.connect(other));
     assert_eq!(on_paused.run("CLIENT PAUSE 1000000 WRITE"), ok());
     let mut held = cluster.connect(paused);
     held.send(b"SET k held\r\n").unwrap();
     eventually("the write waits", || {
-        cluster.info(paused, "clients", "blocked_clients") == "1"
+        cluster.info_field(paused, "clients", "blocked_clients") == "1"
     });
     assert_eq!(on_leader.run("SET k v"), ok());
     assert_eq!(on_paused.run("CLIENT UNPAUSE"), ok());
     assert_eq!(held.reply().unwrap(), ok());
 
-    let ids = || [paused, other].map(|node| cluster.info(node, "replication", "master_replid"));
+    let ids =
+        || [paused, other].map(|node| cluster.info_field(node, "replication", "master_replid"));
     let before = ids();
     assert_eq!(on_paused.run("DEBUG CHANGE-REPL-ID"), ok());
     let after = ids();
@@ -441,7 +462,7 @@ fn client_pause_and_debug_act_on_one_node() {
 fn tls_1_1_is_refused_and_clients_are_sent_to_the_plain_port() {
     const ALERT: u8 = 21;
     let (certificates, tls_port) = (Certificates::new(), free_port());
-    let args = certificates.arguments(tls_port);
+    let args = certificates.server_args(tls_port);
     let server = Server::start(1, &args.iter().map(String::as_str).collect::<Vec<_>>());
     let address = server
         .client()

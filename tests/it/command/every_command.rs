@@ -99,12 +99,12 @@ fn matches_pattern(text: &str, pattern: &str) -> bool {
 #[test]
 fn replies_match_redis() {
     for_each_core_count(|server| {
-        let mut wire = server.client();
+        let mut client = server.client();
         for (request, expected) in REQUESTS {
-            let reply = format_reply(&wire.run(request));
+            let reply = format_reply(&client.run(request));
             assert!(matches_pattern(&reply, expected), "{request}: {reply}");
         }
-        wire.expect_close();
+        client.expect_close();
         // `CLIENT UNBLOCK` interrupts `WAIT`.
         let mut waiting = server.client();
         let id = waiting.run("CLIENT ID").int();
@@ -146,7 +146,7 @@ fn golden_requests() -> Vec<String> {
 #[test]
 fn every_command_is_called_by_a_test() {
     let server = crate::kit::Server::start(1, &[]);
-    let mut wire = server.client();
+    let mut client = server.client();
     let mut called = golden_requests();
     called.extend(REQUESTS.iter().map(|(request, _)| request.to_lowercase()));
     let called: BTreeSet<String> = called
@@ -157,13 +157,13 @@ fn every_command_is_called_by_a_test() {
             [name.to_string(), format!("{name}|{second}")]
         })
         .collect();
-    let list = wire.run("COMMAND LIST");
+    let list = client.run("COMMAND LIST");
     let names: Vec<String> = list.elements().iter().map(Value::text).collect();
     assert!(names.len() > 200);
     for name in &names {
         // A container command's `HELP` mentions every subcommand.
         if let Some(container) = name.strip_suffix("|help") {
-            let lines = wire.run(&format!("{container} HELP"));
+            let lines = client.run(&format!("{container} HELP"));
             let lines = format_reply(&lines).to_lowercase();
             let subcommands = names
                 .iter()

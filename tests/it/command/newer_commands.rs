@@ -6,45 +6,53 @@ use crate::kit::{Server, Value, eventually, for_each_core_count, integer, ok};
 #[test]
 fn info_has_the_fields_of_redis_7_4() {
     for_each_core_count(|server| {
-        let mut wire = server.client();
+        let mut client = server.client();
         let mut watchers = [server.client(), server.client(), server.client()];
         for (watcher, keys) in watchers.iter_mut().zip(["a b", "b c", "a"]) {
             assert_eq!(watcher.run(&format!("WATCH {keys}")), ok());
         }
-        assert_eq!(wire.info("watching_clients"), "3");
-        assert_eq!(wire.info("total_watched_keys"), "3");
+        assert_eq!(client.info_field("watching_clients"), "3");
+        assert_eq!(client.info_field("total_watched_keys"), "3");
         assert!(watchers[0].run("CLIENT INFO").text().contains(" watch=2 "));
         watchers[1].run("UNWATCH");
-        assert_eq!(wire.info("watching_clients"), "2");
-        assert_eq!(wire.info("total_watched_keys"), "2");
+        assert_eq!(client.info_field("watching_clients"), "2");
+        assert_eq!(client.info_field("total_watched_keys"), "2");
 
         for key in ["a", "b", "c", "d"] {
-            wire.run(&format!("HSETEX {key} EX 1000 FIELDS 2 f 1 g 2"));
+            client.run(&format!("HSETEX {key} EX 1000 FIELDS 2 f 1 g 2"));
         }
-        assert_eq!(wire.info("db0"), "keys=4,expires=0,avg_ttl=0,subexpiry=4");
-        wire.run("SET a text");
-        wire.run("HPERSIST b FIELDS 2 f g");
-        wire.run("HPEXPIRE c 1 FIELDS 2 f g");
-        eventually("the fields expire", || wire.info("expired_subkeys") == "2");
-        assert_eq!(wire.info("db0"), "keys=3,expires=0,avg_ttl=0,subexpiry=1");
+        assert_eq!(
+            client.info_field("db0"),
+            "keys=4,expires=0,avg_ttl=0,subexpiry=4"
+        );
+        client.run("SET a text");
+        client.run("HPERSIST b FIELDS 2 f g");
+        client.run("HPEXPIRE c 1 FIELDS 2 f g");
+        eventually("the fields expire", || {
+            client.info_field("expired_subkeys") == "2"
+        });
+        assert_eq!(
+            client.info_field("db0"),
+            "keys=3,expires=0,avg_ttl=0,subexpiry=1"
+        );
         let scripts: String = (0..503)
             .map(|n| format!("EVAL return({n}) 0\r\n"))
             .collect();
-        wire.send(scripts);
-        assert_eq!(wire.replies(503).pop(), Some(integer(502)));
-        assert_eq!(wire.info("evicted_scripts"), "3");
-        wire.run("CONFIG RESETSTAT");
-        assert_eq!(wire.info("evicted_scripts"), "0");
-        assert_eq!(wire.info("expired_subkeys"), "0");
+        client.send(scripts);
+        assert_eq!(client.replies(503).pop(), Some(integer(502)));
+        assert_eq!(client.info_field("evicted_scripts"), "3");
+        client.run("CONFIG RESETSTAT");
+        assert_eq!(client.info_field("evicted_scripts"), "0");
+        assert_eq!(client.info_field("expired_subkeys"), "0");
     });
 }
 
 #[test]
 fn clients_are_killed_by_age() {
     let server = Server::start(2, &[]);
-    let (mut old, mut wire) = (server.client(), server.client());
+    let (mut old, mut client) = (server.client(), server.client());
     old.run("PING");
-    wire.expect(&[
+    client.expect(&[
         ("CLIENT KILL MAXAGE 1000", ":0"),
         (
             "CLIENT KILL MAXAGE 0",
@@ -56,7 +64,7 @@ fn clients_are_killed_by_age() {
         ),
     ]);
     eventually("it is old enough", || {
-        wire.run("CLIENT KILL MAXAGE 1") == integer(1)
+        client.run("CLIENT KILL MAXAGE 1") == integer(1)
     });
     old.expect_close();
 }
@@ -68,13 +76,14 @@ fn msetex_over_shards_is_atomic() {
     let keys = |round: usize| (0..8).map(move |key| format!("{round}:{key}"));
     let wins: i64 = std::thread::scope(|scope| {
         let writers = ["one", "two"].map(|value| {
-            let mut wire = server.client();
+            let mut client = server.client();
             scope.spawn(move || {
                 let write = |round| {
                     let mut pairs: Vec<_> =
                         keys(round).map(|key| format!("{key} {value}")).collect();
                     pairs.rotate_left(usize::from(value == "two") * 3);
-                    wire.run(&format!("MSETEX 8 {} NX EX 1000", pairs.join(" ")))
+                    client
+                        .run(&format!("MSETEX 8 {} NX EX 1000", pairs.join(" ")))
                         .int()
                 };
                 (0..100).map(write).sum::<i64>()
@@ -96,7 +105,7 @@ fn msetex_over_shards_is_atomic() {
     assert!(
         server
             .client()
-            .info("db0")
+            .info_field("db0")
             .starts_with("keys=800,expires=800,")
     );
 }
@@ -104,9 +113,9 @@ fn msetex_over_shards_is_atomic() {
 #[test]
 fn key_permissions_cover_the_new_commands() {
     let server = Server::start(1, &[]);
-    let mut wire = server.client();
+    let mut client = server.client();
     assert_eq!(
-        wire.run("ACL SETUSER u on nopass +@string %R~r* %W~w* ~all*"),
+        client.run("ACL SETUSER u on nopass +@string %R~r* %W~w* ~all*"),
         ok()
     );
     for (request, is_allowed) in [
@@ -122,7 +131,7 @@ fn key_permissions_cover_the_new_commands() {
         ("SET w v IFNE x", true),
         ("SET w v IFNE x GET", false),
     ] {
-        let verdict = wire.run(&format!("ACL DRYRUN u {request}"));
+        let verdict = client.run(&format!("ACL DRYRUN u {request}"));
         assert_eq!(verdict == ok(), is_allowed, "{request}: {verdict:?}");
     }
 }

@@ -3,7 +3,7 @@
 use crate::kit::{Server, TestClient, Value, bulk, for_each_core_count, format_reply, ok};
 
 /// The next monitor line, without its timestamp and with `client` instead of the address.
-fn monitored(monitor: &mut TestClient) -> String {
+fn next_monitor_line(monitor: &mut TestClient) -> String {
     let line = monitor.reply().text();
     let (source, command) = line.split_once("] ").unwrap();
     let (db, source) = source.split_once('[').unwrap().1.split_once(' ').unwrap();
@@ -16,13 +16,13 @@ fn monitor_shows_a_script_and_then_its_calls() {
     const CALLS: &str = "redis.call('Get',KEYS[1]) redis.call('select',3) redis.call('ping')";
     for cores in [1, 5] {
         let server = Server::start(cores, &["--eventual-databases", "15"]);
-        let (mut wire, mut monitor) = (server.client(), server.client());
-        let sha = wire.call(&["SCRIPT", "LOAD", CALLS]).text();
+        let (mut client, mut monitor) = (server.client(), server.client());
+        let sha = client.call(&["SCRIPT", "LOAD", CALLS]).text();
         let library = format!(
             "#!lua name=l\nredis.register_function{{function_name='f', flags={{'no-writes'}}, \
              callback=function(KEYS) {CALLS} end}}"
         );
-        assert_eq!(wire.call(&["FUNCTION", "LOAD", &library]), bulk("l"));
+        assert_eq!(client.call(&["FUNCTION", "LOAD", &library]), bulk("l"));
         assert_eq!(monitor.run("MONITOR"), ok());
         for (name, script) in [
             ("EVAL", CALLS),
@@ -32,36 +32,39 @@ fn monitor_shows_a_script_and_then_its_calls() {
             ("FCALL", "f"),
             ("FCALL_RO", "F"),
         ] {
-            assert_eq!(wire.call(&[name, script, "1", "k"]), Value::Nil);
+            assert_eq!(client.call(&[name, script, "1", "k"]), Value::Nil);
             let first = format!("0 client {name} {script} 1 k");
             for line in [&first[..], "0 lua Get k", "3 lua select 3", "3 lua ping"] {
-                assert_eq!(monitored(&mut monitor), line);
+                assert_eq!(next_monitor_line(&mut monitor), line);
             }
         }
-        assert_eq!(wire.run("SELECT 15"), ok());
-        assert_eq!(monitored(&mut monitor), "15 client SELECT 15");
+        assert_eq!(client.run("SELECT 15"), ok());
+        assert_eq!(next_monitor_line(&mut monitor), "15 client SELECT 15");
         for key in ["a", "b", "c", "d"] {
             let script = "redis.call('incr',KEYS[1])";
-            assert_eq!(wire.call(&["EVAL", script, "1", key]), Value::Nil);
+            assert_eq!(client.call(&["EVAL", script, "1", key]), Value::Nil);
             assert_eq!(
-                monitored(&mut monitor),
+                next_monitor_line(&mut monitor),
                 format!("15 client EVAL {script} 1 {key}")
             );
-            assert_eq!(monitored(&mut monitor), format!("15 lua incr {key}"));
+            assert_eq!(
+                next_monitor_line(&mut monitor),
+                format!("15 lua incr {key}")
+            );
         }
     }
 }
 
-/// Unlike in Redis, calls are shown when the script is applied: after what was queued or pipelined with it.
+/// Unlike in Redis, a script's calls appear when it is applied, and so after the commands queued or pipelined with it.
 #[test]
 fn monitor_shows_the_calls_of_a_queued_script_after_exec() {
     for_each_core_count(|server| {
-        let (mut wire, mut monitor) = (server.client(), server.client());
+        let (mut client, mut monitor) = (server.client(), server.client());
         assert_eq!(monitor.run("MONITOR"), ok());
         for line in ["MULTI", "EVAL redis.call('incr','n') 0", "EXEC"] {
-            wire.run(line);
+            client.run(line);
         }
-        let lines = [(); 4].map(|()| monitored(&mut monitor));
+        let lines = [(); 4].map(|()| next_monitor_line(&mut monitor));
         assert_eq!(lines[1], "0 client EVAL redis.call('incr','n') 0");
         assert_eq!(lines[2..], ["0 client EXEC", "0 lua incr n"]);
     });
@@ -84,22 +87,22 @@ fn slowlog_at_threshold_0_has_every_command_as_typed() {
             "0",
         ];
         let server = Server::start(cores, &settings);
-        let mut wire = server.client();
-        assert_eq!(wire.run("CLIENT SETNAME me"), ok());
-        assert_eq!(wire.run("SLOWLOG RESET"), ok());
+        let mut client = server.client();
+        assert_eq!(client.run("CLIENT SETNAME me"), ok());
+        assert_eq!(client.run("SLOWLOG RESET"), ok());
         let mut expected: Vec<String> = vec!["[SLOWLOG RESET]".into()];
         for line in LINES {
-            wire.run(line);
+            client.run(line);
             expected.push(format!("[{line}]"));
         }
         // `EXEC` has no entry, as in Redis. A script's entry follows those of its calls.
         let script = "EVAL redis.call('Incr','n');redis.call('ping') 0";
         for line in ["MULTI", "hSetNX h f v", script, "EXEC"] {
-            wire.run(line);
+            client.run(line);
         }
         let queued = ["MULTI", "hSetNX h f v", "Incr n", "ping", script];
         expected.extend(queued.map(|line| format!("[{line}]")));
-        let entries = wire.run("SLOWLOG GET 100");
+        let entries = client.run("SLOWLOG GET 100");
         let entries: Vec<&[Value]> = entries
             .elements()
             .iter()
@@ -121,14 +124,14 @@ fn slowlog_at_threshold_0_has_every_command_as_typed() {
 #[test]
 fn the_slowlog_is_ordered_and_bounded_across_cores() {
     for_each_core_count(|server| {
-        let mut wires = [(); 8].map(|()| server.client());
+        let mut clients = [(); 8].map(|()| server.client());
         let settings = "CONFIG SET slowlog-log-slower-than 0 slowlog-max-len 20";
-        assert_eq!(wires[0].run(settings), ok());
+        assert_eq!(clients[0].run(settings), ok());
         for number in 0..100 {
             // Some connections send more than others.
-            wires[number * number % 7].run(&format!("ECHO {number}"));
+            clients[number * number % 7].run(&format!("ECHO {number}"));
         }
-        let entries = wires[7].run("SLOWLOG GET -1");
+        let entries = clients[7].run("SLOWLOG GET -1");
         let found: Vec<String> = entries
             .elements()
             .iter()
@@ -139,6 +142,6 @@ fn the_slowlog_is_ordered_and_bounded_across_cores() {
             .map(|number| format!("[ECHO {number}]"))
             .collect();
         assert_eq!(found, expected);
-        assert_eq!(wires[7].run("SLOWLOG LEN").int(), 20);
+        assert_eq!(clients[7].run("SLOWLOG LEN").int(), 20);
     });
 }

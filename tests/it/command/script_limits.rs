@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use crate::kit::{Cluster, Connection, Server, Value, bulk, eventually, integer, ok};
 
-const ENDLESS: &str = "redis.call('incr', 'runs') while true do end";
+const ENDLESS_SCRIPT: &str = "redis.call('incr', 'runs') while true do end";
 
-fn eval(wire: &mut Connection, script: &str) -> Value {
-    wire.call(&["EVAL", script, "0"]).unwrap()
+fn eval(client: &mut Connection, script: &str) -> Value {
+    client.call(&["EVAL", script, "0"]).unwrap()
 }
 
 fn connect(server: &Server) -> Connection {
@@ -26,41 +26,41 @@ fn expect_stopped(reply: &Value, setting: &str) {
 #[test]
 fn the_limits_are_settings_and_a_replay_stops_where_the_script_did() {
     let mut server = Server::start(4, &["--script-max-work", "30000000"]);
-    let mut wire = connect(&server);
+    let mut client = connect(&server);
     let count = "while true do redis.call('incr', 'count') end";
-    expect_stopped(&eval(&mut wire, count), "script-max-work (30000000)");
-    let first = wire.run("GET count").text().parse::<u64>().unwrap();
-    assert!(first > 0 && wire.run("SCRIPT KILL").is_error("NOTBUSY"));
+    expect_stopped(&eval(&mut client, count), "script-max-work (30000000)");
+    let first = client.run("GET count").text().parse::<u64>().unwrap();
+    assert!(first > 0 && client.run("SCRIPT KILL").is_error("NOTBUSY"));
     let lower = "CONFIG SET script-max-work 10000000 script-max-memory 2mb";
-    assert_eq!(wire.run(lower), ok());
-    expect_stopped(&eval(&mut wire, count), "script-max-work (10000000)");
-    let second = wire.run("GET count").text().parse::<u64>().unwrap() - first;
+    assert_eq!(client.run(lower), ok());
+    expect_stopped(&eval(&mut client, count), "script-max-work (10000000)");
+    let second = client.run("GET count").text().parse::<u64>().unwrap() - first;
     assert_eq!(first.div_ceil(second + 1), 3);
     let grow =
         "local t = {} while true do t[redis.call('incr', 'grown')] = ('x'):rep(9000) .. #t end";
-    expect_stopped(&eval(&mut wire, grow), "script-max-memory (2097152)");
+    expect_stopped(&eval(&mut client, grow), "script-max-memory (2097152)");
     for bad in [
         "script-max-work 0",
         "script-max-memory 1",
         "script-max-memory 4gb",
     ] {
         assert!(
-            wire.run(&format!("CONFIG SET {bad}")).is_error("ERR"),
+            client.run(&format!("CONFIG SET {bad}")).is_error("ERR"),
             "{bad}"
         );
     }
     for name in ["lua-time-limit", "busy-reply-threshold"] {
-        assert_eq!(wire.run(&format!("CONFIG SET {name} 1")), ok());
+        assert_eq!(client.run(&format!("CONFIG SET {name} 1")), ok());
     }
     let slow = "while os.clock() < 0.5 do end";
-    assert_eq!(wire.run("CONFIG SET script-max-work 9000000000"), ok());
-    assert_eq!(eval(&mut wire, slow), Value::Nil);
+    assert_eq!(client.run("CONFIG SET script-max-work 9000000000"), ok());
+    assert_eq!(eval(&mut client, slow), Value::Nil);
     eventually("the warning", || {
         server
             .output()
             .contains("slow script: still running after 1 ms")
     });
-    let before = wire.run("MGET count grown");
+    let before = client.run("MGET count grown");
     server.kill();
     server.launch_with_cores(1);
     assert_eq!(connect(&server).run("MGET count grown"), before);
@@ -68,9 +68,9 @@ fn the_limits_are_settings_and_a_replay_stops_where_the_script_did() {
 
 /// Runs scripts that exceed the limits of cluster version 1. Uses the first `variants` of three scripts that delete the
 /// jobs.
-fn large_scripts_finish(jobs: usize, variants: usize, json_bytes: usize, args: &[&str]) {
+fn expect_large_scripts_finish(jobs: usize, variants: usize, json_bytes: usize, args: &[&str]) {
     let server = Server::start(4, &[&["--durability", "low"], args].concat());
-    let mut wire = connect(&server);
+    let mut client = connect(&server);
     let prefix = "bull:a-queue-with-a-name-as-long-as-applications-give-them:";
     let fill = format!(
         "for i = 1, {jobs} do redis.call('hset', '{prefix}' .. i, 'data', 'x') redis.call('lpush', 'wait', i) end"
@@ -92,38 +92,38 @@ fn large_scripts_finish(jobs: usize, variants: usize, json_bytes: usize, args: &
             .into(),
     ];
     for empty in &scripts[..variants] {
-        assert_eq!(eval(&mut wire, &fill), Value::Nil);
-        assert_eq!(eval(&mut wire, empty), Value::Nil, "{empty}");
-        assert_eq!(wire.run("DBSIZE"), integer(0), "{empty}");
+        assert_eq!(eval(&mut client, &fill), Value::Nil);
+        assert_eq!(eval(&mut client, empty), Value::Nil, "{empty}");
+        assert_eq!(client.run("DBSIZE"), integer(0), "{empty}");
     }
     for item in [r#"{"id":7,"name":"x","tags":["a","b"]},"#, "{},"] {
         let count = json_bytes / item.len();
         let json = format!("[{}0]", item.repeat(count));
-        let decoded = wire.call(&["EVAL", "return #cjson.decode(ARGV[1])", "0", &json]);
+        let decoded = client.call(&["EVAL", "return #cjson.decode(ARGV[1])", "0", &json]);
         assert_eq!(decoded.unwrap(), integer(count as i64 + 1));
     }
 }
 
 #[test]
 fn a_large_queue_is_drained_and_large_json_decoded() {
-    large_scripts_finish(130_000, 1, 5_000_000, &[]);
+    expect_large_scripts_finish(130_000, 1, 5_000_000, &[]);
 }
 
 #[test]
 #[ignore = "takes long"]
 fn a_million_jobs_are_drained_and_50_mb_of_json_decoded() {
-    large_scripts_finish(1_000_000, 3, 50_000_000, &["--script-max-memory", "2gb"]);
+    expect_large_scripts_finish(1_000_000, 3, 50_000_000, &["--script-max-memory", "2gb"]);
 }
 
 /// Measures how many work units keep a node busy for `seconds` on this machine.
-fn work_for(cluster: &Cluster, seconds: u64) -> u64 {
-    let (work, mut wire) = (500_000_000, cluster.connect(0));
+fn calibrate_work_units(cluster: &Cluster, seconds: u64) -> u64 {
+    let (work, mut client) = (500_000_000, cluster.connect(0));
     assert_eq!(
-        wire.run(&format!("CONFIG SET script-max-work {work}")),
+        client.run(&format!("CONFIG SET script-max-work {work}")),
         ok()
     );
     let started = std::time::Instant::now();
-    expect_stopped(&eval(&mut wire, "while true do end"), "script-max-work");
+    expect_stopped(&eval(&mut client, "while true do end"), "script-max-work");
     work * seconds * 1000 / (started.elapsed().as_millis() as u64).max(1)
 }
 
@@ -145,52 +145,52 @@ fn an_endless_script_causes_no_election_and_no_error() {
             (cluster.leader() != 2).then_some(())
         });
     }
-    let work = work_for(&cluster, 12);
-    let (follower, term) = (cluster.follower(), cluster.number(0, "raft_term"));
-    let mut wire = cluster.connect(follower);
+    let work = calibrate_work_units(&cluster, 12);
+    let (follower, term) = (cluster.follower(), cluster.raft_number(0, "raft_term"));
+    let mut client = cluster.connect(follower);
     assert_eq!(
-        wire.run(&format!("CONFIG SET script-max-work {work}")),
+        client.run(&format!("CONFIG SET script-max-work {work}")),
         ok()
     );
     std::thread::scope(|scope| {
         let clients = [0, 1, 2].map(|node| {
-            let mut wire = cluster.connect(node);
+            let mut client = cluster.connect(node);
             scope.spawn(move || {
                 // Writes and reads continue from before the script until after it.
                 let mut writes = 0;
-                while wire.run("GET runs") == Value::Nil {
+                while client.run("GET runs") == Value::Nil {
                     writes += 1;
-                    assert_eq!(wire.run(&format!("INCR writes:{node}")), integer(writes));
+                    assert_eq!(client.run(&format!("INCR writes:{node}")), integer(writes));
                 }
-                assert_eq!(wire.run("GET runs"), bulk("1"));
+                assert_eq!(client.run("GET runs"), bulk("1"));
             })
         });
-        expect_stopped(&eval(&mut wire, ENDLESS), "script-max-work");
+        expect_stopped(&eval(&mut client, ENDLESS_SCRIPT), "script-max-work");
         clients.into_iter().for_each(|one| one.join().unwrap());
     });
-    // The followers do not run this one.
+    // A read-only script runs only on the node that receives it.
     let read = ["EVAL_RO", "while true do end", "0"];
     let mut leader = cluster.connect(cluster.leader());
     leader.send(&crate::kit::command(&read)).unwrap();
     while leader.is_quiet() {
-        assert!(matches!(wire.run("INCR more"), Value::Int(_)));
+        assert!(matches!(client.run("INCR more"), Value::Int(_)));
     }
     expect_stopped(&leader.reply().unwrap(), "script-max-work");
     let library = ["FUNCTION", "LOAD", "#!lua name=l\nwhile true do end"];
-    let loaded = wire.call(&library).unwrap();
+    let loaded = client.call(&library).unwrap();
     assert!(
         loaded.is_error("ERR Error registering functions: FUNCTION LOAD timeout"),
         "{loaded:?}"
     );
     cluster.expect_equal_digests();
     for node in 0..3 {
-        assert_eq!(cluster.number(node, "raft_term"), term, "node {node}");
+        assert_eq!(cluster.raft_number(node, "raft_term"), term, "node {node}");
     }
 }
 
-/// A node of the previous release would stop at a setting that it does not know.
+/// A node of the previous release would stop on a log entry with an unknown setting.
 #[test]
-fn the_settings_wait_for_cluster_version_2() {
+fn script_limit_settings_require_cluster_version_2() {
     let old = Some(("QUORATE_SPEAKS", "1"));
     let mut cluster = Cluster::on_loopback(3, 1, &[]);
     let peers = cluster.peers(3);
@@ -199,22 +199,22 @@ fn the_settings_wait_for_cluster_version_2() {
     cluster.start_with(1, &args, None);
     cluster.start_with(2, &args[..2], old);
     cluster.wait_for_all(3);
-    let mut wire = cluster.connect(0);
-    let refused = wire.run("CONFIG SET script-max-memory 100mb");
+    let mut client = cluster.connect(0);
+    let refused = client.run("CONFIG SET script-max-memory 100mb");
     assert!(
         matches!(&refused, Value::Error(text) if text.contains("version 2")),
         "{refused:?}"
     );
-    let default = wire.run("CONFIG GET script-max-work");
+    let default = client.run("CONFIG GET script-max-work");
     assert_eq!(default.elements()[1], bulk("20000000000"));
     let publish = "return redis.call('publish', 'c', 'm')";
-    assert!(eval(&mut wire, publish).is_error("ERR This Redis command is not allowed"));
+    assert!(eval(&mut client, publish).is_error("ERR This Redis command is not allowed"));
     cluster.stop(2);
     cluster.start(2, &[]);
     eventually("version 2", || {
-        cluster.number(0, "raft_cluster_version") >= 2
+        cluster.raft_number(0, "raft_cluster_version") >= 2
     });
-    assert_eq!(wire.run("CONFIG SET script-max-memory 100mb"), ok());
-    assert!(matches!(eval(&mut wire, publish), Value::Int(_)));
+    assert_eq!(client.run("CONFIG SET script-max-memory 100mb"), ok());
+    assert!(matches!(eval(&mut client, publish), Value::Int(_)));
     cluster.expect_equal_digests();
 }

@@ -5,12 +5,12 @@ use crate::kit::{Server, TestClient, Value, bulk, for_each_core_count, integer, 
 /// The list's length. The elements' weights and names are spread over all shards.
 const ELEMENTS: i64 = 40;
 
-fn fill(server: &Server) {
-    let mut wire = server.client();
+fn populate(server: &Server) {
+    let mut client = server.client();
     for n in 0..ELEMENTS {
-        assert_eq!(wire.run(&format!("RPUSH ids {n}")), integer(n + 1));
-        assert_eq!(wire.run(&format!("SET weight:{n} {}", -n)), ok());
-        assert_eq!(wire.run(&format!("HSET of:{n} name n{n}")), integer(1));
+        assert_eq!(client.run(&format!("RPUSH ids {n}")), integer(n + 1));
+        assert_eq!(client.run(&format!("SET weight:{n} {}", -n)), ok());
+        assert_eq!(client.run(&format!("HSET of:{n} name n{n}")), integer(1));
     }
 }
 
@@ -22,60 +22,60 @@ fn names(elements: impl Iterator<Item = i64>) -> Value {
 #[test]
 fn sort_patterns_read_keys_of_every_shard() {
     for_each_core_count(|server| {
-        fill(&server);
-        let mut wire = server.client();
+        populate(&server);
+        let mut client = server.client();
         let sorted = names((0..ELEMENTS).rev());
         let by = "BY weight:* GET of:*->name";
-        assert_eq!(wire.run(&format!("SORT ids {by}")), sorted);
-        assert_eq!(wire.run(&format!("SORT_RO ids {by}")), sorted);
+        assert_eq!(client.run(&format!("SORT ids {by}")), sorted);
+        assert_eq!(client.run(&format!("SORT_RO ids {by}")), sorted);
         for destination in ["a", "b", "c", "ids:sorted"] {
             let line = format!("SORT ids {by} STORE {destination}");
-            assert_eq!(wire.run(&line), integer(ELEMENTS));
-            assert_eq!(wire.run(&format!("LRANGE {destination} 0 -1")), sorted);
+            assert_eq!(client.run(&line), integer(ELEMENTS));
+            assert_eq!(client.run(&format!("LRANGE {destination} 0 -1")), sorted);
         }
         // Works in a transaction, and `STORE` invalidates other clients' watches on the destination.
         let mut other = server.client();
-        assert_eq!(wire.run("WATCH a"), ok());
-        wire.run("MULTI");
-        wire.run("SET weight:0 -1000");
-        wire.run(&format!("SORT ids {by} LIMIT 0 2 STORE a"));
-        wire.run("LRANGE a 0 -1");
-        wire.run("DBSIZE");
+        assert_eq!(client.run("WATCH a"), ok());
+        client.run("MULTI");
+        client.run("SET weight:0 -1000");
+        client.run(&format!("SORT ids {by} LIMIT 0 2 STORE a"));
+        client.run("LRANGE a 0 -1");
+        client.run("DBSIZE");
         let size = 3 * ELEMENTS - ELEMENTS + 5;
         let expected = [ok(), integer(2), names([0, 39].into_iter()), integer(size)];
-        assert_eq!(wire.run("EXEC"), Value::Array(expected.to_vec()));
-        assert_eq!(wire.run("WATCH b"), ok());
+        assert_eq!(client.run("EXEC"), Value::Array(expected.to_vec()));
+        assert_eq!(client.run("WATCH b"), ok());
         assert_eq!(
             other.run("SORT ids BY weight:* LIMIT 0 1 STORE b"),
             integer(1)
         );
-        wire.run("MULTI");
-        wire.run("GET b");
-        assert_eq!(wire.run("EXEC"), Value::Nil);
+        client.run("MULTI");
+        client.run("GET b");
+        assert_eq!(client.run("EXEC"), Value::Nil);
     });
 }
 
 #[test]
 fn sort_sees_a_consistent_snapshot() {
     for_each_core_count(|server| {
-        fill(&server);
-        let write = |wire: &mut TestClient, round: usize| {
+        populate(&server);
+        let write = |client: &mut TestClient, round: usize| {
             let pairs = (0..ELEMENTS).map(|n| format!("weight:{n} {round}"));
             let pairs: Vec<String> = pairs.collect();
-            assert_eq!(wire.run(&format!("MSET {}", pairs.join(" "))), ok());
+            assert_eq!(client.run(&format!("MSET {}", pairs.join(" "))), ok());
         };
-        let mut wire = server.client();
-        write(&mut wire, 0);
+        let mut client = server.client();
+        write(&mut client, 0);
         std::thread::scope(|scope| {
             let writer = scope.spawn(|| {
-                let mut wire = server.client();
-                (1..100).for_each(|round| write(&mut wire, round));
+                let mut client = server.client();
+                (1..100).for_each(|round| write(&mut client, round));
             });
             while !writer.is_finished() {
-                let read = wire.run("SORT_RO ids BY nosort GET weight:*");
-                let stored = wire.run("SORT ids BY nosort GET weight:* STORE seen");
+                let read = client.run("SORT_RO ids BY nosort GET weight:*");
+                let stored = client.run("SORT ids BY nosort GET weight:* STORE seen");
                 assert_eq!(stored, integer(ELEMENTS));
-                for seen in [read, wire.run("LRANGE seen 0 -1")] {
+                for seen in [read, client.run("LRANGE seen 0 -1")] {
                     let seen = seen.elements();
                     assert_eq!(seen.len(), ELEMENTS as usize);
                     assert!(seen.iter().all(|one| *one == seen[0]), "{seen:?}");
@@ -88,18 +88,18 @@ fn sort_sees_a_consistent_snapshot() {
 #[test]
 fn info_counts_keys_while_sort_borrows_them() {
     for_each_core_count(|server| {
-        fill(&server);
-        let mut wire = server.client();
+        populate(&server);
+        let mut client = server.client();
         let keys = format!("db0:keys={},", 2 * ELEMENTS + 1);
         std::thread::scope(|scope| {
             let sorter = scope.spawn(|| {
-                let mut wire = server.client();
+                let mut client = server.client();
                 for _ in 0..100 {
-                    wire.run("SORT_RO ids BY weight:* GET of:*->name");
+                    client.run("SORT_RO ids BY weight:* GET of:*->name");
                 }
             });
             while !sorter.is_finished() {
-                let info = wire.run("INFO keyspace").text();
+                let info = client.run("INFO keyspace").text();
                 assert!(info.contains(&keys), "{info}");
             }
         });

@@ -1,11 +1,11 @@
-//! Idempotent producers and released entries of streams, across restarts, servers and cluster versions.
+//! Idempotent stream producers and entries released by `XNACK`, across restarts, servers and cluster versions.
 
 use crate::kit::{
     Cluster, Connection, Redis, Server, TEST_TIMEOUT, Value, bulk, eventually, field, format_reply,
     ok,
 };
 
-const FILL: [&str; 7] = [
+const SETUP: [&str; 7] = [
     "XADD s 9999999999999 a 0",
     "XADD s IDMP p one * a 1",
     "XADD s IDMPAUTO p * a 2",
@@ -19,10 +19,10 @@ fn connect(server: &Server) -> Connection {
     Connection::open(server.port(), TEST_TIMEOUT).unwrap()
 }
 
-/// Checks the state that [`FILL`] creates.
-fn expect_filled(client: &mut Connection) {
-    assert_eq!(client.run(FILL[1]), bulk("9999999999999-1"));
-    assert_eq!(client.run(FILL[2]), bulk("9999999999999-2"));
+/// Checks the state that [`SETUP`] creates.
+fn expect_setup_state(client: &mut Connection) {
+    assert_eq!(client.run(SETUP[1]), bulk("9999999999999-1"));
+    assert_eq!(client.run(SETUP[2]), bulk("9999999999999-2"));
     let claimed = client.run("XREADGROUP GROUP g d COUNT 1 CLAIM 1000000 STREAMS s >");
     let claimed = claimed.elements()[0].elements()[1].elements()[0].elements();
     assert_eq!(
@@ -35,7 +35,7 @@ fn expect_filled(client: &mut Connection) {
 fn producers_and_released_entries_survive_a_checkpoint() {
     let mut server = Server::start(1, &["--stream-idmp-maxsize", "7"]);
     let mut client = connect(&server);
-    client.pipeline(&FILL).unwrap();
+    client.pipeline(&SETUP).unwrap();
     assert_eq!(client.run("SAVE"), ok());
     let before = client.run("XINFO STREAM s FULL");
     assert!(format_reply(&before).contains("idmp-maxsize :7 "));
@@ -43,7 +43,7 @@ fn producers_and_released_entries_survive_a_checkpoint() {
     server.launch_with_cores(3);
     let mut client = connect(&server);
     assert_eq!(client.run("XINFO STREAM s FULL"), before);
-    expect_filled(&mut client);
+    expect_setup_state(&mut client);
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn producers_and_released_entries_replicate_from_redis_8() {
     let (server, mut source) = (Server::start(1, &[]), redis.connect());
     let mut client = connect(&server);
     // Database 0 comes with the full sync, database 1 as commands.
-    source.pipeline(&FILL).unwrap();
+    source.pipeline(&SETUP).unwrap();
     assert_eq!(
         client.run(&format!("REPLICAOF 127.0.0.1 {}", redis.port())),
         ok()
@@ -65,14 +65,14 @@ fn producers_and_released_entries_replicate_from_redis_8() {
         field(&info, "quorate_source_phase") == Some("following")
     });
     source.run("SELECT 1");
-    source.pipeline(&FILL).unwrap();
-    source.pipeline(&FILL[1..3]).unwrap();
+    source.pipeline(&SETUP).unwrap();
+    source.pipeline(&SETUP[1..3]).unwrap();
     assert_eq!(source.run("WAIT 1 60000").int(), 1);
     assert_eq!(client.run("REPLICAOF NO ONE"), ok());
     for db in 0..2 {
         client.run(&format!("SELECT {db}"));
         assert_eq!(client.run("XLEN s").int(), 3);
-        expect_filled(&mut client);
+        expect_setup_state(&mut client);
     }
 }
 
@@ -80,7 +80,7 @@ fn producers_and_released_entries_replicate_from_redis_8() {
 fn an_older_redis_loads_the_full_sync() {
     let (server, redis) = (Server::start(1, &[]), Redis::start());
     let (mut client, mut replica) = (connect(&server), redis.connect());
-    client.pipeline(&FILL).unwrap();
+    client.pipeline(&SETUP).unwrap();
     replica.run(&format!("REPLICAOF 127.0.0.1 {}", server.port()));
     eventually("the replica has loaded", || {
         replica.run("XLEN s") == client.run("XLEN s")
@@ -100,8 +100,8 @@ fn an_older_redis_loads_the_full_sync() {
 fn stream_metadata_changes_abort_a_watch() {
     let server = Server::start(1, &[]);
     let (mut watcher, mut client) = (connect(&server), connect(&server));
-    client.pipeline(&FILL).unwrap();
-    for line in [FILL[1], FILL[6]] {
+    client.pipeline(&SETUP).unwrap();
+    for line in [SETUP[1], SETUP[6]] {
         watcher.run("WATCH s");
         client.run(line);
         assert_eq!(
@@ -130,10 +130,10 @@ fn cluster_version_1_rejects_producers_and_xnack() {
     );
     let refused = format_reply(&client.run("CONFIG SET stream-idmp-duration 5"));
     assert!(refused.contains("needs cluster version 2"), "{refused}");
-    client.pipeline(&[FILL[0], FILL[3]]).unwrap();
+    client.pipeline(&[SETUP[0], SETUP[3]]).unwrap();
     for line in [
-        FILL[1],
-        FILL[6],
+        SETUP[1],
+        SETUP[6],
         "XCFGSET s IDMP-MAXSIZE 1",
         "XIDMPRECORD s p i 9999999999999",
     ] {

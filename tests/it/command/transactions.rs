@@ -16,16 +16,19 @@ fn queued() -> Value {
 #[test]
 fn a_transaction_spans_all_shards() {
     for_each_core_count(|server| {
-        let mut wire = server.client();
-        assert_eq!(wire.run("MULTI"), ok());
+        let mut client = server.client();
+        assert_eq!(client.run("MULTI"), ok());
         for number in 0..64 {
-            assert_eq!(wire.run(&format!("INCRBY sum:{number} {number}")), queued());
+            assert_eq!(
+                client.run(&format!("INCRBY sum:{number} {number}")),
+                queued()
+            );
         }
-        assert_eq!(wire.run("MGET sum:1 sum:2 sum:63"), queued());
-        assert_eq!(wire.run("PING"), queued());
+        assert_eq!(client.run("MGET sum:1 sum:2 sum:63"), queued());
+        assert_eq!(client.run("PING"), queued());
         // No queued write is visible before `EXEC`.
         assert_eq!(server.client().run("EXISTS sum:1 sum:2"), integer(0));
-        let Value::Array(replies) = wire.run("EXEC") else {
+        let Value::Array(replies) = client.run("EXEC") else {
             panic!("no replies");
         };
         assert_eq!(replies.len(), 66);
@@ -43,84 +46,84 @@ fn a_transaction_spans_all_shards() {
 #[test]
 fn transaction_errors_match_redis() {
     for_each_core_count(|server| {
-        let mut wire = server.client();
-        assert_eq!(wire.run("EXEC"), error("ERR EXEC without MULTI"));
-        assert_eq!(wire.run("DISCARD"), error("ERR DISCARD without MULTI"));
-        assert_eq!(wire.run("MULTI"), ok());
+        let mut client = server.client();
+        assert_eq!(client.run("EXEC"), error("ERR EXEC without MULTI"));
+        assert_eq!(client.run("DISCARD"), error("ERR DISCARD without MULTI"));
+        assert_eq!(client.run("MULTI"), ok());
         assert_eq!(
-            wire.run("MULTI"),
+            client.run("MULTI"),
             error("ERR MULTI calls can not be nested")
         );
         assert_eq!(
-            wire.run("WATCH a"),
+            client.run("WATCH a"),
             error("ERR WATCH inside MULTI is not allowed")
         );
-        assert_eq!(wire.run("SET a 1"), queued());
-        assert_eq!(wire.run("DISCARD"), ok());
-        assert_eq!(wire.run("EXISTS a"), integer(0));
+        assert_eq!(client.run("SET a 1"), queued());
+        assert_eq!(client.run("DISCARD"), ok());
+        assert_eq!(client.run("EXISTS a"), integer(0));
         // An error while queueing aborts the transaction.
-        assert_eq!(wire.run("MULTI"), ok());
-        assert_eq!(wire.run("SET a 1"), queued());
-        assert!(matches!(wire.run("NOSUCH"), Value::Error(_)));
+        assert_eq!(client.run("MULTI"), ok());
+        assert_eq!(client.run("SET a 1"), queued());
+        assert!(matches!(client.run("NOSUCH"), Value::Error(_)));
         assert_eq!(
-            wire.run("EXEC"),
+            client.run("EXEC"),
             error("EXECABORT Transaction discarded because of previous errors.")
         );
-        assert_eq!(wire.run("EXISTS a"), integer(0));
+        assert_eq!(client.run("EXISTS a"), integer(0));
         // An error during `EXEC` affects only that command.
-        wire.run("MULTI");
-        wire.run("SET a text");
-        wire.run("INCR a");
-        wire.run("SET b 2");
+        client.run("MULTI");
+        client.run("SET a text");
+        client.run("INCR a");
+        client.run("SET b 2");
         assert_eq!(
-            wire.run("EXEC"),
+            client.run("EXEC"),
             Value::Array(vec![
                 ok(),
                 error("ERR value is not an integer or out of range"),
                 ok()
             ])
         );
-        assert_eq!(wire.run("GET b"), bulk("2"));
-        wire.run("MULTI");
-        assert_eq!(wire.run("EXEC"), Value::Array(vec![]));
+        assert_eq!(client.run("GET b"), bulk("2"));
+        client.run("MULTI");
+        assert_eq!(client.run("EXEC"), Value::Array(vec![]));
     });
 }
 
 #[test]
 fn node_local_commands_run_at_exec_in_order() {
     for_each_core_count(|server| {
-        let mut wire = server.client();
+        let mut client = server.client();
         let name = "CLIENT SETNAME me";
         let local_commands = ["CONFIG SET timeout 77", name, "SELECT 3"];
-        let untouched = |wire: &mut TestClient| {
-            let timeout = wire.run("CONFIG GET timeout");
+        let untouched = |client: &mut TestClient| {
+            let timeout = client.run("CONFIG GET timeout");
             assert_eq!(timeout.elements()[1], bulk("0"));
-            assert_eq!(wire.run("CLIENT GETNAME"), Value::Nil);
-            assert_eq!(wire.run("GET here"), bulk("0"));
+            assert_eq!(client.run("CLIENT GETNAME"), Value::Nil);
+            assert_eq!(client.run("GET here"), bulk("0"));
         };
-        let queue = |wire: &mut TestClient, commands: &[&str]| {
-            assert_eq!(wire.run("MULTI"), ok());
+        let queue = |client: &mut TestClient, commands: &[&str]| {
+            assert_eq!(client.run("MULTI"), ok());
             for command in commands {
-                assert_eq!(wire.run(command), queued(), "{command}");
+                assert_eq!(client.run(command), queued(), "{command}");
             }
         };
-        wire.run("SET here 0");
-        // None runs after `DISCARD`, a rejected command, or a change to a watched key.
-        queue(&mut wire, &local_commands);
-        assert_eq!(wire.run("DISCARD"), ok());
-        untouched(&mut wire);
-        queue(&mut wire, &local_commands);
-        wire.run("NOSUCH");
-        assert!(matches!(wire.run("EXEC"), Value::Error(_)));
-        untouched(&mut wire);
-        wire.run("WATCH watched");
+        client.run("SET here 0");
+        // No queued command runs after `DISCARD`, a rejected command, or a change to a watched key.
+        queue(&mut client, &local_commands);
+        assert_eq!(client.run("DISCARD"), ok());
+        untouched(&mut client);
+        queue(&mut client, &local_commands);
+        client.run("NOSUCH");
+        assert!(matches!(client.run("EXEC"), Value::Error(_)));
+        untouched(&mut client);
+        client.run("WATCH watched");
         server.client().run("SET watched x");
-        queue(&mut wire, &local_commands);
-        assert_eq!(wire.run("EXEC"), Value::Nil);
-        untouched(&mut wire);
-        // All run in order, and before any request that is pipelined after `EXEC`.
+        queue(&mut client, &local_commands);
+        assert_eq!(client.run("EXEC"), Value::Nil);
+        untouched(&mut client);
+        // Queued commands run in order, and before any request that is pipelined after `EXEC`.
         queue(
-            &mut wire,
+            &mut client,
             &[
                 "INCR here",
                 "INFO keyspace",
@@ -139,8 +142,8 @@ fn node_local_commands_run_at_exec_in_order() {
                 "GET here",
             ],
         );
-        wire.send("EXEC\r\nGET there\r\nCLIENT GETNAME\r\n");
-        let replies = wire.reply();
+        client.send("EXEC\r\nGET there\r\nCLIENT GETNAME\r\n");
+        let replies = client.reply();
         let replies = replies.elements();
         assert_eq!(replies.len(), 15);
         assert_eq!(replies[0], integer(1));
@@ -152,9 +155,9 @@ fn node_local_commands_run_at_exec_in_order() {
         assert!(replies[11].text().contains("name=me"), "{replies:?}");
         assert!(replies[13].int() > 0);
         assert_eq!(replies[14], Value::Nil);
-        assert_eq!(wire.reply(), bulk("x"));
-        assert_eq!(wire.reply(), bulk("me"));
-        let timeout = wire.run("CONFIG GET timeout");
+        assert_eq!(client.reply(), bulk("x"));
+        assert_eq!(client.reply(), bulk("me"));
+        let timeout = client.run("CONFIG GET timeout");
         assert_eq!(timeout.elements()[1], bulk("77"));
         // A half-closed client still gets its replies.
         let mut half_closed = server.client();
@@ -164,16 +167,16 @@ fn node_local_commands_run_at_exec_in_order() {
         assert_eq!(half_closed.reply().elements().len(), 2);
         half_closed.expect_close();
         // More commands than the limit on pending replies.
-        wire.run("MULTI");
-        wire.send("SLOWLOG LEN\r\n".repeat(70_000));
-        wire.replies(70_000);
-        assert_eq!(wire.run("EXEC").elements().len(), 70_000);
+        client.run("MULTI");
+        client.send("SLOWLOG LEN\r\n".repeat(70_000));
+        client.replies(70_000);
+        assert_eq!(client.run("EXEC").elements().len(), 70_000);
         // Rejected, among others: commands that would break up the `EXEC` reply, or that set their own durability.
         for refused in ["CLIENT REPLY OFF", "WITH DURABILITY low SET a b", "SAVE"] {
-            wire.run("MULTI");
+            client.run("MULTI");
             let text = "ERR Command not allowed inside a transaction";
-            assert_eq!(wire.run(refused), error(text));
-            wire.run("DISCARD");
+            assert_eq!(client.run(refused), error(text));
+            client.run("DISCARD");
         }
     });
 }
@@ -181,75 +184,78 @@ fn node_local_commands_run_at_exec_in_order() {
 #[test]
 fn changing_a_watched_key_aborts_the_transaction() {
     for_each_core_count(|server| {
-        let mut one = server.client();
-        let mut two = server.client();
+        let mut watcher = server.client();
+        let mut other = server.client();
         for number in 0..32 {
             let key = format!("w:{number}");
-            let attempt = |one: &mut crate::kit::TestClient| {
-                one.run("MULTI");
-                one.run(&format!("SET {key} one"));
-                one.run(&format!("SET other:{number} one"));
-                one.run("EXEC")
+            let attempt = |watcher: &mut crate::kit::TestClient| {
+                watcher.run("MULTI");
+                watcher.run(&format!("SET {key} one"));
+                watcher.run(&format!("SET other:{number} one"));
+                watcher.run("EXEC")
             };
-            // Changed by another connection.
-            assert_eq!(one.run(&format!("WATCH {key} unrelated:{number}")), ok());
-            two.run(&format!("SET {key} two"));
-            assert_eq!(attempt(&mut one), Value::Nil);
-            assert_eq!(one.run(&format!("GET {key}")), bulk("two"));
+            // Another connection changes the key.
+            assert_eq!(
+                watcher.run(&format!("WATCH {key} unrelated:{number}")),
+                ok()
+            );
+            other.run(&format!("SET {key} two"));
+            assert_eq!(attempt(&mut watcher), Value::Nil);
+            assert_eq!(watcher.run(&format!("GET {key}")), bulk("two"));
             // `EXEC` has cleared the watch.
-            assert_eq!(attempt(&mut one), Value::Array(vec![ok(), ok()]));
+            assert_eq!(attempt(&mut watcher), Value::Array(vec![ok(), ok()]));
             // Reads and no-op writes are not changes.
-            one.run(&format!("WATCH {key}"));
-            two.run(&format!("GET {key}"));
-            two.run("DEL nosuch");
-            assert_eq!(attempt(&mut one), Value::Array(vec![ok(), ok()]));
+            watcher.run(&format!("WATCH {key}"));
+            other.run(&format!("GET {key}"));
+            other.run("DEL nosuch");
+            assert_eq!(attempt(&mut watcher), Value::Array(vec![ok(), ok()]));
             // `UNWATCH` discards the change.
-            one.run(&format!("WATCH {key}"));
-            two.run(&format!("SET {key} two"));
-            one.run("UNWATCH");
-            assert_eq!(attempt(&mut one), Value::Array(vec![ok(), ok()]));
-            // Deleted, and recreated with the same value.
-            one.run(&format!("WATCH {key}"));
-            two.run(&format!("DEL {key}"));
-            two.run(&format!("SET {key} one"));
-            assert_eq!(attempt(&mut one), Value::Nil);
-            // Created.
-            one.run(&format!("WATCH new:{number}"));
-            two.run(&format!("SET new:{number} x"));
-            assert_eq!(attempt(&mut one), Value::Nil);
-            // Changed by the watcher itself.
-            one.run(&format!("WATCH {key}"));
-            one.run(&format!("SET {key} self"));
-            assert_eq!(attempt(&mut one), Value::Nil);
+            watcher.run(&format!("WATCH {key}"));
+            other.run(&format!("SET {key} two"));
+            watcher.run("UNWATCH");
+            assert_eq!(attempt(&mut watcher), Value::Array(vec![ok(), ok()]));
+            // The key is deleted, and recreated with the same value.
+            watcher.run(&format!("WATCH {key}"));
+            other.run(&format!("DEL {key}"));
+            other.run(&format!("SET {key} one"));
+            assert_eq!(attempt(&mut watcher), Value::Nil);
+            // An absent key is created.
+            watcher.run(&format!("WATCH new:{number}"));
+            other.run(&format!("SET new:{number} x"));
+            assert_eq!(attempt(&mut watcher), Value::Nil);
+            // The watcher itself changes the key.
+            watcher.run(&format!("WATCH {key}"));
+            watcher.run(&format!("SET {key} self"));
+            assert_eq!(attempt(&mut watcher), Value::Nil);
         }
-        // Flushed.
-        one.run("WATCH w:1");
-        two.run("FLUSHALL");
-        one.run("MULTI");
-        one.run("SET w:1 x");
-        assert_eq!(one.run("EXEC"), Value::Nil);
+        // `FLUSHALL` removes the key.
+        watcher.run("WATCH w:1");
+        other.run("FLUSHALL");
+        watcher.run("MULTI");
+        watcher.run("SET w:1 x");
+        assert_eq!(watcher.run("EXEC"), Value::Nil);
     });
 }
 
 #[test]
 fn expiry_of_a_watched_key_aborts_the_transaction() {
     for_each_core_count(|server| {
-        let mut wire = server.client();
+        let mut client = server.client();
         eventually("it is watched before it is due", || {
-            wire.run("UNWATCH");
-            wire.run("SET brief x PX 1000");
-            wire.run("WATCH brief");
-            wire.run("PTTL brief").int() > 0
+            client.run("UNWATCH");
+            client.run("SET brief x PX 1000");
+            client.run("WATCH brief");
+            client.run("PTTL brief").int() > 0
         });
         std::thread::sleep(Duration::from_millis(1000));
-        wire.run("MULTI");
-        wire.run("SET mark x");
-        assert_eq!(wire.run("EXEC"), Value::Nil);
+        client.run("MULTI");
+        client.run("SET mark x");
+        assert_eq!(client.run("EXEC"), Value::Nil);
         // A key that had already expired when it was watched has not changed.
-        wire.run("WATCH brief");
-        wire.run("MULTI");
-        wire.run("SET mark x");
-        assert_eq!(wire.run("EXEC"), Value::Array(vec![ok()]));
+        client.run("WATCH brief");
+        client.run("MULTI");
+        client.run("SET mark x");
+        assert_eq!(client.run("EXEC"), Value::Array(vec![ok()]));
     });
 }
 
@@ -260,16 +266,18 @@ fn concurrent_transfers_preserve_the_total() {
     const ACCOUNTS: usize = 16;
     const TRANSFERS_PER_WORKER: usize = 150;
     for_each_core_count(|server| {
-        let mut wire = server.client();
+        let mut client = server.client();
         for account in 0..ACCOUNTS {
-            wire.run(&format!("SET account:{account} 100"));
+            client.run(&format!("SET account:{account} 100"));
         }
         std::thread::scope(|scope| {
             for worker in 0..4 {
                 let server = &server;
                 scope.spawn(move || move_money(server, worker, TRANSFERS_PER_WORKER, ACCOUNTS));
             }
-            let all: Vec<String> = (0..ACCOUNTS).map(|at| format!("account:{at}")).collect();
+            let all: Vec<String> = (0..ACCOUNTS)
+                .map(|index| format!("account:{index}"))
+                .collect();
             let mut reader = server.client();
             for _ in 0..300 {
                 let sum = reader.run(&format!("MGET {}", all.join(" ")));
@@ -285,7 +293,7 @@ fn concurrent_transfers_preserve_the_total() {
 }
 
 fn move_money(server: &Server, worker: usize, times: usize, accounts: usize) {
-    let mut wire = server.client();
+    let mut client = server.client();
     let mut done = 0;
     let mut attempt = worker;
     while done < times {
@@ -295,23 +303,23 @@ fn move_money(server: &Server, worker: usize, times: usize, accounts: usize) {
             continue;
         }
         if done % 2 == 0 {
-            wire.run("MULTI");
-            wire.run(&format!("DECRBY account:{from} 3"));
-            wire.run(&format!("INCRBY account:{to} 3"));
-            assert_eq!(wire.run("EXEC").elements().len(), 2);
+            client.run("MULTI");
+            client.run(&format!("DECRBY account:{from} 3"));
+            client.run(&format!("INCRBY account:{to} 3"));
+            assert_eq!(client.run("EXEC").elements().len(), 2);
             done += 1;
         } else {
-            wire.run(&format!("WATCH account:{from} account:{to}"));
-            let read = wire.run(&format!("MGET account:{from} account:{to}"));
+            client.run(&format!("WATCH account:{from} account:{to}"));
+            let read = client.run(&format!("MGET account:{from} account:{to}"));
             let balances: Vec<i64> = read
                 .elements()
                 .iter()
                 .map(|value| value.text().parse().unwrap())
                 .collect();
-            wire.run("MULTI");
-            wire.run(&format!("SET account:{from} {}", balances[0] - 5));
-            wire.run(&format!("SET account:{to} {}", balances[1] + 5));
-            done += usize::from(wire.run("EXEC") != Value::Nil);
+            client.run("MULTI");
+            client.run(&format!("SET account:{from} {}", balances[0] - 5));
+            client.run(&format!("SET account:{to} {}", balances[1] + 5));
+            done += usize::from(client.run("EXEC") != Value::Nil);
         }
     }
 }
@@ -331,19 +339,19 @@ const INTERLEAVED_WRITES: &[(&str, bool)] = &[
 #[test]
 fn a_no_op_write_does_not_abort_a_watch() {
     for_each_core_count(|server| {
-        let (mut wire, mut other) = (server.client(), server.client());
+        let (mut client, mut other) = (server.client(), server.client());
         for (words, changes) in INTERLEAVED_WRITES {
             // Gives the key the same value and version in both databases: `SWAPDB` must still count as a change.
             for line in [
                 "MULTI", "SELECT 1", "SET k v", "SELECT 0", "SET k v", "EXEC",
             ] {
-                wire.run(line);
+                client.run(line);
             }
-            wire.run("WATCH k");
+            client.run("WATCH k");
             other.run(words);
-            wire.run("MULTI");
-            wire.run("PING");
-            assert_eq!(wire.run("EXEC") == Value::Nil, *changes, "{words}");
+            client.run("MULTI");
+            client.run("PING");
+            assert_eq!(client.run("EXEC") == Value::Nil, *changes, "{words}");
         }
     });
 }
@@ -352,16 +360,16 @@ fn a_no_op_write_does_not_abort_a_watch() {
 #[test]
 fn an_aborted_transaction_selects_no_database() {
     for_each_core_count(|server| {
-        let (mut wire, mut other) = (server.client(), server.client());
+        let (mut client, mut other) = (server.client(), server.client());
         for (changes, db) in [(true, 0), (false, 1)] {
-            wire.run("WATCH k");
+            client.run("WATCH k");
             if changes {
                 other.run("SET k v");
             }
             let lines = ["MULTI", "SELECT 1", "SET a b", "EXEC", "SET here v"];
             let bytes = lines.map(|line| command(&line.split(' ').collect::<Vec<_>>()));
-            wire.send(bytes.concat());
-            assert_eq!(wire.replies(5)[3] == Value::Nil, changes);
+            client.send(bytes.concat());
+            assert_eq!(client.replies(5)[3] == Value::Nil, changes);
             other.run(&format!("SELECT {db}"));
             assert_eq!(other.run("DEL here"), integer(1));
         }
@@ -369,43 +377,50 @@ fn an_aborted_transaction_selects_no_database() {
 }
 
 #[test]
-fn multi_key_commands_over_shards() {
+fn multi_key_commands_work_across_shards() {
     for_each_core_count(|server| {
-        let mut wire = server.client();
-        let pairs: String = (0..50).map(|at| format!(" k:{at} v:{at}")).collect();
-        let keys: String = (0..50).map(|at| format!(" k:{at}")).collect();
-        assert_eq!(wire.run(&format!("MSET{pairs}")), ok());
-        let expected: Vec<Value> = (0..50).map(|at| bulk(format!("v:{at}"))).collect();
-        assert_eq!(wire.run(&format!("MGET{keys}")), Value::Array(expected));
-        assert_eq!(wire.run("MSETNX k:3 x fresh y"), integer(0));
-        assert_eq!(wire.run("EXISTS fresh"), integer(0));
-        assert_eq!(wire.run("MSETNX f:1 x f:2 y f:3 z"), integer(1));
-        for at in 0..20 {
-            assert_eq!(wire.run(&format!("RENAME k:{at} r:{at}")), ok());
-            assert_eq!(wire.run(&format!("COPY r:{at} c:{at}")), integer(1));
+        let mut client = server.client();
+        let pairs: String = (0..50)
+            .map(|index| format!(" k:{index} v:{index}"))
+            .collect();
+        let keys: String = (0..50).map(|index| format!(" k:{index}")).collect();
+        assert_eq!(client.run(&format!("MSET{pairs}")), ok());
+        let expected: Vec<Value> = (0..50).map(|index| bulk(format!("v:{index}"))).collect();
+        assert_eq!(client.run(&format!("MGET{keys}")), Value::Array(expected));
+        assert_eq!(client.run("MSETNX k:3 x fresh y"), integer(0));
+        assert_eq!(client.run("EXISTS fresh"), integer(0));
+        assert_eq!(client.run("MSETNX f:1 x f:2 y f:3 z"), integer(1));
+        for index in 0..20 {
+            assert_eq!(client.run(&format!("RENAME k:{index} r:{index}")), ok());
+            assert_eq!(client.run(&format!("COPY r:{index} c:{index}")), integer(1));
         }
-        assert_eq!(wire.run("RENAME nosuch x"), error("ERR no such key"));
-        assert_eq!(wire.run("RENAMENX r:1 r:2"), integer(0));
-        assert_eq!(wire.run("DBSIZE"), integer(50 + 3 + 20));
-        let all_keys: String = (0..50).map(|at| format!(" k:{at} r:{at} c:{at}")).collect();
-        assert_eq!(wire.run(&format!("EXISTS{all_keys}")), integer(70));
-        assert_eq!(wire.run(&format!("DEL{all_keys}")), integer(70));
-        assert_eq!(wire.run("UNLINK f:1 f:2 f:3 f:4"), integer(3));
-        assert_eq!(wire.run("DBSIZE"), integer(0));
-        for at in 0..10 {
-            wire.run(&format!("SADD s:{at} all only:{at} pair:{}", at / 2));
+        assert_eq!(client.run("RENAME nosuch x"), error("ERR no such key"));
+        assert_eq!(client.run("RENAMENX r:1 r:2"), integer(0));
+        assert_eq!(client.run("DBSIZE"), integer(50 + 3 + 20));
+        let all_keys: String = (0..50)
+            .map(|index| format!(" k:{index} r:{index} c:{index}"))
+            .collect();
+        assert_eq!(client.run(&format!("EXISTS{all_keys}")), integer(70));
+        assert_eq!(client.run(&format!("DEL{all_keys}")), integer(70));
+        assert_eq!(client.run("UNLINK f:1 f:2 f:3 f:4"), integer(3));
+        assert_eq!(client.run("DBSIZE"), integer(0));
+        for index in 0..10 {
+            client.run(&format!(
+                "SADD s:{index} all only:{index} pair:{}",
+                index / 2
+            ));
         }
         assert_eq!(
-            wire.run("SINTER s:0 s:1 s:2 s:9"),
+            client.run("SINTER s:0 s:1 s:2 s:9"),
             Value::Array(vec![bulk("all")])
         );
-        assert_eq!(wire.run("SUNIONSTORE u s:0 s:1 s:2 s:3"), integer(7));
-        assert_eq!(wire.run("SDIFFSTORE d u s:0 s:1"), integer(3));
-        assert_eq!(wire.run("SMOVE s:0 s:5 only:0"), integer(1));
-        assert_eq!(wire.run("SISMEMBER s:5 only:0"), integer(1));
-        wire.run("RPUSH l:1 a b c");
-        assert_eq!(wire.run("LMOVE l:1 l:2 LEFT RIGHT"), bulk("a"));
-        assert_eq!(wire.run("RPOPLPUSH l:1 l:3"), bulk("c"));
+        assert_eq!(client.run("SUNIONSTORE u s:0 s:1 s:2 s:3"), integer(7));
+        assert_eq!(client.run("SDIFFSTORE d u s:0 s:1"), integer(3));
+        assert_eq!(client.run("SMOVE s:0 s:5 only:0"), integer(1));
+        assert_eq!(client.run("SISMEMBER s:5 only:0"), integer(1));
+        client.run("RPUSH l:1 a b c");
+        assert_eq!(client.run("LMOVE l:1 l:2 LEFT RIGHT"), bulk("a"));
+        assert_eq!(client.run("RPOPLPUSH l:1 l:3"), bulk("c"));
     });
 }
 
@@ -418,19 +433,19 @@ fn a_cross_shard_read_sees_a_consistent_snapshot() {
         std::thread::scope(|scope| {
             for writer in 0..3 {
                 scope.spawn(move || {
-                    let mut wire = server.client();
-                    let mut at = 0;
+                    let mut client = server.client();
+                    let mut index = 0;
                     while !over() {
-                        at += 1;
-                        let value = format!("{writer}:{at}");
-                        wire.run(&format!("MSET cut:a {value} cut:b {value} cut:c {value}"));
+                        index += 1;
+                        let value = format!("{writer}:{index}");
+                        client.run(&format!("MSET cut:a {value} cut:b {value} cut:c {value}"));
                     }
                 });
             }
-            let mut wire = server.client();
+            let mut client = server.client();
             let (mut reads, mut seen) = (0, HashSet::new());
             while !over() {
-                let read = wire.run("MGET cut:a cut:b cut:c");
+                let read = client.run("MGET cut:a cut:b cut:c");
                 let read = read.elements();
                 assert!(read[0] == read[1] && read[1] == read[2], "torn: {read:?}");
                 reads += 1;

@@ -7,36 +7,36 @@ use crate::api::http::{self, HttpResponse};
 use crate::kit::{Server, Value, bulk, eventually, ok, program};
 
 /// Sequences that some parsers treat as a line break.
-const BREAKS: [&str; 8] = [
+const LINE_BREAKS: [&str; 8] = [
     "\r\n", "\n", "\r", "\x0b", "\x0c", "\x1c", "\u{85}", "\u{2028}",
 ];
 
 /// Text that tries to start a new line after each of `breaks`.
-fn forgery(breaks: &[&str]) -> String {
+fn injection_text(breaks: &[&str]) -> String {
     breaks
         .iter()
         .fold("x".into(), |text: String, one| text + one + "forged:1")
 }
 
 fn expect_no_forged_line(what: &str, text: &str) {
-    for one in BREAKS {
+    for one in LINE_BREAKS {
         assert!(!text.contains(&format!("{one}forged")), "{what}: {text:?}");
     }
 }
 
 #[test]
 fn no_injection_into_info_metrics_or_the_log() {
-    let (server, client) = http::start(&[]);
-    let mut wire = server.client();
-    for one in BREAKS {
-        let text = forgery(&[one]) + " not found";
-        let reply = wire.call(&["EVAL", "return redis.error_reply(ARGV[1])", "0", &text]);
+    let (server, client) = http::start_http_server(&[]);
+    let mut resp_client = server.client();
+    for one in LINE_BREAKS {
+        let text = injection_text(&[one]) + " not found";
+        let reply = resp_client.call(&["EVAL", "return redis.error_reply(ARGV[1])", "0", &text]);
         assert!(matches!(reply, Value::Error(_)));
     }
-    wire.call(&["EVAL", "return {err=string.rep('X', 1000)}", "0"]);
+    resp_client.call(&["EVAL", "return {err=string.rep('X', 1000)}", "0"]);
     let log = "redis.log(redis.LOG_WARNING, ARGV[1])";
-    wire.call(&["EVAL", log, "0", &forgery(&BREAKS)]);
-    let info = wire.run("INFO everything").text();
+    resp_client.call(&["EVAL", log, "0", &injection_text(&LINE_BREAKS)]);
+    let info = resp_client.run("INFO everything").text();
     expect_no_forged_line("INFO", &info);
     let errors = "errorstat_ERR:count=1\r\nerrorstat_x:count=3\r\nerrorstat_x_forged_1:count=5\r\n";
     assert!(info.contains(errors), "{info}");
@@ -55,15 +55,23 @@ fn no_injection_into_info_metrics_or_the_log() {
 #[test]
 fn no_injection_through_settings() {
     let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join(forgery(&BREAKS));
+    let file = folder.path().join(injection_text(&LINE_BREAKS));
     std::fs::write(&file, "").unwrap();
-    let server = Server::start_from(&file, 1);
-    let mut wire = server.client();
-    let info = wire.run("INFO server").text();
+    let server = Server::start_with_config(&file, 1);
+    let mut resp_client = server.client();
+    let info = resp_client.run("INFO server").text();
     assert!(info.contains("x\\r\\nforged:1"), "{info}");
     expect_no_forged_line("INFO", &info);
-    let set = ["CONFIG", "SET", "sentinel-master-name", &forgery(&BREAKS)];
-    assert_eq!((wire.call(&set), wire.run("CONFIG REWRITE")), (ok(), ok()));
+    let set = [
+        "CONFIG",
+        "SET",
+        "sentinel-master-name",
+        &injection_text(&LINE_BREAKS),
+    ];
+    assert_eq!(
+        (resp_client.call(&set), resp_client.run("CONFIG REWRITE")),
+        (ok(), ok())
+    );
     let written = std::fs::read_to_string(&file).unwrap();
     assert!(written.contains("forged"));
     expect_no_forged_line("the config file", &written);
@@ -72,7 +80,7 @@ fn no_injection_through_settings() {
 #[test]
 fn no_injection_into_error_or_status_replies() {
     let server = Server::start(1, &[]);
-    let (mut wire, text) = (server.client(), "x\r\n+forged\r\n");
+    let (mut resp_client, text) = (server.client(), "x\r\n+forged\r\n");
     for request in [
         &[text][..],
         &["CLIENT", text],
@@ -82,23 +90,28 @@ fn no_injection_into_error_or_status_replies() {
         &["EVAL", "return {ok=ARGV[1]}", "0", text],
         &["EVAL", "error(ARGV[1])", "0", text],
     ] {
-        let reply = wire.call(request).text();
+        let reply = resp_client.call(request).text();
         assert!(
             reply.contains("forged") && !reply.contains(['\r', '\n']),
             "{reply:?}"
         );
-        assert_eq!(wire.run("ECHO next"), bulk("next"), "{request:?}");
+        assert_eq!(resp_client.run("ECHO next"), bulk("next"), "{request:?}");
     }
 }
 
 #[test]
 fn no_injection_into_client_or_user_lists() {
     let server = Server::start(1, &[]);
-    let mut wire = server.client();
+    let mut resp_client = server.client();
     for text in ["x forged=1", "x\nforged", "x\u{2028}forged"] {
-        assert!(wire.call(&["CLIENT", "SETNAME", text]).is_error("ERR"));
         assert!(
-            wire.call(&["CLIENT", "SETINFO", "LIB-NAME", text])
+            resp_client
+                .call(&["CLIENT", "SETNAME", text])
+                .is_error("ERR")
+        );
+        assert!(
+            resp_client
+                .call(&["CLIENT", "SETINFO", "LIB-NAME", text])
                 .is_error("ERR")
         );
     }
@@ -109,22 +122,30 @@ fn no_injection_into_client_or_user_lists() {
         "+select|0 +@all",
     ] {
         assert!(
-            wire.call(&["ACL", "SETUSER", "u", rule]).is_error("ERR"),
+            resp_client
+                .call(&["ACL", "SETUSER", "u", rule])
+                .is_error("ERR"),
             "{rule:?}"
         );
     }
-    let name = forgery(&["\x1c", "\u{2028}", "\u{a0}"]);
-    assert_eq!(wire.call(&["ACL", "SETUSER", &name, "on", "nopass"]), ok());
+    let name = injection_text(&["\x1c", "\u{2028}", "\u{a0}"]);
+    assert_eq!(
+        resp_client.call(&["ACL", "SETUSER", &name, "on", "nopass"]),
+        ok()
+    );
     let mut other = server.client();
     assert_eq!(other.call(&["AUTH", &name, "any"]), ok());
     assert!(other.run("GET k").is_error("NOPERM"));
-    let log = wire.run("ACL LOG");
+    let log = resp_client.run("ACL LOG");
     let fields = log.elements()[0].elements();
-    let at = fields
+    let index = fields
         .iter()
         .position(|one| *one == bulk("client-info"))
         .unwrap();
-    for text in [wire.run("CLIENT LIST").text(), fields[at + 1].text()] {
+    for text in [
+        resp_client.run("CLIENT LIST").text(),
+        fields[index + 1].text(),
+    ] {
         assert!(text.contains("forged"));
         expect_no_forged_line("a client's line", &text);
         assert!(
@@ -136,15 +157,15 @@ fn no_injection_into_client_or_user_lists() {
 
 #[test]
 fn no_injection_into_events_headers_or_json_lines() {
-    let (server, client) = http::start(&["--change-feed-size", "1mb"]);
-    let (mut wire, text) = (server.client(), "x\r\n\r\ndata: forged\n\n\"}");
+    let (server, client) = http::start_http_server(&["--change-feed-size", "1mb"]);
+    let (mut resp_client, text) = (server.client(), "x\r\n\r\ndata: forged\n\n\"}");
     let mut streams = ["GET /v1/subscribe?pattern=x*", "GET /v1/changes"].map(|line| {
         let mut stream = client.send(line, b"");
-        assert_eq!(HttpResponse::head(&mut stream).unwrap().status, 200);
+        assert_eq!(HttpResponse::read_headers(&mut stream).unwrap().status, 200);
         stream
     });
-    wire.call(&["PUBLISH", text, text]);
-    assert_eq!(wire.call(&["SET", text, text]), ok());
+    resp_client.call(&["PUBLISH", text, text]);
+    assert_eq!(resp_client.call(&["SET", text, text]), ok());
     for stream in &mut streams {
         let mut lines = stream.lines().map(Result::unwrap);
         let line = lines.find(|line| line.starts_with("data: ")).unwrap();
@@ -161,7 +182,7 @@ fn no_injection_into_events_headers_or_json_lines() {
         "0",
         "MOVED 1 x\r\nforged: 1",
     ];
-    let response = client.command("", &serde_json::to_string(&script).unwrap());
+    let response = client.post_command("", &serde_json::to_string(&script).unwrap());
     assert_eq!(
         (response.header("quorate-leader"), response.header("forged")),
         ("x", "")

@@ -6,13 +6,13 @@ use std::process::Command;
 
 use libc::{SYS_io_uring_enter, SYS_io_uring_register, SYS_io_uring_setup};
 
-use super::kernel::{start, unprivileged_install, unprivileged_with_memlock};
-use super::{ARGS, check, is_root, set};
+use super::kernel::{start_restricted, unprivileged_install, unprivileged_with_memlock};
+use super::{ARGS, check_keys, is_root, set_key};
 use crate::kit::{Cluster, Connection, Node, SMALL_LOG, bulk, field, ok, program};
 
-const FALLBACK: &str = "falling back to epoll";
+const FALLBACK_MESSAGE: &str = "falling back to epoll";
 
-fn backend(connection: &mut Connection) -> String {
+fn reported_backend(connection: &mut Connection) -> String {
     let info = connection.run("INFO server").text();
     let name = field(&info, "io_backend").expect("a backend");
     let api = if name == "uring" { "io_uring" } else { name };
@@ -21,21 +21,24 @@ fn backend(connection: &mut Connection) -> String {
 }
 
 /// The one line that reports the fallback.
-fn fallback(node: &Node) -> String {
+fn fallback_log_line(node: &Node) -> String {
     let output = node.output();
     let lines: Vec<_> = output.lines().filter(|l| l.contains("io_uring")).collect();
-    assert!(lines.len() == 1 && lines[0].contains(FALLBACK), "{output}");
+    assert!(
+        lines.len() == 1 && lines[0].contains(FALLBACK_MESSAGE),
+        "{output}"
+    );
     lines[0].to_string()
 }
 
 /// Puts the child under a seccomp filter with `verdict` for one system call.
-fn filter(command: &mut Command, call: libc::c_long, verdict: u32) {
-    const LOAD_NUMBER: u16 = 0x20;
+fn add_seccomp_filter(command: &mut Command, call: libc::c_long, verdict: u32) {
+    const LOAD_SYSCALL_NUMBER: u16 = 0x20;
     const JUMP_IF_EQUAL: u16 = 0x15;
     const RETURN: u16 = 0x06;
     let step = |code, jt, jf, k| libc::sock_filter { code, jt, jf, k };
     let filter = [
-        step(LOAD_NUMBER, 0, 0, 0),
+        step(LOAD_SYSCALL_NUMBER, 0, 0, 0),
         step(JUMP_IF_EQUAL, 0, 1, call as u32),
         step(RETURN, 0, 0, verdict),
         step(RETURN, 0, 0, libc::SECCOMP_RET_ALLOW),
@@ -65,7 +68,7 @@ fn fail_with(errno: i32) -> u32 {
 }
 
 #[test]
-fn auto_falls_back_however_io_uring_is_refused() {
+fn auto_falls_back_to_epoll_on_any_io_uring_failure() {
     let directory = tempfile::tempdir().unwrap();
     let refusals = [
         (SYS_io_uring_setup, fail_with(libc::EPERM), "is denied"),
@@ -73,7 +76,7 @@ fn auto_falls_back_however_io_uring_is_refused() {
         (SYS_io_uring_setup, fail_with(libc::EINVAL), "too old"),
         (SYS_io_uring_register, fail_with(libc::EINVAL), "too old"),
         (SYS_io_uring_enter, fail_with(libc::EACCES), "is denied"),
-        // As systemd's SystemCallFilter without SystemCallErrorNumber.
+        // systemd's SystemCallFilter does this unless SystemCallErrorNumber is set.
         (
             SYS_io_uring_setup,
             libc::SECCOMP_RET_KILL_PROCESS,
@@ -83,14 +86,18 @@ fn auto_falls_back_however_io_uring_is_refused() {
     ];
     for (round, (call, verdict, cause)) in refusals.into_iter().enumerate() {
         let args = ["--cores", "3", "--log-segment-size", "1mb"];
-        let mut node = start(program(), directory.path(), &args, |command| {
-            filter(command, call, verdict);
+        let mut node = start_restricted(program(), directory.path(), &args, |command| {
+            add_seccomp_filter(command, call, verdict);
         });
         let mut connection = node.connect();
-        assert_eq!(backend(&mut connection), "epoll");
-        assert!(fallback(&node).contains(cause), "{}", node.output());
-        check(&mut connection, round);
-        assert_eq!(set(&mut connection, round), ok());
+        assert_eq!(reported_backend(&mut connection), "epoll");
+        assert!(
+            fallback_log_line(&node).contains(cause),
+            "{}",
+            node.output()
+        );
+        check_keys(&mut connection, round);
+        assert_eq!(set_key(&mut connection, round), ok());
         node.kill();
     }
 }
@@ -98,10 +105,10 @@ fn auto_falls_back_however_io_uring_is_refused() {
 #[test]
 fn a_filter_that_allows_io_uring_changes_nothing() {
     let directory = tempfile::tempdir().unwrap();
-    let mut node = start(program(), directory.path(), &ARGS, |command| {
-        filter(command, libc::SYS_reboot, libc::SECCOMP_RET_KILL_PROCESS);
+    let mut node = start_restricted(program(), directory.path(), &ARGS, |command| {
+        add_seccomp_filter(command, libc::SYS_reboot, libc::SECCOMP_RET_KILL_PROCESS);
     });
-    assert_eq!(backend(&mut node.connect()), "uring");
+    assert_eq!(reported_backend(&mut node.connect()), "uring");
 }
 
 #[test]
@@ -114,8 +121,8 @@ fn uring_does_not_fall_back_and_names_the_remedies() {
     ] {
         let directory = tempfile::tempdir().unwrap();
         let args = ["--io-backend", "uring"];
-        let mut node = start(program(), directory.path(), &args, |command| {
-            filter(command, SYS_io_uring_setup, fail_with(errno));
+        let mut node = start_restricted(program(), directory.path(), &args, |command| {
+            add_seccomp_filter(command, SYS_io_uring_setup, fail_with(errno));
         });
         let exit = node.wait_for_exit();
         assert_eq!(exit.status.code(), Some(1), "{}", exit.output);
@@ -130,11 +137,14 @@ fn each_backend_recovers_from_a_crash_of_the_other() {
         let args = [&ARGS[..], &["--io-backend", wanted]].concat();
         let mut node = Node::start(directory.path(), &args);
         let mut connection = node.connect();
-        assert_eq!(backend(&mut connection), wanted.replace("auto", "uring"));
-        assert!(!node.output().contains(FALLBACK));
-        check(&mut connection, round * 20);
+        assert_eq!(
+            reported_backend(&mut connection),
+            wanted.replace("auto", "uring")
+        );
+        assert!(!node.output().contains(FALLBACK_MESSAGE));
+        check_keys(&mut connection, round * 20);
         for number in round * 20..(round + 1) * 20 {
-            assert_eq!(set(&mut connection, number), ok());
+            assert_eq!(set_key(&mut connection, number), ok());
         }
         node.kill();
     }
@@ -149,7 +159,7 @@ fn a_cluster_can_mix_backends() {
     }
     cluster.wait_for_all(3);
     for node in 0..3 {
-        assert_eq!(set(&mut cluster.connect(node), node), ok());
+        assert_eq!(set_key(&mut cluster.connect(node), node), ok());
         let read = cluster
             .connect((node + 1) % 3)
             .run(&format!("GET key:{node}"));
@@ -167,11 +177,11 @@ fn an_unprivileged_user_gets_io_uring_with_8_mib_memlock() {
     let args = ["--cores", "4", "--log-segment-size", "1mb"];
     // Restarts in quick succession, because the kernel releases locked memory with a delay.
     for round in 0..4 {
-        let mut node = start(&binary, &data, &args, unprivileged_with_memlock(8 << 20));
+        let mut node = start_restricted(&binary, &data, &args, unprivileged_with_memlock(8 << 20));
         let mut connection = node.connect();
-        assert_eq!(backend(&mut connection), "uring");
-        check(&mut connection, round);
-        assert_eq!(set(&mut connection, round), ok());
+        assert_eq!(reported_backend(&mut connection), "uring");
+        check_keys(&mut connection, round);
+        assert_eq!(set_key(&mut connection, round), ok());
         assert_eq!(connection.run("SAVE"), ok());
         node.kill();
     }
@@ -190,19 +200,23 @@ fn a_low_memlock_limit_is_reported() {
     };
     for kib in [0, 64, 300] {
         let args = ["--cores", "8", "--io-backend", "uring"];
-        let exit =
-            start(&binary, &data, &args, unprivileged_with_memlock(kib << 10)).wait_for_exit();
+        let exit = start_restricted(&binary, &data, &args, unprivileged_with_memlock(kib << 10))
+            .wait_for_exit();
         assert_eq!(exit.status.code(), Some(1), "{}", exit.output);
         assert!(mentions_limit(&exit.output), "{}", exit.output);
 
-        let mut node = start(
+        let mut node = start_restricted(
             &binary,
             &data,
             &args[..2],
             unprivileged_with_memlock(kib << 10),
         );
-        assert_eq!(backend(&mut node.connect()), "epoll");
-        assert!(mentions_limit(&fallback(&node)), "{}", node.output());
+        assert_eq!(reported_backend(&mut node.connect()), "epoll");
+        assert!(
+            mentions_limit(&fallback_log_line(&node)),
+            "{}",
+            node.output()
+        );
         node.kill();
     }
 }

@@ -1,23 +1,23 @@
-//! A low limit of open files: clients are rejected before the node lacks descriptors, and a node that does lack them
-//! waits.
+//! With a low open-file limit, clients are rejected before the node runs out of descriptors. A node that does run out
+//! waits instead of failing.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 
-use super::kernel::{limit, start};
-use super::{ARGS, check, check_restarted, set_until_refused};
+use super::kernel::{set_rlimit, start_restricted};
+use super::{ARGS, check_keys, check_restarted, set_until_refused};
 use crate::kit::{
     Certificates, Cluster, Connection, Node, TEST_TIMEOUT, TlsConnection, bulk, eventually, field,
     free_port, ok, program,
 };
 
-const LIMIT: u64 = 256;
+const OPEN_FILES_LIMIT: u64 = 256;
 
 /// Connections to one listener: more than the limit, fewer than its backlog.
 const FLOOD_SIZE: usize = 300;
 
-const TOO_MANY: &str = "-ERR max number of clients reached\r\n";
+const MAX_CLIENTS_ERROR: &str = "-ERR max number of clients reached\r\n";
 
 fn connect(port: u16) -> TcpStream {
     let stream = TcpStream::connect(("127.0.0.1", port)).expect("the kernel accepts");
@@ -27,7 +27,7 @@ fn connect(port: u16) -> TcpStream {
 
 /// Opens `FLOOD_SIZE` idle connections. Returns once the node has accepted them, which it does in order.
 fn flood(port: u16) -> Vec<TcpStream> {
-    quorate::rt::descriptors_max();
+    quorate::rt::raise_descriptor_limit();
     let idle = (0..FLOOD_SIZE).map(|_| connect(port)).collect();
     let mut last = connect(port);
     // Every listener closes a connection on EOF.
@@ -50,7 +50,7 @@ fn maxclients(connection: &mut Connection) -> u64 {
 /// Sets the soft limit of a running process, and returns the previous one.
 pub(super) fn set_soft_limit(process_id: u32, soft: u64) -> u64 {
     let (process, resource) = (process_id as i32, libc::RLIMIT_NOFILE);
-    // SAFETY: zeros are an rlimit, and both calls take a local.
+    // SAFETY: all zeros is a valid `rlimit`, and the pointers are null or point to locals that outlive the calls.
     unsafe {
         let mut old: libc::rlimit = std::mem::zeroed();
         assert_eq!(
@@ -70,7 +70,7 @@ pub(super) fn set_soft_limit(process_id: u32, soft: u64) -> u64 {
 }
 
 /// Writes across several log segments and takes a checkpoint. Returns the number of keys.
-fn expect_new_files(connection: &mut Connection) -> usize {
+fn expect_can_create_files(connection: &mut Connection) -> usize {
     assert_eq!(set_until_refused(connection, 300), (300, None));
     assert_eq!(connection.run("SAVE"), ok());
     300
@@ -79,12 +79,15 @@ fn expect_new_files(connection: &mut Connection) -> usize {
 #[test]
 fn maxclients_is_capped_by_the_fd_limit_at_startup_and_in_config_set() {
     let directory = tempfile::tempdir().unwrap();
-    let mut node = start(program(), directory.path(), &ARGS, |command| {
-        limit(command, libc::RLIMIT_NOFILE, LIMIT);
+    let mut node = start_restricted(program(), directory.path(), &ARGS, |command| {
+        set_rlimit(command, libc::RLIMIT_NOFILE, OPEN_FILES_LIMIT);
     });
     let mut first = node.connect();
     let lowered = maxclients(&mut first);
-    assert!((LIMIT / 2..LIMIT).contains(&lowered), "{lowered}");
+    assert!(
+        (OPEN_FILES_LIMIT / 2..OPEN_FILES_LIMIT).contains(&lowered),
+        "{lowered}"
+    );
     let warning = format!("maxclients is lowered from 10000 to {lowered}");
     assert!(node.output().contains(&warning), "{}", node.output());
     let refused = first.run(&format!("CONFIG SET timeout 9 maxclients {}", lowered + 1));
@@ -95,7 +98,7 @@ fn maxclients_is_capped_by_the_fd_limit_at_startup_and_in_config_set() {
     assert_eq!(first.run(&format!("CONFIG SET maxclients {lowered}")), ok());
 
     let idle = flood(node.port);
-    assert_eq!(first_line(&idle[FLOOD_SIZE - 1]), TOO_MANY);
+    assert_eq!(first_line(&idle[FLOOD_SIZE - 1]), MAX_CLIENTS_ERROR);
     let clients = first.run("INFO clients").text();
     let connected: u64 = field(&clients, "connected_clients")
         .unwrap()
@@ -103,47 +106,47 @@ fn maxclients_is_capped_by_the_fd_limit_at_startup_and_in_config_set() {
         .unwrap();
     // A connection made during startup may have closed since.
     assert!((lowered - 1..=lowered).contains(&connected), "{connected}");
-    let written = expect_new_files(&mut first);
+    let written = expect_can_create_files(&mut first);
     drop(idle);
-    check(&mut node.connect(), written);
+    check_keys(&mut node.connect(), written);
     node.kill();
     check_restarted(directory.path(), written);
 }
 
 /// A node with every kind of listener.
-struct Listeners {
+struct NodeWithListeners {
     node: Node,
-    socket: String,
-    tls: u16,
-    http: u16,
-    peer: u16,
+    socket_path: String,
+    tls_port: u16,
+    http_port: u16,
+    peer_port: u16,
     certificates: Certificates,
     _directory: tempfile::TempDir,
 }
 
-impl Listeners {
-    fn start(backend: &str, open_files: Option<u64>) -> Listeners {
+impl NodeWithListeners {
+    fn start(backend: &str, open_files: Option<u64>) -> NodeWithListeners {
         let (directory, certificates) = (tempfile::tempdir().unwrap(), Certificates::new());
-        let socket = directory.path().join("socket").display().to_string();
-        let (tls, http, peer) = (free_port(), free_port(), free_port());
-        let tls_args = certificates.arguments(tls);
-        let ports = [http, peer].map(|port| port.to_string());
+        let socket_path = directory.path().join("socket").display().to_string();
+        let (tls_port, http_port, peer_port) = (free_port(), free_port(), free_port());
+        let tls_args = certificates.server_args(tls_port);
+        let ports = [http_port, peer_port].map(|port| port.to_string());
         let mut args: Vec<&str> = tls_args.iter().map(String::as_str).collect();
         args.extend(ARGS);
-        args.extend(["--io-backend", backend, "--unixsocket", &socket]);
+        args.extend(["--io-backend", backend, "--unixsocket", &socket_path]);
         args.extend(["--http-port", &ports[0], "--peer-port", &ports[1]]);
         let data = directory.path().join("data");
-        let node = start(program(), &data, &args, |command| {
+        let node = start_restricted(program(), &data, &args, |command| {
             if let Some(open_files) = open_files {
-                limit(command, libc::RLIMIT_NOFILE, open_files);
+                set_rlimit(command, libc::RLIMIT_NOFILE, open_files);
             }
         });
-        Listeners {
+        NodeWithListeners {
             node,
-            socket,
-            tls,
-            http,
-            peer,
+            socket_path,
+            tls_port,
+            http_port,
+            peer_port,
             certificates,
             _directory: directory,
         }
@@ -151,14 +154,19 @@ impl Listeners {
 
     /// Floods each listener with idle connections.
     fn flood(&self) -> (Vec<Vec<TcpStream>>, Vec<UnixStream>) {
-        let ports = [self.tls, self.http, self.node.port, self.peer];
+        let ports = [
+            self.tls_port,
+            self.http_port,
+            self.node.port,
+            self.peer_port,
+        ];
         let idle = ports.map(flood).into();
-        let connect = |_| UnixStream::connect(&self.socket).unwrap();
+        let connect = |_| UnixStream::connect(&self.socket_path).unwrap();
         let local: Vec<_> = (0..FLOOD_SIZE).map(connect).collect();
         local[FLOOD_SIZE - 1]
             .set_read_timeout(Some(TEST_TIMEOUT))
             .unwrap();
-        assert_eq!(first_line(&local[FLOOD_SIZE - 1]), TOO_MANY);
+        assert_eq!(first_line(&local[FLOOD_SIZE - 1]), MAX_CLIENTS_ERROR);
         (idle, local)
     }
 
@@ -168,7 +176,7 @@ impl Listeners {
     }
 
     fn is_live(&self) -> bool {
-        let mut stream = connect(self.http);
+        let mut stream = connect(self.http_port);
         let _ = stream.write_all(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n");
         first_line(stream).contains("200")
     }
@@ -177,16 +185,16 @@ impl Listeners {
 #[test]
 fn floods_on_all_listeners_leave_descriptors_for_files_and_health_probes() {
     for backend in ["auto", "epoll"] {
-        let mut listeners = Listeners::start(backend, Some(LIMIT));
+        let mut listeners = NodeWithListeners::start(backend, Some(OPEN_FILES_LIMIT));
         let mut first = listeners.node.connect();
         let idle = listeners.flood();
-        expect_new_files(&mut first);
+        expect_can_create_files(&mut first);
         assert!(listeners.is_live(), "{backend}");
         listeners.expect_no_shortage();
         drop(idle);
-        let client = listeners.certificates.client();
+        let client = listeners.certificates.client_config();
         eventually("a TLS client is served", || {
-            TlsConnection::connect(&client, listeners.tls)
+            TlsConnection::connect(&client, listeners.tls_port)
                 .run("PING")
                 .as_deref()
                 == Some("+PONG")
@@ -196,24 +204,24 @@ fn floods_on_all_listeners_leave_descriptors_for_files_and_health_probes() {
 
 #[test]
 fn http_subscribers_and_clients_leave_descriptors_for_health_probes() {
-    let listeners = Listeners::start("auto", Some(LIMIT));
+    let listeners = NodeWithListeners::start("auto", Some(OPEN_FILES_LIMIT));
     eventually("the node is ready", || {
-        let Ok(mut stream) = TcpStream::connect(("127.0.0.1", listeners.http)) else {
+        let Ok(mut stream) = TcpStream::connect(("127.0.0.1", listeners.http_port)) else {
             return false;
         };
         let _ = stream.write_all(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\n\r\n");
         first_line(stream).contains("200")
     });
     let subscribe = |_| {
-        let mut stream = connect(listeners.http);
+        let mut stream = connect(listeners.http_port);
         let request = b"GET /v1/subscribe?channel=c HTTP/1.1\r\nHost: localhost\r\n\r\n";
         stream.write_all(request).unwrap();
         assert_eq!(first_line(&stream), "HTTP/1.1 200 OK\r\n");
         stream
     };
     // Uses up all HTTP connections except one for the probe.
-    let _subscribers: Vec<_> = (1..LIMIT / 8).map(subscribe).collect();
-    let _idle = [listeners.tls, listeners.node.port].map(flood);
+    let _subscribers: Vec<_> = (1..OPEN_FILES_LIMIT / 8).map(subscribe).collect();
+    let _idle = [listeners.tls_port, listeners.node.port].map(flood);
     assert!(listeners.is_live());
 }
 
@@ -226,14 +234,14 @@ fn the_cluster_version_is_saved_once_there_are_descriptors() {
     cluster.start(1, &args);
     cluster.start_with(2, &args, Some(("QUORATE_SPEAKS", "2")));
     cluster.wait_for_all(3);
-    let old = cluster.field(2, "raft_node_id");
+    let old = cluster.raft_field(2, "raft_node_id");
     cluster.stop(2);
     let leader = cluster.leader();
     let (follower, mut admin) = (1 - leader, cluster.connect(leader));
     let path = cluster.directory(follower).join("version");
     let is_saved = |version: &str| std::fs::read_to_string(&path).unwrap().trim() == version;
     eventually("version 2 is saved", || is_saved("2"));
-    // Opens the files of the next write.
+    // Writes once, so that the files needed by the next write are already open.
     assert_eq!(admin.run("SET k v"), ok());
     let soft = set_soft_limit(cluster.process_id(follower), 3);
     let remove = format!("RAFT REMOVEPEER {old}");
@@ -248,14 +256,14 @@ fn the_cluster_version_is_saved_once_there_are_descriptors() {
 /// Mimics a process with descriptors that the node does not know about, so `maxclients` is too high.
 #[test]
 fn no_listener_uses_the_reserve_of_a_lowered_limit() {
-    let mut listeners = Listeners::start("auto", None);
+    let mut listeners = NodeWithListeners::start("auto", None);
     let mut first = listeners.node.connect();
-    set_soft_limit(listeners.node.process_id(), LIMIT);
-    assert!(maxclients(&mut first) > LIMIT);
+    set_soft_limit(listeners.node.process_id(), OPEN_FILES_LIMIT);
+    assert!(maxclients(&mut first) > OPEN_FILES_LIMIT);
     let clients = flood(listeners.node.port);
-    assert_eq!(first_line(&clients[FLOOD_SIZE - 1]), TOO_MANY);
+    assert_eq!(first_line(&clients[FLOOD_SIZE - 1]), MAX_CLIENTS_ERROR);
     let idle = listeners.flood();
-    expect_new_files(&mut first);
+    expect_can_create_files(&mut first);
     listeners.expect_no_shortage();
     drop((clients, idle));
     eventually("HTTP answers", || listeners.is_live());
@@ -263,7 +271,7 @@ fn no_listener_uses_the_reserve_of_a_lowered_limit() {
 
 #[test]
 fn nodes_without_descriptors_wait_for_peer_links_and_clients() {
-    let mut cluster = Cluster::of_three(&[]);
+    let mut cluster = Cluster::start_three(&[]);
     let (leader, restarted) = (cluster.leader(), cluster.follower());
     let others = [leader, 3 - leader - restarted];
     let mut client = cluster.connect(leader);

@@ -6,15 +6,15 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use super::{ARGS, check, check_restarted, is_root, set, set_until_refused};
+use super::{ARGS, check_keys, check_restarted, is_root, set_key, set_until_refused};
 use crate::kit::{Node, Value, eventually, free_port, ok, run_to_exit, skip};
 
 /// A file system mounted on a temporary directory.
-pub struct Mounted {
+pub struct MountedFs {
     mount_point: PathBuf,
     _directory: tempfile::TempDir,
     /// The file system that holds the loop device's image.
-    backing: Option<Box<Mounted>>,
+    backing: Option<Box<MountedFs>>,
 }
 
 fn run(program: &str, args: &[&str]) -> bool {
@@ -22,24 +22,24 @@ fn run(program: &str, args: &[&str]) -> bool {
     status.is_ok_and(|status| status.success())
 }
 
-fn path(mount_point: &Path) -> &str {
+fn path_str(mount_point: &Path) -> &str {
     mount_point.to_str().expect("a path in UTF-8")
 }
 
-impl Mounted {
+impl MountedFs {
     /// Mounts a tmpfs of `kib` KiB. Returns `None` if mounting is not permitted.
-    pub fn tmpfs(kib: usize) -> Option<Mounted> {
+    pub fn tmpfs(kib: usize) -> Option<MountedFs> {
         let directory = tempfile::tempdir().expect("a directory");
         let mount_point = directory.path().to_path_buf();
         let size = format!("size={kib}k");
         let done = run(
             "mount",
-            &["-t", "tmpfs", "-o", &size, "tmpfs", path(&mount_point)],
+            &["-t", "tmpfs", "-o", &size, "tmpfs", path_str(&mount_point)],
         );
         if !done {
             skip("cannot mount a tmpfs");
         }
-        done.then_some(Mounted {
+        done.then_some(MountedFs {
             mount_point,
             _directory: directory,
             backing: None,
@@ -47,26 +47,29 @@ impl Mounted {
     }
 
     /// Mounts an ext4 loop device whose sparse image is on the smaller tmpfs `backing`.
-    fn loop_device(kib: usize, backing: Mounted) -> Option<Mounted> {
+    fn loop_device(kib: usize, backing: MountedFs) -> Option<MountedFs> {
         let image = backing.mount_point.join("image");
         let file = fs::File::create(&image).expect("an image");
         file.set_len(kib as u64 * 1024).expect("an image");
         let directory = tempfile::tempdir().expect("a directory");
         let mount_point = directory.path().to_path_buf();
-        let done = run("mkfs.ext4", &["-q", "-O", "^has_journal", path(&image)])
-            && run("mount", &["-o", "loop", path(&image), path(&mount_point)]);
+        let done = run("mkfs.ext4", &["-q", "-O", "^has_journal", path_str(&image)])
+            && run(
+                "mount",
+                &["-o", "loop", path_str(&image), path_str(&mount_point)],
+            );
         if !done {
             skip("cannot create and mount an ext4 loop device");
         }
-        done.then_some(Mounted {
+        done.then_some(MountedFs {
             mount_point,
             _directory: directory,
             backing: Some(backing.into()),
         })
     }
 
-    /// Makes all writes to a [`Mounted::loop_device`] fail, including overwrites.
-    fn fail(&self) {
+    /// Makes all writes to a [`MountedFs::loop_device`] fail, including overwrites.
+    fn fail_writes(&self) {
         let backing = &self
             .backing
             .as_ref()
@@ -75,14 +78,15 @@ impl Mounted {
         let image = backing.join("image");
         assert!(run(
             "fallocate",
-            &["-p", "-o", "0", "-l", "48m", path(&image)]
+            &["-p", "-o", "0", "-l", "48m", path_str(&image)]
         ));
         drop(fs::write(backing.join("junk"), vec![1; 48 << 20]));
     }
 
-    /// Resizes a tmpfs so that only `kib` are free. A node cannot react half-way, as it could to a growing file.
+    /// Resizes a tmpfs so that only `kib` KiB are free. Unlike a growing filler file, this is atomic, so the node
+    /// cannot react halfway.
     pub fn fill(&self, kib: u64) {
-        let mount_point = CString::new(path(&self.mount_point)).expect("a path");
+        let mount_point = CString::new(path_str(&self.mount_point)).expect("a path");
         // The remount fails if the node has written meanwhile.
         eventually("the tmpfs is resized", || {
             // SAFETY: all zeros is a valid `statvfs`, and both pointers outlive the call.
@@ -93,41 +97,41 @@ impl Mounted {
             };
             let bytes = (found.f_blocks - found.f_bfree) * found.f_frsize + kib * 1024;
             let options = format!("remount,size={bytes}");
-            run("mount", &["-o", &options, path(&self.mount_point)])
+            run("mount", &["-o", &options, path_str(&self.mount_point)])
         });
     }
 
-    /// Undoes [`Mounted::fill`].
+    /// Undoes [`MountedFs::fill`].
     pub fn free(&self) {
         self.fill(64 * 1024);
     }
 
     fn remount(&self, options: &str) {
         let options = format!("remount,{options}");
-        assert!(run("mount", &["-o", &options, path(&self.mount_point)]));
+        assert!(run("mount", &["-o", &options, path_str(&self.mount_point)]));
     }
 
     pub fn mount_point(&self) -> &Path {
         &self.mount_point
     }
 
-    pub fn data(&self) -> PathBuf {
+    pub fn data_dir(&self) -> PathBuf {
         self.mount_point.join("data")
     }
 }
 
-impl Drop for Mounted {
+impl Drop for MountedFs {
     fn drop(&mut self) {
         // Lazy unmount: completes when the last node that uses it exits.
-        run("umount", &["-l", path(&self.mount_point)]);
+        run("umount", &["-l", path_str(&self.mount_point)]);
     }
 }
 
 /// Writes until the disk is full and checks that reads still work. Returns the node, the number of acknowledged keys,
 /// and the error for further writes.
-fn write_until_full(disk: &Mounted, durability: &str) -> (Node, usize, String) {
+fn write_until_full(disk: &MountedFs, durability: &str) -> (Node, usize, String) {
     let args = [&ARGS[..], &["--durability", durability]].concat();
-    let mut node = Node::start(&disk.data(), &args);
+    let mut node = Node::start(&disk.data_dir(), &args);
     let mut connection = node.connect();
     let (mut count, mut write_error) = (0, String::new());
     // A slow checkpoint can cause a write to be rejected, and then free space.
@@ -141,7 +145,7 @@ fn write_until_full(disk: &Mounted, durability: &str) -> (Node, usize, String) {
         // The outcome of a write that was already in flight is unknown.
         let is_expected = ["UNCERTAIN", "MISCONF"].map(|code| refusal.starts_with(code));
         assert!(is_expected.contains(&true), "{durability}: {refusal}");
-        check(&mut connection, count);
+        check_keys(&mut connection, count);
         let Value::Error(reply) = connection.run("SET a b") else {
             eventually("the recovery is logged", || {
                 node.output().contains("log writes resumed")
@@ -151,7 +155,7 @@ fn write_until_full(disk: &Mounted, durability: &str) -> (Node, usize, String) {
         write_error = reply;
         !write_error.contains("reserved for a checkpoint")
     });
-    check(&mut connection, count);
+    check_keys(&mut connection, count);
     (node, count, write_error)
 }
 
@@ -161,7 +165,7 @@ fn a_full_disk_refuses_writes_and_loses_none() {
         return;
     }
     for durability in ["low", "high"] {
-        let Some(disk) = Mounted::tmpfs(12 * 1024) else {
+        let Some(disk) = MountedFs::tmpfs(12 * 1024) else {
             return;
         };
         let (mut node, count, write_error) = write_until_full(&disk, durability);
@@ -169,12 +173,12 @@ fn a_full_disk_refuses_writes_and_loses_none() {
             write_error.contains("No space left"),
             "{durability}: {write_error}"
         );
-        check(&mut node.connect(), count);
+        check_keys(&mut node.connect(), count);
         assert!(node.output().contains("No space left"), "{}", node.output());
         node.kill();
         // Once there is space, a restart recovers every key.
         disk.remount("size=64m");
-        check_restarted(&disk.data(), count);
+        check_restarted(&disk.data_dir(), count);
     }
 }
 
@@ -183,10 +187,10 @@ fn a_checkpoint_on_a_full_disk_fails_without_harm() {
     if !is_root("a_checkpoint_on_a_full_disk_fails_without_harm") {
         return;
     }
-    let Some(disk) = Mounted::tmpfs(24 * 1024) else {
+    let Some(disk) = MountedFs::tmpfs(24 * 1024) else {
         return;
     };
-    let mut node = Node::start(&disk.data(), &ARGS);
+    let mut node = Node::start(&disk.data_dir(), &ARGS);
     let mut connection = node.connect();
     let (count, refusal) = set_until_refused(&mut connection, 500);
     assert_eq!((count, refusal), (500, None));
@@ -194,12 +198,12 @@ fn a_checkpoint_on_a_full_disk_fails_without_harm() {
     disk.fill(0);
     let reply = connection.run("SAVE");
     assert!(matches!(reply, Value::Error(_)), "{reply:?}");
-    check(&mut connection, count);
+    check_keys(&mut connection, count);
     assert!(node.output().contains("No space left"), "{}", node.output());
     disk.free();
     assert_eq!(connection.run("SAVE"), ok());
     node.kill();
-    check_restarted(&disk.data(), count);
+    check_restarted(&disk.data_dir(), count);
 }
 
 #[test]
@@ -208,10 +212,10 @@ fn a_start_on_a_full_disk_is_refused() {
         return;
     }
     for kib in [4, 64, 512] {
-        let Some(disk) = Mounted::tmpfs(kib) else {
+        let Some(disk) = MountedFs::tmpfs(kib) else {
             return;
         };
-        let exit = run_to_exit(&disk.data(), free_port(), &ARGS);
+        let exit = run_to_exit(&disk.data_dir(), free_port(), &ARGS);
         assert_eq!(exit.status.code(), Some(1), "{}", exit.output);
         let is_reported = exit.output.contains("No space left");
         assert!(is_reported, "{kib} KiB: {}", exit.output);
@@ -223,20 +227,20 @@ fn a_read_only_disk_is_reported() {
     if !is_root("a_read_only_disk_is_reported") {
         return;
     }
-    let Some(disk) = Mounted::tmpfs(16 * 1024) else {
+    let Some(disk) = MountedFs::tmpfs(16 * 1024) else {
         return;
     };
-    let mut node = Node::start(&disk.data(), &ARGS);
+    let mut node = Node::start(&disk.data_dir(), &ARGS);
     let (count, _) = set_until_refused(&mut node.connect(), 20);
     node.stop();
     disk.remount("ro");
-    let exit = run_to_exit(&disk.data(), free_port(), &ARGS);
+    let exit = run_to_exit(&disk.data_dir(), free_port(), &ARGS);
     assert_eq!(exit.status.code(), Some(1), "{}", exit.output);
     for part in ["Read-only", "writable", "data"] {
         assert!(exit.output.contains(part), "{part}: {}", exit.output);
     }
     disk.remount("rw");
-    check_restarted(&disk.data(), count);
+    check_restarted(&disk.data_dir(), count);
 }
 
 /// Writes start to fail while the file system still reports free space. This must not be treated as a full disk.
@@ -246,24 +250,24 @@ fn a_disk_failure_is_reported_and_stops_acknowledgements() {
         return;
     }
     for durability in ["low", "high"] {
-        let Some(backing) = Mounted::tmpfs(24 * 1024) else {
+        let Some(backing) = MountedFs::tmpfs(24 * 1024) else {
             return;
         };
-        let Some(disk) = Mounted::loop_device(48 * 1024, backing) else {
+        let Some(disk) = MountedFs::loop_device(48 * 1024, backing) else {
             return;
         };
         let args = [&ARGS[..], &["--durability", durability]].concat();
-        let mut node = Node::start(&disk.data(), &args);
+        let mut node = Node::start(&disk.data_dir(), &args);
         let mut connection = node.connect();
         for number in 0..100 {
-            assert_eq!(set(&mut connection, number), ok(), "{durability}");
+            assert_eq!(set_key(&mut connection, number), ok(), "{durability}");
         }
-        disk.fail();
+        disk.fail_writes();
         // At durability `low`, the failure is detected within a second.
         let mut numbers = 100..10_000;
         let refused = numbers.find_map(|number| {
             std::thread::sleep(Duration::from_millis(5));
-            Some((number, set(&mut connection, number))).filter(|(_, reply)| *reply != ok())
+            Some((number, set_key(&mut connection, number))).filter(|(_, reply)| *reply != ok())
         });
         let (count, refusal) = refused.expect("a refusal");
         let expected = "MISCONF the log cannot be written";
@@ -274,7 +278,7 @@ fn a_disk_failure_is_reported_and_stops_acknowledgements() {
             write_error.is_error(expected),
             "{durability}: {write_error:?}"
         );
-        check(&mut connection, count);
+        check_keys(&mut connection, count);
         node.kill();
     }
 }

@@ -5,12 +5,12 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-use super::kernel::start;
-use super::{ARGS, check, is_root, set};
+use super::kernel::start_restricted;
+use super::{ARGS, check_keys, is_root, set_key};
 use crate::kit::{Node, field, ok, program};
 
 /// Starts a node in a mount namespace of its own, after the shell commands `prepare`.
-fn start_after(prepare: &str, directory: &Path, args: &[&str]) -> Node {
+fn start_in_mount_namespace(prepare: &str, directory: &Path, args: &[&str]) -> Node {
     let script = format!("set -e\n{prepare}\nexec \"$0\" \"$@\"");
     let wrapper = directory.join("start");
     let text = format!(
@@ -22,7 +22,7 @@ fn start_after(prepare: &str, directory: &Path, args: &[&str]) -> Node {
     let mut shell = Command::new("sh");
     let written = shell.args(["-c", write]).arg(&wrapper).arg(text).status();
     assert!(written.unwrap().success());
-    start(&wrapper, &directory.join("data"), args, |command| {
+    start_restricted(&wrapper, &directory.join("data"), args, |command| {
         command.current_dir(directory);
     })
 }
@@ -43,7 +43,7 @@ fn memory_and_cores_follow_the_process_own_cgroup() {
         echo "30 22 0:26 / $PWD/groups rw - cgroup2 cgroup2 rw" >mountinfo
         mount --bind cgroup /proc/$$/cgroup
         mount --bind mountinfo /proc/$$/mountinfo"#;
-    let mut node = start_after(prepare, directory.path(), &["--maxmemory", "25%"]);
+    let mut node = start_in_mount_namespace(prepare, directory.path(), &["--maxmemory", "25%"]);
     let info = node.connect().run("INFO").text();
     assert_eq!(field(&info, "total_system_memory"), Some("1000000000"));
     assert_eq!(field(&info, "maxmemory"), Some("250000000"));
@@ -58,7 +58,7 @@ fn a_file_system_without_a_size_is_not_full() {
     for mount in ["-t ramfs", "-t tmpfs -o size=0"] {
         let directory = tempfile::tempdir().unwrap();
         let prepare = format!("mkdir data\nmount {mount} none data");
-        let mut node = start_after(&prepare, directory.path(), &ARGS);
+        let mut node = start_in_mount_namespace(&prepare, directory.path(), &ARGS);
         let mut connection = node.connect();
         // Several segments, and a value that is larger than one.
         let (written, refusal) = super::set_until_refused(&mut connection, 400);
@@ -66,7 +66,7 @@ fn a_file_system_without_a_size_is_not_full() {
         let large = connection.call(&["SET", "large", &"x".repeat(3 << 20)]);
         assert_eq!(large.unwrap(), ok());
         assert_eq!(connection.run("SAVE"), ok());
-        check(&mut connection, written);
+        check_keys(&mut connection, written);
         node.stop();
     }
 }
@@ -76,7 +76,7 @@ fn soft_limits_are_raised_to_the_hard_ones() {
     let directory = tempfile::tempdir().unwrap();
     let lower = || {
         for (resource, soft) in [(libc::RLIMIT_NOFILE, 16), (libc::RLIMIT_MEMLOCK, 0)] {
-            // SAFETY: both calls are async-signal-safe, and take a local.
+            // SAFETY: both calls are async-signal-safe and get a pointer to a local; all zeros is a valid `rlimit`.
             let lowered = unsafe {
                 let mut limit: libc::rlimit = std::mem::zeroed();
                 libc::getrlimit(resource, &mut limit);
@@ -89,11 +89,11 @@ fn soft_limits_are_raised_to_the_hard_ones() {
         }
         Ok(())
     };
-    let mut node = start(program(), directory.path(), &ARGS, |command| {
-        // SAFETY: see above.
+    let mut node = start_restricted(program(), directory.path(), &ARGS, |command| {
+        // SAFETY: `lower` makes only async-signal-safe calls.
         unsafe { command.pre_exec(lower) };
     });
-    assert_eq!(set(&mut node.connect(), 0), ok());
+    assert_eq!(set_key(&mut node.connect(), 0), ok());
     assert!(!node.output().contains("MEMLOCK"), "{}", node.output());
     let limits = std::fs::read_to_string(format!("/proc/{}/limits", node.process_id())).unwrap();
     for name in ["Max open files", "Max locked memory"] {

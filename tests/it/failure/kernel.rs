@@ -10,10 +10,10 @@ use std::process::Command;
 use super::{ARGS, is_root};
 use crate::kit::{Node, Value, program};
 
-const NOBODY: u32 = 65534;
+const NOBODY_ID: u32 = 65534;
 
 /// Starts a node that `prepare` restricts.
-pub fn start(
+pub fn start_restricted(
     program: &Path,
     data: &Path,
     args: &[&str],
@@ -23,7 +23,7 @@ pub fn start(
 }
 
 /// Sets both the soft and the hard limit of `resource` in the child.
-pub fn limit(command: &mut Command, resource: libc::__rlimit_resource_t, value: u64) {
+pub fn set_rlimit(command: &mut Command, resource: libc::__rlimit_resource_t, value: u64) {
     let limit = libc::rlimit {
         rlim_cur: value,
         rlim_max: value,
@@ -53,14 +53,14 @@ pub fn unprivileged_install() -> (tempfile::TempDir, PathBuf, PathBuf) {
     open(&binary).expect("an executable");
     let data = directory.path().join("data");
     fs::create_dir(&data).expect("a directory");
-    std::os::unix::fs::chown(&data, Some(NOBODY), Some(NOBODY)).expect("an owner");
+    std::os::unix::fs::chown(&data, Some(NOBODY_ID), Some(NOBODY_ID)).expect("an owner");
     (directory, binary, data)
 }
 
 pub fn unprivileged_with_memlock(memlock: u64) -> impl Fn(&mut Command) {
     move |command| {
-        command.uid(NOBODY).gid(NOBODY);
-        limit(command, libc::RLIMIT_MEMLOCK, memlock);
+        command.uid(NOBODY_ID).gid(NOBODY_ID);
+        set_rlimit(command, libc::RLIMIT_MEMLOCK, memlock);
     }
 }
 
@@ -72,7 +72,7 @@ fn an_unwritable_directory_is_reported() {
     let (_directory, binary, data) = unprivileged_install();
     std::os::unix::fs::chown(&data, Some(0), Some(0)).expect("an owner");
     for data in [data.clone(), data.join("below")] {
-        let mut node = start(&binary, &data, &ARGS, unprivileged_with_memlock(8 << 20));
+        let mut node = start_restricted(&binary, &data, &ARGS, unprivileged_with_memlock(8 << 20));
         let exit = node.wait_for_exit();
         assert_eq!(exit.status.code(), Some(1), "{}", exit.output);
         let is_reported = exit.output.contains("writable by the user");
@@ -84,8 +84,8 @@ fn an_unwritable_directory_is_reported() {
 fn too_few_descriptors_at_startup_are_reported() {
     let directory = tempfile::tempdir().expect("a directory");
     for count in [8, 12, 16, 20, 24, 32, 96] {
-        let mut node = start(program(), directory.path(), &ARGS, |command| {
-            limit(command, libc::RLIMIT_NOFILE, count);
+        let mut node = start_restricted(program(), directory.path(), &ARGS, |command| {
+            set_rlimit(command, libc::RLIMIT_NOFILE, count);
         });
         match node.connect_or_exit() {
             Ok(mut connection) => {

@@ -14,7 +14,7 @@ mod space;
 mod start;
 mod writeback;
 
-pub use disk::Mounted;
+pub use disk::MountedFs;
 
 use std::path::Path;
 
@@ -25,7 +25,7 @@ const ARGS: [&str; 4] = ["--cores", "1", "--log-segment-size", "1mb"];
 
 /// Whether the process is root, as needed to mount or switch users. Reports the test as skipped otherwise.
 pub fn is_root(test: &str) -> bool {
-    // SAFETY: geteuid only reads.
+    // SAFETY: geteuid takes no arguments and cannot fail.
     let root = unsafe { libc::geteuid() } == 0;
     if !root {
         crate::kit::skip(&format!("{test} needs root"));
@@ -33,7 +33,7 @@ pub fn is_root(test: &str) -> bool {
     root
 }
 
-fn set(connection: &mut Connection, number: usize) -> Value {
+fn set_key(connection: &mut Connection, number: usize) -> Value {
     connection.run(&format!("SET key:{number} value:{number}"))
 }
 
@@ -50,9 +50,12 @@ fn set_until_refused(connection: &mut Connection, count: usize) -> (usize, Optio
 }
 
 /// Checks the values of the first `count` keys.
-fn check(connection: &mut Connection, count: usize) {
+fn check_keys(connection: &mut Connection, count: usize) {
     for number in 0..count {
-        let value = connection.run(&format!("GETRANGE key:{number} 0 {}", 6 + digits(number)));
+        let value = connection.run(&format!(
+            "GETRANGE key:{number} 0 {}",
+            6 + digit_count(number)
+        ));
         let expected = format!("value:{number}");
         let found = value.bytes();
         assert!(
@@ -62,7 +65,7 @@ fn check(connection: &mut Connection, count: usize) {
     }
 }
 
-fn digits(number: usize) -> usize {
+fn digit_count(number: usize) -> usize {
     number.to_string().len()
 }
 
@@ -70,7 +73,7 @@ fn digits(number: usize) -> usize {
 fn check_restarted(directory: &Path, count: usize) {
     let mut node = Node::start(directory, &ARGS);
     let mut connection = node.connect();
-    check(&mut connection, count);
+    check_keys(&mut connection, count);
     assert_eq!(connection.run("SET another one"), ok());
     assert_eq!(connection.run("GET another"), bulk("one"));
     node.stop();

@@ -1,9 +1,10 @@
-//! Storage waits while the process can open no file.
+//! Storage waits, instead of failing, while the process is out of file descriptors.
 
 use super::descriptors::set_soft_limit;
 use crate::kit::{Node, bulk, command, eventually, ok};
 
-/// Sends `count` writes without descriptors, until the log waits. All of them then succeed.
+/// Sends `count` writes while the node is out of descriptors. Once the log waits, lifts the limit and expects all
+/// writes to succeed.
 fn write_without_descriptors(node: &mut Node, bytes: usize, count: usize) {
     let mut connection = node.connect();
     assert_eq!(connection.run("SET before 1"), ok());

@@ -1,13 +1,13 @@
 //! A script that needs more memory than one member has fails identically on all members, and crashes none.
 
 use super::ARGS;
-use super::kernel::{limit, start};
+use super::kernel::{set_rlimit, start_restricted};
 use crate::kit::{Cluster, Connection, Node, Redis, Value, bulk, eventually, field, ok, program};
 
 const MIB: u64 = 1 << 20;
 
-/// Takes 1.5 GB unless it is stopped, and counts how far it got.
-const GROW: &str = "local t = {} for i = 1, 1500 do t[i] = string.rep('x', 1e6) .. redis.call('incr', 'steps') end";
+/// Allocates 1.5 GB unless it is stopped, and counts its iterations in the key `steps`.
+const ALLOCATING_SCRIPT: &str = "local t = {} for i = 1, 1500 do t[i] = string.rep('x', 1e6) .. redis.call('incr', 'steps') end";
 
 fn effective_limit(connection: &mut Connection) -> u64 {
     let info = connection.run("INFO memory").text();
@@ -30,14 +30,14 @@ fn mapped_bytes(process_id: u32) -> u64 {
     kib.parse::<u64>().unwrap() * 1024
 }
 
-/// Leaves a running process `free` bytes of address space.
-fn leave_address_space(process_id: u32, free: u64) {
+/// Limits a running process's address space to its current size plus `free` bytes.
+fn limit_address_space(process_id: u32, free: u64) {
     let limit = libc::rlimit {
         rlim_cur: mapped_bytes(process_id) + free,
         rlim_max: libc::RLIM_INFINITY,
     };
     let (process, old) = (process_id as i32, std::ptr::null_mut());
-    // SAFETY: the call reads a local.
+    // SAFETY: `set_rlimit` outlives the call, and the pointer for the old limit may be null.
     let result = unsafe { libc::prlimit(process, libc::RLIMIT_AS, &limit, old) };
     assert_eq!(result, 0);
 }
@@ -50,8 +50,8 @@ fn scripts_and_functions_stop_within_the_address_space_and_replay_identically() 
     let address_space = mapped_bytes(node.process_id()) + 400 * MIB;
     node.stop();
     let limited = || {
-        start(program(), directory.path(), &ARGS, |command| {
-            limit(command, libc::RLIMIT_AS, address_space);
+        start_restricted(program(), directory.path(), &ARGS, |command| {
+            set_rlimit(command, libc::RLIMIT_AS, address_space);
         })
     };
     let mut node = limited();
@@ -62,10 +62,12 @@ fn scripts_and_functions_stop_within_the_address_space_and_replay_identically() 
         let reply = client.call(words).unwrap();
         assert!(reply.text().contains("script-max-memory"), "{reply:?}");
     };
-    stops(&mut client, &["EVAL", GROW, "0"]);
-    let read_only = GROW.replace("redis.call('incr', 'steps')", "i");
+    stops(&mut client, &["EVAL", ALLOCATING_SCRIPT, "0"]);
+    let read_only = ALLOCATING_SCRIPT.replace("redis.call('incr', 'steps')", "i");
     stops(&mut client, &["EVAL_RO", &read_only, "0"]);
-    let library = format!("#!lua name=l\nredis.register_function('grow', function() {GROW} end)");
+    let library = format!(
+        "#!lua name=l\nredis.register_function('grow', function() {ALLOCATING_SCRIPT} end)"
+    );
     let loaded = client.call(&["FUNCTION", "LOAD", &library]).unwrap();
     assert_eq!(loaded, bulk("l"));
     stops(&mut client, &["FCALL", "grow", "0"]);
@@ -84,16 +86,16 @@ fn scripts_and_functions_stop_within_the_address_space_and_replay_identically() 
 
 #[test]
 fn the_smallest_member_sets_the_limit_until_it_is_removed() {
-    let mut cluster = Cluster::of_three(&[]);
+    let mut cluster = Cluster::start_three(&[]);
     let (leader, small) = (cluster.leader(), cluster.follower());
     let mut client = cluster.connect(leader);
-    leave_address_space(cluster.process_id(small), 400 * MIB);
+    limit_address_space(cluster.process_id(small), 400 * MIB);
     eventually("the follower's report", || {
         effective_limit(&mut client) == 64 * MIB
     });
-    expect_stopped_at(&mut client, &["EVAL", GROW, "0"], 64 * MIB);
+    expect_stopped_at(&mut client, &["EVAL", ALLOCATING_SCRIPT, "0"], 64 * MIB);
     cluster.expect_equal_digests();
-    let id = cluster.field(small, "raft_node_id");
+    let id = cluster.raft_field(small, "raft_node_id");
     cluster.kill(small);
     assert_eq!(effective_limit(&mut client), 64 * MIB);
     assert_eq!(client.run(&format!("RAFT REMOVEPEER {id}")), ok());
@@ -114,20 +116,20 @@ fn an_explicit_limit_is_not_lowered_even_if_it_equals_the_default() {
     let mut client = node.connect();
     assert_eq!(effective_limit(&mut client), 2048 * MIB);
     assert_eq!(client.run("CONFIG SET script-max-memory 3mb"), ok());
-    expect_stopped_at(&mut client, &["EVAL", GROW, "0"], 3 * MIB);
+    expect_stopped_at(&mut client, &["EVAL", ALLOCATING_SCRIPT, "0"], 3 * MIB);
 }
 
-/// A node of the previous release would stop at the new rows.
+/// A node of the previous release would stop on the catalog rows that record the members' limits.
 #[test]
 fn the_default_is_lowered_only_from_cluster_version_3() {
     let directory = tempfile::tempdir().unwrap();
     let small = [&ARGS[..], &["--maxmemory", "100mb"]].concat();
-    let mut node = start(program(), directory.path(), &small, |command| {
+    let mut node = start_restricted(program(), directory.path(), &small, |command| {
         command.env("QUORATE_SPEAKS", "2");
     });
     let mut client = node.connect();
     assert_eq!(effective_limit(&mut client), 2048 * MIB);
-    let large = GROW.replace("1500", "270");
+    let large = ALLOCATING_SCRIPT.replace("1500", "270");
     assert_eq!(client.call(&["EVAL", &large, "0"]).unwrap(), Value::Nil);
     node.kill();
     let mut node = Node::start(directory.path(), &small);
@@ -136,7 +138,7 @@ fn the_default_is_lowered_only_from_cluster_version_3() {
     assert!(effective_limit(&mut client) <= 256 * MIB);
 }
 
-/// Each would add or copy gigabytes, with next to nothing on Lua's heap.
+/// Scripts that would add or copy gigabytes of data while using almost no Lua heap.
 const DATA_HOGS: [&str; 10] = [
     "for i = 1, 3000 do redis.call('set', 'k' .. i, v) end",
     "for i = 1, 3000 do redis.call('append', 'k' .. i % 7, v) end",
@@ -150,15 +152,15 @@ const DATA_HOGS: [&str; 10] = [
     "local t = {} for i = 1, 120 do t[i] = v end for i = 1, 25 do redis.call('rpush', 'k', unpack(t)) end",
 ];
 
-fn with_a_megabyte(script: &str) -> String {
+fn with_1mb_value(script: &str) -> String {
     format!("local v = string.rep('x', 1e6) {script}")
 }
 
 /// A node whose scripts may add 128 MiB.
-fn small_node(directory: &std::path::Path) -> (Node, Connection) {
+fn start_memory_limited_node(directory: &std::path::Path) -> (Node, Connection) {
     let mut node = Node::start(directory, &ARGS);
     let mut client = node.connect();
-    leave_address_space(node.process_id(), 400 * MIB);
+    limit_address_space(node.process_id(), 400 * MIB);
     eventually("the node's report", || {
         effective_limit(&mut client) == 64 * MIB
     });
@@ -169,8 +171,8 @@ fn small_node(directory: &std::path::Path) -> (Node, Connection) {
 fn a_script_cannot_exhaust_memory_by_writes_or_by_the_reply_to_a_call() {
     for hog in DATA_HOGS {
         let directory = tempfile::tempdir().unwrap();
-        let (_node, mut client) = small_node(directory.path());
-        let reply = client.call(&["EVAL", &with_a_megabyte(hog), "0"]).unwrap();
+        let (_node, mut client) = start_memory_limited_node(directory.path());
+        let reply = client.call(&["EVAL", &with_1mb_value(hog), "0"]).unwrap();
         let names_remedy = || reply.text().contains("script-max-memory");
         assert!(reply.is_error("OOM") && names_remedy(), "{hog}: {reply:?}");
     }
@@ -179,9 +181,9 @@ fn a_script_cannot_exhaust_memory_by_writes_or_by_the_reply_to_a_call() {
 #[test]
 fn data_that_a_script_overwrites_or_removes_does_not_count_and_a_set_limit_lifts_the_bound() {
     let directory = tempfile::tempdir().unwrap();
-    let (_node, mut client) = small_node(directory.path());
+    let (_node, mut client) = start_memory_limited_node(directory.path());
     let succeeds = |client: &mut Connection, script: &str| {
-        let reply = client.call(&["EVAL", &with_a_megabyte(script), "0"]);
+        let reply = client.call(&["EVAL", &with_1mb_value(script), "0"]);
         assert_eq!(reply.unwrap(), Value::Nil, "{script}");
     };
     for step in [
@@ -198,14 +200,14 @@ fn data_that_a_script_overwrites_or_removes_does_not_count_and_a_set_limit_lifts
 #[test]
 fn a_script_that_overwrites_gigabytes_forces_a_redis_replica_to_resync() {
     let (directory, redis_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (node, mut client) = small_node(directory.path());
+    let (node, mut client) = start_memory_limited_node(directory.path());
     let redis = Redis::start_on(redis_dir.path(), &[]);
     let mut replica = redis.connect();
     let replicaof = format!("REPLICAOF 127.0.0.1 {}", node.port);
     assert_eq!(replica.run(&replicaof), ok());
     let mut run = |rounds: usize| {
         let step = "redis.call('set', 'k', v) redis.call('incr', 'steps')";
-        let script = with_a_megabyte(&format!("for i = 1, {rounds} do {step} end"));
+        let script = with_1mb_value(&format!("for i = 1, {rounds} do {step} end"));
         assert_eq!(client.call(&["EVAL", &script, "0"]).unwrap(), Value::Nil);
         let steps = client.run("GET steps");
         eventually("the replica has it", || replica.run("GET steps") == steps);
@@ -220,10 +222,10 @@ fn replicas_with_other_shard_counts_refuse_the_same_write() {
     let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[1, 3, 1]);
     cluster.bootstrap(3);
     let mut client = cluster.connect(cluster.follower());
-    leave_address_space(cluster.process_id(0), 400 * MIB);
+    limit_address_space(cluster.process_id(0), 400 * MIB);
     eventually("the report", || effective_limit(&mut client) == 64 * MIB);
     assert_eq!(client.run("FLUSHALL"), ok());
-    let reply = client.call(&["EVAL", &with_a_megabyte(DATA_HOGS[0]), "0"]);
+    let reply = client.call(&["EVAL", &with_1mb_value(DATA_HOGS[0]), "0"]);
     assert!(reply.unwrap().is_error("OOM"));
     // Twice the next value would cross 128 MiB.
     assert_eq!(client.run("DBSIZE"), Value::Int(133));

@@ -1,15 +1,15 @@
-//! Disks that are much smaller than the log that is written to them.
+//! Disks that are much smaller than the total amount of log written to them.
 
 use std::fs;
 use std::time::Duration;
 
-use super::Mounted;
+use super::MountedFs;
 use crate::kit::{Cluster, Connection, Node, Value, bulk, eventually, ok};
 
 const KIB: usize = 1024;
 
 /// Sets `key`, and retries while the node is short of space: a checkpoint may be slow on a busy machine.
-fn set(connection: &mut Connection, key: &str, value: &str) {
+fn set_with_retry(connection: &mut Connection, key: &str, value: &str) {
     let line = format!("SET {key} {value}");
     eventually("the write is acknowledged", || {
         let reply = connection.run(&line);
@@ -27,17 +27,17 @@ fn set(connection: &mut Connection, key: &str, value: &str) {
     });
 }
 
-/// Writes `count` values of `bytes` to `keys` keys in turn, and then `count` to the key `last`.
+/// Writes `count` values of `bytes` bytes, cycling over `keys` keys. Then stores `count` in the key `last`.
 fn overwrite(connection: &mut Connection, keys: usize, bytes: usize, count: usize) {
     let value = "x".repeat(bytes);
     for number in 0..count {
-        set(connection, &format!("key:{}", number % keys), &value);
+        set_with_retry(connection, &format!("key:{}", number % keys), &value);
     }
-    set(connection, "last", &count.to_string());
+    set_with_retry(connection, "last", &count.to_string());
 }
 
-fn keeps_taking_writes(backend: &str, disk_kib: usize, keys: usize, value_bytes: usize) {
-    let Some(disk) = Mounted::tmpfs(disk_kib) else {
+fn expect_writes_beyond_disk_size(backend: &str, disk_kib: usize, keys: usize, value_bytes: usize) {
+    let Some(disk) = MountedFs::tmpfs(disk_kib) else {
         return;
     };
     let args = [
@@ -48,12 +48,12 @@ fn keeps_taking_writes(backend: &str, disk_kib: usize, keys: usize, value_bytes:
         "--log-backend",
         backend,
     ];
-    let mut node = Node::start(&disk.data(), &args);
+    let mut node = Node::start(&disk.data_dir(), &args);
     let count = disk_kib * KIB * 3 / 2 / value_bytes;
     overwrite(&mut node.connect(), keys, value_bytes, count);
     assert!(!node.output().contains("log failure"), "{}", node.output());
     node.kill();
-    let mut node = Node::start(&disk.data(), &args);
+    let mut node = Node::start(&disk.data_dir(), &args);
     let mut connection = node.connect();
     assert_eq!(connection.run("GET last"), bulk(count.to_string()));
     assert_eq!(connection.run("DBSIZE"), Value::Int(keys as i64 + 1));
@@ -61,34 +61,37 @@ fn keeps_taking_writes(backend: &str, disk_kib: usize, keys: usize, value_bytes:
 
 #[test]
 fn a_disk_smaller_than_a_segment_takes_any_number_of_writes() {
-    keeps_taking_writes("segment", 16 * KIB, 1, 100 * KIB);
+    expect_writes_beyond_disk_size("segment", 16 * KIB, 1, 100 * KIB);
 }
 
 #[test]
 #[ignore = "writes dozens of checkpoints"]
 fn a_dataset_of_a_quarter_of_the_disk_can_be_overwritten() {
-    keeps_taking_writes("segment", 32 * KIB, 80, 100 * KIB);
+    expect_writes_beyond_disk_size("segment", 32 * KIB, 80, 100 * KIB);
 }
 
 #[test]
 #[ignore = "writes 400 MB"]
 fn a_fjall_log_reclaims_its_space() {
-    keeps_taking_writes("fjall", 256 * KIB, 10, 1024 * KIB);
+    expect_writes_beyond_disk_size("fjall", 256 * KIB, 10, 1024 * KIB);
 }
 
 #[test]
 fn a_fjall_log_recovers_from_a_full_disk() {
-    let Some(disk) = Mounted::tmpfs(16 * KIB) else {
+    let Some(disk) = MountedFs::tmpfs(16 * KIB) else {
         return;
     };
-    let mut node = Node::start(&disk.data(), &["--cores", "1", "--log-backend", "fjall"]);
+    let mut node = Node::start(
+        &disk.data_dir(),
+        &["--cores", "1", "--log-backend", "fjall"],
+    );
     let mut connection = node.connect();
-    set(&mut connection, "before", "1");
+    set_with_retry(&mut connection, "before", "1");
     disk.fill(0);
     assert_ne!(connection.run("SET during 1"), ok());
     assert!(connection.run("SET during 2").is_error("MISCONF disk full"));
     disk.free();
-    set(&mut connection, "after", "1");
+    set_with_retry(&mut connection, "after", "1");
     assert_eq!(connection.run("GET before"), bulk("1"));
     node.stop();
 }
@@ -96,11 +99,11 @@ fn a_fjall_log_recovers_from_a_full_disk() {
 /// The log has no space for another record, not even the new leader's, and there is no checkpoint.
 #[test]
 fn a_restart_frees_a_disk_that_is_full_of_log() {
-    let Some(disk) = Mounted::tmpfs(64 * KIB) else {
+    let Some(disk) = MountedFs::tmpfs(64 * KIB) else {
         return;
     };
     let args = ["--cores", "1", "--log-segment-size", "1mb"];
-    let mut node = Node::start(&disk.data(), &args);
+    let mut node = Node::start(&disk.data_dir(), &args);
     let mut connection = node.connect();
     overwrite(&mut connection, 1, 50 * KIB, 160);
     for bytes in [50 * KIB, 1] {
@@ -114,25 +117,26 @@ fn a_restart_frees_a_disk_that_is_full_of_log() {
     }
     node.kill();
     disk.fill(900);
-    let mut node = Node::start(&disk.data(), &args);
+    let mut node = Node::start(&disk.data_dir(), &args);
     let mut connection = node.connect();
     assert_eq!(connection.run("GET last"), bulk("160"));
     overwrite(&mut connection, 1, 50 * KIB, 100);
 }
 
-fn cluster_on(disk_kib: usize, args: &[&str]) -> Option<(Vec<Mounted>, Cluster)> {
-    let disks = (0..3).map(|_| Mounted::tmpfs(disk_kib));
-    let disks: Vec<Mounted> = disks.collect::<Option<_>>()?;
+fn cluster_on_tmpfs(disk_kib: usize, args: &[&str]) -> Option<(Vec<MountedFs>, Cluster)> {
+    let disks = (0..3).map(|_| MountedFs::tmpfs(disk_kib));
+    let disks: Vec<MountedFs> = disks.collect::<Option<_>>()?;
     let mut cluster = Cluster::on_loopback(3, 1, args);
     for (node, disk) in disks.iter().enumerate() {
-        cluster.move_directory(node, &disk.data());
+        cluster.set_directory(node, &disk.data_dir());
     }
     cluster.bootstrap(3);
     Some((disks, cluster))
 }
 
 fn serves_with_a_follower_down(backend: &str, disk_kib: usize, value_bytes: usize) {
-    let Some((_disks, mut cluster)) = cluster_on(disk_kib, &["--log-backend", backend]) else {
+    let Some((_disks, mut cluster)) = cluster_on_tmpfs(disk_kib, &["--log-backend", backend])
+    else {
         return;
     };
     let count = disk_kib * KIB / value_bytes;
@@ -160,7 +164,8 @@ fn a_cluster_of_fjall_logs_on_small_disks_serves_with_a_follower_down() {
 /// Every log waits for space, and every Raft core waits for its log before it can save a vote.
 #[test]
 fn a_cluster_whose_disks_are_all_full_of_log_frees_them() {
-    let Some((disks, mut cluster)) = cluster_on(64 * KIB, &["--log-segment-size", "1mb"]) else {
+    let Some((disks, mut cluster)) = cluster_on_tmpfs(64 * KIB, &["--log-segment-size", "1mb"])
+    else {
         return;
     };
     let leader = cluster.leader();
@@ -179,22 +184,22 @@ fn a_cluster_whose_disks_are_all_full_of_log_frees_them() {
     cluster.resume(leader);
     // Enough for a checkpoint, and not for the log.
     disks.iter().for_each(|disk| disk.fill(900));
-    set(&mut cluster.connect(0), "large", &large);
+    set_with_retry(&mut cluster.connect(0), "large", &large);
     cluster.wait_for_all(3);
     cluster.expect_equal_digests();
 }
 
 #[test]
 fn spare_segments_are_deleted_when_the_disk_fills() {
-    let Some(disk) = Mounted::tmpfs(64 * KIB) else {
+    let Some(disk) = MountedFs::tmpfs(64 * KIB) else {
         return;
     };
-    let mut node = Node::start(&disk.data(), &super::ARGS);
+    let mut node = Node::start(&disk.data_dir(), &super::ARGS);
     let mut connection = node.connect();
     overwrite(&mut connection, 1, 50 * KIB, 160);
     assert_eq!(connection.run("SAVE"), ok());
     let has_spares = || {
-        let mut entries = fs::read_dir(disk.data().join("log")).unwrap();
+        let mut entries = fs::read_dir(disk.data_dir().join("log")).unwrap();
         entries.any(|entry| entry.unwrap().path().extension() == Some("spare".as_ref()))
     };
     eventually("segments are recycled", has_spares);

@@ -1,10 +1,10 @@
-//! A disk that fills completely just before a write that cannot be refused any more.
+//! A disk that fills completely just before a file write that the node can no longer reject.
 
 use std::time::Duration;
 
 use quorate::storage::checkpoint::Store;
 
-use super::{ARGS, check, check_restarted, set};
+use super::{ARGS, check_keys, check_restarted, set_key};
 use crate::kit::{Node, Volume, eventually, ok};
 
 #[test]
@@ -17,7 +17,7 @@ fn the_first_unsynced_write_and_a_clean_stop_need_no_space() {
     let mut connection = node.connect();
     assert_eq!(connection.run("CLIENT DURABILITY low"), ok());
     volume.fill();
-    assert_eq!(set(&mut connection, 0), ok());
+    assert_eq!(set_key(&mut connection, 0), ok());
     node.stop();
     volume.free();
     check_restarted(&data, 1);
@@ -31,7 +31,7 @@ fn a_received_checkpoint_is_published_once_there_is_space() {
     let source = tempfile::tempdir().unwrap();
     let mut node = Node::start(source.path(), &ARGS);
     let mut connection = node.connect();
-    (0..100).for_each(|number| assert_eq!(set(&mut connection, number), ok()));
+    (0..100).for_each(|number| assert_eq!(set_key(&mut connection, number), ok()));
     assert_eq!(connection.run("SAVE"), ok());
     node.stop();
 
@@ -59,17 +59,17 @@ fn a_received_checkpoint_is_published_once_there_is_space() {
         };
         assert_eq!(published.unwrap().origin, meta.origin);
 
-        // A checkpoint that fails closes the storage engine. It reopens without another one.
-        receiver.idle().await;
+        // A failed checkpoint closes the storage engine, which must reopen without waiting for the next checkpoint.
+        receiver.wait_idle().await;
         volume.fill();
         let writer = receiver.start(meta.origin).unwrap();
         writer.finish().await.unwrap_err();
-        receiver.idle().await;
+        receiver.wait_idle().await;
         volume.free();
         eventually("the checkpoint is readable", || receiver.export().is_some());
     });
 
     std::fs::remove_dir_all(&from).unwrap();
     std::os::unix::fs::symlink(&to, &from).unwrap();
-    check(&mut Node::start(source.path(), &ARGS).connect(), 100);
+    check_keys(&mut Node::start(source.path(), &ARGS).connect(), 100);
 }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::net::TcpListener;
 
-use super::{ARGS, check, set};
+use super::{ARGS, check_keys, set_key};
 use crate::kit::{Node, free_port, ok, run_to_exit};
 
 /// Runs the binary with `args`, and checks that it exits with status 1 and prints all of `expected`.
@@ -83,11 +83,11 @@ fn two_nodes_cannot_share_a_port() {
     let (one, other) = (tempfile::tempdir(), tempfile::tempdir());
     let (one, other) = (one.expect("a directory"), other.expect("a directory"));
     let mut node = Node::start(one.path(), &ARGS);
-    assert_eq!(set(&mut node.connect(), 0), ok());
+    assert_eq!(set_key(&mut node.connect(), 0), ok());
     let exit = run_to_exit(other.path(), node.port, &ARGS);
     assert_eq!(exit.status.code(), Some(1), "{}", exit.output);
     assert!(exit.output.contains("is already in use"), "{}", exit.output);
-    check(&mut node.connect(), 1);
+    check_keys(&mut node.connect(), 1);
     node.stop();
 }
 
@@ -96,12 +96,12 @@ fn two_nodes_cannot_share_a_directory() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut node = Node::start(directory.path(), &ARGS);
     let mut connection = node.connect();
-    assert_eq!(set(&mut connection, 0), ok());
+    assert_eq!(set_key(&mut connection, 0), ok());
     let exit = run_to_exit(directory.path(), free_port(), &ARGS);
     assert_eq!(exit.status.code(), Some(1), "{}", exit.output);
     let holder = node.process_id().to_string();
     assert!(exit.output.contains(&holder), "{}", exit.output);
-    assert_eq!(set(&mut connection, 1), ok());
+    assert_eq!(set_key(&mut connection, 1), ok());
     node.kill();
     super::check_restarted(directory.path(), 2);
 }
@@ -131,13 +131,13 @@ fn the_log_of_the_other_backend_is_refused() {
         let directory = tempfile::tempdir().expect("a directory");
         let with = |backend| [&ARGS[..], &["--log-backend", backend]].concat();
         let mut node = Node::start(directory.path(), &with(first));
-        assert_eq!(set(&mut node.connect(), 0), ok());
+        assert_eq!(set_key(&mut node.connect(), 0), ok());
         node.stop();
         let exit = run_to_exit(directory.path(), free_port(), &with(second));
         assert_eq!(exit.status.code(), Some(1), "{}", exit.output);
         assert!(exit.output.contains("log-backend"), "{}", exit.output);
         let mut node = Node::start(directory.path(), &with(first));
-        check(&mut node.connect(), 1);
+        check_keys(&mut node.connect(), 1);
         node.stop();
     }
 }

@@ -5,19 +5,20 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::process::Command;
 
-use super::Mounted;
+use super::MountedFs;
 use crate::kit::{Node, Value, bulk, ok, skip};
 
 const BLOCK_BYTES: usize = 4096;
 
-/// An ext4 file system whose free blocks cannot be written while it is broken. Metadata and existing files can.
+/// An ext4 file system in which writes to free blocks can be made to fail, while metadata and existing files stay
+/// writable.
 ///
 /// The image is on a tmpfs, with holes where the free blocks are. A full tmpfs fails a write to a hole.
-struct FlakyDisk(Mounted);
+struct FlakyDisk(MountedFs);
 
 impl FlakyDisk {
     fn mount() -> Option<FlakyDisk> {
-        let disk = FlakyDisk(Mounted::tmpfs(40 * 1024)?);
+        let disk = FlakyDisk(MountedFs::tmpfs(40 * 1024)?);
         fs::create_dir(disk.0.mount_point().join("mount")).unwrap();
         let mounted = disk.run(
             "truncate -s 32m image && mkfs.ext4 -q -m 0 -b 4096 -E lazy_itable_init=0 image && \
@@ -85,7 +86,7 @@ impl Drop for FlakyDisk {
 }
 
 /// `fail` makes a write fail. Writes acknowledged after the restart must survive a reboot.
-fn survives_a_reboot(backend: &str, fail: impl FnOnce(&mut Node)) {
+fn expect_writes_survive_reboot(backend: &str, fail: impl FnOnce(&mut Node)) {
     let Some(disk) = FlakyDisk::mount() else {
         return;
     };
@@ -121,17 +122,17 @@ fn fail_a_sync(node: &mut Node) {
 
 #[test]
 fn the_segment_log_recovers_from_the_disk_after_a_failed_sync() {
-    survives_a_reboot("segment", fail_a_sync);
+    expect_writes_survive_reboot("segment", fail_a_sync);
 }
 
 #[test]
 fn the_fjall_log_recovers_from_the_disk_after_a_failed_sync() {
-    survives_a_reboot("fjall", fail_a_sync);
+    expect_writes_survive_reboot("fjall", fail_a_sync);
 }
 
 #[test]
 fn a_failed_checkpoint_leaves_a_directory_that_survives_a_reboot() {
-    survives_a_reboot("segment", |node| {
+    expect_writes_survive_reboot("segment", |node| {
         assert_ne!(node.connect().run("SAVE"), ok());
     });
 }

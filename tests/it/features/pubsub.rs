@@ -8,19 +8,19 @@ use crate::kit::{
 };
 
 /// Sends `lines` as one pipeline, and checks the replies and messages against `expected`.
-fn exchange(wire: &mut TestClient, lines: &[&str], expected: &[&str]) {
-    wire.send(lines.join("\r\n") + "\r\n");
+fn expect_exchange(client: &mut TestClient, lines: &[&str], expected: &[&str]) {
+    client.send(lines.join("\r\n") + "\r\n");
     for line in expected {
-        assert_eq!(format_reply(&wire.reply()), *line, "{lines:?}");
+        assert_eq!(format_reply(&client.reply()), *line, "{lines:?}");
     }
 }
 
 /// Opens a connection that is subscribed to `channels`.
 fn subscribe(server: &Server, channels: &str) -> TestClient {
-    let mut wire = server.client();
-    wire.send(format!("SUBSCRIBE {channels}\r\n"));
-    wire.replies(channels.split(' ').count() as i64);
-    wire
+    let mut client = server.client();
+    client.send(format!("SUBSCRIBE {channels}\r\n"));
+    client.replies(channels.split(' ').count() as i64);
+    client
 }
 
 fn message(channel: &str, text: &str) -> String {
@@ -32,10 +32,10 @@ fn a_resp2_subscriber_may_run_only_pubsub_commands() {
     const REFUSED: &str = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in \
                            this context";
     for_each_core_count(|server| {
-        let mut wire = server.client();
+        let mut client = server.client();
         let refused = |name: &str| format!("-ERR Can't execute '{name}': {REFUSED}");
-        exchange(
-            &mut wire,
+        expect_exchange(
+            &mut client,
             &[
                 "SUBSCRIBE a b a",
                 "GET x",
@@ -53,8 +53,8 @@ fn a_resp2_subscriber_may_run_only_pubsub_commands() {
                 &refused("config|get"),
             ],
         );
-        exchange(
-            &mut wire,
+        expect_exchange(
+            &mut client,
             &["HELLO 3", "nosuch", "UNSUBSCRIBE", "GET x", "UNSUBSCRIBE q"],
             &[
                 &refused("hello"),
@@ -66,8 +66,8 @@ fn a_resp2_subscriber_may_run_only_pubsub_commands() {
             ],
         );
         // Shard channels are counted separately from patterns. `RESET` ends all subscriptions.
-        exchange(
-            &mut wire,
+        expect_exchange(
+            &mut client,
             &["PSUBSCRIBE a*", "SSUBSCRIBE s", "RESET", "GET x", "QUIT"],
             &[
                 "[psubscribe a* :1]",
@@ -77,7 +77,7 @@ fn a_resp2_subscriber_may_run_only_pubsub_commands() {
                 "OK",
             ],
         );
-        wire.expect_close();
+        client.expect_close();
         eventually("nobody listens", || {
             server.client().run("PUBSUB NUMPAT") == integer(0)
         });
@@ -87,17 +87,17 @@ fn a_resp2_subscriber_may_run_only_pubsub_commands() {
 #[test]
 fn resp3_pushes_are_interleaved_with_replies() {
     for_each_core_count(|server| {
-        let mut wire = server.client();
-        wire.run("HELLO 3");
+        let mut client = server.client();
+        client.run("HELLO 3");
         // Not pipelined: with several cores, the count arrives asynchronously.
-        exchange(&mut wire, &["SUBSCRIBE a"], &[">[subscribe a :1]"]);
-        exchange(
-            &mut wire,
+        expect_exchange(&mut client, &["SUBSCRIBE a"], &[">[subscribe a :1]"]);
+        expect_exchange(
+            &mut client,
             &["PSUBSCRIBE a* ?"],
             &[">[psubscribe a* :2]", ">[psubscribe ? :3]"],
         );
-        wire.send("PUBLISH a m\r\nGET x\r\n");
-        let mut all: Vec<String> = wire.replies(5).iter().map(format_reply).collect();
+        client.send("PUBLISH a m\r\nGET x\r\n");
+        let mut all: Vec<String> = client.replies(5).iter().map(format_reply).collect();
         all.sort();
         let expected = [
             ":3",
@@ -107,7 +107,7 @@ fn resp3_pushes_are_interleaved_with_replies() {
             "nil",
         ];
         assert_eq!(all, expected);
-        exchange(&mut wire, &["UNSUBSCRIBE z"], &[">[unsubscribe z :3]"]);
+        expect_exchange(&mut client, &["UNSUBSCRIBE z"], &[">[unsubscribe z :3]"]);
     });
 }
 
@@ -115,8 +115,8 @@ fn resp3_pushes_are_interleaved_with_replies() {
 #[test]
 fn pipelined_subscribes_and_publishes_apply_in_order() {
     for_each_core_count(|server| {
-        let mut wire = server.client();
-        wire.run("HELLO 3");
+        let mut client = server.client();
+        client.run("HELLO 3");
         let lines = [
             "SET x 1",
             "PUBLISH a 0",
@@ -130,8 +130,8 @@ fn pipelined_subscribes_and_publishes_apply_in_order() {
             "RESET",
             "PUBLISH b 3",
         ];
-        wire.send(lines.join("\r\n") + "\r\n");
-        let all: Vec<String> = wire.replies(12).iter().map(format_reply).collect();
+        client.send(lines.join("\r\n") + "\r\n");
+        let all: Vec<String> = client.replies(12).iter().map(format_reply).collect();
         let (messages, replies): (Vec<&String>, Vec<&String>) =
             all.iter().partition(|line| line.starts_with('>'));
         let expected = ["OK", ":0", ":1", ":0", "1", "[b :1 b :1]", "RESET", ":0"];
@@ -150,9 +150,9 @@ fn pipelined_subscribes_and_publishes_apply_in_order() {
 fn a_transaction_publishes_only_on_exec() {
     for_each_core_count(|server| {
         let mut other = subscribe(&server, "a");
-        let mut wire = server.client();
-        exchange(
-            &mut wire,
+        let mut client = server.client();
+        expect_exchange(
+            &mut client,
             &["MULTI", "PUBLISH a no", "DISCARD"],
             &["OK", "QUEUED", "OK"],
         );
@@ -165,10 +165,10 @@ fn a_transaction_publishes_only_on_exec() {
             "EXEC",
         ];
         let replies = ["OK", "QUEUED", "QUEUED", "QUEUED", "QUEUED"];
-        exchange(&mut wire, &lines, &replies);
+        expect_exchange(&mut client, &lines, &replies);
         // The client's own message comes after the whole `EXEC` reply, not inside it.
-        assert_eq!(format_reply(&wire.reply()), "[[subscribe a :1] OK :2 v]");
-        assert_eq!(format_reply(&wire.reply()), message("a", "x"));
+        assert_eq!(format_reply(&client.reply()), "[[subscribe a :1] OK :2 v]");
+        assert_eq!(format_reply(&client.reply()), message("a", "x"));
         assert_eq!(format_reply(&other.reply()), message("a", "x"));
     });
 }
@@ -186,21 +186,21 @@ fn subscribers_receive_messages_in_publisher_order() {
         }
         std::thread::scope(|scope| {
             for publisher in 0..PUBLISHERS {
-                let mut wire = server.client();
+                let mut client = server.client();
                 scope.spawn(move || {
                     let mut requests = Vec::new();
                     for number in 0..MESSAGES {
                         let text = format!("{publisher}:{number}");
                         requests.extend(command(&["PUBLISH", "a", &text]));
                     }
-                    wire.send(requests);
-                    for reply in wire.replies(MESSAGES as i64) {
+                    client.send(requests);
+                    for reply in client.replies(MESSAGES as i64) {
                         assert_eq!(reply, integer(12));
                     }
                 });
             }
-            for (at, subscriber) in subscribers.iter_mut().enumerate() {
-                let subscriptions = if at < 4 { 2 } else { 1 };
+            for (index, subscriber) in subscribers.iter_mut().enumerate() {
+                let subscriptions = if index < 4 { 2 } else { 1 };
                 scope.spawn(move || {
                     let mut next = [[0; 2]; PUBLISHERS];
                     for _ in 0..subscriptions * PUBLISHERS * MESSAGES {
@@ -283,7 +283,7 @@ fn pubsub_info_and_client_list_report_subscriptions() {
         let (mut first, second) = (subscribe(&server, "a b"), subscribe(&server, "a"));
         first.run("PSUBSCRIBE a*");
         first.run("SSUBSCRIBE s");
-        let mut wire = server.client();
+        let mut client = server.client();
         for (line, expected) in [
             ("PUBSUB CHANNELS", "[a b]"),
             ("PUBSUB CHANNELS [b-c]", "[b]"),
@@ -292,9 +292,9 @@ fn pubsub_info_and_client_list_report_subscriptions() {
             ("PUBSUB SHARDCHANNELS", "[s]"),
             ("PUBSUB SHARDNUMSUB s a", "[s :1 a :0]"),
         ] {
-            assert_eq!(format_reply(&wire.run(line)), expected, "{line}");
+            assert_eq!(format_reply(&client.run(line)), expected, "{line}");
         }
-        let info = wire.run("INFO").text();
+        let info = client.run("INFO").text();
         for (name, value) in [
             ("pubsub_clients", "2"),
             ("pubsub_channels", "2"),
@@ -303,35 +303,40 @@ fn pubsub_info_and_client_list_report_subscriptions() {
         ] {
             assert_eq!(field(&info, name), Some(value), "{name}");
         }
-        let listed = wire.run("CLIENT LIST TYPE pubsub").text();
+        let listed = client.run("CLIENT LIST TYPE pubsub").text();
         assert_eq!(listed.lines().count(), 2);
         assert!(
             listed.contains(" flags=P db=0 sub=2 psub=1 ssub=1 "),
             "{listed}"
         );
-        assert!(!wire.run("CLIENT LIST TYPE normal").text().contains("sub=2"));
+        assert!(
+            !client
+                .run("CLIENT LIST TYPE normal")
+                .text()
+                .contains("sub=2")
+        );
         // Subscriptions end when the client disconnects or is killed.
         drop(second);
         eventually("the closed client is unsubscribed", || {
-            format_reply(&wire.run("PUBSUB NUMSUB a")) == "[a :1]"
+            format_reply(&client.run("PUBSUB NUMSUB a")) == "[a :1]"
         });
-        assert_eq!(wire.run("CLIENT KILL TYPE pubsub"), integer(1));
+        assert_eq!(client.run("CLIENT KILL TYPE pubsub"), integer(1));
         first.expect_close();
         eventually("the killed client is unsubscribed", || {
-            format_reply(&wire.run("PUBSUB CHANNELS")) == "[]"
+            format_reply(&client.run("PUBSUB CHANNELS")) == "[]"
         });
-        assert_eq!(wire.run("PUBLISH a x"), integer(0));
+        assert_eq!(client.run("PUBLISH a x"), integer(0));
     });
 }
 
 #[test]
 fn keyspace_notifications_are_published() {
     for_each_core_count(|server| {
-        let mut wire = server.client();
+        let mut client = server.client();
         let mut subscriber = server.client();
         subscriber.run("PSUBSCRIBE __key*__:*");
-        let mut expect = |wire: &mut TestClient, line: &str, events: &[&str]| {
-            wire.run(line);
+        let mut expect = |client: &mut TestClient, line: &str, events: &[&str]| {
+            client.run(line);
             // Sorted, because keys on different cores notify in any order.
             let mut received: Vec<String> = subscriber
                 .replies(events.len() as i64)
@@ -349,25 +354,25 @@ fn keyspace_notifications_are_published() {
             received.sort();
             assert_eq!(received, events, "{line}");
         };
-        wire.run("SET quiet 1");
-        wire.run("CONFIG SET notify-keyspace-events KEA");
+        client.run("SET quiet 1");
+        client.run("CONFIG SET notify-keyspace-events KEA");
         let both = ["event@0__:set a", "space@0__:a set"];
-        expect(&mut wire, "SET a 1", &both);
-        wire.run("CONFIG SET notify-keyspace-events E$xgm");
-        wire.run("LPUSH l 1");
+        expect(&mut client, "SET a 1", &both);
+        client.run("CONFIG SET notify-keyspace-events E$xgm");
+        client.run("LPUSH l 1");
         expect(
-            &mut wire,
+            &mut client,
             "MSET a 1 b 2 c 3",
             &["event@0__:set a", "event@0__:set b", "event@0__:set c"],
         );
-        expect(&mut wire, "GET nosuch", &["event@0__:keymiss nosuch"]);
+        expect(&mut client, "GET nosuch", &["event@0__:keymiss nosuch"]);
         expect(
-            &mut wire,
+            &mut client,
             "MGET a no1 no2",
             &["event@0__:keymiss no1", "event@0__:keymiss no2"],
         );
         expect(
-            &mut wire,
+            &mut client,
             "RENAME a d",
             &["event@0__:rename_from a", "event@0__:rename_to d"],
         );
@@ -376,13 +381,13 @@ fn keyspace_notifications_are_published() {
             "event@0__:expired d",
             "event@0__:set d",
         ];
-        expect(&mut wire, "SET d 1 PX 10", &expiring);
-        wire.run("SELECT 3");
-        expect(&mut wire, "SETNX z 1", &["event@3__:set z"]);
-        wire.run("CONFIG SET notify-keyspace-events KE");
-        wire.run("DEL z");
+        expect(&mut client, "SET d 1 PX 10", &expiring);
+        client.run("SELECT 3");
+        expect(&mut client, "SETNX z 1", &["event@3__:set z"]);
+        client.run("CONFIG SET notify-keyspace-events KE");
+        client.run("DEL z");
         assert!(subscriber.is_silent_for(Duration::from_millis(50)));
-        let setting = wire.run("CONFIG GET notify-keyspace-events");
+        let setting = client.run("CONFIG GET notify-keyspace-events");
         assert_eq!(setting.elements()[1], bulk("KE"));
     });
 }
@@ -392,7 +397,7 @@ fn monitor_shows_other_clients_commands() {
     for_each_core_count(|server| {
         let mut monitor = server.client();
         assert_eq!(monitor.run("MONITOR"), ok());
-        let mut wire = server.client();
+        let mut client = server.client();
         for line in [
             "SET a \"x\\n\\\"\"",
             "SELECT 2",
@@ -403,8 +408,8 @@ fn monitor_shows_other_clients_commands() {
             "AUTH default secret",
             "nosuch",
         ] {
-            wire.send(format!("{line}\r\n"));
-            wire.reply();
+            client.send(format!("{line}\r\n"));
+            client.reply();
         }
         let expected = [
             "[0 ADDR] \"SET\" \"a\" \"x\\n\\\"\"",
@@ -425,7 +430,7 @@ fn monitor_shows_other_clients_commands() {
             let after = after.trim_start_matches(|c: char| c.is_ascii_digit());
             assert_eq!(format!("{before}ADDR{after}"), expected);
         }
-        let listed = wire.run("CLIENT LIST").text();
+        let listed = client.run("CLIENT LIST").text();
         assert!(listed.contains(" flags=O "), "{listed}");
         // A monitor cannot access keys, and receives nothing after `RESET`.
         assert_eq!(
@@ -434,7 +439,7 @@ fn monitor_shows_other_clients_commands() {
         );
         let reset = reset_monitor(&mut monitor);
         assert_eq!(reset, "RESET");
-        wire.run("PING");
+        client.run("PING");
         assert!(monitor.is_silent_for(Duration::from_millis(50)));
     });
 }

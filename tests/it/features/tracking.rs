@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::kit::{
-    CORES, Cluster, Connection, SMALL_LOG, SeededRng, Server, TEST_TIMEOUT, Value, command,
+    CORE_COUNTS, Cluster, Connection, SMALL_LOG, SeededRng, Server, TEST_TIMEOUT, Value, command,
     eventually, field, for_each_core_count, format_reply, seed_from_env,
 };
 
@@ -110,9 +110,9 @@ fn keys_of_eventual_databases_are_tracked() {
 
 #[test]
 fn keys_read_by_scripts_are_tracked() {
-    for cores in CORES {
+    for cores in CORE_COUNTS {
         let server = Server::start(cores, &[]);
-        let mut cache = Cache::new(open(&server), "");
+        let mut cache = CachingClient::new(open(&server), "");
         let mut writer = server.client();
         for (script, keys) in [("EVAL_RO", "KEYS[1]"), ("EVAL", "KEYS[1]"), ("EVAL", "'k'")] {
             let text = format!("return redis.call('GET', {keys})");
@@ -185,7 +185,7 @@ fn redirect_sends_invalidations_to_another_connection() {
 #[test]
 fn a_blocked_client_receives_invalidations() {
     for_each_core_count(|server| {
-        let mut cache = Cache::new(open(&server), "");
+        let mut cache = CachingClient::new(open(&server), "");
         let mut writer = server.client();
         for blocking in ["BLPOP l 0", "WAIT 1 0"] {
             cache.read("GET k", &["k"]);
@@ -210,7 +210,7 @@ fn a_blocked_client_receives_invalidations() {
 fn keys_evicted_from_the_tracking_table_are_invalidated() {
     for_each_core_count(|server| {
         server.client().run("CONFIG SET tracking-table-max-keys 8");
-        let mut cache = Cache::new(open(&server), "");
+        let mut cache = CachingClient::new(open(&server), "");
         for number in 0..200 {
             cache.read(&format!("GET {number}"), &[&number.to_string()]);
         }
@@ -227,17 +227,17 @@ fn keys_evicted_from_the_tracking_table_are_invalidated() {
 }
 
 /// A client that caches the values it reads.
-struct Cache {
+struct CachingClient {
     connection: Connection,
     entries: BTreeMap<String, String>,
 }
 
-impl Cache {
-    fn new(mut connection: Connection, options: &str) -> Cache {
+impl CachingClient {
+    fn new(mut connection: Connection, options: &str) -> CachingClient {
         connection.run("HELLO 3");
         let on = format!("CLIENT TRACKING ON {options}");
         assert_eq!(format_reply(&connection.run(on.trim())), "OK");
-        Cache {
+        CachingClient {
             connection,
             entries: BTreeMap::new(),
         }
@@ -286,12 +286,12 @@ impl Cache {
     }
 
     /// Sends a random pipeline of `GET`s, `MGET`s and scripts, and caches the results.
-    fn read_some(&mut self, seed: &mut SeededRng) {
+    fn read_random_keys(&mut self, rng: &mut SeededRng) {
         let (mut requests, mut read) = (Vec::new(), Vec::new());
-        for _ in 0..=seed.below(12) {
-            let [one, other] = [*seed.pick(&KEYS), *seed.pick(&KEYS)];
+        for _ in 0..=rng.below(12) {
+            let [one, other] = [*rng.pick(&KEYS), *rng.pick(&KEYS)];
             let undeclared = format!("return redis.call('GET', '{one}')");
-            let (request, keys): (Vec<&str>, _) = match seed.below(8) {
+            let (request, keys): (Vec<&str>, _) = match rng.below(8) {
                 0 => (vec!["MGET", one, other], vec![one, other]),
                 1 => (
                     vec!["EVAL_RO", "return redis.call('GET', KEYS[1])", "1", one],
@@ -317,10 +317,10 @@ impl Cache {
 const KEYS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
 
 /// Runs one random write command.
-fn change_some(connection: &mut Connection, seed: &mut SeededRng) {
-    let [one, other] = [*seed.pick(&KEYS), *seed.pick(&KEYS)];
-    let value = seed.next();
-    let request = match seed.below(100) {
+fn random_write(connection: &mut Connection, rng: &mut SeededRng) {
+    let [one, other] = [*rng.pick(&KEYS), *rng.pick(&KEYS)];
+    let value = rng.next();
+    let request = match rng.below(100) {
         0 => "FLUSHALL".into(),
         1 => "SWAPDB 0 1".into(),
         2..10 => format!("DEL {one} {other}"),
@@ -343,22 +343,22 @@ fn expect_no_stale_values(
     let seed = seed_from_env("QUORATE_TRACKING_SEED");
     println!("QUORATE_TRACKING_SEED={seed}");
     let is_over = AtomicBool::new(false);
-    let mut caches: Vec<Cache> = std::thread::scope(|scope| {
+    let mut caches: Vec<CachingClient> = std::thread::scope(|scope| {
         for number in 0..2 {
             let is_over = &is_over;
             scope.spawn(move || {
                 let mut seed = SeededRng::new(seed ^ (number as u64 + 1));
                 let mut connection = connect(number % nodes);
                 while !is_over.load(Ordering::SeqCst) {
-                    change_some(&mut connection, &mut seed);
+                    random_write(&mut connection, &mut seed);
                 }
             });
         }
         let readers = modes.iter().enumerate().map(|(number, mode)| {
             scope.spawn(move || {
                 let mut seed = SeededRng::new(seed ^ (number as u64 + 100));
-                let mut cache = Cache::new(connect(number % nodes), mode);
-                (0..300).for_each(|_| cache.read_some(&mut seed));
+                let mut cache = CachingClient::new(connect(number % nodes), mode);
+                (0..300).for_each(|_| cache.read_random_keys(&mut seed));
                 cache
             })
         });
@@ -390,11 +390,11 @@ fn no_cache_keeps_a_stale_value() {
 
 #[test]
 fn writes_on_any_node_invalidate_caches_on_all() {
-    let mut cluster = Cluster::of_three(&["--durability", "low"]);
+    let mut cluster = Cluster::start_three(&["--durability", "low"]);
     expect_no_stale_values(&|node| cluster.connect(node), 3, &["", "", "", "BCAST"]);
     // A node that loses contact with the leader invalidates all caches, before any key changes.
     let isolated = cluster.follower();
-    let mut cache = Cache::new(cluster.connect(isolated), "");
+    let mut cache = CachingClient::new(cluster.connect(isolated), "");
     cache.read("GET quiet", &["quiet"]);
     for node in (0..3).filter(|node| *node != isolated) {
         cluster.kill(node);
@@ -406,17 +406,17 @@ fn writes_on_any_node_invalidate_caches_on_all() {
 /// Installing a checkpoint replaces all keys of a lagging node, so its clients' caches are stale.
 #[test]
 fn installing_a_checkpoint_invalidates_caches() {
-    let mut cluster = Cluster::of_three(&SMALL_LOG);
+    let mut cluster = Cluster::start_three(&SMALL_LOG);
     let (leader, lagging) = (cluster.leader(), cluster.follower());
     let mut writer = cluster.connect(leader);
     writer.run("SET a old");
     let mut reader = cluster.connect(lagging);
     reader.run("GET a");
     reader.run("CLIENT CONSISTENCY stale");
-    let mut cache = Cache::new(reader, "");
+    let mut cache = CachingClient::new(reader, "");
     cache.read("GET a", &["a"]);
     cluster.pause(lagging);
-    let written = cluster.number(leader, "raft_last_index");
+    let written = cluster.raft_number(leader, "raft_last_index");
     writer.run("SET a new");
     let filler = "x".repeat(100_000);
     eventually("the log is purged past the follower", || {
@@ -424,7 +424,7 @@ fn installing_a_checkpoint_invalidates_caches() {
             writer.run(&format!("SET filler:{number} {filler}"));
         }
         writer.run("RAFT SNAPSHOT");
-        cluster.number(leader, "raft_purged_index") > written + 10
+        cluster.raft_number(leader, "raft_purged_index") > written + 10
     });
     cluster.resume(lagging);
     eventually("the cache has the new value", || {
@@ -435,6 +435,6 @@ fn installing_a_checkpoint_invalidates_caches() {
         cache.entries["a"] == "new"
     });
     eventually("it was a checkpoint", || {
-        cluster.number(lagging, "raft_snapshots_taken") > 0
+        cluster.raft_number(lagging, "raft_snapshots_taken") > 0
     });
 }

@@ -1,17 +1,17 @@
 //! Splits whose new group does not start, and nodes that have left in a split.
 
 use super::{
-    add_learners, await_groups, await_healthy, await_log, await_reply, back_up, destroy, expect,
-    expect_exit, restore, split_command, split_off, status,
+    add_learners, await_groups, await_healthy, await_log, await_reply, back_up, expect_exit,
+    expect_replies, kill_and_wipe, restore, run_status, split_command, split_off,
 };
-use crate::api::http::{Client, Events};
+use crate::api::http::{EventStream, HttpClient};
 use crate::kit::{Cluster, Connection, command, eventually, format_reply, free_port, ok, program};
 
-const NO_SPLIT: &str = "-ERR no split is waiting";
-const ABORTED: &str = "-ERR the split was aborted before the new group started";
+const NO_SPLIT_ERROR: &str = "-ERR no split is waiting";
+const ABORTED_ERROR: &str = "-ERR the split was aborted before the new group started";
 
 /// Starts a learner of node 0's group that crashes at `failpoint`.
-fn add_doomed_learner(cluster: &mut Cluster, node: usize, failpoint: &str) {
+fn add_crashing_learner(cluster: &mut Cluster, node: usize, failpoint: &str) {
     let args = ["--join", &cluster.address(0), "--join-as", "learner"];
     cluster.start_with(node, &args, Some(("QUORATE_KILL_AT", failpoint)));
     await_reply(cluster, node, "DBSIZE", ":");
@@ -35,8 +35,8 @@ fn start_split(
 }
 
 /// The events without a key in a feed, with their indexes, up to a change of the key `last`.
-fn keyless_events(client: &Client) -> Vec<(u64, String)> {
-    let (mut events, mut found) = (Events::open(client, "/v1/changes?from=1"), Vec::new());
+fn keyless_events(client: &HttpClient) -> Vec<(u64, String)> {
+    let (mut events, mut found) = (EventStream::open(client, "/v1/changes?from=1"), Vec::new());
     loop {
         let (_, index, data) = events.next();
         for change in data["changes"].as_array().unwrap() {
@@ -52,7 +52,7 @@ fn keyless_events(client: &Client) -> Vec<(u64, String)> {
 #[test]
 fn an_aborted_first_split_leaves_one_group_and_can_be_retried() {
     let mut cluster = Cluster::on_loopback(4, 1, &[]).with_cores(&[3, 2, 1, 1]);
-    let http = Client::in_namespace_of(&cluster.endpoint(0), free_port());
+    let http = HttpClient::in_namespace_of(&cluster.endpoint(0), free_port());
     let (peers, port) = (cluster.peers(2), http.port.to_string());
     let with_feed = [
         "--cluster-peers",
@@ -67,18 +67,18 @@ fn an_aborted_first_split_leaves_one_group_and_can_be_retried() {
     cluster.wait_for_all(2);
     let follower = 1 - cluster.leader();
     let mut client = cluster.connect(follower);
-    expect(
+    expect_replies(
         &mut client,
-        &[("MSET a 1 b 1", "OK"), ("RAFT SPLIT ABORT", NO_SPLIT)],
+        &[("MSET a 1 b 1", "OK"), ("RAFT SPLIT ABORT", NO_SPLIT_ERROR)],
     );
 
-    // Node 2 forks, and has no quorum without node 3.
+    // Node 2 starts the new group, which has no quorum without node 3.
     add_learners(&mut cluster, 2..3);
-    add_doomed_learner(&mut cluster, 3, "fork");
+    add_crashing_learner(&mut cluster, 3, "fork");
     let mut admin = start_split(&mut cluster, follower, 2..4, 8192);
     eventually("a fork", || {
-        cluster.info(2, "cluster", "cluster_group") == "8192"
-            && cluster.info(follower, "cluster", "cluster_split_undecided") == "1"
+        cluster.info_field(2, "cluster", "cluster_group") == "8192"
+            && cluster.info_field(follower, "cluster", "cluster_split_undecided") == "1"
     });
     let removal = format_reply(&client.run(&format!("RAFT REMOVEPEER {}", cluster.address(3))));
     assert!(
@@ -86,22 +86,22 @@ fn an_aborted_first_split_leaves_one_group_and_can_be_retried() {
         "{removal}"
     );
     expect_exit(
-        &status(&cluster, follower),
+        &run_status(&cluster, follower),
         4,
         &["a split waits for the new group"],
     );
-    expect(
+    expect_replies(
         &mut client,
         &[
             ("INCR b", ":2"),
             ("MSET a 0 b 0", "-CROSSSLOT"),
             ("RAFT SPLIT ABORT", "OK"),
-            ("RAFT SPLIT ABORT", NO_SPLIT),
+            ("RAFT SPLIT ABORT", NO_SPLIT_ERROR),
         ],
     );
-    assert!(format_reply(&admin.reply().unwrap()).starts_with(ABORTED));
+    assert!(format_reply(&admin.reply().unwrap()).starts_with(ABORTED_ERROR));
     await_reply(&cluster, follower, "MGET a b", "[1 2]");
-    expect(&mut client, &[("MSET a 3 last 3", "OK")]);
+    expect_replies(&mut client, &[("MSET a 3 last 3", "OK")]);
     let exit_message = "the split that named this node for group 8192 was aborted";
     cluster.expect_failure(2, exit_message);
     cluster.start(2, &[]);
@@ -129,11 +129,11 @@ fn an_aborted_first_split_leaves_one_group_and_can_be_retried() {
     restore(&cluster, 3, folder.path(), &[]);
     cluster.start(3, &[]);
     await_reply(&cluster, 3, "MGET a b", "[3 2]");
-    destroy(&mut cluster, &[3]);
+    kill_and_wipe(&mut cluster, &[3]);
 
     split_off(&mut cluster, 2..4, 8192);
     for node in 0..4 {
-        expect(
+        expect_replies(
             &mut cluster.connect(node),
             &[("GET a", "3"), ("GET b", "2")],
         );
@@ -145,21 +145,21 @@ fn a_split_is_aborted_when_its_new_group_does_not_start_in_time() {
     let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[2, 1, 1]);
     cluster.bootstrap(1);
     split_off(&mut cluster, 1..2, 8192);
-    expect(&mut cluster.connect(1), &[("SET c 1", "OK")]);
-    add_doomed_learner(&mut cluster, 2, "fork");
+    expect_replies(&mut cluster.connect(1), &[("SET c 1", "OK")]);
+    add_crashing_learner(&mut cluster, 2, "fork");
     let mut admin = start_split(&mut cluster, 0, 2..3, 4096);
-    expect(
+    expect_replies(
         &mut cluster.connect(1),
         &[("INCR a", ":1"), ("INCR b", ":1")],
     );
-    assert!(format_reply(&admin.reply().unwrap()).starts_with(ABORTED));
+    assert!(format_reply(&admin.reply().unwrap()).starts_with(ABORTED_ERROR));
     await_log(
         &cluster,
         0,
         "split aborted because the new group has not started",
     );
-    expect(&mut cluster.connect(1), &[("INCR c", ":2")]);
-    expect(
+    expect_replies(&mut cluster.connect(1), &[("INCR c", ":2")]);
+    expect_replies(
         &mut cluster.connect(0),
         &[("INCR c", ":3"), ("MSET b 0 c 0", "-CROSSSLOT")],
     );
@@ -172,20 +172,20 @@ fn a_split_is_aborted_when_its_new_group_does_not_start_in_time() {
 fn a_split_that_is_decided_cannot_be_aborted() {
     let mut cluster = Cluster::on_loopback(2, 1, &[]);
     cluster.bootstrap(1);
-    expect(&mut cluster.connect(0), &[("SET a 1", "OK")]);
-    add_doomed_learner(&mut cluster, 1, "slots-given");
+    expect_replies(&mut cluster.connect(0), &[("SET a 1", "OK")]);
+    add_crashing_learner(&mut cluster, 1, "slots-given");
     let _asking = start_split(&mut cluster, 0, 1..2, 8192);
     // The error depends on whether the learner has been removed yet.
     let refusal = format_reply(&cluster.try_run(0, "RAFT SPLIT ABORT").unwrap());
     assert!(
-        refusal.starts_with(NO_SPLIT) || refusal.contains("has its slots"),
+        refusal.starts_with(NO_SPLIT_ERROR) || refusal.contains("has its slots"),
         "{refusal}"
     );
     cluster.kill(0);
     (0..2).for_each(|node| cluster.start(node, &[]));
     await_groups(&cluster, 2);
-    expect(&mut cluster.connect(0), &[("INCR a", ":2")]);
-    expect(&mut cluster.connect(1), &[("KEYS ?", "[a]")]);
+    expect_replies(&mut cluster.connect(0), &[("INCR a", ":2")]);
+    expect_replies(&mut cluster.connect(1), &[("KEYS ?", "[a]")]);
 }
 
 #[test]
@@ -202,22 +202,25 @@ fn a_removed_voter_of_a_new_group_does_not_rejoin_the_old_one() {
     cluster.kill(2);
     cluster.start(2, &old_args);
     await_log(&cluster, 2, "add it again with RAFT ADDPEER");
-    assert_eq!(cluster.field(0, "raft_learners"), "");
+    assert_eq!(cluster.raft_field(0, "raft_learners"), "");
     let refusal = format!("-ERR {address} has the data of group 8192");
-    expect(
+    expect_replies(
         &mut cluster.connect(0),
         &[(&format!("RAFT ADDPEER {address}"), &refusal)],
     );
 
-    destroy(&mut cluster, &[2]);
+    kill_and_wipe(&mut cluster, &[2]);
     cluster.start(2, &old_args);
     await_log(&cluster, 2, "has left for group 8192 in a split");
-    assert_eq!(cluster.field(0, "raft_learners"), "");
-    expect(
+    assert_eq!(cluster.raft_field(0, "raft_learners"), "");
+    expect_replies(
         &mut cluster.connect(0),
         &[(&format!("RAFT ADDPEER {address}"), "OK")],
     );
     await_reply(&cluster, 2, "KEYS *", "[");
     await_groups(&cluster, 2);
-    assert_eq!(cluster.info(2, "cluster", "cluster_group_slots"), "0-8191");
+    assert_eq!(
+        cluster.info_field(2, "cluster", "cluster_group_slots"),
+        "0-8191"
+    );
 }

@@ -6,7 +6,9 @@ use std::time::Duration;
 use quorate::base::limits::VERSION_POLL_MS;
 use quorate::storage::log::meta::Meta;
 
-use super::{await_groups, bootstrap_groups, expect, nodes_of, split_command, split_off};
+use super::{
+    await_groups, bootstrap_groups, expect_replies, group_nodes, split_command, split_off,
+};
 use crate::kit::{Cluster, command, eventually, format_reply, ok};
 
 #[test]
@@ -16,7 +18,7 @@ fn nine_nodes_form_three_groups_that_fail_one_at_a_time() {
     let mut cluster = Cluster::on_loopback(9, 1, &[]);
     let zone_of = |node: usize| format!("zone{}", node / 3);
     bootstrap_groups(&mut cluster, 3, zone_of);
-    let groups = [0, 5461, 10922].map(|slot| nodes_of(&cluster, slot));
+    let groups = [0, 5461, 10922].map(|slot| group_nodes(&cluster, slot));
     for (nodes, key) in groups.iter().zip(KEYS) {
         let zones: BTreeSet<String> = nodes.iter().map(|node| zone_of(*node)).collect();
         assert_eq!((nodes.len(), zones.len()), (3, 3), "{groups:?}");
@@ -27,7 +29,7 @@ fn nine_nodes_form_three_groups_that_fail_one_at_a_time() {
         );
     }
 
-    // The first group loses its quorum: its slots and the shared catalog are down, and nothing else.
+    // The first group loses its quorum. Only its slots and changes to the shared catalog become unavailable.
     groups[0][1..].iter().for_each(|node| cluster.kill(*node));
     let [mut waiting, mut changing, mut serving] = [(); 3].map(|()| cluster.connect(groups[1][0]));
     eventually("a failed state", || {
@@ -37,8 +39,8 @@ fn nine_nodes_form_three_groups_that_fail_one_at_a_time() {
     changing
         .send(&command(&["ACL", "SETUSER", "late"]))
         .unwrap();
-    expect(&mut serving, &[("INCR c", ":2"), ("INCR a", ":2")]);
-    expect(&mut cluster.connect(groups[0][0]), &[("INCR a", ":3")]);
+    expect_replies(&mut serving, &[("INCR c", ":2"), ("INCR a", ":2")]);
+    expect_replies(&mut cluster.connect(groups[0][0]), &[("INCR a", ":3")]);
     for connection in [&mut waiting, &mut changing] {
         assert_eq!(
             format_reply(&connection.reply().unwrap()),
@@ -71,11 +73,11 @@ fn nine_nodes_form_three_groups_that_fail_one_at_a_time() {
     cluster.wipe(groups[2][0]);
     groups[2].iter().for_each(|node| start(&mut cluster, *node));
     await_groups(&cluster, 3);
-    assert_eq!(nodes_of(&cluster, 10922), groups[2]);
+    assert_eq!(group_nodes(&cluster, 10922), groups[2]);
     eventually("the user", || {
         format_reply(&cluster.try_run(groups[2][0], "ACL USERS").unwrap()) == "[default missed]"
     });
-    expect(
+    expect_replies(
         &mut cluster.connect(groups[2][0]),
         &[("GET a", "3"), ("GET b", "1"), ("GET c", "2")],
     );
@@ -85,15 +87,15 @@ fn nine_nodes_form_three_groups_that_fail_one_at_a_time() {
 fn a_group_is_recovered_without_the_others_noticing() {
     let mut cluster = Cluster::on_loopback(4, 1, &[]);
     bootstrap_groups(&mut cluster, 2, |_| "one".into());
-    let (first, second) = (nodes_of(&cluster, 0)[0], nodes_of(&cluster, 8192));
-    expect(&mut cluster.connect(first), &[("SET a 1", "OK")]);
+    let (first, second) = (group_nodes(&cluster, 0)[0], group_nodes(&cluster, 8192));
+    expect_replies(&mut cluster.connect(first), &[("SET a 1", "OK")]);
     second.iter().for_each(|node| cluster.kill(*node));
     let ended = cluster.run_to_exit(second[0], &["--cluster-recover", "--yes"]);
     assert!(ended.status.success(), "{}", ended.output);
     cluster.start(second[0], &[]);
     await_groups(&cluster, 2);
-    expect(&mut cluster.connect(first), &[("INCR a", ":2")]);
-    expect(&mut cluster.connect(second[0]), &[("INCR b", ":1")]);
+    expect_replies(&mut cluster.connect(first), &[("INCR a", ":2")]);
+    expect_replies(&mut cluster.connect(second[0]), &[("INCR b", ":1")]);
 }
 
 /// A group at the new version would refuse connections with the other groups' old nodes.
@@ -115,8 +117,9 @@ fn no_group_raises_its_version_before_all_are_upgraded() {
         cluster.start(node, &[]);
         await_groups(cluster, 2);
     };
-    let versions =
-        |cluster: &Cluster| [0, 1, 2, 3].map(|node| cluster.number(node, "raft_cluster_version"));
+    let versions = |cluster: &Cluster| {
+        [0, 1, 2, 3].map(|node| cluster.raft_number(node, "raft_cluster_version"))
+    };
 
     (0..3).for_each(|node| upgrade(&mut cluster, node));
     std::thread::sleep(Duration::from_millis(2 * VERSION_POLL_MS));
@@ -133,7 +136,7 @@ fn no_group_raises_its_version_before_all_are_upgraded() {
         cluster.try_run(0, "CONFIG SET min-durability all") == Some(ok())
     });
     eventually("the other group has both", || {
-        versions(&cluster) == [3; 4] && cluster.info(3, "server", "durability") == "all"
+        versions(&cluster) == [3; 4] && cluster.info_field(3, "server", "durability") == "all"
     });
 }
 
@@ -141,7 +144,7 @@ fn no_group_raises_its_version_before_all_are_upgraded() {
 fn a_cluster_whose_id_was_lost_with_its_bootstrap_node_can_split() {
     let mut cluster = Cluster::on_loopback(4, 1, &[]);
     cluster.bootstrap(3);
-    let id_of = |cluster: &Cluster, node| cluster.field(node, "raft_cluster_id");
+    let id_of = |cluster: &Cluster, node| cluster.raft_field(node, "raft_cluster_id");
     let is_known = |id: &String| id.bytes().any(|digit| digit != b'0');
     let await_id = |cluster: &Cluster| {
         cluster.await_some("one cluster id", |cluster| {
@@ -160,7 +163,7 @@ fn a_cluster_whose_id_was_lost_with_its_bootstrap_node_can_split() {
     };
     let first = await_id(&cluster);
 
-    // The member that is down may have the id. The leader gets time to ask for it.
+    // The member that is down may still have the id. The sleep gives the leader time to try to query it.
     erase_id(&mut cluster, 2);
     std::thread::sleep(Duration::from_secs(2));
     cluster.start(2, &[]);

@@ -1,16 +1,16 @@
 //! What clients of a partitioned cluster see, through a node of either group.
 
-use super::{HIGH, LOW, bootstrap_groups, expect, nodes_of};
+use super::{HIGH_SLOT_TAG, LOW_SLOT_TAG, bootstrap_groups, expect_replies, group_nodes};
 use crate::kit::{Cluster, Connection, Value, eventually, format_reply, ok};
 
 /// Starts two groups of two nodes. Returns the cluster and one follower of each group.
-fn two_groups() -> (Cluster, [usize; 2]) {
+fn start_two_groups() -> (Cluster, [usize; 2]) {
     let mut cluster = Cluster::on_loopback(4, 1, &[]).with_cores(&[1, 4, 2, 3]);
     bootstrap_groups(&mut cluster, 2, |_| "one".into());
     let follower = |slot| {
-        let mut nodes = nodes_of(&cluster, slot).into_iter();
+        let mut nodes = group_nodes(&cluster, slot).into_iter();
         nodes
-            .find(|node| cluster.field(*node, "raft_role") == "follower")
+            .find(|node| cluster.raft_field(*node, "raft_role") == "follower")
             .unwrap()
     };
     let followers = [0, 8192].map(follower);
@@ -23,10 +23,10 @@ fn call(connection: &mut Connection, words: &[&str]) -> String {
 
 #[test]
 fn any_node_runs_commands_on_one_slot() {
-    let (cluster, followers) = two_groups();
+    let (cluster, followers) = start_two_groups();
     for node in 0..4 {
         let mut connection = cluster.connect(node);
-        for tag in [LOW, HIGH] {
+        for tag in [LOW_SLOT_TAG, HIGH_SLOT_TAG] {
             let on = |line: &str| line.replace('@', &format!("{tag}{node}"));
             for (line, expected) in [
                 ("MSET @1 1 @2 2", "OK"),
@@ -57,7 +57,7 @@ fn any_node_runs_commands_on_one_slot() {
                 ("SELECT 0", "OK"),
                 ("SORT @l BY w*", "-CROSSSLOT"),
             ] {
-                expect(&mut connection, &[(&on(line), expected)]);
+                expect_replies(&mut connection, &[(&on(line), expected)]);
             }
             let script = "return redis.call('GET', ARGV[1])";
             assert_eq!(
@@ -67,7 +67,7 @@ fn any_node_runs_commands_on_one_slot() {
             let refused = call(&mut connection, &["EVAL", script, "1", tag, "other"]);
             assert!(refused.contains("outside the slot"), "{refused}");
         }
-        expect(
+        expect_replies(
             &mut connection,
             &[
                 ("SWAPDB 0 1", "-ERR SWAPDB is not allowed"),
@@ -80,10 +80,10 @@ fn any_node_runs_commands_on_one_slot() {
 
     // A long pipeline over both groups is answered in order, with large values too.
     let mut connection = cluster.connect(followers[0]);
-    let lines = (0..3000).flat_map(|at| {
+    let lines = (0..3000).flat_map(|index| {
         [
-            format!("SET key:{} {at}", at % 7),
-            format!("GET key:{}", at % 7),
+            format!("SET key:{} {index}", index % 7),
+            format!("GET key:{}", index % 7),
         ]
     });
     let replies = connection.pipeline(&lines.collect::<Vec<_>>()).unwrap();
@@ -91,20 +91,20 @@ fn any_node_runs_commands_on_one_slot() {
         replies
             .chunks(2)
             .zip(0..)
-            .all(|(pair, at)| pair[0] == ok() && pair[1].text() == at.to_string())
+            .all(|(pair, index)| pair[0] == ok() && pair[1].text() == index.to_string())
     );
     let large = "x".repeat(20 << 20);
     assert_eq!(call(&mut connection, &["SET", "a", &large]), "OK");
     assert!(connection.run("GET a").text() == large);
-    expect(
+    expect_replies(
         &mut connection,
         &[("HELLO 3", "["), ("HSET {a}h f v", ":1")],
     );
     assert!(matches!(connection.run("HGETALL {a}h"), Value::Map(_)));
 
-    let leader = cluster.field(followers[1], "raft_leader_address");
+    let leader = cluster.raft_field(followers[1], "raft_leader_address");
     let moved = format!("-MOVED 15495 {leader}");
-    expect(
+    expect_replies(
         &mut connection,
         &[
             ("BLPOP {a}l 0", &moved),
@@ -114,7 +114,7 @@ fn any_node_runs_commands_on_one_slot() {
     eventually("a redirect", || {
         format_reply(&connection.run("STRLEN a")) == moved
     });
-    expect(
+    expect_replies(
         &mut connection,
         &[
             ("WATCH a", &moved),
@@ -143,21 +143,21 @@ fn any_node_runs_commands_on_one_slot() {
 #[test]
 fn all_groups_share_the_catalog_and_channels() {
     const LIBRARY: &str = "#!lua name=lib\nredis.register_function('get', function(keys) return redis.call('GET', keys[1]) end)";
-    let (cluster, followers) = two_groups();
+    let (cluster, followers) = start_two_groups();
     for (round, node) in followers.into_iter().enumerate() {
         let (mut local, mut other) = (cluster.connect(node), cluster.connect(followers[1 - round]));
-        expect(&mut local, &[("SET a high", "OK"), ("SET b low", "OK")]);
+        expect_replies(&mut local, &[("SET a high", "OK"), ("SET b low", "OK")]);
         // Cluster clients send `FUNCTION LOAD` to every group.
         for connection in [&mut local, &mut other] {
             assert_eq!(call(connection, &["FUNCTION", "LOAD", LIBRARY]), "lib");
-            expect(
+            expect_replies(
                 connection,
                 &[("FCALL get 1 a", "high"), ("FCALL get 1 b", "low")],
             );
         }
         let changed = call(&mut local, &["FUNCTION", "LOAD", &format!("{LIBRARY} ")]);
         assert!(changed.contains("already exists"), "{changed}");
-        expect(
+        expect_replies(
             &mut local,
             &[
                 ("FUNCTION DELETE lib", "OK"),
@@ -171,11 +171,11 @@ fn all_groups_share_the_catalog_and_channels() {
             format!("EVALSHA {sha} 1 a"),
             format!("EVALSHA_RO {sha} 1 b"),
         );
-        expect(&mut other, &[(&on_a, "a"), (&on_b, "b")]);
+        expect_replies(&mut other, &[(&on_a, "a"), (&on_b, "b")]);
         // A script cached by `EVAL` can be run in any group through the same node.
         for (first, second) in [("a", "b"), ("b", "a")] {
-            expect(&mut local, &[("SCRIPT FLUSH", "OK")]);
-            expect(&mut other, &[(&on_a, "-NOSCRIPT"), (&on_b, "-NOSCRIPT")]);
+            expect_replies(&mut local, &[("SCRIPT FLUSH", "OK")]);
+            expect_replies(&mut other, &[(&on_a, "-NOSCRIPT"), (&on_b, "-NOSCRIPT")]);
             let lines = [
                 format!("EVAL return(KEYS[1]) 1 {first}"),
                 format!("EVALSHA {sha} 1 {second}"),
@@ -229,10 +229,10 @@ fn all_groups_share_the_catalog_and_channels() {
     let mut listeners = [0, 1, 2, 3].map(|node| cluster.connect(node));
     listeners
         .iter_mut()
-        .for_each(|one| expect(one, &[("SUBSCRIBE news", "[subscribe")]));
+        .for_each(|one| expect_replies(one, &[("SUBSCRIBE news", "[subscribe")]));
     for node in 0..4 {
         let mut connection = cluster.connect(node);
-        expect(
+        expect_replies(
             &mut connection,
             &[
                 ("PUBLISH news plain", ":4"),

@@ -5,15 +5,15 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use super::{
-    add_learners, await_groups, await_healthy, await_log, await_reply, back_up, destroy, expect,
-    expect_exit, recover, restore, split_command, split_off, status,
+    add_learners, await_groups, await_healthy, await_log, await_reply, back_up, expect_exit,
+    expect_replies, kill_and_wipe, recover, restore, run_status, split_command, split_off,
 };
 use crate::kit::{
     Certificates, Cluster, TEST_TIMEOUT, bulk, eventually, format_reply, integer, ok, program,
 };
 
 const LIBRARY: &str = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
-const SUPERSEDED: &str = "without this node, which has the data of epoch";
+const SUPERSEDED_ERROR: &str = "without this node, which has the data of epoch";
 
 /// Stops a node after it has persisted all writes so far and its map of the groups.
 fn checkpoint_and_stop(cluster: &mut Cluster, node: usize) {
@@ -23,18 +23,19 @@ fn checkpoint_and_stop(cluster: &mut Cluster, node: usize) {
     await_reply(cluster, 0, "GET b", "1");
 }
 
-/// Waits until `node` considers another group failed, and so claims its addresses.
-fn await_failure(cluster: &Cluster, node: usize) {
+/// Waits until `node` considers another group failed. From then on it claims that group's addresses for its cluster, so
+/// that empty nodes there do not bootstrap a new one.
+fn await_group_failure(cluster: &Cluster, node: usize) {
     eventually("a failed group", || {
         format_reply(&cluster.try_run(node, "CLUSTER INFO").unwrap()).contains("cluster_state:fail")
     });
 }
 
-fn join(cluster: &mut Cluster, node: usize, member: usize) {
+fn join_as_voter(cluster: &mut Cluster, node: usize, member: usize) {
     cluster.start(node, &["--join", &cluster.address(member)]);
     eventually("a new voter", || {
-        let id = cluster.field(node, "raft_node_id");
-        let voters = cluster.field(member, "raft_voters");
+        let id = cluster.raft_field(node, "raft_node_id");
+        let voters = cluster.raft_field(member, "raft_voters");
         voters.split(',').any(|voter| voter == id && !id.is_empty())
     });
 }
@@ -46,7 +47,7 @@ fn change_catalog(cluster: &Cluster, node: usize) {
         client.call(&["FUNCTION", "LOAD", LIBRARY]).unwrap(),
         bulk("lib")
     );
-    expect(
+    expect_replies(
         &mut client,
         &[
             ("ACL DELUSER old", ":1"),
@@ -78,13 +79,13 @@ fn miss_a_split(cluster: Cluster) -> Cluster {
     let mut cluster = cluster.with_cores(&[1, 1, 3, 1, 2]);
     cluster.bootstrap(3);
     split_off(&mut cluster, 3..4, 8192);
-    expect(
+    expect_replies(
         &mut cluster.connect(2),
         &[("SET c old", "OK"), ("ACL SETUSER old", "OK")],
     );
     checkpoint_and_stop(&mut cluster, 2);
     split_off(&mut cluster, 4..5, 4096);
-    expect(&mut cluster.connect(1), &[("SET c new", "OK")]);
+    expect_replies(&mut cluster.connect(1), &[("SET c new", "OK")]);
     change_catalog(&cluster, 1);
     await_changed_catalog(&cluster, &[3, 4]);
     cluster
@@ -105,7 +106,7 @@ fn a_leader_that_crashes_right_after_a_split_knows_the_new_group_without_a_quoru
     }
     cluster.start(leader, &[]);
     cluster.connect(leader);
-    assert_eq!(cluster.info(leader, "cluster", "cluster_groups"), "3");
+    assert_eq!(cluster.info_field(leader, "cluster", "cluster_groups"), "3");
 }
 
 #[test]
@@ -130,7 +131,7 @@ fn a_recovered_node_learns_of_a_missed_split_and_its_old_group_is_fenced() {
         &["the only member of its group"],
     );
     cluster.start(2, &[]);
-    expect(
+    expect_replies(
         &mut cluster.connect(2),
         &[("GET c", "new"), ("SET c newer", "OK"), ("INCR b", ":2")],
     );
@@ -140,7 +141,7 @@ fn a_recovered_node_learns_of_a_missed_split_and_its_old_group_is_fenced() {
     (2..5).for_each(|node| await_reply(&cluster, node, "ACL USERS", "[default]"));
     await_groups(&cluster, 3);
     await_healthy(&cluster, 4);
-    expect(&mut cluster.connect(2), &[("KEYS ?", "[b]")]);
+    expect_replies(&mut cluster.connect(2), &[("KEYS ?", "[b]")]);
 
     expect_exit(
         &recover(&mut cluster, 1, "--yes"),
@@ -157,11 +158,11 @@ fn a_recovered_node_learns_of_a_missed_split_and_its_old_group_is_fenced() {
     (3..5).for_each(|node| cluster.resume(node));
     for _ in 0..2 {
         (0..2).for_each(|node| cluster.start(node, &[]));
-        (0..2).for_each(|node| cluster.expect_failure(node, SUPERSEDED));
+        (0..2).for_each(|node| cluster.expect_failure(node, SUPERSEDED_ERROR));
     }
     cluster.wipe(0);
-    join(&mut cluster, 0, 2);
-    expect(
+    join_as_voter(&mut cluster, 0, 2);
+    expect_replies(
         &mut cluster.connect(0),
         &[("INCR b", ":3"), ("GET c", "newer")],
     );
@@ -171,15 +172,17 @@ fn a_recovered_node_learns_of_a_missed_split_and_its_old_group_is_fenced() {
 #[ignore = "takes long"]
 fn a_stale_node_cannot_replace_a_recovered_group_that_lacks_a_quorum() {
     let mut cluster = with_a_missed_split();
-    destroy(&mut cluster, &[0]);
+    kill_and_wipe(&mut cluster, &[0]);
     cluster.kill(1);
     expect_exit(&recover(&mut cluster, 2, "--yes"), 0, &[]);
     cluster.start(2, &[]);
-    join(&mut cluster, 0, 2);
+    join_as_voter(&mut cluster, 0, 2);
     await_groups(&cluster, 3);
     cluster.kill(0);
-    eventually("no quorum", || cluster.field(2, "raft_has_quorum") == "0");
-    (3..5).for_each(|node| await_failure(&cluster, node));
+    eventually("no quorum", || {
+        cluster.raft_field(2, "raft_has_quorum") == "0"
+    });
+    (3..5).for_each(|node| await_group_failure(&cluster, node));
     let refusal = [
         "has continued without this node",
         "still runs with the current data of group 0",
@@ -190,7 +193,7 @@ fn a_stale_node_cannot_replace_a_recovered_group_that_lacks_a_quorum() {
 #[test]
 fn a_group_recovered_in_isolation_cedes_slots_and_imposes_its_catalog() {
     let mut cluster = with_a_missed_split();
-    destroy(&mut cluster, &[0, 1]);
+    kill_and_wipe(&mut cluster, &[0, 1]);
     (3..5).for_each(|node| cluster.kill(node));
     let refusal = [
         "its leader is unreachable",
@@ -208,11 +211,15 @@ fn a_group_recovered_in_isolation_cedes_slots_and_imposes_its_catalog() {
         &expected,
     );
     cluster.start(2, &[]);
-    expect(
+    expect_replies(
         &mut cluster.connect(2),
         &[("GET c", "old"), ("ACL SETUSER later", "OK")],
     );
-    expect_exit(&status(&cluster, 2), 4, &["group 8192: no member answers"]);
+    expect_exit(
+        &run_status(&cluster, 2),
+        4,
+        &["group 8192: no member answers"],
+    );
 
     // Node 4 replays its split, which the recovered log does not contain.
     cluster.start(4, &[]);
@@ -225,7 +232,7 @@ fn a_group_recovered_in_isolation_cedes_slots_and_imposes_its_catalog() {
         await_reply(&cluster, node, "FCALL one 0", "-ERR Function not found");
     }
     await_healthy(&cluster, 3);
-    expect(&mut cluster.connect(3), &[("ACL DELUSER later", ":1")]);
+    expect_replies(&mut cluster.connect(3), &[("ACL DELUSER later", ":1")]);
     change_catalog(&cluster, 4);
     await_changed_catalog(&cluster, &[2, 3, 4]);
 }
@@ -235,7 +242,7 @@ fn a_missed_split_is_learned_from_a_third_group_and_is_not_split_again() {
     let mut cluster = with_a_missed_split();
     // The checkpoint persists node 3's map of the groups.
     assert_eq!(cluster.try_run(3, "SAVE"), Some(ok()));
-    destroy(&mut cluster, &[0, 1]);
+    kill_and_wipe(&mut cluster, &[0, 1]);
     (3..5).for_each(|node| cluster.kill(node));
     expect_exit(
         &recover(&mut cluster, 2, "--yes --assume-down 8192"),
@@ -249,7 +256,7 @@ fn a_missed_split_is_learned_from_a_third_group_and_is_not_split_again() {
     let splits = ["SLOT 4096 FORCE", "SLOT 6000 FORCE"]
         .map(|options| split_command(&cluster, 0..1, options));
     for line in &splits {
-        expect(
+        expect_replies(
             &mut cluster.connect(2),
             &[(line, "-TRYAGAIN group 8192 has not answered")],
         );
@@ -266,7 +273,7 @@ fn a_missed_split_is_learned_from_a_third_group_and_is_not_split_again() {
         "OK",
     );
     await_groups(&cluster, 4);
-    expect(&mut cluster.connect(4), &[("INCR b", ":2")]);
+    expect_replies(&mut cluster.connect(4), &[("INCR b", ":2")]);
 }
 
 #[test]
@@ -275,13 +282,13 @@ fn a_group_that_only_the_operator_knows_of_needs_force_to_split_and_gets_its_slo
     cluster.bootstrap(1);
     add_learners(&mut cluster, 1..2);
     eventually("the learner knows the cluster's id", || {
-        cluster.field(1, "raft_cluster_id") == cluster.field(0, "raft_cluster_id")
+        cluster.raft_field(1, "raft_cluster_id") == cluster.raft_field(0, "raft_cluster_id")
     });
-    expect(&mut cluster.connect(1), &[("SET a old", "OK")]);
+    expect_replies(&mut cluster.connect(1), &[("SET a old", "OK")]);
     checkpoint_and_stop(&mut cluster, 1);
     split_off(&mut cluster, 2..3, 8192);
-    expect(&mut cluster.connect(0), &[("SET a new", "OK")]);
-    destroy(&mut cluster, &[0]);
+    expect_replies(&mut cluster.connect(0), &[("SET a new", "OK")]);
+    kill_and_wipe(&mut cluster, &[0]);
     cluster.stop(2);
     expect_exit(
         &recover(&mut cluster, 1, "--yes --assume-down 8192"),
@@ -310,7 +317,7 @@ fn a_group_that_only_the_operator_knows_of_needs_force_to_split_and_gets_its_slo
         "OK",
     );
     await_groups(&cluster, 3);
-    expect(&mut cluster.connect(2), &[("INCR b", ":2")]);
+    expect_replies(&mut cluster.connect(2), &[("INCR b", ":2")]);
 }
 
 #[test]
@@ -331,8 +338,8 @@ fn status_reports_a_differing_catalog_until_the_group_catches_up() {
         )
     };
     cluster.network().partition(0, 1);
-    expect(&mut cluster.connect(0), &[("ACL SETUSER new", "OK")]);
-    await_failure(&cluster, 0);
+    expect_replies(&mut cluster.connect(0), &[("ACL SETUSER new", "OK")]);
+    await_group_failure(&cluster, 0);
     let (code, output) = status();
     let problem = "group 8192: its users, functions, scripts or settings differ";
     assert!(
@@ -349,7 +356,7 @@ fn status_reports_a_differing_catalog_until_the_group_catches_up() {
 #[ignore = "takes long"]
 fn a_group_with_a_witness_is_recovered_over_tls() {
     let certificates = Certificates::new();
-    let tls = certificates.arguments(0);
+    let tls = certificates.server_args(0);
     let mut args = vec!["--tls-cluster", "yes"];
     args.extend(tls.iter().map(String::as_str));
     let mut cluster = Cluster::on_loopback(4, 1, &args);
@@ -366,21 +373,21 @@ fn a_group_with_a_witness_is_recovered_over_tls() {
         &split_command(&cluster, 3..4, "SLOT 8192 FORCE"),
         "OK",
     );
-    expect(&mut cluster.connect(0), &[("SET a new", "OK")]);
-    destroy(&mut cluster, &[0]);
+    expect_replies(&mut cluster.connect(0), &[("SET a new", "OK")]);
+    kill_and_wipe(&mut cluster, &[0]);
     let expected = ["a witness, is reachable", "group 0, with slots 0-8191"];
     expect_exit(&recover(&mut cluster, 1, "--yes"), 0, &expected);
     cluster.start(1, &[]);
-    expect(&mut cluster.connect(1), &[("GET a", "new")]);
-    cluster.expect_failure(2, SUPERSEDED);
+    expect_replies(&mut cluster.connect(1), &[("GET a", "new")]);
+    cluster.expect_failure(2, SUPERSEDED_ERROR);
     cluster.wipe(2);
-    join(&mut cluster, 0, 1);
+    join_as_voter(&mut cluster, 0, 1);
     cluster.start(2, &["--join", &cluster.address(1), "--witness", "yes"]);
     eventually("three voters", || {
-        cluster.field(1, "raft_voters").split(',').count() == 3
+        cluster.raft_field(1, "raft_voters").split(',').count() == 3
     });
     await_healthy(&cluster, 3);
-    expect(&mut cluster.connect(3), &[("INCR b", ":2")]);
+    expect_replies(&mut cluster.connect(3), &[("INCR b", ":2")]);
 }
 
 #[test]
@@ -388,23 +395,23 @@ fn a_group_with_a_witness_is_recovered_over_tls() {
 fn a_recovered_node_that_missed_the_first_split_finds_the_new_group() {
     let mut cluster = Cluster::on_loopback(5, 1, &[]).with_cores(&[1, 1, 1, 2, 1]);
     cluster.bootstrap(3);
-    expect(&mut cluster.connect(2), &[("SET a old", "OK")]);
+    expect_replies(&mut cluster.connect(2), &[("SET a old", "OK")]);
     checkpoint_and_stop(&mut cluster, 2);
     split_off(&mut cluster, 3..5, 8192);
-    expect(&mut cluster.connect(1), &[("SET a new", "OK")]);
-    destroy(&mut cluster, &[0, 1]);
-    await_failure(&cluster, 3);
+    expect_replies(&mut cluster.connect(1), &[("SET a new", "OK")]);
+    kill_and_wipe(&mut cluster, &[0, 1]);
+    await_group_failure(&cluster, 3);
     expect_exit(
         &recover(&mut cluster, 2, "--yes"),
         0,
         &["It will be group 0, with slots 0-8191."],
     );
     cluster.start(2, &[]);
-    expect(&mut cluster.connect(2), &[("GET a", "new")]);
+    expect_replies(&mut cluster.connect(2), &[("GET a", "new")]);
     await_groups(&cluster, 2);
 
     // Now the new group loses its quorum.
-    expect(
+    expect_replies(
         &mut cluster.connect(3),
         &[("GET a", "new"), ("INCR b", ":2")],
     );
@@ -426,18 +433,18 @@ fn a_recovered_node_that_missed_the_first_split_finds_the_new_group() {
     cluster.start(4, &[]);
     await_log(&cluster, 4, "no leader");
     cluster.start(2, &[]);
-    cluster.expect_failure(4, SUPERSEDED);
+    cluster.expect_failure(4, SUPERSEDED_ERROR);
     cluster.wipe(4);
-    join(&mut cluster, 4, 3);
-    expect(
+    join_as_voter(&mut cluster, 4, 3);
+    expect_replies(
         &mut cluster.connect(4),
         &[("APPEND a er", ":5"), ("INCR b", ":3")],
     );
     await_healthy(&cluster, 2);
 }
 
-/// Runs `act` while a client increments `key` through `node`, without any error.
-fn while_serving(cluster: &mut Cluster, node: usize, key: &str, act: impl FnOnce(&mut Cluster)) {
+/// Runs `action` while a client increments `key` through `node`. Every increment must succeed.
+fn while_serving(cluster: &mut Cluster, node: usize, key: &str, action: impl FnOnce(&mut Cluster)) {
     let mut client = cluster.endpoint(node).open(TEST_TIMEOUT).unwrap();
     let line = format!("INCR {key}");
     let mut count = client.run(&line).int();
@@ -450,11 +457,11 @@ fn while_serving(cluster: &mut Cluster, node: usize, key: &str, act: impl FnOnce
                 assert_eq!(client.run(&line), integer(count));
             }
         });
-        act(cluster);
+        action(cluster);
     });
 }
 
-fn as_group(cluster: &Cluster, group: u16, live_node: usize) -> String {
+fn as_group_flags(cluster: &Cluster, group: u16, live_node: usize) -> String {
     format!(
         "--as-group {group} --join {} --yes",
         cluster.address(live_node)
@@ -467,18 +474,18 @@ fn a_lost_first_group_bootstraps_no_second_cluster_and_is_restored() {
     let folder = tempfile::tempdir().unwrap();
     cluster.bootstrap(2);
     split_off(&mut cluster, 2..3, 8192);
-    expect(
+    expect_replies(
         &mut cluster.connect(1),
         &[("SET b saved", "OK"), ("ACL SETUSER old", "OK")],
     );
     await_reply(&cluster, 0, "GET b", "saved");
     back_up(&cluster, program(), folder.path());
-    expect(&mut cluster.connect(1), &[("SET b lost", "OK")]);
+    expect_replies(&mut cluster.connect(1), &[("SET b lost", "OK")]);
     change_catalog(&cluster, 1);
     await_changed_catalog(&cluster, &[2]);
     while_serving(&mut cluster, 2, "a", |cluster| {
-        destroy(cluster, &[0, 1]);
-        await_failure(cluster, 2);
+        kill_and_wipe(cluster, &[0, 1]);
+        await_group_failure(cluster, 2);
         let peers = cluster.peers(2);
         (0..2).for_each(|node| cluster.start(node, &["--cluster-peers", &peers]));
         for node in 0..2 {
@@ -487,8 +494,8 @@ fn a_lost_first_group_bootstraps_no_second_cluster_and_is_restored() {
         // The command waits for a leader for longer than a bootstrap takes.
         let refusal = cluster.try_run(0, "SET a 0").unwrap();
         assert!(refusal.is_error(""), "{refusal:?}");
-        assert_eq!(cluster.field(1, "raft_voters"), "");
-        destroy(cluster, &[0, 1]);
+        assert_eq!(cluster.raft_field(1, "raft_voters"), "");
+        kill_and_wipe(cluster, &[0, 1]);
         for _ in 0..2 {
             cluster.start(0, &[]);
             cluster.expect_failure(0, "but it has bootstrapped another");
@@ -496,14 +503,14 @@ fn a_lost_first_group_bootstraps_no_second_cluster_and_is_restored() {
 
         cluster.wipe(0);
         restore(cluster, 0, folder.path(), &["--slots", "0-8191"]);
-        let flags = as_group(cluster, 0, 2);
+        let flags = as_group_flags(cluster, 0, 2);
         expect_exit(
             &recover(cluster, 0, &flags),
             0,
             &["It will be group 0, with slots 0-8191."],
         );
         cluster.start(0, &[]);
-        join(cluster, 1, 0);
+        join_as_voter(cluster, 1, 0);
         await_groups(cluster, 2);
     });
     (0..3).for_each(|node| await_reply(&cluster, node, "GET b", "saved"));
@@ -518,7 +525,7 @@ fn a_lost_group_is_restored_from_a_backup_taken_before_its_split() {
     let mut cluster = Cluster::on_loopback(4, 1, &[]).with_cores(&[1, 3, 1, 1]);
     let folder = tempfile::tempdir().unwrap();
     cluster.bootstrap(1);
-    expect(
+    expect_replies(
         &mut cluster.connect(0),
         &[
             ("SET a 1", "OK"),
@@ -530,15 +537,15 @@ fn a_lost_group_is_restored_from_a_backup_taken_before_its_split() {
     back_up(&cluster, program(), folder.path());
     split_off(&mut cluster, 3..4, 8192);
     split_off(&mut cluster, 1..3, 4096);
-    expect(
+    expect_replies(
         &mut cluster.connect(0),
         &[("SET a 2", "OK"), ("SET c 2", "OK")],
     );
     change_catalog(&cluster, 0);
     while_serving(&mut cluster, 0, "b", |cluster| {
-        destroy(cluster, &[1, 2]);
-        await_failure(cluster, 0);
-        let flags = as_group(cluster, 4096, 3);
+        kill_and_wipe(cluster, &[1, 2]);
+        await_group_failure(cluster, 0);
+        let flags = as_group_flags(cluster, 4096, 3);
         restore(cluster, 1, folder.path(), &["--slots", "4096-8000"]);
         let refusal = "restored with slots 4096-8000, but group 4096 has slots 4096-8191";
         expect_exit(&recover(cluster, 1, &flags), 1, &[refusal]);
@@ -564,16 +571,16 @@ fn a_lost_group_is_restored_from_a_backup_taken_before_its_split() {
             false => [2, 1],
         };
         (1..3).for_each(|node| cluster.start(node, &[]));
-        cluster.expect_failure(fenced, SUPERSEDED);
+        cluster.expect_failure(fenced, SUPERSEDED_ERROR);
         cluster.wipe(fenced);
-        join(cluster, fenced, kept);
+        join_as_voter(cluster, fenced, kept);
         await_groups(cluster, 3);
     });
     for node in 0..4 {
         await_reply(&cluster, node, "GET c", "1");
-        expect(&mut cluster.connect(node), &[("GET a", "2")]);
+        expect_replies(&mut cluster.connect(node), &[("GET a", "2")]);
     }
-    expect(&mut cluster.connect(1), &[("KEYS ?", "[c]")]);
+    expect_replies(&mut cluster.connect(1), &[("KEYS ?", "[c]")]);
     await_changed_catalog(&cluster, &[0, 1, 2, 3]);
     await_healthy(&cluster, 2);
 }
@@ -582,8 +589,8 @@ fn with_a_missed_split_at_version_2() -> Cluster {
     let mut cluster = Cluster::on_loopback(5, 1, &[]);
     cluster.set_env_var(Some(("QUORATE_SPEAKS", "2")));
     let mut cluster = miss_a_split(cluster);
-    assert_eq!(cluster.number(0, "raft_cluster_version"), 2);
-    destroy(&mut cluster, &[0, 1]);
+    assert_eq!(cluster.raft_number(0, "raft_cluster_version"), 2);
+    kill_and_wipe(&mut cluster, &[0, 1]);
     cluster
 }
 
@@ -598,14 +605,14 @@ fn a_recovery_at_version_2_releases_missed_slots_and_catalogs_converge() {
         &["group 0, with slots 0-4095"],
     );
     cluster.start(2, &[]);
-    expect(
+    expect_replies(
         &mut cluster.connect(2),
         &[("GET c", "new"), ("ACL DELUSER old", ":1")],
     );
     (2..5).for_each(|node| await_reply(&cluster, node, "ACL USERS", "[default]"));
     await_groups(&cluster, 3);
     await_healthy(&cluster, 4);
-    assert_eq!(cluster.number(2, "raft_cluster_version"), 2);
+    assert_eq!(cluster.raft_number(2, "raft_cluster_version"), 2);
 }
 
 #[test]
@@ -621,7 +628,9 @@ fn status_reports_overlapping_slots_after_assume_down_at_version_2() {
     (2..5).for_each(|node| cluster.start(node, &[]));
     let overlap = "groups 0 and 4096 both serve slots 4096-8191";
     for node in 2..5 {
-        eventually(overlap, || status(&cluster, node).output.contains(overlap));
+        eventually(overlap, || {
+            run_status(&cluster, node).output.contains(overlap)
+        });
     }
-    expect_exit(&status(&cluster, 2), 4, &[overlap]);
+    expect_exit(&run_status(&cluster, 2), 4, &[overlap]);
 }

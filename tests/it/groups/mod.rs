@@ -26,13 +26,13 @@ use crate::kit::{
     Cluster, Connection, NodeExit, TEST_TIMEOUT, Value, eventually, format_reply, program,
 };
 
-/// Hash tags of the lower and the upper half of the slots: 3300 and 15495.
-const LOW: &str = "{b}";
-const HIGH: &str = "{a}";
+/// Hash tags for slots 3300 and 15495, in the lower and the upper half of the slot range.
+const LOW_SLOT_TAG: &str = "{b}";
+const HIGH_SLOT_TAG: &str = "{a}";
 
 /// Sends each line, and compares the start of the reply.
 #[track_caller]
-fn expect(connection: &mut Connection, exchanges: &[(&str, &str)]) {
+fn expect_replies(connection: &mut Connection, exchanges: &[(&str, &str)]) {
     for (line, expected) in exchanges {
         let reply = format_reply(&connection.run(line));
         assert!(reply.starts_with(expected), "{line}: {reply}");
@@ -46,7 +46,7 @@ fn add_learners(cluster: &mut Cluster, nodes: std::ops::Range<usize>) {
         cluster.start(node, &["--join", &first, "--join-as", "learner"]);
     }
     cluster.await_some("the learners have joined", |cluster| {
-        let has_joined = |node| cluster.field(node, "raft_has_quorum") == "1";
+        let has_joined = |node| cluster.raft_field(node, "raft_has_quorum") == "1";
         nodes.clone().all(has_joined).then_some(())
     });
 }
@@ -63,7 +63,7 @@ pub fn serves_all_slots(info: &str) -> bool {
     info.contains("cluster_state:ok") && info.contains("cluster_slots_ok:16384")
 }
 
-/// Waits until every running node knows `count` groups with leaders, and holds only its own group's keys.
+/// Waits until every running node knows `node_count` groups with leaders, and holds only its own group's keys.
 pub fn await_groups(cluster: &Cluster, count: usize) {
     cluster.await_some("all groups are settled", |cluster| {
         let is_settled = |node| {
@@ -71,18 +71,18 @@ pub fn await_groups(cluster: &Cluster, count: usize) {
                 .try_run(node, "CLUSTER INFO")
                 .map(|one| format_reply(&one));
             state.is_some_and(|state| serves_all_slots(&state))
-                && cluster.info(node, "cluster", "cluster_groups") == count.to_string()
-                && cluster.info(node, "cluster", "cluster_unowned_keys") == "0"
+                && cluster.info_field(node, "cluster", "cluster_groups") == count.to_string()
+                && cluster.info_field(node, "cluster", "cluster_unowned_keys") == "0"
         };
-        let mut running = (0..cluster.count()).filter(|node| cluster.is_running(*node));
+        let mut running = (0..cluster.node_count()).filter(|node| cluster.is_running(*node));
         running.all(is_settled).then_some(())
     });
 }
 
 /// Starts all nodes of `cluster` as `groups` groups. `zone_of` gives each node's zone.
 fn bootstrap_groups(cluster: &mut Cluster, groups: usize, zone_of: impl Fn(usize) -> String) {
-    let (peers, count) = (cluster.peers(cluster.count()), groups.to_string());
-    for node in 0..cluster.count() {
+    let (peers, count) = (cluster.peers(cluster.node_count()), groups.to_string());
+    for node in 0..cluster.node_count() {
         let zone = zone_of(node);
         cluster.start(
             node,
@@ -100,10 +100,10 @@ fn bootstrap_groups(cluster: &mut Cluster, groups: usize, zone_of: impl Fn(usize
 }
 
 /// The running nodes of the group whose first slot is `slot`.
-fn nodes_of(cluster: &Cluster, slot: u16) -> Vec<usize> {
-    let running = (0..cluster.count()).filter(|node| cluster.is_running(*node));
+fn group_nodes(cluster: &Cluster, slot: u16) -> Vec<usize> {
+    let running = (0..cluster.node_count()).filter(|node| cluster.is_running(*node));
     running
-        .filter(|node| cluster.info(*node, "cluster", "cluster_group") == slot.to_string())
+        .filter(|node| cluster.info_field(*node, "cluster", "cluster_group") == slot.to_string())
         .collect()
 }
 
@@ -116,7 +116,7 @@ fn dbsize(cluster: &Cluster, node: usize) -> i64 {
 
 /// Adds `nodes` to node 0's group, then splits them off with the slots from `slot` on.
 pub fn split_off(cluster: &mut Cluster, nodes: std::ops::Range<usize>, slot: u16) {
-    let groups = cluster.info(0, "cluster", "cluster_groups");
+    let groups = cluster.info_field(0, "cluster", "cluster_groups");
     add_learners(cluster, nodes.clone());
     let line = split_command(cluster, nodes, &format!("SLOT {slot} FORCE"));
     await_reply(cluster, 0, &line, "OK");
@@ -147,7 +147,7 @@ fn await_log(cluster: &Cluster, node: usize, text: &str) {
 }
 
 /// Runs a tool in node 0's network namespace.
-pub fn tool(cluster: &Cluster, program: &Path, args: &[&str]) -> NodeExit {
+pub fn run_tool(cluster: &Cluster, program: &Path, args: &[&str]) -> NodeExit {
     let mut command = Command::new(program);
     cluster.set_namespace(0, command.args(args));
     let exit = command.output().unwrap();
@@ -169,13 +169,13 @@ pub fn expect_exit(exit: &NodeExit, status: i32, parts: &[&str]) {
     );
 }
 
-fn status(cluster: &Cluster, node: usize) -> NodeExit {
-    tool(cluster, program(), &["status", &cluster.address(node)])
+fn run_status(cluster: &Cluster, node: usize) -> NodeExit {
+    run_tool(cluster, program(), &["status", &cluster.address(node)])
 }
 
 fn await_healthy(cluster: &Cluster, node: usize) {
     let started = Instant::now();
-    while let exit = status(cluster, node)
+    while let exit = run_status(cluster, node)
         && !exit.status.success()
     {
         assert!(started.elapsed() < TEST_TIMEOUT, "{}", exit.output);
@@ -185,17 +185,17 @@ fn await_healthy(cluster: &Cluster, node: usize) {
 pub fn back_up(cluster: &Cluster, program: &Path, folder: &Path) {
     let (from, folder) = (cluster.address(0), folder.to_str().unwrap());
     expect_exit(
-        &tool(cluster, program, &["backup", "--from", &from, folder]),
+        &run_tool(cluster, program, &["backup", "--from", &from, folder]),
         0,
         &[],
     );
 }
 
-/// Fills the missing directory of `node` from the backups in `folder`.
+/// Recreates the deleted data directory of `node` from the backups in `folder`.
 pub fn restore(cluster: &Cluster, node: usize, folder: &Path, options: &[&str]) {
     let [folder, directory] = [folder, cluster.directory(node)].map(|one| one.to_str().unwrap());
     let args = [&["restore", folder, "--dir", directory], options].concat();
-    expect_exit(&tool(cluster, program(), &args), 0, &[]);
+    expect_exit(&run_tool(cluster, program(), &args), 0, &[]);
 }
 
 /// Runs `--cluster-recover` with `flags` on a node that is stopped.
@@ -206,8 +206,8 @@ pub fn recover(cluster: &mut Cluster, node: usize, flags: &str) -> NodeExit {
     cluster.run_to_exit(node, &args.collect::<Vec<_>>())
 }
 
-/// Destroys running nodes with their disks.
-pub fn destroy(cluster: &mut Cluster, nodes: &[usize]) {
+/// Kills running nodes and deletes their data.
+pub fn kill_and_wipe(cluster: &mut Cluster, nodes: &[usize]) {
     for &node in nodes {
         cluster.kill(node);
         cluster.wipe(node);

@@ -2,10 +2,10 @@
 
 use crate::kit::{Cluster, command, eventually, format_reply, ok};
 
-use super::{add_learners, await_groups, expect, split_command};
+use super::{add_learners, await_groups, expect_replies, split_command};
 
 fn flagged_commands(cluster: &Cluster, node: usize, kind: &str) -> String {
-    cluster.info(node, "cluster", &format!("cluster_{kind}_commands"))
+    cluster.info_field(node, "cluster", &format!("cluster_{kind}_commands"))
 }
 
 #[test]
@@ -18,7 +18,7 @@ fn a_rejected_split_lists_every_reason() {
     for line in ["MGET a b", "SCAN 0", "DBSIZE", "CLUSTER SLOTS"] {
         assert!(!client.run(line).is_error(""), "{line}");
     }
-    expect(&mut cluster.connect(3), &[("FLUSHALL", "OK")]);
+    expect_replies(&mut cluster.connect(3), &[("FLUSHALL", "OK")]);
     let refusal = format_reply(&client.run(&split_command(&cluster, 3..4, "")));
     for part in [
         "-ERR the new group would have fewer copies (1 instead of 3); ",
@@ -71,16 +71,22 @@ fn commands_and_waiting_clients_are_counted_until_they_are_reset() {
             assert!(!admin.run(line).is_error(""), "{line}");
         }
         assert_eq!(flagged_commands(&cluster, 1, "pergroup"), expected);
-        assert_eq!(cluster.info(1, "cluster", "cluster_crossslot_calls"), "0");
+        assert_eq!(
+            cluster.info_field(1, "cluster", "cluster_crossslot_calls"),
+            "0"
+        );
     }
-    assert_eq!(cluster.info(1, "cluster", "cluster_pergroup_calls"), "1");
+    assert_eq!(
+        cluster.info_field(1, "cluster", "cluster_pergroup_calls"),
+        "1"
+    );
     admin
         .call(&["EVAL", "return redis.call('KEYS', '*')", "0"])
         .unwrap();
     assert_eq!(flagged_commands(&cluster, 1, "crossslot"), "script");
 
     let mut harmless = cluster.connect(1);
-    expect(&mut harmless, &[("PSUBSCRIBE news*", "[psubscribe")]);
+    expect_replies(&mut harmless, &[("PSUBSCRIBE news*", "[psubscribe")]);
     for (words, name) in [
         (&["BLPOP", "q", "0"][..], "blocked-clients"),
         (&["CLIENT", "TRACKING", "ON", "BCAST"], "client-tracking"),
@@ -107,7 +113,7 @@ fn commands_and_waiting_clients_are_counted_until_they_are_reset() {
     for line in ["CLUSTER SHARDS", "CLUSTER NODES"] {
         admin.run(line);
     }
-    expect(
+    expect_replies(
         &mut admin,
         &[
             (

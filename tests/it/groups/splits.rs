@@ -1,19 +1,21 @@
-//! `RAFT SPLIT`.
+//! `RAFT SPLIT`: under load, with crashes, and the conditions under which it is rejected.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::{HIGH, LOW, add_learners, await_groups, dbsize, expect, split_command};
+use super::{
+    HIGH_SLOT_TAG, LOW_SLOT_TAG, add_learners, await_groups, dbsize, expect_replies, split_command,
+};
 use crate::kit::{
     Cluster, NodeEndpoint, SMALL_LOG, TEST_TIMEOUT, Value, command, eventually, format_reply, ok,
 };
 
-/// Lists that each writer appends to, in as many slots.
-const LISTS: u64 = 6;
+/// The number of lists, in different slots, that each writer appends to.
+const LISTS_PER_WRITER: u64 = 6;
 
 /// The numbers that a writer has appended: acknowledged, and with an unknown outcome.
 #[derive(Default)]
-struct Appended {
+struct AppendHistory {
     acknowledged: Vec<u64>,
     unknown: Vec<u64>,
     errors: Vec<String>,
@@ -34,24 +36,24 @@ impl Drop for StopGuard<'_> {
     }
 }
 
-fn list(writer: usize, number: u64) -> String {
-    format!("list:{writer}:{}", number % LISTS)
+fn list_key(writer: usize, number: u64) -> String {
+    format!("list:{writer}:{}", number % LISTS_PER_WRITER)
 }
 
 impl Load {
     /// Appends rising numbers in pipelines, each followed by a read that has to see it.
-    fn write(&self, endpoint: &NodeEndpoint, writer: usize) -> Appended {
-        let (mut appended, mut connection, mut next) = (Appended::default(), None, 0);
+    fn run_writer(&self, endpoint: &NodeEndpoint, writer: usize) -> AppendHistory {
+        let (mut appended, mut connection, mut next) = (AppendHistory::default(), None, 0);
         while !self.is_over.load(Ordering::SeqCst) {
             connection = connection.or_else(|| endpoint.open(TEST_TIMEOUT).ok());
             let Some(open) = &mut connection else {
                 std::thread::sleep(Duration::from_millis(20));
                 continue;
             };
-            let numbers = next..next + 2 * LISTS;
+            let numbers = next..next + 2 * LISTS_PER_WRITER;
             next = numbers.end;
             let lines = numbers.clone().flat_map(|number| {
-                let key = list(writer, number);
+                let key = list_key(writer, number);
                 [format!("RPUSH {key} {number}"), format!("LINDEX {key} -1")]
             });
             let Ok(replies) = open.pipeline(&lines.collect::<Vec<_>>()) else {
@@ -89,26 +91,27 @@ impl Load {
     }
 }
 
-/// Runs `act` with a writer on every node, then reads back what each has appended. Returns the errors that they saw.
-fn under_load(cluster: &mut Cluster, act: impl FnOnce(&mut Cluster, &Load)) -> Vec<String> {
+/// Runs `action` with a writer on every node, then reads back what each has appended. Returns the errors that the
+/// writers saw.
+fn under_load(cluster: &mut Cluster, action: impl FnOnce(&mut Cluster, &Load)) -> Vec<String> {
     let load = &Load::default();
-    let all: Vec<Appended> = std::thread::scope(|scope| {
+    let all: Vec<AppendHistory> = std::thread::scope(|scope| {
         let stop_guard = StopGuard(load);
-        let endpoints = (0..cluster.count()).map(|node| (node, cluster.endpoint(node)));
+        let endpoints = (0..cluster.node_count()).map(|node| (node, cluster.endpoint(node)));
         let writers: Vec<_> = endpoints
-            .map(|(node, endpoint)| scope.spawn(move || load.write(&endpoint, node)))
+            .map(|(node, endpoint)| scope.spawn(move || load.run_writer(&endpoint, node)))
             .collect();
         load.await_rounds();
-        act(cluster, load);
+        action(cluster, load);
         load.await_rounds();
         drop(stop_guard);
         writers.into_iter().map(|one| one.join().unwrap()).collect()
     });
     for (writer, appended) in all.iter().enumerate() {
-        let mut connection = cluster.connect((writer + 1) % cluster.count());
+        let mut connection = cluster.connect((writer + 1) % cluster.node_count());
         let mut found = Vec::new();
-        for number in 0..LISTS {
-            let reply = connection.run(&format!("LRANGE {} 0 -1", list(writer, number)));
+        for number in 0..LISTS_PER_WRITER {
+            let reply = connection.run(&format!("LRANGE {} 0 -1", list_key(writer, number)));
             let numbers: Vec<u64> = reply
                 .elements()
                 .iter()
@@ -147,7 +150,7 @@ fn plain_clients_run_through_two_splits_without_an_error() {
         load.await_rounds();
         cluster.start(4, &["--join", &cluster.address(2), "--join-as", "learner"]);
         cluster.await_some("a learner", |one| {
-            (one.field(4, "raft_has_quorum") == "1").then_some(())
+            (one.raft_field(4, "raft_has_quorum") == "1").then_some(())
         });
         assert_eq!(
             cluster
@@ -159,7 +162,11 @@ fn plain_clients_run_through_two_splits_without_an_error() {
     });
     assert_eq!(errors, Vec::<String>::new());
     let sizes = [0, 2, 4].map(|node| dbsize(&cluster, node));
-    assert_eq!(sizes.iter().sum::<i64>(), 5 * LISTS as i64 + 1, "{sizes:?}");
+    assert_eq!(
+        sizes.iter().sum::<i64>(),
+        5 * LISTS_PER_WRITER as i64 + 1,
+        "{sizes:?}"
+    );
     assert!(sizes.iter().all(|size| *size > 0), "{sizes:?}");
 }
 
@@ -193,9 +200,15 @@ fn three_nodes_become_six_with_kills() {
     });
     for node in 0..6 {
         let slots = if node < 3 { "0-8191" } else { "8192-16383" };
-        assert_eq!(cluster.info(node, "cluster", "cluster_group_slots"), slots);
-        assert_eq!(cluster.field(node, "raft_voters").split(',').count(), 3);
-        assert_eq!(cluster.field(node, "raft_learners"), "");
+        assert_eq!(
+            cluster.info_field(node, "cluster", "cluster_group_slots"),
+            slots
+        );
+        assert_eq!(
+            cluster.raft_field(node, "raft_voters").split(',').count(),
+            3
+        );
+        assert_eq!(cluster.raft_field(node, "raft_learners"), "");
         assert_eq!(
             cluster.try_run(node, "DEBUG DIGEST"),
             cluster.try_run(node / 3 * 3, "DEBUG DIGEST")
@@ -203,7 +216,7 @@ fn three_nodes_become_six_with_kills() {
     }
     assert_eq!(
         dbsize(&cluster, 0) + dbsize(&cluster, 3),
-        6 * LISTS as i64 + 1
+        6 * LISTS_PER_WRITER as i64 + 1
     );
 }
 
@@ -217,7 +230,7 @@ fn a_split_is_refused_with_its_reason_until_it_is_safe() {
         split_command(&cluster, 1..2, ""),
         split_command(&cluster, 1..2, "SLOT 8192 FORCE"),
     );
-    expect(
+    expect_replies(
         &mut first,
         &[
             ("RAFT SPLIT FORCE", "-ERR syntax error"),
@@ -249,7 +262,7 @@ fn a_split_is_refused_with_its_reason_until_it_is_safe() {
         ok()
     );
 
-    expect(
+    expect_replies(
         &mut learner,
         &[
             ("MSET {b}1 1 {b}2 2", "OK"),
@@ -264,7 +277,7 @@ fn a_split_is_refused_with_its_reason_until_it_is_safe() {
         .call(&["EVAL", "return redis.call('GET', 'b')", "1", "a"])
         .unwrap();
     let counted = ["calls", "commands"]
-        .map(|name| cluster.info(1, "cluster", &format!("cluster_crossslot_{name}")));
+        .map(|name| cluster.info_field(1, "cluster", &format!("cluster_crossslot_{name}")));
     assert_eq!(counted, ["3", "script,exec,mset"]);
     let refusal = format_reply(&first.run(&split));
     assert!(
@@ -273,7 +286,7 @@ fn a_split_is_refused_with_its_reason_until_it_is_safe() {
     );
 
     cluster.pause(1);
-    expect(
+    expect_replies(
         &mut first,
         &[(
             &forced,
@@ -284,8 +297,8 @@ fn a_split_is_refused_with_its_reason_until_it_is_safe() {
 
     // In flight during the split: a watched key, blocked clients, and cached reads.
     let [mut watching, mut low, mut high, mut caching] = [(); 4].map(|()| cluster.connect(0));
-    expect(&mut watching, &[("WATCH a", "OK")]);
-    expect(
+    expect_replies(&mut watching, &[("WATCH a", "OK")]);
+    expect_replies(
         &mut caching,
         &[
             ("HELLO 3", "["),
@@ -293,26 +306,29 @@ fn a_split_is_refused_with_its_reason_until_it_is_safe() {
             ("GET a", "1"),
         ],
     );
-    low.send(&command(&["BLPOP", LOW, "0"])).unwrap();
-    high.send(&command(&["BLPOP", HIGH, "0"])).unwrap();
+    low.send(&command(&["BLPOP", LOW_SLOT_TAG, "0"])).unwrap();
+    high.send(&command(&["BLPOP", HIGH_SLOT_TAG, "0"])).unwrap();
     cluster.await_some("two wait", |one| {
-        (one.info(0, "clients", "blocked_clients") == "2").then_some(())
+        (one.info_field(0, "clients", "blocked_clients") == "2").then_some(())
     });
     assert_eq!(first.run(&forced), ok());
     let moved = format!("-MOVED 15495 {}", cluster.address(1));
     assert_eq!(format_reply(&high.reply().unwrap()), moved);
     assert_eq!(format_reply(&caching.reply().unwrap()), ">[invalidate nil]");
     eventually("a redirect", || caching.run("GET a").is_error("MOVED"));
-    expect(
+    expect_replies(
         &mut watching,
         &[("MULTI", "OK"), ("INCR a", "QUEUED"), ("EXEC", "[:2]")],
     );
-    expect(
+    expect_replies(
         &mut learner,
-        &[("KEYS ?", "[a]"), (&format!("RPUSH {LOW} x"), ":1")],
+        &[
+            ("KEYS ?", "[a]"),
+            (&format!("RPUSH {LOW_SLOT_TAG} x"), ":1"),
+        ],
     );
     assert_eq!(format_reply(&low.reply().unwrap()), "[{b} x]");
-    expect(
+    expect_replies(
         &mut first,
         &[(
             &forced,
@@ -352,20 +368,20 @@ fn two_groups_hold_more_than_one_node_can() {
     let wanted = (48 << 20) / VALUE_BYTES + 1;
     assert!(single_group_keys < wanted);
     eventually("room for more", || fill(&mut connection, wanted) == wanted);
-    // A full group refuses forwarded writes too, and only its own.
-    for at in 0.. {
-        let reply = connection.call(&["SET", &format!("{HIGH}{at}"), &value(at)]);
+    // A group at `maxmemory` also rejects forwarded writes. Writes for the other group still succeed.
+    for index in 0.. {
+        let reply = connection.call(&["SET", &format!("{HIGH_SLOT_TAG}{index}"), &value(index)]);
         if reply.unwrap().is_error("OOM") {
             break;
         }
     }
     // That OOM may have been a transient peak. The group's values alone exceed the new limit.
     let mut other = cluster.connect(1);
-    expect(&mut other, &[("CONFIG SET maxmemory 20mb", "OK")]);
+    expect_replies(&mut other, &[("CONFIG SET maxmemory 20mb", "OK")]);
     eventually("a full group", || {
         connection.run("SET a 1 XX").is_error("OOM")
     });
-    expect(
+    expect_replies(
         &mut connection,
         &[
             ("MULTI", "OK"),
@@ -374,7 +390,7 @@ fn two_groups_hold_more_than_one_node_can() {
             ("DEL a", ":0"),
         ],
     );
-    expect(
+    expect_replies(
         &mut other,
         &[("SET b 1", "OK"), ("CONFIG SET maxmemory 64mb", "OK")],
     );

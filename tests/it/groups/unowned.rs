@@ -2,16 +2,18 @@
 
 use std::ops::Range;
 
-use super::{HIGH, LOW, add_learners, await_groups, expect, split_command};
+use super::{
+    HIGH_SLOT_TAG, LOW_SLOT_TAG, add_learners, await_groups, expect_replies, split_command,
+};
 use crate::kit::{Cluster, SMALL_LOG, TEST_TIMEOUT, Value, command, ok};
 
 /// Keys in each half of the slots: enough for a kill to interrupt the drop.
-const KEYS: i64 = 30_000;
+const KEYS_PER_HALF: i64 = 30_000;
 
 /// Writes `count` keys to each half of the slots, spread over the shards.
 fn fill(cluster: &Cluster, count: i64) {
     let mut connection = cluster.connect(cluster.leader());
-    expect(&mut connection, &[("DEL kit:alive", ":1")]);
+    expect_replies(&mut connection, &[("DEL kit:alive", ":1")]);
     let mut written = [0, 0];
     for tag in 0.. {
         let key = format!("{{{tag}}}");
@@ -29,7 +31,7 @@ fn fill(cluster: &Cluster, count: i64) {
 }
 
 /// Polls `DBSIZE` until it returns a number that satisfies `accepts`.
-fn await_size(cluster: &Cluster, node: usize, accepts: impl Fn(i64) -> bool) -> i64 {
+fn await_dbsize(cluster: &Cluster, node: usize, accepts: impl Fn(i64) -> bool) -> i64 {
     cluster.await_some(&format!("the size of node {node}"), |cluster| match cluster
         .try_run(node, "DBSIZE")?
     {
@@ -41,8 +43,8 @@ fn await_size(cluster: &Cluster, node: usize, accepts: impl Fn(i64) -> bool) -> 
 /// Checks that each node of a group has `keys` keys, the same ones, and has found no divergence.
 fn expect_agreement(cluster: &Cluster, nodes: Range<usize>, keys: i64) {
     for node in nodes.clone() {
-        assert_eq!(await_size(cluster, node, |_| true), keys, "node {node}");
-        assert_eq!(cluster.field(node, "raft_digest_alarm"), "0");
+        assert_eq!(await_dbsize(cluster, node, |_| true), keys, "node {node}");
+        assert_eq!(cluster.raft_field(node, "raft_digest_alarm"), "0");
         assert_eq!(
             cluster.try_run(node, "DEBUG DIGEST"),
             cluster.try_run(nodes.start, "DEBUG DIGEST")
@@ -51,41 +53,44 @@ fn expect_agreement(cluster: &Cluster, nodes: Range<usize>, keys: i64) {
 }
 
 #[test]
-fn a_drop_survives_the_loss_of_its_leader_and_restarts() {
+fn dropping_unowned_keys_survives_a_leader_crash_and_restarts() {
     let mut cluster = Cluster::on_loopback(4, 1, &SMALL_LOG).with_cores(&[2, 1, 3, 2]);
     cluster.bootstrap(3);
-    fill(&cluster, KEYS);
+    fill(&cluster, KEYS_PER_HALF);
     let leader = cluster.leader();
     add_learners(&mut cluster, 3..4);
-    await_size(&cluster, 3, |keys| keys == 2 * KEYS);
+    await_dbsize(&cluster, 3, |keys| keys == 2 * KEYS_PER_HALF);
     let line = split_command(&cluster, 3..4, "SLOT 8192 FORCE");
     let (mut admin, mut watching) = (cluster.connect(leader), cluster.connect(leader));
     let words: Vec<&str> = line.split(' ').collect();
     admin.send(&command(&words)).unwrap();
     let started = std::time::Instant::now();
-    while watching.run("DBSIZE").int() == 2 * KEYS {
+    while watching.run("DBSIZE").int() == 2 * KEYS_PER_HALF {
         assert!(started.elapsed() < TEST_TIMEOUT, "{:?}", admin.reply());
     }
     for node in [leader, 3] {
         cluster.kill(node);
     }
-    // The survivors drop keys that the restarted nodes have again.
-    await_size(&cluster, (leader + 1) % 3, |keys| keys < 2 * KEYS);
+    // The survivors drop keys that the killed nodes will still have when they restart.
+    await_dbsize(&cluster, (leader + 1) % 3, |keys| keys < 2 * KEYS_PER_HALF);
     for node in [leader, 3] {
         cluster.start(node, &[]);
     }
     await_groups(&cluster, 2);
-    expect_agreement(&cluster, 0..3, KEYS);
-    expect_agreement(&cluster, 3..4, KEYS);
+    expect_agreement(&cluster, 0..3, KEYS_PER_HALF);
+    expect_agreement(&cluster, 3..4, KEYS_PER_HALF);
 
     // Replaying the log drops the keys again.
     (0..4).for_each(|node| cluster.kill(node));
     (0..4).for_each(|node| cluster.start(node, &[]));
     await_groups(&cluster, 2);
-    let (low, high) = (format!("INCR {LOW}"), format!("INCR {HIGH}"));
-    expect(&mut cluster.connect(0), &[(&low, ":1"), (&high, ":1")]);
-    expect_agreement(&cluster, 0..3, KEYS + 1);
-    expect_agreement(&cluster, 3..4, KEYS + 1);
+    let (low, high) = (
+        format!("INCR {LOW_SLOT_TAG}"),
+        format!("INCR {HIGH_SLOT_TAG}"),
+    );
+    expect_replies(&mut cluster.connect(0), &[(&low, ":1"), (&high, ":1")]);
+    expect_agreement(&cluster, 0..3, KEYS_PER_HALF + 1);
+    expect_agreement(&cluster, 3..4, KEYS_PER_HALF + 1);
 }
 
 #[test]
@@ -97,7 +102,7 @@ fn a_member_that_missed_the_drop_catches_up() {
     add_learners(&mut cluster, 3..4);
     cluster.kill(absent);
     let line = split_command(&cluster, 3..4, "SLOT 8192 FORCE");
-    expect(&mut cluster.connect(leader), &[(&line, "OK")]);
+    expect_replies(&mut cluster.connect(leader), &[(&line, "OK")]);
     await_groups(&cluster, 2);
     cluster.start(absent, &[]);
     await_groups(&cluster, 2);
@@ -105,7 +110,7 @@ fn a_member_that_missed_the_drop_catches_up() {
 }
 
 #[test]
-fn a_cluster_at_version_2_drops_through_its_log() {
+fn cluster_version_2_drops_unowned_keys_through_the_log() {
     let mut cluster = Cluster::on_loopback(3, 2, &[]);
     let (peers, first) = (cluster.peers(2), cluster.address(0));
     let old = Some(("QUORATE_SPEAKS", "2"));
@@ -116,12 +121,12 @@ fn a_cluster_at_version_2_drops_through_its_log() {
     fill(&cluster, 5000);
     let leader = cluster.leader();
     cluster.start_with(2, &["--join", &first, "--join-as", "learner"], old);
-    await_size(&cluster, 2, |keys| keys == 10_000);
+    await_dbsize(&cluster, 2, |keys| keys == 10_000);
     let line = split_command(&cluster, 2..3, "SLOT 8192 FORCE");
-    expect(&mut cluster.connect(leader), &[(&line, "OK")]);
+    expect_replies(&mut cluster.connect(leader), &[(&line, "OK")]);
     await_groups(&cluster, 2);
     for node in 0..3 {
-        assert_eq!(cluster.field(node, "raft_cluster_version"), "2");
+        assert_eq!(cluster.raft_field(node, "raft_cluster_version"), "2");
     }
     expect_agreement(&cluster, 0..2, 5000);
     expect_agreement(&cluster, 2..3, 5000);

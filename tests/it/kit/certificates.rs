@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use super::TEST_TIMEOUT;
 
-/// A CA (`ca.pem`) and the certificates that it signed: `server` and `client`, each with `.pem` and `.key`.
+/// A CA (`ca.pem`) and the certificates that it signed: `server` and `client_config`, each with `.pem` and `.key`.
 pub struct Certificates {
     folder: TempDir,
     issuer: rcgen::CertifiedIssuer<'static, rcgen::KeyPair>,
@@ -31,13 +31,13 @@ impl Certificates {
         let folder = tempfile::tempdir().expect("a folder");
         let certificates = Certificates { folder, issuer };
         fs::write(certificates.path("ca.pem"), certificates.issuer.pem()).expect("a file");
-        certificates.write("server");
-        certificates.write("client");
+        certificates.issue("server");
+        certificates.issue("client");
         certificates
     }
 
     /// Writes a new certificate and key, replacing any of that name.
-    pub fn write(&self, name: &str) {
+    pub fn issue(&self, name: &str) {
         let key = rcgen::KeyPair::generate().expect("a key");
         let names = vec!["127.0.0.1".to_string(), "localhost".to_string()];
         let params = rcgen::CertificateParams::new(names).expect("names");
@@ -51,7 +51,7 @@ impl Certificates {
     }
 
     /// Server arguments that enable TLS on `port`.
-    pub fn arguments(&self, port: u16) -> Vec<String> {
+    pub fn server_args(&self, port: u16) -> Vec<String> {
         let (certificate, key) = (self.path("server.pem"), self.path("server.key"));
         let (port, ca) = (port.to_string(), self.path("ca.pem"));
         let pairs = [
@@ -65,7 +65,7 @@ impl Certificates {
     }
 
     /// A client configuration that presents the client certificate.
-    pub fn client(&self) -> Arc<ClientConfig> {
+    pub fn client_config(&self) -> Arc<ClientConfig> {
         let read =
             |name: &str| CertificateDer::from_pem_file(self.path(name)).expect("a certificate");
         let mut roots = RootCertStore::empty();
@@ -103,11 +103,11 @@ impl TlsConnection {
     pub fn run(&mut self, request: &str) -> Option<String> {
         let stream = self.0.get_mut();
         stream.write_all(format!("{request}\r\n").as_bytes()).ok()?;
-        self.line()
+        self.read_line()
     }
 
     /// Reads a line; `None` at EOF or on an error.
-    pub fn line(&mut self) -> Option<String> {
+    pub fn read_line(&mut self) -> Option<String> {
         let mut line = String::new();
         let count = self.0.read_line(&mut line).ok()?;
         (count > 0).then(|| line.trim_end().to_string())
@@ -127,8 +127,8 @@ impl TlsConnection {
 }
 
 /// The name and CPU time in ns of each thread of a process.
-pub fn thread_times(process: u32) -> Vec<(String, u64)> {
-    let tasks = fs::read_dir(format!("/proc/{process}/task")).expect("a process");
+pub fn thread_cpu_times(pid: u32) -> Vec<(String, u64)> {
+    let tasks = fs::read_dir(format!("/proc/{pid}/task")).expect("a process");
     let tasks = tasks.flatten().filter_map(|task| {
         let read = |name: &str| fs::read_to_string(Path::join(&task.path(), name)).ok();
         let (name, times) = (read("comm")?, read("schedstat")?);

@@ -47,7 +47,7 @@ impl TestClient {
 
     /// A field of `INFO`.
     #[track_caller]
-    pub fn info(&mut self, name: &str) -> String {
+    pub fn info_field(&mut self, name: &str) -> String {
         let info = self.run("INFO everything").text();
         field(&info, name).expect(name).to_string()
     }
@@ -72,7 +72,7 @@ impl TestClient {
     }
 
     /// The server's resident memory.
-    pub fn memory_bytes(&mut self) -> u64 {
+    pub fn rss_bytes(&mut self) -> u64 {
         let info = self.run("INFO memory").text();
         let bytes = field(&info, "used_memory_rss");
         bytes.expect("used_memory_rss").parse().unwrap()
@@ -80,13 +80,13 @@ impl TestClient {
 
     /// Reads one line; `None` when the server closes the connection instead.
     pub fn try_line(&mut self) -> Option<String> {
-        self.0.line().ok()
+        self.0.read_line().ok()
     }
 
     /// Reads until the server closes the connection.
     ///
     /// # Panics
-    /// When it does not.
+    /// If the connection stays open until the timeout.
     pub fn read_to_end(&mut self) -> Vec<u8> {
         let rest = self.0.read_to_end();
         rest.unwrap_or_else(|error| panic!("the connection was not closed: {error}"))

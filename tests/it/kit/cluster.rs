@@ -42,7 +42,7 @@ impl NodeEndpoint {
     }
 
     /// Another address in the node's namespace.
-    pub fn at(&self, address: SocketAddr) -> NodeEndpoint {
+    pub fn with_address(&self, address: SocketAddr) -> NodeEndpoint {
         NodeEndpoint {
             namespace: self.namespace.clone(),
             address,
@@ -57,7 +57,7 @@ impl NodeEndpoint {
 
     fn in_namespace<T>(&self, action: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         match &self.namespace {
-            Some(namespace) => namespace.inside(action),
+            Some(namespace) => namespace.run_inside(action),
             None => action(),
         }
     }
@@ -83,7 +83,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Prepares `count` nodes that share a loopback, without starting them.
+    /// Prepares `node_count` nodes that share a loopback, without starting them.
     pub fn on_loopback(count: usize, cores: usize, args: &[&str]) -> Cluster {
         let namespace = match Namespace::create() {
             Ok(namespace) => Some(Arc::new(namespace)),
@@ -97,23 +97,23 @@ impl Cluster {
             None => super::free_port(),
         };
         let members = (0..count).map(|node| ("127.0.0.1".into(), port_of(node), namespace.clone()));
-        Cluster::of(members.collect(), None, cores, args)
+        Cluster::from_members(members.collect(), None, cores, args)
     }
 
     /// A running cluster of three single-core nodes that share a loopback.
-    pub fn of_three(args: &[&str]) -> Cluster {
+    pub fn start_three(args: &[&str]) -> Cluster {
         let mut cluster = Cluster::on_loopback(3, 1, args);
         cluster.bootstrap(3);
         cluster
     }
 
-    /// Prepares `count` nodes on a network that can be partitioned. Skips the test if that cannot be created.
+    /// Prepares `node_count` nodes on a network that can be partitioned. Skips the test if that cannot be created.
     pub fn with_network(count: usize, cores: usize, args: &[&str]) -> Option<Cluster> {
         match Network::create(count) {
             Ok(network) => {
                 let member = |node| (host(node), PORT, Some(network.namespace(node)));
                 let members = (0..count).map(member).collect();
-                Some(Cluster::of(members, Some(network), cores, args))
+                Some(Cluster::from_members(members, Some(network), cores, args))
             }
             Err(error) => {
                 super::skip(&format!("cannot create a network namespace: {error}"));
@@ -122,7 +122,7 @@ impl Cluster {
         }
     }
 
-    fn of(
+    fn from_members(
         members: Vec<(String, u16, Option<Arc<Namespace>>)>,
         network: Option<Network>,
         cores: usize,
@@ -166,7 +166,7 @@ impl Cluster {
         self.env_var = env_var;
     }
 
-    pub fn count(&self) -> usize {
+    pub fn node_count(&self) -> usize {
         self.members.len()
     }
 
@@ -184,7 +184,7 @@ impl Cluster {
         format!("{}:{}", self.members[node].host, self.members[node].port)
     }
 
-    /// The addresses of the first `count` nodes, formatted for `--cluster-peers`.
+    /// The addresses of the first `node_count` nodes, formatted for `--cluster-peers`.
     pub fn peers(&self, count: usize) -> String {
         let peers: Vec<String> = (0..count).map(|node| self.address(node)).collect();
         peers.join(",")
@@ -198,7 +198,7 @@ impl Cluster {
         }
     }
 
-    /// Starts the first `count` nodes as a cluster, and waits until all serve.
+    /// Starts the first `node_count` nodes as a cluster, and waits until all serve.
     pub fn bootstrap(&mut self, count: usize) {
         let (peers, expected) = (self.peers(count), count.to_string());
         for node in 0..count {
@@ -236,11 +236,11 @@ impl Cluster {
         let prepare = |command: &mut Command| {
             command.envs(env_var);
             if let Some(enter_hook) = enter_hook {
-                // SAFETY: a system call that is allowed between fork and exec.
+                // SAFETY: the hook only calls setns, which is allowed between fork and exec.
                 unsafe { command.pre_exec(enter_hook) };
             }
         };
-        member.node = Some(Node::start_at(
+        member.node = Some(Node::start_on_port(
             &self.program,
             member.port,
             &member.directory,
@@ -252,13 +252,13 @@ impl Cluster {
     /// Starts a node that is expected to exit, and waits for that.
     pub fn run_to_exit(&mut self, node: usize, args: &[&str]) -> NodeExit {
         self.start(node, args);
-        self.take(node).wait_for_exit()
+        self.take_node(node).wait_for_exit()
     }
 
     /// Makes `command` run in a node's network namespace.
     pub fn set_namespace(&self, node: usize, command: &mut Command) {
         if let Some(namespace) = &self.members[node].namespace {
-            // SAFETY: a system call that is allowed between fork and exec.
+            // SAFETY: the hook only calls setns, which is allowed between fork and exec.
             unsafe { command.pre_exec(namespace.enter_hook()) };
         }
     }
@@ -277,13 +277,13 @@ impl Cluster {
         self.members[node].node.as_mut().expect("a node that runs")
     }
 
-    fn take(&mut self, node: usize) -> Node {
+    fn take_node(&mut self, node: usize) -> Node {
         self.members[node].node.take().expect("a node that runs")
     }
 
     /// Kills a node with SIGKILL.
     pub fn kill(&mut self, node: usize) {
-        self.take(node).kill();
+        self.take_node(node).kill();
     }
 
     /// Kills a node, and makes its next start detect a machine reboot. No data is lost.
@@ -296,12 +296,12 @@ impl Cluster {
 
     /// Stops a node with SIGTERM, and returns its output.
     pub fn stop(&mut self, node: usize) -> String {
-        self.take(node).stop()
+        self.take_node(node).stop()
     }
 
     /// Waits until a node exits, and asserts that it failed with `text` in its output.
     pub fn expect_failure(&mut self, node: usize, text: &str) {
-        let exit = self.take(node).wait_for_exit();
+        let exit = self.take_node(node).wait_for_exit();
         let refused = !exit.status.success() && exit.output.contains(text);
         assert!(refused, "no refusal:\n{}", exit.output);
     }
@@ -320,12 +320,12 @@ impl Cluster {
     }
 
     /// Gives a stopped node another directory.
-    pub fn move_directory(&mut self, node: usize, to: &Path) {
+    pub fn set_directory(&mut self, node: usize, to: &Path) {
         self.members[node].directory = to.to_path_buf();
     }
 
     /// Gives a stopped node another port.
-    pub fn move_port(&mut self, node: usize) {
+    pub fn change_port(&mut self, node: usize) {
         self.members[node].port = match &self.members[node].namespace {
             Some(_) => self.members[node].port + 100,
             None => super::free_port(),
@@ -333,9 +333,9 @@ impl Cluster {
     }
 
     /// Swaps the ports of two stopped nodes.
-    pub fn swap_ports(&mut self, one: usize, other: usize) {
-        let port = self.members[one].port;
-        self.members[one].port = std::mem::replace(&mut self.members[other].port, port);
+    pub fn swap_ports(&mut self, first: usize, second: usize) {
+        let port = self.members[first].port;
+        self.members[first].port = std::mem::replace(&mut self.members[second].port, port);
     }
 
     /// Deletes all data of a stopped node.
@@ -378,7 +378,7 @@ impl Cluster {
     }
 
     /// A field of `INFO`; empty if the node does not reply.
-    pub fn info(&self, node: usize, section: &str, name: &str) -> String {
+    pub fn info_field(&self, node: usize, section: &str, name: &str) -> String {
         match self.try_run(node, &format!("INFO {section}")) {
             Some(text @ Value::Bulk(_)) => field(&text.text(), name).unwrap_or_default().into(),
             _ => String::new(),
@@ -386,19 +386,19 @@ impl Cluster {
     }
 
     /// A field of `INFO raft`; empty if the node does not reply.
-    pub fn field(&self, node: usize, name: &str) -> String {
-        self.info(node, "raft", name)
+    pub fn raft_field(&self, node: usize, name: &str) -> String {
+        self.info_field(node, "raft", name)
     }
 
     /// A node's shard count: one per core, except a dedicated Raft core.
-    pub fn shards(&self, node: usize) -> u64 {
-        let number = |name| self.info(node, "server", name).parse::<u64>();
+    pub fn shard_count(&self, node: usize) -> u64 {
+        let number = |name| self.info_field(node, "server", name).parse::<u64>();
         let both = number("cores").and_then(|cores| Ok(cores - number("raft_core_dedicated")?));
         both.expect("a node that answers")
     }
 
-    pub fn number(&self, node: usize, name: &str) -> u64 {
-        self.field(node, name).parse().unwrap_or(0)
+    pub fn raft_number(&self, node: usize, name: &str) -> u64 {
+        self.raft_field(node, name).parse().unwrap_or(0)
     }
 
     /// Waits for a leader with a quorum, and returns it.
@@ -410,19 +410,20 @@ impl Cluster {
                 let is = |name, value| field(&text, name) == Some(value);
                 Some(is("raft_role", "leader") && is("raft_has_quorum", "1"))
             };
-            (0..cluster.count()).find(|node| cluster.is_running(*node) && leads(node) == Some(true))
+            (0..cluster.node_count())
+                .find(|node| cluster.is_running(*node) && leads(node) == Some(true))
         })
     }
 
     /// A running node other than the leader.
     pub fn follower(&self) -> usize {
         let leader = self.leader();
-        let mut others = (0..self.count()).map(|step| (leader + 1 + step) % self.count());
+        let mut others = (0..self.node_count()).map(|step| (leader + 1 + step) % self.node_count());
         let found = others.find(|node| *node != leader && self.is_running(*node));
         found.expect("a running follower")
     }
 
-    /// Waits until each of the first `count` nodes is a voter and takes writes.
+    /// Waits until each of the first `node_count` nodes is a voter and takes writes.
     pub fn wait_for_all(&self, count: usize) {
         for node in 0..count {
             self.await_some(&format!("node {node} takes writes"), |cluster| {
@@ -431,8 +432,8 @@ impl Cluster {
                     Some(Value::Error(text)) => text.starts_with("MOVED "),
                     reply => reply == Some(super::ok()),
                 };
-                let voters = cluster.field(node, "raft_voters");
-                let node_id = cluster.field(node, "raft_node_id");
+                let voters = cluster.raft_field(node, "raft_voters");
+                let node_id = cluster.raft_field(node, "raft_node_id");
                 (written && voters.split(',').any(|voter| voter == node_id)).then_some(())
             });
         }
@@ -441,7 +442,7 @@ impl Cluster {
     /// Waits until every node knows the cluster id, which a removed node needs to rejoin.
     pub fn await_cluster_id(&self) {
         self.await_some("all know their cluster", |cluster| {
-            let id_of = |node| cluster.field(node, "raft_cluster_id");
+            let id_of = |node| cluster.raft_field(node, "raft_cluster_id");
             let first = id_of(0);
             let all = (1..cluster.members.len()).all(|node| id_of(node) == first);
             (first.bytes().any(|digit| digit != b'0') && all).then_some(())
@@ -469,7 +470,7 @@ impl Cluster {
     /// Waits until all running nodes have the same `DEBUG DIGEST`.
     pub fn expect_equal_digests(&self) {
         self.await_some("equal digests", |cluster| {
-            let digests: Vec<_> = (0..cluster.count())
+            let digests: Vec<_> = (0..cluster.node_count())
                 .filter(|node| cluster.is_running(*node))
                 .map(|node| cluster.try_run(node, "DEBUG DIGEST"))
                 .collect();
@@ -501,7 +502,9 @@ impl Drop for Cluster {
 fn await_ports_free(member: &Member) {
     let is_free = || super::port::is_free(member.port);
     super::eventually("the ports are free", || match &member.namespace {
-        Some(namespace) => namespace.inside(|| Ok(is_free())).expect("the namespace"),
+        Some(namespace) => namespace
+            .run_inside(|| Ok(is_free()))
+            .expect("the namespace"),
         None => is_free(),
     });
 }

@@ -9,13 +9,13 @@ use super::value::encode;
 use super::{Value, command};
 
 /// Consumed bytes above which the input buffer is compacted.
-const USED_BYTES_MAX: usize = 1 << 20;
+const CONSUMED_BYTES_MAX: usize = 1 << 20;
 
 pub struct Connection {
     stream: TcpStream,
     input: Vec<u8>,
     /// Bytes of `input` already consumed.
-    used: usize,
+    consumed: usize,
 }
 
 impl Connection {
@@ -31,7 +31,7 @@ impl Connection {
         Ok(Connection {
             stream,
             input: Vec::new(),
-            used: 0,
+            consumed: 0,
         })
     }
 
@@ -79,16 +79,16 @@ impl Connection {
     /// # Errors
     /// If the connection fails or closes, or the data is not valid RESP.
     pub fn reply(&mut self) -> io::Result<Value> {
-        let value = self.value()?;
-        if self.used == self.input.len() || self.used > USED_BYTES_MAX {
-            self.input.drain(..self.used);
-            self.used = 0;
+        let value = self.read_value()?;
+        if self.consumed == self.input.len() || self.consumed > CONSUMED_BYTES_MAX {
+            self.input.drain(..self.consumed);
+            self.consumed = 0;
         }
         Ok(value)
     }
 
-    fn value(&mut self) -> io::Result<Value> {
-        let line = self.line()?;
+    fn read_value(&mut self) -> io::Result<Value> {
+        let line = self.read_line()?;
         let Some((kind, text)) = line.split_at_checked(1) else {
             return Err(invalid_reply(&line));
         };
@@ -102,28 +102,28 @@ impl Connection {
             "#" => Value::Bool(text == "t"),
             "_" => Value::Nil,
             "$" | "*" if text == "-1" => Value::Nil,
-            "$" => Value::Bulk(self.bytes(length()?)?),
-            "=" => Value::Verbatim(self.bytes(length()?)?),
-            "*" => Value::Array(self.values(length()?)?),
-            "%" => Value::Map(self.values(length()? * 2)?),
-            "~" => Value::Set(self.values(length()?)?),
-            ">" => Value::Push(self.values(length()?)?),
+            "$" => Value::Bulk(self.read_bulk(length()?)?),
+            "=" => Value::Verbatim(self.read_bulk(length()?)?),
+            "*" => Value::Array(self.read_values(length()?)?),
+            "%" => Value::Map(self.read_values(length()? * 2)?),
+            "~" => Value::Set(self.read_values(length()?)?),
+            ">" => Value::Push(self.read_values(length()?)?),
             _ => return Err(invalid_reply(&line)),
         })
     }
 
-    fn values(&mut self, count: usize) -> io::Result<Vec<Value>> {
-        (0..count).map(|_| self.value()).collect()
+    fn read_values(&mut self, count: usize) -> io::Result<Vec<Value>> {
+        (0..count).map(|_| self.read_value()).collect()
     }
 
     /// The next line.
-    pub fn line(&mut self) -> io::Result<String> {
+    pub fn read_line(&mut self) -> io::Result<String> {
         let mut seen = 0;
         loop {
-            let rest = &self.input[self.used..];
-            if let Some(at) = memchr::memmem::find(&rest[seen..], b"\r\n") {
-                let line = String::from_utf8_lossy(&rest[..seen + at]).into_owned();
-                self.used += seen + at + 2;
+            let rest = &self.input[self.consumed..];
+            if let Some(offset) = memchr::memmem::find(&rest[seen..], b"\r\n") {
+                let line = String::from_utf8_lossy(&rest[..seen + offset]).into_owned();
+                self.consumed += seen + offset + 2;
                 return Ok(line);
             }
             seen = rest.len().saturating_sub(1);
@@ -131,16 +131,16 @@ impl Connection {
         }
     }
 
-    fn bytes(&mut self, length: usize) -> io::Result<Vec<u8>> {
-        while self.input.len() - self.used < length + 2 {
+    fn read_bulk(&mut self, length: usize) -> io::Result<Vec<u8>> {
+        while self.input.len() - self.consumed < length + 2 {
             self.read_more()?;
         }
-        let (bytes, rest) = self.input[self.used..].split_at(length);
+        let (bytes, rest) = self.input[self.consumed..].split_at(length);
         if !rest.starts_with(b"\r\n") {
             return Err(invalid_reply("bytes without an end"));
         }
         let bytes = bytes.to_vec();
-        self.used += length + 2;
+        self.consumed += length + 2;
         Ok(bytes)
     }
 
@@ -181,9 +181,9 @@ impl Connection {
                 Err(error) => return Err(error),
             }
         }
-        let rest = self.input.split_off(self.used);
+        let rest = self.input.split_off(self.consumed);
         self.input.clear();
-        self.used = 0;
+        self.consumed = 0;
         Ok(rest)
     }
 
@@ -193,7 +193,7 @@ impl Connection {
         let mut byte = [0];
         let waits = |error: io::Error| error.kind() == io::ErrorKind::WouldBlock;
         let nothing = set(true) && self.stream.peek(&mut byte).is_err_and(waits);
-        set(false) && nothing && self.used == self.input.len()
+        set(false) && nothing && self.consumed == self.input.len()
     }
 }
 
@@ -201,7 +201,7 @@ fn invalid_reply(line: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("no reply: {line:?}"))
 }
 
-/// Without the loop in [`Connection::fill`] the first signal ends the reading.
+/// Without the retry loop in [`Connection::fill`], the first signal would fail the read.
 #[test]
 fn an_interrupted_read_is_retried() {
     use std::os::unix::thread::JoinHandleExt;

@@ -6,36 +6,36 @@
 //! - Every wait has a deadline.
 
 mod certificates;
+mod child_program;
 mod client;
 mod cluster;
 mod connection;
-mod forwarder;
 mod network;
 mod node;
 #[path = "../../../src/rt/free_port.rs"]
 mod port;
 mod redis_server;
-mod script;
 mod seed;
 mod server;
 #[path = "../../../src/rt/skip.rs"]
 mod skip;
+mod tcp_proxy;
 mod value;
 mod volume;
 
-pub use certificates::{Certificates, TlsConnection, thread_times};
+pub use certificates::{Certificates, TlsConnection, thread_cpu_times};
+pub use child_program::ChildProgram;
 pub use client::TestClient;
 pub use cluster::{Cluster, NodeEndpoint, SMALL_LOG};
 pub use connection::Connection;
-pub use forwarder::Forwarder;
 pub use network::LinkFaults;
 pub use node::{Node, NodeExit, program, run_to_exit, signal};
 pub use port::{PEER_OFFSET, free_port};
 pub use redis_server::Redis;
-pub use script::Script;
 pub use seed::{SeededRng, seed_from_env};
 pub use server::Server;
 pub use skip::skip;
+pub use tcp_proxy::TcpProxy;
 pub use value::{Value, bulk, command, encode, error, field, format_reply, integer, ok};
 pub use volume::Volume;
 
@@ -45,11 +45,11 @@ use std::time::{Duration, Instant};
 pub const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Core counts that most tests run with: a single core, and four shards plus a Raft core.
-pub const CORES: [usize; 2] = [1, 5];
+pub const CORE_COUNTS: [usize; 2] = [1, 5];
 
-/// Runs a test at each of [`CORES`].
+/// Runs a test with each of [`CORE_COUNTS`].
 pub fn for_each_core_count(test: impl Fn(Server)) {
-    for cores in CORES {
+    for cores in CORE_COUNTS {
         test(Server::start(cores, &[]));
     }
 }

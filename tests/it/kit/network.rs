@@ -40,7 +40,7 @@ fn enter(namespace: RawFd) -> io::Result<()> {
 }
 
 /// Runs iproute2 in this thread's namespace.
-fn ip(words: &str) -> io::Result<()> {
+fn run_ip(words: &str) -> io::Result<()> {
     let status = Command::new("ip").args(words.split(' ')).status()?;
     match status.success() {
         true => Ok(()),
@@ -58,14 +58,14 @@ impl Namespace {
             if unsafe { libc::unshare(libc::CLONE_NEWNET) } != 0 {
                 return Err(io::Error::last_os_error());
             }
-            ip("link set lo up")?;
+            run_ip("link set lo up")?;
             thread_namespace().map(Namespace)
         });
         thread.join().expect("nothing in it panics")
     }
 
     /// Runs `action` in the namespace. Sockets created there stay in it.
-    pub fn inside<T>(&self, action: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    pub fn run_inside<T>(&self, action: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         let before = thread_namespace()?;
         enter(self.0.as_raw_fd())?;
         let result = action();
@@ -117,7 +117,7 @@ impl Network {
         let mut devices = Vec::new();
         for node in 0..count {
             let namespace = Namespace::create()?;
-            devices.push(namespace.inside(|| device(node))?);
+            devices.push(namespace.run_inside(|| create_tun_device(node))?);
             namespaces.push(Arc::new(namespace));
         }
         let links = Arc::new(Links(
@@ -130,7 +130,7 @@ impl Network {
             links: links.clone(),
             in_flight: BTreeMap::new(),
             rng_state: 1,
-            sent: 0,
+            sequence: 0,
         };
         let stop_flag = stopping.clone();
         Ok(Network {
@@ -162,9 +162,9 @@ impl Network {
         self.links.0.lock().unwrap()[from][to].is_partitioned = true;
     }
 
-    pub fn partition(&self, one: usize, other: usize) {
-        self.partition_one_way(one, other);
-        self.partition_one_way(other, one);
+    pub fn partition(&self, first: usize, second: usize) {
+        self.partition_one_way(first, second);
+        self.partition_one_way(second, first);
     }
 
     /// Partitions a node from all others.
@@ -199,7 +199,7 @@ pub fn host(node: usize) -> String {
 }
 
 /// Creates a node's TUN device in this thread's namespace. Reading it yields the packets that the node sends.
-fn device(node: usize) -> io::Result<File> {
+fn create_tun_device(node: usize) -> io::Result<File> {
     let device = OpenOptions::new()
         .read(true)
         .write(true)
@@ -214,8 +214,8 @@ fn device(node: usize) -> io::Result<File> {
     if unsafe { libc::ioctl(device.as_raw_fd(), TUNSETIFF, request.as_mut_ptr()) } != 0 {
         return Err(io::Error::last_os_error());
     }
-    ip(&format!("addr add {}/24 dev wire0", host(node)))?;
-    ip("link set wire0 up")?;
+    run_ip(&format!("addr add {}/24 dev wire0", host(node)))?;
+    run_ip("link set wire0 up")?;
     Ok(device)
 }
 
@@ -226,7 +226,7 @@ struct Switch {
     /// Delayed packets, by arrival time and a sequence number that breaks ties.
     in_flight: BTreeMap<(Instant, u64), (usize, Vec<u8>)>,
     rng_state: u64,
-    sent: u64,
+    sequence: u64,
 }
 
 impl Switch {
@@ -289,8 +289,8 @@ impl Switch {
             let _ = self.devices[to].write(packet);
             return;
         }
-        self.sent += 1;
-        let key = (Instant::now() + delay, self.sent);
+        self.sequence += 1;
+        let key = (Instant::now() + delay, self.sequence);
         self.in_flight.insert(key, (to, packet.to_vec()));
     }
 

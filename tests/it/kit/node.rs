@@ -23,7 +23,7 @@ pub fn program() -> &'static Path {
 
 /// Sends a signal to a child that was not waited for.
 pub fn signal(child: &Child, number: i32) {
-    // SAFETY: no memory is involved, and the id is still the child's own.
+    // SAFETY: kill takes no pointers, and the pid is still the child's because it has not been reaped.
     unsafe { libc::kill(child.id() as i32, number) };
 }
 
@@ -41,7 +41,7 @@ pub struct NodeExit {
 }
 
 /// Builds the command for a binary, with its output redirected to a new file.
-fn command(program: &Path, args: &[String]) -> (Command, PathBuf) {
+fn build_command(program: &Path, args: &[String]) -> (Command, PathBuf) {
     static OUTPUTS: AtomicU64 = AtomicU64::new(0);
     let number = OUTPUTS.fetch_add(1, Ordering::Relaxed);
     let name = format!("quorate-it-{}-{number}", std::process::id());
@@ -87,9 +87,9 @@ fn arguments(directory: &Path, port: u16, args: &[&str]) -> Vec<String> {
 /// Runs the binary until it exits. See [`Node::start`].
 ///
 /// # Panics
-/// When it is still running after a while, or has panicked.
+/// If the process panics, or is still running at the timeout.
 pub fn run_to_exit(directory: &Path, port: u16, args: &[&str]) -> NodeExit {
-    let (command, output) = command(program(), &arguments(directory, port, args));
+    let (command, output) = build_command(program(), &arguments(directory, port, args));
     Node::spawn(command, port, output).wait_for_exit()
 }
 
@@ -107,30 +107,35 @@ impl Node {
         prepare: impl FnOnce(&mut Command),
     ) -> Node {
         let port = free_port();
-        let (mut command, output) = command(program, &arguments(directory, port, args));
+        let (mut command, output) = build_command(program, &arguments(directory, port, args));
         prepare(&mut command);
         Node::spawn(command, port, output)
     }
 
     /// Like [`Node::start`], on `port`, and with an optional configuration file.
-    pub fn start_from(file: Option<&Path>, port: u16, directory: &Path, args: &[&str]) -> Node {
+    pub fn start_with_config(
+        file: Option<&Path>,
+        port: u16,
+        directory: &Path,
+        args: &[&str],
+    ) -> Node {
         // The file comes first, as in Redis.
         let file = file.map(|file| file.to_str().expect("a path in UTF-8").to_string());
         let args = arguments(directory, port, args).into_iter();
         let (command, output) =
-            command(program(), &file.into_iter().chain(args).collect::<Vec<_>>());
+            build_command(program(), &file.into_iter().chain(args).collect::<Vec<_>>());
         Node::spawn(command, port, output)
     }
 
     /// Like [`Node::start_prepared`], on `port`.
-    pub fn start_at(
+    pub fn start_on_port(
         program: &Path,
         port: u16,
         directory: &Path,
         args: &[&str],
         prepare: impl FnOnce(&mut Command),
     ) -> Node {
-        let (mut command, output) = command(program, &arguments(directory, port, args));
+        let (mut command, output) = build_command(program, &arguments(directory, port, args));
         prepare(&mut command);
         Node::spawn(command, port, output)
     }

@@ -30,12 +30,12 @@ impl Redis {
     pub fn start_on(directory: &Path, args: &[&str]) -> Redis {
         let redis = Redis::spawn(directory, args, |_| {});
         eventually("redis-server has loaded", || {
-            Connection::open(redis.port, TEST_TIMEOUT).is_ok_and(serves)
+            Connection::open(redis.port, TEST_TIMEOUT).is_ok_and(replies_to_ping)
         });
         redis
     }
 
-    /// Starts a server that `scripts/install` pins by this name. Skips the test where it is missing.
+    /// Starts the server that `scripts/install` installs under `name`. Skips the test if it is missing.
     pub fn start_pinned(name: &str, directory: &Path, args: &[&str]) -> Option<Redis> {
         let servers = Path::new(env!("CARGO_MANIFEST_DIR")).join(".cache/servers");
         let program = servers.join(name).join("bin/redis-server");
@@ -47,7 +47,7 @@ impl Redis {
         }
         let redis = Redis::spawn_program(Command::new(program), directory, args, |_| {});
         eventually("redis-server has loaded", || {
-            Connection::open(redis.port, TEST_TIMEOUT).is_ok_and(serves)
+            Connection::open(redis.port, TEST_TIMEOUT).is_ok_and(replies_to_ping)
         });
         Some(redis)
     }
@@ -59,9 +59,9 @@ impl Redis {
         prepare: impl FnOnce(&mut Command),
     ) -> (Redis, NodeEndpoint) {
         let redis = Redis::spawn(directory, &[], prepare);
-        let endpoint = endpoint.at(([127, 0, 0, 1], redis.port).into());
+        let endpoint = endpoint.with_address(([127, 0, 0, 1], redis.port).into());
         eventually("redis-server serves", || {
-            endpoint.open(TEST_TIMEOUT).is_ok_and(serves)
+            endpoint.open(TEST_TIMEOUT).is_ok_and(replies_to_ping)
         });
         (redis, endpoint)
     }
@@ -117,7 +117,7 @@ impl Redis {
     }
 }
 
-fn serves(mut connection: Connection) -> bool {
+fn replies_to_ping(mut connection: Connection) -> bool {
     connection.call(&["PING"]).ok() == Some(Value::Simple("PONG".into()))
 }
 

@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// The same numbers in every run and release: SplitMix64 (Steele et al., OOPSLA 2014).
+/// SplitMix64 (Steele et al., OOPSLA 2014): a seed yields the same numbers in every run and release.
 #[derive(Clone)]
 pub struct SeededRng(u64);
 

@@ -11,7 +11,7 @@ pub struct Server {
     node: Option<Node>,
     port: u16,
     cores: usize,
-    file: Option<PathBuf>,
+    config_file: Option<PathBuf>,
     args: Vec<String>,
     dir: TempDir,
 }
@@ -24,7 +24,7 @@ impl Server {
     }
 
     /// Starts a server that reads this configuration file.
-    pub fn start_from(file: &Path, cores: usize) -> Server {
+    pub fn start_with_config(file: &Path, cores: usize) -> Server {
         Server::create(cores, &[], Some(file))
     }
 
@@ -37,7 +37,7 @@ impl Server {
             node: None,
             port: 0,
             cores,
-            file: file.map(Path::to_path_buf),
+            config_file: file.map(Path::to_path_buf),
             args,
             dir: tempfile::tempdir().expect("a directory for the server"),
         };
@@ -62,8 +62,8 @@ impl Server {
         TestClient::connect(self.port)
     }
 
-    /// A connection of the crate `redis`.
-    pub fn redis(&self) -> redis::Connection {
+    /// A connection of the crate `redis_rs_connection`.
+    pub fn redis_rs_connection(&self) -> redis::Connection {
         let client = redis::Client::open(format!("redis://127.0.0.1:{}/", self.port)).unwrap();
         let connection = client.get_connection().expect("redis-rs connects");
         connection.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
@@ -130,7 +130,7 @@ impl Server {
         let mut args = vec!["--cores", &cores];
         args.extend(self.args.iter().map(String::as_str));
         let data = self.dir.path().join("data");
-        Node::start_from(self.file.as_deref(), self.port, &data, &args)
+        Node::start_with_config(self.config_file.as_deref(), self.port, &data, &args)
     }
 
     /// The server's output since its last start.

@@ -4,12 +4,12 @@ use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::Command;
 
-/// Thawed and unmounted when dropped. Drop it before its nodes: a process that writes to a frozen
+/// A mounted volume; thawed and unmounted when dropped. Drop it before its nodes: a process that writes to a frozen
 /// file system cannot be killed.
 pub struct Volume(tempfile::TempDir);
 
 impl Volume {
-    /// Reports a skip if this machine cannot mount one.
+    /// Creates and mounts a volume of `mib` MiB. Skips the test if this machine cannot mount one.
     pub fn mount(mib: u64) -> Option<Volume> {
         let volume = Volume(tempfile::tempdir().unwrap());
         let image = File::create(volume.0.path().join("image")).unwrap();
@@ -29,7 +29,7 @@ impl Volume {
         self.0.path().join("mount")
     }
 
-    /// Takes every free block.
+    /// Allocates every free block.
     pub fn fill(&self) {
         let Err(full) = self.run("fallocate -l 100g mount/filler") else {
             panic!("the volume did not fill");

@@ -7,31 +7,31 @@ use crate::kit::{
 
 const OOM_ERROR: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
-fn info(wire: &mut TestClient, name: &str) -> u64 {
-    let info = wire.run("INFO all").text();
+fn info_number(client: &mut TestClient, name: &str) -> u64 {
+    let info = client.run("INFO all").text();
     let found = field(&info, name).unwrap_or_else(|| panic!("no {name}"));
     found.parse().unwrap()
 }
 
 /// Sets `maxmemory` to `bytes` above the current usage, and returns the limit.
-fn set_headroom(wire: &mut TestClient, bytes: u64, policy: &str) -> u64 {
-    let limit = info(wire, "used_memory") + bytes;
+fn set_headroom(client: &mut TestClient, bytes: u64, policy: &str) -> u64 {
+    let limit = info_number(client, "used_memory") + bytes;
     let line = format!("CONFIG SET maxmemory {limit} maxmemory-policy {policy}");
-    assert_eq!(wire.run(&line), ok());
+    assert_eq!(client.run(&line), ok());
     limit
 }
 
 /// Sets `count` keys of 200 bytes each, numbered from `first`. Returns how many writes failed with OOM.
-fn fill(wire: &mut TestClient, first: usize, count: usize, options: &str) -> usize {
+fn fill(client: &mut TestClient, first: usize, count: usize, options: &str) -> usize {
     let value = "v".repeat(200);
     let mut refused = 0;
     for batch in (first..first + count).collect::<Vec<_>>().chunks(500) {
         let lines = batch
             .iter()
             .map(|n| format!("SET key:{n} {value}{options}\r\n"));
-        wire.send(lines.collect::<String>());
+        client.send(lines.collect::<String>());
         for _ in batch {
-            match wire.reply() {
+            match client.reply() {
                 reply if reply == ok() => {}
                 reply => {
                     assert_eq!(reply, error(OOM_ERROR));
@@ -46,26 +46,26 @@ fn fill(wire: &mut TestClient, first: usize, count: usize, options: &str) -> usi
 #[test]
 fn allocating_commands_are_rejected_at_maxmemory() {
     for_each_core_count(|server| {
-        let mut wire = server.client();
-        wire.run("SET k old");
+        let mut client = server.client();
+        client.run("SET k old");
         let mut queued = server.client();
         queued.run("MULTI");
         queued.run("SET k transaction");
-        assert_eq!(wire.run("CONFIG SET maxmemory 1"), ok());
-        assert_eq!(wire.run("SET k new"), error(OOM_ERROR));
-        assert_eq!(wire.run("LPUSH list 1"), error(OOM_ERROR));
-        assert_eq!(wire.run("GET k"), bulk("old"));
+        assert_eq!(client.run("CONFIG SET maxmemory 1"), ok());
+        assert_eq!(client.run("SET k new"), error(OOM_ERROR));
+        assert_eq!(client.run("LPUSH list 1"), error(OOM_ERROR));
+        assert_eq!(client.run("GET k"), bulk("old"));
         assert_eq!(
             queued.run("EXEC"),
             error(&format!(
                 "EXECABORT Transaction discarded because of: {OOM_ERROR}"
             ))
         );
-        wire.run("MULTI");
-        assert_eq!(wire.run("SET k queued"), error(OOM_ERROR));
+        client.run("MULTI");
+        assert_eq!(client.run("SET k queued"), error(OOM_ERROR));
         let aborted = "EXECABORT Transaction discarded because of previous errors.";
-        assert_eq!(wire.run("EXEC"), error(aborted));
-        let mut script = |calls: &str| wire.call(&["EVAL", calls, "1", "k"]);
+        assert_eq!(client.run("EXEC"), error(aborted));
+        let mut script = |calls: &str| client.call(&["EVAL", calls, "1", "k"]);
         let refused = script("return redis.call('set', KEYS[1], 'script')");
         assert!(refused.is_error("OOM command not allowed"), "{refused:?}");
         let read = script("return redis.call('get', KEYS[1])");
@@ -74,23 +74,25 @@ fn allocating_commands_are_rejected_at_maxmemory() {
         let after_write =
             script("redis.call('del', KEYS[1]) return redis.call('set', KEYS[1], 'x')");
         assert_eq!(after_write, ok());
-        assert_eq!(wire.run("DEL k"), integer(1));
-        assert_eq!(wire.run("CONFIG SET maxmemory 0"), ok());
-        eventually("writes succeed again", || wire.run("SET k new") == ok());
+        assert_eq!(client.run("DEL k"), integer(1));
+        assert_eq!(client.run("CONFIG SET maxmemory 0"), ok());
+        eventually("writes succeed again", || client.run("SET k new") == ok());
     });
 }
 
 #[test]
 fn a_new_limit_holds_on_every_core_once_it_is_acknowledged() {
     let server = Server::start(5, &[]);
-    let mut wires: Vec<TestClient> = (0..8).map(|_| server.client()).collect();
+    let mut clients: Vec<TestClient> = (0..8).map(|_| server.client()).collect();
     for round in 0..300 {
         for (limit, expected) in [(1, error(OOM_ERROR)), (0, ok())] {
             let line = format!("CONFIG SET maxmemory {limit}");
-            assert_eq!(wires[round % 8].run(&line), ok());
-            wires.iter_mut().for_each(|wire| wire.send("SET k v\r\n"));
-            for wire in &mut wires {
-                assert_eq!(wire.reply(), expected, "round {round}");
+            assert_eq!(clients[round % 8].run(&line), ok());
+            clients
+                .iter_mut()
+                .for_each(|client| client.send("SET k v\r\n"));
+            for client in &mut clients {
+                assert_eq!(client.reply(), expected, "round {round}");
             }
         }
     }
@@ -99,32 +101,35 @@ fn a_new_limit_holds_on_every_core_once_it_is_acknowledged() {
 #[test]
 fn lru_evicts_unused_keys() {
     for_each_core_count(|server| {
-        let mut wire = server.client();
-        let limit = set_headroom(&mut wire, 12_000_000, "allkeys-lru");
-        assert_eq!(fill(&mut wire, 0, 30_000, ""), 0);
+        let mut client = server.client();
+        let limit = set_headroom(&mut client, 12_000_000, "allkeys-lru");
+        assert_eq!(fill(&mut client, 0, 30_000, ""), 0);
         // The LRU clock has a resolution of one second.
         std::thread::sleep(std::time::Duration::from_millis(1100));
-        let count_hot_keys = |wire: &mut TestClient| {
+        let count_hot_keys = |client: &mut TestClient| {
             let keys = (0..30_000).step_by(300);
-            let found = keys.filter(|n| wire.run(&format!("GET key:{n}")) != Value::Nil);
+            let found = keys.filter(|n| client.run(&format!("GET key:{n}")) != Value::Nil);
             found.count()
         };
-        let before = count_hot_keys(&mut wire);
+        let before = count_hot_keys(&mut client);
         let mut next = 30_000;
-        while info(&mut wire, "evicted_keys") < 10_000 {
-            assert_eq!(fill(&mut wire, next, 2500, ""), 0);
+        while info_number(&mut client, "evicted_keys") < 10_000 {
+            assert_eq!(fill(&mut client, next, 2500, ""), 0);
             next += 2500;
             assert!(next < 200_000, "too few keys are evicted");
         }
         // Nearly all recently read keys survive.
-        let (after, evicted) = (count_hot_keys(&mut wire), info(&mut wire, "evicted_keys"));
+        let (after, evicted) = (
+            count_hot_keys(&mut client),
+            info_number(&mut client, "evicted_keys"),
+        );
         assert!(
             before > 90 && after * 100 >= before * 95,
             "{after} of {before}, {evicted} evicted, {next} written"
         );
         eventually("memory is within its limit", || {
             // Each thread buffers up to 32 kB of its memory accounting.
-            info(&mut wire, "used_memory") <= limit + 256 * 1024
+            info_number(&mut client, "used_memory") <= limit + 256 * 1024
         });
     });
 }
@@ -132,16 +137,16 @@ fn lru_evicts_unused_keys() {
 #[test]
 fn keys_without_an_expiry_stay_under_a_volatile_policy() {
     let server = Server::start(1, &[]);
-    let mut wire = server.client();
-    fill(&mut wire, 0, 5000, "");
-    set_headroom(&mut wire, 3_000_000, "volatile-ttl");
-    assert_eq!(fill(&mut wire, 10_000, 20_000, " EX 1000"), 0);
-    assert!(info(&mut wire, "evicted_keys") > 1000);
+    let mut client = server.client();
+    fill(&mut client, 0, 5000, "");
+    set_headroom(&mut client, 3_000_000, "volatile-ttl");
+    assert_eq!(fill(&mut client, 10_000, 20_000, " EX 1000"), 0);
+    assert!(info_number(&mut client, "evicted_keys") > 1000);
     // Once all volatile keys are evicted, writes are rejected.
-    assert!(fill(&mut wire, 50_000, 50_000, "") > 1000);
+    assert!(fill(&mut client, 50_000, 50_000, "") > 1000);
     let all: Vec<String> = (0..5000).map(|n| format!("EXISTS key:{n}\r\n")).collect();
-    wire.send(all.concat());
-    assert!(all.iter().all(|_| wire.reply() == integer(1)));
+    client.send(all.concat());
+    assert!(all.iter().all(|_| client.reply() == integer(1)));
 }
 
 #[test]
@@ -153,17 +158,17 @@ fn the_smallest_limit_of_all_nodes_counts_and_replicas_stay_equal() {
     let follower = cluster.follower();
     let mut connection: Connection = cluster.connect(follower);
     let memory = |cluster: &Cluster, node| -> u64 {
-        let used = cluster.info(node, "memory", "used_memory");
+        let used = cluster.info_field(node, "memory", "used_memory");
         used.parse().expect("a number of bytes")
     };
     let used = memory(&cluster, follower).max(memory(&cluster, cluster.leader()));
     let limit = used + 8_000_000;
     let line = format!("CONFIG SET maxmemory {limit} maxmemory-policy allkeys-random");
     assert_eq!(connection.run(&line), ok());
-    let node = cluster.field(follower, "raft_node_id");
+    let node = cluster.raft_field(follower, "raft_node_id");
     cluster.await_some("the leader knows of it", |cluster| {
         let leader = cluster.leader();
-        let memory = |name| cluster.info(leader, "memory", name);
+        let memory = |name| cluster.info_field(leader, "memory", name);
         let is_known = memory("maxmemory_smallest") == limit.to_string()
             && memory("maxmemory_smallest_node") == node;
         is_known.then_some(())
@@ -176,7 +181,7 @@ fn the_smallest_limit_of_all_nodes_counts_and_replicas_stay_equal() {
         let replies = connection.pipeline(&lines).expect("replies");
         assert!(replies.iter().all(|reply| *reply == ok()));
     }
-    let evicted = cluster.info(cluster.leader(), "stats", "evicted_keys");
+    let evicted = cluster.info_field(cluster.leader(), "stats", "evicted_keys");
     assert!(evicted.parse::<u64>().unwrap() > 1000, "{evicted}");
     cluster.expect_equal_digests();
 }

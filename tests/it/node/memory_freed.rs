@@ -4,7 +4,7 @@ use crate::kit::{
     Cluster, Connection, TEST_TIMEOUT, Value, eventually, field, for_each_core_count, integer, ok,
 };
 
-/// Makes 24 MB of data, as 6,000 keys or as one hash: enough elements to be freed on another thread.
+/// Writes 24 MB of data, as 6,000 keys or as one hash: enough elements to be freed on a background thread.
 fn fill(connection: &mut Connection, is_hash: bool) {
     let value = "v".repeat(4000);
     let command = if is_hash { "HSET big" } else { "SET" };
@@ -16,7 +16,7 @@ fn fill(connection: &mut Connection, is_hash: bool) {
 }
 
 /// Sets the limit below the size of the data, and waits until it refuses writes.
-fn exhaust(connection: &mut Connection) {
+fn set_maxmemory_below_usage(connection: &mut Connection) {
     let info = connection.run("INFO memory").text();
     let data: u64 = field(&info, "used_memory_dataset")
         .unwrap()
@@ -33,10 +33,15 @@ fn exhaust(connection: &mut Connection) {
     });
 }
 
-fn check(connection: &mut Connection, release: &str, write: &[&str], expected: Value) {
+fn expect_write_after_free(
+    connection: &mut Connection,
+    release: &str,
+    write: &[&str],
+    expected: Value,
+) {
     fill(connection, release.ends_with("big"));
-    exhaust(connection);
-    // Too little is freed.
+    set_maxmemory_below_usage(connection);
+    // Deleting one key frees too little.
     let replies = connection.pipeline(&["DEL 0:0", "SET a 1"]).unwrap();
     assert!(replies[1].is_error("OOM"), "{replies:?}");
     let replies = connection.pipeline(&[&[release], write].concat()).unwrap();
@@ -54,11 +59,11 @@ fn check(connection: &mut Connection, release: &str, write: &[&str], expected: V
 fn freed_memory_is_usable_immediately_on_a_single_node() {
     for_each_core_count(|server| {
         let connection = &mut Connection::open(server.port(), TEST_TIMEOUT).unwrap();
-        check(connection, "FLUSHALL SYNC", &["SET a 1"], ok());
+        expect_write_after_free(connection, "FLUSHALL SYNC", &["SET a 1"], ok());
         let script = "EVAL return(redis.call('incr','n')) 0";
-        check(connection, "FLUSHDB", &[script], integer(1));
+        expect_write_after_free(connection, "FLUSHDB", &[script], integer(1));
         let replies = Value::Array(vec![ok()]);
-        check(
+        expect_write_after_free(
             connection,
             "DEL big",
             &["MULTI", "SET a 1", "EXEC"],
@@ -69,10 +74,10 @@ fn freed_memory_is_usable_immediately_on_a_single_node() {
 
 #[test]
 fn freed_memory_is_usable_immediately_through_a_follower() {
-    let cluster = Cluster::of_three(&["--cluster-election-ms", "2000", "--durability", "low"]);
+    let cluster = Cluster::start_three(&["--cluster-election-ms", "2000", "--durability", "low"]);
     let connection = &mut cluster.connect(cluster.follower());
-    check(connection, "FLUSHALL", &["SET a 1"], ok());
-    check(connection, "DEL big", &["SET a 1"], ok());
+    expect_write_after_free(connection, "FLUSHALL", &["SET a 1"], ok());
+    expect_write_after_free(connection, "DEL big", &["SET a 1"], ok());
 
     let set_all = |limit: &str| {
         for node in 0..3 {

@@ -1,14 +1,15 @@
-//! `min-durability`. The tests set it to `all` and stop a voter: a write that escapes the minimum then succeeds.
+//! Tests of `min-durability`. They set it to `all` and stop a voter, so that a write succeeds only if it wrongly
+//! bypasses the minimum.
 
-use crate::api::http::Client;
+use crate::api::http::HttpClient;
 use crate::kit::{
     Cluster, Connection, Redis, Server, TEST_TIMEOUT, bulk, eventually, free_port, integer, ok,
 };
 
-/// A new leader does not know at once which voters are missing.
+/// Avoids elections, because a new leader does not know at once which voters are down.
 const NO_ELECTIONS: [&str; 2] = ["--cluster-election-ms", "2000"];
 
-/// A write at `all` is refused while a voter is starved of CPU.
+/// Retries a write at durability `all`, which is rejected while a voter is starved of CPU.
 fn write_to_all(connection: &mut Connection, line: &str) {
     eventually("all voters answer", || {
         let reply = connection.run(line);
@@ -22,7 +23,7 @@ fn set_minimum(connection: &mut Connection, level: &str) {
     assert_eq!(connection.run(&line), ok());
 }
 
-/// Waits until it is known that a voter is missing, and checks each way to write to `key` at `low`.
+/// Waits until the missing voter is detected, then checks that every way to write `key` at `low` is rejected.
 fn expect_refusals(connection: &mut Connection, key: &str) {
     eventually("the voter is missed", || {
         connection.run(&format!("DEL {key}")).is_error("NOREPLICAS")
@@ -66,9 +67,9 @@ fn min_durability_applies_to_every_write_path_on_every_node() {
         let mut connection = cluster.connect(node);
         expect_refusals(&mut connection, "k");
         assert!(connection.run("BLPOP list 1").is_error("NOREPLICAS"));
-        assert_eq!(cluster.info(node, "server", "durability"), "all");
+        assert_eq!(cluster.info_field(node, "server", "durability"), "all");
         // HTTP uses the sessions of the embedding API.
-        let http = Client::in_namespace_of(&cluster.endpoint(node), *port);
+        let http = HttpClient::in_namespace_of(&cluster.endpoint(node), *port);
         let refused = http.request_with_body("PUT /v1/keys/k?durability=low", b"v");
         assert_eq!(refused.json()["code"], "NOREPLICAS");
         assert_eq!(connection.run("SELECT 15"), ok());
@@ -97,7 +98,7 @@ fn min_durability_applies_to_writes_for_another_group() {
     eventually("the new group", || connection.run("DEL a") == integer(0));
     set_minimum(&mut connection, "all");
     eventually("its members have the minimum", || {
-        (1..4).all(|node| cluster.info(node, "server", "durability") == "all")
+        (1..4).all(|node| cluster.info_field(node, "server", "durability") == "all")
     });
     cluster.kill(3);
     expect_refusals(&mut connection, "a");
@@ -108,7 +109,7 @@ fn min_durability_applies_to_writes_for_another_group() {
 
 #[test]
 fn min_durability_applies_to_writes_from_a_redis_source() {
-    let mut cluster = Cluster::of_three(&NO_ELECTIONS);
+    let mut cluster = Cluster::start_three(&NO_ELECTIONS);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let temp_dir = tempfile::tempdir().unwrap();
     let in_namespace = |command: &mut std::process::Command| cluster.set_namespace(0, command);
@@ -145,13 +146,16 @@ fn min_durability_survives_a_restart() {
     assert_eq!(server.client().run("CONFIG SET min-durability all"), ok());
     server.kill();
     server.launch();
-    let mut wire = server.client();
-    assert_eq!(wire.run("CLIENT DURABILITY"), bulk("all"));
-    assert_eq!(wire.run("CONFIG GET durability").elements()[1], bulk("low"));
-    assert_eq!(wire.run("SET k v"), ok());
+    let mut client = server.client();
+    assert_eq!(client.run("CLIENT DURABILITY"), bulk("all"));
+    assert_eq!(
+        client.run("CONFIG GET durability").elements()[1],
+        bulk("low")
+    );
+    assert_eq!(client.run("SET k v"), ok());
 }
 
-/// A node of release d9f6588 would stop at a setting that it does not know.
+/// A node of release d9f6588 would stop on a log entry with an unknown setting.
 #[test]
 fn min_durability_needs_cluster_version_3() {
     let mut cluster = Cluster::on_loopback(2, 1, &[]);

@@ -9,8 +9,8 @@ use crate::kit::{
 /// A timeout for pauses that the test ends with `CLIENT UNPAUSE`.
 const LONG_PAUSE_MS: &str = "600000";
 
-fn blocked(wire: &mut TestClient) -> String {
-    let info = wire.run("INFO clients").text();
+fn blocked_count(client: &mut TestClient) -> String {
+    let info = client.run("INFO clients").text();
     field(&info, "blocked_clients").unwrap().to_string()
 }
 
@@ -36,7 +36,7 @@ fn a_pause_holds_back_writes_until_it_ends() {
         queued.send("EXEC\r\n");
         let mut with_durability = server.client();
         with_durability.send("WITH DURABILITY low INCR n\r\n");
-        eventually("all of them wait", || blocked(&mut control) == "10");
+        eventually("all of them wait", || blocked_count(&mut control) == "10");
         assert!(control.run("CLIENT LIST").text().contains(" flags=b "));
         assert_eq!(
             control.run("MGET k n"),
@@ -45,9 +45,9 @@ fn a_pause_holds_back_writes_until_it_ends() {
         // The command of a client that disconnects while paused is dropped.
         let mut disconnecting = server.client();
         disconnecting.send("INCR n\r\n");
-        eventually("it waits, too", || blocked(&mut control) == "11");
+        eventually("it waits, too", || blocked_count(&mut control) == "11");
         drop(disconnecting);
-        eventually("it is gone", || blocked(&mut control) == "10");
+        eventually("it is gone", || blocked_count(&mut control) == "10");
         assert_eq!(control.run("CLIENT UNPAUSE"), ok());
         assert_eq!(queued.reply(), Value::Array(vec![ok()]));
         with_durability.reply().int();
@@ -57,7 +57,7 @@ fn a_pause_holds_back_writes_until_it_ends() {
             assert_eq!(writer.reply(), Value::Simple("PONG".into()));
         }
         assert_eq!(control.run("GET n"), bulk("9"));
-        assert_eq!(blocked(&mut control), "0");
+        assert_eq!(blocked_count(&mut control), "0");
     });
 }
 
@@ -68,7 +68,7 @@ fn pause_all_ends_at_its_timeout() {
         assert_eq!(control.run("CLIENT PAUSE 300"), ok());
         // In Redis, too, nothing is exempt: this is answered after the pause.
         assert_eq!(server.client().run("PING"), Value::Simple("PONG".into()));
-        assert_eq!(blocked(&mut control), "0");
+        assert_eq!(blocked_count(&mut control), "0");
         let arity =
             "ERR unknown subcommand or wrong number of arguments for 'PAUSE'. Try CLIENT HELP.";
         for (request, text) in [
@@ -91,20 +91,20 @@ fn pause_all_ends_at_its_timeout() {
 #[test]
 fn expired_keys_are_not_removed_while_writes_are_paused() {
     let server = Server::start(1, &[]);
-    let mut wire = server.client();
-    wire.run("SET brief x PX 50");
-    wire.run(&format!("CLIENT PAUSE {LONG_PAUSE_MS} WRITE"));
+    let mut client = server.client();
+    client.run("SET brief x PX 50");
+    client.run(&format!("CLIENT PAUSE {LONG_PAUSE_MS} WRITE"));
     std::thread::sleep(Duration::from_millis(300));
-    assert_eq!(wire.run("EXISTS brief"), integer(0));
-    assert_eq!(wire.run("DBSIZE"), integer(1));
-    wire.run("CLIENT UNPAUSE");
-    eventually("it is removed", || wire.run("DBSIZE") == integer(0));
+    assert_eq!(client.run("EXISTS brief"), integer(0));
+    assert_eq!(client.run("DBSIZE"), integer(1));
+    client.run("CLIENT UNPAUSE");
+    eventually("it is removed", || client.run("DBSIZE") == integer(0));
 }
 
 #[test]
 fn an_invalid_shutdown_does_not_stop_the_server() {
     for_each_core_count(|server| {
-        let mut wire = server.client();
+        let mut client = server.client();
         let syntax = error("ERR syntax error");
         for request in [
             "SHUTDOWN FOO",
@@ -113,11 +113,11 @@ fn an_invalid_shutdown_does_not_stop_the_server() {
             "BGSAVE FOO",
             "BGSAVE SCHEDULE x",
         ] {
-            assert_eq!(wire.run(request), syntax, "{request}");
+            assert_eq!(client.run(request), syntax, "{request}");
         }
         let none = error("ERR No shutdown in progress.");
-        assert_eq!(wire.run("SHUTDOWN ABORT"), none);
-        assert_eq!(wire.run("PING"), Value::Simple("PONG".into()));
+        assert_eq!(client.run("SHUTDOWN ABORT"), none);
+        assert_eq!(client.run("PING"), Value::Simple("PONG".into()));
     });
 }
 
@@ -125,15 +125,15 @@ fn an_invalid_shutdown_does_not_stop_the_server() {
 fn shutdown_saves_only_on_request() {
     for (words, saved) in [("SAVE NOW", true), ("NOSAVE FORCE", false), ("", false)] {
         let mut server = Server::start(2, &["--core-list", ""]);
-        let mut wire = server.client();
-        wire.run("SET k v");
-        wire.send(format!("SHUTDOWN {words}\r\n"));
-        wire.expect_close();
+        let mut client = server.client();
+        client.run("SET k v");
+        client.send(format!("SHUTDOWN {words}\r\n"));
+        client.expect_close();
         server.expect_stop();
         server.launch();
-        let mut wire = server.client();
-        assert_eq!(wire.run("GET k"), bulk("v"));
-        let info = wire.run("INFO raft").text();
+        let mut client = server.client();
+        assert_eq!(client.run("GET k"), bulk("v"));
+        let info = client.run("INFO raft").text();
         let has_checkpoint = field(&info, "raft_checkpoint_index") != Some("0");
         assert_eq!(has_checkpoint, saved, "SHUTDOWN {words}: {info}");
     }
@@ -142,17 +142,17 @@ fn shutdown_saves_only_on_request() {
 #[test]
 fn back_to_back_save_commands_each_write_a_checkpoint() {
     for_each_core_count(|server| {
-        let mut wire = server.client();
-        wire.run("DEBUG SLEEP 0");
-        wire.run("SET k v");
+        let mut client = server.client();
+        client.run("DEBUG SLEEP 0");
+        client.run("SET k v");
         let rewriting = Value::Simple("Background append only file rewriting started".into());
-        assert_eq!(wire.run("BGREWRITEAOF"), rewriting);
+        assert_eq!(client.run("BGREWRITEAOF"), rewriting);
         // Succeeds whether or not the rewrite has finished.
-        assert_eq!(wire.run("SAVE"), ok());
-        let started = wire.run("BGSAVE SCHEDULE");
+        assert_eq!(client.run("SAVE"), ok());
+        let started = client.run("BGSAVE SCHEDULE");
         assert!(matches!(started, Value::Simple(_)), "{started:?}");
         eventually("all are complete", || {
-            let info = wire.run("INFO persistence").text();
+            let info = client.run("INFO persistence").text();
             field(&info, "rdb_saves") == Some("3")
         });
     });

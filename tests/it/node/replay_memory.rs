@@ -29,15 +29,17 @@ fn write_log(log_mb: usize, mut run: impl FnMut(&[&str])) {
 #[test]
 fn replay_holds_a_bounded_part_of_the_log() {
     let mut server = Server::start(1, &[]);
-    let mut wire = server.client();
-    write_log(LOG_MB, |command| assert!(!wire.call(command).is_error("")));
+    let mut client = server.client();
+    write_log(LOG_MB, |command| {
+        assert!(!client.call(command).is_error(""))
+    });
     for cores in [4, 1] {
         server.stop(libc::SIGTERM);
         server.launch_with_cores(cores);
-        let mut wire = server.client();
-        assert_eq!(wire.run("GET scripts"), bulk(LOG_MB.to_string()));
-        assert_eq!(wire.run("SET after replay"), ok());
-        let info = wire.run("INFO memory").text();
+        let mut client = server.client();
+        assert_eq!(client.run("GET scripts"), bulk(LOG_MB.to_string()));
+        assert_eq!(client.run("SET after replay"), ok());
+        let info = client.run("INFO memory").text();
         let bytes = |name| field(&info, name).unwrap().parse::<u64>().unwrap();
         let extra = bytes("used_memory_peak") - bytes("used_memory");
         assert!(extra < 16 << 20, "{cores} cores: {extra} bytes");
@@ -46,7 +48,7 @@ fn replay_holds_a_bounded_part_of_the_log() {
 
 #[test]
 fn a_node_that_stops_under_back_pressure_releases_its_directory() {
-    crate::api::embedded::register();
+    crate::api::embedded::register_custom_commands();
     let folder = tempfile::tempdir().unwrap();
     let start = |cores| {
         let builder = Node::builder().dir(folder.path()).cores(cores);

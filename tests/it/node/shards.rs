@@ -1,5 +1,4 @@
-//! Work that runs on several shards in parallel: multi-key commands split into per-shard pieces, and single-slot
-//! scripts.
+//! Work that runs on several shards in parallel: multi-key commands that are split by shard, and single-slot scripts.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
@@ -36,15 +35,15 @@ fn expect_atomic(mut writer: Connection, readers: impl Fn() -> Connection) {
             let (mut reader, is_done) = (readers(), &is_done);
             assert_eq!(reader.run("EXISTS a b"), integer(2));
             scope.spawn(move || {
-                let (mut seen, mut at) = (0, first);
+                let (mut seen, mut index) = (0, first);
                 while !is_done.load(Relaxed) {
-                    at += 1;
-                    let request = match at % 7 {
+                    index += 1;
+                    let request = match index % 7 {
                         0 => format!("MGET {}", KEYS.join(" ")),
                         key => format!("GET {}", KEYS[key - 1]),
                     };
                     let reply = reader.run(&format!("WITH CONSISTENCY stale {request}"));
-                    let found: Vec<usize> = match at % 7 {
+                    let found: Vec<usize> = match index % 7 {
                         0 => reply.elements().iter().map(number).collect(),
                         _ => vec![number(&reply)],
                     };
@@ -86,10 +85,10 @@ fn cross_shard_writes_are_atomic_on_a_follower() {
 #[test]
 fn a_cross_shard_command_is_reported_as_one_command() {
     for_each_core_count(|server| {
-        let mut wire = server.client();
-        wire.run("CONFIG SET slowlog-log-slower-than 0");
-        assert_eq!(wire.run("MSET a 1 b 2 c 3 a 4"), ok());
-        let log = wire.run("SLOWLOG GET 100");
+        let mut client = server.client();
+        client.run("CONFIG SET slowlog-log-slower-than 0");
+        assert_eq!(client.run("MSET a 1 b 2 c 3 a 4"), ok());
+        let log = client.run("SLOWLOG GET 100");
         let logged = log
             .elements()
             .iter()
@@ -102,17 +101,18 @@ fn a_cross_shard_command_is_reported_as_one_command() {
                     .all(|word| logged[0].contains(word)),
             "{logged:?}"
         );
-        wire.run("LPUSH d x");
-        let values = wire.run("MGET c absent a d b a");
-        let (nil, found) = (wire.run("GET absent"), ["3", "4", "2", "4"].map(bulk));
+        client.run("LPUSH d x");
+        let values = client.run("MGET c absent a d b a");
+        let (nil, found) = (client.run("GET absent"), ["3", "4", "2", "4"].map(bulk));
         let [c, a, b, again] = found;
         assert_eq!(values.elements(), [c, nil.clone(), a, nil, b, again]);
-        assert_eq!(wire.run("EXISTS a a b absent"), integer(3));
-        assert!(wire.run("MSET a 1 b").is_error("ERR wrong number"));
-        assert_eq!(wire.run("DEL a b a absent d"), integer(3));
+        assert_eq!(client.run("EXISTS a a b absent"), integer(3));
+        assert!(client.run("MSET a 1 b").is_error("ERR wrong number"));
+        assert_eq!(client.run("DEL a b a absent d"), integer(3));
         for name in ["mget", "exists", "del"] {
             assert!(
-                wire.info(&format!("cmdstat_{name}"))
+                client
+                    .info_field(&format!("cmdstat_{name}"))
                     .starts_with("calls=1,"),
                 "{name}"
             );
@@ -121,9 +121,9 @@ fn a_cross_shard_command_is_reported_as_one_command() {
 }
 
 #[test]
-fn many_keys_keep_their_order_across_a_restart_with_other_shards() {
+fn a_large_mget_keeps_its_order_after_the_shard_count_changes() {
     let mut server = Server::start(5, &[]);
-    let keys: Vec<String> = (0..20_000).map(|at| format!("key:{at}")).collect();
+    let keys: Vec<String> = (0..20_000).map(|index| format!("key:{index}")).collect();
     let pairs = keys.iter().flat_map(|key| [key.as_str(); 2]);
     assert_eq!(
         server
@@ -156,12 +156,12 @@ fn a_cross_shard_transaction_serves_blocked_clients_before_it_replies() {
     for_each_core_count(|server| {
         let (mut pusher, mut other) = (server.client(), server.client());
         let mut waiters = ["a", "b", "c"].map(|key| {
-            let mut wire = server.client();
-            wire.send(command(&["BLPOP", key, "0"]));
-            wire
+            let mut client = server.client();
+            client.send(command(&["BLPOP", key, "0"]));
+            client
         });
         crate::kit::eventually("three blocked clients", || {
-            other.info("blocked_clients") == "3"
+            other.info_field("blocked_clients") == "3"
         });
         for request in ["MULTI", "LPUSH a x", "LPUSH b x", "LPUSH c x"] {
             pusher.run(request);
@@ -177,36 +177,36 @@ fn a_cross_shard_transaction_serves_blocked_clients_before_it_replies() {
 #[test]
 fn notifications_list_the_keys_of_a_command_in_order() {
     let server = Server::start(5, &["--notify-keyspace-events", "E$"]);
-    let (mut listener, mut wire) = (server.client(), server.client());
+    let (mut listener, mut client) = (server.client(), server.client());
     listener.run("SUBSCRIBE __keyevent@0__:set");
     for _ in 0..20 {
-        assert_eq!(wire.run("MSET a 1 b 1 x 1 d 1 e 1 f 1"), ok());
+        assert_eq!(client.run("MSET a 1 b 1 x 1 d 1 e 1 f 1"), ok());
         for key in KEYS {
             assert_eq!(listener.reply().elements()[2], bulk(key));
         }
     }
 }
 
-/// The script on `b` ends only by its limit, seconds after the others have been answered.
+/// The script on `b` runs until it hits the work limit, seconds after the other scripts have replied.
 #[test]
 fn a_single_slot_script_blocks_only_its_own_shard() {
     const SCRIPT: &str = "while ARGV[1] do end return redis.call('incr', KEYS[1])";
     let server = Server::start(3, &[]);
     // Enough connections that some are on a core that the script does not occupy.
-    let mut wires: Vec<_> = (0..24).map(|_| server.client()).collect();
-    for wire in &mut wires {
-        assert!(wire.call(&["EVAL", SCRIPT, "1", "b"]).int() > 0);
+    let mut clients: Vec<_> = (0..24).map(|_| server.client()).collect();
+    for client in &mut clients {
+        assert!(client.call(&["EVAL", SCRIPT, "1", "b"]).int() > 0);
     }
     let mut long = server.client();
     long.send(command(&["EVAL", SCRIPT, "1", "b", "forever"]));
     assert!(long.is_silent_for(Duration::from_millis(300)));
-    for wire in &mut wires {
-        wire.send(command(&["EVAL", SCRIPT, "1", "x"]));
+    for client in &mut clients {
+        client.send(command(&["EVAL", SCRIPT, "1", "x"]));
     }
     crate::kit::eventually("a script on the other shard", || {
-        wires
+        clients
             .iter_mut()
-            .any(|wire| !wire.is_silent_for(Duration::from_millis(1)))
+            .any(|client| !client.is_silent_for(Duration::from_millis(1)))
     });
     assert!(
         long.is_silent_for(Duration::from_millis(1)),
@@ -217,26 +217,26 @@ fn a_single_slot_script_blocks_only_its_own_shard() {
 #[test]
 fn a_pipelined_evalsha_ro_finds_the_script_that_eval_ro_cached() {
     let server = Server::start(3, &[]);
-    let mut wire = server.client();
+    let mut client = server.client();
     for round in 0..50 {
         let script = format!("return {round}");
-        let hashed = wire.call(&["EVAL_RO", "return redis.sha1hex(ARGV[1])", "0", &script]);
+        let hashed = client.call(&["EVAL_RO", "return redis.sha1hex(ARGV[1])", "0", &script]);
         let sha = hashed.text().to_owned();
         let pipeline = [
             command(&["EVAL_RO", &script, "1", "a"]),
             command(&["EVALSHA_RO", &sha, "1", "a"]),
         ];
-        wire.send(pipeline.concat());
-        assert_eq!(wire.replies(2), [integer(round), integer(round)]);
+        client.send(pipeline.concat());
+        assert_eq!(client.replies(2), [integer(round), integer(round)]);
     }
 }
 
-/// If keys were lent between shards, each command would cost two messages for every shard but one.
+/// If the keys were moved to one shard for each command, it would cost two messages for every other shard.
 #[test]
 fn cross_shard_writes_cost_messages_per_batch_not_per_command() {
     const COMMANDS: i64 = 2000;
     let server = Server::start(4, &[]);
-    let mut wire = server.client();
+    let mut client = server.client();
     let pairs = KEYS.iter().flat_map(|key| [*key, "v"]);
     let mset: Vec<_> = std::iter::once("MSET").chain(pairs).collect();
     let mut transaction = command(&["MULTI"]);
@@ -246,45 +246,46 @@ fn cross_shard_writes_cost_messages_per_batch_not_per_command() {
     transaction.extend(command(&["EXEC"]));
     let del = command(&[&["DEL"], &KEYS[..]].concat());
     for (request, replies) in [(command(&mset), 1), (del, 1), (transaction, 8)] {
-        let before: i64 = wire.info("total_core_messages").parse().unwrap();
-        wire.send(request.repeat(COMMANDS as usize));
-        wire.replies(COMMANDS * replies);
-        let after: i64 = wire.info("total_core_messages").parse().unwrap();
+        let before: i64 = client.info_field("total_core_messages").parse().unwrap();
+        client.send(request.repeat(COMMANDS as usize));
+        client.replies(COMMANDS * replies);
+        let after: i64 = client.info_field("total_core_messages").parse().unwrap();
         assert!(after - before < COMMANDS, "{} messages", after - before);
     }
 }
 
-/// The next such command holds a shard as soon as the previous one has released it.
+/// Each such command takes exclusive access to a shard as soon as the previous one releases it, which could starve the
+/// checkpoint.
 #[test]
-fn a_checkpoint_ends_under_a_stream_of_commands_that_hold_every_shard() {
+fn a_checkpoint_completes_under_continuous_all_shard_commands() {
     let server = Server::start(3, &[]);
-    let mut wire = server.client();
-    for at in 0..200 {
-        let set = wire.call(&["SETRANGE", &format!("key:{at}"), "30000", "x"]);
+    let mut client = server.client();
+    for index in 0..200 {
+        let set = client.call(&["SETRANGE", &format!("key:{index}"), "30000", "x"]);
         assert_eq!(set, integer(30001));
     }
     let script = command(&["EVAL", "return redis.call('incr', ARGV[1])", "0", "n"]);
     for request in [script, command(&["DBSIZE"])] {
         let mut load = server.client();
         load.send(request.repeat(400));
-        assert!(!wire.run("BGSAVE").is_error(""));
+        assert!(!client.run("BGSAVE").is_error(""));
         crate::kit::eventually("the checkpoint", || {
             load.send(request.repeat(200));
             load.replies(200);
-            wire.info("rdb_bgsave_in_progress") == "0"
+            client.info_field("rdb_bgsave_in_progress") == "0"
         });
-        assert_eq!(wire.info("rdb_last_bgsave_status"), "ok");
+        assert_eq!(client.info_field("rdb_last_bgsave_status"), "ok");
     }
 }
 
 #[test]
-fn eviction_keeps_up_with_scripts_that_hold_every_shard() {
+fn eviction_keeps_up_with_all_shard_scripts() {
     const SCRIPT: &str = "return redis.call('setrange', ARGV[1], 2000, 'x')";
     let limit = ["--maxmemory", "24mb", "--maxmemory-policy", "allkeys-lru"];
     let server = Server::start(4, &limit);
-    let (mut wire, mut load) = (server.client(), server.client());
+    let (mut client, mut load) = (server.client(), server.client());
     let batch = |round: usize| -> Vec<u8> {
-        let keys = (0..100).map(|at| format!("key:{round}:{at}"));
+        let keys = (0..100).map(|index| format!("key:{round}:{index}"));
         keys.flat_map(|key| command(&["EVAL", SCRIPT, "0", &key]))
             .collect()
     };
@@ -293,6 +294,6 @@ fn eviction_keeps_up_with_scripts_that_hold_every_shard() {
         load.send(batch(round));
         assert_eq!(load.replies(100), vec![integer(2001); 100]);
     }
-    let keys = wire.run("DBSIZE").int();
+    let keys = client.run("DBSIZE").int();
     assert!(keys < 15_000, "{keys} of 30,000 keys of 2 kB are left");
 }

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use super::root;
-use crate::api::http::Client;
-use crate::clients::run;
+use crate::api::http::HttpClient;
+use crate::clients::run_program;
 use crate::kit::{Cluster, eventually, free_port, ok};
 
 const RULES: &str = include_str!("../../../packaging/alerts.yml");
@@ -13,7 +13,7 @@ const RULES: &str = include_str!("../../../packaging/alerts.yml");
 fn every_rule_passes_its_promtool_test() {
     let tests = root().join("tests/it/packages/alerts_test.yml");
     let args = ["test", "rules", tests.to_str().unwrap()].map(String::from);
-    run(Path::new("promtool"), &args, None);
+    run_program(Path::new("promtool"), &args, None);
     let tests = std::fs::read_to_string(tests).unwrap();
     let names = RULES
         .lines()
@@ -23,7 +23,7 @@ fn every_rule_passes_its_promtool_test() {
 }
 
 /// The value of the first sample of a metric whose labels contain `label`.
-fn sample(client: &Client, name: &str, label: &str) -> Option<f64> {
+fn sample(client: &HttpClient, name: &str, label: &str) -> Option<f64> {
     let text = client.request("GET /metrics").text();
     let mut samples = text.lines().filter_map(|line| line.strip_prefix(name));
     let sample = samples.find(|rest| rest.starts_with([' ', '{']) && rest.contains(label))?;
@@ -44,7 +44,7 @@ fn a_cluster_serves_the_metrics_of_the_rules() {
     }
     cluster.wait_for_all(3);
     let clients =
-        [0, 1, 2].map(|node| Client::in_namespace_of(&cluster.endpoint(node), ports[node]));
+        [0, 1, 2].map(|node| HttpClient::in_namespace_of(&cluster.endpoint(node), ports[node]));
     let leader = |cluster: &Cluster, name: &str, label: &str| {
         sample(&clients[cluster.leader()], name, label)
     };

@@ -10,7 +10,7 @@ use crate::kit::{Node, bulk, field, ok};
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 /// The `main.rs` of a minimal crate that embeds a node.
-const DEPENDENT: &str = r#"
+const DEPENDENT_MAIN: &str = r#"
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let node = quorate::Node::builder().dir("data").start()?;
     node.execute(["SET", "greeting", "hello"]).wait()?;
@@ -19,7 +19,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 }
 "#;
 
-/// A folder to build in, on a machine without git.
+/// A build directory whose `git` stub fails the test if it is run, as on a machine without git.
 struct BuildDir(tempfile::TempDir);
 
 impl BuildDir {
@@ -44,7 +44,7 @@ impl BuildDir {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// Unoptimized, and with one target directory, so that the dependencies are built once.
+    /// Runs cargo without optimization, and with one target directory so that the dependencies are built once.
     fn cargo(&self, args: &[&str]) -> String {
         let path = std::env::var("PATH").unwrap();
         let mut cargo = Command::new(env!("CARGO"));
@@ -99,7 +99,7 @@ fn readme_arguments(url: &str) -> Vec<String> {
 #[ignore = "for --long: it builds the crate three times"]
 fn cargo_installs_from_git_and_from_the_package_and_a_dependent_crate_builds() {
     let build_dir = BuildDir::new();
-    // It installs the last commit, not the working tree.
+    // This installs the last commit, not the working tree.
     let args = readme_arguments(&format!("file://{ROOT}"));
     build_dir.install("from-git", &Vec::from_iter(args.iter().map(String::as_str)));
 
@@ -110,7 +110,7 @@ fn cargo_installs_from_git_and_from_the_package_and_a_dependent_crate_builds() {
     build_dir.install("from-package", &["--locked", "--path", &name]);
 
     fs::create_dir_all(build_dir.join("dependent/src")).unwrap();
-    fs::write(build_dir.join("dependent/src/main.rs"), DEPENDENT).unwrap();
+    fs::write(build_dir.join("dependent/src/main.rs"), DEPENDENT_MAIN).unwrap();
     let manifest = format!(
         "[package]\nname = 'dependent'\nedition = '2024'\n[dependencies]\nquorate = {{ path = '../{name}' }}\n"
     );

@@ -9,14 +9,14 @@ use std::path::Path;
 use serde::Deserialize;
 
 use super::{can_isolate, root};
-use crate::api::http::Client;
-use crate::clients::run;
+use crate::api::http::HttpClient;
+use crate::clients::run_program;
 use crate::kit::{
     Cluster, Node, PEER_OFFSET, Value, bulk, eventually, free_port, ok, program, skip,
 };
 
 /// The arguments in the manifest of release 1286908.
-const RELEASED: &str = "--dir /var/lib/quorate --bind * --port 6379 --announce-address $(NAME).quorate-nodes:6379 \
+const RELEASED_ARGS: &str = "--dir /var/lib/quorate --bind * --port 6379 --announce-address $(NAME).quorate-nodes:6379 \
                         --discover dns:quorate-nodes --expect 3 --http-port 8379 --http-bind *";
 
 const HTTP_PORT: u16 = 8379;
@@ -32,11 +32,11 @@ impl Manifest {
     fn read() -> Manifest {
         let paths = ["tests/it/packages/manifest.py", "packaging/kubernetes.yaml"];
         let args = paths.map(|path| root().join(path).display().to_string());
-        serde_json::from_str(&run(Path::new("python3"), &args, None)).unwrap()
+        serde_json::from_str(&run_program(Path::new("python3"), &args, None)).unwrap()
     }
 
     /// The bind address options.
-    fn binds(&self) -> Vec<&str> {
+    fn bind_args(&self) -> Vec<&str> {
         let options = self.args.chunk_by(|_, next| !next.starts_with("--"));
         let binds = options.filter(|words| words[0].ends_with("bind"));
         binds.flatten().map(String::as_str).collect()
@@ -44,7 +44,7 @@ impl Manifest {
 }
 
 /// Makes pod names resolve for the nodes, through a hosts file in a mount namespace.
-fn name_pods(cluster: &mut Cluster, folder: &Path) {
+fn set_up_pod_hostnames(cluster: &mut Cluster, folder: &Path) {
     let line = |node: usize| {
         let address = cluster.address(node);
         let (host, name) = (
@@ -68,7 +68,7 @@ fn name_pods(cluster: &mut Cluster, folder: &Path) {
         wrapper.to_str().unwrap(),
         &script,
     ];
-    run(Path::new("sh"), &write.map(String::from), None);
+    run_program(Path::new("sh"), &write.map(String::from), None);
     fs::set_permissions(&wrapper, Permissions::from_mode(0o755)).unwrap();
     cluster.set_program(wrapper);
 }
@@ -96,15 +96,15 @@ fn query_eventual(cluster: &Cluster, node: usize, line: &str) -> Value {
 }
 
 #[test]
-fn a_cluster_of_the_released_manifest_rolls_to_this_one_and_serves_without_a_quorum() {
+fn a_rolling_update_from_the_released_manifest_works_and_pods_serve_without_a_quorum() {
     let manifest = Manifest::read();
     let cluster = Cluster::with_network(3, 1, &["--eventual-databases", "15"]);
     let Some(mut cluster) = cluster.filter(|_| can_isolate()) else {
         return;
     };
     let folder = tempfile::tempdir().unwrap();
-    name_pods(&mut cluster, folder.path());
-    let released = Vec::from_iter(RELEASED.split_whitespace().map(String::from));
+    set_up_pod_hostnames(&mut cluster, folder.path());
+    let released = Vec::from_iter(RELEASED_ARGS.split_whitespace().map(String::from));
     (0..3).for_each(|node| start_pod(&mut cluster, node, &released));
     cluster.wait_for_all(3);
     eventually("a write", || cluster.try_run(0, "SET a 1") == Some(ok()));
@@ -116,9 +116,9 @@ fn a_cluster_of_the_released_manifest_rolls_to_this_one_and_serves_without_a_quo
             query_eventual(cluster, node, "GET session") == bulk("1")
         });
     };
-    let voters = cluster.field(0, "raft_voters");
+    let voters = cluster.raft_field(0, "raft_voters");
     let http =
-        |cluster: &Cluster, node| Client::in_namespace_of(&cluster.endpoint(node), HTTP_PORT);
+        |cluster: &Cluster, node| HttpClient::in_namespace_of(&cluster.endpoint(node), HTTP_PORT);
 
     // Rolls as a StatefulSet does: in reverse order, waiting for each pod to become available.
     for node in (0..3).rev() {
@@ -138,12 +138,17 @@ fn a_cluster_of_the_released_manifest_rolls_to_this_one_and_serves_without_a_quo
             let info = cluster.try_run(node, "INFO raft").unwrap().text();
             (0..3).all(|pod| info.contains(&format!("=quorate-{pod}.quorate-nodes.shop.svc:")))
         });
-        assert_eq!(cluster.field(node, "raft_voters"), voters);
+        assert_eq!(cluster.raft_field(node, "raft_voters"), voters);
         eventually("the data", || {
             cluster.try_run(node, "GET a") == Some(bulk("1"))
         });
     }
-    let memory = |name| cluster.info(0, "memory", name).parse::<u64>().unwrap();
+    let memory = |name| {
+        cluster
+            .info_field(0, "memory", name)
+            .parse::<u64>()
+            .unwrap()
+    };
     assert!((1..memory("total_system_memory")).contains(&memory("maxmemory")));
 
     // The pod leaves the Service `quorate`, is not restarted, and serves the clients of `quorate-any`.
@@ -166,7 +171,7 @@ fn clients_peers_and_http_are_served_over_both_ip_versions() {
         return skip("this machine has no IPv6");
     }
     let manifest = Manifest::read();
-    let mut cluster = Cluster::on_loopback(2, 1, &manifest.binds());
+    let mut cluster = Cluster::on_loopback(2, 1, &manifest.bind_args());
     let port = |cluster: &Cluster, node| cluster.address(node).rsplit(':').next().unwrap().parse();
     let ports: [u16; 2] = [0, 1].map(|node| port(&cluster, node).unwrap());
     let addresses = ports.map(|port| format!("[::1]:{port}"));
@@ -181,14 +186,14 @@ fn clients_peers_and_http_are_served_over_both_ip_versions() {
     for host in ["127.0.0.1", "[::1]"] {
         for port in [ports[0], ports[0] + PEER_OFFSET, http_ports[0]] {
             let address = format!("{host}:{port}").parse().unwrap();
-            let connected = cluster.endpoint(0).at(address).stream();
+            let connected = cluster.endpoint(0).with_address(address).stream();
             assert!(connected.is_ok(), "{address}: {connected:?}");
         }
     }
 }
 
 /// Makes `socket(AF_INET6, ..)` fail in this process, as on a kernel without IPv6.
-fn remove_ipv6() -> std::io::Result<()> {
+fn disable_ipv6() -> std::io::Result<()> {
     use libc::{BPF_ABS, BPF_JEQ, BPF_JMP, BPF_LD, BPF_RET, BPF_W};
     let step = |code: u32, k: u32, jf: u8| libc::sock_filter {
         code: code as u16,
@@ -199,7 +204,7 @@ fn remove_ipv6() -> std::io::Result<()> {
     let mut steps = [
         step(BPF_LD | BPF_W | BPF_ABS, 0, 0),
         step(BPF_JMP | BPF_JEQ, libc::SYS_socket as u32, 3),
-        // The first argument.
+        // Loads the system call's first argument, the address family.
         step(BPF_LD | BPF_W | BPF_ABS, 16, 0),
         step(BPF_JMP | BPF_JEQ, libc::AF_INET6 as u32, 1),
         step(
@@ -229,13 +234,18 @@ fn a_node_starts_on_a_host_without_ipv6() {
     let (manifest, folder) = (Manifest::read(), tempfile::tempdir().unwrap());
     let http_port = free_port();
     let others = format!("--cores 1 --cluster-secret test --http-port {http_port}");
-    let args = Vec::from_iter(others.split(' ').chain(manifest.binds()));
+    let args = Vec::from_iter(others.split(' ').chain(manifest.bind_args()));
     let mut node = Node::start_prepared(program(), folder.path(), &args, |command| {
-        // SAFETY: it allocates nothing.
-        unsafe { command.pre_exec(remove_ipv6) };
+        // SAFETY: `disable_ipv6` makes only async-signal-safe calls and does not allocate.
+        unsafe { command.pre_exec(disable_ipv6) };
     });
     assert_eq!(node.connect().run("SET a 1"), ok());
-    assert_eq!(Client::at(http_port).request("GET /healthz").status, 200);
+    assert_eq!(
+        HttpClient::on_port(http_port)
+            .request("GET /healthz")
+            .status,
+        200
+    );
     assert!(TcpStream::connect(("127.0.0.1", node.port + PEER_OFFSET)).is_ok());
     let output = node.stop();
     assert!(

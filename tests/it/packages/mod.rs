@@ -13,7 +13,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::api::http;
-use crate::clients::run;
+use crate::clients::run_program;
 use crate::kit::{program, skip};
 
 fn root() -> &'static Path {
@@ -21,11 +21,11 @@ fn root() -> &'static Path {
 }
 
 /// Packages the binary under test. Returns the package's path and its temporary directory.
-fn package() -> (String, TempDir) {
+fn build_package() -> (String, TempDir) {
     let folder = tempfile::tempdir().unwrap();
     let (binary, to) = (program().display(), folder.path().display());
     let args = ["--binary", &binary.to_string(), "--to", &to.to_string()].map(String::from);
-    let output = run(&root().join("scripts/package"), &args, None);
+    let output = run_program(&root().join("scripts/package"), &args, None);
     let path = output
         .lines()
         .last()
@@ -55,7 +55,7 @@ fn the_debian_package_installs_and_its_unit_serves() {
     if !can_isolate() {
         return;
     }
-    let (package, _folder) = package();
+    let (package, _folder) = build_package();
     let temp_dir = tempfile::tempdir().unwrap();
     let scripts = root().join("tests/it/packages");
     let path = |path: PathBuf| path.display().to_string();
@@ -71,23 +71,23 @@ fn the_debian_package_installs_and_its_unit_serves() {
         path(temp_dir.path().to_path_buf()),
         path(scripts.join("unit.py")),
     ];
-    run(Path::new("unshare"), &args, None);
+    run_program(Path::new("unshare"), &args, None);
 }
 
 #[test]
 #[ignore = "for --long: it needs buildah"]
 fn the_image_runs_unprivileged() {
-    let (package, _folder) = package();
+    let (package, _folder) = build_package();
     let script = root().join("tests/it/packages/image.sh");
     let args = [script, root().join("scripts/image"), package.into()];
     let args = args.map(|path| path.display().to_string());
-    let output = run(Path::new("bash"), &args, None);
+    let output = run_program(Path::new("bash"), &args, None);
     assert!(output.ends_with("user 999 serves\n"), "{output}");
 }
 
 #[test]
 fn every_dashboard_metric_is_exported() {
-    let (_server, client) = http::start(&[]);
+    let (_server, client) = http::start_http_server(&[]);
     let metrics = client.request("GET /metrics").text();
     let exported: BTreeSet<&str> = metrics
         .lines()

@@ -8,7 +8,7 @@ use super::RELEASES;
 
 /// The server of a release: `quorate-COMMIT` in the folder that `QUORATE_RELEASE_BINARIES` names, or
 /// else a debug build from the git history, cached in the target directory.
-pub fn binary(commit: &str) -> PathBuf {
+pub fn release_binary(commit: &str) -> PathBuf {
     assert!(RELEASES.contains(&commit), "{commit} is not a release");
     let name = format!("quorate-{commit}");
     if let Some(folder) = std::env::var_os("QUORATE_RELEASE_BINARIES") {

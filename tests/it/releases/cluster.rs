@@ -9,25 +9,25 @@ const LAGGING: usize = 0;
 const CHECKPOINTED: usize = 1;
 const LOG_ONLY: usize = 2;
 
-/// The fixture's nodes. If it has three, the fourth is empty.
-struct Upgraded {
+/// A cluster of this build on a fixture's directories. If the fixture has three nodes, the fourth starts empty.
+struct FixtureCluster {
     cluster: Cluster,
     fixture: Fixture,
 }
 
-impl Upgraded {
-    fn unpack(release: &str, name: &str) -> Option<Upgraded> {
+impl FixtureCluster {
+    fn unpack(release: &str, name: &str) -> Option<FixtureCluster> {
         let mut cluster = Cluster::on_loopback(4, 1, &[]).with_cores(&[2, 1, 1, 3]);
-        // The kit uses this port only in a namespace.
+        // `Cluster` assigns this port only inside a private network namespace.
         if !cluster.address(0).ends_with(":7001") {
             skip("the fixture's addresses need a network namespace");
             return None;
         }
         let fixture = Fixture::unpack(release, name);
         for node in 0..fixture.expected.nodes.len() {
-            cluster.move_directory(node, &fixture.directory(node));
+            cluster.set_directory(node, &fixture.directory(node));
         }
-        Some(Upgraded { cluster, fixture })
+        Some(FixtureCluster { cluster, fixture })
     }
 
     fn start(&mut self, nodes: &[usize]) {
@@ -50,7 +50,7 @@ impl Upgraded {
     fn connect(&self, node: usize) -> Connection {
         self.cluster.await_some("the node to catch up", |cluster| {
             let serves = cluster.try_run(node, "GET absent") == Some(Value::Nil);
-            (serves && cluster.info(node, "persistence", "loading") == "0").then_some(())
+            (serves && cluster.info_field(node, "persistence", "loading") == "0").then_some(())
         });
         self.cluster.connect(node)
     }
@@ -63,16 +63,16 @@ impl Upgraded {
 }
 
 /// Starts the lagging node with only `leader`, which therefore wins the election.
-fn converges(leader: usize, last: usize) {
+fn expect_convergence(leader: usize, last: usize) {
     for release in RELEASES {
-        let Some(mut nodes) = Upgraded::unpack(release, "cluster") else {
+        let Some(mut nodes) = FixtureCluster::unpack(release, "cluster") else {
             return;
         };
         // After a machine crash, a node votes only once it has heard from every voter.
         nodes.fixture.undo_reboot();
         nodes.start(&[LAGGING, leader]);
         nodes.verify(&[LAGGING, leader]);
-        let snapshots = nodes.cluster.number(LAGGING, "raft_snapshots_taken");
+        let snapshots = nodes.cluster.raft_number(LAGGING, "raft_snapshots_taken");
         assert_eq!(snapshots > 0, leader == CHECKPOINTED);
         write_probe(&mut nodes.connect(LAGGING));
         nodes.start(&[last, 3]);
@@ -87,19 +87,19 @@ fn converges(leader: usize, last: usize) {
 }
 
 #[test]
-fn nodes_converge_by_the_old_log() {
-    converges(LOG_ONLY, CHECKPOINTED);
+fn a_lagging_node_catches_up_from_a_released_log() {
+    expect_convergence(LOG_ONLY, CHECKPOINTED);
 }
 
 #[test]
-fn nodes_converge_by_the_old_checkpoint() {
-    converges(CHECKPOINTED, LOG_ONLY);
+fn a_lagging_node_catches_up_from_a_released_checkpoint() {
+    expect_convergence(CHECKPOINTED, LOG_ONLY);
 }
 
 #[test]
 fn one_node_recovers_a_lost_majority() {
     for release in RELEASES {
-        let Some(mut nodes) = Upgraded::unpack(release, "cluster") else {
+        let Some(mut nodes) = FixtureCluster::unpack(release, "cluster") else {
             return;
         };
         let args = [
@@ -116,7 +116,7 @@ fn one_node_recovers_a_lost_majority() {
 #[test]
 fn a_cluster_with_zones_and_a_witness_opens() {
     for release in &RELEASES[1..] {
-        let Some(mut nodes) = Upgraded::unpack(release, "witness") else {
+        let Some(mut nodes) = FixtureCluster::unpack(release, "witness") else {
             return;
         };
         nodes.start(&[0, 1, 2]);
@@ -128,9 +128,9 @@ fn a_cluster_with_zones_and_a_witness_opens() {
 }
 
 /// Every node serves the keys of all groups, before and after a checkpoint of this build.
-fn groups_open(name: &str) {
+fn expect_groups_open(name: &str) {
     for release in &RELEASES[2..] {
-        let Some(mut nodes) = Upgraded::unpack(release, name) else {
+        let Some(mut nodes) = FixtureCluster::unpack(release, name) else {
             return;
         };
         let all: Vec<usize> = (0..nodes.fixture.expected.nodes.len()).collect();
@@ -157,10 +157,10 @@ fn groups_open(name: &str) {
 
 #[test]
 fn a_split_cluster_opens() {
-    groups_open("split");
+    expect_groups_open("split");
 }
 
 #[test]
 fn a_cluster_that_started_partitioned_opens() {
-    groups_open("groups");
+    expect_groups_open("groups");
 }

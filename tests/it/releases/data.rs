@@ -10,7 +10,7 @@ use crate::kit::{Connection, Server, TEST_TIMEOUT, bulk, integer, ok};
 #[path = "../../releases/application.rs"]
 mod application;
 
-fn opens(name: &str) {
+fn expect_fixture_opens(name: &str) {
     for release in RELEASES {
         let fixture = Fixture::unpack(release, name);
         let mut node = fixture.start(1);
@@ -32,28 +32,28 @@ fn opens(name: &str) {
 
 #[test]
 fn a_segment_log_opens() {
-    opens("segment-log");
+    expect_fixture_opens("segment-log");
 }
 
 #[test]
 fn a_fjall_log_opens() {
-    opens("fjall-log");
+    expect_fixture_opens("fjall-log");
 }
 
 #[test]
 fn a_checkpoint_with_a_segment_log_opens() {
-    opens("segment-checkpoint");
+    expect_fixture_opens("segment-checkpoint");
 }
 
 #[test]
 fn a_checkpoint_with_a_fjall_log_opens() {
-    opens("fjall-checkpoint");
+    expect_fixture_opens("fjall-checkpoint");
 }
 
 #[test]
 fn an_embedded_directory_opens() {
-    const CHILD: &str = "QUORATE_RELEASE_APPLICATION";
-    if let Ok(release) = std::env::var(CHILD) {
+    const CHILD_ENV: &str = "QUORATE_RELEASE_APPLICATION";
+    if let Ok(release) = std::env::var(CHILD_ENV) {
         let fixture = Fixture::unpack(&release, "application");
         let node = application::start(&fixture.directory(0));
         assert_eq!(application::contents(&node), fixture.expected.queries[0].1);
@@ -65,7 +65,7 @@ fn an_embedded_directory_opens() {
         for release in &RELEASES[1..] {
             let mut child = Command::new(std::env::current_exe().unwrap());
             child.args(["--exact", "releases::data::an_embedded_directory_opens"]);
-            let output = child.env(CHILD, release).output().unwrap();
+            let output = child.env(CHILD_ENV, release).output().unwrap();
             let text = String::from_utf8_lossy(&output.stdout);
             assert!(text.contains("ok. 1 passed"), "{text}");
         }
@@ -89,7 +89,7 @@ fn dump_payloads_are_restored() {
 fn a_legacy_payload_is_accepted_in_each_form_of_restore_unless_damaged() {
     let payload = b"\x00\x01\x00\x00\x00v\x01Q\x1c\x90^\x96";
     let server = Server::start(3, &[]);
-    let mut wire = server.client();
+    let mut client = server.client();
     let request = |words: &str, payload: &[u8]| -> Vec<Vec<u8>> {
         words
             .split(' ')
@@ -98,23 +98,24 @@ fn a_legacy_payload_is_accepted_in_each_form_of_restore_unless_damaged() {
             .collect()
     };
     for words in ["RESTORE-ASKING a 0", "WITH DURABILITY high RESTORE b 0"] {
-        assert_eq!(wire.call(&request(words, payload)), ok());
+        assert_eq!(client.call(&request(words, payload)), ok());
     }
-    wire.run("MULTI");
-    wire.call(&request("RESTORE c 0", payload));
-    assert_eq!(wire.run("EXEC").elements(), [ok()]);
-    assert_eq!(wire.run("MGET a b c").elements(), ["v"; 3].map(bulk));
-    for at in 0..payload.len() {
+    client.run("MULTI");
+    client.call(&request("RESTORE c 0", payload));
+    assert_eq!(client.run("EXEC").elements(), [ok()]);
+    assert_eq!(client.run("MGET a b c").elements(), ["v"; 3].map(bulk));
+    for offset in 0..payload.len() {
         let mut flipped = *payload;
-        flipped[at] ^= 1;
-        let mut resealed = [&payload[..at % 6], b"\x01Q"].concat();
+        flipped[offset] ^= 1;
+        let mut resealed = [&payload[..offset % 6], b"\x01Q"].concat();
         resealed.extend(crc32fast::hash(&resealed).to_le_bytes());
-        for damaged in [&flipped, &payload[..at], &resealed] {
+        for damaged in [&flipped, &payload[..offset], &resealed] {
             assert!(
-                wire.call(&request("RESTORE d 0", damaged))
+                client
+                    .call(&request("RESTORE d 0", damaged))
                     .is_error("ERR DUMP payload")
             );
         }
     }
-    assert_eq!(wire.run("DBSIZE"), integer(3));
+    assert_eq!(client.run("DBSIZE"), integer(3));
 }

@@ -11,7 +11,7 @@ use super::binary::run;
 use crate::kit::{Connection, Node, Value, encode};
 
 /// A file of a release's fixtures.
-pub fn path(release: &str, name: &str) -> PathBuf {
+pub fn fixture_path(release: &str, name: &str) -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     root.join("tests/releases").join(release).join(name)
 }
@@ -30,7 +30,7 @@ pub struct Member {
 }
 
 #[derive(Deserialize)]
-pub struct Expected {
+pub struct ExpectedState {
     pub nodes: Vec<Member>,
     pub queries: Vec<Query>,
 }
@@ -39,20 +39,20 @@ pub struct Expected {
 pub struct Fixture {
     temp_dir: TempDir,
     archive: PathBuf,
-    pub expected: Expected,
+    pub expected: ExpectedState,
 }
 
 impl Fixture {
-    /// The directories look as after a reboot, whichever machine recorded them.
+    /// Unpacks an archive. Its directories look as if the machine had rebooted, whichever machine recorded them.
     pub fn unpack(release: &str, name: &str) -> Fixture {
-        let archive = path(release, &format!("{name}.tar.gz"));
+        let archive = fixture_path(release, &format!("{name}.tar.gz"));
         let temp_dir = tempfile::tempdir().unwrap();
         run(Command::new("tar")
             .args(["--no-same-owner", "-xmzf"])
             .arg(&archive)
             .current_dir(&temp_dir));
         let expected = std::fs::read(temp_dir.path().join("expected.json")).unwrap();
-        let expected: Expected = serde_json::from_slice(&expected).unwrap();
+        let expected: ExpectedState = serde_json::from_slice(&expected).unwrap();
         assert!(!expected.queries.is_empty());
         let fixture = Fixture {
             temp_dir,

@@ -8,7 +8,7 @@ use super::fixture::Fixture;
 use crate::kit::{Node, eventually, field, ok, program};
 
 /// The failpoints, in order. The second is reached only after a crash.
-const STEPS: [&str; 7] = [
+const FAILPOINTS: [&str; 7] = [
     "image-created",
     "partial-image-removed",
     "image-written",
@@ -37,7 +37,9 @@ fn a_kill_at_any_step_loses_nothing() {
     let each = [0..1, 0..2, 2..3, 3..4, 4..5, 5..6, 6..7].map(|steps| ("segment", steps));
     for (backend, steps) in each.into_iter().chain([("fjall", 0..7)]) {
         let fixture = Fixture::unpack("1d47c92", &format!("{backend}-checkpoint"));
-        STEPS[steps].iter().for_each(|step| kill_at(&fixture, step));
+        FAILPOINTS[steps]
+            .iter()
+            .for_each(|step| kill_at(&fixture, step));
         // The second start reads what the first one migrated.
         fixture.start(1).connect();
         fixture.verify(&mut fixture.start(1).connect());

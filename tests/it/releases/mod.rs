@@ -10,7 +10,7 @@ mod paths;
 mod rolling;
 mod surface;
 
-pub use binary::binary;
+pub use binary::release_binary;
 
 /// The released commits, oldest first.
 pub const RELEASES: [&str; 3] = ["1d47c92", "1286908", "d9f6588"];

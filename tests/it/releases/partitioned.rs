@@ -5,10 +5,10 @@ use std::path::Path;
 
 use quorate::catalog::version::NEWEST;
 
-use super::binary;
-use crate::api::http::{Client, Events};
+use super::release_binary;
+use crate::api::http::{EventStream, HttpClient};
 use crate::groups::{
-    await_groups, await_reply, back_up, destroy, expect_exit, recover, restore, split_off,
+    await_groups, await_reply, back_up, expect_exit, kill_and_wipe, recover, restore, split_off,
 };
 use crate::kit::{Cluster, eventually, free_port, integer, program};
 
@@ -16,8 +16,8 @@ use crate::kit::{Cluster, eventually, free_port, integer, program};
 const KEYS: [&str; 2] = ["b", "a"];
 
 /// The indexes of the first `count` increments in a feed, from index `from` on.
-fn increments(client: &Client, from: u64, count: usize) -> Vec<u64> {
-    let mut events = Events::open(client, &format!("/v1/changes?from={from}"));
+fn increment_indexes(client: &HttpClient, from: u64, count: usize) -> Vec<u64> {
+    let mut events = EventStream::open(client, &format!("/v1/changes?from={from}"));
     let next = || Some(events.next());
     let found = std::iter::from_fn(next).filter(|(name, _, data)| {
         assert_eq!(name, "changes", "{data}");
@@ -36,14 +36,14 @@ fn subfolders(folder: &Path) -> BTreeSet<String> {
 #[test]
 #[ignore = "long: builds release d9f6588"]
 fn groups_of_d9f6588_keep_their_ids_feeds_and_backups_through_an_upgrade() {
-    let old = binary("d9f6588");
+    let old = release_binary("d9f6588");
     let mut cluster = Cluster::on_loopback(7, 1, &["--change-feed-size", "1mb"])
         .with_cores(&[1, 2, 1, 2, 1, 1, 1]);
     cluster.set_program(old.clone());
     cluster.bootstrap(3);
     split_off(&mut cluster, 3..6, 8192);
     let clients = [0, 1, 2, 3, 4, 5]
-        .map(|node| Client::in_namespace_of(&cluster.endpoint(node), free_port()));
+        .map(|node| HttpClient::in_namespace_of(&cluster.endpoint(node), free_port()));
     let mut count = 0;
     let mut restart = |cluster: &mut Cluster, node: usize| {
         cluster.kill(node);
@@ -61,7 +61,7 @@ fn groups_of_d9f6588_keep_their_ids_feeds_and_backups_through_an_upgrade() {
     [0, 3]
         .into_iter()
         .for_each(|node| restart(&mut cluster, node));
-    let positions = [0, 3].map(|node| increments(&clients[node], 1, 2));
+    let positions = [0, 3].map(|node| increment_indexes(&clients[node], 1, 2));
     let [before, after] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     back_up(&cluster, &old, before.path());
 
@@ -70,15 +70,15 @@ fn groups_of_d9f6588_keep_their_ids_feeds_and_backups_through_an_upgrade() {
         .into_iter()
         .for_each(|node| restart(&mut cluster, node));
     eventually("the newest cluster version", || {
-        (0..6).all(|node| cluster.number(node, "raft_cluster_version") == u64::from(NEWEST))
+        (0..6).all(|node| cluster.raft_number(node, "raft_cluster_version") == u64::from(NEWEST))
     });
     for (node, client) in clients.iter().enumerate() {
         assert_eq!(
-            cluster.info(node, "cluster", "cluster_group"),
+            cluster.info_field(node, "cluster", "cluster_group"),
             ["0", "8192"][node / 3]
         );
         let known = &positions[node / 3];
-        let resumed = increments(client, known[0], 8);
+        let resumed = increment_indexes(client, known[0], 8);
         assert!(
             resumed.starts_with(known) && resumed.is_sorted(),
             "{known:?} {resumed:?}"
@@ -89,7 +89,7 @@ fn groups_of_d9f6588_keep_their_ids_feeds_and_backups_through_an_upgrade() {
 
     // The upgraded cluster splits again, and replaces a group from the old release's backup.
     split_off(&mut cluster, 6..7, 4096);
-    destroy(&mut cluster, &[3, 4, 5]);
+    kill_and_wipe(&mut cluster, &[3, 4, 5]);
     restore(&cluster, 3, before.path(), &["--slots", "8192-16383"]);
     let flags = format!("--as-group 8192 --join {} --yes", cluster.address(0));
     expect_exit(

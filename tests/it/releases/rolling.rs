@@ -1,4 +1,4 @@
-//! A rolling upgrade from each release that has one, under load, with rollbacks, and a split after it.
+//! Rolling upgrades under load from each release that supports them, with rollbacks and a final split.
 
 use std::net::TcpStream;
 use std::path::Path;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use quorate::catalog::version::NEWEST;
 use tempfile::TempDir;
 
-use super::binary;
+use super::release_binary;
 use crate::kit::{
     Connection, Node, PEER_OFFSET, SMALL_LOG, TEST_TIMEOUT, Value, bulk, eventually, field,
     free_port, ok, program,
@@ -21,7 +21,7 @@ struct MixedCluster {
     ports: [u16; 3],
     temp_dir: TempDir,
     /// Acknowledged writes through each node. Dropping this stops the clients.
-    progress: Arc<[AtomicUsize; 3]>,
+    ack_counts: Arc<[AtomicUsize; 3]>,
 }
 
 impl MixedCluster {
@@ -51,7 +51,7 @@ impl MixedCluster {
         field(&self.query(node, "INFO raft")?.text(), name).map(String::from)
     }
 
-    fn number(&self, node: usize, name: &str) -> u64 {
+    fn info_number(&self, node: usize, name: &str) -> u64 {
         self.info(node, name)
             .map_or(0, |text| text.parse().unwrap())
     }
@@ -62,14 +62,14 @@ impl MixedCluster {
 
     fn await_writes(&self) {
         for node in self.running() {
-            let count = || self.progress[node].load(Ordering::Relaxed);
+            let count = || self.ack_counts[node].load(Ordering::Relaxed);
             let before = count();
             eventually("acknowledged writes", || count() >= before + 50);
         }
     }
 
     /// Restarts a node with another binary once it needs a snapshot, then makes it the leader.
-    fn replace(&mut self, node: usize, binary: &Path) {
+    fn replace_binary(&mut self, node: usize, binary: &Path) {
         let output = self.nodes[node].take().unwrap().stop();
         // Released versions log the second wording.
         for divergence in ["replica divergence detected", "do not hold the same"] {
@@ -77,14 +77,14 @@ impl MixedCluster {
         }
         self.await_writes();
         for other in self.running() {
-            let applied = self.number(other, "raft_applied_index");
+            let applied = self.info_number(other, "raft_applied_index");
             eventually("a purged log", || {
-                self.number(other, "raft_purged_index") > applied
+                self.info_number(other, "raft_purged_index") > applied
             });
         }
         self.start(node, binary);
         eventually("a snapshot", || {
-            self.number(node, "raft_snapshots_taken") > 0
+            self.info_number(node, "raft_snapshots_taken") > 0
         });
         self.await_writes();
         let id = self.info(node, "raft_node_id").unwrap();
@@ -119,8 +119,8 @@ impl MixedCluster {
     }
 
     /// Starts a client that appends ascending numbers to a list, and returns the acknowledged ones.
-    fn load(&self, node: usize) -> std::thread::JoinHandle<Vec<u64>> {
-        let (port, progress) = (self.ports[node], Arc::downgrade(&self.progress));
+    fn spawn_writer(&self, node: usize) -> std::thread::JoinHandle<Vec<u64>> {
+        let (port, progress) = (self.ports[node], Arc::downgrade(&self.ack_counts));
         std::thread::spawn(move || {
             let (mut acknowledged, mut connection) = (Vec::new(), None);
             for number in (0u64..).take_while(|_| progress.strong_count() > 0) {
@@ -161,17 +161,17 @@ fn an_upgrade_from_d9f6588_with_rollbacks_and_a_split_keeps_every_write() {
 }
 
 fn upgrade_from(release: &str) {
-    let (old, new) = (&*binary(release), program());
+    let (old, new) = (&*release_binary(release), program());
     let mut cluster = MixedCluster {
         nodes: [None, None, None],
         ports: [(); 3].map(|()| free_port()),
         temp_dir: tempfile::tempdir().unwrap(),
-        progress: Arc::default(),
+        ack_counts: Arc::default(),
     };
     (0..3).for_each(|node| cluster.start(node, old));
-    let clients = [0, 1, 2].map(|node| cluster.load(node));
+    let clients = [0, 1, 2].map(|node| cluster.spawn_writer(node));
     cluster.await_writes();
-    cluster.replace(0, new);
+    cluster.replace_binary(0, new);
 
     // Nodes of 1286908 cannot read this payload of 1d47c92, and must get the value anyway.
     let payload = b"\x00\x01\x00\x00\x00v\x01Q\x1c\x90^\x96";
@@ -183,14 +183,14 @@ fn upgrade_from(release: &str) {
     });
 
     for (node, binary) in [(1, new), (1, old), (0, old), (0, new), (1, new), (2, new)] {
-        cluster.replace(node, binary);
+        cluster.replace_binary(node, binary);
     }
     eventually("the newest cluster version", || {
-        (0..3).all(|node| cluster.number(node, "raft_cluster_version") == u64::from(NEWEST))
+        (0..3).all(|node| cluster.info_number(node, "raft_cluster_version") == u64::from(NEWEST))
     });
     let _learners = cluster.split();
     assert_eq!(cluster.query(0, "GET restored"), Some(bulk("v")));
-    cluster.progress = Arc::default();
+    cluster.ack_counts = Arc::default();
     for (list, client) in clients.into_iter().enumerate() {
         let acknowledged = client.join().unwrap();
         eprintln!("client {list}: {} acknowledged writes", acknowledged.len());

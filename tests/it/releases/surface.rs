@@ -3,11 +3,11 @@
 use std::process::Command;
 
 use super::RELEASES;
-use super::fixture::path;
+use super::fixture::fixture_path;
 use crate::api::http::{self, HttpResponse};
 use crate::kit::{Server, Value, program};
 
-// Compiling these unchanged is the check.
+// The released examples must still compile unchanged.
 #[rustfmt::skip]
 #[allow(warnings, clippy::all)]
 #[path = "../../releases/1d47c92/examples/mod.rs"]
@@ -25,7 +25,7 @@ mod examples_d9f6588;
 
 /// Checks each item of this kind in every release's `surface.txt`.
 fn expect_all(kind: &str, mut exists: impl FnMut(&str) -> bool) {
-    let read = |release| std::fs::read_to_string(path(release, "surface.txt")).unwrap();
+    let read = |release| std::fs::read_to_string(fixture_path(release, "surface.txt")).unwrap();
     let text = RELEASES.map(read).concat();
     let items = text.lines().filter_map(|line| line.strip_prefix(kind));
     let (present, missing): (Vec<_>, Vec<_>) = items.map(str::trim).partition(|item| exists(item));
@@ -38,11 +38,11 @@ fn expect_all(kind: &str, mut exists: impl FnMut(&str) -> bool) {
 #[test]
 fn every_command_exists_and_accepts_its_arity() {
     let server = Server::start(1, &[]);
-    let mut wire = server.client();
+    let mut client = server.client();
     expect_all("command", |item| {
         let (name, arity) = item.split_once(' ').unwrap();
         let released: i64 = arity.parse().unwrap();
-        match wire.call(&["COMMAND", "INFO", name]).elements() {
+        match client.call(&["COMMAND", "INFO", name]).elements() {
             // A negative arity is a minimum.
             [Value::Array(info)] => {
                 info[1].int() == released || (-released.abs()..0).contains(&info[1].int())
@@ -55,9 +55,9 @@ fn every_command_exists_and_accepts_its_arity() {
 #[test]
 fn every_setting_exists() {
     let server = Server::start(1, &[]);
-    let mut wire = server.client();
+    let mut client = server.client();
     expect_all("setting", |name| {
-        wire.call(&["CONFIG", "GET", name]).elements().len() == 2
+        client.call(&["CONFIG", "GET", name]).elements().len() == 2
     });
 }
 
@@ -72,7 +72,7 @@ fn every_flag_exists() {
 
 #[test]
 fn every_http_route_answers() {
-    let (server, client) = http::start(&["--change-feed-size", "1mb"]);
+    let (server, client) = http::start_http_server(&["--change-feed-size", "1mb"]);
     let client = client.with_header("Content-Type", "application/json");
     expect_all("route", |route| {
         server.client().run("SET k v");
@@ -84,7 +84,8 @@ fn every_http_route_answers() {
         } else {
             ""
         };
-        let response = HttpResponse::head(&mut client.send(&line, body.as_bytes())).unwrap();
+        let response =
+            HttpResponse::read_headers(&mut client.send(&line, body.as_bytes())).unwrap();
         (200..300).contains(&response.status)
     });
 }

@@ -6,8 +6,8 @@ use crate::kit::{
 
 const MB: usize = 1024 * 1024;
 
-fn info_counter(wire: &mut TestClient, section: &str, name: &str) -> u64 {
-    let info = wire.run(&format!("INFO {section}")).text();
+fn info_counter(client: &mut TestClient, section: &str, name: &str) -> u64 {
+    let info = client.run(&format!("INFO {section}")).text();
     let found = field(&info, name).unwrap_or_else(|| panic!("{name} in {info}"));
     found.parse().unwrap()
 }
@@ -16,26 +16,26 @@ fn info_counter(wire: &mut TestClient, section: &str, name: &str) -> u64 {
 #[test]
 fn a_client_may_write_everything_before_it_reads() {
     for_each_core_count(|server| {
-        let mut wire = server.client();
+        let mut client = server.client();
         let value = "x".repeat(100_000);
         let (set, get) = (
             command(&["SET", "large", &value]),
             command(&["GET", "large"]),
         );
         for _ in 0..150 {
-            wire.send(&set);
-            wire.send(&get);
+            client.send(&set);
+            client.send(&get);
         }
         for _ in 0..150 {
-            assert_eq!(wire.reply(), ok());
-            assert_eq!(wire.reply(), bulk(value.clone()));
+            assert_eq!(client.reply(), ok());
+            assert_eq!(client.reply(), bulk(value.clone()));
         }
         let small = "y".repeat(1000);
-        assert_eq!(wire.call(&["SET", "small", &small]), ok());
+        assert_eq!(client.call(&["SET", "small", &small]), ok());
         let many = command(&["GET", "small"]).repeat(100_000);
-        wire.send(many);
+        client.send(many);
         for _ in 0..100_000 {
-            assert_eq!(wire.reply(), bulk(small.clone()));
+            assert_eq!(client.reply(), bulk(small.clone()));
         }
     });
 }
@@ -44,18 +44,18 @@ fn a_client_may_write_everything_before_it_reads() {
 #[test]
 fn a_client_that_never_reads_uses_bounded_memory() {
     for_each_core_count(|server| {
-        let mut wire = server.client();
+        let mut client = server.client();
         let value = "x".repeat(4 * MB);
-        assert_eq!(wire.call(&["SET", "huge", &value]), ok());
-        let before = wire.memory_bytes();
+        assert_eq!(client.call(&["SET", "huge", &value]), ok());
+        let before = client.rss_bytes();
         let mut non_reading: Vec<TestClient> = (0..10).map(|_| server.client()).collect();
         for non_reading in &mut non_reading {
             non_reading.send(command(&["GET", "huge"]).repeat(500));
         }
         for _ in 0..20 {
-            assert_eq!(wire.run("ECHO still"), bulk("still"));
+            assert_eq!(client.run("ECHO still"), bulk("still"));
         }
-        let growth = wire.memory_bytes().saturating_sub(before);
+        let growth = client.rss_bytes().saturating_sub(before);
         assert!(growth < 600 * MB as u64, "{growth} bytes");
     });
 }
@@ -72,8 +72,8 @@ fn a_client_over_a_buffer_limit_is_disconnected() {
         ("maxmemory-clients", "evicted_clients"),
     ] {
         let server = Server::start(1, &[&format!("--{limit}"), "8mb"]);
-        let mut wire = server.client();
-        assert_eq!(wire.call(&["SET", "k", &"x".repeat(MB)]), ok());
+        let mut client = server.client();
+        assert_eq!(client.call(&["SET", "k", &"x".repeat(MB)]), ok());
         let mut greedy = server.client();
         let many = command(&["GET", "k"]).repeat(10_000);
         let mut sent = 0;
@@ -81,9 +81,9 @@ fn a_client_over_a_buffer_limit_is_disconnected() {
             sent += many.len();
             assert!(sent < 100 * MB, "{limit}: still open after {sent} bytes");
         }
-        assert_eq!(wire.run("PING"), Value::Simple("PONG".into()), "{limit}");
+        assert_eq!(client.run("PING"), Value::Simple("PONG".into()), "{limit}");
         eventually("it is counted", || {
-            info_counter(&mut wire, "stats", counter) == 1
+            info_counter(&mut client, "stats", counter) == 1
         });
     }
 }
@@ -95,12 +95,12 @@ fn a_client_disconnected_while_sending_receives_the_error() {
         let port = server.port();
         let sending = (0..20).map(|_| {
             std::thread::spawn(move || {
-                let mut wire = TestClient::connect(port);
-                wire.send(b"*2\r\n$abc\r\n");
+                let mut client = TestClient::connect(port);
+                client.send(b"*2\r\n$abc\r\n");
                 for _ in 0..15 {
-                    wire.send(vec![b'x'; MB]);
+                    client.send(vec![b'x'; MB]);
                 }
-                wire.read_to_end()
+                client.read_to_end()
             })
         });
         for sent in sending.collect::<Vec<_>>() {
@@ -111,20 +111,20 @@ fn a_client_disconnected_while_sending_receives_the_error() {
                 String::from_utf8_lossy(expected)
             );
         }
-        // Killed by another client in the middle of a large request.
-        let mut wire = server.client();
+        // A client is killed with `CLIENT KILL` in the middle of a large request.
+        let mut client = server.client();
         let mut killed = server.client();
         killed.run("CLIENT SETNAME killed");
         killed.send(format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n", 100 * MB));
         killed.send(vec![b'x'; 5 * MB]);
-        let closed = wire.run("CLIENT KILL TYPE normal SKIPME yes");
+        let closed = client.run("CLIENT KILL TYPE normal SKIPME yes");
         assert!(closed.int() >= 1, "{closed:?}");
         let mut sent = 0;
         while killed.try_send(vec![b'x'; MB]) {
             sent += 1;
             assert!(sent < 10_000, "it never learns that it was closed");
         }
-        assert_eq!(wire.run("EXISTS k"), Value::Int(0));
+        assert_eq!(client.run("EXISTS k"), Value::Int(0));
     });
 }
 
@@ -139,10 +139,10 @@ fn lingering_connections_are_bounded() {
     };
     let before = descriptors();
     eventually("some sockets linger, but not all", || {
-        let mut wires: Vec<TestClient> = (0..300).map(|_| server.client()).collect();
-        for wire in &mut wires {
-            wire.send(b"*2\r\n$abc\r\n");
-            assert!(wire.read_to_end().starts_with(b"-ERR Protocol error"));
+        let mut clients: Vec<TestClient> = (0..300).map(|_| server.client()).collect();
+        for client in &mut clients {
+            client.send(b"*2\r\n$abc\r\n");
+            assert!(client.read_to_end().starts_with(b"-ERR Protocol error"));
         }
         let lingering = descriptors().saturating_sub(before);
         (1..=128).contains(&lingering)
@@ -153,29 +153,29 @@ fn lingering_connections_are_bounded() {
 #[test]
 fn a_client_rejected_by_maxclients_receives_the_error() {
     let server = Server::start(1, &["--maxclients", "1"]);
-    let mut wire = server.client();
-    assert_eq!(wire.run("PING"), Value::Simple("PONG".into()));
+    let mut client = server.client();
+    assert_eq!(client.run("PING"), Value::Simple("PONG".into()));
     for _ in 0..50 {
         let mut refused = server.client();
         refused.try_send(command(&["SET", "k", &"x".repeat(100_000)]));
         assert_eq!(refused.reply(), error("ERR max number of clients reached"));
         refused.expect_close();
     }
-    assert_eq!(wire.run("EXISTS k"), Value::Int(0));
+    assert_eq!(client.run("EXISTS k"), Value::Int(0));
 }
 
 /// Every request sent before a half-close gets its reply.
 #[test]
 fn a_half_closed_client_receives_all_replies() {
     for_each_core_count(|server| {
-        let mut wire = server.client();
+        let mut client = server.client();
         let many = command(&["INCR", "sum"]).repeat(100_000);
-        wire.send(many);
-        wire.shutdown_write();
+        client.send(many);
+        client.shutdown_write();
         for number in 1..=100_000 {
-            assert_eq!(wire.reply(), Value::Int(number));
+            assert_eq!(client.reply(), Value::Int(number));
         }
-        wire.expect_close();
+        client.expect_close();
     });
 }
 
@@ -183,7 +183,7 @@ fn a_half_closed_client_receives_all_replies() {
 #[test]
 fn commands_inside_an_http_request_are_not_run() {
     for_each_core_count(|server| {
-        let mut wire = server.client();
+        let mut client = server.client();
         for head in [
             "POST / HTTP/1.1\r\nHost: x\r\n\r\n",
             "Host: x\r\n\r\n",
@@ -195,7 +195,7 @@ fn commands_inside_an_http_request_are_not_run() {
             let rest = String::from_utf8(page.read_to_end()).unwrap();
             assert!(!rest.contains("+OK"), "{head}: {rest}");
         }
-        assert_eq!(wire.run("EXISTS a"), Value::Int(0));
+        assert_eq!(client.run("EXISTS a"), Value::Int(0));
         let mut page = server.client();
         page.send("POST / HTTP/1.1\r\n");
         page.expect_close();

@@ -10,7 +10,7 @@ use crate::kit::{
 };
 
 /// Lines that Redis 8.8 and Valkey 9.1 ship or write.
-const STOCK: &str = r#"
+const STOCK_CONFIG: &str = r#"
 loadmodule ./modules/redisbloom/redisbloom.so
 array-slice-size 4096
 array-sparse-kmax 10
@@ -36,8 +36,8 @@ user app on nopass sanitize-payload ~a %RW~* resetchannels alldbs -@all +get -@a
 #[test]
 fn files_of_redis_and_valkey_start_a_node_before_and_after_a_rewrite() {
     let file = tempfile::NamedTempFile::new().unwrap();
-    fs::write(&file, STOCK).unwrap();
-    let mut server = Server::start_from(file.path(), 1);
+    fs::write(&file, STOCK_CONFIG).unwrap();
+    let mut server = Server::start_with_config(file.path(), 1);
     assert!(server.output().contains("redisbloom.so has no effect"));
     let mut client = server.client();
     let rules: [&[u8]; 6] = [b"ACL", b"SETUSER", b"\xff\"", b"on", b"alldbs", b"~\xfe'"];
@@ -46,7 +46,7 @@ fn files_of_redis_and_valkey_start_a_node_before_and_after_a_rewrite() {
     assert_eq!(users.elements().len(), 3);
     assert_eq!(client.run("CONFIG REWRITE"), ok());
     server.kill();
-    let server = Server::start_from(file.path(), 1);
+    let server = Server::start_with_config(file.path(), 1);
     assert_eq!(server.client().run("ACL LIST"), users);
 }
 
@@ -86,7 +86,7 @@ fn config_rewrite_updates_requirepass_when_an_aclfile_is_used() {
         format!("aclfile {}\nrequirepass old\n", users.display()),
     )
     .unwrap();
-    let mut server = Server::start_from(&file, 2);
+    let mut server = Server::start_with_config(&file, 2);
     let mut client = server.client();
     for request in ["AUTH old", "CONFIG SET requirepass new", "CONFIG REWRITE"] {
         assert_eq!(client.run(request), ok(), "{request}");
@@ -104,7 +104,7 @@ fn the_unix_socket_gets_its_group_or_the_start_fails() {
         let output = Command::new(words[0]).args(&words[1..]).output().unwrap();
         String::from_utf8(output.stdout).unwrap()
     };
-    // Root may choose any group, another user one of its own.
+    // Root may choose any group; other users must choose a group they belong to.
     let groups = output(&["id", "-Gn"]);
     let group = match output(&["id", "-u"]).trim() {
         "0" => "daemon",
@@ -196,12 +196,12 @@ fn a_transaction_refuses_auth_and_runs_config_set_after_commands_on_keys() {
 #[test]
 fn sentinel_reports_the_plain_port_to_a_tls_client() {
     let (certificates, port) = (Certificates::new(), free_port());
-    let args = certificates.arguments(port);
+    let args = certificates.server_args(port);
     let server = Server::start(1, &args.iter().map(String::as_str).collect::<Vec<_>>());
-    let mut tls_client = TlsConnection::connect(&certificates.client(), port);
+    let mut tls_client = TlsConnection::connect(&certificates.client_config(), port);
     let head = tls_client.run("SENTINEL get-master-addr-by-name mymaster");
     assert_eq!(head.as_deref(), Some("*2"));
-    let lines: Vec<String> = (0..4).map(|_| tls_client.line().unwrap()).collect();
+    let lines: Vec<String> = (0..4).map(|_| tls_client.read_line().unwrap()).collect();
     assert_eq!(lines[3], server.port().to_string());
 }
 
@@ -211,7 +211,7 @@ fn shared_settings_reach_all_nodes_and_redirects_name_the_plain_port() {
     let mut cluster = Cluster::on_loopback(2, 1, &["--cluster-election-ms", "1000"]);
     let peers = cluster.peers(2);
     for node in 0..2 {
-        let tls = certificates.arguments(free_port());
+        let tls = certificates.server_args(free_port());
         let mut args = vec!["--cluster-peers", &peers, "--expect", "2"];
         args.extend(tls.iter().map(String::as_str));
         cluster.start(node, &args);
@@ -224,11 +224,17 @@ fn shared_settings_reach_all_nodes_and_redirects_name_the_plain_port() {
         ok()
     );
     eventually("the leader has the policy", || {
-        cluster.info(leader, "memory", "maxmemory_policy") == "allkeys-lfu"
+        cluster.info_field(leader, "memory", "maxmemory_policy") == "allkeys-lfu"
     });
-    assert_eq!(cluster.info(follower, "cluster", "cluster_enabled"), "0");
+    assert_eq!(
+        cluster.info_field(follower, "cluster", "cluster_enabled"),
+        "0"
+    );
     assert_eq!(connection.run("CONFIG SET follower-mode redirect"), ok());
-    assert_eq!(cluster.info(follower, "cluster", "cluster_enabled"), "1");
+    assert_eq!(
+        cluster.info_field(follower, "cluster", "cluster_enabled"),
+        "1"
+    );
     let moved = Value::Error(format!("MOVED 15495 {}", cluster.address(leader)));
     assert_eq!(connection.run("SET a 1"), moved);
 }

@@ -10,13 +10,13 @@ fn pong() -> Value {
 }
 
 /// Open descriptors of the server.
-fn descriptors(server: &Server) -> usize {
+fn descriptor_count(server: &Server) -> usize {
     std::fs::read_dir(format!("/proc/{}/fd", server.pid()))
         .unwrap()
         .count()
 }
 
-fn connected(client: &mut TestClient) -> u64 {
+fn connected_count(client: &mut TestClient) -> u64 {
     let info = client.run("INFO clients").text();
     let count = field(&info, "connected_clients");
     count.expect("connected_clients").parse().unwrap()
@@ -27,7 +27,7 @@ fn closed_connections_leak_no_descriptors() {
     for_each_core_count(|server| {
         let mut client = server.client();
         client.run("PING");
-        let before = descriptors(&server);
+        let before = descriptor_count(&server);
         for round in 0..20 {
             let mut clients: Vec<TestClient> = (0..100).map(|_| server.client()).collect();
             for (number, client) in clients.iter_mut().enumerate() {
@@ -43,9 +43,11 @@ fn closed_connections_leak_no_descriptors() {
             }
         }
         eventually("their descriptors are closed", || {
-            descriptors(&server) <= before
+            descriptor_count(&server) <= before
         });
-        eventually("they are no longer counted", || connected(&mut client) == 1);
+        eventually("they are no longer counted", || {
+            connected_count(&mut client) == 1
+        });
         let listed = client.run("CLIENT LIST").text();
         assert_eq!(listed.lines().count(), 1, "{listed}");
     });
@@ -65,7 +67,7 @@ fn a_thousand_concurrent_clients_are_served() {
         for client in &mut clients {
             assert_eq!(client.reply(), ok());
         }
-        assert_eq!(connected(&mut clients[0]), 1000);
+        assert_eq!(connected_count(&mut clients[0]), 1000);
         for (number, client) in clients.iter_mut().enumerate() {
             let read = client.run(&format!("GET many:{}", 999 - number));
             assert_eq!(read, bulk((999 - number).to_string()));
@@ -149,7 +151,7 @@ fn a_client_that_never_reads_is_closed_at_its_limit() {
                 break;
             }
         }
-        eventually("it is closed", || connected(&mut client) == 1);
+        eventually("it is closed", || connected_count(&mut client) == 1);
         assert!(non_reader.read_to_end().len() < 64 << 20);
         assert!(server.output().contains("client-output-buffer-limit"));
         assert_eq!(client.run("PING"), pong());
@@ -168,7 +170,7 @@ fn a_client_that_never_reads_has_bounded_buffers() {
     }
     for _ in 0..20 {
         std::thread::sleep(Duration::from_millis(20));
-        let rss = client.memory_bytes();
+        let rss = client.rss_bytes();
         assert!(rss < 300 << 20, "{rss}");
     }
 }
@@ -176,18 +178,18 @@ fn a_client_that_never_reads_has_bounded_buffers() {
 #[test]
 fn client_list_shows_ids_names_and_session_state() {
     for_each_core_count(|server| {
-        let mut one = server.client();
-        let mut two = server.client();
-        let ids = [one.run("CLIENT ID").int(), two.run("CLIENT ID").int()];
+        let mut first = server.client();
+        let mut second = server.client();
+        let ids = [first.run("CLIENT ID").int(), second.run("CLIENT ID").int()];
         assert!(ids[0] != ids[1] && ids[0] > 0 && ids[1] > 0);
-        assert_eq!(one.run("CLIENT GETNAME"), Value::Nil);
-        assert_eq!(one.run("CLIENT SETNAME one"), ok());
-        assert_eq!(one.run("CLIENT SETINFO LIB-NAME mine"), ok());
-        assert_eq!(one.run("CLIENT SETINFO LIB-VER 1.2"), ok());
-        two.run("SELECT 3");
-        two.run("MULTI");
-        two.run("PING");
-        let list = one.run("CLIENT LIST").text();
+        assert_eq!(first.run("CLIENT GETNAME"), Value::Nil);
+        assert_eq!(first.run("CLIENT SETNAME one"), ok());
+        assert_eq!(first.run("CLIENT SETINFO LIB-NAME mine"), ok());
+        assert_eq!(first.run("CLIENT SETINFO LIB-VER 1.2"), ok());
+        second.run("SELECT 3");
+        second.run("MULTI");
+        second.run("PING");
+        let list = first.run("CLIENT LIST").text();
         assert_eq!(list.lines().count(), 2);
         let line = list
             .lines()
@@ -204,20 +206,21 @@ fn client_list_shows_ids_names_and_session_state() {
             "{other}"
         );
         assert!(
-            one.run("CLIENT INFO")
+            first
+                .run("CLIENT INFO")
                 .text()
                 .starts_with(&format!("id={} ", ids[0]))
         );
-        let by_id = one
+        let by_id = first
             .call(&["CLIENT", "LIST", "ID", &ids[1].to_string()])
             .text();
         assert_eq!(by_id.lines().count(), 1);
         assert!(matches!(
-            one.call(&["CLIENT", "SETNAME", "a b"]),
+            first.call(&["CLIENT", "SETNAME", "a b"]),
             Value::Error(_)
         ));
-        assert_eq!(two.run("RESET"), Value::Simple("RESET".into()));
-        assert_eq!(two.run("EXEC"), error("ERR EXEC without MULTI"));
+        assert_eq!(second.run("RESET"), Value::Simple("RESET".into()));
+        assert_eq!(second.run("EXEC"), error("ERR EXEC without MULTI"));
     });
 }
 
@@ -267,7 +270,7 @@ fn client_kill_works_by_id_address_and_type() {
         );
         killer.expect_close();
         eventually("they are no longer counted", || {
-            connected(&mut server.client()) == 1
+            connected_count(&mut server.client()) == 1
         });
     });
 }

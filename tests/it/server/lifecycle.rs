@@ -5,44 +5,44 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use crate::kit::{
-    CORES, Server, TestClient, Value, bulk, command, eventually, integer, ok, program,
+    CORE_COUNTS, Server, TestClient, Value, bulk, command, eventually, integer, ok, program,
 };
 
-fn fill(server: &Server) {
-    let mut wire = server.client();
+fn populate(server: &Server) {
+    let mut client = server.client();
     for number in 0..500 {
-        wire.send(command(&[
+        client.send(command(&[
             "SET",
             &format!("string:{number}"),
             &"v".repeat(number),
         ]));
-        wire.send(command(&[
+        client.send(command(&[
             "RPUSH",
             &format!("list:{}", number % 20),
             &number.to_string(),
         ]));
-        wire.send(command(&[
+        client.send(command(&[
             "SADD",
             &format!("set:{}", number % 20),
             &number.to_string(),
         ]));
-        wire.send(command(&[
+        client.send(command(&[
             "HSET",
             &format!("hash:{}", number % 20),
             &number.to_string(),
             "x",
         ]));
         let score = (number * 7 % 13).to_string();
-        wire.send(command(&[
+        client.send(command(&[
             "ZADD",
             &format!("zset:{}", number % 20),
             &score,
             &number.to_string(),
         ]));
     }
-    wire.replies(2500);
-    wire.run("SELECT 5");
-    wire.run("SET elsewhere 5");
+    client.replies(2500);
+    client.run("SELECT 5");
+    client.run("SET elsewhere 5");
 }
 
 fn digest(server: &Server) -> Value {
@@ -53,36 +53,36 @@ fn digest(server: &Server) -> Value {
 
 #[test]
 fn data_survives_a_stop_by_signal() {
-    for cores in CORES {
+    for cores in CORE_COUNTS {
         let mut server = Server::start(cores, &[]);
-        fill(&server);
+        populate(&server);
         let before = digest(&server);
         for signal in [libc::SIGTERM, libc::SIGINT] {
             server.stop(signal);
             server.launch();
             assert_eq!(digest(&server), before);
         }
-        let mut wire = server.client();
-        assert_eq!(wire.run("DBSIZE"), integer(580));
+        let mut client = server.client();
+        assert_eq!(client.run("DBSIZE"), integer(580));
         assert_eq!(
-            wire.run("LRANGE list:3 0 1"),
+            client.run("LRANGE list:3 0 1"),
             Value::Array(vec![bulk("3"), bulk("23")])
         );
-        wire.run("SELECT 5");
-        assert_eq!(wire.run("GET elsewhere"), bulk("5"));
+        client.run("SELECT 5");
+        assert_eq!(client.run("GET elsewhere"), bulk("5"));
     }
 }
 
 #[test]
 fn data_survives_the_shutdown_command() {
-    for cores in CORES {
+    for cores in CORE_COUNTS {
         for word in ["SHUTDOWN", "SHUTDOWN NOSAVE", "SHUTDOWN SAVE"] {
             let mut server = Server::start(cores, &[]);
-            fill(&server);
+            populate(&server);
             let before = digest(&server);
-            let mut wire = server.client();
-            wire.send(format!("{word}\r\n"));
-            wire.expect_close();
+            let mut client = server.client();
+            client.send(format!("{word}\r\n"));
+            client.expect_close();
             server.expect_stop();
             server.launch();
             assert_eq!(digest(&server), before);
@@ -96,18 +96,18 @@ fn writer_key(writer: usize) -> String {
 
 #[test]
 fn a_stop_under_load_keeps_acknowledged_writes() {
-    for cores in CORES {
+    for cores in CORE_COUNTS {
         let mut server = Server::start(cores, &[]);
         let port = server.port();
         let acknowledged: [AtomicU32; 4] = Default::default();
         std::thread::scope(|scope| {
             for (writer, acknowledged) in acknowledged.iter().enumerate() {
                 scope.spawn(move || {
-                    let mut wire = TestClient::connect(port);
+                    let mut client = TestClient::connect(port);
                     loop {
                         let next = acknowledged.load(Ordering::SeqCst).to_string();
-                        let sent = wire.try_send(command(&["SET", &writer_key(writer), &next]));
-                        if !sent || wire.try_line().as_deref() != Some("+OK") {
+                        let sent = client.try_send(command(&["SET", &writer_key(writer), &next]));
+                        if !sent || client.try_line().as_deref() != Some("+OK") {
                             return;
                         }
                         acknowledged.fetch_add(1, Ordering::SeqCst);
@@ -133,14 +133,14 @@ fn a_stop_under_load_keeps_acknowledged_writes() {
 
 #[test]
 fn a_stop_with_idle_and_stalled_clients_is_quick() {
-    for cores in CORES {
+    for cores in CORE_COUNTS {
         let mut server = Server::start(cores, &[]);
         let mut idle: Vec<_> = (0..20).map(|_| server.client()).collect();
-        for (number, wire) in idle.iter_mut().enumerate() {
+        for (number, client) in idle.iter_mut().enumerate() {
             if number % 2 == 0 {
-                wire.run("PING");
+                client.run("PING");
             } else {
-                wire.send(b"*3\r\n$3\r\nSET\r\n$1\r\n");
+                client.send(b"*3\r\n$3\r\nSET\r\n$1\r\n");
             }
         }
         let started = std::time::Instant::now();
@@ -150,36 +150,36 @@ fn a_stop_with_idle_and_stalled_clients_is_quick() {
             "{:?}",
             started.elapsed()
         );
-        for wire in &mut idle {
-            wire.expect_close();
+        for client in &mut idle {
+            client.expect_close();
         }
     }
 }
 
 #[test]
 fn data_survives_a_restart_from_a_checkpoint() {
-    for cores in CORES {
+    for cores in CORE_COUNTS {
         let mut server = Server::start(
             cores,
             &["--checkpoint-log-size", "1mb", "--log-segment-size", "1mb"],
         );
-        fill(&server);
-        let mut wire = server.client();
+        populate(&server);
+        let mut client = server.client();
         for round in 0..3 {
             for number in 0..200 {
                 let value = vec![b'a' + round; 10_000];
-                wire.send(command(&[
+                client.send(command(&[
                     &b"SET"[..],
                     format!("big:{number}").as_bytes(),
                     &value,
                 ]));
             }
-            wire.replies(200);
+            client.replies(200);
         }
         eventually("no other checkpoint is under way", || {
-            wire.run("SAVE") == ok()
+            client.run("SAVE") == ok()
         });
-        wire.run("SET after checkpoint");
+        client.run("SET after checkpoint");
         let before = digest(&server);
         server.stop(libc::SIGTERM);
         server.launch();
@@ -194,7 +194,7 @@ fn both_log_backends_keep_the_data() {
         for durability in ["low", "medium", "high", "all"] {
             let mut server =
                 Server::start(2, &["--log-backend", backend, "--durability", durability]);
-            fill(&server);
+            populate(&server);
             let before = digest(&server);
             server.stop(libc::SIGTERM);
             server.launch();
@@ -206,16 +206,16 @@ fn both_log_backends_keep_the_data() {
 #[test]
 fn the_number_of_cores_may_change() {
     let mut server = Server::start(1, &[]);
-    fill(&server);
+    populate(&server);
     let before = digest(&server);
     for cores in [4, 3, 8, 1] {
         server.stop(libc::SIGTERM);
         server.launch_with_cores(cores);
         assert_eq!(digest(&server), before, "{cores} cores");
-        let mut wire = server.client();
-        assert_eq!(wire.run("DBSIZE"), integer(580));
-        assert!(wire.run("INCR restarts").int() > 0);
-        wire.run("DEL restarts");
+        let mut client = server.client();
+        assert_eq!(client.run("DBSIZE"), integer(580));
+        assert!(client.run("INCR restarts").int() > 0);
+        client.run("DEL restarts");
     }
 }
 
@@ -245,13 +245,13 @@ fn a_configuration_file_is_read() {
     )
     .unwrap();
     // The file is the first argument, as in Redis.
-    let server = Server::start_from(&path, 1);
-    let mut wire = server.client();
+    let server = Server::start_with_config(&path, 1);
+    let mut client = server.client();
     assert_eq!(
-        wire.run("CONFIG GET maxclients"),
+        client.run("CONFIG GET maxclients"),
         Value::Array(vec![bulk("maxclients"), bulk("77")])
     );
     eventually("it serves", || {
-        wire.run("PING") == Value::Simple("PONG".into())
+        client.run("PING") == Value::Simple("PONG".into())
     });
 }

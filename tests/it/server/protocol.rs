@@ -13,33 +13,39 @@ fn a_request_may_be_split_at_every_byte() {
         let mut bytes = command(&["SET", "split", "a value"]);
         bytes.extend(command(&["GET", "split"]));
         bytes.extend(b"ECHO \"in line\"\r\n");
-        let mut wire = server.client();
-        for at in 1..bytes.len() {
-            wire.send(&bytes[..at]);
+        let mut client = server.client();
+        for offset in 1..bytes.len() {
+            client.send(&bytes[..offset]);
             // Long enough that the server sees two pieces, most of the time.
             std::thread::sleep(Duration::from_micros(500));
-            wire.send(&bytes[at..]);
-            assert_eq!(wire.replies(3), [ok(), bulk("a value"), bulk("in line")]);
+            client.send(&bytes[offset..]);
+            assert_eq!(client.replies(3), [ok(), bulk("a value"), bulk("in line")]);
         }
         for byte in bytes.iter() {
-            wire.send([*byte]);
+            client.send([*byte]);
         }
-        assert_eq!(wire.replies(3), [ok(), bulk("a value"), bulk("in line")]);
+        assert_eq!(client.replies(3), [ok(), bulk("a value"), bulk("in line")]);
     });
 }
 
 fn round_trip_values(server: &Server, sizes: &[usize]) {
-    let mut wire = server.client();
+    let mut client = server.client();
     for (number, &size) in sizes.iter().enumerate() {
-        let value: Vec<u8> = (0..size).map(|at| (at * 31 + number) as u8).collect();
+        let value: Vec<u8> = (0..size)
+            .map(|offset| (offset * 31 + number) as u8)
+            .collect();
         let key = format!("value:{number}");
-        assert_eq!(wire.call(&[b"SET", key.as_bytes(), &value]), ok(), "{size}");
-        assert_eq!(wire.call(&["STRLEN", &key]), integer(size as i64));
-        let Value::Bulk(read) = wire.call(&["GET", &key]) else {
+        assert_eq!(
+            client.call(&[b"SET", key.as_bytes(), &value]),
+            ok(),
+            "{size}"
+        );
+        assert_eq!(client.call(&["STRLEN", &key]), integer(size as i64));
+        let Value::Bulk(read) = client.call(&["GET", &key]) else {
             panic!("no value of {size}");
         };
         assert!(read == value, "a value of {size} bytes came back changed");
-        assert_eq!(wire.call(&["DEL", &key]), integer(1));
+        assert_eq!(client.call(&["DEL", &key]), integer(1));
     }
 }
 
@@ -76,7 +82,7 @@ fn values_from_0_to_64_mb_round_trip() {
 
 #[test]
 #[ignore = "long: moves two gigabytes"]
-fn a_value_of_512_mb() {
+fn a_512_mb_value_round_trips() {
     let mut server = Server::start(4, &["--durability", "high"]);
     round_trip_values(&server, &[512 << 20]);
     server.stop(libc::SIGTERM);
@@ -85,13 +91,13 @@ fn a_value_of_512_mb() {
 #[test]
 fn an_argument_above_512_mb_is_refused() {
     let server = Server::start(1, &[]);
-    let mut wire = server.client();
-    wire.send(b"*2\r\n$4\r\nECHO\r\n$536870913\r\n");
+    let mut client = server.client();
+    client.send(b"*2\r\n$4\r\nECHO\r\n$536870913\r\n");
     assert_eq!(
-        wire.reply(),
+        client.reply(),
         error("ERR Protocol error: invalid bulk length")
     );
-    wire.expect_close();
+    client.expect_close();
 }
 
 #[test]
@@ -107,8 +113,8 @@ fn a_client_that_reads_late_gets_all_replies_in_order() {
                 requests.extend(command(&["ECHO", &number.to_string()]));
             }
         }
-        let mut wire = server.client();
-        let mut writer = wire.writer();
+        let mut client = server.client();
+        let mut writer = client.writer();
         let sending = std::thread::spawn(move || writer.write_all(&requests).unwrap());
         // Another client is served meanwhile.
         std::thread::sleep(Duration::from_millis(300));
@@ -119,13 +125,13 @@ fn a_client_that_reads_late_gets_all_replies_in_order() {
             } else {
                 bulk(number.to_string())
             };
-            assert_eq!(wire.reply(), expected, "reply {number}");
+            assert_eq!(client.reply(), expected, "reply {number}");
         }
         sending.join().unwrap();
         let last = (0..COUNT)
             .rev()
             .find(|number| number % 3 == 0 && number % 1000 == 7);
-        assert_eq!(wire.run("GET late:7"), bulk(last.unwrap().to_string()));
+        assert_eq!(client.run("GET late:7"), bulk(last.unwrap().to_string()));
     });
 }
 
@@ -134,16 +140,16 @@ fn a_client_that_reads_late_gets_all_replies_in_order() {
 fn large_replies_wait_for_a_client_that_reads_late() {
     for_each_core_count(|server| {
         let value = vec![b'v'; 1 << 20];
-        let mut wire = server.client();
-        assert_eq!(wire.call(&[&b"SET"[..], b"large", &value]), ok());
+        let mut client = server.client();
+        assert_eq!(client.call(&[&b"SET"[..], b"large", &value]), ok());
         for _ in 0..64 {
-            wire.send(command(&["GET", "large"]));
+            client.send(command(&["GET", "large"]));
         }
         std::thread::sleep(Duration::from_millis(500));
         for _ in 0..64 {
-            assert!(wire.reply() == Value::Bulk(value.clone()));
+            assert!(client.reply() == Value::Bulk(value.clone()));
         }
-        assert_eq!(wire.run("PING"), Value::Simple("PONG".into()));
+        assert_eq!(client.run("PING"), Value::Simple("PONG".into()));
     });
 }
 
@@ -161,23 +167,23 @@ fn a_stalled_request_blocks_no_other_client() {
         let mut stalled: Vec<TestClient> = stalls
             .iter()
             .map(|bytes| {
-                let mut wire = server.client();
-                wire.send(bytes);
-                wire
+                let mut client = server.client();
+                client.send(bytes);
+                client
             })
             .collect();
-        let mut wire = server.client();
+        let mut client = server.client();
         for number in 0..200 {
-            assert_eq!(wire.call(&["SET", &format!("free:{number}"), "x"]), ok());
+            assert_eq!(client.call(&["SET", &format!("free:{number}"), "x"]), ok());
         }
-        let bytes = wire.memory_bytes();
+        let bytes = client.rss_bytes();
         assert!(
             bytes < 256 << 20,
             "declared lengths reserved memory: {bytes}"
         );
         stalled[2].send(b"67890\r\n");
         assert_eq!(stalled[2].reply(), ok());
-        assert_eq!(wire.run("GET stall"), bulk("1234567890"));
+        assert_eq!(client.run("GET stall"), bulk("1234567890"));
     });
 }
 
@@ -190,17 +196,17 @@ fn a_pipeline_is_answered_after_a_half_close() {
                 requests.extend(command(&["SET", &format!("half:{number}"), "x"]));
                 requests.extend(command(&["GET", &format!("half:{number}")]));
             }
-            let mut wire = server.client();
-            let mut writer = wire.writer();
+            let mut client = server.client();
+            let mut writer = client.writer();
             let sending = std::thread::spawn(move || {
                 writer.write_all(&requests).unwrap();
                 writer.shutdown(std::net::Shutdown::Write).unwrap();
             });
             for number in 0..count {
-                assert_eq!(wire.replies(2), [ok(), bulk("x")], "{number} of {count}");
+                assert_eq!(client.replies(2), [ok(), bulk("x")], "{number} of {count}");
             }
             sending.join().unwrap();
-            wire.expect_close();
+            client.expect_close();
         }
         assert_eq!(server.client().run("DBSIZE"), integer(20_000));
     });
@@ -209,18 +215,18 @@ fn a_pipeline_is_answered_after_a_half_close() {
 #[test]
 fn replies_arrive_if_the_client_half_closes_before_reading() {
     for_each_core_count(|server| {
-        let mut wire = server.client();
+        let mut client = server.client();
         let mut requests = Vec::new();
         for _ in 0..3000 {
             requests.extend(command(&["ECHO", "0123456789"]));
         }
-        wire.send(&requests);
-        wire.shutdown_write();
+        client.send(&requests);
+        client.shutdown_write();
         std::thread::sleep(Duration::from_millis(200));
         for _ in 0..3000 {
-            assert_eq!(wire.reply(), bulk("0123456789"));
+            assert_eq!(client.reply(), bulk("0123456789"));
         }
-        wire.expect_close();
+        client.expect_close();
     });
 }
 
@@ -247,14 +253,17 @@ fn malformed_input_gets_redis_error_and_a_close() {
     ];
     for_each_core_count(|server| {
         for (bytes, text) in cases {
-            let mut wire = server.client();
+            let mut client = server.client();
             // Requests before the malformed one get their replies.
-            wire.send(b"PING\r\n");
-            wire.send(command(&["SET", "before", "1"]));
-            wire.try_send(bytes);
-            assert_eq!(wire.replies(2), [Value::Simple("PONG".into()), ok()]);
-            assert_eq!(wire.reply(), error(&format!("ERR Protocol error: {text}")));
-            wire.expect_close();
+            client.send(b"PING\r\n");
+            client.send(command(&["SET", "before", "1"]));
+            client.try_send(bytes);
+            assert_eq!(client.replies(2), [Value::Simple("PONG".into()), ok()]);
+            assert_eq!(
+                client.reply(),
+                error(&format!("ERR Protocol error: {text}"))
+            );
+            client.expect_close();
         }
         assert_eq!(server.client().run("PING"), Value::Simple("PONG".into()));
     });
@@ -263,25 +272,25 @@ fn malformed_input_gets_redis_error_and_a_close() {
 #[test]
 fn unusual_input_is_handled_as_in_redis() {
     for_each_core_count(|server| {
-        let mut wire = server.client();
-        wire.send(b"*0\r\n*-1\r\n\r\n   \r\n\n");
-        wire.send(b"ping\r\nPiNg\n");
-        wire.send(b"ECHO \"a\\x41\\n\\\"b\" \r\nECHO 'it\\'s'\r\nECHO \"\"\r\n");
+        let mut client = server.client();
+        client.send(b"*0\r\n*-1\r\n\r\n   \r\n\n");
+        client.send(b"ping\r\nPiNg\n");
+        client.send(b"ECHO \"a\\x41\\n\\\"b\" \r\nECHO 'it\\'s'\r\nECHO \"\"\r\n");
         let pong = Value::Simple("PONG".into());
-        assert_eq!(wire.replies(2), [pong.clone(), pong]);
-        assert_eq!(wire.replies(3), [bulk("aA\n\"b"), bulk("it's"), bulk("")]);
+        assert_eq!(client.replies(2), [pong.clone(), pong]);
+        assert_eq!(client.replies(3), [bulk("aA\n\"b"), bulk("it's"), bulk("")]);
         assert_eq!(
-            wire.run("nosuch a b"),
+            client.run("nosuch a b"),
             error("ERR unknown command 'nosuch', with args beginning with: 'a' 'b' ")
         );
         assert_eq!(
-            wire.run("GET"),
+            client.run("GET"),
             error("ERR wrong number of arguments for 'get' command")
         );
-        assert_eq!(wire.run("GET a b"), wire.run("GET a b"));
+        assert_eq!(client.run("GET a b"), client.run("GET a b"));
         let binary = b"\0\r\n$5\r\n\xff\xfe";
-        assert_eq!(wire.call(&[&b"SET"[..], binary, binary]), ok());
-        assert_eq!(wire.call(&[&b"GET"[..], binary]), bulk(binary));
+        assert_eq!(client.call(&[&b"SET"[..], binary, binary]), ok());
+        assert_eq!(client.call(&[&b"GET"[..], binary]), bulk(binary));
     });
 }
 
@@ -294,11 +303,11 @@ fn inline_commands_and_others_share_a_pipeline() {
             requests.extend(command(&["GET", &format!("key {number}")]));
             requests.extend(format!("GET \"key {number}\"\n").into_bytes());
         }
-        let mut wire = server.client();
-        wire.send(&requests);
+        let mut client = server.client();
+        client.send(&requests);
         for number in 0..50 {
             let value = bulk(number.to_string());
-            assert_eq!(wire.replies(3), [ok(), value.clone(), value]);
+            assert_eq!(client.replies(3), [ok(), value.clone(), value]);
         }
     });
 }
@@ -314,10 +323,10 @@ fn random_bytes_do_not_crash_the_server() {
         if seed % 2 == 0 {
             bytes.splice(0..0, *b"*3\r\n$3\r\nSET\r\n$");
         }
-        let mut wire = server.client();
-        wire.try_send(&bytes);
-        let _ = wire.try_shutdown_write();
-        wire.read_to_end();
+        let mut client = server.client();
+        client.try_send(&bytes);
+        let _ = client.try_shutdown_write();
+        client.read_to_end();
         assert_eq!(
             server.client().run("PING"),
             Value::Simple("PONG".into()),
@@ -329,48 +338,48 @@ fn random_bytes_do_not_crash_the_server() {
 #[test]
 fn resp3_replies_use_resp3_types() {
     for_each_core_count(|server| {
-        let mut wire = server.client();
+        let mut client = server.client();
         assert_eq!(
-            wire.run("HELLO 4"),
+            client.run("HELLO 4"),
             error("NOPROTO unsupported protocol version")
         );
-        let Value::Map(fields) = wire.run("HELLO 3 SETNAME shapes") else {
+        let Value::Map(fields) = client.run("HELLO 3 SETNAME shapes") else {
             panic!("no map");
         };
         assert_eq!(fields[0], bulk("server"));
-        assert_eq!(wire.run("CLIENT GETNAME"), bulk("shapes"));
-        assert_eq!(wire.run("GET none"), Value::Nil);
-        wire.run("HSET h f v");
+        assert_eq!(client.run("CLIENT GETNAME"), bulk("shapes"));
+        assert_eq!(client.run("GET none"), Value::Nil);
+        client.run("HSET h f v");
         assert_eq!(
-            wire.run("HGETALL h"),
+            client.run("HGETALL h"),
             Value::Map(vec![bulk("f"), bulk("v")])
         );
-        wire.run("SADD s m");
-        assert_eq!(wire.run("SMEMBERS s"), Value::Set(vec![bulk("m")]));
-        wire.run("ZADD z 1.5 m");
-        assert_eq!(wire.run("ZSCORE z m"), Value::Double("1.5".into()));
-        assert!(matches!(wire.run("INFO server"), Value::Verbatim(_)));
+        client.run("SADD s m");
+        assert_eq!(client.run("SMEMBERS s"), Value::Set(vec![bulk("m")]));
+        client.run("ZADD z 1.5 m");
+        assert_eq!(client.run("ZSCORE z m"), Value::Double("1.5".into()));
+        assert!(matches!(client.run("INFO server"), Value::Verbatim(_)));
         // Each pipelined reply uses the protocol version in effect for its request.
-        wire.send(command(&["SET", "a", "1"]));
-        wire.send(command(&["HGETALL", "h"]));
-        wire.send(command(&["HELLO", "2"]));
-        wire.send(command(&["HGETALL", "h"]));
-        assert_eq!(wire.reply(), ok());
-        assert_eq!(wire.reply(), Value::Map(vec![bulk("f"), bulk("v")]));
-        assert!(matches!(wire.reply(), Value::Array(_)));
-        assert_eq!(wire.reply(), Value::Array(vec![bulk("f"), bulk("v")]));
+        client.send(command(&["SET", "a", "1"]));
+        client.send(command(&["HGETALL", "h"]));
+        client.send(command(&["HELLO", "2"]));
+        client.send(command(&["HGETALL", "h"]));
+        assert_eq!(client.reply(), ok());
+        assert_eq!(client.reply(), Value::Map(vec![bulk("f"), bulk("v")]));
+        assert!(matches!(client.reply(), Value::Array(_)));
+        assert_eq!(client.reply(), Value::Array(vec![bulk("f"), bulk("v")]));
     });
 }
 
 #[test]
-fn quit_answers_then_closes() {
+fn quit_replies_then_closes_the_connection() {
     for_each_core_count(|server| {
-        let mut wire = server.client();
-        wire.send(command(&["SET", "last", "word"]));
-        wire.send(command(&["QUIT"]));
-        wire.send(command(&["SET", "last", "never"]));
-        assert_eq!(wire.replies(2), [ok(), ok()]);
-        wire.expect_close();
+        let mut client = server.client();
+        client.send(command(&["SET", "last", "word"]));
+        client.send(command(&["QUIT"]));
+        client.send(command(&["SET", "last", "never"]));
+        assert_eq!(client.replies(2), [ok(), ok()]);
+        client.expect_close();
         assert_eq!(server.client().run("GET last"), bulk("word"));
     });
 }

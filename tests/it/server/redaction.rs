@@ -8,7 +8,7 @@ use std::process::Command;
 
 use quorate::base::config::is_secret;
 
-use crate::api::http::Client;
+use crate::api::http::HttpClient;
 use crate::kit::{Node, eventually, format_reply, free_port, ok, program, run_to_exit};
 
 /// Part of every secret here.
@@ -18,7 +18,7 @@ const S3_ERROR: &str = "<Error><Code>ExpiredToken</Code><Message>The token has e
                         <Token-0>s3cret-session</Token-0></Error>";
 
 /// An S3 endpoint that refuses one request, and repeats the session token as AWS does.
-fn refusing_store() -> u16 {
+fn start_failing_s3_mock() -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     std::thread::spawn(move || {
@@ -50,7 +50,7 @@ fn a_running_node_shows_no_secret() {
     );
     let file = folder.path().join("quorate.conf");
     std::fs::write(&file, settings).unwrap();
-    let endpoint = format!("http://me:s3cret@127.0.0.1:{}", refusing_store());
+    let endpoint = format!("http://me:s3cret@127.0.0.1:{}", start_failing_s3_mock());
     let args = ["--include", file.to_str().unwrap()];
     let mut node = Node::start_prepared(program(), &folder.path().join("data"), &args, |command| {
         command.env_clear().envs([
@@ -116,7 +116,7 @@ fn a_running_node_shows_no_secret() {
         assert!(!reply.is_error(""), "{line}: {reply:?}");
         output += &format!("\n{}", format_reply(&reply));
     }
-    let client = Client::at(http).with_header("Authorization", "Bearer s3cret");
+    let client = HttpClient::on_port(http).with_header("Authorization", "Bearer s3cret");
     for path in ["/metrics", "/healthz", "/readyz", "/"] {
         let response = client.request(&format!("GET {path}"));
         assert_eq!(response.status, 200, "{path}");
@@ -150,13 +150,16 @@ fn an_invalid_discovery_source_is_not_quoted() {
 #[test]
 fn a_tool_does_not_quote_a_url() {
     let folder = tempfile::tempdir().unwrap();
-    let at = format!("127.0.0.1:{}", free_port());
+    let address = format!("127.0.0.1:{}", free_port());
     for (server, location) in [
-        (format!("redis://me:s3cret@{at}"), "."),
-        (format!("redis://me:s3cret@{at}/0?password=s3cret"), "."),
-        (format!("redis+tls://:s3cret@{at}/0"), "."),
-        (format!("me:s3cret@{at}"), "."),
-        (at.clone(), "s3://id:s3cret@bucket/folder"),
+        (format!("redis://me:s3cret@{address}"), "."),
+        (
+            format!("redis://me:s3cret@{address}/0?password=s3cret"),
+            ".",
+        ),
+        (format!("redis+tls://:s3cret@{address}/0"), "."),
+        (format!("me:s3cret@{address}"), "."),
+        (address.clone(), "s3://id:s3cret@bucket/folder"),
     ] {
         let mut command = Command::new(program());
         command.args(["backup", "--from", &server, location]);

@@ -34,16 +34,17 @@ fn run(args: &[&str]) -> Output {
 struct DaemonGuard<'p>(&'p Path);
 
 impl DaemonGuard<'_> {
-    fn id(&self) -> Option<i32> {
+    fn pid(&self) -> Option<i32> {
         std::fs::read_to_string(self.0).ok()?.trim().parse().ok()
     }
 }
 
 impl Drop for DaemonGuard<'_> {
     fn drop(&mut self) {
-        if let Some(id) = self.id() {
-            // SAFETY: no memory is involved; the process removes its pid file when it exits.
-            unsafe { libc::kill(id, libc::SIGKILL) };
+        if let Some(pid) = self.pid() {
+            // SAFETY: kill takes no pointers. The pid is current, because the daemon removes its pid file when it
+            // exits.
+            unsafe { libc::kill(pid, libc::SIGKILL) };
         }
     }
 }
@@ -72,39 +73,39 @@ fn a_stock_file_starts_a_daemon() {
     ]);
     // The daemon is ready once the parent process exits.
     assert!(started.status.success(), "{started:?}");
-    let id = daemon.id().expect("a process id");
-    // SAFETY: a plain call.
+    let pid = daemon.pid().expect("a process id");
+    // SAFETY: getsid takes no pointers.
     assert_eq!(
-        unsafe { libc::getsid(id) },
-        id,
+        unsafe { libc::getsid(pid) },
+        pid,
         "it has a session of its own"
     );
-    let mut wire = TestClient::connect(port);
-    assert_eq!(wire.run("SET a 1"), ok());
+    let mut client = TestClient::connect(port);
+    assert_eq!(client.run("SET a 1"), ok());
 
     // Renamed commands are available only under their new names.
-    assert!(matches!(wire.run("FLUSHALL"), Value::Error(_)));
-    assert!(matches!(wire.run("CONFIG GET port"), Value::Error(_)));
-    let reply = wire.run("SETTINGS GET appendonly");
+    assert!(matches!(client.run("FLUSHALL"), Value::Error(_)));
+    assert!(matches!(client.run("CONFIG GET port"), Value::Error(_)));
+    let reply = client.run("SETTINGS GET appendonly");
     assert_eq!(reply, Value::Array(vec![bulk("appendonly"), bulk("yes")]));
-    let known = wire.run("COMMAND INFO flushall config settings");
+    let known = client.run("COMMAND INFO flushall config settings");
     assert_eq!(known.elements()[..2], [Value::Nil, Value::Nil]);
     assert_eq!(known.elements()[2].elements()[0], bulk("config"));
 
     // No reply reveals a secret, or claims success for a setting that was not changed.
     let output = format!(
         "{:?} {:?} {:?}",
-        wire.run("SETTINGS GET *"),
-        wire.run("SETTINGS SET cluster-secret s3cret more"),
-        wire.run("SLOWLOG GET 100")
+        client.run("SETTINGS GET *"),
+        client.run("SETTINGS SET cluster-secret s3cret more"),
+        client.run("SLOWLOG GET 100")
     );
     assert!(!output.contains("s3cret"), "{output}");
-    assert_eq!(wire.run("SETTINGS SET slave-priority 100"), ok());
-    assert!(matches!(wire.run("SETTINGS SET hz 99"), Value::Error(_)));
+    assert_eq!(client.run("SETTINGS SET slave-priority 100"), ok());
+    assert!(matches!(client.run("SETTINGS SET hz 99"), Value::Error(_)));
 
-    // As logrotate does.
+    // Rotates the log file as logrotate does.
     std::fs::rename(&log, path("redis.log.1")).unwrap();
-    wire.send(b"*1\r\n$8\r\nSHUTDOWN\r\n");
+    client.send(b"*1\r\n$8\r\nSHUTDOWN\r\n");
     eventually("it stops", || !Path::new(&pid_file).exists());
     eventually("the new logfile has the stop", || {
         std::fs::read_to_string(&log).is_ok_and(|text| text.contains("stopped"))

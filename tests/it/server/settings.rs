@@ -10,80 +10,83 @@ use crate::kit::{
 #[test]
 fn config_set_applies_at_runtime() {
     for_each_core_count(|server| {
-        let mut wire = server.client();
+        let mut client = server.client();
         let mut other = server.client();
-        assert_eq!(wire.run("CONFIG SET timeout 100 maxclients 500"), ok());
+        assert_eq!(client.run("CONFIG SET timeout 100 maxclients 500"), ok());
         let all = other.run("CONFIG GET timeout maxclients");
         assert_eq!(all.elements().len(), 4);
         assert!(all.elements().contains(&bulk("100")) && all.elements().contains(&bulk("500")));
         // If one value is invalid, none is applied.
-        let refused = wire.run("CONFIG SET timeout 7 maxclients nonsense");
+        let refused = client.run("CONFIG SET timeout 7 maxclients nonsense");
         assert!(matches!(refused, Value::Error(_)));
         assert_eq!(
-            wire.run("CONFIG GET timeout"),
+            client.run("CONFIG GET timeout"),
             Value::Array(vec![bulk("timeout"), bulk("100")])
         );
-        assert!(matches!(wire.run("CONFIG SET nosuch 1"), Value::Error(_)));
-        assert_eq!(wire.run("CONFIG GET nosuch"), Value::Array(vec![]));
-        let many = wire.run("CONFIG GET *");
+        assert!(matches!(client.run("CONFIG SET nosuch 1"), Value::Error(_)));
+        assert_eq!(client.run("CONFIG GET nosuch"), Value::Array(vec![]));
+        let many = client.run("CONFIG GET *");
         assert!(many.elements().len() > 40);
-        assert_eq!(wire.run("CONFIG SET durability medium"), ok());
+        assert_eq!(client.run("CONFIG SET durability medium"), ok());
         let setting = other.run("CONFIG GET durability");
         assert_eq!(setting.elements()[1], bulk("medium"));
-        assert_eq!(wire.run("CONFIG RESETSTAT"), ok());
+        assert_eq!(client.run("CONFIG RESETSTAT"), ok());
     });
 }
 
 #[test]
 fn durability_and_consistency_are_set_per_connection_or_command() {
     for_each_core_count(|server| {
-        let mut wire = server.client();
-        assert_eq!(wire.run("CLIENT DURABILITY high"), ok());
-        assert_eq!(wire.run("SET a 1"), ok());
-        assert_eq!(wire.run("WITH DURABILITY all SET b 2"), ok());
-        assert_eq!(wire.run("WITH CONSISTENCY stale GET b"), bulk("2"));
+        let mut client = server.client();
+        assert_eq!(client.run("CLIENT DURABILITY high"), ok());
+        assert_eq!(client.run("SET a 1"), ok());
+        assert_eq!(client.run("WITH DURABILITY all SET b 2"), ok());
+        assert_eq!(client.run("WITH CONSISTENCY stale GET b"), bulk("2"));
         assert_eq!(
-            wire.run("WITH DURABILITY medium CONSISTENCY leader INCR b"),
+            client.run("WITH DURABILITY medium CONSISTENCY leader INCR b"),
             integer(3)
         );
         assert!(matches!(
-            wire.run("WITH DURABILITY tall SET a 1"),
+            client.run("WITH DURABILITY tall SET a 1"),
             Value::Error(_)
         ));
         assert!(matches!(
-            wire.run("CLIENT DURABILITY tall"),
+            client.run("CLIENT DURABILITY tall"),
             Value::Error(_)
         ));
-        assert!(matches!(wire.run("WITH DURABILITY high"), Value::Error(_)));
-        assert_eq!(wire.run("WITH DURABILITY low GET a"), bulk("1"));
+        assert!(matches!(
+            client.run("WITH DURABILITY high"),
+            Value::Error(_)
+        ));
+        assert_eq!(client.run("WITH DURABILITY low GET a"), bulk("1"));
     });
 }
 
 #[test]
 fn wait_and_waitaof_work_on_a_single_node() {
     for_each_core_count(|server| {
-        let mut wire = server.client();
-        wire.run("SET a 1");
-        assert_eq!(wire.run("WAIT 0 100"), integer(0));
+        let mut client = server.client();
+        client.run("SET a 1");
+        assert_eq!(client.run("WAIT 0 100"), integer(0));
         // There are no replicas, so this times out.
-        assert_eq!(wire.run("WAIT 1 150"), integer(0));
+        assert_eq!(client.run("WAIT 1 150"), integer(0));
         assert_eq!(
-            wire.run("WAITAOF 1 0 5000"),
+            client.run("WAITAOF 1 0 5000"),
             Value::Array(vec![integer(1), integer(0)])
         );
-        assert!(matches!(wire.run("WAIT x 1"), Value::Error(_)));
+        assert!(matches!(client.run("WAIT x 1"), Value::Error(_)));
     });
 }
 
 #[test]
 fn info_has_redis_sections_and_fields() {
     for_each_core_count(|server| {
-        let mut wire = server.client();
+        let mut client = server.client();
         for number in 0..100 {
-            wire.run(&format!("SET info:{number} x"));
-            wire.run(&format!("GET info:{}", number * 2));
+            client.run(&format!("SET info:{number} x"));
+            client.run(&format!("GET info:{}", number * 2));
         }
-        let info = wire.run("INFO").text();
+        let info = client.run("INFO").text();
         for section in [
             "Server",
             "Clients",
@@ -118,9 +121,9 @@ fn info_has_redis_sections_and_fields() {
         ] {
             assert!(!field(name).is_empty(), "{name}");
         }
-        let two = wire.run("INFO server keyspace").text();
+        let two = client.run("INFO server keyspace").text();
         assert!(two.contains("# Server") && two.contains("# Keyspace") && !two.contains("# Stats"));
-        let counts = wire.run("INFO commandstats").text();
+        let counts = client.run("INFO commandstats").text();
         assert!(counts.contains("cmdstat_set:calls=100,"), "{counts}");
     });
 }
@@ -128,12 +131,12 @@ fn info_has_redis_sections_and_fields() {
 #[test]
 fn info_counts_hits_and_misses() {
     for_each_core_count(|server| {
-        let mut wire = server.client();
-        wire.run("SET there x");
-        wire.run("GET there");
-        wire.run("MGET there missing");
-        wire.run("EXISTS missing");
-        let info = wire.run("INFO stats").text();
+        let mut client = server.client();
+        client.run("SET there x");
+        client.run("GET there");
+        client.run("MGET there missing");
+        client.run("EXISTS missing");
+        let info = client.run("INFO stats").text();
         assert!(!info.contains("total_commands_processed:0\r\n"), "{info}");
         assert!(
             info.contains("keyspace_hits:2\r\nkeyspace_misses:2"),
@@ -143,26 +146,29 @@ fn info_counts_hits_and_misses() {
 }
 
 #[test]
-fn command_describes_itself() {
+fn command_count_list_info_and_docs_are_consistent() {
     let server = Server::start(1, &[]);
-    let mut wire = server.client();
-    let count = wire.run("COMMAND COUNT").int();
-    assert_eq!(wire.run("COMMAND").elements().len() as i64, count);
-    let listed = wire.run("COMMAND LIST");
+    let mut client = server.client();
+    let count = client.run("COMMAND COUNT").int();
+    assert_eq!(client.run("COMMAND").elements().len() as i64, count);
+    let listed = client.run("COMMAND LIST");
     let top_level = listed
         .elements()
         .iter()
         .filter(|name| !name.text().contains('|'));
     assert_eq!(top_level.count() as i64, count);
-    let get = wire.run("COMMAND INFO get nosuch");
+    let get = client.run("COMMAND INFO get nosuch");
     let get = get.elements();
     assert_eq!(get[0].elements()[0], bulk("get"));
     assert_eq!(get[0].elements()[1], integer(2));
     assert_eq!(get[1], Value::Nil);
-    let keys = wire.run("COMMAND GETKEYS MSET a 1 b 2");
+    let keys = client.run("COMMAND GETKEYS MSET a 1 b 2");
     assert_eq!(keys, Value::Array(vec![bulk("a"), bulk("b")]));
-    assert!(matches!(wire.run("COMMAND GETKEYS PING"), Value::Error(_)));
-    let docs = wire.run("COMMAND DOCS get");
+    assert!(matches!(
+        client.run("COMMAND GETKEYS PING"),
+        Value::Error(_)
+    ));
+    let docs = client.run("COMMAND DOCS get");
     assert_eq!(docs.elements()[0], bulk("get"));
     assert!(
         format!("{:?}", docs.elements()[1]).contains("summary")
@@ -173,16 +179,16 @@ fn command_describes_itself() {
 #[test]
 fn scan_returns_every_stable_key_during_resizes() {
     for_each_core_count(|server| {
-        let mut wire = server.client();
+        let mut client = server.client();
         for number in 0..3000 {
-            wire.send(command(&["SET", &format!("stays:{number}"), "x"]));
+            client.send(command(&["SET", &format!("stays:{number}"), "x"]));
         }
-        wire.replies(3000);
+        client.replies(3000);
         let done = std::sync::atomic::AtomicBool::new(false);
         std::thread::scope(|scope| {
             let (server, done) = (&server, &done);
             let changing = scope.spawn(move || {
-                let mut wire = server.client();
+                let mut client = server.client();
                 let mut round = 0;
                 let started = Instant::now();
                 while started.elapsed() < TEST_TIMEOUT
@@ -190,12 +196,12 @@ fn scan_returns_every_stable_key_during_resizes() {
                 {
                     // The tables grow and shrink meanwhile.
                     for number in 0..2000 {
-                        wire.send(command(&["SET", &format!("comes:{round}:{number}"), "x"]));
+                        client.send(command(&["SET", &format!("comes:{round}:{number}"), "x"]));
                     }
                     for number in 0..2000 {
-                        wire.send(command(&["DEL", &format!("comes:{round}:{number}")]));
+                        client.send(command(&["DEL", &format!("comes:{round}:{number}")]));
                     }
-                    wire.replies(4000);
+                    client.replies(4000);
                     round += 1;
                 }
                 round
@@ -205,7 +211,7 @@ fn scan_returns_every_stable_key_during_resizes() {
                 let mut cursor = "0".to_string();
                 let mut calls = 0;
                 loop {
-                    let reply = wire.call(&["SCAN", &cursor, "MATCH", "stays:*", "COUNT", count]);
+                    let reply = client.call(&["SCAN", &cursor, "MATCH", "stays:*", "COUNT", count]);
                     calls += 1;
                     assert!(calls < 100_000, "SCAN does not end");
                     seen.extend(reply.elements()[1].elements().iter().map(Value::text));
@@ -222,12 +228,12 @@ fn scan_returns_every_stable_key_during_resizes() {
             assert!(changing.join().unwrap() > 0);
         });
         eventually("only what stays is left", || {
-            wire.run("DBSIZE") == integer(3000)
+            client.run("DBSIZE") == integer(3000)
         });
-        wire.run("SADD types a");
+        client.run("SADD types a");
         let (mut sets, mut cursor) = (Vec::new(), "0".to_string());
         loop {
-            let reply = wire.run(&format!("SCAN {cursor} COUNT 100000 TYPE set"));
+            let reply = client.run(&format!("SCAN {cursor} COUNT 100000 TYPE set"));
             sets.extend_from_slice(reply.elements()[1].elements());
             cursor = reply.elements()[0].text();
             if cursor == "0" {
@@ -235,9 +241,9 @@ fn scan_returns_every_stable_key_during_resizes() {
             }
         }
         assert_eq!(sets, [bulk("types")]);
-        assert!(matches!(wire.run("SCAN nonsense"), Value::Error(_)));
-        assert_eq!(wire.run("KEYS stays:12?").elements().len(), 10);
-        let random_key = wire.run("RANDOMKEY").text();
+        assert!(matches!(client.run("SCAN nonsense"), Value::Error(_)));
+        assert_eq!(client.run("KEYS stays:12?").elements().len(), 10);
+        let random_key = client.run("RANDOMKEY").text();
         assert!(
             random_key.starts_with("stays:") || random_key == "types",
             "{random_key}"
@@ -248,7 +254,7 @@ fn scan_returns_every_stable_key_during_resizes() {
 #[test]
 fn encoding_limits_change_in_log_order_for_all_clients() {
     for_each_core_count(|server| {
-        let mut wire = server.client();
+        let mut client = server.client();
         let mut other = server.client();
         let setting = |limit| {
             let name = bulk("hash-max-listpack-entries");
@@ -263,9 +269,9 @@ fn encoding_limits_change_in_log_order_for_all_clients() {
             "OBJECT ENCODING before",
             "OBJECT ENCODING behind",
         ] {
-            wire.send(command(&line.split(' ').collect::<Vec<_>>()));
+            client.send(command(&line.split(' ').collect::<Vec<_>>()));
         }
-        let replies: Vec<Value> = (0..6).map(|_| wire.reply()).collect();
+        let replies: Vec<Value> = (0..6).map(|_| client.reply()).collect();
         let expected = [
             integer(2),
             ok(),
@@ -296,7 +302,7 @@ fn encoding_limits_change_in_log_order_for_all_clients() {
         }
         assert_eq!(other.run("EXEC"), Value::Array(vec![ok(), ok()]));
         assert_eq!(
-            wire.run("CONFIG GET hash-max-listpack-entries"),
+            client.run("CONFIG GET hash-max-listpack-entries"),
             setting("7")
         );
     });
@@ -304,21 +310,21 @@ fn encoding_limits_change_in_log_order_for_all_clients() {
 
 #[test]
 fn cluster_settings_survive_a_restart_but_flags_win_on_a_standalone_node() {
-    for cores in crate::kit::CORES {
+    for cores in crate::kit::CORE_COUNTS {
         let mut server = Server::start(cores, &["--hash-max-listpack-entries", "4"]);
         let setting = |server: &Server, name: &str| {
             let reply = server.client().run(&format!("CONFIG GET {name}"));
             reply.elements()[1].text().to_string()
         };
         assert_eq!(setting(&server, "hash-max-listpack-entries"), "4");
-        let mut wire = server.client();
-        assert_eq!(wire.run("CONFIG SET set-max-intset-entries 9"), ok());
-        assert_eq!(wire.run("SAVE"), ok());
-        assert_eq!(wire.run("CONFIG SET zset-max-listpack-entries 8"), ok());
-        assert_eq!(wire.run("CONFIG SET hash-max-listpack-entries 5"), ok());
+        let mut client = server.client();
+        assert_eq!(client.run("CONFIG SET set-max-intset-entries 9"), ok());
+        assert_eq!(client.run("SAVE"), ok());
+        assert_eq!(client.run("CONFIG SET zset-max-listpack-entries 8"), ok());
+        assert_eq!(client.run("CONFIG SET hash-max-listpack-entries 5"), ok());
         server.stop(libc::SIGTERM);
         server.launch();
-        // From the checkpoint, from the log after it, and from the command line.
+        // The three values come from the checkpoint, the log after it, and the command line.
         assert_eq!(setting(&server, "set-max-intset-entries"), "9");
         assert_eq!(setting(&server, "zset-max-listpack-entries"), "8");
         assert_eq!(setting(&server, "hash-max-listpack-entries"), "4");
@@ -328,26 +334,29 @@ fn cluster_settings_survive_a_restart_but_flags_win_on_a_standalone_node() {
 #[test]
 fn databases_are_isolated() {
     for_each_core_count(|server| {
-        let mut wire = server.client();
+        let mut client = server.client();
         for db in 0..16 {
-            assert_eq!(wire.run(&format!("SELECT {db}")), ok());
-            assert_eq!(wire.run(&format!("SET mine {db}")), ok());
+            assert_eq!(client.run(&format!("SELECT {db}")), ok());
+            assert_eq!(client.run(&format!("SET mine {db}")), ok());
         }
-        assert_eq!(wire.run("SELECT 16"), error("ERR DB index is out of range"));
-        assert_eq!(wire.run("GET mine"), bulk("15"));
-        assert_eq!(wire.run("MOVE mine 3"), integer(0));
-        wire.run("SET moved x");
-        assert_eq!(wire.run("MOVE moved 3"), integer(1));
-        assert_eq!(wire.run("SWAPDB 3 15"), ok());
-        assert_eq!(wire.run("GET mine"), bulk("3"));
-        assert_eq!(wire.run("GET moved"), bulk("x"));
-        assert_eq!(wire.run("FLUSHDB"), ok());
-        assert_eq!(wire.run("DBSIZE"), integer(0));
-        wire.run("SELECT 3");
-        assert_eq!(wire.run("GET mine"), bulk("15"));
-        assert_eq!(wire.run("FLUSHALL"), ok());
-        wire.run("SELECT 0");
-        assert_eq!(wire.run("DBSIZE"), integer(0));
+        assert_eq!(
+            client.run("SELECT 16"),
+            error("ERR DB index is out of range")
+        );
+        assert_eq!(client.run("GET mine"), bulk("15"));
+        assert_eq!(client.run("MOVE mine 3"), integer(0));
+        client.run("SET moved x");
+        assert_eq!(client.run("MOVE moved 3"), integer(1));
+        assert_eq!(client.run("SWAPDB 3 15"), ok());
+        assert_eq!(client.run("GET mine"), bulk("3"));
+        assert_eq!(client.run("GET moved"), bulk("x"));
+        assert_eq!(client.run("FLUSHDB"), ok());
+        assert_eq!(client.run("DBSIZE"), integer(0));
+        client.run("SELECT 3");
+        assert_eq!(client.run("GET mine"), bulk("15"));
+        assert_eq!(client.run("FLUSHALL"), ok());
+        client.run("SELECT 0");
+        assert_eq!(client.run("DBSIZE"), integer(0));
     });
 }
 

@@ -1,18 +1,22 @@
-//! TLS connections behave like plain ones, and their handshakes run off the cores.
+//! TLS connections behave like plain ones, and their handshakes do not run on the event-loop threads.
 
 use std::io::Read;
 use std::net::TcpStream;
 use std::process::Command;
 
 use crate::kit::{
-    CORES, Certificates, Server, TEST_TIMEOUT, TlsConnection, eventually, free_port, integer, ok,
-    run_to_exit, thread_times,
+    CORE_COUNTS, Certificates, Server, TEST_TIMEOUT, TlsConnection, eventually, free_port, integer,
+    ok, run_to_exit, thread_cpu_times,
 };
 
 /// Starts a server with both a plain and a TLS listener. Returns it with the TLS port.
-fn start(cores: usize, certificates: &Certificates, extra_args: &[&str]) -> (Server, u16) {
+fn start_tls_server(
+    cores: usize,
+    certificates: &Certificates,
+    extra_args: &[&str],
+) -> (Server, u16) {
     let port = free_port();
-    let mut args = certificates.arguments(port);
+    let mut args = certificates.server_args(port);
     args.extend(extra_args.iter().map(ToString::to_string));
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     (Server::start(cores, &args), port)
@@ -21,9 +25,9 @@ fn start(cores: usize, certificates: &Certificates, extra_args: &[&str]) -> (Ser
 #[test]
 fn commands_work_over_tls() {
     let certificates = Certificates::new();
-    for cores in CORES {
-        let (server, port) = start(cores, &certificates, &[]);
-        let client = certificates.client();
+    for cores in CORE_COUNTS {
+        let (server, port) = start_tls_server(cores, &certificates, &[]);
+        let client = certificates.client_config();
         let mut connections: Vec<TlsConnection> = (0..8)
             .map(|_| TlsConnection::connect(&client, port))
             .collect();
@@ -36,20 +40,20 @@ fn commands_work_over_tls() {
                 connection.run(&format!("GET a:{number}")).as_deref(),
                 Some("$60000")
             );
-            assert_eq!(connection.line().as_deref(), Some(&long[..]));
+            assert_eq!(connection.read_line().as_deref(), Some(&long[..]));
             // More pipelined replies than are encrypted in one pass.
             let many = vec![format!("GET a:{number}"); 40].join("\r\n");
             assert_eq!(connection.run(&many).as_deref(), Some("$60000"));
             for _ in 1..80 {
-                connection.line().expect("a reply");
+                connection.read_line().expect("a reply");
             }
         }
         assert_eq!(connections[0].run("SUBSCRIBE news").as_deref(), Some("*3"));
-        (0..5).for_each(|_| drop(connections[0].line()));
+        (0..5).for_each(|_| drop(connections[0].read_line()));
         // Reuses one connection for `PUBLISH` and `CLIENT KILL`: the server might still count a dropped one.
         let mut plain = server.client();
         plain.run("PUBLISH news today");
-        assert_eq!(connections[0].line().as_deref(), Some("*3"));
+        assert_eq!(connections[0].read_line().as_deref(), Some("*3"));
         assert_eq!(connections[1].run("QUIT").as_deref(), Some("+OK"));
         assert!(connections[1].closes_cleanly());
         assert_eq!(plain.run("CLIENT KILL TYPE normal SKIPME yes"), integer(6));
@@ -85,19 +89,19 @@ fn handshakes_run_off_the_core_threads() {
         "--tls-auth-clients",
         "no",
     ];
-    let (server, port) = start(1, &certificates, &extra_args);
+    let (server, port) = start_tls_server(1, &certificates, &extra_args);
     std::fs::copy(&certificate, certificates.path("ca.pem")).expect("a file");
-    let before = thread_times(server.pid());
+    let before = thread_cpu_times(server.pid());
     let started = std::time::Instant::now();
     for _ in 0..100 {
         // A new client configuration each time prevents session resumption.
-        let mut connection = TlsConnection::connect(&certificates.client(), port);
+        let mut connection = TlsConnection::connect(&certificates.client_config(), port);
         assert_eq!(connection.run("PING").as_deref(), Some("+PONG"));
     }
-    let after = thread_times(server.pid());
+    let after = thread_cpu_times(server.pid());
     // Timers also use CPU time, so subtract an idle period of equal length.
     std::thread::sleep(started.elapsed());
-    let idle = thread_times(server.pid());
+    let idle = thread_cpu_times(server.pid());
     let cpu_ns = |is_selected: &dyn Fn(&str) -> bool| -> u64 {
         let sum = |times: &[(String, u64)]| {
             let times = times.iter().filter(|(name, _)| is_selected(name));
@@ -116,8 +120,8 @@ fn handshakes_run_off_the_core_threads() {
 #[test]
 fn certificates_reload_without_dropping_connections() {
     let certificates = Certificates::new();
-    let (server, port) = start(CORES[1], &certificates, &[]);
-    let client = certificates.client();
+    let (server, port) = start_tls_server(CORE_COUNTS[1], &certificates, &[]);
+    let client = certificates.client_config();
     let mut old = TlsConnection::connect(&client, port);
     assert_eq!(old.run("PING").as_deref(), Some("+PONG"));
     let first = old.certificate();
@@ -126,21 +130,24 @@ fn certificates_reload_without_dropping_connections() {
         assert_eq!(connection.run("PING").as_deref(), Some("+PONG"));
         connection.certificate()
     };
-    certificates.write("server");
+    certificates.issue("server");
     assert_eq!(served_certificate(), first);
-    let mut wire = server.client();
+    let mut plain_client = server.client();
     let path = certificates.path("server.pem");
-    assert_eq!(wire.run(&format!("CONFIG SET tls-cert-file {path}")), ok());
+    assert_eq!(
+        plain_client.run(&format!("CONFIG SET tls-cert-file {path}")),
+        ok()
+    );
     let second = served_certificate();
     assert_ne!(second, first);
-    certificates.write("server");
-    // SAFETY: a plain call; the server is our own child.
+    certificates.issue("server");
+    // SAFETY: kill takes no pointers, and the pid belongs to a child that has not been reaped.
     unsafe { libc::kill(server.pid() as i32, libc::SIGHUP) };
     eventually("the new certificate", || served_certificate() != second);
-    let refused = wire.run("CONFIG SET tls-cert-file /nowhere");
+    let refused = plain_client.run("CONFIG SET tls-cert-file /nowhere");
     assert!(refused.is_error("ERR CONFIG SET failed"), "{refused:?}");
     assert_eq!(
-        wire.run("CONFIG GET tls-cert-file").elements()[1].text(),
+        plain_client.run("CONFIG GET tls-cert-file").elements()[1].text(),
         path
     );
     served_certificate();
@@ -150,7 +157,7 @@ fn certificates_reload_without_dropping_connections() {
 #[test]
 fn plaintext_and_missing_client_certificates_are_rejected() {
     let certificates = Certificates::new();
-    let (server, port) = start(1, &certificates, &[]);
+    let (server, port) = start_tls_server(1, &certificates, &[]);
     // Plaintext gets a TLS alert, and the connection closes.
     let mut socket = TcpStream::connect(("127.0.0.1", port)).expect("the server accepts");
     socket
@@ -160,7 +167,7 @@ fn plaintext_and_missing_client_certificates_are_rejected() {
     let mut response = Vec::new();
     socket.read_to_end(&mut response).expect("it closes");
     assert_eq!(response.first(), Some(&21));
-    // Without a certificate.
+    // A TLS client without a certificate is rejected too.
     let words = [
         "--tls",
         "--cacert",
@@ -193,13 +200,13 @@ fn tls_works_without_a_plain_port() {
     let certificates = Certificates::new();
     let port = free_port();
     let data = tempfile::tempdir().expect("a folder");
-    let args = certificates.arguments(port);
+    let args = certificates.server_args(port);
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
-    let mut node = crate::kit::Node::start_from(None, 0, data.path(), &args);
+    let mut node = crate::kit::Node::start_with_config(None, 0, data.path(), &args);
     eventually("the server serves", || {
         TcpStream::connect(("127.0.0.1", port)).is_ok()
     });
-    let mut connection = TlsConnection::connect(&certificates.client(), port);
+    let mut connection = TlsConnection::connect(&certificates.client_config(), port);
     assert_eq!(connection.run("PING").as_deref(), Some("+PONG"));
     node.signal(libc::SIGTERM);
     node.expect_stop();

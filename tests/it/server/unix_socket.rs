@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 
-use crate::kit::{CORES, Server, TEST_TIMEOUT, free_port, ok, run_to_exit};
+use crate::kit::{CORE_COUNTS, Server, TEST_TIMEOUT, free_port, ok, run_to_exit};
 
 struct UnixClient(BufReader<UnixStream>);
 
@@ -37,7 +37,7 @@ fn clients_connect_over_the_unix_socket() {
     let path = folder.path().join("quorate.sock").display().to_string();
     // A stale socket file from an earlier server is replaced.
     drop(UnixListener::bind(&path).expect("a socket"));
-    for cores in CORES {
+    for cores in CORE_COUNTS {
         let mut server = Server::start(cores, &["--unixsocket", &path, "--unixsocketperm", "700"]);
         let found = fs::metadata(&path).expect("the socket is there");
         assert_eq!(found.permissions().mode() & 0o777, 0o700);
@@ -46,17 +46,17 @@ fn clients_connect_over_the_unix_socket() {
             assert_eq!(local.query(&format!("SET a:{number} x")), "+OK");
             assert_eq!(local.query("CLIENT NO-EVICT on"), "+OK");
         }
-        let mut wire = server.client();
-        let listed = wire.run("CLIENT LIST").text();
+        let mut tcp_client = server.client();
+        let listed = tcp_client.run("CLIENT LIST").text();
         let is_local = |line: &&str| {
             line.contains(&format!(" addr={path}:0 laddr={path}:0 ")) && line.contains(" flags=U ")
         };
         assert_eq!(listed.lines().filter(is_local).count(), 8, "{listed}");
         // Redis' own client, with a reply that does not fit into one receive.
         let long = "x".repeat(300_000);
-        assert_eq!(wire.call(&["SET", "long", &long]), ok());
+        assert_eq!(tcp_client.call(&["SET", "long", &long]), ok());
         let words = ["-s", &path, "GET", "long"].map(String::from);
-        let output = crate::clients::run("redis-cli".as_ref(), &words, None);
+        let output = crate::clients::run_program("redis-cli".as_ref(), &words, None);
         assert_eq!(output.trim_end().len(), long.len());
         server.stop(libc::SIGTERM);
         assert!(
@@ -71,7 +71,7 @@ fn the_unix_socket_works_without_a_tcp_port() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("only.sock").display().to_string();
     let data = folder.path().join("data");
-    let mut node = crate::kit::Node::start_from(None, 0, &data, &["--unixsocket", &path]);
+    let mut node = crate::kit::Node::start_with_config(None, 0, &data, &["--unixsocket", &path]);
     crate::kit::eventually("the socket", || fs::exists(&path).unwrap_or(false));
     crate::kit::eventually("the server serves", || {
         UnixClient::connect(&path).query("PING") == "+PONG"

@@ -12,12 +12,12 @@ use crate::server::inprocess::{Call, Error};
 
 /// A call's overrides of the node's consistency and durability levels.
 #[derive(Clone, Copy, Default, Debug)]
-pub(super) struct Levels {
+pub(super) struct LevelOverrides {
     consistency: Option<Consistency>,
     durability: Option<Durability>,
 }
 
-impl Levels {
+impl LevelOverrides {
     /// Applies the overrides to `call`.
     pub fn apply(self, mut call: Call) -> Call {
         if let Some(level) = self.consistency {
@@ -40,11 +40,11 @@ impl Levels {
 /// The same as for a [`Call`].
 #[must_use = "nothing happens until it is awaited, or waited for"]
 pub struct Asked<T> {
-    levels: Levels,
+    levels: LevelOverrides,
     stage: Stage<T>,
 }
 
-type StartFn<T> = Box<dyn FnOnce(Levels) -> BoxFuture<'static, Result<T, Error>> + Send>;
+type StartFn<T> = Box<dyn FnOnce(LevelOverrides) -> BoxFuture<'static, Result<T, Error>> + Send>;
 
 enum Stage<T> {
     New(Option<StartFn<T>>),
@@ -52,12 +52,12 @@ enum Stage<T> {
 }
 
 impl<T> Asked<T> {
-    pub(super) fn new<F>(start: impl FnOnce(Levels) -> F + Send + 'static) -> Self
+    pub(super) fn new<F>(start: impl FnOnce(LevelOverrides) -> F + Send + 'static) -> Self
     where
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
         Asked {
-            levels: Levels::default(),
+            levels: LevelOverrides::default(),
             stage: Stage::New(Some(Box::new(|levels| Box::pin(start(levels))))),
         }
     }

@@ -79,11 +79,20 @@ impl Codec for MessagePack {
 
     fn decode_key<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
         let text = std::str::from_utf8(bytes).ok();
-        let as_text = text.and_then(|text| read(BorrowedStrDeserializer::new(text)));
+        let as_text = text.and_then(|text| try_deserialize(BorrowedStrDeserializer::new(text)));
         let as_number = || {
             let text = text?;
-            let positive = text.parse().ok().map(U64Deserializer::new).and_then(read);
-            positive.or_else(|| text.parse().ok().map(I64Deserializer::new).and_then(read))
+            let positive = text
+                .parse()
+                .ok()
+                .map(U64Deserializer::new)
+                .and_then(try_deserialize);
+            positive.or_else(|| {
+                text.parse()
+                    .ok()
+                    .map(I64Deserializer::new)
+                    .and_then(try_deserialize)
+            })
         };
         match as_text.or_else(as_number) {
             Some(key) => Ok(key),
@@ -100,7 +109,7 @@ fn is_text_or_number(first: u8) -> bool {
     matches!(first, 0x00..=0x7f | 0xa0..=0xbf | 0xcc..=0xd3 | 0xd9..=0xdb | 0xe0..=0xff)
 }
 
-fn read<'de, T, D>(from: D) -> Option<T>
+fn try_deserialize<'de, T, D>(from: D) -> Option<T>
 where
     T: Deserialize<'de>,
     D: serde::Deserializer<'de, Error = serde::de::value::Error>,
@@ -121,7 +130,10 @@ mod tests {
         User { id: u32 },
     }
 
-    fn key<T: Serialize + DeserializeOwned + PartialEq + Debug>(key: T, stored: &[u8]) {
+    fn assert_key_stored_as<T: Serialize + DeserializeOwned + PartialEq + Debug>(
+        key: T,
+        stored: &[u8],
+    ) {
         let bytes = MessagePack::encode_key(&key).unwrap();
         assert_eq!(bytes, stored, "{key:?}");
         assert_eq!(MessagePack::decode_key::<T>(&bytes).unwrap(), key);
@@ -129,18 +141,18 @@ mod tests {
 
     #[test]
     fn string_and_integer_keys_are_stored_as_plain_text() {
-        key("ada".to_string(), b"ada");
-        key("7".to_string(), b"7");
-        key(String::new(), b"");
-        key(7_u8, b"7");
-        key(u64::MAX, b"18446744073709551615");
-        key(i64::MIN, b"-9223372036854775808");
-        key(-7_i16, b"-7");
-        key(Kind::Guest, b"Guest");
-        key(Kind::User { id: 7 }, b"\x81\xa4User\x81\xa2id\x07");
-        key((1_u8, "a".to_string()), b"\x92\x01\xa1a");
-        key(true, b"\xc3");
-        key('x', b"x");
+        assert_key_stored_as("ada".to_string(), b"ada");
+        assert_key_stored_as("7".to_string(), b"7");
+        assert_key_stored_as(String::new(), b"");
+        assert_key_stored_as(7_u8, b"7");
+        assert_key_stored_as(u64::MAX, b"18446744073709551615");
+        assert_key_stored_as(i64::MIN, b"-9223372036854775808");
+        assert_key_stored_as(-7_i16, b"-7");
+        assert_key_stored_as(Kind::Guest, b"Guest");
+        assert_key_stored_as(Kind::User { id: 7 }, b"\x81\xa4User\x81\xa2id\x07");
+        assert_key_stored_as((1_u8, "a".to_string()), b"\x92\x01\xa1a");
+        assert_key_stored_as(true, b"\xc3");
+        assert_key_stored_as('x', b"x");
     }
 
     #[test]

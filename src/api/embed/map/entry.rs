@@ -11,7 +11,7 @@ use super::Map;
 use super::call::Asked;
 use super::codec::{Codec, MessagePack};
 
-type Change<V> = Box<dyn FnMut(&mut V) + Send>;
+type ModifyFn<V> = Box<dyn FnMut(&mut V) + Send>;
 
 /// A key's entry in a [`Map`], from [`Map::entry`]. Nothing happens until the result of an `or_` method is awaited or
 /// waited for.
@@ -32,7 +32,7 @@ type Change<V> = Box<dyn FnMut(&mut V) + Send>;
 pub struct Entry<K, V, C = MessagePack> {
     map: Map<K, V, C>,
     key: Result<Vec<u8>, Error>,
-    changes: Vec<Change<V>>,
+    changes: Vec<ModifyFn<V>>,
 }
 
 impl<K, V, C> Entry<K, V, C>
@@ -49,7 +49,7 @@ where
         }
     }
 
-    /// Modifies the value if the key exists. `change` is called again after a concurrent write.
+    /// Modifies the value if the key exists. `cas_loop` is called again after a concurrent write.
     pub fn and_modify(mut self, change: impl FnMut(&mut V) + Send + 'static) -> Self {
         self.changes.push(Box::new(change));
         self
@@ -75,7 +75,7 @@ where
     pub fn or_insert_with(self, mut make: impl FnMut() -> V + Send + 'static) -> Asked<V> {
         let mut changes = self.changes;
         self.map.lazy_call(self.key, |map, key, levels| async move {
-            let changed = map.change(&key, levels, |found| {
+            let changed = map.cas_loop(&key, levels, |found| {
                 Some(match found {
                     None => make(),
                     Some(mut value) => {

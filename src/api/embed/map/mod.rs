@@ -18,7 +18,7 @@ use futures::stream::{self, Stream, StreamExt, TryStreamExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use call::Levels;
+use call::LevelOverrides;
 
 use crate::base::sync::block_on;
 use crate::server::inprocess::{Error, Reply};
@@ -31,7 +31,7 @@ pub use entry::Entry;
 
 /// Compare-and-swap script for one field; returns 1 if it swapped. Its arguments are the field, the expected value and
 /// the new value. Each value is a pair: `1` and the bytes, or `0` and an empty string if absent.
-const SWAP: &str = "\
+const CAS_SCRIPT: &str = "\
 local found = redis.call('HGET', KEYS[1], ARGV[1]) \
 if found ~= (ARGV[2] == '1' and ARGV[3]) then return 0 end \
 if ARGV[4] == '1' then redis.call('HSETEX', KEYS[1], 'KEEPTTL', 'FIELDS', 1, ARGV[1], ARGV[5]) \
@@ -39,7 +39,7 @@ else redis.call('HDEL', KEYS[1], ARGV[1]) end \
 return 1";
 
 /// Marks the type parameters without affecting `Send` and `Sync`.
-type Types<K, V, C> = fn() -> (K, V, C);
+type TypeMarker<K, V, C> = fn() -> (K, V, C);
 
 /// A typed map that is replicated to all nodes of the cluster. Created by [`Node::map`].
 ///
@@ -81,7 +81,7 @@ type Types<K, V, C> = fn() -> (K, V, C);
 pub struct Map<K, V, C = MessagePack> {
     node: Node,
     name: Arc<[u8]>,
-    types: PhantomData<Types<K, V, C>>,
+    types: PhantomData<TypeMarker<K, V, C>>,
 }
 
 impl Node {
@@ -111,7 +111,7 @@ where
         K: Borrow<Q>,
         Q: Serialize + ?Sized,
     {
-        self.lazy_call(self.key(key), |map, key, levels| async move {
+        self.lazy_call(self.encode_key(key), |map, key, levels| async move {
             Ok(map.fetch(&key, levels).await?.1)
         })
     }
@@ -122,8 +122,8 @@ where
         K: Borrow<Q>,
         Q: Serialize + ?Sized,
     {
-        self.lazy_call(self.key(key), |map, key, levels| async move {
-            let reply = map.run("HEXISTS", &[&key], levels).await?;
+        self.lazy_call(self.encode_key(key), |map, key, levels| async move {
+            let reply = map.execute("HEXISTS", &[&key], levels).await?;
             Ok(reply.as_int() == Some(1))
         })
     }
@@ -131,9 +131,9 @@ where
     /// Sets the value of a key, without expiry. Returns whether the key is new.
     pub fn insert(&self, key: &K, value: &V) -> Asked<bool> {
         self.lazy_call(
-            self.pair(key, value),
+            self.encode_entry(key, value),
             |map, (key, value), levels| async move {
-                let reply = map.run("HSET", &[&key, &value], levels).await?;
+                let reply = map.execute("HSET", &[&key, &value], levels).await?;
                 Ok(reply.as_int() == Some(1))
             },
         )
@@ -142,11 +142,11 @@ where
     /// Sets the value of a key, which expires after `time` (millisecond precision).
     pub fn insert_for(&self, key: &K, value: &V, time: Duration) -> Asked<()> {
         self.lazy_call(
-            self.pair(key, value),
+            self.encode_entry(key, value),
             move |map, (key, value), levels| async move {
                 let ms = time.as_millis().to_string();
                 let args: [&[u8]; 6] = [b"PX", ms.as_bytes(), b"FIELDS", b"1", &key, &value];
-                map.run("HSETEX", &args, levels).await?;
+                map.execute("HSETEX", &args, levels).await?;
                 Ok(())
             },
         )
@@ -158,10 +158,10 @@ where
         K: Borrow<Q>,
         Q: Serialize + ?Sized,
     {
-        self.lazy_call(self.key(key), move |map, key, levels| async move {
+        self.lazy_call(self.encode_key(key), move |map, key, levels| async move {
             let ms = time.as_millis().to_string();
             let args: [&[u8]; 4] = [ms.as_bytes(), b"FIELDS", b"1", &key];
-            let reply = map.run("HPEXPIRE", &args, levels).await?;
+            let reply = map.execute("HPEXPIRE", &args, levels).await?;
             Ok(reply.items().first().and_then(Reply::as_int) > Some(0))
         })
     }
@@ -172,17 +172,19 @@ where
         K: Borrow<Q>,
         Q: Serialize + ?Sized,
     {
-        self.lazy_call(self.key(key), |map, key, levels| async move {
-            let reply = map.run("HGETDEL", &[b"FIELDS", b"1", &key], levels).await?;
+        self.lazy_call(self.encode_key(key), |map, key, levels| async move {
+            let reply = map
+                .execute("HGETDEL", &[b"FIELDS", b"1", &key], levels)
+                .await?;
             let found = reply.items().first().and_then(Reply::as_bytes);
-            found.map(|bytes| map.decode(bytes)).transpose()
+            found.map(|bytes| map.decode_value(bytes)).transpose()
         })
     }
 
     /// Returns the number of keys.
     pub fn len(&self) -> Asked<usize> {
         self.lazy_call(Ok(()), |map, (), levels| async move {
-            let reply = map.run("HLEN", &[], levels).await?;
+            let reply = map.execute("HLEN", &[], levels).await?;
             Ok(reply.as_int().unwrap_or(0) as usize)
         })
     }
@@ -190,7 +192,7 @@ where
     /// Returns whether the map is empty.
     pub fn is_empty(&self) -> Asked<bool> {
         self.lazy_call(Ok(()), |map, (), levels| async move {
-            let reply = map.run("HLEN", &[], levels).await?;
+            let reply = map.execute("HLEN", &[], levels).await?;
             Ok(reply.as_int() == Some(0))
         })
     }
@@ -198,12 +200,12 @@ where
     /// Removes all keys. The O(keys) work of freeing them runs in the background.
     pub fn clear(&self) -> Asked<()> {
         self.lazy_call(Ok(()), |map, (), levels| async move {
-            map.run("UNLINK", &[], levels).await?;
+            map.execute("UNLINK", &[], levels).await?;
             Ok(())
         })
     }
 
-    /// Atomically inserts, updates or removes a key. `change` maps the current value to the new one, with `None` for
+    /// Atomically inserts, updates or removes a key. `cas_loop` maps the current value to the new one, with `None` for
     /// absent, and is called again after a concurrent write. Returns the new value.
     ///
     /// # Errors
@@ -217,8 +219,8 @@ where
         K: Borrow<Q>,
         Q: Serialize + ?Sized,
     {
-        self.lazy_call(self.key(key), |map, key, levels| async move {
-            map.change(&key, levels, change).await
+        self.lazy_call(self.encode_key(key), |map, key, levels| async move {
+            map.cas_loop(&key, levels, change).await
         })
     }
 
@@ -230,14 +232,17 @@ where
         Q: Serialize + ?Sized,
         V: PartialEq,
     {
-        self.lazy_call(self.key(key), |map, key, levels| async move {
-            let new = new.map(|value| map.encode(&value)).transpose()?;
+        self.lazy_call(self.encode_key(key), |map, key, levels| async move {
+            let new = new.map(|value| map.encode_value(&value)).transpose()?;
             loop {
                 let (before, value) = map.fetch(&key, levels).await?;
                 if value != expected {
                     return Ok(false);
                 }
-                if map.swap(&key, before, new.clone(), levels).await? {
+                if map
+                    .compare_and_swap(&key, before, new.clone(), levels)
+                    .await?
+                {
                     return Ok(true);
                 }
             }
@@ -250,7 +255,7 @@ where
         K: Borrow<Q>,
         Q: Serialize + ?Sized,
     {
-        Entry::new(self.clone(), self.key(key))
+        Entry::new(self.clone(), self.encode_key(key))
     }
 
     /// Iterates over all entries in arbitrary order, and stops after an error. Keys that are inserted or removed
@@ -267,7 +272,7 @@ where
             let map = map.clone();
             async move {
                 match cursor {
-                    Some(cursor) => map.page(&cursor).await.map(Some),
+                    Some(cursor) => map.scan_page(&cursor).await.map(Some),
                     None => Ok(None),
                 }
             }
@@ -278,9 +283,11 @@ where
     }
 
     /// Returns one page of entries, and the next cursor if there are more.
-    async fn page(&self, cursor: &[u8]) -> Result<(Vec<(K, V)>, Option<Vec<u8>>), Error> {
+    async fn scan_page(&self, cursor: &[u8]) -> Result<(Vec<(K, V)>, Option<Vec<u8>>), Error> {
         let args: [&[u8]; 3] = [cursor, b"COUNT", b"256"];
-        let reply = self.run("HSCAN", &args, Levels::default()).await?;
+        let reply = self
+            .execute("HSCAN", &args, LevelOverrides::default())
+            .await?;
         let [next, found] = reply.items() else {
             unreachable!("HSCAN returns a cursor and fields");
         };
@@ -288,7 +295,7 @@ where
         let pairs = found.items().chunks_exact(2);
         let pairs = pairs.map(|pair| {
             let (key, value) = (bytes(&pair[0]), bytes(&pair[1]));
-            Ok((self.decode_key(&key)?, self.decode(&value)?))
+            Ok((self.decode_key(&key)?, self.decode_value(&value)?))
         });
         let next = Some(bytes(next)).filter(|next| next != b"0");
         Ok((pairs.collect::<Result<_, Error>>()?, next))
@@ -307,7 +314,7 @@ where
     fn lazy_call<T, A, F>(
         &self,
         args: Result<A, Error>,
-        work: impl FnOnce(Self, A, Levels) -> F + Send + 'static,
+        work: impl FnOnce(Self, A, LevelOverrides) -> F + Send + 'static,
     ) -> Asked<T>
     where
         A: Send + 'static,
@@ -317,7 +324,12 @@ where
         Asked::new(move |levels| async move { work(map, args?, levels).await })
     }
 
-    async fn run(&self, command: &str, args: &[&[u8]], levels: Levels) -> Result<Reply, Error> {
+    async fn execute(
+        &self,
+        command: &str,
+        args: &[&[u8]],
+        levels: LevelOverrides,
+    ) -> Result<Reply, Error> {
         let words = [command.as_bytes(), &self.name].into_iter();
         levels
             .apply(self.node.execute(words.chain(args.iter().copied())))
@@ -328,42 +340,45 @@ where
     async fn fetch(
         &self,
         key: &[u8],
-        levels: Levels,
+        levels: LevelOverrides,
     ) -> Result<(Option<Vec<u8>>, Option<V>), Error> {
-        let reply = self.run("HGET", &[key], levels).await?;
+        let reply = self.execute("HGET", &[key], levels).await?;
         let bytes = reply.as_bytes().map(<[u8]>::to_vec);
-        let value = bytes.as_deref().map(|bytes| self.decode(bytes));
+        let value = bytes.as_deref().map(|bytes| self.decode_value(bytes));
         let value = value.transpose()?;
         Ok((bytes, value))
     }
 
-    async fn change(
+    async fn cas_loop(
         &self,
         key: &[u8],
-        levels: Levels,
+        levels: LevelOverrides,
         mut change: impl FnMut(Option<V>) -> Option<V>,
     ) -> Result<Option<V>, Error> {
         loop {
             let (before, value) = self.fetch(key, levels).await?;
             let value = change(value);
-            let after = value.as_ref().map(|value| self.encode(value)).transpose()?;
-            if before == after || self.swap(key, before, after, levels).await? {
+            let after = value
+                .as_ref()
+                .map(|value| self.encode_value(value))
+                .transpose()?;
+            if before == after || self.compare_and_swap(key, before, after, levels).await? {
                 return Ok(value);
             }
         }
     }
 
-    async fn swap(
+    async fn compare_and_swap(
         &self,
         key: &[u8],
         before: Option<Vec<u8>>,
         after: Option<Vec<u8>>,
-        levels: Levels,
+        levels: LevelOverrides,
     ) -> Result<bool, Error> {
         let presence = |value: &Option<Vec<u8>>| if value.is_some() { b"1" } else { b"0" };
         let args: [&[u8]; 9] = [
             b"EVAL",
-            SWAP.as_bytes(),
+            CAS_SCRIPT.as_bytes(),
             b"1",
             &self.name,
             key,
@@ -376,33 +391,33 @@ where
         Ok(reply.as_int() == Some(1))
     }
 
-    fn key<Q: Serialize + ?Sized>(&self, key: &Q) -> Result<Vec<u8>, Error> {
-        C::encode_key(key).map_err(|reason| self.cannot_store("key", &reason))
+    fn encode_key<Q: Serialize + ?Sized>(&self, key: &Q) -> Result<Vec<u8>, Error> {
+        C::encode_key(key).map_err(|reason| self.encode_error("key", &reason))
     }
 
-    fn encode(&self, value: &V) -> Result<Vec<u8>, Error> {
-        C::encode(value).map_err(|reason| self.cannot_store("value", &reason))
+    fn encode_value(&self, value: &V) -> Result<Vec<u8>, Error> {
+        C::encode(value).map_err(|reason| self.encode_error("value", &reason))
     }
 
-    fn pair(&self, key: &K, value: &V) -> Result<(Vec<u8>, Vec<u8>), Error> {
-        Ok((self.key(key)?, self.encode(value)?))
+    fn encode_entry(&self, key: &K, value: &V) -> Result<(Vec<u8>, Vec<u8>), Error> {
+        Ok((self.encode_key(key)?, self.encode_value(value)?))
     }
 
-    fn decode(&self, bytes: &[u8]) -> Result<V, Error> {
-        C::decode(bytes).map_err(|reason| self.wrong_type("value", bytes, &reason))
+    fn decode_value(&self, bytes: &[u8]) -> Result<V, Error> {
+        C::decode(bytes).map_err(|reason| self.wrong_type_error("value", bytes, &reason))
     }
 
     fn decode_key(&self, bytes: &[u8]) -> Result<K, Error> {
-        C::decode_key(bytes).map_err(|reason| self.wrong_type("key", bytes, &reason))
+        C::decode_key(bytes).map_err(|reason| self.wrong_type_error("key", bytes, &reason))
     }
 
-    fn cannot_store(&self, what: &str, reason: &CodecError) -> Error {
+    fn encode_error(&self, what: &str, reason: &CodecError) -> Error {
         Error::Command(format!(
             "ERR {self:?}: the {what} cannot be stored: {reason}"
         ))
     }
 
-    fn wrong_type(&self, what: &str, bytes: &[u8], reason: &CodecError) -> Error {
+    fn wrong_type_error(&self, what: &str, bytes: &[u8], reason: &CodecError) -> Error {
         let preview = bytes[..bytes.len().min(64)].escape_ascii();
         Error::Command(format!(
             "WRONGTYPE {self:?}: the {what} \"{preview}\" is of another type: {reason}"

@@ -7,7 +7,7 @@ use crate::base::config::{Consistency, Durability};
 
 use super::*;
 
-fn node() -> (tempfile::TempDir, Node) {
+fn start_node() -> (tempfile::TempDir, Node) {
     let folder = tempfile::tempdir().unwrap();
     let node = Node::builder().dir(folder.path()).start().unwrap();
     node.ready().wait().unwrap();
@@ -29,7 +29,7 @@ fn session(user: &str) -> Session {
 
 #[test]
 fn map_supports_insert_get_remove_and_clear() {
-    let (_folder, node) = node();
+    let (_folder, node) = start_node();
     let map = node.map::<String, Session>("sessions");
     assert_eq!(map.get("a").wait(), Ok(None));
     assert!(map.is_empty().wait().unwrap());
@@ -51,7 +51,7 @@ fn map_supports_insert_get_remove_and_clear() {
 
 #[test]
 fn iter_and_stream_return_all_entries() {
-    let (_folder, node) = node();
+    let (_folder, node) = start_node();
     let map = node.map::<u32, String>("m");
     let all: BTreeMap<u32, String> = (0..1000).map(|n| (n, "x".repeat(n as usize))).collect();
     let calls = all
@@ -67,7 +67,7 @@ fn iter_and_stream_return_all_entries() {
 
 #[test]
 fn entries_expire_after_their_ttl() {
-    let (_folder, node) = node();
+    let (_folder, node) = start_node();
     let map = node.map::<u8, u8>("m");
     map.insert_for(&1, &1, Duration::from_millis(1))
         .wait()
@@ -95,7 +95,7 @@ fn entries_expire_after_their_ttl() {
 
 #[test]
 fn concurrent_updates_are_not_lost() {
-    let (_folder, node) = node();
+    let (_folder, node) = start_node();
     let map = node.map::<String, u64>("m");
     std::thread::scope(|scope| {
         for _ in 0..4 {
@@ -124,7 +124,7 @@ fn concurrent_updates_are_not_lost() {
 
 #[test]
 fn a_type_mismatch_returns_wrongtype() {
-    let (_folder, node) = node();
+    let (_folder, node) = start_node();
     node.map::<String, u64>("m")
         .insert(&"a".into(), &7)
         .wait()
@@ -159,7 +159,7 @@ fn a_custom_codec_defines_the_stored_bytes() {
         }
     }
 
-    let (_folder, node) = node();
+    let (_folder, node) = start_node();
     let map = node.map::<u8, Vec<u8>>("m").codec::<Json>();
     map.insert(&1, &vec![2, 3]).wait().unwrap();
     let stored = node.execute(["HGET", "m", "1"]).wait().unwrap();

@@ -16,7 +16,7 @@ use crate::api::http::body::ChunkSource;
 use crate::api::http::json;
 use crate::api::http::limits::HTTP_KEEPALIVE_S;
 use crate::api::http::query::RequestOptions;
-use crate::api::http::response::{HttpError, HttpResult, with_type};
+use crate::api::http::response::{HttpError, HttpResult, ok_response};
 use crate::api::http::session::{HttpSession, may_access};
 use crate::command::by_name;
 use crate::data::acl::User;
@@ -28,13 +28,13 @@ use super::ApiRequest;
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
 /// The header with the first retained log index, sent with status 410.
-const FIRST: HeaderName = HeaderName::from_static("quorate-first");
+const FIRST_INDEX_HEADER: HeaderName = HeaderName::from_static("quorate-first");
 
 /// Streams changes from the log index `from`, or from now on. Requires permission for `SCAN`. Keys are filtered by the
 /// user's permissions at the time of sending.
-pub async fn changes(request: ApiRequest<'_>) -> HttpResult {
+pub async fn stream_changes(request: ApiRequest<'_>) -> HttpResult {
     let mut query = request.query;
-    let from = query.read_one("from", "a log index", |text| text.parse::<u64>().ok())?;
+    let from = query.take_parsed("from", "a log index", |text| text.parse::<u64>().ok())?;
     query.finish()?;
     let last_id = request.parts.headers.get(LAST_EVENT_ID);
     let last_id = last_id.filter(|id| !id.is_empty()).map(|id| {
@@ -46,7 +46,7 @@ pub async fn changes(request: ApiRequest<'_>) -> HttpResult {
     let session =
         HttpSession::open(request.state, request.identity, RequestOptions::default()).await?;
     // This `SCAN` only checks the permission.
-    session.name_as_tool().await;
+    session.identify_as_tool().await;
     session.call(&["SCAN", "0", "COUNT", "1"]).await?;
     let mut changes = request.state.node.changes(from.unwrap_or(0))?;
     // The first batch arrives at once, so an expired position can be reported with status 410.
@@ -54,7 +54,7 @@ pub async fn changes(request: ApiRequest<'_>) -> HttpResult {
         Some(Ok(sets)) => sets,
         Some(Err(gap)) => {
             let error = HttpError::new(StatusCode::GONE, gap.to_string());
-            return Err(error.with_header(FIRST, &gap.first.to_string()));
+            return Err(error.with_header(FIRST_INDEX_HEADER, &gap.first.to_string()));
         }
         None => {
             return Err(HttpError::from_message(
@@ -63,7 +63,7 @@ pub async fn changes(request: ApiRequest<'_>) -> HttpResult {
         }
     };
     let current_user = session.user_lookup();
-    let mut stream = Stream {
+    let mut stream = ChangeStream {
         changes,
         keepalive: interval(Duration::from_secs(HTTP_KEEPALIVE_S)),
     };
@@ -75,26 +75,26 @@ pub async fn changes(request: ApiRequest<'_>) -> HttpResult {
         };
         // End the stream once the user is deleted or disabled, or loses permission for `SCAN`.
         let shown = batch
-            .zip(current_user().filter(may_list))
+            .zip(current_user().filter(may_scan))
             .map(|(batch, user)| format_events(batch, &user));
         Poll::Ready(shown.map(Bytes::from))
     });
-    Ok(with_type("text/event-stream", chunks))
+    Ok(ok_response("text/event-stream", chunks))
 }
 
 /// Whether the user may run `SCAN`.
-fn may_list(user: &Arc<User>) -> bool {
+fn may_scan(user: &Arc<User>) -> bool {
     let scan = by_name(b"scan").map_or(0, |spec| spec.id);
     let mut selectors = user.selectors().iter();
-    selectors.any(|one| one.may_run(scan, None))
+    selectors.any(|selector| selector.may_run(scan, None))
 }
 
-struct Stream {
+struct ChangeStream {
     changes: Changes,
     keepalive: Interval,
 }
 
-impl Stream {
+impl ChangeStream {
     /// Returns the next batch, or an empty one as a keepalive, so that both sides detect a dead connection.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Vec<ChangeSet>, Gone>>> {
         if let Poll::Ready(batch) = self.changes.poll_batch(context) {
@@ -105,8 +105,9 @@ impl Stream {
     }
 }
 
-/// Outside the first group a position is a string: JavaScript would round the number.
-fn position(position: u64) -> Value {
+/// Converts a feed position to JSON. Positions of any Raft group but the first become strings, because JavaScript would
+/// round such large numbers.
+fn position_json(position: u64) -> Value {
     match group_of(position) {
         0 => position.into(),
         _ => position.to_string().into(),
@@ -118,23 +119,28 @@ fn format_events(batch: Result<Vec<ChangeSet>, Gone>, user: &User) -> String {
     let sets = match batch {
         Ok(sets) => sets,
         Err(gap) => {
-            let data = json!({ "first": position(gap.first) });
+            let data = json!({ "first": position_json(gap.first) });
             let id = gap.first - 1;
             return format!("id: {id}\nevent: gone\ndata: {data}\n\n");
         }
     };
     let mut text = String::new();
     for ChangeSet { index, changes } in sets {
-        let is_visible = |one: &Change| one.key.as_deref().is_none_or(|key| may_access(user, key));
-        let changes = changes.into_iter().filter(is_visible).map(|one| {
-            let key = one.key.map_or(Value::Null, json::text);
-            json!({ "db": one.database, "key": key, "event": one.event })
+        let is_visible = |change: &Change| {
+            change
+                .key
+                .as_deref()
+                .is_none_or(|key| may_access(user, key))
+        };
+        let changes = changes.into_iter().filter(is_visible).map(|change| {
+            let key = change.key.map_or(Value::Null, json::from_bytes);
+            json!({ "db": change.database, "key": key, "event": change.event })
         });
         let changes: Vec<Value> = changes.collect();
         text.push_str(&format!("id: {index}\n"));
         // An `id` without data fires no event, but still advances the client's resume position.
         if !changes.is_empty() {
-            let data = json!({ "index": position(index), "changes": changes });
+            let data = json!({ "index": position_json(index), "changes": changes });
             text.push_str(&format!("event: changes\ndata: {data}\n"));
         }
         text.push('\n');

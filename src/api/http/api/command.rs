@@ -5,12 +5,12 @@ use hyper::header::{self, HeaderMap};
 use serde_json::{Value, json};
 
 use crate::api::embed::{Error, Reply};
-use crate::api::http::body::{Payload, receive};
+use crate::api::http::body::{ResponseBody, read_body};
 use crate::api::http::json;
 use crate::api::http::limits::{HTTP_BODY_BYTES_MAX, HTTP_FRAME_BYTES, HTTP_PIPELINE_MAX};
 use crate::api::http::query::RequestOptions;
-use crate::api::http::response::{HttpError, HttpResult, with_type};
-use crate::api::http::session::{HttpSession, Step};
+use crate::api::http::response::{HttpError, HttpResult, ok_response};
+use crate::api::http::session::{HttpSession, TransactionStep};
 use crate::command::{Flags, by_name};
 
 use super::ApiRequest;
@@ -44,7 +44,7 @@ impl Commands {
 const BATCH_LEN: usize = 8;
 
 /// Commands that this endpoint rejects, each with an alternative.
-const UNSUPPORTED: &[(&str, &str)] = &[
+const UNSUPPORTED_COMMANDS: &[(&str, &str)] = &[
     ("subscribe", "use GET /v1/subscribe?channel="),
     ("psubscribe", "use GET /v1/subscribe?pattern="),
     (
@@ -55,22 +55,23 @@ const UNSUPPORTED: &[(&str, &str)] = &[
     ("monitor", "use RESP"),
 ];
 
-/// A JSON array is a command, an array of arrays a pipeline, or with `?atomic=true` a transaction.
-pub async fn command(request: ApiRequest<'_>) -> HttpResult {
+/// Executes the request body. A JSON array is one command. An array of arrays is a pipeline, or a transaction with
+/// `?atomic=true`.
+pub async fn execute_commands(request: ApiRequest<'_>) -> HttpResult {
     let mut query = request.query;
-    let options = RequestOptions::take(&mut query)?;
-    let is_atomic = query.flag("atomic")?;
+    let options = RequestOptions::take_from(&mut query)?;
+    let is_atomic = query.take_flag("atomic")?;
     query.finish()?;
-    check_type(&request.parts.headers)?;
+    check_content_type(&request.parts.headers)?;
     let session = HttpSession::open(request.state, request.identity, options).await?;
-    let body = receive(request.body, &request.state.budget).await?;
+    let body = read_body(request.body, &request.state.budget).await?;
     let commands = parse_body(&body)?;
     drop(body);
     // Reply sizes are unknown in advance, so limit concurrency to bound memory. Blocking commands are exempt, because
     // they could hold a permit forever.
     let _permit = match commands.may_block() {
         true => None,
-        false => request.state.permits.acquire().await.ok(),
+        false => request.state.command_permits.acquire().await.ok(),
     };
     let text = match commands {
         Commands::One(command) => {
@@ -80,7 +81,7 @@ pub async fn command(request: ApiRequest<'_>) -> HttpResult {
         Commands::Several(commands) if is_atomic => {
             let steps = commands.iter().map(|command| {
                 let args = command.iter().map(|arg| &arg[..]);
-                Step::User(args.collect())
+                TransactionStep::User(args.collect())
             });
             let replies = session.transaction(&steps.collect::<Vec<_>>()).await?;
             let replies = replies.into_iter().map(|reply| result_json(Ok(reply)));
@@ -92,8 +93,8 @@ pub async fn command(request: ApiRequest<'_>) -> HttpResult {
         let text = "UNCERTAIN the command ran, but its reply exceeds the free HTTP buffer memory";
         HttpError::from_message(text.into())
     })?;
-    let text = Payload::with_reservation(text.into_bytes(), reservation)?;
-    Ok(with_type("application/json", text))
+    let text = ResponseBody::with_reservation(text.into_bytes(), reservation)?;
+    Ok(ok_response("application/json", text))
 }
 
 /// Executes commands in order, until their replies reach the body size limit.
@@ -131,7 +132,7 @@ fn result_json(reply: Result<Reply, Error>) -> Value {
 
 /// # Errors
 /// The content type is not JSON, so a form on any web page could have sent the request.
-fn check_type(headers: &HeaderMap) -> Result<(), HttpError> {
+fn check_content_type(headers: &HeaderMap) -> Result<(), HttpError> {
     let kind = headers
         .get(header::CONTENT_TYPE)
         .and_then(|kind| kind.to_str().ok());
@@ -153,41 +154,45 @@ fn parse_body(body: &[u8]) -> Result<Commands, HttpError> {
     let items = value.as_array().filter(|items| !items.is_empty());
     let expected = "the body should be an array of a command and its arguments, or of such arrays";
     let items = items.ok_or_else(|| HttpError::bad_request(expected))?;
-    let mut numbers = json::Numbers(body);
+    let mut numbers = json::NumberLiterals(body);
     if !items[0].is_array() {
-        return command_of(items, 1, &mut numbers).map(Commands::One);
+        return parse_command(items, 1, &mut numbers).map(Commands::One);
     }
     if items.len() > HTTP_PIPELINE_MAX {
         return Err(HttpError::bad_request(format!(
             "at most {HTTP_PIPELINE_MAX} commands at a time"
         )));
     }
-    let commands = items.iter().enumerate().map(|(at, item)| {
+    let commands = items.iter().enumerate().map(|(index, item)| {
         let args = item.as_array().filter(|args| !args.is_empty());
         let args = args.ok_or_else(|| {
             HttpError::bad_request(format!(
                 "command {} is not an array that begins with a name",
-                at + 1
+                index + 1
             ))
         })?;
-        command_of(args, at + 1, &mut numbers)
+        parse_command(args, index + 1, &mut numbers)
     });
     commands.collect::<Result<_, _>>().map(Commands::Several)
 }
 
-fn command_of(
+fn parse_command(
     args: &[Value],
     number: usize,
-    numbers: &mut json::Numbers<'_>,
+    numbers: &mut json::NumberLiterals<'_>,
 ) -> Result<Command, HttpError> {
-    let args = args.iter().enumerate().map(|(at, arg)| {
-        let invalid =
-            |reason| HttpError::bad_request(format!("argument {at} of command {number} {reason}"));
-        json::argument(arg, numbers).map_err(invalid)
+    let args = args.iter().enumerate().map(|(index, arg)| {
+        let invalid = |reason| {
+            HttpError::bad_request(format!("argument {index} of command {number} {reason}"))
+        };
+        json::to_argument(arg, numbers).map_err(invalid)
     });
     let command: Command = args.collect::<Result<_, _>>()?;
     let name = String::from_utf8_lossy(&command[0]).to_lowercase();
-    match UNSUPPORTED.iter().find(|(other, _)| *other == name) {
+    match UNSUPPORTED_COMMANDS
+        .iter()
+        .find(|(other, _)| *other == name)
+    {
         Some((_, instead)) => Err(HttpError::bad_request(format!(
             "{name} is not supported over HTTP: {instead}"
         ))),

@@ -5,30 +5,30 @@ use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use hyper::{Method, Response, StatusCode};
 
 use crate::api::embed::Reply;
-use crate::api::http::body::{Payload, receive, reserve};
-use crate::api::http::query::{Query, RequestOptions, decode};
+use crate::api::http::body::{ResponseBody, read_body, reserve};
+use crate::api::http::query::{Query, RequestOptions, percent_decode};
 use crate::api::http::response::{HttpError, HttpResponse, HttpResult};
-use crate::api::http::session::{HttpSession, Step};
+use crate::api::http::session::{HttpSession, TransactionStep};
 use crate::api::http::state::{BodyBudget, BodyReservation};
 use crate::base::config::Consistency;
 
 use super::ApiRequest;
-use super::versions::{Conditions, precondition_failed, tag};
+use super::versions::{Preconditions, format_etag, precondition_failed};
 
 /// The path prefix before the key. The key may contain slashes.
 pub const KEY_PATH: &str = "/v1/keys/";
 
 /// The header with the key's remaining TTL in seconds.
-const TTL: HeaderName = HeaderName::from_static("quorate-ttl");
+const TTL_HEADER: HeaderName = HeaderName::from_static("quorate-ttl");
 
 /// The default content type of a value.
-const BYTES: &str = "application/octet-stream";
+const DEFAULT_CONTENT_TYPE: &str = "application/octet-stream";
 
 /// The maximum TTL: a billion seconds.
 const TTL_MS_MAX: f64 = 1e12;
 
-/// `GET`, `HEAD`, `PUT`, `DELETE`
-pub async fn key(request: ApiRequest<'_>) -> HttpResult {
+/// Handles `GET`, `HEAD`, `PUT` and `DELETE` of a key.
+pub async fn handle_key(request: ApiRequest<'_>) -> HttpResult {
     let ApiRequest {
         state,
         identity,
@@ -36,18 +36,18 @@ pub async fn key(request: ApiRequest<'_>) -> HttpResult {
         parts,
         body,
     } = request;
-    let key = decode(parts.uri.path().strip_prefix(KEY_PATH).unwrap_or_default())?;
-    let options = RequestOptions::take(&mut query)?;
-    let conditions = Conditions::read(&parts.headers)?;
+    let key = percent_decode(parts.uri.path().strip_prefix(KEY_PATH).unwrap_or_default())?;
+    let options = RequestOptions::take_from(&mut query)?;
+    let conditions = Preconditions::from_headers(&parts.headers)?;
     let expiry = match parts.method {
-        Method::PUT => expiry(&mut query)?,
+        Method::PUT => expiry_arguments(&mut query)?,
         _ => None,
     };
     query.finish()?;
     let session = HttpSession::open(state, identity, options).await?;
     match parts.method {
         Method::PUT => {
-            let value = receive(body, &state.budget).await?;
+            let value = read_body(body, &state.budget).await?;
             let mut set = vec![&b"SET"[..], &key, &value];
             set.extend(expiry.iter().flatten().map(String::as_bytes));
             write(&session, &key, set, conditions).await
@@ -57,9 +57,10 @@ pub async fn key(request: ApiRequest<'_>) -> HttpResult {
             let (value, reservation) = read(&session, &key, &conditions, &state.budget).await?;
             let headers = value.headers(&parts.headers);
             if conditions.fails_if_none_match(Some(value.version)) {
-                return Ok(status(StatusCode::NOT_MODIFIED, headers));
+                return Ok(empty_response(StatusCode::NOT_MODIFIED, headers));
             }
-            let mut response = Response::new(Payload::with_reservation(value.bytes, reservation)?);
+            let mut response =
+                Response::new(ResponseBody::with_reservation(value.bytes, reservation)?);
             response.headers_mut().extend(headers);
             Ok(response)
         }
@@ -67,9 +68,9 @@ pub async fn key(request: ApiRequest<'_>) -> HttpResult {
 }
 
 /// Converts `?ttl=` to arguments of `SET`.
-fn expiry(query: &mut Query) -> Result<Option<Vec<String>>, HttpError> {
+fn expiry_arguments(query: &mut Query) -> Result<Option<Vec<String>>, HttpError> {
     let expected = "seconds above 0, or 'keep' for the time that is left";
-    query.read_one("ttl", expected, |text| match text {
+    query.take_parsed("ttl", expected, |text| match text {
         "keep" => Some(vec!["KEEPTTL".to_string()]),
         _ => {
             let seconds: f64 = text.parse().ok()?;
@@ -82,31 +83,31 @@ fn expiry(query: &mut Query) -> Result<Option<Vec<String>>, HttpError> {
     })
 }
 
-fn status(status: StatusCode, headers: HeaderMap) -> HttpResponse {
-    let mut response = Response::new(Payload::from(""));
+fn empty_response(status: StatusCode, headers: HeaderMap) -> HttpResponse {
+    let mut response = Response::new(ResponseBody::from(""));
     *response.status_mut() = status;
     response.headers_mut().extend(headers);
     response
 }
 
 /// A string value with its key's version and TTL.
-struct Value {
+struct VersionedValue {
     bytes: Vec<u8>,
     version: i64,
     ttl_ms: Option<i64>,
 }
 
-impl Value {
+impl VersionedValue {
     fn headers(&self, request: &HeaderMap) -> HeaderMap {
         let mut headers = HeaderMap::new();
         headers.insert(header::CONTENT_TYPE, content_type(request));
-        if let Ok(tag) = tag(self.version).parse() {
+        if let Ok(tag) = format_etag(self.version).parse() {
             headers.insert(header::ETAG, tag);
         }
         if let Some(ttl) = self.ttl_ms
             && let Ok(ttl) = format!("{}.{:03}", ttl / 1000, ttl % 1000).parse()
         {
-            headers.insert(TTL, ttl);
+            headers.insert(TTL_HEADER, ttl);
         }
         headers
     }
@@ -119,27 +120,29 @@ fn content_type(request: &HeaderMap) -> HeaderValue {
         let is_type_char = |c: char| c.is_ascii_alphanumeric() || "/+-.".contains(c);
         text.split('/').count() == 2 && text.chars().all(is_type_char)
     });
-    accepted.cloned().unwrap_or(HeaderValue::from_static(BYTES))
+    accepted
+        .cloned()
+        .unwrap_or(HeaderValue::from_static(DEFAULT_CONTENT_TYPE))
 }
 
 /// Reserves buffer memory for a value, then reads it.
 async fn read(
     session: &HttpSession<'_>,
     key: &[u8],
-    conditions: &Conditions,
+    conditions: &Preconditions,
     budget: &BodyBudget,
-) -> Result<(Value, BodyReservation), HttpError> {
+) -> Result<(VersionedValue, BodyReservation), HttpError> {
     // The length is only an estimate, so a stale read is enough.
     let length = session
         .call_without_acl(&[&b"STRLEN"[..], key])
         .at(Consistency::Stale);
     let steps = [
-        Step::User(vec![b"GET", key]),
-        Step::Internal(vec![b"OBJECT", b"VERSION", key]),
-        Step::Internal(vec![b"PTTL", key]),
+        TransactionStep::User(vec![b"GET", key]),
+        TransactionStep::Internal(vec![b"OBJECT", b"VERSION", key]),
+        TransactionStep::Internal(vec![b"PTTL", key]),
     ];
     // Report a permission error before anything that depends on the length.
-    let (length, queued) = join(length, session.queue(&steps)).await;
+    let (length, queued) = join(length, session.queue_transaction(&steps)).await;
     queued?;
     let length = length.ok().and_then(|length| length.as_int());
     let reservation = reserve(budget, length.unwrap_or(0) as usize)?;
@@ -153,7 +156,7 @@ async fn read(
     let (Reply::Bytes(bytes), Some(version)) = (value, version.as_int()) else {
         return Err(not_found());
     };
-    let value = Value {
+    let value = VersionedValue {
         bytes,
         version,
         ttl_ms: ttl.as_int().filter(|ms| *ms >= 0),
@@ -170,7 +173,7 @@ async fn write(
     session: &HttpSession<'_>,
     key: &[u8],
     command: Vec<&[u8]>,
-    conditions: Conditions,
+    conditions: Preconditions,
 ) -> HttpResult {
     let is_delete = command.len() == 2;
     let version = match conditions.is_conditional() {
@@ -183,10 +186,10 @@ async fn write(
     };
     // Report a permission error before a failed precondition.
     session
-        .queue(&[
-            Step::Internal(vec![b"EXISTS", key]),
-            Step::User(command),
-            Step::Internal(vec![b"OBJECT", b"VERSION", key]),
+        .queue_transaction(&[
+            TransactionStep::Internal(vec![b"EXISTS", key]),
+            TransactionStep::User(command),
+            TransactionStep::Internal(vec![b"OBJECT", b"VERSION", key]),
         ])
         .await?;
     if conditions.is_conditional() {
@@ -199,13 +202,13 @@ async fn write(
     let existed = replies.first().and_then(Reply::as_int) == Some(1);
     let mut headers = HeaderMap::new();
     if let Some(version) = replies.get(2).and_then(Reply::as_int)
-        && let Ok(tag) = tag(version).parse()
+        && let Ok(tag) = format_etag(version).parse()
     {
         headers.insert(header::ETAG, tag);
     }
     match (is_delete, existed) {
         (true, false) => Err(not_found()),
-        (false, false) => Ok(status(StatusCode::CREATED, headers)),
-        _ => Ok(status(StatusCode::NO_CONTENT, headers)),
+        (false, false) => Ok(empty_response(StatusCode::CREATED, headers)),
+        _ => Ok(empty_response(StatusCode::NO_CONTENT, headers)),
     }
 }

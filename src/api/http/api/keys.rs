@@ -6,25 +6,25 @@ use crate::api::embed::Reply;
 use crate::api::http::json;
 use crate::api::http::limits::HTTP_KEYS_MAX;
 use crate::api::http::query::RequestOptions;
-use crate::api::http::response::{HttpError, HttpResult, with_json};
+use crate::api::http::response::{HttpError, HttpResult, json_response};
 use crate::api::http::session::HttpSession;
 use crate::data::value::CustomType;
 
 use super::ApiRequest;
 
 /// The default `COUNT`, as for `SCAN`.
-const COUNT: usize = 10;
+const DEFAULT_COUNT: usize = 10;
 
-/// The header of the console's requests.
-const CONSOLE: &str = "quorate-console";
+/// The header that marks a request as coming from the web console.
+const CONSOLE_HEADER: &str = "quorate-console";
 
-const TYPES: [&str; 6] = ["string", "list", "set", "zset", "hash", "stream"];
+const BUILTIN_TYPES: [&str; 6] = ["string", "list", "set", "zset", "hash", "stream"];
 
 /// Works like `SCAN`: the cursor `"0"` marks the end. Lists only keys that the user may access.
-pub async fn keys(request: ApiRequest<'_>) -> HttpResult {
+pub async fn list_keys(request: ApiRequest<'_>) -> HttpResult {
     let mut query = request.query;
-    let options = RequestOptions::take(&mut query)?;
-    let cursor = query.one("cursor")?.unwrap_or_else(|| b"0".to_vec());
+    let options = RequestOptions::take_from(&mut query)?;
+    let cursor = query.take_one("cursor")?.unwrap_or_else(|| b"0".to_vec());
     let expected = format!("1 to {HTTP_KEYS_MAX}");
     let read = |text: &str| {
         text.parse()
@@ -32,13 +32,13 @@ pub async fn keys(request: ApiRequest<'_>) -> HttpResult {
             .filter(|count| (1..=HTTP_KEYS_MAX).contains(count))
     };
     let count = query
-        .read_one("count", &expected, read)?
-        .unwrap_or(COUNT)
+        .take_parsed("count", &expected, read)?
+        .unwrap_or(DEFAULT_COUNT)
         .to_string();
-    let pattern = query.one("match")?;
-    let kind = query.read_one("type", &TYPES.join(", "), |text| {
+    let pattern = query.take_one("match")?;
+    let kind = query.take_parsed("type", &BUILTIN_TYPES.join(", "), |text| {
         let custom = || CustomType::find(text.as_bytes()).map(|custom| custom.name);
-        TYPES
+        BUILTIN_TYPES
             .iter()
             .find(|kind| **kind == text)
             .copied()
@@ -46,8 +46,8 @@ pub async fn keys(request: ApiRequest<'_>) -> HttpResult {
     })?;
     query.finish()?;
     let session = HttpSession::open(request.state, request.identity, options).await?;
-    if request.parts.headers.contains_key(CONSOLE) {
-        session.name_as_tool().await;
+    if request.parts.headers.contains_key(CONSOLE_HEADER) {
+        session.identify_as_tool().await;
     }
     let mut scan: Vec<&[u8]> = vec![b"SCAN", &cursor, b"COUNT", count.as_bytes()];
     if let Some(pattern) = &pattern {
@@ -64,9 +64,9 @@ pub async fn keys(request: ApiRequest<'_>) -> HttpResult {
     let names = found.items().iter().filter_map(Reply::as_bytes);
     let names = names
         .filter(|name| may_see(name))
-        .map(|name| json::text(name.to_vec()));
+        .map(|name| json::from_bytes(name.to_vec()));
     let names: Vec<Value> = names.collect();
-    Ok(with_json(
+    Ok(json_response(
         &json!({ "cursor": next.as_str(), "keys": names }),
     ))
 }

@@ -12,14 +12,14 @@ use hyper::http::request::Parts;
 
 use super::auth::ClaimedIdentity;
 use super::query::{Query, RequestOptions};
-use super::response::{HttpResult, with_type};
+use super::response::{HttpResult, ok_response};
 use super::session::HttpSession;
 use super::state::HttpState;
 
-pub use changes::changes;
-pub use command::command;
-pub use key::{KEY_PATH, key};
-pub use keys::keys;
+pub use changes::stream_changes;
+pub use command::execute_commands;
+pub use key::{KEY_PATH, handle_key};
+pub use keys::list_keys;
 pub use subscribe::subscribe;
 
 /// A request that has passed the origin checks.
@@ -40,7 +40,7 @@ pub async fn openapi(request: ApiRequest<'_>) -> HttpResult {
     let session =
         HttpSession::open(request.state, request.identity, RequestOptions::default()).await?;
     session.check_authenticated().await?;
-    Ok(with_type("application/json", OPENAPI))
+    Ok(ok_response("application/json", OPENAPI))
 }
 
 /// `GET /metrics`. Requires permission for `INFO`.
@@ -50,5 +50,8 @@ pub async fn metrics(request: ApiRequest<'_>) -> HttpResult {
         HttpSession::open(request.state, request.identity, RequestOptions::default()).await?;
     let text = session.call(&["INFO", "prometheus"]).await?;
     let text = text.as_bytes().unwrap_or_default().to_vec();
-    Ok(with_type("text/plain; version=0.0.4; charset=utf-8", text))
+    Ok(ok_response(
+        "text/plain; version=0.0.4; charset=utf-8",
+        text,
+    ))
 }

@@ -17,9 +17,9 @@ use crate::api::http::body::ChunkSource;
 use crate::api::http::json;
 use crate::api::http::limits::HTTP_KEEPALIVE_S;
 use crate::api::http::query::RequestOptions;
-use crate::api::http::response::{HttpError, HttpResult, with_type};
+use crate::api::http::response::{HttpError, HttpResult, ok_response};
 use crate::api::http::session::HttpSession;
-use crate::net::resp::reply_bytes;
+use crate::net::resp::reply_len;
 use crate::server::inprocess::parse;
 
 use super::ApiRequest;
@@ -30,7 +30,7 @@ const READ_BYTES: usize = 16 * 1024;
 /// Subscribes to each `channel` and `pattern`. The response starts once all subscriptions are active.
 pub async fn subscribe(request: ApiRequest<'_>) -> HttpResult {
     let mut query = request.query;
-    let (channels, patterns) = (query.all("channel"), query.all("pattern"));
+    let (channels, patterns) = (query.take_all("channel"), query.take_all("pattern"));
     query.finish()?;
     if channels.is_empty() && patterns.is_empty() {
         return Err(HttpError::bad_request(
@@ -69,7 +69,7 @@ pub async fn subscribe(request: ApiRequest<'_>) -> HttpResult {
         }
     }
     let chunks: ChunkSource = Box::new(move |context| subscriber.poll_events(context));
-    Ok(with_type("text/event-stream", chunks))
+    Ok(ok_response("text/event-stream", chunks))
 }
 
 /// A subscribed RESP connection to the node.
@@ -83,7 +83,7 @@ impl Subscriber {
     /// The next message; `None` when the node has ended the connection.
     fn poll_message(&mut self, context: &mut Context<'_>) -> Poll<Option<Reply>> {
         loop {
-            if let Some(length) = reply_bytes(&self.received) {
+            if let Some(length) = reply_len(&self.received) {
                 let message = parse(&self.received[..length]);
                 self.received.drain(..length);
                 return Poll::Ready(message);
@@ -102,7 +102,9 @@ impl Subscriber {
     /// connection.
     fn poll_events(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         match self.poll_message(context) {
-            Poll::Ready(message) => Poll::Ready(message.map(|message| event(message).into())),
+            Poll::Ready(message) => {
+                Poll::Ready(message.map(|message| format_event(message).into()))
+            }
             Poll::Pending => {
                 ready!(self.keepalive.poll_tick(context));
                 Poll::Ready(Some(Bytes::from_static(b":\n\n")))
@@ -112,7 +114,7 @@ impl Subscriber {
 }
 
 /// Formats a pub/sub message and its channel as a server-sent event.
-fn event(message: Reply) -> String {
+fn format_event(message: Reply) -> String {
     let Reply::Array(parts) = message else {
         return ":\n\n".into();
     };

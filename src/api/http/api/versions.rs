@@ -7,7 +7,7 @@ use crate::api::http::response::HttpError;
 
 /// The preconditions of a request.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Conditions {
+pub struct Preconditions {
     /// The key must have one of these versions; `*` requires only that it exists.
     if_match: Option<Versions>,
     /// The key must have none of these versions; `*` requires that it is absent.
@@ -22,7 +22,7 @@ enum Versions {
 }
 
 impl Versions {
-    fn read(headers: &HeaderMap, name: HeaderName) -> Result<Option<Versions>, HttpError> {
+    fn from_header(headers: &HeaderMap, name: HeaderName) -> Result<Option<Versions>, HttpError> {
         let mut found = Vec::new();
         for value in headers.get_all(&name) {
             let invalid = || {
@@ -34,9 +34,9 @@ impl Versions {
             if value.trim() == "*" {
                 return Ok(Some(Versions::Any));
             }
-            for one in value.split(',').map(str::trim) {
+            for etag in value.split(',').map(str::trim) {
                 // A proxy that changes the content encoding makes the tag weak.
-                let tag = one.strip_prefix("W/").unwrap_or(one);
+                let tag = etag.strip_prefix("W/").unwrap_or(etag);
                 let is_number = !tag.is_empty() && tag.bytes().all(|byte| byte.is_ascii_digit());
                 let quoted = tag.strip_prefix('"').and_then(|tag| tag.strip_suffix('"'));
                 let tag = quoted.or(is_number.then_some(tag)).ok_or_else(invalid)?;
@@ -55,18 +55,18 @@ impl Versions {
     }
 }
 
-impl Conditions {
+impl Preconditions {
     /// # Errors
     /// A header is malformed.
-    pub fn read(headers: &HeaderMap) -> Result<Conditions, HttpError> {
-        Ok(Conditions {
-            if_match: Versions::read(headers, header::IF_MATCH)?,
-            if_none_match: Versions::read(headers, header::IF_NONE_MATCH)?,
+    pub fn from_headers(headers: &HeaderMap) -> Result<Preconditions, HttpError> {
+        Ok(Preconditions {
+            if_match: Versions::from_header(headers, header::IF_MATCH)?,
+            if_none_match: Versions::from_header(headers, header::IF_NONE_MATCH)?,
         })
     }
 
     pub fn is_conditional(&self) -> bool {
-        *self != Conditions::default()
+        *self != Preconditions::default()
     }
 
     /// Checks both preconditions against the key's version, which is `None` if the key is absent.
@@ -77,7 +77,7 @@ impl Conditions {
         let is_expected = self
             .if_match
             .as_ref()
-            .is_none_or(|one| one.contains(version));
+            .is_none_or(|versions| versions.contains(version));
         match is_expected && !self.fails_if_none_match(version) {
             true => Ok(()),
             false => Err(precondition_failed()),
@@ -88,7 +88,7 @@ impl Conditions {
     pub fn fails_if_none_match(&self, version: Option<i64>) -> bool {
         self.if_none_match
             .as_ref()
-            .is_some_and(|one| one.contains(version))
+            .is_some_and(|versions| versions.contains(version))
     }
 
     /// Checks only `If-Match`. For reads, where a matching `If-None-Match` is not an error.
@@ -96,7 +96,7 @@ impl Conditions {
         let is_expected = self
             .if_match
             .as_ref()
-            .is_none_or(|one| one.contains(version));
+            .is_none_or(|versions| versions.contains(version));
         is_expected.then_some(()).ok_or_else(precondition_failed)
     }
 }
@@ -108,7 +108,7 @@ pub fn precondition_failed() -> HttpError {
 }
 
 /// Formats a version as an `ETag`.
-pub fn tag(version: i64) -> String {
+pub fn format_etag(version: i64) -> String {
     format!("\"{version}\"")
 }
 
@@ -120,7 +120,7 @@ mod tests {
     fn if_match_and_if_none_match_compare_versions() {
         let read = |name: HeaderName, value: &str| {
             let headers: HeaderMap = [(name, value.parse().unwrap())].into_iter().collect();
-            Conditions::read(&headers)
+            Preconditions::from_headers(&headers)
         };
         let matches = |value: &str, version| {
             read(header::IF_MATCH, value)
@@ -142,7 +142,8 @@ mod tests {
         assert!(differs("*", None) && differs("\"7\"", Some(8)) && differs("\"7\"", None));
         assert!(!differs("*", Some(1)) && !differs("\"7\"", Some(7)));
         assert!(
-            Conditions::default().check(None).is_ok() && !Conditions::default().is_conditional()
+            Preconditions::default().check(None).is_ok()
+                && !Preconditions::default().is_conditional()
         );
         for invalid in ["x", "", "\"", "\"1\",", "*,*"] {
             assert!(read(header::IF_MATCH, invalid).is_err(), "{invalid}");

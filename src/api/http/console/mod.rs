@@ -6,7 +6,7 @@ use hyper::header;
 
 use super::api::ApiRequest;
 use super::query::RequestOptions;
-use super::response::{HttpResult, with_type};
+use super::response::{HttpResult, ok_response};
 use super::session::HttpSession;
 
 const STYLE: &str = include_str!("style.css");
@@ -27,7 +27,7 @@ static PAGE: LazyLock<String> = LazyLock::new(|| {
 });
 
 /// `GET /`
-pub async fn console(request: ApiRequest<'_>) -> HttpResult {
+pub async fn serve_console(request: ApiRequest<'_>) -> HttpResult {
     request.query.finish()?;
     let session =
         HttpSession::open(request.state, request.identity, RequestOptions::default()).await?;
@@ -35,7 +35,7 @@ pub async fn console(request: ApiRequest<'_>) -> HttpResult {
     // The nonce lets only the page's own scripts run, whatever a displayed value contains.
     let nonce = format!("{:032x}", rand::random::<u128>());
     let page = PAGE.replace("nonce=\"NONCE\"", &format!("nonce=\"{nonce}\""));
-    let mut response = with_type("text/html; charset=utf-8", page.into_bytes());
+    let mut response = ok_response("text/html; charset=utf-8", page.into_bytes());
     let policy = format!(
         "default-src 'none'; connect-src 'self'; img-src data:; script-src 'nonce-{nonce}'; \
          style-src 'nonce-{nonce}'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"

@@ -9,7 +9,7 @@ use crate::data::value::{Text, Value};
 use crate::net::resp::{Args, Error, Reply};
 
 use super::bytes_of;
-use super::vector::with_simd;
+use super::simd::with_simd;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Operation {
@@ -35,7 +35,7 @@ impl Operation {
             b"OR" => Operation::Or,
             b"XOR" => Operation::Xor,
             b"NOT" => Operation::Not,
-            _ if !context.since(version::SECOND) => return Err(Error::SYNTAX),
+            _ if !context.version_at_least(version::SECOND) => return Err(Error::SYNTAX),
             b"DIFF" => Operation::Diff,
             b"DIFF1" => Operation::Diff1,
             b"ANDOR" => Operation::AndOr,
@@ -56,7 +56,7 @@ impl Operation {
         }
     }
 
-    /// The result, as long as the longest source. There is at least one source.
+    /// Computes the result, which has the length of the longest source. `sources` must not be empty.
     fn apply(self, sources: &[Cow<'_, [u8]>]) -> Vec<u8> {
         let length = sources.iter().map(|source| source.len()).max().unwrap_or(0);
         let (first, others) = sources.split_at(1);
@@ -65,9 +65,15 @@ impl Operation {
             Operation::Or => fold(sources, length, |a, b| a | b),
             Operation::Xor => fold(sources, length, |a, b| a ^ b),
             Operation::Not => with_simd(|| first[0].iter().map(|byte| !byte).collect()),
-            Operation::Diff => against(&first[0], others, length, |others, first| first & !others),
-            Operation::Diff1 => against(&first[0], others, length, |others, first| others & !first),
-            Operation::AndOr => against(&first[0], others, length, |others, first| first & others),
+            Operation::Diff => {
+                combine_with_union(&first[0], others, length, |others, first| first & !others)
+            }
+            Operation::Diff1 => {
+                combine_with_union(&first[0], others, length, |others, first| others & !first)
+            }
+            Operation::AndOr => {
+                combine_with_union(&first[0], others, length, |others, first| first & others)
+            }
             Operation::One => {
                 let (mut once, mut repeated) = (vec![0; length], vec![0; length]);
                 for source in sources {
@@ -94,7 +100,7 @@ fn fold(sources: &[Cow<'_, [u8]>], length: usize, combine: impl Fn(u8, u8) -> u8
 }
 
 /// Combines the union of the other sources with the first.
-fn against(
+fn combine_with_union(
     first: &[u8],
     others: &[Cow<'_, [u8]>],
     length: usize,
@@ -133,7 +139,7 @@ pub(super) fn bitop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
     if result.is_empty() {
         context.remove(args.get(2));
     } else {
-        let mut text = Text::key(b"");
+        let mut text = Text::from_bytes(b"");
         *text.make_mut() = result;
         context.set(args.get(2), Value::String(text), 0);
     }

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::vector;
+use super::simd;
 
 /// The bit at `offset`.
 pub fn get(bytes: &[u8], offset: usize) -> bool {
@@ -19,7 +19,7 @@ pub fn count(bytes: &[u8], range: Range<usize>) -> usize {
     }
     let edges = (range.start..aligned.start).chain(aligned.end..range.end);
     let at_edges = edges.filter(|&offset| get(bytes, offset)).count();
-    at_edges + vector::count_ones(&bytes[aligned.start / 8..aligned.end / 8])
+    at_edges + simd::count_ones(&bytes[aligned.start / 8..aligned.end / 8])
 }
 
 /// The offset of the first bit equal to `bit` in `range`, which must be in bounds. O(bytes).
@@ -28,7 +28,7 @@ pub fn position(bytes: &[u8], range: Range<usize>, bit: bool) -> Option<usize> {
     let mut offset = range.start;
     while offset < range.end {
         if offset.is_multiple_of(8) && bytes[offset / 8] == skip_byte {
-            offset += 8 * vector::run_length(&bytes[offset / 8..range.end.div_ceil(8)], skip_byte);
+            offset += 8 * simd::run_length(&bytes[offset / 8..range.end.div_ceil(8)], skip_byte);
         } else if get(bytes, offset) == bit {
             return Some(offset);
         } else {
@@ -40,18 +40,18 @@ pub fn position(bytes: &[u8], range: Range<usize>, bit: bool) -> Option<usize> {
 
 /// Reads `width` bits (at most 64) at `offset`, most significant first.
 pub fn get_field(bytes: &[u8], offset: usize, width: u32) -> u64 {
-    (offset..offset + width as usize).fold(0, |number, at| number << 1 | get(bytes, at) as u64)
+    (offset..offset + width as usize).fold(0, |number, bit| number << 1 | get(bytes, bit) as u64)
 }
 
 /// Writes the low `width` bits of `number` at `offset`. The field must be in bounds.
 pub fn set_field(bytes: &mut [u8], offset: usize, width: u32, number: u64) {
     for index in 0..width {
-        let at = offset + index as usize;
-        let mask = 0x80 >> (at % 8);
+        let bit = offset + index as usize;
+        let mask = 0x80 >> (bit % 8);
         if number >> (width - 1 - index) & 1 == 1 {
-            bytes[at / 8] |= mask;
+            bytes[bit / 8] |= mask;
         } else {
-            bytes[at / 8] &= !mask;
+            bytes[bit / 8] &= !mask;
         }
     }
 }
@@ -66,10 +66,10 @@ mod tests {
         let bytes = [&[0; 11][..], &bytes, &[0xFF; 9]].concat();
         for start in 0..bytes.len() * 8 {
             for end in (start..=bytes.len() * 8).step_by(7) {
-                let mut set = (start..end).filter(|&at| get(&bytes, at));
+                let mut set = (start..end).filter(|&bit| get(&bytes, bit));
                 assert_eq!(count(&bytes, start..end), set.clone().count());
                 assert_eq!(position(&bytes, start..end, true), set.next());
-                let clear = (start..end).find(|&at| !get(&bytes, at));
+                let clear = (start..end).find(|&bit| !get(&bytes, bit));
                 assert_eq!(position(&bytes, start..end, false), clear);
             }
         }
@@ -84,9 +84,9 @@ mod tests {
                 set_field(&mut bytes, offset, width, number);
                 assert_eq!(get_field(&bytes, offset, width), number);
                 let changed = offset..offset + width as usize;
-                let untouched = (0..128).filter(|at| !changed.contains(at));
-                for at in untouched {
-                    assert_eq!(get(&bytes, at), get(&[0xA5; 16], at));
+                let untouched = (0..128).filter(|bit| !changed.contains(bit));
+                for bit in untouched {
+                    assert_eq!(get(&bytes, bit), get(&[0xA5; 16], bit));
                 }
             }
         }

@@ -4,7 +4,7 @@ use crate::command::context::Context;
 use crate::command::spec::Outcome;
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
-use super::{bits, bytes_of, grow, offset};
+use super::{bits, bytes_of, grow, parse_bit_offset};
 
 /// The `OVERFLOW` mode: how a result outside the field's range is handled.
 #[derive(Clone, Copy)]
@@ -16,13 +16,13 @@ enum Overflow {
 
 /// `i1` to `i64`, `u1` to `u63`.
 #[derive(Clone, Copy)]
-struct Width {
+struct FieldType {
     signed: bool,
     bits: u32,
 }
 
-impl Width {
-    fn parse(argument: &[u8]) -> Option<Width> {
+impl FieldType {
+    fn parse(argument: &[u8]) -> Option<FieldType> {
         let (signed, digits) = match argument {
             [b'i', digits @ ..] => (true, digits),
             [b'u', digits @ ..] => (false, digits),
@@ -30,14 +30,14 @@ impl Width {
         };
         let bits = parse_int(digits)?;
         let max = if signed { 64 } else { 63 };
-        (1..=max).contains(&bits).then_some(Width {
+        (1..=max).contains(&bits).then_some(FieldType {
             signed,
             bits: bits as u32,
         })
     }
 
     /// Interprets a field's bits, sign-extending a signed one.
-    fn value(self, field: u64) -> i64 {
+    fn decode(self, field: u64) -> i64 {
         let unused = 64 - self.bits;
         if self.signed {
             (field << unused) as i64 >> unused
@@ -47,7 +47,7 @@ impl Width {
     }
 
     /// The value to store for `number`, or `None` if it overflows in `FAIL` mode.
-    fn fit(self, number: i128, overflow: Overflow) -> Option<i64> {
+    fn apply_overflow(self, number: i128, overflow: Overflow) -> Option<i64> {
         let (min, max) = if self.signed {
             (-(1i128 << (self.bits - 1)), (1i128 << (self.bits - 1)) - 1)
         } else {
@@ -59,7 +59,7 @@ impl Width {
             Overflow::Saturate => Some(clamped as i64),
             Overflow::Wrap => {
                 let mask = u64::MAX >> (64 - self.bits);
-                Some(self.value(number as u64 & mask))
+                Some(self.decode(number as u64 & mask))
             }
             Overflow::Fail => None,
         }
@@ -74,14 +74,14 @@ enum Action {
 
 struct Operation {
     action: Action,
-    width: Width,
+    width: FieldType,
     offset: usize,
     overflow: Overflow,
 }
 
 impl Operation {
     /// Bytes that the string needs to hold the field.
-    fn length(&self) -> usize {
+    fn required_len(&self) -> usize {
         (self.offset + self.width.bits as usize).div_ceil(8)
     }
 
@@ -100,11 +100,11 @@ impl Operation {
                     true => number as i128,
                     false => number as u64 as i128,
                 };
-                Some((self.width.fit(number, self.overflow)?, before))
+                Some((self.width.apply_overflow(number, self.overflow)?, before))
             }
-            Action::IncrBy(by) => {
-                let after = before as i128 + by as i128;
-                let after = self.width.fit(after, self.overflow)?;
+            Action::IncrBy(increment) => {
+                let after = before as i128 + increment as i128;
+                let after = self.width.apply_overflow(after, self.overflow)?;
                 Some((after, after))
             }
         }
@@ -114,34 +114,34 @@ impl Operation {
 fn parse(args: Args<'_>) -> Result<Vec<Operation>, Error> {
     let mut operations = Vec::new();
     let mut overflow = Overflow::Wrap;
-    let mut at = 2;
-    while at < args.len() {
-        let remaining = args.len() - at - 1;
-        if args.is(at, "overflow") && remaining >= 1 {
-            overflow = match args.get(at + 1).to_ascii_lowercase().as_slice() {
+    let mut arg_index = 2;
+    while arg_index < args.len() {
+        let remaining = args.len() - arg_index - 1;
+        if args.is(arg_index, "overflow") && remaining >= 1 {
+            overflow = match args.get(arg_index + 1).to_ascii_lowercase().as_slice() {
                 b"wrap" => Overflow::Wrap,
                 b"sat" => Overflow::Saturate,
                 b"fail" => Overflow::Fail,
                 _ => return Err(Error::fixed("ERR Invalid OVERFLOW type specified")),
             };
-            at += 2;
+            arg_index += 2;
             continue;
         }
-        let action: fn(i64) -> Action = match args.get(at).to_ascii_lowercase().as_slice() {
+        let action: fn(i64) -> Action = match args.get(arg_index).to_ascii_lowercase().as_slice() {
             b"get" if remaining >= 2 => |_| Action::Get,
             b"set" if remaining >= 3 => Action::Set,
             b"incrby" if remaining >= 3 => Action::IncrBy,
             _ => return Err(Error::SYNTAX),
         };
-        let width = Width::parse(args.get(at + 1)).ok_or(Error::fixed(
+        let width = FieldType::parse(args.get(arg_index + 1)).ok_or(Error::fixed(
             "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported \
              but i64 is.",
         ))?;
-        let offset = offset(args.get(at + 2), Some(width.bits))?;
-        let is_get = args.is(at, "get");
+        let offset = parse_bit_offset(args.get(arg_index + 2), Some(width.bits))?;
+        let is_get = args.is(arg_index, "get");
         let number = match is_get {
             true => 0,
-            false => parse_int(args.get(at + 3)).ok_or(Error::NOT_INTEGER)?,
+            false => parse_int(args.get(arg_index + 3)).ok_or(Error::NOT_INTEGER)?,
         };
         operations.push(Operation {
             action: action(number),
@@ -149,7 +149,7 @@ fn parse(args: Args<'_>) -> Result<Vec<Operation>, Error> {
             offset,
             overflow,
         });
-        at += if is_get { 3 } else { 4 };
+        arg_index += if is_get { 3 } else { 4 };
     }
     Ok(operations)
 }
@@ -171,7 +171,7 @@ pub(super) fn bitfield_ro<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> O
 
 fn run<'k>(context: &mut Context<'_>, key: &[u8], operations: &[Operation]) -> Outcome<'k> {
     let writes = operations.iter().filter(|operation| operation.is_write());
-    match writes.map(Operation::length).max() {
+    match writes.map(Operation::required_len).max() {
         Some(length) => grow(context, key, length)?,
         None => {
             context.read_string(key)?;
@@ -181,7 +181,7 @@ fn run<'k>(context: &mut Context<'_>, key: &[u8], operations: &[Operation]) -> O
     for operation in operations {
         let Operation { width, offset, .. } = *operation;
         let field = bits::get_field(&bytes_of(context.peek_string(key)?), offset, width.bits);
-        let before = width.value(field);
+        let before = width.decode(field);
         let Some((after, result)) = operation.apply(before) else {
             replies.push(Reply::Null);
             continue;

@@ -7,8 +7,8 @@
 mod bitop;
 mod bits;
 mod field;
+mod simd;
 mod specs;
-mod vector;
 
 pub(in crate::command) use specs::SPECS;
 
@@ -22,12 +22,12 @@ use crate::data::value::StringRef;
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
 /// The bytes of a string; empty for a missing key.
-fn bytes_of(text: Option<StringRef<'_>>) -> Cow<'_, [u8]> {
-    text.map_or(Cow::Borrowed(&[]), StringRef::as_bytes)
+fn bytes_of(string: Option<StringRef<'_>>) -> Cow<'_, [u8]> {
+    string.map_or(Cow::Borrowed(&[]), StringRef::as_bytes)
 }
 
 /// Parses a bit offset. If `unit` is given, `#n` is allowed and means `n * unit`.
-fn offset(argument: &[u8], unit: Option<u32>) -> Result<usize, Error> {
+fn parse_bit_offset(argument: &[u8], unit: Option<u32>) -> Result<usize, Error> {
     let (digits, scale) = match (argument, unit) {
         ([b'#', digits @ ..], Some(bits)) => (digits, bits as i64),
         _ => (argument, 1),
@@ -41,19 +41,19 @@ fn offset(argument: &[u8], unit: Option<u32>) -> Result<usize, Error> {
         ))
 }
 
-/// Makes the string at `key`, which is created if need be, at least `length` bytes long.
+/// Zero-pads the string at `key` to at least `length` bytes, creating it if it is missing.
 fn grow(context: &mut Context<'_>, key: &[u8], length: usize) -> Result<(), Error> {
     let before = context.peek_string(key)?.map(StringRef::len);
     if before.is_none_or(|before| before < length) {
-        let mut text = context.change_or_create_string(key)?;
-        text.make_mut().resize(length, 0);
+        let mut string = context.change_or_create_string(key)?;
+        string.make_mut().resize(length, 0);
     }
     Ok(())
 }
 
 fn setbit<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let key = args.get(1);
-    let offset = offset(args.get(2), None)?;
+    let offset = parse_bit_offset(args.get(2), None)?;
     let bit = match args.get(3) {
         b"0" => false,
         b"1" => true,
@@ -64,42 +64,41 @@ fn setbit<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     grow(context, key, offset / 8 + 1)?;
     let before = bits::get(&bytes_of(context.peek_string(key)?), offset);
     if before != bit
-        && let Some(mut text) = context.change_string(key)?
+        && let Some(mut string) = context.change_string(key)?
     {
-        text.make_mut()[offset / 8] ^= 0x80 >> (offset % 8);
+        string.make_mut()[offset / 8] ^= 0x80 >> (offset % 8);
     }
     Ok(Reply::flag(before))
 }
 
 fn getbit<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let offset = offset(args.get(2), None)?;
+    let offset = parse_bit_offset(args.get(2), None)?;
     let bytes = bytes_of(context.read_string(args.get(1))?);
     Ok(Reply::flag(bits::get(&bytes, offset)))
 }
 
 /// An unresolved range in bytes or bits. Negative indexes count from the end.
-struct Range {
+struct BitmapRange {
     first: i64,
     last: Option<i64>,
     in_bits: bool,
 }
 
-impl Range {
-    /// Reads `first [last [BYTE | BIT]]` from argument `at` on; the whole string where there is
-    /// none.
-    fn parse(args: Args<'_>, at: usize) -> Result<Range, Error> {
-        let number = |index| match args.at(index) {
+impl BitmapRange {
+    /// Parses `first [last [BYTE | BIT]]` at `arg_index`. Defaults to the entire string.
+    fn parse(args: Args<'_>, arg_index: usize) -> Result<BitmapRange, Error> {
+        let number = |index| match args.try_get(index) {
             Some(argument) => parse_int(argument).map(Some).ok_or(Error::NOT_INTEGER),
             None => Ok(None),
         };
-        let first = number(at)?.unwrap_or(0);
-        let last = number(at + 1)?;
-        let in_bits = args.is(at + 2, "bit");
-        let is_known = in_bits || args.is(at + 2, "byte") || args.len() == at + 2;
-        if args.len() > at + 3 || (args.len() > at + 2 && !is_known) {
+        let first = number(arg_index)?.unwrap_or(0);
+        let last = number(arg_index + 1)?;
+        let in_bits = args.is(arg_index + 2, "bit");
+        let is_known = in_bits || args.is(arg_index + 2, "byte") || args.len() == arg_index + 2;
+        if args.len() > arg_index + 3 || (args.len() > arg_index + 2 && !is_known) {
             return Err(Error::SYNTAX);
         }
-        Ok(Range {
+        Ok(BitmapRange {
             first,
             last,
             in_bits,
@@ -124,10 +123,10 @@ impl Range {
 }
 
 fn bitcount<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    if args.len() == 3 && !context.since(version::SECOND) {
+    if args.len() == 3 && !context.version_at_least(version::SECOND) {
         return Err(Error::SYNTAX);
     }
-    let range = Range::parse(args, 2)?;
+    let range = BitmapRange::parse(args, 2)?;
     let bytes = bytes_of(context.read_string(args.get(1))?);
     // Two negative indexes in reverse order give an empty range, even if both clamp to 0.
     if range.first < 0
@@ -147,19 +146,19 @@ fn bitpos<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
         1 => true,
         _ => return Err(Error::fixed("ERR The bit argument must be 1 or 0.")),
     };
-    let given = Range::parse(args, 3)?;
-    let Some(text) = context.read_string(args.get(1))? else {
+    let requested = BitmapRange::parse(args, 3)?;
+    let Some(string) = context.read_string(args.get(1))? else {
         return Ok(Reply::Int(if bit { -1 } else { 0 }));
     };
-    let bytes = text.as_bytes();
-    let range = given.resolve(bytes.len());
+    let bytes = string.as_bytes();
+    let range = requested.resolve(bytes.len());
     let found = bits::position(&bytes, range.clone(), bit);
     drop(bytes);
-    context.sink.scanned = found.unwrap_or(range.end).saturating_sub(range.start) / 2048;
+    context.sink.scanned_units = found.unwrap_or(range.end).saturating_sub(range.start) / 2048;
     Ok(Reply::Int(match found {
         Some(position) => position as i64,
         // Without an explicit end, the string counts as padded with zeros.
-        None if !bit && given.last.is_none() && !range.is_empty() => range.end as i64,
+        None if !bit && requested.last.is_none() && !range.is_empty() => range.end as i64,
         None => -1,
     }))
 }

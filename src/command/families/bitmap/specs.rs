@@ -4,7 +4,7 @@ use crate::command::spec::{Flags, Group, Keys, Spec};
 
 use super::{bitcount, bitop, bitpos, field, getbit, setbit};
 
-const fn keys(first: i32, last: i32) -> Keys {
+const fn key_range(first: i32, last: i32) -> Keys {
     Keys::Range {
         first,
         last,
@@ -49,7 +49,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(bitop::bitop),
-        keys: keys(2, -1),
+        keys: key_range(2, -1),
         since: "2.6.0",
         complexity: "O(N)",
         summary: "Combines strings bit by bit into a destination key.",

@@ -1,10 +1,10 @@
 //! Areas, and the cells of the grid that cover them.
 
 use super::distance::{EARTH_RADIUS, Origin};
-use super::grid::{Cell, LATITUDE_MAX, LONGITUDE_MAX, Point, STEPS_MAX, width};
+use super::grid::{Cell, LATITUDE_MAX, LONGITUDE_MAX, Point, STEPS_MAX, cell_degrees};
 
 /// Half of the map's width at the equator, in metres.
-const MAP_METRES: f64 = 20_037_726.37;
+const HALF_MAP_WIDTH_METRES: f64 = 20_037_726.37;
 
 /// Offsets (rows north, columns east) of the centre cell and its neighbours, in the order in which Redis reads them.
 const NEIGHBOURS: [(i64, i64); 9] = [
@@ -58,11 +58,13 @@ impl Area {
     }
 
     /// Up to nine cells that cover the area.
-    pub fn cells(&self) -> Vec<Cell> {
-        let (up, across) = self.extent();
-        let mut steps = self.steps();
+    pub fn covering_cells(&self) -> Vec<Cell> {
+        let (lat_extent, lon_extent) = self.extent();
+        let mut steps = self.estimate_steps();
         // Enlarge the cells until one ring of neighbours covers the area.
-        while steps > 1 && (width(steps, LATITUDE_MAX) < up || width(steps, LONGITUDE_MAX) < across)
+        while steps > 1
+            && (cell_degrees(steps, LATITUDE_MAX) < lat_extent
+                || cell_degrees(steps, LONGITUDE_MAX) < lon_extent)
         {
             steps -= 1;
         }
@@ -73,12 +75,18 @@ impl Area {
         let last = (1u32 << steps) - 1;
         let centre = self.origin.point.cell(steps);
         let (row, column) = (centre.row.min(last), centre.column.min(last));
-        let rows = overlapping_offsets(latitude, up, row, width(steps, LATITUDE_MAX), LATITUDE_MAX);
+        let rows = overlapping_offsets(
+            latitude,
+            lat_extent,
+            row,
+            cell_degrees(steps, LATITUDE_MAX),
+            LATITUDE_MAX,
+        );
         let columns = overlapping_offsets(
             longitude,
-            across,
+            lon_extent,
             column,
-            width(steps, LONGITUDE_MAX),
+            cell_degrees(steps, LONGITUDE_MAX),
             LONGITUDE_MAX,
         );
         let mut cells = Vec::with_capacity(NEIGHBOURS.len());
@@ -86,10 +94,10 @@ impl Area {
             let row = i64::from(row) + north;
             // Columns wrap around; rows do not.
             let column = (i64::from(column) + east) as u32 & last;
-            let is_reached = rows.contains(&north) && columns.contains(&east);
+            let overlaps = rows.contains(&north) && columns.contains(&east);
             if let Ok(row) = u32::try_from(row)
                 && row <= last
-                && is_reached
+                && overlaps
             {
                 let cell = Cell { steps, column, row };
                 if !cells.contains(&cell) {
@@ -103,7 +111,7 @@ impl Area {
     /// How far the area reaches from its centre, in degrees of latitude and of longitude.
     fn extent(&self) -> (f64, f64) {
         let latitude = self.origin.point.latitude.abs().to_radians();
-        let (up, across) = match self.shape {
+        let (lat_extent, lon_extent) = match self.shape {
             Shape::Circle { radius } => {
                 let angle = radius / EARTH_RADIUS;
                 // A circle that contains a pole spans every longitude.
@@ -113,27 +121,27 @@ impl Area {
                 } else {
                     libm::sin(angle) / libm::cos(latitude)
                 };
-                let across = if has_pole {
+                let lon_extent = if has_pole {
                     std::f64::consts::PI
                 } else {
                     libm::asin(sine.min(1.0))
                 };
-                (angle, across)
+                (angle, lon_extent)
             }
             Shape::Box { width, height } => {
-                let up = height / 2.0 / EARTH_RADIUS;
+                let lat_extent = height / 2.0 / EARTH_RADIUS;
                 // A box spans the most longitude at its edge nearest the pole.
-                let highest = (latitude + up).min(LATITUDE_MAX.to_radians());
+                let highest = (latitude + lat_extent).min(LATITUDE_MAX.to_radians());
                 let quarter = (width / 4.0 / EARTH_RADIUS).min(std::f64::consts::FRAC_PI_2);
                 let sine = libm::sin(quarter) / libm::cos(highest);
-                (up, 2.0 * libm::asin(sine.min(1.0)))
+                (lat_extent, 2.0 * libm::asin(sine.min(1.0)))
             }
         };
-        (up.to_degrees(), across.to_degrees())
+        (lat_extent.to_degrees(), lon_extent.to_degrees())
     }
 
-    /// Steps of the grid whose cells are about as large as the area, as Redis estimates them.
-    fn steps(&self) -> u32 {
+    /// Estimates the precision (bits per axis) at which a cell is about as large as the area, as Redis does.
+    fn estimate_steps(&self) -> u32 {
         let mut radius = match self.shape {
             Shape::Circle { radius } => radius,
             Shape::Box { width, height } => (width * width + height * height).sqrt() / 2.0,
@@ -142,7 +150,7 @@ impl Area {
             return STEPS_MAX;
         }
         let mut steps = 1;
-        while radius < MAP_METRES {
+        while radius < HALF_MAP_WIDTH_METRES {
             radius *= 2.0;
             steps += 1;
         }
@@ -155,15 +163,15 @@ impl Area {
     }
 }
 
-/// The offsets (-1 to 1) from row or column `at` that overlap `centre` plus or minus `extent` degrees.
+/// The offsets (-1 to 1) from row or column `index` that overlap `centre` plus or minus `extent` degrees.
 fn overlapping_offsets(
     centre: f64,
     extent: f64,
-    at: u32,
+    index: u32,
     width: f64,
     max_degrees: f64,
 ) -> std::ops::RangeInclusive<i64> {
-    let start = -max_degrees + f64::from(at) * width;
+    let start = -max_degrees + f64::from(index) * width;
     let before = centre - extent < start;
     let after = centre + extent >= start + width;
     -i64::from(before)..=i64::from(after)

@@ -43,20 +43,20 @@ pub struct Cell {
 impl Point {
     /// The centre of the cell that a score encodes.
     #[inline]
-    pub fn of_score(score: f64) -> Point {
+    pub fn from_score(score: f64) -> Point {
         let bits = score as u64;
         Point {
-            longitude: middle(compact(bits >> 1), LONGITUDE_MAX),
-            latitude: middle(compact(bits), LATITUDE_MAX),
+            longitude: centre_degrees(compact_bits(bits >> 1), LONGITUDE_MAX),
+            latitude: centre_degrees(compact_bits(bits), LATITUDE_MAX),
         }
     }
 
     /// The cell that contains this point. On the map's north or east edge, that is one past the last cell.
     pub fn cell(self, steps: u32) -> Cell {
-        self.cell_of(steps, LATITUDE_MAX)
+        self.cell_with_latitude_max(steps, LATITUDE_MAX)
     }
 
-    fn cell_of(self, steps: u32, latitude_max: f64) -> Cell {
+    fn cell_with_latitude_max(self, steps: u32, latitude_max: f64) -> Cell {
         let index = |degrees: f64, max_degrees: f64| {
             let fraction = (degrees + max_degrees) / (2.0 * max_degrees);
             (fraction * (1u64 << steps) as f64) as u32
@@ -69,12 +69,14 @@ impl Point {
     }
 
     pub fn score(self) -> f64 {
-        self.cell(STEPS_MAX).number() as f64
+        self.cell(STEPS_MAX).interleaved_bits() as f64
     }
 
     /// The standard geohash.
     pub fn geohash(self) -> [u8; GEOHASH_LENGTH] {
-        let bits = self.cell_of(STEPS_MAX, LATITUDE_POLE).number();
+        let bits = self
+            .cell_with_latitude_max(STEPS_MAX, LATITUDE_POLE)
+            .interleaved_bits();
         let mut text = [DIGITS[0]; GEOHASH_LENGTH];
         for (at, digit) in text[..GEOHASH_LENGTH - 1].iter_mut().enumerate() {
             let shift = 2 * STEPS_MAX as usize - 5 * (at + 1);
@@ -85,26 +87,27 @@ impl Point {
 }
 
 impl Cell {
-    fn number(self) -> u64 {
-        spread(self.row) | spread(self.column) << 1
+    fn interleaved_bits(self) -> u64 {
+        spread_bits(self.row) | spread_bits(self.column) << 1
     }
 
     /// The score range of the points in this cell.
-    pub fn scores(self) -> Range<f64> {
+    pub fn score_range(self) -> Range<f64> {
         let shift = 2 * (STEPS_MAX - self.steps);
-        let first = self.number() << shift;
+        let first = self.interleaved_bits() << shift;
         first as f64..(first + (1 << shift)) as f64
     }
 }
 
 /// A cell's size in degrees, on an axis from `-max_degrees` to `max_degrees`.
-pub fn width(steps: u32, max_degrees: f64) -> f64 {
+pub fn cell_degrees(steps: u32, max_degrees: f64) -> f64 {
     2.0 * max_degrees / (1u64 << steps) as f64
 }
 
-/// The middle between the borders of a row or column of the finest grid, in Redis' order of operations.
+/// The centre of a row or column of the finest grid, in degrees. Uses Redis' order of operations, so that it rounds
+/// identically.
 #[inline]
-fn middle(index: u32, max_degrees: f64) -> f64 {
+fn centre_degrees(index: u32, max_degrees: f64) -> f64 {
     let border =
         |index: f64| -max_degrees + index / (1u64 << STEPS_MAX) as f64 * (2.0 * max_degrees);
     let index = f64::from(index);
@@ -114,7 +117,7 @@ fn middle(index: u32, max_degrees: f64) -> f64 {
 
 /// Puts a zero before each bit.
 #[inline]
-fn spread(bits: u32) -> u64 {
+fn spread_bits(bits: u32) -> u64 {
     let mut bits = u64::from(bits);
     bits = (bits | bits << 16) & 0x0000_FFFF_0000_FFFF;
     bits = (bits | bits << 8) & 0x00FF_00FF_00FF_00FF;
@@ -125,7 +128,7 @@ fn spread(bits: u32) -> u64 {
 
 /// Takes every second bit, the lowest first.
 #[inline]
-fn compact(bits: u64) -> u32 {
+fn compact_bits(bits: u64) -> u32 {
     let mut bits = bits & 0x5555_5555_5555_5555;
     bits = (bits | bits >> 1) & 0x3333_3333_3333_3333;
     bits = (bits | bits >> 2) & 0x0F0F_0F0F_0F0F_0F0F;

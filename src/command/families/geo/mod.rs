@@ -28,7 +28,7 @@ const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
     }
 }
 
-const STORING: Flags = Flags::GROW.or(Flags::MOVABLE_KEYS);
+const STORE_FLAGS: Flags = Flags::GROW.or(Flags::MOVABLE_KEYS);
 
 const RADIUS_COMPLEXITY: &str =
     "O(log N + M) for N members, M of them in the grid cells that cover the circle";
@@ -64,7 +64,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         keys: Keys::Custom(request::keys_of_radius),
         complexity: RADIUS_COMPLEXITY,
         summary: "Returns or stores the points in a circle around given coordinates.",
-        ..spec(664, "georadius", -6, STORING)
+        ..spec(664, "georadius", -6, STORE_FLAGS)
     },
     Spec {
         handler: Some(search::georadius_ro),
@@ -78,7 +78,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         keys: Keys::Custom(request::keys_of_radius_by_member),
         complexity: RADIUS_COMPLEXITY,
         summary: "Returns or stores the points in a circle around a stored point.",
-        ..spec(666, "georadiusbymember", -5, STORING)
+        ..spec(666, "georadiusbymember", -5, STORE_FLAGS)
     },
     Spec {
         handler: Some(search::georadiusbymember_ro),

@@ -6,14 +6,14 @@ use crate::net::resp::{Args, Error, parse_int};
 
 use super::distance::Origin;
 use super::grid::{Cell, Point, STEPS_MAX};
-use super::points::point;
+use super::points::parse_point;
 
 /// The maximum number of rows, and of columns, of the cells that cover a polygon.
 const COVER_SPAN: u32 = 3;
 
 #[derive(Debug)]
 pub struct Polygon {
-    /// At least three.
+    /// A polygon has at least three vertices.
     vertices: Vec<Point>,
     /// Corners of the bounding box.
     south_west: Point,
@@ -23,16 +23,17 @@ pub struct Polygon {
 }
 
 impl Polygon {
-    /// `count longitude latitude ..` from argument `at` on.
-    pub fn parse(args: Args<'_>, at: usize) -> Result<Polygon, Error> {
-        let count = parse_int(args.get(at)).and_then(|count| i32::try_from(count).ok());
+    /// Parses `count longitude latitude ..` at `arg_index`.
+    pub fn parse(args: Args<'_>, arg_index: usize) -> Result<Polygon, Error> {
+        let count = parse_int(args.get(arg_index)).and_then(|count| i32::try_from(count).ok());
         let count = count.ok_or(Error::fixed("ERR invalid number of vertices"))?;
-        if count < 3 || count as usize > (args.len() - at - 1) / 2 {
+        if count < 3 || count as usize > (args.len() - arg_index - 1) / 2 {
             return Err(Error::fixed(
                 "ERR GEOSEARCH BYPOLYGON must have at least 3 vertices",
             ));
         }
-        let vertices = (0..count as usize).map(|index| point(args, at + 1 + 2 * index));
+        let vertices =
+            (0..count as usize).map(|index| parse_point(args, arg_index + 1 + 2 * index));
         vertices.collect::<Result<_, _>>().map(Polygon::new)
     }
 
@@ -78,13 +79,13 @@ impl Polygon {
     }
 
     /// Covers the bounding box with the finest cells that fit in `COVER_SPAN` rows and columns.
-    pub fn cells(&self) -> Vec<Cell> {
+    pub fn covering_cells(&self) -> Vec<Cell> {
         let corners = |steps| (self.south_west.cell(steps), self.north_east.cell(steps));
-        let is_few = |steps: &u32| {
+        let fits = |steps: &u32| {
             let (low, high) = corners(*steps);
             high.row - low.row < COVER_SPAN && high.column - low.column < COVER_SPAN
         };
-        let steps = (1..=STEPS_MAX).rfind(is_few).unwrap_or(1);
+        let steps = (1..=STEPS_MAX).rfind(fits).unwrap_or(1);
         let (low, high) = corners(steps);
         let last = (1 << steps) - 1;
         let cells = (low.row..=high.row.min(last)).flat_map(|row| {

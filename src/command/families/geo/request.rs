@@ -1,6 +1,6 @@
 //! Parses search arguments.
 
-use crate::command::families::argument::integer;
+use crate::command::families::argument::parse_integer;
 use crate::command::spec::KeyScope;
 use crate::data::value::SortedSet;
 use crate::net::resp::{Args, Error, parse_double};
@@ -8,7 +8,7 @@ use crate::net::resp::{Args, Error, parse_double};
 use super::area::Shape;
 use super::distance;
 use super::grid::Point;
-use super::points::point;
+use super::points::parse_point;
 use super::polygon::Polygon;
 
 /// The search command being parsed.
@@ -31,16 +31,16 @@ pub enum Order {
 }
 
 #[derive(Debug, Default)]
-pub struct Request<'a> {
+pub struct SearchRequest<'a> {
     /// `None` for a polygon, or when the centre is a member of a missing key.
     pub centre: Option<Point>,
-    /// In metres.
+    /// The circle or box to search, in metres.
     pub shape: Option<Shape>,
     pub polygon: Option<Polygon>,
     /// The length of the request's distance unit, in metres.
-    pub unit: f64,
+    pub unit_metres: f64,
     pub order: Option<Order>,
-    /// 0: all.
+    /// The maximum number of matches; 0 means no limit.
     pub count: usize,
     /// `ANY`: return the first matches found instead of the nearest.
     pub any: bool,
@@ -48,7 +48,7 @@ pub struct Request<'a> {
     pub with_score: bool,
     pub with_coordinates: bool,
     /// The destination key.
-    pub store: Option<&'a [u8]>,
+    pub destination: Option<&'a [u8]>,
     /// `STOREDIST`: store the distances as scores.
     pub store_distance: bool,
     /// Whether the centre was given as a member.
@@ -70,7 +70,7 @@ impl GeoCommand {
     }
 }
 
-impl<'a> Request<'a> {
+impl<'a> SearchRequest<'a> {
     /// `set` is the sorted set to search. If it is missing, a centre member is not looked up.
     ///
     /// # Errors
@@ -81,53 +81,53 @@ impl<'a> Request<'a> {
         args: Args<'a>,
         supports_polygons: bool,
     ) -> Result<Self, Error> {
-        let mut request = Request {
-            unit: 1.0,
+        let mut request = SearchRequest {
+            unit_metres: 1.0,
             supports_polygons,
-            ..Request::default()
+            ..SearchRequest::default()
         };
-        let mut at = match command {
+        let mut arg_index = match command {
             GeoCommand::Radius { .. } => {
-                request.centre = Some(point(args, 2)?);
-                request.circle(args, 4)?;
+                request.centre = Some(parse_point(args, 2)?);
+                request.parse_circle(args, 4)?;
                 6
             }
             GeoCommand::RadiusByMember { .. } => {
                 if set.is_some() {
                     request.centre = position_of(set, args.get(2))?;
-                    request.circle(args, 3)?;
+                    request.parse_circle(args, 3)?;
                 }
                 5
             }
             GeoCommand::Search => 2,
             GeoCommand::SearchStore => {
-                request.store = Some(args.get(1));
+                request.destination = Some(args.get(1));
                 3
             }
         };
-        while at < args.len() {
-            at += 1 + request.parse_option(command, set, args, at)?;
+        while arg_index < args.len() {
+            arg_index += 1 + request.parse_option(command, set, args, arg_index)?;
         }
         request.check(command, args)?;
         Ok(request)
     }
 
-    /// Parses the option at `at`. Returns how many arguments follow its name.
+    /// Parses the option at `arg_index`. Returns how many arguments follow its name.
     fn parse_option(
         &mut self,
         command: GeoCommand,
         set: Option<&SortedSet>,
         args: Args<'a>,
-        at: usize,
+        arg_index: usize,
     ) -> Result<usize, Error> {
-        let remaining = args.len() - at - 1;
+        let remaining = args.len() - arg_index - 1;
         // A polygon takes the place of both the centre and the shape.
         let is_search = command.is_search() && self.polygon.is_none();
         let has_area = self.centre.is_some() || self.by_member || self.shape.is_some();
         let is_box = matches!(self.shape, Some(Shape::Box { .. }));
         let is_circle = matches!(self.shape, Some(Shape::Circle { .. }));
         let has_coordinates = self.centre.is_some() && !self.by_member;
-        match args.get(at).to_ascii_lowercase().as_slice() {
+        match args.get(arg_index).to_ascii_lowercase().as_slice() {
             b"withdist" => self.with_distance = true,
             b"withhash" => self.with_score = true,
             b"withcoord" => self.with_coordinates = true,
@@ -135,38 +135,38 @@ impl<'a> Request<'a> {
             b"asc" => self.order = Some(Order::NearestFirst),
             b"desc" => self.order = Some(Order::FarthestFirst),
             b"count" if remaining >= 1 => {
-                let count = usize::try_from(integer(args.get(at + 1))?).ok();
+                let count = usize::try_from(parse_integer(args.get(arg_index + 1))?).ok();
                 let count = count.filter(|count| *count > 0);
                 self.count = count.ok_or(Error::fixed("ERR COUNT must be > 0"))?;
                 return Ok(1);
             }
             word @ (b"store" | b"storedist") if command.has_store_option() && remaining >= 1 => {
-                self.store = Some(args.get(at + 1));
+                self.destination = Some(args.get(arg_index + 1));
                 self.store_distance = word == b"storedist";
                 return Ok(1);
             }
             b"storedist" if command == GeoCommand::SearchStore => self.store_distance = true,
             b"frommember" if is_search && remaining >= 1 && !has_coordinates => {
-                self.centre = position_of(set, args.get(at + 1))?;
+                self.centre = position_of(set, args.get(arg_index + 1))?;
                 self.by_member = true;
                 return Ok(1);
             }
             b"fromlonlat" if is_search && remaining >= 2 && !self.by_member => {
-                self.centre = Some(point(args, at + 1)?);
+                self.centre = Some(parse_point(args, arg_index + 1)?);
                 return Ok(2);
             }
             b"byradius" if is_search && remaining >= 2 && !is_box => {
-                self.circle(args, at + 1)?;
+                self.parse_circle(args, arg_index + 1)?;
                 return Ok(2);
             }
             b"bybox" if is_search && remaining >= 3 && !is_circle => {
-                self.rectangle(args, at + 1)?;
+                self.parse_box(args, arg_index + 1)?;
                 return Ok(3);
             }
             b"bypolygon"
                 if command.is_search() && self.supports_polygons && remaining >= 2 && !has_area =>
             {
-                let polygon = self.polygon.insert(Polygon::parse(args, at + 1)?);
+                let polygon = self.polygon.insert(Polygon::parse(args, arg_index + 1)?);
                 return Ok(polygon.argument_count());
             }
             _ => return Err(Error::SYNTAX),
@@ -174,44 +174,45 @@ impl<'a> Request<'a> {
         Ok(0)
     }
 
-    /// `radius unit`
-    fn circle(&mut self, args: Args<'_>, at: usize) -> Result<(), Error> {
-        let radius = length(args.get(at), "ERR need numeric radius")?;
+    /// Parses `radius unit`.
+    fn parse_circle(&mut self, args: Args<'_>, arg_index: usize) -> Result<(), Error> {
+        let radius = parse_length(args.get(arg_index), "ERR need numeric radius")?;
         if radius < 0.0 {
             return Err(Error::fixed("ERR radius cannot be negative"));
         }
-        self.unit = distance::unit(args.get(at + 1))?;
+        self.unit_metres = distance::parse_unit(args.get(arg_index + 1))?;
         self.shape = Some(Shape::Circle {
-            radius: radius * self.unit,
+            radius: radius * self.unit_metres,
         });
         Ok(())
     }
 
-    /// `width height unit`
-    fn rectangle(&mut self, args: Args<'_>, at: usize) -> Result<(), Error> {
-        let width = length(args.get(at), "ERR need numeric width")?;
-        let height = length(args.get(at + 1), "ERR need numeric height")?;
+    /// Parses `width height unit`.
+    fn parse_box(&mut self, args: Args<'_>, arg_index: usize) -> Result<(), Error> {
+        let width = parse_length(args.get(arg_index), "ERR need numeric width")?;
+        let height = parse_length(args.get(arg_index + 1), "ERR need numeric height")?;
         if width < 0.0 || height < 0.0 {
             return Err(Error::fixed("ERR height or width cannot be negative"));
         }
-        self.unit = distance::unit(args.get(at + 2))?;
+        self.unit_metres = distance::parse_unit(args.get(arg_index + 2))?;
         self.shape = Some(Shape::Box {
-            width: width * self.unit,
-            height: height * self.unit,
+            width: width * self.unit_metres,
+            height: height * self.unit_metres,
         });
         Ok(())
     }
 
     /// Checks that the options are compatible.
     fn check(&self, command: GeoCommand, args: Args<'_>) -> Result<(), Error> {
-        if self.store.is_some() && (self.with_distance || self.with_score || self.with_coordinates)
+        if self.destination.is_some()
+            && (self.with_distance || self.with_score || self.with_coordinates)
         {
-            let what = match command {
+            let subject = match command {
                 GeoCommand::SearchStore => "GEOSEARCHSTORE",
                 _ => "STORE option in GEORADIUS",
             };
             return Err(Error::new(format!(
-                "ERR {what} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
+                "ERR {subject} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
             )));
         }
         let name = || args.get(0).escape_ascii();
@@ -235,17 +236,17 @@ impl<'a> Request<'a> {
     }
 }
 
-fn length(argument: &[u8], text: &'static str) -> Result<f64, Error> {
-    parse_double(argument).ok_or(Error::fixed(text))
+fn parse_length(argument: &[u8], message: &'static str) -> Result<f64, Error> {
+    parse_double(argument).ok_or(Error::fixed(message))
 }
 
 /// A member's position, or `None` if the set is missing.
 fn position_of(set: Option<&SortedSet>, member: &[u8]) -> Result<Option<Point>, Error> {
     let Some(set) = set else { return Ok(None) };
     let score = set.score(member);
-    let position = score.map(Point::of_score);
-    let text = "ERR could not decode requested zset member";
-    position.map(Some).ok_or(Error::fixed(text))
+    let position = score.map(Point::from_score);
+    let message = "ERR could not decode requested zset member";
+    position.map(Some).ok_or(Error::fixed(message))
 }
 
 /// The keys of `GEORADIUS`: the source and any destination.
@@ -262,14 +263,14 @@ fn keys_of(args: Args<'_>, from: usize, found: &mut Vec<usize>) -> KeyScope {
     if args.len() > 1 {
         found.push(1);
     }
-    let (mut at, mut store) = (from, None);
-    while at + 1 < args.len() {
-        if args.is(at, "store") || args.is(at, "storedist") {
-            store = Some(at + 1);
+    let (mut arg_index, mut store) = (from, None);
+    while arg_index + 1 < args.len() {
+        if args.is(arg_index, "store") || args.is(arg_index, "storedist") {
+            store = Some(arg_index + 1);
         }
         // Skip the option's value, which could look like an option.
-        let has_value = store == Some(at + 1) || args.is(at, "count");
-        at += 1 + usize::from(has_value);
+        let has_value = store == Some(arg_index + 1) || args.is(arg_index, "count");
+        arg_index += 1 + usize::from(has_value);
     }
     found.extend(store);
     KeyScope::Named

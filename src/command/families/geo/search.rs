@@ -6,21 +6,21 @@ use std::ops::Range;
 use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::spec::{Handler, Outcome};
-use crate::data::value::{Kind, SortedSet};
+use crate::data::value::{SortedSet, ValueKind};
 use crate::net::resp::{Args, Reply};
 
 use super::area::Area;
 use super::distance::{self, Origin};
 use super::grid::{Cell, Point, SCORES_END};
 use super::points;
-use super::request::{GeoCommand, Order, Request};
+use super::request::{GeoCommand, Order, SearchRequest};
 
 /// A member that lies in the area.
 struct GeoMatch<'s> {
     member: &'s [u8],
     score: f64,
     point: Point,
-    /// From the centre, in metres.
+    /// The distance from the centre, in metres.
     distance: f64,
 }
 
@@ -63,21 +63,26 @@ fn search<'k>(context: &'k mut Context<'_>, args: Args<'_>, command: GeoCommand)
     });
     let (resp3, limits) = (context.resp3, context.catalog.encodings());
     let set = context.read::<SortedSet>(source)?;
-    let request = Request::parse(command, set, args, context.since(version::SECOND))?;
+    let request = SearchRequest::parse(
+        command,
+        set,
+        args,
+        context.version_at_least(version::SECOND),
+    )?;
     if context.in_script {
-        context.sink.scanned = steps(context.peek::<SortedSet>(source)?, &request);
+        context.sink.scanned_units = search_cost(context.peek::<SortedSet>(source)?, &request);
     }
-    let Some(destination) = request.store else {
-        let found = find(context.peek::<SortedSet>(source)?, &request);
+    let Some(destination) = request.destination else {
+        let found = find_matches(context.peek::<SortedSet>(source)?, &request);
         let replies = found
             .into_iter()
             .map(|hit| match_reply(hit, &request, resp3));
         return Ok(Reply::Array(replies.collect()));
     };
     let mut result = SortedSet::default();
-    for hit in find(context.peek::<SortedSet>(source)?, &request) {
+    for hit in find_matches(context.peek::<SortedSet>(source)?, &request) {
         let score = match request.store_distance {
-            true => hit.distance / request.unit,
+            true => hit.distance / request.unit_metres,
             false => hit.score,
         };
         result.insert(hit.member, score, limits);
@@ -88,31 +93,35 @@ fn search<'k>(context: &'k mut Context<'_>, args: Args<'_>, command: GeoCommand)
 }
 
 /// The matching members, in the requested order.
-fn find<'s>(set: Option<&'s SortedSet>, request: &Request<'_>) -> Vec<GeoMatch<'s>> {
+fn find_matches<'s>(set: Option<&'s SortedSet>, request: &SearchRequest<'_>) -> Vec<GeoMatch<'s>> {
     match (set, &request.polygon, request.centre.zip(request.shape)) {
-        (Some(set), Some(polygon), _) => find_in(set, request, &polygon.cells(), |point| {
-            polygon.distance_to(point)
-        }),
+        (Some(set), Some(polygon), _) => {
+            find_in_cells(set, request, &polygon.covering_cells(), |point| {
+                polygon.distance_to(point)
+            })
+        }
         (Some(set), None, Some((centre, shape))) => {
             let origin = Origin::new(centre);
             let area = Area { origin, shape };
-            find_in(set, request, &area.cells(), |point| area.distance_to(point))
+            find_in_cells(set, request, &area.covering_cells(), |point| {
+                area.distance_to(point)
+            })
         }
         _ => Vec::new(),
     }
 }
 
 /// The cost of a search to a script, in units of one list element scanned: see `script_cost.rs`.
-fn steps(set: Option<&SortedSet>, request: &Request<'_>) -> usize {
+fn search_cost(set: Option<&SortedSet>, request: &SearchRequest<'_>) -> usize {
     let (cells, cost_per_member) = match (&request.polygon, request.centre.zip(request.shape)) {
-        (Some(polygon), _) => (polygon.cells(), 4 + polygon.argument_count() / 16),
+        (Some(polygon), _) => (polygon.covering_cells(), 4 + polygon.argument_count() / 16),
         (None, Some((centre, shape))) => {
             let origin = Origin::new(centre);
-            (Area { origin, shape }.cells(), 4)
+            (Area { origin, shape }.covering_cells(), 4)
         }
         (None, None) => return 0,
     };
-    let members = |set| ranks(set, &cells).map(|ranks| ranks.len()).sum();
+    let members = |set| rank_ranges(set, &cells).map(|ranks| ranks.len()).sum();
     let limit = if request.any {
         request.count
     } else {
@@ -121,9 +130,12 @@ fn steps(set: Option<&SortedSet>, request: &Request<'_>) -> usize {
     set.map_or(0, members).min(limit) * cost_per_member
 }
 
-/// The ranks of the members in `cells`.
-fn ranks<'a>(set: &'a SortedSet, cells: &'a [Cell]) -> impl Iterator<Item = Range<usize>> + 'a {
-    let ranges = cells.iter().map(|cell| cell.scores());
+/// The ranks of the members in `covering_cells`.
+fn rank_ranges<'a>(
+    set: &'a SortedSet,
+    cells: &'a [Cell],
+) -> impl Iterator<Item = Range<usize>> + 'a {
+    let ranges = cells.iter().map(|cell| cell.score_range());
     // Points on the map's north or east edge are in no cell.
     let ranges = ranges.chain([SCORES_END..f64::INFINITY]);
     ranges.map(|scores| {
@@ -132,16 +144,16 @@ fn ranks<'a>(set: &'a SortedSet, cells: &'a [Cell]) -> impl Iterator<Item = Rang
     })
 }
 
-/// As [`find`], among the members in `cells`. `distance_to` is `None` for a point outside the area.
-fn find_in<'s>(
+/// Like [`find_matches`], among the members in `covering_cells`. `distance_to` returns `None` for a point outside the area.
+fn find_in_cells<'s>(
     set: &'s SortedSet,
-    request: &Request<'_>,
+    request: &SearchRequest<'_>,
     cells: &[Cell],
     distance_to: impl Fn(Point) -> Option<f64>,
 ) -> Vec<GeoMatch<'s>> {
-    let members = ranks(set, cells).flat_map(|ranks| set.range(ranks.start, ranks.end));
+    let members = rank_ranges(set, cells).flat_map(|ranks| set.range(ranks.start, ranks.end));
     let inside = members.filter_map(|(member, score)| {
-        let point = Point::of_score(score);
+        let point = Point::from_score(score);
         let distance = distance_to(point)?;
         Some(GeoMatch {
             member,
@@ -187,15 +199,15 @@ fn compare(a: &GeoMatch<'_>, b: &GeoMatch<'_>, order: Order) -> Ordering {
 }
 
 /// The reply for one match: the member, plus the fields of any `WITH*` options.
-fn match_reply<'s>(hit: GeoMatch<'s>, request: &Request<'_>, resp3: bool) -> Reply<'s> {
+fn match_reply<'s>(hit: GeoMatch<'s>, request: &SearchRequest<'_>, resp3: bool) -> Reply<'s> {
     let member = Reply::bulk(hit.member);
-    let distance = || distance::reply(hit.distance / request.unit);
+    let distance = || distance::to_reply(hit.distance / request.unit_metres);
     let extras = [
         request.with_distance.then(distance),
         request.with_score.then_some(Reply::Int(hit.score as i64)),
         request
             .with_coordinates
-            .then(|| points::reply(hit.point, resp3)),
+            .then(|| points::coordinates_reply(hit.point, resp3)),
     ];
     let mut all = vec![member];
     all.extend(extras.into_iter().flatten());

@@ -46,18 +46,18 @@ fn area_cells_cover_every_point_inside() {
         };
         let centre = match rng.below(2) {
             0 => random_point(&mut rng),
-            _ => Point::of_score(points[rng.below(points.len())].score()),
+            _ => Point::from_score(points[rng.below(points.len())].score()),
         };
         let area = Area {
             origin: Origin::new(centre),
             shape,
         };
-        let cells = area.cells();
+        let cells = area.covering_cells();
         for point in &points {
             let score = point.score();
             let is_read =
-                score >= SCORES_END || cells.iter().any(|one| one.scores().contains(&score));
-            let is_inside = area.distance_to(Point::of_score(score)).is_some();
+                score >= SCORES_END || cells.iter().any(|cell| cell.score_range().contains(&score));
+            let is_inside = area.distance_to(Point::from_score(score)).is_some();
             assert!(is_read || !is_inside, "{area:?}, {point:?}, {cells:?}");
             inside += usize::from(is_inside);
             read += usize::from(is_read);
@@ -71,7 +71,7 @@ fn points_round_trip_through_scores_within_one_cell() {
     let mut rng = Rng::new(2);
     for _ in 0..10_000 {
         let point = random_point(&mut rng);
-        let back = Point::of_score(point.score());
+        let decoded = Point::from_score(point.score());
         // At the map's east edge a score needs 54 bits, so an `f64` loses the lowest.
         let cells = if point.longitude == LONGITUDE_MAX {
             2.0
@@ -80,15 +80,15 @@ fn points_round_trip_through_scores_within_one_cell() {
         };
         let steps = (1u64 << STEPS_MAX) as f64 / cells;
         assert!(
-            (back.longitude - point.longitude).abs() <= 2.0 * LONGITUDE_MAX / steps,
+            (decoded.longitude - point.longitude).abs() <= 2.0 * LONGITUDE_MAX / steps,
             "{point:?}"
         );
         assert!(
-            (back.latitude - point.latitude).abs() <= 2.0 * LATITUDE_MAX / steps,
+            (decoded.latitude - point.latitude).abs() <= 2.0 * LATITUDE_MAX / steps,
             "{point:?}"
         );
-        let far = point.longitude.abs() > 179.99 || point.latitude.abs() > 85.05;
-        assert!(far || back.score() == point.score(), "{point:?}");
+        let is_at_edge = point.longitude.abs() > 179.99 || point.latitude.abs() > 85.05;
+        assert!(is_at_edge || decoded.score() == point.score(), "{point:?}");
     }
 }
 
@@ -110,13 +110,15 @@ fn polygon_cells_cover_every_point_inside() {
             latitude: near(centre.latitude, LATITUDE_MAX),
         });
         let polygon = Polygon::new(points.by_ref().take(5).collect());
-        let cells = polygon.cells();
+        let cells = polygon.covering_cells();
         assert!(cells.len() <= 9);
         for score in points.take(50).map(Point::score) {
-            if score < SCORES_END && polygon.distance_to(Point::of_score(score)).is_some() {
+            if score < SCORES_END && polygon.distance_to(Point::from_score(score)).is_some() {
                 inside += 1;
-                let holding = cells.iter().filter(|cell| cell.scores().contains(&score));
-                assert_eq!(holding.count(), 1, "{polygon:?}: {score}");
+                let containing = cells
+                    .iter()
+                    .filter(|cell| cell.score_range().contains(&score));
+                assert_eq!(containing.count(), 1, "{polygon:?}: {score}");
             }
         }
     }

@@ -1,21 +1,21 @@
 //! Commands that count, list, sample or scan a hash's fields.
 
 use crate::command::context::Context;
-use crate::command::families::argument::negatable;
+use crate::command::families::argument::parse_negatable;
 use crate::command::families::{random, scan};
 use crate::command::spec::{Group, Outcome};
-use crate::data::value::Fields;
+use crate::data::value::LiveFields;
 use crate::net::resp::{Args, Error, Reply};
 
-use super::fields::fields;
+use super::fields::read_fields;
 
 pub(super) fn hlen<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let fields = fields(context, args)?;
-    Ok(Reply::count(fields.map_or(0, Fields::len)))
+    let fields = read_fields(context, args)?;
+    Ok(Reply::count(fields.map_or(0, LiveFields::len)))
 }
 
 pub(super) fn hgetall<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let Some(fields) = fields(context, args)? else {
+    let Some(fields) = read_fields(context, args)? else {
         return Ok(Reply::Map(Vec::new()));
     };
     let mut pairs = Vec::with_capacity(2 * fields.len());
@@ -27,23 +27,23 @@ pub(super) fn hgetall<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
 }
 
 pub(super) fn hkeys<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let fields = fields(context, args)?;
-    let fields = fields.into_iter().flat_map(Fields::iter);
+    let fields = read_fields(context, args)?;
+    let fields = fields.into_iter().flat_map(LiveFields::iter);
     Ok(Reply::Array(
         fields.map(|(field, _)| Reply::bulk(field)).collect(),
     ))
 }
 
 pub(super) fn hvals<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let fields = fields(context, args)?;
-    let fields = fields.into_iter().flat_map(Fields::iter);
+    let fields = read_fields(context, args)?;
+    let fields = fields.into_iter().flat_map(LiveFields::iter);
     Ok(Reply::Array(
         fields.map(|(_, value)| Reply::bulk(value)).collect(),
     ))
 }
 
 pub(super) fn hrandfield<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let count = args.at(2).map(negatable).transpose()?;
+    let count = args.try_get(2).map(parse_negatable).transpose()?;
     let with_values = args.is(3, "withvalues");
     if args.len() > 4 || (args.len() == 4 && !with_values) {
         return Err(Error::SYNTAX);
@@ -52,7 +52,7 @@ pub(super) fn hrandfield<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Ou
         return Err(Error::fixed("ERR value is out of range"));
     }
     let (mut rng, nested) = (context.fork_rng(), context.resp3);
-    let Some(fields) = fields(context, args)? else {
+    let Some(fields) = read_fields(context, args)? else {
         return Ok(match count {
             Some(_) => Reply::Array(Vec::new()),
             None => Reply::Null,
@@ -63,17 +63,17 @@ pub(super) fn hrandfield<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Ou
         Some(_) => Vec::new(),
         None => fields.iter().collect(),
     };
-    let at = |index: usize| match fields.unfiltered() {
-        Some(hash) => hash.at(index),
+    let field_at = |index: usize| match fields.unfiltered() {
+        Some(hash) => hash.get_index(index),
         None => live.get(index).copied(),
     };
     let Some(count) = count else {
-        let picked = at(rng.below(fields.len()));
+        let picked = field_at(rng.below(fields.len()));
         return Ok(picked.map_or(Reply::Null, |(field, _)| Reply::bulk(field)));
     };
     let mut replies = Vec::new();
-    for index in random::indexes(fields.len(), count, &mut rng)? {
-        let Some((field, value)) = at(index) else {
+    for index in random::sample_indexes(fields.len(), count, &mut rng)? {
+        let Some((field, value)) = field_at(index) else {
             continue;
         };
         match (with_values, nested) {
@@ -88,11 +88,11 @@ pub(super) fn hrandfield<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Ou
 }
 
 pub(super) fn hscan<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let cursor = scan::cursor(args)?;
-    let Some(fields) = fields(context, args)? else {
+    let cursor = scan::parse_cursor(args)?;
+    let Some(fields) = read_fields(context, args)? else {
         return Ok(scan::reply(0, Vec::new()));
     };
-    let options = scan::Options::parse(context, args, Group::Hash)?;
+    let options = scan::ScanOptions::parse(context, args, Group::Hash)?;
     let (next, fields) = fields.scan(cursor, options.count);
     let mut found = Vec::new();
     for (field, value) in fields {

@@ -6,47 +6,53 @@
 use crate::base::limits::EXPIRE_SCAN_KEYS;
 use crate::catalog::version;
 use crate::command::context::Context;
-use crate::command::expiry::{Unit, reported};
+use crate::command::expiry::{Unit, reported_expiry_ms};
 use crate::command::spec::{Handler, Outcome};
 use crate::data::value::Hash;
 use crate::net::resp::{Args, Error, Reply};
 
-use super::request::{Command, Condition, Lifetime, Request, parse_expiry};
+use super::request::{Command, Condition, ExpiryChange, FieldsRequest, parse_expiry};
 
 /// Reply codes for a missing field and for a field without an expiry.
-const ABSENT: i64 = -2;
-const NEVER: i64 = -1;
+const NO_SUCH_FIELD: i64 = -2;
+const NO_EXPIRY: i64 = -1;
 
 /// The kinds of expiry change that a command made, for keyspace notifications.
 #[derive(Default)]
-struct Effects {
-    set: bool,
-    persisted: bool,
-    removed: bool,
+struct ExpiryEvents {
+    expiry_set: bool,
+    expiry_cleared: bool,
+    field_removed: bool,
 }
 
 /// Sets an existing field's expiry, or deletes the field if that time has passed.
-fn expire(hash: &mut Hash, field: &[u8], at_ms: u64, now_ms: u64, effects: &mut Effects) {
+fn expire_field(
+    hash: &mut Hash,
+    field: &[u8],
+    at_ms: u64,
+    now_ms: u64,
+    effects: &mut ExpiryEvents,
+) {
     if at_ms <= now_ms {
-        effects.removed |= hash.remove(field);
+        effects.field_removed |= hash.remove(field);
     } else {
         hash.set_expiry(field, Some(at_ms));
-        effects.set = true;
+        effects.expiry_set = true;
     }
 }
 
 /// Records the notifications for a changed hash, schedules its field expiry, and deletes it if it is empty.
-fn finish_change(context: &mut Context<'_>, key: &[u8], effects: &Effects) {
+fn finish_change(context: &mut Context<'_>, key: &[u8], effects: &ExpiryEvents) {
     let events = [
-        (effects.set, "hexpire"),
-        (effects.persisted, "hpersist"),
-        (effects.removed, "hdel"),
+        (effects.expiry_set, "hexpire"),
+        (effects.expiry_cleared, "hpersist"),
+        (effects.field_removed, "hdel"),
     ];
     let mut handle = context.write_handle();
-    for (_, name) in events.into_iter().filter(|(is, _)| *is) {
+    for (_, name) in events.into_iter().filter(|(occurred, _)| *occurred) {
         handle.record_secondary(key, name);
     }
-    if effects.set {
+    if effects.expiry_set {
         handle.schedule_field_expiry(key, true);
     }
     context.remove_if_empty(key);
@@ -78,19 +84,19 @@ fn update_expiry<'k>(
     let (key, now_ms) = (args.get(1), context.now_ms);
     let exists = context.peek::<Hash>(key)?.is_some();
     let at_ms = parse_expiry(args.get(2), unit, now_ms, command)?;
-    let request = Request::parse(args, 3, Command::Expire, now_ms)?;
+    let request = FieldsRequest::parse(args, 3, Command::Expire, now_ms)?;
     if !exists {
         return Ok(missing_key_reply(&request));
     }
-    let latest_ms = reported(context, u64::MAX);
+    let latest_ms = reported_expiry_ms(context, u64::MAX);
     let may_change = |hash: &Hash, field: &[u8]| {
         let exists = hash.fields_at(now_ms).get(field).is_some();
         exists.then(|| match request.condition {
-            Some(Condition::Expiry(one)) => {
+            Some(Condition::Expiry(condition)) => {
                 let before_ms = hash
                     .expiry_ms(field)
                     .map(|before_ms| before_ms.min(latest_ms));
-                one.allows(before_ms, at_ms as i64)
+                condition.allows(before_ms, at_ms as i64)
             }
             _ => true,
         })
@@ -100,12 +106,12 @@ fn update_expiry<'k>(
         let mut fields = request.fields();
         fields.any(|field| may_change(hash, field) == Some(true))
     });
-    let (mut replies, mut effects) = (Vec::new(), Effects::default());
+    let (mut replies, mut effects) = (Vec::new(), ExpiryEvents::default());
     let mut push_code = |code: i64| replies.push(Reply::Int(code));
     if !changes {
         let codes = hash.into_iter().flat_map(|hash| {
             let fields = request.fields();
-            fields.map(|field| may_change(hash, field).map_or(ABSENT, |_| 0))
+            fields.map(|field| may_change(hash, field).map_or(NO_SUCH_FIELD, |_| 0))
         });
         codes.for_each(push_code);
         return Ok(Reply::Array(replies));
@@ -113,10 +119,10 @@ fn update_expiry<'k>(
     if let Some(mut hash) = context.change::<Hash>(key)? {
         for field in request.fields() {
             match may_change(&hash, field) {
-                None => push_code(ABSENT),
+                None => push_code(NO_SUCH_FIELD),
                 Some(false) => push_code(0),
                 Some(true) => {
-                    expire(&mut hash, field, at_ms, now_ms, &mut effects);
+                    expire_field(&mut hash, field, at_ms, now_ms, &mut effects);
                     push_code(if at_ms <= now_ms { 2 } else { 1 });
                 }
             }
@@ -127,8 +133,8 @@ fn update_expiry<'k>(
 }
 
 /// The reply for a missing key.
-fn missing_key_reply(request: &Request<'_>) -> Reply<'static> {
-    Reply::Array(vec![Reply::Int(ABSENT); request.fields().len()])
+fn missing_key_reply(request: &FieldsRequest<'_>) -> Reply<'static> {
+    Reply::Array(vec![Reply::Int(NO_SUCH_FIELD); request.fields().len()])
 }
 
 pub(super) fn httl<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
@@ -154,14 +160,14 @@ fn expiry_reply<'k>(
     convert: impl Fn(u64) -> u64,
 ) -> Outcome<'k> {
     let hash = context.read::<Hash>(args.get(1))?;
-    let request = Request::only_fields(args)?;
+    let request = FieldsRequest::parse_fields_only(args)?;
     let times = request.fields().map(|field| {
         let exists = |hash: &&Hash| hash.fields_at(context.now_ms).get(field).is_some();
         let time = hash.filter(exists).map(|hash| hash.expiry_ms(field));
         Reply::Int(match time {
-            None => ABSENT,
-            Some(None) => NEVER,
-            Some(Some(at_ms)) => convert(reported(context, at_ms)) as i64,
+            None => NO_SUCH_FIELD,
+            Some(None) => NO_EXPIRY,
+            Some(Some(at_ms)) => convert(reported_expiry_ms(context, at_ms)) as i64,
         })
     });
     Ok(Reply::Array(times.collect()))
@@ -171,7 +177,7 @@ fn expiry_reply<'k>(
 pub(super) fn hpersist<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (key, now_ms) = (args.get(1), context.now_ms);
     let hash = context.peek::<Hash>(key)?;
-    let request = Request::only_fields(args)?;
+    let request = FieldsRequest::parse_fields_only(args)?;
     let Some(hash) = hash else {
         return Ok(missing_key_reply(&request));
     };
@@ -182,8 +188,8 @@ pub(super) fn hpersist<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
     let mut fields = request.fields();
     let changes = fields.any(|field| matches!(time_of(hash, field), Some(Some(_))));
     let code = |time: Option<Option<u64>>| match time {
-        None => ABSENT,
-        Some(None) => NEVER,
+        None => NO_SUCH_FIELD,
+        Some(None) => NO_EXPIRY,
         Some(Some(_)) => 1,
     };
     if !changes {
@@ -197,16 +203,16 @@ pub(super) fn hpersist<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
             hash.set_expiry(field, None);
         }
     }
-    let effects = Effects {
-        persisted: true,
-        ..Effects::default()
+    let effects = ExpiryEvents {
+        expiry_cleared: true,
+        ..ExpiryEvents::default()
     };
     finish_change(context, key, &effects);
     Ok(Reply::Array(replies))
 }
 
 /// Copies the current values of the requested fields.
-fn values<'k>(hash: Option<&Hash>, request: &Request<'_>, now_ms: u64) -> Reply<'k> {
+fn values_reply<'k>(hash: Option<&Hash>, request: &FieldsRequest<'_>, now_ms: u64) -> Reply<'k> {
     let fields = hash.map(|hash| hash.fields_at(now_ms));
     let value = |field| fields.and_then(|fields| fields.get(field));
     let values = request
@@ -219,21 +225,21 @@ fn values<'k>(hash: Option<&Hash>, request: &Request<'_>, now_ms: u64) -> Reply<
 pub(super) fn hgetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (key, now_ms) = (args.get(1), context.now_ms);
     let hash = context.peek::<Hash>(key)?;
-    let request = Request::parse(args, 2, Command::Get, now_ms)?;
+    let request = FieldsRequest::parse(args, 2, Command::Get, now_ms)?;
     let changes = |hash: &Hash, field: &[u8]| {
         let exists = hash.fields_at(now_ms).get(field).is_some();
         exists
-            && match request.lifetime {
-                Lifetime::Until(_) => true,
-                Lifetime::Never => hash.expiry_ms(field).is_some(),
-                Lifetime::Unspecified | Lifetime::Keep => false,
+            && match request.expiry {
+                ExpiryChange::ExpireAt(_) => true,
+                ExpiryChange::Persist => hash.expiry_ms(field).is_some(),
+                ExpiryChange::Unspecified | ExpiryChange::Keep => false,
             }
     };
     let any = |hash: &Hash| request.fields().any(|field| changes(hash, field));
     if !hash.is_some_and(any) {
-        return Ok(values(hash, &request, now_ms));
+        return Ok(values_reply(hash, &request, now_ms));
     }
-    let (mut replies, mut effects) = (Vec::new(), Effects::default());
+    let (mut replies, mut effects) = (Vec::new(), ExpiryEvents::default());
     if let Some(mut hash) = context.change::<Hash>(key)? {
         for field in request.fields() {
             let value = hash.fields_at(now_ms).get(field);
@@ -241,11 +247,13 @@ pub(super) fn hgetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
             if !changes(&hash, field) {
                 continue;
             }
-            match request.lifetime {
-                Lifetime::Until(at_ms) => expire(&mut hash, field, at_ms, now_ms, &mut effects),
+            match request.expiry {
+                ExpiryChange::ExpireAt(at_ms) => {
+                    expire_field(&mut hash, field, at_ms, now_ms, &mut effects)
+                }
                 _ => {
                     hash.set_expiry(field, None);
-                    effects.persisted = true;
+                    effects.expiry_cleared = true;
                 }
             }
         }
@@ -257,11 +265,11 @@ pub(super) fn hgetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
 /// `HSETEX key [NX | XX] [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS count field value ..`
 pub(super) fn hsetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (key, now_ms) = (args.get(1), context.now_ms);
-    let command = match context.since(version::SECOND) {
+    let command = match context.version_at_least(version::SECOND) {
         true => Command::Set,
         false => Command::SetV1,
     };
-    let request = Request::parse(args, 2, command, now_ms)?;
+    let request = FieldsRequest::parse(args, 2, command, now_ms)?;
     let hash = context.peek::<Hash>(key)?;
     let fields = hash.map(|hash| hash.fields_at(now_ms));
     let exists = |field| fields.is_some_and(|fields| fields.get(field).is_some());
@@ -274,15 +282,17 @@ pub(super) fn hsetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
         return Ok(Reply::Int(0));
     }
     let limits = context.catalog.encodings();
-    let mut effects = Effects::default();
+    let mut effects = ExpiryEvents::default();
     let mut hash = context.change_or_create(key, Hash::default)?;
     for (field, value) in request.pairs() {
         hash.remove_if_expired(field, now_ms);
         hash.insert(field, value, limits);
-        match request.lifetime {
-            Lifetime::Until(at_ms) => expire(&mut hash, field, at_ms, now_ms, &mut effects),
-            Lifetime::Keep => {}
-            Lifetime::Unspecified | Lifetime::Never => hash.set_expiry(field, None),
+        match request.expiry {
+            ExpiryChange::ExpireAt(at_ms) => {
+                expire_field(&mut hash, field, at_ms, now_ms, &mut effects)
+            }
+            ExpiryChange::Keep => {}
+            ExpiryChange::Unspecified | ExpiryChange::Persist => hash.set_expiry(field, None),
         }
     }
     drop(hash);
@@ -294,7 +304,7 @@ pub(super) fn hsetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
 pub(super) fn hgetdel<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (key, now_ms) = (args.get(1), context.now_ms);
     let hash = context.peek::<Hash>(key)?;
-    let request = Request::only_fields(args)?;
+    let request = FieldsRequest::parse_fields_only(args)?;
     // A field that is named twice gets null the second time.
     let mut replies = Vec::new();
     let exists = |hash: &Hash| {
@@ -302,7 +312,7 @@ pub(super) fn hgetdel<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
         request.fields().any(|field| fields.get(field).is_some())
     };
     if !hash.is_some_and(exists) {
-        return Ok(values(None, &request, now_ms));
+        return Ok(values_reply(None, &request, now_ms));
     }
     if let Some(mut hash) = context.change::<Hash>(key)? {
         for field in request.fields() {
@@ -321,26 +331,26 @@ pub(in crate::command) fn remove_expired(
     key: &[u8],
 ) -> Result<usize, Error> {
     let now_ms = context.now_ms;
-    let due = context.peek::<Hash>(key)?.map(|hash| {
-        let due = hash.due(now_ms).take(EXPIRE_SCAN_KEYS);
-        due.map(<[u8]>::to_vec).collect::<Vec<_>>()
+    let expired = context.peek::<Hash>(key)?.map(|hash| {
+        let expired = hash.expired_fields(now_ms).take(EXPIRE_SCAN_KEYS);
+        expired.map(<[u8]>::to_vec).collect::<Vec<_>>()
     });
-    let due = due.unwrap_or_default();
-    if due.is_empty() {
+    let expired = expired.unwrap_or_default();
+    if expired.is_empty() {
         return Ok(0);
     }
     if let Some(mut hash) = context.change::<Hash>(key)? {
-        for field in &due {
+        for field in &expired {
             hash.remove(field);
         }
     }
-    context.database().count_expired_fields(due.len());
+    context.database().add_expired_fields(expired.len());
     let mut handle = context.write_handle();
-    handle.record_secondary(key, EXPIRED);
+    handle.record_secondary(key, FIELD_EXPIRED_EVENT);
     handle.schedule_field_expiry(key, false);
     context.remove_if_empty(key);
-    Ok(due.len())
+    Ok(expired.len())
 }
 
 /// Redis' keyspace event for expired fields.
-const EXPIRED: &str = "hexpired";
+const FIELD_EXPIRED_EVENT: &str = "hexpired";

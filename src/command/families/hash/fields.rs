@@ -1,41 +1,43 @@
 //! Commands on single fields.
 
 use crate::command::context::Context;
-use crate::command::families::argument::integer;
+use crate::command::families::argument::parse_integer;
 use crate::command::spec::{Handler, Outcome};
-use crate::data::value::{Extended, Fields, Hash, Kind};
+use crate::data::value::{Hash, LiveFields, LongDouble, ValueKind};
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
 /// The unexpired fields of the hash at argument 1, for a read.
 #[inline]
-pub(super) fn fields<'c>(
+pub(super) fn read_fields<'c>(
     context: &'c Context<'_>,
     args: Args<'_>,
-) -> Result<Option<Fields<'c>>, Error> {
+) -> Result<Option<LiveFields<'c>>, Error> {
     let hash = context.read::<Hash>(args.get(1))?;
     Ok(hash.map(|hash| hash.fields_at(context.now_ms)))
 }
 
-pub(super) const HSET: Handler = |context, args| set(context, args, "hset").map(Reply::count);
-pub(super) const HMSET: Handler = |context, args| set(context, args, "hmset").map(|_| Reply::Ok);
+pub(super) const HSET: Handler =
+    |context, args| set_fields(context, args, "hset").map(Reply::count);
+pub(super) const HMSET: Handler =
+    |context, args| set_fields(context, args, "hmset").map(|_| Reply::Ok);
 
 /// Sets field-value pairs. Returns the number of new fields.
 #[inline]
-fn set(context: &mut Context<'_>, args: Args<'_>, name: &str) -> Result<usize, Error> {
+fn set_fields(context: &mut Context<'_>, args: Args<'_>, name: &str) -> Result<usize, Error> {
     if !args.len().is_multiple_of(2) {
         return Err(Error::arity(name));
     }
     let (limits, now_ms) = (context.catalog.encodings(), context.now_ms);
-    let set = |hash: &mut Hash, at: usize| {
-        let field = args.get(at);
+    let set = |hash: &mut Hash, arg_index: usize| {
+        let field = args.get(arg_index);
         hash.remove_if_expired(field, now_ms);
-        let is_new = hash.insert(field, args.get(at + 1), limits);
+        let is_new = hash.insert(field, args.get(arg_index + 1), limits);
         hash.set_expiry(field, None);
         is_new
     };
     let fill = |hash: &mut Hash| {
         let fields = (2..args.len()).step_by(2);
-        fields.filter(|at| set(hash, *at)).count()
+        fields.filter(|arg_index| set(hash, *arg_index)).count()
     };
     let key = args.get(1);
     if let Some(mut hash) = context.change::<Hash>(key)? {
@@ -63,13 +65,13 @@ pub(super) fn hsetnx<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
 }
 
 pub(super) fn hget<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let fields = fields(context, args)?;
+    let fields = read_fields(context, args)?;
     let value = fields.and_then(|fields| fields.get(args.get(2)));
     Ok(value.map_or(Reply::Null, Reply::bulk))
 }
 
 pub(super) fn hmget<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let fields = fields(context, args)?;
+    let fields = read_fields(context, args)?;
     let value = |field| fields.and_then(|fields| fields.get(field));
     let values = args
         .iter_from(2)
@@ -102,19 +104,19 @@ pub(super) fn hdel<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
 }
 
 pub(super) fn hexists<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let fields = fields(context, args)?;
+    let fields = read_fields(context, args)?;
     let value = fields.and_then(|fields| fields.get(args.get(2)));
     Ok(Reply::flag(value.is_some()))
 }
 
 pub(super) fn hstrlen<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let fields = fields(context, args)?;
+    let fields = read_fields(context, args)?;
     let value = fields.and_then(|fields| fields.get(args.get(2)));
     Ok(Reply::count(value.map_or(0, <[u8]>::len)))
 }
 
 pub(super) fn hincrby<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let by = integer(args.get(3))?;
+    let increment = parse_integer(args.get(3))?;
     let (key, field) = (args.get(1), args.get(2));
     let now_ms = context.now_ms;
     let hash = context.peek::<Hash>(key)?;
@@ -122,7 +124,7 @@ pub(super) fn hincrby<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
         Some(value) => parse_int(value).ok_or(Error::fixed("ERR hash value is not an integer"))?,
         None => 0,
     };
-    let after = before.checked_add(by).ok_or(Error::OVERFLOW)?;
+    let after = before.checked_add(increment).ok_or(Error::OVERFLOW)?;
     let limits = context.catalog.encodings();
     let mut hash = context.change_or_create(key, Hash::default)?;
     hash.remove_if_expired(field, now_ms);
@@ -131,8 +133,8 @@ pub(super) fn hincrby<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
 }
 
 pub(super) fn hincrbyfloat<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let by = Extended::parse(args.get(3)).ok_or(Error::NOT_FLOAT)?;
-    if !by.is_finite() {
+    let increment = LongDouble::parse(args.get(3)).ok_or(Error::NOT_FLOAT)?;
+    if !increment.is_finite() {
         return Err(Error::fixed("ERR value is NaN or Infinity"));
     }
     let (key, field) = (args.get(1), args.get(2));
@@ -140,12 +142,12 @@ pub(super) fn hincrbyfloat<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> 
     let fields = context.peek::<Hash>(key)?;
     let fields = fields.map(|hash| hash.fields_at(now_ms));
     let before = fields.and_then(|fields| fields.get(field)).unwrap_or(b"0");
-    let after = Extended::parse(before)
+    let after = LongDouble::parse(before)
         .ok_or(Error::fixed("ERR hash value is not a float"))?
-        .plus(by)
+        .checked_add(increment)
         .filter(|sum| sum.is_finite())
         .ok_or(Error::fixed("ERR increment would produce NaN or Infinity"))?
-        .print();
+        .format();
     let limits = context.catalog.encodings();
     let mut hash = context.change_or_create(key, Hash::default)?;
     hash.remove_if_expired(field, now_ms);

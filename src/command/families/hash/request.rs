@@ -4,7 +4,7 @@ use crate::command::expiry::{self, Unit};
 use crate::net::resp::{Args, Error, parse_int};
 
 /// The latest time at which a field may expire, as in Redis: 46 bits of ms.
-const AT_MS_MAX: u64 = (1 << 46) - 1;
+const FIELD_EXPIRY_MS_MAX: u64 = (1 << 46) - 1;
 
 /// The condition for changing a field's expiry, or for setting fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,12 +19,12 @@ pub(super) enum Condition {
 
 /// The requested change to a field's expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Lifetime {
+pub(super) enum ExpiryChange {
     /// No option was given.
     Unspecified,
     /// Expire at this Unix time in ms, which may be in the past.
-    Until(u64),
-    Never,
+    ExpireAt(u64),
+    Persist,
     /// `KEEPTTL`
     Keep,
 }
@@ -40,123 +40,126 @@ pub(super) enum Command {
 }
 
 impl Command {
-    fn sets(self) -> bool {
+    fn is_hsetex(self) -> bool {
         matches!(self, Command::Set | Command::SetV1)
     }
 }
 
 /// A parsed command: the fields (with values, for `HSETEX`) and the options before or after them.
-pub(super) struct Request<'a> {
+pub(super) struct FieldsRequest<'a> {
     args: Args<'a>,
-    first: usize,
-    count: usize,
+    first_field_index: usize,
+    field_count: usize,
     /// Arguments per field: 1, or 2 with a value.
-    step: usize,
+    args_per_field: usize,
     pub condition: Option<Condition>,
     /// `NX`, `XX`: whether the key has to exist.
     pub key_exists: Option<bool>,
-    pub lifetime: Lifetime,
+    pub expiry: ExpiryChange,
 }
 
-impl<'a> Request<'a> {
-    /// `[option ..] FIELDS count field ..`, in any order, from argument `at` on.
+impl<'a> FieldsRequest<'a> {
+    /// Parses options and `FIELDS count field ..`, in any order, starting at `arg_index`.
     pub fn parse(
         args: Args<'a>,
-        mut at: usize,
+        mut arg_index: usize,
         command: Command,
         now_ms: u64,
-    ) -> Result<Request<'a>, Error> {
-        let mut request = Request {
+    ) -> Result<FieldsRequest<'a>, Error> {
+        let mut request = FieldsRequest {
             args,
-            first: 0,
-            count: 0,
-            step: if command.sets() { 2 } else { 1 },
+            first_field_index: 0,
+            field_count: 0,
+            args_per_field: if command.is_hsetex() { 2 } else { 1 },
             condition: None,
             key_exists: None,
-            lifetime: Lifetime::Unspecified,
+            expiry: ExpiryChange::Unspecified,
         };
-        while at < args.len() {
-            if args.is(at, "fields") {
-                request.parse_fields(at, command)?;
-                at = request.first + request.count * request.step;
-            } else if let Some(condition) = condition(args.get(at), command) {
+        while arg_index < args.len() {
+            if args.is(arg_index, "fields") {
+                request.parse_fields(arg_index, command)?;
+                arg_index =
+                    request.first_field_index + request.field_count * request.args_per_field;
+            } else if let Some(condition) = parse_condition(args.get(arg_index), command) {
                 request.set_condition(condition, command)?;
-                at += 1;
-            } else if command == Command::Set && (args.is(at, "nx") || args.is(at, "xx")) {
-                let exists = args.is(at, "xx");
+                arg_index += 1;
+            } else if command == Command::Set
+                && (args.is(arg_index, "nx") || args.is(arg_index, "xx"))
+            {
+                let exists = args.is(arg_index, "xx");
                 if request.key_exists.replace(exists) == Some(!exists) {
                     return Err(Error::SYNTAX);
                 }
-                at += 1;
+                arg_index += 1;
             } else {
-                at = request.parse_lifetime(at, command, now_ms)?;
+                arg_index = request.parse_expiry_option(arg_index, command, now_ms)?;
             }
         }
-        match request.count {
+        match request.field_count {
             0 => Err(Error::fixed("ERR missing FIELDS argument")),
             _ => Ok(request),
         }
     }
 
-    /// `FIELDS count field ..` alone, from argument 2 on.
-    pub fn only_fields(args: Args<'a>) -> Result<Request<'a>, Error> {
+    /// Parses `FIELDS count field ..` without options, starting at argument 2.
+    pub fn parse_fields_only(args: Args<'a>) -> Result<FieldsRequest<'a>, Error> {
         if !args.is(2, "fields") {
             return Err(Error::fixed(
                 "ERR Mandatory argument FIELDS is missing or not at the right position",
             ));
         }
-        let count = count(args.get(3)).ok_or(Error::fixed(
+        let field_count = parse_field_count(args.get(3)).ok_or(Error::fixed(
             "ERR Number of fields must be a positive integer",
         ))?;
-        if count != args.len() - 4 {
+        if field_count != args.len() - 4 {
             return Err(Error::fixed(
                 "ERR The `numfields` parameter must match the number of arguments",
             ));
         }
-        Ok(Request {
+        Ok(FieldsRequest {
             args,
-            first: 4,
-            count,
-            step: 1,
+            first_field_index: 4,
+            field_count,
+            args_per_field: 1,
             condition: None,
             key_exists: None,
-            lifetime: Lifetime::Unspecified,
+            expiry: ExpiryChange::Unspecified,
         })
     }
 
     pub fn fields(&self) -> impl ExactSizeIterator<Item = &'a [u8]> + use<'a> {
-        let (args, first, step) = (self.args, self.first, self.step);
-        (0..self.count).map(move |number| args.get(first + number * step))
+        let (args, first, step) = (self.args, self.first_field_index, self.args_per_field);
+        (0..self.field_count).map(move |index| args.get(first + index * step))
     }
 
     /// Fields with their values.
     pub fn pairs(&self) -> impl ExactSizeIterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
-        let (args, first, step) = (self.args, self.first, self.step);
-        (0..self.count).map(move |number| {
-            let at = first + number * step;
-            (args.get(at), args.get(at + 1))
+        let (args, first, step) = (self.args, self.first_field_index, self.args_per_field);
+        (0..self.field_count).map(move |index| {
+            let arg_index = first + index * step;
+            (args.get(arg_index), args.get(arg_index + 1))
         })
     }
 
-    fn parse_fields(&mut self, at: usize, command: Command) -> Result<(), Error> {
-        if self.count > 0 {
-            let text = "ERR FIELDS keyword specified multiple times";
-            return Err(Error::fixed(text));
+    fn parse_fields(&mut self, arg_index: usize, command: Command) -> Result<(), Error> {
+        if self.field_count > 0 {
+            let message = "ERR FIELDS keyword specified multiple times";
+            return Err(Error::fixed(message));
         }
-        let count = self.args.at(at + 1).and_then(count);
-        self.count = count.ok_or(Error::fixed(match command {
+        let count = self.args.try_get(arg_index + 1).and_then(parse_field_count);
+        self.field_count = count.ok_or(Error::fixed(match command {
             Command::Expire => "ERR Parameter `numFields` should be greater than 0",
             _ => "ERR invalid number of fields",
         }))?;
-        self.first = at + 2;
-        match self.count > (self.args.len() - self.first) / self.step {
+        self.first_field_index = arg_index + 2;
+        match self.field_count > (self.args.len() - self.first_field_index) / self.args_per_field {
             true => Err(Error::fixed("ERR wrong number of arguments")),
             false => Ok(()),
         }
     }
 
     fn set_condition(&mut self, condition: Condition, command: Command) -> Result<(), Error> {
-        let text = match command {
+        let message = match command {
             // Repeating the same condition is allowed.
             Command::Expire if self.condition.is_none_or(|before| before == condition) => "",
             Command::Expire => "ERR Multiple condition flags specified",
@@ -164,26 +167,33 @@ impl<'a> Request<'a> {
             _ => "ERR Only one of FXX or FNX arguments can be specified",
         };
         self.condition = Some(condition);
-        match text {
+        match message {
             "" => Ok(()),
-            text => Err(Error::fixed(text)),
+            message => Err(Error::fixed(message)),
         }
     }
 
     /// Parses an expiry option. Returns the index of the next option.
-    fn parse_lifetime(&mut self, at: usize, command: Command, now_ms: u64) -> Result<usize, Error> {
-        let word = self.args.get(at);
-        let unit = Unit::of_option(word).filter(|_| command != Command::Expire);
+    fn parse_expiry_option(
+        &mut self,
+        arg_index: usize,
+        command: Command,
+        now_ms: u64,
+    ) -> Result<usize, Error> {
+        let word = self.args.get(arg_index);
+        let unit = Unit::from_option(word).filter(|_| command != Command::Expire);
         let plain = match command {
-            Command::Get if word.eq_ignore_ascii_case(b"persist") => Some(Lifetime::Never),
-            _ if command.sets() && word.eq_ignore_ascii_case(b"keepttl") => Some(Lifetime::Keep),
+            Command::Get if word.eq_ignore_ascii_case(b"persist") => Some(ExpiryChange::Persist),
+            _ if command.is_hsetex() && word.eq_ignore_ascii_case(b"keepttl") => {
+                Some(ExpiryChange::Keep)
+            }
             _ => None,
         };
         if unit.is_none() && plain.is_none() {
-            let text = format!("ERR unknown argument: {}", word.escape_ascii());
-            return Err(Error::new(text));
+            let message = format!("ERR unknown argument: {}", word.escape_ascii());
+            return Err(Error::new(message));
         }
-        if self.lifetime != Lifetime::Unspecified {
+        if self.expiry != ExpiryChange::Unspecified {
             return Err(Error::fixed(match command {
                 Command::Set | Command::SetV1 => {
                     "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified"
@@ -192,14 +202,18 @@ impl<'a> Request<'a> {
             }));
         }
         let Some(unit) = unit else {
-            self.lifetime = plain.unwrap_or(Lifetime::Unspecified);
-            return Ok(at + 1);
+            self.expiry = plain.unwrap_or(ExpiryChange::Unspecified);
+            return Ok(arg_index + 1);
         };
-        let time = self.args.at(at + 1);
+        let time = self.args.try_get(arg_index + 1);
         let time = time.ok_or(Error::fixed("ERR missing expire time"))?;
-        let name = if command.sets() { "hsetex" } else { "hgetex" };
-        self.lifetime = Lifetime::Until(parse_expiry(time, unit, now_ms, name)?);
-        Ok(at + 2)
+        let name = if command.is_hsetex() {
+            "hsetex"
+        } else {
+            "hgetex"
+        };
+        self.expiry = ExpiryChange::ExpireAt(parse_expiry(time, unit, now_ms, name)?);
+        Ok(arg_index + 2)
     }
 }
 
@@ -217,22 +231,22 @@ pub(super) fn parse_expiry(
     if time < 0 {
         return Err(Error::fixed("ERR invalid expire time, must be >= 0"));
     }
-    let at_ms = unit.resolve(time, now_ms).map(|at_ms| at_ms as u64);
-    let at_ms = at_ms.filter(|at_ms| *at_ms <= AT_MS_MAX);
-    at_ms.ok_or_else(|| expiry::invalid_time(command))
+    let at_ms = unit.to_unix_ms(time, now_ms).map(|at_ms| at_ms as u64);
+    let at_ms = at_ms.filter(|at_ms| *at_ms <= FIELD_EXPIRY_MS_MAX);
+    at_ms.ok_or_else(|| expiry::invalid_time_error(command))
 }
 
-fn count(argument: &[u8]) -> Option<usize> {
+fn parse_field_count(argument: &[u8]) -> Option<usize> {
     let count = usize::try_from(parse_int(argument)?).ok()?;
     (count > 0).then_some(count)
 }
 
-fn condition(word: &[u8], command: Command) -> Option<Condition> {
+fn parse_condition(word: &[u8], command: Command) -> Option<Condition> {
     let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
     match command {
-        Command::Expire => expiry::Condition::of_option(word).map(Condition::Expiry),
-        _ if command.sets() && is(b"fnx") => Some(Condition::Absent),
-        _ if command.sets() && is(b"fxx") => Some(Condition::Present),
+        Command::Expire => expiry::Condition::from_option(word).map(Condition::Expiry),
+        _ if command.is_hsetex() && is(b"fnx") => Some(Condition::Absent),
+        _ if command.is_hsetex() && is(b"fxx") => Some(Condition::Present),
         _ => None,
     }
 }

@@ -6,7 +6,7 @@ const VALUE_BITS: usize = 6;
 const VALUE_MASK: u8 = (1 << VALUE_BITS) - 1;
 
 /// The size of a dense HyperLogLog, including the header.
-pub const BYTES: usize = HEADER_BYTES + REGISTERS * VALUE_BITS / 8;
+pub const TOTAL_BYTES: usize = HEADER_BYTES + REGISTERS * VALUE_BITS / 8;
 
 /// The byte offset and bit shift of a register.
 #[inline]
@@ -17,9 +17,9 @@ fn position(register: usize) -> (usize, usize) {
 
 #[inline]
 pub fn value(registers: &[u8], register: usize) -> u8 {
-    let (at, shift) = position(register);
-    let low = u16::from(registers[at]);
-    let high = registers.get(at + 1).copied().unwrap_or(0);
+    let (offset, shift) = position(register);
+    let low = u16::from(registers[offset]);
+    let high = registers.get(offset + 1).copied().unwrap_or(0);
     ((low | u16::from(high) << 8) >> shift) as u8 & VALUE_MASK
 }
 
@@ -32,17 +32,17 @@ pub fn values(registers: &[u8]) -> impl Iterator<Item = u8> {
     })
 }
 
-/// Raises a register, if it holds less.
+/// Sets a register to the maximum of its current value and the update's.
 #[inline]
 pub fn raise(registers: &mut [u8], update: RegisterUpdate) {
     if value(registers, update.register) >= update.value {
         return;
     }
-    let (at, shift) = position(update.register);
+    let (offset, shift) = position(update.register);
     let mask = u16::from(VALUE_MASK) << shift;
     let value = u16::from(update.value) << shift;
-    registers[at] = registers[at] & !(mask as u8) | value as u8;
-    if let Some(high) = registers.get_mut(at + 1) {
+    registers[offset] = registers[offset] & !(mask as u8) | value as u8;
+    if let Some(high) = registers.get_mut(offset + 1) {
         *high = *high & !((mask >> 8) as u8) | (value >> 8) as u8;
     }
 }
@@ -50,10 +50,11 @@ pub fn raise(registers: &mut [u8], update: RegisterUpdate) {
 /// Appends `values` in the dense encoding.
 pub fn write(values: &[u8; REGISTERS], out: &mut Vec<u8>) {
     let start = out.len();
-    out.resize(start + BYTES - HEADER_BYTES, 0);
+    out.resize(start + TOTAL_BYTES - HEADER_BYTES, 0);
     let groups = out[start..].as_chunks_mut::<6>().0.iter_mut();
     for (group, eight) in groups.zip(values.as_chunks::<8>().0) {
-        // Closes the gaps between neighbours, then between pairs, then between the two halves.
+        // Pack the 6-bit values by closing the gaps between neighbours, then between pairs, then between the two
+        // halves.
         let bits = u64::from_le_bytes(*eight);
         let bits = bits & 0x003F_003F_003F_003F | (bits & 0x3F00_3F00_3F00_3F00) >> 2;
         let bits = bits & 0x0000_0FFF_0000_0FFF | (bits & 0x0FFF_0000_0FFF_0000) >> 4;

@@ -1,5 +1,5 @@
-//! From registers to a count: "New cardinality estimation algorithms for HyperLogLog sketches" (Ertl,
-//! 2017), section 4, as Redis has it.
+//! The cardinality estimator that Redis uses: "New cardinality estimation algorithms for HyperLogLog sketches" (Ertl,
+//! 2017), section 4.
 
 use super::sketch::{REGISTERS, VALUE_MAX};
 
@@ -10,7 +10,7 @@ const ALPHA: f64 = 0.721_347_520_444_481_7;
 pub type Histogram = [u32; 64];
 
 /// Estimates the cardinality from a histogram of register values.
-pub fn count(registers: &Histogram) -> u64 {
+pub fn cardinality(registers: &Histogram) -> u64 {
     let total = REGISTERS as f64;
     let fraction = |value: usize| f64::from(registers[value]) / total;
     let mut sum = total * tau(1.0 - fraction(VALUE_MAX));

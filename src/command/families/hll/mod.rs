@@ -13,11 +13,11 @@
 mod dense;
 mod estimate;
 mod read;
+mod simd;
 mod sketch;
 mod sparse;
 #[cfg(test)]
 mod tests;
-mod vector;
 mod write;
 
 use crate::command::spec::{Flags, Group, Keys, Spec};
@@ -74,7 +74,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
 /// The registers of a HyperLogLog, whatever its encoding and cached count. `None` for any other string.
 pub fn registers(string: &[u8]) -> Option<Vec<u8>> {
     let mut registers = [0; sketch::REGISTERS];
-    sketch::Sketch::read(string)
+    sketch::Sketch::parse(string)
         .ok()?
         .merge_into(&mut registers);
     Some(registers.to_vec())

@@ -13,7 +13,7 @@
 
 use crate::net::resp::Error;
 
-use super::{dense, sparse, vector};
+use super::{dense, simd, sparse};
 
 pub const REGISTERS: usize = 1 << REGISTER_BITS;
 
@@ -26,11 +26,11 @@ pub const VALUE_MAX: usize = (u64::BITS - REGISTER_BITS + 1) as usize;
 pub const HEADER_BYTES: usize = 16;
 
 const MAGIC: &[u8] = b"HYLL";
-const ENCODING_AT: usize = 4;
-const COUNT_AT: usize = 8;
-const OUT_OF_DATE: u8 = 0x80;
+const ENCODING_OFFSET: usize = 4;
+const COUNT_OFFSET: usize = 8;
+const STALE_COUNT_FLAG: u8 = 0x80;
 
-/// Seed of the hash, as Redis has it.
+/// The MurmurHash seed that Redis uses.
 const SEED: u64 = 0xADC8_3B19;
 
 const NOT_HLL: Error = Error::fixed("WRONGTYPE Key is not a valid HyperLogLog string value.");
@@ -59,8 +59,8 @@ pub struct RegisterUpdate {
 
 impl RegisterUpdate {
     #[inline]
-    pub fn of(element: &[u8]) -> RegisterUpdate {
-        let hash = hash(element);
+    pub fn for_element(element: &[u8]) -> RegisterUpdate {
+        let hash = murmur_hash64(element);
         // A sentinel bit bounds the run of zeros.
         let rest = hash >> REGISTER_BITS | 1 << (u64::BITS - REGISTER_BITS);
         RegisterUpdate {
@@ -75,9 +75,9 @@ impl<'s> Sketch<'s> {
     ///
     /// # Errors
     /// Redis' errors for a string that is not a HyperLogLog, or has the wrong number of registers.
-    pub fn read(bytes: &'s [u8]) -> Result<Sketch<'s>, Error> {
-        let encoding = match bytes.get(ENCODING_AT) {
-            Some(0) if bytes.len() == dense::BYTES => HllEncoding::Dense,
+    pub fn parse(bytes: &'s [u8]) -> Result<Sketch<'s>, Error> {
+        let encoding = match bytes.get(ENCODING_OFFSET) {
+            Some(0) if bytes.len() == dense::TOTAL_BYTES => HllEncoding::Dense,
             Some(1) if bytes.len() >= HEADER_BYTES => HllEncoding::Sparse,
             _ => return Err(NOT_HLL),
         };
@@ -104,36 +104,36 @@ impl<'s> Sketch<'s> {
         }
     }
 
-    /// Calls `each` with the value and length of every run, in register order.
+    /// Calls `visit` with the value and length of every run, in register order.
     #[inline]
-    pub fn each(&self, mut each: impl FnMut(u8, usize)) {
+    pub fn for_each_run(&self, mut visit: impl FnMut(u8, usize)) {
         match self.encoding {
-            HllEncoding::Dense => dense::values(self.registers()).for_each(|value| each(value, 1)),
+            HllEncoding::Dense => dense::values(self.registers()).for_each(|value| visit(value, 1)),
             HllEncoding::Sparse => {
-                sparse::runs(self.registers()).for_each(|(_, run)| each(run.value, run.length))
+                sparse::runs(self.registers()).for_each(|(_, run)| visit(run.value, run.length))
             }
         }
     }
 
-    /// Raises each of `values` to this sketch's register.
+    /// Sets each element of `values` to the maximum of itself and this sketch's corresponding register.
     pub fn merge_into(&self, values: &mut [u8; REGISTERS]) {
         if self.encoding == HllEncoding::Dense {
-            return vector::merge_dense(self.registers(), values);
+            return simd::merge_dense(self.registers(), values);
         }
-        let mut at = 0;
-        self.each(|value, length| {
+        let mut register = 0;
+        self.for_each_run(|value, length| {
             if value > 0 {
-                let row = values[at..at + length].iter_mut();
+                let row = values[register..register + length].iter_mut();
                 row.for_each(|before| *before = value.max(*before));
             }
-            at += length;
+            register += length;
         });
     }
 
     /// The cached count, unless it is stale.
     pub fn cached_count(&self) -> Option<u64> {
-        let count = self.bytes[COUNT_AT..].first_chunk::<8>()?;
-        (count[7] & OUT_OF_DATE == 0).then_some(u64::from_le_bytes(*count))
+        let count = self.bytes[COUNT_OFFSET..].first_chunk::<8>()?;
+        (count[7] & STALE_COUNT_FLAG == 0).then_some(u64::from_le_bytes(*count))
     }
 }
 
@@ -145,7 +145,7 @@ pub fn empty() -> Vec<u8> {
 }
 
 /// Encodes registers as a HyperLogLog: sparse if that is allowed and fits in `sparse_bytes_max`, otherwise dense.
-pub fn write(values: &[u8; REGISTERS], may_be_sparse: bool, sparse_bytes_max: usize) -> Vec<u8> {
+pub fn encode(values: &[u8; REGISTERS], may_be_sparse: bool, sparse_bytes_max: usize) -> Vec<u8> {
     if may_be_sparse {
         let mut bytes = header(HllEncoding::Sparse);
         if sparse::write(values, &mut bytes) && bytes.len() <= sparse_bytes_max {
@@ -166,34 +166,34 @@ pub fn make_dense(bytes: &mut Vec<u8>) {
     };
     sketch.merge_into(&mut values);
     bytes.truncate(HEADER_BYTES);
-    bytes[ENCODING_AT] = HllEncoding::Dense as u8;
+    bytes[ENCODING_OFFSET] = HllEncoding::Dense as u8;
     dense::write(&values, bytes);
 }
 
-/// Adds an element. `bytes` must have passed [`Sketch::read`]. A sparse HyperLogLog that would exceed
+/// Adds an element. `bytes` must have passed [`Sketch::parse`]. A sparse HyperLogLog that would exceed
 /// `sparse_bytes_max` becomes dense.
 pub fn add(bytes: &mut Vec<u8>, update: RegisterUpdate, sparse_bytes_max: usize) {
-    let is_sparse = bytes[ENCODING_AT] == HllEncoding::Sparse as u8;
+    let is_sparse = bytes[ENCODING_OFFSET] == HllEncoding::Sparse as u8;
     if is_sparse && !sparse::raise(bytes, update, sparse_bytes_max) {
         make_dense(bytes);
         dense::raise(&mut bytes[HEADER_BYTES..], update);
     } else if !is_sparse {
         dense::raise(&mut bytes[HEADER_BYTES..], update);
     }
-    bytes[HEADER_BYTES - 1] |= OUT_OF_DATE;
+    bytes[HEADER_BYTES - 1] |= STALE_COUNT_FLAG;
 }
 
 fn header(encoding: HllEncoding) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
     bytes.resize(HEADER_BYTES, 0);
-    bytes[ENCODING_AT] = encoding as u8;
-    bytes[HEADER_BYTES - 1] = OUT_OF_DATE;
+    bytes[ENCODING_OFFSET] = encoding as u8;
+    bytes[HEADER_BYTES - 1] = STALE_COUNT_FLAG;
     bytes
 }
 
 /// MurmurHash2 of 64 bits (Appleby).
 #[inline]
-fn hash(bytes: &[u8]) -> u64 {
+fn murmur_hash64(bytes: &[u8]) -> u64 {
     const FACTOR: u64 = 0xC6A4_A793_5BD1_E995;
     const SHIFT: u32 = 47;
     let mix = |word: u64| word ^ word >> SHIFT;

@@ -12,48 +12,47 @@ use super::sketch::{HEADER_BYTES, REGISTERS, RegisterUpdate};
 const VALUE_MAX: u8 = 32;
 
 /// The longest runs that one byte encodes: of a nonzero value, and of zeros.
-const VALUES_MAX: usize = 4;
-const ZEROS_MAX: usize = 64;
+const VALUE_RUN_MAX: usize = 4;
+const SHORT_ZERO_RUN_MAX: usize = 64;
 
 /// How many runs are checked for merging after a change.
-const JOINED_MAX: usize = 5;
+const MERGE_WINDOW_RUNS: usize = 5;
 
 /// Consecutive registers with the same value.
 #[derive(Debug, Clone, Copy)]
 pub struct Run {
     pub value: u8,
     pub length: usize,
-    /// The encoded size.
-    bytes: usize,
+    encoded_len: usize,
 }
 
 impl Run {
     /// Whether the run uses the two-byte encoding for zeros.
     pub fn is_long(&self) -> bool {
-        self.bytes == 2
+        self.encoded_len == 2
     }
 }
 
-/// Decodes the run at offset `at`. `None` at the end, or if the run is truncated.
+/// Decodes the run at `offset`. `None` at the end, or if the run is truncated.
 #[inline]
-fn run(registers: &[u8], at: usize) -> Option<Run> {
-    let first = *registers.get(at)?;
+fn decode_run(registers: &[u8], offset: usize) -> Option<Run> {
+    let first = *registers.get(offset)?;
     let low = usize::from(first & 0x3F);
     Some(match first {
         0..0x40 => Run {
             value: 0,
             length: low + 1,
-            bytes: 1,
+            encoded_len: 1,
         },
         0x40..0x80 => Run {
             value: 0,
-            length: (low << 8 | usize::from(*registers.get(at + 1)?)) + 1,
-            bytes: 2,
+            length: (low << 8 | usize::from(*registers.get(offset + 1)?)) + 1,
+            encoded_len: 2,
         },
         0x80.. => Run {
             value: (first >> 2 & 0x1F) + 1,
             length: usize::from(first & 3) + 1,
-            bytes: 1,
+            encoded_len: 1,
         },
     })
 }
@@ -61,10 +60,10 @@ fn run(registers: &[u8], at: usize) -> Option<Run> {
 /// All runs, each with its byte offset.
 #[inline]
 pub fn runs(registers: &[u8]) -> impl Iterator<Item = (usize, Run)> {
-    let mut at = 0;
+    let mut offset = 0;
     std::iter::from_fn(move || {
-        let found = (at, run(registers, at)?);
-        at += found.1.bytes;
+        let found = (offset, decode_run(registers, offset)?);
+        offset += found.1.encoded_len;
         Some(found)
     })
 }
@@ -74,7 +73,7 @@ pub fn is_valid(registers: &[u8]) -> bool {
     let (mut length, mut bytes) = (0, 0);
     for (_, run) in runs(registers) {
         length += run.length;
-        bytes += run.bytes;
+        bytes += run.encoded_len;
         if length >= REGISTERS {
             break;
         }
@@ -92,19 +91,19 @@ pub fn value(registers: &[u8], register: usize) -> u8 {
     covering.next().map_or(0, |(_, run)| run.value)
 }
 
-/// Appends a run, in as many pieces as it takes.
-fn put(value: u8, mut length: usize, out: &mut Vec<u8>) {
+/// Appends a run, using as many opcodes as its length needs.
+fn encode_run(value: u8, mut length: usize, out: &mut Vec<u8>) {
     while length > 0 {
-        let piece = match value {
+        let opcode_len = match value {
             0 => length,
-            _ => length.min(VALUES_MAX),
+            _ => length.min(VALUE_RUN_MAX),
         };
-        length -= piece;
-        let more = piece - 1;
+        length -= opcode_len;
+        let len_minus_one = opcode_len - 1;
         match value {
-            0 if piece <= ZEROS_MAX => out.push(more as u8),
-            0 => out.extend_from_slice(&[0x40 | (more >> 8) as u8, more as u8]),
-            _ => out.push(0x80 | (value - 1) << 2 | more as u8),
+            0 if opcode_len <= SHORT_ZERO_RUN_MAX => out.push(len_minus_one as u8),
+            0 => out.extend_from_slice(&[0x40 | (len_minus_one >> 8) as u8, len_minus_one as u8]),
+            _ => out.push(0x80 | (value - 1) << 2 | len_minus_one as u8),
         }
     }
 }
@@ -119,27 +118,27 @@ pub fn write(values: &[u8; REGISTERS], out: &mut Vec<u8>) -> bool {
         let skipped = BLOCK * blocks.take_while(|block| **block == [value; BLOCK]).count();
         let same = rest[skipped..].iter().take_while(|next| **next == value);
         let length = skipped + same.count();
-        put(value.min(VALUE_MAX), length, out);
+        encode_run(value.min(VALUE_MAX), length, out);
         fits &= value <= VALUE_MAX;
         rest = &rest[length..];
     }
     fits
 }
 
-/// Raises a register of the HyperLogLog in `bytes`, if it holds less. Returns false, without a change, if the value is
+/// Raises a register of the HyperLogLog in `encoded_len`, if it holds less. Returns false, without a change, if the value is
 /// too high or the result would exceed `bytes_max`. O(runs).
 pub fn raise(bytes: &mut Vec<u8>, update: RegisterUpdate, bytes_max: usize) -> bool {
     let (mut first, mut before) = (0, None);
     let mut covering = None;
-    for (at, run) in runs(&bytes[HEADER_BYTES..]) {
+    for (offset, run) in runs(&bytes[HEADER_BYTES..]) {
         if update.register < first + run.length {
-            covering = Some((HEADER_BYTES + at, run));
+            covering = Some((HEADER_BYTES + offset, run));
             break;
         }
         first += run.length;
-        before = Some(HEADER_BYTES + at);
+        before = Some(HEADER_BYTES + offset);
     }
-    let Some((at, run)) = covering else {
+    let Some((offset, run)) = covering else {
         return false;
     };
     if run.value >= update.value {
@@ -148,31 +147,33 @@ pub fn raise(bytes: &mut Vec<u8>, update: RegisterUpdate, bytes_max: usize) -> b
     if update.value > VALUE_MAX {
         return false;
     }
-    let mut new = Vec::with_capacity(JOINED_MAX);
+    let mut new = Vec::with_capacity(MERGE_WINDOW_RUNS);
     let ahead = update.register - first;
-    put(run.value, ahead, &mut new);
-    put(update.value, 1, &mut new);
-    put(run.value, run.length - ahead - 1, &mut new);
-    if new.len() > run.bytes && bytes.len() + new.len() - run.bytes > bytes_max {
+    encode_run(run.value, ahead, &mut new);
+    encode_run(update.value, 1, &mut new);
+    encode_run(run.value, run.length - ahead - 1, &mut new);
+    if new.len() > run.encoded_len && bytes.len() + new.len() - run.encoded_len > bytes_max {
         return false;
     }
-    bytes.splice(at..at + run.bytes, new);
-    join(bytes, before.unwrap_or(at));
+    bytes.splice(offset..offset + run.encoded_len, new);
+    merge_runs(bytes, before.unwrap_or(offset));
     true
 }
 
-/// Merges adjacent runs of equal value, among the next few from `at` on.
-fn join(bytes: &mut Vec<u8>, mut at: usize) {
-    for _ in 0..JOINED_MAX {
-        let Some(one) = run(bytes, at) else { return };
-        let next = run(bytes, at + one.bytes);
-        let length = one.length + next.map_or(0, |next| next.length);
-        let is_same = next.is_some_and(|next| next.value == one.value);
-        if one.value > 0 && is_same && length <= VALUES_MAX {
-            bytes.remove(at);
-            bytes[at] = 0x80 | (one.value - 1) << 2 | (length - 1) as u8;
+/// Merges adjacent runs of equal value, among the next few from `offset` on.
+fn merge_runs(bytes: &mut Vec<u8>, mut offset: usize) {
+    for _ in 0..MERGE_WINDOW_RUNS {
+        let Some(current) = decode_run(bytes, offset) else {
+            return;
+        };
+        let next = decode_run(bytes, offset + current.encoded_len);
+        let length = current.length + next.map_or(0, |next| next.length);
+        let is_same = next.is_some_and(|next| next.value == current.value);
+        if current.value > 0 && is_same && length <= VALUE_RUN_MAX {
+            bytes.remove(offset);
+            bytes[offset] = 0x80 | (current.value - 1) << 2 | (length - 1) as u8;
         } else {
-            at += one.bytes;
+            offset += current.encoded_len;
         }
     }
 }

@@ -11,25 +11,25 @@ use super::{dense, sparse};
 pub(super) fn pfadd<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (key, sparse_bytes_max) = (args.get(1), context.catalog.encodings().hll_sparse_bytes);
     let add = |bytes: &mut Vec<u8>, from: usize| {
-        let updates = args.iter_from(from).map(RegisterUpdate::of);
+        let updates = args.iter_from(from).map(RegisterUpdate::for_element);
         updates.for_each(|update| sketch::add(bytes, update, sparse_bytes_max));
     };
-    let Some(text) = context.peek_string(key)? else {
-        let mut text = Text::key(b"");
-        *text.make_mut() = sketch::empty();
-        add(text.make_mut(), 2);
-        context.set(key, Value::String(text), 0);
+    let Some(string) = context.peek_string(key)? else {
+        let mut string = Text::from_bytes(b"");
+        *string.make_mut() = sketch::empty();
+        add(string.make_mut(), 2);
+        context.set(key, Value::String(string), 0);
         return Ok(Reply::Int(1));
     };
-    let bytes = text.as_bytes();
-    let sketch = Sketch::read(&bytes)?;
-    let mut updates = args.iter_from(2).map(RegisterUpdate::of);
+    let bytes = string.as_bytes();
+    let sketch = Sketch::parse(&bytes)?;
+    let mut updates = args.iter_from(2).map(RegisterUpdate::for_element);
     let first = updates.position(|update| sketch.value(update.register) < update.value);
     let Some(first) = first else {
         return Ok(Reply::Int(0));
     };
-    if let Some(mut text) = context.change_string(key)? {
-        add(text.make_mut(), 2 + first);
+    if let Some(mut string) = context.change_string(key)? {
+        add(string.make_mut(), 2 + first);
     }
     Ok(Reply::Int(1))
 }
@@ -38,28 +38,28 @@ pub(super) fn pfmerge<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
     let sparse_bytes_max = context.catalog.encodings().hll_sparse_bytes;
     let (mut values, mut may_be_sparse) = ([0; REGISTERS], true);
     for key in args.iter_from(1) {
-        let text = context.read_string(key)?;
-        if let Some(bytes) = text.map(StringRef::as_bytes) {
-            let sketch = Sketch::read(&bytes)?;
+        let string = context.read_string(key)?;
+        if let Some(bytes) = string.map(StringRef::as_bytes) {
+            let sketch = Sketch::parse(&bytes)?;
             may_be_sparse &= sketch.encoding == HllEncoding::Sparse;
             sketch.merge_into(&mut values);
         }
     }
-    let mut text = context.change_or_create_string(args.get(1))?;
-    *text.make_mut() = sketch::write(&values, may_be_sparse, sparse_bytes_max);
+    let mut string = context.change_or_create_string(args.get(1))?;
+    *string.make_mut() = sketch::encode(&values, may_be_sparse, sparse_bytes_max);
     Ok(Reply::Ok)
 }
 
 /// `PFDEBUG GETREG|DECODE|ENCODING|TODENSE key`
 pub(super) fn pfdebug<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let key = args.get(2);
-    let text = context.peek_string(key)?;
-    let text = text.ok_or(Error::fixed("ERR The specified key does not exist"))?;
-    let bytes = text.as_bytes();
-    let sketch = Sketch::read(&bytes)?;
+    let string = context.peek_string(key)?;
+    let string = string.ok_or(Error::fixed("ERR The specified key does not exist"))?;
+    let bytes = string.as_bytes();
+    let sketch = Sketch::parse(&bytes)?;
     let is_sparse = sketch.encoding == HllEncoding::Sparse;
     match args.get(1).to_ascii_lowercase().as_slice() {
-        b"decode" if is_sparse => return Ok(Reply::bulk_owned(decode(&sketch))),
+        b"decode" if is_sparse => return Ok(Reply::bulk_owned(format_runs(&sketch))),
         b"decode" => return Err(Error::fixed("ERR HLL encoding is not sparse")),
         b"encoding" => return Ok(Reply::Simple(if is_sparse { "sparse" } else { "dense" })),
         b"getreg" | b"todense" => {}
@@ -70,21 +70,21 @@ pub(super) fn pfdebug<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
             )));
         }
     }
-    if is_sparse && let Some(mut text) = context.change_string(key)? {
-        sketch::make_dense(text.make_mut());
+    if is_sparse && let Some(mut string) = context.change_string(key)? {
+        sketch::make_dense(string.make_mut());
     }
     if args.is(1, "todense") {
         return Ok(Reply::flag(is_sparse));
     }
-    let text = context.peek_string(key)?;
-    let registers = text.and_then(StringRef::bytes).unwrap_or_default();
+    let string = context.peek_string(key)?;
+    let registers = string.and_then(StringRef::bytes).unwrap_or_default();
     let registers = &registers[sketch::HEADER_BYTES..];
     let values = dense::values(registers).map(|value| Reply::Int(i64::from(value)));
     Ok(Reply::Array(values.collect()))
 }
 
 /// Formats the runs as Redis does: `z:` and `Z:` for zeros, `v:` for a value and its run length.
-fn decode(sketch: &Sketch<'_>) -> String {
+fn format_runs(sketch: &Sketch<'_>) -> String {
     let runs = sparse::runs(sketch.registers());
     let runs = runs.map(|(_, run)| match run.value {
         0 if run.is_long() => format!("Z:{}", run.length),

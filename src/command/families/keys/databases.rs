@@ -1,30 +1,30 @@
-//! `DBSIZE`, `FLUSHDB`, `FLUSHALL` and `SWAPDB`. Each shard runs them on its own part.
+//! `DBSIZE`, `FLUSHDB`, `FLUSHALL` and `SWAPDB`. Each shard runs them on its own keyspace.
 
 use crate::base::limits::DATABASES;
 use crate::command::context::{Context, MIXED_DB_KINDS};
 use crate::command::spec::Outcome;
 use crate::net::resp::{Args, Error, Reply};
 
-use super::rename::database_index;
+use super::rename::parse_db_index;
 
 pub(super) fn dbsize<'k>(context: &'k mut Context<'_>, _args: Args<'_>) -> Outcome<'k> {
     Ok(Reply::count(context.database().len()))
 }
 
 pub(super) fn flushdb<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    check_flush(args)?;
+    check_flush_args(args)?;
     clear(context, context.db);
     Ok(Reply::Ok)
 }
 
 pub(super) fn flushall<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    check_flush(args)?;
+    check_flush_args(args)?;
     (0..DATABASES).for_each(|db| clear(context, db));
     Ok(Reply::Ok)
 }
 
 /// `SYNC` and `ASYNC` are accepted and have no visible effect.
-fn check_flush(args: Args<'_>) -> Result<(), Error> {
+fn check_flush_args(args: Args<'_>) -> Result<(), Error> {
     let is_valid = match args.len() {
         1 => true,
         2 => args.is(1, "sync") || args.is(1, "async"),
@@ -34,21 +34,21 @@ fn check_flush(args: Args<'_>) -> Result<(), Error> {
 }
 
 fn clear(context: &mut Context<'_>, db: usize) {
-    // Clear an empty part too: another shard's part may have keys, and the versions that WATCH compares must not depend
-    // on the shard count.
+    // Clear the database even if it is empty on this shard: another shard may have keys in it, and the key versions
+    // that WATCH compares must not depend on the shard count.
     context.write_handle_of(db).clear();
 }
 
 pub(super) fn swapdb<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let a = database_index(args.get(1), Some("ERR invalid first DB index"))?;
-    let b = database_index(args.get(2), Some("ERR invalid second DB index"))?;
+    let a = parse_db_index(args.get(1), Some("ERR invalid first DB index"))?;
+    let b = parse_db_index(args.get(2), Some("ERR invalid second DB index"))?;
     if [a, b]
         .iter()
         .any(|db| context.latest_catalog().is_eventual(*db))
     {
         return Err(MIXED_DB_KINDS);
     }
-    // Version 0 aborts no WATCH.
+    // In legacy log entries, SWAPDB did not invalidate WATCH. Key version 0 preserves that.
     let version = if context.is_legacy {
         0
     } else {

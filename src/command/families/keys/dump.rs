@@ -4,11 +4,12 @@ use crate::base::legacy;
 use crate::base::limits::EXPIRY_MS_MAX;
 use crate::catalog::version;
 use crate::command::context::Context;
-use crate::command::expiry::invalid_time;
+use crate::command::expiry::invalid_time_error;
 use crate::command::mutation;
 use crate::command::spec::Outcome;
 use crate::data::rdb::{
-    RdbFormat, custom_load_error, read_value_with_rules, seal, unseal, version_of, write_value,
+    RdbFormat, append_footer, custom_load_error, min_version_for_payload, read_value_with_rules,
+    strip_footer, write_value,
 };
 use crate::data::value::{ImageReader, Value, ValueRef};
 use crate::net::resp::{Args, Error, Reply, parse_int};
@@ -27,20 +28,20 @@ pub(super) fn dump<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
 
 /// Serializes a value as a `DUMP` payload.
 pub fn dump_payload(value: ValueRef<'_>) -> Vec<u8> {
-    dump_payload_as(value, RdbFormat::Plain)
+    dump_payload_as(value, RdbFormat::Redis5)
 }
 
 /// Serializes a value as a payload in the given format.
 pub fn dump_payload_as(value: ValueRef<'_>, format: RdbFormat) -> Vec<u8> {
     let mut dump = Vec::new();
     write_value(value, format, &mut dump);
-    let version = version_of(&dump);
-    seal(&mut dump, version);
+    let version = min_version_for_payload(&dump);
+    append_footer(&mut dump, version);
     dump
 }
 
 fn decode_payload(dump: &[u8], context: &Context<'_>) -> Result<Value, Error> {
-    let (content, dialect) = unseal(dump).ok_or(BAD_FOOTER)?;
+    let (content, dialect) = strip_footer(dump).ok_or(BAD_FOOTER)?;
     let limits = context.catalog.encodings();
     let value = read_value_with_rules(content, dialect, limits, stream::rules(context));
     value.ok_or_else(|| match custom_load_error(content) {
@@ -50,11 +51,11 @@ fn decode_payload(dump: &[u8], context: &Context<'_>) -> Result<Value, Error> {
 }
 
 fn decode_legacy_payload(dump: &[u8]) -> Result<Value, Error> {
-    let image = legacy::dump::unseal(dump).ok_or(BAD_FOOTER)?;
-    if !legacy::dump::has_known_type(image) {
+    let serialized = legacy::dump::verify_payload(dump).ok_or(BAD_FOOTER)?;
+    if !legacy::dump::has_known_type(serialized) {
         return Err(BAD_FORMAT);
     }
-    let mut reader = ImageReader::new(image);
+    let mut reader = ImageReader::new(serialized);
     let value = Value::read_image(&mut reader).ok();
     let is_valid = |value: &Value| reader.rest().is_empty() && !value.is_empty_collection();
     value.filter(is_valid).ok_or(BAD_FORMAT)
@@ -62,11 +63,11 @@ fn decode_legacy_payload(dump: &[u8]) -> Result<Value, Error> {
 
 /// As [`mutation::write`] for a client's `RESTORE`, with a legacy payload converted to RDB.
 ///
-/// The handler cannot accept such a payload instead: release 1286908 logged and rejected it, so its
-/// entries, and its nodes during a rolling upgrade, would get another result.
+/// The conversion cannot happen in the handler: release 1286908 logged such payloads and then rejected them. Accepting
+/// them would change the replay of its entries, and diverge from its nodes during a rolling upgrade.
 #[cold]
 pub fn write_restore(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, args: Args<'_>) {
-    let Some(Ok(value)) = args.at(3).map(decode_legacy_payload) else {
+    let Some(Ok(value)) = args.try_get(3).map(decode_legacy_payload) else {
         return mutation::write(out, id, slot, db, args);
     };
     let payload = dump_payload(value.view());
@@ -75,34 +76,35 @@ pub fn write_restore(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, args: Args<'
     mutation::write_slices(out, id, slot, db, &arguments);
 }
 
-struct Options {
+struct RestoreOptions {
     replace: bool,
-    is_absolute: bool,
+    is_absolute_ttl: bool,
 }
 
-impl Options {
-    fn parse(args: Args<'_>) -> Result<Options, Error> {
-        let mut options = Options {
+impl RestoreOptions {
+    fn parse(args: Args<'_>) -> Result<RestoreOptions, Error> {
+        let mut options = RestoreOptions {
             replace: false,
-            is_absolute: false,
+            is_absolute_ttl: false,
         };
         let (mut has_idle_time, mut has_frequency) = (false, false);
-        let mut at = 4;
-        while at < args.len() {
+        let mut index = 4;
+        while index < args.len() {
             // `IDLETIME` and `FREQ` are validated and then ignored.
-            let value = args.at(at + 1);
-            if args.is(at, "replace") {
+            let value = args.try_get(index + 1);
+            if args.is(index, "replace") {
                 options.replace = true;
-            } else if args.is(at, "absttl") {
-                options.is_absolute = true;
-            } else if let Some(value) = value.filter(|_| args.is(at, "idletime") && !has_frequency)
+            } else if args.is(index, "absttl") {
+                options.is_absolute_ttl = true;
+            } else if let Some(value) =
+                value.filter(|_| args.is(index, "idletime") && !has_frequency)
             {
                 if parse_int(value).ok_or(Error::NOT_INTEGER)? < 0 {
                     return Err(Error::fixed("ERR Invalid IDLETIME value, must be >= 0"));
                 }
                 has_idle_time = true;
-                at += 1;
-            } else if let Some(value) = value.filter(|_| args.is(at, "freq") && !has_idle_time) {
+                index += 1;
+            } else if let Some(value) = value.filter(|_| args.is(index, "freq") && !has_idle_time) {
                 let frequency = parse_int(value).ok_or(Error::NOT_INTEGER)?;
                 if !(0..=255).contains(&frequency) {
                     return Err(Error::fixed(
@@ -110,11 +112,11 @@ impl Options {
                     ));
                 }
                 has_frequency = true;
-                at += 1;
+                index += 1;
             } else {
                 return Err(Error::SYNTAX);
             }
-            at += 1;
+            index += 1;
         }
         Ok(options)
     }
@@ -122,7 +124,7 @@ impl Options {
 
 pub(super) fn restore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let key = args.get(1);
-    let options = Options::parse(args)?;
+    let options = RestoreOptions::parse(args)?;
     if !options.replace && context.peek_entry(key).is_some() {
         return Err(Error::fixed("BUSYKEY Target key name already exists."));
     }
@@ -135,12 +137,12 @@ pub(super) fn restore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
     };
     let expires_at_ms = match ttl_ms {
         0 => 0,
-        _ if options.is_absolute => ttl_ms,
+        _ if options.is_absolute_ttl => ttl_ms,
         _ => context.now_ms.saturating_add(ttl_ms),
     };
-    if context.since(version::SECOND) {
+    if context.version_at_least(version::SECOND) {
         if expires_at_ms > EXPIRY_MS_MAX {
-            return Err(invalid_time("restore"));
+            return Err(invalid_time_error("restore"));
         }
         if has_overflowing_field(&value) {
             return Err(BAD_FORMAT);
@@ -163,54 +165,54 @@ fn has_overflowing_field(value: &Value) -> bool {
 mod tests {
     use super::*;
     use crate::command::context::Rng;
-    use crate::command::golden::Scene;
+    use crate::command::golden::Fixture;
     use crate::command::golden::grammar::with_args;
 
-    fn run(scene: &mut Scene, words: &[&[u8]]) -> Vec<u8> {
-        with_args(words, |args| scene.run(args))
+    fn run(fixture: &mut Fixture, words: &[&[u8]]) -> Vec<u8> {
+        with_args(words, |args| fixture.run(args))
     }
 
     #[test]
     fn restore_accepts_a_dump_and_rejects_a_corrupt_one() {
-        let mut scene = Scene::new();
-        scene.run_line("SET k \"some text\"");
-        let reply = scene.run_line("DUMP k");
+        let mut fixture = Fixture::new();
+        fixture.run_line("SET k \"some text\"");
+        let reply = fixture.run_line("DUMP k");
         let start = memchr::memchr(b'\n', &reply).unwrap() + 1;
         let dump = &reply[start..reply.len() - 2];
         assert_eq!(
-            run(&mut scene, &[b"restore", b"copy", b"0", dump]),
+            run(&mut fixture, &[b"restore", b"copy", b"0", dump]),
             b"+OK\r\n"
         );
-        assert_eq!(scene.run_line("GET copy"), b"$9\r\nsome text\r\n");
+        assert_eq!(fixture.run_line("GET copy"), b"$9\r\nsome text\r\n");
         assert_eq!(
-            run(&mut scene, &[b"restore", b"copy", b"0", dump]),
+            run(&mut fixture, &[b"restore", b"copy", b"0", dump]),
             b"-BUSYKEY Target key name already exists.\r\n"
         );
         assert_eq!(
             run(
-                &mut scene,
+                &mut fixture,
                 &[b"restore", b"copy", b"5000", dump, b"replace"]
             ),
             b"+OK\r\n"
         );
-        assert_eq!(scene.run_line("PTTL copy"), b":5000\r\n");
+        assert_eq!(fixture.run_line("PTTL copy"), b":5000\r\n");
         assert_eq!(
             run(
-                &mut scene,
+                &mut fixture,
                 &[b"restore", b"copy", b"1", dump, b"replace", b"absttl"]
             ),
             b"+OK\r\n"
         );
-        assert_eq!(scene.run_line("EXISTS copy"), b":0\r\n");
-        for at in 0..dump.len() {
+        assert_eq!(fixture.run_line("EXISTS copy"), b":0\r\n");
+        for index in 0..dump.len() {
             let mut damaged = dump.to_vec();
-            damaged[at] ^= 1;
-            let reply = run(&mut scene, &[b"restore", b"bad", b"0", &damaged]);
+            damaged[index] ^= 1;
+            let reply = run(&mut fixture, &[b"restore", b"bad", b"0", &damaged]);
             assert_eq!(
                 reply,
                 b"-ERR DUMP payload version or checksum are wrong\r\n"
             );
-            let reply = run(&mut scene, &[b"restore", b"bad", b"0", &dump[..at]]);
+            let reply = run(&mut fixture, &[b"restore", b"bad", b"0", &dump[..index]]);
             assert_eq!(
                 reply,
                 b"-ERR DUMP payload version or checksum are wrong\r\n"
@@ -234,17 +236,17 @@ mod tests {
     #[test]
     fn dump_and_restore_round_trip_every_type() {
         for setup in SETUP_COMMANDS {
-            let mut scene = Scene::new();
-            scene.run_line(setup);
-            let dump = dump_of(&mut scene);
-            let kind = scene.run_line("TYPE k");
-            scene.run_line("DEL k");
+            let mut fixture = Fixture::new();
+            fixture.run_line(setup);
+            let dump = dump_of(&mut fixture);
+            let kind = fixture.run_line("TYPE k");
+            fixture.run_line("DEL k");
             assert_eq!(
-                run(&mut scene, &[b"restore", b"k", b"0", &dump]),
+                run(&mut fixture, &[b"restore", b"k", b"0", &dump]),
                 b"+OK\r\n"
             );
-            assert_eq!(scene.run_line("TYPE k"), kind);
-            assert_eq!(dump_of(&mut scene), dump, "{setup}");
+            assert_eq!(fixture.run_line("TYPE k"), kind);
+            assert_eq!(dump_of(&mut fixture), dump, "{setup}");
         }
     }
 
@@ -252,36 +254,36 @@ mod tests {
     fn mutated_payloads_with_a_valid_checksum_do_not_panic() {
         let mut rng = Rng::new(7);
         for round in 0..4000 {
-            let mut scene = Scene::new();
-            scene.run_line(SETUP_COMMANDS[round % SETUP_COMMANDS.len()]);
-            let mut dump = dump_of(&mut scene);
+            let mut fixture = Fixture::new();
+            fixture.run_line(SETUP_COMMANDS[round % SETUP_COMMANDS.len()]);
+            let mut dump = dump_of(&mut fixture);
             dump.truncate(dump.len() - 10);
             for _ in 0..1 + rng.below(3) {
-                let at = rng.below(dump.len());
+                let index = rng.below(dump.len());
                 match rng.below(3) {
-                    0 => dump[at] ^= 1 << rng.below(8),
-                    1 => dump[at] = rng.number() as u8,
-                    _ => dump.truncate(at + 1),
+                    0 => dump[index] ^= 1 << rng.below(8),
+                    1 => dump[index] = rng.next_u64() as u8,
+                    _ => dump.truncate(index + 1),
                 }
             }
-            seal(&mut dump, 9);
-            let reply = run(&mut scene, &[b"restore", b"k", b"0", &dump, b"replace"]);
+            append_footer(&mut dump, 9);
+            let reply = run(&mut fixture, &[b"restore", b"k", b"0", &dump, b"replace"]);
             if reply == b"+OK\r\n" {
-                exercise_key(&mut scene);
+                exercise_key(&mut fixture);
             } else {
                 assert_eq!(reply, b"-ERR Bad data format\r\n", "round {round}");
             }
         }
     }
 
-    fn dump_of(scene: &mut Scene) -> Vec<u8> {
-        let reply = scene.run_line("DUMP k");
+    fn dump_of(fixture: &mut Fixture) -> Vec<u8> {
+        let reply = fixture.run_line("DUMP k");
         let start = memchr::memchr(b'\n', &reply).unwrap() + 1;
         reply[start..reply.len() - 2].to_vec()
     }
 
     /// Runs commands of every type on `k`. Those for another type just fail.
-    fn exercise_key(scene: &mut Scene) {
+    fn exercise_key(fixture: &mut Fixture) {
         for line in [
             "GET k",
             "LRANGE k 0 -1",
@@ -309,11 +311,11 @@ mod tests {
             "TYPE k",
             "OBJECT ENCODING k",
         ] {
-            scene.run_line(line);
+            fixture.run_line(line);
         }
-        if scene.run_line("EXISTS k") == b":1\r\n" {
-            let dump = dump_of(scene);
-            let reply = run(scene, &[b"restore", b"k", b"0", &dump, b"replace"]);
+        if fixture.run_line("EXISTS k") == b":1\r\n" {
+            let dump = dump_of(fixture);
+            let reply = run(fixture, &[b"restore", b"k", b"0", &dump, b"replace"]);
             assert_eq!(reply, b"+OK\r\n");
         }
     }

@@ -4,8 +4,8 @@
 //! - As in Redis, setting an expiry in the past deletes the key at once.
 //! - A copied or renamed key keeps its expiry.
 //!
-//! The caller ensures that a command's keys, in any database, are in this keyspace (`transaction::each_db_key` and the
-//! loans of `shard/`).
+//! The caller ensures that all of a command's keys, in any database, are in this keyspace: `transaction::for_each_db_key`
+//! lists them, and `shard/` temporarily moves them here from other shards.
 
 mod databases;
 mod dump;
@@ -18,7 +18,7 @@ mod ttl;
 
 pub(in crate::command) use dump::{dump_payload_as, write_restore};
 pub use scan::cursor_shard;
-pub use specs::{EVICT, EXPIRE, TOUCH};
+pub use specs::{EVICT_ID, EXPIRE_ID, TOUCH_ID};
 pub(in crate::command) use specs::{RESTORE_IDS, SPECS};
 
 use crate::command::context::Context;
@@ -26,8 +26,8 @@ use crate::command::spec::Outcome;
 use crate::net::resp::{Args, Reply};
 
 fn del<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let removed = args.iter_from(1).enumerate().filter(|(number, key)| {
-        context.prefetch(args, *number, 1);
+    let removed = args.iter_from(1).enumerate().filter(|(index, key)| {
+        context.prefetch(args, *index, 1);
         context.remove(key)
     });
     Ok(Reply::count(removed.count()))
@@ -35,8 +35,8 @@ fn del<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
 
 /// `EXISTS` and `TOUCH`: a key named twice counts twice.
 fn exists<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let present = args.iter_from(1).enumerate().filter(|(number, key)| {
-        context.prefetch(args, *number, 1);
+    let present = args.iter_from(1).enumerate().filter(|(index, key)| {
+        context.prefetch(args, *index, 1);
         context.entry(key).is_some()
     });
     Ok(Reply::count(present.count()))

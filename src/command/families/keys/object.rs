@@ -8,22 +8,22 @@ use crate::base::key_version::Version;
 use crate::catalog::version::THIRD;
 use crate::command::context::Context;
 use crate::command::spec::{Flags, Keys, Outcome, Spec};
-use crate::data::keyspace::{Clock, EntryRef};
+use crate::data::keyspace::{AccessClock, EntryRef};
 use crate::net::resp::{Args, Error, Reply};
 
-use super::specs::{SECOND, spec};
+use super::specs::{KEY_AT_2, spec};
 
 pub(super) const SUBCOMMANDS: &[Spec] = &[
     Spec {
         handler: Some(encoding),
-        keys: SECOND,
+        keys: KEY_AT_2,
         since: "2.2.3",
         summary: "Names the encoding that Redis would use for a key's value.",
         ..spec(80, "object|encoding", 3, Flags::READONLY)
     },
     Spec {
         handler: Some(freq),
-        keys: SECOND,
+        keys: KEY_AT_2,
         since: "4.0.0",
         summary: "Reads a key's LFU counter on this node; needs an LFU eviction policy.",
         ..spec(81, "object|freq", 3, Flags::READONLY)
@@ -37,21 +37,21 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     },
     Spec {
         handler: Some(idletime),
-        keys: SECOND,
+        keys: KEY_AT_2,
         since: "2.2.3",
         summary: "Reports how many seconds a key has been unused; needs an LRU eviction policy.",
         ..spec(83, "object|idletime", 3, Flags::READONLY)
     },
     Spec {
         handler: Some(refcount),
-        keys: SECOND,
+        keys: KEY_AT_2,
         since: "2.2.3",
         summary: "Returns 1 for any existing key, because values are never shared.",
         ..spec(84, "object|refcount", 3, Flags::READONLY)
     },
     Spec {
         handler: Some(version),
-        keys: SECOND,
+        keys: KEY_AT_2,
         since: "1.0.0",
         summary: "Returns a number that changes whenever the key does.",
         ..spec(89, "object|version", 3, Flags::READONLY)
@@ -117,29 +117,32 @@ pub(super) fn version<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
 
 pub(super) fn idletime<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (now_ms, policy) = (context.now_ms, context.catalog.eviction().policy);
-    let first = policy.map(|policy| policy.order);
-    with_entry(context, args, |entry| match (first, entry.clock()) {
-        (Some(EvictionOrder::LeastRecentlyUsed), clock) => {
-            let idle_s = clock.map_or(0, |clock| clock.idle_s(now_ms));
-            Ok(Reply::Int(idle_s as i64))
-        }
-        (Some(EvictionOrder::LeastFrequentlyUsed), _) => Err(Error::fixed(
-            "ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that when \
+    let eviction_order = policy.map(|policy| policy.order);
+    with_entry(context, args, |entry| {
+        match (eviction_order, entry.clock()) {
+            (Some(EvictionOrder::LeastRecentlyUsed), clock) => {
+                let idle_s = clock.map_or(0, |clock| clock.idle_s(now_ms));
+                Ok(Reply::Int(idle_s as i64))
+            }
+            (Some(EvictionOrder::LeastFrequentlyUsed), _) => Err(Error::fixed(
+                "ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that when \
              switching between policies at runtime LRU and LFU data will take some time to adjust.",
-        )),
-        _ => Err(Error::fixed(
-            "ERR idle time is tracked while maxmemory-policy is allkeys-lru or volatile-lru",
-        )),
+            )),
+            _ => Err(Error::fixed(
+                "ERR idle time is tracked while maxmemory-policy is allkeys-lru or volatile-lru",
+            )),
+        }
     })
 }
 
 pub(super) fn freq<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let now_ms = context.now_ms;
     let eviction = *context.catalog.eviction();
-    let first = eviction.policy.map(|policy| policy.order);
+    let eviction_order = eviction.policy.map(|policy| policy.order);
     with_entry(context, args, |entry| {
-        if first == Some(EvictionOrder::LeastFrequentlyUsed) {
-            let frequency = |clock: Clock| clock.frequency(now_ms, eviction.lfu_decay_minutes);
+        if eviction_order == Some(EvictionOrder::LeastFrequentlyUsed) {
+            let frequency =
+                |clock: AccessClock| clock.frequency(now_ms, eviction.lfu_decay_minutes);
             return Ok(Reply::Int(entry.clock().map_or(0, frequency).into()));
         }
         Err(Error::fixed(
@@ -160,7 +163,11 @@ fn with_entry<'k>(
 }
 
 pub(super) fn help<'k>(context: &'k mut Context<'_>, _args: Args<'_>) -> Outcome<'k> {
-    let lines = if context.since(THIRD) { HELP } else { HELP_V2 };
+    let lines = if context.version_at_least(THIRD) {
+        HELP
+    } else {
+        HELP_V2
+    };
     Ok(Reply::Array(
         lines.iter().copied().map(Reply::Simple).collect(),
     ))

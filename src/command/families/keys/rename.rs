@@ -11,7 +11,7 @@ const SAME_OBJECT: Error = Error::fixed("ERR source and destination objects are 
 ///
 /// # Errors
 /// Redis' errors for a non-integer or an out-of-range number.
-pub(super) fn database_index(
+pub(super) fn parse_db_index(
     argument: &[u8],
     message: Option<&'static str>,
 ) -> Result<usize, Error> {
@@ -65,17 +65,17 @@ fn move_value(context: &mut Context<'_>, from: &[u8], to: &[u8]) {
 pub(super) fn copy<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (from, to) = (args.get(1), args.get(2));
     let (mut destination, mut replace) = (context.db, false);
-    let mut at = 3;
-    while at < args.len() {
-        if args.is(at, "replace") {
+    let mut arg_index = 3;
+    while arg_index < args.len() {
+        if args.is(arg_index, "replace") {
             replace = true;
-        } else if args.is(at, "db") && at + 1 < args.len() {
-            destination = database_index(args.get(at + 1), None)?;
-            at += 1;
+        } else if args.is(arg_index, "db") && arg_index + 1 < args.len() {
+            destination = parse_db_index(args.get(arg_index + 1), None)?;
+            arg_index += 1;
         } else {
             return Err(Error::SYNTAX);
         }
-        at += 1;
+        arg_index += 1;
     }
     if destination == context.db && from == to {
         return Err(SAME_OBJECT);
@@ -98,7 +98,7 @@ pub(super) fn copy<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
 
 pub(super) fn move_<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let key = args.get(1);
-    let destination = database_index(args.get(2), None)?;
+    let destination = parse_db_index(args.get(2), None)?;
     if destination == context.db {
         return Err(SAME_OBJECT);
     }

@@ -18,19 +18,19 @@ use crate::command::spec::Outcome;
 use crate::data::keyspace::{EntryRef, SCAN_ORDER_BITS};
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
-use super::super::scan::ONLY_HSCAN;
+use super::super::scan::NOVALUES_UNSUPPORTED;
 
 /// The default `COUNT` of `SCAN`.
-const COUNT: usize = 10;
+const DEFAULT_COUNT: usize = 10;
 
 /// Random picks that `RANDOMKEY` tries before it scans for an unexpired key.
-const PICKS_MAX: usize = 100;
+const RANDOM_PICKS_MAX: usize = 100;
 
 /// The position at which a scan resumes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Cursor {
     /// The position in the table's scan order.
-    order: u64,
+    position: u64,
     shard: usize,
 }
 
@@ -38,14 +38,19 @@ impl Cursor {
     fn decode(cursor: u64, shards: usize) -> Cursor {
         let shard = (cursor >> 7 & 127) as usize;
         if (cursor & 127) as usize + 1 != shards || shard >= shards {
-            return Cursor { order: 0, shard: 0 };
+            return Cursor {
+                position: 0,
+                shard: 0,
+            };
         }
-        let order = cursor >> 14 << (64 - SCAN_ORDER_BITS);
-        Cursor { order, shard }
+        let position = cursor >> 14 << (64 - SCAN_ORDER_BITS);
+        Cursor { position, shard }
     }
 
     fn encode(self, shards: usize) -> u64 {
-        self.order >> (64 - SCAN_ORDER_BITS) << 14 | (self.shard as u64) << 7 | (shards as u64 - 1)
+        self.position >> (64 - SCAN_ORDER_BITS) << 14
+            | (self.shard as u64) << 7
+            | (shards as u64 - 1)
     }
 }
 
@@ -56,7 +61,7 @@ pub fn cursor_shard(cursor: u64, shards: usize) -> usize {
 
 /// Whether a key is unexpired and in a slot that this group owns.
 #[inline]
-fn is_listed(context: &Context<'_>, entry: EntryRef<'_>) -> bool {
+fn is_visible(context: &Context<'_>, entry: EntryRef<'_>) -> bool {
     !entry.is_expired(context.now_ms) && !context.catalog.is_unowned(entry.key())
 }
 
@@ -66,40 +71,40 @@ pub(super) fn keys<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     let mut found = Vec::new();
     for entry in context.database().table().iter() {
         let key = entry.key();
-        if is_listed(context, entry) && pattern.matches(key)? {
+        if is_visible(context, entry) && pattern.matches(key)? {
             found.push(Reply::bulk(key));
         }
     }
     Ok(Reply::Array(found))
 }
 
-struct Options<'a> {
+struct ScanOptions<'a> {
     pattern: Option<glob::Pattern>,
     count: usize,
     type_name: Option<&'a [u8]>,
 }
 
-impl<'a> Options<'a> {
-    fn parse(context: &Context<'_>, args: Args<'a>) -> Result<Options<'a>, Error> {
-        let mut options = Options {
+impl<'a> ScanOptions<'a> {
+    fn parse(context: &Context<'_>, args: Args<'a>) -> Result<ScanOptions<'a>, Error> {
+        let mut options = ScanOptions {
             pattern: None,
-            count: COUNT,
+            count: DEFAULT_COUNT,
             type_name: None,
         };
-        for at in (2..args.len()).step_by(2) {
-            if args.is(at, "novalues") && context.since(version::SECOND) {
-                return Err(ONLY_HSCAN);
+        for arg_index in (2..args.len()).step_by(2) {
+            if args.is(arg_index, "novalues") && context.version_at_least(version::SECOND) {
+                return Err(NOVALUES_UNSUPPORTED);
             }
-            let value = args.at(at + 1).ok_or(Error::SYNTAX)?;
-            if args.is(at, "count") {
+            let value = args.try_get(arg_index + 1).ok_or(Error::SYNTAX)?;
+            if args.is(arg_index, "count") {
                 let count = parse_int(value).ok_or(Error::NOT_INTEGER)?;
                 options.count = usize::try_from(count.max(0)).unwrap_or(usize::MAX);
                 if count < 1 {
                     return Err(Error::SYNTAX);
                 }
-            } else if args.is(at, "match") {
+            } else if args.is(arg_index, "match") {
                 options.pattern = Some(glob::Pattern::new(value, false)?);
-            } else if args.is(at, "type") {
+            } else if args.is(arg_index, "type") {
                 options.type_name = Some(value);
             } else {
                 return Err(Error::SYNTAX);
@@ -124,16 +129,16 @@ pub(super) fn scan<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
         .ok()
         .and_then(|text| text.parse::<u64>().ok())
         .ok_or(Error::fixed("ERR invalid cursor"))?;
-    let options = Options::parse(context, args)?;
+    let options = ScanOptions::parse(context, args)?;
     let context = &*context;
-    let Cursor { order, shard } = Cursor::decode(cursor, context.shards);
+    let Cursor { position, shard } = Cursor::decode(cursor, context.shard_count);
     // If the cursor names another shard, it was misrouted: scan this shard from the start.
-    let order = if shard == context.shard { order } else { 0 };
+    let position = if shard == context.shard { position } else { 0 };
     let (mut found, mut failure) = (Vec::new(), None);
     let table = context.database().table();
-    let next = table.scan(order, options.count, |entry| {
+    let next = table.scan(position, options.count, |entry| {
         let key = entry.key();
-        if !is_listed(context, entry) || failure.is_some() {
+        if !is_visible(context, entry) || failure.is_some() {
             return;
         }
         match options.select(entry, key) {
@@ -146,17 +151,17 @@ pub(super) fn scan<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
         return Err(error);
     }
     let next = match next {
-        0 if context.shard + 1 >= context.shards => 0,
+        0 if context.shard + 1 >= context.shard_count => 0,
         0 => Cursor {
-            order: 0,
+            position: 0,
             shard: context.shard + 1,
         }
-        .encode(context.shards),
-        order => Cursor {
-            order,
+        .encode(context.shard_count),
+        position => Cursor {
+            position,
             shard: context.shard,
         }
-        .encode(context.shards),
+        .encode(context.shard_count),
     };
     Ok(Reply::Array(vec![
         Reply::bulk_owned(next.to_string()),
@@ -168,15 +173,15 @@ pub(super) fn randomkey<'k>(context: &'k mut Context<'_>, _args: Args<'_>) -> Ou
     let mut rng = context.fork_rng();
     let context = &*context;
     let table = context.database().table();
-    let is_live = |entry: &EntryRef<'_>| is_listed(context, *entry);
-    let picked = (0..PICKS_MAX)
-        .find_map(|_| table.pick(rng.number()).filter(is_live))
+    let is_live = |entry: &EntryRef<'_>| is_visible(context, *entry);
+    let picked = (0..RANDOM_PICKS_MAX)
+        .find_map(|_| table.random_entry(rng.next_u64()).filter(is_live))
         .or_else(|| table.iter().find(is_live));
     let Some(entry) = picked else {
         return Ok(Reply::Null);
     };
     let key = Reply::bulk(entry.key());
-    Ok(match context.shards {
+    Ok(match context.shard_count {
         1 => key,
         // The key count weights this shard when one shard's key is chosen as the reply.
         _ => Reply::Array(vec![key, Reply::count(table.len())]),
@@ -189,12 +194,12 @@ mod tests {
 
     use super::*;
     use crate::base::slot::{shard_of, slot_of};
-    use crate::command::golden::Scene;
+    use crate::command::golden::Fixture;
 
     /// One call of SCAN on the shard that the cursor names: the next cursor, and the keys.
-    fn call(scenes: &mut [Scene], cursor: u64, count: usize) -> (u64, Vec<String>) {
-        let scene = &mut scenes[cursor_shard(cursor, scenes.len())];
-        let reply = scene.run_line(&format!("SCAN {cursor} COUNT {count}"));
+    fn scan_once(fixtures: &mut [Fixture], cursor: u64, count: usize) -> (u64, Vec<String>) {
+        let fixture = &mut fixtures[cursor_shard(cursor, fixtures.len())];
+        let reply = fixture.run_line(&format!("SCAN {cursor} COUNT {count}"));
         let reply = String::from_utf8(reply).unwrap();
         let mut bulks = reply
             .split("\r\n")
@@ -207,25 +212,25 @@ mod tests {
     #[test]
     fn scan_returns_stable_keys_exactly_once_during_writes() {
         for (shards, count) in [(1, 10), (3, 1), (3, 100), (4, 1_000_000)] {
-            let mut scenes: Vec<Scene> = (0..shards).map(|_| Scene::new()).collect();
-            for (shard, scene) in scenes.iter_mut().enumerate() {
-                (scene.shard, scene.shards) = (shard, shards);
+            let mut fixtures: Vec<Fixture> = (0..shards).map(|_| Fixture::new()).collect();
+            for (shard, fixture) in fixtures.iter_mut().enumerate() {
+                (fixture.shard, fixture.shard_count) = (shard, shards);
             }
             let owner = |key: &str| shard_of(slot_of(key.as_bytes()), shards);
-            let run = |scenes: &mut [Scene], command: &str, key: String| {
-                scenes[owner(&key)].run_line(&format!("{command} {key} v"));
+            let run = |fixtures: &mut [Fixture], command: &str, key: String| {
+                fixtures[owner(&key)].run_line(&format!("{command} {key} v"));
             };
-            (0..3000).for_each(|n| run(&mut scenes, "SET", format!("stay:{n}")));
+            (0..3000).for_each(|n| run(&mut fixtures, "SET", format!("stay:{n}")));
             let mut seen: HashMap<String, usize> = HashMap::new();
             let (mut cursor, mut calls) = (0, 0);
             loop {
-                let (next, keys) = call(&mut scenes, cursor, count);
+                let (next, keys) = scan_once(&mut fixtures, cursor, count);
                 keys.into_iter()
                     .for_each(|key| *seen.entry(key).or_default() += 1);
                 for n in 0..5 {
-                    run(&mut scenes, "SET", format!("new:{calls}:{n}"));
+                    run(&mut fixtures, "SET", format!("new:{calls}:{n}"));
                     if calls > 500 {
-                        run(&mut scenes, "DEL", format!("new:{}:{n}", calls - 500));
+                        run(&mut fixtures, "DEL", format!("new:{}:{n}", calls - 500));
                     }
                 }
                 cursor = next;
@@ -245,8 +250,8 @@ mod tests {
     fn cursors_round_trip_within_52_bits() {
         for shards in [1, 2, 5, 128] {
             for shard in [0, shards - 1] {
-                for order in [1 << 26, 12345 << 26, u64::MAX << 26] {
-                    let cursor = Cursor { order, shard };
+                for position in [1 << 26, 12345 << 26, u64::MAX << 26] {
+                    let cursor = Cursor { position, shard };
                     let number = cursor.encode(shards);
                     assert!(number > 0 && number < 1 << 52);
                     assert_eq!(Cursor::decode(number, shards), cursor);

@@ -12,72 +12,72 @@ use crate::base::slot::slot_of;
 use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::spec::{KeyScope, Outcome};
-use crate::data::value::{Kind, List, Member, ValueRef};
+use crate::data::value::{List, Member, ValueKind, ValueRef};
 use crate::net::resp::{Args, Error, Reply, parse_double, parse_int};
 
 /// An element with its sort keys.
-struct Item<'v> {
+struct SortItem<'v> {
     element: Cow<'v, [u8]>,
     score: f64,
     /// The sort key for `ALPHA`; `None` if the `BY` pattern found no value.
-    text: Option<Cow<'v, [u8]>>,
+    alpha_key: Option<Cow<'v, [u8]>>,
 }
 
-struct Options<'a> {
+struct SortOptions<'a> {
     descending: bool,
     alpha: bool,
-    first: i64,
-    /// Negative: all.
+    offset: i64,
+    /// The count of `LIMIT`; negative means no limit.
     count: i64,
-    by: Option<&'a [u8]>,
-    gets: Vec<&'a [u8]>,
-    store: Option<&'a [u8]>,
+    by_pattern: Option<&'a [u8]>,
+    get_patterns: Vec<&'a [u8]>,
+    destination: Option<&'a [u8]>,
 }
 
-impl<'a> Options<'a> {
-    fn parse(args: Args<'a>, may_store: bool) -> Result<Options<'a>, Error> {
-        let mut options = Options {
+impl<'a> SortOptions<'a> {
+    fn parse(args: Args<'a>, may_store: bool) -> Result<SortOptions<'a>, Error> {
+        let mut options = SortOptions {
             descending: false,
             alpha: false,
-            first: 0,
+            offset: 0,
             count: -1,
-            by: None,
-            gets: Vec::new(),
-            store: None,
+            by_pattern: None,
+            get_patterns: Vec::new(),
+            destination: None,
         };
-        let mut at = 2;
-        while at < args.len() {
-            let value = args.at(at + 1);
-            if args.is(at, "asc") {
+        let mut arg_index = 2;
+        while arg_index < args.len() {
+            let value = args.try_get(arg_index + 1);
+            if args.is(arg_index, "asc") {
                 options.descending = false;
-            } else if args.is(at, "desc") {
+            } else if args.is(arg_index, "desc") {
                 options.descending = true;
-            } else if args.is(at, "alpha") {
+            } else if args.is(arg_index, "alpha") {
                 options.alpha = true;
-            } else if args.is(at, "limit") && at + 2 < args.len() {
-                options.first = parse_int(args.get(at + 1)).ok_or(Error::NOT_INTEGER)?;
-                options.count = parse_int(args.get(at + 2)).ok_or(Error::NOT_INTEGER)?;
-                at += 2;
-            } else if let Some(value) = value.filter(|_| may_store && args.is(at, "store")) {
-                options.store = Some(value);
-                at += 1;
-            } else if let Some(value) = value.filter(|_| args.is(at, "by")) {
-                options.by = Some(value);
-                at += 1;
-            } else if let Some(value) = value.filter(|_| args.is(at, "get")) {
-                options.gets.push(value);
-                at += 1;
+            } else if args.is(arg_index, "limit") && arg_index + 2 < args.len() {
+                options.offset = parse_int(args.get(arg_index + 1)).ok_or(Error::NOT_INTEGER)?;
+                options.count = parse_int(args.get(arg_index + 2)).ok_or(Error::NOT_INTEGER)?;
+                arg_index += 2;
+            } else if let Some(value) = value.filter(|_| may_store && args.is(arg_index, "store")) {
+                options.destination = Some(value);
+                arg_index += 1;
+            } else if let Some(value) = value.filter(|_| args.is(arg_index, "by")) {
+                options.by_pattern = Some(value);
+                arg_index += 1;
+            } else if let Some(value) = value.filter(|_| args.is(arg_index, "get")) {
+                options.get_patterns.push(value);
+                arg_index += 1;
             } else {
                 return Err(Error::SYNTAX);
             }
-            at += 1;
+            arg_index += 1;
         }
         Ok(options)
     }
 
     /// The range of `length` elements that `LIMIT` selects.
     fn range(&self, length: usize) -> Range<usize> {
-        let first = usize::try_from(self.first.max(0)).unwrap_or(usize::MAX);
+        let first = usize::try_from(self.offset.max(0)).unwrap_or(usize::MAX);
         let start = first.min(length);
         let count = usize::try_from(self.count).unwrap_or(length);
         start..start.saturating_add(count).min(length)
@@ -85,35 +85,35 @@ impl<'a> Options<'a> {
 }
 
 /// Finds the key arguments: the source and the last `STORE` destination. Returns the scope of the patterns' keys.
-pub(super) fn positions(args: Args<'_>, found: &mut Vec<usize>) -> KeyScope {
+pub(super) fn find_keys(args: Args<'_>, found: &mut Vec<usize>) -> KeyScope {
     if args.len() < 2 {
         return KeyScope::Named;
     }
     found.push(1);
-    let (mut at, mut store) = (2, None);
+    let (mut arg_index, mut store) = (2, None);
     let mut scope = KeyScope::Named;
-    while at < args.len() {
-        if args.is(at, "limit") {
-            at += 2;
-        } else if args.is(at, "get") || args.is(at, "by") {
-            at += 1;
+    while arg_index < args.len() {
+        if args.is(arg_index, "limit") {
+            arg_index += 2;
+        } else if args.is(arg_index, "get") || args.is(arg_index, "by") {
+            arg_index += 1;
             scope = scope.max(
-                args.at(at)
+                args.try_get(arg_index)
                     .map_or(scope, |by| pattern_scope(by, args.get(1))),
             );
-        } else if args.is(at, "store") && at + 1 < args.len() {
-            store = Some(at + 1);
-            at += 1;
+        } else if args.is(arg_index, "store") && arg_index + 1 < args.len() {
+            store = Some(arg_index + 1);
+            arg_index += 1;
         }
-        at += 1;
+        arg_index += 1;
     }
     found.extend(store);
     scope
 }
 
-/// As [`positions`], for `SORT_RO`, which stores nothing.
-pub(super) fn position(args: Args<'_>, found: &mut Vec<usize>) -> KeyScope {
-    let scope = positions(args, found);
+/// Like [`find_keys`], for `SORT_RO`, which has no destination.
+pub(super) fn find_keys_ro(args: Args<'_>, found: &mut Vec<usize>) -> KeyScope {
+    let scope = find_keys(args, found);
     found.truncate(1);
     scope
 }
@@ -134,20 +134,24 @@ fn pattern_scope(pattern: &[u8], key: &[u8]) -> KeyScope {
 }
 
 pub(super) fn sort<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let options = Options::parse(args, true)?;
-    let Some(destination) = options.store else {
-        return Ok(Reply::Array(sorted(context, args.get(1), &options)?));
+    let options = SortOptions::parse(args, true)?;
+    let Some(destination) = options.destination else {
+        return Ok(Reply::Array(sorted_replies(
+            context,
+            args.get(1),
+            &options,
+        )?));
     };
     if context.is_legacy
-        && (options.by.is_some_and(|by| by.contains(&b'*'))
-            || options.gets.iter().any(|get| *get != b"#"))
+        && (options.by_pattern.is_some_and(|by| by.contains(&b'*'))
+            || options.get_patterns.iter().any(|get| *get != b"#"))
     {
         return Err(Error::fixed(
             "ERR SORT cannot STORE with BY or GET patterns",
         ));
     }
     let mut list = List::default();
-    for reply in sorted(context, args.get(1), &options)? {
+    for reply in sorted_replies(context, args.get(1), &options)? {
         match reply {
             Reply::Bulk(bytes) => list.push_back(&bytes),
             Reply::BulkInt(number) => list.push_back(number.to_string().as_bytes()),
@@ -163,15 +167,19 @@ pub(super) fn sort<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
 }
 
 pub(super) fn sort_ro<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let options = Options::parse(args, false)?;
-    Ok(Reply::Array(sorted(context, args.get(1), &options)?))
+    let options = SortOptions::parse(args, false)?;
+    Ok(Reply::Array(sorted_replies(
+        context,
+        args.get(1),
+        &options,
+    )?))
 }
 
 /// Sorts the elements of `key` and builds the reply items.
-fn sorted<'k>(
+fn sorted_replies<'k>(
     context: &'k Context<'_>,
     key: &[u8],
-    options: &Options<'_>,
+    options: &SortOptions<'_>,
 ) -> Result<Vec<Reply<'k>>, Error> {
     let value = context.entry(key).map(|entry| entry.value());
     let mut elements: Vec<Cow<'k, [u8]>> = match value {
@@ -185,27 +193,27 @@ fn sorted<'k>(
         Some(_) => return Err(Error::WRONG_TYPE),
     };
     let is_set = matches!(value, Some(ValueRef::Set(_)));
-    let is_in_script = context.in_script && context.since(version::SECOND);
-    let needs_order = options.store.is_some() || is_in_script;
+    let is_in_script = context.in_script && context.version_at_least(version::SECOND);
+    let needs_order = options.destination.is_some() || is_in_script;
     if is_set && needs_order {
         // A set's iteration order must not affect stored or scripted results, whether unsorted or among ties.
         elements.sort_unstable();
     }
-    if options.by.is_some_and(|by| !by.contains(&b'*')) {
+    if options.by_pattern.is_some_and(|by| !by.contains(&b'*')) {
         if options.descending && (!is_set || needs_order) {
             elements.reverse();
         }
     } else {
-        let by = options.by;
-        elements = ordered(context, elements, by, options.alpha, options.descending)?;
+        let by = options.by_pattern;
+        elements = sort_elements(context, elements, by, options.alpha, options.descending)?;
     }
     let mut replies = Vec::new();
     for element in &elements[options.range(elements.len())] {
-        if options.gets.is_empty() {
+        if options.get_patterns.is_empty() {
             replies.push(Reply::Bulk(element.clone()));
         }
-        for get in &options.gets {
-            replies.push(match look_up(context, get, element) {
+        for get in &options.get_patterns {
+            replies.push(match resolve_pattern(context, get, element) {
                 Some(bytes) => Reply::Bulk(bytes),
                 None => Reply::Null,
             });
@@ -214,8 +222,8 @@ fn sorted<'k>(
     Ok(replies)
 }
 
-/// Sorts the elements by their `by` lookups, or by their own values.
-fn ordered<'k>(
+/// Sorts the elements by their `by_pattern` lookups, or by their own values.
+fn sort_elements<'k>(
     context: &'k Context<'_>,
     elements: Vec<Cow<'k, [u8]>>,
     by: Option<&[u8]>,
@@ -224,23 +232,23 @@ fn ordered<'k>(
 ) -> Result<Vec<Cow<'k, [u8]>>, Error> {
     let mut items = Vec::with_capacity(elements.len());
     for element in elements {
-        let text = match by {
-            Some(by) => look_up(context, by, &element),
+        let alpha_key = match by {
+            Some(by) => resolve_pattern(context, by, &element),
             None => Some(element.clone()),
         };
-        let score = match &text {
-            Some(text) if !alpha => score_of(text)?,
+        let score = match &alpha_key {
+            Some(alpha_key) if !alpha => parse_weight(alpha_key)?,
             _ => 0.0,
         };
-        items.push(Item {
+        items.push(SortItem {
             element,
             score,
-            text,
+            alpha_key,
         });
     }
     items.sort_by(|a, b| {
         let ordering = if alpha {
-            a.text.cmp(&b.text)
+            a.alpha_key.cmp(&b.alpha_key)
         } else {
             let by_score = a.score.partial_cmp(&b.score).unwrap_or(Ordering::Equal);
             by_score.then_with(|| a.element.cmp(&b.element))
@@ -255,7 +263,7 @@ fn ordered<'k>(
 }
 
 /// Parses a weight like `strtod`: leading whitespace is skipped, and an empty string is 0.
-fn score_of(text: &[u8]) -> Result<f64, Error> {
+fn parse_weight(text: &[u8]) -> Result<f64, Error> {
     match text.trim_ascii_start() {
         [] if text.is_empty() => Ok(0.0),
         trimmed => parse_double(trimmed)
@@ -268,7 +276,7 @@ fn score_of(text: &[u8]) -> Result<f64, Error> {
 
 /// Resolves a pattern for `element`: `#` is the element, `prefix*suffix` is that key's string, and
 /// `prefix*suffix->field` is a field of that key's hash.
-fn look_up<'k>(
+fn resolve_pattern<'k>(
     context: &'k Context<'_>,
     pattern: &[u8],
     element: &Cow<'k, [u8]>,
@@ -280,7 +288,7 @@ fn look_up<'k>(
     let (prefix, rest) = (&pattern[..star], &pattern[star + 1..]);
     let arrow = memchr::memmem::find(rest, b"->").filter(|arrow| arrow + 2 < rest.len());
     let suffix = &rest[..arrow.unwrap_or(rest.len())];
-    let entry = context.entry_anywhere(&[prefix, element, suffix].concat())?;
+    let entry = context.entry_on_any_shard(&[prefix, element, suffix].concat())?;
     match (entry.value(), arrow) {
         (ValueRef::String(text), None) => Some(text.as_bytes()),
         (ValueRef::Hash(hash), Some(arrow)) => {
@@ -314,10 +322,10 @@ mod tests {
         ] {
             let mut decoder = Decoder::default();
             decoder.decode(format!("{line}\r\n").as_bytes()).unwrap();
-            let args = Args::new(decoder.inline(), decoder.spans());
+            let args = Args::new(decoder.inline_buffer(), decoder.spans());
             let found = match args.is(0, "sort") {
-                true => positions(args, &mut Vec::new()),
-                false => position(args, &mut Vec::new()),
+                true => find_keys(args, &mut Vec::new()),
+                false => find_keys_ro(args, &mut Vec::new()),
             };
             assert_eq!(found, expected, "{line}");
         }

@@ -4,7 +4,7 @@ use crate::command::spec::{Category, Combine, Flags, Group, Keys, Route, Spec};
 
 use super::{databases, del, dump, exists, object, rename, scan, sort, ttl, type_of};
 
-const fn keys(first: i32, last: i32) -> Keys {
+const fn key_range(first: i32, last: i32) -> Keys {
     Keys::Range {
         first,
         last,
@@ -18,24 +18,24 @@ pub(super) const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) 
 }
 
 /// Id of `__expire`, which the leader proposes to remove expired keys.
-pub const EXPIRE: u16 = 99;
+pub const EXPIRE_ID: u16 = 99;
 
 /// Id of `__evict`, which the leader proposes to evict a key.
-pub const EVICT: u16 = 98;
+pub const EVICT_ID: u16 = 98;
 
 /// Id of `__touch`, by which a follower reports the keys that its clients have read.
-pub const TOUCH: u16 = 97;
+pub const TOUCH_ID: u16 = 97;
 
 /// Ids of `RESTORE` and `RESTORE-ASKING`.
 pub const RESTORE_IDS: [u16; 2] = [74, 85];
 
-const ALL: Keys = keys(1, -1);
-const TWO: Keys = keys(1, 2);
-pub(super) const SECOND: Keys = keys(2, 2);
+const ALL_KEYS: Keys = key_range(1, -1);
+const TWO_KEYS: Keys = key_range(1, 2);
+pub(super) const KEY_AT_2: Keys = key_range(2, 2);
 
 const DANGEROUS: Category = Category(Category::KEYSPACE.0 | Category::DANGEROUS.0);
 
-const SORTED: Category =
+const SORT_CATEGORIES: Category =
     Category(Category::SET.0 | Category::SORTEDSET.0 | Category::LIST.0 | Category::DANGEROUS.0);
 
 const SORT_COMPLEXITY: &str = "O(N log N) for N elements";
@@ -57,7 +57,7 @@ const RESTORE: Spec = Spec {
 pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         handler: Some(del),
-        keys: ALL,
+        keys: ALL_KEYS,
         complexity: "O(N) for N keys, plus freeing their values",
         summary: "Removes the given keys and returns how many existed.",
         ..spec(50, "del", -2, Flags::WRITE)
@@ -73,7 +73,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(del),
-        keys: ALL,
+        keys: ALL_KEYS,
         since: "4.0.0",
         complexity: "O(N) for N keys",
         summary: "Works like DEL; both free large values in the background.",
@@ -81,14 +81,14 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(exists),
-        keys: ALL,
+        keys: ALL_KEYS,
         complexity: "O(N) for N keys",
         summary: "Counts how many of the given keys are present.",
         ..spec(53, "exists", -2, Flags::READONLY.or(Flags::FAST))
     },
     Spec {
         handler: Some(exists),
-        keys: ALL,
+        keys: ALL_KEYS,
         since: "3.2.1",
         complexity: "O(N) for N keys",
         summary: "Marks keys as recently used and counts those that are present.",
@@ -153,19 +153,19 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(rename::rename),
-        keys: TWO,
+        keys: TWO_KEYS,
         summary: "Moves a value and its expiry to another name, replacing any key there.",
         ..spec(65, "rename", 3, Flags::WRITE)
     },
     Spec {
         handler: Some(rename::renamenx),
-        keys: TWO,
+        keys: TWO_KEYS,
         summary: "Works like RENAME, but does nothing if the new name is taken.",
         ..spec(66, "renamenx", 3, Flags::WRITE.or(Flags::FAST))
     },
     Spec {
         handler: Some(rename::copy),
-        keys: TWO,
+        keys: TWO_KEYS,
         since: "6.2.0",
         complexity: "O(N) for N bytes of the value",
         summary: "Duplicates a value and its expiry under another name or in another database.",
@@ -197,7 +197,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         handler: Some(scan::randomkey),
         keys: Keys::None,
-        route: Route::ReadAll(Combine::Pick),
+        route: Route::ReadAll(Combine::RandomPick),
         summary: "Picks one unexpired key at random.",
         ..spec(71, "randomkey", 1, Flags::READONLY)
     },
@@ -261,8 +261,8 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(sort::sort),
-        keys: Keys::Custom(sort::positions),
-        category: SORTED,
+        keys: Keys::Custom(sort::find_keys),
+        category: SORT_CATEGORIES,
         complexity: SORT_COMPLEXITY,
         summary: "Orders a collection by value or by other keys, and returns or stores the result.",
         ..spec(
@@ -274,8 +274,8 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(sort::sort_ro),
-        keys: Keys::Custom(sort::position),
-        category: SORTED,
+        keys: Keys::Custom(sort::find_keys_ro),
+        category: SORT_CATEGORIES,
         since: "7.0.0",
         complexity: SORT_COMPLEXITY,
         summary: "Works like SORT without the STORE option.",
@@ -283,25 +283,25 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(ttl::remove_expired),
-        keys: ALL,
+        keys: ALL_KEYS,
         since: "0.1.0",
         complexity: "O(N) for N keys",
         summary: "Removes expired keys; proposed by the leader.",
-        ..spec(EXPIRE, "__expire", -2, Flags::WRITE.or(Flags::FAST))
+        ..spec(EXPIRE_ID, "__expire", -2, Flags::WRITE.or(Flags::FAST))
     },
     Spec {
         handler: Some(ttl::evict),
         since: "0.1.0",
         complexity: "O(1)",
         summary: "Evicts a key unless it has changed; proposed by the leader.",
-        ..spec(EVICT, "__evict", 3, Flags::WRITE.or(Flags::FAST))
+        ..spec(EVICT_ID, "__evict", 3, Flags::WRITE.or(Flags::FAST))
     },
     Spec {
         handler: Some(ttl::touch),
-        keys: ALL,
+        keys: ALL_KEYS,
         since: "0.1.0",
         complexity: "O(N) for N keys",
         summary: "Records that a follower's clients have read these keys.",
-        ..spec(TOUCH, "__touch", -2, Flags::READONLY.or(Flags::FAST))
+        ..spec(TOUCH_ID, "__touch", -2, Flags::READONLY.or(Flags::FAST))
     },
 ];

@@ -1,16 +1,16 @@
 //! Key expiry: `EXPIRE`, `TTL`, `PERSIST` and their variants.
 
 use crate::command::context::Context;
-use crate::command::expiry::{Condition, Unit, invalid_time, reported};
+use crate::command::expiry::{Condition, Unit, invalid_time_error, reported_expiry_ms};
 use crate::command::spec::{Handler, Outcome};
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::super::hash::remove_expired as remove_fields;
 
 /// Parses the `NX`, `XX`, `GT` and `LT` options.
-fn conditions(args: Args<'_>) -> Result<Vec<Condition>, Error> {
+fn parse_conditions(args: Args<'_>) -> Result<Vec<Condition>, Error> {
     let conditions = args.iter_from(3).map(|option| {
-        Condition::of_option(option).ok_or_else(|| {
+        Condition::from_option(option).ok_or_else(|| {
             let option = String::from_utf8_lossy(option);
             Error::new(format!("ERR Unsupported option {option}"))
         })
@@ -53,17 +53,20 @@ fn update_expiry<'k>(
     command: &str,
 ) -> Outcome<'k> {
     let key = args.get(1);
-    let conditions = conditions(args)?;
+    let conditions = parse_conditions(args)?;
     let time = parse_int(args.get(2)).ok_or(Error::NOT_INTEGER)?;
     let at_ms = unit
-        .resolve(time, context.now_ms)
-        .ok_or_else(|| invalid_time(command))?;
+        .to_unix_ms(time, context.now_ms)
+        .ok_or_else(|| invalid_time_error(command))?;
     let Some(entry) = context.peek_entry(key) else {
         return Ok(Reply::Int(0));
     };
-    let before_ms =
-        Some(reported(context, entry.expires_at_ms())).filter(|before_ms| *before_ms != 0);
-    if !conditions.iter().all(|one| one.allows(before_ms, at_ms)) {
+    let before_ms = Some(reported_expiry_ms(context, entry.expires_at_ms()))
+        .filter(|before_ms| *before_ms != 0);
+    if !conditions
+        .iter()
+        .all(|option| option.allows(before_ms, at_ms))
+    {
         return Ok(Reply::Int(0));
     }
     match u64::try_from(at_ms) {
@@ -86,7 +89,7 @@ pub(super) fn persist<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
 
 pub(super) fn ttl<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let now_ms = context.now_ms;
-    expiry_reply(context, args, |at_ms| rounded_s(at_ms - now_ms))
+    expiry_reply(context, args, |at_ms| round_to_seconds(at_ms - now_ms))
 }
 
 pub(super) fn pttl<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
@@ -94,7 +97,8 @@ pub(super) fn pttl<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     expiry_reply(context, args, |at_ms| at_ms - now_ms)
 }
 
-pub(super) const EXPIRETIME: Handler = |context, args| expiry_reply(context, args, rounded_s);
+pub(super) const EXPIRETIME: Handler =
+    |context, args| expiry_reply(context, args, round_to_seconds);
 pub(super) const PEXPIRETIME: Handler = |context, args| expiry_reply(context, args, |at_ms| at_ms);
 
 /// Replies with the key's expiry mapped by `convert`, -1 if it has none, or -2 if the key is missing.
@@ -106,11 +110,11 @@ fn expiry_reply<'k>(
     Ok(Reply::Int(match context.entry(args.get(1)) {
         None => -2,
         Some(entry) if entry.expires_at_ms() == 0 => -1,
-        Some(entry) => convert(reported(context, entry.expires_at_ms())) as i64,
+        Some(entry) => convert(reported_expiry_ms(context, entry.expires_at_ms())) as i64,
     }))
 }
 
-fn rounded_s(time_ms: u64) -> u64 {
+fn round_to_seconds(time_ms: u64) -> u64 {
     (time_ms + 500) / 1000
 }
 

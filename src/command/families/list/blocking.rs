@@ -11,12 +11,12 @@ use super::ends::{self, End};
 /// The timeout is the last argument.
 pub(super) const TIMEOUT_LAST: BlockingSpec = BlockingSpec {
     timeout_ms: |args| parse_timeout_s(args.get(args.len() - 1), 0).ok(),
-    keys: usize::MAX,
-    serves: |value, _| match value {
+    key_count: usize::MAX,
+    max_unblocked: |value, _| match value {
         Some(ValueRef::List(list)) => list.len(),
         _ => 0,
     },
-    queue: |_| Vec::new(),
+    queue_name: |_| Vec::new(),
     writes_when_empty: false,
     retry_args: None,
     group_reader: None,
@@ -29,8 +29,8 @@ pub(super) const TIMEOUT_FIRST: BlockingSpec = BlockingSpec {
 };
 
 /// Waits on the source list only.
-pub(super) const FOR_SOURCE: BlockingSpec = BlockingSpec {
-    keys: 1,
+pub(super) const WAIT_ON_SOURCE: BlockingSpec = BlockingSpec {
+    key_count: 1,
     ..TIMEOUT_LAST
 };
 
@@ -42,10 +42,10 @@ fn pop<'k>(context: &'k mut Context<'_>, args: Args<'_>, end: End) -> Outcome<'k
     let last = args.len() - 1;
     parse_timeout_s(args.get(last), context.now_ms)?;
     for key in args.iter_from(1).take(last - 1) {
-        if let Some(text) = ends::pop_one(context, key, end)? {
+        if let Some(element) = ends::pop_one(context, key, end)? {
             return Ok(Reply::Array(vec![
                 Reply::bulk_owned(key),
-                ends::owned(text),
+                ends::element_reply(element),
             ]));
         }
     }
@@ -56,12 +56,12 @@ pub(super) fn blmove<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     let from = End::parse(args.get(3))?;
     let to = End::parse(args.get(4))?;
     parse_timeout_s(args.get(5), context.now_ms)?;
-    ends::transfer(context, args, from, to)
+    ends::move_element(context, args, from, to)
 }
 
 pub(super) fn brpoplpush<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     parse_timeout_s(args.get(3), context.now_ms)?;
-    ends::transfer(context, args, End::Right, End::Left)
+    ends::move_element(context, args, End::Right, End::Left)
 }
 
 pub(super) fn blmpop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {

@@ -1,7 +1,9 @@
 //! Reads and writes inside a list.
 
 use crate::command::context::Context;
-use crate::command::families::argument::{at_least, integer, negatable, slice};
+use crate::command::families::argument::{
+    parse_at_least, parse_integer, parse_negatable, resolve_range,
+};
 use crate::command::spec::Outcome;
 use crate::data::value::List;
 use crate::net::resp::{Args, Error, Reply};
@@ -12,11 +14,11 @@ pub(super) fn llen<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
 }
 
 pub(super) fn lrange<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let (start, end) = (integer(args.get(2))?, integer(args.get(3))?);
+    let (start, end) = (parse_integer(args.get(2))?, parse_integer(args.get(3))?);
     let Some(list) = context.read::<List>(args.get(1))? else {
         return Ok(Reply::Array(Vec::new()));
     };
-    let range = slice(start, end, list.len());
+    let range = resolve_range(start, end, list.len());
     let mut elements = Vec::with_capacity(range.len());
     elements.extend(list.range(range.start, range.end).map(Reply::bulk));
     Ok(Reply::Array(elements))
@@ -32,7 +34,7 @@ pub(super) fn lindex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     let Some(list) = context.read::<List>(args.get(1))? else {
         return Ok(Reply::Null);
     };
-    let index = integer(args.get(2))?;
+    let index = parse_integer(args.get(2))?;
     let element = resolve_index(index, list.len()).and_then(|index| list.get(index));
     Ok(element.map_or(Reply::Null, Reply::bulk))
 }
@@ -40,7 +42,8 @@ pub(super) fn lindex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
 pub(super) fn lset<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let key = args.get(1);
     let list = context.peek::<List>(key)?.ok_or(Error::NO_SUCH_KEY)?;
-    let index = resolve_index(integer(args.get(2))?, list.len()).ok_or(Error::OUT_OF_RANGE)?;
+    let index =
+        resolve_index(parse_integer(args.get(2))?, list.len()).ok_or(Error::OUT_OF_RANGE)?;
     let limits = context.catalog.encodings();
     let is_legacy = context.is_legacy;
     if let Some(mut list) = context.change::<List>(key)? {
@@ -69,7 +72,7 @@ pub(super) fn linsert<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
         return Ok(Reply::Int(0));
     };
     let index = list.iter().position(|element| element == pivot);
-    context.sink.scanned = index.unwrap_or(list.len());
+    context.sink.scanned_units = index.unwrap_or(list.len());
     let Some(index) = index else {
         return Ok(Reply::Int(-1));
     };
@@ -83,7 +86,7 @@ pub(super) fn linsert<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
 }
 
 pub(super) fn lrem<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let count = negatable(args.get(2))?;
+    let count = parse_negatable(args.get(2))?;
     let (key, element) = (args.get(1), args.get(3));
     let Some(list) = context.peek::<List>(key)? else {
         return Ok(Reply::Int(0));
@@ -93,7 +96,7 @@ pub(super) fn lrem<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
         true => list.iter().rev().position(|found| found == element),
         false => list.iter().position(|found| found == element),
     };
-    context.sink.scanned = first.unwrap_or(length);
+    context.sink.scanned_units = first.unwrap_or(length);
     if first.is_none() {
         return Ok(Reply::Int(0));
     }
@@ -110,7 +113,7 @@ pub(super) fn lrem<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     let is_empty = list.is_empty();
     drop(list);
     if removed < limit {
-        context.sink.scanned = length;
+        context.sink.scanned_units = length;
     }
     if is_empty {
         context.remove(key);
@@ -119,12 +122,12 @@ pub(super) fn lrem<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
 }
 
 pub(super) fn ltrim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let (start, end) = (integer(args.get(2))?, integer(args.get(3))?);
+    let (start, end) = (parse_integer(args.get(2))?, parse_integer(args.get(3))?);
     let key = args.get(1);
     let Some(list) = context.peek::<List>(key)? else {
         return Ok(Reply::Ok);
     };
-    let kept = slice(start, end, list.len());
+    let kept = resolve_range(start, end, list.len());
     if context.is_legacy && kept.len() == list.len() {
         return Ok(Reply::Ok);
     }
@@ -141,32 +144,32 @@ pub(super) fn ltrim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
 
 pub(super) fn lpos<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (mut rank, mut limit, mut length_max) = (1, None, 0);
-    let mut at = 3;
-    while at < args.len() {
-        let value = args.at(at + 1).ok_or(Error::SYNTAX)?;
-        if args.is(at, "rank") {
-            rank = negatable(value)?;
+    let mut arg_index = 3;
+    while arg_index < args.len() {
+        let value = args.try_get(arg_index + 1).ok_or(Error::SYNTAX)?;
+        if args.is(arg_index, "rank") {
+            rank = parse_negatable(value)?;
             if rank == 0 {
                 return Err(Error::fixed(
                     "ERR RANK can't be zero: use 1 to start from the first match, 2 from the \
                      second ... or use negative to start from the end of the list",
                 ));
             }
-        } else if args.is(at, "count") {
-            limit = Some(at_least(0, value, "ERR COUNT can't be negative")?);
-        } else if args.is(at, "maxlen") {
-            length_max = at_least(0, value, "ERR MAXLEN can't be negative")?;
+        } else if args.is(arg_index, "count") {
+            limit = Some(parse_at_least(0, value, "ERR COUNT can't be negative")?);
+        } else if args.is(arg_index, "maxlen") {
+            length_max = parse_at_least(0, value, "ERR MAXLEN can't be negative")?;
         } else {
             return Err(Error::SYNTAX);
         }
-        at += 2;
+        arg_index += 2;
     }
-    let none = || match limit {
+    let no_match_reply = || match limit {
         Some(_) => Reply::Array(Vec::new()),
         None => Reply::Null,
     };
     let Some(list) = context.read::<List>(args.get(1))? else {
-        return Ok(none());
+        return Ok(no_match_reply());
     };
     let skip = rank.unsigned_abs() as usize - 1;
     let take = match limit {
@@ -202,7 +205,7 @@ pub(super) fn lpos<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
             .map(|(index, _)| Reply::count(last - index))
             .collect()
     };
-    context.sink.scanned = scanned;
+    context.sink.scanned_units = scanned;
     Ok(match limit {
         Some(_) => Reply::Array(found),
         None => found.pop().unwrap_or(Reply::Null),

@@ -1,9 +1,9 @@
 //! Pushes and pops at both ends of a list.
 
 use crate::command::context::Context;
-use crate::command::families::argument::{at_least, count, counted_keys};
+use crate::command::families::argument::{parse_at_least, parse_count, parse_counted_keys};
 use crate::command::spec::{Handler, Outcome};
-use crate::data::value::{Kind, List, Text};
+use crate::data::value::{List, Text, ValueKind};
 use crate::net::resp::{Args, Error, Reply};
 
 /// An end of a list.
@@ -76,11 +76,11 @@ fn pop<'k>(context: &'k mut Context<'_>, args: Args<'_>, end: End, name: &str) -
     if args.len() > 3 {
         return Err(Error::arity(name));
     }
-    let limit = args.at(2).map(count).transpose()?;
+    let limit = args.try_get(2).map(parse_count).transpose()?;
     let key = args.get(1);
     match limit {
         None => Ok(match pop_one(context, key, end)? {
-            Some(text) => owned(text),
+            Some(element) => element_reply(element),
             None => Reply::Null,
         }),
         Some(limit) => Ok(match pop_many(context, key, end, limit)? {
@@ -101,14 +101,14 @@ pub(super) fn pop_one(
     let Some(mut list) = context.change::<List>(key)? else {
         return Ok(None);
     };
-    let text = end.pop(&mut list);
+    let element = end.pop(&mut list);
     list.update_encoding(limits);
     let is_empty = list.is_empty();
     drop(list);
     if is_empty {
         context.remove(key);
     }
-    Ok(text)
+    Ok(element)
 }
 
 /// Pops up to `limit` elements. Returns `None` if the key is missing.
@@ -128,7 +128,7 @@ fn pop_many(
     let limit = limit.min(list.len());
     let elements = (0..limit)
         .filter_map(|_| end.pop(&mut list))
-        .map(owned)
+        .map(element_reply)
         .collect();
     list.update_encoding(limits);
     let is_empty = list.is_empty();
@@ -140,21 +140,21 @@ fn pop_many(
 }
 
 /// The reply for a popped element.
-pub(super) fn owned(text: Text) -> Reply<'static> {
-    Reply::Bulk(text.as_bytes().into_owned().into())
+pub(super) fn element_reply(element: Text) -> Reply<'static> {
+    Reply::Bulk(element.as_bytes().into_owned().into())
 }
 
 pub(super) fn lmove<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let from = End::parse(args.get(3))?;
     let to = End::parse(args.get(4))?;
-    transfer(context, args, from, to)
+    move_element(context, args, from, to)
 }
 
 pub(super) fn rpoplpush<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    transfer(context, args, End::Right, End::Left)
+    move_element(context, args, End::Right, End::Left)
 }
 
-pub(super) fn transfer<'k>(
+pub(super) fn move_element<'k>(
     context: &'k mut Context<'_>,
     args: Args<'_>,
     from: End,
@@ -172,33 +172,35 @@ pub(super) fn transfer<'k>(
         let Some(mut list) = context.change::<List>(source)? else {
             return Ok(Reply::Null);
         };
-        let Some(text) = from.pop(&mut list) else {
+        let Some(element) = from.pop(&mut list) else {
             return Ok(Reply::Null);
         };
         if is_legacy {
             list.update_encoding(limits);
         }
-        to.push(&mut list, &text.as_bytes());
+        to.push(&mut list, &element.as_bytes());
         list.update_encoding(limits);
-        return Ok(owned(text));
+        return Ok(element_reply(element));
     }
-    let Some(text) = pop_one(context, source, from)? else {
+    let Some(element) = pop_one(context, source, from)? else {
         return Ok(Reply::Null);
     };
     let mut list = context.change_or_create(destination, List::default)?;
-    to.push(&mut list, &text.as_bytes());
+    to.push(&mut list, &element.as_bytes());
     list.update_encoding(limits);
-    Ok(owned(text))
+    Ok(element_reply(element))
 }
 
 pub(super) fn lmpop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let (keys, at) = counted_keys(args, 1)?;
-    let end = End::parse(args.at(at).ok_or(Error::SYNTAX)?)?;
-    let limit = match args.len() - at {
+    let (keys, arg_index) = parse_counted_keys(args, 1)?;
+    let end = End::parse(args.try_get(arg_index).ok_or(Error::SYNTAX)?)?;
+    let limit = match args.len() - arg_index {
         1 => 1,
-        3 if args.is(at + 1, "count") => {
-            at_least(1, args.get(at + 2), "ERR count should be greater than 0")?
-        }
+        3 if args.is(arg_index + 1, "count") => parse_at_least(
+            1,
+            args.get(arg_index + 2),
+            "ERR count should be greater than 0",
+        )?,
         _ => return Err(Error::SYNTAX),
     };
     for key in keys {

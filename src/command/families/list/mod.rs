@@ -123,7 +123,10 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(ends::lmpop),
-        keys: Keys::Counted { at: 1, first: 0 },
+        keys: Keys::Counted {
+            numkeys_index: 1,
+            destination_index: 0,
+        },
         since: "7.0.0",
         complexity: "O(K + N) for K keys and N elements popped",
         summary: "Pops from the first of the given lists that has elements.",
@@ -131,7 +134,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(blocking::BLPOP),
-        waits: Some(&blocking::TIMEOUT_LAST),
+        blocking: Some(&blocking::TIMEOUT_LAST),
         keys: KEYS_AND_TIMEOUT,
         since: "2.0.0",
         complexity: "O(N) for N keys",
@@ -140,7 +143,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(blocking::BRPOP),
-        waits: Some(&blocking::TIMEOUT_LAST),
+        blocking: Some(&blocking::TIMEOUT_LAST),
         keys: KEYS_AND_TIMEOUT,
         since: "2.0.0",
         complexity: "O(N) for N keys",
@@ -149,7 +152,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(blocking::blmove),
-        waits: Some(&blocking::FOR_SOURCE),
+        blocking: Some(&blocking::WAIT_ON_SOURCE),
         keys: TWO_KEYS,
         since: "6.2.0",
         summary: "Works like LMOVE, but waits up to a timeout if the source is empty.",
@@ -157,7 +160,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(blocking::brpoplpush),
-        waits: Some(&blocking::FOR_SOURCE),
+        blocking: Some(&blocking::WAIT_ON_SOURCE),
         keys: TWO_KEYS,
         since: "2.2.0",
         summary: "Works like RPOPLPUSH, but waits up to a timeout if the source is empty.",
@@ -165,8 +168,11 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(blocking::blmpop),
-        waits: Some(&blocking::TIMEOUT_FIRST),
-        keys: Keys::Counted { at: 2, first: 0 },
+        blocking: Some(&blocking::TIMEOUT_FIRST),
+        keys: Keys::Counted {
+            numkeys_index: 2,
+            destination_index: 0,
+        },
         since: "7.0.0",
         complexity: "O(K + N) for K keys and N elements popped",
         summary: "Works like LMPOP, but waits up to a timeout if all lists are empty.",

@@ -11,10 +11,10 @@ use crate::net::resp::{Args, Error, Reply};
 use super::{limits, payload};
 
 /// An accessor for one flag.
-type Flag = fn(&mut ScriptFlags) -> &mut bool;
+type FlagAccessor = fn(&mut ScriptFlags) -> &mut bool;
 
 /// Function flags with their Redis names, in the order of their bits in the catalog.
-const FLAGS: [(&str, Flag); 5] = [
+const FLAGS: [(&str, FlagAccessor); 5] = [
     ("no-writes", |flags| &mut flags.no_writes),
     ("allow-oom", |flags| &mut flags.allow_oom),
     ("allow-stale", |flags| &mut flags.allow_stale),
@@ -25,7 +25,7 @@ const FLAGS: [(&str, Flag); 5] = [
 ];
 
 /// Decodes the catalog's flag bits.
-pub fn flags_of(bits: u8) -> ScriptFlags {
+pub fn decode_flags(bits: u8) -> ScriptFlags {
     let mut flags = ScriptFlags::default();
     for (bit, (_, flag)) in FLAGS.iter().enumerate() {
         *flag(&mut flags) = bits & 1 << bit != 0;
@@ -33,7 +33,7 @@ pub fn flags_of(bits: u8) -> ScriptFlags {
     flags
 }
 
-fn bits_of(mut flags: ScriptFlags) -> u8 {
+fn encode_flags(mut flags: ScriptFlags) -> u8 {
     let all = FLAGS.iter().enumerate();
     all.map(|(bit, (_, flag))| u8::from(*flag(&mut flags)) << bit)
         .sum()
@@ -41,7 +41,7 @@ fn bits_of(mut flags: ScriptFlags) -> u8 {
 
 /// How `FUNCTION RESTORE` treats existing libraries.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Policy {
+enum RestorePolicy {
     /// Delete all existing libraries first.
     Flush,
     Append,
@@ -52,7 +52,7 @@ enum Policy {
 ///
 /// # Errors
 /// Redis' errors for invalid code or a name that is taken.
-fn add(
+fn add_library(
     catalog: &mut Catalog,
     change: &mut Change,
     code: &[u8],
@@ -60,21 +60,22 @@ fn add(
 ) -> Result<String, Error> {
     let library = lua::load_library(code, limits(catalog).version)?;
     let name = library.name.as_bytes();
-    let known = catalog.library(name);
-    // Cluster clients send the command to every group, and all groups have one catalog.
+    let existing = catalog.library(name);
+    // Cluster clients send the command to every Raft group, but the groups share one catalog, so loading identical code
+    // again must succeed.
     let is_repeated =
-        catalog.is_partitioned() && known.as_ref().is_some_and(|one| one.code == code);
-    if known.is_some() && !replace && !is_repeated {
+        catalog.is_partitioned() && existing.as_ref().is_some_and(|loaded| loaded.code == code);
+    if existing.is_some() && !replace && !is_repeated {
         let text = format!("ERR Library '{}' already exists", library.name);
         return Err(Error::new(text));
     }
     for function in &library.functions {
         let owner = catalog.library_of(function.name.as_bytes());
-        let case_variants = catalog.functions_like(function.name.as_bytes());
+        let case_variants = catalog.functions_ignoring_case(function.name.as_bytes());
         let mut owners = owner
             .into_iter()
             .chain(case_variants.map(|(_, owner)| owner));
-        // A library that was loaded while case mattered can still be replaced.
+        // A library that was loaded when function names were case-sensitive can still be replaced.
         if owner != Some(name) && owners.any(|owner| owner != name) {
             let text = format!("ERR Function {} already exists", function.name);
             return Err(Error::new(text));
@@ -90,34 +91,34 @@ fn add(
     let functions = library.functions.iter().map(|function| Function {
         name: function.name.as_bytes(),
         description: function.description.as_ref().map(|text| text.as_bytes()),
-        flags: bits_of(function.flags),
+        flags: encode_flags(function.flags),
     });
     let row = Library {
         functions: functions.collect(),
         code,
     };
-    let mut one = Change::default();
-    one.put_library(name, &row);
-    change.rows.extend(one.rows.iter().cloned());
+    let mut loaded = Change::default();
+    loaded.put_library(name, &row);
+    change.rows.extend(loaded.rows.iter().cloned());
     catalog
-        .apply_change(one)
+        .apply_change(loaded)
         .map_err(|reason| Error::new(format!("ERR {reason}")))?;
     Ok(library.name)
 }
 
 pub fn load<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let code = args.len() - 1;
+    let code_index = args.len() - 1;
     let mut replace = false;
-    for at in 2..code {
-        if !args.is(at, "replace") {
-            let option = String::from_utf8_lossy(args.get(at)).into_owned();
+    for arg_index in 2..code_index {
+        if !args.is(arg_index, "replace") {
+            let option = String::from_utf8_lossy(args.get(arg_index)).into_owned();
             return Err(Error::new(format!("ERR Unknown option given: {option}")));
         }
         replace = true;
     }
     let mut catalog = context.latest_catalog().clone();
     let mut change = Change::default();
-    let name = add(&mut catalog, &mut change, args.get(code), replace)?;
+    let name = add_library(&mut catalog, &mut change, args.get(code_index), replace)?;
     context.change_catalog(change)?;
     Ok(Reply::bulk_owned(name))
 }
@@ -125,7 +126,7 @@ pub fn load<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
 pub fn delete<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let name = args.get(2);
     let catalog = context.latest_catalog();
-    // A partitioned cluster may get the command once per group, as in `add`.
+    // A partitioned cluster may get the command once per group, as in `add_library`.
     if catalog.library(name).is_none() && !catalog.is_partitioned() {
         return Err(Error::fixed("ERR Library not found"));
     }
@@ -136,7 +137,7 @@ pub fn delete<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
 }
 
 /// The catalog change that removes every library.
-fn without_libraries(catalog: &Catalog) -> Change {
+fn plan_flush_libraries(catalog: &Catalog) -> Change {
     let mut change = Change::default();
     for (name, _) in catalog.libraries() {
         change.remove_library(name);
@@ -150,15 +151,15 @@ pub fn flush<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
             "ERR FUNCTION FLUSH only supports SYNC|ASYNC option",
         ));
     }
-    let change = without_libraries(context.latest_catalog());
+    let change = plan_flush_libraries(context.latest_catalog());
     context.change_catalog(change)?;
     Ok(Reply::Ok)
 }
 
 pub fn dump<'k>(context: &'k mut Context<'_>, _args: Args<'_>) -> Outcome<'k> {
     let catalog = context.latest_catalog();
-    let codes = catalog.libraries().map(|(_, library)| library.code);
-    Ok(Reply::bulk_owned(payload::write(codes)))
+    let sources = catalog.libraries().map(|(_, library)| library.code);
+    Ok(Reply::bulk_owned(payload::encode(sources)))
 }
 
 pub fn restore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
@@ -166,10 +167,10 @@ pub fn restore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> 
         "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
     );
     let policy = match args.len() {
-        3 => Policy::Append,
-        4 if args.is(3, "append") => Policy::Append,
-        4 if args.is(3, "replace") => Policy::Replace,
-        4 if args.is(3, "flush") => Policy::Flush,
+        3 => RestorePolicy::Append,
+        4 if args.is(3, "append") => RestorePolicy::Append,
+        4 if args.is(3, "replace") => RestorePolicy::Replace,
+        4 if args.is(3, "flush") => RestorePolicy::Flush,
         4 => return Err(WRONG_POLICY),
         _ => {
             return Err(Error::new(
@@ -178,17 +179,22 @@ pub fn restore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> 
             ));
         }
     };
-    let codes = payload::read(args.get(2))?;
+    let sources = payload::decode(args.get(2))?;
     let mut catalog = context.latest_catalog().clone();
     let mut change = Change::default();
-    if policy == Policy::Flush {
-        change = without_libraries(&catalog);
+    if policy == RestorePolicy::Flush {
+        change = plan_flush_libraries(&catalog);
         catalog
             .apply_change(change.clone())
             .map_err(|reason| Error::new(format!("ERR {reason}")))?;
     }
-    for code in codes {
-        add(&mut catalog, &mut change, &code, policy == Policy::Replace)?;
+    for code in sources {
+        add_library(
+            &mut catalog,
+            &mut change,
+            &code,
+            policy == RestorePolicy::Replace,
+        )?;
     }
     context.change_catalog(change)?;
     Ok(Reply::Ok)
@@ -196,21 +202,21 @@ pub fn restore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> 
 
 pub fn list<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (mut pattern, mut with_code) = (None, false);
-    let mut at = 2;
-    while at < args.len() {
-        if !with_code && args.is(at, "withcode") {
+    let mut arg_index = 2;
+    while arg_index < args.len() {
+        if !with_code && args.is(arg_index, "withcode") {
             with_code = true;
-        } else if pattern.is_none() && args.is(at, "libraryname") {
-            at += 1;
+        } else if pattern.is_none() && args.is(arg_index, "libraryname") {
+            arg_index += 1;
             let text = args
-                .at(at)
+                .try_get(arg_index)
                 .ok_or(Error::fixed("ERR library name argument was not given"))?;
             pattern = Some(glob::Pattern::new(text, true)?);
         } else {
-            let word = String::from_utf8_lossy(args.get(at)).into_owned();
+            let word = String::from_utf8_lossy(args.get(arg_index)).into_owned();
             return Err(Error::new(format!("ERR Unknown argument {word}")));
         }
-        at += 1;
+        arg_index += 1;
     }
     let catalog = context.latest_catalog();
     let mut replies = Vec::new();
@@ -241,7 +247,7 @@ pub fn list<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
 }
 
 fn describe(function: &Function<'_>) -> Reply<'static> {
-    let mut flags = flags_of(function.flags);
+    let mut flags = decode_flags(function.flags);
     let names = FLAGS.iter().filter(|(_, flag)| *flag(&mut flags));
     let names = names.map(|(name, _)| Reply::Simple(name)).collect();
     Reply::Map(vec![

@@ -9,15 +9,15 @@ use crate::net::resp::{Args, Error, Reply};
 
 use super::limits;
 
-const FLUSH_OPTIONS: Error = Error::fixed("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
+const INVALID_FLUSH_OPTION: Error = Error::fixed("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
 
 const CACHE_FULL: Error = Error::fixed(
     "ERR script cache is full: clear it with SCRIPT FLUSH, or use EVAL, which does not need it",
 );
 
-/// The SHA-1 of a body as `EVALSHA` names it.
+/// A script's SHA-1 in hexadecimal, as `EVALSHA` takes it.
 pub fn sha_of(body: &[u8]) -> String {
-    Sha::of(body).as_str().to_string()
+    Sha::from_body(body).as_str().to_string()
 }
 
 /// A script's SHA-1 in lower-case hex digits.
@@ -25,11 +25,11 @@ pub fn sha_of(body: &[u8]) -> String {
 pub struct Sha([u8; 40]);
 
 impl Sha {
-    pub fn of(body: &[u8]) -> Sha {
+    pub fn from_body(body: &[u8]) -> Sha {
         let (digest, mut digits) = (Sha1::digest(body), [0; 40]);
         for (pair, byte) in digits.chunks_exact_mut(2).zip(digest) {
             pair.copy_from_slice(
-                &[byte >> 4, byte & 15].map(|half| b"0123456789abcdef"[usize::from(half)]),
+                &[byte >> 4, byte & 15].map(|nibble| b"0123456789abcdef"[usize::from(nibble)]),
             );
         }
         Sha(digits)
@@ -65,7 +65,7 @@ fn cache<'k>(context: &'k mut Context<'_>, body: &[u8], is_loaded: bool) -> Outc
     lua::check(body, limits(context.catalog).version)?;
     let sha = sha_of(body);
     let catalog = context.latest_catalog();
-    match catalog.with_script(sha.as_bytes(), body, is_loaded) {
+    match catalog.store_script_change(sha.as_bytes(), body, is_loaded) {
         Some(change) => context.change_catalog(change)?,
         None if catalog.script(sha.as_bytes()).is_none() => return Err(CACHE_FULL),
         None => {}
@@ -82,9 +82,9 @@ pub fn exists<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
 
 pub fn flush<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     if args.len() > 3 || (args.len() == 3 && !args.is(2, "sync") && !args.is(2, "async")) {
-        return Err(FLUSH_OPTIONS);
+        return Err(INVALID_FLUSH_OPTION);
     }
-    let change = context.latest_catalog().without_scripts();
+    let change = context.latest_catalog().flush_scripts_change();
     context.change_catalog(change)?;
     Ok(Reply::Ok)
 }

@@ -1,21 +1,21 @@
 //! Tests of the commands that scripts may call, and of script behaviour at cluster version 1.
 
 use crate::catalog::version;
-use crate::command::golden::Scene;
-use crate::command::{Flags, Route, Spec, public};
+use crate::command::golden::Fixture;
+use crate::command::{Flags, Route, Spec, public_commands};
 use crate::net::resp::OwnedArgs;
 
-fn call(scene: &mut Scene, words: &[&str]) -> String {
-    let reply = scene.run(OwnedArgs::new(words).args());
+fn call(fixture: &mut Fixture, words: &[&str]) -> String {
+    let reply = fixture.run(OwnedArgs::new(words).args());
     String::from_utf8_lossy(&reply).replace("\r\n", "|")
 }
 
-fn eval(scene: &mut Scene, script: &str) -> String {
-    call(scene, &["eval", script, "0"])
+fn eval(fixture: &mut Fixture, script: &str) -> String {
+    call(fixture, &["eval", script, "0"])
 }
 
 /// (script, part of its reply, final value of the key `at`), as recorded from release 1286908.
-const RELEASED: &[(&str, &str, &str)] = &[
+const VERSION_1_RESULTS: &[(&str, &str, &str)] = &[
     (
         "return table.concat({tostring({}), tostring(collectgarbage('count')), redis.REDIS_VERSION}, ' ')",
         "table: 0x1000008e20 26.595703125 7.2.0",
@@ -89,36 +89,37 @@ const RELEASED: &[(&str, &str, &str)] = &[
 ];
 
 #[test]
-fn version_1_stops_and_fails_exactly_as_released() {
-    let mut scene = Scene::at_version(version::FIRST);
-    scene.run_line(&format!("rpush l {}", "a b c d e f g h i j ".repeat(100)));
-    scene.run_line("sadd s c a b");
-    for (script, reply, at) in RELEASED {
+fn version_1_scripts_give_the_results_recorded_from_the_release() {
+    let mut fixture = Fixture::at_version(version::FIRST);
+    fixture.run_line(&format!("rpush l {}", "a b c d e f g h i j ".repeat(100)));
+    fixture.run_line("sadd s c a b");
+    for (script, reply, at) in VERSION_1_RESULTS {
         // The other engine version shares the arena.
-        eval(&mut Scene::new(), "return #('x'):rep(4e7)");
-        scene.run_line("del at");
-        let found = eval(&mut scene, script);
+        eval(&mut Fixture::new(), "return #('x'):rep(4e7)");
+        fixture.run_line("del at");
+        let found = eval(&mut fixture, script);
         assert!(found.contains(reply), "{script}: {found}");
-        let found = call(&mut scene, &["get", "at"]);
+        let found = call(&mut fixture, &["get", "at"]);
         assert_eq!(found.split('|').nth(1), Some(*at), "{script}");
     }
 }
 
-/// Scripts see addresses and their own work: neither may change within an engine version.
+/// Scripts can observe table addresses and their work counter (`os.clock`), so neither may change within an engine
+/// version.
 #[test]
-fn version_2_is_pinned() {
+fn version_2_addresses_and_work_counts_are_stable() {
     let script =
         "local t = {} for i = 1, 1e4 do t[('k'):rep(40) .. i] = ('x'):rep(i):find('y+') or i end
         redis.call('sadd', 's', 1, 2) redis.call('sunion', 's') cjson.decode(cjson.encode(t))
         return table.concat({tostring({}), next(t), os.clock(), server.REDIS_VERSION}, ' ')";
     let pinned =
         "table: 0x1000469fc0 kkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkk4980 0.214583632 7.4.0";
-    assert_eq!(eval(&mut Scene::new(), script), format!("$82|{pinned}|"));
+    assert_eq!(eval(&mut Fixture::new(), script), format!("$82|{pinned}|"));
 }
 
 /// Commands that Redis allows in a script and that are refused here, since their reply depends on the node or on
 /// the release. A name with `|` at its end stands for the subcommands that are not allowed.
-const REFUSED: &[&str] = &[
+const DISALLOWED_IN_SCRIPTS: &[&str] = &[
     "asking",
     "cluster|",
     "info",
@@ -134,7 +135,7 @@ const REFUSED: &[&str] = &[
 ];
 
 /// Whether this is a node-level command that a Redis server does not have.
-fn is_ours(spec: &Spec) -> bool {
+fn is_quorate_specific(spec: &Spec) -> bool {
     let names = ["raft", "sentinel", "with"];
     names.iter().any(|name| spec.name.starts_with(name))
 }
@@ -142,16 +143,17 @@ fn is_ours(spec: &Spec) -> bool {
 /// The flag `noscript` is compared with Redis' elsewhere.
 #[test]
 fn commands_redis_allows_in_scripts_are_allowed_or_documented() {
-    let leaves = public().flat_map(|spec| match spec.subcommands {
+    let leaves = public_commands().flat_map(|spec| match spec.subcommands {
         [] => std::slice::from_ref(spec),
         subcommands => subcommands,
     });
-    let (mut unlisted, mut unused) = (Vec::new(), REFUSED.to_vec());
-    for spec in leaves.filter(|spec| !spec.flags.has(Flags::NOSCRIPT) && !is_ours(spec)) {
+    let (mut unlisted, mut unused) = (Vec::new(), DISALLOWED_IN_SCRIPTS.to_vec());
+    for spec in leaves.filter(|spec| !spec.flags.has(Flags::NOSCRIPT) && !is_quorate_specific(spec))
+    {
         let mut words: Vec<&str> = spec.name.split('|').collect();
         words.resize(words.len().max(spec.arity.unsigned_abs() as usize), "1");
         let script = ["eval", "return redis.pcall(unpack(ARGV))", "0"];
-        let reply = call(&mut Scene::new(), &[&script[..], &words].concat());
+        let reply = call(&mut Fixture::new(), &[&script[..], &words].concat());
         assert!(
             !reply.contains("called from script"),
             "{}: {reply}",
@@ -164,14 +166,14 @@ fn commands_redis_allows_in_scripts_are_allowed_or_documented() {
                 false => spec.name == *name,
             };
             unused.retain(|name| !is_listed(name));
-            if !REFUSED.iter().any(is_listed) && !spec.name.ends_with("|help") {
+            if !DISALLOWED_IN_SCRIPTS.iter().any(is_listed) && !spec.name.ends_with("|help") {
                 unlisted.push(spec.name);
             }
         }
     }
     assert_eq!((unlisted, unused), (vec![], vec![]));
     let manual = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/scripting.md"));
-    for name in REFUSED {
+    for name in DISALLOWED_IN_SCRIPTS {
         let name = name.replace('|', " ").trim().to_uppercase();
         assert!(
             manual.contains(&format!("`{name}`")),
@@ -182,7 +184,7 @@ fn commands_redis_allows_in_scripts_are_allowed_or_documented() {
 
 #[test]
 fn keyless_commands_in_scripts_reply_deterministically() {
-    let mut scene = Scene::new();
+    let mut fixture = Fixture::new();
     for (call, expected) in [
         ("'wait', 1, 0", ":0|"),
         ("'waitaof', 0, 1, 0", "*2|:0|:0|"),
@@ -197,13 +199,13 @@ fn keyless_commands_in_scripts_reply_deterministically() {
         ("'pubsub', 'numsub', 'c'", "*2|$1|c|:1|"),
     ] {
         assert_eq!(
-            eval(&mut scene, &format!("return server.pcall({call})")),
+            eval(&mut fixture, &format!("return server.pcall({call})")),
             expected
         );
     }
     for name in ["publish", "spublish"] {
         let script = format!("return redis.pcall('{name}', 'c', 'm')");
-        let refused = call(&mut scene, &["eval_ro", &script, "0"]);
+        let refused = call(&mut fixture, &["eval_ro", &script, "0"]);
         assert_eq!(
             refused,
             "-ERR Write commands are not allowed from read-only scripts.|"
@@ -213,16 +215,16 @@ fn keyless_commands_in_scripts_reply_deterministically() {
 
 #[test]
 fn sort_by_nosort_orders_a_set_only_in_scripts() {
-    for mut scene in [Scene::new(), Scene::with_shards(3)] {
-        scene.run_line("sadd s c a b");
+    for mut fixture in [Fixture::new(), Fixture::with_shards(3)] {
+        fixture.run_line("sadd s c a b");
         for (rest, expected) in [("", "abc"), (", 'desc'", "cba"), (", 'limit', 1, 1", "b")] {
             for name in ["sort", "sort_ro"] {
                 let sort = format!("redis.call('{name}', 's', 'by', 'nosort'{rest})");
-                let found = eval(&mut scene, &format!("return table.concat({sort})"));
+                let found = eval(&mut fixture, &format!("return table.concat({sort})"));
                 assert_eq!(found.split('|').nth(1), Some(expected), "{sort}");
             }
         }
-        let outside = call(&mut scene, &["sort", "s", "by", "nosort"]);
+        let outside = call(&mut fixture, &["sort", "s", "by", "nosort"]);
         assert_eq!(outside, "*3|$1|c|$1|a|$1|b|");
     }
 }
@@ -242,29 +244,29 @@ fn fcall_ignores_case_from_version_2_on() {
             "-ERR Function foo already exists|",
         ),
     ] {
-        let mut scene = Scene::at_version(version);
+        let mut fixture = Fixture::at_version(version);
         assert_eq!(
-            call(&mut scene, &["function", "load", &library("a", "Foo")]),
+            call(&mut fixture, &["function", "load", &library("a", "Foo")]),
             "$1|a|"
         );
-        assert_eq!(call(&mut scene, &["fcall", "FOO", "0"]), other_case);
+        assert_eq!(call(&mut fixture, &["fcall", "FOO", "0"]), other_case);
         assert_eq!(
-            call(&mut scene, &["function", "load", &library("b", "foo")]),
+            call(&mut fixture, &["function", "load", &library("b", "foo")]),
             second
         );
-        assert_eq!(call(&mut scene, &["fcall", "Foo", "0"]), "$1|a|");
+        assert_eq!(call(&mut fixture, &["fcall", "Foo", "0"]), "$1|a|");
     }
     let valkey = library("v", "f").replace("redis.", "server.");
     assert_eq!(
-        call(&mut Scene::new(), &["function", "load", &valkey]),
+        call(&mut Fixture::new(), &["function", "load", &valkey]),
         "$1|v|"
     );
 }
 
-/// Work in units of `os.clock`'s nanoseconds.
-fn work(scene: &mut Scene, body: &str) -> u64 {
+/// Measures the work that `body` is charged for, in `os.clock` nanoseconds.
+fn measure_work(fixture: &mut Fixture, body: &str) -> u64 {
     let reply = eval(
-        scene,
+        fixture,
         &format!("local t = os.clock() {body} return (os.clock() - t) * 1e9"),
     );
     let number = reply.trim_matches([':', '|']).parse();
@@ -273,11 +275,11 @@ fn work(scene: &mut Scene, body: &str) -> u64 {
 
 #[test]
 fn a_command_that_stops_early_is_not_charged_for_its_whole_value() {
-    let mut scene = Scene::with_shards(3);
+    let mut fixture = Fixture::with_shards(3);
     let fill = "for i = 1, 20000 do redis.call('rpush', 'l', i) redis.call('sadd', 'big', i) end
         for i = 1, 5000 do redis.call('geoadd', 'geo', 10 + i / 1e5, 50, i) end
         redis.call('sadd', 'small', 1) redis.call('setrange', 'bits', 4e6, 'x') redis.call('setbit', 'bits', 1, 1)";
-    assert_eq!(eval(&mut scene, fill), "$-1|");
+    assert_eq!(eval(&mut fixture, fill), "$-1|");
     for (quick, slow) in [
         ("'lpos', 'l', 2", "'lpos', 'l', 19999"),
         ("'lpos', 'l', 19999, 'rank', -1", "'lpos', 'l', 'none'"),
@@ -307,8 +309,12 @@ fn a_command_that_stops_early_is_not_charged_for_its_whole_value() {
             "'sintercard', 2, 'big', 'big', 'limit', 1e6",
         ),
     ] {
-        let [quick, slow] =
-            [quick, slow].map(|call| (work(&mut scene, &format!("redis.call({call})")), call));
+        let [quick, slow] = [quick, slow].map(|call| {
+            (
+                measure_work(&mut fixture, &format!("redis.call({call})")),
+                call,
+            )
+        });
         assert!(quick.0 < 5000 && slow.0 > 50_000, "{quick:?} {slow:?}");
     }
 }
@@ -318,6 +324,6 @@ fn long_keys_that_differ_in_a_few_digits_do_not_collide() {
     let fill = |count| {
         format!("local p, k = ('k'):rep(200), {{}} for i = 1, {count} do k[i] = p .. i end")
     };
-    let [few, many] = [5000, 50_000].map(|count| work(&mut Scene::new(), &fill(count)));
+    let [few, many] = [5000, 50_000].map(|count| measure_work(&mut Fixture::new(), &fill(count)));
     assert!(many < 15 * few, "{few} {many}");
 }

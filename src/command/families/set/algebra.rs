@@ -1,9 +1,9 @@
 //! `SINTER`, `SUNION`, `SDIFF` and their variants.
 
 use crate::command::context::Context;
-use crate::command::families::argument::at_least;
+use crate::command::families::argument::parse_at_least;
 use crate::command::spec::{Handler, Outcome};
-use crate::data::value::{EncodingLimits, Kind, Member, Set};
+use crate::data::value::{EncodingLimits, Member, Set, ValueKind};
 use crate::net::resp::{Args, Error, Reply};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub(super) const SUNIONSTORE: Handler = |context, args| store(context, args, Ope
 pub(super) const SDIFFSTORE: Handler = |context, args| store(context, args, Operation::Difference);
 
 pub(super) fn sintercard<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let count = at_least(1, args.get(1), "ERR numkeys should be greater than 0")?;
+    let count = parse_at_least(1, args.get(1), "ERR numkeys should be greater than 0")?;
     if count > args.len() - 2 {
         return Err(Error::fixed(
             "ERR Number of keys can't be greater than number of args",
@@ -34,17 +34,17 @@ pub(super) fn sintercard<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Ou
     let limit = match args.len() - 2 - count {
         0 => 0,
         2 if args.is(2 + count, "limit") => {
-            at_least(0, args.get(3 + count), "ERR LIMIT can't be negative")?
+            parse_at_least(0, args.get(3 + count), "ERR LIMIT can't be negative")?
         }
         _ => return Err(Error::SYNTAX),
     };
-    let sets = sets(context, args.iter_from(2).take(count))?;
+    let sets = read_sets(context, args.iter_from(2).take(count))?;
     let limit = if limit == 0 { usize::MAX } else { limit };
     Ok(Reply::count(intersection(sets).take(limit).count()))
 }
 
 /// Looks up each key's set; `None` for a missing key.
-fn sets<'c, 'a>(
+fn read_sets<'c, 'a>(
     context: &'c Context<'_>,
     keys: impl Iterator<Item = &'a [u8]>,
 ) -> Result<Vec<Option<&'c Set>>, Error> {
@@ -52,19 +52,19 @@ fn sets<'c, 'a>(
 }
 
 fn compute<'k>(context: &'k mut Context<'_>, args: Args<'_>, operation: Operation) -> Outcome<'k> {
-    let sets = sets(context, args.iter_from(1))?;
+    let sets = read_sets(context, args.iter_from(1))?;
     Ok(Reply::Set(match operation {
-        Operation::Intersection => intersection(sets).map(Member::reply).collect(),
-        Operation::Difference => difference(sets).map(Member::reply).collect(),
+        Operation::Intersection => intersection(sets).map(Member::into_reply).collect(),
+        Operation::Difference => difference(sets).map(Member::into_reply).collect(),
         Operation::Union => {
             let union = union(sets, context.catalog.encodings());
-            union.iter().map(|m| m.reply().into_owned()).collect()
+            union.iter().map(|m| m.into_reply().into_owned()).collect()
         }
     }))
 }
 
 fn store<'k>(context: &'k mut Context<'_>, args: Args<'_>, operation: Operation) -> Outcome<'k> {
-    let sets = sets(context, args.iter_from(2))?;
+    let sets = read_sets(context, args.iter_from(2))?;
     let limits = context.catalog.encodings();
     let result = match operation {
         Operation::Intersection => collect(intersection(sets), limits),
@@ -86,7 +86,7 @@ fn intersection<'c>(sets: Vec<Option<&'c Set>>) -> impl Iterator<Item = Member<'
         .unwrap_or_default();
     sets.sort_by_key(|set| set.len());
     let smallest = sets.first().copied();
-    sets.dedup_by(|one, before| std::ptr::eq(*one, *before));
+    sets.dedup_by(|one, previous| std::ptr::eq(*one, *previous));
     smallest
         .into_iter()
         .flat_map(Set::iter)

@@ -1,10 +1,10 @@
 //! Commands on a set's members.
 
 use crate::command::context::Context;
-use crate::command::families::argument::{count, negatable};
+use crate::command::families::argument::{parse_count, parse_negatable};
 use crate::command::families::{random, scan};
 use crate::command::spec::{Group, Outcome};
-use crate::data::value::{Kind, Member, Set};
+use crate::data::value::{Member, Set, ValueKind};
 use crate::net::resp::{Args, Error, Reply};
 
 pub(super) fn sadd<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
@@ -68,7 +68,7 @@ pub(super) fn smismember<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Ou
 
 pub(super) fn smembers<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let members = match context.read::<Set>(args.get(1))? {
-        Some(set) => set.iter().map(Member::reply).collect(),
+        Some(set) => set.iter().map(Member::into_reply).collect(),
         None => Vec::new(),
     };
     Ok(Reply::Set(members))
@@ -105,24 +105,24 @@ pub(super) fn spop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
         return Err(Error::SYNTAX);
     }
     let key = args.get(1);
-    let limit = args.at(2).map(count).transpose()?;
-    let none = match limit {
+    let limit = args.try_get(2).map(parse_count).transpose()?;
+    let empty_reply = match limit {
         Some(_) => Reply::Set(Vec::new()),
         None => Reply::Null,
     };
     let Some(set) = context.peek::<Set>(key)? else {
-        return Ok(none);
+        return Ok(empty_reply);
     };
     let len = set.len();
-    let taken = limit.unwrap_or(1).min(len);
-    if taken == 0 {
-        return Ok(none);
+    let pop_count = limit.unwrap_or(1).min(len);
+    if pop_count == 0 {
+        return Ok(empty_reply);
     }
     let mut rng = context.fork_rng();
     let Some(mut set) = context.change::<Set>(key)? else {
-        return Ok(none);
+        return Ok(empty_reply);
     };
-    let mut members = (0..taken)
+    let mut members = (0..pop_count)
         .filter_map(|removed| set.remove_at(rng.below(len - removed)))
         .map(|member| Reply::bulk_owned(&*member.as_bytes()));
     let reply = match limit {
@@ -130,7 +130,7 @@ pub(super) fn spop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
         None => members.next().unwrap_or(Reply::Null),
     };
     drop(set);
-    if taken == len {
+    if pop_count == len {
         context.remove(key);
     }
     Ok(reply)
@@ -140,7 +140,7 @@ pub(super) fn srandmember<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> O
     if args.len() > 3 {
         return Err(Error::SYNTAX);
     }
-    let count = args.at(2).map(negatable).transpose()?;
+    let count = args.try_get(2).map(parse_negatable).transpose()?;
     let mut rng = context.fork_rng();
     let Some(set) = context.read::<Set>(args.get(1))? else {
         return Ok(match count {
@@ -148,10 +148,10 @@ pub(super) fn srandmember<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> O
             None => Reply::Null,
         });
     };
-    let member = |index| set.at(index).map_or(Reply::Null, Member::reply);
+    let member = |index| set.get_index(index).map_or(Reply::Null, Member::into_reply);
     Ok(match count {
         Some(count) => {
-            let indexes = random::indexes(set.len(), count, &mut rng)?;
+            let indexes = random::sample_indexes(set.len(), count, &mut rng)?;
             Reply::Array(indexes.into_iter().map(member).collect())
         }
         None => member(rng.below(set.len())),
@@ -159,16 +159,16 @@ pub(super) fn srandmember<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> O
 }
 
 pub(super) fn sscan<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let cursor = scan::cursor(args)?;
+    let cursor = scan::parse_cursor(args)?;
     let Some(set) = context.read::<Set>(args.get(1))? else {
         return Ok(scan::reply(0, Vec::new()));
     };
-    let options = scan::Options::parse(context, args, Group::Set)?;
+    let options = scan::ScanOptions::parse(context, args, Group::Set)?;
     let (next, members) = set.scan(cursor, options.count);
     let (mut found, mut digits) = (Vec::new(), itoa::Buffer::new());
     for member in members {
         if options.matches(member.bytes(&mut digits))? {
-            found.push(member.reply());
+            found.push(member.into_reply());
         }
     }
     Ok(scan::reply(next, found))

@@ -115,7 +115,10 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(algebra::sintercard),
-        keys: Keys::Counted { at: 1, first: 0 },
+        keys: Keys::Counted {
+            numkeys_index: 1,
+            destination_index: 0,
+        },
         since: "7.0.0",
         complexity: "O(K * N) for K sets, the smallest with N members",
         summary: "Counts the members that all given sets share, up to an optional limit.",

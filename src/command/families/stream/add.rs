@@ -5,32 +5,32 @@ use crate::base::limits::{
 };
 use crate::catalog::version;
 use crate::command::context::Context;
-use crate::command::families::argument::integer;
+use crate::command::families::argument::parse_integer;
 use crate::command::spec::Outcome;
-use crate::data::value::{EncodingLimits, References, Stream, StreamId, Trim, TrimTo};
+use crate::data::value::{EncodingLimits, ReferencePolicy, Stream, StreamId, Trim, TrimThreshold};
 use crate::net::resp::{Args, Error, Reply};
 
-use super::idempotency::{self, Message};
+use super::idempotency::{self, IdempotencyKey};
 use super::{delete, ids};
 
 /// The id argument of `XADD`.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum NewId {
     /// `*`: generated from the log entry's time.
-    Now,
+    Auto,
     /// `ms-*`: the next sequence number in this millisecond.
-    At(u64),
-    Given(StreamId),
+    AutoSequence(u64),
+    Explicit(StreamId),
 }
 
 impl NewId {
     fn parse(argument: &[u8]) -> Result<NewId, Error> {
         if argument == b"*" {
-            return Ok(NewId::Now);
+            return Ok(NewId::Auto);
         }
         match argument.strip_suffix(b"-*") {
-            Some(ms) if !ms.contains(&b'-') => Ok(NewId::At(ids::parse(ms, 0)?.ms)),
-            _ => Ok(NewId::Given(ids::parse(argument, 0)?)),
+            Some(ms) if !ms.contains(&b'-') => Ok(NewId::AutoSequence(ids::parse(ms, 0)?.ms)),
+            _ => Ok(NewId::Explicit(ids::parse(argument, 0)?)),
         }
     }
 
@@ -38,11 +38,11 @@ impl NewId {
     fn resolve(self, last: StreamId, now_ms: u64) -> Result<StreamId, Error> {
         let first_of = |ms| StreamId { ms, seq: 0 };
         let id = match self {
-            NewId::Now if now_ms > last.ms => Some(first_of(now_ms)),
-            NewId::Now => last.next(),
-            NewId::At(ms) if ms == last.ms => last.next().filter(|next| next.ms == ms),
-            NewId::At(ms) => Some(first_of(ms)),
-            NewId::Given(id) => Some(id),
+            NewId::Auto if now_ms > last.ms => Some(first_of(now_ms)),
+            NewId::Auto => last.next(),
+            NewId::AutoSequence(ms) if ms == last.ms => last.next().filter(|next| next.ms == ms),
+            NewId::AutoSequence(ms) => Some(first_of(ms)),
+            NewId::Explicit(id) => Some(id),
         };
         id.filter(|id| *id > last).ok_or(Error::fixed(
             "ERR The ID specified in XADD is equal or smaller than the target stream top item",
@@ -53,7 +53,7 @@ impl NewId {
 /// Which forms of the options are accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Syntax {
-    /// Cluster version 1: those of Redis 7.2.
+    /// Cluster version 1: the options of Redis 7.2.
     V1,
     /// The syntax that Redis 8.8 accepts from clients.
     Client,
@@ -63,8 +63,11 @@ pub(super) enum Syntax {
 }
 
 impl Syntax {
-    pub fn of(context: &Context<'_>) -> Syntax {
-        match (context.since(version::SECOND), context.is_from_source()) {
+    pub fn from_context(context: &Context<'_>) -> Syntax {
+        match (
+            context.version_at_least(version::SECOND),
+            context.is_from_source(),
+        ) {
             (false, _) => Syntax::V1,
             (true, false) => Syntax::Client,
             (true, true) => Syntax::Replicated,
@@ -77,11 +80,11 @@ impl Syntax {
 pub(super) struct Options<'a> {
     pub must_exist: bool,
     pub trim: Option<Trim>,
-    pub message: Option<Message<'a>>,
+    pub dedup_key: Option<IdempotencyKey<'a>>,
     /// `None` if the arguments end before the id.
     pub id: Option<NewId>,
     /// The argument index of the first field.
-    pub fields_at: usize,
+    pub fields_start: usize,
 }
 
 impl<'a> Options<'a> {
@@ -91,82 +94,86 @@ impl<'a> Options<'a> {
         syntax: Syntax,
         limits: &EncodingLimits,
     ) -> Result<Options<'a>, Error> {
-        let (mut must_exist, mut to, mut is_approximate) = (false, None, false);
-        let (mut limit, mut id, mut references, mut message) = (None, None, None, None);
+        let (mut must_exist, mut threshold, mut is_approximate) = (false, None, false);
+        let (mut limit, mut id, mut references, mut dedup_key) = (None, None, None, None);
         let is_v2 = syntax != Syntax::V1;
-        let mut at = 2;
-        while at < args.len() && id.is_none() {
-            let value = args.at(at + 1);
-            let by_length = args.is(at, "maxlen");
-            if value.is_some() && (by_length || args.is(at, "minid")) {
-                if to.is_some() {
+        let mut arg_index = 2;
+        while arg_index < args.len() && id.is_none() {
+            let value = args.try_get(arg_index + 1);
+            let by_length = args.is(arg_index, "maxlen");
+            if value.is_some() && (by_length || args.is(arg_index, "minid")) {
+                if threshold.is_some() {
                     return Err(Error::fixed(
                         "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
                     ));
                 }
                 // A final `=` or `~` is parsed as the threshold.
-                let operator = value
-                    .filter(|operator| at + 2 < args.len() && matches!(operator, [b'=' | b'~']));
+                let operator = value.filter(|operator| {
+                    arg_index + 2 < args.len() && matches!(operator, [b'=' | b'~'])
+                });
                 is_approximate = operator.is_some_and(|operator| operator == b"~");
-                at += 1 + usize::from(operator.is_some());
-                to = Some(threshold(args.get(at), by_length)?);
-            } else if let Some(value) = value.filter(|_| args.is(at, "limit")) {
-                limit = Some(non_negative(value, "ERR The LIMIT argument must be >= 0.")?);
-                at += 1;
+                arg_index += 1 + usize::from(operator.is_some());
+                threshold = Some(parse_threshold(args.get(arg_index), by_length)?);
+            } else if let Some(value) = value.filter(|_| args.is(arg_index, "limit")) {
+                limit = Some(parse_non_negative(
+                    value,
+                    "ERR The LIMIT argument must be >= 0.",
+                )?);
+                arg_index += 1;
             } else if is_v2
                 && references.is_none()
-                && let Some(named) = delete::references_at(args, at)
+                && let Some(parsed) = delete::parse_reference_policy(args, arg_index)
             {
-                references = Some(named);
+                references = Some(parsed);
             } else if is_v2
                 && is_add
-                && let Some(named) = Message::at(args, at)
+                && let Some(parsed) = IdempotencyKey::parse_at(args, arg_index)
             {
-                if message.replace(named).is_some() {
+                if dedup_key.replace(parsed).is_some() {
                     return Err(Error::fixed(
                         "ERR syntax error, IDMP/IDMPAUTO specified multiple times",
                     ));
                 }
-                named.check()?;
-                at += named.arguments();
-            } else if is_add && args.is(at, "nomkstream") {
+                parsed.validate()?;
+                arg_index += parsed.argument_count();
+            } else if is_add && args.is(arg_index, "nomkstream") {
                 must_exist = true;
             } else if is_add {
-                id = Some(NewId::parse(args.get(at))?);
+                id = Some(NewId::parse(args.get(arg_index))?);
             } else {
                 return Err(Error::SYNTAX);
             }
-            at += 1;
+            arg_index += 1;
         }
-        let is_explicit = matches!(id, Some(NewId::At(_) | NewId::Given(_)));
-        if message.is_some() && is_explicit && syntax == Syntax::Client {
+        let is_explicit = matches!(id, Some(NewId::AutoSequence(_) | NewId::Explicit(_)));
+        if dedup_key.is_some() && is_explicit && syntax == Syntax::Client {
             return Err(Error::fixed(
                 "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
             ));
         }
-        if to.is_none() && limit.is_some_and(|limit| limit > 0) {
+        if threshold.is_none() && limit.is_some_and(|limit| limit > 0) {
             return Err(Error::fixed(
                 "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy",
             ));
         }
-        if to.is_none() && is_v2 && !is_add {
+        if threshold.is_none() && is_v2 && !is_add {
             return Err(Error::fixed(
                 "ERR syntax error, XTRIM must be called with a trimming strategy",
             ));
         }
         let limit = trim_limit(limit, is_approximate, syntax, limits)?;
-        let trim = |to| Trim {
-            to,
+        let trim = |threshold| Trim {
+            threshold,
             is_approximate,
             limit,
-            references: references.unwrap_or(References::Keep),
+            references: references.unwrap_or(ReferencePolicy::Keep),
         };
         Ok(Options {
             must_exist,
-            trim: to.map(trim),
-            message,
+            trim: threshold.map(trim),
+            dedup_key,
             id,
-            fields_at: at,
+            fields_start: arg_index,
         })
     }
 }
@@ -189,15 +196,16 @@ fn trim_limit(
     }
 }
 
-fn threshold(argument: &[u8], by_length: bool) -> Result<TrimTo, Error> {
+fn parse_threshold(argument: &[u8], by_length: bool) -> Result<TrimThreshold, Error> {
     match by_length {
-        true => non_negative(argument, "ERR The MAXLEN argument must be >= 0.").map(TrimTo::Length),
-        false => ids::parse(argument, 0).map(TrimTo::Id),
+        true => parse_non_negative(argument, "ERR The MAXLEN argument must be >= 0.")
+            .map(TrimThreshold::MaxLen),
+        false => ids::parse(argument, 0).map(TrimThreshold::MinId),
     }
 }
 
-fn non_negative(argument: &[u8], text: &'static str) -> Result<usize, Error> {
-    usize::try_from(integer(argument)?).map_err(|_| Error::fixed(text))
+fn parse_non_negative(argument: &[u8], error_message: &'static str) -> Result<usize, Error> {
+    usize::try_from(parse_integer(argument)?).map_err(|_| Error::fixed(error_message))
 }
 
 /// The default `LIMIT` of an approximate trim, as in Redis.
@@ -214,19 +222,19 @@ fn default_trim_limit(limits: &EncodingLimits) -> usize {
 
 pub(super) fn xadd<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let limits = context.catalog.encodings();
-    let syntax = Syntax::of(context);
+    let syntax = Syntax::from_context(context);
     let Options {
         must_exist,
         trim,
-        message,
+        dedup_key,
         id,
-        fields_at,
+        fields_start,
     } = Options::parse(args, true, syntax, limits)?;
-    let words = args.len().saturating_sub(fields_at);
+    let words = args.len().saturating_sub(fields_start);
     let Some(id) = id.filter(|_| words > 0 && words.is_multiple_of(2)) else {
         return Err(Error::arity("xadd"));
     };
-    if matches!(id, NewId::Given(StreamId::MIN)) {
+    if matches!(id, NewId::Explicit(StreamId::MIN)) {
         return Err(Error::fixed(
             "ERR The ID specified in XADD must be greater than 0-0",
         ));
@@ -237,11 +245,13 @@ pub(super) fn xadd<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
         None if must_exist => return Ok(Reply::Null),
         None => StreamId::MIN,
     };
-    let message = message.map(|message| (message.producer, message.iid(args, fields_at)));
-    // The source has already deduplicated by its own clock: it sends the id of a new entry, and `*` for a duplicate.
-    if let (Some((producer, iid)), NewId::Now) = (&message, id) {
+    let dedup_key =
+        dedup_key.map(|dedup_key| (dedup_key.producer, dedup_key.iid(args, fields_start)));
+    // A replication source has already deduplicated the message by its own clock. It sends an explicit id for a new
+    // entry, and `*` for a duplicate.
+    if let (Some((producer, iid)), NewId::Auto) = (&dedup_key, id) {
         match idempotency::count_duplicate(context, key, producer, iid)? {
-            Some(original) => return Ok(ids::reply(original)),
+            Some(original) => return Ok(ids::to_reply(original)),
             None if syntax == Syntax::Replicated => return Ok(Reply::Null),
             None => {}
         }
@@ -253,15 +263,15 @@ pub(super) fn xadd<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     }
     let now_ms = context.now_ms;
     let id = id.resolve(last, now_ms)?;
-    if args.skip(fields_at).bytes() > STREAM_ENTRY_BYTES_MAX {
+    if args.skip(fields_start).total_len() > STREAM_ENTRY_BYTES_MAX {
         return Err(Error::fixed("ERR Elements are too large to be stored"));
     }
     let mut stream = context.change_or_create(key, || Stream::new(limits))?;
-    let fields = (fields_at..args.len()).step_by(2);
-    let fields = fields.map(|at| (args.get(at), args.get(at + 1)));
+    let fields = (fields_start..args.len()).step_by(2);
+    let fields = fields.map(|arg_index| (args.get(arg_index), args.get(arg_index + 1)));
     stream.append(id, fields, limits);
     stream.expire_messages(now_ms);
-    if let Some((producer, iid)) = &message {
+    if let Some((producer, iid)) = &dedup_key {
         stream.idempotency_mut().record(producer, iid, id);
     }
     let trimmed = trim.map_or(0, |trim| {
@@ -272,14 +282,14 @@ pub(super) fn xadd<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     if trimmed > 0 {
         context.write_handle().record_secondary(key, "xtrim");
     }
-    Ok(ids::reply(id))
+    Ok(ids::to_reply(id))
 }
 
 pub(super) fn xtrim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let options = Options::parse(
         args,
         false,
-        Syntax::of(context),
+        Syntax::from_context(context),
         context.catalog.encodings(),
     )?;
     let (Some(trim), Some(entry)) = (options.trim, context.entry_mut(args.get(1))) else {

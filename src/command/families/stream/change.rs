@@ -1,7 +1,7 @@
-//! Changes of single entries and of stream metadata.
+//! `XDEL` and `XSETID`.
 
 use crate::command::context::Context;
-use crate::command::families::argument::integer;
+use crate::command::families::argument::parse_integer;
 use crate::command::spec::Outcome;
 use crate::data::value::{Stream, StreamId};
 use crate::net::resp::{Args, Error, Reply};
@@ -27,12 +27,12 @@ pub(super) fn xdel<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
 pub(super) fn xsetid<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let last_id = ids::parse(args.get(2), 0)?;
     let (mut added, mut deleted) = (None, None);
-    for at in (3..args.len()).step_by(2) {
-        let value = args.at(at + 1).ok_or(Error::SYNTAX)?;
-        if args.is(at, "entriesadded") {
-            let count = u64::try_from(integer(value)?);
+    for arg_index in (3..args.len()).step_by(2) {
+        let value = args.try_get(arg_index + 1).ok_or(Error::SYNTAX)?;
+        if args.is(arg_index, "entriesadded") {
+            let count = u64::try_from(parse_integer(value)?);
             added = Some(count.map_err(|_| Error::fixed("ERR entries_added must be positive"))?);
-        } else if args.is(at, "maxdeletedid") {
+        } else if args.is(arg_index, "maxdeletedid") {
             let id = ids::parse(value, 0)?;
             if last_id < id {
                 return Err(Error::fixed(
@@ -48,7 +48,7 @@ pub(super) fn xsetid<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     let entry = context.entry_mut(args.get(1)).ok_or(Error::NO_SUCH_KEY)?;
     let stream = entry.read::<Stream>().ok_or(Error::WRONG_TYPE)?;
     let newest = stream.last().map(|newest| newest.id);
-    let refused = if last_id < stream.max_deleted_id() {
+    let error_message = if last_id < stream.max_deleted_id() {
         "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id"
     } else if newest.is_some_and(|newest| last_id < newest) {
         "ERR The ID specified in XSETID is smaller than the target stream top item"
@@ -57,8 +57,8 @@ pub(super) fn xsetid<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     } else {
         ""
     };
-    if !refused.is_empty() {
-        return Err(Error::fixed(refused));
+    if !error_message.is_empty() {
+        return Err(Error::fixed(error_message));
     }
     let mut stream = entry.change::<Stream>().ok_or(Error::WRONG_TYPE)?;
     stream.set_ids(last_id, deleted, added);

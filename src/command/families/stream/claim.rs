@@ -2,9 +2,9 @@
 
 use crate::catalog::version;
 use crate::command::context::Context;
-use crate::command::families::argument::at_least;
+use crate::command::families::argument::parse_at_least;
 use crate::command::spec::Outcome;
-use crate::data::value::{Claim, Claimed, Stream, StreamId};
+use crate::data::value::{Claim, ClaimResult, Stream, StreamId};
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::{CONSUMER_CREATED, ids, rules};
@@ -13,14 +13,14 @@ use super::{CONSUMER_CREATED, ids, rules};
 const SCAN_FACTOR: usize = 10;
 
 /// The default `COUNT` of `XAUTOCLAIM`.
-const COUNT: usize = 100;
+const DEFAULT_COUNT: usize = 100;
 
 /// The highest `COUNT`, as in Redis.
 const COUNT_MAX: usize = i64::MAX as usize / size_of::<StreamId>();
 
-/// Parses an integer argument; `what` names it in the error.
-fn number(argument: &[u8], what: &str) -> Result<i64, Error> {
-    parse_int(argument).ok_or_else(|| Error::new(format!("ERR Invalid {what}")))
+/// Parses an integer argument; `description` names it in the error.
+fn parse_number(argument: &[u8], description: &str) -> Result<i64, Error> {
+    parse_int(argument).ok_or_else(|| Error::new(format!("ERR Invalid {description}")))
 }
 
 /// Checks that the group exists.
@@ -29,24 +29,24 @@ fn check_group(context: &Context<'_>, args: Args<'_>) -> Result<(), Error> {
     let group = stream.and_then(|stream| stream.group(args.get(2)));
     match group {
         Some(_) => Ok(()),
-        None => Err(ids::no_group(args.get(1), args.get(2))),
+        None => Err(ids::no_key_or_group_error(args.get(1), args.get(2))),
     }
 }
 
-/// Creates the claiming consumer if needed, then runs `act` on the stream.
+/// Creates the claiming consumer if needed, then runs `action` on the stream.
 fn with_consumer<R>(
     context: &mut Context<'_>,
     key: &[u8],
     claim: &Claim<'_>,
-    act: impl FnOnce(&mut Stream) -> R,
+    action: impl FnOnce(&mut Stream) -> R,
 ) -> Result<Option<R>, Error> {
     let Some(mut stream) = context.change::<Stream>(key)? else {
         return Ok(None);
     };
-    let is_new_consumer = stream.change_group(claim.group, |group| {
+    let is_new_consumer = stream.update_group(claim.group, |group| {
         group.touch_consumer(claim.consumer, claim.now_ms)
     });
-    let result = act(&mut stream);
+    let result = action(&mut stream);
     drop(stream);
     if is_new_consumer == Some(true) {
         context
@@ -57,7 +57,7 @@ fn with_consumer<R>(
 }
 
 /// The reply for claimed entries: full entries, or only ids.
-fn entries<'k>(
+fn claimed_reply<'k>(
     context: &'k Context<'_>,
     key: &[u8],
     ids: Vec<StreamId>,
@@ -65,52 +65,56 @@ fn entries<'k>(
 ) -> Result<Reply<'k>, Error> {
     let stream = context.peek::<Stream>(key)?.filter(|_| !only_ids);
     let replies = ids.into_iter().filter_map(|id| match stream {
-        Some(stream) => stream.range(id, id).next().map(ids::entry),
-        None => Some(ids::reply(id)),
+        Some(stream) => stream.range(id, id).next().map(ids::entry_reply),
+        None => Some(ids::to_reply(id)),
     });
     Ok(Reply::Array(replies.collect()))
 }
 
 /// The options after the ids of an `XCLAIM`.
 #[derive(Default)]
-struct Options {
+struct XclaimOptions {
     delivered_ms: Option<i64>,
-    deliveries: Option<i64>,
+    delivery_count: Option<i64>,
     force: bool,
     only_ids: bool,
     last_id: StreamId,
 }
 
-impl Options {
-    fn parse(args: Args<'_>, mut at: usize, now_ms: u64) -> Result<Options, Error> {
-        let mut options = Options::default();
-        while at < args.len() {
-            let value = args.at(at + 1);
-            let with_value = |word: &str| value.filter(|_| args.is(at, word));
-            if args.is(at, "force") {
+impl XclaimOptions {
+    fn parse(args: Args<'_>, mut arg_index: usize, now_ms: u64) -> Result<XclaimOptions, Error> {
+        let mut options = XclaimOptions::default();
+        while arg_index < args.len() {
+            let value = args.try_get(arg_index + 1);
+            let with_value = |word: &str| value.filter(|_| args.is(arg_index, word));
+            if args.is(arg_index, "force") {
                 options.force = true;
-            } else if args.is(at, "justid") {
+            } else if args.is(arg_index, "justid") {
                 options.only_ids = true;
             } else if let Some(value) = with_value("idle") {
-                let idle_ms = number(value, "IDLE option argument for XCLAIM")?;
+                let idle_ms = parse_number(value, "IDLE option argument for XCLAIM")?;
                 options.delivered_ms = Some((now_ms as i64).saturating_sub(idle_ms));
-                at += 1;
+                arg_index += 1;
             } else if let Some(value) = with_value("time") {
-                options.delivered_ms = Some(number(value, "TIME option argument for XCLAIM")?);
-                at += 1;
+                options.delivered_ms =
+                    Some(parse_number(value, "TIME option argument for XCLAIM")?);
+                arg_index += 1;
             } else if let Some(value) = with_value("retrycount") {
-                options.deliveries = Some(number(value, "RETRYCOUNT option argument for XCLAIM")?);
-                at += 1;
+                options.delivery_count = Some(parse_number(
+                    value,
+                    "RETRYCOUNT option argument for XCLAIM",
+                )?);
+                arg_index += 1;
             } else if let Some(value) = with_value("lastid") {
                 options.last_id = ids::parse(value, 0)?;
-                at += 1;
+                arg_index += 1;
             } else {
                 return Err(Error::new(format!(
                     "ERR Unrecognized XCLAIM option '{}'",
-                    args.get(at).escape_ascii()
+                    args.get(arg_index).escape_ascii()
                 )));
             }
-            at += 1;
+            arg_index += 1;
         }
         Ok(options)
     }
@@ -121,16 +125,16 @@ impl Options {
 pub(super) fn xclaim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (key, now_ms) = (args.get(1), context.now_ms);
     check_group(context, args)?;
-    let idle_ms_min = number(args.get(4), "min-idle-time argument for XCLAIM")?;
+    let idle_ms_min = parse_number(args.get(4), "min-idle-time argument for XCLAIM")?;
     // The options start at the first argument that is not an id.
-    let given = args.iter_from(5).map_while(|id| ids::parse(id, 0).ok());
-    let given: Vec<StreamId> = given.collect();
-    let options = Options::parse(args, 5 + given.len(), now_ms)?;
+    let requested_ids = args.iter_from(5).map_while(|id| ids::parse(id, 0).ok());
+    let requested_ids: Vec<StreamId> = requested_ids.collect();
+    let options = XclaimOptions::parse(args, 5 + requested_ids.len(), now_ms)?;
     // As in Redis, a negative or future time means now.
     let delivered_ms = options.delivered_ms.and_then(|ms| u64::try_from(ms).ok());
     let delivered_ms = delivered_ms.filter(|ms| *ms <= now_ms);
-    let deliveries = options
-        .deliveries
+    let delivery_count = options
+        .delivery_count
         .and_then(|count| u64::try_from(count).ok());
     let claim = Claim {
         group: args.get(2),
@@ -138,28 +142,28 @@ pub(super) fn xclaim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
         now_ms,
         idle_ms_min: u64::try_from(idle_ms_min).unwrap_or(0),
         delivered_ms: delivered_ms.unwrap_or(now_ms),
-        deliveries,
+        delivery_count,
         counts_delivery: !options.only_ids,
         force: options.force,
         rules: rules(context),
     };
-    // The form in which Redis replicates `XREADGROUP`.
+    // Redis replicates `XREADGROUP` as an `XCLAIM` with `FORCE` and `LASTID`.
     let is_read = context.is_from_source()
-        && context.since(version::SECOND)
+        && context.version_at_least(version::SECOND)
         && options.force
-        && given == [options.last_id];
+        && requested_ids == [options.last_id];
     let claimed = with_consumer(context, key, &claim, |stream| {
         if is_read {
             stream.count_replicated_read(claim.group, options.last_id);
         }
-        stream.change_group(claim.group, |group| {
+        stream.update_group(claim.group, |group| {
             group.last_id = group.last_id.max(options.last_id);
         });
-        let claimed = given.into_iter();
-        let claimed = claimed.filter(|id| stream.claim(*id, &claim) == Claimed::Yes);
+        let claimed = requested_ids.into_iter();
+        let claimed = claimed.filter(|id| stream.claim(*id, &claim) == ClaimResult::Claimed);
         claimed.collect::<Vec<StreamId>>()
     })?;
-    entries(context, key, claimed.unwrap_or_default(), options.only_ids)
+    claimed_reply(context, key, claimed.unwrap_or_default(), options.only_ids)
 }
 
 /// The result of an `XAUTOCLAIM`.
@@ -169,7 +173,7 @@ struct AutoClaimResult {
     /// Deleted entries that were dropped from the pending list.
     deleted: Vec<StreamId>,
     /// The cursor for the next call; `0-0` at the end.
-    next: StreamId,
+    next_cursor: StreamId,
 }
 
 /// Claims up to `count` pending entries from an id on.
@@ -191,13 +195,13 @@ fn auto_claim(
             break;
         };
         match stream.claim(id, claim) {
-            Claimed::Yes => outcome.claimed.push(id),
-            Claimed::Deleted => outcome.deleted.push(id),
-            Claimed::No => {}
+            ClaimResult::Claimed => outcome.claimed.push(id),
+            ClaimResult::Deleted => outcome.deleted.push(id),
+            ClaimResult::Skipped => {}
         }
         next = id.next().and_then(|from| next_of(stream, from));
     }
-    outcome.next = next.unwrap_or_default();
+    outcome.next_cursor = next.unwrap_or_default();
     outcome
 }
 
@@ -205,23 +209,26 @@ fn auto_claim(
 pub(super) fn xautoclaim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (key, now_ms) = (args.get(1), context.now_ms);
     let has_group = check_group(context, args);
-    let idle_ms_min = number(args.get(4), "min-idle-time argument for XAUTOCLAIM")?;
-    let from = ids::start(args.get(5))?;
-    let (mut count, mut only_ids, mut at) = (COUNT, false, 6);
-    while at < args.len() {
-        if let Some(value) = args.at(at + 1).filter(|_| args.is(at, "count")) {
-            let text = "ERR COUNT must be > 0";
-            count = at_least(1, value, text)?;
+    let idle_ms_min = parse_number(args.get(4), "min-idle-time argument for XAUTOCLAIM")?;
+    let from = ids::parse_start(args.get(5))?;
+    let (mut count, mut only_ids, mut arg_index) = (DEFAULT_COUNT, false, 6);
+    while arg_index < args.len() {
+        if let Some(value) = args
+            .try_get(arg_index + 1)
+            .filter(|_| args.is(arg_index, "count"))
+        {
+            let message = "ERR COUNT must be > 0";
+            count = parse_at_least(1, value, message)?;
             if count > COUNT_MAX {
-                return Err(Error::fixed(text));
+                return Err(Error::fixed(message));
             }
-            at += 1;
-        } else if args.is(at, "justid") {
+            arg_index += 1;
+        } else if args.is(arg_index, "justid") {
             only_ids = true;
         } else {
             return Err(Error::SYNTAX);
         }
-        at += 1;
+        arg_index += 1;
     }
     has_group?;
     let claim = Claim {
@@ -230,7 +237,7 @@ pub(super) fn xautoclaim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Ou
         now_ms,
         idle_ms_min: u64::try_from(idle_ms_min).unwrap_or(0),
         delivered_ms: now_ms,
-        deliveries: None,
+        delivery_count: None,
         counts_delivery: !only_ids,
         force: false,
         rules: rules(context),
@@ -241,12 +248,12 @@ pub(super) fn xautoclaim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Ou
     let AutoClaimResult {
         claimed,
         deleted,
-        next,
+        next_cursor,
     } = outcome.unwrap_or_default();
-    let deleted = deleted.into_iter().map(ids::reply).collect();
+    let deleted = deleted.into_iter().map(ids::to_reply).collect();
     Ok(Reply::Array(vec![
-        ids::reply(next),
-        entries(context, key, claimed, only_ids)?,
+        ids::to_reply(next_cursor),
+        claimed_reply(context, key, claimed, only_ids)?,
         Reply::Array(deleted),
     ]))
 }

@@ -2,73 +2,78 @@
 
 use crate::command::context::Context;
 use crate::command::spec::{Handler, Outcome};
-use crate::data::value::{References, Stream, StreamId};
+use crate::data::value::{ReferencePolicy, Stream, StreamId};
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::ids;
 
-/// The option `KEEPREF`, `DELREF` or `ACKED`, if this argument is one.
-pub(super) fn references_at(args: Args<'_>, at: usize) -> Option<References> {
+/// Parses `KEEPREF`, `DELREF` or `ACKED`. `None` for any other argument.
+pub(super) fn parse_reference_policy(args: Args<'_>, arg_index: usize) -> Option<ReferencePolicy> {
     let words = [
-        ("keepref", References::Keep),
-        ("delref", References::Delete),
-        ("acked", References::Acked),
+        ("keepref", ReferencePolicy::Keep),
+        ("delref", ReferencePolicy::Delete),
+        ("acked", ReferencePolicy::Acked),
     ];
-    let found = words.into_iter().find(|(word, _)| args.is(at, word));
+    let found = words.into_iter().find(|(word, _)| args.is(arg_index, word));
     found.map(|(_, references)| references)
 }
 
 /// `[KEEPREF | DELREF | ACKED] IDS count id ..`, in any order.
-struct Request {
-    references: References,
-    /// The argument index of the first id; `ids` is their count.
-    ids_at: usize,
-    ids: usize,
+struct DeleteRequest {
+    references: ReferencePolicy,
+    /// The argument index of the first id.
+    ids_start: usize,
+    id_count: usize,
 }
 
-impl Request {
-    fn parse(args: Args<'_>, mut at: usize) -> Result<Request, Error> {
+impl DeleteRequest {
+    fn parse(args: Args<'_>, mut arg_index: usize) -> Result<DeleteRequest, Error> {
         let mut references = None;
-        let mut request = Request {
-            references: References::Keep,
-            ids_at: 0,
-            ids: 0,
+        let mut request = DeleteRequest {
+            references: ReferencePolicy::Keep,
+            ids_start: 0,
+            id_count: 0,
         };
-        while at < args.len() {
-            if let Some(named) = references_at(args, at).filter(|_| references.is_none()) {
-                references = Some(named);
-            } else if let Some(count) = args.at(at + 1).filter(|_| args.is(at, "ids")) {
+        while arg_index < args.len() {
+            if let Some(policy) =
+                parse_reference_policy(args, arg_index).filter(|_| references.is_none())
+            {
+                references = Some(policy);
+            } else if let Some(count) = args
+                .try_get(arg_index + 1)
+                .filter(|_| args.is(arg_index, "ids"))
+            {
                 let count = parse_int(count).and_then(|count| usize::try_from(count).ok());
                 let count = count
                     .filter(|count| *count > 0)
                     .ok_or(Error::fixed("ERR Number of IDs must be a positive integer"))?;
-                if count > args.len() - at - 2 {
+                if count > args.len() - arg_index - 2 {
                     return Err(Error::fixed(
                         "ERR The `numids` parameter must match the number of arguments",
                     ));
                 }
-                (request.ids_at, request.ids) = (at + 2, count);
-                at += 1 + count;
+                (request.ids_start, request.id_count) = (arg_index + 2, count);
+                arg_index += 1 + count;
             } else {
                 return Err(Error::SYNTAX);
             }
-            at += 1;
+            arg_index += 1;
         }
-        if request.ids == 0 {
+        if request.id_count == 0 {
             return Err(Error::SYNTAX);
         }
-        request.references = references.unwrap_or(References::Keep);
+        request.references = references.unwrap_or(ReferencePolicy::Keep);
         Ok(request)
     }
 
-    fn ids(&self, args: Args<'_>) -> Result<Vec<StreamId>, Error> {
-        let ids = args.iter_from(self.ids_at).take(self.ids);
+    fn parse_ids(&self, args: Args<'_>) -> Result<Vec<StreamId>, Error> {
+        let ids = args.iter_from(self.ids_start).take(self.id_count);
         ids.map(|id| ids::parse(id, 0)).collect()
     }
 
     /// The reply when none of the ids is found.
     fn not_found_reply(&self) -> Reply<'static> {
-        Reply::Array(vec![Reply::Int(NOT_FOUND); self.ids])
+        Reply::Array(vec![Reply::Int(NOT_FOUND); self.id_count])
     }
 }
 
@@ -91,12 +96,12 @@ fn delete<'k>(context: &mut Context<'_>, args: Args<'_>, group: Option<&[u8]>) -
         Some(_) => context.read::<Stream>(key)?,
         None => context.peek::<Stream>(key)?,
     };
-    let request = Request::parse(args, 2 + usize::from(group.is_some()))?;
+    let request = DeleteRequest::parse(args, 2 + usize::from(group.is_some()))?;
     let has_group = |stream: &&Stream| group.is_none_or(|name| stream.group(name).is_some());
     let Some(stream) = stream.filter(has_group) else {
         return Ok(request.not_found_reply());
     };
-    let ids = request.ids(args)?;
+    let ids = request.parse_ids(args)?;
     // Do not mark the key as changed if no id is found.
     let exists = |id: &StreamId| stream.contains(*id) || stream.is_unacknowledged(*id);
     if !ids.iter().any(exists) {
@@ -105,14 +110,14 @@ fn delete<'k>(context: &mut Context<'_>, args: Args<'_>, group: Option<&[u8]>) -
     let (mut replies, mut any_deleted) = (Vec::with_capacity(ids.len()), false);
     if let Some(mut stream) = context.change::<Stream>(key)? {
         for id in ids {
-            let acknowledge = |name| stream.change_group(name, |group| group.acknowledge(id));
+            let acknowledge = |name| stream.update_group(name, |group| group.acknowledge(id));
             let is_acknowledged = group.and_then(acknowledge);
             let code = if is_acknowledged == Some(false) {
                 NOT_FOUND
-            } else if request.references == References::Acked && stream.is_unacknowledged(id) {
+            } else if request.references == ReferencePolicy::Acked && stream.is_unacknowledged(id) {
                 STILL_REFERENCED
             } else {
-                if request.references == References::Delete {
+                if request.references == ReferencePolicy::Delete {
                     stream.remove_references(id);
                 }
                 let is_deleted = stream.delete(id);

@@ -2,9 +2,9 @@
 
 use crate::catalog::version;
 use crate::command::context::Context;
-use crate::command::families::argument::integer;
+use crate::command::families::argument::parse_integer;
 use crate::command::spec::Outcome;
-use crate::data::value::{Group, Stream, StreamId};
+use crate::data::value::{ConsumerGroup, Stream, StreamId};
 use crate::net::resp::{Args, Error, Reply};
 
 use super::ids;
@@ -18,23 +18,23 @@ struct Options {
 
 impl Options {
     fn parse(args: Args<'_>, allow_mkstream: bool) -> Result<Options, Error> {
-        let (mut options, mut at) = (Options::default(), 5);
-        while at < args.len() {
-            let value = args.at(at + 1);
-            if allow_mkstream && args.is(at, "mkstream") {
+        let (mut options, mut arg_index) = (Options::default(), 5);
+        while arg_index < args.len() {
+            let value = args.try_get(arg_index + 1);
+            if allow_mkstream && args.is(arg_index, "mkstream") {
                 options.mkstream = true;
-            } else if let Some(value) = value.filter(|_| args.is(at, "entriesread")) {
-                options.entries_read = match integer(value)? {
+            } else if let Some(value) = value.filter(|_| args.is(arg_index, "entriesread")) {
+                options.entries_read = match parse_integer(value)? {
                     -1 => None,
                     read => Some(u64::try_from(read).map_err(|_| {
                         Error::fixed("ERR value for ENTRIESREAD must be positive or -1")
                     })?),
                 };
-                at += 1;
+                arg_index += 1;
             } else {
-                return Err(ids::wrong_subcommand(args));
+                return Err(ids::subcommand_syntax_error(args));
             }
-            at += 1;
+            arg_index += 1;
         }
         Ok(options)
     }
@@ -42,7 +42,7 @@ impl Options {
     /// `ENTRIESREAD`. From cluster version 2 on it is at most the number of entries ever added.
     fn entries_read(&self, context: &Context<'_>, stream: Option<&Stream>) -> Option<u64> {
         let added = stream.map_or(0, Stream::entries_added);
-        match context.since(version::SECOND) {
+        match context.version_at_least(version::SECOND) {
             true => self.entries_read.map(|read| read.min(added)),
             false => self.entries_read,
         }
@@ -50,7 +50,7 @@ impl Options {
 }
 
 /// The stream at argument 2, which must exist.
-fn stream<'c>(context: &'c Context<'_>, args: Args<'_>) -> Result<&'c Stream, Error> {
+fn require_stream<'c>(context: &'c Context<'_>, args: Args<'_>) -> Result<&'c Stream, Error> {
     let stream = context.peek::<Stream>(args.get(2))?;
     stream.ok_or(Error::fixed(
         "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the \
@@ -59,9 +59,9 @@ fn stream<'c>(context: &'c Context<'_>, args: Args<'_>) -> Result<&'c Stream, Er
 }
 
 /// The group at argument 3, which must exist.
-fn group<'c>(context: &'c Context<'_>, args: Args<'_>) -> Result<&'c Group, Error> {
-    let group = stream(context, args)?.group(args.get(3));
-    group.ok_or_else(|| ids::no_group_of_key(args.get(2), args.get(3)))
+fn require_group<'c>(context: &'c Context<'_>, args: Args<'_>) -> Result<&'c ConsumerGroup, Error> {
+    let group = require_stream(context, args)?.group(args.get(3));
+    group.ok_or_else(|| ids::no_group_error(args.get(2), args.get(3)))
 }
 
 /// `XGROUP CREATE key group id|$ [MKSTREAM] [ENTRIESREAD entries-read]`
@@ -70,7 +70,7 @@ pub(super) fn create<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     let (key, name) = (args.get(2), args.get(3));
     let stream = match options.mkstream {
         true => context.peek::<Stream>(key)?,
-        false => Some(stream(context, args)?),
+        false => Some(require_stream(context, args)?),
     };
     let last_id = match args.get(4) {
         b"$" => stream.map_or(StreamId::MIN, Stream::last_id),
@@ -79,7 +79,7 @@ pub(super) fn create<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     if stream.is_some_and(|stream| stream.group(name).is_some()) {
         return Err(Error::fixed("BUSYGROUP Consumer Group name already exists"));
     }
-    let group = Group::new(last_id, options.entries_read(context, stream));
+    let group = ConsumerGroup::new(last_id, options.entries_read(context, stream));
     let limits = context.catalog.encodings();
     let mut stream = context.change_or_create(key, || Stream::new(limits))?;
     stream.put_group(name, group);
@@ -89,16 +89,16 @@ pub(super) fn create<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
 /// `XGROUP SETID key group id|$ [ENTRIESREAD entries-read]`
 pub(super) fn setid<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let options = Options::parse(args, false)?;
-    group(context, args)?;
+    require_group(context, args)?;
     let last_id = match args.get(4) {
-        b"$" => stream(context, args)?.last_id(),
+        b"$" => require_stream(context, args)?.last_id(),
         b"-" => StreamId::MIN,
         b"+" => StreamId::MAX,
         id => ids::parse(id, 0)?,
     };
-    let entries_read = options.entries_read(context, Some(stream(context, args)?));
+    let entries_read = options.entries_read(context, Some(require_stream(context, args)?));
     if let Some(mut stream) = context.change::<Stream>(args.get(2))? {
-        stream.change_group(args.get(3), |group| {
+        stream.update_group(args.get(3), |group| {
             (group.last_id, group.entries_read) = (last_id, entries_read);
         });
     }
@@ -106,7 +106,7 @@ pub(super) fn setid<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
 }
 
 pub(super) fn destroy<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    if stream(context, args)?.group(args.get(3)).is_none() {
+    if require_stream(context, args)?.group(args.get(3)).is_none() {
         return Ok(Reply::Int(0));
     }
     if let Some(mut stream) = context.change::<Stream>(args.get(2))? {
@@ -117,23 +117,23 @@ pub(super) fn destroy<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
 
 pub(super) fn createconsumer<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (name, now_ms) = (args.get(4), context.now_ms);
-    if group(context, args)?.consumer(name).is_some() {
+    if require_group(context, args)?.consumer(name).is_some() {
         return Ok(Reply::Int(0));
     }
     if let Some(mut stream) = context.change::<Stream>(args.get(2))? {
-        stream.change_group(args.get(3), |group| group.touch_consumer(name, now_ms));
+        stream.update_group(args.get(3), |group| group.touch_consumer(name, now_ms));
     }
     Ok(Reply::Int(1))
 }
 
 pub(super) fn delconsumer<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let name = args.get(4);
-    if group(context, args)?.consumer(name).is_none() {
+    if require_group(context, args)?.consumer(name).is_none() {
         return Ok(Reply::Int(0));
     }
     let mut pending = None;
     if let Some(mut stream) = context.change::<Stream>(args.get(2))? {
-        pending = stream.change_group(args.get(3), |group| group.remove_consumer(name));
+        pending = stream.update_group(args.get(3), |group| group.remove_consumer(name));
     }
     Ok(Reply::count(pending.flatten().unwrap_or(0)))
 }

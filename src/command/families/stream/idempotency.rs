@@ -6,41 +6,42 @@ use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::base::limits::{STREAM_IDMP_DURATION_S_MAX, STREAM_IDMP_MESSAGES_MAX};
 use crate::command::context::Context;
-use crate::command::families::argument::integer;
+use crate::command::families::argument::parse_integer;
 use crate::command::spec::Outcome;
 use crate::data::value::{Idempotency, IdempotencyWindow, Stream, StreamId};
 use crate::net::resp::{Args, Error, Reply};
 
 use super::ids;
 
-/// `IDMP pid iid` or `IDMPAUTO pid`.
+/// The deduplication key of an `XADD`: `IDMP pid iid` or `IDMPAUTO pid`, with a producer id (pid) and an idempotent id
+/// (iid).
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Message<'a> {
+pub(super) struct IdempotencyKey<'a> {
     pub producer: &'a [u8],
     /// `None` for `IDMPAUTO`, which derives the iid from the entry's fields.
     iid: Option<&'a [u8]>,
 }
 
-impl<'a> Message<'a> {
-    /// Parses the option at argument `at`, if there is one.
-    pub fn at(args: Args<'a>, at: usize) -> Option<Message<'a>> {
-        let iid = match args.is(at, "idmp") {
-            true => Some(args.at(at + 2)?),
-            false if args.is(at, "idmpauto") => None,
+impl<'a> IdempotencyKey<'a> {
+    /// Parses the option at `arg_index`, if there is one.
+    pub fn parse_at(args: Args<'a>, arg_index: usize) -> Option<IdempotencyKey<'a>> {
+        let iid = match args.is(arg_index, "idmp") {
+            true => Some(args.try_get(arg_index + 2)?),
+            false if args.is(arg_index, "idmpauto") => None,
             false => return None,
         };
-        let producer = args.at(at + 1)?;
-        Some(Message { producer, iid })
+        let producer = args.try_get(arg_index + 1)?;
+        Some(IdempotencyKey { producer, iid })
     }
 
     /// How many arguments follow the option's name.
-    pub fn arguments(self) -> usize {
+    pub fn argument_count(self) -> usize {
         1 + usize::from(self.iid.is_some())
     }
 
     /// # Errors
     /// The producer id or the iid is empty.
-    pub fn check(self) -> Result<(), Error> {
+    pub fn validate(self) -> Result<(), Error> {
         Err(Error::fixed(match (self.producer, self.iid) {
             ([], None) => "ERR syntax error, IDMPAUTO requires a non-empty producer ID",
             ([], Some(_)) => "ERR syntax error, IDMP requires a non-empty producer ID",
@@ -49,24 +50,24 @@ impl<'a> Message<'a> {
         }))
     }
 
-    /// The iid of the entry whose fields begin at `fields_at`.
-    pub fn iid(self, args: Args<'_>, fields_at: usize) -> Cow<'a, [u8]> {
+    /// The iid of the entry whose fields begin at `fields_start`.
+    pub fn iid(self, args: Args<'_>, fields_start: usize) -> Cow<'a, [u8]> {
         match self.iid {
             Some(iid) => iid.into(),
-            None => content_hash(args, fields_at).into(),
+            None => content_hash(args, fields_start).into(),
         }
     }
 }
 
-/// A hash of an entry's fields in which their order does not count. It equals that of Redis 8.8, so a message
-/// that was first sent to Redis is still recognized after a migration.
-fn content_hash(args: Args<'_>, fields_at: usize) -> Vec<u8> {
+/// An order-independent hash of an entry's fields. It matches Redis 8.8, so a message that was first sent to Redis is
+/// still recognized after a migration.
+fn content_hash(args: Args<'_>, fields_start: usize) -> Vec<u8> {
     let (mut sums, mut xors) = ([0u64; 2], [0u64; 2]);
-    for at in (fields_at + 1..args.len()).step_by(2) {
-        let (name, mut hasher) = (args.get(at - 1), Xxh3Default::new());
+    for arg_index in (fields_start + 1..args.len()).step_by(2) {
+        let (name, mut hasher) = (args.get(arg_index - 1), Xxh3Default::new());
         hasher.update(name);
         hasher.update(&(name.len() as u64).to_le_bytes());
-        hasher.update(args.get(at));
+        hasher.update(args.get(arg_index));
         let hash = hasher.digest128();
         for (half, bits) in [hash as u64, (hash >> 64) as u64].into_iter().enumerate() {
             sums[half] = sums[half].wrapping_add(bits);
@@ -77,7 +78,7 @@ fn content_hash(args: Args<'_>, fields_at: usize) -> Vec<u8> {
     halves.map(u64::to_le_bytes).concat()
 }
 
-fn find(stream: &Stream, producer: &[u8], iid: &[u8], now_ms: u64) -> Option<StreamId> {
+fn find_original(stream: &Stream, producer: &[u8], iid: &[u8], now_ms: u64) -> Option<StreamId> {
     stream.idempotency()?.find(producer, iid, now_ms)
 }
 
@@ -89,13 +90,13 @@ pub(super) fn count_duplicate(
     iid: &[u8],
 ) -> Result<Option<StreamId>, Error> {
     let (stream, now_ms) = (context.peek::<Stream>(key)?, context.now_ms);
-    let original = stream.and_then(|stream| find(stream, producer, iid, now_ms));
+    let original = stream.and_then(|stream| find_original(stream, producer, iid, now_ms));
     if original.is_some()
         && let Some(entry) = context.entry_mut(key)
-        && let Some(mut stream) = entry.change_statistics::<Stream>()
+        && let Some(mut stream) = entry.change_without_event::<Stream>()
     {
         let idempotency = stream.idempotency_mut();
-        idempotency.duplicates = idempotency.duplicates.saturating_add(1);
+        idempotency.duplicate_count = idempotency.duplicate_count.saturating_add(1);
         idempotency.expire(now_ms);
     }
     Ok(original)
@@ -107,16 +108,16 @@ pub(super) fn xcfgset<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
     let stream = context.peek::<Stream>(key)?.ok_or(Error::NO_SUCH_KEY)?;
     let before = stream.idempotency().map(Idempotency::window);
     let (mut duration_s, mut messages_max) = (None, None);
-    for at in (2..args.len()).step_by(2) {
-        let value = args.at(at + 1).ok_or(Error::SYNTAX)?;
-        let (setting, name, max, unit) = if args.is(at, "idmp-duration") {
+    for arg_index in (2..args.len()).step_by(2) {
+        let value = args.try_get(arg_index + 1).ok_or(Error::SYNTAX)?;
+        let (setting, name, max, unit) = if args.is(arg_index, "idmp-duration") {
             (
                 &mut duration_s,
                 "DURATION",
                 STREAM_IDMP_DURATION_S_MAX,
                 "seconds",
             )
-        } else if args.is(at, "idmp-maxsize") {
+        } else if args.is(arg_index, "idmp-maxsize") {
             (
                 &mut messages_max,
                 "MAXSIZE",
@@ -131,7 +132,7 @@ pub(super) fn xcfgset<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
                 "ERR IDMP-{name} specified multiple times"
             )));
         }
-        let value = u32::try_from(integer(value)?).ok();
+        let value = u32::try_from(parse_integer(value)?).ok();
         *setting = value.filter(|value| (1..=max).contains(value));
         if setting.is_none() {
             return Err(Error::new(format!(
@@ -155,7 +156,7 @@ pub(super) fn xcfgset<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
     Ok(Reply::Ok)
 }
 
-/// `XIDMPRECORD key pid iid id`: how a rewritten AOF of Redis restores a producer's messages.
+/// `XIDMPRECORD key pid iid id`. Redis writes this command into a rewritten AOF to restore the deduplication state.
 pub(super) fn xidmprecord<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (key, producer, iid) = (args.get(1), args.get(2), args.get(3));
     let (id, now_ms) = (ids::parse(args.get(4), 0)?, context.now_ms);
@@ -169,7 +170,7 @@ pub(super) fn xidmprecord<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> O
     if !stream.contains(id) {
         return Err(Error::fixed("ERR No such message in stream"));
     }
-    match find(stream, producer, iid, now_ms) {
+    match find_original(stream, producer, iid, now_ms) {
         Some(known) if known == id => {}
         Some(_) => {
             return Err(Error::fixed(

@@ -3,7 +3,8 @@
 use crate::data::value::{StreamEntry, StreamId};
 use crate::net::resp::{Args, Error, Reply};
 
-const INVALID: Error = Error::fixed("ERR Invalid stream ID specified as stream command argument");
+const INVALID_ID: Error =
+    Error::fixed("ERR Invalid stream ID specified as stream command argument");
 
 /// Parses `ms-seq`, or a bare `ms` with `seq` as the default sequence number.
 ///
@@ -11,27 +12,30 @@ const INVALID: Error = Error::fixed("ERR Invalid stream ID specified as stream c
 /// `ERR Invalid stream ID specified as stream command argument`
 pub(super) fn parse(argument: &[u8], seq: u64) -> Result<StreamId, Error> {
     let (ms, seq) = match memchr::memchr(b'-', argument) {
-        None => (number(argument), Some(seq)),
-        Some(dash) => (number(&argument[..dash]), number(&argument[dash + 1..])),
+        None => (parse_u64(argument), Some(seq)),
+        Some(dash) => (
+            parse_u64(&argument[..dash]),
+            parse_u64(&argument[dash + 1..]),
+        ),
     };
     match (ms, seq) {
         (Some(ms), Some(seq)) => Ok(StreamId { ms, seq }),
-        _ => Err(INVALID),
+        _ => Err(INVALID_ID),
     }
 }
 
-/// Parses the start of a range; see [`bound`].
-pub(super) fn start(argument: &[u8]) -> Result<StreamId, Error> {
+/// Parses the start of a range; see [`parse_bound`].
+pub(super) fn parse_start(argument: &[u8]) -> Result<StreamId, Error> {
     let message = "ERR invalid start ID for the interval";
-    bound(argument, 0, StreamId::next, message)
+    parse_bound(argument, 0, StreamId::next, message)
 }
 
-/// Both ends of a range.
-pub(super) fn interval(from: &[u8], to: &[u8]) -> Result<(StreamId, StreamId), Error> {
+/// Parses both ends of a range.
+pub(super) fn parse_range(from: &[u8], to: &[u8]) -> Result<(StreamId, StreamId), Error> {
     let message = "ERR invalid end ID for the interval";
     Ok((
-        start(from)?,
-        bound(to, u64::MAX, StreamId::previous, message)?,
+        parse_start(from)?,
+        parse_bound(to, u64::MAX, StreamId::previous, message)?,
     ))
 }
 
@@ -40,7 +44,7 @@ pub(super) fn interval(from: &[u8], to: &[u8]) -> Result<(StreamId, StreamId), E
 ///
 /// # Errors
 /// `message` if an exclusive bound has no adjacent id.
-fn bound(
+fn parse_bound(
     argument: &[u8],
     seq: u64,
     inward: fn(StreamId) -> Option<StreamId>,
@@ -54,15 +58,15 @@ fn bound(
     }
 }
 
-fn number(digits: &[u8]) -> Option<u64> {
+fn parse_u64(digits: &[u8]) -> Option<u64> {
     std::str::from_utf8(digits.trim_ascii_start())
         .ok()?
         .parse()
         .ok()
 }
 
-/// `ms-seq`
-pub(super) fn text(id: StreamId) -> Vec<u8> {
+/// Formats an id as `ms-seq`.
+pub(super) fn to_bytes(id: StreamId) -> Vec<u8> {
     let mut text = Vec::with_capacity(24);
     text.extend_from_slice(itoa::Buffer::new().format(id.ms).as_bytes());
     text.push(b'-');
@@ -70,12 +74,12 @@ pub(super) fn text(id: StreamId) -> Vec<u8> {
     text
 }
 
-pub(super) fn reply(id: StreamId) -> Reply<'static> {
-    Reply::bulk_owned(text(id))
+pub(super) fn to_reply(id: StreamId) -> Reply<'static> {
+    Reply::bulk_owned(to_bytes(id))
 }
 
 /// The error for a missing key or group.
-pub(super) fn no_group(key: &[u8], group: &[u8]) -> Error {
+pub(super) fn no_key_or_group_error(key: &[u8], group: &[u8]) -> Error {
     let (key, group) = (key.escape_ascii(), group.escape_ascii());
     Error::new(format!(
         "NOGROUP No such key '{key}' or consumer group '{group}'"
@@ -83,7 +87,7 @@ pub(super) fn no_group(key: &[u8], group: &[u8]) -> Error {
 }
 
 /// The error for a missing group of an existing key.
-pub(super) fn no_group_of_key(key: &[u8], group: &[u8]) -> Error {
+pub(super) fn no_group_error(key: &[u8], group: &[u8]) -> Error {
     let (key, group) = (key.escape_ascii(), group.escape_ascii());
     Error::new(format!(
         "NOGROUP No such consumer group '{group}' for key name '{key}'"
@@ -91,7 +95,7 @@ pub(super) fn no_group_of_key(key: &[u8], group: &[u8]) -> Error {
 }
 
 /// The error for a subcommand's invalid arguments.
-pub(super) fn wrong_subcommand(args: Args<'_>) -> Error {
+pub(super) fn subcommand_syntax_error(args: Args<'_>) -> Error {
     Error::new(format!(
         "ERR unknown subcommand or wrong number of arguments for '{}'. Try {} HELP.",
         args.get(1).escape_ascii(),
@@ -100,13 +104,13 @@ pub(super) fn wrong_subcommand(args: Args<'_>) -> Error {
 }
 
 /// The reply for an entry: its id, and its fields with their values.
-pub(super) fn entry(entry: StreamEntry<'_>) -> Reply<'_> {
+pub(super) fn entry_reply(entry: StreamEntry<'_>) -> Reply<'_> {
     Reply::Array(entry_parts(entry).into())
 }
 
-/// The two elements of [`entry`]'s reply.
+/// The two elements of [`entry_reply`].
 pub(super) fn entry_parts(entry: StreamEntry<'_>) -> [Reply<'_>; 2] {
     let fields = entry.fields();
     let fields = fields.flat_map(|(name, value)| [Reply::bulk(name), Reply::bulk(value)]);
-    [reply(entry.id), Reply::Array(fields.collect())]
+    [to_reply(entry.id), Reply::Array(fields.collect())]
 }

@@ -30,9 +30,9 @@ use crate::command::context::Context;
 use crate::command::spec::{Flags, Group, Keys, Route, Spec};
 use crate::data::value::StreamRules;
 
-/// The rules of consumer groups at this log position.
+/// The version of consumer group behaviour that applies at this log position.
 pub(in crate::command) fn rules(context: &Context<'_>) -> StreamRules {
-    match context.since(version::SECOND) {
+    match context.version_at_least(version::SECOND) {
         true => StreamRules::V2,
         false => StreamRules::V1,
     }
@@ -49,11 +49,11 @@ const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
     }
 }
 
-const READ_MANY: Flags = Flags::READ.or(Flags::BLOCKING).or(Flags::MOVABLE_KEYS);
+const XREAD_FLAGS: Flags = Flags::READ.or(Flags::BLOCKING).or(Flags::MOVABLE_KEYS);
 
-const READ_FOR_GROUP: Flags = Flags::WRITE.or(Flags::BLOCKING).or(Flags::MOVABLE_KEYS);
+const XREADGROUP_FLAGS: Flags = Flags::WRITE.or(Flags::BLOCKING).or(Flags::MOVABLE_KEYS);
 
-const SECOND: Keys = Keys::Range {
+const KEY_AT_2: Keys = Keys::Range {
     first: 2,
     last: 2,
     step: 1,
@@ -85,11 +85,11 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(read::xread),
-        waits: Some(&read::WAITS),
+        blocking: Some(&read::BLOCKING_SPEC),
         keys: Keys::Streams { from: 1 },
         complexity: "O(N) for N entries returned",
         summary: "Reads each stream after a given ID; with BLOCK, waits for new entries.",
-        ..spec(374, "xread", -4, READ_MANY)
+        ..spec(374, "xread", -4, XREAD_FLAGS)
     },
     Spec {
         handler: Some(add::xtrim),
@@ -126,11 +126,11 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(read_group::xreadgroup),
-        waits: Some(&read_group::WAITS),
+        blocking: Some(&read_group::BLOCKING_SPEC),
         keys: Keys::Streams { from: 4 },
         complexity: "O(N) for N entries returned",
         summary: "Gives a consumer its group's undelivered entries, or rereads its pending ones.",
-        ..spec(388, "xreadgroup", -7, READ_FOR_GROUP)
+        ..spec(388, "xreadgroup", -7, XREADGROUP_FLAGS)
     },
     Spec {
         handler: Some(pending::xack),
@@ -198,26 +198,26 @@ pub(in crate::command) const SPECS: &[Spec] = &[
 const XGROUP: &[Spec] = &[
     Spec {
         handler: Some(group::create),
-        keys: SECOND,
+        keys: KEY_AT_2,
         summary: "Adds a group that reads a stream after a given ID.",
         ..spec(382, "xgroup|create", -5, Flags::GROW)
     },
     Spec {
         handler: Some(group::createconsumer),
-        keys: SECOND,
+        keys: KEY_AT_2,
         since: "6.2.0",
         summary: "Registers a consumer name before its first read.",
         ..spec(383, "xgroup|createconsumer", 5, Flags::GROW)
     },
     Spec {
         handler: Some(group::delconsumer),
-        keys: SECOND,
+        keys: KEY_AT_2,
         summary: "Drops a consumer and reports how many pending entries it had.",
         ..spec(384, "xgroup|delconsumer", 5, Flags::WRITE)
     },
     Spec {
         handler: Some(group::destroy),
-        keys: SECOND,
+        keys: KEY_AT_2,
         complexity: "O(N) for N pending entries",
         summary: "Drops a group with its consumers and pending entries.",
         ..spec(385, "xgroup|destroy", 4, Flags::WRITE)
@@ -230,7 +230,7 @@ const XGROUP: &[Spec] = &[
     },
     Spec {
         handler: Some(group::setid),
-        keys: SECOND,
+        keys: KEY_AT_2,
         summary: "Moves the position from which a group reads new entries.",
         ..spec(387, "xgroup|setid", -5, Flags::WRITE)
     },
@@ -239,19 +239,19 @@ const XGROUP: &[Spec] = &[
 const XINFO: &[Spec] = &[
     Spec {
         handler: Some(info::consumers),
-        keys: SECOND,
+        keys: KEY_AT_2,
         summary: "Shows the pending count and idle time of each consumer in a group.",
         ..spec(393, "xinfo|consumers", 4, Flags::READONLY)
     },
     Spec {
         handler: Some(info::groups),
-        keys: SECOND,
+        keys: KEY_AT_2,
         summary: "Shows the position, lag and pending count of each group on a stream.",
         ..spec(394, "xinfo|groups", 3, Flags::READONLY)
     },
     Spec {
         handler: Some(info::stream),
-        keys: SECOND,
+        keys: KEY_AT_2,
         summary: "Shows a stream's length, IDs and counters; FULL adds entries and groups.",
         ..spec(379, "xinfo|stream", -3, Flags::READONLY)
     },

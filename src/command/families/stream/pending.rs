@@ -1,9 +1,9 @@
 //! Pending entries: `XACK`, `XPENDING`.
 
 use crate::command::context::Context;
-use crate::command::families::argument::integer;
+use crate::command::families::argument::parse_integer;
 use crate::command::spec::Outcome;
-use crate::data::value::{Group, Pending, Stream, StreamId};
+use crate::data::value::{ConsumerGroup, PendingEntry, Stream, StreamId};
 use crate::net::resp::{Args, Error, Reply};
 
 use super::ids;
@@ -16,12 +16,12 @@ pub(super) fn xack<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     };
     let ids = args.iter_from(3).map(|id| ids::parse(id, 0));
     let ids = ids.collect::<Result<Vec<StreamId>, Error>>()?;
-    if !ids.iter().any(|id| group.pending_at(*id).is_some()) {
+    if !ids.iter().any(|id| group.pending_entry(*id).is_some()) {
         return Ok(Reply::Int(0));
     }
     let mut acknowledged = None;
     if let Some(mut stream) = context.change::<Stream>(key)? {
-        acknowledged = stream.change_group(name, |group| {
+        acknowledged = stream.update_group(name, |group| {
             let ids = ids.into_iter().filter(|id| group.acknowledge(*id));
             ids.count()
         });
@@ -40,22 +40,22 @@ struct Filter<'a> {
 
 impl<'a> Filter<'a> {
     fn parse(args: Args<'a>) -> Result<Filter<'a>, Error> {
-        let (mut idle_ms_min, mut at) = (0, 3);
+        let (mut idle_ms_min, mut arg_index) = (0, 3);
         if args.is(3, "idle") {
-            idle_ms_min = u64::try_from(integer(args.get(4))?).unwrap_or(0);
+            idle_ms_min = u64::try_from(parse_integer(args.get(4))?).unwrap_or(0);
             if args.len() < 8 {
                 return Err(Error::SYNTAX);
             }
-            at = 5;
+            arg_index = 5;
         }
-        let count = usize::try_from(integer(args.get(at + 2))?).unwrap_or(0);
-        let (from, to) = ids::interval(args.get(at), args.get(at + 1))?;
+        let count = usize::try_from(parse_integer(args.get(arg_index + 2))?).unwrap_or(0);
+        let (from, to) = ids::parse_range(args.get(arg_index), args.get(arg_index + 1))?;
         Ok(Filter {
             idle_ms_min,
             from,
             to,
             count,
-            consumer: args.at(at + 3),
+            consumer: args.try_get(arg_index + 3),
         })
     }
 }
@@ -70,24 +70,24 @@ pub(super) fn xpending<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
     let (context, now_ms) = (&*context, context.now_ms);
     let stream = context.read::<Stream>(args.get(1))?;
     let group = stream.and_then(|stream| stream.group(args.get(2)));
-    let group = group.ok_or_else(|| ids::no_group(args.get(1), args.get(2)))?;
+    let group = group.ok_or_else(|| ids::no_key_or_group_error(args.get(1), args.get(2)))?;
     let Some(filter) = filter else {
-        return Ok(summary(group));
+        return Ok(summary_reply(group));
     };
-    let is_idle = |pending: &Pending| pending.is_idle_for(filter.idle_ms_min, now_ms);
-    let to_reply = |pending: Pending| {
+    let is_idle = |pending: &PendingEntry| pending.is_idle_for(filter.idle_ms_min, now_ms);
+    let to_reply = |pending: PendingEntry| {
         let idle_ms = match pending.is_released() {
             true => -1,
             false => now_ms.saturating_sub(pending.delivered_ms) as i64,
         };
         Reply::Array(vec![
-            ids::reply(pending.id),
+            ids::to_reply(pending.id),
             Reply::bulk(group.consumer_of(pending)),
             Reply::Int(idle_ms),
-            Reply::Int(pending.deliveries as i64),
+            Reply::Int(pending.delivery_count as i64),
         ])
     };
-    let all: Box<dyn Iterator<Item = Pending>> = match filter.consumer {
+    let all: Box<dyn Iterator<Item = PendingEntry>> = match filter.consumer {
         None => Box::new(group.pending_from(filter.from)),
         Some(name) => match group.consumer(name) {
             Some(consumer) => Box::new(group.pending_of(consumer, filter.from)),
@@ -100,20 +100,22 @@ pub(super) fn xpending<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
 }
 
 /// The summary reply: the pending count, the lowest and highest id, and each consumer's count.
-fn summary(group: &Group) -> Reply<'_> {
+fn summary_reply(group: &ConsumerGroup) -> Reply<'_> {
     let Some((first, last)) = group.pending_bounds() else {
-        let nothing = vec![Reply::Int(0), Reply::Null, Reply::Null, Reply::NullArray];
-        return Reply::Array(nothing);
+        let empty_summary = vec![Reply::Int(0), Reply::Null, Reply::Null, Reply::NullArray];
+        return Reply::Array(empty_summary);
     };
-    let busy = group.consumers().filter(|consumer| consumer.pending() > 0);
-    let busy = busy.map(|consumer| {
-        let pending = Reply::BulkInt(consumer.pending() as i64);
+    let with_pending = group
+        .consumers()
+        .filter(|consumer| consumer.pending_count() > 0);
+    let with_pending = with_pending.map(|consumer| {
+        let pending = Reply::BulkInt(consumer.pending_count() as i64);
         Reply::Array(vec![Reply::bulk(&consumer.name), pending])
     });
     Reply::Array(vec![
-        Reply::count(group.pending()),
-        ids::reply(first),
-        ids::reply(last),
-        Reply::Array(busy.collect()),
+        Reply::count(group.pending_count()),
+        ids::to_reply(first),
+        ids::to_reply(last),
+        Reply::Array(with_pending.collect()),
     ])
 }

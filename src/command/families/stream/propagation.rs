@@ -1,18 +1,20 @@
 //! Propagates stream commands to Redis replicas: added and trimmed entries, and the pending state after a delivery,
 //! claim or release.
 //!
-//! Redis and Valkey get only Redis 7.0 commands. So they lack idempotent producers, and a released entry belongs to the
-//! consumer with the empty name, delivered at time 0: as idle as it is here. A quorate replica gets that state too,
-//! through commands marked [`Propagated::LOSSLESS`].
+//! Redis and Valkey receive only Redis 7.0 commands, so they get no idempotency state. An entry that `XNACK` released
+//! is assigned to a consumer with an empty name and a delivery time of 0, so that it can be claimed at once. A quorate
+//! replica also receives the exact state, through commands marked [`PropagationBuffer::LOSSLESS_PREFIX`].
 
 use crate::command::context::Context;
 use crate::command::spec::Spec;
-use crate::data::keyspace::{EntryRef, Event, Propagated};
-use crate::data::value::{EncodingLimits, Group, References, Stream, StreamId, Trim, TrimTo};
+use crate::data::keyspace::{EntryRef, Event, PropagationBuffer};
+use crate::data::value::{
+    ConsumerGroup, EncodingLimits, ReferencePolicy, Stream, StreamId, Trim, TrimThreshold,
+};
 use crate::net::resp::{Args, Reply, parse_int};
 
 use super::add::{Options, Syntax};
-use super::request::Request;
+use super::request::ReadRequest;
 use super::{CONSUMER_CREATED, ids, nack};
 
 /// The entry ids in a command's reply, grouped by key.
@@ -24,18 +26,18 @@ type Emit<'p> = dyn FnMut(&[&[u8]]) + 'p;
 /// Propagates an `XADD` with the id that it assigned.
 pub fn propagate_add(args: Args<'_>, id: &[u8], emit: &mut Emit<'_>) {
     let options = Options::parse(args, true, Syntax::Replicated, &EncodingLimits::default());
-    let (fields_at, message) = options.map_or((args.len(), None), |options| {
-        (options.fields_at, options.message)
+    let (fields_start, dedup_key) = options.map_or((args.len(), None), |options| {
+        (options.fields_start, options.dedup_key)
     });
     let mut emit_with_fields = |first: &[&[u8]]| {
-        let words = first.iter().copied().chain(args.iter_from(fields_at));
+        let words = first.iter().copied().chain(args.iter_from(fields_start));
         emit(&words.collect::<Vec<_>>());
     };
     let key = args.get(1);
-    if let Some(message) = message {
-        let (producer, iid) = (message.producer, message.iid(args, fields_at));
+    if let Some(dedup_key) = dedup_key {
+        let (producer, iid) = (dedup_key.producer, dedup_key.iid(args, fields_start));
         emit_with_fields(&[
-            Propagated::LOSSLESS,
+            PropagationBuffer::LOSSLESS_PREFIX,
             b"XADD",
             key,
             b"IDMP",
@@ -50,28 +52,30 @@ pub fn propagate_add(args: Args<'_>, id: &[u8], emit: &mut Emit<'_>) {
 /// The effects of a `DELREF` or `ACKED` trim that the stream's new length does not convey.
 #[derive(Default)]
 pub struct TrimEffects {
-    references: References,
+    references: ReferencePolicy,
     /// A superset of the ids that the trim deletes out of order or removes from pending lists.
     ids: Vec<StreamId>,
 }
 
 impl TrimEffects {
     /// Computes the effects before an `XADD` or `XTRIM` runs. Costs as much as the trim itself.
-    pub fn before(spec: &Spec, context: &Context<'_>, args: Args<'_>) -> Option<TrimEffects> {
+    pub fn compute(spec: &Spec, context: &Context<'_>, args: Args<'_>) -> Option<TrimEffects> {
         let (is_add, limits) = (spec.name == "xadd", context.catalog.encodings());
-        let options = Options::parse(args, is_add, Syntax::of(context), limits).ok()?;
+        let options = Options::parse(args, is_add, Syntax::from_context(context), limits).ok()?;
         let trim = options
             .trim
-            .filter(|trim| trim.references != References::Keep)?;
-        let to = match trim.to {
+            .filter(|trim| trim.references != ReferencePolicy::Keep)?;
+        let threshold = match trim.threshold {
             // Allow for the entry that `XADD` is about to append.
-            TrimTo::Length(length) => TrimTo::Length(length.saturating_sub(is_add.into())),
-            to => to,
+            TrimThreshold::MaxLen(length) => {
+                TrimThreshold::MaxLen(length.saturating_sub(is_add.into()))
+            }
+            threshold => threshold,
         };
         let stream = context.peek::<Stream>(args.get(1)).ok()??;
         Some(TrimEffects {
             references: trim.references,
-            ids: stream.plan_trim(&Trim { to, ..trim }).into_ids(),
+            ids: stream.plan_trim(&Trim { threshold, ..trim }).into_ids(),
         })
     }
 
@@ -89,16 +93,19 @@ impl TrimEffects {
             ids.filter(|id| !stream.contains(*id))
         };
         match self.references {
-            References::Keep => {}
-            References::Delete => {
-                let deleted: Vec<_> = deleted().map(ids::text).collect();
+            ReferencePolicy::Keep => {}
+            ReferencePolicy::Delete => {
+                let deleted: Vec<_> = deleted().map(ids::to_bytes).collect();
                 for (name, _) in stream.groups() {
                     emit_ids(&[b"XACK", key, name], &deleted, emit);
                 }
             }
-            References::Acked => {
+            ReferencePolicy::Acked => {
                 let first = stream.first().map_or(StreamId::MAX, |first| first.id);
-                let holes: Vec<_> = deleted().filter(|id| *id > first).map(ids::text).collect();
+                let holes: Vec<_> = deleted()
+                    .filter(|id| *id > first)
+                    .map(ids::to_bytes)
+                    .collect();
                 emit_ids(&[b"XDEL", key], &holes, emit);
             }
         }
@@ -116,21 +123,28 @@ impl TrimEffects {
 /// can change such an entry's owner.
 pub fn propagate_nack(stream: &Stream, args: Args<'_>, emit: &mut Emit<'_>) -> bool {
     let (key, name) = (args.get(1), args.get(2));
-    let (Some(group), Ok(request)) = (stream.group(name), nack::Request::parse(args)) else {
+    let (Some(group), Ok(request)) = (stream.group(name), nack::NackRequest::parse(args)) else {
         return false;
     };
     let mut ids = request.ids;
-    ids.retain(|id| group.pending_at(*id).is_some());
+    ids.retain(|id| group.pending_entry(*id).is_some());
     let all_exist = ids.iter().all(|id| stream.contains(*id));
     if all_exist {
         propagate_pending(key, name, group, ids.iter().copied(), emit);
-        let (count, ids) = (ids.len().to_string(), ids.into_iter().map(ids::text));
-        let release = [Propagated::LOSSLESS, b"XNACK", key, name, b"FAIL", b"IDS"];
+        let (count, ids) = (ids.len().to_string(), ids.into_iter().map(ids::to_bytes));
+        let release = [
+            PropagationBuffer::LOSSLESS_PREFIX,
+            b"XNACK",
+            key,
+            name,
+            b"FAIL",
+            b"IDS",
+        ];
         let release = [&release[..], &[count.as_bytes()]].concat();
         emit_ids(&release, &ids.collect::<Vec<_>>(), emit);
         if group.consumer(b"").is_none() {
             emit(&[
-                Propagated::LOSSLESS,
+                PropagationBuffer::LOSSLESS_PREFIX,
                 b"XGROUP",
                 b"DELCONSUMER",
                 key,
@@ -192,7 +206,7 @@ fn ids_in(entries: &Reply<'_>) -> Vec<StreamId> {
 /// The deleted entries that an `XREADGROUP .. CLAIM` about to run may drop from the pending list; its reply omits them.
 /// O(pending) if any entry is idle long enough, else O(1).
 pub fn deleted_pending(context: &Context<'_>, args: Args<'_>) -> IdsByKey {
-    let request = Request::parse(args, true, context.now_ms).ok();
+    let request = ReadRequest::parse(args, true, context.now_ms).ok();
     let claims = request.and_then(|request| {
         let until_ms = context.now_ms.checked_sub(request.claim_idle_ms?)?;
         Some((request.reader?.group, until_ms, request))
@@ -208,8 +222,8 @@ pub fn deleted_pending(context: &Context<'_>, args: Args<'_>) -> IdsByKey {
             .filter(|delivered_ms| *delivered_ms <= until_ms)?;
         let pending = group.pending_from(StreamId::MIN);
         let deleted =
-            pending.filter(|one| one.delivered_ms <= until_ms && !stream.contains(one.id));
-        let ids: Vec<StreamId> = deleted.map(|one| one.id).collect();
+            pending.filter(|entry| entry.delivered_ms <= until_ms && !stream.contains(entry.id));
+        let ids: Vec<StreamId> = deleted.map(|entry| entry.id).collect();
         (!ids.is_empty()).then(|| (key.to_vec(), ids))
     });
     deleted.collect()
@@ -223,7 +237,7 @@ pub fn propagate_delivery(
     delivered: &IdsByKey,
     emit: &mut Emit<'_>,
 ) {
-    let request = Request::parse(args, true, context.now_ms).ok();
+    let request = ReadRequest::parse(args, true, context.now_ms).ok();
     let reader = request.and_then(|request| Some((request.reader?, request.claim_idle_ms)));
     let (name, consumer, tracks_pending) = match (spec.name, reader) {
         // Claimed entries stay pending even with `NOACK`.
@@ -239,7 +253,7 @@ pub fn propagate_delivery(
             emit(&[b"XGROUP", b"CREATECONSUMER", &key, name, consumer]);
         }
     }
-    let named = || {
+    let argument_ids = || {
         let ids = args.iter_from(5).map_while(|id| ids::parse(id, 0).ok());
         ids.collect()
     };
@@ -250,7 +264,7 @@ pub fn propagate_delivery(
                 .map(|(key, ids)| (&key[..], ids.clone()))
                 .collect()
         }
-        "xclaim" => vec![(args.get(1), named())],
+        "xclaim" => vec![(args.get(1), argument_ids())],
         _ => {
             let ids = delivered.iter().flat_map(|(_, ids)| ids).copied();
             vec![(args.get(1), ids.collect())]
@@ -262,7 +276,7 @@ pub fn propagate_delivery(
         if let Some((stream, group)) = stream.and_then(|one| Some((one, one.group(name)?))) {
             let ids = ids.into_iter().filter(|id| {
                 // Skip an entry that is deleted but still pending: its state is unchanged.
-                tracks_pending && (stream.contains(*id) || group.pending_at(*id).is_none())
+                tracks_pending && (stream.contains(*id) || group.pending_entry(*id).is_none())
             });
             propagate_pending(key, name, group, ids, emit);
         }
@@ -273,20 +287,20 @@ pub fn propagate_delivery(
 fn propagate_pending(
     key: &[u8],
     name: &[u8],
-    group: &Group,
+    group: &ConsumerGroup,
     ids: impl Iterator<Item = StreamId>,
     emit: &mut Emit<'_>,
 ) {
-    let last = ids::text(group.last_id);
+    let last = ids::to_bytes(group.last_id);
     let mut acknowledged = Vec::new();
     for id in ids {
-        let Some(pending) = group.pending_at(id) else {
-            acknowledged.push(ids::text(id));
+        let Some(pending) = group.pending_entry(id) else {
+            acknowledged.push(ids::to_bytes(id));
             continue;
         };
         let (delivered_ms, deliveries) = (
             pending.delivered_ms.to_string(),
-            pending.deliveries.to_string(),
+            pending.delivery_count.to_string(),
         );
         emit(&[
             b"XCLAIM",
@@ -294,7 +308,7 @@ fn propagate_pending(
             name,
             group.consumer_of(pending),
             b"0",
-            &ids::text(id),
+            &ids::to_bytes(id),
             b"TIME",
             delivered_ms.as_bytes(),
             b"RETRYCOUNT",
@@ -320,20 +334,24 @@ fn propagate_pending(
 pub fn propagate_delete(spec: &Spec, stream: &Stream, args: Args<'_>, emit: &mut Emit<'_>) {
     let key = args.get(1);
     let first = if spec.name == "xackdel" { 3 } else { 2 };
-    let word = (first..args.len()).find(|at| args.is(*at, "ids"));
-    let at = word.unwrap_or(args.len());
-    let count = args.at(at + 1).and_then(parse_int).unwrap_or(0);
-    let ids = args.iter_from(at + 2).take(count as usize);
+    let word = (first..args.len()).find(|arg_index| args.is(*arg_index, "ids"));
+    let arg_index = word.unwrap_or(args.len());
+    let count = args.try_get(arg_index + 1).and_then(parse_int).unwrap_or(0);
+    let ids = args.iter_from(arg_index + 2).take(count as usize);
     let ids: Vec<StreamId> = ids.filter_map(|id| ids::parse(id, 0).ok()).collect();
-    let texts = |is_selected: &dyn Fn(StreamId) -> bool| -> Vec<Vec<u8>> {
+    let format_ids = |is_selected: &dyn Fn(StreamId) -> bool| -> Vec<Vec<u8>> {
         let selected = ids.iter().copied().filter(|id| is_selected(*id));
-        selected.map(ids::text).collect()
+        selected.map(ids::to_bytes).collect()
     };
     for (name, group) in stream.groups() {
-        let acknowledged = texts(&|id| group.pending_at(id).is_none());
+        let acknowledged = format_ids(&|id| group.pending_entry(id).is_none());
         emit_ids(&[b"XACK", key, name], &acknowledged, emit);
     }
-    emit_ids(&[b"XDEL", key], &texts(&|id| !stream.contains(id)), emit);
+    emit_ids(
+        &[b"XDEL", key],
+        &format_ids(&|id| !stream.contains(id)),
+        emit,
+    );
 }
 
 /// Emits a command followed by `ids`, unless there are none.

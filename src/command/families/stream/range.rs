@@ -1,7 +1,7 @@
 //! `XLEN`, `XRANGE` and `XREVRANGE`.
 
 use crate::command::context::Context;
-use crate::command::families::argument::integer;
+use crate::command::families::argument::parse_integer;
 use crate::command::spec::{Handler, Outcome};
 use crate::data::value::Stream;
 use crate::net::resp::{Args, Error, Reply};
@@ -21,11 +21,13 @@ fn range<'k>(context: &'k mut Context<'_>, args: Args<'_>, is_backward: bool) ->
         false => (args.get(2), args.get(3)),
         true => (args.get(3), args.get(2)),
     };
-    let (from, to) = ids::interval(from, to)?;
+    let (from, to) = ids::parse_range(from, to)?;
     let mut count = usize::MAX;
-    for at in (4..args.len()).step_by(2) {
-        let value = args.at(at + 1).filter(|_| args.is(at, "count"));
-        let value = integer(value.ok_or(Error::SYNTAX)?)?;
+    for arg_index in (4..args.len()).step_by(2) {
+        let value = args
+            .try_get(arg_index + 1)
+            .filter(|_| args.is(arg_index, "count"));
+        let value = parse_integer(value.ok_or(Error::SYNTAX)?)?;
         count = usize::try_from(value).unwrap_or(0);
     }
     let Some(stream) = context.read::<Stream>(args.get(1))? else {
@@ -35,11 +37,15 @@ fn range<'k>(context: &'k mut Context<'_>, args: Args<'_>, is_backward: bool) ->
         return Ok(Reply::NullArray);
     }
     Ok(Reply::Array(match is_backward {
-        false => stream.range(from, to).take(count).map(ids::entry).collect(),
+        false => stream
+            .range(from, to)
+            .take(count)
+            .map(ids::entry_reply)
+            .collect(),
         true => stream
             .range_back(from, to)
             .take(count)
-            .map(ids::entry)
+            .map(ids::entry_reply)
             .collect(),
     }))
 }

@@ -10,17 +10,17 @@ use crate::data::value::{Stream, StreamId, ValueRef};
 use crate::net::resp::{Args, Error, Reply};
 
 use super::ids;
-use super::request::{Request, UNBALANCED, reply};
+use super::request::{ReadRequest, UNBALANCED_ERRORS, reply};
 
 /// A non-empty stream may serve every waiter, since reading removes nothing.
-pub(super) const WAITS: BlockingSpec = BlockingSpec {
-    timeout_ms: |args| Request::parse(args, false, 0).ok()?.timeout_ms,
-    keys: usize::MAX,
-    serves: |value, _| match value {
+pub(super) const BLOCKING_SPEC: BlockingSpec = BlockingSpec {
+    timeout_ms: |args| ReadRequest::parse(args, false, 0).ok()?.timeout_ms,
+    key_count: usize::MAX,
+    max_unblocked: |value, _| match value {
         Some(ValueRef::Stream(stream)) if !stream.is_empty() => usize::MAX,
         _ => 0,
     },
-    queue: |_| Vec::new(),
+    queue_name: |_| Vec::new(),
     writes_when_empty: false,
     retry_args: Some(retry_args),
     group_reader: None,
@@ -29,11 +29,11 @@ pub(super) const WAITS: BlockingSpec = BlockingSpec {
 /// The arguments for a retry, with `$` and `+` resolved to their current ids, so that no later entry is missed.
 fn retry_args(context: &Context<'_>, args: Args<'_>) -> Vec<Vec<u8>> {
     let mut words: Vec<Vec<u8>> = args.iter_from(1).map(<[u8]>::to_vec).collect();
-    let request = Request::parse(args, false, context.now_ms);
-    for (key, id_at) in request.iter().flat_map(|request| request.streams(args)) {
+    let request = ReadRequest::parse(args, false, context.now_ms);
+    for (key, id_index) in request.iter().flat_map(|request| request.streams(args)) {
         let stream = context.peek::<Stream>(key).ok().flatten();
-        if let Ok(id) = id_of(stream, args.get(id_at)) {
-            words[id_at - 1] = ids::text(id);
+        if let Ok(id) = resolve_start_id(stream, args.get(id_index)) {
+            words[id_index - 1] = ids::to_bytes(id);
         }
     }
     words
@@ -41,7 +41,7 @@ fn retry_args(context: &Context<'_>, args: Args<'_>) -> Vec<Vec<u8>> {
 
 /// Resolves the id after which to read: `$` is the stream's last id; `+`, as in newer Redis versions, is the id just
 /// before its newest entry.
-fn id_of(stream: Option<&Stream>, id: &[u8]) -> Result<StreamId, Error> {
+fn resolve_start_id(stream: Option<&Stream>, id: &[u8]) -> Result<StreamId, Error> {
     match id {
         b"$" => Ok(stream.map_or(StreamId::MIN, Stream::last_id)),
         b"+" => {
@@ -60,8 +60,8 @@ fn id_of(stream: Option<&Stream>, id: &[u8]) -> Result<StreamId, Error> {
 
 pub(super) fn xread<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let context = &*context;
-    let request = Request::parse(args, false, context.now_ms).map_err(|error| {
-        match error.0 == UNBALANCED[0] && context.since(version::SECOND) {
+    let request = ReadRequest::parse(args, false, context.now_ms).map_err(|error| {
+        match error.0 == UNBALANCED_ERRORS[0] && context.version_at_least(version::SECOND) {
             true => Error::fixed(
                 "ERR Unbalanced 'xread' list of streams: for each stream key an ID, '+', or '$' must be \
                  specified.",
@@ -69,9 +69,12 @@ pub(super) fn xread<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
             false => error,
         }
     })?;
-    let mut after_ids = Vec::with_capacity(request.keys);
-    for (key, id_at) in request.streams(args) {
-        after_ids.push(id_of(context.read::<Stream>(key)?, args.get(id_at))?);
+    let mut after_ids = Vec::with_capacity(request.key_count);
+    for (key, id_index) in request.streams(args) {
+        after_ids.push(resolve_start_id(
+            context.read::<Stream>(key)?,
+            args.get(id_index),
+        )?);
     }
     let mut found = Vec::new();
     for ((key, _), id) in request.streams(args).zip(after_ids) {
@@ -79,7 +82,7 @@ pub(super) fn xread<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
             continue;
         };
         let entries = stream.range(from, StreamId::MAX).take(request.count);
-        let entries: Vec<Reply<'k>> = entries.map(ids::entry).collect();
+        let entries: Vec<Reply<'k>> = entries.map(ids::entry_reply).collect();
         if !entries.is_empty() {
             found.push((key.to_vec(), Reply::Array(entries)));
         }

@@ -6,41 +6,43 @@
 use crate::command::blocking::{BlockingSpec, GroupReader};
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
-use crate::data::value::{Claim, Group, Pending, Stream, StreamId, StreamRules, ValueRef};
+use crate::data::value::{
+    Claim, ConsumerGroup, PendingEntry, Stream, StreamId, StreamRules, ValueRef,
+};
 use crate::net::resp::{Args, Error, Reply};
 
-use super::request::{Reader, Request, reply};
+use super::request::{GroupConsumer, ReadRequest, reply};
 use super::{CONSUMER_CREATED, ids, rules};
 
-/// The most waiters of a group that are retried at once. The rest follow when these finish.
-const SERVED_MAX: usize = 16;
+/// The maximum number of a group's waiters that are retried at once. The others are retried afterwards.
+const RETRIED_WAITERS_MAX: usize = 16;
 
 /// The entries that a consumer gets from one stream.
-enum Delivered {
+enum DeliveredEntries {
     /// Entries not delivered before: the first and the last id.
     New(StreamId, StreamId),
     /// Entries already pending for this consumer.
     History(Vec<StreamId>),
     /// Idle entries claimed from any consumer, in their state before the claim, followed by new entries.
-    Claimed(Vec<Pending>, Option<(StreamId, StreamId)>),
+    Claimed(Vec<PendingEntry>, Option<(StreamId, StreamId)>),
 }
 
-pub(super) const WAITS: BlockingSpec = BlockingSpec {
-    timeout_ms: |args| Request::parse(args, true, 0).ok()?.timeout_ms,
-    keys: usize::MAX,
-    serves: |value, queue| match value {
+pub(super) const BLOCKING_SPEC: BlockingSpec = BlockingSpec {
+    timeout_ms: |args| ReadRequest::parse(args, true, 0).ok()?.timeout_ms,
+    key_count: usize::MAX,
+    max_unblocked: |value, queue| match value {
         Some(ValueRef::Stream(stream)) => match stream.group(queue.get(1..).unwrap_or_default()) {
             Some(group) => group.last_id.next().map_or(0, |next| {
                 let new = stream.range(next, StreamId::MAX);
-                new.take(SERVED_MAX).count()
+                new.take(RETRIED_WAITERS_MAX).count()
             }),
             None => usize::MAX,
         },
         // Wake all waiters, which then get the error for a deleted stream.
         _ => usize::MAX,
     },
-    queue: |args| {
-        let request = Request::parse(args, true, 0).ok();
+    queue_name: |args| {
+        let request = ReadRequest::parse(args, true, 0).ok();
         let reader = request.and_then(|request| request.reader);
         // The prefix separates a group with an empty name from `XREAD`'s unnamed queue.
         [&b">"[..], reader.map_or(&[], |reader| reader.group)].concat()
@@ -50,22 +52,28 @@ pub(super) const WAITS: BlockingSpec = BlockingSpec {
     group_reader: Some(GroupReader {
         error: |value, key, queue| group_of(value, key, queue).err(),
         retry_at_ms: claim_due_ms,
-        min_idle_ms: |args| Request::parse(args, true, 0).ok()?.claim_idle_ms,
+        min_idle_ms: |args| ReadRequest::parse(args, true, 0).ok()?.claim_idle_ms,
         pending_since_ms: |value, queue| group_of(value, b"", queue).ok()?.pending_since_ms(),
     }),
 };
 
 /// The group that a wait queue belongs to, or the error that its requests get for this value.
-fn group_of<'v>(value: Option<ValueRef<'v>>, key: &[u8], queue: &[u8]) -> Result<&'v Group, Error> {
+fn group_of<'v>(
+    value: Option<ValueRef<'v>>,
+    key: &[u8],
+    queue: &[u8],
+) -> Result<&'v ConsumerGroup, Error> {
     let name = queue.get(1..).unwrap_or_default();
     match value {
-        Some(ValueRef::Stream(stream)) => stream.group(name).ok_or_else(|| no_group(key, name)),
+        Some(ValueRef::Stream(stream)) => {
+            stream.group(name).ok_or_else(|| no_group_error(key, name))
+        }
         Some(_) => Err(Error::WRONG_TYPE),
-        None => Err(no_group(key, name)),
+        None => Err(no_group_error(key, name)),
     }
 }
 
-fn no_group(key: &[u8], group: &[u8]) -> Error {
+fn no_group_error(key: &[u8], group: &[u8]) -> Error {
     let (key, group) = (key.escape_ascii(), group.escape_ascii());
     Error::new(format!(
         "NOGROUP No such key '{key}' or consumer group '{group}' in XREADGROUP with GROUP option"
@@ -84,30 +92,32 @@ fn meaningless_id_error(id: &[u8]) -> Error {
 
 /// The earliest time at which a pending entry reaches the idle time of `CLAIM`.
 fn claim_due_ms(context: &Context<'_>, args: Args<'_>) -> Option<u64> {
-    let request = Request::parse(args, true, context.now_ms).ok()?;
+    let request = ReadRequest::parse(args, true, context.now_ms).ok()?;
     let (reader, idle_ms) = (request.reader?, request.claim_idle_ms?);
-    let since = request.streams(args).filter_map(|(key, id_at)| {
+    let since = request.streams(args).filter_map(|(key, id_index)| {
         let stream = context.peek::<Stream>(key).ok()??;
         let group = stream.group(reader.group)?;
-        group.pending_since_ms().filter(|_| args.get(id_at) == b">")
+        group
+            .pending_since_ms()
+            .filter(|_| args.get(id_index) == b">")
     });
     Some(since.min()?.saturating_add(idle_ms))
 }
 
 pub(super) fn xreadgroup<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let request = Request::parse(args, true, context.now_ms)?;
+    let request = ReadRequest::parse(args, true, context.now_ms)?;
     let reader = request.reader.ok_or(Error::SYNTAX)?;
     // Validate all streams before changing any. `None` stands for `>`: new entries.
-    let mut after = Vec::with_capacity(request.keys);
-    for (key, id_at) in request.streams(args) {
+    let mut after = Vec::with_capacity(request.key_count);
+    for (key, id_index) in request.streams(args) {
         let stream = context.read::<Stream>(key)?;
         if stream
             .and_then(|stream| stream.group(reader.group))
             .is_none()
         {
-            return Err(no_group(key, reader.group));
+            return Err(no_group_error(key, reader.group));
         }
-        after.push(match args.get(id_at) {
+        after.push(match args.get(id_index) {
             b">" => None,
             id @ b"$" => return Err(meaningless_id_error(id)),
             id @ b"+" if rules(context) == StreamRules::V2 => return Err(meaningless_id_error(id)),
@@ -126,9 +136,16 @@ pub(super) fn xreadgroup<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Ou
             continue;
         };
         let entries = match delivered {
-            Delivered::New(first, last) => stream.range(first, last).map(ids::entry).collect(),
-            Delivered::History(ids) => ids.into_iter().map(|id| entry(stream, id)).collect(),
-            Delivered::Claimed(pending, new) => claimed(stream, pending, new, context.now_ms),
+            DeliveredEntries::New(first, last) => {
+                stream.range(first, last).map(ids::entry_reply).collect()
+            }
+            DeliveredEntries::History(ids) => ids
+                .into_iter()
+                .map(|id| pending_entry_reply(stream, id))
+                .collect(),
+            DeliveredEntries::Claimed(pending, new) => {
+                claimed_replies(stream, pending, new, context.now_ms)
+            }
         };
         found.push((key.to_vec(), Reply::Array(entries)));
     }
@@ -140,9 +157,9 @@ pub(super) fn xreadgroup<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Ou
 fn deliver(
     context: &mut Context<'_>,
     key: &[u8],
-    request: &Request<'_>,
+    request: &ReadRequest<'_>,
     after: Option<StreamId>,
-) -> Result<Option<Delivered>, Error> {
+) -> Result<Option<DeliveredEntries>, Error> {
     let reader = request.reader.ok_or(Error::SYNTAX)?;
     let (now_ms, name, count) = (context.now_ms, reader.group, request.count);
     let rules = rules(context);
@@ -150,7 +167,7 @@ fn deliver(
         return Ok(None);
     };
     let is_new_consumer =
-        stream.change_group(name, |group| group.touch_consumer(reader.consumer, now_ms));
+        stream.update_group(name, |group| group.touch_consumer(reader.consumer, now_ms));
     let delivered = match (after, request.claim_idle_ms) {
         (None, None) => stream
             .deliver(
@@ -161,7 +178,7 @@ fn deliver(
                 now_ms,
                 rules,
             )
-            .map(|(first, last)| Delivered::New(first, last)),
+            .map(|(first, last)| DeliveredEntries::New(first, last)),
         (None, Some(idle_ms_min)) => {
             let claim = Claim {
                 group: name,
@@ -169,7 +186,7 @@ fn deliver(
                 now_ms,
                 idle_ms_min,
                 delivered_ms: now_ms,
-                deliveries: None,
+                delivery_count: None,
                 counts_delivery: true,
                 force: false,
                 rules,
@@ -185,19 +202,19 @@ fn deliver(
                 rules,
             );
             let is_empty = claimed.is_empty() && new.is_none();
-            (!is_empty).then_some(Delivered::Claimed(claimed, new))
+            (!is_empty).then_some(DeliveredEntries::Claimed(claimed, new))
         }
         (Some(after), _) => {
             let ids = pending_after(&stream, reader, after, count);
             // Deleted entries do not count as redelivered.
             let existing = ids.iter().copied().filter(|id| stream.contains(*id));
             let existing: Vec<StreamId> = existing.collect();
-            stream.change_group(name, |group| {
+            stream.update_group(name, |group| {
                 existing
                     .into_iter()
                     .for_each(|id| group.redeliver(id, now_ms, rules));
             });
-            Some(Delivered::History(ids))
+            Some(DeliveredEntries::History(ids))
         }
     };
     drop(stream);
@@ -211,7 +228,7 @@ fn deliver(
 
 fn pending_after(
     stream: &Stream,
-    reader: Reader<'_>,
+    reader: GroupConsumer<'_>,
     after: StreamId,
     count: usize,
 ) -> Vec<StreamId> {
@@ -224,16 +241,16 @@ fn pending_after(
 }
 
 /// The `CLAIM` reply: each entry with its idle time and earlier delivery count, both 0 for new entries.
-fn claimed(
+fn claimed_replies(
     stream: &Stream,
-    pending: Vec<Pending>,
+    pending: Vec<PendingEntry>,
     new: Option<(StreamId, StreamId)>,
     now_ms: u64,
 ) -> Vec<Reply<'_>> {
     let before = pending.into_iter().filter_map(|pending| {
         let entry = stream.range(pending.id, pending.id).next()?;
         let idle_ms = now_ms.saturating_sub(pending.delivered_ms);
-        Some((entry, idle_ms as i64, pending.deliveries as i64))
+        Some((entry, idle_ms as i64, pending.delivery_count as i64))
     });
     let new = new.into_iter();
     let new = new.flat_map(|(first, last)| stream.range(first, last));
@@ -247,8 +264,8 @@ fn claimed(
 }
 
 /// The reply for a pending entry. A deleted entry has only its id.
-fn entry(stream: &Stream, id: StreamId) -> Reply<'_> {
-    let deleted = || Reply::Array(vec![ids::reply(id), Reply::NullArray]);
+fn pending_entry_reply(stream: &Stream, id: StreamId) -> Reply<'_> {
+    let deleted = || Reply::Array(vec![ids::to_reply(id), Reply::NullArray]);
     let found = stream.range(id, id).next();
-    found.map_or_else(deleted, ids::entry)
+    found.map_or_else(deleted, ids::entry_reply)
 }

@@ -1,27 +1,27 @@
 //! Arguments and replies of `XREAD` and `XREADGROUP`.
 
 use crate::command::blocking::check_timeout_ms;
-use crate::command::families::argument::integer;
+use crate::command::families::argument::parse_integer;
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
 /// `XREAD [COUNT count] [BLOCK ms] STREAMS key .. id ..`. `XREADGROUP` adds `GROUP group consumer`, `[CLAIM
 /// min-idle-time]` and `[NOACK]`.
-pub(super) struct Request<'a> {
+pub(super) struct ReadRequest<'a> {
     /// The most entries to return per stream.
     pub count: usize,
-    /// The `BLOCK` timeout; 0 means none.
+    /// The `BLOCK` timeout; 0 means wait forever.
     pub timeout_ms: Option<u64>,
     /// The group and consumer of an `XREADGROUP`.
-    pub reader: Option<Reader<'a>>,
+    pub reader: Option<GroupConsumer<'a>>,
     /// `CLAIM`: also read entries that have been pending this long with any consumer.
     pub claim_idle_ms: Option<u64>,
-    /// The argument index of the first key. The `keys` keys are followed by as many ids.
-    keys_at: usize,
-    pub keys: usize,
+    /// The argument index of the first key. The keys are followed by the same number of ids.
+    keys_start: usize,
+    pub key_count: usize,
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct Reader<'a> {
+pub(super) struct GroupConsumer<'a> {
     pub group: &'a [u8],
     pub consumer: &'a [u8],
     /// Whether delivered entries stay pending until acknowledged; false with `NOACK`.
@@ -29,91 +29,94 @@ pub(super) struct Reader<'a> {
 }
 
 /// The errors of `XREAD` and `XREADGROUP` for unequal numbers of keys and ids.
-pub(super) const UNBALANCED: [&str; 2] = [
+pub(super) const UNBALANCED_ERRORS: [&str; 2] = [
     "ERR Unbalanced 'xread' list of streams: for each stream key an ID or '$' must be specified.",
     "ERR Unbalanced 'xreadgroup' list of streams: for each stream key an ID or '>' must be specified.",
 ];
 
-impl<'a> Request<'a> {
-    pub fn parse(args: Args<'a>, for_group: bool, now_ms: u64) -> Result<Request<'a>, Error> {
-        let mut request = Request {
+impl<'a> ReadRequest<'a> {
+    pub fn parse(args: Args<'a>, for_group: bool, now_ms: u64) -> Result<ReadRequest<'a>, Error> {
+        let mut request = ReadRequest {
             count: usize::MAX,
             timeout_ms: None,
             reader: None,
             claim_idle_ms: None,
-            keys_at: 0,
-            keys: 0,
+            keys_start: 0,
+            key_count: 0,
         };
-        let (mut needs_ack, mut at) = (true, 1);
-        while let Some(value) = args.at(at + 1) {
-            if args.is(at, "streams") {
-                let words = args.len() - at - 1;
+        let (mut needs_ack, mut arg_index) = (true, 1);
+        while let Some(value) = args.try_get(arg_index + 1) {
+            if args.is(arg_index, "streams") {
+                let words = args.len() - arg_index - 1;
                 if !words.is_multiple_of(2) {
-                    return Err(Error::fixed(UNBALANCED[usize::from(for_group)]));
+                    return Err(Error::fixed(UNBALANCED_ERRORS[usize::from(for_group)]));
                 }
-                (request.keys_at, request.keys) = (at + 1, words / 2);
-                let reader = request.reader.map(|reader| Reader {
+                (request.keys_start, request.key_count) = (arg_index + 1, words / 2);
+                let reader = request.reader.map(|reader| GroupConsumer {
                     needs_ack,
                     ..reader
                 });
                 if for_group && reader.is_none() {
                     return Err(Error::fixed("ERR Missing GROUP option for XREADGROUP"));
                 }
-                return Ok(Request { reader, ..request });
+                return Ok(ReadRequest { reader, ..request });
             }
-            if args.is(at, "count") {
-                // As in Redis 0 and below mean all.
-                let limit = usize::try_from(integer(value)?);
+            if args.is(arg_index, "count") {
+                // As in Redis, a count of 0 or less means no limit.
+                let limit = usize::try_from(parse_integer(value)?);
                 request.count = limit.ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
-            } else if args.is(at, "block") {
+            } else if args.is(arg_index, "block") {
                 let ms = parse_int(value).ok_or(Error::fixed(
                     "ERR timeout is not an integer or out of range",
                 ))?;
                 request.timeout_ms = Some(check_timeout_ms(ms, now_ms)?);
-            } else if args.is(at, "claim") {
+            } else if args.is(arg_index, "claim") {
                 if !for_group {
-                    return Err(only_for_groups("CLAIM"));
+                    return Err(xreadgroup_only_error("CLAIM"));
                 }
-                request.claim_idle_ms = Some(idle_ms(value)?);
-            } else if let Some(consumer) = args.at(at + 2).filter(|_| args.is(at, "group")) {
+                request.claim_idle_ms = Some(parse_idle_ms(value)?);
+            } else if let Some(consumer) = args
+                .try_get(arg_index + 2)
+                .filter(|_| args.is(arg_index, "group"))
+            {
                 if !for_group {
-                    return Err(only_for_groups("GROUP"));
+                    return Err(xreadgroup_only_error("GROUP"));
                 }
-                request.reader = Some(Reader {
+                request.reader = Some(GroupConsumer {
                     group: value,
                     consumer,
                     needs_ack,
                 });
-                at += 1;
-            } else if for_group && args.is(at, "noack") {
+                arg_index += 1;
+            } else if for_group && args.is(arg_index, "noack") {
                 needs_ack = false;
-                at -= 1;
+                arg_index -= 1;
             } else {
                 break;
             }
-            at += 2;
+            arg_index += 2;
         }
-        Err(match args.is(at, "noack") && !for_group {
-            true => only_for_groups("NOACK"),
+        Err(match args.is(arg_index, "noack") && !for_group {
+            true => xreadgroup_only_error("NOACK"),
             false => Error::SYNTAX,
         })
     }
 
     /// Each key, with the argument index of its id.
     pub fn streams(&self, args: Args<'a>) -> impl Iterator<Item = (&'a [u8], usize)> + use<'a> {
-        let (at, keys) = (self.keys_at, self.keys);
-        (at..at + keys).map(move |at| (args.get(at), at + keys))
+        let (arg_index, keys) = (self.keys_start, self.key_count);
+        (arg_index..arg_index + keys).map(move |arg_index| (args.get(arg_index), arg_index + keys))
     }
 }
 
-fn idle_ms(argument: &[u8]) -> Result<u64, Error> {
+fn parse_idle_ms(argument: &[u8]) -> Result<u64, Error> {
     let ms = parse_int(argument).ok_or(Error::fixed(
         "ERR min-idle-time is not an integer or out of range",
     ))?;
     u64::try_from(ms).map_err(|_| Error::fixed("ERR min-idle-time must be a positive integer"))
 }
 
-fn only_for_groups(option: &str) -> Error {
+fn xreadgroup_only_error(option: &str) -> Error {
     Error::new(format!(
         "ERR The {option} option is only supported by XREADGROUP. You called XREAD instead."
     ))

@@ -4,34 +4,34 @@
 use std::sync::Arc;
 
 use crate::catalog::{Change, version};
-use crate::command::golden::Scene;
+use crate::command::golden::Fixture;
 use crate::command::golden::grammar::with_args;
 use crate::data::keyspace::Keyspace;
 use crate::data::value::{ImageReader, Value};
 
 /// Runs commands separated by `; `. Returns the last reply, with spaces for line ends.
-fn run(scene: &mut Scene, lines: &str) -> String {
-    let replies = lines.split("; ").map(|line| scene.run_line(line));
+fn run(fixture: &mut Fixture, lines: &str) -> String {
+    let replies = lines.split("; ").map(|line| fixture.run_line(line));
     let last = replies.collect::<Vec<_>>().pop().unwrap();
     String::from_utf8_lossy(&last).replace("\r\n", " ")
 }
 
-fn image(scene: &Scene, key: &str) -> Vec<u8> {
+fn serialize(fixture: &Fixture, key: &str) -> Vec<u8> {
     let mut image = Vec::new();
-    let entry = scene.keyspace.db(0).peek(key.as_bytes(), 0).unwrap();
+    let entry = fixture.keyspace.db(0).peek(key.as_bytes(), 0).unwrap();
     entry.value().write_image(&mut image);
     image
 }
 
-fn dump(scene: &mut Scene) -> Vec<u8> {
-    let reply = scene.run_line("DUMP s");
+fn dump(fixture: &mut Fixture) -> Vec<u8> {
+    let reply = fixture.run_line("DUMP s");
     let start = memchr::memchr(b'\n', &reply).unwrap() + 1;
     reply[start..reply.len() - 2].to_vec()
 }
 
-fn restore(scene: &mut Scene, payload: &[u8]) {
+fn restore(fixture: &mut Fixture, payload: &[u8]) {
     let words = [b"RESTORE", &b"s"[..], b"0", payload, b"REPLACE"];
-    assert_eq!(with_args(&words, |args| scene.run(args)), b"+OK\r\n");
+    assert_eq!(with_args(&words, |args| fixture.run(args)), b"+OK\r\n");
 }
 
 /// Five entries, of which a group has read two.
@@ -39,11 +39,11 @@ const READ_TWO: &str = "XADD s 1 a 1; XADD s 2 a 1; XADD s 3 a 1; XADD s 4 a 1; 
     XGROUP CREATE s g 0; XREADGROUP GROUP g c COUNT 2 STREAMS s >";
 
 /// Commands that create every kind of stream state added in cluster version 2.
-const NEW_STATE: &str = "XNACK s g FATAL IDS 1 2; XNACK s g FAIL IDS 1 1; XCFGSET s IDMP-MAXSIZE 7; \
+const CREATE_V2_STATE: &str = "XNACK s g FATAL IDS 1 2; XNACK s g FAIL IDS 1 1; XCFGSET s IDMP-MAXSIZE 7; \
     XADD s IDMP p one * a 1; XADD s IDMP p two * a 1; XADD s IDMPAUTO q * a 1; XADD s IDMP p one * a 1";
 
 #[test]
-fn version_1_keeps_its_replies() {
+fn stream_replies_depend_on_the_cluster_version() {
     const INVALID: &str = "-ERR Invalid stream ID";
     #[rustfmt::skip]
     let cases = [
@@ -66,9 +66,9 @@ fn version_1_keeps_its_replies() {
     ];
     for (lines, old, new) in cases {
         for (version, expected) in [(version::FIRST, old), (version::SECOND, new)] {
-            let mut scene = Scene::at_version(version);
-            run(&mut scene, READ_TWO);
-            let reply = run(&mut scene, lines);
+            let mut fixture = Fixture::at_version(version);
+            run(&mut fixture, READ_TWO);
+            let reply = run(&mut fixture, lines);
             assert!(
                 reply.contains(expected),
                 "{lines} at version {version}: {reply}"
@@ -79,15 +79,15 @@ fn version_1_keeps_its_replies() {
 
 #[test]
 fn restore_at_version_1_drops_version_2_state() {
-    let (mut new, mut old) = (Scene::new(), Scene::at_version(version::FIRST));
+    let (mut new, mut old) = (Fixture::new(), Fixture::at_version(version::FIRST));
     run(&mut new, READ_TWO);
     run(&mut new, "XGROUP SETID s g 5");
     let plain = dump(&mut new);
-    for (scene, read) in [(&mut old, "read $-1"), (&mut new, "read :5")] {
-        restore(scene, &plain);
-        assert!(run(scene, "XINFO GROUPS s").contains(read));
+    for (fixture, read) in [(&mut old, "read $-1"), (&mut new, "read :5")] {
+        restore(fixture, &plain);
+        assert!(run(fixture, "XINFO GROUPS s").contains(read));
     }
-    run(&mut new, NEW_STATE);
+    run(&mut new, CREATE_V2_STATE);
     restore(&mut old, &dump(&mut new));
     assert_eq!(
         run(&mut old, "XPENDING s g 2 + 1"),
@@ -97,8 +97,8 @@ fn restore_at_version_1_drops_version_2_state() {
 }
 
 #[test]
-fn a_stream_without_new_state_has_the_image_and_dump_of_version_1() {
-    let (mut new, mut old) = (Scene::new(), Scene::at_version(version::FIRST));
+fn a_stream_without_version_2_state_serializes_as_in_version_1() {
+    let (mut new, mut old) = (Fixture::new(), Fixture::at_version(version::FIRST));
     run(&mut old, READ_TWO);
     run(&mut old, "XCLAIM s g c 0 1 RETRYCOUNT 3");
     run(&mut new, READ_TWO);
@@ -106,19 +106,26 @@ fn a_stream_without_new_state_has_the_image_and_dump_of_version_1() {
         &mut new,
         "XNACK s g FATAL IDS 1 1; XCLAIM s g c 0 1 RETRYCOUNT 3",
     );
-    assert_eq!(image(&new, "s"), image(&old, "s"));
+    assert_eq!(serialize(&new, "s"), serialize(&old, "s"));
     assert_eq!(dump(&mut new), dump(&mut old));
 }
 
 #[test]
-fn new_state_is_in_images_copies_dumps_and_the_memory_count() {
-    let mut scene = Scene::new();
-    run(&mut scene, READ_TWO);
-    let bytes = |scene: &Scene| scene.keyspace.db(0).peek(b"s", 0).unwrap().bytes();
-    let before = bytes(&scene);
-    run(&mut scene, NEW_STATE);
-    assert!(bytes(&scene) > before + 1000);
-    let expected = image(&scene, "s");
+fn version_2_state_is_serialized_copied_dumped_and_counted_in_memory() {
+    let mut fixture = Fixture::new();
+    run(&mut fixture, READ_TWO);
+    let bytes = |fixture: &Fixture| {
+        fixture
+            .keyspace
+            .db(0)
+            .peek(b"s", 0)
+            .unwrap()
+            .allocated_bytes()
+    };
+    let before = bytes(&fixture);
+    run(&mut fixture, CREATE_V2_STATE);
+    assert!(bytes(&fixture) > before + 1000);
+    let expected = serialize(&fixture, "s");
 
     let (mut reader, mut again) = (ImageReader::new(&expected), Vec::new());
     Value::read_image(&mut reader)
@@ -128,32 +135,32 @@ fn new_state_is_in_images_copies_dumps_and_the_memory_count() {
     for end in 0..expected.len() {
         assert!(Value::read_image(&mut ImageReader::new(&expected[..end])).is_err());
     }
-    run(&mut scene, "COPY s copy");
-    assert_eq!(image(&scene, "copy"), expected);
-    let payload = dump(&mut scene);
-    restore(&mut scene, &payload);
-    assert_eq!(image(&scene, "s"), expected);
+    run(&mut fixture, "COPY s copy");
+    assert_eq!(serialize(&fixture, "copy"), expected);
+    let payload = dump(&mut fixture);
+    restore(&mut fixture, &payload);
+    assert_eq!(serialize(&fixture, "s"), expected);
 
-    let full = bytes(&scene);
-    scene.now_ms += 100_000;
-    run(&mut scene, "XADD s * a 1");
-    assert!(bytes(&scene) < full - 1000, "expired messages are freed");
-    Keyspace::check_bytes(&scene.keyspace);
+    let full = bytes(&fixture);
+    fixture.now_ms += 100_000;
+    run(&mut fixture, "XADD s * a 1");
+    assert!(bytes(&fixture) < full - 1000, "expired messages are freed");
+    Keyspace::check_memory_accounting(&fixture.keyspace);
 }
 
 #[test]
 fn digests_of_a_large_stream_cover_its_producers() {
-    let samples = |odd: usize| {
-        let mut scene = Scene::new();
-        run(&mut scene, "XADD s * a 1; XCFGSET s IDMP-MAXSIZE 10000");
+    let samples = |differing_index: usize| {
+        let mut fixture = Fixture::new();
+        run(&mut fixture, "XADD s * a 1; XCFGSET s IDMP-MAXSIZE 10000");
         for number in 0..5000 {
-            let prefix = if number == odd { "b" } else { "a" };
+            let prefix = if number == differing_index { "b" } else { "a" };
             run(
-                &mut scene,
+                &mut fixture,
                 &format!("XIDMPRECORD s p {prefix}{number} 1700000000000"),
             );
         }
-        let value = Value::read_image(&mut ImageReader::new(&image(&scene, "s"))).unwrap();
+        let value = Value::read_image(&mut ImageReader::new(&serialize(&fixture, "s"))).unwrap();
         let sample = |round| {
             let mut out = Vec::new();
             value.write_sample(round, &mut out);
@@ -163,52 +170,59 @@ fn digests_of_a_large_stream_cover_its_producers() {
     };
     let plain = samples(usize::MAX);
     assert!(plain[0] != plain[1], "it is sampled in parts");
-    assert!([0, 2500, 4999].into_iter().all(|odd| samples(odd) != plain));
+    assert!(
+        [0, 2500, 4999]
+            .into_iter()
+            .all(|differing_index| samples(differing_index) != plain)
+    );
 }
 
 #[test]
 fn a_new_stream_takes_its_window_from_the_settings() {
-    let mut scene = Scene::new();
-    run(&mut scene, "XADD old * a 1");
+    let mut fixture = Fixture::new();
+    run(&mut fixture, "XADD old * a 1");
     let settings = [("stream-idmp-duration", "7"), ("stream-idmp-maxsize", "8")];
-    let change = Change::of_settings(&settings.map(|(name, value)| (name.into(), value.into())));
-    Arc::make_mut(&mut scene.catalog)
+    let change = Change::from_settings(&settings.map(|(name, value)| (name.into(), value.into())));
+    Arc::make_mut(&mut fixture.catalog)
         .apply(&change.to_bytes())
         .unwrap();
     run(
-        &mut scene,
+        &mut fixture,
         "XADD added * a 1; XGROUP CREATE made g 0 MKSTREAM; XADD old IDMP p i * a 1",
     );
     for (key, duration, size) in [("added", 7, 8), ("made", 7, 8), ("old", 100, 100)] {
         let expected = format!("duration :{duration} $12 idmp-maxsize :{size} ");
-        assert!(run(&mut scene, &format!("XINFO STREAM {key}")).contains(&expected));
+        assert!(run(&mut fixture, &format!("XINFO STREAM {key}")).contains(&expected));
     }
 }
 
 #[test]
 fn a_duplicate_xadd_emits_no_event_and_is_not_propagated() {
-    let mut scene = Scene::new();
-    run(&mut scene, "XADD s IDMP p i * a 1");
-    let (_, sent) = scene.propagated.mutation_at(0).last().unwrap();
+    let mut fixture = Fixture::new();
+    run(&mut fixture, "XADD s IDMP p i * a 1");
+    let (_, sent) = fixture.propagated.mutation_at(0).last().unwrap();
     assert!(!String::from_utf8_lossy(sent).contains("IDMP"));
-    run(&mut scene, "XADD s IDMP p i * a 1");
-    assert!(scene.changes.is_empty() && scene.propagated.mutation_at(0).next().is_none());
+    run(&mut fixture, "XADD s IDMP p i * a 1");
+    assert!(fixture.changes.is_empty() && fixture.propagated.mutation_at(0).next().is_none());
 }
 
 #[test]
 fn xadd_from_a_source_keeps_its_deduplication_decision() {
-    let mut scene = Scene::new();
+    let mut fixture = Fixture::new();
     // At time 0, commands run as if they came from a replication source.
-    scene.now_ms = 0;
+    fixture.now_ms = 0;
     run(
-        &mut scene,
+        &mut fixture,
         "XADD s IDMP p i 1 a 1; XADD s IDMP p i 2 a 1; XADD s IDMP p forgotten * a 1",
     );
-    assert_eq!(run(&mut scene, "XLEN s"), ":2 ");
-    assert_eq!(run(&mut scene, "XADD s IDMP p i * a 1"), "$3 2-0 ");
+    assert_eq!(run(&mut fixture, "XLEN s"), ":2 ");
+    assert_eq!(run(&mut fixture, "XADD s IDMP p i * a 1"), "$3 2-0 ");
 
-    let mut old = Scene::at_version(version::FIRST);
+    let mut old = Fixture::at_version(version::FIRST);
     old.now_ms = 0;
     let line = "XADD s MAXLEN = 1 LIMIT 1 3 a 1; XLEN s";
-    assert_eq!([run(&mut scene, line), run(&mut old, line)], [":1 ", ":0 "]);
+    assert_eq!(
+        [run(&mut fixture, line), run(&mut old, line)],
+        [":1 ", ":0 "]
+    );
 }

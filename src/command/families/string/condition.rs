@@ -19,7 +19,7 @@ pub(super) enum Comparison {
 }
 
 impl Comparison {
-    pub fn of_option(option: &[u8]) -> Option<Comparison> {
+    pub fn from_option(option: &[u8]) -> Option<Comparison> {
         let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
         if is(b"ifeq") {
             Some(Comparison::Equal)
@@ -38,7 +38,7 @@ impl Comparison {
     ///
     /// # Errors
     /// A digest `operand` has the wrong length.
-    pub fn holds(self, value: Option<&[u8]>, operand: &[u8]) -> Result<bool, Error> {
+    pub fn is_met(self, value: Option<&[u8]>, operand: &[u8]) -> Result<bool, Error> {
         let is_equal = match (value, self) {
             (None, _) => false,
             (Some(value), Comparison::Equal | Comparison::NotEqual) => value == operand,
@@ -60,9 +60,9 @@ fn digest_of(value: &[u8]) -> String {
 
 /// `DIGEST key`
 pub(super) fn digest<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let text = context.read_string(args.get(1))?;
-    Ok(text.map_or(Reply::Null, |text| {
-        Reply::bulk_owned(digest_of(&text.as_bytes()))
+    let string = context.read_string(args.get(1))?;
+    Ok(string.map_or(Reply::Null, |string| {
+        Reply::bulk_owned(digest_of(&string.as_bytes()))
     }))
 }
 
@@ -77,19 +77,19 @@ pub(super) fn delex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
     let Some(entry) = context.entry(key) else {
         return Ok(Reply::Int(0));
     };
-    let text = entry.string().ok_or(Error::fixed(
+    let string = entry.string().ok_or(Error::fixed(
         "ERR Key should be of string type if conditions are specified",
     ))?;
-    let comparison = Comparison::of_option(args.get(2)).ok_or(Error::fixed(
+    let comparison = Comparison::from_option(args.get(2)).ok_or(Error::fixed(
         "ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE",
     ))?;
-    let holds = comparison.holds(Some(&text.as_bytes()), args.get(3))?;
+    let holds = comparison.is_met(Some(&string.as_bytes()), args.get(3))?;
     Ok(Reply::flag(holds && context.remove(key)))
 }
 
 /// `DELIFEQ key value`
 pub(super) fn delifeq<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let text = context.peek_string(args.get(1))?;
-    let is_equal = text.is_some_and(|text| *text.as_bytes() == *args.get(2));
+    let string = context.peek_string(args.get(1))?;
+    let is_equal = string.is_some_and(|string| *string.as_bytes() == *args.get(2));
     Ok(Reply::flag(is_equal && context.remove(args.get(1))))
 }

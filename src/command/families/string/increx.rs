@@ -1,9 +1,9 @@
-//! `INCREX`: an increment with bounds and an expiry, as rate limiters need it.
+//! `INCREX`: an increment with bounds and an expiry, typically used by rate limiters.
 
 use crate::command::context::Context;
-use crate::command::expiry::{Unit, expiry_at};
+use crate::command::expiry::{Unit, parse_expiry_ms};
 use crate::command::spec::Outcome;
-use crate::data::value::{Extended, StringRef, Text, Value};
+use crate::data::value::{LongDouble, StringRef, Text, Value};
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
 const CROSSED_BOUNDS: Error = Error::fixed("ERR LBOUND can't be greater than UBOUND");
@@ -11,51 +11,51 @@ const CROSSED_BOUNDS: Error = Error::fixed("ERR LBOUND can't be greater than UBO
 #[derive(Clone, Copy)]
 enum Increment {
     Integer(i64),
-    Float(Extended),
+    Float(LongDouble),
 }
 
 /// The options as given. Each may appear once.
 #[derive(Default)]
-struct Options<'a> {
+struct IncrexOptions<'a> {
     increment: Option<Increment>,
-    lower: Option<&'a [u8]>,
-    upper: Option<&'a [u8]>,
+    lower_bound: Option<&'a [u8]>,
+    upper_bound: Option<&'a [u8]>,
     /// A result out of bounds is clamped instead of rejected.
     saturate: bool,
     expiry: Option<(Unit, &'a [u8])>,
     persist: bool,
     /// `ENX`: the expiry applies only to a key that has none.
-    only_first_expiry: bool,
+    expiry_nx: bool,
 }
 
-impl<'a> Options<'a> {
-    fn parse(args: Args<'a>) -> Result<Options<'a>, Error> {
-        let mut options = Options::default();
+impl<'a> IncrexOptions<'a> {
+    fn parse(args: Args<'a>) -> Result<IncrexOptions<'a>, Error> {
+        let mut options = IncrexOptions::default();
         let mut words = args.iter_from(2);
         while let Some(word) = words.next() {
             let mut value = || words.next().ok_or(Error::SYNTAX);
             let has_lifetime = options.expiry.is_some() || options.persist;
             match word.to_ascii_lowercase().as_slice() {
                 b"byint" if options.increment.is_none() => {
-                    let by = integer(value()?, "Increment")?;
-                    options.increment = Some(Increment::Integer(by));
+                    let amount = parse_integer(value()?, "Increment")?;
+                    options.increment = Some(Increment::Integer(amount));
                 }
                 b"byfloat" if options.increment.is_none() => {
-                    let by = float(value()?, "Increment")?;
-                    if !by.is_finite() {
+                    let amount = parse_float(value()?, "Increment")?;
+                    if !amount.is_finite() {
                         return Err(Error::fixed("ERR BYFLOAT increment cannot be Infinity"));
                     }
-                    options.increment = Some(Increment::Float(by));
+                    options.increment = Some(Increment::Float(amount));
                 }
-                b"lbound" if options.lower.is_none() => options.lower = Some(value()?),
-                b"ubound" if options.upper.is_none() => options.upper = Some(value()?),
+                b"lbound" if options.lower_bound.is_none() => options.lower_bound = Some(value()?),
+                b"ubound" if options.upper_bound.is_none() => options.upper_bound = Some(value()?),
                 b"saturate" if !options.saturate => options.saturate = true,
-                b"persist" if !has_lifetime && !options.only_first_expiry => options.persist = true,
-                b"enx" if !options.persist && !options.only_first_expiry => {
-                    options.only_first_expiry = true;
+                b"persist" if !has_lifetime && !options.expiry_nx => options.persist = true,
+                b"enx" if !options.persist && !options.expiry_nx => {
+                    options.expiry_nx = true;
                 }
                 word => {
-                    let unit = Unit::of_option(word).filter(|_| !has_lifetime);
+                    let unit = Unit::from_option(word).filter(|_| !has_lifetime);
                     options.expiry = Some((unit.ok_or(Error::SYNTAX)?, value()?));
                 }
             }
@@ -64,16 +64,16 @@ impl<'a> Options<'a> {
     }
 
     /// Parses the lower and upper bound, with `widest` as the defaults.
-    fn bounds<N>(
+    fn parse_bounds<N>(
         &self,
         widest: (N, N),
         parse: fn(&[u8], &str) -> Result<N, Error>,
     ) -> Result<(N, N), Error> {
         let lower = self
-            .lower
+            .lower_bound
             .map_or(Ok(widest.0), |text| parse(text, "LBOUND"))?;
         let upper = self
-            .upper
+            .upper_bound
             .map_or(Ok(widest.1), |text| parse(text, "UBOUND"))?;
         Ok((lower, upper))
     }
@@ -81,32 +81,35 @@ impl<'a> Options<'a> {
     /// The requested expiry, in Unix ms.
     fn expires_at_ms(&self, now_ms: u64) -> Result<Option<u64>, Error> {
         match self.expiry {
-            Some((unit, time)) => expiry_at(time, unit, now_ms, "increx").map(Some),
-            None if self.only_first_expiry => {
-                Err(Error::fixed("ERR ENX flag requires an expiration"))
-            }
+            Some((unit, time)) => parse_expiry_ms(time, unit, now_ms, "increx").map(Some),
+            None if self.expiry_nx => Err(Error::fixed("ERR ENX flag requires an expiration")),
             None => Ok(None),
         }
     }
 }
 
-fn integer(text: &[u8], what: &str) -> Result<i64, Error> {
-    parse_int(text)
-        .ok_or_else(|| Error::new(format!("ERR {what} is not an integer or out of range")))
+fn parse_integer(text: &[u8], option_name: &str) -> Result<i64, Error> {
+    parse_int(text).ok_or_else(|| {
+        Error::new(format!(
+            "ERR {option_name} is not an integer or out of range"
+        ))
+    })
 }
 
-fn float(text: &[u8], what: &str) -> Result<Extended, Error> {
-    Extended::parse(text).ok_or_else(|| Error::new(format!("ERR {what} is not a valid float")))
+fn parse_float(text: &[u8], option_name: &str) -> Result<LongDouble, Error> {
+    LongDouble::parse(text)
+        .ok_or_else(|| Error::new(format!("ERR {option_name} is not a valid float")))
 }
 
 /// The request's increment, if it is an integer without bounds. Only such increments commute.
 pub(in crate::command) fn unbounded_increment(args: Args<'_>) -> Result<Option<i64>, Error> {
-    let options = Options::parse(args)?;
-    let is_bounded = options.lower.is_some() || options.upper.is_some() || options.saturate;
+    let options = IncrexOptions::parse(args)?;
+    let is_bounded =
+        options.lower_bound.is_some() || options.upper_bound.is_some() || options.saturate;
     Ok(match options.increment {
         _ if is_bounded => None,
         None => Some(1),
-        Some(Increment::Integer(by)) => Some(by),
+        Some(Increment::Integer(amount)) => Some(amount),
         Some(Increment::Float(_)) => None,
     })
 }
@@ -116,10 +119,10 @@ pub(in crate::command) fn unbounded_increment(args: Args<'_>) -> Result<Option<i
 /// Returns the value and the increment that was applied. A rejected increment is 0 and changes
 /// nothing, not even the expiry.
 pub(super) fn increx<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let options = Options::parse(args)?;
+    let options = IncrexOptions::parse(args)?;
     let reply = match options.increment.unwrap_or(Increment::Integer(1)) {
-        Increment::Integer(by) => add_integer(context, args.get(1), by, &options)?,
-        Increment::Float(by) => add_float(context, args.get(1), by, &options)?,
+        Increment::Integer(amount) => add_integer(context, args.get(1), amount, &options)?,
+        Increment::Float(amount) => add_float(context, args.get(1), amount, &options)?,
     };
     Ok(Reply::Array(reply.into()))
 }
@@ -127,60 +130,63 @@ pub(super) fn increx<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
 fn add_integer(
     context: &mut Context<'_>,
     key: &[u8],
-    by: i64,
-    options: &Options<'_>,
+    amount: i64,
+    options: &IncrexOptions<'_>,
 ) -> Result<[Reply<'static>; 2], Error> {
-    let (lower, upper) = options.bounds((i64::MIN, i64::MAX), integer)?;
+    let (lower, upper) = options.parse_bounds((i64::MIN, i64::MAX), parse_integer)?;
     if lower > upper {
         return Err(CROSSED_BOUNDS);
     }
     let expires_at_ms = options.expires_at_ms(context.now_ms)?;
     let before = context.peek_string(key)?.map_or(Some(0), StringRef::as_int);
     let before = before.ok_or(Error::NOT_INTEGER)?;
-    let after = before.saturating_add(by).clamp(lower, upper);
-    if before.checked_add(by) != Some(after) && !options.saturate {
+    let after = before.saturating_add(amount).clamp(lower, upper);
+    if before.checked_add(amount) != Some(after) && !options.saturate {
         return Ok([before, 0].map(Reply::Int));
     }
     let applied = after
         .checked_sub(before)
         .ok_or(Error::fixed("ERR applied increment would overflow"))?;
-    store(context, key, Text::int(after), expires_at_ms, options)?;
+    store(context, key, Text::from_int(after), expires_at_ms, options)?;
     Ok([after, applied].map(Reply::Int))
 }
 
 fn add_float(
     context: &mut Context<'_>,
     key: &[u8],
-    by: Extended,
-    options: &Options<'_>,
+    amount: LongDouble,
+    options: &IncrexOptions<'_>,
 ) -> Result<[Reply<'static>; 2], Error> {
     const INFINITE: Error = Error::fixed("ERR applied increment would be Infinity");
-    let (lower, upper) = options.bounds((Extended::MAX.negated(), Extended::MAX), float)?;
-    if upper.is_below(lower) {
+    let (lower, upper) =
+        options.parse_bounds((LongDouble::MAX.negated(), LongDouble::MAX), parse_float)?;
+    if upper.is_less_than(lower) {
         return Err(CROSSED_BOUNDS);
     }
     let expires_at_ms = options.expires_at_ms(context.now_ms)?;
     let before = match context.peek_string(key)? {
-        Some(text) => Extended::parse(&text.as_bytes()).ok_or(Error::NOT_FLOAT)?,
-        None => Extended::ZERO,
+        Some(text) => LongDouble::parse(&text.as_bytes()).ok_or(Error::NOT_FLOAT)?,
+        None => LongDouble::ZERO,
     };
     if !before.is_finite() {
         return Err(Error::fixed("ERR value cannot be Infinity"));
     }
     let resp3 = context.resp3;
-    let reply = |number: Extended| match resp3 {
-        true => Reply::Raw(format!(",{}\r\n", number.print()).into_bytes().into()),
-        false => Reply::bulk_owned(number.print()),
+    let reply = |number: LongDouble| match resp3 {
+        true => Reply::Raw(format!(",{}\r\n", number.format()).into_bytes().into()),
+        false => Reply::bulk_owned(number.format()),
     };
-    let after = match before.plus(by).ok_or(INFINITE)? {
-        sum if !sum.is_below(lower) && !upper.is_below(sum) => sum,
-        _ if !options.saturate => return Ok([before, Extended::ZERO].map(reply)),
-        sum if sum.is_below(lower) => lower,
+    let after = match before.checked_add(amount).ok_or(INFINITE)? {
+        sum if !sum.is_less_than(lower) && !upper.is_less_than(sum) => sum,
+        _ if !options.saturate => return Ok([before, LongDouble::ZERO].map(reply)),
+        sum if sum.is_less_than(lower) => lower,
         _ => upper,
     };
-    let applied = after.plus(before.negated()).filter(|one| one.is_finite());
+    let applied = after
+        .checked_add(before.negated())
+        .filter(|delta| delta.is_finite());
     let applied = applied.ok_or(INFINITE)?;
-    let text = Text::key(after.print().as_bytes());
+    let text = Text::from_bytes(after.format().as_bytes());
     store(context, key, text, expires_at_ms, options)?;
     Ok([after, applied].map(reply))
 }
@@ -190,14 +196,14 @@ fn store(
     key: &[u8],
     text: Text,
     expires_at_ms: Option<u64>,
-    options: &Options<'_>,
+    options: &IncrexOptions<'_>,
 ) -> Result<(), Error> {
     let entry = context.peek_entry(key);
     let (exists, has_expiry) = (
         entry.is_some(),
         entry.is_some_and(|one| one.expires_at_ms() != 0),
     );
-    let expires_at_ms = expires_at_ms.filter(|_| !(options.only_first_expiry && has_expiry));
+    let expires_at_ms = expires_at_ms.filter(|_| !(options.expiry_nx && has_expiry));
     if expires_at_ms.is_some_and(|at_ms| at_ms <= context.now_ms) {
         context.remove(key);
     } else if exists {

@@ -7,12 +7,12 @@ use crate::command::context::Context;
 use crate::command::spec::Outcome;
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
-/// A common run: its first and last offset in each string.
+/// A substring common to both strings: its first and last offset in each.
 type Match = ([usize; 2], [usize; 2]);
 
 struct Options {
     length_only: bool,
-    matches: bool,
+    with_indexes: bool,
     match_length_min: i64,
     with_match_lengths: bool,
 }
@@ -34,13 +34,13 @@ pub(super) fn lcs<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'
             "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len",
         ));
     }
-    let lengths = lengths(&a, &b);
+    let lengths = build_table(&a, &b);
     let total = lengths.last().copied().unwrap_or(0) as usize;
     if options.length_only {
         return Ok(Reply::count(total));
     }
-    let (common, matches) = walk(&a, &b, &lengths);
-    if !options.matches {
+    let (common, matches) = backtrack(&a, &b, &lengths);
+    if !options.with_indexes {
         return Ok(Reply::bulk_owned(common));
     }
     let replies = matches.into_iter().filter_map(|(in_a, in_b)| {
@@ -67,27 +67,28 @@ pub(super) fn lcs<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'
 fn parse(args: Args<'_>) -> Result<Options, Error> {
     let mut options = Options {
         length_only: false,
-        matches: false,
+        with_indexes: false,
         match_length_min: 0,
         with_match_lengths: false,
     };
-    let mut at = 3;
-    while at < args.len() {
-        if args.is(at, "idx") {
-            options.matches = true;
-        } else if args.is(at, "len") {
+    let mut arg_index = 3;
+    while arg_index < args.len() {
+        if args.is(arg_index, "idx") {
+            options.with_indexes = true;
+        } else if args.is(arg_index, "len") {
             options.length_only = true;
-        } else if args.is(at, "withmatchlen") {
+        } else if args.is(arg_index, "withmatchlen") {
             options.with_match_lengths = true;
-        } else if args.is(at, "minmatchlen") && at + 1 < args.len() {
-            options.match_length_min = parse_int(args.get(at + 1)).ok_or(Error::NOT_INTEGER)?;
-            at += 1;
+        } else if args.is(arg_index, "minmatchlen") && arg_index + 1 < args.len() {
+            options.match_length_min =
+                parse_int(args.get(arg_index + 1)).ok_or(Error::NOT_INTEGER)?;
+            arg_index += 1;
         } else {
             return Err(Error::SYNTAX);
         }
-        at += 1;
+        arg_index += 1;
     }
-    if options.matches && options.length_only {
+    if options.with_indexes && options.length_only {
         return Err(Error::fixed(
             "ERR If you want both the length and indexes, please just use IDX.",
         ));
@@ -95,8 +96,9 @@ fn parse(args: Args<'_>) -> Result<Options, Error> {
     Ok(options)
 }
 
-/// Lengths for every pair of prefixes, row by row: `(a.len() + 1) * (b.len() + 1)` of them.
-fn lengths(a: &[u8], b: &[u8]) -> Vec<u32> {
+/// Builds the dynamic programming table: the LCS length of every pair of prefixes, in `a.len() + 1` rows of `b.len() +
+/// 1`.
+fn build_table(a: &[u8], b: &[u8]) -> Vec<u32> {
     let width = b.len() + 1;
     let mut lengths = vec![0; (a.len() + 1) * width];
     for i in 1..=a.len() {
@@ -111,8 +113,8 @@ fn lengths(a: &[u8], b: &[u8]) -> Vec<u32> {
     lengths
 }
 
-/// The subsequence, and its runs from the last to the first, as Redis lists them.
-fn walk(a: &[u8], b: &[u8], lengths: &[u32]) -> (Vec<u8>, Vec<Match>) {
+/// Returns the subsequence, and its contiguous matches from last to first, as Redis lists them.
+fn backtrack(a: &[u8], b: &[u8], lengths: &[u32]) -> (Vec<u8>, Vec<Match>) {
     let width = b.len() + 1;
     let (mut i, mut j) = (a.len(), b.len());
     let (mut common, mut matches) = (Vec::new(), Vec::<Match>::new());

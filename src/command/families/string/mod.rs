@@ -14,11 +14,11 @@ mod slice;
 mod specs;
 
 pub(in crate::command) use increx::unbounded_increment;
-pub(in crate::command) use set::compares;
+pub(in crate::command) use set::has_comparison;
 pub use set::keeps_ttl;
 pub(in crate::command) use specs::SPECS;
 
-use crate::base::limits::{BULK_BYTES_MAX, SHARED_BYTES_MIN};
+use crate::base::limits::{BULK_BYTES_MAX, ZERO_COPY_BYTES_MIN};
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
 use crate::data::keyspace::EntryRef;
@@ -27,23 +27,23 @@ use crate::net::resp::{Args, Error, Reply};
 
 fn get<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     Ok(match context.read_string(args.get(1))? {
-        Some(StringRef::Bytes(bytes)) if bytes.len() >= SHARED_BYTES_MIN => {
+        Some(StringRef::Bytes(bytes)) if bytes.len() >= ZERO_COPY_BYTES_MIN => {
             let shared = context
                 .peek_entry(args.get(1))
                 .and_then(EntryRef::shared_string);
             shared.map_or(Reply::bulk(bytes), Reply::Shared)
         }
-        Some(text) => text.reply(),
+        Some(string) => string.into_reply(),
         None => Reply::Null,
     })
 }
 
 fn mget<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let context = &*context;
-    let values = args.iter_from(1).enumerate().map(|(number, key)| {
-        context.prefetch(args, number, 1);
+    let values = args.iter_from(1).enumerate().map(|(index, key)| {
+        context.prefetch(args, index, 1);
         match context.read_string(key) {
-            Ok(Some(text)) => text.reply(),
+            Ok(Some(string)) => string.into_reply(),
             _ => Reply::Null,
         }
     });
@@ -51,8 +51,8 @@ fn mget<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
 }
 
 fn strlen<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let text = context.read_string(args.get(1))?;
-    Ok(Reply::count(text.map_or(0, StringRef::len)))
+    let string = context.read_string(args.get(1))?;
+    Ok(Reply::count(string.map_or(0, StringRef::len)))
 }
 
 /// Rejects a string length above the limit.

@@ -2,7 +2,7 @@
 
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
-use crate::data::value::{Extended, Text, Value};
+use crate::data::value::{LongDouble, Text, Value};
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
 pub(super) fn incr<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
@@ -26,16 +26,16 @@ pub(super) fn decrby<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     increment(context, args.get(1), by)
 }
 
-/// Adds `by` to the number at `key`.
+/// Adds `by` to the number at `from_bytes`.
 fn increment<'k>(context: &'k mut Context<'_>, key: &[u8], by: i64) -> Outcome<'k> {
     let Some(text) = context.peek_string(key)? else {
-        context.set(key, Value::String(Text::int(by)), 0);
+        context.set(key, Value::String(Text::from_int(by)), 0);
         return Ok(Reply::Int(by));
     };
     let before = text.as_int().ok_or(Error::NOT_INTEGER)?;
     let after = before.checked_add(by).ok_or(Error::OVERFLOW)?;
     if let Some(mut text) = context.change_string(key)? {
-        text.assign(Text::int(after));
+        text.assign(Text::from_int(after));
     }
     Ok(Reply::Int(after))
 }
@@ -46,15 +46,15 @@ pub(super) fn incrbyfloat<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> O
         Some(text) => text.as_bytes(),
         None => b"0".into(),
     };
-    let before = Extended::parse(&before).ok_or(Error::NOT_FLOAT)?;
-    let by = Extended::parse(args.get(2)).ok_or(Error::NOT_FLOAT)?;
+    let before = LongDouble::parse(&before).ok_or(Error::NOT_FLOAT)?;
+    let by = LongDouble::parse(args.get(2)).ok_or(Error::NOT_FLOAT)?;
     let after = before
-        .plus(by)
+        .checked_add(by)
         .filter(|sum| sum.is_finite())
         .ok_or(Error::fixed("ERR increment would produce NaN or Infinity"))?
-        .print();
+        .format();
     // As in Redis, the result is stored as bytes even if it is an integer.
-    let text = Text::key(after.as_bytes());
+    let text = Text::from_bytes(after.as_bytes());
     if let Some(mut old) = context.change_string(key)? {
         old.assign(text);
     } else {

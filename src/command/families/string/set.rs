@@ -2,7 +2,7 @@
 
 use crate::catalog::version;
 use crate::command::context::Context;
-use crate::command::expiry::{Unit, expiry_at};
+use crate::command::expiry::{Unit, parse_expiry_ms};
 use crate::command::spec::{Outcome, Spec};
 use crate::data::value::{StringRef, Text, Value};
 use crate::net::resp::{Args, Error, Reply, parse_int};
@@ -13,7 +13,7 @@ use super::condition::Comparison;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SetCommand {
     Set,
-    /// `SET` at cluster version 1: its one comparison is `IFEQ`, once, and without `NX` or `XX`.
+    /// `SET` at cluster version 1, which supports only a single `IFEQ` comparison, not combined with `NX` or `XX`.
     SetV1,
     GetEx,
     MSetEx,
@@ -21,7 +21,7 @@ enum SetCommand {
 
 /// Options of `SET`, `GETEX` and `MSETEX`.
 #[derive(Default)]
-struct Options<'a> {
+struct SetOptions<'a> {
     only_absent: bool,
     only_present: bool,
     /// `IFEQ` or a similar condition, with its operand.
@@ -32,48 +32,47 @@ struct Options<'a> {
     expiry: Option<(Unit, &'a [u8])>,
 }
 
-impl<'a> Options<'a> {
-    /// Reads the options from argument `first` on. Those that contradict one another, or that the
-    /// command does not know, are a syntax error.
-    fn parse(args: Args<'a>, first: usize, variant: SetCommand) -> Result<Options<'a>, Error> {
+impl<'a> SetOptions<'a> {
+    /// Parses the options from argument `first` on. Conflicting or unknown options are a syntax error.
+    fn parse(args: Args<'a>, first: usize, variant: SetCommand) -> Result<SetOptions<'a>, Error> {
         let (writes, is_set) = (
             variant != SetCommand::GetEx,
             matches!(variant, SetCommand::Set | SetCommand::SetV1),
         );
-        let mut options = Options::default();
-        let mut at = first;
-        while at < args.len() {
-            let unit = Unit::of_option(args.get(at));
+        let mut options = SetOptions::default();
+        let mut arg_index = first;
+        while arg_index < args.len() {
+            let unit = Unit::from_option(args.get(arg_index));
             // Redis takes NX or XX after a comparison, and replicates the command in that form.
-            let takes_presence =
+            let accepts_nx_xx =
                 writes && (variant != SetCommand::SetV1 || options.comparison.is_none());
-            if takes_presence && args.is(at, "nx") && !options.only_present {
+            if accepts_nx_xx && args.is(arg_index, "nx") && !options.only_present {
                 options.only_absent = true;
-            } else if takes_presence && args.is(at, "xx") && !options.only_absent {
+            } else if accepts_nx_xx && args.is(arg_index, "xx") && !options.only_absent {
                 options.only_present = true;
-            } else if is_set && args.is(at, "get") {
+            } else if is_set && args.is(arg_index, "get") {
                 options.get = true;
-            } else if writes && args.is(at, "keepttl") && options.expiry.is_none() {
+            } else if writes && args.is(arg_index, "keepttl") && options.expiry.is_none() {
                 options.keep_ttl = true;
-            } else if !writes && args.is(at, "persist") && options.expiry.is_none() {
+            } else if !writes && args.is(arg_index, "persist") && options.expiry.is_none() {
                 options.persist = true;
-            } else if let (Some(unit), Some(time)) = (unit, args.at(at + 1))
+            } else if let (Some(unit), Some(time)) = (unit, args.try_get(arg_index + 1))
                 && !options.keep_ttl
                 && !options.persist
                 && options.expiry.is_none_or(|(before, _)| before == unit)
             {
                 options.expiry = Some((unit, time));
-                at += 1;
-            } else if let Some(comparison) = Comparison::of_option(args.get(at))
-                && let Some(operand) = args.at(at + 1)
+                arg_index += 1;
+            } else if let Some(comparison) = Comparison::from_option(args.get(arg_index))
+                && let Some(operand) = args.try_get(arg_index + 1)
                 && options.accepts(comparison, variant)
             {
                 options.comparison = Some((comparison, operand));
-                at += 1;
+                arg_index += 1;
             } else {
                 return Err(Error::SYNTAX);
             }
-            at += 1;
+            arg_index += 1;
         }
         Ok(options)
     }
@@ -99,24 +98,27 @@ impl<'a> Options<'a> {
 
     /// The requested expiry, in Unix ms; 0 for none.
     fn expires_at_ms(&self, now_ms: u64, command: &str) -> Result<u64, Error> {
-        self.expiry
-            .map_or(Ok(0), |(unit, time)| expiry_at(time, unit, now_ms, command))
+        self.expiry.map_or(Ok(0), |(unit, time)| {
+            parse_expiry_ms(time, unit, now_ms, command)
+        })
     }
 }
 
 /// Whether the request is a `SET` or `MSETEX` with `KEEPTTL`.
 pub fn keeps_ttl(spec: &Spec, args: Args<'_>) -> bool {
     let options = match spec.name {
-        "set" => Options::parse(args, 3, SetCommand::Set),
-        "msetex" => pairs_end(args).and_then(|end| Options::parse(args, end, SetCommand::MSetEx)),
+        "set" => SetOptions::parse(args, 3, SetCommand::Set),
+        "msetex" => {
+            pairs_end(args).and_then(|end| SetOptions::parse(args, end, SetCommand::MSetEx))
+        }
         _ => return false,
     };
     options.is_ok_and(|options| options.keep_ttl)
 }
 
 /// Whether a `SET` request compares the current value.
-pub(in crate::command) fn compares(args: Args<'_>) -> bool {
-    Options::parse(args, 3, SetCommand::Set).is_ok_and(|options| options.comparison.is_some())
+pub(in crate::command) fn has_comparison(args: Args<'_>) -> bool {
+    SetOptions::parse(args, 3, SetCommand::Set).is_ok_and(|options| options.comparison.is_some())
 }
 
 pub(super) fn set<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
@@ -125,11 +127,11 @@ pub(super) fn set<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'
         return Ok(Reply::Ok);
     }
     let key = args.get(1);
-    let variant = match context.since(version::SECOND) {
+    let variant = match context.version_at_least(version::SECOND) {
         true => SetCommand::Set,
         false => SetCommand::SetV1,
     };
-    let options = Options::parse(args, 3, variant)?;
+    let options = SetOptions::parse(args, 3, variant)?;
     if context.is_legacy && options.comparison.is_some() {
         return Err(Error::SYNTAX);
     }
@@ -138,7 +140,7 @@ pub(super) fn set<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'
         Some(
             context
                 .read_string(key)?
-                .map(|text| text.reply().into_owned()),
+                .map(|string| string.into_reply().into_owned()),
         )
     } else {
         None
@@ -147,11 +149,11 @@ pub(super) fn set<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'
     let mut is_allowed = options.allows(entry.is_some());
     if is_allowed && let Some((comparison, operand)) = options.comparison {
         // As in Redis, a missing key does not count as a keyspace miss here.
-        let text = match entry {
+        let string = match entry {
             Some(_) => context.read_string(key)?,
             None => None,
         };
-        is_allowed = comparison.holds(text.map(StringRef::as_bytes).as_deref(), operand)?;
+        is_allowed = comparison.is_met(string.map(StringRef::as_bytes).as_deref(), operand)?;
     }
     if !is_allowed {
         return Ok(before.flatten().unwrap_or(Reply::Null));
@@ -171,7 +173,7 @@ fn store(context: &mut Context<'_>, key: &[u8], bytes: &[u8], expires_at_ms: u64
     if expires_at_ms != 0 && expires_at_ms <= context.now_ms {
         context.remove(key);
     } else {
-        context.set(key, Value::String(Text::value(bytes)), expires_at_ms);
+        context.set(key, Value::String(Text::from_value(bytes)), expires_at_ms);
     }
 }
 
@@ -184,13 +186,13 @@ pub(super) fn setnx<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
 }
 
 pub(super) fn setex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let expires_at_ms = expiry_at(args.get(2), Unit::Seconds, context.now_ms, "setex")?;
+    let expires_at_ms = parse_expiry_ms(args.get(2), Unit::Seconds, context.now_ms, "setex")?;
     store(context, args.get(1), args.get(3), expires_at_ms);
     Ok(Reply::Ok)
 }
 
 pub(super) fn psetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let expires_at_ms = expiry_at(args.get(2), Unit::Milliseconds, context.now_ms, "psetex")?;
+    let expires_at_ms = parse_expiry_ms(args.get(2), Unit::Milliseconds, context.now_ms, "psetex")?;
     store(context, args.get(1), args.get(3), expires_at_ms);
     Ok(Reply::Ok)
 }
@@ -198,31 +200,31 @@ pub(super) fn psetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
 pub(super) fn getset<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let before = context
         .read_string(args.get(1))?
-        .map(|text| text.reply().into_owned());
+        .map(|string| string.into_reply().into_owned());
     store(context, args.get(1), args.get(2), 0);
     Ok(before.unwrap_or(Reply::Null))
 }
 
 pub(super) fn getdel<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let Some(text) = context.read_string(args.get(1))? else {
+    let Some(string) = context.read_string(args.get(1))? else {
         return Ok(Reply::Null);
     };
-    let reply = text.reply().into_owned();
+    let reply = string.into_reply().into_owned();
     context.remove(args.get(1));
     Ok(reply)
 }
 
 pub(super) fn getex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let key = args.get(1);
-    let options = Options::parse(args, 2, SetCommand::GetEx)?;
-    let Some(text) = context.read_string(key)? else {
+    let options = SetOptions::parse(args, 2, SetCommand::GetEx)?;
+    let Some(string) = context.read_string(key)? else {
         return Ok(Reply::Null);
     };
     let now_ms = context.now_ms;
     if let Some((unit, time)) = options.expiry {
-        let expires_at_ms = expiry_at(time, unit, now_ms, "getex")?;
+        let expires_at_ms = parse_expiry_ms(time, unit, now_ms, "getex")?;
         if expires_at_ms <= now_ms {
-            let reply = text.reply().into_owned();
+            let reply = string.into_reply().into_owned();
             context.remove(key);
             return Ok(reply);
         }
@@ -230,8 +232,8 @@ pub(super) fn getex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
     } else if options.persist {
         context.set_expiry(key, 0);
     }
-    let text = context.peek_string(key)?;
-    Ok(text.map_or(Reply::Null, StringRef::reply))
+    let string = context.peek_string(key)?;
+    Ok(string.map_or(Reply::Null, StringRef::into_reply))
 }
 
 pub(super) fn mset<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
@@ -253,18 +255,25 @@ pub(super) fn msetnx<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
 /// `MSETEX numkeys key value .. [NX | XX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`: all keys or none.
 pub(super) fn msetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let end = pairs_end(args)?;
-    let options = Options::parse(args, end, SetCommand::MSetEx)?;
+    let options = SetOptions::parse(args, end, SetCommand::MSetEx)?;
     let mut expires_at_ms = options.expires_at_ms(context.now_ms, "msetex")?;
-    let keys_at = || (2..end).step_by(2);
-    if !keys_at().all(|at| options.allows(context.peek_entry(args.get(at)).is_some())) {
+    let key_indexes = || (2..end).step_by(2);
+    if !key_indexes()
+        .all(|arg_index| options.allows(context.peek_entry(args.get(arg_index)).is_some()))
+    {
         return Ok(Reply::Int(0));
     }
-    for at in keys_at() {
+    for arg_index in key_indexes() {
         if options.keep_ttl {
-            let entry = context.peek_entry(args.get(at));
+            let entry = context.peek_entry(args.get(arg_index));
             expires_at_ms = entry.map_or(0, |entry| entry.expires_at_ms());
         }
-        store(context, args.get(at), args.get(at + 1), expires_at_ms);
+        store(
+            context,
+            args.get(arg_index),
+            args.get(arg_index + 1),
+            expires_at_ms,
+        );
     }
     Ok(Reply::Int(1))
 }
@@ -287,10 +296,10 @@ fn check_pairs(args: Args<'_>, command: &str) -> Result<(), Error> {
 }
 
 fn set_all(context: &mut Context<'_>, args: Args<'_>) {
-    for at in (1..args.len()).step_by(2) {
-        context.prefetch(args, at / 2, 2);
+    for arg_index in (1..args.len()).step_by(2) {
+        context.prefetch(args, arg_index / 2, 2);
         context
             .write_handle()
-            .set_string(args.get(at), args.get(at + 1));
+            .set_string(args.get(arg_index), args.get(arg_index + 1));
     }
 }

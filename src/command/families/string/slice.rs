@@ -11,14 +11,14 @@ use super::check_length;
 
 pub(super) fn append<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (key, tail) = (args.get(1), args.get(2));
-    let Some(text) = context.peek_string(key)? else {
-        context.set(key, Value::String(Text::value(tail)), 0);
+    let Some(string) = context.peek_string(key)? else {
+        context.set(key, Value::String(Text::from_value(tail)), 0);
         return Ok(Reply::count(tail.len()));
     };
-    let length = text.len() + tail.len();
+    let length = string.len() + tail.len();
     check_length(length)?;
-    if let Some(mut text) = context.change_string(key)? {
-        text.make_mut().extend_from_slice(tail);
+    if let Some(mut string) = context.change_string(key)? {
+        string.make_mut().extend_from_slice(tail);
     }
     Ok(Reply::count(length))
 }
@@ -26,13 +26,13 @@ pub(super) fn append<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
 pub(super) fn getrange<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let first = parse_int(args.get(2)).ok_or(Error::NOT_INTEGER)?;
     let last = parse_int(args.get(3)).ok_or(Error::NOT_INTEGER)?;
-    let Some(text) = context.read_string(args.get(1))? else {
+    let Some(string) = context.read_string(args.get(1))? else {
         return Ok(Reply::bulk(b""));
     };
-    let range = byte_range(first, last, text.len());
-    Ok(match text.bytes() {
+    let range = byte_range(first, last, string.len());
+    Ok(match string.bytes() {
         Some(bytes) => Reply::bulk(&bytes[range]),
-        None => Reply::bulk_owned(&text.as_bytes()[range]),
+        None => Reply::bulk_owned(&string.as_bytes()[range]),
     })
 }
 
@@ -62,8 +62,8 @@ pub(super) fn setrange<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
     }
     let end = offset.saturating_add(patch.len());
     check_length(end)?;
-    let mut text = context.change_or_create_string(key)?;
-    let bytes = text.make_mut();
+    let mut string = context.change_or_create_string(key)?;
+    let bytes = string.make_mut();
     if bytes.len() < end {
         bytes.resize(end, 0);
     }

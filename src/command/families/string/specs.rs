@@ -5,7 +5,7 @@ use crate::command::spec::{Flags, Group, Keys, Spec};
 
 use super::{condition, get, increx, lcs, mget, number, set, slice, strlen};
 
-const fn keys(last: i32, step: i32) -> Keys {
+const fn key_range(last: i32, step: i32) -> Keys {
     Keys::Range {
         first: 1,
         last,
@@ -18,13 +18,13 @@ const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
     Spec::on_key(Group::String, id, name, arity, flags)
 }
 
-const ALL: Keys = keys(-1, 1);
-const PAIRS: Keys = keys(-1, 2);
-const TWO: Keys = keys(2, 1);
+const ALL_KEYS: Keys = key_range(-1, 1);
+const KEY_VALUE_PAIRS: Keys = key_range(-1, 2);
+const TWO_KEYS: Keys = key_range(2, 1);
 
 const READ: Flags = Flags::READONLY.or(Flags::FAST);
 const WRITE: Flags = Flags::WRITE.or(Flags::DENYOOM);
-const QUICK: Flags = WRITE.or(Flags::FAST);
+const WRITE_FAST: Flags = WRITE.or(Flags::FAST);
 
 pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
@@ -40,11 +40,11 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         handler: Some(number::incr),
         summary: "Adds 1 to a counter and returns the result.",
-        ..spec(3, "incr", 2, QUICK)
+        ..spec(3, "incr", 2, WRITE_FAST)
     },
     Spec {
         handler: Some(set::mset),
-        keys: PAIRS,
+        keys: KEY_VALUE_PAIRS,
         since: "1.0.1",
         complexity: "O(N) for N keys",
         summary: "Stores several strings, given as key-value pairs.",
@@ -52,7 +52,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(mget),
-        keys: ALL,
+        keys: ALL_KEYS,
         complexity: "O(N) for N keys",
         summary: "Reads several keys, with null for each that holds no string.",
         ..spec(5, "mget", -2, READ)
@@ -62,7 +62,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         since: "2.0.0",
         complexity: "Amortized O(N) for N bytes written",
         summary: "Extends a string at its end and returns the new length.",
-        ..spec(6, "append", 3, QUICK)
+        ..spec(6, "append", 3, WRITE_FAST)
     },
     // Simulates a command of the next release, for upgrade tests.
     #[cfg(debug_assertions)]
@@ -70,17 +70,17 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         handler: Some(slice::append),
         version: version::NEWEST + 1,
         summary: "Works like APPEND. For upgrade tests.",
-        ..spec(49, "append.next", 3, QUICK)
+        ..spec(49, "append.next", 3, WRITE_FAST)
     },
     Spec {
         handler: Some(number::decr),
         summary: "Subtracts 1 from a counter and returns the result.",
-        ..spec(7, "decr", 2, QUICK)
+        ..spec(7, "decr", 2, WRITE_FAST)
     },
     Spec {
         handler: Some(number::decrby),
         summary: "Subtracts an integer from a counter and returns the result.",
-        ..spec(8, "decrby", 3, QUICK)
+        ..spec(8, "decrby", 3, WRITE_FAST)
     },
     Spec {
         handler: Some(set::getdel),
@@ -110,22 +110,22 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         handler: Some(set::getset),
         summary: "Swaps in a new string and replies with the old one.",
-        ..spec(12, "getset", 3, QUICK)
+        ..spec(12, "getset", 3, WRITE_FAST)
     },
     Spec {
         handler: Some(number::incrby),
         summary: "Adds an integer to a counter and returns the result.",
-        ..spec(13, "incrby", 3, QUICK)
+        ..spec(13, "incrby", 3, WRITE_FAST)
     },
     Spec {
         handler: Some(number::incrbyfloat),
         since: "2.6.0",
         summary: "Adds a decimal number to a numeric string and returns the result.",
-        ..spec(14, "incrbyfloat", 3, QUICK)
+        ..spec(14, "incrbyfloat", 3, WRITE_FAST)
     },
     Spec {
         handler: Some(lcs::lcs),
-        keys: TWO,
+        keys: TWO_KEYS,
         since: "7.0.0",
         complexity: "O(N * M) for strings of N and M bytes",
         summary: "Compares two strings for their longest common subsequence, its length or its positions.",
@@ -133,7 +133,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(set::msetnx),
-        keys: PAIRS,
+        keys: KEY_VALUE_PAIRS,
         since: "1.0.1",
         complexity: "O(N) for N keys",
         summary: "Works like MSET, but writes nothing if any of the keys exists.",
@@ -154,7 +154,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         handler: Some(set::setnx),
         summary: "Stores a string unless the key is taken, and reports whether it did.",
-        ..spec(19, "setnx", 3, QUICK)
+        ..spec(19, "setnx", 3, WRITE_FAST)
     },
     Spec {
         handler: Some(slice::setrange),
@@ -205,6 +205,6 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         since: "8.8.0",
         version: version::SECOND,
         summary: "Adds to a counter, with optional bounds and expiry, and reports the amount applied.",
-        ..spec(27, "increx", -2, QUICK)
+        ..spec(27, "increx", -2, WRITE_FAST)
     },
 ];

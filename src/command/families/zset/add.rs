@@ -1,9 +1,9 @@
 //! Adding and removing members: ZADD, ZINCRBY, ZREM.
 
 use crate::command::context::Context;
-use crate::command::families::argument::float;
+use crate::command::families::argument::parse_float;
 use crate::command::spec::Outcome;
-use crate::data::value::{EncodingLimits, Kind, SortedSet};
+use crate::data::value::{EncodingLimits, SortedSet, ValueKind};
 use crate::net::resp::{Args, Error, Reply};
 
 const NOT_A_NUMBER: Error = Error::fixed("ERR resulting score is not a number (NaN)");
@@ -11,15 +11,15 @@ const NOT_A_NUMBER: Error = Error::fixed("ERR resulting score is not a number (N
 /// The options of ZADD.
 #[derive(Debug, Clone, Copy, Default)]
 pub(in crate::command) struct Options {
-    /// Only new members.
+    /// Only add new members.
     pub nx: bool,
-    /// Only existing members.
+    /// Only update existing members.
     pub xx: bool,
-    /// Only to a higher score.
+    /// Update a score only if the new one is higher.
     gt: bool,
-    /// Only to a lower score.
+    /// Update a score only if the new one is lower.
     lt: bool,
-    /// Count changed members too.
+    /// Count updated members in the reply, as well as added ones.
     pub ch: bool,
     /// Add to the score.
     incr: bool,
@@ -31,7 +31,7 @@ enum Effect {
     /// The options prevent the change.
     None,
     /// The member has that score already.
-    Same(f64),
+    Unchanged(f64),
     Added(f64),
     Updated(f64),
 }
@@ -40,8 +40,8 @@ impl Options {
     /// Parses the options. Also returns the index of the first score.
     fn parse(args: Args<'_>) -> (Options, usize) {
         let mut options = Options::default();
-        let mut at = 2;
-        while let Some(word) = args.at(at) {
+        let mut arg_index = 2;
+        while let Some(word) = args.try_get(arg_index) {
             let option = match word.len() {
                 2 => match [word[0].to_ascii_lowercase(), word[1].to_ascii_lowercase()] {
                     [b'n', b'x'] => &mut options.nx,
@@ -55,9 +55,9 @@ impl Options {
                 _ => break,
             };
             *option = true;
-            at += 1;
+            arg_index += 1;
         }
-        (options, at)
+        (options, arg_index)
     }
 
     fn check(self, elements: usize) -> Result<(), Error> {
@@ -108,7 +108,7 @@ impl Options {
             if (self.gt && score <= current) || (self.lt && score >= current) {
                 Effect::None
             } else if score == current {
-                Effect::Same(current)
+                Effect::Unchanged(current)
             } else {
                 Effect::Updated(score)
             },
@@ -117,16 +117,22 @@ impl Options {
 }
 
 pub(super) fn zadd<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let (options, at) = Options::parse(args);
-    let elements = args.len() - at;
+    let (options, arg_index) = Options::parse(args);
+    let elements = args.len() - arg_index;
     options.check(elements)?;
     if elements == 2 {
-        let score = float(args.get(at))?;
-        return add_one(context, args.get(1), options, score, args.get(at + 1));
+        let score = parse_float(args.get(arg_index))?;
+        return add_one(
+            context,
+            args.get(1),
+            options,
+            score,
+            args.get(arg_index + 1),
+        );
     }
-    let pairs = (at..args.len())
+    let pairs = (arg_index..args.len())
         .step_by(2)
-        .map(|at| Ok((float(args.get(at))?, args.get(at + 1))))
+        .map(|arg_index| Ok((parse_float(args.get(arg_index))?, args.get(arg_index + 1))))
         .collect::<Result<Vec<_>, Error>>()?;
     add_many(context, args.get(1), options, &pairs)
 }
@@ -136,8 +142,8 @@ pub(super) fn zincrby<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
         incr: true,
         ..Options::default()
     };
-    let by = float(args.get(2))?;
-    add_one(context, args.get(1), options, by, args.get(3))
+    let increment = parse_float(args.get(2))?;
+    add_one(context, args.get(1), options, increment, args.get(3))
 }
 
 fn add_one<'k>(
@@ -170,7 +176,9 @@ fn add_one<'k>(
     };
     Ok(match effect {
         Effect::None if options.incr => Reply::Null,
-        Effect::Same(score) | Effect::Added(score) | Effect::Updated(score) if options.incr => {
+        Effect::Unchanged(score) | Effect::Added(score) | Effect::Updated(score)
+            if options.incr =>
+        {
             Reply::Double(score)
         }
         Effect::Added(_) => Reply::Int(1),
@@ -192,7 +200,7 @@ pub(in crate::command) fn add_many<'k>(
             return Ok(Reply::Int(0));
         }
         let mut set = SortedSet::default();
-        let changed = fill(&mut set, options, pairs, limits);
+        let changed = apply_pairs(&mut set, options, pairs, limits);
         context.set(key, set.into_value(), 0);
         return changed;
     };
@@ -206,12 +214,12 @@ pub(in crate::command) fn add_many<'k>(
         return Ok(Reply::Int(0));
     }
     match context.change::<SortedSet>(key)? {
-        Some(mut set) => fill(&mut set, options, pairs, limits),
+        Some(mut set) => apply_pairs(&mut set, options, pairs, limits),
         None => Ok(Reply::Int(0)),
     }
 }
 
-fn fill(
+fn apply_pairs(
     set: &mut SortedSet,
     options: Options,
     pairs: &[(f64, &[u8])],
@@ -228,7 +236,7 @@ fn fill(
                 set.insert(member, score, limits);
                 counted += options.ch as usize;
             }
-            Effect::None | Effect::Same(_) => {}
+            Effect::None | Effect::Unchanged(_) => {}
         }
     }
     Ok(Reply::count(counted))

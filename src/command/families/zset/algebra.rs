@@ -6,12 +6,12 @@ use foldhash::{HashMap, HashMapExt};
 
 use crate::catalog::version;
 use crate::command::context::Context;
-use crate::command::families::argument::{at_least, integer};
+use crate::command::families::argument::{parse_at_least, parse_integer};
 use crate::command::spec::Outcome;
-use crate::data::value::{Kind, Set, SortedSet, ValueRef};
+use crate::data::value::{Set, SortedSet, ValueKind, ValueRef};
 use crate::net::resp::{Args, Error, Reply, parse_double};
 
-use super::pairs::Pairs;
+use super::pairs::MembersReply;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Operation {
@@ -36,7 +36,7 @@ impl Aggregate {
             b"sum" => Ok(Aggregate::Sum),
             b"min" => Ok(Aggregate::Min),
             b"max" => Ok(Aggregate::Max),
-            b"count" if context.since(version::SECOND) => Ok(Aggregate::Count),
+            b"count" if context.version_at_least(version::SECOND) => Ok(Aggregate::Count),
             _ => Err(Error::SYNTAX),
         }
     }
@@ -49,9 +49,9 @@ impl Aggregate {
         }
     }
 
-    fn join(self, a: f64, b: f64) -> f64 {
+    fn combine(self, a: f64, b: f64) -> f64 {
         match self {
-            // The infinities cancel out.
+            // `inf + -inf` is NaN, which becomes 0.
             Aggregate::Sum | Aggregate::Count => normalize(a + b),
             Aggregate::Min => normalize(a.min(b)),
             Aggregate::Max => normalize(a.max(b)),
@@ -65,47 +65,47 @@ fn normalize(score: f64) -> f64 {
 }
 
 /// A member of an operand with its score.
-type Scored<'c> = (Cow<'c, [u8]>, f64);
+type ScoredMember<'c> = (Cow<'c, [u8]>, f64);
 
-/// An operand.
+/// The value at an input key.
 #[derive(Clone, Copy)]
-enum Source<'c> {
+enum Operand<'c> {
     Absent,
-    Plain(&'c Set),
-    Sorted(&'c SortedSet),
+    Set(&'c Set),
+    SortedSet(&'c SortedSet),
 }
 
-impl<'c> Source<'c> {
-    fn of(context: &'c Context<'_>, key: &[u8]) -> Result<Self, Error> {
+impl<'c> Operand<'c> {
+    fn read(context: &'c Context<'_>, key: &[u8]) -> Result<Self, Error> {
         match context.entry(key).map(|entry| entry.value()) {
-            None => Ok(Source::Absent),
-            Some(ValueRef::Set(set)) => Ok(Source::Plain(set)),
-            Some(ValueRef::SortedSet(set)) => Ok(Source::Sorted(set)),
+            None => Ok(Operand::Absent),
+            Some(ValueRef::Set(set)) => Ok(Operand::Set(set)),
+            Some(ValueRef::SortedSet(set)) => Ok(Operand::SortedSet(set)),
             Some(_) => Err(Error::WRONG_TYPE),
         }
     }
 
     fn len(self) -> usize {
         match self {
-            Source::Absent => 0,
-            Source::Plain(set) => set.len(),
-            Source::Sorted(set) => set.len(),
+            Operand::Absent => 0,
+            Operand::Set(set) => set.len(),
+            Operand::SortedSet(set) => set.len(),
         }
     }
 
     fn score(self, member: &[u8]) -> Option<f64> {
         match self {
-            Source::Absent => None,
-            Source::Plain(set) => set.contains(member).then_some(1.0),
-            Source::Sorted(set) => set.score(member),
+            Operand::Absent => None,
+            Operand::Set(set) => set.contains(member).then_some(1.0),
+            Operand::SortedSet(set) => set.score(member),
         }
     }
 
-    fn iter(self) -> Box<dyn Iterator<Item = Scored<'c>> + 'c> {
+    fn iter(self) -> Box<dyn Iterator<Item = ScoredMember<'c>> + 'c> {
         match self {
-            Source::Absent => Box::new(std::iter::empty()),
-            Source::Plain(set) => Box::new(set.iter().map(|member| (member.to_bytes(), 1.0))),
-            Source::Sorted(set) => Box::new(
+            Operand::Absent => Box::new(std::iter::empty()),
+            Operand::Set(set) => Box::new(set.iter().map(|member| (member.to_bytes(), 1.0))),
+            Operand::SortedSet(set) => Box::new(
                 set.iter()
                     .map(|(member, score)| (Cow::Borrowed(member), score)),
             ),
@@ -115,7 +115,7 @@ impl<'c> Source<'c> {
 
 /// The parsed arguments, from `numkeys` on.
 struct Request<'c> {
-    sources: Vec<(Source<'c>, f64)>,
+    sources: Vec<(Operand<'c>, f64)>,
     aggregate: Aggregate,
     with_scores: bool,
     limit: usize,
@@ -130,7 +130,7 @@ enum OutputKind {
 }
 
 impl<'c> Request<'c> {
-    /// `args`: the count of keys, keys, options.
+    /// Parses `numkeys key .. [option ..]`, starting at argument 0.
     fn parse(
         context: &'c Context<'_>,
         args: Args<'_>,
@@ -138,7 +138,7 @@ impl<'c> Request<'c> {
         output: OutputKind,
         name: &str,
     ) -> Result<Self, Error> {
-        let count = integer(args.get(0))?;
+        let count = parse_integer(args.get(0))?;
         if count < 1 {
             return Err(Error::new(format!(
                 "ERR at least 1 input key is needed for '{name}' command"
@@ -151,7 +151,7 @@ impl<'c> Request<'c> {
         let sources = args
             .iter_from(1)
             .take(count)
-            .map(|key| Ok((Source::of(context, key)?, 1.0)))
+            .map(|key| Ok((Operand::read(context, key)?, 1.0)))
             .collect::<Result<Vec<_>, Error>>()?;
         let mut request = Request {
             sources,
@@ -160,27 +160,35 @@ impl<'c> Request<'c> {
             limit: 0,
         };
         let combines = operation != Operation::Difference && output != OutputKind::Cardinality;
-        let mut at = 1 + count;
-        while at < args.len() {
-            let remaining = args.len() - at - 1;
-            if combines && remaining >= count && args.is(at, "weights") {
-                for (source, weight) in request.sources.iter_mut().zip(args.iter_from(at + 1)) {
-                    let text = "ERR weight value is not a float";
-                    source.1 = parse_double(weight).ok_or(Error::fixed(text))?;
+        let mut arg_index = 1 + count;
+        while arg_index < args.len() {
+            let remaining = args.len() - arg_index - 1;
+            if combines && remaining >= count && args.is(arg_index, "weights") {
+                for (source, weight) in request
+                    .sources
+                    .iter_mut()
+                    .zip(args.iter_from(arg_index + 1))
+                {
+                    let message = "ERR weight value is not a float";
+                    source.1 = parse_double(weight).ok_or(Error::fixed(message))?;
                 }
-                at += count;
-            } else if combines && remaining >= 1 && args.is(at, "aggregate") {
-                request.aggregate = Aggregate::parse(context, args.get(at + 1))?;
-                at += 1;
-            } else if output == OutputKind::Members && args.is(at, "withscores") {
+                arg_index += count;
+            } else if combines && remaining >= 1 && args.is(arg_index, "aggregate") {
+                request.aggregate = Aggregate::parse(context, args.get(arg_index + 1))?;
+                arg_index += 1;
+            } else if output == OutputKind::Members && args.is(arg_index, "withscores") {
                 request.with_scores = true;
-            } else if output == OutputKind::Cardinality && remaining >= 1 && args.is(at, "limit") {
-                request.limit = at_least(0, args.get(at + 1), "ERR LIMIT can't be negative")?;
-                at += 1;
+            } else if output == OutputKind::Cardinality
+                && remaining >= 1
+                && args.is(arg_index, "limit")
+            {
+                request.limit =
+                    parse_at_least(0, args.get(arg_index + 1), "ERR LIMIT can't be negative")?;
+                arg_index += 1;
             } else {
                 return Err(Error::SYNTAX);
             }
-            at += 1;
+            arg_index += 1;
         }
         if operation != Operation::Difference {
             // Smallest first, as in Redis: the order affects floating-point sums.
@@ -189,8 +197,8 @@ impl<'c> Request<'c> {
         Ok(request)
     }
 
-    /// The result, in no order.
-    fn members(&self, operation: Operation) -> Vec<Scored<'c>> {
+    /// Computes the result, unsorted.
+    fn members(&self, operation: Operation) -> Vec<ScoredMember<'c>> {
         match operation {
             Operation::Union => self.union(),
             Operation::Intersection => self.intersection().collect(),
@@ -198,34 +206,34 @@ impl<'c> Request<'c> {
         }
     }
 
-    fn union(&self) -> Vec<Scored<'c>> {
+    fn union(&self) -> Vec<ScoredMember<'c>> {
         let mut scores: HashMap<Cow<'c, [u8]>, f64> = HashMap::new();
         for (source, weight) in &self.sources {
             for (member, score) in source.iter() {
                 let score = normalize(self.aggregate.weighted(*weight, score));
                 scores
                     .entry(member)
-                    .and_modify(|before| *before = self.aggregate.join(*before, score))
+                    .and_modify(|before| *before = self.aggregate.combine(*before, score))
                     .or_insert(score);
             }
         }
         scores.into_iter().collect()
     }
 
-    fn intersection(&self) -> impl Iterator<Item = Scored<'c>> {
+    fn intersection(&self) -> impl Iterator<Item = ScoredMember<'c>> {
         let (first, weight) = self.sources[0];
         first.iter().filter_map(move |(member, score)| {
-            let mut joined = normalize(self.aggregate.weighted(weight, score));
+            let mut combined = normalize(self.aggregate.weighted(weight, score));
             for (source, weight) in &self.sources[1..] {
                 // Not normalized first: as in Redis, a NaN product makes the whole sum 0.
                 let score = self.aggregate.weighted(*weight, source.score(&member)?);
-                joined = self.aggregate.join(joined, score);
+                combined = self.aggregate.combine(combined, score);
             }
-            Some((member, joined))
+            Some((member, combined))
         })
     }
 
-    fn difference(&self) -> Vec<Scored<'c>> {
+    fn difference(&self) -> Vec<ScoredMember<'c>> {
         let others = &self.sources[1..];
         self.sources[0]
             .0
@@ -234,7 +242,7 @@ impl<'c> Request<'c> {
             .collect()
     }
 
-    fn in_order(&self, operation: Operation) -> Vec<Scored<'c>> {
+    fn sorted_members(&self, operation: Operation) -> Vec<ScoredMember<'c>> {
         let mut members = self.members(operation);
         members.sort_unstable_by(|a, b| a.1.total_cmp(&b.1).then_with(|| a.0.cmp(&b.0)));
         members
@@ -261,12 +269,12 @@ fn compute<'k>(
 ) -> Outcome<'k> {
     let resp3 = context.resp3;
     let request = Request::parse(context, args.skip(1), operation, OutputKind::Members, name)?;
-    let members = request.in_order(operation);
-    let mut pairs = Pairs::new(request.with_scores, resp3, members.len());
+    let members = request.sorted_members(operation);
+    let mut pairs = MembersReply::new(request.with_scores, resp3, members.len());
     for (member, score) in members {
         pairs.push(member, score);
     }
-    Ok(pairs.reply())
+    Ok(pairs.finish())
 }
 
 pub(super) fn zunionstore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
@@ -291,7 +299,7 @@ fn store<'k>(
     let limits = context.catalog.encodings();
     let mut result = SortedSet::default();
     // Insert in sorted order: insertion order is observable, and a union's hash order is not deterministic.
-    for (member, score) in request.in_order(operation) {
+    for (member, score) in request.sorted_members(operation) {
         result.insert(&member, score, limits);
     }
     let len = result.len();

@@ -12,12 +12,12 @@ use super::pop::{self, End};
 /// The timeout is the last argument.
 pub(super) const TIMEOUT_LAST: BlockingSpec = BlockingSpec {
     timeout_ms: |args| parse_timeout_s(args.get(args.len() - 1), 0).ok(),
-    keys: usize::MAX,
-    serves: |value, _| match value {
+    key_count: usize::MAX,
+    max_unblocked: |value, _| match value {
         Some(ValueRef::SortedSet(set)) => set.len(),
         _ => 0,
     },
-    queue: |_| Vec::new(),
+    queue_name: |_| Vec::new(),
     writes_when_empty: false,
     retry_args: None,
     group_reader: None,
@@ -41,7 +41,7 @@ fn pop<'k>(context: &'k mut Context<'_>, args: Args<'_>, end: End) -> Outcome<'k
         if let Some((member, score)) = taken.into_iter().flatten().next() {
             return Ok(Reply::Array(vec![
                 Reply::bulk_owned(key),
-                pop::owned(&member),
+                pop::member_reply(&member),
                 Reply::Double(score),
             ]));
         }

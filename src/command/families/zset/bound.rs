@@ -1,15 +1,15 @@
-//! Ranges of a sorted set: by rank, by score, by bytes.
+//! Sorted set ranges: by rank, by score or lexicographic.
 
 use std::ops::Range;
 
 use crate::base::legacy::zset::{Leaves, MEMBERS_MAX};
-use crate::command::families::argument::slice;
+use crate::command::families::argument::resolve_range;
 use crate::data::value::SortedSet;
 use crate::net::resp::{Error, parse_double};
 
 /// The kind of a range's bounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum By {
+pub(super) enum RangeKind {
     Rank,
     Score,
     Lex,
@@ -18,7 +18,7 @@ pub(super) enum By {
 /// A range, lower bound first.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Bounds<'a> {
-    /// First and last rank, negative ones from the end, in the direction of the query.
+    /// The first and last rank, in the direction of the query. Negative ranks count from the end.
     Rank(i64, i64),
     Score(ScoreBound, ScoreBound),
     Lex(LexBound<'a>, LexBound<'a>),
@@ -43,7 +43,7 @@ pub(super) enum LexBound<'a> {
 impl<'a> Bounds<'a> {
     /// # Errors
     /// `ERR min or max is not a float`
-    pub(super) fn scores(min: &[u8], max: &[u8]) -> Result<Self, Error> {
+    pub(super) fn parse_scores(min: &[u8], max: &[u8]) -> Result<Self, Error> {
         let bounds = ScoreBound::parse(min).zip(ScoreBound::parse(max));
         let (min, max) = bounds.ok_or(Error::fixed("ERR min or max is not a float"))?;
         Ok(Bounds::Score(min, max))
@@ -51,10 +51,10 @@ impl<'a> Bounds<'a> {
 
     /// # Errors
     /// `ERR min or max not valid string range item`
-    pub(super) fn lex(min: &'a [u8], max: &'a [u8]) -> Result<Self, Error> {
+    pub(super) fn parse_lex(min: &'a [u8], max: &'a [u8]) -> Result<Self, Error> {
         let bounds = LexBound::parse(min).zip(LexBound::parse(max));
-        let text = "ERR min or max not valid string range item";
-        let (min, max) = bounds.ok_or(Error::fixed(text))?;
+        let message = "ERR min or max not valid string range item";
+        let (min, max) = bounds.ok_or(Error::fixed(message))?;
         Ok(Bounds::Lex(min, max))
     }
 
@@ -64,7 +64,7 @@ impl<'a> Bounds<'a> {
         let (start, end) = match self {
             Bounds::Rank(first, last) => {
                 let len = set.len();
-                let ranks = slice(first, last, len);
+                let ranks = resolve_range(first, last, len);
                 if reverse {
                     return len - ranks.end..len - ranks.start;
                 }

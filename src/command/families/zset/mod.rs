@@ -161,7 +161,10 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(pop::zmpop),
-        keys: Keys::Counted { at: 1, first: 0 },
+        keys: Keys::Counted {
+            numkeys_index: 1,
+            destination_index: 0,
+        },
         since: "7.0.0",
         complexity: "O(K + M log N) for K keys and M of N members removed",
         summary: "Pops from either end of the first given sorted set that has members.",
@@ -197,7 +200,10 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(algebra::zunion),
-        keys: Keys::Counted { at: 1, first: 0 },
+        keys: Keys::Counted {
+            numkeys_index: 1,
+            destination_index: 0,
+        },
         since: "6.2.0",
         complexity: "O(N + M log M) for N input members and M results",
         summary: "Lists the members found in any input, ordered by their combined scores.",
@@ -205,7 +211,10 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(algebra::zinter),
-        keys: Keys::Counted { at: 1, first: 0 },
+        keys: Keys::Counted {
+            numkeys_index: 1,
+            destination_index: 0,
+        },
         since: "6.2.0",
         complexity: "O(K * N + M log M) for K inputs, the smallest with N members, and M results",
         summary: "Lists the members that all inputs share, ordered by their combined scores.",
@@ -213,7 +222,10 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(algebra::zdiff),
-        keys: Keys::Counted { at: 1, first: 0 },
+        keys: Keys::Counted {
+            numkeys_index: 1,
+            destination_index: 0,
+        },
         since: "6.2.0",
         complexity: "O(K * N + M log M) for K inputs, the first with N members, and M results",
         summary: "Lists the members of the first input that are in none of the others, by score.",
@@ -221,7 +233,10 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(algebra::zunionstore),
-        keys: Keys::Counted { at: 2, first: 1 },
+        keys: Keys::Counted {
+            numkeys_index: 2,
+            destination_index: 1,
+        },
         since: "2.0.0",
         complexity: "O(N + M log M) for N input members and M results",
         summary: "Writes the result of ZUNION to a destination key.",
@@ -229,7 +244,10 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(algebra::zinterstore),
-        keys: Keys::Counted { at: 2, first: 1 },
+        keys: Keys::Counted {
+            numkeys_index: 2,
+            destination_index: 1,
+        },
         since: "2.0.0",
         complexity: "O(K * N + M log M) for K inputs, the smallest with N members, and M results",
         summary: "Writes the result of ZINTER to a destination key.",
@@ -237,7 +255,10 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(algebra::zdiffstore),
-        keys: Keys::Counted { at: 2, first: 1 },
+        keys: Keys::Counted {
+            numkeys_index: 2,
+            destination_index: 1,
+        },
         since: "6.2.0",
         complexity: "O(K * N + M log M) for K inputs, the first with N members, and M results",
         summary: "Writes the result of ZDIFF to a destination key.",
@@ -245,7 +266,10 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(algebra::zintercard),
-        keys: Keys::Counted { at: 1, first: 0 },
+        keys: Keys::Counted {
+            numkeys_index: 1,
+            destination_index: 0,
+        },
         since: "7.0.0",
         complexity: "O(K * N) for K inputs, the smallest with N members",
         summary: "Counts the members that all inputs share, up to an optional limit.",
@@ -260,7 +284,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(blocking::BZPOPMIN),
-        waits: Some(&blocking::TIMEOUT_LAST),
+        blocking: Some(&blocking::TIMEOUT_LAST),
         keys: KEYS_AND_TIMEOUT,
         since: "5.0.0",
         complexity: "O(log N) for N members",
@@ -269,7 +293,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(blocking::BZPOPMAX),
-        waits: Some(&blocking::TIMEOUT_LAST),
+        blocking: Some(&blocking::TIMEOUT_LAST),
         keys: KEYS_AND_TIMEOUT,
         since: "5.0.0",
         complexity: "O(log N) for N members",
@@ -278,8 +302,11 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(blocking::bzmpop),
-        waits: Some(&blocking::TIMEOUT_FIRST),
-        keys: Keys::Counted { at: 2, first: 0 },
+        blocking: Some(&blocking::TIMEOUT_FIRST),
+        keys: Keys::Counted {
+            numkeys_index: 2,
+            destination_index: 0,
+        },
         since: "7.0.0",
         complexity: "O(K + M log N) for K keys and M of N members removed",
         summary: "Works like ZMPOP, but waits up to a timeout if all sorted sets are empty.",

@@ -1,20 +1,20 @@
-//! Members as a reply, with or without their scores.
+//! Builds replies that list members, with or without their scores.
 
 use std::borrow::Cow;
 
 use crate::net::resp::Reply;
 
 /// Collects members: alone, each followed by its score (RESP2), or as pairs (RESP3).
-pub(super) struct Pairs<'k> {
+pub(super) struct MembersReply<'k> {
     with_scores: bool,
     nested: bool,
     replies: Vec<Reply<'k>>,
 }
 
-impl<'k> Pairs<'k> {
+impl<'k> MembersReply<'k> {
     pub(super) fn new(with_scores: bool, resp3: bool, len: usize) -> Self {
         let per_member = if with_scores && !resp3 { 2 } else { 1 };
-        Pairs {
+        MembersReply {
             with_scores,
             nested: resp3,
             replies: Vec::with_capacity(per_member * len),
@@ -35,7 +35,7 @@ impl<'k> Pairs<'k> {
         }
     }
 
-    pub(super) fn reply(self) -> Reply<'k> {
+    pub(super) fn finish(self) -> Reply<'k> {
         Reply::Array(self.replies)
     }
 }

@@ -1,7 +1,7 @@
 //! Pops the lowest or highest members.
 
 use crate::command::context::Context;
-use crate::command::families::argument::{at_least, count, counted_keys};
+use crate::command::families::argument::{parse_at_least, parse_count, parse_counted_keys};
 use crate::command::spec::{Handler, Outcome};
 use crate::data::value::{SortedSet, Text};
 use crate::net::resp::{Args, Error, Reply};
@@ -20,12 +20,12 @@ fn pop<'k>(context: &'k mut Context<'_>, args: Args<'_>, end: End) -> Outcome<'k
     if args.len() > 3 {
         return Err(Error::SYNTAX);
     }
-    let limit = args.at(2).map(count).transpose()?;
+    let limit = args.try_get(2).map(parse_count).transpose()?;
     let nested = context.resp3 && limit.is_some();
-    let taken = pop_many(context, args.get(1), end, limit.unwrap_or(1))?;
+    let popped = pop_many(context, args.get(1), end, limit.unwrap_or(1))?;
     let mut replies = Vec::with_capacity(2);
-    for (member, score) in taken.into_iter().flatten() {
-        let pair = [owned(&member), Reply::Double(score)];
+    for (member, score) in popped.into_iter().flatten() {
+        let pair = [member_reply(&member), Reply::Double(score)];
         if nested {
             replies.push(Reply::Array(pair.into()));
         } else {
@@ -36,26 +36,28 @@ fn pop<'k>(context: &'k mut Context<'_>, args: Args<'_>, end: End) -> Outcome<'k
 }
 
 pub(super) fn zmpop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let (keys, at) = counted_keys(args, 1)?;
-    let end = if args.is(at, "min") {
+    let (keys, arg_index) = parse_counted_keys(args, 1)?;
+    let end = if args.is(arg_index, "min") {
         End::Min
-    } else if args.is(at, "max") {
+    } else if args.is(arg_index, "max") {
         End::Max
     } else {
         return Err(Error::SYNTAX);
     };
-    let limit = match args.len() - at {
+    let limit = match args.len() - arg_index {
         1 => 1,
-        3 if args.is(at + 1, "count") => {
-            at_least(1, args.get(at + 2), "ERR count should be greater than 0")?
-        }
+        3 if args.is(arg_index + 1, "count") => parse_at_least(
+            1,
+            args.get(arg_index + 2),
+            "ERR count should be greater than 0",
+        )?,
         _ => return Err(Error::SYNTAX),
     };
     for key in keys {
-        if let Some(taken) = pop_many(context, key, end, limit)? {
-            let pairs = taken
-                .iter()
-                .map(|(member, score)| Reply::Array(vec![owned(member), Reply::Double(*score)]));
+        if let Some(popped) = pop_many(context, key, end, limit)? {
+            let pairs = popped.iter().map(|(member, score)| {
+                Reply::Array(vec![member_reply(member), Reply::Double(*score)])
+            });
             return Ok(Reply::Array(vec![
                 Reply::bulk_owned(key),
                 Reply::Array(pairs.collect()),
@@ -66,7 +68,7 @@ pub(super) fn zmpop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
 }
 
 /// The reply for a popped member.
-pub(super) fn owned(member: &Text) -> Reply<'static> {
+pub(super) fn member_reply(member: &Text) -> Reply<'static> {
     Reply::Bulk(member.as_bytes().into_owned().into())
 }
 
@@ -84,18 +86,18 @@ pub(super) fn pop_many(
         return Ok(None);
     };
     let limit = limit.min(set.len());
-    let mut taken = Vec::with_capacity(limit);
+    let mut popped = Vec::with_capacity(limit);
     for _ in 0..limit {
         let rank = match end {
             End::Min => 0,
             End::Max => set.len() - 1,
         };
-        taken.extend(set.remove_at(rank));
+        popped.extend(set.remove_at(rank));
     }
     let is_empty = set.is_empty();
     drop(set);
     if is_empty {
         context.remove(key);
     }
-    Ok(Some(taken))
+    Ok(Some(popped))
 }

@@ -3,16 +3,16 @@
 use std::ops::Range;
 
 use crate::command::context::Context;
-use crate::command::families::argument::integer;
+use crate::command::families::argument::parse_integer;
 use crate::command::spec::{Handler, Outcome};
-use crate::data::value::{Kind, SortedSet};
+use crate::data::value::{SortedSet, ValueKind};
 use crate::net::resp::{Args, Error, Reply};
 
-use super::bound::{Bounds, By};
-use super::pairs::Pairs;
+use super::bound::{Bounds, RangeKind};
+use super::pairs::MembersReply;
 
 /// A range command's arguments from the key on.
-struct Query<'a> {
+struct RangeQuery<'a> {
     key: &'a [u8],
     bounds: Bounds<'a>,
     reverse: bool,
@@ -24,57 +24,63 @@ struct Query<'a> {
 /// Options that the command's name implies, and that its arguments may not give.
 #[derive(Clone, Copy, Default)]
 struct ImpliedOptions {
-    by: Option<By>,
+    kind: Option<RangeKind>,
     reverse: Option<bool>,
     /// Whether the range is stored, so that there is no `WITHSCORES`.
     store: bool,
 }
 
-impl<'a> Query<'a> {
-    /// `args`: key, bounds, options.
-    fn parse(args: Args<'a>, fixed: ImpliedOptions) -> Result<Self, Error> {
-        let (mut by, mut reverse) = (fixed.by, fixed.reverse);
+impl<'a> RangeQuery<'a> {
+    /// Parses `key min max [option ..]`, starting at argument 0.
+    fn parse(args: Args<'a>, implied: ImpliedOptions) -> Result<Self, Error> {
+        let (mut kind, mut reverse) = (implied.kind, implied.reverse);
         let (mut limit, mut with_scores) = (None, false);
-        let mut at = 3;
-        while at < args.len() {
-            if !fixed.store && args.is(at, "withscores") {
+        let mut arg_index = 3;
+        while arg_index < args.len() {
+            if !implied.store && args.is(arg_index, "withscores") {
                 with_scores = true;
-            } else if args.is(at, "limit") && at + 2 < args.len() {
-                limit = Some((integer(args.get(at + 1))?, integer(args.get(at + 2))?));
-                at += 2;
-            } else if reverse.is_none() && args.is(at, "rev") {
+            } else if args.is(arg_index, "limit") && arg_index + 2 < args.len() {
+                limit = Some((
+                    parse_integer(args.get(arg_index + 1))?,
+                    parse_integer(args.get(arg_index + 2))?,
+                ));
+                arg_index += 2;
+            } else if reverse.is_none() && args.is(arg_index, "rev") {
                 reverse = Some(true);
-            } else if by.is_none() && args.is(at, "bylex") {
-                by = Some(By::Lex);
-            } else if by.is_none() && args.is(at, "byscore") {
-                by = Some(By::Score);
+            } else if kind.is_none() && args.is(arg_index, "bylex") {
+                kind = Some(RangeKind::Lex);
+            } else if kind.is_none() && args.is(arg_index, "byscore") {
+                kind = Some(RangeKind::Score);
             } else {
                 return Err(Error::SYNTAX);
             }
-            at += 1;
+            arg_index += 1;
         }
-        let (by, reverse) = (by.unwrap_or(By::Rank), reverse.unwrap_or(false));
+        let (kind, reverse) = (kind.unwrap_or(RangeKind::Rank), reverse.unwrap_or(false));
         // As in Redis, a rank range accepts `LIMIT` only with a count of -1, and ignores the offset.
-        if by == By::Rank && limit.take_if(|(_, count)| *count == -1).is_none() && limit.is_some() {
+        if kind == RangeKind::Rank
+            && limit.take_if(|(_, count)| *count == -1).is_none()
+            && limit.is_some()
+        {
             return Err(Error::fixed(
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
             ));
         }
-        if by == By::Lex && with_scores {
+        if kind == RangeKind::Lex && with_scores {
             return Err(Error::fixed(
                 "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
             ));
         }
         let (mut min, mut max) = (args.get(1), args.get(2));
-        if reverse && by != By::Rank {
+        if reverse && kind != RangeKind::Rank {
             (min, max) = (max, min);
         }
-        Ok(Query {
+        Ok(RangeQuery {
             key: args.get(0),
-            bounds: match by {
-                By::Rank => Bounds::Rank(integer(min)?, integer(max)?),
-                By::Score => Bounds::scores(min, max)?,
-                By::Lex => Bounds::lex(min, max)?,
+            bounds: match kind {
+                RangeKind::Rank => Bounds::Rank(parse_integer(min)?, parse_integer(max)?),
+                RangeKind::Score => Bounds::parse_scores(min, max)?,
+                RangeKind::Lex => Bounds::parse_lex(min, max)?,
             },
             reverse,
             limit,
@@ -109,27 +115,27 @@ impl<'a> Query<'a> {
 pub(super) const ZRANGE: Handler =
     |context, args| read_range(context, args, ImpliedOptions::default());
 pub(super) const ZREVRANGE: Handler =
-    |context, args| read_range(context, args, fixed(By::Rank, true));
+    |context, args| read_range(context, args, implied_options(RangeKind::Rank, true));
 
 pub(super) fn zrangebyscore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    read_range(context, args, fixed(By::Score, false))
+    read_range(context, args, implied_options(RangeKind::Score, false))
 }
 
 pub(super) fn zrevrangebyscore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    read_range(context, args, fixed(By::Score, true))
+    read_range(context, args, implied_options(RangeKind::Score, true))
 }
 
 pub(super) fn zrangebylex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    read_range(context, args, fixed(By::Lex, false))
+    read_range(context, args, implied_options(RangeKind::Lex, false))
 }
 
 pub(super) fn zrevrangebylex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    read_range(context, args, fixed(By::Lex, true))
+    read_range(context, args, implied_options(RangeKind::Lex, true))
 }
 
-fn fixed(by: By, reverse: bool) -> ImpliedOptions {
+fn implied_options(kind: RangeKind, reverse: bool) -> ImpliedOptions {
     ImpliedOptions {
-        by: Some(by),
+        kind: Some(kind),
         reverse: Some(reverse),
         store: false,
     }
@@ -138,15 +144,15 @@ fn fixed(by: By, reverse: bool) -> ImpliedOptions {
 fn read_range<'k>(
     context: &'k mut Context<'_>,
     args: Args<'_>,
-    fixed: ImpliedOptions,
+    implied: ImpliedOptions,
 ) -> Outcome<'k> {
-    let query = Query::parse(args.skip(1), fixed)?;
+    let query = RangeQuery::parse(args.skip(1), implied)?;
     let resp3 = context.resp3;
     let Some(set) = context.read::<SortedSet>(query.key)? else {
         return Ok(Reply::Array(Vec::new()));
     };
     let ranks = query.ranks(set, context.is_legacy);
-    let mut pairs = Pairs::new(query.with_scores, resp3, ranks.len());
+    let mut pairs = MembersReply::new(query.with_scores, resp3, ranks.len());
     let members = set.range(ranks.start, ranks.end);
     if query.reverse {
         members
@@ -155,15 +161,15 @@ fn read_range<'k>(
     } else {
         members.for_each(|(member, score)| pairs.push(member, score));
     }
-    Ok(pairs.reply())
+    Ok(pairs.finish())
 }
 
 pub(super) fn zrangestore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let fixed = ImpliedOptions {
+    let implied = ImpliedOptions {
         store: true,
         ..ImpliedOptions::default()
     };
-    let query = Query::parse(args.skip(2), fixed)?;
+    let query = RangeQuery::parse(args.skip(2), implied)?;
     let limits = context.catalog.encodings();
     let mut result = SortedSet::default();
     if let Some(set) = context.read::<SortedSet>(query.key)? {
@@ -181,12 +187,16 @@ pub(super) fn zcount<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     count(
         context,
         args.get(1),
-        Bounds::scores(args.get(2), args.get(3))?,
+        Bounds::parse_scores(args.get(2), args.get(3))?,
     )
 }
 
 pub(super) fn zlexcount<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    count(context, args.get(1), Bounds::lex(args.get(2), args.get(3))?)
+    count(
+        context,
+        args.get(1),
+        Bounds::parse_lex(args.get(2), args.get(3))?,
+    )
 }
 
 fn count<'k>(context: &'k mut Context<'_>, key: &[u8], bounds: Bounds<'_>) -> Outcome<'k> {
@@ -196,7 +206,7 @@ fn count<'k>(context: &'k mut Context<'_>, key: &[u8], bounds: Bounds<'_>) -> Ou
 }
 
 pub(super) fn zremrangebyrank<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let bounds = Bounds::Rank(integer(args.get(2))?, integer(args.get(3))?);
+    let bounds = Bounds::Rank(parse_integer(args.get(2))?, parse_integer(args.get(3))?);
     remove(context, args.get(1), bounds)
 }
 
@@ -204,12 +214,16 @@ pub(super) fn zremrangebyscore<'k>(context: &'k mut Context<'_>, args: Args<'_>)
     remove(
         context,
         args.get(1),
-        Bounds::scores(args.get(2), args.get(3))?,
+        Bounds::parse_scores(args.get(2), args.get(3))?,
     )
 }
 
 pub(super) fn zremrangebylex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    remove(context, args.get(1), Bounds::lex(args.get(2), args.get(3))?)
+    remove(
+        context,
+        args.get(1),
+        Bounds::parse_lex(args.get(2), args.get(3))?,
+    )
 }
 
 fn remove<'k>(context: &'k mut Context<'_>, key: &[u8], bounds: Bounds<'_>) -> Outcome<'k> {

@@ -1,13 +1,13 @@
 //! Scores and ranks of members.
 
 use crate::command::context::Context;
-use crate::command::families::argument::negatable;
+use crate::command::families::argument::parse_negatable;
 use crate::command::families::{random, scan};
 use crate::command::spec::{Group, Handler, Outcome};
 use crate::data::value::SortedSet;
 use crate::net::resp::{Args, Error, Reply, format_double};
 
-use super::pairs::Pairs;
+use super::pairs::MembersReply;
 
 pub(super) fn zscore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let set = context.read::<SortedSet>(args.get(1))?;
@@ -59,7 +59,7 @@ fn rank<'k>(
 }
 
 pub(super) fn zrandmember<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let count = args.at(2).map(negatable).transpose()?;
+    let count = args.try_get(2).map(parse_negatable).transpose()?;
     let with_scores = args.is(3, "withscores");
     if args.len() > 4 || (args.len() == 4 && !with_scores) {
         return Err(Error::SYNTAX);
@@ -75,31 +75,31 @@ pub(super) fn zrandmember<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> O
         });
     };
     let Some(count) = count else {
-        let picked = set.at(rng.below(set.len()));
+        let picked = set.get_index(rng.below(set.len()));
         return Ok(picked.map_or(Reply::Null, |(member, _)| Reply::bulk(member)));
     };
-    let indexes = random::indexes(set.len(), count, &mut rng)?;
-    let mut pairs = Pairs::new(with_scores, resp3, indexes.len());
+    let indexes = random::sample_indexes(set.len(), count, &mut rng)?;
+    let mut pairs = MembersReply::new(with_scores, resp3, indexes.len());
     for index in indexes {
-        if let Some((member, score)) = set.at(index) {
+        if let Some((member, score)) = set.get_index(index) {
             pairs.push(member, score);
         }
     }
-    Ok(pairs.reply())
+    Ok(pairs.finish())
 }
 
 pub(super) fn zscan<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let cursor = scan::cursor(args)?;
+    let cursor = scan::parse_cursor(args)?;
     let Some(set) = context.read::<SortedSet>(args.get(1))? else {
         return Ok(scan::reply(0, Vec::new()));
     };
-    let options = scan::Options::parse(context, args, Group::SortedSet)?;
+    let options = scan::ScanOptions::parse(context, args, Group::SortedSet)?;
     let (next, members) = set.scan(cursor, options.count);
     let mut found = Vec::new();
     for (member, score) in members {
         if options.matches(member)? {
             found.push(Reply::bulk(member));
-            // Never a RESP3 double, in either protocol.
+            // The score is a bulk string even in RESP3.
             found.extend((!options.names_only).then(|| Reply::bulk_owned(format_double(score))));
         }
     }

@@ -23,24 +23,25 @@ pub extern "C-unwind" fn decode(lua: Lua) -> i32 {
     let mut decoder = Decoder {
         lua,
         text,
-        at: 0,
+        position: 0,
         depth: 0,
         depth_max: options.decode_depth.min(DEPTH_MAX),
-        invalid: options.decode_invalid,
+        allow_invalid_numbers: options.decode_invalid,
         scratch: Buffer::new(lua),
     };
-    let token = decoder.next();
-    decoder.value(token);
-    match decoder.next() {
+    let token = decoder.next_token();
+    decoder.parse_value(token);
+    match decoder.next_token() {
         Token {
-            kind: Kind::End, ..
+            kind: TokenKind::End,
+            ..
         } => 1,
         other => decoder.fail("the end", other),
     }
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Kind {
+enum TokenKind {
     ObjectBegin,
     ObjectEnd,
     ArrayBegin,
@@ -58,143 +59,143 @@ enum Kind {
 
 #[derive(Clone, Copy)]
 struct Token {
-    kind: Kind,
-    at: usize,
+    kind: TokenKind,
+    offset: usize,
 }
 
 struct Decoder<'t> {
     lua: Lua,
     /// Followed by a NUL, like every Lua string.
     text: &'t [u8],
-    at: usize,
+    position: usize,
     depth: i32,
     depth_max: i32,
-    invalid: bool,
+    allow_invalid_numbers: bool,
     /// The buffer for unescaping strings.
     scratch: Buffer,
 }
 
 impl Decoder<'_> {
-    fn byte(&self, at: usize) -> u8 {
-        self.text.get(at).copied().unwrap_or(0)
+    fn byte(&self, offset: usize) -> u8 {
+        self.text.get(offset).copied().unwrap_or(0)
     }
 
-    fn next(&mut self) -> Token {
-        while matches!(self.byte(self.at), b' ' | b'\t' | b'\n' | b'\r') {
-            self.at += 1;
+    fn next_token(&mut self) -> Token {
+        while matches!(self.byte(self.position), b' ' | b'\t' | b'\n' | b'\r') {
+            self.position += 1;
         }
-        let at = self.at;
-        let kind = match self.byte(at) {
+        let offset = self.position;
+        let kind = match self.byte(offset) {
             0 => {
                 return Token {
-                    kind: Kind::End,
-                    at,
+                    kind: TokenKind::End,
+                    offset,
                 };
             }
-            b'{' => Kind::ObjectBegin,
-            b'}' => Kind::ObjectEnd,
-            b'[' => Kind::ArrayBegin,
-            b']' => Kind::ArrayEnd,
-            b':' => Kind::Colon,
-            b',' => Kind::Comma,
-            b'"' => return self.string(),
-            _ => return self.word(),
+            b'{' => TokenKind::ObjectBegin,
+            b'}' => TokenKind::ObjectEnd,
+            b'[' => TokenKind::ArrayBegin,
+            b']' => TokenKind::ArrayEnd,
+            b':' => TokenKind::Colon,
+            b',' => TokenKind::Comma,
+            b'"' => return self.scan_string(),
+            _ => return self.scan_literal(),
         };
-        self.at += 1;
-        Token { kind, at }
+        self.position += 1;
+        Token { kind, offset }
     }
 
-    fn word(&mut self) -> Token {
-        let at = self.at;
+    fn scan_literal(&mut self) -> Token {
+        let offset = self.position;
         let words = [
-            ("true", Kind::Boolean(true)),
-            ("false", Kind::Boolean(false)),
-            ("null", Kind::Null),
+            ("true", TokenKind::Boolean(true)),
+            ("false", TokenKind::Boolean(false)),
+            ("null", TokenKind::Null),
         ];
         for (word, kind) in words {
-            if self.text[at..].starts_with(word.as_bytes()) {
-                self.at += word.len();
-                return Token { kind, at };
+            if self.text[offset..].starts_with(word.as_bytes()) {
+                self.position += word.len();
+                return Token { kind, offset };
             }
         }
-        let is_number = matches!(self.byte(at), b'-' | b'0'..=b'9');
+        let is_number = matches!(self.byte(offset), b'-' | b'0'..=b'9');
         let is_invalid = self.is_invalid_number();
         let kind = match (is_number, is_invalid) {
-            (true, true) if !self.invalid => Kind::Error("invalid number"),
-            (false, false) => Kind::Error("invalid token"),
-            (false, true) if !self.invalid => Kind::Error("invalid token"),
-            _ => match number::read(self.text, at) {
-                None => Kind::Error("invalid number"),
+            (true, true) if !self.allow_invalid_numbers => TokenKind::Error("invalid number"),
+            (false, false) => TokenKind::Error("invalid token"),
+            (false, true) if !self.allow_invalid_numbers => TokenKind::Error("invalid token"),
+            _ => match number::parse(self.text, offset) {
+                None => TokenKind::Error("invalid number"),
                 Some((number, end)) => {
-                    self.at = end;
-                    Kind::Number(number)
+                    self.position = end;
+                    TokenKind::Number(number)
                 }
             },
         };
-        Token { kind, at }
+        Token { kind, offset }
     }
 
     /// Whether the input continues with a number that is invalid in JSON: `+1`, `01`, `0x1`, `inf`, `nan`.
     fn is_invalid_number(&self) -> bool {
-        if self.byte(self.at) == b'+' {
+        if self.byte(self.position) == b'+' {
             return true;
         }
-        let at = self.at + usize::from(self.byte(self.at) == b'-');
-        match self.byte(at) {
-            b'0' => matches!(self.byte(at + 1), b'x' | b'X' | b'0'..=b'9'),
+        let offset = self.position + usize::from(self.byte(self.position) == b'-');
+        match self.byte(offset) {
+            b'0' => matches!(self.byte(offset + 1), b'x' | b'X' | b'0'..=b'9'),
             0..=b'9' => false,
-            _ => self.text.get(at..at + 3).is_some_and(|word| {
+            _ => self.text.get(offset..offset + 3).is_some_and(|word| {
                 word.eq_ignore_ascii_case(b"inf") || word.eq_ignore_ascii_case(b"nan")
             }),
         }
     }
 
     /// Reads a string, and puts it on the stack.
-    fn string(&mut self) -> Token {
-        let start = self.at;
-        self.at += 1;
-        let from = self.at;
+    fn scan_string(&mut self) -> Token {
+        let start = self.position;
+        self.position += 1;
+        let from = self.position;
         let is_end = |byte: &u8| matches!(byte, b'"' | b'\\' | 0);
         let rest = &self.text[from..];
         let plain = rest.iter().position(is_end).unwrap_or(rest.len());
-        self.at += plain;
-        if self.byte(self.at) == b'"' {
-            self.lua.push_bytes(&self.text[from..self.at]);
-            self.at += 1;
+        self.position += plain;
+        if self.byte(self.position) == b'"' {
+            self.lua.push_bytes(&self.text[from..self.position]);
+            self.position += 1;
             return Token {
-                kind: Kind::String,
-                at: start,
+                kind: TokenKind::String,
+                offset: start,
             };
         }
         self.scratch.clear();
-        self.scratch.put(&self.text[from..self.at]);
+        self.scratch.put(&self.text[from..self.position]);
         loop {
-            let error = match self.byte(self.at) {
+            let error = match self.byte(self.position) {
                 b'"' => break,
                 0 => "unexpected end of string",
-                b'\\' => match self.escape() {
+                b'\\' => match self.scan_escape() {
                     Ok(()) => continue,
                     Err(text) => text,
                 },
                 byte => {
                     self.scratch.put_byte(byte);
-                    self.at += 1;
+                    self.position += 1;
                     continue;
                 }
             };
-            let (kind, at) = (Kind::Error(error), self.at);
-            return Token { kind, at };
+            let (kind, offset) = (TokenKind::Error(error), self.position);
+            return Token { kind, offset };
         }
-        self.at += 1;
+        self.position += 1;
         self.scratch.push_string();
         Token {
-            kind: Kind::String,
-            at: start,
+            kind: TokenKind::String,
+            offset: start,
         }
     }
 
-    fn escape(&mut self) -> Result<(), &'static str> {
-        let byte = match self.byte(self.at + 1) {
+    fn scan_escape(&mut self) -> Result<(), &'static str> {
+        let byte = match self.byte(self.position + 1) {
             byte @ (b'"' | b'\\' | b'/') => byte,
             b'b' => 8,
             b'f' => 12,
@@ -208,13 +209,13 @@ impl Decoder<'_> {
                 let (character, length) = escaped.ok_or("invalid unicode escape code")?;
                 self.scratch
                     .put(character.encode_utf8(&mut [0; 4]).as_bytes());
-                self.at += length;
+                self.position += length;
                 return Ok(());
             }
             _ => return Err("invalid escape code"),
         };
         self.scratch.put_byte(byte);
-        self.at += 2;
+        self.position += 2;
         Ok(())
     }
 
@@ -226,27 +227,27 @@ impl Decoder<'_> {
                 Some(code * 16 + char::from(*byte).to_digit(16)?)
             })
         };
-        let high = hex(self.at + 2)?;
+        let high = hex(self.position + 2)?;
         if !(0xD800..0xE000).contains(&high) {
             return Some((high, 6));
         }
-        if high >= 0xDC00 || self.text.get(self.at + 6..self.at + 8)? != b"\\u" {
+        if high >= 0xDC00 || self.text.get(self.position + 6..self.position + 8)? != b"\\u" {
             return None;
         }
-        let low = hex(self.at + 8).filter(|low| (0xDC00..0xE000).contains(low))?;
+        let low = hex(self.position + 8).filter(|low| (0xDC00..0xE000).contains(low))?;
         Some((0x10000 + ((high & 0x3FF) << 10 | low & 0x3FF), 12))
     }
 
     /// Parses the value that starts with this token and pushes it.
-    fn value(&mut self, token: Token) {
+    fn parse_value(&mut self, token: Token) {
         let lua = self.lua;
         match token.kind {
-            Kind::String => {}
-            Kind::Number(number) => lua.push_number(number),
-            Kind::Boolean(value) => lua.push_boolean(value),
-            Kind::Null => lua.push_light(std::ptr::null_mut()),
-            Kind::ArrayBegin => self.array(),
-            Kind::ObjectBegin => self.object(),
+            TokenKind::String => {}
+            TokenKind::Number(number) => lua.push_number(number),
+            TokenKind::Boolean(value) => lua.push_boolean(value),
+            TokenKind::Null => lua.push_light(std::ptr::null_mut()),
+            TokenKind::ArrayBegin => self.parse_array(),
+            TokenKind::ObjectBegin => self.parse_object(),
             _ => self.fail("value", token),
         }
     }
@@ -256,23 +257,23 @@ impl Decoder<'_> {
         if self.depth > self.depth_max || self.lua.check_stack(10) == 0 {
             self.lua.fail_with(format!(
                 "Found too many nested data structures ({}) at character {}",
-                self.depth, self.at
+                self.depth, self.position
             ));
         }
         self.lua.new_table(0, 0);
     }
 
-    fn array(&mut self) {
+    fn parse_array(&mut self) {
         self.descend();
-        let mut token = self.next();
-        if token.kind != Kind::ArrayEnd {
-            for at in 1.. {
-                self.value(token);
-                self.lua.raw_set_at(-2, at);
-                token = self.next();
+        let mut token = self.next_token();
+        if token.kind != TokenKind::ArrayEnd {
+            for index in 1.. {
+                self.parse_value(token);
+                self.lua.raw_set_at(-2, index);
+                token = self.next_token();
                 match token.kind {
-                    Kind::ArrayEnd => break,
-                    Kind::Comma => token = self.next(),
+                    TokenKind::ArrayEnd => break,
+                    TokenKind::Comma => token = self.next_token(),
                     _ => self.fail("comma or array end", token),
                 }
             }
@@ -280,25 +281,25 @@ impl Decoder<'_> {
         self.depth -= 1;
     }
 
-    fn object(&mut self) {
+    fn parse_object(&mut self) {
         self.descend();
-        let mut token = self.next();
-        if token.kind != Kind::ObjectEnd {
+        let mut token = self.next_token();
+        if token.kind != TokenKind::ObjectEnd {
             loop {
-                if token.kind != Kind::String {
+                if token.kind != TokenKind::String {
                     self.fail("object key string", token);
                 }
-                token = self.next();
-                if token.kind != Kind::Colon {
+                token = self.next_token();
+                if token.kind != TokenKind::Colon {
                     self.fail("colon", token);
                 }
-                token = self.next();
-                self.value(token);
+                token = self.next_token();
+                self.parse_value(token);
                 self.lua.raw_set(-3);
-                token = self.next();
+                token = self.next_token();
                 match token.kind {
-                    Kind::ObjectEnd => break,
-                    Kind::Comma => token = self.next(),
+                    TokenKind::ObjectEnd => break,
+                    TokenKind::Comma => token = self.next_token(),
                     _ => self.fail("comma or object end", token),
                 }
             }
@@ -308,22 +309,22 @@ impl Decoder<'_> {
 
     fn fail(&self, expected: &str, found: Token) -> ! {
         let name = match found.kind {
-            Kind::ObjectBegin => "T_OBJ_BEGIN",
-            Kind::ObjectEnd => "T_OBJ_END",
-            Kind::ArrayBegin => "T_ARR_BEGIN",
-            Kind::ArrayEnd => "T_ARR_END",
-            Kind::String => "T_STRING",
-            Kind::Number(_) => "T_NUMBER",
-            Kind::Boolean(_) => "T_BOOLEAN",
-            Kind::Null => "T_NULL",
-            Kind::Colon => "T_COLON",
-            Kind::Comma => "T_COMMA",
-            Kind::End => "T_END",
-            Kind::Error(text) => text,
+            TokenKind::ObjectBegin => "T_OBJ_BEGIN",
+            TokenKind::ObjectEnd => "T_OBJ_END",
+            TokenKind::ArrayBegin => "T_ARR_BEGIN",
+            TokenKind::ArrayEnd => "T_ARR_END",
+            TokenKind::String => "T_STRING",
+            TokenKind::Number(_) => "T_NUMBER",
+            TokenKind::Boolean(_) => "T_BOOLEAN",
+            TokenKind::Null => "T_NULL",
+            TokenKind::Colon => "T_COLON",
+            TokenKind::Comma => "T_COMMA",
+            TokenKind::End => "T_END",
+            TokenKind::Error(text) => text,
         };
-        let at = found.at + 1;
+        let offset = found.offset + 1;
         self.lua.fail_with(format!(
-            "Expected {expected} but found {name} at character {at}"
+            "Expected {expected} but found {name} at character {offset}"
         ))
     }
 }

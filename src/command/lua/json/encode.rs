@@ -4,7 +4,7 @@ use crate::command::lua::buffer::Buffer;
 use crate::command::lua::ffi::{Kind, Lua};
 use crate::command::lua::number;
 
-use super::{Invalid, Options, options};
+use super::{NonFiniteEncoding, Options, options};
 
 /// The nesting depth that fits the thread's stack. It caps `encode_max_depth`.
 const DEPTH_MAX: i32 = 2000;
@@ -19,7 +19,7 @@ pub extern "C-unwind" fn encode(lua: Lua) -> i32 {
         out: Buffer::new(lua),
     };
     lua.push_value(1);
-    encoder.put(0);
+    encoder.put_value(0);
     encoder.out.push_string();
     1
 }
@@ -32,10 +32,10 @@ struct Encoder {
 
 impl Encoder {
     /// Appends the value on top of the stack, which stays there.
-    fn put(&mut self, depth: i32) {
+    fn put_value(&mut self, depth: i32) {
         let lua = self.lua;
         match lua.kind(-1) {
-            Kind::String => self.put_text(lua.bytes(-1).unwrap_or_default()),
+            Kind::String => self.put_string(lua.bytes(-1).unwrap_or_default()),
             Kind::Number => self.put_number(lua.number(-1)),
             Kind::Boolean if lua.is_true(-1) => self.out.put(b"true"),
             Kind::Boolean => self.out.put(b"false"),
@@ -66,12 +66,12 @@ impl Encoder {
         match self.array_length() {
             length @ 1.. => {
                 self.out.put_byte(b'[');
-                for at in 1..=length {
-                    if at > 1 {
+                for index in 1..=length {
+                    if index > 1 {
                         self.out.put_byte(b',');
                     }
-                    lua.raw_get_at(-1, at);
-                    self.put(depth);
+                    lua.raw_get_at(-1, index);
+                    self.put_value(depth);
                     lua.pop(1);
                 }
                 self.out.put_byte(b']');
@@ -127,11 +127,11 @@ impl Encoder {
                     self.put_number(lua.number(-2));
                     self.out.put_byte(b'"');
                 }
-                Kind::String => self.put_text(lua.bytes(-2).unwrap_or_default()),
+                Kind::String => self.put_string(lua.bytes(-2).unwrap_or_default()),
                 _ => self.fail(-2, b": table key must be a number or string"),
             }
             self.out.put_byte(b':');
-            self.put(depth);
+            self.put_value(depth);
             lua.pop(1);
         }
         self.out.put_byte(b'}');
@@ -140,26 +140,26 @@ impl Encoder {
     fn put_number(&mut self, number: f64) {
         if !number.is_finite() {
             match self.options.encode_invalid {
-                Invalid::Refused => {
+                NonFiniteEncoding::Error => {
                     self.lua.push_number(number);
                     self.fail(-1, b": must not be NaN or Inf");
                 }
-                Invalid::Null => return self.out.put(b"null"),
-                Invalid::Named if number.is_nan() => return self.out.put(b"nan"),
-                Invalid::Named => {}
+                NonFiniteEncoding::Null => return self.out.put(b"null"),
+                NonFiniteEncoding::Literal if number.is_nan() => return self.out.put(b"nan"),
+                NonFiniteEncoding::Literal => {}
             }
         }
-        let text = number::Text::new(number, self.options.precision);
+        let text = number::FormattedNumber::new(number, self.options.precision);
         self.out.put(text.bytes());
     }
 
-    fn put_text(&mut self, text: &[u8]) {
+    fn put_string(&mut self, text: &[u8]) {
         self.out.put_byte(b'"');
         let mut rest = text;
         let is_plain = |byte: &u8| !matches!(byte, 0..=31 | b'"' | b'/' | b'\\' | 127);
-        while let Some(at) = rest.iter().position(|byte| !is_plain(byte)) {
-            self.out.put(&rest[..at]);
-            match rest[at] {
+        while let Some(index) = rest.iter().position(|byte| !is_plain(byte)) {
+            self.out.put(&rest[..index]);
+            match rest[index] {
                 byte @ (b'"' | b'/' | b'\\') => self.out.put(&[b'\\', byte]),
                 8 => self.out.put(b"\\b"),
                 b'\t' => self.out.put(b"\\t"),
@@ -173,7 +173,7 @@ impl Encoder {
                     self.out.put(&digits);
                 }
             }
-            rest = &rest[at + 1..];
+            rest = &rest[index + 1..];
         }
         self.out.put(rest);
         self.out.put_byte(b'"');

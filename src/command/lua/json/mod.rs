@@ -24,16 +24,16 @@ struct Options {
     precision: i32,
     keep_buffer: bool,
     /// How infinity and NaN are encoded: as an error, by name, or as null.
-    encode_invalid: Invalid,
+    encode_invalid: NonFiniteEncoding,
     /// Whether the decoder accepts `inf`, `nan` and hexadecimal numbers.
     decode_invalid: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-enum Invalid {
-    Refused,
-    Named,
+enum NonFiniteEncoding {
+    Error,
+    Literal,
     Null,
 }
 
@@ -45,7 +45,7 @@ const DEFAULTS: Options = Options {
     decode_depth: 1000,
     precision: 14,
     keep_buffer: true,
-    encode_invalid: Invalid::Refused,
+    encode_invalid: NonFiniteEncoding::Error,
     decode_invalid: true,
 };
 
@@ -112,20 +112,20 @@ fn set_number(lua: Lua, index: i32, number: &mut i32, min: i32, max: i32, messag
 }
 
 /// Sets a boolean option if the argument is given, and pushes its value.
-fn set_switch(lua: Lua, index: i32, switch: &mut bool) {
+fn set_boolean(lua: Lua, index: i32, switch: &mut bool) {
     match lua.kind(index) {
         Kind::Nil => {}
         Kind::Boolean => *switch = lua.is_true(index),
         _ => match lua.check_bytes(index) {
             b"off" => *switch = false,
             b"on" => *switch = true,
-            _ => refuse_option(lua, index),
+            _ => fail_invalid_option(lua, index),
         },
     }
     lua.push_boolean(*switch);
 }
 
-fn refuse_option(lua: Lua, index: i32) -> ! {
+fn fail_invalid_option(lua: Lua, index: i32) -> ! {
     lua.push_bytes(b"invalid option '");
     lua.push_value(index);
     lua.push_bytes(b"'");
@@ -133,29 +133,57 @@ fn refuse_option(lua: Lua, index: i32) -> ! {
     lua.fail_argument(index, lua.c_string(-1))
 }
 
-const FROM_ZERO: &CStr = c"expected integer between 0 and 2147483647";
-const FROM_ONE: &CStr = c"expected integer between 1 and 2147483647";
+const EXPECTED_NON_NEGATIVE: &CStr = c"expected integer between 0 and 2147483647";
+const EXPECTED_POSITIVE: &CStr = c"expected integer between 1 and 2147483647";
 
 extern "C-unwind" fn encode_sparse_array(lua: Lua) -> i32 {
     pad_arguments(lua, 3);
     let options = options(lua);
-    set_switch(lua, 1, &mut options.sparse_convert);
-    set_number(lua, 2, &mut options.sparse_ratio, 0, i32::MAX, FROM_ZERO);
-    set_number(lua, 3, &mut options.sparse_safe, 0, i32::MAX, FROM_ZERO);
+    set_boolean(lua, 1, &mut options.sparse_convert);
+    set_number(
+        lua,
+        2,
+        &mut options.sparse_ratio,
+        0,
+        i32::MAX,
+        EXPECTED_NON_NEGATIVE,
+    );
+    set_number(
+        lua,
+        3,
+        &mut options.sparse_safe,
+        0,
+        i32::MAX,
+        EXPECTED_NON_NEGATIVE,
+    );
     3
 }
 
 extern "C-unwind" fn encode_max_depth(lua: Lua) -> i32 {
     pad_arguments(lua, 1);
     let options = options(lua);
-    set_number(lua, 1, &mut options.encode_depth, 1, i32::MAX, FROM_ONE);
+    set_number(
+        lua,
+        1,
+        &mut options.encode_depth,
+        1,
+        i32::MAX,
+        EXPECTED_POSITIVE,
+    );
     1
 }
 
 extern "C-unwind" fn decode_max_depth(lua: Lua) -> i32 {
     pad_arguments(lua, 1);
     let options = options(lua);
-    set_number(lua, 1, &mut options.decode_depth, 1, i32::MAX, FROM_ONE);
+    set_number(
+        lua,
+        1,
+        &mut options.decode_depth,
+        1,
+        i32::MAX,
+        EXPECTED_POSITIVE,
+    );
     1
 }
 
@@ -168,7 +196,7 @@ extern "C-unwind" fn encode_number_precision(lua: Lua) -> i32 {
 
 extern "C-unwind" fn encode_keep_buffer(lua: Lua) -> i32 {
     pad_arguments(lua, 1);
-    set_switch(lua, 1, &mut options(lua).keep_buffer);
+    set_boolean(lua, 1, &mut options(lua).keep_buffer);
     1
 }
 
@@ -177,24 +205,24 @@ extern "C-unwind" fn encode_invalid_numbers(lua: Lua) -> i32 {
     let invalid = &mut options(lua).encode_invalid;
     match lua.kind(1) {
         Kind::Nil => {}
-        Kind::Boolean if lua.is_true(1) => *invalid = Invalid::Named,
-        Kind::Boolean => *invalid = Invalid::Refused,
+        Kind::Boolean if lua.is_true(1) => *invalid = NonFiniteEncoding::Literal,
+        Kind::Boolean => *invalid = NonFiniteEncoding::Error,
         _ => match lua.check_bytes(1) {
-            b"off" => *invalid = Invalid::Refused,
-            b"on" => *invalid = Invalid::Named,
-            b"null" => *invalid = Invalid::Null,
-            _ => refuse_option(lua, 1),
+            b"off" => *invalid = NonFiniteEncoding::Error,
+            b"on" => *invalid = NonFiniteEncoding::Literal,
+            b"null" => *invalid = NonFiniteEncoding::Null,
+            _ => fail_invalid_option(lua, 1),
         },
     }
     match *invalid {
-        Invalid::Null => lua.push_bytes(b"null"),
-        other => lua.push_boolean(other == Invalid::Named),
+        NonFiniteEncoding::Null => lua.push_bytes(b"null"),
+        other => lua.push_boolean(other == NonFiniteEncoding::Literal),
     }
     1
 }
 
 extern "C-unwind" fn decode_invalid_numbers(lua: Lua) -> i32 {
     pad_arguments(lua, 1);
-    set_switch(lua, 1, &mut options(lua).decode_invalid);
+    set_boolean(lua, 1, &mut options(lua).decode_invalid);
     1
 }

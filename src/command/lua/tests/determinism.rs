@@ -1,4 +1,4 @@
-//! Equal inputs give equal results, whatever ran before and wherever.
+//! Tests that equal inputs give equal results, regardless of earlier scripts, the thread or the process.
 
 use std::thread;
 
@@ -32,8 +32,8 @@ fn results_do_not_depend_on_earlier_scripts() {
     eval("pcall(string.rep, 'x', 1e10)");
     assert_eq!(run_probe(), first);
     // The result is also the same after many other scripts have passed through the image cache.
-    for at in 0..2000 {
-        eval(&format!("return {at}"));
+    for index in 0..2000 {
+        eval(&format!("return {index}"));
     }
     assert_eq!(run_probe(), first);
 }

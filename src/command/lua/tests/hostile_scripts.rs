@@ -251,7 +251,10 @@ fn compilation_is_bounded() {
     };
     let around: String = (0..90).map(locals).collect();
     let script = format!("{around} {} {}", "x=x ".repeat(150_000), "end ".repeat(90));
-    assert_eq!(check(script.as_bytes(), Version::V1), Err(errors::WORK));
+    assert_eq!(
+        check(script.as_bytes(), Version::V1),
+        Err(errors::WORK_LIMIT_EXCEEDED)
+    );
 }
 
 /// Bytecode could escape the sandbox.
@@ -357,8 +360,10 @@ fn keys_and_arguments_count_towards_the_memory_limit() {
         Reply::Int(1_000_000)
     );
     // Vary all bytes, since stock Lua hashes only a sample of a long string.
-    let mixed = |at: u64| format!("{:016x}", at.wrapping_mul(0x9E37_79B9_7F4A_7C15));
-    let different: Vec<Vec<u8>> = (0..100_000).map(|at| mixed(at).repeat(50).into()).collect();
+    let mixed = |index: u64| format!("{:016x}", index.wrapping_mul(0x9E37_79B9_7F4A_7C15));
+    let different: Vec<Vec<u8>> = (0..100_000)
+        .map(|index| mixed(index).repeat(50).into())
+        .collect();
     let keys: Vec<&[u8]> = different.iter().map(Vec::as_slice).collect();
     let input = Input {
         args: &keys,
@@ -403,7 +408,7 @@ fn a_command_panic_unwinds_through_the_script() {
 fn an_unprotected_error_fails_only_the_script() {
     let raised = engine::with(|engine| {
         engine.build_image(
-            super::super::base(Version::V2, false),
+            super::super::base_image_key(Version::V2, false),
             |lua| -> Result<(), Error> {
                 lua.push_nil();
                 lua.raise()
@@ -429,7 +434,7 @@ fn scripts_fail_if_the_arena_address_is_taken() {
         );
         return;
     }
-    let address = std::ptr::without_provenance_mut(arena::BASE + (1 << 20));
+    let address = std::ptr::without_provenance_mut(arena::BASE_ADDRESS + (1 << 20));
     let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_FIXED_NOREPLACE;
     // SAFETY: maps a new page without replacing any mapping.
     let page = unsafe { libc::mmap(address, 4096, libc::PROT_READ, flags, -1, 0) };

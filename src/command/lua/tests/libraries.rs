@@ -226,7 +226,7 @@ fn functions_run_from_the_loaded_library_state() {
         [call(SOURCE, "count"), call(SOURCE, "count")],
         [":1|", ":1|"]
     );
-    // Another library of the same name takes its place.
+    // A different library with the same name replaces the cached one.
     let other = "#!lua name=mylib\nredis.register_function('count', function() return 'other' end)";
     assert_eq!(call(other, "count"), "$5|other|");
     assert_eq!(call(SOURCE, "count"), ":1|");

@@ -24,7 +24,7 @@ pub struct MockServer {
 impl Server for MockServer {
     fn call(&mut self, args: Args<'_>, protocol: Protocol) -> Reply<'static> {
         self.calls.push(format!("{args:?}"));
-        let text = |at| String::from_utf8_lossy(args.get(at)).into_owned();
+        let text = |index| String::from_utf8_lossy(args.get(index)).into_owned();
         match args.get(0) {
             b"slow" => {
                 self.work = 1_000_000;
@@ -50,7 +50,7 @@ impl Server for MockServer {
         }
     }
 
-    fn work(&mut self) -> u64 {
+    fn last_call_work(&mut self) -> u64 {
         std::mem::take(&mut self.work)
     }
 
@@ -99,17 +99,17 @@ fn run_in_child(name: &str) -> String {
     let executable = std::env::current_exe().unwrap();
     let child = std::process::Command::new(executable)
         .args([name, "--nocapture"])
-        .env(CHILD, "1")
+        .env(CHILD_ENV_VAR, "1")
         .output();
     let text = String::from_utf8(child.unwrap().stdout).unwrap();
     let line = text.lines().find_map(|line| line.split_once("found "));
     line.expect("the child prints a result").1.to_string()
 }
 
-const CHILD: &str = "QUORATE_TEST_LUA_CHILD";
+const CHILD_ENV_VAR: &str = "QUORATE_TEST_LUA_CHILD";
 
 fn is_child() -> bool {
-    std::env::var_os(CHILD).is_some()
+    std::env::var_os(CHILD_ENV_VAR).is_some()
 }
 
 /// A script's encoded reply, with `|` for line ends.

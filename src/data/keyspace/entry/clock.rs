@@ -5,24 +5,26 @@ const MINUTES_BITS: u32 = 16;
 
 /// A key's 24-bit access clock. After a switch between LRU and LFU, it is meaningless until the next access.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Clock(u32);
+pub struct AccessClock(u32);
 
-impl Clock {
+impl AccessClock {
     /// An LRU clock for a key idle for `idle_s` seconds, as for `RESTORE` with `IDLETIME`.
-    pub fn idle_since(now_ms: u64, idle_s: u64) -> Clock {
+    pub fn from_idle_time(now_ms: u64, idle_s: u64) -> AccessClock {
         let seconds = (now_ms / 1000).wrapping_sub(idle_s);
-        Clock(seconds as u32 & ((1 << SECONDS_BITS) - 1))
+        AccessClock(seconds as u32 & ((1 << SECONDS_BITS) - 1))
     }
 
     /// An LFU clock with this counter, as for `RESTORE` with `FREQ`.
-    pub fn of_frequency(now_ms: u64, counter: u8) -> Clock {
+    pub fn from_frequency(now_ms: u64, counter: u8) -> AccessClock {
         let minutes = (now_ms / 60_000) as u32 & ((1 << MINUTES_BITS) - 1);
-        Clock(minutes << 8 | u32::from(counter))
+        AccessClock(minutes << 8 | u32::from(counter))
     }
 
     /// The seconds since the last access, for an LRU clock (`OBJECT IDLETIME`).
     pub fn idle_s(self, now_ms: u64) -> u64 {
-        let elapsed = Clock::idle_since(now_ms, 0).0.wrapping_sub(self.0);
+        let elapsed = AccessClock::from_idle_time(now_ms, 0)
+            .0
+            .wrapping_sub(self.0);
         u64::from(elapsed & ((1 << SECONDS_BITS) - 1))
     }
 
@@ -35,13 +37,13 @@ impl Clock {
     }
 
     #[inline]
-    pub(in crate::data::keyspace) fn bytes(self) -> [u8; 3] {
+    pub(in crate::data::keyspace) fn to_bytes(self) -> [u8; 3] {
         let [a, b, c, _] = self.0.to_le_bytes();
         [a, b, c]
     }
 
     #[inline]
-    pub(in crate::data::keyspace) fn of_bytes([a, b, c]: [u8; 3]) -> Clock {
-        Clock(u32::from_le_bytes([a, b, c, 0]))
+    pub(in crate::data::keyspace) fn from_bytes([a, b, c]: [u8; 3]) -> AccessClock {
+        AccessClock(u32::from_le_bytes([a, b, c, 0]))
     }
 }

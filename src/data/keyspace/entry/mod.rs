@@ -6,7 +6,7 @@
 //! | 0, 8 | key and value length, 4 bytes each, if either does not fit in the header |
 //! | 0, 2 | the version's upper 16 bits, in wide entries |
 //! | 0, 5, 8 | expiry: none, ms since [`EXPIRY_EPOCH_MS`], or Unix ms |
-//! | 0, 3 | access clock ([`Clock`]) |
+//! | 0, 3 | access clock ([`AccessClock`]) |
 //! | .. | key |
 //! | .. | value: a string's bytes, a minimal-length integer, or an 8-byte pointer |
 //!
@@ -16,7 +16,7 @@ mod clock;
 mod shape;
 mod view;
 
-pub use clock::Clock;
+pub use clock::AccessClock;
 pub use view::EntryRef;
 
 use std::alloc::{alloc, dealloc, handle_alloc_error};
@@ -26,9 +26,9 @@ use std::ptr::{self, NonNull};
 use crate::data::value::{Hash, List, Set, SortedSet, StringRef, Structure, Text, Value};
 
 use shape::{
-    BYTES, Body, CLOCK, CLOCK_BYTES, CUSTOM, EXPIRY, EXPIRY_EPOCH_MS, HASH, HEAP_STRING,
-    INLINE_BYTES_MAX, LIST, NUMBER, SET, SORTED_SET, Shape, VERSION_SHIFT, WIDE, WORD_BYTES,
-    fields_for, fold, is_wide_version,
+    CLOCK_BYTES, CUSTOM, EXPIRY_EPOCH_MS, EncodedValue, EntryShape, HAS_CLOCK, HAS_EXPIRY, HASH,
+    HEAP_STRING, INLINE_BYTES_MAX, INLINE_STRING, INTEGER, LIST, SET, SORTED_SET, VERSION_SHIFT,
+    WIDE, WORD_BYTES, fields_for, is_wide_version, pack_version,
 };
 
 /// An entry's metadata.
@@ -38,12 +38,12 @@ pub struct EntryMeta {
     pub version: u64,
     /// Unix ms; 0 = never.
     pub expires_at_ms: u64,
-    pub clock: Option<Clock>,
+    pub clock: Option<AccessClock>,
 }
 
 impl EntryMeta {
     /// Metadata without an expiry or a clock.
-    pub fn of_version(version: u64) -> EntryMeta {
+    pub fn with_version(version: u64) -> EntryMeta {
         EntryMeta {
             version,
             ..EntryMeta::default()
@@ -51,8 +51,9 @@ impl EntryMeta {
     }
 
     #[inline]
-    fn fields(self) -> u8 {
-        fields_for(self.expires_at_ms, self.version) | if self.clock.is_some() { CLOCK } else { 0 }
+    fn field_flags(self) -> u8 {
+        fields_for(self.expires_at_ms, self.version)
+            | if self.clock.is_some() { HAS_CLOCK } else { 0 }
     }
 }
 
@@ -64,35 +65,35 @@ unsafe impl Send for Entry where Value: Send {}
 
 impl Entry {
     pub fn new(key: &[u8], value: Value, meta: EntryMeta) -> Entry {
-        Body::with(value, |body| {
+        EncodedValue::encode_with(value, |body| {
             Entry::build(key, body.kind, body.bytes(), meta)
         })
     }
 
     /// An entry that holds a string.
     #[inline]
-    pub fn of_string(key: &[u8], bytes: &[u8], meta: EntryMeta) -> Entry {
-        let body = Body::of_string(StringRef::of(bytes));
+    pub fn from_string(key: &[u8], bytes: &[u8], meta: EntryMeta) -> Entry {
+        let body = EncodedValue::from_string(StringRef::from_bytes(bytes));
         Entry::build(key, body.kind, body.bytes(), meta)
     }
 
     #[inline]
     fn build(key: &[u8], kind: u8, value: &[u8], meta: EntryMeta) -> Entry {
-        let shape = Shape {
+        let shape = EntryShape {
             kind,
-            fields: meta.fields(),
-            key_bytes: key.len(),
-            value_bytes: value.len(),
+            field_flags: meta.field_flags(),
+            key_len: key.len(),
+            value_len: value.len(),
         };
         // SAFETY: the layout is non-zero and covers the shape. Neither key nor value can overlap a new allocation.
         unsafe {
-            let Some(at) = NonNull::new(alloc(shape.layout())) else {
+            let Some(pointer) = NonNull::new(alloc(shape.layout())) else {
                 handle_alloc_error(shape.layout())
             };
-            let entry = Entry(at);
+            let entry = Entry(pointer);
             entry.put_header(shape, meta);
-            entry.put(shape.key_at(), key);
-            entry.put(shape.value_at(), value);
+            entry.put(shape.key_offset(), key);
+            entry.put(shape.value_offset(), value);
             entry
         }
     }
@@ -100,26 +101,26 @@ impl Entry {
     /// Writes everything that precedes the key.
     ///
     /// # Safety
-    /// The allocation must have the shape's size, and the shape must have the fields that `meta` needs.
+    /// The allocation must have the size that `shape` gives, and `shape` must include the fields that `meta` needs.
     #[inline]
-    unsafe fn put_header(&self, shape: Shape, meta: EntryMeta) {
+    unsafe fn put_header(&self, shape: EntryShape, meta: EntryMeta) {
         // SAFETY: all writes are within the shape's size.
         unsafe {
-            let word = u64::from(shape.first_bytes()) | fold(meta.version) << VERSION_SHIFT;
+            let word = u64::from(shape.header_bits()) | pack_version(meta.version) << VERSION_SHIFT;
             self.put(0, &word.to_le_bytes());
-            if shape.fields == 0 && !shape.is_long() {
+            if shape.field_flags == 0 && !shape.is_long() {
                 return;
             }
             self.put_shape(shape);
             if shape.has(WIDE) {
-                let upper = (fold(meta.version) >> (64 - VERSION_SHIFT)) as u16;
-                self.put(shape.fields_at(), &upper.to_le_bytes());
+                let upper = (pack_version(meta.version) >> (64 - VERSION_SHIFT)) as u16;
+                self.put(shape.fields_offset(), &upper.to_le_bytes());
             }
-            if shape.has(EXPIRY) {
+            if shape.has(HAS_EXPIRY) {
                 self.put_expiry(shape, meta.expires_at_ms);
             }
             if let Some(clock) = meta.clock {
-                self.put(shape.key_at() - CLOCK_BYTES, &clock.bytes());
+                self.put(shape.key_offset() - CLOCK_BYTES, &clock.to_bytes());
             }
         }
     }
@@ -129,10 +130,10 @@ impl Entry {
     /// # Safety
     /// The allocation must have the shape's size.
     #[inline]
-    unsafe fn put_shape(&self, shape: Shape) {
+    unsafe fn put_shape(&self, shape: EntryShape) {
         // SAFETY: all writes are within the shape's size.
         unsafe {
-            self.put(0, &shape.first_bytes().to_le_bytes());
+            self.put(0, &shape.header_bits().to_le_bytes());
             if shape.is_long() {
                 let [key, value] = shape.long_lengths().map(u32::to_le_bytes);
                 self.put(WORD_BYTES, &key);
@@ -144,14 +145,14 @@ impl Entry {
     /// # Safety
     /// The entry must have this shape, with an expiry field wide enough for `expires_at_ms`.
     #[inline]
-    unsafe fn put_expiry(&self, shape: Shape, expires_at_ms: u64) {
+    unsafe fn put_expiry(&self, shape: EntryShape, expires_at_ms: u64) {
         // SAFETY: guaranteed by the caller.
         unsafe {
             if shape.has(WIDE) {
-                self.put(shape.expiry_at(), &expires_at_ms.to_le_bytes());
+                self.put(shape.expiry_offset(), &expires_at_ms.to_le_bytes());
             } else {
                 let relative = expires_at_ms.wrapping_sub(EXPIRY_EPOCH_MS).to_le_bytes();
-                self.put(shape.expiry_at(), &relative[..5]);
+                self.put(shape.expiry_offset(), &relative[..5]);
             }
         }
     }
@@ -159,9 +160,11 @@ impl Entry {
     /// # Safety
     /// The destination range must be within the allocation, and `bytes` must not overlap the allocation.
     #[inline]
-    unsafe fn put(&self, at: usize, bytes: &[u8]) {
+    unsafe fn put(&self, offset: usize, bytes: &[u8]) {
         // SAFETY: guaranteed by the caller.
-        unsafe { ptr::copy_nonoverlapping(bytes.as_ptr(), self.0.as_ptr().add(at), bytes.len()) }
+        unsafe {
+            ptr::copy_nonoverlapping(bytes.as_ptr(), self.0.as_ptr().add(offset), bytes.len())
+        }
     }
 
     /// Borrows the entry for reading.
@@ -178,13 +181,13 @@ impl Entry {
             let meta = self.view().meta();
             return self.reallocate(EntryMeta { version, ..meta });
         }
-        let folded = fold(version).to_le_bytes();
+        let folded = pack_version(version).to_le_bytes();
         let (lower, upper) = folded.split_at(WORD_BYTES - 2);
         // SAFETY: every entry has the lower part, and the shape says whether it has the upper one.
         unsafe {
             self.put(2, lower);
             if shape.has(WIDE) {
-                self.put(shape.fields_at(), upper);
+                self.put(shape.fields_offset(), upper);
             }
         }
         0
@@ -194,7 +197,8 @@ impl Entry {
     pub fn set_expiry(&mut self, expires_at_ms: u64) -> isize {
         let (shape, meta) = (self.view().shape(), self.view().meta());
         let fields = fields_for(expires_at_ms, meta.version);
-        let fits = shape.has(EXPIRY) && fields & EXPIRY != 0 && fields & !shape.fields == 0;
+        let fits =
+            shape.has(HAS_EXPIRY) && fields & HAS_EXPIRY != 0 && fields & !shape.field_flags == 0;
         if fits {
             // SAFETY: this is the entry's shape, and its expiry field is wide enough.
             unsafe { self.put_expiry(shape, expires_at_ms) };
@@ -208,11 +212,11 @@ impl Entry {
 
     /// Sets the access clock.
     #[inline]
-    pub fn set_clock(&mut self, clock: Clock) -> isize {
+    pub fn set_clock(&mut self, clock: AccessClock) -> isize {
         let shape = self.view().shape();
-        if shape.has(CLOCK) {
+        if shape.has(HAS_CLOCK) {
             // SAFETY: the shape has a clock field.
-            unsafe { self.put(shape.key_at() - CLOCK_BYTES, &clock.bytes()) };
+            unsafe { self.put(shape.key_offset() - CLOCK_BYTES, &clock.to_bytes()) };
             return 0;
         }
         let meta = self.view().meta();
@@ -228,57 +232,57 @@ impl Entry {
         let old = self.view();
         // Ownership of an out-of-line value moves with its pointer.
         let next = Entry::build(old.key(), old.shape().kind, old.value_bytes(), meta);
-        let grown = growth(old.shape().size(), next.view().shape().size());
+        let grown = size_delta(old.shape().size(), next.view().shape().size());
         std::mem::replace(self, next).free();
         grown
     }
 
     /// Sets the value and the expiry.
     pub fn set(&mut self, value: Value, expires_at_ms: u64) -> isize {
-        let before = self.view().bytes();
-        Body::with(value, |body| self.set_body(body, expires_at_ms));
-        growth(before, self.view().bytes())
+        let before = self.view().allocated_bytes();
+        EncodedValue::encode_with(value, |body| self.set_body(body, expires_at_ms));
+        size_delta(before, self.view().allocated_bytes())
     }
 
     /// Sets the value to a string and removes the expiry.
     #[inline]
     pub fn set_string(&mut self, bytes: &[u8]) -> isize {
         let shape = self.view().shape();
-        let string = StringRef::of(bytes);
+        let string = StringRef::from_bytes(bytes);
         let same_layout =
-            shape.kind == BYTES && shape.value_bytes == bytes.len() && !shape.has(EXPIRY);
+            shape.kind == INLINE_STRING && shape.value_len == bytes.len() && !shape.has(HAS_EXPIRY);
         if same_layout && matches!(string, StringRef::Bytes(_)) {
             // SAFETY: the inline value has this length, and `bytes` cannot alias the mutably borrowed entry.
-            unsafe { self.put(shape.value_at(), bytes) };
+            unsafe { self.put(shape.value_offset(), bytes) };
             return 0;
         }
-        let before = self.view().bytes();
-        if shape.kind == HEAP_STRING && !shape.has(EXPIRY) && bytes.len() > INLINE_BYTES_MAX {
+        let before = self.view().allocated_bytes();
+        if shape.kind == HEAP_STRING && !shape.has(HAS_EXPIRY) && bytes.len() > INLINE_BYTES_MAX {
             self.text_mut().assign(bytes);
         } else {
-            self.set_body(&Body::of_string(string), 0);
+            self.set_body(&EncodedValue::from_string(string), 0);
         }
-        growth(before, self.view().bytes())
+        size_delta(before, self.view().allocated_bytes())
     }
 
-    fn set_body(&mut self, body: &Body<'_>, expires_at_ms: u64) {
+    fn set_body(&mut self, body: &EncodedValue<'_>, expires_at_ms: u64) {
         let before = self.view().shape();
         let meta = EntryMeta {
             expires_at_ms,
             ..self.view().meta()
         };
-        let shape = Shape {
+        let shape = EntryShape {
             kind: body.kind,
-            fields: meta.fields(),
-            key_bytes: before.key_bytes,
-            value_bytes: body.bytes().len(),
+            field_flags: meta.field_flags(),
+            key_len: before.key_len,
+            value_len: body.bytes().len(),
         };
         let old = self.take_heap_value();
-        if shape.key_at() == before.key_at() && shape.size() == before.size() {
+        if shape.key_offset() == before.key_offset() && shape.size() == before.size() {
             // SAFETY: the size is the same, and the key stays where it is.
             unsafe {
                 self.put_header(shape, meta);
-                self.put(shape.value_at(), body.bytes());
+                self.put(shape.value_offset(), body.bytes());
             }
         } else {
             let next = Entry::build(self.view().key(), body.kind, body.bytes(), meta);
@@ -294,9 +298,9 @@ impl Entry {
             let string = self.view().string().unwrap_or(StringRef::Bytes(b""));
             let text = Box::new(string.to_text());
             let expires_at_ms = self.view().expires_at_ms();
-            self.set_body(&Body::boxed(HEAP_STRING, text), expires_at_ms);
+            self.set_body(&EncodedValue::boxed(HEAP_STRING, text), expires_at_ms);
         }
-        // SAFETY: the address of a `Text` that the entry owns, and that is borrowed with it.
+        // SAFETY: the pointer is to a `Text` that the entry owns, and the result borrows the entry mutably.
         unsafe { &mut *self.view().heap_ptr::<Text>() }
     }
 
@@ -304,19 +308,19 @@ impl Entry {
     #[inline]
     pub fn structure_mut<K: Structure>(&mut self) -> Option<&mut K> {
         let is_match = self.view().shape().kind == LIST + K::TYPE as u8;
-        // SAFETY: the kind says that a `K` is there; the entry owns it, and it is borrowed with it.
-        is_match.then(|| unsafe { &mut *self.view().structure::<K>() })
+        // SAFETY: the kind shows that the value is a `K`. The entry owns it, and the result borrows the entry mutably.
+        is_match.then(|| unsafe { &mut *self.view().structure_ptr::<K>() })
     }
 
     /// Calls `visit` with the key and a temporary [`Value`].
     pub fn with_value<R>(&mut self, visit: impl FnOnce(&[u8], &Value) -> R) -> R {
         let entry = self.view();
         let value = match entry.shape().kind {
-            BYTES | NUMBER => return visit(entry.key(), &entry.value().to_value()),
+            INLINE_STRING | INTEGER => return visit(entry.key(), &entry.value().to_value()),
             // SAFETY: the copy is never dropped, so the entry keeps ownership. The mutable borrow excludes other
             // access.
             HEAP_STRING => unsafe { Value::String(ptr::read(entry.heap_ptr())) },
-            // SAFETY: the same.
+            // SAFETY: as above, the copy is never dropped and the entry is mutably borrowed.
             _ => unsafe { self.read_structure() },
         };
         visit(entry.key(), &ManuallyDrop::new(value))
@@ -337,12 +341,12 @@ impl Entry {
         // SAFETY: the kind identifies the type, and is reset below so that the entry no longer owns the value.
         let value = unsafe {
             match shape.kind {
-                BYTES | NUMBER => return None,
+                INLINE_STRING | INTEGER => return None,
                 HEAP_STRING => Value::String(*Box::from_raw(self.view().heap_ptr::<Text>())),
                 _ => self.read_structure(),
             }
         };
-        shape.kind = BYTES;
+        shape.kind = INLINE_STRING;
         // SAFETY: only the kind differs from the entry's shape, so the size is unchanged.
         unsafe { self.put_shape(shape) };
         Some(value)
@@ -357,10 +361,10 @@ impl Entry {
         // SAFETY: the kind identifies the type. Streams and custom values come from `Box::into_raw`.
         unsafe {
             match entry.shape().kind {
-                LIST => Value::List(ptr::read(entry.structure())),
-                SET => Value::Set(ptr::read(entry.structure())),
-                HASH => Value::Hash(ptr::read(entry.structure())),
-                SORTED_SET => Value::SortedSet(ptr::read(entry.structure())),
+                LIST => Value::List(ptr::read(entry.structure_ptr())),
+                SET => Value::Set(ptr::read(entry.structure_ptr())),
+                HASH => Value::Hash(ptr::read(entry.structure_ptr())),
+                SORTED_SET => Value::SortedSet(ptr::read(entry.structure_ptr())),
                 CUSTOM => Value::Custom(Box::from_raw(entry.heap_ptr())),
                 _ => Value::Stream(Box::from_raw(entry.heap_ptr())),
             }
@@ -369,10 +373,10 @@ impl Entry {
 
     /// Reallocates the entry and its out-of-line value, each if its address `is_sparse`.
     pub fn defrag(&mut self, is_sparse: impl Fn(*const u8) -> bool) -> isize {
-        let before = self.view().bytes();
+        let before = self.view().allocated_bytes();
         let shape = self.view().shape();
         match shape.kind {
-            BYTES | NUMBER => {}
+            INLINE_STRING | INTEGER => {}
             HEAP_STRING => {
                 let text = self.text_mut();
                 if text.bytes().is_some_and(|bytes| is_sparse(bytes.as_ptr())) {
@@ -396,7 +400,7 @@ impl Entry {
             );
             std::mem::replace(self, next).free();
         }
-        growth(before, self.view().bytes())
+        size_delta(before, self.view().allocated_bytes())
     }
 
     fn defrag_structure<K: Structure>(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
@@ -423,9 +427,9 @@ impl Entry {
     /// The address must come from [`Entry::into_address`], and no other `Entry` may own it.
     #[inline]
     pub unsafe fn from_address(address: u64) -> Entry {
-        let at = ptr::with_exposed_provenance_mut(address as usize);
+        let pointer = ptr::with_exposed_provenance_mut(address as usize);
         // SAFETY: an entry's address is never null.
-        Entry(unsafe { NonNull::new_unchecked(at) })
+        Entry(unsafe { NonNull::new_unchecked(pointer) })
     }
 }
 
@@ -440,7 +444,7 @@ impl Drop for Entry {
 
 /// The signed difference between two sizes.
 #[inline]
-pub fn growth(before: usize, after: usize) -> isize {
+pub fn size_delta(before: usize, after: usize) -> isize {
     after.wrapping_sub(before) as isize
 }
 

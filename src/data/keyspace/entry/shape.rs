@@ -18,8 +18,8 @@ pub const EXPIRY_EPOCH_MS: u64 = 1_577_836_800_000;
 pub const WORD_BYTES: usize = 8;
 
 // Value kinds. A structure's kind is `LIST` plus its `Type`.
-pub const BYTES: u8 = 0;
-pub const NUMBER: u8 = 1;
+pub const INLINE_STRING: u8 = 0;
+pub const INTEGER: u8 = 1;
 /// A boxed [`Text`], for strings that are long or were changed in place.
 pub const HEAP_STRING: u8 = 2;
 pub const LIST: u8 = 3;
@@ -29,10 +29,10 @@ pub const SORTED_SET: u8 = LIST + Type::SortedSet as u8;
 pub const STREAM: u8 = LIST + Type::Stream as u8;
 pub const CUSTOM: u8 = LIST + Type::Custom as u8;
 
-// Fields that an entry may have.
-pub const EXPIRY: u8 = 1;
-pub const CLOCK: u8 = 2;
-/// Version and expiry in full.
+// Flags for an entry's optional fields.
+pub const HAS_EXPIRY: u8 = 1;
+pub const HAS_CLOCK: u8 = 2;
+/// The version and the expiry are stored at their full 64-bit width.
 pub const WIDE: u8 = 4;
 
 /// The total size of each combination of optional fields.
@@ -49,124 +49,124 @@ pub const VERSION_SHIFT: u32 = 16;
 /// The longest key whose length fits in the header word. For longer keys, both lengths follow the word.
 const KEY_SHORT_MAX: usize = (1 << KEY_BITS) - 1;
 
-// The header's value code is an inline string's length, or is based on one of these.
-const NUMBER_CODE: usize = 112;
-const HEAP_CODE: usize = NUMBER_CODE + 8;
+// The header's 7-bit value code is an inline string's length, or an offset from one of these bases.
+const INTEGER_CODE: usize = 112;
+const HEAP_CODE: usize = INTEGER_CODE + 8;
 const LONG_CODE: usize = (1 << VALUE_BITS) - 1;
 
 const _: () = assert!(HEAP_CODE + ((CUSTOM - HEAP_STRING) as usize) < LONG_CODE);
 
-/// The position of the kind in a long entry's value length.
+/// The bit position of the kind in the value length field of a long entry, whose lengths follow the header word.
 const LONG_KIND_SHIFT: u32 = 28;
 
-/// An entry's decoded header.
+/// An entry's memory layout, decoded from its header.
 #[derive(Clone, Copy)]
-pub struct Shape {
+pub struct EntryShape {
     pub kind: u8,
-    /// [`EXPIRY`], [`CLOCK`] and [`WIDE`].
-    pub fields: u8,
-    pub key_bytes: usize,
-    pub value_bytes: usize,
+    /// [`HAS_EXPIRY`], [`HAS_CLOCK`] and [`WIDE`].
+    pub field_flags: u8,
+    pub key_len: usize,
+    pub value_len: usize,
 }
 
-impl Shape {
+impl EntryShape {
     /// Decodes a header word. Calls `lengths` only for a long entry.
     #[inline]
-    pub fn of(word: u64, lengths: impl FnOnce() -> [u32; 2]) -> Shape {
-        let fields = (word >> FIELDS_SHIFT) as u8 & 7;
-        let key_bytes = word as usize & KEY_SHORT_MAX;
+    pub fn decode(word: u64, lengths: impl FnOnce() -> [u32; 2]) -> EntryShape {
+        let field_flags = (word >> FIELDS_SHIFT) as u8 & 7;
+        let key_len = word as usize & KEY_SHORT_MAX;
         let code = (word >> KEY_BITS) as usize & LONG_CODE;
-        let (kind, value_bytes) = match code {
-            0..NUMBER_CODE => (BYTES, code),
-            NUMBER_CODE..HEAP_CODE => (NUMBER, code - NUMBER_CODE + 1),
+        let (kind, value_len) = match code {
+            0..INTEGER_CODE => (INLINE_STRING, code),
+            INTEGER_CODE..HEAP_CODE => (INTEGER, code - INTEGER_CODE + 1),
             LONG_CODE => {
                 let [key, value] = lengths();
-                return Shape {
+                return EntryShape {
                     kind: (value >> LONG_KIND_SHIFT) as u8,
-                    fields,
-                    key_bytes: key as usize,
-                    value_bytes: value as usize & ((1 << LONG_KIND_SHIFT) - 1),
+                    field_flags,
+                    key_len: key as usize,
+                    value_len: value as usize & ((1 << LONG_KIND_SHIFT) - 1),
                 };
             }
             _ => ((code - HEAP_CODE) as u8 + HEAP_STRING, WORD_BYTES),
         };
-        Shape {
+        EntryShape {
             kind,
-            fields,
-            key_bytes,
-            value_bytes,
+            field_flags,
+            key_len,
+            value_len,
         }
     }
 
     /// The key's offset and length, unless the entry is long.
     #[inline]
-    pub fn short_key(word: u64) -> Option<(usize, usize)> {
+    pub fn short_key_range(word: u64) -> Option<(usize, usize)> {
         let fields = (word >> FIELDS_SHIFT) as usize & 7;
         let is_long = (word >> KEY_BITS) as usize & LONG_CODE == LONG_CODE;
-        let at = WORD_BYTES + usize::from(FIELD_BYTES[fields]);
-        (!is_long).then_some((at, word as usize & KEY_SHORT_MAX))
+        let offset = WORD_BYTES + usize::from(FIELD_BYTES[fields]);
+        (!is_long).then_some((offset, word as usize & KEY_SHORT_MAX))
     }
 
     /// Whether the header word has the expiry flag.
     #[inline]
-    pub fn expires(word: u64) -> bool {
-        word >> FIELDS_SHIFT & u64::from(EXPIRY) != 0
+    pub fn has_expiry(word: u64) -> bool {
+        word >> FIELDS_SHIFT & u64::from(HAS_EXPIRY) != 0
     }
 
     #[inline]
     pub fn is_long(self) -> bool {
-        self.key_bytes > KEY_SHORT_MAX || self.kind == BYTES && self.value_bytes >= NUMBER_CODE
+        self.key_len > KEY_SHORT_MAX || self.kind == INLINE_STRING && self.value_len >= INTEGER_CODE
     }
 
-    /// The first two bytes.
+    /// The low 16 bits of the header word: key length, value code and field flags.
     #[inline]
-    pub fn first_bytes(self) -> u16 {
+    pub fn header_bits(self) -> u16 {
         let (key, code) = match self.kind {
             _ if self.is_long() => (0, LONG_CODE),
-            BYTES => (self.key_bytes, self.value_bytes),
-            NUMBER => (self.key_bytes, NUMBER_CODE - 1 + self.value_bytes),
-            kind => (self.key_bytes, HEAP_CODE + usize::from(kind - HEAP_STRING)),
+            INLINE_STRING => (self.key_len, self.value_len),
+            INTEGER => (self.key_len, INTEGER_CODE - 1 + self.value_len),
+            kind => (self.key_len, HEAP_CODE + usize::from(kind - HEAP_STRING)),
         };
-        (key | code << KEY_BITS | usize::from(self.fields) << FIELDS_SHIFT) as u16
+        (key | code << KEY_BITS | usize::from(self.field_flags) << FIELDS_SHIFT) as u16
     }
 
     /// The two lengths that follow a long entry's header word.
     #[inline]
     pub fn long_lengths(self) -> [u32; 2] {
         let kind = u32::from(self.kind) << LONG_KIND_SHIFT;
-        [self.key_bytes as u32, self.value_bytes as u32 | kind]
+        [self.key_len as u32, self.value_len as u32 | kind]
     }
 
     #[inline]
     pub fn has(self, field: u8) -> bool {
-        self.fields & field != 0
+        self.field_flags & field != 0
     }
 
     /// The offset of the optional fields, which start with a wide version's upper bits.
     #[inline]
-    pub fn fields_at(self) -> usize {
+    pub fn fields_offset(self) -> usize {
         WORD_BYTES + if self.is_long() { 8 } else { 0 }
     }
 
     #[inline]
-    pub fn expiry_at(self) -> usize {
-        self.fields_at() + if self.has(WIDE) { 2 } else { 0 }
+    pub fn expiry_offset(self) -> usize {
+        self.fields_offset() + if self.has(WIDE) { 2 } else { 0 }
     }
 
     #[inline]
-    pub fn key_at(self) -> usize {
-        self.fields_at() + usize::from(FIELD_BYTES[usize::from(self.fields & 7)])
+    pub fn key_offset(self) -> usize {
+        self.fields_offset() + usize::from(FIELD_BYTES[usize::from(self.field_flags & 7)])
     }
 
     #[inline]
-    pub fn value_at(self) -> usize {
-        self.key_at() + self.key_bytes
+    pub fn value_offset(self) -> usize {
+        self.key_offset() + self.key_len
     }
 
     /// The allocation size, rounded up to a size class so that the value can change in place.
     #[inline]
     pub fn size(self) -> usize {
-        good_size(self.value_at() + self.value_bytes)
+        good_size(self.value_offset() + self.value_len)
     }
 
     #[inline]
@@ -176,16 +176,16 @@ impl Shape {
     }
 }
 
-/// Reorders the bits of a [`Version`] so that the lower 48 hold the first 4096 writes of the first 2^36 log
-/// indexes. [`unfold`] undoes it.
+/// Reorders the bits of a [`Version`] so that it fits in 48 bits if its log index is below 2^36 and its write number
+/// below 4096. [`unpack_version`] is the inverse.
 #[inline]
-pub fn fold(version: u64) -> u64 {
-    let (index, write) = (Version(version).index(), Version(version).write());
+pub fn pack_version(version: u64) -> u64 {
+    let (index, write) = (Version(version).index(), Version(version).write_position());
     write & 0xFFF | (index & 0xF_FFFF_FFFF) << 12 | write >> 12 << 48 | index >> 36 << 60
 }
 
 #[inline]
-pub fn unfold(folded: u64) -> u64 {
+pub fn unpack_version(folded: u64) -> u64 {
     let index = folded >> 12 & 0xF_FFFF_FFFF | folded >> 60 << 36;
     Version::new(index, (folded >> 48 & 0xFFF) << 12 | folded & 0xFFF).0
 }
@@ -193,20 +193,20 @@ pub fn unfold(folded: u64) -> u64 {
 /// Whether a version does not fit in the header word.
 #[inline]
 pub fn is_wide_version(version: u64) -> bool {
-    fold(version) >> 48 != 0
+    pack_version(version) >> 48 != 0
 }
 
 /// The optional fields that this expiry and version need, excluding the clock.
 #[inline]
 pub fn fields_for(expires_at_ms: u64, version: u64) -> u8 {
     let is_near = expires_at_ms >= EXPIRY_EPOCH_MS && expires_at_ms - EXPIRY_EPOCH_MS < 1 << 40;
-    let expiry = if expires_at_ms == 0 { 0 } else { EXPIRY };
+    let expiry = if expires_at_ms == 0 { 0 } else { HAS_EXPIRY };
     let is_wide = expires_at_ms != 0 && !is_near || is_wide_version(version);
     expiry | if is_wide { WIDE } else { 0 }
 }
 
 /// A value's encoding in an entry. If it is a pointer, the entry that stores the bytes takes ownership.
-pub struct Body<'b> {
+pub struct EncodedValue<'b> {
     pub kind: u8,
     /// An integer, the address of a boxed value, or a pointer-sized collection.
     word: MaybeUninit<[u8; 8]>,
@@ -214,9 +214,9 @@ pub struct Body<'b> {
     string: &'b [u8],
 }
 
-impl<'b> Body<'b> {
-    fn of_word(kind: u8, word: u64, word_bytes: usize) -> Self {
-        Body {
+impl<'b> EncodedValue<'b> {
+    fn from_word(kind: u8, word: u64, word_bytes: usize) -> Self {
+        EncodedValue {
             kind,
             word: MaybeUninit::new(word.to_le_bytes()),
             word_bytes,
@@ -225,12 +225,12 @@ impl<'b> Body<'b> {
     }
 
     pub fn boxed<T>(kind: u8, boxed: Box<T>) -> Self {
-        Body::of_word(kind, Box::into_raw(boxed).expose_provenance() as u64, 8)
+        EncodedValue::from_word(kind, Box::into_raw(boxed).expose_provenance() as u64, 8)
     }
 
-    fn of_collection<K: Structure>(kind: u8, collection: K) -> Self {
+    fn from_collection<K: Structure>(kind: u8, collection: K) -> Self {
         const { assert!(is_inline::<K>()) };
-        let mut body = Body::of_word(kind, 0, WORD_BYTES);
+        let mut body = EncodedValue::from_word(kind, 0, WORD_BYTES);
         // SAFETY: `K` has the word's size and an alignment of 1. It is written as is, since an integer would lose the
         // pointer's provenance.
         unsafe { body.word.as_mut_ptr().cast::<K>().write(collection) };
@@ -238,31 +238,33 @@ impl<'b> Body<'b> {
     }
 
     #[inline]
-    pub fn of_string(string: StringRef<'b>) -> Self {
+    pub fn from_string(string: StringRef<'b>) -> Self {
         match string {
             StringRef::Int(number) => {
                 let bits = 65 - (number ^ number >> 63).leading_zeros();
-                Body::of_word(NUMBER, number as u64, bits.div_ceil(8) as usize)
+                EncodedValue::from_word(INTEGER, number as u64, bits.div_ceil(8) as usize)
             }
-            StringRef::Bytes(bytes) if bytes.len() <= INLINE_BYTES_MAX => Body {
+            StringRef::Bytes(bytes) if bytes.len() <= INLINE_BYTES_MAX => EncodedValue {
                 string: bytes,
-                ..Body::of_word(BYTES, 0, 0)
+                ..EncodedValue::from_word(INLINE_STRING, 0, 0)
             },
-            _ => Body::boxed(HEAP_STRING, Box::new(string.to_text())),
+            _ => EncodedValue::boxed(HEAP_STRING, Box::new(string.to_text())),
         }
     }
 
     /// Encodes `value` and passes it to `store`.
-    pub fn with<R>(value: Value, store: impl FnOnce(&Body<'_>) -> R) -> R {
+    pub fn encode_with<R>(value: Value, store: impl FnOnce(&EncodedValue<'_>) -> R) -> R {
         let body = match value {
-            Value::String(text) if needs_box(&text) => Body::boxed(HEAP_STRING, Box::new(text)),
-            Value::String(text) => return store(&Body::of_string(text.view())),
-            Value::List(list) => Body::of_collection(LIST, list),
-            Value::Set(set) => Body::of_collection(SET, set),
-            Value::Hash(hash) => Body::of_collection(HASH, hash),
-            Value::SortedSet(set) => Body::of_collection(SORTED_SET, set),
-            Value::Stream(stream) => Body::boxed(STREAM, stream),
-            Value::Custom(custom) => Body::boxed(CUSTOM, custom),
+            Value::String(text) if needs_box(&text) => {
+                EncodedValue::boxed(HEAP_STRING, Box::new(text))
+            }
+            Value::String(text) => return store(&EncodedValue::from_string(text.view())),
+            Value::List(list) => EncodedValue::from_collection(LIST, list),
+            Value::Set(set) => EncodedValue::from_collection(SET, set),
+            Value::Hash(hash) => EncodedValue::from_collection(HASH, hash),
+            Value::SortedSet(set) => EncodedValue::from_collection(SORTED_SET, set),
+            Value::Stream(stream) => EncodedValue::boxed(STREAM, stream),
+            Value::Custom(custom) => EncodedValue::boxed(CUSTOM, custom),
         };
         store(&body)
     }
@@ -270,7 +272,7 @@ impl<'b> Body<'b> {
     #[inline]
     pub fn bytes(&self) -> &[u8] {
         match self.kind {
-            BYTES => self.string,
+            INLINE_STRING => self.string,
             // SAFETY: the word is fully initialized, and `word_bytes` is at most 8.
             _ => unsafe { slice::from_raw_parts(self.word.as_ptr().cast(), self.word_bytes) },
         }
@@ -287,6 +289,6 @@ fn needs_box(text: &Text) -> bool {
     match text.view() {
         StringRef::Int(_) => false,
         StringRef::Bytes(bytes) => bytes.len() > INLINE_BYTES_MAX,
-        StringRef::Grown(_) => true,
+        StringRef::Growable(_) => true,
     }
 }

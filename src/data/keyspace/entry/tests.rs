@@ -1,10 +1,10 @@
 //! Tests of entries against a simple model under random changes.
 
-use crate::data::value::{EncodingLimits, Hash, Kind, List};
+use crate::data::value::{EncodingLimits, Hash, List, ValueKind};
 use crate::rt::memory::good_size;
 use crate::rt::test_rng::TestRng;
 
-use super::shape::unfold;
+use super::shape::unpack_version;
 use super::*;
 
 impl TestRng {
@@ -55,16 +55,16 @@ impl TestRng {
         index << 24 | write
     }
 
-    fn clock(&mut self) -> Clock {
-        Clock::idle_since(self.below(1 << 31) * 1000, 0)
+    fn clock(&mut self) -> AccessClock {
+        AccessClock::from_idle_time(self.below(1 << 31) * 1000, 0)
     }
 
     fn value(&mut self) -> Value {
         match self.below(6) {
-            0 => Value::String(Text::int(self.number())),
-            1 => Value::String(Text::value(self.number().to_string().as_bytes())),
+            0 => Value::String(Text::from_int(self.number())),
+            1 => Value::String(Text::from_value(self.number().to_string().as_bytes())),
             2 => {
-                let mut text = Text::key(&self.bytes());
+                let mut text = Text::from_bytes(&self.bytes());
                 text.make_mut().push(b'!');
                 Value::String(text)
             }
@@ -78,12 +78,12 @@ impl TestRng {
                 hash.insert(&self.bytes(), b"value", &EncodingLimits::default());
                 hash.into_value()
             }
-            _ => Value::String(Text::key(&self.bytes())),
+            _ => Value::String(Text::from_bytes(&self.bytes())),
         }
     }
 }
 
-fn image(value: &Value) -> Vec<u8> {
+fn serialize(value: &Value) -> Vec<u8> {
     let mut out = value.view().encoding().as_bytes().to_vec();
     value.write_image(&mut out);
     out
@@ -101,41 +101,41 @@ impl Model {
         let view = entry.view();
         assert_eq!(view.key(), self.key);
         assert_eq!(view.meta(), self.meta);
-        assert_eq!(image(&view.value().to_value()), image(&self.value));
+        assert_eq!(serialize(&view.value().to_value()), serialize(&self.value));
         assert_eq!(
             view.string().is_some(),
             matches!(self.value, Value::String(_))
         );
-        assert!(view.bytes() >= self.key.len() + WORD_BYTES);
+        assert!(view.allocated_bytes() >= self.key.len() + WORD_BYTES);
         let key = self.key.clone();
-        let lent = entry.with_value(|name, value| (name == key).then(|| image(value)));
-        assert_eq!(lent, Some(image(&self.value)));
+        let serialized = entry.with_value(|name, value| (name == key).then(|| serialize(value)));
+        assert_eq!(serialized, Some(serialize(&self.value)));
     }
 }
 
 /// Applies one random change to model and entry. Returns the size change, if the entry reports one.
-fn change(dice: &mut TestRng, model: &mut Model, entry: &mut Entry) -> Option<isize> {
-    match dice.below(8) {
+fn apply_random_change(rng: &mut TestRng, model: &mut Model, entry: &mut Entry) -> Option<isize> {
+    match rng.below(8) {
         0 => {
-            model.meta.version = dice.version();
+            model.meta.version = rng.version();
             Some(entry.set_version(model.meta.version))
         }
         1 => {
-            model.meta.expires_at_ms = dice.expiry();
+            model.meta.expires_at_ms = rng.expiry();
             Some(entry.set_expiry(model.meta.expires_at_ms))
         }
         2 => {
-            let clock = dice.clock();
+            let clock = rng.clock();
             model.meta.clock = Some(clock);
             Some(entry.set_clock(clock))
         }
         3 | 4 => {
-            (model.value, model.meta.expires_at_ms) = (dice.value(), dice.expiry());
+            (model.value, model.meta.expires_at_ms) = (rng.value(), rng.expiry());
             Some(entry.set(model.value.clone(), model.meta.expires_at_ms))
         }
         5 => {
-            let bytes = dice.bytes();
-            (model.value, model.meta.expires_at_ms) = (Value::String(Text::value(&bytes)), 0);
+            let bytes = rng.bytes();
+            (model.value, model.meta.expires_at_ms) = (Value::String(Text::from_value(&bytes)), 0);
             Some(entry.set_string(&bytes))
         }
         6 => {
@@ -160,23 +160,26 @@ fn change(dice: &mut TestRng, model: &mut Model, entry: &mut Entry) -> Option<is
 fn an_entry_matches_its_model_under_random_changes() {
     let rounds = if cfg!(miri) { 20 } else { 3000 };
     for seed in 0..rounds {
-        let mut dice = TestRng(seed);
+        let mut rng = TestRng(seed);
         let mut model = Model {
-            key: dice.bytes(),
-            value: dice.value(),
+            key: rng.bytes(),
+            value: rng.value(),
             meta: EntryMeta {
-                version: dice.version(),
-                expires_at_ms: dice.expiry(),
-                clock: [None, Some(dice.clock())][dice.below(2) as usize],
+                version: rng.version(),
+                expires_at_ms: rng.expiry(),
+                clock: [None, Some(rng.clock())][rng.below(2) as usize],
             },
         };
         let mut entry = Entry::new(&model.key, model.value.clone(), model.meta);
         model.check(&mut entry);
         for _ in 0..12 {
-            let before = entry.view().bytes();
-            let grown = change(&mut dice, &mut model, &mut entry);
+            let before = entry.view().allocated_bytes();
+            let grown = apply_random_change(&mut rng, &mut model, &mut entry);
             if let Some(grown) = grown {
-                assert_eq!(before.wrapping_add_signed(grown), entry.view().bytes());
+                assert_eq!(
+                    before.wrapping_add_signed(grown),
+                    entry.view().allocated_bytes()
+                );
             }
             model.check(&mut entry);
         }
@@ -190,7 +193,7 @@ fn an_entry_matches_its_model_under_random_changes() {
             }
             _ => {
                 let (value, expires_at_ms) = entry.into_value();
-                assert_eq!(image(&value), image(&model.value));
+                assert_eq!(serialize(&value), serialize(&model.value));
                 assert_eq!(expires_at_ms, model.meta.expires_at_ms);
             }
         }
@@ -198,23 +201,23 @@ fn an_entry_matches_its_model_under_random_changes() {
 }
 
 #[test]
-fn versions_fold_and_unfold() {
-    let mut dice = TestRng(1);
+fn packed_versions_round_trip() {
+    let mut rng = TestRng(1);
     for _ in 0..1000 {
-        let version = dice.below(1 << 31) << 33 | dice.below(1 << 31) << 10 | dice.below(1 << 10);
-        assert_eq!(unfold(fold(version)), version);
+        let version = rng.below(1 << 31) << 33 | rng.below(1 << 31) << 10 | rng.below(1 << 10);
+        assert_eq!(unpack_version(pack_version(version)), version);
     }
     let last = ((1 << 36) - 1) << 24 | 4095;
     assert!(!is_wide_version(last) && is_wide_version(last + 1));
 }
 
-/// Uses the key and value sizes by which memory per key is measured.
+/// The key and value sizes are those of the memory-per-key benchmark.
 #[test]
 fn a_short_string_with_expiry_and_clock_fits_in_64_bytes() {
-    let meta = EntryMeta::of_version(1 << 50);
-    let mut entry = Entry::of_string(&[b'k'; 16], &[b'v'; 32], meta);
-    assert_eq!(entry.view().bytes(), good_size(56));
+    let meta = EntryMeta::with_version(1 << 50);
+    let mut entry = Entry::from_string(&[b'k'; 16], &[b'v'; 32], meta);
+    assert_eq!(entry.view().allocated_bytes(), good_size(56));
     entry.set_expiry(1_800_000_000_000);
-    entry.set_clock(Clock::idle_since(0, 0));
-    assert_eq!(entry.view().bytes(), 64);
+    entry.set_clock(AccessClock::from_idle_time(0, 0));
+    assert_eq!(entry.view().allocated_bytes(), 64);
 }

@@ -6,18 +6,18 @@ use std::slice;
 
 use bytes::Bytes;
 
-use crate::data::value::{Kind, StringRef, Structure, Text, ValueRef};
+use crate::data::value::{StringRef, Structure, Text, ValueKind, ValueRef};
 use crate::rt::memory::{good_size, prefetch};
 
-use super::clock::Clock;
+use super::clock::AccessClock;
 use super::shape::{
-    BYTES, CLOCK, CLOCK_BYTES, CUSTOM, EXPIRY, EXPIRY_EPOCH_MS, HASH, HEAP_STRING, LIST, NUMBER,
-    SET, SORTED_SET, Shape, VERSION_SHIFT, WIDE, WORD_BYTES, is_inline, unfold,
+    CLOCK_BYTES, CUSTOM, EXPIRY_EPOCH_MS, EntryShape, HAS_CLOCK, HAS_EXPIRY, HASH, HEAP_STRING,
+    INLINE_STRING, INTEGER, LIST, SET, SORTED_SET, VERSION_SHIFT, WIDE, WORD_BYTES, is_inline,
+    unpack_version,
 };
 use super::{Entry, EntryMeta};
 
-/// Bytes of a cache line.
-const LINE_BYTES: usize = 64;
+const CACHE_LINE_BYTES: usize = 64;
 
 /// Compares keys inline: most are so short that calling `memcmp` would be slower.
 #[inline]
@@ -40,19 +40,19 @@ fn keys_equal(a: &[u8], b: &[u8]) -> bool {
 pub struct EntryRef<'e>(NonNull<u8>, PhantomData<&'e Entry>);
 
 impl<'e> EntryRef<'e> {
-    /// `at` must point to an entry that is valid for `'e`.
+    /// `pointer` must point to an entry that is valid for `'e`.
     #[inline]
-    pub(super) fn new(at: NonNull<u8>) -> Self {
-        EntryRef(at, PhantomData)
+    pub(super) fn new(pointer: NonNull<u8>) -> Self {
+        EntryRef(pointer, PhantomData)
     }
 
     /// # Safety
     /// The address must come from [`Entry::into_address`], and the entry must not be freed or changed during `'e`.
     #[inline]
     pub unsafe fn from_address(address: u64) -> Self {
-        let at = ptr::with_exposed_provenance_mut(address as usize);
+        let pointer = ptr::with_exposed_provenance_mut(address as usize);
         // SAFETY: an entry's address is never null.
-        EntryRef::new(unsafe { NonNull::new_unchecked(at) })
+        EntryRef::new(unsafe { NonNull::new_unchecked(pointer) })
     }
 
     /// The entry's address, in the form that [`Entry::from_address`] takes.
@@ -65,37 +65,37 @@ impl<'e> EntryRef<'e> {
     #[inline]
     pub fn prefetch(self) {
         prefetch(self.0.as_ptr());
-        prefetch(self.0.as_ptr().wrapping_add(LINE_BYTES - 1));
+        prefetch(self.0.as_ptr().wrapping_add(CACHE_LINE_BYTES - 1));
     }
 
     /// # Safety
     /// The range must be within the entry.
     #[inline]
-    unsafe fn get<const N: usize>(self, at: usize) -> [u8; N] {
+    unsafe fn read_array<const N: usize>(self, offset: usize) -> [u8; N] {
         // SAFETY: guaranteed by the caller; bytes need no alignment.
-        unsafe { self.0.add(at).cast::<[u8; N]>().read() }
+        unsafe { self.0.add(offset).cast::<[u8; N]>().read() }
     }
 
     /// # Safety
     /// The range must be within the entry and stay unchanged during `'e`.
     #[inline]
-    unsafe fn slice(self, at: usize, bytes: usize) -> &'e [u8] {
+    unsafe fn slice(self, offset: usize, len: usize) -> &'e [u8] {
         // SAFETY: guaranteed by the caller.
-        unsafe { slice::from_raw_parts(self.0.add(at).as_ptr(), bytes) }
+        unsafe { slice::from_raw_parts(self.0.add(offset).as_ptr(), len) }
     }
 
-    /// The header word.
     #[inline]
-    fn word(self) -> u64 {
+    fn header_word(self) -> u64 {
         // SAFETY: every entry has a header word.
-        u64::from_le_bytes(unsafe { self.get(0) })
+        u64::from_le_bytes(unsafe { self.read_array(0) })
     }
 
     #[inline]
-    pub(super) fn shape(self) -> Shape {
-        Shape::of(self.word(), || {
+    pub(super) fn shape(self) -> EntryShape {
+        EntryShape::decode(self.header_word(), || {
             // SAFETY: this is called only for long entries, which have both lengths.
-            let lengths: [[u8; 4]; 2] = unsafe { [self.get(WORD_BYTES), self.get(WORD_BYTES + 4)] };
+            let lengths: [[u8; 4]; 2] =
+                unsafe { [self.read_array(WORD_BYTES), self.read_array(WORD_BYTES + 4)] };
             lengths.map(u32::from_le_bytes)
         })
     }
@@ -105,7 +105,7 @@ impl<'e> EntryRef<'e> {
     pub(super) fn value_bytes(self) -> &'e [u8] {
         let shape = self.shape();
         // SAFETY: the range comes from the entry's shape.
-        unsafe { self.slice(shape.value_at(), shape.value_bytes) }
+        unsafe { self.slice(shape.value_offset(), shape.value_len) }
     }
 
     /// The pointer to an out-of-line value. Meaningless for an inline value.
@@ -121,10 +121,10 @@ impl<'e> EntryRef<'e> {
 
     /// A pointer to the structure, which must be a `K`.
     #[inline]
-    pub(super) fn structure<K: Structure>(self) -> *mut K {
+    pub(super) fn structure_ptr<K: Structure>(self) -> *mut K {
         match is_inline::<K>() {
             // SAFETY: the offset comes from the entry's shape.
-            true => unsafe { self.0.add(self.shape().value_at()) }
+            true => unsafe { self.0.add(self.shape().value_offset()) }
                 .cast()
                 .as_ptr(),
             false => self.heap_ptr(),
@@ -135,14 +135,14 @@ impl<'e> EntryRef<'e> {
     pub fn key(self) -> &'e [u8] {
         let shape = self.shape();
         // SAFETY: the range comes from the entry's shape, and a key never changes.
-        unsafe { self.slice(shape.key_at(), shape.key_bytes) }
+        unsafe { self.slice(shape.key_offset(), shape.key_len) }
     }
 
     #[inline]
     pub fn has_key(self, key: &[u8]) -> bool {
-        match Shape::short_key(self.word()) {
+        match EntryShape::short_key_range(self.header_word()) {
             // SAFETY: the range comes from the header word.
-            Some((at, bytes)) => keys_equal(unsafe { self.slice(at, bytes) }, key),
+            Some((offset, len)) => keys_equal(unsafe { self.slice(offset, len) }, key),
             None => self.key() == key,
         }
     }
@@ -153,35 +153,39 @@ impl<'e> EntryRef<'e> {
         let shape = self.shape();
         let upper = match shape.has(WIDE) {
             // SAFETY: a wide entry has the upper version bits.
-            true => u16::from_le_bytes(unsafe { self.get(shape.fields_at()) }),
+            true => u16::from_le_bytes(unsafe { self.read_array(shape.fields_offset()) }),
             false => 0,
         };
-        unfold(self.word() >> VERSION_SHIFT | u64::from(upper) << (64 - VERSION_SHIFT))
+        unpack_version(
+            self.header_word() >> VERSION_SHIFT | u64::from(upper) << (64 - VERSION_SHIFT),
+        )
     }
 
     /// Unix time in ms from which the key is absent; 0 = never.
     #[inline]
     pub fn expires_at_ms(self) -> u64 {
         let shape = self.shape();
-        match (shape.has(EXPIRY), shape.has(WIDE)) {
+        match (shape.has(HAS_EXPIRY), shape.has(WIDE)) {
             (false, _) => 0,
             (true, false) => {
                 // SAFETY: the shape has a 5-byte expiry.
-                let [a, b, c, d, e] = unsafe { self.get(shape.expiry_at()) };
+                let [a, b, c, d, e] = unsafe { self.read_array(shape.expiry_offset()) };
                 EXPIRY_EPOCH_MS + u64::from_le_bytes([a, b, c, d, e, 0, 0, 0])
             }
             // SAFETY: the shape has an 8-byte expiry.
-            (true, true) => u64::from_le_bytes(unsafe { self.get(shape.expiry_at()) }),
+            (true, true) => u64::from_le_bytes(unsafe { self.read_array(shape.expiry_offset()) }),
         }
     }
 
     /// The access clock, or `None` if the key was never accessed under an LRU or LFU policy.
     #[inline]
-    pub fn clock(self) -> Option<Clock> {
+    pub fn clock(self) -> Option<AccessClock> {
         let shape = self.shape();
         // SAFETY: this is called only if the shape has a clock.
-        let clock = || Clock::of_bytes(unsafe { self.get(shape.key_at() - CLOCK_BYTES) });
-        shape.has(CLOCK).then(clock)
+        let clock = || {
+            AccessClock::from_bytes(unsafe { self.read_array(shape.key_offset() - CLOCK_BYTES) })
+        };
+        shape.has(HAS_CLOCK).then(clock)
     }
 
     /// The version, expiry and clock.
@@ -196,7 +200,7 @@ impl<'e> EntryRef<'e> {
     /// Whether the key counts as absent at `now_ms`.
     #[inline]
     pub fn is_expired(self, now_ms: u64) -> bool {
-        if !Shape::expires(self.word()) {
+        if !EntryShape::has_expiry(self.header_word()) {
             return false;
         }
         let expires_at_ms = self.expires_at_ms();
@@ -207,23 +211,23 @@ impl<'e> EntryRef<'e> {
     #[inline]
     pub fn string(self) -> Option<StringRef<'e>> {
         match self.shape().kind {
-            BYTES => Some(StringRef::Bytes(self.value_bytes())),
-            NUMBER => Some(StringRef::Int(self.number())),
-            // SAFETY: the kind says that a text is there. It stays while the entry is borrowed.
+            INLINE_STRING => Some(StringRef::Bytes(self.value_bytes())),
+            INTEGER => Some(StringRef::Int(self.integer())),
+            // SAFETY: the kind shows that the value is a `Text`, which lives as long as the entry is borrowed.
             HEAP_STRING => Some(unsafe { &*self.heap_ptr::<Text>() }.view()),
             _ => None,
         }
     }
 
-    /// See [`Text::shared`].
+    /// See [`Text::shared_bytes`].
     pub fn shared_string(self) -> Option<&'e Bytes> {
         // SAFETY: as in `string`.
         (self.shape().kind == HEAP_STRING)
             .then(|| unsafe { &*self.heap_ptr::<Text>() })?
-            .shared()
+            .shared_bytes()
     }
 
-    fn number(self) -> i64 {
+    fn integer(self) -> i64 {
         let bytes = self.value_bytes();
         let negative = bytes.last().is_some_and(|last| last & 0x80 != 0);
         let mut word = if negative { [0xFF; 8] } else { [0; 8] };
@@ -235,33 +239,33 @@ impl<'e> EntryRef<'e> {
     #[inline]
     pub fn read<K: Structure>(self) -> Option<&'e K> {
         let is_match = self.shape().kind == LIST + K::TYPE as u8;
-        // SAFETY: the kind says that a `K` is there. It stays while the entry is borrowed.
-        is_match.then(|| unsafe { &*self.structure::<K>() })
+        // SAFETY: the kind shows that the value is a `K`, which lives as long as the entry is borrowed.
+        is_match.then(|| unsafe { &*self.structure_ptr::<K>() })
     }
 
     pub fn value(self) -> ValueRef<'e> {
         // SAFETY: the kind identifies the type, and the value lives as long as the entry is borrowed.
         unsafe {
             match self.shape().kind {
-                BYTES => ValueRef::String(StringRef::Bytes(self.value_bytes())),
-                NUMBER => ValueRef::String(StringRef::Int(self.number())),
+                INLINE_STRING => ValueRef::String(StringRef::Bytes(self.value_bytes())),
+                INTEGER => ValueRef::String(StringRef::Int(self.integer())),
                 HEAP_STRING => ValueRef::String((*self.heap_ptr::<Text>()).view()),
-                LIST => ValueRef::List(&*self.structure()),
-                SET => ValueRef::Set(&*self.structure()),
-                HASH => ValueRef::Hash(&*self.structure()),
-                SORTED_SET => ValueRef::SortedSet(&*self.structure()),
-                CUSTOM => ValueRef::Custom(&*self.structure()),
-                _ => ValueRef::Stream(&*self.structure()),
+                LIST => ValueRef::List(&*self.structure_ptr()),
+                SET => ValueRef::Set(&*self.structure_ptr()),
+                HASH => ValueRef::Hash(&*self.structure_ptr()),
+                SORTED_SET => ValueRef::SortedSet(&*self.structure_ptr()),
+                CUSTOM => ValueRef::Custom(&*self.structure_ptr()),
+                _ => ValueRef::Stream(&*self.structure_ptr()),
             }
         }
     }
 
     /// The bytes allocated for key and value. O(1).
     #[inline]
-    pub fn bytes(self) -> usize {
+    pub fn allocated_bytes(self) -> usize {
         let shape = self.shape();
         let heap_bytes = match shape.kind {
-            BYTES | NUMBER => 0,
+            INLINE_STRING | INTEGER => 0,
             _ => self.heap_value_bytes(),
         };
         shape.size() + heap_bytes
@@ -276,7 +280,7 @@ impl<'e> EntryRef<'e> {
             }
             ValueRef::List(list) => list.heap_bytes(),
             ValueRef::Set(set) => set.heap_bytes(),
-            ValueRef::Hash(hash) => Kind::heap_bytes(hash),
+            ValueRef::Hash(hash) => ValueKind::heap_bytes(hash),
             ValueRef::SortedSet(set) => set.heap_bytes(),
             ValueRef::Stream(stream) => stream.heap_bytes(),
             ValueRef::Custom(custom) => custom.heap_bytes(),

@@ -15,8 +15,8 @@ use super::super::entry::{Entry, EntryRef};
 
 pub const BUCKET_SLOTS: usize = 9;
 
-const OVERFLOW_AT: usize = BUCKET_SLOTS;
-const ADDRESSES_AT: usize = OVERFLOW_AT + 1;
+const OVERFLOW_OFFSET: usize = BUCKET_SLOTS;
+const ADDRESSES_OFFSET: usize = OVERFLOW_OFFSET + 1;
 const ADDRESS_BYTES: usize = 6;
 
 /// Returns a bitmask of the bytes equal to `wanted`.
@@ -45,12 +45,12 @@ fn match_bytes(bytes: [u8; 16], wanted: u8) -> u32 {
 #[repr(align(64))]
 pub struct Bucket([u8; 64], PhantomData<Entry>);
 
-const _: () = assert!(ADDRESSES_AT + BUCKET_SLOTS * ADDRESS_BYTES == size_of::<Bucket>());
+const _: () = assert!(ADDRESSES_OFFSET + BUCKET_SLOTS * ADDRESS_BYTES == size_of::<Bucket>());
 
 impl Bucket {
     /// Returns a bitmask of the slots with this tag.
     #[inline]
-    fn tagged(&self, tag: u8) -> u32 {
+    fn match_tag(&self, tag: u8) -> u32 {
         let mut first = [0; 16];
         first.copy_from_slice(&self.0[..16]);
         match_bytes(first, tag) & ((1 << BUCKET_SLOTS) - 1)
@@ -58,16 +58,17 @@ impl Bucket {
 
     #[inline]
     fn address(&self, index: usize) -> u64 {
-        // The two bytes before an address belong to its neighbour.
+        // Load 8 bytes and shift out the first two, which precede the 6-byte address.
         let mut word = [0; 8];
-        word.copy_from_slice(&self.0[ADDRESSES_AT + index * ADDRESS_BYTES - 2..][..8]);
+        word.copy_from_slice(&self.0[ADDRESSES_OFFSET + index * ADDRESS_BYTES - 2..][..8]);
         u64::from_le_bytes(word) >> 16
     }
 
     #[inline]
     fn set_address(&mut self, index: usize, address: u64) {
-        let at = ADDRESSES_AT + index * ADDRESS_BYTES;
-        self.0[at..at + ADDRESS_BYTES].copy_from_slice(&address.to_le_bytes()[..ADDRESS_BYTES]);
+        let offset = ADDRESSES_OFFSET + index * ADDRESS_BYTES;
+        self.0[offset..offset + ADDRESS_BYTES]
+            .copy_from_slice(&address.to_le_bytes()[..ADDRESS_BYTES]);
     }
 
     /// The entry in slot `index`, if any.
@@ -77,14 +78,14 @@ impl Bucket {
         (self.0[index] != 0).then(|| unsafe { EntryRef::from_address(self.address(index)) })
     }
 
-    /// The entry with this tag that `is_wanted`, and its slot index.
+    /// The entry with this tag for which `is_wanted` returns true, and its slot index.
     #[inline]
     pub fn find(
         &self,
         tag: u8,
         mut is_wanted: impl FnMut(EntryRef<'_>) -> bool,
     ) -> Option<(usize, EntryRef<'_>)> {
-        let mut tagged = self.tagged(tag);
+        let mut tagged = self.match_tag(tag);
         while tagged != 0 {
             let index = tagged.trailing_zeros() as usize;
             let entry = self.get(index)?;
@@ -103,7 +104,7 @@ impl Bucket {
 
     #[inline]
     pub fn free_slot(&self) -> Option<usize> {
-        match self.tagged(0) {
+        match self.match_tag(0) {
             0 => None,
             free => Some(free.trailing_zeros() as usize),
         }
@@ -133,35 +134,35 @@ impl Bucket {
     /// Whether any entry overflowed past this bucket.
     #[inline]
     pub fn has_overflow(&self) -> bool {
-        self.0[OVERFLOW_AT] != 0
+        self.0[OVERFLOW_OFFSET] != 0
     }
 
     /// Counts an entry that overflowed past this bucket.
     #[inline]
     pub fn add_overflow(&mut self) {
-        self.0[OVERFLOW_AT] = self.0[OVERFLOW_AT].saturating_add(1);
+        self.0[OVERFLOW_OFFSET] = self.0[OVERFLOW_OFFSET].saturating_add(1);
     }
 
     /// Undoes `add_overflow`, unless the count has saturated.
     #[inline]
     pub fn remove_overflow(&mut self) {
-        if self.0[OVERFLOW_AT] != u8::MAX {
-            self.0[OVERFLOW_AT] -= 1;
+        if self.0[OVERFLOW_OFFSET] != u8::MAX {
+            self.0[OVERFLOW_OFFSET] -= 1;
         }
     }
 }
 
 /// Mutable access to an occupied slot. A change may reallocate the entry.
-pub struct Slot<'b> {
+pub struct OccupiedSlot<'b> {
     bucket: &'b mut Bucket,
     index: usize,
 }
 
-impl<'b> Slot<'b> {
+impl<'b> OccupiedSlot<'b> {
     /// `None` if slot `index` is free.
     #[inline]
     pub fn new(bucket: &'b mut Bucket, index: usize) -> Option<Self> {
-        (bucket.0[index] != 0).then_some(Slot { bucket, index })
+        (bucket.0[index] != 0).then_some(OccupiedSlot { bucket, index })
     }
 
     #[inline]
@@ -171,10 +172,10 @@ impl<'b> Slot<'b> {
     }
 
     #[inline]
-    pub fn change<R>(&mut self, change: impl FnOnce(&mut Entry) -> R) -> R {
+    pub fn modify<R>(&mut self, change: impl FnOnce(&mut Entry) -> R) -> R {
         let address = self.bucket.address(self.index);
         let mut guard = AddressGuard {
-            // SAFETY: the bucket's own entry, which is not dropped here.
+            // SAFETY: the address is that of the bucket's entry, and `ManuallyDrop` keeps it from being freed here.
             entry: ManuallyDrop::new(unsafe { Entry::from_address(address) }),
             address,
             slot: self,
@@ -184,7 +185,7 @@ impl<'b> Slot<'b> {
 
     /// The string for changing in place ([`Entry::text_mut`]).
     pub fn text_mut(&mut self) -> &mut Text {
-        let text = self.change(|entry| std::ptr::from_mut(entry.text_mut()));
+        let text = self.modify(|entry| std::ptr::from_mut(entry.text_mut()));
         // SAFETY: the entry owns the text, and is borrowed with the slot.
         unsafe { &mut *text }
     }
@@ -193,7 +194,7 @@ impl<'b> Slot<'b> {
     #[inline]
     pub fn into_structure<K: Structure>(mut self) -> Option<&'b mut K> {
         let structure: *mut K =
-            self.change(|entry| entry.structure_mut::<K>().map(|one| one as _))?;
+            self.modify(|entry| entry.structure_mut::<K>().map(|value| value as _))?;
         // SAFETY: the entry owns the structure, and is borrowed with the bucket.
         Some(unsafe { &mut *structure })
     }
@@ -203,7 +204,7 @@ impl<'b> Slot<'b> {
 struct AddressGuard<'s, 'b> {
     entry: ManuallyDrop<Entry>,
     address: u64,
-    slot: &'s mut Slot<'b>,
+    slot: &'s mut OccupiedSlot<'b>,
 }
 
 impl Drop for AddressGuard<'_, '_> {

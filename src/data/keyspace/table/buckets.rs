@@ -8,7 +8,7 @@ use std::slice;
 use super::bucket::Bucket;
 
 /// Arrays of whole pages are page-aligned: only then does mimalloc use a class of exactly their size.
-const PAGE: usize = 4096;
+const PAGE_BYTES: usize = 4096;
 
 /// A fixed-size array of buckets.
 pub struct Buckets {
@@ -16,7 +16,7 @@ pub struct Buckets {
     count: u32,
 }
 
-// SAFETY: they own their memory and the entries in it, which may go to another thread.
+// SAFETY: the array owns its allocation and its entries, which are `Send`.
 unsafe impl Send for Buckets where Bucket: Send {}
 
 impl Buckets {
@@ -27,8 +27,8 @@ impl Buckets {
             _ => {
                 let layout = layout(count);
                 // SAFETY: the layout's size is non-zero.
-                let at = unsafe { alloc_zeroed(layout) };
-                NonNull::new(at.cast()).unwrap_or_else(|| handle_alloc_error(layout))
+                let pointer = unsafe { alloc_zeroed(layout) };
+                NonNull::new(pointer.cast()).unwrap_or_else(|| handle_alloc_error(layout))
             }
         };
         Buckets {
@@ -40,11 +40,11 @@ impl Buckets {
 
 fn layout(count: usize) -> Layout {
     let bytes = count * size_of::<Bucket>();
-    let align = match bytes % PAGE {
-        0 => PAGE,
+    let align = match bytes % PAGE_BYTES {
+        0 => PAGE_BYTES,
         _ => align_of::<Bucket>(),
     };
-    // SAFETY: both are powers of two; there are less than 2^32 buckets.
+    // SAFETY: both possible alignments are powers of two, and the size cannot overflow with fewer than 2^32 buckets.
     unsafe { Layout::from_size_align_unchecked(bytes, align) }
 }
 
@@ -76,7 +76,7 @@ impl Drop for Buckets {
     fn drop(&mut self) {
         self.iter_mut().for_each(Bucket::clear);
         if self.count > 0 {
-            // SAFETY: it was allocated with this layout, and its buckets are empty.
+            // SAFETY: the array was allocated with this layout, and its buckets are empty.
             unsafe { dealloc(self.first.as_ptr().cast(), layout(self.count as usize)) }
         }
     }

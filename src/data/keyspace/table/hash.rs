@@ -11,7 +11,7 @@ pub struct Hash64(u64);
 impl Hash64 {
     /// The position in scan order. Excludes the top seven bits, which the tag uses.
     #[inline]
-    pub fn order(self) -> u64 {
+    pub fn scan_position(self) -> u64 {
         self.0 << 7
     }
 
@@ -43,7 +43,7 @@ impl KeyHasher {
         KeyHasher(FixedState::with_seed(seed))
     }
 
-    /// O(length).
+    /// Hashes a key. O(length).
     #[inline]
     pub fn hash(&self, key: &[u8]) -> Hash64 {
         let mut hasher = self.0.build_hasher();

@@ -7,7 +7,7 @@
 //!
 //! Invariants
 //! - Buckets own their entries, so borrowing a bucket borrows its entries.
-//! - All entries of a segment have their first `depth` bits of the order in common.
+//! - All entries of a segment share the first `depth` bits of their scan position.
 //! - A segment whose keys cannot be told apart by more bits grows beyond its size instead of splitting.
 
 mod bucket;
@@ -15,7 +15,7 @@ mod buckets;
 mod hash;
 mod segment;
 
-pub use bucket::Slot;
+pub use bucket::OccupiedSlot;
 
 pub use hash::Hash64;
 
@@ -26,7 +26,7 @@ use crate::rt::memory::{good_size, prefetch};
 use super::entry::{Entry, EntryRef};
 use bucket::Bucket;
 use hash::KeyHasher;
-use segment::{GROWN_BUCKETS, SPLIT_BUCKETS, Segment, SlotIndex, for_each_hashed};
+use segment::{BUCKETS_AFTER_SPLIT, BUCKETS_BEFORE_SPLIT, Segment, SlotIndex, for_each_hashed};
 
 /// Sibling segments merge when together they hold at most this many entries: half the merged segment's slots, and less
 /// than half the split threshold.
@@ -51,7 +51,7 @@ pub struct EntryPosition {
     slot: SlotIndex,
 }
 
-/// Keys to entries. A large one is freed on another thread.
+/// A hash table from keys to entries. A large table is freed on another thread.
 pub struct Table {
     hasher: KeyHasher,
     depth: u8,
@@ -59,9 +59,9 @@ pub struct Table {
     directory: Vec<u32>,
     segments: Vec<Segment>,
     /// Indexes of segments freed by merges.
-    free: Vec<u32>,
+    free_segments: Vec<u32>,
     /// The number of segments at the directory's depth. At zero, the directory can be halved.
-    deepest: usize,
+    deepest_segment_count: usize,
     len: usize,
     /// Bytes of all buckets.
     bucket_bytes: usize,
@@ -75,8 +75,8 @@ impl Table {
             depth: 0,
             directory: Vec::new(),
             segments: Vec::new(),
-            free: Vec::new(),
-            deepest: 0,
+            free_segments: Vec::new(),
+            deepest_segment_count: 0,
             len: 0,
             bucket_bytes: 0,
         }
@@ -92,17 +92,17 @@ impl Table {
         }
         let count = entries.div_ceil(GROWN_ENTRIES).next_power_of_two();
         let buckets = if entries / count <= SPLIT_ENTRIES {
-            SPLIT_BUCKETS
+            BUCKETS_AFTER_SPLIT
         } else {
-            GROWN_BUCKETS
+            BUCKETS_BEFORE_SPLIT
         };
         self.depth = count.ilog2() as u8;
         self.directory = (0..count as u32).collect();
         self.segments = (0..count)
             .map(|_| Segment::new(self.depth, buckets))
             .collect();
-        (self.free, self.deepest) = (Vec::new(), count);
-        self.bucket_bytes = self.segments.iter().map(Segment::bytes).sum();
+        (self.free_segments, self.deepest_segment_count) = (Vec::new(), count);
+        self.bucket_bytes = self.segments.iter().map(Segment::allocated_bytes).sum();
     }
 
     /// Rebuilds a table for which far too much was reserved. O(entries).
@@ -111,8 +111,13 @@ impl Table {
             return;
         }
         let (segments, hasher) = (std::mem::take(&mut self.segments), self.hasher.clone());
-        (self.directory, self.free) = Default::default();
-        (self.depth, self.deepest, self.bucket_bytes, self.len) = (0, 0, 0, 0);
+        (self.directory, self.free_segments) = Default::default();
+        (
+            self.depth,
+            self.deepest_segment_count,
+            self.bucket_bytes,
+            self.len,
+        ) = (0, 0, 0, 0);
         for mut segment in segments {
             for_each_hashed(segment.take_all(), &hasher, |hash, entry| {
                 self.insert_new(hash, entry)
@@ -153,14 +158,14 @@ impl Table {
 
     #[inline]
     fn segment_mut(&mut self, order: u64) -> Option<&mut Segment> {
-        let number = self.segment_index(order)?;
-        self.segments.get_mut(number as usize)
+        let segment_index = self.segment_index(order)?;
+        self.segments.get_mut(segment_index as usize)
     }
 
     /// Finds the position of `key`. O(1).
     #[inline]
     pub fn locate(&self, hash: Hash64, key: &[u8]) -> Option<EntryPosition> {
-        let segment = self.segment_index(hash.order())?;
+        let segment = self.segment_index(hash.scan_position())?;
         let found = self.segments.get(segment as usize)?;
         let (slot, _) = found.locate(hash, |entry| entry.has_key(key))?;
         Some(EntryPosition { segment, slot })
@@ -168,14 +173,14 @@ impl Table {
 
     /// The entry at a position.
     #[inline]
-    pub fn at(&self, position: EntryPosition) -> Option<EntryRef<'_>> {
+    pub fn get_at(&self, position: EntryPosition) -> Option<EntryRef<'_>> {
         let segment = self.segments.get(position.segment as usize)?;
         segment.get(position.slot)
     }
 
     /// The entry at a position, for changing anything but its key.
     #[inline]
-    pub fn slot_at(&mut self, position: EntryPosition) -> Option<Slot<'_>> {
+    pub fn slot_at(&mut self, position: EntryPosition) -> Option<OccupiedSlot<'_>> {
         let segment = self.segments.get_mut(position.segment as usize)?;
         segment.slot(position.slot)
     }
@@ -183,19 +188,19 @@ impl Table {
     /// The entry of `key`. O(1).
     #[inline]
     pub fn get(&self, hash: Hash64, key: &[u8]) -> Option<EntryRef<'_>> {
-        let segment = self.segment(hash.order())?;
+        let segment = self.segment(hash.scan_position())?;
         let (_, entry) = segment.locate(hash, |entry| entry.has_key(key))?;
         Some(entry)
     }
 
-    /// The entry with this hash that `is_wanted`. O(1).
+    /// The entry with this hash for which `is_wanted` returns true. O(1).
     pub fn find(
         &self,
         hash: Hash64,
         is_wanted: impl Fn(EntryRef<'_>) -> bool,
     ) -> Option<EntryRef<'_>> {
         let matches = |entry: EntryRef<'_>| is_wanted(entry) && self.hash(entry.key()) == hash;
-        let (_, entry) = self.segment(hash.order())?.locate(hash, matches)?;
+        let (_, entry) = self.segment(hash.scan_position())?.locate(hash, matches)?;
         Some(entry)
     }
 
@@ -207,7 +212,7 @@ impl Table {
             }
             false
         };
-        if let Some(segment) = self.segment(hash.order()) {
+        if let Some(segment) = self.segment(hash.scan_position()) {
             segment.locate(hash, tagged);
         }
     }
@@ -215,17 +220,17 @@ impl Table {
     /// Prefetches the home bucket of `hash`. O(1).
     #[inline]
     pub fn prefetch_bucket(&self, hash: Hash64) {
-        if let Some(segment) = self.segment(hash.order()) {
-            prefetch(segment.bucket(hash));
+        if let Some(segment) = self.segment(hash.scan_position()) {
+            prefetch(segment.home_bucket(hash));
         }
     }
 
     /// Prefetches the home bucket's entries whose tag matches. O(1).
     #[inline]
     pub fn prefetch_entry(&self, hash: Hash64) {
-        if let Some(segment) = self.segment(hash.order()) {
+        if let Some(segment) = self.segment(hash.scan_position()) {
             // Never match, so that every candidate is prefetched.
-            segment.bucket(hash).find(hash.tag(), |entry| {
+            segment.home_bucket(hash).find(hash.tag(), |entry| {
                 entry.prefetch();
                 false
             });
@@ -234,7 +239,7 @@ impl Table {
 
     /// The entry of `key` for changing anything but its key. O(1).
     #[inline]
-    pub fn slot(&mut self, hash: Hash64, key: &[u8]) -> Option<Slot<'_>> {
+    pub fn slot(&mut self, hash: Hash64, key: &[u8]) -> Option<OccupiedSlot<'_>> {
         self.slot_at(self.locate(hash, key)?)
     }
 
@@ -242,8 +247,8 @@ impl Table {
     #[inline]
     pub fn insert_new(&mut self, hash: Hash64, mut entry: Entry) {
         self.len += 1;
-        while let Some(segment) = self.segment_mut(hash.order()) {
-            match segment.insert(hash, entry) {
+        while let Some(segment) = self.segment_mut(hash.scan_position()) {
+            match segment.try_insert(hash, entry) {
                 Ok(()) => return,
                 Err(returned) => entry = returned,
             }
@@ -251,8 +256,8 @@ impl Table {
         }
         self.directory = vec![0];
         let mut first = Segment::new(0, 1);
-        first.add(hash, entry, &self.hasher);
-        self.bucket_bytes = first.bytes();
+        first.insert_or_grow(hash, entry, &self.hasher);
+        self.bucket_bytes = first.allocated_bytes();
         self.segments = vec![first];
     }
 
@@ -261,43 +266,43 @@ impl Table {
     fn grow_or_split(&mut self, hash: Hash64) {
         let uniform_slots = self.len / 256 + 1;
         let hasher = self.hasher.clone();
-        let Some(segment) = self.segment_mut(hash.order()) else {
+        let Some(segment) = self.segment_mut(hash.scan_position()) else {
             return;
         };
         let may_split = segment.depth < DEPTH_MAX && 1 << segment.depth <= uniform_slots * SKEW_MAX;
         if may_split && !segment.can_grow() {
             return self.split(hash);
         }
-        let before = segment.bytes();
+        let before = segment.allocated_bytes();
         segment.grow(&hasher);
-        let after = segment.bytes();
+        let after = segment.allocated_bytes();
         self.bucket_bytes = self.bucket_bytes + after - before;
     }
 
     /// Takes the entry of `key` out. O(1) amortized.
     pub fn remove(&mut self, hash: Hash64, key: &[u8]) -> Option<Entry> {
         let hasher = self.hasher.clone();
-        let segment = self.segment_mut(hash.order())?;
+        let segment = self.segment_mut(hash.scan_position())?;
         let entry = segment.remove(hash, key)?;
-        let (len, depth, before) = (segment.len(), segment.depth, segment.bytes());
+        let (len, depth, before) = (segment.len(), segment.depth, segment.allocated_bytes());
         if segment.should_shrink() {
             segment.shrink(&hasher);
-            let after = segment.bytes();
+            let after = segment.allocated_bytes();
             self.bucket_bytes = self.bucket_bytes + after - before;
         }
         self.len -= 1;
         if depth > 0 && len <= MERGE_ENTRIES_MAX / 2 {
             self.merge(hash);
         } else if self.len == 0 && self.depth > 0 {
-            (self.directory, self.segments, self.free) = Default::default();
-            (self.depth, self.deepest, self.bucket_bytes) = (0, 0, 0);
+            (self.directory, self.segments, self.free_segments) = Default::default();
+            (self.depth, self.deepest_segment_count, self.bucket_bytes) = (0, 0, 0);
         }
         Some(entry)
     }
 
     /// Splits the segment of `hash` by the next bit of its hashes.
     fn split(&mut self, hash: Hash64) {
-        let old = self.directory[self.directory_index(hash.order())];
+        let old = self.directory[self.directory_index(hash.scan_position())];
         let mut full = std::mem::take(&mut self.segments[old as usize]);
         let depth = full.depth + 1;
         if depth > self.depth {
@@ -306,18 +311,18 @@ impl Table {
                 .iter()
                 .flat_map(|&segment| [segment, segment])
                 .collect();
-            (self.depth, self.deepest) = (depth, 0);
+            (self.depth, self.deepest_segment_count) = (depth, 0);
         }
-        self.deepest += if depth == self.depth { 2 } else { 0 };
-        self.bucket_bytes -= full.bytes();
-        let mut halves = [(); 2].map(|()| Segment::new(depth, SPLIT_BUCKETS));
+        self.deepest_segment_count += if depth == self.depth { 2 } else { 0 };
+        self.bucket_bytes -= full.allocated_bytes();
+        let mut halves = [(); 2].map(|()| Segment::new(depth, BUCKETS_AFTER_SPLIT));
         let bit = 64 - depth;
         for_each_hashed(full.take_all(), &self.hasher, |hash, entry| {
-            let half = &mut halves[(hash.order() >> bit & 1) as usize];
-            half.add(hash, entry, &self.hasher);
+            let half = &mut halves[(hash.scan_position() >> bit & 1) as usize];
+            half.insert_or_grow(hash, entry, &self.hasher);
         });
         let [lower, upper] = halves;
-        self.bucket_bytes += lower.bytes() + upper.bytes();
+        self.bucket_bytes += lower.allocated_bytes() + upper.allocated_bytes();
         self.segments[old as usize] = lower;
         let new = self.add_segment(upper);
         let slots = self.directory_range(hash, depth - 1);
@@ -326,7 +331,7 @@ impl Table {
     }
 
     fn add_segment(&mut self, segment: Segment) -> u32 {
-        match self.free.pop() {
+        match self.free_segments.pop() {
             Some(index) => {
                 self.segments[index as usize] = segment;
                 index
@@ -341,13 +346,13 @@ impl Table {
     /// The directory slots that share their first `depth` bits with `hash`.
     fn directory_range(&self, hash: Hash64, depth: u8) -> std::ops::Range<usize> {
         let width = 1usize << (self.depth - depth);
-        let start = self.directory_index(hash.order()) & !(width - 1);
+        let start = self.directory_index(hash.scan_position()) & !(width - 1);
         start..start + width
     }
 
     /// Joins the segment of `hash` with its sibling when both are nearly empty.
     fn merge(&mut self, hash: Hash64) {
-        let target = self.directory[self.directory_index(hash.order())];
+        let target = self.directory[self.directory_index(hash.scan_position())];
         let depth = self.segments[target as usize].depth;
         let slots = self.directory_range(hash, depth - 1);
         let own = self.directory_range(hash, depth);
@@ -356,31 +361,31 @@ impl Table {
             false => slots.start,
         };
         let sibling = self.directory[sibling_slot];
-        let pair = [target, sibling].map(|number| &self.segments[number as usize]);
+        let pair = [target, sibling].map(|segment_index| &self.segments[segment_index as usize]);
         if pair[1].depth != depth || pair[0].len() + pair[1].len() > MERGE_ENTRIES_MAX {
             return;
         }
-        self.bucket_bytes -= pair[0].bytes() + pair[1].bytes();
+        self.bucket_bytes -= pair[0].allocated_bytes() + pair[1].allocated_bytes();
         let mut entries = self.segments[target as usize].take_all();
         entries.append(&mut std::mem::take(&mut self.segments[sibling as usize]).take_all());
-        let merged = Segment::of(depth - 1, SPLIT_BUCKETS, entries, &self.hasher);
-        self.bucket_bytes += merged.bytes();
+        let merged = Segment::from_entries(depth - 1, BUCKETS_AFTER_SPLIT, entries, &self.hasher);
+        self.bucket_bytes += merged.allocated_bytes();
         self.segments[target as usize] = merged;
         self.directory[slots].fill(target);
-        self.free.push(sibling);
+        self.free_segments.push(sibling);
         if depth == self.depth {
-            self.deepest -= 2;
+            self.deepest_segment_count -= 2;
             self.shrink_directory();
         }
     }
 
     /// Halves the directory while no segment needs its full depth.
     fn shrink_directory(&mut self) {
-        while self.deepest == 0 && self.depth > 0 {
+        while self.deepest_segment_count == 0 && self.depth > 0 {
             self.depth -= 1;
             self.directory = self.directory.iter().copied().step_by(2).collect();
             let is_deepest = |segment: &&Segment| segment.depth == self.depth;
-            self.deepest = self.segments.iter().filter(is_deepest).count();
+            self.deepest_segment_count = self.segments.iter().filter(is_deepest).count();
         }
     }
 
@@ -394,28 +399,27 @@ impl Table {
         count: usize,
         mut visit: impl FnMut(EntryRef<'t>),
     ) -> u64 {
-        let mut at = cursor;
+        let mut position = cursor;
         let mut visited = 0;
-        while let Some(segment) = self.segment(at) {
+        while let Some(segment) = self.segment(position) {
             // Estimate the range of this segment that holds the remaining entries to visit.
             let width = u64::MAX >> segment.depth;
             let parts = (segment.len() / count.saturating_sub(visited).max(1)) as u64 + 1;
             let upto = match parts {
-                1 => at | width,
-                _ => {
-                    (at | width).min(at.saturating_add(width / parts) | u64::MAX >> SCAN_ORDER_BITS)
-                }
+                1 => position | width,
+                _ => (position | width)
+                    .min(position.saturating_add(width / parts) | u64::MAX >> SCAN_ORDER_BITS),
             };
-            segment.for_each_between((at, upto), &self.hasher, |entry| {
+            segment.for_each_between((position, upto), &self.hasher, |entry| {
                 visited += 1;
                 visit(entry);
             });
             match upto.checked_add(1) {
                 None => return 0,
-                Some(next) => at = next,
+                Some(next) => position = next,
             }
             if visited >= count {
-                return at;
+                return position;
             }
         }
         0
@@ -424,26 +428,35 @@ impl Table {
     /// Mutably visits the entries whose order is in `first..=last`.
     ///
     /// O(entries + a segment's size at either end).
-    pub fn for_each_between(&mut self, first: u64, last: u64, mut visit: impl FnMut(Slot<'_>)) {
+    pub fn for_each_between(
+        &mut self,
+        first: u64,
+        last: u64,
+        mut visit: impl FnMut(OccupiedSlot<'_>),
+    ) {
         let hasher = self.hasher.clone();
-        let mut at = first;
-        while let Some(segment) = self.segment_mut(at) {
-            let end = (at | u64::MAX >> segment.depth).min(last);
+        let mut position = first;
+        while let Some(segment) = self.segment_mut(position) {
+            let end = (position | u64::MAX >> segment.depth).min(last);
             segment.for_each_slot(|slot| {
-                if (at..=end).contains(&hasher.hash(slot.view().key()).order()) {
+                if (position..=end).contains(&hasher.hash(slot.view().key()).scan_position()) {
                     visit(slot);
                 }
             });
             match end.checked_add(1) {
-                Some(next) if next <= last => at = next,
+                Some(next) if next <= last => position = next,
                 _ => return,
             }
         }
     }
 
     /// Mutably visits the entries of segment `segment_index`. Returns false if there is no such segment. O(segment size).
-    pub fn for_each_in_segment(&mut self, number: usize, visit: impl FnMut(Slot<'_>)) -> bool {
-        let Some(segment) = self.segments.get_mut(number) else {
+    pub fn for_each_in_segment(
+        &mut self,
+        segment_index: usize,
+        visit: impl FnMut(OccupiedSlot<'_>),
+    ) -> bool {
+        let Some(segment) = self.segments.get_mut(segment_index) else {
             return false;
         };
         segment.for_each_slot(visit);
@@ -455,13 +468,13 @@ impl Table {
         self.segments.iter().flat_map(Segment::entries)
     }
 
-    /// An entry picked by `seed`: evenly among segments, then within one. `None` when empty.
-    pub fn pick(&self, seed: u64) -> Option<EntryRef<'_>> {
+    /// A random entry: `seed` picks a segment, then an entry within it. `None` if the table is empty.
+    pub fn random_entry(&self, seed: u64) -> Option<EntryRef<'_>> {
         let slots = self.directory.len();
         let start = (seed >> 32) as usize % slots.max(1);
         (0..slots)
             .map(|step| &self.segments[self.directory[(start + step) % slots] as usize])
-            .find_map(|segment| segment.pick(seed.rotate_left(32)))
+            .find_map(|segment| segment.random_entry(seed.rotate_left(32)))
     }
 
     /// Samples about `count` consecutive entries from a random position. Neighbours are related only by their hashes.
@@ -469,21 +482,21 @@ impl Table {
     pub fn sample(&self, count: usize, seed: u64) -> Vec<EntryRef<'_>> {
         let count = count.min(self.len);
         let mut sampled = Vec::with_capacity(count);
-        let mut at = seed;
+        let mut position = seed;
         while sampled.len() < count
-            && let Some(segment) = self.segment(at)
+            && let Some(segment) = self.segment(position)
         {
-            let buckets = segment.buckets_from(at);
+            let buckets = segment.buckets_from(position);
             let entries = buckets.iter().flat_map(Bucket::entries);
             sampled.extend(entries.take(count - sampled.len()));
-            at = (at | u64::MAX >> segment.depth).wrapping_add(1);
+            position = (position | u64::MAX >> segment.depth).wrapping_add(1);
         }
         sampled.iter().copied().for_each(EntryRef::prefetch);
         sampled
     }
 
     /// Bytes of the table itself, without the entries. O(1).
-    pub fn bytes(&self) -> usize {
+    pub fn allocated_bytes(&self) -> usize {
         good_size(self.directory.capacity() * size_of::<u32>())
             + good_size(self.segments.capacity() * size_of::<Segment>())
             + self.bucket_bytes

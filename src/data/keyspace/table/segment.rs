@@ -1,19 +1,20 @@
 //! A table segment: the buckets for one range of the scan order.
 //!
-//! The next bits of an entry's order select its home bucket, and collisions use linear probing. Each bucket counts the
-//! entries that overflowed past it, so a lookup stops at the first bucket without overflow.
+//! The bits of an entry's scan position after the segment's prefix select its home bucket, and collisions use linear
+//! probing. Each bucket counts the entries that overflowed past it, so a lookup stops at the first bucket without
+//! overflow.
 
 use super::super::entry::{Entry, EntryRef};
-use super::bucket::{BUCKET_SLOTS, Bucket, Slot};
+use super::bucket::{BUCKET_SLOTS, Bucket, OccupiedSlot};
 use super::buckets::Buckets;
 use super::hash::{Hash64, KeyHasher};
 
 /// The buckets of a segment after a split: 12 KB.
-pub const SPLIT_BUCKETS: usize = 192;
+pub const BUCKETS_AFTER_SPLIT: usize = 192;
 
-/// Buckets above which a segment splits instead of growing: 16 KB. With a step between the two, the table
-/// is never less than half full.
-pub const GROWN_BUCKETS: usize = 256;
+/// The size at which a full segment splits instead of growing: 16 KB. The growth step from [`BUCKETS_AFTER_SPLIT`] to
+/// this size keeps the table at least half full.
+pub const BUCKETS_BEFORE_SPLIT: usize = 256;
 
 /// The longest probe sequence. A segment grows if an insertion would exceed it.
 const PROBES_MAX: usize = 24;
@@ -25,7 +26,7 @@ const PREFETCH_DISTANCE: usize = 24;
 pub struct Segment {
     buckets: Buckets,
     len: u32,
-    /// Bits of the order that all entries here have in common.
+    /// The number of leading scan position bits that all entries of this segment share.
     pub depth: u8,
 }
 
@@ -42,10 +43,15 @@ impl Segment {
     }
 
     /// Builds a segment from `entries`, growing it if they do not fit.
-    pub fn of(depth: u8, buckets: usize, entries: Vec<Entry>, hasher: &KeyHasher) -> Self {
+    pub fn from_entries(
+        depth: u8,
+        buckets: usize,
+        entries: Vec<Entry>,
+        hasher: &KeyHasher,
+    ) -> Self {
         let mut segment = Segment::new(depth, buckets);
         for_each_hashed(entries, hasher, |hash, entry| {
-            segment.add(hash, entry, hasher)
+            segment.insert_or_grow(hash, entry, hasher)
         });
         segment
     }
@@ -54,16 +60,16 @@ impl Segment {
         self.len as usize
     }
 
-    pub fn bytes(&self) -> usize {
+    pub fn allocated_bytes(&self) -> usize {
         size_of_val(&*self.buckets)
     }
 
     /// Whether the segment is below the size at which it splits.
     pub fn can_grow(&self) -> bool {
-        self.buckets.len() < GROWN_BUCKETS
+        self.buckets.len() < BUCKETS_BEFORE_SPLIT
     }
 
-    /// The index of the home bucket of `order`. Buckets divide the segment's range evenly.
+    /// The index of the home bucket of `scan_position`. Buckets divide the segment's range evenly.
     #[inline]
     fn home_index(&self, order: u64) -> usize {
         let within = u128::from(order << self.depth);
@@ -71,7 +77,7 @@ impl Segment {
     }
 
     #[inline]
-    fn next(&self, bucket: usize) -> usize {
+    fn next_bucket(&self, bucket: usize) -> usize {
         match bucket + 1 {
             end if end == self.buckets.len() => 0,
             next => next,
@@ -82,28 +88,28 @@ impl Segment {
     #[inline]
     fn probe_limit(&self) -> usize {
         match self.buckets.len() {
-            count @ ..=GROWN_BUCKETS => PROBES_MAX.min(count),
+            count @ ..=BUCKETS_BEFORE_SPLIT => PROBES_MAX.min(count),
             count => count,
         }
     }
 
-    /// The entry with this hash that `is_wanted`, and its slot.
+    /// The entry with this hash for which `is_wanted` returns true, and its slot.
     #[inline]
     pub fn locate(
         &self,
         hash: Hash64,
         mut is_wanted: impl FnMut(EntryRef<'_>) -> bool,
     ) -> Option<(SlotIndex, EntryRef<'_>)> {
-        let (mut at, tag) = (self.home_index(hash.order()), hash.tag());
+        let (mut bucket_index, tag) = (self.home_index(hash.scan_position()), hash.tag());
         for _ in 0..self.buckets.len() {
-            let bucket = &self.buckets[at];
+            let bucket = &self.buckets[bucket_index];
             if let Some((index, entry)) = bucket.find(tag, &mut is_wanted) {
-                return Some(((at, index), entry));
+                return Some(((bucket_index, index), entry));
             }
             if !bucket.has_overflow() {
                 return None;
             }
-            at = self.next(at);
+            bucket_index = self.next_bucket(bucket_index);
         }
         None
     }
@@ -115,17 +121,17 @@ impl Segment {
 
     /// Mutable access to an occupied slot.
     #[inline]
-    pub fn slot(&mut self, (bucket, index): SlotIndex) -> Option<Slot<'_>> {
-        Slot::new(self.buckets.get_mut(bucket)?, index)
+    pub fn slot(&mut self, (bucket, index): SlotIndex) -> Option<OccupiedSlot<'_>> {
+        OccupiedSlot::new(self.buckets.get_mut(bucket)?, index)
     }
 
     /// The home bucket of `hash`, for prefetching.
     #[inline]
-    pub fn bucket(&self, hash: Hash64) -> &Bucket {
-        &self.buckets[self.home_index(hash.order())]
+    pub fn home_bucket(&self, hash: Hash64) -> &Bucket {
+        &self.buckets[self.home_index(hash.scan_position())]
     }
 
-    /// The buckets from the home bucket of `order` to the end.
+    /// The buckets from the home bucket of `scan_position` to the end.
     pub fn buckets_from(&self, order: u64) -> &[Bucket] {
         self.buckets
             .get(self.home_index(order)..)
@@ -134,37 +140,37 @@ impl Segment {
 
     /// Inserts an entry, or returns it if the segment is full.
     #[inline]
-    pub fn insert(&mut self, hash: Hash64, entry: Entry) -> Result<(), Entry> {
+    pub fn try_insert(&mut self, hash: Hash64, entry: Entry) -> Result<(), Entry> {
         if self.len() >= self.buckets.len() * BUCKET_SLOTS * 7 / 8 {
             return Err(entry);
         }
-        let home = self.home_index(hash.order());
-        let mut at = home;
+        let home = self.home_index(hash.scan_position());
+        let mut bucket_index = home;
         for _ in 0..self.probe_limit() {
-            if let Some(index) = self.buckets[at].free_slot() {
-                self.buckets[at].put(index, hash.tag(), entry);
+            if let Some(index) = self.buckets[bucket_index].free_slot() {
+                self.buckets[bucket_index].put(index, hash.tag(), entry);
                 self.len += 1;
-                self.for_each_probed(home, at, Bucket::add_overflow);
+                self.for_each_probed(home, bucket_index, Bucket::add_overflow);
                 return Ok(());
             }
-            at = self.next(at);
+            bucket_index = self.next_bucket(bucket_index);
         }
         Err(entry)
     }
 
-    /// Calls `update` on each bucket from `home_index` up to, but excluding, `at`.
+    /// Calls `update` on each bucket from `home` up to, but excluding, `bucket_index`.
     #[inline]
-    fn for_each_probed(&mut self, home: usize, at: usize, update: fn(&mut Bucket)) {
+    fn for_each_probed(&mut self, home: usize, bucket_index: usize, update: fn(&mut Bucket)) {
         let mut probed = home;
-        while probed != at {
+        while probed != bucket_index {
             update(&mut self.buckets[probed]);
-            probed = self.next(probed);
+            probed = self.next_bucket(probed);
         }
     }
 
     /// Inserts an entry, growing the segment if necessary.
-    pub fn add(&mut self, hash: Hash64, mut entry: Entry, hasher: &KeyHasher) {
-        while let Err(returned) = self.insert(hash, entry) {
+    pub fn insert_or_grow(&mut self, hash: Hash64, mut entry: Entry, hasher: &KeyHasher) {
+        while let Err(returned) = self.try_insert(hash, entry) {
             self.grow(hasher);
             entry = returned;
         }
@@ -174,35 +180,43 @@ impl Segment {
     pub fn grow(&mut self, hasher: &KeyHasher) {
         let buckets = match self.buckets.len() {
             0 => 1,
-            128 => SPLIT_BUCKETS,
-            SPLIT_BUCKETS => GROWN_BUCKETS,
+            128 => BUCKETS_AFTER_SPLIT,
+            BUCKETS_AFTER_SPLIT => BUCKETS_BEFORE_SPLIT,
             count => 2 * count,
         };
-        *self = Segment::of(self.depth, buckets, self.take_all(), hasher);
+        *self = Segment::from_entries(self.depth, buckets, self.take_all(), hasher);
     }
 
     /// Whether the segment is under a quarter full and above its minimum size.
     pub fn should_shrink(&self) -> bool {
-        let least = if self.depth == 0 { 1 } else { SPLIT_BUCKETS };
+        let least = if self.depth == 0 {
+            1
+        } else {
+            BUCKETS_AFTER_SPLIT
+        };
         self.buckets.len() > least && self.len() < self.buckets.len() * BUCKET_SLOTS / 4
     }
 
     /// Rehashes into the next smaller size. O(entries).
     pub fn shrink(&mut self, hasher: &KeyHasher) {
         let buckets = match self.buckets.len() {
-            GROWN_BUCKETS if self.depth > 0 => SPLIT_BUCKETS,
-            SPLIT_BUCKETS => 128,
+            BUCKETS_BEFORE_SPLIT if self.depth > 0 => BUCKETS_AFTER_SPLIT,
+            BUCKETS_AFTER_SPLIT => 128,
             count => count / 2,
         };
-        *self = Segment::of(self.depth, buckets, self.take_all(), hasher);
+        *self = Segment::from_entries(self.depth, buckets, self.take_all(), hasher);
     }
 
     /// Takes the entry of `key` out.
     pub fn remove(&mut self, hash: Hash64, key: &[u8]) -> Option<Entry> {
-        let ((at, index), _) = self.locate(hash, |entry| entry.has_key(key))?;
-        let entry = self.buckets[at].take(index)?;
+        let ((bucket_index, index), _) = self.locate(hash, |entry| entry.has_key(key))?;
+        let entry = self.buckets[bucket_index].take(index)?;
         self.len -= 1;
-        self.for_each_probed(self.home_index(hash.order()), at, Bucket::remove_overflow);
+        self.for_each_probed(
+            self.home_index(hash.scan_position()),
+            bucket_index,
+            Bucket::remove_overflow,
+        );
         Some(entry)
     }
 
@@ -221,16 +235,18 @@ impl Segment {
     }
 
     /// Mutably visits every entry.
-    pub fn for_each_slot(&mut self, mut visit: impl FnMut(Slot<'_>)) {
+    pub fn for_each_slot(&mut self, mut visit: impl FnMut(OccupiedSlot<'_>)) {
         for bucket in self.buckets.iter_mut() {
             for index in 0..BUCKET_SLOTS {
-                Slot::new(bucket, index).into_iter().for_each(&mut visit);
+                OccupiedSlot::new(bucket, index)
+                    .into_iter()
+                    .for_each(&mut visit);
             }
         }
     }
 
     /// Picks a uniformly random entry by `seed`. `None` if the segment is empty.
-    pub fn pick(&self, mut seed: u64) -> Option<EntryRef<'_>> {
+    pub fn random_entry(&self, mut seed: u64) -> Option<EntryRef<'_>> {
         // At least one slot in eight is occupied, except in small segments and those about to merge.
         for _ in 0..32 {
             let index = (seed >> 32) as usize % (self.buckets.len() * BUCKET_SLOTS).max(1);
@@ -253,16 +269,18 @@ impl Segment {
         hasher: &KeyHasher,
         mut visit: impl FnMut(EntryRef<'s>),
     ) {
-        let (mut at, last_home) = (self.home_index(first), self.home_index(last));
-        let home_buckets = last_home + 1 - at;
+        let (mut bucket_index, last_home) = (self.home_index(first), self.home_index(last));
+        let home_buckets = last_home + 1 - bucket_index;
         for seen in 1..=self.buckets.len() {
-            let bucket = &self.buckets[at];
-            at = self.next(at);
+            let bucket = &self.buckets[bucket_index];
+            bucket_index = self.next_bucket(bucket_index);
             if seen < home_buckets || bucket.has_overflow() {
-                self.buckets[at].entries().for_each(EntryRef::prefetch);
+                self.buckets[bucket_index]
+                    .entries()
+                    .for_each(EntryRef::prefetch);
             }
             for entry in bucket.entries() {
-                if (first..=last).contains(&hasher.hash(entry.key()).order()) {
+                if (first..=last).contains(&hasher.hash(entry.key()).scan_position()) {
                     visit(entry);
                 }
             }

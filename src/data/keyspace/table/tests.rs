@@ -5,7 +5,7 @@ use crate::data::keyspace::EntryMeta;
 use super::*;
 
 fn entry(key: &str) -> Entry {
-    Entry::of_string(key.as_bytes(), key.as_bytes(), EntryMeta::default())
+    Entry::from_string(key.as_bytes(), key.as_bytes(), EntryMeta::default())
 }
 
 fn insert(table: &mut Table, key: &str) {
@@ -42,7 +42,7 @@ fn table_matches_a_model_while_growing_and_shrinking() {
         assert_eq!(table.len(), model.len());
     }
     assert_eq!(table.iter().count(), model.len());
-    assert!(!table.free.is_empty(), "segments merge");
+    assert!(!table.free_segments.is_empty(), "segments merge");
     check_bytes(&table);
 }
 
@@ -62,7 +62,7 @@ fn random_picks_are_roughly_uniform() {
             // SplitMix64-style mixing, so that both halves of the seed are uniform.
             seed = seed.wrapping_add(0x9E37_79B9_7F4A_7C15);
             let mixed = (seed ^ seed >> 30).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-            let picked = table.pick(mixed ^ mixed >> 31).unwrap();
+            let picked = table.random_entry(mixed ^ mixed >> 31).unwrap();
             *counts.entry(picked.key().to_vec()).or_default() += 1;
         }
         assert_eq!(counts.len(), left);
@@ -110,7 +110,7 @@ fn a_scan_visits_stable_keys_exactly_once() {
 }
 
 fn check_bytes(table: &Table) {
-    let counted: usize = table.segments.iter().map(Segment::bytes).sum();
+    let counted: usize = table.segments.iter().map(Segment::allocated_bytes).sum();
     assert_eq!(table.bucket_bytes, counted);
 }
 
@@ -118,37 +118,41 @@ fn check_bytes(table: &Table) {
 #[test]
 fn memory_is_proportional_to_the_entry_count() {
     let mut table = Table::new(7);
-    assert_eq!(table.bytes(), 0);
+    assert_eq!(table.allocated_bytes(), 0);
     let keys: Vec<String> = (0..100_000).map(|n| format!("key:{n}")).collect();
-    for (at, key) in keys.iter().enumerate() {
+    for (index, key) in keys.iter().enumerate() {
         insert(&mut table, key);
-        if at.is_power_of_two() || at % 9999 == 0 {
-            let each = table.bytes() / (at + 1);
+        if index.is_power_of_two() || index % 9999 == 0 {
+            let each = table.allocated_bytes() / (index + 1);
             assert!(
-                each < 30 || table.bytes() < 1000,
-                "{} of {at}",
-                table.bytes()
+                each < 30 || table.allocated_bytes() < 1000,
+                "{} of {index}",
+                table.allocated_bytes()
             );
         }
     }
     check_bytes(&table);
-    for (at, key) in keys.iter().enumerate() {
+    for (index, key) in keys.iter().enumerate() {
         let hash = table.hash(key.as_bytes());
         assert!(table.remove(hash, key.as_bytes()).is_some());
-        if at % 10_000 == 0 {
+        if index % 10_000 == 0 {
             check_bytes(&table);
         }
     }
-    assert!(table.bytes() < 10_000, "{}", table.bytes());
+    assert!(
+        table.allocated_bytes() < 10_000,
+        "{}",
+        table.allocated_bytes()
+    );
 }
 
-/// Keys that were made to collide: a segment of them cannot split.
+/// The keys are chosen to collide, so that their segment cannot split.
 #[test]
 #[cfg_attr(miri, ignore)]
 fn colliding_keys_do_not_loop_or_blow_up_the_directory() {
     let mut table = Table::new(7);
     let names = (0u32..).map(|n| n.to_string());
-    let collides = |key: &String| table.hash(key.as_bytes()).order() >> 50 == 5;
+    let collides = |key: &String| table.hash(key.as_bytes()).scan_position() >> 50 == 5;
     let colliding: Vec<String> = names.filter(collides).take(500).collect();
     colliding.iter().for_each(|key| insert(&mut table, key));
     assert!(
@@ -174,9 +178,9 @@ fn colliding_keys_do_not_loop_or_blow_up_the_directory() {
         assert!(table.get(hash, key.as_bytes()).is_none());
     }
     assert!(
-        table.is_empty() && table.bytes() < 10_000,
+        table.is_empty() && table.allocated_bytes() < 10_000,
         "{}",
-        table.bytes()
+        table.allocated_bytes()
     );
 }
 
@@ -196,7 +200,7 @@ fn a_reserved_table_holds_all_keys_and_shrinks_to_fit() {
             for key in keys.iter().map(String::as_bytes) {
                 table.insert_new(
                     table.hash(key),
-                    Entry::of_string(key, b"v", Default::default()),
+                    Entry::from_string(key, b"v", Default::default()),
                 );
             }
         }

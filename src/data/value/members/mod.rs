@@ -4,23 +4,23 @@
 //! positions finds them by name. Both grow and shrink incrementally, at any size.
 
 mod index;
+mod paged_vec;
 mod record;
-mod sequence;
 
 use std::hash::{BuildHasher, Hasher};
 use std::ops::Range;
 use std::sync::LazyLock;
 
 use index::{Index, IndexSlot};
-pub(super) use record::{Record, Shared};
-use sequence::Sequence;
+use paged_vec::PagedVec;
+pub(super) use record::{NamePtr, Record};
 
 /// Byte strings, with a value each if `PAIRS`. Their order is the order of insertion, except that a
 /// removal puts the last member into the gap. Equal histories give equal orders; look-up, insertion and
 /// removal are O(1), and so is reaching a member by its index.
 #[derive(Debug, Clone)]
 pub(super) struct Members<const PAIRS: bool> {
-    records: Sequence<Record<PAIRS>>,
+    records: PagedVec<Record<PAIRS>>,
     index: Index,
     /// The bytes allocated for the records.
     record_bytes: usize,
@@ -29,7 +29,7 @@ pub(super) struct Members<const PAIRS: bool> {
 impl<const PAIRS: bool> Members<PAIRS> {
     pub(super) fn new() -> Self {
         Members {
-            records: Sequence::new(),
+            records: PagedVec::new(),
             index: Index::default(),
             record_bytes: 0,
         }
@@ -42,8 +42,8 @@ impl<const PAIRS: bool> Members<PAIRS> {
 
     #[inline]
     fn find(&self, hash: u64, name: &[u8]) -> Option<IndexSlot> {
-        let is_wanted = |number| {
-            let record = self.records.get(number as usize);
+        let is_wanted = |position| {
+            let record = self.records.get(position as usize);
             record.is_some_and(|record| record.name() == name)
         };
         self.index.find(hash, is_wanted)
@@ -52,7 +52,7 @@ impl<const PAIRS: bool> Members<PAIRS> {
     #[inline]
     pub(super) fn get(&self, name: &[u8]) -> Option<&Record<PAIRS>> {
         let found = self.find(hash(name), name)?;
-        self.records.get(found.number as usize)
+        self.records.get(found.position as usize)
     }
 
     /// Returns the member `name`, appended with `value` if absent, and whether it is new. The caller must not change
@@ -62,19 +62,19 @@ impl<const PAIRS: bool> Members<PAIRS> {
         let hash = hash(name);
         let found = self.find(hash, name);
         if found.is_none() {
-            self.put(hash, Record::new(name, value));
+            self.push_record(hash, Record::new(name, value));
         }
         let last = self.records.len() - 1;
-        let number = found.map_or(last, |found| found.number as usize);
-        (&mut self.records[number], found.is_none())
+        let position = found.map_or(last, |found| found.position as usize);
+        (&mut self.records[position], found.is_none())
     }
 
     /// Sets the value of `name`, appending it if absent. Returns whether it is new.
     pub(super) fn insert(&mut self, name: &[u8], value: &[u8]) -> bool {
         let hash = hash(name);
         let found = self.find(hash, name);
-        let Some(record) = found.and_then(|at| self.records.get_mut(at.number as usize)) else {
-            self.put(hash, Record::new(name, value));
+        let Some(record) = found.and_then(|at| self.records.get_mut(at.position as usize)) else {
+            self.push_record(hash, Record::new(name, value));
             return true;
         };
         self.record_bytes -= record.heap_bytes();
@@ -83,13 +83,13 @@ impl<const PAIRS: bool> Members<PAIRS> {
         false
     }
 
-    fn put(&mut self, hash: u64, record: Record<PAIRS>) {
+    fn push_record(&mut self, hash: u64, record: Record<PAIRS>) {
         self.record_bytes += record.heap_bytes();
-        let number = self.records.len() as u32;
+        let position = self.records.len() as u32;
         self.records.push(record);
         let (records, count) = (&self.records, self.records.len());
         self.index
-            .insert(hash, number, count, |number| hash_of(records, number));
+            .insert(hash, position, count, |position| hash_at(records, position));
         self.prefetch_rehash();
     }
 
@@ -108,30 +108,33 @@ impl<const PAIRS: bool> Members<PAIRS> {
         self.prefetch_last();
         let hash = hash(name);
         let found = self.find(hash, name)?;
-        inspect(self.records.get(found.number as usize)?);
-        self.take(hash, found)
+        inspect(self.records.get(found.position as usize)?);
+        self.remove_found(hash, found)
     }
 
-    /// Takes the member at `index` out; the last one takes its index.
+    /// Removes the member at `index`; the last member moves into the gap.
     pub(super) fn remove_at(&mut self, index: usize) -> Option<Record<PAIRS>> {
         self.prefetch_last();
         let hash = hash(self.records.get(index)?.name());
-        let found = self.index.find(hash, |number| number as usize == index)?;
-        self.take(hash, found)
+        let found = self
+            .index
+            .find(hash, |position| position as usize == index)?;
+        self.remove_found(hash, found)
     }
 
-    fn take(&mut self, hash: u64, found: IndexSlot) -> Option<Record<PAIRS>> {
+    fn remove_found(&mut self, hash: u64, found: IndexSlot) -> Option<Record<PAIRS>> {
         let last = self.records.len() as u32 - 1;
-        let last_hash = hash_of(&self.records, last);
+        let last_hash = hash_at(&self.records, last);
         self.index.prefetch(last_hash);
         self.index.remove(hash, found);
-        let record = self.records.swap_remove(found.number as usize)?;
+        let record = self.records.swap_remove(found.position as usize)?;
         self.record_bytes -= record.heap_bytes();
-        if found.number != last {
-            self.index.renumber(last_hash, last, found.number);
+        if found.position != last {
+            self.index.update_position(last_hash, last, found.position);
         }
         let (records, count) = (&self.records, self.records.len());
-        self.index.shrink(count, |number| hash_of(records, number));
+        self.index
+            .shrink(count, |position| hash_at(records, position));
         self.prefetch_rehash();
         Some(record)
     }
@@ -149,14 +152,14 @@ impl<const PAIRS: bool> Members<PAIRS> {
     /// Prefetches the records that the next rehash step reads.
     #[inline]
     fn prefetch_rehash(&self) {
-        let numbers = self.index.next_to_rehash();
-        let records = numbers.filter_map(|number| self.records.get(number as usize));
+        let positions = self.index.next_to_rehash();
+        let records = positions.filter_map(|position| self.records.get(position as usize));
         records.for_each(Record::prefetch);
     }
 
     /// The member at `index`.
     #[inline]
-    pub(super) fn at(&self, index: usize) -> Option<&Record<PAIRS>> {
+    pub(super) fn get_index(&self, index: usize) -> Option<&Record<PAIRS>> {
         self.records.get(index)
     }
 
@@ -172,12 +175,12 @@ impl<const PAIRS: bool> Members<PAIRS> {
 }
 
 #[inline]
-fn hash_of<const PAIRS: bool>(records: &Sequence<Record<PAIRS>>, number: u32) -> u64 {
-    let record = records.get(number as usize);
+fn hash_at<const PAIRS: bool>(records: &PagedVec<Record<PAIRS>>, position: u32) -> u64 {
+    let record = records.get(position as usize);
     record.map_or(0, |record| hash(record.name()))
 }
 
-/// Which indexes one call of a scan visits, and the cursor for the next call.
+/// Returns the next cursor of a scan, and the range of indexes that this call visits.
 ///
 /// A cursor is the number of indexes not visited yet; 0 begins and ends a scan. The scan goes from
 /// the last index down to the first, because a removal moves the last member into the gap: a
@@ -185,13 +188,13 @@ fn hash_of<const PAIRS: bool>(records: &Sequence<Record<PAIRS>>, number: u32) ->
 /// it stays below the cursor and will be visited. One that was visited may move below the cursor
 /// and be seen twice, which SCAN allows. New members come last, above the cursor.
 pub(super) fn scan_step(len: usize, cursor: u64, count: usize) -> (u64, Range<usize>) {
-    let left = if cursor == 0 {
+    let unvisited = if cursor == 0 {
         len
     } else {
         usize::try_from(cursor).unwrap_or(usize::MAX).min(len)
     };
-    let next = left.saturating_sub(count.max(1));
-    (next as u64, next..left)
+    let next = unvisited.saturating_sub(count.max(1));
+    (next as u64, next..unvisited)
 }
 
 /// Hashes a name. No order depends on the hash, so each process uses a random seed to resist hash flooding.
@@ -208,43 +211,45 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scan_reaches_every_member_that_stays() {
-        let mut draw = 7u64;
-        let mut below = |bound: usize| {
-            draw = draw.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            (draw >> 33) as usize % bound
+    fn scan_returns_every_member_that_is_never_removed() {
+        let mut rng_state = 7u64;
+        let mut random_below = |bound: usize| {
+            rng_state = rng_state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1);
+            (rng_state >> 33) as usize % bound
         };
         for round in 0..200 {
             let mut members = Members::<false>::new();
             for number in 0..40 + round {
                 members.insert(format!("m{number}").as_bytes(), b"");
             }
-            let stays: Vec<String> = (0..40 + round)
+            let never_removed: Vec<String> = (0..40 + round)
                 .step_by(3)
                 .map(|n| format!("m{n}"))
                 .collect();
             let mut seen = std::collections::HashSet::new();
             let mut cursor = 0;
             loop {
-                let (next, indexes) = scan_step(members.len(), cursor, 1 + below(9));
+                let (next, indexes) = scan_step(members.len(), cursor, 1 + random_below(9));
                 for index in indexes {
-                    seen.insert(members.at(index).unwrap().name().to_vec());
+                    seen.insert(members.get_index(index).unwrap().name().to_vec());
                 }
                 cursor = next;
                 if cursor == 0 {
                     break;
                 }
-                for _ in 0..below(8) {
-                    let number = below(40 + round);
+                for _ in 0..random_below(8) {
+                    let number = random_below(40 + round);
                     if number % 3 != 0 {
                         members.remove(format!("m{number}").as_bytes());
                     }
                 }
-                for _ in 0..below(4) {
-                    members.insert(format!("new{}", below(1000)).as_bytes(), b"");
+                for _ in 0..random_below(4) {
+                    members.insert(format!("new{}", random_below(1000)).as_bytes(), b"");
                 }
             }
-            for name in &stays {
+            for name in &never_removed {
                 assert!(
                     seen.contains(name.as_bytes()),
                     "round {round}: {name} missed"

@@ -8,8 +8,8 @@ use crate::rt::memory::good_size;
 
 use crate::rt::memory::prefetch;
 
-/// Lengths from this value on take 4 extra bytes.
-const LONG: usize = 255;
+/// A length of at least this value is stored in 4 extra bytes.
+const LONG_LEN_MARKER: usize = 255;
 
 /// A name and, if `PAIRS`, a value, in one allocation with a thin pointer.
 ///
@@ -23,22 +23,23 @@ const LONG: usize = 255;
 #[repr(transparent)]
 pub struct Record<const PAIRS: bool>(NonNull<u8>);
 
-/// Where name and value begin, and where the value ends.
+/// The byte offsets of the name and the value within a record.
 #[derive(Clone, Copy)]
 struct Span {
-    name: usize,
-    value: usize,
+    name_start: usize,
+    value_start: usize,
     end: usize,
 }
 
 impl Span {
     #[inline]
     fn new<const PAIRS: bool>(name: usize, value: usize) -> Self {
-        let long = usize::from(name >= LONG) + usize::from(PAIRS && value >= LONG);
+        let long =
+            usize::from(name >= LONG_LEN_MARKER) + usize::from(PAIRS && value >= LONG_LEN_MARKER);
         let start = 1 + PAIRS as usize + 4 * long;
         Span {
-            name: start,
-            value: start + name,
+            name_start: start,
+            value_start: start + name,
             end: start + name + value,
         }
     }
@@ -58,28 +59,28 @@ impl<const PAIRS: bool> Record<PAIRS> {
         let Some(start) = NonNull::new(memory) else {
             handle_alloc_error(layout(span.end))
         };
-        let put = |at: usize, bytes: &[u8]| {
+        let put = |offset: usize, bytes: &[u8]| {
             // SAFETY: every write ends at or before `span.end`, and no source overlaps the new allocation.
             unsafe {
                 start
-                    .add(at)
+                    .add(offset)
                     .copy_from_nonoverlapping(NonNull::from(bytes).cast(), bytes.len())
             }
         };
-        put(0, &[name.len().min(LONG) as u8]);
-        let mut long_at = 1 + PAIRS as usize;
-        if name.len() >= LONG {
-            put(long_at, &(name.len() as u32).to_le_bytes());
-            long_at += 4;
+        put(0, &[name.len().min(LONG_LEN_MARKER) as u8]);
+        let mut long_len_offset = 1 + PAIRS as usize;
+        if name.len() >= LONG_LEN_MARKER {
+            put(long_len_offset, &(name.len() as u32).to_le_bytes());
+            long_len_offset += 4;
         }
         if PAIRS {
-            put(1, &[value.len().min(LONG) as u8]);
-            if value.len() >= LONG {
-                put(long_at, &(value.len() as u32).to_le_bytes());
+            put(1, &[value.len().min(LONG_LEN_MARKER) as u8]);
+            if value.len() >= LONG_LEN_MARKER {
+                put(long_len_offset, &(value.len() as u32).to_le_bytes());
             }
         }
-        put(span.name, name);
-        put(span.value, value);
+        put(span.name_start, name);
+        put(span.value_start, value);
         Record(start)
     }
 
@@ -93,12 +94,12 @@ impl<const PAIRS: bool> Record<PAIRS> {
             } else {
                 0
             };
-            if name < LONG && value < LONG {
+            if name < LONG_LEN_MARKER && value < LONG_LEN_MARKER {
                 return Span::new::<PAIRS>(name, value);
             }
             let mut long = self.0.add(1 + PAIRS as usize).cast::<[u8; 4]>();
             let mut length = |short: usize| {
-                if short < LONG {
+                if short < LONG_LEN_MARKER {
                     return short;
                 }
                 let length = u32::from_le_bytes(long.read()) as usize;
@@ -119,21 +120,21 @@ impl<const PAIRS: bool> Record<PAIRS> {
     #[inline]
     pub fn name(&self) -> &[u8] {
         let span = self.span();
-        self.slice(span.name, span.value)
+        self.slice(span.name_start, span.value_start)
     }
 
     #[inline]
     pub fn value(&self) -> &[u8] {
         let span = self.span();
-        self.slice(span.value, span.end)
+        self.slice(span.value_start, span.end)
     }
 
     /// Replaces the value. Reallocates only if the length changes.
     pub fn set_value(&mut self, value: &[u8]) {
         let span = self.span();
-        if span.end - span.value == value.len() {
+        if span.end - span.value_start == value.len() {
             // SAFETY: the lengths match, and `value` cannot alias the mutably borrowed record.
-            let to = unsafe { self.0.add(span.value) };
+            let to = unsafe { self.0.add(span.value_start) };
             // SAFETY: as above.
             unsafe { to.copy_from_nonoverlapping(NonNull::from(value).cast(), value.len()) };
         } else {
@@ -149,45 +150,45 @@ impl<const PAIRS: bool> Record<PAIRS> {
 
     #[inline]
     pub fn prefetch(&self) {
-        // SAFETY: the record's first byte.
+        // SAFETY: the pointer refers to the record's first byte, which is initialized.
         prefetch(unsafe { self.0.as_ref() });
     }
 
     /// Returns a pointer to the name that is not tied to a lifetime.
     ///
     /// # Safety
-    /// The record is not dropped, and its value keeps its length, as long as the result is used.
+    /// While the result is in use, the record must not be dropped and its value must keep its length.
     #[inline]
-    pub unsafe fn share(&self) -> Shared<PAIRS> {
-        Shared(self.0)
+    pub unsafe fn name_ptr(&self) -> NamePtr<PAIRS> {
+        NamePtr(self.0)
     }
 }
 
 /// A non-owning pointer to a record's name.
 #[derive(Clone, Copy)]
-pub struct Shared<const PAIRS: bool>(NonNull<u8>);
+pub struct NamePtr<const PAIRS: bool>(NonNull<u8>);
 
-// SAFETY: it reads only the name and the lengths, which do not change while it is shared.
-unsafe impl<const PAIRS: bool> Send for Shared<PAIRS> {}
+// SAFETY: a `NamePtr` reads only the name and the lengths, which do not change while it is in use.
+unsafe impl<const PAIRS: bool> Send for NamePtr<PAIRS> {}
 // SAFETY: as above.
-unsafe impl<const PAIRS: bool> Sync for Shared<PAIRS> {}
+unsafe impl<const PAIRS: bool> Sync for NamePtr<PAIRS> {}
 
-impl<const PAIRS: bool> Shared<PAIRS> {
+impl<const PAIRS: bool> NamePtr<PAIRS> {
     #[inline]
     pub fn prefetch(&self) {
-        // SAFETY: the contract of `share` keeps the record alive.
+        // SAFETY: the contract of `name_ptr` keeps the record alive.
         prefetch(unsafe { self.0.as_ref() });
     }
 
     #[inline]
     pub fn name(&self) -> &[u8] {
-        // SAFETY: `Record` is a transparent pointer wrapper, and the contract of `share` keeps it alive.
+        // SAFETY: `Record` is a transparent pointer wrapper, and the contract of `name_ptr` keeps the record alive.
         let record = unsafe { &*(&raw const self.0).cast::<Record<PAIRS>>() };
         record.name()
     }
 }
 
-impl<const PAIRS: bool> fmt::Debug for Shared<PAIRS> {
+impl<const PAIRS: bool> fmt::Debug for NamePtr<PAIRS> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "\"{}\"", self.name().escape_ascii())
     }

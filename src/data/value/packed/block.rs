@@ -15,7 +15,7 @@ use super::elements::ElementBuffer;
 ///
 /// | bytes | meaning |
 /// |---|---|
-/// | 1 | 0: tells a block from a large form, see `thin.rs` |
+/// | 1 | tag: 0 for the packed encoding, see `thin.rs` |
 /// | 1 | flags, defined by the owner |
 /// | 2 | count, maintained by the owner |
 /// | 2 | length of the bytes |
@@ -28,8 +28,8 @@ pub struct Block(NonNull<u8>);
 
 #[derive(Clone, Copy)]
 #[repr(C)]
-struct Head {
-    form: u8,
+struct Header {
+    encoding_tag: u8,
     flags: u8,
     count: u16,
     len: u16,
@@ -39,7 +39,7 @@ struct Head {
 /// The maximum length, chosen so that the allocation size fits in 2 bytes.
 const BYTES_MAX: usize = 48_000;
 
-const _: () = assert!(good_size(BYTES_MAX + size_of::<Head>()) <= u16::MAX as usize);
+const _: () = assert!(good_size(BYTES_MAX + size_of::<Header>()) <= u16::MAX as usize);
 
 /// Allocations up to this size never shrink.
 const CAPACITY_MIN: usize = 64;
@@ -50,14 +50,13 @@ unsafe impl Send for Block {}
 unsafe impl Sync for Block {}
 
 impl Block {
-    /// The size of the header.
-    pub const HEAD: usize = size_of::<Head>();
+    pub const HEADER_BYTES: usize = size_of::<Header>();
 
     pub fn new(flags: u8) -> Self {
-        let capacity = good_size(Self::HEAD);
+        let capacity = good_size(Self::HEADER_BYTES);
         let mut block = Block(allocate(capacity));
-        block.set_head(Head {
-            form: 0,
+        block.set_header(Header {
+            encoding_tag: 0,
             flags,
             count: 0,
             len: 0,
@@ -67,106 +66,106 @@ impl Block {
     }
 
     #[inline]
-    fn head(&self) -> Head {
-        // SAFETY: every block begins with a head; it was written when the block was made.
-        unsafe { self.0.cast::<Head>().read_unaligned() }
+    fn header(&self) -> Header {
+        // SAFETY: every block starts with a header, which `new` initialized.
+        unsafe { self.0.cast::<Header>().read_unaligned() }
     }
 
     #[inline]
-    fn set_head(&mut self, head: Head) {
+    fn set_header(&mut self, header: Header) {
         // SAFETY: the block owns its allocation, which always holds a header.
-        unsafe { self.0.cast::<Head>().write_unaligned(head) }
+        unsafe { self.0.cast::<Header>().write_unaligned(header) }
     }
 
     #[inline]
     pub fn flags(&self) -> u8 {
-        self.head().flags
+        self.header().flags
     }
 
     #[inline]
     pub fn set_flags(&mut self, flags: u8) {
-        let head = self.head();
-        self.set_head(Head { flags, ..head });
+        let header = self.header();
+        self.set_header(Header { flags, ..header });
     }
 
     #[inline]
     pub fn count(&self) -> usize {
-        self.head().count as usize
+        self.header().count as usize
     }
 
     #[inline]
     pub fn set_count(&mut self, count: usize) {
-        let head = self.head();
+        let header = self.header();
         let count = count as u16;
-        self.set_head(Head { count, ..head });
+        self.set_header(Header { count, ..header });
     }
 
     #[inline]
     pub fn bytes(&self) -> &[u8] {
-        let len = self.head().len as usize;
+        let len = self.header().len as usize;
         // SAFETY: `len` bytes after the header were written, and live as long as the block.
-        unsafe { std::slice::from_raw_parts(self.0.as_ptr().add(Self::HEAD), len) }
+        unsafe { std::slice::from_raw_parts(self.0.as_ptr().add(Self::HEADER_BYTES), len) }
     }
 
     #[inline]
     pub fn bytes_mut(&mut self) -> &mut [u8] {
-        let len = self.head().len as usize;
+        let len = self.header().len as usize;
         // SAFETY: as in `bytes`; the block is borrowed mutably.
-        unsafe { std::slice::from_raw_parts_mut(self.0.as_ptr().add(Self::HEAD), len) }
+        unsafe { std::slice::from_raw_parts_mut(self.0.as_ptr().add(Self::HEADER_BYTES), len) }
     }
 
-    /// Replaces `removed` bytes at `at` with the concatenated `parts`. O(bytes after `at`).
+    /// Replaces `removed` bytes at `offset` with the concatenated `parts`. O(bytes after `offset`).
     ///
     /// # Panics
     /// The range is out of bounds, or the result exceeds 48,000 bytes.
-    pub fn splice<const N: usize>(&mut self, at: usize, removed: usize, parts: [&[u8]; N]) {
-        let head = self.head();
-        let len = head.len as usize;
+    pub fn splice<const N: usize>(&mut self, offset: usize, removed: usize, parts: [&[u8]; N]) {
+        let header = self.header();
+        let len = header.len as usize;
         assert!(
-            at <= len && removed <= len - at,
+            offset <= len && removed <= len - offset,
             "beyond the end of a block"
         );
         let inserted: usize = parts.iter().map(|part| part.len()).sum();
-        let tail = len - at - removed;
-        let new_len = at + inserted + tail;
+        let tail = len - offset - removed;
+        let new_len = offset + inserted + tail;
         assert!(new_len <= BYTES_MAX, "a packed collection is small");
-        let (capacity, needed) = (head.capacity as usize, Self::HEAD + new_len);
+        let (capacity, needed) = (header.capacity as usize, Self::HEADER_BYTES + new_len);
         let old = self.0;
         let mut new_capacity = capacity;
         if needed > capacity || (needed <= capacity / 2 && capacity > CAPACITY_MIN) {
             new_capacity = good_size(needed);
             self.0 = allocate(new_capacity);
         }
-        // SAFETY: `old` has at least HEAD + len bytes and the new allocation HEAD + new_len; the ranges follow from the
-        // lengths checked above. The tail is moved first, since both may be the same allocation. `parts` cannot alias
-        // the mutably borrowed block.
+        // SAFETY: after the header, `old` has at least `len` bytes and the new allocation `new_len`; the ranges follow
+        // from the lengths checked above. The tail is moved first, since both may be the same allocation. `parts`
+        // cannot alias the mutably borrowed block.
         unsafe {
             let (old, new) = (old.as_ptr(), self.0.as_ptr());
             if inserted != removed || new != old {
-                let from = old.add(Self::HEAD + at + removed);
-                ptr::copy(from, new.add(Self::HEAD + at + inserted), tail);
+                let from = old.add(Self::HEADER_BYTES + offset + removed);
+                ptr::copy(from, new.add(Self::HEADER_BYTES + offset + inserted), tail);
             }
             if new != old {
-                ptr::copy_nonoverlapping(old, new, Self::HEAD + at);
-                release(old, capacity);
+                ptr::copy_nonoverlapping(old, new, Self::HEADER_BYTES + offset);
+                deallocate(old, capacity);
             }
-            let mut to = new.add(Self::HEAD + at);
+            let mut to = new.add(Self::HEADER_BYTES + offset);
             for part in parts {
                 ptr::copy_nonoverlapping(part.as_ptr(), to, part.len());
                 to = to.add(part.len());
             }
         }
-        self.set_head(Head {
+        self.set_header(Header {
             len: new_len as u16,
             capacity: new_capacity as u16,
-            ..head
+            ..header
         });
     }
 
     /// The allocated size.
     #[inline]
     pub fn heap_bytes(&self) -> usize {
-        self.head().capacity as usize
+        self.header().capacity as usize
     }
 }
 
@@ -182,8 +181,8 @@ impl ElementBuffer for Block {
     }
 
     #[inline]
-    fn splice<const N: usize>(&mut self, at: usize, removed: usize, parts: [&[u8]; N]) {
-        Block::splice(self, at, removed, parts);
+    fn splice<const N: usize>(&mut self, offset: usize, removed: usize, parts: [&[u8]; N]) {
+        Block::splice(self, offset, removed, parts);
     }
 
     #[inline]
@@ -205,15 +204,15 @@ fn layout(bytes: usize) -> Layout {
 
 #[inline]
 fn allocate(bytes: usize) -> NonNull<u8> {
-    // SAFETY: no size class is 0.
+    // SAFETY: `bytes` is an allocator size class, so it is not 0.
     let memory = unsafe { alloc(layout(bytes)) };
     NonNull::new(memory).unwrap_or_else(|| handle_alloc_error(layout(bytes)))
 }
 
 /// # Safety
-/// `memory` came from [`allocate`] for as many bytes, and nothing uses it any more.
+/// `memory` must come from [`allocate`] with the same size, and must not be used afterwards.
 #[inline]
-unsafe fn release(memory: *mut u8, bytes: usize) {
+unsafe fn deallocate(memory: *mut u8, bytes: usize) {
     // SAFETY: by the contract above.
     unsafe { dealloc(memory, layout(bytes)) }
 }
@@ -231,7 +230,7 @@ impl Drop for Block {
     #[inline]
     fn drop(&mut self) {
         // SAFETY: the block owns its memory, whose size is in the header.
-        unsafe { release(self.0.as_ptr(), self.heap_bytes()) }
+        unsafe { deallocate(self.0.as_ptr(), self.heap_bytes()) }
     }
 }
 
@@ -247,22 +246,24 @@ mod tests {
 
     #[test]
     fn block_matches_a_vector_model() {
-        let mut draw = 5u64;
-        let mut below = |bound: usize| {
-            draw = draw.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            (draw >> 33) as usize % bound
+        let mut rng_state = 5u64;
+        let mut random_below = |bound: usize| {
+            rng_state = rng_state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1);
+            (rng_state >> 33) as usize % bound
         };
         let (mut block, mut model) = (Block::new(3), Vec::new());
         for step in 0..4000 {
-            let at = below(model.len() + 1);
-            let removed = below((model.len() - at).min(50) + 1);
-            let part = vec![step as u8; below(if step % 1000 < 500 { 90 } else { 20 })];
-            block.splice(at, removed, [&part, b"-"]);
-            model.splice(at..at + removed, part.into_iter().chain([b'-']));
+            let offset = random_below(model.len() + 1);
+            let removed = random_below((model.len() - offset).min(50) + 1);
+            let part = vec![step as u8; random_below(if step % 1000 < 500 { 90 } else { 20 })];
+            block.splice(offset, removed, [&part, b"-"]);
+            model.splice(offset..offset + removed, part.into_iter().chain([b'-']));
             block.set_count(step);
             assert_eq!(block.bytes(), model);
             assert_eq!((block.flags(), block.count()), (3, step));
-            let needed = good_size(Block::HEAD + model.len());
+            let needed = good_size(Block::HEADER_BYTES + model.len());
             assert!((needed..=needed.max(CAPACITY_MIN) * 2).contains(&block.heap_bytes()));
             if step % 100 == 0 {
                 block = block.clone();

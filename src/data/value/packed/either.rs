@@ -1,4 +1,4 @@
-//! An iterator over either form.
+//! An iterator over either the packed or the large representation of a collection.
 
 /// One of two iterators over the same items.
 #[derive(Debug, Clone)]

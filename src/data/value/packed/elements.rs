@@ -1,8 +1,9 @@
 //! Byte strings packed consecutively, traversable in both directions.
 //!
-//! An element is a head, its bytes and a tail. The head is the length: one byte below 64; two bytes below 4096,
-//! big-endian with 64 added to the first; otherwise 128 and 4 little-endian bytes. The tail is the combined length of
-//! head and bytes, as a varint that is read backwards: 7 bits per byte, with the top bit set if another byte precedes.
+//! An element is a header, its bytes and a trailer. The header is the length: one byte below 64; two bytes below 4096,
+//! big-endian with 64 added to the first; otherwise 128 and 4 little-endian bytes. The trailer is the combined length
+//! of header and bytes, as a varint that is read backwards: 7 bits per byte, with the top bit set if another byte
+//! precedes.
 //!
 //! A string has the same size as in a Redis listpack, so the same byte limits apply.
 
@@ -11,8 +12,8 @@ pub trait ElementBuffer {
     fn bytes(&self) -> &[u8];
     fn bytes_mut(&mut self) -> &mut [u8];
 
-    /// Replaces `removed` bytes at `at` with the concatenated `parts`.
-    fn splice<const N: usize>(&mut self, at: usize, removed: usize, parts: [&[u8]; N]);
+    /// Replaces `removed` bytes at `offset` with the concatenated `parts`.
+    fn splice<const N: usize>(&mut self, offset: usize, removed: usize, parts: [&[u8]; N]);
 
     /// The element count, as set by [`ElementBuffer::set_count`].
     fn count(&self) -> usize;
@@ -30,16 +31,16 @@ pub enum End {
 #[derive(Debug, Clone, Copy)]
 struct Span {
     start: usize,
-    bytes: usize,
-    tail: usize,
+    data_start: usize,
+    trailer_start: usize,
     end: usize,
 }
 
 /// The element that begins at `start`.
 #[inline]
-fn span(packed: &[u8], start: usize) -> Span {
+fn span_at(packed: &[u8], start: usize) -> Span {
     let first = packed[start] as usize;
-    let (head, len) = match first {
+    let (header, len) = match first {
         0..64 => (1, first),
         64..128 => (2, (first - 64) << 8 | packed[start + 1] as usize),
         _ => {
@@ -47,30 +48,30 @@ fn span(packed: &[u8], start: usize) -> Span {
             (5, u32::from_le_bytes(len.unwrap_or_default()) as usize)
         }
     };
-    let tail = start + head + len;
+    let trailer = start + header + len;
     Span {
         start,
-        bytes: start + head,
-        tail,
-        end: tail + tail_bytes(head + len),
+        data_start: start + header,
+        trailer_start: trailer,
+        end: trailer + trailer_bytes(header + len),
     }
 }
 
 /// The element that ends at `end`.
 #[inline]
 fn span_before(packed: &[u8], end: usize) -> Span {
-    let (mut at, mut length, mut shift) = (end - 1, 0, 0);
-    while packed[at] >= 128 {
-        length |= (packed[at] as usize - 128) << shift;
+    let (mut offset, mut length, mut shift) = (end - 1, 0, 0);
+    while packed[offset] >= 128 {
+        length |= (packed[offset] as usize - 128) << shift;
         shift += 7;
-        at -= 1;
+        offset -= 1;
     }
-    length |= (packed[at] as usize) << shift;
-    span(packed, at - length)
+    length |= (packed[offset] as usize) << shift;
+    span_at(packed, offset - length)
 }
 
 #[inline]
-const fn head_bytes(len: usize) -> usize {
+const fn header_bytes(len: usize) -> usize {
     match len {
         0..64 => 1,
         64..4096 => 2,
@@ -79,7 +80,7 @@ const fn head_bytes(len: usize) -> usize {
 }
 
 #[inline]
-const fn tail_bytes(length: usize) -> usize {
+const fn trailer_bytes(length: usize) -> usize {
     match length {
         0..0x80 => 1,
         0x80..0x4000 => 2,
@@ -92,32 +93,32 @@ const fn tail_bytes(length: usize) -> usize {
 /// The encoded size of a string of `len` bytes.
 #[inline]
 pub const fn element_bytes(len: usize) -> usize {
-    let length = head_bytes(len) + len;
-    length + tail_bytes(length)
+    let length = header_bytes(len) + len;
+    length + trailer_bytes(length)
 }
 
-/// Encodes a string at offset `at`, replacing `removed` bytes.
-fn put(block: &mut impl ElementBuffer, at: usize, removed: usize, bytes: &[u8]) {
-    let (mut head, mut tail) = ([0; 5], [0; 5]);
-    let head = &mut head[..head_bytes(bytes.len())];
-    match head {
+/// Encodes a string at `offset`, replacing `removed` bytes.
+fn write_element(block: &mut impl ElementBuffer, offset: usize, removed: usize, bytes: &[u8]) {
+    let (mut header, mut trailer) = ([0; 5], [0; 5]);
+    let header = &mut header[..header_bytes(bytes.len())];
+    match header {
         [only] => *only = bytes.len() as u8,
         [high, low] => (*high, *low) = (64 + (bytes.len() >> 8) as u8, bytes.len() as u8),
         _ => {
-            head[0] = 128;
-            head[1..].copy_from_slice(&(bytes.len() as u32).to_le_bytes());
+            header[0] = 128;
+            header[1..].copy_from_slice(&(bytes.len() as u32).to_le_bytes());
         }
     }
-    let mut length = head.len() + bytes.len();
-    let tail = &mut tail[..tail_bytes(length)];
-    for byte in tail.iter_mut().rev() {
+    let mut length = header.len() + bytes.len();
+    let trailer = &mut trailer[..trailer_bytes(length)];
+    for byte in trailer.iter_mut().rev() {
         *byte = (length & 127) as u8;
         length >>= 7;
         if length > 0 {
             *byte |= 128;
         }
     }
-    block.splice(at, removed, [head, bytes, tail]);
+    block.splice(offset, removed, [header, bytes, trailer]);
 }
 
 /// Finds the existing element `index`, walking from the nearer end.
@@ -125,11 +126,11 @@ fn locate(block: &impl ElementBuffer, index: usize) -> Span {
     let (packed, count) = (block.bytes(), block.count());
     if index <= count / 2 {
         let start = (0..index).fold(0, |start, _| match packed[start] {
-            // A short element has a one-byte head and a one-byte tail.
+            // A short element has a one-byte header and a one-byte trailer.
             len @ ..64 => start + len as usize + 2,
-            _ => span(packed, start).end,
+            _ => span_at(packed, start).end,
         });
-        span(packed, start)
+        span_at(packed, start)
     } else {
         let end = (index + 1..count).fold(packed.len(), |end, _| match packed[end - 1] {
             length @ ..128 => end - length as usize - 1,
@@ -140,7 +141,7 @@ fn locate(block: &impl ElementBuffer, index: usize) -> Span {
 }
 
 /// The offset of element `index`, or the buffer's length if there is none.
-pub fn start_of(block: &impl ElementBuffer, index: usize) -> usize {
+pub fn offset_of(block: &impl ElementBuffer, index: usize) -> usize {
     match index < block.count() {
         true => locate(block, index).start,
         false => block.bytes().len(),
@@ -149,11 +150,11 @@ pub fn start_of(block: &impl ElementBuffer, index: usize) -> usize {
 
 #[inline]
 pub fn push(block: &mut impl ElementBuffer, end: End, bytes: &[u8]) {
-    let at = match end {
+    let offset = match end {
         End::Front => 0,
         End::Back => block.bytes().len(),
     };
-    put(block, at, 0, bytes);
+    write_element(block, offset, 0, bytes);
     block.set_count(block.count() + 1);
 }
 
@@ -167,10 +168,10 @@ pub fn pop<R>(
     let packed = block.bytes();
     let span = match end {
         _ if packed.is_empty() => return None,
-        End::Front => span(packed, 0),
+        End::Front => span_at(packed, 0),
         End::Back => span_before(packed, packed.len()),
     };
-    let converted = convert(&packed[span.bytes..span.tail]);
+    let converted = convert(&packed[span.data_start..span.trailer_start]);
     block.splice(span.start, span.end - span.start, []);
     block.set_count(block.count() - 1);
     Some(converted)
@@ -178,7 +179,7 @@ pub fn pop<R>(
 
 pub fn get(block: &impl ElementBuffer, index: usize) -> Option<&[u8]> {
     let span = (index < block.count()).then(|| locate(block, index))?;
-    Some(&block.bytes()[span.bytes..span.tail])
+    Some(&block.bytes()[span.data_start..span.trailer_start])
 }
 
 /// Replaces the existing element `index`, unless that adds more than `free_bytes`. Returns whether it was replaced.
@@ -187,20 +188,20 @@ pub fn set(block: &mut impl ElementBuffer, index: usize, bytes: &[u8], free_byte
     let old = span.end - span.start;
     let fits = element_bytes(bytes.len()) <= old + free_bytes;
     if fits {
-        put(block, span.start, old, bytes);
+        write_element(block, span.start, old, bytes);
     }
     fits
 }
 
 /// Inserts an element before `index`, or at the end.
 pub fn insert(block: &mut impl ElementBuffer, index: usize, bytes: &[u8]) {
-    let at = start_of(block, index);
-    put(block, at, 0, bytes);
+    let offset = offset_of(block, index);
+    write_element(block, offset, 0, bytes);
     block.set_count(block.count() + 1);
 }
 
 /// Removes the existing element `index`.
-pub fn take(block: &mut impl ElementBuffer, index: usize) {
+pub fn remove(block: &mut impl ElementBuffer, index: usize) {
     let span = locate(block, index);
     block.splice(span.start, span.end - span.start, []);
     block.set_count(block.count() - 1);
@@ -208,7 +209,7 @@ pub fn take(block: &mut impl ElementBuffer, index: usize) {
 
 /// Keeps only the elements `start..end`, which must be in range.
 pub fn trim(block: &mut impl ElementBuffer, start: usize, end: usize) {
-    let (from, to) = (start_of(block, start), start_of(block, end));
+    let (from, to) = (offset_of(block, start), offset_of(block, end));
     block.splice(to, block.bytes().len() - to, []);
     block.splice(0, from, []);
     block.set_count(end - start);
@@ -237,14 +238,14 @@ pub fn remove_equal(
         End::Front => 0,
         End::Back => equal - removed,
     };
-    let (mut left, mut to, mut at) = (removed, 0, 0);
+    let (mut remaining, mut to, mut offset) = (removed, 0, 0);
     let packed = block.bytes_mut();
-    while at < packed.len() {
-        let span = span(packed, at);
-        at = span.end;
-        if left > 0 && packed[span.bytes..span.tail] == *bytes {
+    while offset < packed.len() {
+        let span = span_at(packed, offset);
+        offset = span.end;
+        if remaining > 0 && packed[span.data_start..span.trailer_start] == *bytes {
             if to_skip == 0 {
-                left -= 1;
+                remaining -= 1;
                 continue;
             }
             to_skip -= 1;
@@ -263,9 +264,9 @@ pub fn iter(block: &impl ElementBuffer) -> Elements<'_> {
     Elements(block.bytes())
 }
 
-/// The elements from number `start` on.
+/// Iterates over the elements from index `start` on.
 pub fn iter_from(block: &impl ElementBuffer, start: usize) -> Elements<'_> {
-    Elements(&block.bytes()[start_of(block, start)..])
+    Elements(&block.bytes()[offset_of(block, start)..])
 }
 
 /// An iterator over packed elements.
@@ -278,9 +279,9 @@ impl<'b> Iterator for Elements<'b> {
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         let packed = self.0;
-        let span = (!packed.is_empty()).then(|| span(packed, 0))?;
+        let span = (!packed.is_empty()).then(|| span_at(packed, 0))?;
         self.0 = &packed[span.end..];
-        Some(&packed[span.bytes..span.tail])
+        Some(&packed[span.data_start..span.trailer_start])
     }
 }
 
@@ -290,25 +291,25 @@ impl DoubleEndedIterator for Elements<'_> {
         let packed = self.0;
         let span = (!packed.is_empty()).then(|| span_before(packed, packed.len()))?;
         self.0 = &packed[..span.start];
-        Some(&packed[span.bytes..span.tail])
+        Some(&packed[span.data_start..span.trailer_start])
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::Run;
+    use super::super::ListNode;
     use super::*;
 
     #[test]
     fn elements_of_every_length_are_found_from_both_ends() {
         let lengths = [0, 1, 62, 63, 64, 125, 126, 127, 4093, 4095, 4096, 16_400];
-        let mut block = Run::new(End::Back, 0);
+        let mut block = ListNode::new(End::Back, 0);
         let elements: Vec<Vec<u8>> = lengths.iter().map(|len| vec![b'x'; *len]).collect();
-        for (element, at) in elements.iter().zip(1..) {
+        for (element, count) in elements.iter().zip(1..) {
             let before = block.bytes().len();
             push(&mut block, End::Back, element);
             assert_eq!(block.bytes().len() - before, element_bytes(element.len()));
-            assert_eq!(block.count(), at);
+            assert_eq!(block.count(), count);
         }
         push(&mut block, End::Front, &vec![b'y'; 3_000_000]);
         assert!(iter(&block).skip(1).eq(elements.iter().map(Vec::as_slice)));

@@ -2,12 +2,12 @@
 //!
 //! Lookups scan linearly: up to [`INTEGER_BYTES_MAX`], vectorized comparison is faster than keeping them sorted.
 
-use super::{Block, Full};
+use super::{Block, BlockFull};
 
 /// The maximum size of the packed integers.
 const INTEGER_BYTES_MAX: usize = 2048;
 
-/// Bytes of an integer.
+/// The number of bytes per stored integer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Width {
     One = 1,
@@ -18,7 +18,7 @@ pub enum Width {
 
 impl Width {
     #[inline]
-    fn of(number: i64) -> Width {
+    fn required_for(number: i64) -> Width {
         match number {
             -0x80..=0x7F => Width::One,
             -0x8000..=0x7FFF => Width::Two,
@@ -31,26 +31,29 @@ impl Width {
 #[inline]
 fn position<const N: usize>(bytes: &[u8], wanted: [u8; N]) -> Option<usize> {
     /// Integers compared per branch, so that the loop vectorizes.
-    const RUN: usize = 16;
+    const CHUNK_LEN: usize = 16;
     let numbers = bytes.as_chunks::<N>().0;
-    let mut runs = numbers.chunks_exact(RUN);
-    for (at, run) in runs.by_ref().enumerate() {
-        if run
+    let mut chunks = numbers.chunks_exact(CHUNK_LEN);
+    for (chunk_index, chunk) in chunks.by_ref().enumerate() {
+        if chunk
             .iter()
             .fold(false, |any, found| any | (*found == wanted))
         {
-            let within = run.iter().position(|found| *found == wanted)?;
-            return Some(at * RUN + within);
+            let within = chunk.iter().position(|found| *found == wanted)?;
+            return Some(chunk_index * CHUNK_LEN + within);
         }
     }
-    let within = runs.remainder().iter().position(|found| *found == wanted)?;
-    Some(numbers.len() / RUN * RUN + within)
+    let within = chunks
+        .remainder()
+        .iter()
+        .position(|found| *found == wanted)?;
+    Some(numbers.len() / CHUNK_LEN * CHUNK_LEN + within)
 }
 
 /// The index of `number`.
 #[inline]
 pub fn find(block: &Block, width: Width, number: i64) -> Option<usize> {
-    if Width::of(number) > width {
+    if Width::required_for(number) > width {
         return None;
     }
     let bytes = block.bytes();
@@ -64,7 +67,7 @@ pub fn find(block: &Block, width: Width, number: i64) -> Option<usize> {
 
 /// The integer at `index`.
 #[inline]
-pub fn at(block: &Block, width: Width, index: usize) -> Option<i64> {
+pub fn get(block: &Block, width: Width, index: usize) -> Option<i64> {
     let size = width as usize;
     let bytes = block.bytes().get(index * size..(index + 1) * size)?;
     Some(match width {
@@ -77,10 +80,10 @@ pub fn at(block: &Block, width: Width, index: usize) -> Option<i64> {
 
 /// Appends an integer, which must be absent. Returns the new width.
 #[inline]
-pub fn push(block: &mut Block, width: Width, number: i64) -> Result<Width, Full> {
-    let (count, wider) = (block.count(), width.max(Width::of(number)));
+pub fn push(block: &mut Block, width: Width, number: i64) -> Result<Width, BlockFull> {
+    let (count, wider) = (block.count(), width.max(Width::required_for(number)));
     if (count + 1) * wider as usize > INTEGER_BYTES_MAX {
-        return Err(Full);
+        return Err(BlockFull);
     }
     if wider > width {
         widen(block, width, wider);
@@ -93,14 +96,14 @@ pub fn push(block: &mut Block, width: Width, number: i64) -> Result<Width, Full>
 
 #[cold]
 fn widen(block: &mut Block, width: Width, wider: Width) {
-    let numbers = (0..block.count()).filter_map(|index| at(block, width, index));
+    let numbers = (0..block.count()).filter_map(|index| get(block, width, index));
     let bytes: Vec<u8> = numbers
         .flat_map(|number| number.to_le_bytes().into_iter().take(wider as usize))
         .collect();
     block.splice(0, block.bytes().len(), [&bytes]);
 }
 
-/// Takes the integer at `index` out; the last one takes its index.
+/// Removes the integer at `index`; the last integer moves into the gap.
 pub fn remove_at(block: &mut Block, width: Width, index: usize) {
     let size = width as usize;
     let Some(last) = block.bytes().len().checked_sub(size) else {
@@ -117,10 +120,12 @@ mod tests {
 
     #[test]
     fn integers_match_a_vector_model() {
-        let mut draw = 9u64;
-        let mut below = |bound: u64| {
-            draw = draw.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            (draw >> 20) % bound
+        let mut rng_state = 9u64;
+        let mut random_below = |bound: u64| {
+            rng_state = rng_state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1);
+            (rng_state >> 20) % bound
         };
         for bits in [6, 12, 28, 44] {
             let (mut block, mut width) = (Block::new(0), Width::One);
@@ -128,7 +133,7 @@ mod tests {
             for step in 0..6000 {
                 // Grow to the limit and shrink again, starting with narrow integers.
                 let bits = bits.min(4 + step / 20);
-                let number = below(2 << bits) as i64 - (1 << bits);
+                let number = random_below(2 << bits) as i64 - (1 << bits);
                 let found = find(&block, width, number);
                 assert_eq!(found, model.iter().position(|other| *other == number));
                 let grows = step % 3000 < 2000;
@@ -138,20 +143,20 @@ mod tests {
                             model.push(number);
                             width = wider;
                         }
-                        Err(Full) => assert!((model.len() + 1) * 8 > INTEGER_BYTES_MAX),
+                        Err(BlockFull) => assert!((model.len() + 1) * 8 > INTEGER_BYTES_MAX),
                     },
                     Some(index) if !grows => {
                         remove_at(&mut block, width, index);
                         model.swap_remove(index);
                     }
                     None if !model.is_empty() => {
-                        let index = below(model.len() as u64) as usize;
+                        let index = random_below(model.len() as u64) as usize;
                         remove_at(&mut block, width, index);
                         model.swap_remove(index);
                     }
                     _ => {}
                 }
-                let same = (0..=model.len()).map(|index| at(&block, width, index));
+                let same = (0..=model.len()).map(|index| get(&block, width, index));
                 assert!(same.eq(model.iter().copied().map(Some).chain([None])));
             }
         }

@@ -10,16 +10,16 @@
 //!
 //! A removal puts the last record into the gap, as in a large collection.
 //!
-//! The caller may store a tail after the records.
+//! The caller may store its own bytes (a *tail*) after the records.
 
-use super::{Block, Full, PACKED_BYTES_MAX, PACKED_MAX};
+use super::{Block, BlockFull, PACKED_BYTES_MAX, PACKED_MEMBERS_MAX};
 
 /// The member count up to which a linear scan is faster than an index.
 pub const UNINDEXED_MAX: usize = 16;
 
-/// Members of a group of the index, and its bytes.
-const GROUP: usize = 16;
-const GROUP_BYTES: usize = GROUP * 3;
+/// The number of members per index group, which holds their tags, then their offsets.
+const GROUP_MEMBERS: usize = 16;
+const GROUP_BYTES: usize = GROUP_MEMBERS * 3;
 
 // Offsets take 2 bytes.
 const _: () = assert!(PACKED_BYTES_MAX <= u16::MAX as usize);
@@ -28,57 +28,58 @@ const _: () = assert!(PACKED_BYTES_MAX <= u16::MAX as usize);
 #[derive(Debug, Clone, Copy)]
 struct Span {
     start: usize,
-    name: usize,
-    value: usize,
+    name_start: usize,
+    value_start: usize,
     end: usize,
 }
 
 /// The record that begins at `start`.
 #[inline]
-fn span<const PAIRS: bool>(records: &[u8], start: usize) -> Span {
+fn span_at<const PAIRS: bool>(records: &[u8], start: usize) -> Span {
     let lengths = 1 + PAIRS as usize;
     let first = records[start];
     let second = if PAIRS { records[start + 1] } else { 0 };
-    let (mut name, mut first, mut second) = (start + lengths, first as usize, second as usize);
+    let (mut name_start, mut first, mut second) =
+        (start + lengths, first as usize, second as usize);
     if first == 255 {
-        first = u16_at(records, name);
-        name += 2;
+        first = u16_at(records, name_start);
+        name_start += 2;
     }
     if second == 255 {
-        second = u16_at(records, name);
-        name += 2;
+        second = u16_at(records, name_start);
+        name_start += 2;
     }
     Span {
         start,
-        name,
-        value: name + first,
-        end: name + first + second,
+        name_start,
+        value_start: name_start + first,
+        end: name_start + first + second,
     }
 }
 
 #[inline]
-fn u16_at(bytes: &[u8], at: usize) -> usize {
-    u16::from_le_bytes([bytes[at], bytes[at + 1]]) as usize
+fn u16_at(bytes: &[u8], offset: usize) -> usize {
+    u16::from_le_bytes([bytes[offset], bytes[offset + 1]]) as usize
 }
 
-/// The lengths in front of a record.
-struct Lengths([u8; 6], usize);
+/// A record's encoded length prefix: a buffer, and the number of bytes used in it.
+struct LengthPrefix([u8; 6], usize);
 
-impl Lengths {
+impl LengthPrefix {
     #[inline]
     fn new<const PAIRS: bool>(name: usize, value: usize) -> Self {
-        let mut lengths = Lengths([name.min(255) as u8, value.min(255) as u8, 0, 0, 0, 0], 1);
+        let mut lengths = LengthPrefix([name.min(255) as u8, value.min(255) as u8, 0, 0, 0, 0], 1);
         lengths.1 += PAIRS as usize;
         if name >= 255 {
-            lengths.put(name);
+            lengths.push_u16(name);
         }
         if PAIRS && value >= 255 {
-            lengths.put(value);
+            lengths.push_u16(value);
         }
         lengths
     }
 
-    fn put(&mut self, length: usize) {
+    fn push_u16(&mut self, length: usize) {
         self.0[self.1..self.1 + 2].copy_from_slice(&(length as u16).to_le_bytes());
         self.1 += 2;
     }
@@ -95,18 +96,18 @@ fn index_bytes(count: usize) -> usize {
     if count <= UNINDEXED_MAX {
         0
     } else {
-        count.div_ceil(GROUP) * GROUP_BYTES
+        count.div_ceil(GROUP_MEMBERS) * GROUP_BYTES
     }
 }
 
 #[inline]
-fn offset_at(index: usize) -> usize {
-    index / GROUP * GROUP_BYTES + GROUP + index % GROUP * 2
+fn offset_position(index: usize) -> usize {
+    index / GROUP_MEMBERS * GROUP_BYTES + GROUP_MEMBERS + index % GROUP_MEMBERS * 2
 }
 
 #[inline]
-fn tag_at(index: usize) -> usize {
-    index / GROUP * GROUP_BYTES + index % GROUP
+fn tag_position(index: usize) -> usize {
+    index / GROUP_MEMBERS * GROUP_BYTES + index % GROUP_MEMBERS
 }
 
 /// A name's one-byte fingerprint in the index.
@@ -117,23 +118,23 @@ fn tag(name: &[u8]) -> u8 {
 
 /// The result of a lookup: the member's index and record.
 #[derive(Debug, Clone, Copy)]
-pub struct Found {
+pub struct RecordLocation {
     pub index: usize,
     span: Span,
 }
 
-/// Looks for `name`.
+/// Looks for `name_start`.
 #[inline]
-pub fn find<const PAIRS: bool>(block: &Block, name: &[u8]) -> Option<Found> {
+pub fn find<const PAIRS: bool>(block: &Block, name: &[u8]) -> Option<RecordLocation> {
     let (bytes, count) = (block.bytes(), block.count());
     if count > UNINDEXED_MAX {
         return find_indexed::<PAIRS>(bytes, count, name);
     }
     let mut start = 0;
     for index in 0..count {
-        let span = span::<PAIRS>(bytes, start);
-        if is_equal(&bytes[span.name..span.value], name) {
-            return Some(Found { index, span });
+        let span = span_at::<PAIRS>(bytes, start);
+        if is_equal(&bytes[span.name_start..span.value_start], name) {
+            return Some(RecordLocation { index, span });
         }
         start = span.end;
     }
@@ -146,11 +147,15 @@ fn is_equal(found: &[u8], name: &[u8]) -> bool {
     found.len() == name.len() && found.last() == name.last() && found == name
 }
 
-fn find_indexed<const PAIRS: bool>(bytes: &[u8], count: usize, name: &[u8]) -> Option<Found> {
+fn find_indexed<const PAIRS: bool>(
+    bytes: &[u8],
+    count: usize,
+    name: &[u8],
+) -> Option<RecordLocation> {
     const ONES: u64 = u64::from_le_bytes([1; 8]);
     let wanted = ONES * tag(name) as u64;
     let (groups, records) = bytes.split_at(index_bytes(count));
-    for (number, group) in groups.as_chunks::<GROUP_BYTES>().0.iter().enumerate() {
+    for (group_index, group) in groups.as_chunks::<GROUP_BYTES>().0.iter().enumerate() {
         for half in [0, 8] {
             let tags = group[half..].first_chunk().copied().unwrap_or_default();
             let differing = u64::from_le_bytes(tags) ^ wanted;
@@ -158,11 +163,11 @@ fn find_indexed<const PAIRS: bool>(bytes: &[u8], count: usize, name: &[u8]) -> O
             let mut zeros = differing.wrapping_sub(ONES) & !differing & (ONES << 7);
             while zeros != 0 {
                 let within = half + zeros.trailing_zeros() as usize / 8;
-                let index = number * GROUP + within;
+                let index = group_index * GROUP_MEMBERS + within;
                 if index < count {
-                    let span = span::<PAIRS>(records, u16_at(group, GROUP + within * 2));
-                    if &records[span.name..span.value] == name {
-                        return Some(Found { index, span });
+                    let span = span_at::<PAIRS>(records, u16_at(group, GROUP_MEMBERS + within * 2));
+                    if &records[span.name_start..span.value_start] == name {
+                        return Some(RecordLocation { index, span });
                     }
                 }
                 zeros &= zeros - 1;
@@ -172,8 +177,8 @@ fn find_indexed<const PAIRS: bool>(bytes: &[u8], count: usize, name: &[u8]) -> O
     None
 }
 
-/// The member number `index`.
-pub fn locate<const PAIRS: bool>(block: &Block, index: usize) -> Option<Found> {
+/// Locates the member at `index`.
+pub fn locate<const PAIRS: bool>(block: &Block, index: usize) -> Option<RecordLocation> {
     let (bytes, count) = (block.bytes(), block.count());
     if index >= count {
         return None;
@@ -181,40 +186,40 @@ pub fn locate<const PAIRS: bool>(block: &Block, index: usize) -> Option<Found> {
     let records = &bytes[index_bytes(count)..];
     let mut start = 0;
     if count > UNINDEXED_MAX {
-        start = u16_at(bytes, offset_at(index));
+        start = u16_at(bytes, offset_position(index));
     } else {
         for _ in 0..index {
-            start = span::<PAIRS>(records, start).end;
+            start = span_at::<PAIRS>(records, start).end;
         }
     }
-    let span = span::<PAIRS>(records, start);
-    Some(Found { index, span })
+    let span = span_at::<PAIRS>(records, start);
+    Some(RecordLocation { index, span })
 }
 
 /// The value of a member that was found.
 #[inline]
-pub fn value(block: &Block, found: Found) -> &[u8] {
-    &block.bytes()[index_bytes(block.count())..][found.span.value..found.span.end]
+pub fn value(block: &Block, found: RecordLocation) -> &[u8] {
+    &block.bytes()[index_bytes(block.count())..][found.span.value_start..found.span.end]
 }
 
-/// Name and value of the member number `index`. O(index) without an index, else O(1).
+/// Returns the name and value of the member at `index`. O(1) if the block is indexed, otherwise O(n).
 #[inline]
-pub fn at<const PAIRS: bool>(block: &Block, index: usize) -> Option<(&[u8], &[u8])> {
+pub fn get<const PAIRS: bool>(block: &Block, index: usize) -> Option<(&[u8], &[u8])> {
     let span = locate::<PAIRS>(block, index)?.span;
     let records = &block.bytes()[index_bytes(block.count())..];
     Some((
-        &records[span.name..span.value],
-        &records[span.value..span.end],
+        &records[span.name_start..span.value_start],
+        &records[span.value_start..span.end],
     ))
 }
 
-/// Sets the value of `name`, appending it if absent. Returns whether it is new.
+/// Sets the value of `name_start`, appending it if absent. Returns whether it is new.
 #[inline]
 pub fn insert<const PAIRS: bool>(
     block: &mut Block,
     name: &[u8],
     value: &[u8],
-) -> Result<bool, Full> {
+) -> Result<bool, BlockFull> {
     match find::<PAIRS>(block, name) {
         Some(found) => replace::<PAIRS>(block, name, found, value).map(|()| false),
         None => push::<PAIRS>(block, name, value, NO_TAIL).map(|()| true),
@@ -233,11 +238,12 @@ pub fn push<const PAIRS: bool>(
     name: &[u8],
     value: &[u8],
     (tail, new_tail): Tail<'_>,
-) -> Result<(), Full> {
+) -> Result<(), BlockFull> {
     let count = block.count();
     let lengths = name.len().saturating_add(value.len());
-    if count == PACKED_MAX || block.bytes().len().saturating_add(lengths) > PACKED_BYTES_MAX {
-        return Err(Full);
+    if count == PACKED_MEMBERS_MAX || block.bytes().len().saturating_add(lengths) > PACKED_BYTES_MAX
+    {
+        return Err(BlockFull);
     }
     if count >= UNINDEXED_MAX {
         extend_index::<PAIRS>(block, count);
@@ -245,7 +251,7 @@ pub fn push<const PAIRS: bool>(
         let offset = (block.bytes().len() - tail - index) as u16;
         set_entry(block.bytes_mut(), count, tag(name), offset);
     }
-    let lengths = Lengths::new::<PAIRS>(name.len(), value.len());
+    let lengths = LengthPrefix::new::<PAIRS>(name.len(), value.len());
     let end = block.bytes().len() - tail;
     block.splice(end, tail, [lengths.bytes(), name, value, new_tail]);
     block.set_count(count + 1);
@@ -264,8 +270,8 @@ fn extend_index<const PAIRS: bool>(block: &mut Block, count: usize) {
     let mut index = [0; 2 * GROUP_BYTES];
     let mut start = 0;
     for member in 0..count {
-        let span = span::<PAIRS>(block.bytes(), start);
-        let tag = tag(&block.bytes()[span.name..span.value]);
+        let span = span_at::<PAIRS>(block.bytes(), start);
+        let tag = tag(&block.bytes()[span.name_start..span.value_start]);
         set_entry(&mut index, member, tag, start as u16);
         start = span.end;
     }
@@ -274,28 +280,29 @@ fn extend_index<const PAIRS: bool>(block: &mut Block, count: usize) {
 
 #[inline]
 fn set_entry(index: &mut [u8], member: usize, tag: u8, offset: u16) {
-    index[tag_at(member)] = tag;
-    index[offset_at(member)..offset_at(member) + 2].copy_from_slice(&offset.to_le_bytes());
+    index[tag_position(member)] = tag;
+    index[offset_position(member)..offset_position(member) + 2]
+        .copy_from_slice(&offset.to_le_bytes());
 }
 
 /// Replaces the value of `found`.
 pub fn replace<const PAIRS: bool>(
     block: &mut Block,
     name: &[u8],
-    found: Found,
+    found: RecordLocation,
     value: &[u8],
-) -> Result<(), Full> {
-    let Found { index, span } = found;
-    let (count, old) = (block.count(), span.end - span.value);
+) -> Result<(), BlockFull> {
+    let RecordLocation { index, span } = found;
+    let (count, old) = (block.count(), span.end - span.value_start);
     let records = index_bytes(count);
     if value.len() == old {
-        block.bytes_mut()[records..][span.value..span.end].copy_from_slice(value);
+        block.bytes_mut()[records..][span.value_start..span.end].copy_from_slice(value);
         return Ok(());
     }
     if block.bytes().len().saturating_add(value.len()) > PACKED_BYTES_MAX + old {
-        return Err(Full);
+        return Err(BlockFull);
     }
-    let lengths = Lengths::new::<PAIRS>(name.len(), value.len());
+    let lengths = LengthPrefix::new::<PAIRS>(name.len(), value.len());
     let parts = [lengths.bytes(), name, value];
     let new: usize = parts.iter().map(|part| part.len()).sum();
     let removed = span.end - span.start;
@@ -305,14 +312,15 @@ pub fn replace<const PAIRS: bool>(
 }
 
 /// Shifts the offsets of `members` in the index, if there is one.
-fn shift_offsets(block: &mut Block, members: std::ops::Range<usize>, by: isize) {
-    if index_bytes(block.count()) == 0 || by == 0 {
+fn shift_offsets(block: &mut Block, members: std::ops::Range<usize>, delta: isize) {
+    if index_bytes(block.count()) == 0 || delta == 0 {
         return;
     }
     let bytes = block.bytes_mut();
     for member in members {
-        let offset = u16_at(bytes, offset_at(member)).wrapping_add_signed(by) as u16;
-        bytes[offset_at(member)..offset_at(member) + 2].copy_from_slice(&offset.to_le_bytes());
+        let offset = u16_at(bytes, offset_position(member)).wrapping_add_signed(delta) as u16;
+        bytes[offset_position(member)..offset_position(member) + 2]
+            .copy_from_slice(&offset.to_le_bytes());
     }
 }
 
@@ -336,10 +344,10 @@ pub fn remove_at<const PAIRS: bool>(block: &mut Block, index: usize) {
 /// Removes `found`; the last member takes its index.
 pub fn remove_found<const PAIRS: bool>(
     block: &mut Block,
-    found: Found,
+    found: RecordLocation,
     (tail, new_tail): Tail<'_>,
 ) {
-    let Found { index, span } = found;
+    let RecordLocation { index, span } = found;
     let count = block.count();
     let last = count - 1;
     let records = index_bytes(count);
@@ -349,9 +357,9 @@ pub fn remove_found<const PAIRS: bool>(
         let end = block.bytes().len() - tail - records;
         let start = match records {
             0 => (index..last).fold(span.start, |start, _| {
-                self::span::<PAIRS>(block.bytes(), start).end
+                self::span_at::<PAIRS>(block.bytes(), start).end
             }),
-            _ => u16_at(block.bytes(), offset_at(last)),
+            _ => u16_at(block.bytes(), offset_position(last)),
         };
         let moved = end - start;
         block.bytes_mut()[records + span.start..records + end].rotate_right(moved);
@@ -359,7 +367,7 @@ pub fn remove_found<const PAIRS: bool>(
         shift_offsets(block, index + 1..last, moved as isize - removed as isize);
         if records > 0 {
             let bytes = block.bytes_mut();
-            bytes[tag_at(index)] = bytes[tag_at(last)];
+            bytes[tag_position(index)] = bytes[tag_position(last)];
         }
     }
     let end = block.bytes().len() - tail;
@@ -391,7 +399,7 @@ impl<'b, const PAIRS: bool> RandomAccess<'b, PAIRS> {
         if count <= UNINDEXED_MAX {
             for start in &mut starts[..count] {
                 *start = next as u16;
-                next = span::<PAIRS>(records, next).end;
+                next = span_at::<PAIRS>(records, next).end;
             }
         }
         RandomAccess {
@@ -401,17 +409,17 @@ impl<'b, const PAIRS: bool> RandomAccess<'b, PAIRS> {
         }
     }
 
-    /// Name and value of the member number `index`, which is below the count.
+    /// Returns the name and value of the member at `index`, which must be in range.
     #[inline]
-    pub fn at(&self, index: usize) -> (&'b [u8], &'b [u8]) {
+    pub fn get(&self, index: usize) -> (&'b [u8], &'b [u8]) {
         let start = match self.bytes.len() == self.records.len() {
             true => self.starts[index] as usize,
-            false => u16_at(self.bytes, offset_at(index)),
+            false => u16_at(self.bytes, offset_position(index)),
         };
-        let span = span::<PAIRS>(self.records, start);
+        let span = span_at::<PAIRS>(self.records, start);
         (
-            &self.records[span.name..span.value],
-            &self.records[span.value..span.end],
+            &self.records[span.name_start..span.value_start],
+            &self.records[span.value_start..span.end],
         )
     }
 }
@@ -421,15 +429,15 @@ impl<'b, const PAIRS: bool> RandomAccess<'b, PAIRS> {
 pub fn iter<const PAIRS: bool>(block: &Block) -> Records<'_, PAIRS> {
     Records {
         rest: &block.bytes()[index_bytes(block.count())..],
-        left: block.count(),
+        remaining: block.count(),
     }
 }
 
-/// Names with their values.
+/// An iterator over name-value pairs.
 #[derive(Debug, Clone)]
 pub struct Records<'b, const PAIRS: bool> {
     rest: &'b [u8],
-    left: usize,
+    remaining: usize,
 }
 
 impl<'b, const PAIRS: bool> Iterator for Records<'b, PAIRS> {
@@ -437,11 +445,11 @@ impl<'b, const PAIRS: bool> Iterator for Records<'b, PAIRS> {
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
-        self.left = self.left.checked_sub(1)?;
-        let span = span::<PAIRS>(self.rest, 0);
+        self.remaining = self.remaining.checked_sub(1)?;
+        let span = span_at::<PAIRS>(self.rest, 0);
         let record = (
-            &self.rest[span.name..span.value],
-            &self.rest[span.value..span.end],
+            &self.rest[span.name_start..span.value_start],
+            &self.rest[span.value_start..span.end],
         );
         self.rest = &self.rest[span.end..];
         Some(record)
@@ -449,7 +457,7 @@ impl<'b, const PAIRS: bool> Iterator for Records<'b, PAIRS> {
 
     #[inline]
     fn size_hint(&self) -> (usize, Option<usize>) {
-        (self.left, Some(self.left))
+        (self.remaining, Some(self.remaining))
     }
 }
 

@@ -1,32 +1,41 @@
 use super::*;
 
 /// Checks iteration, access by index and lookup against the model.
-fn check<const PAIRS: bool>(block: &Block, model: &[(Vec<u8>, Vec<u8>)]) {
+fn assert_matches_model<const PAIRS: bool>(block: &Block, model: &[(Vec<u8>, Vec<u8>)]) {
     let pairs = model.iter().map(|(name, value)| (&name[..], &value[..]));
     assert!(iter::<PAIRS>(block).eq(pairs.clone()));
     for (index, (name, wanted)) in pairs.enumerate() {
-        assert_eq!(at::<PAIRS>(block, index), Some((name, wanted)));
+        assert_eq!(get::<PAIRS>(block, index), Some((name, wanted)));
         let found = find::<PAIRS>(block, name).unwrap();
         assert_eq!((found.index, value(block, found)), (index, wanted));
     }
-    assert_eq!(at::<PAIRS>(block, model.len()), None);
+    assert_eq!(get::<PAIRS>(block, model.len()), None);
     assert!(block.bytes().len() <= PACKED_BYTES_MAX + 3 * GROUP_BYTES);
 }
 
-fn check_against_model<const PAIRS: bool>(names: usize, longest: usize) {
-    let mut draw = names as u64;
-    let mut below = |bound: usize| {
-        draw = draw.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        (draw >> 33) as usize % bound
+fn check_against_model<const PAIRS: bool>(names: usize, max_len: usize) {
+    let mut rng_state = names as u64;
+    let mut random_below = |bound: usize| {
+        rng_state = rng_state
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
+        (rng_state >> 33) as usize % bound
     };
     let (mut block, mut model) = (Block::new(0), Vec::<(Vec<u8>, Vec<u8>)>::new());
-    let (mut full, mut most) = (0, 0);
+    let (mut full_errors, mut peak_len) = (0, 0);
     for step in 0..6_000 {
-        let mut name = format!("{}", below(names)).into_bytes();
-        name.resize(name.len() + below(2) * below(longest), b'.');
-        let value = vec![b'v'; if PAIRS { below(2) * below(longest) } else { 0 }];
+        let mut name = format!("{}", random_below(names)).into_bytes();
+        name.resize(name.len() + random_below(2) * random_below(max_len), b'.');
+        let value = vec![
+            b'v';
+            if PAIRS {
+                random_below(2) * random_below(max_len)
+            } else {
+                0
+            }
+        ];
         let position = model.iter().position(|(found, _)| *found == name);
-        if below(10) < if step % 2000 < 1250 { 8 } else { 3 } {
+        if random_below(10) < if step % 2000 < 1250 { 8 } else { 3 } {
             match insert::<PAIRS>(&mut block, &name, &value) {
                 Ok(is_new) => {
                     assert_eq!(is_new, position.is_none());
@@ -35,22 +44,22 @@ fn check_against_model<const PAIRS: bool>(names: usize, longest: usize) {
                         None => model.push((name, value)),
                     }
                 }
-                Err(Full) => full += 1,
+                Err(BlockFull) => full_errors += 1,
             }
         } else if step % 2 == 0 {
             assert_eq!(remove::<PAIRS>(&mut block, &name), position.is_some());
             position.map(|position| model.swap_remove(position));
         } else if !model.is_empty() {
-            let position = below(model.len());
+            let position = random_below(model.len());
             remove_at::<PAIRS>(&mut block, position);
             model.swap_remove(position);
         }
-        most = most.max(model.len());
+        peak_len = peak_len.max(model.len());
         if step % 25 == 0 || model.len().abs_diff(UNINDEXED_MAX) < 2 {
-            check::<PAIRS>(&block, &model);
+            assert_matches_model::<PAIRS>(&block, &model);
         }
     }
-    assert!(most > UNINDEXED_MAX && (full > 0 || names < 500));
+    assert!(peak_len > UNINDEXED_MAX && (full_errors > 0 || names < 500));
 }
 
 #[test]

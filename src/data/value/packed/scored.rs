@@ -4,27 +4,27 @@
 //! An integer score takes 1 to 6 bytes if it fits; any other takes 8.
 
 use super::records::{self, RandomAccess, UNINDEXED_MAX};
-use super::{Block, Full, PACKED_MAX};
+use super::{Block, BlockFull, PACKED_MEMBERS_MAX};
 
 // Member indexes take one byte.
-const _: () = assert!(PACKED_MAX <= 256);
+const _: () = assert!(PACKED_MEMBERS_MAX <= 256);
 
 /// Integer scores below this take fewer bytes than a double.
 const INTEGER_MAX: u64 = 1 << 47;
 
-/// A score as it is packed.
-struct Packed([u8; 8], usize);
+/// An encoded score: a buffer, and the number of bytes used in it.
+struct PackedScore([u8; 8], usize);
 
-impl Packed {
+impl PackedScore {
     #[inline]
     fn new(score: f64) -> Self {
         let integer = score as i64;
         if integer as f64 == score && integer.unsigned_abs() < INTEGER_MAX {
             // The significant bits, plus the sign.
             let bits = 65 - (integer ^ integer >> 63).leading_zeros() as usize;
-            return Packed(integer.to_le_bytes(), bits.div_ceil(8));
+            return PackedScore(integer.to_le_bytes(), bits.div_ceil(8));
         }
-        Packed(score.to_le_bytes(), 8)
+        PackedScore(score.to_le_bytes(), 8)
     }
 
     #[inline]
@@ -34,7 +34,7 @@ impl Packed {
 }
 
 #[inline]
-fn unpack(bytes: &[u8]) -> f64 {
+fn unpack_score(bytes: &[u8]) -> f64 {
     match *bytes {
         [a] => a as i8 as f64,
         [a, b] => i16::from_le_bytes([a, b]) as f64,
@@ -65,19 +65,19 @@ fn order_mut(block: &mut Block) -> &mut [u8] {
 #[inline]
 pub fn score(block: &Block, member: &[u8]) -> Option<f64> {
     let found = records::find::<true>(block, member)?;
-    Some(unpack(records::value(block, found)))
+    Some(unpack_score(records::value(block, found)))
 }
 
 /// The member and score at `index`, in storage order.
 #[inline]
-pub fn at(block: &Block, index: usize) -> Option<(&[u8], f64)> {
-    let (member, score) = records::at::<true>(block, index)?;
-    Some((member, unpack(score)))
+pub fn get(block: &Block, index: usize) -> Option<(&[u8], f64)> {
+    let (member, score) = records::get::<true>(block, index)?;
+    Some((member, unpack_score(score)))
 }
 
 /// Members and scores in storage order.
 pub fn iter(block: &Block) -> impl ExactSizeIterator<Item = (&[u8], f64)> {
-    records::iter::<true>(block).map(|(member, score)| (member, unpack(score)))
+    records::iter::<true>(block).map(|(member, score)| (member, unpack_score(score)))
 }
 
 /// The number of lowest-ranked members that satisfy `before`, which must be true only for a prefix.
@@ -91,9 +91,9 @@ pub fn partition_point(block: &Block, before: impl Fn(&[u8], f64) -> bool) -> us
             .count();
     }
     let numbered = RandomAccess::<true>::new(block);
-    order(block).partition_point(|number| {
-        let (member, score) = numbered.at(*number as usize);
-        before(member, unpack(score))
+    order(block).partition_point(|index| {
+        let (member, score) = numbered.get(*index as usize);
+        before(member, unpack_score(score))
     })
 }
 
@@ -107,11 +107,11 @@ fn rank_of(block: &Block, member: &[u8], score: f64) -> usize {
 /// A member's zero-based rank and its score.
 pub fn rank(block: &Block, member: &[u8]) -> Option<(usize, f64)> {
     let found = records::find::<true>(block, member)?;
-    let score = unpack(records::value(block, found));
-    Some((rank_of_number(block, found.index)?, score))
+    let score = unpack_score(records::value(block, found));
+    Some((rank_of_index(block, found.index)?, score))
 }
 
-fn rank_of_number(block: &Block, index: usize) -> Option<usize> {
+fn rank_of_index(block: &Block, index: usize) -> Option<usize> {
     memchr::memchr(index as u8, order(block))
 }
 
@@ -122,31 +122,31 @@ pub fn range(
     end: usize,
 ) -> impl DoubleEndedIterator<Item = (&[u8], f64)> {
     let members = RandomAccess::<true>::new(block);
-    order(block)[start..end].iter().map(move |number| {
-        let (member, score) = members.at(*number as usize);
-        (member, unpack(score))
+    order(block)[start..end].iter().map(move |index| {
+        let (member, score) = members.get(*index as usize);
+        (member, unpack_score(score))
     })
 }
 
 /// Adds a member or updates its score. Returns the previous score.
-pub fn insert(block: &mut Block, member: &[u8], score: f64) -> Result<Option<f64>, Full> {
-    let packed = Packed::new(score);
+pub fn insert(block: &mut Block, member: &[u8], score: f64) -> Result<Option<f64>, BlockFull> {
+    let packed = PackedScore::new(score);
     let Some(found) = records::find::<true>(block, member) else {
         let (rank, count) = (rank_of(block, member, score), block.count());
         let (before, after) = order(block).split_at(rank);
-        let mut order = [0; PACKED_MAX + 1];
+        let mut order = [0; PACKED_MEMBERS_MAX + 1];
         order[..rank].copy_from_slice(before);
         order[rank] = count as u8;
         order[rank + 1..][..after.len()].copy_from_slice(after);
         records::push::<true>(block, member, packed.bytes(), (count, &order[..=count]))?;
         return Ok(None);
     };
-    let before = unpack(records::value(block, found));
+    let before = unpack_score(records::value(block, found));
     if before == score {
         return Ok(Some(before));
     }
     let (old, new) = (
-        rank_of_number(block, found.index).unwrap_or_default(),
+        rank_of_index(block, found.index).unwrap_or_default(),
         rank_of(block, member, score),
     );
     records::replace::<true>(block, member, found, packed.bytes())?;
@@ -162,24 +162,24 @@ pub fn insert(block: &mut Block, member: &[u8], score: f64) -> Result<Option<f64
 /// Removes a member and returns its score.
 pub fn remove(block: &mut Block, member: &[u8]) -> Option<f64> {
     let found = records::find::<true>(block, member)?;
-    let score = unpack(records::value(block, found));
-    let rank = rank_of_number(block, found.index)?;
+    let score = unpack_score(records::value(block, found));
+    let rank = rank_of_index(block, found.index)?;
     remove_found(block, found, rank);
     Some(score)
 }
 
-/// Takes the member at `rank` out.
+/// Removes the member at `rank`.
 pub fn remove_at(block: &mut Block, rank: usize) {
-    let number = order(block).get(rank).copied();
-    let found = number.and_then(|number| records::locate::<true>(block, number as usize));
+    let index = order(block).get(rank).copied();
+    let found = index.and_then(|index| records::locate::<true>(block, index as usize));
     if let Some(found) = found {
         remove_found(block, found, rank);
     }
 }
 
-fn remove_found(block: &mut Block, found: records::Found, rank: usize) {
+fn remove_found(block: &mut Block, found: records::RecordLocation, rank: usize) {
     let last = block.count() - 1;
-    let mut order = [0; PACKED_MAX];
+    let mut order = [0; PACKED_MEMBERS_MAX];
     order[..=last].copy_from_slice(self::order(block));
     order.copy_within(rank + 1..=last, rank);
     // The last member takes the removed member's index.
@@ -209,26 +209,28 @@ mod tests {
             (f64::NEG_INFINITY, 8),
             (f64::MAX, 8),
         ] {
-            let packed = Packed::new(score);
-            assert_eq!((unpack(packed.bytes()), packed.1), (score, bytes));
+            let packed = PackedScore::new(score);
+            assert_eq!((unpack_score(packed.bytes()), packed.1), (score, bytes));
         }
     }
 
     #[test]
     fn scored_members_match_a_vector_model() {
-        let mut draw = 8u64;
-        let mut below = |bound: usize| {
-            draw = draw.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            (draw >> 33) as usize % bound
+        let mut rng_state = 8u64;
+        let mut random_below = |bound: usize| {
+            rng_state = rng_state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1);
+            (rng_state >> 33) as usize % bound
         };
         let (mut block, mut model) = (Block::new(0), Vec::<(Vec<u8>, f64)>::new());
-        let mut full = 0;
+        let mut full_errors = 0;
         for step in 0..8_000 {
-            let mut member = format!("{}", below(400)).into_bytes();
-            member.resize(member.len() + below(2) * below(9), b'.');
-            let score = [1.0, 0.25, 3000.0][below(3)] * (below(30) as f64 - 9.0);
+            let mut member = format!("{}", random_below(400)).into_bytes();
+            member.resize(member.len() + random_below(2) * random_below(9), b'.');
+            let score = [1.0, 0.25, 3000.0][random_below(3)] * (random_below(30) as f64 - 9.0);
             let position = model.iter().position(|(found, _)| *found == member);
-            if below(10) < if step % 4000 < 2800 { 8 } else { 3 } {
+            if random_below(10) < if step % 4000 < 2800 { 8 } else { 3 } {
                 match insert(&mut block, &member, score) {
                     Ok(before) => {
                         assert_eq!(before, position.map(|position| model[position].1));
@@ -237,26 +239,26 @@ mod tests {
                             None => model.push((member, score)),
                         }
                     }
-                    Err(Full) => full += 1,
+                    Err(BlockFull) => full_errors += 1,
                 }
             } else if step % 2 == 0 {
                 let removed = position.map(|position| model.swap_remove(position).1);
                 assert_eq!(remove(&mut block, &member), removed);
             } else if !model.is_empty() {
-                let rank = below(model.len());
+                let rank = random_below(model.len());
                 let name = range(&block, rank, rank + 1).next().unwrap().0.to_vec();
                 remove_at(&mut block, rank);
                 let position = model.iter().position(|(found, _)| *found == name);
                 model.swap_remove(position.unwrap());
             }
             if step % 40 == 0 || model.len().abs_diff(16) < 2 {
-                check(&block, &model);
+                assert_matches_model(&block, &model);
             }
         }
-        assert!(full > 0);
+        assert!(full_errors > 0);
     }
 
-    fn check(block: &Block, model: &[(Vec<u8>, f64)]) {
+    fn assert_matches_model(block: &Block, model: &[(Vec<u8>, f64)]) {
         let pairs = model.iter().map(|(name, score)| (&name[..], *score));
         assert!(iter(block).eq(pairs.clone()));
         let mut ranked: Vec<_> = pairs.collect();

@@ -1,4 +1,4 @@
-//! One pointer to either form of a collection.
+//! A thin pointer to either the packed or the large representation of a collection.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -8,16 +8,16 @@ use crate::rt::memory::good_size;
 
 use super::Block;
 
-/// The first byte of a large form. A block starts with 0.
-const LARGE: u8 = 1;
+/// The first byte of a large representation. A packed block starts with 0.
+const LARGE_TAG: u8 = 1;
 
-/// A packed collection, or a large one of type `L`: a non-null 8-byte pointer with an alignment of 1.
+/// Owns either a packed block or a boxed large collection `L`. A non-null 8-byte pointer with an alignment of 1.
 #[repr(C, packed)]
-pub struct Thin<L>(NonNull<u8>, PhantomData<Box<Large<L>>>);
+pub struct Thin<L>(NonNull<u8>, PhantomData<Box<TaggedLarge<L>>>);
 
 #[repr(C)]
-struct Large<L> {
-    form: u8,
+struct TaggedLarge<L> {
+    tag: u8,
     content: L,
 }
 
@@ -31,7 +31,7 @@ pub enum ViewMut<'t, L> {
     Large(&'t mut L),
 }
 
-// SAFETY: it owns a block or a box, and nothing else points there.
+// SAFETY: a `Thin` is the only owner of its block or box.
 unsafe impl<L: Send> Send for Thin<L> {}
 // SAFETY: a shared reference gives shared references to a block or to an `L`.
 unsafe impl<L: Sync> Sync for Thin<L> {}
@@ -45,8 +45,8 @@ impl<L> Thin<L> {
     }
 
     pub fn large(content: L) -> Self {
-        let large = Box::new(Large {
-            form: LARGE,
+        let large = Box::new(TaggedLarge {
+            tag: LARGE_TAG,
             content,
         });
         Thin(NonNull::from(Box::leak(large)).cast(), PhantomData)
@@ -54,17 +54,17 @@ impl<L> Thin<L> {
 
     #[inline]
     fn is_large(&self) -> bool {
-        // SAFETY: either form begins with a byte that was written when it was made.
-        unsafe { self.0.read() == LARGE }
+        // SAFETY: both representations start with an initialized tag byte.
+        unsafe { self.0.read() == LARGE_TAG }
     }
 
     #[inline]
     pub fn view(&self) -> View<'_, L> {
         if self.is_large() {
-            // SAFETY: the first byte shows that `large` created it. The result borrows `self`.
-            View::Large(unsafe { &self.0.cast::<Large<L>>().as_ref().content })
+            // SAFETY: the tag shows that `Thin::large` created the allocation. The result borrows `self`.
+            View::Large(unsafe { &self.0.cast::<TaggedLarge<L>>().as_ref().content })
         } else {
-            // SAFETY: `packed` made it from a block, which is this pointer in a transparent wrapper.
+            // SAFETY: `Thin::packed` took this pointer from a `Block`, which is a transparent wrapper around it.
             View::Packed(unsafe { &*(&raw const self.0).cast::<Block>() })
         }
     }
@@ -73,7 +73,7 @@ impl<L> Thin<L> {
     pub fn view_mut(&mut self) -> ViewMut<'_, L> {
         if self.is_large() {
             // SAFETY: as in `view`; the result borrows `self` mutably.
-            ViewMut::Large(unsafe { &mut self.0.cast::<Large<L>>().as_mut().content })
+            ViewMut::Large(unsafe { &mut self.0.cast::<TaggedLarge<L>>().as_mut().content })
         } else {
             // SAFETY: as in `view`. When the block moves, its new address is written here.
             ViewMut::Packed(unsafe { &mut *(&raw mut self.0).cast::<Block>() })
@@ -89,8 +89,8 @@ impl<L> Thin<L> {
         }
     }
 
-    /// Bytes that a box with the large form takes.
-    pub const LARGE_BYTES: usize = good_size(size_of::<Large<L>>());
+    /// The allocated size of the box that holds a large collection.
+    pub const LARGE_BYTES: usize = good_size(size_of::<TaggedLarge<L>>());
 }
 
 impl<L> Drop for Thin<L> {
@@ -98,7 +98,7 @@ impl<L> Drop for Thin<L> {
     fn drop(&mut self) {
         if self.is_large() {
             // SAFETY: `large` leaked this box, and this is its only owner.
-            drop(unsafe { Box::from_raw(self.0.cast::<Large<L>>().as_ptr()) });
+            drop(unsafe { Box::from_raw(self.0.cast::<TaggedLarge<L>>().as_ptr()) });
         } else {
             // SAFETY: `packed` took this pointer out of a block, and this is its only owner.
             drop(unsafe { std::mem::transmute::<NonNull<u8>, Block>(self.0) });

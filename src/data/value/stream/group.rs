@@ -11,39 +11,38 @@ use std::ops::Range;
 
 use crate::data::value::field::{ImageError, ImageReader, put_count, put_field};
 
-use super::by_id::{ById, Record};
+use super::id_map::{IdMap, Record};
 use super::{StreamId, StreamRules};
 
-/// Stands for "unknown" and "never" in an image.
-const NONE: u64 = u64::MAX;
+/// The serialized value for "unknown" and "never".
+const NONE_SENTINEL: u64 = u64::MAX;
 
-/// The consumer number of a released entry, in memory and in an image.
-const UNOWNED: u32 = u32::MAX >> 1;
+/// The consumer number of a released entry, both in memory and serialized.
+const NO_CONSUMER: u32 = u32::MAX >> 1;
 
-/// Set in the consumer number of an image where a 64-bit delivery count follows.
-const WIDE: u32 = !UNOWNED;
+/// Set in a serialized consumer number if a 64-bit delivery count follows.
+const WIDE_COUNT_FLAG: u32 = !NO_CONSUMER;
 
 /// Estimated bytes of an entry in one of a group's B-trees.
 const TREE_ENTRY_BYTES: usize = 48;
 
 /// An entry that was delivered and not acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Pending {
+pub struct PendingEntry {
     pub id: StreamId,
-    /// When it was last delivered; 0 if it was released since.
+    /// The time of the last delivery; 0 if `XNACK` has released the entry since.
     pub delivered_ms: u64,
-    /// The delivery count.
-    pub deliveries: u64,
+    pub delivery_count: u64,
     consumer: u32,
 }
 
-impl Pending {
-    /// Whether `XNACK` has taken it from its consumer.
+impl PendingEntry {
+    /// Whether `XNACK` has taken the entry from its consumer.
     pub fn is_released(&self) -> bool {
-        self.consumer == UNOWNED
+        self.consumer == NO_CONSUMER
     }
 
-    /// Whether it has been idle for at least `idle_ms`. A released entry always has.
+    /// Whether the entry has been idle for at least `idle_ms`. Always true for a released entry.
     pub fn is_idle_for(&self, idle_ms: u64, now_ms: u64) -> bool {
         self.is_released() || now_ms.saturating_sub(self.delivered_ms) >= idle_ms
     }
@@ -51,26 +50,26 @@ impl Pending {
 
 /// A pending entry as it is stored.
 #[derive(Debug, Clone, Copy)]
-struct Stored {
+struct PendingRecord {
     id: StreamId,
-    /// The delivery time, or the key in [`Group::released`] of a released entry.
-    stamp: u64,
-    /// `u32::MAX` where [`Group::wide_counts`] has the count.
-    deliveries: u32,
+    /// The delivery time, or the key in [`ConsumerGroup::released`] of a released entry.
+    time_or_sequence: u64,
+    /// `u32::MAX` if the count is in [`ConsumerGroup::wide_counts`].
+    delivery_count: u32,
     consumer: u32,
 }
 
-impl Record for Stored {
+impl Record for PendingRecord {
     #[inline]
     fn id(&self) -> StreamId {
         self.id
     }
 
     #[inline]
-    fn since_ms(&self) -> u64 {
+    fn updated_ms(&self) -> u64 {
         match self.consumer {
-            UNOWNED => u64::MAX,
-            _ => self.stamp,
+            NO_CONSUMER => u64::MAX,
+            _ => self.time_or_sequence,
         }
     }
 }
@@ -82,23 +81,22 @@ pub struct Consumer {
     pub seen_ms: u64,
     /// The time of the last delivery.
     pub active_ms: Option<u64>,
-    pending: ById<StreamId>,
+    pending: IdMap<StreamId>,
 }
 
 impl Consumer {
-    /// The number of its pending entries.
-    pub fn pending(&self) -> usize {
+    pub fn pending_count(&self) -> usize {
         self.pending.len()
     }
 }
 
 #[derive(Debug, Clone, Default)]
-pub struct Group {
+pub struct ConsumerGroup {
     /// The last delivered id, unless overridden by `XGROUP SETID`.
     pub last_id: StreamId,
     /// The number of entries added to the stream up to `last_id`, if known.
     pub entries_read: Option<u64>,
-    pending: ById<Stored>,
+    pending: IdMap<PendingRecord>,
     /// Released entries in the order of their release.
     released: BTreeMap<u64, StreamId>,
     /// Delivery counts above `u32::MAX`.
@@ -106,35 +104,38 @@ pub struct Group {
     /// Indexed by consumer number. No pending entry refers to an empty slot.
     consumers: Vec<Option<Consumer>>,
     /// Consumer numbers, sorted by name.
-    order: Vec<u32>,
-    /// Bytes of all names.
+    by_name: Vec<u32>,
+    /// The total length of the consumer names.
     name_bytes: usize,
 }
 
-impl Group {
+impl ConsumerGroup {
     /// An empty group that has read up to `last_id`.
-    pub fn new(last_id: StreamId, entries_read: Option<u64>) -> Group {
-        Group {
+    pub fn new(last_id: StreamId, entries_read: Option<u64>) -> ConsumerGroup {
+        ConsumerGroup {
             last_id,
             entries_read,
-            ..Group::default()
+            ..ConsumerGroup::default()
         }
     }
 
-    /// How many entries are pending.
-    pub fn pending(&self) -> usize {
+    pub fn pending_count(&self) -> usize {
         self.pending.len()
     }
 
     /// The pending entries from this id on.
-    pub fn pending_from(&self, id: StreamId) -> impl Iterator<Item = Pending> {
-        self.pending.from(id).map(|stored| self.unpack(stored))
+    pub fn pending_from(&self, id: StreamId) -> impl Iterator<Item = PendingEntry> {
+        self.pending.iter_from(id).map(|stored| self.unpack(stored))
     }
 
     /// One consumer's pending entries from `id` on.
-    pub fn pending_of(&self, consumer: &Consumer, id: StreamId) -> impl Iterator<Item = Pending> {
-        let ids = consumer.pending.from(id);
-        ids.filter_map(|id| self.pending_at(id))
+    pub fn pending_of(
+        &self,
+        consumer: &Consumer,
+        id: StreamId,
+    ) -> impl Iterator<Item = PendingEntry> {
+        let ids = consumer.pending.iter_from(id);
+        ids.filter_map(|id| self.pending_entry(id))
     }
 
     /// The lowest and highest pending id.
@@ -143,7 +144,7 @@ impl Group {
         ends.map(|(first, last)| (first.id, last.id))
     }
 
-    pub fn pending_at(&self, id: StreamId) -> Option<Pending> {
+    pub fn pending_entry(&self, id: StreamId) -> Option<PendingEntry> {
         self.pending.get(id).map(|stored| self.unpack(stored))
     }
 
@@ -153,9 +154,10 @@ impl Group {
     }
 
     /// Returns up to `limit` entries delivered at or before `until_ms`: released ones first, then the oldest.
-    pub fn oldest_pending(&mut self, until_ms: u64, limit: usize) -> Vec<Pending> {
+    pub fn oldest_pending(&mut self, until_ms: u64, limit: usize) -> Vec<PendingEntry> {
         let released = self.released().take(limit);
-        let mut found: Vec<Pending> = released.filter_map(|id| self.pending_at(id)).collect();
+        let mut found: Vec<PendingEntry> =
+            released.filter_map(|id| self.pending_entry(id)).collect();
         let owned = self.pending.oldest(until_ms, limit - found.len());
         found.extend(owned.into_iter().map(|stored| self.unpack(stored)));
         found
@@ -164,30 +166,30 @@ impl Group {
     /// A lower bound on the pending entries' delivery times. `None` if nothing is pending.
     pub fn pending_since_ms(&self) -> Option<u64> {
         match self.released.is_empty() {
-            true => self.pending.since_ms(),
+            true => self.pending.min_updated_ms(),
             false => Some(0),
         }
     }
 
     /// The name of a pending entry's consumer; empty if it was released.
-    pub fn consumer_of(&self, pending: Pending) -> &[u8] {
+    pub fn consumer_of(&self, pending: PendingEntry) -> &[u8] {
         let consumer = self.consumer_by_number(pending.consumer);
         consumer.map_or(&[], |consumer| &*consumer.name)
     }
 
     /// The consumers, sorted by name.
     pub fn consumers(&self) -> impl Iterator<Item = &Consumer> {
-        let numbers = self.order.iter();
+        let numbers = self.by_name.iter();
         numbers.filter_map(|number| self.consumer_by_number(*number))
     }
 
     pub fn consumer_count(&self) -> usize {
-        self.order.len()
+        self.by_name.len()
     }
 
     pub fn consumer(&self, name: &[u8]) -> Option<&Consumer> {
         let position = self.position_of(name).ok()?;
-        self.consumer_by_number(self.order[position])
+        self.consumer_by_number(self.by_name[position])
     }
 
     /// Updates a consumer's seen time, creating it if absent. Returns whether it is new.
@@ -204,7 +206,7 @@ impl Group {
     pub fn set_active(&mut self, name: &[u8], active_ms: Option<u64>) {
         let number = self
             .position_of(name)
-            .map(|position| self.order[position] as usize);
+            .map(|position| self.by_name[position] as usize);
         if let Ok(Some(Some(consumer))) = number.map(|number| self.consumers.get_mut(number)) {
             consumer.active_ms = active_ms;
         }
@@ -213,7 +215,7 @@ impl Group {
     /// Removes a consumer and its pending entries. Returns their number, or `None` if there is no such consumer.
     pub fn remove_consumer(&mut self, name: &[u8]) -> Option<usize> {
         let position = self.position_of(name).ok()?;
-        let number = self.order.remove(position);
+        let number = self.by_name.remove(position);
         let consumer = self.consumers[number as usize].take()?;
         self.name_bytes -= name.len();
         for id in consumer.pending.iter() {
@@ -239,17 +241,17 @@ impl Group {
         }
     }
 
-    /// Makes an entry pending without a consumer, after all that were released before.
+    /// Makes an entry pending without a consumer, and appends it to the queue of released entries.
     pub fn release(&mut self, id: StreamId, deliveries: u64) {
         let last = self.released.last_key_value();
         let sequence = last.map_or(0, |(last, _)| last.saturating_add(1));
-        self.store(id, sequence, deliveries, UNOWNED);
+        self.store(id, sequence, deliveries, NO_CONSUMER);
     }
 
     /// Records another delivery of a pending entry to its current owner.
     pub fn redeliver(&mut self, id: StreamId, now_ms: u64, rules: StreamRules) {
-        if let Some(pending) = self.pending_at(id).filter(|one| !one.is_released()) {
-            let deliveries = rules.capped(pending.deliveries.saturating_add(1));
+        if let Some(pending) = self.pending_entry(id).filter(|entry| !entry.is_released()) {
+            let deliveries = rules.clamp_delivery_count(pending.delivery_count.saturating_add(1));
             self.store(id, now_ms, deliveries, pending.consumer);
         }
     }
@@ -264,7 +266,7 @@ impl Group {
     }
 
     /// Inserts or replaces a pending entry, and updates the secondary indexes.
-    fn store(&mut self, id: StreamId, stamp: u64, deliveries: u64, number: u32) {
+    fn store(&mut self, id: StreamId, time_or_sequence: u64, deliveries: u64, number: u32) {
         let before = self.pending.get(id);
         if let Some(before) = before {
             self.unlink(before, Some(number));
@@ -273,14 +275,14 @@ impl Group {
             self.wide_counts.insert(id, deliveries);
             u32::MAX
         });
-        self.pending.insert(Stored {
+        self.pending.insert(PendingRecord {
             id,
-            stamp,
-            deliveries: narrow,
+            time_or_sequence,
+            delivery_count: narrow,
             consumer: number,
         });
-        if number == UNOWNED {
-            self.released.insert(stamp, id);
+        if number == NO_CONSUMER {
+            self.released.insert(time_or_sequence, id);
         } else if before.is_none_or(|before| before.consumer != number)
             && let Some(consumer) = &mut self.consumers[number as usize]
         {
@@ -289,12 +291,12 @@ impl Group {
     }
 
     /// Removes a record from the secondary indexes. Its consumer keeps the id if it is also the `next` owner.
-    fn unlink(&mut self, stored: Stored, next: Option<u32>) {
-        if stored.deliveries == u32::MAX {
+    fn unlink(&mut self, stored: PendingRecord, next: Option<u32>) {
+        if stored.delivery_count == u32::MAX {
             self.wide_counts.remove(&stored.id);
         }
-        if stored.consumer == UNOWNED {
-            self.released.remove(&stored.stamp);
+        if stored.consumer == NO_CONSUMER {
+            self.released.remove(&stored.time_or_sequence);
         } else if next != Some(stored.consumer)
             && let Some(consumer) = &mut self.consumers[stored.consumer as usize]
         {
@@ -302,19 +304,21 @@ impl Group {
         }
     }
 
-    fn wide_count(&self, stored: Stored) -> Option<u64> {
-        let may_be_wide = stored.deliveries == u32::MAX;
+    fn wide_count(&self, stored: PendingRecord) -> Option<u64> {
+        let may_be_wide = stored.delivery_count == u32::MAX;
         may_be_wide.then(|| self.wide_counts.get(&stored.id).copied())?
     }
 
-    fn unpack(&self, stored: Stored) -> Pending {
-        Pending {
+    fn unpack(&self, stored: PendingRecord) -> PendingEntry {
+        PendingEntry {
             id: stored.id,
             delivered_ms: match stored.consumer {
-                UNOWNED => 0,
-                _ => stored.stamp,
+                NO_CONSUMER => 0,
+                _ => stored.time_or_sequence,
             },
-            deliveries: self.wide_count(stored).unwrap_or(stored.deliveries.into()),
+            delivery_count: self
+                .wide_count(stored)
+                .unwrap_or(stored.delivery_count.into()),
             consumer: stored.consumer,
         }
     }
@@ -323,20 +327,20 @@ impl Group {
         self.consumers.get(number as usize)?.as_ref()
     }
 
-    /// Binary-searches `order` for a consumer name.
+    /// Binary-searches `by_name` for a consumer name.
     fn position_of(&self, name: &[u8]) -> Result<usize, usize> {
         let name_of = |number: &u32| {
             self.consumer_by_number(*number)
-                .map_or(&[][..], |one| &*one.name)
+                .map_or(&[][..], |consumer| &*consumer.name)
         };
-        self.order
+        self.by_name
             .binary_search_by(|number| name_of(number).cmp(name))
     }
 
     /// Returns a consumer's number, creating the consumer if absent.
     fn get_or_add_consumer(&mut self, name: &[u8], now_ms: u64) -> u32 {
         let position = match self.position_of(name) {
-            Ok(position) => return self.order[position],
+            Ok(position) => return self.by_name[position],
             Err(position) => position,
         };
         let free = self.consumers.iter().position(Option::is_none);
@@ -348,9 +352,9 @@ impl Group {
             name: name.into(),
             seen_ms: now_ms,
             active_ms: None,
-            pending: ById::default(),
+            pending: IdMap::default(),
         });
-        self.order.insert(position, number as u32);
+        self.by_name.insert(position, number as u32);
         self.name_bytes += name.len();
         number as u32
     }
@@ -361,25 +365,25 @@ impl Group {
             // Each consumer's copy of its pending ids.
             + self.pending.len() * size_of::<StreamId>()
             + self.consumers.capacity() * size_of::<Option<Consumer>>()
-            + self.order.capacity() * size_of::<u32>()
+            + self.by_name.capacity() * size_of::<u32>()
             + self.name_bytes
             + (self.released.len() + self.wide_counts.len()) * TREE_ENTRY_BYTES
     }
 
-    /// The number of parts in the group's image: a header, the consumers and the pending entries.
-    pub(super) fn parts(&self) -> usize {
-        1 + self.order.len() + self.pending.len()
+    /// The number of separately serializable parts: the header, each consumer and each pending entry.
+    pub(super) fn part_count(&self) -> usize {
+        1 + self.by_name.len() + self.pending.len()
     }
 
-    /// Appends a range of the image's parts.
+    /// Serializes a range of the parts that [`Self::part_count`] counts.
     pub(super) fn write_parts(&self, parts: Range<usize>, out: &mut Vec<u8>) {
         if parts.start == 0 {
             self.last_id.write_image(out);
-            out.extend_from_slice(&self.entries_read.unwrap_or(NONE).to_le_bytes());
-            put_count(self.order.len(), out);
+            out.extend_from_slice(&self.entries_read.unwrap_or(NONE_SENTINEL).to_le_bytes());
+            put_count(self.by_name.len(), out);
             put_count(self.pending.len(), out);
         }
-        let consumers = 1..1 + self.order.len();
+        let consumers = 1..1 + self.by_name.len();
         let within = |from: &Range<usize>| {
             let start = parts.start.clamp(from.start, from.end) - from.start;
             let end = parts.end.clamp(from.start, from.end) - from.start;
@@ -389,21 +393,23 @@ impl Group {
         for consumer in self.consumers().skip(skipped).take(taken) {
             put_field(&consumer.name, out);
             out.extend_from_slice(&consumer.seen_ms.to_le_bytes());
-            out.extend_from_slice(&consumer.active_ms.unwrap_or(NONE).to_le_bytes());
+            out.extend_from_slice(&consumer.active_ms.unwrap_or(NONE_SENTINEL).to_le_bytes());
         }
-        // Images identify consumers by their position in name order, which is the same on every replica.
+        // Consumers are serialized by their position in name order, which is the same on every replica.
         let mut positions = vec![0; self.consumers.len()];
-        for (position, number) in (0u32..).zip(&self.order) {
+        for (position, number) in (0u32..).zip(&self.by_name) {
             positions[*number as usize] = position;
         }
-        let (skipped, taken) = within(&(consumers.end..self.parts()));
+        let (skipped, taken) = within(&(consumers.end..self.part_count()));
         for stored in self.pending.iter().skip(skipped).take(taken) {
             let wide = self.wide_count(stored);
-            let position = positions.get(stored.consumer as usize).unwrap_or(&UNOWNED);
-            let position = position | wide.map_or(0, |_| WIDE);
+            let position = positions
+                .get(stored.consumer as usize)
+                .unwrap_or(&NO_CONSUMER);
+            let position = position | wide.map_or(0, |_| WIDE_COUNT_FLAG);
             stored.id.write_image(out);
-            out.extend_from_slice(&stored.stamp.to_le_bytes());
-            out.extend_from_slice(&stored.deliveries.to_le_bytes());
+            out.extend_from_slice(&stored.time_or_sequence.to_le_bytes());
+            out.extend_from_slice(&stored.delivery_count.to_le_bytes());
             out.extend_from_slice(&position.to_le_bytes());
             if let Some(count) = wide {
                 out.extend_from_slice(&count.to_le_bytes());
@@ -413,12 +419,12 @@ impl Group {
 
     /// # Errors
     /// Names or ids are out of order, or a pending entry has an unknown consumer.
-    pub(super) fn read_image(reader: &mut ImageReader<'_>) -> Result<Group, ImageError> {
-        let known = |number: u64| Some(number).filter(|number| *number != NONE);
-        let mut group = Group {
+    pub(super) fn read_image(reader: &mut ImageReader<'_>) -> Result<ConsumerGroup, ImageError> {
+        let known = |number: u64| Some(number).filter(|number| *number != NONE_SENTINEL);
+        let mut group = ConsumerGroup {
             last_id: StreamId::read_image(reader)?,
             entries_read: known(reader.u64()?),
-            ..Group::default()
+            ..ConsumerGroup::default()
         };
         let (consumers, pending) = (reader.u32()?, reader.u32()?);
         for number in 0..consumers {
@@ -433,21 +439,21 @@ impl Group {
             }
         }
         for _ in 0..pending {
-            let (id, stamp) = (StreamId::read_image(reader)?, reader.u64()?);
+            let (id, time_or_sequence) = (StreamId::read_image(reader)?, reader.u64()?);
             let (narrow, position) = (reader.u32()?, reader.u32()?);
-            let deliveries = match position & WIDE {
+            let deliveries = match position & WIDE_COUNT_FLAG {
                 0 => narrow.into(),
                 _ => reader.u64()?,
             };
-            let number = position & !WIDE;
+            let number = position & !WIDE_COUNT_FLAG;
             let is_known = match number {
-                UNOWNED => !group.released.contains_key(&stamp),
+                NO_CONSUMER => !group.released.contains_key(&time_or_sequence),
                 _ => number < consumers,
             };
             if !is_known || group.pending.last().is_some_and(|last| last.id >= id) {
                 return Err(ImageError("invalid pending stream entry"));
             }
-            group.store(id, stamp, deliveries, number);
+            group.store(id, time_or_sequence, deliveries, number);
         }
         Ok(group)
     }

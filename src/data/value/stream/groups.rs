@@ -2,24 +2,24 @@
 
 use std::ops::Range;
 
-use super::group::{Group, Pending};
+use super::group::{ConsumerGroup, PendingEntry};
 use super::{Idempotency, Stream, StreamId};
 
 /// Candidates examined per entry to claim, since some may have been deleted.
 const CANDIDATES_PER_CLAIM: usize = 10;
 
-/// Which behaviour of consumer groups applies: a log entry replays by the rules that it was written under.
+/// The version of consumer group behaviour. A log entry is replayed with the version that it was written under.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StreamRules {
     /// Cluster version 1: lag as in Redis 7.2, and delivery counts of 32 bits.
     V1,
-    /// From cluster version 2 on: both as in Redis 8.8.
+    /// From cluster version 2 on: lag and delivery counts as in Redis 8.8.
     V2,
 }
 
 impl StreamRules {
     /// Clamps a delivery count to the maximum.
-    pub fn capped(self, deliveries: u64) -> u64 {
+    pub fn clamp_delivery_count(self, deliveries: u64) -> u64 {
         deliveries.min(match self {
             StreamRules::V1 => u32::MAX.into(),
             StreamRules::V2 => i64::MAX as u64,
@@ -38,7 +38,7 @@ pub struct Claim<'c> {
     /// The delivery time to set.
     pub delivered_ms: u64,
     /// The delivery count to set; `None` continues the previous count.
-    pub deliveries: Option<u64>,
+    pub delivery_count: Option<u64>,
     /// Whether the claim increments the delivery count.
     pub counts_delivery: bool,
     /// Whether to claim entries that are not pending (`FORCE`).
@@ -46,51 +46,52 @@ pub struct Claim<'c> {
     pub rules: StreamRules,
 }
 
-/// The result of a claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Claimed {
+pub enum ClaimResult {
     /// The entry now belongs to the consumer.
-    Yes,
+    Claimed,
     /// The entry is not pending, or not idle for long enough.
-    No,
+    Skipped,
     /// The entry had been deleted, so its pending record was removed.
     Deleted,
 }
 
 impl Stream {
-    /// Names and groups in the order of the names.
-    pub fn groups(&self) -> impl ExactSizeIterator<Item = (&[u8], &Group)> {
+    /// Iterates over the groups and their names, sorted by name.
+    pub fn groups(&self) -> impl ExactSizeIterator<Item = (&[u8], &ConsumerGroup)> {
         self.groups.iter().map(|(name, group)| (&**name, group))
     }
 
-    pub fn group(&self, name: &[u8]) -> Option<&Group> {
+    pub fn group(&self, name: &[u8]) -> Option<&ConsumerGroup> {
         self.groups.get(name)
     }
 
     /// Adds or replaces a group.
-    pub fn put_group(&mut self, name: &[u8], group: Group) {
+    pub fn put_group(&mut self, name: &[u8], group: ConsumerGroup) {
         self.remove_group(name);
-        self.group_bytes += bytes(name, &group);
+        self.group_bytes += group_memory_bytes(name, &group);
         self.groups.insert(name.into(), group);
     }
 
     /// Returns whether the group existed.
     pub fn remove_group(&mut self, name: &[u8]) -> bool {
         let group = self.groups.remove(name);
-        self.group_bytes -= group.as_ref().map_or(0, |group| bytes(name, group));
+        self.group_bytes -= group
+            .as_ref()
+            .map_or(0, |group| group_memory_bytes(name, group));
         group.is_some()
     }
 
     /// Applies `change` to a group, if it exists.
-    pub fn change_group<R>(
+    pub fn update_group<R>(
         &mut self,
         name: &[u8],
-        change: impl FnOnce(&mut Group) -> R,
+        change: impl FnOnce(&mut ConsumerGroup) -> R,
     ) -> Option<R> {
         let group = self.groups.get_mut(name)?;
-        self.group_bytes -= bytes(name, group);
+        self.group_bytes -= group_memory_bytes(name, group);
         let result = change(group);
-        self.group_bytes += bytes(name, group);
+        self.group_bytes += group_memory_bytes(name, group);
         Some(result)
     }
 
@@ -109,8 +110,8 @@ impl Stream {
         let entries = self.range(reader.last_id.next()?, StreamId::MAX);
         let ids: Vec<StreamId> = entries.take(limit).map(|entry| entry.id).collect();
         let (first, last) = (*ids.first()?, *ids.last()?);
-        let entries_read = self.read_after(reader, &ids, rules);
-        self.change_group(group, |group| {
+        let entries_read = self.entries_read_after(reader, &ids, rules);
+        self.update_group(group, |group| {
             (group.last_id, group.entries_read) = (last, entries_read);
             for id in ids.into_iter().filter(|_| needs_ack) {
                 group.assign(consumer, id, now_ms, 1, now_ms);
@@ -120,25 +121,27 @@ impl Stream {
     }
 
     /// Gives an entry to the consumer that claims it.
-    pub fn claim(&mut self, id: StreamId, claim: &Claim<'_>) -> Claimed {
+    pub fn claim(&mut self, id: StreamId, claim: &Claim<'_>) -> ClaimResult {
         let exists = self.contains(id);
-        let claimed = self.change_group(claim.group, |group| {
-            let pending = group.pending_at(id);
+        let claimed = self.update_group(claim.group, |group| {
+            let pending = group.pending_entry(id);
             if !exists {
                 return match group.acknowledge(id) {
-                    true => Claimed::Deleted,
-                    false => Claimed::No,
+                    true => ClaimResult::Deleted,
+                    false => ClaimResult::Skipped,
                 };
             }
             let is_skipped = pending.map_or(!claim.force, |pending| {
                 !pending.is_idle_for(claim.idle_ms_min, claim.now_ms)
             });
             if is_skipped {
-                return Claimed::No;
+                return ClaimResult::Skipped;
             }
-            let before = pending.map_or(1, |pending| pending.deliveries);
+            let before = pending.map_or(1, |pending| pending.delivery_count);
             let counted = before.saturating_add(u64::from(claim.counts_delivery));
-            let deliveries = claim.rules.capped(claim.deliveries.unwrap_or(counted));
+            let deliveries = claim
+                .rules
+                .clamp_delivery_count(claim.delivery_count.unwrap_or(counted));
             group.assign(
                 claim.consumer,
                 id,
@@ -146,52 +149,58 @@ impl Stream {
                 deliveries,
                 claim.now_ms,
             );
-            Claimed::Yes
+            ClaimResult::Claimed
         });
-        claimed.unwrap_or(Claimed::No)
+        claimed.unwrap_or(ClaimResult::Skipped)
     }
 
     /// Claims up to `limit` sufficiently idle entries, oldest first. Returns their previous pending records.
-    pub fn claim_oldest(&mut self, claim: &Claim<'_>, limit: usize) -> Vec<Pending> {
+    pub fn claim_oldest(&mut self, claim: &Claim<'_>, limit: usize) -> Vec<PendingEntry> {
         let Some(until_ms) = claim.now_ms.checked_sub(claim.idle_ms_min) else {
             return Vec::new();
         };
         let candidates = limit.saturating_mul(CANDIDATES_PER_CLAIM);
-        let oldest = self.change_group(claim.group, |group| {
+        let oldest = self.update_group(claim.group, |group| {
             group.oldest_pending(until_ms, candidates)
         });
         let oldest = oldest.into_iter().flatten();
-        let claimed = oldest.filter(|pending| self.claim(pending.id, claim) == Claimed::Yes);
+        let claimed =
+            oldest.filter(|pending| self.claim(pending.id, claim) == ClaimResult::Claimed);
         claimed.take(limit).collect()
     }
 
     /// Whether any group has yet to read or acknowledge `id`, whether or not the entry exists.
     pub fn is_unacknowledged(&self, id: StreamId) -> bool {
-        let awaits = |group: &Group| group.last_id < id || group.pending_at(id).is_some();
+        let awaits =
+            |group: &ConsumerGroup| group.last_id < id || group.pending_entry(id).is_some();
         self.groups.values().any(awaits)
     }
 
     /// Removes `id` from the pending entries of every group.
     pub fn remove_references(&mut self, id: StreamId) {
         for (name, group) in &mut self.groups {
-            self.group_bytes -= bytes(name, group);
+            self.group_bytes -= group_memory_bytes(name, group);
             group.acknowledge(id);
-            self.group_bytes += bytes(name, group);
+            self.group_bytes += group_memory_bytes(name, group);
         }
     }
 
     /// The number of parts that replica comparison can sample separately: groups, consumers, pending entries and
     /// producers' messages.
-    pub(in crate::data::value) fn group_parts(&self) -> usize {
-        let messages = self.idempotency().map_or(0, Idempotency::parts);
-        self.groups.values().map(Group::parts).sum::<usize>() + messages
+    pub(in crate::data::value) fn group_part_count(&self) -> usize {
+        let messages = self.idempotency().map_or(0, Idempotency::part_count);
+        self.groups
+            .values()
+            .map(ConsumerGroup::part_count)
+            .sum::<usize>()
+            + messages
     }
 
-    /// Appends a range of those parts.
+    /// Serializes a range of the parts that [`Self::group_part_count`] counts.
     pub(in crate::data::value) fn write_group_parts(&self, parts: Range<usize>, out: &mut Vec<u8>) {
         let mut start = 0;
         for (name, group) in &self.groups {
-            let end = start + group.parts();
+            let end = start + group.part_count();
             let within = parts.start.clamp(start, end) - start..parts.end.clamp(start, end) - start;
             if !within.is_empty() {
                 out.extend_from_slice(name);
@@ -205,7 +214,7 @@ impl Stream {
     }
 }
 
-/// Bytes that a group takes with its name.
-fn bytes(name: &[u8], group: &Group) -> usize {
-    name.len() + size_of::<(Box<[u8]>, Group)>() + group.heap_bytes()
+/// The memory used by a group and its name.
+fn group_memory_bytes(name: &[u8], group: &ConsumerGroup) -> usize {
+    name.len() + size_of::<(Box<[u8]>, ConsumerGroup)>() + group.heap_bytes()
 }

@@ -25,7 +25,7 @@ const PRODUCER_BYTES: usize = 560;
 
 #[derive(Debug, Clone, Default)]
 struct Producer {
-    /// Iids with their entries, the oldest first.
+    /// Each iid with its entry id, oldest first.
     queue: VecDeque<(Arc<[u8]>, StreamId)>,
     by_iid: BTreeMap<Arc<[u8]>, StreamId>,
 }
@@ -34,13 +34,13 @@ struct Producer {
 #[derive(Debug, Clone)]
 pub struct Idempotency {
     window: IdempotencyWindow,
-    /// Messages that were ever recorded, and duplicates that were ever detected.
-    pub added: u64,
-    pub duplicates: u64,
+    /// The number of messages ever recorded.
+    pub added_count: u64,
+    pub duplicate_count: u64,
     producers: BTreeMap<Arc<[u8]>, Producer>,
-    /// Each producer by the time of its oldest message.
+    /// The producers, ordered by the time of their oldest message.
     by_age: BTreeSet<(u64, Arc<[u8]>)>,
-    messages: usize,
+    message_count: usize,
     /// Bytes of all producers' names and iids.
     name_bytes: usize,
 }
@@ -49,11 +49,11 @@ impl Idempotency {
     pub fn new(window: IdempotencyWindow) -> Idempotency {
         Idempotency {
             window,
-            added: 0,
-            duplicates: 0,
+            added_count: 0,
+            duplicate_count: 0,
             producers: BTreeMap::new(),
             by_age: BTreeSet::new(),
-            messages: 0,
+            message_count: 0,
             name_bytes: 0,
         }
     }
@@ -64,7 +64,8 @@ impl Idempotency {
 
     /// Whether this is the default state, which need not be stored.
     pub fn is_default(&self) -> bool {
-        let is_unused = self.messages == 0 && self.added == 0 && self.duplicates == 0;
+        let is_unused =
+            self.message_count == 0 && self.added_count == 0 && self.duplicate_count == 0;
         is_unused && self.window == IdempotencyWindow::DEFAULT
     }
 
@@ -72,8 +73,8 @@ impl Idempotency {
     pub fn set_window(&mut self, window: IdempotencyWindow) {
         if window != self.window {
             *self = Idempotency {
-                added: self.added,
-                duplicates: self.duplicates,
+                added_count: self.added_count,
+                duplicate_count: self.duplicate_count,
                 ..Idempotency::new(window)
             };
         }
@@ -83,17 +84,17 @@ impl Idempotency {
     pub fn find(&self, producer: &[u8], iid: &[u8], now_ms: u64) -> Option<StreamId> {
         let producer = self.producers.get(producer)?;
         let id = *producer.by_iid.get(iid)?;
-        let mut expired = self.expired_of(producer, now_ms);
+        let mut expired = self.expired_iids(producer, now_ms);
         (!expired.any(|other| other == iid)).then_some(id)
     }
 
     /// The numbers of producers and messages tracked at `now_ms`. O(expired messages).
-    pub fn tracked(&self, now_ms: u64) -> (usize, usize) {
-        let (mut producers, mut messages) = (self.producers.len(), self.messages);
+    pub fn tracked_counts(&self, now_ms: u64) -> (usize, usize) {
+        let (mut producers, mut messages) = (self.producers.len(), self.message_count);
         let oldest = self.by_age.iter();
         for (_, name) in oldest.take_while(|(ms, _)| self.window.has_expired(*ms, now_ms)) {
             let producer = &self.producers[name];
-            let expired = self.expired_of(producer, now_ms).count();
+            let expired = self.expired_iids(producer, now_ms).count();
             producers -= usize::from(expired == producer.queue.len());
             messages -= expired;
         }
@@ -106,20 +107,20 @@ impl Idempotency {
     /// The producer's name is empty. Callers must check that.
     pub fn record(&mut self, producer: &[u8], iid: &[u8], id: StreamId) {
         assert!(!producer.is_empty(), "a producer has a name");
-        let (name, mut producer) = self.take(producer);
+        let (name, mut producer) = self.take_producer(producer);
         let iid: Arc<[u8]> = iid.into();
         if producer.by_iid.insert(iid.clone(), id).is_some() {
             producer.queue.retain(|(other, _)| *other != iid);
         } else {
-            self.messages += 1;
+            self.message_count += 1;
             self.name_bytes += iid.len();
         }
         producer.queue.push_back((iid, id));
         if producer.queue.len() > self.window.messages_max as usize {
             self.drop_oldest(&mut producer);
         }
-        self.put(name, producer);
-        self.added = self.added.saturating_add(1);
+        self.put_producer(name, producer);
+        self.added_count = self.added_count.saturating_add(1);
     }
 
     /// Frees the messages that have expired by `now_ms`. O(log n) for each.
@@ -127,11 +128,11 @@ impl Idempotency {
         while let Some((ms, name)) = self.by_age.first()
             && self.window.has_expired(*ms, now_ms)
         {
-            let (name, mut producer) = self.take(&name.clone());
-            for _ in 0..self.expired_of(&producer, now_ms).count() {
+            let (name, mut producer) = self.take_producer(&name.clone());
+            for _ in 0..self.expired_iids(&producer, now_ms).count() {
                 self.drop_oldest(&mut producer);
             }
-            self.put(name, producer);
+            self.put_producer(name, producer);
         }
     }
 
@@ -146,7 +147,7 @@ impl Idempotency {
         })
     }
 
-    fn expired_of<'p>(
+    fn expired_iids<'p>(
         &self,
         producer: &'p Producer,
         now_ms: u64,
@@ -156,8 +157,8 @@ impl Idempotency {
         expired.map(|(iid, _)| &**iid)
     }
 
-    /// Takes a producer out for a change, or makes one.
-    fn take(&mut self, name: &[u8]) -> (Arc<[u8]>, Producer) {
+    /// Removes a producer so that it can be modified, or creates an empty one.
+    fn take_producer(&mut self, name: &[u8]) -> (Arc<[u8]>, Producer) {
         let Some((name, producer)) = self.producers.remove_entry(name) else {
             return (name.into(), Producer::default());
         };
@@ -169,7 +170,7 @@ impl Idempotency {
     }
 
     /// Puts a producer back, unless it has no messages left.
-    fn put(&mut self, name: Arc<[u8]>, producer: Producer) {
+    fn put_producer(&mut self, name: Arc<[u8]>, producer: Producer) {
         if let Some((_, oldest)) = producer.queue.front() {
             self.name_bytes += name.len();
             self.by_age.insert((oldest.ms, name.clone()));
@@ -180,7 +181,7 @@ impl Idempotency {
     fn drop_oldest(&mut self, producer: &mut Producer) {
         if let Some((iid, _)) = producer.queue.pop_front() {
             producer.by_iid.remove(&iid);
-            self.messages -= 1;
+            self.message_count -= 1;
             self.name_bytes -= iid.len();
         }
     }
@@ -189,23 +190,23 @@ impl Idempotency {
     pub(super) fn heap_bytes(&self) -> usize {
         size_of::<Idempotency>()
             + self.producers.len() * PRODUCER_BYTES
-            + self.messages * MESSAGE_BYTES
+            + self.message_count * MESSAGE_BYTES
             + self.name_bytes
     }
 
-    /// The number of parts in the image: a header and each message.
-    pub(super) fn parts(&self) -> usize {
-        1 + self.messages
+    /// The number of separately serializable parts: the header and each message.
+    pub(super) fn part_count(&self) -> usize {
+        1 + self.message_count
     }
 
-    /// Appends a range of the image's parts.
+    /// Serializes a range of the parts that [`Self::part_count`] counts.
     pub(super) fn write_parts(&self, parts: Range<usize>, out: &mut Vec<u8>) {
         if parts.start == 0 {
             out.extend_from_slice(&self.window.duration_s.to_le_bytes());
             out.extend_from_slice(&self.window.messages_max.to_le_bytes());
-            out.extend_from_slice(&self.added.to_le_bytes());
-            out.extend_from_slice(&self.duplicates.to_le_bytes());
-            put_count(self.messages, out);
+            out.extend_from_slice(&self.added_count.to_le_bytes());
+            out.extend_from_slice(&self.duplicate_count.to_le_bytes());
+            put_count(self.message_count, out);
         }
         let all = self.producers().flat_map(|(name, messages)| {
             let names = std::iter::once(name).chain(std::iter::repeat(&[][..]));
@@ -236,10 +237,10 @@ impl Idempotency {
             };
             idempotency.record(producer, reader.field()?, StreamId::read_image(reader)?);
         }
-        if idempotency.messages != messages as usize {
+        if idempotency.message_count != messages as usize {
             return Err(ImageError("repeated or surplus messages of a producer"));
         }
-        (idempotency.added, idempotency.duplicates) = counters;
+        (idempotency.added_count, idempotency.duplicate_count) = counters;
         Ok(idempotency)
     }
 }

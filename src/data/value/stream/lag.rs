@@ -4,11 +4,11 @@
 //! deleted or trimmed. Otherwise it is derived from the stream's own counters, which works only at the two
 //! ends of the stream.
 
-use super::{Group, Stream, StreamId, StreamRules};
+use super::{ConsumerGroup, Stream, StreamId, StreamRules};
 
 impl Stream {
     /// The number of entries not yet delivered to a group, if known.
-    pub fn lag(&self, group: &Group, rules: StreamRules) -> Option<u64> {
+    pub fn lag(&self, group: &ConsumerGroup, rules: StreamRules) -> Option<u64> {
         if self.entries_added == 0 {
             return Some(0);
         }
@@ -22,15 +22,15 @@ impl Stream {
         }
         let read = match group.entries_read {
             Some(read) if !self.has_gap_from(group.last_id) => Some(read),
-            _ => self.added_up_to(group.last_id, rules),
+            _ => self.entries_added_up_to(group.last_id, rules),
         };
         Some(self.entries_added.saturating_sub(read?))
     }
 
     /// A group's `entries-read` after the delivery of `ids`.
-    pub(super) fn read_after(
+    pub(super) fn entries_read_after(
         &self,
-        group: &Group,
+        group: &ConsumerGroup,
         ids: &[StreamId],
         rules: StreamRules,
     ) -> Option<u64> {
@@ -43,7 +43,7 @@ impl Stream {
             };
             read = match read {
                 Some(read) if skips_nothing => Some(read.saturating_add(1)),
-                _ if self.entries_added > 0 => self.added_up_to(*id, rules),
+                _ if self.entries_added > 0 => self.entries_added_up_to(*id, rules),
                 read => read,
             };
             previous = *id;
@@ -55,13 +55,13 @@ impl Stream {
     /// `entries-read`, so this repeats their calculation.
     pub fn count_replicated_read(&mut self, name: &[u8], id: StreamId) {
         if let Some(group) = self.group(name).filter(|group| id > group.last_id) {
-            let read = self.read_after(group, &[id], StreamRules::V1);
-            self.change_group(name, |group| group.entries_read = read);
+            let read = self.entries_read_after(group, &[id], StreamRules::V1);
+            self.update_group(name, |group| group.entries_read = read);
         }
     }
 
     /// The number of entries ever added up to `id`, or `None` if it cannot be derived from the stream's counters.
-    pub fn added_up_to(&self, id: StreamId, rules: StreamRules) -> Option<u64> {
+    pub fn entries_added_up_to(&self, id: StreamId, rules: StreamRules) -> Option<u64> {
         if self.entries_added == 0 {
             return Some(0);
         }

@@ -6,17 +6,17 @@
 //! Invariants
 //! - Every new id is above `last_id`, which is retained when its entry is deleted.
 //! - No block is empty. An empty stream stays in the keyspace, to preserve its last id.
-//! - Block boundaries are part of the value and its image, so approximate trimming removes the same blocks on every
-//!   replica.
+//! - Block boundaries are part of the value and are serialized with it, so approximate trimming removes the same blocks
+//!   on every replica.
 //!
 //! Consumer groups (`group.rs`) and idempotent producers (`idempotency.rs`) refer to entries by id, and may still refer
 //! to deleted or trimmed ones.
 
 mod block;
-mod by_id;
 mod group;
 mod groups;
 mod id;
+mod id_map;
 mod idempotency;
 mod lag;
 mod packed;
@@ -33,17 +33,17 @@ use crate::rt::discard;
 
 use super::encoding::{EncodingLimits, IdempotencyWindow};
 use super::field::{ImageError, ImageReader, put_count, put_field};
-use super::{Kind, Value};
+use super::{Value, ValueKind};
 
 use block::Block;
-use packed::text_bytes;
+use packed::encoded_string_len;
 
 pub use block::StreamEntry;
-pub use group::{Consumer, Group, Pending};
-pub use groups::{Claim, Claimed, StreamRules};
+pub use group::{Consumer, ConsumerGroup, PendingEntry};
+pub use groups::{Claim, ClaimResult, StreamRules};
 pub use id::StreamId;
 pub use idempotency::Idempotency;
-pub use trim::{References, Trim, TrimPlan, TrimTo};
+pub use trim::{ReferencePolicy, Trim, TrimPlan, TrimThreshold};
 
 /// A stream with its consumer groups.
 #[derive(Debug, Clone, Default)]
@@ -55,10 +55,10 @@ pub struct Stream {
     last_id: StreamId,
     max_deleted_id: StreamId,
     entries_added: u64,
-    groups: BTreeMap<Box<[u8]>, Group>,
+    groups: BTreeMap<Box<[u8]>, ConsumerGroup>,
     /// Bytes of all groups.
     group_bytes: usize,
-    /// `None` while it has the default window and never had an idempotent producer.
+    /// `None` while the stream has the default deduplication window and has never had an idempotent producer.
     idempotency: Option<Box<Idempotency>>,
 }
 
@@ -101,8 +101,7 @@ impl Stream {
         self.len == 0
     }
 
-    /// The number of blocks.
-    pub fn blocks(&self) -> usize {
+    pub fn block_count(&self) -> usize {
         self.blocks.len()
     }
 
@@ -142,13 +141,13 @@ impl Stream {
         limits: &EncodingLimits,
     ) {
         assert!(id > self.last_id, "ids only grow");
-        let texts = fields.clone().flat_map(|(name, value)| [name, value]);
-        let field_bytes = texts.map(text_bytes).sum();
+        let strings = fields.clone().flat_map(|(name, value)| [name, value]);
+        let field_bytes = strings.map(encoded_string_len).sum();
         let last = self.blocks.back();
         if !last.is_some_and(|last| last.fits(field_bytes, limits)) {
             self.open_block(id, limits);
         }
-        self.change_block(self.blocks.len() - 1, |block| block.push(id, fields));
+        self.update_block(self.blocks.len() - 1, |block| block.push(id, fields));
         self.len += 1;
         self.entries_added = self.entries_added.saturating_add(1);
         self.last_id = id;
@@ -159,8 +158,8 @@ impl Stream {
         let mut capacity = 0;
         if let Some(last) = self.blocks.len().checked_sub(1) {
             // The new block will probably reach the same size.
-            capacity = self.blocks[last].bytes().min(block::bytes_max(limits));
-            self.change_block(last, Block::compact);
+            capacity = self.blocks[last].byte_len().min(block::bytes_max(limits));
+            self.update_block(last, Block::compact);
         }
         self.blocks.push_back(Block::new(first, capacity));
     }
@@ -172,19 +171,21 @@ impl Stream {
 
     /// Deletes an entry. Returns whether it existed. O(log n + entries of a block).
     pub fn delete(&mut self, id: StreamId) -> bool {
-        let at = self.block_of(id);
-        if at >= self.blocks.len() || !self.change_block(at, |block| block.delete(id)) {
+        let block_index = self.block_index_of(id);
+        if block_index >= self.blocks.len()
+            || !self.update_block(block_index, |block| block.delete(id))
+        {
             return false;
         }
         self.len -= 1;
         self.max_deleted_id = self.max_deleted_id.max(id);
-        self.reclaim_block(at);
+        self.reclaim_block(block_index);
         true
     }
 
     /// The entries from `from` up to `to`, both included. O(log n + entries of a block) to the first.
     pub fn range(&self, from: StreamId, to: StreamId) -> impl Iterator<Item = StreamEntry<'_>> {
-        let blocks = self.blocks.range(self.block_of(from)..);
+        let blocks = self.blocks.range(self.block_index_of(from)..);
         let entries = blocks.flat_map(Block::entries);
         entries
             .skip_while(move |entry| entry.id < from)
@@ -197,7 +198,7 @@ impl Stream {
         from: StreamId,
         to: StreamId,
     ) -> impl Iterator<Item = StreamEntry<'_>> {
-        let end = self.blocks.partition_point(|block| block.first <= to);
+        let end = self.blocks.partition_point(|block| block.first_id <= to);
         let blocks = self.blocks.range(..end).rev();
         let entries =
             blocks.flat_map(|block| block.entries().collect::<Vec<_>>().into_iter().rev());
@@ -218,51 +219,51 @@ impl Stream {
         self.entries_added = entries_added.unwrap_or(self.entries_added);
     }
 
-    /// The first block that may hold ids from `id` on.
-    fn block_of(&self, id: StreamId) -> usize {
-        let after = self.blocks.partition_point(|block| block.first <= id);
-        let at = after.saturating_sub(1);
-        match self.blocks.get(at) {
-            Some(block) if block.last < id => at + 1,
-            _ => at,
+    /// The index of the first block that may hold an id of at least `id`.
+    fn block_index_of(&self, id: StreamId) -> usize {
+        let after = self.blocks.partition_point(|block| block.first_id <= id);
+        let block_index = after.saturating_sub(1);
+        match self.blocks.get(block_index) {
+            Some(block) if block.last_id < id => block_index + 1,
+            _ => block_index,
         }
     }
 
     /// Applies `change` to a block and updates the byte count.
-    fn change_block<R>(&mut self, at: usize, change: impl FnOnce(&mut Block) -> R) -> R {
-        let block = &mut self.blocks[at];
-        self.entry_bytes -= block.bytes();
+    fn update_block<R>(&mut self, block_index: usize, change: impl FnOnce(&mut Block) -> R) -> R {
+        let block = &mut self.blocks[block_index];
+        self.entry_bytes -= block.byte_len();
         let result = change(block);
-        self.entry_bytes += block.bytes();
+        self.entry_bytes += block.byte_len();
         result
     }
 
     /// Removes or compacts a block after deletions.
-    fn reclaim_block(&mut self, at: usize) {
-        let block = &self.blocks[at];
-        if block.live == 0 {
-            self.entry_bytes -= block.bytes();
-            self.blocks.remove(at);
-        } else if block.is_sparse() && at + 1 < self.blocks.len() {
+    fn reclaim_block(&mut self, block_index: usize) {
+        let block = &self.blocks[block_index];
+        if block.live_count == 0 {
+            self.entry_bytes -= block.byte_len();
+            self.blocks.remove(block_index);
+        } else if block.is_sparse() && block_index + 1 < self.blocks.len() {
             // The last block keeps its deleted entries, since they count towards its limit.
-            self.change_block(at, Block::compact);
+            self.update_block(block_index, Block::compact);
         }
     }
 
     pub(super) fn write_image(&self, out: &mut Vec<u8>) {
-        self.write_part(0..self.blocks.len(), out);
+        self.write_blocks(0..self.blocks.len(), out);
         put_count(self.groups.len(), out);
         for (name, group) in &self.groups {
             put_field(name, out);
-            group.write_parts(0..group.parts(), out);
+            group.write_parts(0..group.part_count(), out);
         }
         if let Some(idempotency) = &self.idempotency {
-            idempotency.write_parts(0..idempotency.parts(), out);
+            idempotency.write_parts(0..idempotency.part_count(), out);
         }
     }
 
     /// Appends the stream's counters and the given blocks.
-    pub(super) fn write_part(&self, blocks: Range<usize>, out: &mut Vec<u8>) {
+    pub(super) fn write_blocks(&self, blocks: Range<usize>, out: &mut Vec<u8>) {
         self.last_id.write_image(out);
         self.max_deleted_id.write_image(out);
         out.extend_from_slice(&self.entries_added.to_le_bytes());
@@ -279,12 +280,12 @@ impl Stream {
         let mut newest = None;
         for _ in 0..reader.u32()? {
             let block = Block::read_image(reader)?;
-            if newest.is_some_and(|newest| newest >= block.first) {
+            if newest.is_some_and(|newest| newest >= block.first_id) {
                 return Err(ImageError("stream blocks out of order"));
             }
             newest = block.entries().last().map(|entry| entry.id);
-            stream.len += block.live as usize;
-            stream.entry_bytes += block.bytes();
+            stream.len += block.live_count as usize;
+            stream.entry_bytes += block.byte_len();
             stream.blocks.push_back(block);
         }
         if newest.is_some_and(|newest| newest > stream.last_id) {
@@ -296,12 +297,12 @@ impl Stream {
             if last.is_some_and(|(last, _)| &**last >= name) {
                 return Err(ImageError("stream groups out of order"));
             }
-            stream.put_group(name, Group::read_image(reader)?);
+            stream.put_group(name, ConsumerGroup::read_image(reader)?);
         }
         Ok(stream)
     }
 
-    /// As [`Stream::read_image`], of a stream that has [`Stream::idempotency`].
+    /// Like [`Stream::read_image`], for a stream that was serialized with its idempotency state.
     pub(super) fn read_idempotent_image(
         reader: &mut ImageReader<'_>,
     ) -> Result<Stream, ImageError> {
@@ -319,14 +320,14 @@ impl Drop for Stream {
         }
         if let Some(large) = self
             .idempotency
-            .take_if(|one| one.parts() > INLINE_FREE_ELEMENTS_MAX)
+            .take_if(|state| state.part_count() > INLINE_FREE_ELEMENTS_MAX)
         {
             discard(large);
         }
     }
 }
 
-impl Kind for Stream {
+impl ValueKind for Stream {
     fn into_value(self) -> Value {
         Value::Stream(Box::new(self))
     }

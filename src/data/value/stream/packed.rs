@@ -3,17 +3,17 @@
 use std::iter;
 
 /// The encoded size of an integer.
-pub(super) fn number_bytes(number: u64) -> usize {
+pub(super) fn varint_len(number: u64) -> usize {
     let bits = u64::BITS - (number | 1).leading_zeros();
     bits.div_ceil(7) as usize
 }
 
 /// The encoded size of a string.
-pub(super) fn text_bytes(text: &[u8]) -> usize {
-    number_bytes(text.len() as u64) + text.len()
+pub(super) fn encoded_string_len(string: &[u8]) -> usize {
+    varint_len(string.len() as u64) + string.len()
 }
 
-pub(super) fn put_number(mut number: u64, out: &mut Vec<u8>) {
+pub(super) fn put_varint(mut number: u64, out: &mut Vec<u8>) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
         number >>= 7;
@@ -21,14 +21,14 @@ pub(super) fn put_number(mut number: u64, out: &mut Vec<u8>) {
     out.push(number as u8);
 }
 
-pub(super) fn put_text(text: &[u8], out: &mut Vec<u8>) {
-    put_number(text.len() as u64, out);
-    out.extend_from_slice(text);
+pub(super) fn put_string(string: &[u8], out: &mut Vec<u8>) {
+    put_varint(string.len() as u64, out);
+    out.extend_from_slice(string);
 }
 
 /// Consumes an integer. `None` if it is truncated or too long.
 #[inline]
-pub(super) fn take_number(bytes: &mut &[u8]) -> Option<u64> {
+pub(super) fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     for shift in (0..u64::BITS).step_by(7) {
         let (byte, rest) = bytes.split_first()?;
@@ -43,16 +43,16 @@ pub(super) fn take_number(bytes: &mut &[u8]) -> Option<u64> {
 
 /// Consumes a string. `None` if it is truncated.
 #[inline]
-pub(super) fn take_text<'b>(bytes: &mut &'b [u8]) -> Option<&'b [u8]> {
-    let length = usize::try_from(take_number(bytes)?).ok()?;
-    let (text, rest) = bytes.split_at_checked(length)?;
+pub(super) fn take_string<'b>(bytes: &mut &'b [u8]) -> Option<&'b [u8]> {
+    let length = usize::try_from(take_varint(bytes)?).ok()?;
+    let (string, rest) = bytes.split_at_checked(length)?;
     *bytes = rest;
-    Some(text)
+    Some(string)
 }
 
 /// Iterates over consecutive strings.
-pub(super) fn texts(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
-    iter::from_fn(move || take_text(&mut bytes))
+pub(super) fn iter_strings(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
+    iter::from_fn(move || take_string(&mut bytes))
 }
 
 #[cfg(test)]
@@ -64,27 +64,32 @@ mod tests {
         for shift in 0..64 {
             for number in [1 << shift, (1 << shift) - 1, u64::MAX >> shift] {
                 let mut packed = Vec::new();
-                put_number(number, &mut packed);
-                assert_eq!(packed.len(), number_bytes(number), "{number}");
+                put_varint(number, &mut packed);
+                assert_eq!(packed.len(), varint_len(number), "{number}");
                 for cut in 0..packed.len() {
-                    assert_eq!(take_number(&mut &packed[..cut]), None);
+                    assert_eq!(take_varint(&mut &packed[..cut]), None);
                 }
-                assert_eq!(take_number(&mut &packed[..]), Some(number));
+                assert_eq!(take_varint(&mut &packed[..]), Some(number));
             }
         }
-        assert_eq!(take_number(&mut &[0xFF; 20][..]), None, "unterminated");
+        assert_eq!(take_varint(&mut &[0xFF; 20][..]), None, "unterminated");
     }
 
     #[test]
     fn strings_round_trip() {
         let mut packed = Vec::new();
         let written = [&b""[..], b"a", &[b'x'; 300]];
-        written.iter().for_each(|text| put_text(text, &mut packed));
+        written
+            .iter()
+            .for_each(|string| put_string(string, &mut packed));
         assert_eq!(
             packed.len(),
-            written.iter().map(|text| text_bytes(text)).sum::<usize>()
+            written
+                .iter()
+                .map(|string| encoded_string_len(string))
+                .sum::<usize>()
         );
-        assert!(texts(&packed).eq(written));
-        assert_eq!(texts(&packed[..packed.len() - 1]).count(), 2);
+        assert!(iter_strings(&packed).eq(written));
+        assert_eq!(iter_strings(&packed[..packed.len() - 1]).count(), 2);
     }
 }

@@ -19,7 +19,7 @@ fn id(ms: u64, seq: u64) -> StreamId {
     StreamId { ms, seq }
 }
 
-fn owned(entry: StreamEntry<'_>) -> (StreamId, Fields) {
+fn to_owned_entry(entry: StreamEntry<'_>) -> (StreamId, Fields) {
     let fields = entry.fields();
     (
         entry.id,
@@ -33,13 +33,13 @@ fn pairs(fields: &Fields) -> impl Iterator<Item = (&[u8], &[u8])> + Clone {
     fields.iter().map(|(name, value)| (&name[..], &value[..]))
 }
 
-fn image_of(stream: &Stream) -> Vec<u8> {
+fn serialize(stream: &Stream) -> Vec<u8> {
     let mut image = Vec::new();
     stream.write_image(&mut image);
     image
 }
 
-fn read_back(image: &[u8]) -> Result<Stream, ImageError> {
+fn deserialize(image: &[u8]) -> Result<Stream, ImageError> {
     let mut reader = ImageReader::new(image);
     let stream = Stream::read_image(&mut reader)?;
     assert!(reader.rest().is_empty());
@@ -83,7 +83,7 @@ impl Model {
     }
 
     /// A random id, usually of an existing entry.
-    fn pick(&self, rng: &mut TestRng) -> StreamId {
+    fn random_id(&self, rng: &mut TestRng) -> StreamId {
         let ids = self.entries.len();
         match rng.below(8) {
             0 => id(rng.below(200) as u64, 0),
@@ -95,29 +95,29 @@ impl Model {
     }
 
     fn delete(&mut self, rng: &mut TestRng, streams: &mut [Stream]) {
-        let id = self.pick(rng);
-        let at = self.entries.iter().position(|(found, _)| *found == id);
+        let id = self.random_id(rng);
+        let index = self.entries.iter().position(|(found, _)| *found == id);
         for stream in streams {
-            assert_eq!(stream.contains(id), at.is_some());
-            assert_eq!(stream.delete(id), at.is_some());
+            assert_eq!(stream.contains(id), index.is_some());
+            assert_eq!(stream.delete(id), index.is_some());
         }
-        if let Some(at) = at {
-            self.entries.remove(at);
+        if let Some(index) = index {
+            self.entries.remove(index);
             self.max_deleted_id = self.max_deleted_id.max(id);
         }
     }
 
     fn trim(&mut self, rng: &mut TestRng, streams: &mut [Stream]) {
         let len = self.entries.len();
-        let (to, exact) = match rng.below(2) {
+        let (threshold, exact) = match rng.below(2) {
             0 => {
                 let length = len.saturating_sub(rng.below(12));
-                (TrimTo::Length(length), len - length)
+                (TrimThreshold::MaxLen(length), len - length)
             }
             _ => {
-                let id = self.pick(rng).min(self.last_id);
+                let id = self.random_id(rng).min(self.last_id);
                 (
-                    TrimTo::Id(id),
+                    TrimThreshold::MinId(id),
                     self.entries.partition_point(|entry| entry.0 < id),
                 )
             }
@@ -128,10 +128,10 @@ impl Model {
             false => usize::MAX,
         };
         let trim = Trim {
-            to,
+            threshold,
             is_approximate,
             limit,
-            references: References::Keep,
+            references: ReferencePolicy::Keep,
         };
         let trimmed = streams.iter_mut().map(|stream| {
             let plan = stream.plan_trim(&trim);
@@ -154,28 +154,39 @@ impl Model {
         assert_eq!(stream.last_id(), self.last_id);
         assert_eq!(stream.max_deleted_id(), self.max_deleted_id);
         assert_eq!(stream.entries_added(), self.entries_added);
-        assert_eq!(stream.first().map(owned).as_ref(), self.entries.first());
-        assert_eq!(stream.last().map(owned).as_ref(), self.entries.last());
-        let bytes: usize = stream.blocks.iter().map(Block::bytes).sum();
+        assert_eq!(
+            stream.first().map(to_owned_entry).as_ref(),
+            self.entries.first()
+        );
+        assert_eq!(
+            stream.last().map(to_owned_entry).as_ref(),
+            self.entries.last()
+        );
+        let bytes: usize = stream.blocks.iter().map(Block::byte_len).sum();
         assert_eq!(stream.entry_bytes, bytes);
-        assert!(stream.blocks.iter().all(|block| block.live > 0));
-        let (from, to) = (self.pick(rng), self.pick(rng));
+        assert!(stream.blocks.iter().all(|block| block.live_count > 0));
+        let (from, to) = (self.random_id(rng), self.random_id(rng));
         let inside = self
             .entries
             .iter()
             .filter(|entry| (from..=to).contains(&entry.0));
         let inside: Vec<_> = inside.cloned().collect();
-        assert!(stream.range(from, to).map(owned).eq(inside.iter().cloned()));
+        assert!(
+            stream
+                .range(from, to)
+                .map(to_owned_entry)
+                .eq(inside.iter().cloned())
+        );
         assert!(
             stream
                 .range_back(from, to)
-                .map(owned)
+                .map(to_owned_entry)
                 .eq(inside.into_iter().rev())
         );
     }
 }
 
-/// Applies the same operations to a second stream that is periodically reloaded from its image.
+/// Applies the same operations to a second stream that is periodically serialized and reloaded.
 #[test]
 fn stream_matches_a_vector_model() {
     for seed in 0..24 {
@@ -205,9 +216,9 @@ fn stream_matches_a_vector_model() {
                 model.check(&mut rng, &streams[step % 20 / 10]);
             }
             if step % 100 == 0 {
-                let image = image_of(&streams[0]);
-                assert_eq!(image, image_of(&streams[1]), "seed {seed}");
-                streams[1] = read_back(&image).unwrap();
+                let image = serialize(&streams[0]);
+                assert_eq!(image, serialize(&streams[1]), "seed {seed}");
+                streams[1] = deserialize(&image).unwrap();
             }
         }
     }
@@ -216,30 +227,35 @@ fn stream_matches_a_vector_model() {
 /// A group's expected pending entries: consumer, delivery time and delivery count.
 type PendingModel = BTreeMap<StreamId, (String, u64, u64)>;
 
-fn model_of(group: &Group) -> PendingModel {
+fn model_of(group: &ConsumerGroup) -> PendingModel {
     let pending = group.pending_from(StreamId::MIN);
-    let to_item = |pending: Pending| {
+    let to_item = |pending: PendingEntry| {
         let name = String::from_utf8_lossy(group.consumer_of(pending)).into_owned();
-        (pending.id, (name, pending.delivered_ms, pending.deliveries))
+        (
+            pending.id,
+            (name, pending.delivered_ms, pending.delivery_count),
+        )
     };
     pending.map(to_item).collect()
 }
 
-fn check_group(group: &Group, expected: &PendingModel) {
+fn check_group(group: &ConsumerGroup, expected: &PendingModel) {
     assert_eq!(model_of(group), *expected);
-    assert_eq!(group.pending(), expected.len());
-    let names: Vec<&[u8]> = group.consumers().map(|one| &*one.name).collect();
+    assert_eq!(group.pending_count(), expected.len());
+    let names: Vec<&[u8]> = group.consumers().map(|entry| &*entry.name).collect();
     assert!(names.is_sorted() && names.len() == group.consumer_count());
     for consumer in group.consumers() {
-        let ids = group.pending_of(consumer, StreamId::MIN).map(|one| one.id);
-        let theirs = expected
+        let ids = group
+            .pending_of(consumer, StreamId::MIN)
+            .map(|entry| entry.id);
+        let expected_entries = expected
             .iter()
             .filter(|(_, model)| model.0.as_bytes() == &*consumer.name);
-        assert!(ids.eq(theirs.map(|(id, _)| *id)));
+        assert!(ids.eq(expected_entries.map(|(id, _)| *id)));
     }
 }
 
-/// Applies the same operations to a second group that is periodically reloaded from its image.
+/// Applies the same operations to a second group that is periodically serialized and reloaded.
 #[test]
 fn group_matches_a_map_model() {
     for seed in 0..8 {
@@ -247,7 +263,7 @@ fn group_matches_a_map_model() {
         let (mut expected, mut streams) =
             (PendingModel::new(), [Stream::default(), Stream::default()]);
         for stream in &mut streams {
-            stream.put_group(b"g", Group::new(StreamId::MIN, None));
+            stream.put_group(b"g", ConsumerGroup::new(StreamId::MIN, None));
         }
         for step in 0..5000u64 {
             let name = ["a", "b", "c", "d"][rng.below(4)];
@@ -264,7 +280,7 @@ fn group_matches_a_map_model() {
             let action = rng.below(if step % 2000 < 1000 { 40 } else { 100 });
             let count = [1, 2, u32::MAX.into(), 1 << 40][rng.below(4)];
             for stream in &mut streams {
-                stream.change_group(b"g", |group| match action {
+                stream.update_group(b"g", |group| match action {
                     0..30 => group.assign(name.as_bytes(), id, step, count, step),
                     30..35 => group.redeliver(id, step, StreamRules::V2),
                     35 => drop(group.touch_consumer(name.as_bytes(), step)),
@@ -285,9 +301,9 @@ fn group_matches_a_map_model() {
             }
             if step % 150 == 0 {
                 check_group(streams[1].group(b"g").unwrap(), &expected);
-                let image = image_of(&streams[0]);
-                assert_eq!(image, image_of(&streams[1]), "seed {seed}");
-                streams[1] = read_back(&image).unwrap();
+                let image = serialize(&streams[0]);
+                assert_eq!(image, serialize(&streams[1]), "seed {seed}");
+                streams[1] = deserialize(&image).unwrap();
                 let bytes: usize = streams[0].groups().map(|(_, one)| one.heap_bytes()).sum();
                 assert!(streams[0].group_bytes >= bytes);
             }
@@ -302,7 +318,7 @@ fn group_matches_a_map_model() {
 #[test]
 fn a_pending_entry_takes_under_60_bytes() {
     let mut stream = job_events(200_000);
-    stream.put_group(b"g", Group::new(StreamId::MIN, Some(0)));
+    stream.put_group(b"g", ConsumerGroup::new(StreamId::MIN, Some(0)));
     let before = stream.heap_bytes();
     for n in 0..200_000 / 10 {
         let consumer = format!("consumer {}", n % 20);
@@ -311,11 +327,11 @@ fn a_pending_entry_takes_under_60_bytes() {
     }
     let group = stream.group(b"g").unwrap();
     assert_eq!(
-        (group.pending(), stream.lag(group, StreamRules::V2)),
+        (group.pending_count(), stream.lag(group, StreamRules::V2)),
         (200_000, Some(0))
     );
-    let each = (stream.heap_bytes() - before) / 200_000;
-    assert!((48..60).contains(&each), "{each}");
+    let bytes_per_entry = (stream.heap_bytes() - before) / 200_000;
+    assert!((48..60).contains(&bytes_per_entry), "{bytes_per_entry}");
 }
 
 fn job_events(count: u64) -> Stream {
@@ -340,43 +356,43 @@ fn names_are_stored_once_and_memory_shrinks() {
     // The values take 9 + 5 + 7 bytes, plus 8 for lengths and other overhead.
     assert!(full / 50_000 <= 30, "{full}");
     let trim = |length, is_approximate| Trim {
-        to: TrimTo::Length(length),
+        threshold: TrimThreshold::MaxLen(length),
         is_approximate,
         limit: usize::MAX,
-        references: References::Keep,
+        references: ReferencePolicy::Keep,
     };
     let plan = stream.plan_trim(&trim(1050, true));
     assert_eq!(stream.trim(plan), 48_900, "whole blocks");
     assert!(stream.heap_bytes() < full / 30);
     let plan = stream.plan_trim(&trim(1050, false));
     assert_eq!(stream.trim(plan), 50);
-    let left: Vec<StreamId> = stream
+    let remaining: Vec<StreamId> = stream
         .range(StreamId::MIN, StreamId::MAX)
         .map(|e| e.id)
         .collect();
-    for id in left.iter().filter(|id| id.ms % 9 != 0) {
+    for id in remaining.iter().filter(|id| id.ms % 9 != 0) {
         assert!(stream.delete(*id));
     }
     assert!(
         stream.heap_bytes() < full / 100,
         "sparse blocks are compacted"
     );
-    for id in &left {
+    for id in &remaining {
         stream.delete(*id);
     }
     assert!(stream.is_empty() && stream.heap_bytes() < 2048);
-    assert_eq!(stream.last_id(), *left.last().unwrap());
+    assert_eq!(stream.last_id(), *remaining.last().unwrap());
 }
 
 #[test]
-fn a_corrupted_image_is_rejected_or_loads_consistently() {
+fn a_corrupted_serialized_stream_is_rejected_or_loads_consistently() {
     let mut rng = TestRng(1);
     let mut stream = job_events(150);
     for n in 1..50 {
         assert!(stream.delete(id(1_700_000_000_000 + 21 * n, 0)));
     }
     for group in ["g", "h"] {
-        stream.put_group(group.as_bytes(), Group::new(StreamId::MIN, Some(0)));
+        stream.put_group(group.as_bytes(), ConsumerGroup::new(StreamId::MIN, Some(0)));
         for consumer in ["one", "two"] {
             stream.deliver(
                 group.as_bytes(),
@@ -388,14 +404,14 @@ fn a_corrupted_image_is_rejected_or_loads_consistently() {
             );
         }
     }
-    let image = image_of(&stream);
+    let image = serialize(&stream);
     let mut accepted = 0;
     for _ in 0..3000 {
         let mut forged = image.clone();
         for _ in 0..1 + rng.below(3) {
-            let at = rng.below(forged.len());
-            forged[at] = match rng.below(2) {
-                0 => forged[at] ^ 1 << rng.below(8),
+            let index = rng.below(forged.len());
+            forged[index] = match rng.below(2) {
+                0 => forged[index] ^ 1 << rng.below(8),
                 _ => rng.below(256) as u8,
             };
         }
@@ -414,7 +430,7 @@ fn a_corrupted_image_is_rejected_or_loads_consistently() {
         let names: Vec<Box<[u8]>> = stream.groups().map(|(name, _)| name.into()).collect();
         for name in names {
             stream.deliver(&name, b"three", 5, true, 8, StreamRules::V2);
-            stream.change_group(&name, |group| {
+            stream.update_group(&name, |group| {
                 let model = model_of(group);
                 assert!(model.keys().step_by(2).all(|id| group.acknowledge(*id)));
                 group.remove_consumer(b"one");
@@ -425,7 +441,7 @@ fn a_corrupted_image_is_rejected_or_loads_consistently() {
             stream.append(next, field.into_iter(), &EncodingLimits::default());
             assert_eq!(stream.last().unwrap().id, next);
         }
-        read_back(&image_of(&stream)).unwrap();
+        deserialize(&serialize(&stream)).unwrap();
     }
     assert!(accepted > 200, "{accepted}");
 }

@@ -6,46 +6,47 @@ use crate::rt::discard;
 use super::block::Block;
 use super::{Stream, StreamId};
 
-/// The threshold of a trim.
 #[derive(Debug, Clone, Copy)]
-pub enum TrimTo {
+pub enum TrimThreshold {
     /// `MAXLEN`: keep at most this many entries.
-    Length(usize),
+    MaxLen(usize),
     /// `MINID`: remove the entries below this id.
-    Id(StreamId),
+    MinId(StreamId),
 }
 
-impl TrimTo {
+impl TrimThreshold {
     /// Whether all of a block is beyond the threshold, in a stream of `len` entries.
     fn covers(self, block: &Block, len: usize) -> bool {
         match self {
-            TrimTo::Length(length) => len >= length.saturating_add(block.live as usize),
-            TrimTo::Id(id) => block.last < id,
+            TrimThreshold::MaxLen(length) => {
+                len >= length.saturating_add(block.live_count as usize)
+            }
+            TrimThreshold::MinId(id) => block.last_id < id,
         }
     }
 }
 
 /// How a deletion treats an entry that consumer groups refer to.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum References {
-    /// `KEEPREF`: it is deleted, and stays pending.
+pub enum ReferencePolicy {
+    /// `KEEPREF`: the entry is deleted, but stays pending in the groups.
     #[default]
     Keep,
-    /// `DELREF`: it is deleted, along with its pending records.
+    /// `DELREF`: the entry is deleted, along with its pending records.
     Delete,
-    /// `ACKED`: it stays until every group has read and acknowledged it.
+    /// `ACKED`: the entry is kept until every group has read and acknowledged it.
     Acked,
 }
 
 /// How a stream is trimmed.
 #[derive(Debug, Clone, Copy)]
 pub struct Trim {
-    pub to: TrimTo,
-    /// Remove only entire blocks, which may leave extra entries. As in Redis, applies only with [`References::Keep`].
+    pub threshold: TrimThreshold,
+    /// Remove only entire blocks, which may leave extra entries. As in Redis, applies only with [`ReferencePolicy::Keep`].
     pub is_approximate: bool,
     /// The maximum number of entries to remove.
     pub limit: usize,
-    pub references: References,
+    pub references: ReferencePolicy,
 }
 
 /// The entries that a trim would remove.
@@ -56,20 +57,21 @@ pub struct TrimPlan {
     /// The number of entries to remove from the next block.
     entries: usize,
     /// Used instead of `blocks` and `entries` if some entries must stay: block indexes, each with the ids to remove.
-    scattered: Vec<(usize, Vec<StreamId>)>,
+    ids_by_block: Vec<(usize, Vec<StreamId>)>,
     /// Removed ids whose pending records must be removed too.
-    pending: Vec<StreamId>,
+    pending_ids: Vec<StreamId>,
 }
 
 impl TrimPlan {
     pub fn is_empty(&self) -> bool {
-        self.blocks + self.entries == 0 && self.scattered.is_empty()
+        self.blocks + self.entries == 0 && self.ids_by_block.is_empty()
     }
 
-    /// The ids that the new length does not imply: those removed out of order, and those that stop being pending.
+    /// Returns the ids that a plain `XTRIM MAXLEN` would not cover: those removed from the middle of the stream, and
+    /// those whose pending records are removed.
     pub fn into_ids(self) -> Vec<StreamId> {
-        let scattered = self.scattered.into_iter().flat_map(|(_, ids)| ids);
-        scattered.chain(self.pending).collect()
+        let scattered = self.ids_by_block.into_iter().flat_map(|(_, ids)| ids);
+        scattered.chain(self.pending_ids).collect()
     }
 }
 
@@ -78,11 +80,14 @@ impl Stream {
     /// entries) per group.
     pub fn plan_trim(&self, trim: &Trim) -> TrimPlan {
         match trim.references {
-            References::Acked if !self.groups.is_empty() => self.plan_acknowledged(trim),
-            References::Delete => {
+            ReferencePolicy::Acked if !self.groups.is_empty() => self.plan_acknowledged(trim),
+            ReferencePolicy::Delete => {
                 let plan = self.plan_front(trim);
-                let pending = self.pending_in(&plan);
-                TrimPlan { pending, ..plan }
+                let pending_ids = self.pending_in(&plan);
+                TrimPlan {
+                    pending_ids,
+                    ..plan
+                }
             }
             _ => self.plan_front(trim),
         }
@@ -107,22 +112,24 @@ impl Stream {
     fn plan_acknowledged(&self, trim: &Trim) -> TrimPlan {
         let read_by_all = self.groups.values().map(|group| group.last_id).min();
         let (mut plan, mut removed) = (TrimPlan::default(), 0);
-        for (at, block) in self.blocks.iter().enumerate() {
-            if Some(block.first) > read_by_all || removed + block.live as usize > trim.limit {
+        for (block_index, block) in self.blocks.iter().enumerate() {
+            if Some(block.first_id) > read_by_all
+                || removed + block.live_count as usize > trim.limit
+            {
                 break;
             }
             let ids = block.entries().map(|entry| entry.id);
             let acknowledged = ids.filter(|id| !self.is_unacknowledged(*id));
-            let ids: Vec<StreamId> = match trim.to {
-                TrimTo::Length(length) => acknowledged
+            let ids: Vec<StreamId> = match trim.threshold {
+                TrimThreshold::MaxLen(length) => acknowledged
                     .take((self.len - removed).saturating_sub(length))
                     .collect(),
-                TrimTo::Id(min) => acknowledged.take_while(|id| *id < min).collect(),
+                TrimThreshold::MinId(min) => acknowledged.take_while(|id| *id < min).collect(),
             };
-            let is_last = !trim.to.covers(block, self.len - removed);
+            let is_last = !trim.threshold.covers(block, self.len - removed);
             removed += ids.len();
             if !ids.is_empty() {
-                plan.scattered.push((at, ids));
+                plan.ids_by_block.push((block_index, ids));
             }
             if is_last {
                 break;
@@ -134,19 +141,21 @@ impl Stream {
     fn plan_front(&self, trim: &Trim) -> TrimPlan {
         let (mut plan, mut removed) = (TrimPlan::default(), 0);
         for block in &self.blocks {
-            let live = block.live as usize;
+            let live = block.live_count as usize;
             if removed + live > trim.limit {
                 break;
             }
-            if trim.to.covers(block, self.len - removed) {
+            if trim.threshold.covers(block, self.len - removed) {
                 plan.blocks += 1;
                 removed += live;
                 continue;
             }
-            if !trim.is_approximate || trim.references != References::Keep {
-                plan.entries = match trim.to {
-                    TrimTo::Length(length) => (self.len - removed).saturating_sub(length),
-                    TrimTo::Id(id) => block.entries().take_while(|entry| entry.id < id).count(),
+            if !trim.is_approximate || trim.references != ReferencePolicy::Keep {
+                plan.entries = match trim.threshold {
+                    TrimThreshold::MaxLen(length) => (self.len - removed).saturating_sub(length),
+                    TrimThreshold::MinId(id) => {
+                        block.entries().take_while(|entry| entry.id < id).count()
+                    }
                 };
             }
             break;
@@ -157,18 +166,18 @@ impl Stream {
     /// Applies a plan just computed by [`Stream::plan_trim`]. Returns the number of removed entries.
     pub fn trim(&mut self, plan: TrimPlan) -> usize {
         let before = self.len;
-        for id in plan.pending {
+        for id in plan.pending_ids {
             self.remove_references(id);
         }
         // Go backwards, since removing a block shifts the later indexes.
-        for (at, ids) in plan.scattered.iter().rev() {
-            self.change_block(*at, |block| block.delete_all(ids));
+        for (block_index, ids) in plan.ids_by_block.iter().rev() {
+            self.update_block(*block_index, |block| block.delete_all(ids));
             self.len -= ids.len();
-            self.reclaim_block(*at);
+            self.reclaim_block(*block_index);
         }
         for block in self.blocks.range(..plan.blocks) {
-            self.len -= block.live as usize;
-            self.entry_bytes -= block.bytes();
+            self.len -= block.live_count as usize;
+            self.entry_bytes -= block.byte_len();
         }
         let removed = self.blocks.drain(..plan.blocks);
         if removed.len() > INLINE_FREE_ELEMENTS_MAX {
@@ -177,7 +186,7 @@ impl Stream {
             drop(removed);
         }
         if plan.entries > 0 {
-            self.change_block(0, |block| block.delete_front(plan.entries));
+            self.update_block(0, |block| block.delete_front(plan.entries));
             self.len -= plan.entries;
             self.reclaim_block(0);
         }

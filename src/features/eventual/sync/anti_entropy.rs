@@ -9,21 +9,24 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::base::clock;
 use crate::base::limits::{
-    EVENTUAL_BYTES_PER_MS, EVENTUAL_CALL_BYTES_SOFT, EVENTUAL_COMPARE_MS,
-    EVENTUAL_COMPARE_RETRY_MS, EVENTUAL_SLICE_KEYS, EVENTUAL_SLICE_PAUSE_MS,
+    EVENTUAL_BYTES_PER_MS, EVENTUAL_COMPARE_MS, EVENTUAL_COMPARE_RETRY_MS, EVENTUAL_RPC_BYTES_SOFT,
+    EVENTUAL_SLICE_KEYS, EVENTUAL_SLICE_PAUSE_MS,
 };
-use crate::data::keyspace::OrderSlice;
-use crate::features::eventual::{Item, Stamp, SyncRequest, items};
+use crate::data::keyspace::ScanOrderRange;
+use crate::features::eventual::{KeySummary, Stamp, SyncRequest, decode_summaries};
 use crate::rt;
 
-use super::exchange::{COMPARE, END, Exchange, FETCH, MERGE, put_position};
+use super::exchange::{COMPARE, END, FETCH, MERGE, PeerSync, put_position};
 use super::peer::Peer;
 
 /// At most 2^20 slices, each then holding only a key or two.
 const PREFIX_BITS_MAX: u8 = 20;
 
 /// Diffs two sorted lists. Returns the keys to fetch from the peer and the keys to send to it.
-fn differences(ours: &[Item], theirs: &[Item]) -> (Vec<Item>, Vec<Item>) {
+fn diff_summaries(
+    ours: &[KeySummary],
+    theirs: &[KeySummary],
+) -> (Vec<KeySummary>, Vec<KeySummary>) {
     let (mut to_fetch, mut to_send) = (Vec::new(), Vec::new());
     let (mut ours, mut theirs) = (ours.iter().peekable(), theirs.iter().peekable());
     loop {
@@ -31,18 +34,20 @@ fn differences(ours: &[Item], theirs: &[Item]) -> (Vec<Item>, Vec<Item>) {
             (None, None) => return (to_fetch, to_send),
             (Some(_), None) => Ordering::Less,
             (None, Some(_)) => Ordering::Greater,
-            (Some(one), Some(other)) => (one.db, one.position).cmp(&(other.db, other.position)),
+            (Some(local), Some(remote)) => {
+                (local.db, local.position).cmp(&(remote.db, remote.position))
+            }
         };
         match order {
             Ordering::Less => to_send.extend(ours.next()),
             Ordering::Greater => to_fetch.extend(theirs.next()),
             Ordering::Equal => {
-                if let (Some(one), Some(other)) = (ours.next(), theirs.next())
-                    && one.fingerprint != other.fingerprint
+                if let (Some(local), Some(remote)) = (ours.next(), theirs.next())
+                    && local.fingerprint != remote.fingerprint
                 {
                     // With equal write stamps, or a counter, each side may have changes that the other lacks.
-                    to_send.extend(one.should_send(other).then_some(one));
-                    to_fetch.extend(other.should_send(one).then_some(other));
+                    to_send.extend(local.should_send(remote).then_some(local));
+                    to_fetch.extend(remote.should_send(local).then_some(remote));
                 }
             }
         }
@@ -50,21 +55,24 @@ fn differences(ours: &[Item], theirs: &[Item]) -> (Vec<Item>, Vec<Item>) {
 }
 
 /// Takes as many items as fit in one request. Returns their encoded positions and their records' total size.
-fn next_positions(items: &mut &[Item]) -> Option<(Bytes, usize)> {
+fn next_positions(items: &mut &[KeySummary]) -> Option<(Bytes, usize)> {
     let (mut positions, mut bytes) = (BytesMut::new(), 0);
     while let Some((item, rest)) = items.split_first()
-        && (positions.is_empty() || bytes + item.bytes as usize <= EVENTUAL_CALL_BYTES_SOFT)
+        && (positions.is_empty() || bytes + item.record_bytes as usize <= EVENTUAL_RPC_BYTES_SOFT)
     {
         put_position(&mut positions, item.db, item.position);
-        bytes += item.bytes as usize;
+        bytes += item.record_bytes as usize;
         *items = rest;
     }
     (!positions.is_empty()).then(|| (positions.freeze(), bytes))
 }
 
 /// Merges the cores' lists into one sorted list, and computes its digest.
-fn sorted(lists: &[Vec<u8>]) -> (Vec<Item>, u64) {
-    let mut all: Vec<Item> = lists.iter().flat_map(|list| items(list)).collect();
+fn sort_and_digest(lists: &[Vec<u8>]) -> (Vec<KeySummary>, u64) {
+    let mut all: Vec<KeySummary> = lists
+        .iter()
+        .flat_map(|list| decode_summaries(list))
+        .collect();
     all.sort_unstable();
     let mut fingerprints = Vec::with_capacity(all.len() * 16);
     for item in &all {
@@ -74,19 +82,19 @@ fn sorted(lists: &[Vec<u8>]) -> (Vec<Item>, u64) {
     (all, xxh3_64(&fingerprints))
 }
 
-impl Exchange {
+impl PeerSync {
     /// Starts anti-entropy with the least recently compared peer that is due, if any.
     pub(super) fn compare_when_due(self: &Rc<Self>, peers: &[Rc<Peer>], now_ms: u64) {
         let since = |ms: u64| now_ms.saturating_sub(ms);
         let is_due = |peer: &&Rc<Peer>| {
             // During the initial sync, only a peer that has the data can help.
             let may_help = !self.is_loading.get() || !peer.is_loading.get();
-            let is_late = since(peer.compared_ms.get()) >= EVENTUAL_COMPARE_MS;
-            let is_needed = peer.has_gap.get() || is_late || peer.compared_ms.get() == 0;
+            let is_overdue = since(peer.compared_ms.get()) >= EVENTUAL_COMPARE_MS;
+            let is_needed = peer.has_gap.get() || is_overdue || peer.compared_ms.get() == 0;
             peer.is_reachable(now_ms)
                 && may_help
                 && is_needed
-                && since(peer.tried_ms.get()) >= EVENTUAL_COMPARE_RETRY_MS
+                && since(peer.compare_attempt_ms.get()) >= EVENTUAL_COMPARE_RETRY_MS
         };
         let next = peers.iter().filter(is_due);
         let Some(peer) = next.min_by_key(|peer| peer.compared_ms.get()).cloned() else {
@@ -97,7 +105,7 @@ impl Exchange {
         }
         let exchange = self.clone();
         rt::spawn(async move {
-            peer.tried_ms.set(clock::monotonic_ms());
+            peer.compare_attempt_ms.set(clock::monotonic_ms());
             let is_urgent = peer.has_gap.replace(false) || exchange.is_loading.get();
             if exchange.compare(&peer, is_urgent).await.is_none() {
                 peer.has_gap.set(true);
@@ -112,8 +120,8 @@ impl Exchange {
         let since = self.purged_up_to.get().max(theirs);
         // Start with the smallest slices, and adapt their size to the key counts found.
         let (mut start, mut prefix_bits) = (Some(0), PREFIX_BITS_MAX);
-        while let Some(at) = start {
-            let slice = OrderSlice::starting_at(at, prefix_bits);
+        while let Some(position) = start {
+            let slice = ScanOrderRange::starting_at(position, prefix_bits);
             let (keys, bytes) = self.compare_slice(peer, slice, since).await?;
             start = slice.end();
             if keys > 2 * EVENTUAL_SLICE_KEYS {
@@ -127,8 +135,8 @@ impl Exchange {
             };
             throttle(pause_ms, bytes).await;
         }
-        let took_ms = clock::monotonic_ms().saturating_sub(started_ms);
-        self.call(peer, END, &took_ms.to_le_bytes()).await?;
+        let elapsed_ms = clock::monotonic_ms().saturating_sub(started_ms);
+        self.call(peer, END, &elapsed_ms.to_le_bytes()).await?;
         peer.compared_ms.set(started_ms);
         // This node now has all of the peer's data, so it can adopt the peer's purge stamp.
         self.purged_up_to.set(self.purged_up_to.get().max(theirs));
@@ -145,20 +153,21 @@ impl Exchange {
     async fn compare_slice(
         &self,
         peer: &Peer,
-        slice: OrderSlice,
+        slice: ScanOrderRange,
         since: Stamp,
     ) -> Option<(usize, usize)> {
-        let (ours, digest) = sorted(&self.query_cores(SyncRequest::List(slice, since)).await?);
+        let (ours, digest) =
+            sort_and_digest(&self.query_cores(SyncRequest::List(slice, since)).await?);
         let mut request = Vec::new();
-        for number in [slice.code(), since.0, digest] {
+        for number in [slice.to_code(), since.0, digest] {
             request.extend_from_slice(&number.to_le_bytes());
         }
         let response = self.call(peer, COMPARE, &request).await?;
         let Some((1, list)) = response.split_first() else {
             return Some((ours.len(), 0));
         };
-        let (theirs, _) = sorted(&[list.to_vec()]);
-        let (to_fetch, to_send) = differences(&ours, &theirs);
+        let (theirs, _) = sort_and_digest(&[list.to_vec()]);
+        let (to_fetch, to_send) = diff_summaries(&ours, &theirs);
         let (mut to_fetch, mut to_send, mut all) = (&to_fetch[..], &to_send[..], 0);
         // Send first, because merging the peer's records may change the local ones.
         while let Some((positions, bytes)) = next_positions(&mut to_send) {
@@ -181,11 +190,11 @@ impl Exchange {
 
     /// Serves `COMPARE`: lists the local slice if its digest differs from the peer's.
     pub(super) async fn serve_compare(&self, mut request: Bytes) -> Option<Vec<u8>> {
-        let slice = OrderSlice::of_code(request.try_get_u64_le().ok()?)?;
+        let slice = ScanOrderRange::from_code(request.try_get_u64_le().ok()?)?;
         let since = Stamp(request.try_get_u64_le().ok()?);
         let theirs = request.try_get_u64_le().ok()?;
         let lists = self.query_cores(SyncRequest::List(slice, since)).await?;
-        let (_, digest) = sorted(&lists);
+        let (_, digest) = sort_and_digest(&lists);
         if digest == theirs {
             return Some(vec![0]);
         }
@@ -198,16 +207,16 @@ impl Exchange {
 
     /// Serves `END`: records that a peer has completed a comparison with this node.
     pub(super) fn serve_end(&self, peer: Option<&Peer>, took: &Bytes) -> Option<Vec<u8>> {
-        let took_ms = u64::from_le_bytes(*took.first_chunk()?);
+        let elapsed_ms = u64::from_le_bytes(*took.first_chunk()?);
         if let Some(peer) = peer {
-            let started_ms = clock::monotonic_ms().saturating_sub(took_ms);
+            let started_ms = clock::monotonic_ms().saturating_sub(elapsed_ms);
             peer.compared_ms.set(peer.compared_ms.get().max(started_ms));
         }
         Some(Vec::new())
     }
 }
 
-/// Sleeps for `pause_ms` plus the time that the rate limit allots to `bytes`.
+/// Sleeps for `pause_ms` plus the time that the rate limit allots to `record_bytes`.
 async fn throttle(pause_ms: u64, bytes: usize) {
     let ms = pause_ms + (bytes / EVENTUAL_BYTES_PER_MS) as u64;
     if ms > 0 {
@@ -221,17 +230,18 @@ mod tests {
 
     #[test]
     fn differing_keys_are_sent_to_the_side_that_lacks_them() {
-        let item = |position: u64, written: u64, fingerprint: u64| Item {
+        let item = |position: u64, written: u64, fingerprint: u64| KeySummary {
             db: 14,
             position,
-            written: Stamp(written),
+            write_stamp: Stamp(written),
             fingerprint,
-            bytes: 200_000,
+            record_bytes: 200_000,
         };
         let ours = [item(1, 1, 1), item(2, 1, 1), item(3, 5, 2), item(4, 5, 1)];
         let theirs = [item(2, 1, 1), item(3, 4, 1), item(4, 5, 2), item(9, 1, 1)];
-        let (to_fetch, to_send) = differences(&ours, &theirs);
-        let positions = |items: &[Item]| items.iter().map(|one| one.position).collect::<Vec<_>>();
+        let (to_fetch, to_send) = diff_summaries(&ours, &theirs);
+        let positions =
+            |items: &[KeySummary]| items.iter().map(|local| local.position).collect::<Vec<_>>();
         assert_eq!(
             (positions(&to_fetch), positions(&to_send)),
             (vec![4, 9], vec![1, 3, 4])

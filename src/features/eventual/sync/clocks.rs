@@ -2,11 +2,11 @@
 //!
 //! With two nodes, both use the slower clock.
 
-/// A node's Unix time minus this node's steady clock, in ms.
-pub type Offset = i64;
+/// A node's Unix time minus this node's monotonic clock, in ms.
+pub type ClockOffset = i64;
 
 /// The lower median, or 0 without offsets.
-pub fn median(mut offsets: Vec<Offset>) -> Offset {
+pub fn median(mut offsets: Vec<ClockOffset>) -> ClockOffset {
     offsets.sort_unstable();
     let middle = offsets.len().saturating_sub(1) / 2;
     offsets.get(middle).copied().unwrap_or(0)

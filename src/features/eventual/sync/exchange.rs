@@ -17,7 +17,7 @@ use crate::features::eventual::{Stamp, SyncRequest};
 use crate::raft::{Group, PeerCall, Transport};
 use crate::rt::{self, Parker};
 
-use super::clocks::{Offset, median};
+use super::clocks::{ClockOffset, median};
 use super::peer::{Peer, SyncHeader};
 
 pub(super) const MERGE: u8 = 1;
@@ -31,56 +31,57 @@ pub type PendingRequests = Vec<(SyncRequest, oneshot::Sender<Vec<Vec<u8>>>)>;
 /// The sync state that the Raft core broadcasts to all cores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SyncStatus {
-    /// The cluster's time minus the steady clock, in ms.
-    pub offset: Offset,
+    /// The cluster's time minus the monotonic clock, in ms.
+    pub clock_offset_ms: ClockOffset,
     pub has_peers: bool,
     /// The initial sync is not complete.
     pub is_loading: bool,
     /// A peer is out of memory.
-    pub is_full: bool,
+    pub is_peer_memory_full: bool,
     /// This node has purged tombstones up to `purged_up_to`, and some node up to `purge_horizon`.
     pub purged_up_to: Stamp,
     pub purge_horizon: Stamp,
-    /// Tombstones created before this time (steady clock) may be purged.
+    /// Tombstones created before this monotonic time may be purged.
     pub purge_before_ms: u64,
 }
 
-pub struct Exchange {
+pub struct PeerSync {
     pub(super) group: Group,
     pub(super) transport: Transport,
     parker: Parker,
     pub(super) peers: RefCell<BTreeMap<u64, Rc<Peer>>>,
     /// The log index of the membership that `peers` reflects.
-    membership: Cell<Option<u64>>,
+    membership_index: Cell<Option<u64>>,
     requests: RefCell<PendingRequests>,
     is_enabled: Cell<bool>,
-    /// When `is_enabled` last changed, on the steady clock.
+    /// When `is_enabled` last changed, on the monotonic clock.
     enabled_ms: Cell<u64>,
     pub(super) is_loading: Cell<bool>,
     pub(super) is_comparing: Cell<bool>,
     pub(super) purged_up_to: Cell<Stamp>,
     /// For each core: its tombstone count, and whether it is out of memory.
-    cores: RefCell<BTreeMap<usize, (usize, bool)>>,
-    /// Advances while there are too many tombstones. Older ones are purged even if a peer has missed them.
+    core_stats: RefCell<BTreeMap<usize, (usize, bool)>>,
+    /// Tombstones created before this monotonic time are purged even if a peer has missed them. The time advances while
+    /// there are too many tombstones.
     forced_purge_ms: Cell<u64>,
     skew_logged: Cell<bool>,
 }
 
-impl Exchange {
-    pub fn new(group: Group, transport: Transport, parker: Parker) -> Exchange {
-        Exchange {
+impl PeerSync {
+    pub fn new(group: Group, transport: Transport, parker: Parker) -> PeerSync {
+        PeerSync {
             group,
             transport,
             parker,
             peers: RefCell::default(),
-            membership: Cell::new(None),
+            membership_index: Cell::new(None),
             requests: RefCell::default(),
             is_enabled: Cell::new(false),
             enabled_ms: Cell::new(0),
             is_loading: Cell::new(true),
             is_comparing: Cell::new(false),
             purged_up_to: Cell::default(),
-            cores: RefCell::default(),
+            core_stats: RefCell::default(),
             forced_purge_ms: Cell::new(0),
             skew_logged: Cell::new(false),
         }
@@ -112,20 +113,20 @@ impl Exchange {
     }
 
     /// Records a core's purge stamp, tombstone count and out-of-memory flag.
-    pub fn record_core(&self, core: usize, purged_up_to: Stamp, stats: (usize, bool)) {
+    pub fn record_core_status(&self, core: usize, purged_up_to: Stamp, stats: (usize, bool)) {
         self.purged_up_to
             .set(self.purged_up_to.get().max(purged_up_to));
-        self.cores.borrow_mut().insert(core, stats);
+        self.core_stats.borrow_mut().insert(core, stats);
     }
 
     fn refresh_peers(&self) {
         let membership = self.group.membership_index();
-        if self.membership.replace(membership) == membership {
+        if self.membership_index.replace(membership) == membership {
             return;
         }
         let state = self.group.state();
-        let others = state.members.into_iter().map(|one| one.member);
-        let others = others.filter(|one| one.id != state.node_id && !one.is_witness);
+        let others = state.members.into_iter().map(|member| member.member);
+        let others = others.filter(|member| member.id != state.node_id && !member.is_witness);
         let mut peers = self.peers.borrow_mut();
         let mut before = std::mem::take(&mut *peers);
         for other in others {
@@ -152,24 +153,24 @@ impl Exchange {
     }
 
     fn start_sender(self: &Rc<Self>, peer: &Rc<Peer>) {
-        if !peer.is_running.replace(true) {
-            rt::spawn(self.clone().run(peer.clone()));
+        if !peer.is_sending.replace(true) {
+            rt::spawn(self.clone().run_sender(peer.clone()));
         }
     }
 
     /// Sends a peer's queued records until the queue is empty.
-    async fn run(self: Rc<Self>, peer: Rc<Peer>) {
+    async fn run_sender(self: Rc<Self>, peer: Rc<Peer>) {
         let mut records = Vec::new();
-        while peer.next(&mut records).is_some() {
-            peer.sent_ms.set(clock::monotonic_ms());
+        while peer.dequeue_batch(&mut records).is_some() {
+            peer.last_sent_ms.set(clock::monotonic_ms());
             let sent = self.call(&peer, MERGE, &records).await;
             records.clear();
             if sent.is_none() {
-                peer.drop_waiting();
+                peer.clear_queue();
                 break;
             }
         }
-        peer.is_running.set(false);
+        peer.is_sending.set(false);
     }
 
     fn header(&self, kind: u8) -> SyncHeader {
@@ -178,34 +179,41 @@ impl Exchange {
             now_ms: clock::now_ms(),
             purged_up_to: self.purged_up_to.get(),
             is_loading: self.is_loading.get(),
-            is_full: self.cores.borrow().values().any(|(_, is_full)| *is_full),
+            is_memory_full: self
+                .core_stats
+                .borrow()
+                .values()
+                .any(|(_, is_full)| *is_full),
         }
     }
 
     /// Sends a request to a peer. Returns `None` if it fails or is rejected.
     pub(super) async fn call(&self, peer: &Peer, kind: u8, payload: &[u8]) -> Option<Bytes> {
         let mut request = vec![PeerCall::Eventual as u8];
-        self.header(kind).put(&mut request);
+        self.header(kind).encode(&mut request);
         request.extend_from_slice(payload);
         let response = self.transport.call_eventual(&peer.address, request.into());
         let response = response.await.inspect_err(|error| {
             tracing::debug!("eventual databases: {}: {error}", peer.address);
         });
         let mut response = response.ok()?;
-        let head = SyncHeader::read(&mut response).filter(|head| head.kind == 0)?;
-        peer.observe(&head);
+        let header = SyncHeader::decode(&mut response).filter(|header| header.kind == 0)?;
+        peer.observe(&header);
         Some(response)
     }
 
     /// Serves a peer's request.
     pub fn serve(self: Rc<Self>, from: u64, mut call: Bytes) -> LocalBoxFuture<'static, Bytes> {
         Box::pin(async move {
-            let head = SyncHeader::read(&mut call);
+            let header = SyncHeader::decode(&mut call);
             let peer = self.peers.borrow().get(&from).cloned();
-            if let (Some(peer), Some(head)) = (&peer, &head) {
-                peer.observe(head);
+            if let (Some(peer), Some(header)) = (&peer, &header) {
+                peer.observe(header);
             }
-            let served = match head.map(|head| head.kind).filter(|_| self.is_enabled.get()) {
+            let served = match header
+                .map(|header| header.kind)
+                .filter(|_| self.is_enabled.get())
+            {
                 Some(MERGE) => {
                     let merged = self.query_cores(SyncRequest::Merge(call)).await;
                     merged.map(|_| Vec::new())
@@ -220,7 +228,7 @@ impl Exchange {
             let mut response = Vec::new();
             // A nonzero kind means that the request was rejected.
             self.header(if served.is_some() { 0 } else { u8::MAX })
-                .put(&mut response);
+                .encode(&mut response);
             response.extend(served.unwrap_or_default());
             response.into()
         })
@@ -235,7 +243,7 @@ impl Exchange {
         self.refresh_peers();
         let peers = self.peer_list();
         for peer in &peers {
-            if now_ms.saturating_sub(peer.sent_ms.get()) >= EVENTUAL_HEARTBEAT_MS {
+            if now_ms.saturating_sub(peer.last_sent_ms.get()) >= EVENTUAL_HEARTBEAT_MS {
                 peer.enqueue(Bytes::new());
                 self.start_sender(peer);
             }
@@ -244,12 +252,12 @@ impl Exchange {
         self.compare_when_due(&peers, now_ms);
         let purge_stamps = peers.iter().map(|peer| peer.purged_up_to.get());
         SyncStatus {
-            offset: self.offset(&peers, now_ms),
+            clock_offset_ms: self.median_clock_offset(&peers, now_ms),
             has_peers: !self.group.status().is_single_node,
             is_loading: self.is_loading.get(),
-            is_full: peers
+            is_peer_memory_full: peers
                 .iter()
-                .any(|peer| peer.is_full.get() && peer.is_reachable(now_ms)),
+                .any(|peer| peer.is_memory_full.get() && peer.is_reachable(now_ms)),
             purged_up_to: self.purged_up_to.get(),
             purge_horizon: purge_stamps.fold(self.purged_up_to.get(), Stamp::max),
             purge_before_ms: self.purge_before_ms(&peers, now_ms),
@@ -257,46 +265,47 @@ impl Exchange {
     }
 
     /// Returns the median of all clocks, and warns about skewed ones.
-    fn offset(&self, peers: &[Rc<Peer>], now_ms: u64) -> Offset {
-        let local = clock::now_ms() as Offset - now_ms as Offset;
-        let clocks = peers.iter().filter_map(|peer| peer.clock.get());
-        let middle = median(clocks.chain([local]).collect());
-        let check_skew = |name: &str, clock: Offset, is_logged: &Cell<bool>| {
-            let is_off = clock.abs_diff(middle) > EVENTUAL_SKEW_WARN_MS;
-            if is_off && !is_logged.replace(is_off) {
-                let by_s = (clock - middle) as f64 / 1000.0;
+    fn median_clock_offset(&self, peers: &[Rc<Peer>], now_ms: u64) -> ClockOffset {
+        let local = clock::now_ms() as ClockOffset - now_ms as ClockOffset;
+        let clocks = peers.iter().filter_map(|peer| peer.clock_offset.get());
+        let median_offset = median(clocks.chain([local]).collect());
+        let check_skew = |name: &str, clock: ClockOffset, is_logged: &Cell<bool>| {
+            let is_skewed = clock.abs_diff(median_offset) > EVENTUAL_SKEW_WARN_MS;
+            if is_skewed && !is_logged.replace(is_skewed) {
+                let skew_s = (clock - median_offset) as f64 / 1000.0;
                 tracing::warn!(
-                    "clock skew detected: the clock of {name} is off by {by_s:.1} s; synchronize it"
+                    "clock skew detected: the clock of {name} is off by {skew_s:.1} s; synchronize it"
                 );
             }
-            is_logged.set(is_off);
+            is_logged.set(is_skewed);
         };
         check_skew("this node", local, &self.skew_logged);
         for peer in peers {
-            if let Some(clock) = peer.clock.get() {
+            if let Some(clock) = peer.clock_offset.get() {
                 let name = format!("node {} ({})", peer.id, peer.address);
                 check_skew(&name, clock, &peer.skew_logged);
             }
         }
-        middle
+        median_offset
     }
 
     /// Ends the initial sync if no peer has data, or none is reachable in time. Otherwise the first completed
-    /// comparison ends it ([`Exchange::compare_when_due`]).
+    /// comparison ends it ([`PeerSync::compare_when_due`]).
     fn check_initial_sync(&self, peers: &[Rc<Peer>], now_ms: u64) {
         if !self.is_loading.get() {
             return;
         }
         let waited_ms = now_ms.saturating_sub(self.enabled_ms.get());
-        let has_none = |peer: &Rc<Peer>| peer.last_seen_ms.get() > 0 && peer.is_loading.get();
-        let all_loading = !peers.is_empty() && peers.iter().all(has_none);
-        let is_late = waited_ms > EVENTUAL_INITIAL_SYNC_TIMEOUT_MS && !self.is_comparing.get();
-        if self.group.status().is_single_node || all_loading || is_late {
+        let has_no_data = |peer: &Rc<Peer>| peer.last_seen_ms.get() > 0 && peer.is_loading.get();
+        let all_loading = !peers.is_empty() && peers.iter().all(has_no_data);
+        let has_timed_out =
+            waited_ms > EVENTUAL_INITIAL_SYNC_TIMEOUT_MS && !self.is_comparing.get();
+        if self.group.status().is_single_node || all_loading || has_timed_out {
             self.is_loading.set(false);
         }
     }
 
-    /// The steady-clock time before which tombstones may be purged.
+    /// The monotonic time before which tombstones may be purged.
     fn purge_before_ms(&self, peers: &[Rc<Peer>], now_ms: u64) -> u64 {
         if self.is_loading.get() {
             return 0;
@@ -318,7 +327,7 @@ impl Exchange {
     }
 
     fn tombstone_count(&self) -> usize {
-        self.cores
+        self.core_stats
             .borrow()
             .values()
             .map(|(tombstones, _)| tombstones)
@@ -329,8 +338,8 @@ impl Exchange {
     pub fn info_fields(&self) -> Vec<(String, String)> {
         let now_ms = clock::monotonic_ms();
         let peers = self.peer_list();
-        let offset = self.offset(&peers, now_ms);
-        let local = clock::now_ms() as Offset - now_ms as Offset;
+        let offset = self.median_clock_offset(&peers, now_ms);
+        let local = clock::now_ms() as ClockOffset - now_ms as ClockOffset;
         let ago_s = |ms: u64| match ms {
             0 => -1,
             ms => (now_ms.saturating_sub(ms) / 1000) as i64,
@@ -342,19 +351,19 @@ impl Exchange {
             ),
             ("eventual_clock_off_ms".into(), (local - offset).to_string()),
         ];
-        for (at, peer) in peers.iter().enumerate() {
-            let clock = peer.clock.get().map_or(0, |clock| clock - offset);
+        for (index, peer) in peers.iter().enumerate() {
+            let clock = peer.clock_offset.get().map_or(0, |clock| clock - offset);
             let value = format!(
                 "id={},address={},waiting_bytes={},complete={},full={},heard_s={},compared_s={},clock_off_ms={clock}",
                 peer.id,
                 peer.address,
-                peer.waiting_bytes(),
+                peer.queued_bytes(),
                 u8::from(!peer.has_gap.get()),
-                u8::from(peer.is_full.get()),
+                u8::from(peer.is_memory_full.get()),
                 ago_s(peer.last_seen_ms.get()),
                 ago_s(peer.compared_ms.get()),
             );
-            fields.push((format!("eventual_member{at}"), value));
+            fields.push((format!("eventual_member{index}"), value));
         }
         fields
     }

@@ -8,12 +8,13 @@
 //! | request kind | payload | response |
 //! |---|---|---|
 //! | 1 merge | records ([`record`](crate::features::eventual::record)) | |
-//! | 2 compare | slice u64, stamp u64 after which tombstones count, digest u64 of the slice | a list ([`items`]) if the digests differ |
+//! | 2 compare | slice u64, stamp u64 after which tombstones count, digest u64 of the slice | key summaries ([`decode_summaries`]) if the digests differ |
 //! | 3 fetch | key positions, see [`SyncRequest::Fetch`] | records |
 //! | 4 end | duration of the full comparison, ms u64 | |
 //!
 //! Invariants
-//! - The queue for a node is bounded. What exceeds it is dropped, and anti-entropy repairs that once the node answers.
+//! - Each peer's send queue is bounded. Records that do not fit are dropped, and anti-entropy repairs the loss once the
+//!   peer responds.
 //! - A tombstone is purged when every member has completed anti-entropy since the delete, or when a member has been
 //!   unreachable for a day and this node has a quorum. Without a quorum it is kept, so both sides of a partition merge
 //!   exactly, however long it lasted.
@@ -26,7 +27,7 @@ mod clocks;
 mod exchange;
 mod peer;
 
-pub use exchange::{Exchange, SyncStatus};
+pub use exchange::{PeerSync, SyncStatus};
 
 #[cfg(doc)]
-use crate::features::eventual::{SyncRequest, items};
+use crate::features::eventual::{SyncRequest, decode_summaries};

@@ -21,7 +21,8 @@ use super::Discover;
 use query::{A, AAAA, Record, SRV};
 use resolver::{PORT, Resolver};
 
-/// SRV targets that are resolved at once, each on a thread: all members of the largest cluster.
+/// The number of SRV targets that are resolved concurrently, each on a thread. It covers all members of the largest
+/// cluster.
 const PARALLEL_LOOKUPS: usize = 32;
 
 pub struct DnsSource {
@@ -60,7 +61,7 @@ impl DnsSource {
             (resolver.servers, resolver.ndots) = (vec![server], 0);
         }
         if !self.name.starts_with('_') {
-            let addresses = self.addresses(&resolver, &self.name)?;
+            let addresses = self.resolve_host(&resolver, &self.name)?;
             return Ok(addresses.iter().map(ToString::to_string).collect());
         }
         let records = resolver.search(&self.name, &[SRV])?.into_iter();
@@ -106,7 +107,7 @@ impl DnsSource {
         thread::scope(|scope| {
             let lookups = targets.iter().map(|(host, _)| {
                 let thread = thread::Builder::new().name("discovery".into());
-                thread.spawn_scoped(scope, || self.addresses(resolver, host))
+                thread.spawn_scoped(scope, || self.resolve_host(resolver, host))
             });
             let results = Vec::from_iter(lookups).into_iter().map(|lookup| {
                 let lookup = lookup.map_err(|error| format!("cannot spawn a thread: {error}"))?;
@@ -116,7 +117,7 @@ impl DnsSource {
         })
     }
 
-    fn addresses(&self, resolver: &Resolver, name: &str) -> Result<Vec<IpAddr>, String> {
+    fn resolve_host(&self, resolver: &Resolver, name: &str) -> Result<Vec<IpAddr>, String> {
         if self.server.is_none() {
             let found = (name, 0).to_socket_addrs();
             let found = found.map_err(|error| error.to_string())?;

@@ -24,7 +24,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Response codes: FORMERR and NXDOMAIN.
 const FORMAT_ERROR: u8 = 1;
-const NO_NAME: u8 = 3;
+const NXDOMAIN: u8 = 3;
 
 /// The data of a resource record.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,22 +47,23 @@ pub fn lookup(server: SocketAddr, name: &str, kind: u16) -> Result<Vec<Record>, 
         _ => error.to_string(),
     };
     let mut query = encode_query(name, kind)?;
-    let mut response = over_udp(server, &query).map_err(text)?;
+    let mut response = query_udp(server, &query).map_err(text)?;
     if response[3] & 15 == FORMAT_ERROR {
-        // A server without EDNS (RFC 6891, 7).
+        // The server lacks EDNS, so retry without it (RFC 6891, 7).
         query.truncate(query.len() - OPT_BYTES);
         query[11] = 0;
-        response = over_udp(server, &query).map_err(text)?;
+        response = query_udp(server, &query).map_err(text)?;
     }
     let is_truncated = response[2] & 2 != 0;
     if is_truncated {
-        response = over_tcp(server, &query).map_err(text)?;
+        response = query_tcp(server, &query).map_err(text)?;
     }
     parse_response(&response, &query, kind)
 }
 
-/// Returns at least a header. Datagrams that answer another query are ignored.
-fn over_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
+/// Sends the query and returns the response, which has at least a header. Datagrams that answer another query are
+/// ignored.
+fn query_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let local: SocketAddr = match server {
         SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
         SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
@@ -85,7 +86,7 @@ fn over_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     }
 }
 
-fn over_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
+fn query_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect_timeout(&server, ATTEMPT_TIMEOUT)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     let length = (query.len() as u16).to_be_bytes();
@@ -122,7 +123,8 @@ pub fn encode_query(name: &str, kind: u16) -> Result<Vec<u8>, String> {
     Ok(bytes)
 }
 
-/// Whether a message has the id of the query, and repeats its question (RFC 5452, 9.1). An error may omit that.
+/// Whether a message has the query's id and repeats its question (RFC 5452, 9.1). An error response may omit the
+/// question.
 fn is_response(response: &[u8], query: &[u8]) -> bool {
     let Some((header, rest)) = response.split_first_chunk::<HEADER_BYTES>() else {
         return false;
@@ -143,61 +145,61 @@ fn parse_response(response: &[u8], query: &[u8], kind: u16) -> Result<Vec<Record
     }
     match response.get(3).map(|code| code & 15) {
         Some(0) => {}
-        Some(NO_NAME) => return Ok(Vec::new()),
+        Some(NXDOMAIN) => return Ok(Vec::new()),
         code => return Err(format!("DNS query failed with rcode {}", code.unwrap_or(0))),
     }
     let mut reader = Reader {
         bytes: response,
-        at: 4,
+        offset: 4,
     };
     let (questions, answers) = (
         reader.read_u16().ok_or_else(truncated)?,
         reader.read_u16().ok_or_else(truncated)?,
     );
-    reader.at += 4;
+    reader.offset += 4;
     for _ in 0..questions {
-        reader.name().ok_or_else(truncated)?;
-        reader.at += 4;
+        reader.read_name().ok_or_else(truncated)?;
+        reader.offset += 4;
     }
     let mut found = Vec::new();
     for _ in 0..answers {
-        found.extend(reader.record(kind).ok_or_else(truncated)?);
+        found.extend(reader.read_record(kind).ok_or_else(truncated)?);
     }
     Ok(found)
 }
 
 struct Reader<'b> {
     bytes: &'b [u8],
-    at: usize,
+    offset: usize,
 }
 
 impl Reader<'_> {
     fn read_u16(&mut self) -> Option<u16> {
-        let (number, _) = self.bytes.get(self.at..)?.split_first_chunk::<2>()?;
-        self.at += 2;
+        let (number, _) = self.bytes.get(self.offset..)?.split_first_chunk::<2>()?;
+        self.offset += 2;
         Some(u16::from_be_bytes(*number))
     }
 
     /// Reads a name, following compression pointers.
-    fn name(&mut self) -> Option<String> {
-        let (mut name, mut at, mut end) = (String::new(), self.at, None);
+    fn read_name(&mut self) -> Option<String> {
+        let (mut name, mut offset, mut end) = (String::new(), self.offset, None);
         // A name has at most 127 labels. The bound also ends pointer loops.
         for _ in 0..255 {
-            let length = usize::from(*self.bytes.get(at)?);
+            let length = usize::from(*self.bytes.get(offset)?);
             match length {
                 0 => {
-                    self.at = end.unwrap_or(at + 1);
+                    self.offset = end.unwrap_or(offset + 1);
                     return Some(name);
                 }
                 0xC0.. => {
-                    end = end.or(Some(at + 2));
-                    at = (length & 0x3F) << 8 | usize::from(*self.bytes.get(at + 1)?);
+                    end = end.or(Some(offset + 2));
+                    offset = (length & 0x3F) << 8 | usize::from(*self.bytes.get(offset + 1)?);
                 }
                 1..64 => {
-                    let label = self.bytes.get(at + 1..at + 1 + length)?;
+                    let label = self.bytes.get(offset + 1..offset + 1 + length)?;
                     name.push_str(std::str::from_utf8(label).ok()?);
                     name.push('.');
-                    at += 1 + length;
+                    offset += 1 + length;
                 }
                 _ => return None,
             }
@@ -206,25 +208,28 @@ impl Reader<'_> {
     }
 
     /// Reads a record. The inner `None` means another type, such as an intermediate `CNAME`.
-    fn record(&mut self, wanted: u16) -> Option<Option<Record>> {
-        self.name()?;
+    fn read_record(&mut self, wanted: u16) -> Option<Option<Record>> {
+        self.read_name()?;
         let kind = self.read_u16()?;
-        // Class and time to live.
-        self.at += 6;
+        // Skip the class and the time to live.
+        self.offset += 6;
         let length = usize::from(self.read_u16()?);
-        let (start, data) = (self.at, self.bytes.get(self.at..self.at + length)?);
+        let (start, data) = (
+            self.offset,
+            self.bytes.get(self.offset..self.offset + length)?,
+        );
         let record = match kind {
             _ if kind != wanted => None,
             A => Some(Record::Address(<[u8; 4]>::try_from(data).ok()?.into())),
             AAAA => Some(Record::Address(<[u8; 16]>::try_from(data).ok()?.into())),
             _ => {
-                // Priority and weight.
-                self.at += 4;
-                let (port, host) = (self.read_u16()?, self.name()?);
+                // Skip the priority and the weight.
+                self.offset += 4;
+                let (port, host) = (self.read_u16()?, self.read_name()?);
                 Some(Record::Service { host, port })
             }
         };
-        self.at = start + length;
+        self.offset = start + length;
         Some(record)
     }
 }
@@ -268,11 +273,11 @@ mod tests {
         other[0] ^= 1;
         assert!(parse_response(&other, &query, A).is_err());
         let mut bytes = other;
-        for at in 0..bytes.len() {
+        for offset in 0..bytes.len() {
             for value in [0, 0x3F, 0xC0, 0xFF] {
-                let before = std::mem::replace(&mut bytes[at], value);
+                let before = std::mem::replace(&mut bytes[offset], value);
                 let _ = parse_response(&bytes, &query, A);
-                bytes[at] = before;
+                bytes[offset] = before;
             }
         }
     }

@@ -14,13 +14,12 @@ pub const PORT: u16 = 53;
 const SERVERS_MAX: usize = 3;
 const NDOTS_MAX: usize = 15;
 
-/// Attempts per server.
-const TRIES: usize = 2;
+const ATTEMPTS_PER_SERVER: usize = 2;
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Resolver {
     pub servers: Vec<SocketAddr>,
-    search: Vec<String>,
+    search_domains: Vec<String>,
     /// A name with at least this many dots is tried as written before the search list.
     pub ndots: usize,
 }
@@ -42,16 +41,20 @@ impl Resolver {
         let local_domain = hostname.split_once('.').map(|(_, domain)| domain.into());
         let mut resolver = Resolver {
             servers: Vec::new(),
-            search: Vec::from_iter(local_domain),
+            search_domains: Vec::from_iter(local_domain),
             ndots: 1,
         };
         for line in text.lines() {
             let line = line.split(['#', ';']).next().unwrap_or_default();
             let mut words = line.split_whitespace();
             match words.next() {
-                Some("nameserver") => resolver.servers.extend(words.next().and_then(server)),
-                Some("search") => resolver.search = words.map(String::from).collect(),
-                Some("domain") => resolver.search = words.take(1).map(String::from).collect(),
+                Some("nameserver") => resolver
+                    .servers
+                    .extend(words.next().and_then(parse_nameserver)),
+                Some("search") => resolver.search_domains = words.map(String::from).collect(),
+                Some("domain") => {
+                    resolver.search_domains = words.take(1).map(String::from).collect()
+                }
                 Some("options") => {
                     let mut ndots =
                         words.filter_map(|one| one.strip_prefix("ndots:")?.parse().ok());
@@ -72,7 +75,7 @@ impl Resolver {
         if name.ends_with('.') {
             return vec![name.into()];
         }
-        let domains = self.search.iter().map(|one| one.trim_matches('.'));
+        let domains = self.search_domains.iter().map(|one| one.trim_matches('.'));
         let domains = domains.filter(|domain| !domain.is_empty());
         let mut names: Vec<String> = domains.map(|domain| format!("{name}.{domain}.")).collect();
         let is_first = name.matches('.').count() >= self.ndots;
@@ -80,10 +83,10 @@ impl Resolver {
         names
     }
 
-    /// The records of these types, of the first candidate that has any.
+    /// Tries each candidate for `name` in order, and returns the first records of these types that it finds.
     ///
     /// # Errors
-    /// None was found, and a query failed.
+    /// No record was found, and a query failed.
     pub fn search(&self, name: &str, kinds: &[u16]) -> Result<Vec<Record>, String> {
         let (deadline, mut failure) = (Instant::now() + 2 * TIMEOUT, None);
         for name in self.candidates(name) {
@@ -108,7 +111,11 @@ impl Resolver {
         deadline: Instant,
     ) -> Result<Vec<Record>, String> {
         let mut reason = "timed out".to_string();
-        let servers = self.servers.iter().cycle().take(TRIES * self.servers.len());
+        let servers = self
+            .servers
+            .iter()
+            .cycle()
+            .take(ATTEMPTS_PER_SERVER * self.servers.len());
         for server in servers.take_while(|_| Instant::now() < deadline) {
             match query::lookup(*server, name, kind) {
                 Ok(records) => return Ok(records),
@@ -120,7 +127,7 @@ impl Resolver {
 }
 
 /// The address of a `nameserver` line. A link-local one names its interface, as in `fe80::1%eth0`.
-fn server(text: &str) -> Option<SocketAddr> {
+fn parse_nameserver(text: &str) -> Option<SocketAddr> {
     let Some((host, interface)) = text.split_once('%') else {
         return Some((text.parse::<IpAddr>().ok()?, PORT).into());
     };
@@ -136,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn servers_are_read() {
+    fn nameserver_lines_are_parsed() {
         let servers = |text| {
             let servers = Resolver::parse(text, "").servers;
             Vec::from_iter(servers.iter().map(ToString::to_string))

@@ -3,7 +3,7 @@
 use super::*;
 use crate::net::discovery::server_tests::TestServer;
 
-fn dnsmasq(records: impl IntoIterator<Item = impl AsRef<str>>) -> TestServer {
+fn start_dnsmasq(records: impl IntoIterator<Item = impl AsRef<str>>) -> TestServer {
     TestServer::start("dnsmasq", |command, port| {
         command.args([
             "--no-daemon",
@@ -28,7 +28,7 @@ fn discover(server: &TestServer, name: &str, config: &str) -> Result<Vec<String>
 
 #[test]
 fn bad_targets_do_not_hide_the_others() {
-    let server = dnsmasq([
+    let server = start_dnsmasq([
         "srv-host=_q._tcp.test,both.test,7001",
         "srv-host=_q._tcp.test,missing.test,7002",
         "srv-host=_q._tcp.test,refused.invalid,7003",
@@ -56,7 +56,7 @@ fn bad_targets_do_not_hide_the_others() {
 
 #[test]
 fn srv_names_use_the_search_list() {
-    let server = dnsmasq([
+    let server = start_dnsmasq([
         "srv-host=_q._tcp.nodes.shop.test,a.test,1",
         "srv-host=_q._tcp.test.shop.test,a.test,2",
         "srv-host=_q._tcp.test,a.test,3",
@@ -85,7 +85,7 @@ fn a_truncated_response_is_fetched_over_tcp() {
         format!("host-record={host},127.0.0.1"),
         "edns-packet-max=512".into(),
     ];
-    let server = dnsmasq(records.chain(others));
+    let server = start_dnsmasq(records.chain(others));
     assert_eq!(discover(&server, "_q._tcp.test", "").unwrap().len(), 40);
 }
 

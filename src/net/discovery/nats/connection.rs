@@ -42,7 +42,7 @@ impl Connection {
         if let Some(options) = first {
             connection.start_tls(url, options)?;
         }
-        let info = connection.info()?;
+        let info = connection.read_info()?;
         let is_set = |name: &str| info[name] == true;
         match &url.tls {
             _ if first.is_some() => {}
@@ -88,8 +88,8 @@ impl Connection {
         self.request(&format!("PUB {subject} {length}\r\n{message}\r\n"), receive)
     }
 
-    fn info(&mut self) -> io::Result<Value> {
-        let (operation, rest) = self.line()?;
+    fn read_info(&mut self) -> io::Result<Value> {
+        let (operation, rest) = self.read_line()?;
         let info = serde_json::from_str(&rest).ok();
         let info = info.filter(|_| operation == "INFO");
         info.ok_or_else(|| io::Error::other("not a NATS server: expected INFO"))
@@ -112,11 +112,11 @@ impl Connection {
         self.0.get_mut().socket.deadline = Instant::now() + TIMEOUT;
         self.0.get_mut().send(&format!("{text}PING\r\n"))?;
         loop {
-            let (operation, rest) = self.line()?;
+            let (operation, rest) = self.read_line()?;
             match operation.as_str() {
                 "PONG" => return Ok(()),
                 "PING" => self.0.get_mut().send("PONG\r\n")?,
-                "MSG" => self.message(&rest, receive)?,
+                "MSG" => self.read_message(&rest, receive)?,
                 "-ERR" => {
                     let kind = match rest.to_lowercase().contains("authorization violation") {
                         true => ErrorKind::PermissionDenied,
@@ -130,8 +130,8 @@ impl Connection {
         }
     }
 
-    /// Reads the payload of a `MSG`. One that is too long for an address is skipped.
-    fn message(&mut self, fields: &str, receive: &mut dyn FnMut(&[u8])) -> io::Result<()> {
+    /// Reads the payload of a `MSG`. A payload that is too long for an address is skipped.
+    fn read_message(&mut self, fields: &str, receive: &mut dyn FnMut(&[u8])) -> io::Result<()> {
         let length = fields.split_whitespace().next_back();
         let length = length.and_then(|word| word.parse::<u64>().ok());
         let length = length.ok_or_else(|| io::Error::other("invalid NATS message length"))?;
@@ -146,7 +146,7 @@ impl Connection {
     }
 
     /// The next line: its operation in upper case, and the rest.
-    fn line(&mut self) -> io::Result<(String, String)> {
+    fn read_line(&mut self) -> io::Result<(String, String)> {
         let mut line = String::new();
         self.0.by_ref().take(LINE_BYTES_MAX).read_line(&mut line)?;
         if !line.ends_with('\n') {

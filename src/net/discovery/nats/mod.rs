@@ -29,7 +29,7 @@ const ADDRESS_TTL: Duration = Duration::from_secs(30);
 
 pub struct NatsSource {
     url: Url,
-    local: String,
+    local_address: String,
     connection: Option<Connection>,
     last_seen: BTreeMap<String, Instant>,
 }
@@ -40,7 +40,7 @@ impl NatsSource {
     pub fn new(url: &str, local: &NodeAddress) -> Result<NatsSource, String> {
         Ok(NatsSource {
             url: Url::parse(url)?,
-            local: local.to_string(),
+            local_address: local.to_string(),
             connection: None,
             last_seen: BTreeMap::new(),
         })
@@ -63,7 +63,7 @@ impl NatsSource {
             None => self.connect()?,
         };
         let last_seen = &mut self.last_seen;
-        connection.publish(&self.url.subject, &self.local, &mut |message| {
+        connection.publish(&self.url.subject, &self.local_address, &mut |message| {
             if let Ok(address) = str::from_utf8(message)
                 && address.parse::<NodeAddress>().is_ok()
                 && (last_seen.len() < ADDRESSES_MAX || last_seen.contains_key(address))

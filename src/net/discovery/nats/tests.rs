@@ -14,8 +14,8 @@ use tempfile::TempDir;
 use super::*;
 use crate::net::discovery::server_tests::TestServer;
 
-/// `ca.pem`, and `server` and `client` with `.pem` and `.key`, valid for 127.0.0.1.
-fn certificates() -> TempDir {
+/// Creates a directory with a test CA (`ca.pem`), and with `start_nats_server` and `client` certificates and keys for 127.0.0.1.
+fn create_certificates() -> TempDir {
     let folder = tempfile::tempdir().unwrap();
     let mut params = rcgen::CertificateParams::default();
     let name = rcgen::DnType::CommonName;
@@ -35,7 +35,7 @@ fn certificates() -> TempDir {
     folder
 }
 
-fn server(folder: &Path, config: &str) -> TestServer {
+fn start_nats_server(folder: &Path, config: &str) -> TestServer {
     let file = folder.join("nats.conf");
     fs::write(&file, format!("authorization {{ timeout: 60, {config}")).unwrap();
     TestServer::start("nats-server", |command, port| {
@@ -46,19 +46,19 @@ fn server(folder: &Path, config: &str) -> TestServer {
 
 const TLS: &str = "timeout: 60, cert_file: server.pem, key_file: server.key, ca_file: ca.pem";
 
-fn subject(url: &str, own: &str) -> NatsSource {
-    NatsSource::new(url, &own.parse().unwrap()).unwrap()
+fn nats_source(url: &str, local_address: &str) -> NatsSource {
+    NatsSource::new(url, &local_address.parse().unwrap()).unwrap()
 }
 
 fn expect_discovery(url: &str) {
-    let (mut first, mut second) = (subject(url, "a:1"), subject(url, "[::1]:2@3"));
+    let (mut first, mut second) = (nats_source(url, "a:1"), nats_source(url, "[::1]:2@3"));
     assert_eq!(first.look().unwrap(), ["a:1"], "{url}");
     second.look().unwrap();
     assert_eq!(first.look().unwrap(), ["[::1]:2@3", "a:1"], "{url}");
 }
 
-fn failure(url: &str) -> String {
-    let error = subject(url, "a:1").look().unwrap_err();
+fn discovery_error(url: &str) -> String {
+    let error = nats_source(url, "a:1").look().unwrap_err();
     assert!(!error.contains("s3cret"), "{error}");
     error
 }
@@ -66,14 +66,14 @@ fn failure(url: &str) -> String {
 #[test]
 fn a_token_authenticates() {
     let folder = tempfile::tempdir().unwrap();
-    let server = server(folder.path(), "token: \"s3cret/+\" }");
+    let server = start_nats_server(folder.path(), "token: \"s3cret/+\" }");
     let address = server.address;
     expect_discovery(&format!("nats://s3cret%2F+@{address}/nodes"));
     for login in ["", "s3cret@", "me:s3cret%2F+@"] {
-        let error = failure(&format!("nats://{login}{address}/nodes"));
+        let error = discovery_error(&format!("nats://{login}{address}/nodes"));
         assert!(error.contains("Authorization Violation"), "{error}");
     }
-    let error = failure(&format!("tls://s3cret%2F+@{address}/nodes"));
+    let error = discovery_error(&format!("tls://s3cret%2F+@{address}/nodes"));
     assert_eq!(error, "the NATS server does not offer TLS");
 }
 
@@ -81,25 +81,25 @@ fn a_token_authenticates() {
 fn a_password_authenticates_encoded_or_literal() {
     let folder = tempfile::tempdir().unwrap();
     let user = r#"user: me, password: "s3cret@%41", permissions: { publish: "nodes.*" }"#;
-    let server = server(folder.path(), &format!("users: [{{ {user} }}] }}"));
+    let server = start_nats_server(folder.path(), &format!("users: [{{ {user} }}] }}"));
     let address = server.address;
     expect_discovery(&format!("nats://me:s3cret%40%2541@{address}/nodes.a"));
     expect_discovery(&format!("nats://me:s3cret@%41@{address}/nodes.b"));
-    let error = failure(&format!("nats://me:s3cret@%41@{address}/other"));
+    let error = discovery_error(&format!("nats://me:s3cret@%41@{address}/other"));
     assert!(error.contains("Permissions Violation"), "{error}");
 }
 
 #[test]
 fn required_tls_verifies_both_sides() {
-    let (folder, other) = (certificates(), certificates());
+    let (folder, other) = (create_certificates(), create_certificates());
     let config = format!("token: s3cret }}\ntls {{ {TLS}, verify: true }}");
-    let server = server(folder.path(), &config);
+    let server = start_nats_server(folder.path(), &config);
     let (address, files) = (server.address, folder.path().display());
     let client = format!("cert={files}/client.pem&key={files}/client.key");
     expect_discovery(&format!(
         "tls://s3cret@{address}/a?ca={files}/ca.pem&{client}"
     ));
-    failure(&format!("tls://s3cret@{address}/a?ca={files}/ca.pem"));
+    discovery_error(&format!("tls://s3cret@{address}/a?ca={files}/ca.pem"));
     let (port, other) = (address.port(), other.path().display());
     for url in [
         format!("tls://s3cret@{address}/a?ca={other}/ca.pem&{client}"),
@@ -107,26 +107,26 @@ fn required_tls_verifies_both_sides() {
         // Upgraded to TLS, and verified against the system's CA certificates.
         format!("nats://s3cret@{address}/a"),
     ] {
-        let error = failure(&url);
+        let error = discovery_error(&url);
         assert!(error.contains("certificate"), "{url}: {error}");
     }
 }
 
 #[test]
 fn optional_tls_follows_the_scheme() {
-    let folder = certificates();
+    let folder = create_certificates();
     let config = format!("token: s3cret }}\ntls {{ {TLS} }}\nallow_non_tls: true");
-    let server = server(folder.path(), &config);
+    let server = start_nats_server(folder.path(), &config);
     let (address, files) = (server.address, folder.path().display());
     expect_discovery(&format!("nats://s3cret@{address}/a"));
     expect_discovery(&format!("tls://s3cret@{address}/b?ca={files}/ca.pem"));
-    assert!(failure(&format!("tls://s3cret@{address}/b")).contains("certificate"));
+    assert!(discovery_error(&format!("tls://s3cret@{address}/b")).contains("certificate"));
 }
 
 /// Also covers lower-case operations, a server `PING`, a reply subject, and messages that are not addresses.
 #[test]
 fn handshake_first_starts_tls_before_info() {
-    let folder = certificates();
+    let folder = create_certificates();
     let certificate = CertificateDer::from_pem_file(folder.path().join("server.pem")).unwrap();
     let key = PrivateKeyDer::from_pem_file(folder.path().join("server.key")).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -157,7 +157,7 @@ fn handshake_first_starts_tls_before_info() {
         received
     });
     let url = format!("tls://{address}/a?handshake-first&ca={files}/ca.pem");
-    let mut source = subject(&url, "a:1");
+    let mut source = nats_source(&url, "a:1");
     assert_eq!(source.look().unwrap(), ["b:2"]);
     assert!(mock.join().unwrap().contains("\"tls_required\":true"));
     assert!(source.look().is_err() && source.connection.is_none());

@@ -9,9 +9,9 @@ use rustls::ClientConfig;
 
 use crate::net::tls::{self, ClientIdentity};
 
-const PORT: u16 = 4222;
+const DEFAULT_PORT: u16 = 4222;
 
-const EXPECTED: &str =
+const SYNTAX_ERROR: &str =
     "expected nats://[USER:PASSWORD@|TOKEN@]HOST[:PORT]/SUBJECT, or the same with tls://";
 
 #[derive(Clone, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub struct TlsOptions {
 }
 
 pub struct Url {
-    /// Without brackets.
+    /// The host name or IP address, without brackets.
     pub host: String,
     pub port: u16,
     pub subject: String,
@@ -48,8 +48,8 @@ impl Url {
     /// # Errors
     /// The URL is invalid.
     pub fn parse(text: &str) -> Result<Url, String> {
-        let (scheme, rest) = text.split_once("://").ok_or(EXPECTED)?;
-        let (authority, path) = rest.split_once('/').ok_or(EXPECTED)?;
+        let (scheme, rest) = text.split_once("://").ok_or(SYNTAX_ERROR)?;
+        let (authority, path) = rest.split_once('/').ok_or(SYNTAX_ERROR)?;
         // In a `nats://` URL, `?` is part of the subject.
         let (subject, tls) = match (scheme, path.split_once('?')) {
             ("nats", _) => (path, None),
@@ -61,7 +61,7 @@ impl Url {
             return Err("the NATS subject must be printable ASCII without wildcards".into());
         }
         let (login, address) = authority.rsplit_once('@').unwrap_or(("", authority));
-        let (host, port) = host_and_port(address).ok_or(EXPECTED)?;
+        let (host, port) = host_and_port(address).ok_or(SYNTAX_ERROR)?;
         let mut logins = vec![
             Login::parse(login, decode),
             Login::parse(login, str::to_string),
@@ -80,7 +80,7 @@ impl Url {
 fn host_and_port(address: &str) -> Option<(&str, u16)> {
     let (host, port) = match address.rsplit_once(':') {
         Some((host, port)) if !address.ends_with(']') => (host, port.parse().ok()?),
-        _ => (address, PORT),
+        _ => (address, DEFAULT_PORT),
     };
     let host = host.trim_matches(['[', ']']);
     let unscoped = host.split('%').next()?;
@@ -134,11 +134,11 @@ impl TlsOptions {
             .as_deref()
             .map(|certificate: &Path| ClientIdentity {
                 certificate,
-                // One PEM file may hold both.
+                // One PEM file may hold both the certificate and the key.
                 key: self.key.as_deref().unwrap_or(certificate),
                 password: self.key_password.as_deref(),
             });
-        tls::client(self.ca_file.as_deref(), None, identity)
+        tls::client_config(self.ca_file.as_deref(), None, identity)
     }
 }
 

@@ -10,7 +10,7 @@ use futures::channel::oneshot;
 use crate::base::error::Unavailable;
 use crate::base::limits::{BATCH_TIMEOUT_MS, ENTRY_BYTES_SOFT};
 use crate::command::Rng;
-use crate::node::order::entry::{self, HEAD_BYTES};
+use crate::node::order::entry::{self, RESERVED_HEADER_BYTES};
 use crate::node::order::forward::{ForwardCall, ForwardReply, ForwardResponder, ForwardedBatch};
 use crate::node::order::remote::Outcome;
 use crate::node::order::submission::Submission;
@@ -75,7 +75,7 @@ enum Call {
     Response(usize, u64, oneshot::Receiver<Result<(), Unavailable>>),
 }
 
-/// A submitted batch, identified by its `origin`.
+/// A submitted batch, identified by its `core`.
 struct Submitted {
     node: usize,
     reads: bool,
@@ -131,7 +131,7 @@ impl World {
     }
 
     fn random_below(&mut self, bound: usize) -> usize {
-        (self.rng.number() % bound as u64) as usize
+        (self.rng.next_u64() % bound as u64) as usize
     }
 
     /// Elects a random leader, which keeps a random prefix of the uncommitted entries.
@@ -191,14 +191,14 @@ impl World {
         let (node, reads) = (self.random_below(NODES), self.random_below(3) == 0);
         let mut commands = Vec::new();
         if !reads {
-            commands.resize(HEAD_BYTES, 0);
+            commands.resize(RESERVED_HEADER_BYTES, 0);
             commands.extend((self.submitted.len() as u64).to_le_bytes());
             if self.is_large && self.random_below(6) == 0 {
                 commands.resize(ENTRY_BYTES_SOFT / 3, 0);
             }
         }
         let local = BatchOrigin {
-            origin: self.submitted.len(),
+            core: self.submitted.len(),
             ..BatchOrigin::default()
         };
         self.submitted.push(Submitted {
@@ -250,11 +250,11 @@ impl World {
                 Outgoing::Deliver(delivery) => {
                     let locals = delivery.parts.iter().flat_map(|part| &part.local);
                     let index = delivery.index as usize;
-                    applied_now.extend(locals.map(|local| (local.origin, Ok(index))));
+                    applied_now.extend(locals.map(|local| (local.core, Ok(index))));
                 }
                 Outgoing::Release(..) => panic!("nothing is written at `all` here"),
                 Outgoing::Replies(..) => panic!("every node serves for itself here"),
-                Outgoing::Refuse(local, reason) => applied_now.push((local.origin, Err(reason))),
+                Outgoing::Refuse(local, reason) => applied_now.push((local.core, Err(reason))),
             }
         }
         for (origin, outcome) in applied_now {
@@ -314,7 +314,7 @@ impl World {
                     state.on_forward_done(forward.call, Outcome::Refused, self.now_ms);
                     return;
                 }
-                let parts = entry::parts(&forward.batches).unwrap();
+                let parts = entry::decode_parts(&forward.batches).unwrap();
                 let (sender, receiver) = oneshot::channel();
                 let responder = ForwardResponder::new(sender, parts.len());
                 for (id, range) in parts {
@@ -334,7 +334,7 @@ impl World {
                     _ if lost == 0 => Outcome::Unknown,
                     Ok(None) => return self.calls.push(Call::Response(from, call, receiver)),
                     Ok(Some(Ok(()))) => Outcome::Done(ForwardReply::Applied),
-                    Ok(Some(Err(reason))) if reason.is_refusal() => Outcome::Refused,
+                    Ok(Some(Err(reason))) if reason.had_no_effect() => Outcome::Refused,
                     _ => Outcome::Unknown,
                 };
                 let state = &mut self.nodes[from].state;
@@ -416,7 +416,7 @@ impl World {
         let mut order = vec![Vec::new(); NODES];
         let mut names = HashSet::new();
         for (index, entry) in self.log.iter().enumerate() {
-            for (name, range) in entry::parts(&entry.payload).unwrap_or_default() {
+            for (name, range) in entry::decode_parts(&entry.payload).unwrap_or_default() {
                 assert!(names.insert((name.node, name.number)), "logged twice");
                 let bytes = entry.payload[range][..8].try_into().unwrap();
                 let origin = u64::from_le_bytes(bytes) as usize;

@@ -7,12 +7,12 @@ use futures::channel::oneshot;
 
 use crate::base::error::Unavailable;
 use crate::base::limits::{
-    ENTRY_BYTES_SOFT, ENTRY_PARTS_MAX, FORWARD_DEPOSED_MS, UNSYNCED_GRACE_MS,
+    ENTRY_BATCHES_MAX, ENTRY_BYTES_SOFT, FORWARD_DEPOSED_MS, UNSYNCED_GRACE_MS,
 };
 use crate::command::{by_name, mutation};
-use crate::data::keyspace::OrderSlice;
+use crate::data::keyspace::ScanOrderRange;
 use crate::net::resp::Protocol;
-use crate::node::order::entry::{self, BatchId, HEAD_BYTES};
+use crate::node::order::entry::{self, BatchId, RESERVED_HEADER_BYTES};
 use crate::node::order::forward::{ForwardResponder, ForwardedBatch};
 use crate::node::order::proxied::REMOTE_ORIGIN;
 use crate::node::order::proxy::ProxyReplies;
@@ -66,13 +66,13 @@ fn written(number: usize) -> Vec<u8> {
 fn batch(number: usize) -> Submission {
     let mut commands = Vec::new();
     if number.is_multiple_of(8) {
-        commands.resize(HEAD_BYTES, 0);
+        commands.resize(RESERVED_HEADER_BYTES, 0);
         commands.extend(written(number));
     }
     Submission {
         commands,
         local: BatchOrigin {
-            origin: number,
+            core: number,
             ..BatchOrigin::default()
         },
         ..Submission::default()
@@ -83,7 +83,7 @@ fn batch(number: usize) -> Submission {
 /// delivered in order.
 #[test]
 fn entries_read_back_however_many_batches_wait() {
-    for batches in [1, 2, 3, ENTRY_PARTS_MAX, 70_000] {
+    for batches in [1, 2, 3, ENTRY_BATCHES_MAX, 70_000] {
         let (mut state, group) = (State::unpipelined(7), FakeGroup::default());
         for number in 0..batches {
             state.submit(batch(number), 1);
@@ -92,8 +92,8 @@ fn entries_read_back_however_many_batches_wait() {
         let (mut read, mut answered, mut index) = (Vec::new(), Vec::new(), 0);
         while state.propose(&group) {
             for (tag, payload) in group.0.take() {
-                let parts = entry::parts(&payload).unwrap();
-                assert!(parts.len() <= ENTRY_PARTS_MAX);
+                let parts = entry::decode_parts(&payload).unwrap();
+                assert!(parts.len() <= ENTRY_BATCHES_MAX);
                 read.extend(
                     parts
                         .iter()
@@ -110,7 +110,7 @@ fn entries_read_back_however_many_batches_wait() {
             for outgoing in state.output.queued().drain(..) {
                 if let Outgoing::Deliver(delivery) = outgoing {
                     let locals = delivery.parts.iter().flat_map(|part| &part.local);
-                    answered.extend(locals.map(|local| local.origin));
+                    answered.extend(locals.map(|local| local.core));
                 }
             }
         }
@@ -147,7 +147,7 @@ fn checkpoint_install_makes_batches_in_flight_uncertain() {
         .queued()
         .drain(..)
         .map(|outgoing| match outgoing {
-            Outgoing::Refuse(local, reason) => (local.origin, reason),
+            Outgoing::Refuse(local, reason) => (local.core, reason),
             _ => panic!("nothing was applied"),
         });
     let refused: Vec<(usize, Unavailable)> = refused.collect();
@@ -159,7 +159,7 @@ fn checkpoint_install_makes_batches_in_flight_uncertain() {
     let [(_, payload)] = &sent[..] else {
         panic!("one entry");
     };
-    let parts = entry::parts(payload).unwrap();
+    let parts = entry::decode_parts(payload).unwrap();
     assert!(
         parts
             .iter()
@@ -199,7 +199,7 @@ fn new_term_abandons_calls_to_a_hung_leader() {
     state.prepare_forward(3);
     let resent = state.take_forward().unwrap();
     assert_eq!((resent.leader, resent.term), (9, 2));
-    assert_eq!(entry::parts(&resent.batches).unwrap().len(), 1);
+    assert_eq!(entry::decode_parts(&resent.batches).unwrap().len(), 1);
     // Late responses from the hung leader are ignored.
     state.on_forward_done(hung.call, Outcome::Unknown, 4);
     state.on_read_round_done(old_round, Some(1), 4);
@@ -278,7 +278,7 @@ fn lead_under_load(
         for _ in local_waiting..own.1 {
             state.submit(
                 Submission {
-                    commands: vec![0; HEAD_BYTES + own.0],
+                    commands: vec![0; RESERVED_HEADER_BYTES + own.0],
                     ..Submission::default()
                 },
                 1,
@@ -300,7 +300,7 @@ fn lead_under_load(
         (local_waiting, remote_waiting) = (own.1, other.1);
         assert!(state.propose(&group));
         for (tag, payload) in group.0.take() {
-            let parts = entry::parts(&payload).unwrap();
+            let parts = entry::decode_parts(&payload).unwrap();
             let parts: Vec<PartSize> = parts
                 .into_iter()
                 .map(|(name, range)| (name.node, range.len()))
@@ -330,7 +330,7 @@ type PartSize = (u64, usize);
 #[test]
 fn local_and_forwarded_batches_do_not_starve_each_other() {
     const SOFT: usize = ENTRY_BYTES_SOFT;
-    const MANY: usize = ENTRY_PARTS_MAX + 1;
+    const MANY: usize = ENTRY_BATCHES_MAX + 1;
     for (own, other) in [
         ((8, 1), (SOFT + 1, 1)),
         ((SOFT + 1, 1), (8, 1)),
@@ -347,7 +347,7 @@ fn local_and_forwarded_batches_do_not_starve_each_other() {
         for parts in &built {
             let bytes: usize = parts.iter().map(|(_, bytes)| bytes).sum();
             assert!(bytes <= SOFT || parts.len() == 1, "{own:?} {other:?}");
-            assert!(parts.len() <= ENTRY_PARTS_MAX, "{own:?} {other:?}");
+            assert!(parts.len() <= ENTRY_BATCHES_MAX, "{own:?} {other:?}");
         }
         for node in [LEADER_ID, FOLLOWER_ID] {
             let has_part = |parts: &Vec<PartSize>| parts.iter().any(|(of, _)| *of == node);
@@ -362,17 +362,17 @@ fn local_and_forwarded_batches_do_not_starve_each_other() {
 
 /// A batch of `SET`, `BLPOP` and `GET` for connection `client`.
 fn commands(client: u64) -> Submission {
-    let caller = |seq, read| Caller {
+    let caller = |seq, is_read| Caller {
         client,
         seq,
         core: 0,
-        read,
-        ordered: true,
+        is_read,
+        is_ordered: true,
         protocol: Protocol::Resp3,
     };
     let id = |name: &str| by_name(name.as_bytes()).expect("a command").id;
     let mut batch = Submission::default();
-    batch.commands.resize(HEAD_BYTES, 0);
+    batch.commands.resize(RESERVED_HEADER_BYTES, 0);
     let key: &[u8] = b"key";
     mutation::write_slices(&mut batch.commands, id("set"), 1, 0, &[key, b"value"]);
     mutation::write_slices(&mut batch.commands, id("blpop"), 1, 0, &[key, b"0"]);
@@ -481,7 +481,7 @@ fn a_proxied_outcome_overtakes_the_apply_backlog_but_no_local_batch() {
         });
         let commit_remote_batch = |state: &mut State, index| {
             let mut writer = entry::EntryWriter::new(1, 1);
-            writer.push(entry::LEADER, b"x");
+            writer.push(entry::LEADER_BATCH_ID, b"x");
             let position = Position {
                 index,
                 ..Position::default()
@@ -538,10 +538,10 @@ fn a_follower_with_a_full_disk_proxies_to_the_leader() {
     // The leader gets one batch, without the blocking commands.
     let mut response = leader.submit_proxied(request.clone()).unwrap();
     let local = leader.state.borrow_mut().queue.pop().unwrap().local;
-    assert_eq!((local.origin, local.callers.len()), (REMOTE_ORIGIN, 4));
+    assert_eq!((local.core, local.callers.len()), (REMOTE_ORIGIN, 4));
     for caller in local.callers.iter().rev() {
         assert_eq!(response.try_recv(), Ok(None));
-        leader.proxied_replied(caller, vec![b'0' + caller.seq as u8]);
+        leader.on_proxied_reply(caller, vec![b'0' + caller.seq as u8]);
     }
     let response = response.try_recv().unwrap().flatten().unwrap();
     state.on_proxy_done(
@@ -586,7 +586,7 @@ fn a_follower_with_a_full_disk_proxies_to_the_leader() {
         replies: vec![Some(Bytes::from_static(b"+")), None, None, None],
         reason: Unavailable::Loading,
     };
-    leader.proxied_relayed(&local, &proxy_replies);
+    leader.on_proxied_relay(&local, &proxy_replies);
     let response = response.try_recv().unwrap().flatten().unwrap();
     assert_eq!(response[..8], proxy_replies.index.to_le_bytes());
     assert!(response[8..].starts_with(b"\x01\0\0\0+"));
@@ -617,7 +617,7 @@ fn entries_without_a_client_write_are_synced_unless_a_client_just_wrote_below_hi
             Some(client) => state.submit(write(client), now_ms),
             None => state
                 .batcher
-                .request_digest(OrderSlice::of_code(0).unwrap()),
+                .request_digest(ScanOrderRange::from_code(0).unwrap()),
         }
         state.build_entry(0).unwrap().sync
     };

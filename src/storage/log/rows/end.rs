@@ -5,41 +5,41 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-const FILE: &str = "end";
-const BYTES: usize = 20;
+const FILE_NAME: &str = "end";
+const FILE_BYTES: usize = 20;
 
-/// One past the last index that was committed, and that was synced.
+/// The exclusive end indexes of the committed records and of the synced records.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct End {
+pub(super) struct EndIndexes {
     pub(super) committed: u64,
     pub(super) synced: u64,
 }
 
 pub(super) struct EndFile {
     file: File,
-    end: End,
+    end: EndIndexes,
 }
 
 impl EndFile {
     /// Opens and reads the file. A new or torn file reads as zeros.
-    pub(super) fn open(directory: &Path) -> io::Result<(Self, End)> {
+    pub(super) fn open(directory: &Path) -> io::Result<(Self, EndIndexes)> {
         let file = OpenOptions::new()
             .read(true)
             .write(true)
             .create(true)
             .truncate(false)
-            .open(directory.join(FILE))?;
-        let mut bytes = [0; BYTES];
+            .open(directory.join(FILE_NAME))?;
+        let mut bytes = [0; FILE_BYTES];
         let end = match file.read_exact_at(&mut bytes, 0) {
             Ok(()) => decode(&bytes).unwrap_or_default(),
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => End::default(),
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => EndIndexes::default(),
             Err(error) => return Err(error),
         };
         Ok((EndFile { file, end }, end))
     }
 
-    pub(super) fn set(&mut self, end: End) -> io::Result<()> {
-        let mut bytes = [0; BYTES];
+    pub(super) fn set(&mut self, end: EndIndexes) -> io::Result<()> {
+        let mut bytes = [0; FILE_BYTES];
         bytes[..8].copy_from_slice(&end.committed.to_le_bytes());
         bytes[8..16].copy_from_slice(&end.synced.to_le_bytes());
         let checksum = crc32fast::hash(&bytes[..16]);
@@ -51,8 +51,8 @@ impl EndFile {
 
     /// Lowers both indexes to `end`, before later rows are removed. Synced, so that a machine crash cannot restore the
     /// higher values.
-    pub(super) fn lower(&mut self, end: u64) -> io::Result<()> {
-        self.set(End {
+    pub(super) fn lower_to(&mut self, end: u64) -> io::Result<()> {
+        self.set(EndIndexes {
             committed: self.end.committed.min(end),
             synced: self.end.synced.min(end),
         })?;
@@ -64,23 +64,27 @@ impl EndFile {
         self.end.committed
     }
 
-    pub(super) fn commit(&mut self, committed: u64, synced: bool) -> io::Result<()> {
+    pub(super) fn record_commit(&mut self, committed: u64, synced: bool) -> io::Result<()> {
         let synced = match synced {
             true => committed,
             false => self.end.synced.min(committed),
         };
-        self.set(End { committed, synced })
+        self.set(EndIndexes { committed, synced })
     }
 }
 
-fn decode(bytes: &[u8; BYTES]) -> Option<End> {
-    let number = |at: usize| Some(u64::from_le_bytes(bytes[at..at + 8].try_into().ok()?));
+fn decode(bytes: &[u8; FILE_BYTES]) -> Option<EndIndexes> {
+    let read_u64 = |offset: usize| {
+        Some(u64::from_le_bytes(
+            bytes[offset..offset + 8].try_into().ok()?,
+        ))
+    };
     let checksum = u32::from_le_bytes(bytes[16..].try_into().ok()?);
     if crc32fast::hash(&bytes[..16]) != checksum {
         return None;
     }
-    Some(End {
-        committed: number(0)?,
-        synced: number(8)?,
+    Some(EndIndexes {
+        committed: read_u64(0)?,
+        synced: read_u64(8)?,
     })
 }

@@ -14,8 +14,8 @@ use fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, PersistMode
 
 use crate::base::disk;
 use crate::base::error::Fatal;
-use crate::base::limits::ROWS_PAUSE_FREE_BYTES;
-use crate::storage::lsm::{self, fatal};
+use crate::base::limits::FJALL_LOG_PAUSE_FREE_BYTES;
+use crate::storage::lsm::{self, to_fatal};
 
 use super::recovery::PURGED_KEY;
 
@@ -39,9 +39,9 @@ impl Engine {
     pub(super) fn open(path: &Path) -> Result<Engine, Fatal> {
         let needed_bytes = allocated_bytes(path)
             .unwrap_or(0)
-            .min(ROWS_PAUSE_FREE_BYTES);
+            .min(FJALL_LOG_PAUSE_FREE_BYTES);
         if disk::free_bytes(path) < needed_bytes {
-            let engine = Engine::open_as(path, Some(2 * needed_bytes))?;
+            let engine = Engine::open_with(path, Some(2 * needed_bytes))?;
             let blocks = |keyspace: &Keyspace| {
                 keyspace.sealed_memtable_count() >= SEALED_MEMTABLES_MAX
                     || keyspace.tree.l0_run_count() >= LEVEL_0_RUNS_MAX
@@ -55,15 +55,15 @@ impl Engine {
 
     /// Opens the database with its background threads. Blocks.
     pub(super) fn open_running(path: &Path) -> Result<Engine, Fatal> {
-        Engine::open_as(path, None)
+        Engine::open_with(path, None)
     }
 
-    fn open_as(path: &Path, resume_free_bytes: Option<u64>) -> Result<Engine, Fatal> {
+    fn open_with(path: &Path, resume_free_bytes: Option<u64>) -> Result<Engine, Fatal> {
         let threads = resume_free_bytes.map_or(WORKER_THREADS, |_| 0);
         let database = lsm::open(path, |builder| builder.worker_threads_unchecked(threads))?;
         let keyspace = |name| {
             let keyspace = database.keyspace(name, KeyspaceCreateOptions::default);
-            keyspace.map_err(|error| fatal(path, error))
+            keyspace.map_err(|error| to_fatal(path, error))
         };
         Ok(Engine {
             rows: keyspace("log")?,
@@ -116,11 +116,12 @@ impl Engine {
         Ok(())
     }
 
-    /// Frees the space of removed rows, apart from the active journal. It rewrites the live rows. Not while paused.
+    /// Frees the space of removed rows, except in the active journal, by rewriting the live rows. Must not be called
+    /// while paused.
     pub(super) fn compact(&self) -> fjall::Result<()> {
         self.collect_garbage()?;
         lsm::flush(&self.database, &self.rows)?;
-        // Before the compaction: a journal is deleted only while the tables have its newest sequence number.
+        // Collect before compacting: fjall deletes a journal only while the tables contain its newest sequence number.
         self.collect_garbage()?;
         self.rows.major_compact()?;
         self.collect_garbage()

@@ -1,6 +1,6 @@
 //! A log backend on fjall, slower than the segment log but built on an established engine.
 //!
-//! Each record, already a batch of commands, is one row. fjall blocks, so a dedicated thread (`thread`) commits.
+//! Each record, already a batch of commands, is one row. fjall blocks, so a dedicated thread (`committer`) commits.
 //! Records appended while a commit is in flight are grouped into the next one.
 //!
 //! # Rows
@@ -19,10 +19,10 @@
 //!
 //! fjall's own files are not inspected. A database that fjall cannot open counts as corrupt.
 
+mod committer;
 mod end;
 mod engine;
 mod recovery;
-mod thread;
 
 #[cfg(test)]
 mod tests;
@@ -38,21 +38,21 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use futures::future::LocalBoxFuture;
 
-use self::thread::{CommitError, CommitGroup, Committer, Extent};
+use self::committer::{CommitError, CommitGroup, Committer, RowExtent};
 use crate::base::disk;
 use crate::base::error::Fatal;
 use crate::base::limits;
 use crate::rt;
 
+use super::cache::LogCache;
 use super::directory::DirectoryLock;
 use super::failure_marker;
 use super::fault::Poison;
-use super::memory::LogCache;
 use super::queue::{self, Batch, Operation};
 use super::shutdown_marker::ShutdownMarker;
 use super::signal::Signal;
 use super::space::{Priority, Shortage, Throttle};
-use super::{Done, Log, Options, Position, Progress, Record, Recovery, Space};
+use super::{AppendCallback, Log, Options, Position, Record, Recovery, RecoveryProgress, Space};
 
 pub(super) use self::recovery::exists_in;
 
@@ -69,14 +69,14 @@ struct Shared {
 }
 
 struct State {
-    memory: LogCache,
+    cache: LogCache,
     queue: VecDeque<Batch>,
     /// The number of queued truncations. Until they commit, the database may hold removed rows.
     truncations_queued: usize,
     poison: Option<Poison>,
-    /// The rows as committed.
-    extent: Extent,
-    index_synced: u64,
+    /// The end index and size of the committed rows.
+    extent: RowExtent,
+    synced_index: u64,
     marker: ShutdownMarker,
     throttle: Throttle,
 }
@@ -86,30 +86,30 @@ impl RowLog {
     pub fn open(
         directory: &Path,
         options: Options,
-        progress: &mut dyn FnMut(Progress),
+        progress: &mut dyn FnMut(RecoveryProgress),
     ) -> Result<(Self, Recovery), Fatal> {
         let lock = DirectoryLock::acquire(directory)?;
         let has_failed = failure_marker::drop_cache(directory)?;
-        let (mut marker, mut last_run) =
+        let (mut marker, mut last_shutdown) =
             ShutdownMarker::read(directory, options.boot_id.as_deref())?;
-        last_run.boot_changed |= has_failed;
-        let recovered = recovery::recover(directory, last_run, progress)?;
-        let recovery = recovered.report(last_run);
+        last_shutdown.boot_changed |= has_failed;
+        let recovered = recovery::recover(directory, last_shutdown, progress)?;
+        let recovery = recovered.to_report(last_shutdown);
         marker
             .open(recovery.acknowledged_may_be_lost)
             .and_then(|()| failure_marker::clear(directory))
             .map_err(|error| Fatal::io("writing to", directory, error))?;
-        let memory = LogCache::new(
+        let cache = LogCache::new(
             recovered.purged,
             recovered.last,
-            recovered.start,
+            recovered.first_index,
             options.recent_bytes_max,
         );
         let signal = Rc::new(Signal::default());
         let shared = Rc::new(Shared {
             state: RefCell::new(State {
-                index_synced: memory.last().map_or(0, |last| last.index),
-                memory,
+                synced_index: cache.last().map_or(0, |last| last.index),
+                cache,
                 queue: VecDeque::new(),
                 truncations_queued: 0,
                 poison: None,
@@ -122,12 +122,12 @@ impl RowLog {
                 .map_err(|error| Fatal::io("starting a thread for", directory, error))?,
             _lock: lock,
         });
-        rt::spawn(run(signal, Rc::downgrade(&shared)));
+        rt::spawn(writer_task(signal, Rc::downgrade(&shared)));
         Ok((RowLog { shared }, recovery))
     }
 
-    fn queue(&self, operation: Operation, sync: bool, done: Done) {
-        let refused = self.shared.state.borrow_mut().queue(Batch {
+    fn enqueue(&self, operation: Operation, sync: bool, done: AppendCallback) {
+        let refused = self.shared.state.borrow_mut().enqueue(Batch {
             operation,
             sync,
             done,
@@ -146,7 +146,7 @@ impl RowLog {
             match rt::file::blocking(read).await {
                 Some(Err(error)) if disk::lacks_descriptors(&error) => {}
                 Some(result) => return result,
-                // Only a commit reopens it, and an idle log has none.
+                // Only a commit reopens the database, so trigger one if the log is idle.
                 None if self.shared.state.borrow().queue.is_empty() => drop(self.sync()),
                 None => {}
             }
@@ -157,11 +157,11 @@ impl RowLog {
         }
     }
 
-    fn queue_change(&self, operation: Operation) -> LocalBoxFuture<'_, io::Result<()>> {
+    fn enqueue_synced(&self, operation: Operation) -> LocalBoxFuture<'_, io::Result<()>> {
         let (sender, receiver) = oneshot::channel();
         // The change applies even if the caller has dropped its future.
-        let done: Done = Box::new(move |result| drop(sender.send(result)));
-        self.queue(operation, true, done);
+        let done: AppendCallback = Box::new(move |result| drop(sender.send(result)));
+        self.enqueue(operation, true, done);
         Box::pin(async move {
             receiver
                 .await
@@ -178,39 +178,39 @@ impl Drop for RowLog {
 }
 
 impl State {
-    fn queue(&mut self, batch: Batch) -> Option<(Done, io::Error)> {
+    fn enqueue(&mut self, batch: Batch) -> Option<(AppendCallback, io::Error)> {
         if let Some(poison) = &self.poison {
             return Some((batch.done, poison.error()));
         }
         match &batch.operation {
-            Operation::Records(records) => self.memory.append(records),
+            Operation::Append(records) => self.cache.append(records),
             Operation::Truncate(last) => {
-                self.memory.truncate_after(*last);
+                self.cache.truncate_after(*last);
                 self.truncations_queued += 1;
             }
-            Operation::Purge(through) => self.memory.purge(*through),
+            Operation::Purge(through) => self.cache.purge(*through),
         }
         self.queue.push_back(batch);
         None
     }
 
-    /// Records a commit that included this many `truncations`.
-    fn committed(&mut self, extent: Extent, synced: bool, truncations: usize) {
+    /// Records a commit that included this many `count_truncations`.
+    fn record_commit(&mut self, extent: RowExtent, synced: bool, truncations: usize) {
         self.extent = extent;
         self.truncations_queued -= truncations;
-        let last = extent.end.saturating_sub(1);
-        self.index_synced = self.index_synced.min(last);
+        let last = extent.end_index.saturating_sub(1);
+        self.synced_index = self.synced_index.min(last);
         if synced {
-            self.index_synced = last;
+            self.synced_index = last;
         }
-        if self.truncations_queued == 0 && extent.end > 0 {
-            self.memory.evict(last);
+        if self.truncations_queued == 0 && extent.end_index > 0 {
+            self.cache.evict(last);
         }
     }
 }
 
 /// The writer task: commits queued batches until the log is dropped.
-async fn run(signal: Rc<Signal>, log: Weak<Shared>) {
+async fn writer_task(signal: Rc<Signal>, log: Weak<Shared>) {
     loop {
         {
             let Some(shared) = log.upgrade() else { return };
@@ -248,8 +248,8 @@ impl Shared {
     /// Commits `batches`, or returns the shortage that prevents it.
     async fn commit(&self, batches: &[Batch], bytes: u64) -> io::Result<Option<Shortage>> {
         let sync = batches.iter().any(|batch| batch.sync);
-        let priority = queue::priority(batches);
-        if let Some(Some(marking)) = (!sync).then(|| self.state.borrow_mut().marker.relax())
+        let priority = queue::lowest_priority(batches);
+        if let Some(Some(marking)) = (!sync).then(|| self.state.borrow_mut().marker.set_relaxed())
             && let Err(error) = marking.await
         {
             return Err(poison(&mut self.state.borrow_mut(), &error));
@@ -260,7 +260,7 @@ impl Shared {
                 return Err(poison.error());
             }
             if !state.throttle.admits(priority) {
-                return Ok(Some(Shortage::Allowance));
+                return Ok(Some(Shortage::GrowthLimit));
             }
             self.committer.send(CommitGroup {
                 operations: batches
@@ -283,7 +283,7 @@ impl Shared {
                 if priority == Priority::Data || state.queue.is_empty() {
                     state.throttle.resume();
                 }
-                state.committed(extent, sync, queue::truncations(batches));
+                state.record_commit(extent, sync, queue::count_truncations(batches));
                 Ok(None)
             }
             Err(CommitError::Shortage(error)) => Ok(Some(Shortage::System(error))),
@@ -296,16 +296,16 @@ impl Shared {
         let (delay, is_synced) = {
             let mut state = self.state.borrow_mut();
             let is_overtaken = queue::requeue(&mut state.queue, batches);
-            match state.throttle.wait(shortage) {
+            match state.throttle.record_shortage(shortage) {
                 Ok(_) if is_overtaken => return,
-                Ok(delay) => (delay, state.index_synced + 1 >= state.extent.end),
+                Ok(delay) => (delay, state.synced_index + 1 >= state.extent.end_index),
                 Err(error) => return drop(poison(&mut state, &error)),
             }
         };
         if !is_synced {
             // Earlier writes must still be synced on time. The next commit reports any failure.
             let sync = Batch {
-                operation: Operation::Records(Vec::new()),
+                operation: Operation::Append(Vec::new()),
                 sync: true,
                 done: Box::new(drop),
             };
@@ -317,7 +317,7 @@ impl Shared {
 
 fn payload_bytes(operation: &Operation) -> u64 {
     match operation {
-        Operation::Records(records) => records
+        Operation::Append(records) => records
             .iter()
             .map(|record| record.payload.len() as u64)
             .sum(),
@@ -334,20 +334,20 @@ fn poison(state: &mut State, error: &io::Error) -> io::Error {
 }
 
 impl Log for RowLog {
-    fn append(&self, records: Vec<Record>, done: Done) {
+    fn append(&self, records: Vec<Record>, done: AppendCallback) {
         if records.is_empty() {
             return done(Ok(()));
         }
         let sync = records.iter().any(|record| record.sync);
-        self.queue(Operation::Records(records), sync, done);
+        self.enqueue(Operation::Append(records), sync, done);
     }
 
     fn truncate_after(&self, last: Option<Position>) -> LocalBoxFuture<'_, io::Result<()>> {
-        self.queue_change(Operation::Truncate(last))
+        self.enqueue_synced(Operation::Truncate(last))
     }
 
     fn purge(&self, through: Position) -> LocalBoxFuture<'_, io::Result<()>> {
-        self.queue_change(Operation::Purge(through))
+        self.enqueue_synced(Operation::Purge(through))
     }
 
     fn read(
@@ -359,9 +359,11 @@ impl Log for RowLog {
             let mut records = Vec::new();
             let (range, recent) = {
                 let state = self.shared.state.borrow();
-                let range = state.memory.clamp(range);
-                state.memory.collect(range.clone(), bytes_max, &mut records);
-                (range, state.memory.recent_start())
+                let range = state.cache.clamp(range);
+                state
+                    .cache
+                    .read_into(range.clone(), bytes_max, &mut records);
+                (range, state.cache.first_cached_index())
             };
             if !records.is_empty() || range.is_empty() {
                 return Ok(records);
@@ -373,19 +375,19 @@ impl Log for RowLog {
     }
 
     fn last(&self) -> Option<Position> {
-        self.shared.state.borrow().memory.last()
+        self.shared.state.borrow().cache.last()
     }
 
     fn purged(&self) -> Option<Position> {
-        self.shared.state.borrow().memory.purged()
+        self.shared.state.borrow().cache.purged()
     }
 
     fn synced(&self) -> u64 {
-        self.shared.state.borrow().index_synced
+        self.shared.state.borrow().synced_index
     }
 
     fn sync(&self) -> LocalBoxFuture<'_, io::Result<()>> {
-        self.queue_change(Operation::Records(Vec::new()))
+        self.enqueue_synced(Operation::Append(Vec::new()))
     }
 
     fn disk_full_reason(&self) -> Option<String> {
@@ -402,8 +404,8 @@ impl Log for RowLog {
 
     fn report_synced(&self) {
         let mut state = self.shared.state.borrow_mut();
-        let last = state.memory.last().map_or(0, |last| last.index);
-        if state.poison.is_none() && state.truncations_queued == 0 && state.index_synced >= last {
+        let last = state.cache.last().map_or(0, |last| last.index);
+        if state.poison.is_none() && state.truncations_queued == 0 && state.synced_index >= last {
             state.marker.report_synced();
         }
     }
@@ -415,13 +417,13 @@ impl Log for RowLog {
             }
             self.sync().await?;
             let mut state = self.shared.state.borrow_mut();
-            let end = state.extent.end;
+            let end = state.extent.end_index;
             state.marker.close(end)
         })
     }
 
     fn acknowledge_loss(&self) -> io::Result<()> {
-        self.shared.state.borrow_mut().marker.loss_persisted()
+        self.shared.state.borrow_mut().marker.clear_lost()
     }
 
     fn bytes(&self) -> u64 {
@@ -429,11 +431,11 @@ impl Log for RowLog {
     }
 
     fn recent_bytes(&self) -> usize {
-        self.shared.state.borrow().memory.recent_bytes()
+        self.shared.state.borrow().cache.recent_bytes()
     }
 
     fn set_cache_limit(&self, bytes_max: usize) {
         let mut state = self.shared.state.borrow_mut();
-        state.memory.set_limit(bytes_max);
+        state.cache.set_limit(bytes_max);
     }
 }

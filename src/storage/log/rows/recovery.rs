@@ -10,20 +10,20 @@ use fjall::{Keyspace, PersistMode};
 
 use crate::base::error::Fatal;
 use crate::storage::log::shutdown_marker::PreviousShutdown;
-use crate::storage::lsm::{self, fatal, io_error};
+use crate::storage::lsm::{self, to_fatal, to_io_error};
 
-use super::super::memory::MaxByIndex;
-use super::super::{Position, Progress, Record, Recovery, TruncatedTail};
-use super::end::{End, EndFile};
+use super::super::cache::MaxByIndex;
+use super::super::{Position, Record, Recovery, RecoveryProgress, TruncatedTail};
+use super::committer::RowExtent;
+use super::end::{EndFile, EndIndexes};
 use super::engine::Engine;
-use super::thread::Extent;
 
 /// Folder of the database inside the log's directory.
-pub(super) const DATABASE: &str = "rows";
+pub(super) const DATABASE_DIR: &str = "rows";
 
 /// Whether `directory` contains a fjall log.
 pub(in crate::storage::log) fn exists_in(directory: &Path) -> bool {
-    directory.join(DATABASE).exists()
+    directory.join(DATABASE_DIR).exists()
 }
 pub(super) const PURGED_KEY: &str = "purged";
 const POSITION_BYTES: usize = 24;
@@ -32,39 +32,39 @@ const ROW_HEADER_BYTES: usize = 21;
 const PROGRESS_ROWS: u64 = 4096;
 
 /// The state recovered from the directory.
-pub(super) struct Recovered {
+pub(super) struct RecoveredRows {
     pub(super) engine: Engine,
     pub(super) end_file: EndFile,
-    pub(super) sizes: VecDeque<u64>,
-    pub(super) extent: Extent,
+    pub(super) row_sizes: VecDeque<u64>,
+    pub(super) extent: RowExtent,
     pub(super) purged: Option<Position>,
     pub(super) last: Option<Position>,
     /// Index of the first row.
-    pub(super) start: Option<u64>,
+    pub(super) first_index: Option<u64>,
     truncated: Option<TruncatedTail>,
     is_new: bool,
 }
 
-impl Recovered {
-    pub(super) fn report(&self, last_run: PreviousShutdown) -> Recovery {
+impl RecoveredRows {
+    pub(super) fn to_report(&self, last_shutdown: PreviousShutdown) -> Recovery {
         Recovery {
-            records: self.sizes.len() as u64,
-            clean: last_run.clean.is_some(),
-            boot_changed: last_run.boot_changed,
-            truncated: self.truncated.clone(),
-            acknowledged_may_be_lost: last_run.acknowledged_may_be_lost(self.is_new),
+            record_count: self.row_sizes.len() as u64,
+            was_clean_shutdown: last_shutdown.clean_end.is_some(),
+            boot_changed: last_shutdown.boot_changed,
+            truncated_tail: self.truncated.clone(),
+            acknowledged_may_be_lost: last_shutdown.acknowledged_may_be_lost(self.is_new),
         }
     }
 }
 
 pub(super) fn recover(
     directory: &Path,
-    last_run: PreviousShutdown,
-    progress: &mut dyn FnMut(Progress),
-) -> Result<Recovered, Fatal> {
-    let path = directory.join(DATABASE);
+    last_shutdown: PreviousShutdown,
+    progress: &mut dyn FnMut(RecoveryProgress),
+) -> Result<RecoveredRows, Fatal> {
+    let path = directory.join(DATABASE_DIR);
     let is_new = !path.exists();
-    let failed = |error| fatal(&path, error);
+    let failed = |error| to_fatal(&path, error);
     let engine = Engine::open(&path)?;
     let purged = match engine.state.get(PURGED_KEY).map_err(failed)? {
         Some(bytes) => Some(decode_position(&bytes).ok_or_else(|| Fatal::Corrupt {
@@ -78,19 +78,19 @@ pub(super) fn recover(
     };
     let (end_file, end) =
         EndFile::open(directory).map_err(|error| Fatal::io("opening", directory, error))?;
-    let mut recovered = Recovered {
+    let mut recovered = RecoveredRows {
         engine,
         end_file,
-        sizes: VecDeque::new(),
-        extent: Extent::default(),
+        row_sizes: VecDeque::new(),
+        extent: RowExtent::default(),
         purged,
         last: None,
-        start: None,
+        first_index: None,
         truncated: None,
         is_new,
     };
-    lsm::guarded(&path, || recovered.scan(&path, progress))?;
-    recovered.check_end(&path, end, last_run)?;
+    lsm::catch_corruption_panic(&path, || recovered.scan(&path, progress))?;
+    recovered.check_end(&path, end, last_shutdown)?;
     let synced = recovered
         .engine
         .database
@@ -99,21 +99,25 @@ pub(super) fn recover(
     synced?;
     recovered
         .end_file
-        .commit(recovered.extent.end, true)
+        .record_commit(recovered.extent.end_index, true)
         .map_err(|error| Fatal::io("writing to", directory, error))?;
     Ok(recovered)
 }
 
-impl Recovered {
+impl RecoveredRows {
     /// Reads every row, in order, and checks it.
-    fn scan(&mut self, path: &Path, progress: &mut dyn FnMut(Progress)) -> Result<(), Fatal> {
+    fn scan(
+        &mut self,
+        path: &Path,
+        progress: &mut dyn FnMut(RecoveryProgress),
+    ) -> Result<(), Fatal> {
         let bytes_total = self.engine.database.disk_space().unwrap_or(0);
         let mut next = self.purged.map(|purged| purged.index + 1);
         let corrupt = |what: String| Fatal::Corrupt {
             what: format!("{}: {what}", path.display()),
         };
         for row in self.engine.rows.iter() {
-            let (key, value) = row.into_inner().map_err(|error| fatal(path, error))?;
+            let (key, value) = row.into_inner().map_err(|error| to_fatal(path, error))?;
             let last_valid = match self.last {
                 Some(last) => format!("the last valid record is index {}", last.index),
                 None => "no valid record precedes it".to_owned(),
@@ -134,20 +138,20 @@ impl Recovered {
                 )));
             }
             next = Some(index + 1);
-            self.start.get_or_insert(index);
+            self.first_index.get_or_insert(index);
             self.last = Some(record.position);
-            self.sizes.push_back(value.len() as u64);
+            self.row_sizes.push_back(value.len() as u64);
             self.extent.bytes += value.len() as u64;
-            if (self.sizes.len() as u64).is_multiple_of(PROGRESS_ROWS) {
-                progress(Progress {
+            if (self.row_sizes.len() as u64).is_multiple_of(PROGRESS_ROWS) {
+                progress(RecoveryProgress {
                     bytes_done: self.extent.bytes.min(bytes_total),
                     bytes_total,
                 });
             }
         }
         self.last = self.last.max_by_index(self.purged);
-        self.extent.end = self.last.map_or(0, |last| last.index + 1);
-        progress(Progress {
+        self.extent.end_index = self.last.map_or(0, |last| last.index + 1);
+        progress(RecoveryProgress {
             bytes_done: bytes_total,
             bytes_total,
         });
@@ -158,15 +162,15 @@ impl Recovered {
     fn check_end(
         &mut self,
         path: &Path,
-        promised: End,
-        last_run: PreviousShutdown,
+        expected: EndIndexes,
+        last_shutdown: PreviousShutdown,
     ) -> Result<(), Fatal> {
-        let end = self.extent.end;
-        let closed = last_run.clean.filter(|&closed| closed > 1);
+        let end = self.extent.end_index;
+        let closed = last_shutdown.clean_end.filter(|&closed| closed > 1);
         let lost = match () {
-            () if end < promised.synced => Some((promised.synced, "synced")),
-            () if end < promised.committed && !last_run.boot_changed => {
-                Some((promised.committed, "written"))
+            () if end < expected.synced => Some((expected.synced, "synced")),
+            () if end < expected.committed && !last_shutdown.boot_changed => {
+                Some((expected.committed, "written"))
             }
             () => closed
                 .filter(|&closed| end < closed)
@@ -182,7 +186,7 @@ impl Recovered {
                 ),
             });
         }
-        if end < promised.committed {
+        if end < expected.committed {
             self.truncated = Some(TruncatedTail {
                 file: PathBuf::from(path),
                 offset: 0,
@@ -204,7 +208,7 @@ pub(super) fn read(
     let mut bytes = 0;
     let keys = range.start.to_be_bytes()..range.end.to_be_bytes();
     for (next, row) in (range.start..).zip(rows.range(keys)) {
-        let (key, value) = row.into_inner().map_err(io_error)?;
+        let (key, value) = row.into_inner().map_err(to_io_error)?;
         let record = decode_row(&key, &value).ok_or_else(|| {
             io::Error::new(
                 io::ErrorKind::InvalidData,
@@ -235,11 +239,15 @@ pub(super) fn encode_position(position: Position) -> [u8; POSITION_BYTES] {
 }
 
 pub(super) fn decode_position(bytes: &[u8]) -> Option<Position> {
-    let number = |at: usize| Some(u64::from_le_bytes(bytes.get(at..at + 8)?.try_into().ok()?));
+    let read_u64 = |offset: usize| {
+        Some(u64::from_le_bytes(
+            bytes.get(offset..offset + 8)?.try_into().ok()?,
+        ))
+    };
     (bytes.len() == POSITION_BYTES).then_some(Position {
-        term: number(0)?,
-        leader: number(8)?,
-        index: number(16)?,
+        term: read_u64(0)?,
+        leader: read_u64(8)?,
+        index: read_u64(16)?,
     })
 }
 
@@ -273,10 +281,10 @@ fn decode_row(key: &[u8], value: &[u8]) -> Option<Record> {
     })
 }
 
-fn row_checksum(key: &[u8], head: &[u8], payload: &[u8]) -> u32 {
+fn row_checksum(key: &[u8], header: &[u8], payload: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(key);
-    hasher.update(head);
+    hasher.update(header);
     hasher.update(payload);
     hasher.finalize()
 }

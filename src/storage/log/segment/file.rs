@@ -8,13 +8,13 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::format::{SEGMENT_HEADER_BYTES, Seed, SegmentHeader, Splice};
+use super::format::{ChecksumSeed, SEGMENT_HEADER_BYTES, SegmentHeader, Splice};
 use crate::base::disk;
 use crate::rt::file::AlignedBuffer;
 
 const SEGMENT_SUFFIX: &str = ".segment";
 const SPARE_SUFFIX: &str = ".spare";
-const ZERO_BYTES: usize = 1 << 20;
+const ZERO_FILL_CHUNK_BYTES: usize = 1 << 20;
 
 /// Name of the segment `sequence`; names sort as the numbers do.
 pub(super) fn segment_path(directory: &Path, sequence: u64) -> PathBuf {
@@ -43,7 +43,7 @@ pub(super) fn file_kind(name: &str) -> FileKind {
 }
 
 /// Whether the device has no volatile write cache, or supports FUA writes. False if sysfs has no information on it.
-fn disk_syncs_with_write(device: u64) -> bool {
+fn disk_has_write_through(device: u64) -> bool {
     let number = format!("{}:{}", libc::major(device), libc::minor(device));
     // A partition has no queue directory; its parent disk does.
     let queue = ["queue", "../queue"].map(|queue| format!("/sys/dev/block/{number}/{queue}"));
@@ -62,74 +62,74 @@ pub(super) struct SegmentFile {
     pub(super) sequence: u64,
     pub(super) path: PathBuf,
     pub(super) header: SegmentHeader,
-    pub(super) seed: Seed,
-    buffered: File,
+    pub(super) checksum_seed: ChecksumSeed,
+    buffered_file: File,
     /// The same file with `O_DIRECT`; missing where the file system has no direct I/O.
-    direct: Option<File>,
-    syncs_with_write: bool,
-    bytes: AtomicU64,
+    direct_file: Option<File>,
+    has_write_through: bool,
+    size_bytes: AtomicU64,
 }
 
 impl SegmentFile {
     /// Opens `path`, whose header has been read or written.
     pub(super) fn open(path: PathBuf, header: SegmentHeader) -> io::Result<Self> {
-        let buffered = OpenOptions::new().read(true).write(true).open(&path)?;
-        let direct = OpenOptions::new()
+        let buffered_file = OpenOptions::new().read(true).write(true).open(&path)?;
+        let direct_file = OpenOptions::new()
             .read(true)
             .write(true)
             .custom_flags(libc::O_DIRECT)
             .open(&path);
-        let direct = match direct {
+        let direct_file = match direct_file {
             Ok(file) => Some(file),
             Err(error) if error.raw_os_error() == Some(libc::EINVAL) => None,
             Err(error) => return Err(error),
         };
-        let metadata = buffered.metadata()?;
-        let bytes = AtomicU64::new(metadata.len());
+        let metadata = buffered_file.metadata()?;
+        let size_bytes = AtomicU64::new(metadata.len());
         Ok(SegmentFile {
             sequence: header.sequence,
             path,
-            seed: header.seed(),
+            checksum_seed: header.seed(),
             header,
-            buffered,
-            direct,
-            syncs_with_write: disk_syncs_with_write(metadata.dev()),
-            bytes,
+            buffered_file,
+            direct_file,
+            has_write_through: disk_has_write_through(metadata.dev()),
+            size_bytes,
         })
     }
 
-    /// Bytes of the file.
-    pub(super) fn bytes(&self) -> u64 {
-        self.bytes.load(Ordering::Relaxed)
+    pub(super) fn size_bytes(&self) -> u64 {
+        self.size_bytes.load(Ordering::Relaxed)
     }
 
     /// Bytes that frames of this segment may take before it counts as full.
     pub(super) fn capacity(&self) -> u64 {
-        self.bytes().saturating_sub(SEGMENT_HEADER_BYTES)
+        self.size_bytes().saturating_sub(SEGMENT_HEADER_BYTES)
     }
 
     /// The `O_DIRECT` descriptor, if supported; see [`crate::rt::file`].
     pub(super) fn direct_fd(&self) -> Option<RawFd> {
-        self.direct.as_ref().map(AsRawFd::as_raw_fd)
+        self.direct_file.as_ref().map(AsRawFd::as_raw_fd)
     }
 
     /// Whether the disk can make a write durable without a separate flush command.
-    pub(super) fn syncs_with_write(&self) -> bool {
-        self.syncs_with_write
+    pub(super) fn has_write_through(&self) -> bool {
+        self.has_write_through
     }
 
     pub(super) fn buffered_fd(&self) -> RawFd {
-        self.buffered.as_raw_fd()
+        self.buffered_file.as_raw_fd()
     }
 
     /// Writes through the page cache, extending the file if needed.
     pub(super) fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.buffered.write_all_at(bytes, offset)?;
+        self.buffered_file.write_all_at(bytes, offset)?;
         self.record_end(offset + bytes.len() as u64);
         Ok(())
     }
 
-    /// As [`SegmentFile::write_at`], usually with a single vectored write. Returns the bytes written.
+    /// Like [`SegmentFile::write_at`], but inserts each of `splices` into `frame` without copying, usually in one
+    /// vectored write. Returns the bytes written.
     pub(super) fn write_spliced_at(
         &self,
         frame: &[u8],
@@ -185,18 +185,18 @@ impl SegmentFile {
         let error = io::Error::last_os_error();
         match disk::is_full(&error) {
             true => Err(error),
-            // Not every file system supports it. The write reports any real failure.
+            // Not every file system supports fallocate. The write reports any real failure.
             false => Ok(()),
         }
     }
 
     /// Records that the file is now at least `end` bytes long.
     pub(super) fn record_end(&self, end: u64) {
-        self.bytes.fetch_max(end, Ordering::Relaxed);
+        self.size_bytes.fetch_max(end, Ordering::Relaxed);
     }
 
     pub(super) fn sync(&self) -> io::Result<()> {
-        self.buffered.sync_data()
+        self.buffered_file.sync_data()
     }
 
     /// Reads up to `bytes_max` bytes from `offset` on; fewer at the end of the file.
@@ -206,14 +206,14 @@ impl SegmentFile {
         Ok(bytes)
     }
 
-    /// As [`SegmentFile::read_at`], replacing the content of `bytes` and reusing it if it is long enough.
+    /// As [`SegmentFile::read_at`], replacing the content of `size_bytes` and reusing it if it is long enough.
     pub(super) fn read_into(
         &self,
         bytes: &mut Vec<u8>,
         offset: u64,
         bytes_max: usize,
     ) -> io::Result<()> {
-        let left = self.bytes().saturating_sub(offset);
+        let left = self.size_bytes().saturating_sub(offset);
         let length = bytes_max.min(usize::try_from(left).unwrap_or(usize::MAX));
         if bytes.len() < length {
             *bytes = vec![0; length];
@@ -222,7 +222,7 @@ impl SegmentFile {
         let mut filled = 0;
         while filled < bytes.len() {
             let read = self
-                .buffered
+                .buffered_file
                 .read_at(&mut bytes[filled..], offset + filled as u64)?;
             if read == 0 {
                 break;
@@ -235,27 +235,27 @@ impl SegmentFile {
 
     /// Overwrites everything from `offset` on with zeros and syncs.
     pub(super) fn zero_from(&self, offset: u64) -> io::Result<()> {
-        fill_zeros(&self.buffered, offset, self.bytes(), &mut || true)?;
-        self.buffered.sync_data()
+        fill_zeros(&self.buffered_file, offset, self.size_bytes(), &mut || true)?;
+        self.buffered_file.sync_data()
     }
 }
 
 /// How a new segment gets its blocks. Either way they read as zeros, and a write to them cannot run out of space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fill {
-    /// They are written, so that a durable write changes no metadata.
-    Zeros,
-    /// They are only allocated, if the file system can do that.
-    Reserved,
+pub(super) enum Preallocation {
+    /// The blocks are written with zeros, so that a durable write changes no file metadata.
+    WriteZeros,
+    /// The blocks are only allocated, if the file system supports fallocate.
+    Fallocate,
 }
 
-/// Turns the file at `path` into the segment `sequence` of at least `bytes`: writes the header, extends the file with
+/// Turns the file at `path` into the segment `sequence` of at least `size_bytes`: writes the header, extends the file with
 /// zeros, and syncs. Fails with `ErrorKind::Interrupted` if `should_continue`, which is polled, returns false.
 pub(super) fn initialise(
     path: &Path,
     sequence: u64,
     bytes: u64,
-    fill: Fill,
+    fill: Preallocation,
     should_continue: &mut dyn FnMut() -> bool,
 ) -> io::Result<SegmentHeader> {
     let file = OpenOptions::new()
@@ -267,7 +267,7 @@ pub(super) fn initialise(
     let existing_bytes = file.metadata()?.len();
     let header = SegmentHeader {
         sequence,
-        salt: random(),
+        salt: random_salt(),
         recycled: existing_bytes > 0,
     };
     let mut block = AlignedBuffer::new();
@@ -276,7 +276,7 @@ pub(super) fn initialise(
     // SAFETY: the call takes no pointers, and `file` is open.
     let reserve = || unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, bytes as libc::off_t) } == 0;
     // If fallocate fails for lack of space, so will writing the zeros.
-    if fill == Fill::Zeros || !reserve() {
+    if fill == Preallocation::WriteZeros || !reserve() {
         let (start, end) = (
             existing_bytes.max(SEGMENT_HEADER_BYTES),
             bytes.max(SEGMENT_HEADER_BYTES),
@@ -293,21 +293,21 @@ fn fill_zeros(
     end: u64,
     should_continue: &mut dyn FnMut() -> bool,
 ) -> io::Result<()> {
-    let zeros = vec![0; ZERO_BYTES.min(end.saturating_sub(start) as usize)];
-    let mut at = start;
-    while at < end {
+    let zeros = vec![0; ZERO_FILL_CHUNK_BYTES.min(end.saturating_sub(start) as usize)];
+    let mut offset = start;
+    while offset < end {
         if !should_continue() {
             return Err(io::ErrorKind::Interrupted.into());
         }
-        let bytes = zeros.len().min((end - at) as usize);
-        file.write_all_at(&zeros[..bytes], at)?;
-        at += bytes as u64;
+        let bytes = zeros.len().min((end - offset) as usize);
+        file.write_all_at(&zeros[..bytes], offset)?;
+        offset += bytes as u64;
     }
     Ok(())
 }
 
 /// An unpredictable number, from the standard library's random hash keys.
-fn random() -> u64 {
+fn random_salt() -> u64 {
     let mut hasher = RandomState::new().build_hasher();
     hasher.write_u64(crate::base::clock::now_us());
     hasher.finish()

@@ -27,9 +27,9 @@ const TAG_PURGE: u8 = 3;
 /// The initial value of a segment's checksums: a hash of its sequence number and of a salt that is new for each use of
 /// the file. So neither stale frames in a recycled file, nor a segment stored as a value inside another, can validate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Seed(u32);
+pub(super) struct ChecksumSeed(u32);
 
-impl Seed {
+impl ChecksumSeed {
     fn hasher(self) -> Hasher {
         Hasher::new_with_initial(self.0)
     }
@@ -47,17 +47,17 @@ pub(super) struct SegmentHeader {
 /// Why a segment header cannot be used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SegmentHeaderError {
-    Damaged,
+    Corrupt,
     /// Written by a version that this one does not know.
     Version(u8),
 }
 
 impl SegmentHeader {
-    pub(super) fn seed(&self) -> Seed {
+    pub(super) fn seed(&self) -> ChecksumSeed {
         let mut hasher = Hasher::new();
         hasher.update(&self.sequence.to_le_bytes());
         hasher.update(&self.salt.to_le_bytes());
-        Seed(hasher.finalize())
+        ChecksumSeed(hasher.finalize())
     }
 
     pub(super) fn encode(&self, block: &mut AlignedBuffer) {
@@ -75,9 +75,9 @@ impl SegmentHeader {
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, SegmentHeaderError> {
-        let header = bytes.get(..32).ok_or(SegmentHeaderError::Damaged)?;
+        let header = bytes.get(..32).ok_or(SegmentHeaderError::Corrupt)?;
         if header[..8] != SEGMENT_MAGIC || crc32fast::hash(&header[..28]) != u32_at(header, 28) {
-            return Err(SegmentHeaderError::Damaged);
+            return Err(SegmentHeaderError::Corrupt);
         }
         if header[8] != VERSION {
             return Err(SegmentHeaderError::Version(header[8]));
@@ -90,9 +90,9 @@ impl SegmentHeader {
     }
 }
 
-/// One change of the log, as a frame carries it.
+/// One operation on the log, as stored in a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Change<'a> {
+pub(super) enum LogChange<'a> {
     Record {
         position: Position,
         kind: u8,
@@ -119,11 +119,11 @@ pub(super) fn record_bytes(payload: usize) -> usize {
 /// Writes one frame into a buffer: records first, then `finish`.
 pub(super) struct FrameEncoder<'b, 'a> {
     buffer: &'b mut AlignedBuffer,
-    seed: Seed,
+    seed: ChecksumSeed,
     offset: u64,
-    count: u32,
-    records: Hasher,
-    /// Payloads from this length on are not copied.
+    record_count: u32,
+    record_headers_crc: Hasher,
+    /// Payloads of at least this length are written from their own buffers instead of being copied.
     spliced_bytes_min: usize,
     splices: Vec<Splice<'a>>,
     spliced_bytes: usize,
@@ -134,23 +134,23 @@ pub(super) type Splice<'a> = (usize, &'a [u8]);
 
 impl<'b, 'a> FrameEncoder<'b, 'a> {
     /// Starts a frame for `offset` in its segment. Clears `buffer`.
-    pub(super) fn new(buffer: &'b mut AlignedBuffer, seed: Seed, offset: u64) -> Self {
+    pub(super) fn new(buffer: &'b mut AlignedBuffer, seed: ChecksumSeed, offset: u64) -> Self {
         buffer.clear();
         buffer.extend_from_slice(&[0; FRAME_HEADER_BYTES]);
         FrameEncoder {
             buffer,
             seed,
             offset,
-            count: 0,
-            records: seed.hasher(),
+            record_count: 0,
+            record_headers_crc: seed.hasher(),
             spliced_bytes_min: usize::MAX,
             splices: Vec::new(),
             spliced_bytes: 0,
         }
     }
 
-    /// Leaves payloads of at least `bytes` where they are, for a vectored write.
-    pub(super) fn splicing(self, bytes: usize) -> Self {
+    /// Avoids copying payloads of at least `bytes`: they are returned as splices, for a vectored write.
+    pub(super) fn with_splice_threshold(self, bytes: usize) -> Self {
         FrameEncoder {
             spliced_bytes_min: bytes,
             ..self
@@ -158,17 +158,17 @@ impl<'b, 'a> FrameEncoder<'b, 'a> {
     }
 
     /// Adds a change, and returns its offset in the segment.
-    pub(super) fn push(&mut self, change: Change<'a>) -> u64 {
+    pub(super) fn push(&mut self, change: LogChange<'a>) -> u64 {
         let purge_payload;
         let (tag, kind, position, payload): (u8, u8, Position, &[u8]) = match change {
-            Change::Record {
+            LogChange::Record {
                 position,
                 kind,
                 payload,
             } => (TAG_RECORD, kind, position, payload),
-            Change::Truncate { last: Some(last) } => (TAG_TRUNCATE, 0, last, &[]),
-            Change::Truncate { last: None } => (TAG_TRUNCATE_ALL, 0, Position::default(), &[]),
-            Change::Purge {
+            LogChange::Truncate { last: Some(last) } => (TAG_TRUNCATE, 0, last, &[]),
+            LogChange::Truncate { last: None } => (TAG_TRUNCATE_ALL, 0, Position::default(), &[]),
+            LogChange::Purge {
                 through,
                 oldest_segment,
                 last,
@@ -187,9 +187,9 @@ impl<'b, 'a> FrameEncoder<'b, 'a> {
         header[33] = kind;
         let offset = self.offset + (start + self.spliced_bytes) as u64;
         self.buffer.extend_from_slice(&header);
-        // A multiple of the alignment, so that the buffer pads as the frame does.
+        // Splice a multiple of the alignment, so that the buffer needs the same padding as the complete frame.
         let spliced = match change {
-            Change::Record { payload, .. } if payload.len() >= self.spliced_bytes_min => {
+            LogChange::Record { payload, .. } if payload.len() >= self.spliced_bytes_min => {
                 let spliced = &payload[..payload.len() - payload.len() % ALIGNMENT_BYTES];
                 self.splices.push((self.buffer.len(), spliced));
                 self.spliced_bytes += spliced.len();
@@ -202,22 +202,23 @@ impl<'b, 'a> FrameEncoder<'b, 'a> {
         let record = &mut self.buffer.as_mut_slice()[start..];
         let checksum = spliced_checksum(self.seed, record, spliced);
         record[36..40].copy_from_slice(&checksum.to_le_bytes());
-        self.records.update(&record[..RECORD_HEADER_BYTES]);
-        self.count += 1;
+        self.record_headers_crc
+            .update(&record[..RECORD_HEADER_BYTES]);
+        self.record_count += 1;
         offset
     }
 
     /// Fills in the frame's header. The buffer then holds the frame, except for the returned splices.
     pub(super) fn finish(self, sequence: u64, watermark: u64) -> Vec<Splice<'a>> {
         let payload = (self.buffer.len() + self.spliced_bytes - FRAME_HEADER_BYTES) as u64;
-        let records = self.records.finalize();
+        let records = self.record_headers_crc.finalize();
         let header = &mut self.buffer.as_mut_slice()[..FRAME_HEADER_BYTES];
         header[..4].copy_from_slice(&FRAME_MAGIC);
         header[4] = VERSION;
         header[8..16].copy_from_slice(&payload.to_le_bytes());
         header[16..24].copy_from_slice(&sequence.to_le_bytes());
         header[24..32].copy_from_slice(&watermark.to_le_bytes());
-        header[32..36].copy_from_slice(&self.count.to_le_bytes());
+        header[32..36].copy_from_slice(&self.record_count.to_le_bytes());
         header[36..40].copy_from_slice(&records.to_le_bytes());
         let checksum = header_checksum(self.seed, self.offset, header);
         header[40..44].copy_from_slice(&checksum.to_le_bytes());
@@ -232,13 +233,13 @@ pub(super) struct FrameHeader {
     pub(super) payload_bytes: u64,
     pub(super) sequence: u64,
     pub(super) watermark: u64,
-    count: u32,
-    records: u32,
+    record_count: u32,
+    record_headers_crc: u32,
 }
 
 impl FrameHeader {
     /// The frame header at `offset` in `segment`, if it is valid under `seed`.
-    pub(super) fn find(segment: &[u8], offset: u64, seed: Seed) -> Option<Self> {
+    pub(super) fn decode_at(segment: &[u8], offset: u64, seed: ChecksumSeed) -> Option<Self> {
         let start = usize::try_from(offset).ok()?;
         let header = segment.get(start..start.checked_add(FRAME_HEADER_BYTES)?)?;
         if header[..4] != FRAME_MAGIC
@@ -252,8 +253,8 @@ impl FrameHeader {
             payload_bytes: u64_at(header, 8),
             sequence: u64_at(header, 16),
             watermark: u64_at(header, 24),
-            count: u32_at(header, 32),
-            records: u32_at(header, 36),
+            record_count: u32_at(header, 32),
+            record_headers_crc: u32_at(header, 36),
         })
     }
 
@@ -266,29 +267,29 @@ impl FrameHeader {
     ///
     /// # Errors
     /// The number of the first record, from 0, that is damaged or missing.
-    pub(super) fn changes<'a>(
+    pub(super) fn decode_changes<'a>(
         &self,
         segment: &'a [u8],
         offset: u64,
-        seed: Seed,
-    ) -> Result<Vec<(u64, Change<'a>)>, u32> {
+        seed: ChecksumSeed,
+    ) -> Result<Vec<(u64, LogChange<'a>)>, u32> {
         let start = offset as usize + FRAME_HEADER_BYTES;
         let end = usize::try_from(self.payload_bytes)
             .ok()
             .and_then(|bytes| start.checked_add(bytes))
             .unwrap_or(usize::MAX);
-        let mut at = start;
+        let mut cursor = start;
         let mut records = seed.hasher();
         let mut changes = Vec::new();
-        for ordinal in 0..self.count {
-            let rest = segment.get(at..end.min(segment.len())).ok_or(ordinal)?;
+        for ordinal in 0..self.record_count {
+            let rest = segment.get(cursor..end.min(segment.len())).ok_or(ordinal)?;
             let (change, bytes) = decode_change(rest, seed).ok_or(ordinal)?;
             records.update(&rest[..RECORD_HEADER_BYTES]);
-            changes.push((at as u64, change));
-            at += bytes;
+            changes.push((cursor as u64, change));
+            cursor += bytes;
         }
-        if at != end || records.finalize() != self.records {
-            return Err(self.count);
+        if cursor != end || records.finalize() != self.record_headers_crc {
+            return Err(self.record_count);
         }
         Ok(changes)
     }
@@ -304,7 +305,7 @@ pub(super) fn record_bytes_at(bytes: &[u8]) -> Option<usize> {
 }
 
 /// The change at the start of `bytes`, and its size; `None` if it is corrupt or truncated.
-pub(super) fn decode_change(bytes: &[u8], seed: Seed) -> Option<(Change<'_>, usize)> {
+pub(super) fn decode_change(bytes: &[u8], seed: ChecksumSeed) -> Option<(LogChange<'_>, usize)> {
     let taken = record_bytes_at(bytes)?;
     let record = bytes.get(..taken)?;
     if record_checksum(seed, record) != u32_at(record, 36) {
@@ -314,16 +315,16 @@ pub(super) fn decode_change(bytes: &[u8], seed: Seed) -> Option<(Change<'_>, usi
     let payload = &record[RECORD_HEADER_BYTES..RECORD_HEADER_BYTES + payload_bytes];
     let position = position_at(record, 8);
     let change = match record[32] {
-        TAG_RECORD => Change::Record {
+        TAG_RECORD => LogChange::Record {
             position,
             kind: record[33],
             payload,
         },
-        TAG_TRUNCATE => Change::Truncate {
+        TAG_TRUNCATE => LogChange::Truncate {
             last: Some(position),
         },
-        TAG_TRUNCATE_ALL => Change::Truncate { last: None },
-        TAG_PURGE if payload.len() == PURGE_BYTES => Change::Purge {
+        TAG_TRUNCATE_ALL => LogChange::Truncate { last: None },
+        TAG_PURGE if payload.len() == PURGE_BYTES => LogChange::Purge {
             through: position,
             oldest_segment: u64_at(payload, 0),
             last: position_at(payload, 8),
@@ -334,12 +335,12 @@ pub(super) fn decode_change(bytes: &[u8], seed: Seed) -> Option<(Change<'_>, usi
 }
 
 /// The checksum of a record, excluding the checksum field.
-fn record_checksum(seed: Seed, record: &[u8]) -> u32 {
+fn record_checksum(seed: ChecksumSeed, record: &[u8]) -> u32 {
     spliced_checksum(seed, record, &[])
 }
 
 /// The checksum of a record whose payload starts with `spliced`, which `record` does not contain.
-fn spliced_checksum(seed: Seed, record: &[u8], spliced: &[u8]) -> u32 {
+fn spliced_checksum(seed: ChecksumSeed, record: &[u8], spliced: &[u8]) -> u32 {
     let mut hasher = seed.hasher();
     hasher.update(&record[..36]);
     hasher.update(spliced);
@@ -347,26 +348,26 @@ fn spliced_checksum(seed: Seed, record: &[u8], spliced: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-fn header_checksum(seed: Seed, offset: u64, header: &[u8]) -> u32 {
+fn header_checksum(seed: ChecksumSeed, offset: u64, header: &[u8]) -> u32 {
     let mut hasher = seed.hasher();
     hasher.update(&offset.to_le_bytes());
     hasher.update(&header[..40]);
     hasher.finalize()
 }
 
-pub(super) fn change_of(record: &Record) -> Change<'_> {
-    Change::Record {
+pub(super) fn record_to_change(record: &Record) -> LogChange<'_> {
+    LogChange::Record {
         position: record.position,
         kind: record.kind,
         payload: &record.payload,
     }
 }
 
-fn position_at(bytes: &[u8], at: usize) -> Position {
+fn position_at(bytes: &[u8], offset: usize) -> Position {
     Position {
-        term: u64_at(bytes, at),
-        leader: u64_at(bytes, at + 8),
-        index: u64_at(bytes, at + 16),
+        term: u64_at(bytes, offset),
+        leader: u64_at(bytes, offset + 8),
+        index: u64_at(bytes, offset + 16),
     }
 }
 
@@ -379,15 +380,15 @@ fn encode_purge(oldest_segment: u64, last: Position) -> [u8; PURGE_BYTES] {
     payload
 }
 
-/// Little-endian number at `at`; the caller has checked the length.
-fn u64_at(bytes: &[u8], at: usize) -> u64 {
+/// The little-endian integer at `offset`. The caller has checked the length.
+fn u64_at(bytes: &[u8], offset: usize) -> u64 {
     let mut number = [0; 8];
-    number.copy_from_slice(&bytes[at..at + 8]);
+    number.copy_from_slice(&bytes[offset..offset + 8]);
     u64::from_le_bytes(number)
 }
 
-fn u32_at(bytes: &[u8], at: usize) -> u32 {
+fn u32_at(bytes: &[u8], offset: usize) -> u32 {
     let mut number = [0; 4];
-    number.copy_from_slice(&bytes[at..at + 4]);
+    number.copy_from_slice(&bytes[offset..offset + 4]);
     u32::from_le_bytes(number)
 }

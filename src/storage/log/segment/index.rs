@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 
 use super::super::Position;
-use super::super::memory::MaxByIndex;
-use super::format::{ALIGNMENT_BYTES, Change};
+use super::super::cache::MaxByIndex;
+use super::format::{ALIGNMENT_BYTES, LogChange};
 
 /// Segment offsets are kept in units of the alignment, so that a location fits 8 bytes and a
 /// segment may reach 32 GiB.
@@ -17,15 +17,15 @@ struct Location {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Index {
+pub(super) struct RecordIndex {
     purged: Option<Position>,
     last: Option<Position>,
-    /// Index of the first location.
-    start: u64,
+    /// The log index of the first element of `locations`.
+    first_index: u64,
     locations: VecDeque<Location>,
 }
 
-impl Index {
+impl RecordIndex {
     pub(super) fn purged(&self) -> Option<Position> {
         self.purged
     }
@@ -39,8 +39,8 @@ impl Index {
     }
 
     /// Index of the first live record.
-    pub(super) fn start(&self) -> Option<u64> {
-        (!self.locations.is_empty()).then_some(self.start)
+    pub(super) fn first_index(&self) -> Option<u64> {
+        (!self.locations.is_empty()).then_some(self.first_index)
     }
 
     /// Applies the change stored at `offset` of the segment `sequence`.
@@ -49,19 +49,19 @@ impl Index {
     /// The expected index, if a record is out of sequence. Nothing changes in that case.
     pub(super) fn apply(
         &mut self,
-        change: &Change<'_>,
+        change: &LogChange<'_>,
         sequence: u64,
         offset: u64,
     ) -> Result<(), u64> {
         match *change {
-            Change::Record { position, .. } => {
+            LogChange::Record { position, .. } => {
                 if let Some(last) = self.last
                     && position.index != last.index + 1
                 {
                     return Err(last.index + 1);
                 }
                 if self.locations.is_empty() {
-                    self.start = position.index;
+                    self.first_index = position.index;
                 }
                 self.locations.push_back(Location {
                     segment: sequence as u32,
@@ -69,8 +69,8 @@ impl Index {
                 });
                 self.last = Some(position);
             }
-            Change::Truncate { last } => self.truncate_after(last),
-            Change::Purge { through, last, .. } => {
+            LogChange::Truncate { last } => self.truncate_after(last),
+            LogChange::Purge { through, last, .. } => {
                 let is_first_change = self.last.is_none();
                 self.purge(through);
                 if is_first_change {
@@ -88,7 +88,7 @@ impl Index {
         if last.is_some_and(|last| last.index >= end.index) {
             return;
         }
-        let keep = last.map_or(0, |last| (last.index + 1).saturating_sub(self.start));
+        let keep = last.map_or(0, |last| (last.index + 1).saturating_sub(self.first_index));
         self.locations.truncate(keep as usize);
         self.last = last;
     }
@@ -99,17 +99,17 @@ impl Index {
         }
         self.purged = Some(through);
         let drop = (through.index + 1)
-            .saturating_sub(self.start)
+            .saturating_sub(self.first_index)
             .min(self.len());
         self.locations.drain(..drop as usize);
-        self.start += drop;
+        self.first_index += drop;
         self.last = self.last.max_by_index(self.purged);
     }
 
-    /// Sequence number and offset of the record at `index`.
+    /// The segment sequence number and offset of the record at `index`.
     pub(super) fn locate(&self, index: u64) -> Option<(u64, u64)> {
-        let at = usize::try_from(index.checked_sub(self.start)?).ok()?;
-        let location = self.locations.get(at)?;
+        let position = usize::try_from(index.checked_sub(self.first_index)?).ok()?;
+        let location = self.locations.get(position)?;
         let offset = u64::from(location.offset_units) * ALIGNMENT_BYTES as u64;
         Some((u64::from(location.segment), offset))
     }

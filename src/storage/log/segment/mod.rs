@@ -9,7 +9,7 @@
 //! # Bytes (format version 1; all numbers little-endian)
 //! Segment header, the first 4096 bytes of a file; zero where not listed:
 //!
-//! | at | bytes | |
+//! | offset | bytes | |
 //! |---|---|---|
 //! | 0 | 8 | `quoraseg` |
 //! | 8 | 1 | format version |
@@ -24,7 +24,7 @@
 //! write always does the latter, and its blocks are never rewritten once acknowledged. The padding is not part of the
 //! log.
 //!
-//! | at | bytes | |
+//! | offset | bytes | |
 //! |---|---|---|
 //! | 0 | 4 | `qFrm` |
 //! | 4 | 1 | format version |
@@ -39,7 +39,7 @@
 //!
 //! Record, at a multiple of 8:
 //!
-//! | at | bytes | |
+//! | offset | bytes | |
 //! |---|---|---|
 //! | 0 | 8 | bytes of the payload |
 //! | 8 | 8 | term |
@@ -57,10 +57,10 @@
 //! # Invariants
 //! - At most one durable write or sync is in flight. Appends that queue meanwhile are grouped into the next one,
 //!   without a timer.
-//! - A durable frame makes everything before it durable too: with unsynced frames ahead it is
-//!   written through the page cache and all is synced together.
-//! - Segments are dropped oldest first, after the purge that allows it is on disk; so replaying
-//!   what is left gives the same log.
+//! - A durable frame makes all earlier frames durable too: if any are unsynced, it is written through the page cache,
+//!   and all are synced together.
+//! - Segments are removed oldest first, and only once the purge that covers them is on disk. So replaying the remaining
+//!   segments yields the same log.
 //!
 //! There is no repair: a log that recovery rejects must be restored from peers.
 
@@ -100,14 +100,14 @@ use super::failure_marker;
 use super::queue::Operation;
 use super::shutdown_marker::ShutdownMarker;
 use super::signal::Signal;
-use super::{Done, Log, Options, Position, Progress, Record, Recovery, Space};
+use super::{AppendCallback, Log, Options, Position, Record, Recovery, RecoveryProgress, Space};
 
 /// The segment log. See the module documentation.
 pub struct SegmentLog {
     shared: Rc<Shared>,
     segment_bytes: u64,
     /// The last growth limit was one segment or less.
-    is_tight: Cell<bool>,
+    is_low_on_space: Cell<bool>,
 }
 
 /// The state shared by the log's handle and its writer task.
@@ -123,21 +123,21 @@ impl SegmentLog {
     pub fn open(
         directory: &Path,
         options: Options,
-        progress: &mut dyn FnMut(Progress),
+        progress: &mut dyn FnMut(RecoveryProgress),
     ) -> Result<(Self, Recovery), Fatal> {
         let lock = DirectoryLock::acquire(directory)?;
         let has_failed = failure_marker::drop_cache(directory)?;
-        let (mut marker, mut last_run) =
+        let (mut marker, mut last_shutdown) =
             ShutdownMarker::read(directory, options.boot_id.as_deref())?;
-        last_run.boot_changed |= has_failed;
-        let mut recovered = recovery::recover(directory, last_run, progress)?;
+        last_shutdown.boot_changed |= has_failed;
+        let mut recovered = recovery::recover(directory, last_shutdown, progress)?;
         let write_error = |error| Fatal::io("writing to", directory, error);
 
         let mut pool = SegmentPool {
             directory: directory.to_owned(),
-            handle: File::open(directory).map_err(write_error)?,
+            directory_file: File::open(directory).map_err(write_error)?,
             segment_bytes: options.segment_bytes,
-            spares: preallocator::spares_in(
+            spares: preallocator::retain_usable_spares(
                 std::mem::take(&mut recovered.spares),
                 options.segment_bytes,
             ),
@@ -147,23 +147,23 @@ impl SegmentLog {
         let is_new = recovered.segments.is_empty();
         if is_new {
             let first = pool
-                .prepare(1, file::Fill::Zeros, &mut || true)
+                .prepare(1, file::Preallocation::WriteZeros, &mut || true)
                 .map_err(write_error)?;
             recovered.segments.push_back(first);
-            recovered.offset = format::SEGMENT_HEADER_BYTES;
+            recovered.write_offset = format::SEGMENT_HEADER_BYTES;
         }
         for segment in &recovered.segments {
             segment.sync().map_err(write_error)?;
         }
-        let acknowledged_may_be_lost = last_run.acknowledged_may_be_lost(is_new);
+        let acknowledged_may_be_lost = last_shutdown.acknowledged_may_be_lost(is_new);
         marker.open(acknowledged_may_be_lost).map_err(write_error)?;
         failure_marker::clear(directory).map_err(write_error)?;
 
         let recovery = Recovery {
-            records: recovered.index.len(),
-            clean: last_run.clean.is_some(),
-            boot_changed: last_run.boot_changed,
-            truncated: recovered.truncated.take(),
+            record_count: recovered.index.len(),
+            was_clean_shutdown: last_shutdown.clean_end.is_some(),
+            boot_changed: last_shutdown.boot_changed,
+            truncated_tail: recovered.truncated.take(),
             acknowledged_may_be_lost,
         };
         let signal = Rc::new(Signal::default());
@@ -177,19 +177,23 @@ impl SegmentLog {
         let log = SegmentLog {
             shared,
             segment_bytes: options.segment_bytes,
-            is_tight: Cell::new(false),
+            is_low_on_space: Cell::new(false),
         };
         Ok((log, recovery))
     }
 
-    /// Queues a change that is not a record; resolves when it is durable.
-    fn change(&self, operation: Operation) -> oneshot::Receiver<io::Result<()>> {
+    /// Queues a truncation or purge. The receiver resolves when it is durable.
+    fn enqueue_synced(&self, operation: Operation) -> oneshot::Receiver<io::Result<()>> {
         let (sender, receiver) = oneshot::channel();
-        let done: Done = Box::new(move |result| {
+        let done: AppendCallback = Box::new(move |result| {
             // The change applies even if the caller has dropped its future.
             let _ = sender.send(result);
         });
-        let refused = self.shared.state.borrow_mut().queue(operation, true, done);
+        let refused = self
+            .shared
+            .state
+            .borrow_mut()
+            .enqueue(operation, true, done);
         if let Some((done, error)) = refused {
             done(Err(error));
         }
@@ -206,21 +210,24 @@ impl Drop for SegmentLog {
 }
 
 /// Zeroes a truncated tail and retires unused segments, before anything new is written.
-fn finish_recovery(recovered: &mut recovery::Recovered, pool: &mut SegmentPool) -> io::Result<()> {
+fn finish_recovery(
+    recovered: &mut recovery::RecoveredSegments,
+    pool: &mut SegmentPool,
+) -> io::Result<()> {
     let files = |segments: &[std::sync::Arc<file::SegmentFile>]| -> Vec<_> {
         segments
             .iter()
-            .map(|segment| (segment.path.clone(), segment.sequence, segment.bytes()))
+            .map(|segment| (segment.path.clone(), segment.sequence, segment.size_bytes()))
             .collect()
     };
     // Newest first, so that a crash half-way leaves no hole.
-    for segment in recovered.surplus.drain(..).rev() {
+    for segment in recovered.surplus_segments.drain(..).rev() {
         pool.retire(&files(&[segment]))?;
     }
     if let (Some(_), Some(last)) = (&recovered.truncated, recovered.segments.back()) {
         last.zero_from(recovered.truncate_offset)?;
     }
-    pool.retire(&files(&std::mem::take(&mut recovered.purged)))
+    pool.retire(&files(&std::mem::take(&mut recovered.purged_segments)))
 }
 
 async fn await_result(receiver: oneshot::Receiver<io::Result<()>>) -> io::Result<()> {
@@ -230,17 +237,17 @@ async fn await_result(receiver: oneshot::Receiver<io::Result<()>>) -> io::Result
 }
 
 impl Log for SegmentLog {
-    fn append(&self, records: Vec<Record>, done: Done) {
+    fn append(&self, records: Vec<Record>, done: AppendCallback) {
         if records.is_empty() {
             return done(Ok(()));
         }
         let sync = records.iter().any(|record| record.sync);
         let mut state = self.shared.state.borrow_mut();
         if !sync
-            && state.poison().is_none()
+            && state.poison_error().is_none()
             && state.can_write_inline(&records, &self.shared.preallocator)
         {
-            state.memory.append(&records);
+            state.cache.append(&records);
             let result = state.write_inline(&records);
             drop(state);
             if result.is_err() {
@@ -248,7 +255,7 @@ impl Log for SegmentLog {
             }
             return done(result);
         }
-        let refused = state.queue(Operation::Records(records), sync, done);
+        let refused = state.enqueue(Operation::Append(records), sync, done);
         drop(state);
         match refused {
             Some((done, error)) => done(Err(error)),
@@ -257,11 +264,11 @@ impl Log for SegmentLog {
     }
 
     fn truncate_after(&self, last: Option<Position>) -> LocalBoxFuture<'_, io::Result<()>> {
-        Box::pin(await_result(self.change(Operation::Truncate(last))))
+        Box::pin(await_result(self.enqueue_synced(Operation::Truncate(last))))
     }
 
     fn purge(&self, through: Position) -> LocalBoxFuture<'_, io::Result<()>> {
-        let receiver = self.change(Operation::Purge(through));
+        let receiver = self.enqueue_synced(Operation::Purge(through));
         Box::pin(async move {
             await_result(receiver).await?;
             let dropped = self.shared.state.borrow_mut().detach_purged();
@@ -281,15 +288,15 @@ impl Log for SegmentLog {
     }
 
     fn last(&self) -> Option<Position> {
-        self.shared.state.borrow().memory.last()
+        self.shared.state.borrow().cache.last()
     }
 
     fn purged(&self) -> Option<Position> {
-        self.shared.state.borrow().memory.purged()
+        self.shared.state.borrow().cache.purged()
     }
 
     fn synced(&self) -> u64 {
-        self.shared.state.borrow().synced()
+        self.shared.state.borrow().synced_index()
     }
 
     fn sync(&self) -> LocalBoxFuture<'_, io::Result<()>> {
@@ -313,7 +320,7 @@ impl Log for SegmentLog {
     fn limit_growth(&self, bytes: u64) {
         self.shared.state.borrow_mut().throttle.set_allowance(bytes);
         let is_tight = bytes <= self.segment_bytes;
-        if !self.is_tight.replace(is_tight) && is_tight {
+        if !self.is_low_on_space.replace(is_tight) && is_tight {
             self.shared.preallocator.delete_spares();
         }
     }
@@ -323,7 +330,7 @@ impl Log for SegmentLog {
     fn close(&self) -> LocalBoxFuture<'_, io::Result<()>> {
         Box::pin(async move {
             if self.shared.state.borrow_mut().throttle.close() {
-                // The writer holds the directory's lock until its next attempt, which ends its wait.
+                // The writer task holds the directory lock until its next retry, so wait for that.
                 let timeout = Duration::from_millis(4 * LOG_FREE_SPACE_POLL_MS);
                 rt::net::with_timeout(timeout, self.sync()).await;
                 return Ok(());
@@ -338,15 +345,15 @@ impl Log for SegmentLog {
     }
 
     fn bytes(&self) -> u64 {
-        self.shared.state.borrow().bytes()
+        self.shared.state.borrow().used_bytes()
     }
 
     fn recent_bytes(&self) -> usize {
-        self.shared.state.borrow().memory.recent_bytes()
+        self.shared.state.borrow().cache.recent_bytes()
     }
 
     fn set_cache_limit(&self, bytes_max: usize) {
         let mut state = self.shared.state.borrow_mut();
-        state.memory.set_limit(bytes_max);
+        state.cache.set_limit(bytes_max);
     }
 }

@@ -16,9 +16,9 @@ use crate::base::disk;
 use crate::base::limits;
 use crate::rt;
 use crate::rt::file::BLOCK_BYTES;
-use crate::storage::log::fault::{self, Access, Faults};
+use crate::storage::log::fault::{self, DiskAccess, FaultHook};
 
-use super::file::{self, Fill, SegmentFile};
+use super::file::{self, Preallocation, SegmentFile};
 
 /// The job queue's capacity. Normally it holds one preallocation and a few purges, each of which is awaited.
 const JOBS_MAX: usize = 64;
@@ -26,7 +26,7 @@ const JOBS_MAX: usize = 64;
 enum Job {
     Prepare {
         sequence: u64,
-        fill: Fill,
+        fill: Preallocation,
         reply: oneshot::Sender<io::Result<Arc<SegmentFile>>>,
     },
     Retire {
@@ -36,14 +36,14 @@ enum Job {
     DeleteSpares,
 }
 
-/// The thread's state; also used directly while the log opens.
+/// Creates and recycles segment files. Owned by the preallocator thread, and used directly while the log opens.
 pub(super) struct SegmentPool {
     pub(super) directory: PathBuf,
     /// The directory, kept open so that a purge needs no descriptor.
-    pub(super) handle: File,
+    pub(super) directory_file: File,
     pub(super) segment_bytes: u64,
     pub(super) spares: VecDeque<PathBuf>,
-    pub(super) faults: Option<Faults>,
+    pub(super) faults: Option<FaultHook>,
 }
 
 impl SegmentPool {
@@ -52,12 +52,12 @@ impl SegmentPool {
     pub(super) fn prepare(
         &mut self,
         sequence: u64,
-        fill: Fill,
+        fill: Preallocation,
         should_continue: &mut dyn FnMut() -> bool,
     ) -> io::Result<Arc<SegmentFile>> {
-        fault::check(&self.faults, Access::Prepare)?;
+        fault::check(&self.faults, DiskAccess::Preallocate)?;
         let bytes = match self.spares.is_empty() {
-            true => self.fitting_bytes(),
+            true => self.new_segment_bytes(),
             false => self.segment_bytes,
         };
         if self.spares.is_empty() {
@@ -79,13 +79,13 @@ impl SegmentPool {
         };
         let path = file::segment_path(&self.directory, sequence);
         fs::rename(&spare, &path)?;
-        self.handle.sync_all()?;
+        self.directory_file.sync_all()?;
         // After a failure the next attempt replaces the file, which has no frames.
         Ok(Arc::new(SegmentFile::open(path, header)?))
     }
 
-    /// The size of a new segment: the configured one, or less on a tight disk.
-    fn fitting_bytes(&self) -> u64 {
+    /// The size of a new segment: the configured one, or less if disk space is low.
+    fn new_segment_bytes(&self) -> u64 {
         let share = disk::free_bytes(&self.directory) / limits::SEGMENT_FREE_DIVISOR;
         let share = share - share % BLOCK_BYTES as u64;
         share.max(limits::SEGMENT_BYTES_MIN).min(self.segment_bytes)
@@ -97,15 +97,15 @@ impl SegmentPool {
         }
     }
 
-    /// Takes the files of dropped segments out of the log, oldest first, so that a crash half-way
-    /// leaves no hole. Keeps a few as spares, unless the disk is tight.
+    /// Removes the files of dropped segments from the log, oldest first, so that a crash midway leaves no gap. Keeps a
+    /// few as spares, unless disk space is low.
     pub(super) fn retire(&mut self, segments: &[(PathBuf, u64, u64)]) -> io::Result<()> {
-        let is_tight = self.fitting_bytes() < self.segment_bytes;
-        if is_tight {
+        let is_low_on_space = self.new_segment_bytes() < self.segment_bytes;
+        if is_low_on_space {
             self.delete_spares();
         }
         for (path, sequence, bytes) in segments {
-            let is_wanted = !is_tight && self.spares.len() < limits::LOG_SPARES_MAX;
+            let is_wanted = !is_low_on_space && self.spares.len() < limits::LOG_SPARE_SEGMENTS_MAX;
             if is_wanted && *bytes == self.segment_bytes {
                 let spare = file::spare_path(&self.directory, *sequence);
                 fs::rename(path, &spare)?;
@@ -114,7 +114,7 @@ impl SegmentPool {
                 fs::remove_file(path)?;
             }
         }
-        self.handle.sync_all()
+        self.directory_file.sync_all()
     }
 }
 
@@ -133,7 +133,7 @@ impl Preallocator {
             .name("log-segments".to_owned())
             .spawn({
                 let stopping = stopping.clone();
-                move || work(pool, &inbox, &stopping)
+                move || run_jobs(pool, &inbox, &stopping)
             })?;
         Ok(Preallocator {
             jobs: Some(jobs),
@@ -154,7 +154,7 @@ impl Preallocator {
     pub(super) fn prepare(
         &self,
         sequence: u64,
-        fill: Fill,
+        fill: Preallocation,
     ) -> oneshot::Receiver<io::Result<Arc<SegmentFile>>> {
         let (reply, receiver) = oneshot::channel();
         self.send(Job::Prepare {
@@ -176,12 +176,12 @@ impl Preallocator {
         self.send(Job::Retire { segments, reply });
         rt::file::receive_from_thread(receiver)
             .await
-            .unwrap_or_else(|| Err(thread_exited()))
+            .unwrap_or_else(|| Err(thread_exited_error()))
     }
 }
 
 /// The error for a job that was dropped without a result.
-pub(super) fn thread_exited() -> io::Error {
+pub(super) fn thread_exited_error() -> io::Error {
     io::Error::other("the segment preallocator thread has exited")
 }
 
@@ -196,7 +196,7 @@ impl Drop for Preallocator {
     }
 }
 
-fn work(mut pool: SegmentPool, inbox: &Receiver<Job>, stopping: &AtomicBool) {
+fn run_jobs(mut pool: SegmentPool, inbox: &Receiver<Job>, stopping: &AtomicBool) {
     while let Ok(job) = inbox.recv() {
         // A send fails only while the log is being dropped, which is harmless.
         match job {
@@ -212,7 +212,7 @@ fn work(mut pool: SegmentPool, inbox: &Receiver<Job>, stopping: &AtomicBool) {
             Job::Retire { segments, reply } => {
                 let files: Vec<_> = segments
                     .iter()
-                    .map(|segment| (segment.path.clone(), segment.sequence, segment.bytes()))
+                    .map(|segment| (segment.path.clone(), segment.sequence, segment.size_bytes()))
                     .collect();
                 drop(segments);
                 let _ = reply.send(pool.retire(&files));
@@ -222,11 +222,14 @@ fn work(mut pool: SegmentPool, inbox: &Receiver<Job>, stopping: &AtomicBool) {
     }
 }
 
-/// Removes what an interrupted preparation left and lists the spare files that can be used again.
-pub(super) fn spares_in(spares: Vec<(u64, PathBuf)>, segment_bytes: u64) -> VecDeque<PathBuf> {
+/// Returns the spare files that can be reused, and deletes the rest, such as those of an interrupted preallocation.
+pub(super) fn retain_usable_spares(
+    spares: Vec<(u64, PathBuf)>,
+    segment_bytes: u64,
+) -> VecDeque<PathBuf> {
     let mut kept = VecDeque::new();
     for (_, path) in spares {
-        let usable = kept.len() < limits::LOG_SPARES_MAX
+        let usable = kept.len() < limits::LOG_SPARE_SEGMENTS_MAX
             && fs::metadata(&path).is_ok_and(|data| data.len() == segment_bytes);
         if usable {
             kept.push_back(path);

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::super::Record;
 use super::file::SegmentFile;
-use super::format::{Change, decode_change, record_bytes_at};
+use super::format::{LogChange, decode_change, record_bytes_at};
 use super::state::State;
 use crate::base::limits;
 use crate::rt::file;
@@ -23,22 +23,24 @@ pub(super) async fn read(
     let mut records = Vec::new();
     let (mut next, end) = {
         let state = state.borrow();
-        let range = state.memory.clamp(range);
-        state.memory.collect(range.clone(), bytes_max, &mut records);
+        let range = state.cache.clamp(range);
+        state
+            .cache
+            .read_into(range.clone(), bytes_max, &mut records);
         if !records.is_empty() || range.is_empty() {
             return Ok(records);
         }
         (range.start, range.end)
     };
     let mut bytes = 0;
-    let mut window: Option<Window> = None;
+    let mut window: Option<ReadWindow> = None;
     while next < end {
         let located = {
             let state = state.borrow();
             // The log may have changed while a chunk was read.
-            if next >= state.memory.recent_start() {
-                let range = state.memory.clamp(next..end);
-                state.memory.collect(range, bytes_max, &mut records);
+            if next >= state.cache.first_cached_index() {
+                let range = state.cache.clamp(next..end);
+                state.cache.read_into(range, bytes_max, &mut records);
                 break;
             }
             state.locate(next)
@@ -46,8 +48,8 @@ pub(super) async fn read(
         let Some((segment, offset)) = located else {
             break;
         };
-        let Some(record) = read_one(&mut window, &segment, offset).await? else {
-            let purged = state.borrow().memory.purged();
+        let Some(record) = read_record(&mut window, &segment, offset).await? else {
+            let purged = state.borrow().cache.purged();
             if purged.is_some_and(|purged| purged.index >= next) {
                 return Err(io::Error::new(
                     io::ErrorKind::NotFound,
@@ -79,22 +81,22 @@ pub(super) async fn read(
 }
 
 /// A buffered byte range of one segment.
-struct Window {
-    sequence: u64,
+struct ReadWindow {
+    segment_sequence: u64,
     offset: u64,
     bytes: Vec<u8>,
 }
 
-impl Window {
-    fn from(&self, sequence: u64, offset: u64) -> Option<&[u8]> {
-        let at = usize::try_from(offset.checked_sub(self.offset)?).ok()?;
-        (self.sequence == sequence).then(|| self.bytes.get(at..))?
+impl ReadWindow {
+    fn bytes_from(&self, sequence: u64, offset: u64) -> Option<&[u8]> {
+        let start = usize::try_from(offset.checked_sub(self.offset)?).ok()?;
+        (self.segment_sequence == sequence).then(|| self.bytes.get(start..))?
     }
 }
 
 /// The record at `offset`; `None` if there is no valid record there.
-async fn read_one(
-    window: &mut Option<Window>,
+async fn read_record(
+    window: &mut Option<ReadWindow>,
     segment: &Arc<SegmentFile>,
     offset: u64,
 ) -> io::Result<Option<Record>> {
@@ -103,12 +105,12 @@ async fn read_one(
     loop {
         if let Some(bytes) = window
             .as_ref()
-            .and_then(|w| w.from(segment.sequence, offset))
+            .and_then(|w| w.bytes_from(segment.sequence, offset))
         {
             let needed = record_bytes_at(bytes);
             if needed.is_some_and(|needed| needed <= bytes.len()) {
-                let record =
-                    decode_change(bytes, segment.seed).and_then(|(change, _)| to_record(change));
+                let record = decode_change(bytes, segment.checksum_seed)
+                    .and_then(|(change, _)| to_record(change));
                 // A window loaded for an earlier record may predate this one, so reload before failing.
                 if record.is_some() || just_loaded {
                     return Ok(record);
@@ -117,7 +119,7 @@ async fn read_one(
                 return Ok(None);
             }
             // A corrupt length must not cause a read beyond the file's size.
-            let left = segment.bytes().saturating_sub(offset);
+            let left = segment.size_bytes().saturating_sub(offset);
             match needed {
                 Some(needed) if needed as u64 <= left => wanted = wanted.max(needed),
                 _ if just_loaded => return Ok(None),
@@ -126,8 +128,8 @@ async fn read_one(
         }
         let file = segment.clone();
         let bytes = file::blocking(move || file.read_at(offset, wanted)).await?;
-        *window = Some(Window {
-            sequence: segment.sequence,
+        *window = Some(ReadWindow {
+            segment_sequence: segment.sequence,
             offset,
             bytes,
         });
@@ -135,9 +137,9 @@ async fn read_one(
     }
 }
 
-fn to_record(change: Change<'_>) -> Option<Record> {
+fn to_record(change: LogChange<'_>) -> Option<Record> {
     match change {
-        Change::Record {
+        LogChange::Record {
             position,
             kind,
             payload,
@@ -147,6 +149,6 @@ fn to_record(change: Change<'_>) -> Option<Record> {
             sync: true,
             payload: Bytes::copy_from_slice(payload),
         }),
-        Change::Truncate { .. } | Change::Purge { .. } => None,
+        LogChange::Truncate { .. } | LogChange::Purge { .. } => None,
     }
 }

@@ -1,9 +1,9 @@
 //! Segment log recovery: finds the longest valid prefix of frames, and decides whether the rest is a torn tail or
 //! corruption.
 //!
-//! An invalid frame with nothing after it is a torn write, and is truncated. If a later frame follows, it is corruption
-//! provided that it must have been on disk, which is the case if:
-//! - a later frame's watermark covers it, or
+//! An invalid frame with nothing after it is a torn write, and is truncated. If a valid frame follows, the invalid one
+//! counts as corruption when it is known to have been completely written, which is the case if:
+//! - a later frame's watermark (the last frame synced when it was written) covers it, or
 //! - the machine has not rebooted since (a kill loses nothing in the page cache).
 //!
 //! Otherwise a machine crash lost unsynced pages but kept a later one, and the log is truncated there too.
@@ -19,49 +19,49 @@ use crate::base::error::Fatal;
 use crate::rt::file::BLOCK_BYTES;
 use crate::storage::log::shutdown_marker::PreviousShutdown;
 
-use super::super::{Progress, TruncatedTail};
+use super::super::{RecoveryProgress, TruncatedTail};
 use super::file::{self, FileKind, SegmentFile};
 use super::format::{
-    Change, FRAME_MAGIC, FrameHeader, SEGMENT_HEADER_BYTES, SegmentHeader, SegmentHeaderError,
+    FRAME_MAGIC, FrameHeader, LogChange, SEGMENT_HEADER_BYTES, SegmentHeader, SegmentHeaderError,
 };
-use super::index::Index;
+use super::index::RecordIndex;
 
 /// The state recovered from the directory.
-pub(super) struct Recovered {
-    pub(super) index: Index,
+pub(super) struct RecoveredSegments {
+    pub(super) index: RecordIndex,
     /// Every segment in use, oldest first; the last one takes the next frame.
     pub(super) segments: VecDeque<Arc<SegmentFile>>,
     /// Where the next frame goes in the last segment.
-    pub(super) offset: u64,
+    pub(super) write_offset: u64,
     /// A preallocated, still empty segment after the last one.
-    pub(super) ready: Option<Arc<SegmentFile>>,
+    pub(super) next_segment: Option<Arc<SegmentFile>>,
     /// Sequence number of the next frame.
-    pub(super) frame_next: u64,
+    pub(super) next_frame: u64,
     pub(super) truncated: Option<TruncatedTail>,
     /// After a truncation, the offset from which the last segment must be zeroed.
     pub(super) truncate_offset: u64,
-    /// Segments made obsolete by a completed purge, and (`surplus`) those after the log's end; oldest first.
-    pub(super) purged: Vec<Arc<SegmentFile>>,
-    pub(super) surplus: Vec<Arc<SegmentFile>>,
+    /// Segments made obsolete by a completed purge, oldest first. `surplus_segments` are those after the log's end.
+    pub(super) purged_segments: Vec<Arc<SegmentFile>>,
+    pub(super) surplus_segments: Vec<Arc<SegmentFile>>,
     pub(super) spares: Vec<(u64, PathBuf)>,
 }
 
 /// The end of the valid frames.
-struct End {
-    /// Position in the list of segments.
-    at: usize,
+struct ValidEnd {
+    /// The index into the list of segments.
+    segment_index: usize,
     offset: u64,
     /// The offset of a frame with a valid header but invalid records, and the ordinal of the first of those.
-    torn: Option<(u64, u32)>,
+    torn_frame: Option<(u64, u32)>,
     /// Nonzero bytes follow the end, which may be the start of a frame.
-    suspicious: bool,
+    has_trailing_bytes: bool,
 }
 
 /// A frame found after the end of the valid prefix.
 #[derive(Clone, Copy)]
 struct LaterFrame {
-    /// Position in the list of segments.
-    at: usize,
+    /// The index into the list of segments.
+    segment_index: usize,
     offset: u64,
     sequence: u64,
 }
@@ -73,47 +73,47 @@ struct TrailingFrames {
     watermark: u64,
 }
 
-struct Walk<'a> {
+struct RecoveryScan<'a> {
     segments: Vec<Arc<SegmentFile>>,
-    index: Index,
-    /// Sequence number that the next frame must have; unknown before the first of a purged log.
-    expected: Option<u64>,
+    index: RecordIndex,
+    /// The sequence number that the next frame must have. In a purged log it is unknown until the first frame is read.
+    expected_frame: Option<u64>,
     /// The oldest segment that the last purge still needed.
-    oldest_needed: u64,
-    progress: &'a mut dyn FnMut(Progress),
-    done: Progress,
+    oldest_needed_segment: u64,
+    on_progress: &'a mut dyn FnMut(RecoveryProgress),
+    scan_progress: RecoveryProgress,
     /// The content of the loaded segment.
-    bytes: Vec<u8>,
-    loaded: Option<usize>,
+    segment_content: Vec<u8>,
+    loaded_segment: Option<usize>,
 }
 
 /// Recovers the log in `directory`, without writing to it.
 pub(super) fn recover(
     directory: &Path,
-    last_run: PreviousShutdown,
-    progress: &mut dyn FnMut(Progress),
-) -> Result<Recovered, Fatal> {
-    let (segments, spares) = list(directory)?;
-    let bytes_total = segments.iter().map(|segment| segment.bytes()).sum();
+    last_shutdown: PreviousShutdown,
+    on_progress: &mut dyn FnMut(RecoveryProgress),
+) -> Result<RecoveredSegments, Fatal> {
+    let (segments, spares) = list_segments(directory)?;
+    let bytes_total = segments.iter().map(|segment| segment.size_bytes()).sum();
     let first = segments.first().map_or(1, |segment| segment.sequence);
-    let mut walk = Walk {
+    let mut scan = RecoveryScan {
         segments,
-        index: Index::default(),
-        expected: (first == 1).then_some(1),
-        oldest_needed: 1,
-        progress,
-        done: Progress {
+        index: RecordIndex::default(),
+        expected_frame: (first == 1).then_some(1),
+        oldest_needed_segment: 1,
+        on_progress,
+        scan_progress: RecoveryProgress {
             bytes_done: 0,
             bytes_total,
         },
-        bytes: Vec::new(),
-        loaded: None,
+        segment_content: Vec::new(),
+        loaded_segment: None,
     };
-    let end = walk.run()?;
-    let trailing = walk.find_later(&end)?;
-    let truncated = walk.check_end(&end, &trailing, last_run)?;
-    walk.check_start()?;
-    walk.finish(end, truncated, spares)
+    let end = scan.run()?;
+    let trailing = scan.find_trailing_frames(&end)?;
+    let truncated = scan.check_end(&end, &trailing, last_shutdown)?;
+    scan.check_start()?;
+    scan.finish(end, truncated, spares)
 }
 
 /// A directory's segments, oldest first, and its spare files with their numbers.
@@ -131,7 +131,7 @@ pub(in crate::storage::log) fn exists_in(directory: &Path) -> bool {
         .is_ok_and(|mut entries| entries.any(|entry| entry.is_ok_and(is_segment)))
 }
 
-fn list(directory: &Path) -> Result<Listing, Fatal> {
+fn list_segments(directory: &Path) -> Result<Listing, Fatal> {
     let read_error = |error| Fatal::io("reading the directory", directory, error);
     let mut sequences = Vec::new();
     let mut spares = Vec::new();
@@ -185,7 +185,7 @@ fn open_segment(path: PathBuf, sequence: u64) -> Result<SegmentFile, Fatal> {
             "{} was written by a later release (format version {version}): start that release",
             path.display()
         ))),
-        Err(SegmentHeaderError::Damaged) => Err(Fatal::Corrupt {
+        Err(SegmentHeaderError::Corrupt) => Err(Fatal::Corrupt {
             what: format!(
                 "checksum mismatch in the header of {} (byte 0)",
                 path.display()
@@ -194,75 +194,84 @@ fn open_segment(path: PathBuf, sequence: u64) -> Result<SegmentFile, Fatal> {
     }
 }
 
-impl Walk<'_> {
-    /// Reads segment `at` into `bytes`.
-    fn load(&mut self, at: usize) -> Result<(), Fatal> {
-        if self.loaded == Some(at) {
+impl RecoveryScan<'_> {
+    /// Reads a segment into `segment_content`, unless it is already loaded.
+    fn load(&mut self, segment_index: usize) -> Result<(), Fatal> {
+        if self.loaded_segment == Some(segment_index) {
             return Ok(());
         }
-        let segment = &self.segments[at];
+        let segment = &self.segments[segment_index];
         // One buffer for all segments: the allocator keeps freed ones resident for a while.
         segment
-            .read_into(&mut self.bytes, 0, usize::MAX)
+            .read_into(&mut self.segment_content, 0, usize::MAX)
             .map_err(|error| Fatal::io("reading", &segment.path, error))?;
-        self.loaded = Some(at);
+        self.loaded_segment = Some(segment_index);
         Ok(())
     }
 
     /// Replays the valid frames of all segments, in order.
-    fn run(&mut self) -> Result<End, Fatal> {
-        let mut end = End {
-            at: 0,
+    fn run(&mut self) -> Result<ValidEnd, Fatal> {
+        let mut end = ValidEnd {
+            segment_index: 0,
             offset: SEGMENT_HEADER_BYTES,
-            torn: None,
-            suspicious: false,
+            torn_frame: None,
+            has_trailing_bytes: false,
         };
-        for at in 0..self.segments.len() {
-            self.load(at)?;
-            let found = self.replay_segment(at)?;
+        for segment_index in 0..self.segments.len() {
+            self.load(segment_index)?;
+            let found = self.replay_segment(segment_index)?;
             // A later segment without frames was preallocated, or skipped by a rotation.
             let has_frames = found.offset > SEGMENT_HEADER_BYTES;
-            if at == 0 || has_frames || (found.torn.is_some() && end.torn.is_none()) {
+            if segment_index == 0
+                || has_frames
+                || (found.torn_frame.is_some() && end.torn_frame.is_none())
+            {
                 end = found;
             }
-            self.done.bytes_done += self.segments[at].bytes();
-            (self.progress)(self.done);
+            self.scan_progress.bytes_done += self.segments[segment_index].size_bytes();
+            (self.on_progress)(self.scan_progress);
         }
         Ok(end)
     }
 
-    /// Replays the frames of segment `at`, and returns where and how they end.
-    fn replay_segment(&mut self, at: usize) -> Result<End, Fatal> {
-        let segment = self.segments[at].clone();
+    /// Replays the frames of one segment, and returns where and how they end.
+    fn replay_segment(&mut self, segment_index: usize) -> Result<ValidEnd, Fatal> {
+        let segment = self.segments[segment_index].clone();
         let mut offset = SEGMENT_HEADER_BYTES;
         loop {
             let aligned = offset.next_multiple_of(BLOCK_BYTES as u64);
-            let mut torn = None;
+            let mut torn_frame = None;
             let mut next = None;
             for candidate in [offset, aligned] {
                 let Some(header) = self.header_at(&segment, candidate)? else {
                     continue;
                 };
-                match header.changes(&self.bytes, candidate, segment.seed) {
+                match header.decode_changes(&self.segment_content, candidate, segment.checksum_seed)
+                {
                     Ok(changes) => {
-                        apply(&mut self.index, &mut self.oldest_needed, &segment, &changes)?;
-                        self.expected = Some(header.sequence + 1);
+                        apply(
+                            &mut self.index,
+                            &mut self.oldest_needed_segment,
+                            &segment,
+                            &changes,
+                        )?;
+                        self.expected_frame = Some(header.sequence + 1);
                         next = Some(candidate + header.frame_bytes());
                         break;
                     }
-                    Err(ordinal) => torn = torn.or(Some((candidate, ordinal))),
+                    Err(ordinal) => torn_frame = torn_frame.or(Some((candidate, ordinal))),
                 }
             }
             match next {
                 Some(next) => offset = next,
                 None => {
-                    let suspicious = !segment.header.recycled
-                        && [offset, aligned].iter().any(|&o| self.not_zero(o));
-                    return Ok(End {
-                        at,
+                    let has_trailing_bytes = !segment.header.recycled
+                        && [offset, aligned].iter().any(|&o| self.is_nonzero_at(o));
+                    return Ok(ValidEnd {
+                        segment_index,
                         offset,
-                        torn,
-                        suspicious,
+                        torn_frame,
+                        has_trailing_bytes,
                     });
                 }
             }
@@ -271,7 +280,9 @@ impl Walk<'_> {
 
     /// The header of the frame that should come next, if it is at `offset`.
     fn header_at(&self, segment: &SegmentFile, offset: u64) -> Result<Option<FrameHeader>, Fatal> {
-        let Some(header) = FrameHeader::find(&self.bytes, offset, segment.seed) else {
+        let Some(header) =
+            FrameHeader::decode_at(&self.segment_content, offset, segment.checksum_seed)
+        else {
             return Ok(None);
         };
         if header.version != 1 {
@@ -281,42 +292,50 @@ impl Walk<'_> {
                 header.version
             )));
         }
-        let follows = self.expected.is_none_or(|next| next == header.sequence);
+        let follows = self
+            .expected_frame
+            .is_none_or(|next| next == header.sequence);
         Ok(follows.then_some(header))
     }
 
-    fn not_zero(&self, offset: u64) -> bool {
-        let start = (offset as usize).min(self.bytes.len());
-        let end = (start + 8).min(self.bytes.len());
-        self.bytes[start..end] != [0; 8][..end - start]
+    fn is_nonzero_at(&self, offset: u64) -> bool {
+        let start = (offset as usize).min(self.segment_content.len());
+        let end = (start + 8).min(self.segment_content.len());
+        self.segment_content[start..end] != [0; 8][..end - start]
     }
 
     /// Searches for valid frame headers after `end`.
-    fn find_later(&mut self, end: &End) -> Result<Option<TrailingFrames>, Fatal> {
+    fn find_trailing_frames(&mut self, end: &ValidEnd) -> Result<Option<TrailingFrames>, Fatal> {
         let finder = Finder::new(&FRAME_MAGIC);
-        let after = self.expected.map_or(0, |next| next.saturating_sub(1));
+        let after = self.expected_frame.map_or(0, |next| next.saturating_sub(1));
         let mut trailing: Option<TrailingFrames> = None;
-        for at in end.at..self.segments.len() {
-            self.load(at)?;
-            let segment = &self.segments[at];
-            let mut from = match at == end.at {
+        for segment_index in end.segment_index..self.segments.len() {
+            self.load(segment_index)?;
+            let segment = &self.segments[segment_index];
+            let mut from = match segment_index == end.segment_index {
                 true => end.offset as usize,
                 false => SEGMENT_HEADER_BYTES as usize,
             };
-            while let Some(hit) = self.bytes.get(from..).and_then(|rest| finder.find(rest)) {
+            while let Some(hit) = self
+                .segment_content
+                .get(from..)
+                .and_then(|rest| finder.find(rest))
+            {
                 let offset = (from + hit) as u64;
                 from += hit + 1;
-                let Some(header) = FrameHeader::find(&self.bytes, offset, segment.seed) else {
+                let Some(header) =
+                    FrameHeader::decode_at(&self.segment_content, offset, segment.checksum_seed)
+                else {
                     continue;
                 };
-                let is_torn_itself =
-                    at == end.at && end.torn.is_some_and(|(torn, _)| torn == offset);
+                let is_torn_itself = segment_index == end.segment_index
+                    && end.torn_frame.is_some_and(|(torn, _)| torn == offset);
                 if is_torn_itself || header.sequence <= after {
                     continue;
                 }
                 let sequence = header.sequence;
                 let later = LaterFrame {
-                    at,
+                    segment_index,
                     offset,
                     sequence,
                 };
@@ -336,12 +355,12 @@ impl Walk<'_> {
     /// Classifies `end` as the clean end of the log, a tail to truncate, or corruption.
     fn check_end(
         &self,
-        end: &End,
+        end: &ValidEnd,
         trailing: &Option<TrailingFrames>,
-        last_run: PreviousShutdown,
+        last_shutdown: PreviousShutdown,
     ) -> Result<Option<TruncatedTail>, Fatal> {
-        let Some(segment) = self.segments.get(end.at) else {
-            return match last_run.clean {
+        let Some(segment) = self.segments.get(end.segment_index) else {
+            return match last_shutdown.clean_end {
                 Some(frames) if frames > 1 => Err(Fatal::Corrupt {
                     what: format!(
                         "the log was closed cleanly after frame {}, but all its segments are missing",
@@ -353,30 +372,32 @@ impl Walk<'_> {
         };
         if let Some(trailing) = trailing {
             let first = trailing.first;
-            let frame = self.expected.unwrap_or(first.sequence.saturating_sub(1));
-            if trailing.watermark >= frame || !last_run.boot_changed {
+            let frame = self
+                .expected_frame
+                .unwrap_or(first.sequence.saturating_sub(1));
+            if trailing.watermark >= frame || !last_shutdown.boot_changed {
                 return Err(Fatal::Corrupt {
                     what: format!(
                         "{}, but the later frame {} in {} at byte {} is intact",
                         self.describe(end, frame, Some(first)),
                         first.sequence,
-                        self.segments[first.at].path.display(),
+                        self.segments[first.segment_index].path.display(),
                         first.offset
                     ),
                 });
             }
-        } else if let Some(frames) = last_run.clean
-            && self.expected.is_none_or(|next| next < frames)
+        } else if let Some(frames) = last_shutdown.clean_end
+            && self.expected_frame.is_none_or(|next| next < frames)
         {
             return Err(Fatal::Corrupt {
                 what: format!(
                     "{}, but the log was closed cleanly after frame {}",
-                    self.describe(end, self.expected.unwrap_or(0), None),
+                    self.describe(end, self.expected_frame.unwrap_or(0), None),
                     frames - 1
                 ),
             });
         }
-        if trailing.is_none() && end.torn.is_none() && !end.suspicious {
+        if trailing.is_none() && end.torn_frame.is_none() && !end.has_trailing_bytes {
             return Ok(None);
         }
         Ok(Some(TruncatedTail {
@@ -388,14 +409,17 @@ impl Walk<'_> {
     }
 
     /// Describes the location of an unreadable frame, for an error message.
-    fn describe(&self, end: &End, frame: u64, later: Option<LaterFrame>) -> String {
-        let (at, offset, ordinal) = match (end.torn, later) {
-            (Some((offset, ordinal)), _) => (end.at, offset, ordinal),
+    fn describe(&self, end: &ValidEnd, frame: u64, later: Option<LaterFrame>) -> String {
+        let (segment_index, offset, ordinal) = match (end.torn_frame, later) {
+            (Some((offset, ordinal)), _) => (end.segment_index, offset, ordinal),
             // A later segment has frames, but not at its start: the lost frame was its first.
-            (None, Some(later)) if later.at > end.at && later.offset > SEGMENT_HEADER_BYTES => {
-                (later.at, SEGMENT_HEADER_BYTES, 0)
+            (None, Some(later))
+                if later.segment_index > end.segment_index
+                    && later.offset > SEGMENT_HEADER_BYTES =>
+            {
+                (later.segment_index, SEGMENT_HEADER_BYTES, 0)
             }
-            (None, _) => (end.at, end.offset, 0),
+            (None, _) => (end.segment_index, end.offset, 0),
         };
         let last_valid = match self.index.last() {
             Some(last) => format!("the last valid record is index {}", last.index),
@@ -403,14 +427,14 @@ impl Walk<'_> {
         };
         format!(
             "{} at byte {offset}: frame {frame}, record {ordinal} in it, cannot be read ({last_valid})",
-            self.segments[at].path.display()
+            self.segments[segment_index].path.display()
         )
     }
 
     /// The number of bytes after `end` in its segment, up to the last nonzero one. 0 for a recycled file, whose stale
     /// bytes look the same.
-    fn truncated_bytes(&self, end: &End) -> u64 {
-        let segment = &self.segments[end.at];
+    fn truncated_bytes(&self, end: &ValidEnd) -> u64 {
+        let segment = &self.segments[end.segment_index];
         if segment.header.recycled {
             return 0;
         }
@@ -419,7 +443,7 @@ impl Walk<'_> {
                 let rest = bytes.get(end.offset as usize..).unwrap_or_default();
                 rest.iter()
                     .rposition(|&byte| byte != 0)
-                    .map_or(0, |at| at as u64 + 1)
+                    .map_or(0, |last_nonzero| last_nonzero as u64 + 1)
             }
             Err(_) => 0,
         }
@@ -428,15 +452,15 @@ impl Walk<'_> {
     /// Fails if the start of the log is missing.
     fn check_start(&self) -> Result<(), Fatal> {
         let oldest = self.segments.first().map_or(1, |segment| segment.sequence);
-        let hole = match (self.index.start(), self.index.purged()) {
+        let hole = match (self.index.first_index(), self.index.purged()) {
             (Some(start), Some(purged)) => start > purged.index + 1,
             _ => false,
         };
-        if oldest > self.oldest_needed || hole {
+        if oldest > self.oldest_needed_segment || hole {
             return Err(Fatal::Corrupt {
                 what: format!(
                     "the log's first segments are missing: segment {} is required, the oldest present is {oldest}",
-                    self.oldest_needed
+                    self.oldest_needed_segment
                 ),
             });
         }
@@ -446,52 +470,52 @@ impl Walk<'_> {
     /// Sorts the segments into live, preallocated, purged and surplus.
     fn finish(
         self,
-        end: End,
+        end: ValidEnd,
         truncated: Option<TruncatedTail>,
         spares: Vec<(u64, PathBuf)>,
-    ) -> Result<Recovered, Fatal> {
+    ) -> Result<RecoveredSegments, Fatal> {
         let mut segments: VecDeque<_> = self.segments.into();
         let mut trailing: Vec<_> = match segments.is_empty() {
             true => Vec::new(),
-            false => segments.drain(end.at + 1..).collect(),
+            false => segments.drain(end.segment_index + 1..).collect(),
         };
-        let mut ready = None;
+        let mut next_segment = None;
         if truncated.is_none() && !trailing.is_empty() {
-            ready = Some(trailing.remove(0));
+            next_segment = Some(trailing.remove(0));
         }
-        let mut purged = Vec::new();
+        let mut purged_segments = Vec::new();
         let oldest_live = self.index.oldest_segment();
         while segments.len() > 1
             && segments.front().is_some_and(|segment| {
-                segment.sequence < self.oldest_needed
+                segment.sequence < self.oldest_needed_segment
                     && oldest_live.is_none_or(|live| segment.sequence < live)
             })
         {
-            purged.extend(segments.pop_front());
+            purged_segments.extend(segments.pop_front());
         }
-        Ok(Recovered {
+        Ok(RecoveredSegments {
             index: self.index,
             segments,
-            offset: end.offset.next_multiple_of(BLOCK_BYTES as u64),
-            ready,
-            frame_next: self.expected.unwrap_or(1),
+            write_offset: end.offset.next_multiple_of(BLOCK_BYTES as u64),
+            next_segment,
+            next_frame: self.expected_frame.unwrap_or(1),
             truncated,
             truncate_offset: end.offset,
-            purged,
-            surplus: trailing,
+            purged_segments,
+            surplus_segments: trailing,
             spares,
         })
     }
 }
 
 fn apply(
-    index: &mut Index,
+    index: &mut RecordIndex,
     oldest_needed: &mut u64,
     segment: &SegmentFile,
-    changes: &[(u64, Change<'_>)],
+    changes: &[(u64, LogChange<'_>)],
 ) -> Result<(), Fatal> {
     for (offset, change) in changes {
-        if let Change::Purge { oldest_segment, .. } = change {
+        if let LogChange::Purge { oldest_segment, .. } = change {
             *oldest_needed = *oldest_segment;
         }
         index

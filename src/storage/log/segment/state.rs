@@ -13,19 +13,21 @@ use crate::storage::log::queue::{self, Batch, Operation};
 use crate::storage::log::shutdown_marker::ShutdownMarker;
 use crate::storage::log::space::{Priority, Throttle};
 
-use super::super::fault::{self, Access, Faults, Poison};
-use super::super::memory::{LogCache, MaxByIndex};
-use super::super::{Done, Options, Record};
-use super::file::{Fill, SegmentFile};
-use super::format::{self, Change, FRAME_HEADER_BYTES, FrameEncoder, SEGMENT_HEADER_BYTES, Splice};
-use super::index::{Index, OFFSET_MAX};
+use super::super::cache::{LogCache, MaxByIndex};
+use super::super::fault::{self, DiskAccess, FaultHook, Poison};
+use super::super::{AppendCallback, Options, Record};
+use super::file::{Preallocation, SegmentFile};
+use super::format::{
+    self, FRAME_HEADER_BYTES, FrameEncoder, LogChange, SEGMENT_HEADER_BYTES, Splice,
+};
+use super::index::{OFFSET_MAX, RecordIndex};
 use super::preallocator::Preallocator;
-use super::recovery::Recovered;
+use super::recovery::RecoveredSegments;
 
 /// Bytes that an operation takes in a frame.
 fn frame_bytes(operation: &Operation) -> u64 {
     match operation {
-        Operation::Records(records) => records_bytes(records),
+        Operation::Append(records) => records_bytes(records),
         Operation::Truncate(_) => format::record_bytes(0) as u64,
         Operation::Purge(_) => format::record_bytes(format::PURGE_BYTES) as u64,
     }
@@ -40,7 +42,7 @@ fn records_bytes(records: &[Record]) -> u64 {
 
 /// The writer task's current activity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(super) enum WriterPhase {
     Idle,
     /// Syncing earlier frames. Appends without fsync may continue.
     Syncing,
@@ -51,36 +53,36 @@ pub(super) enum Phase {
 pub(super) type SyncWaiter = oneshot::Sender<io::Result<()>>;
 
 pub(super) struct State {
-    pub(super) memory: LogCache,
-    index: Index,
+    pub(super) cache: LogCache,
+    index: RecordIndex,
     queue: VecDeque<Batch>,
     /// The number of queued truncations. Until they are written, the index may hold truncated records.
     truncations_queued: usize,
-    pub(super) phase: Phase,
+    pub(super) phase: WriterPhase,
     poison: Option<Poison>,
 
     segments: VecDeque<Arc<SegmentFile>>,
     /// The offset of the next frame in the last segment.
-    offset: u64,
-    ready: Option<Arc<SegmentFile>>,
-    preparing: Option<oneshot::Receiver<io::Result<Arc<SegmentFile>>>>,
-    /// Durable frames in the last segment.
+    write_offset: u64,
+    next_segment: Option<Arc<SegmentFile>>,
+    pending_preallocation: Option<oneshot::Receiver<io::Result<Arc<SegmentFile>>>>,
+    /// The number of synchronously written frames in the last segment.
     durable_frames: u64,
     /// Segments with frames that were written and not synced, oldest first.
-    unsynced: Vec<Arc<SegmentFile>>,
+    unsynced_segments: Vec<Arc<SegmentFile>>,
 
-    frame_next: u64,
+    next_frame: u64,
     /// The last frame known to be on disk.
-    frame_synced: u64,
-    index_synced: u64,
+    synced_frame: u64,
+    synced_index: u64,
     /// The oldest segment that the purge in the frame being written still needs.
-    purge_written: Option<u64>,
+    pending_oldest_segment: Option<u64>,
     /// The oldest segment that the last durable purge still needs. Earlier segments may be dropped.
-    purge_durable: u64,
+    durable_oldest_segment: u64,
     pub(super) sync_waiters: Vec<SyncWaiter>,
     buffer: AlignedBuffer,
     marker: ShutdownMarker,
-    pub(super) faults: Option<Faults>,
+    pub(super) faults: Option<FaultHook>,
     pub(super) throttle: Throttle,
 }
 
@@ -94,41 +96,41 @@ pub(super) struct SyncPoint {
 impl State {
     pub(super) fn new(
         directory: &Path,
-        recovered: Recovered,
+        recovered: RecoveredSegments,
         marker: ShutdownMarker,
         options: &Options,
     ) -> Self {
-        let Recovered {
+        let RecoveredSegments {
             index,
             segments,
-            offset,
-            ready,
-            frame_next,
+            write_offset,
+            next_segment,
+            next_frame,
             ..
         } = recovered;
         State {
-            memory: LogCache::new(
+            cache: LogCache::new(
                 index.purged(),
                 index.last(),
-                index.start(),
+                index.first_index(),
                 options.recent_bytes_max,
             ),
-            index_synced: index.last().map_or(0, |last| last.index),
+            synced_index: index.last().map_or(0, |last| last.index),
             index,
             queue: VecDeque::new(),
             truncations_queued: 0,
-            phase: Phase::Idle,
+            phase: WriterPhase::Idle,
             poison: None,
             segments,
-            offset,
-            ready,
-            preparing: None,
+            write_offset,
+            next_segment,
+            pending_preallocation: None,
             durable_frames: 0,
-            unsynced: Vec::new(),
-            frame_next,
-            frame_synced: frame_next - 1,
-            purge_written: None,
-            purge_durable: 0,
+            unsynced_segments: Vec::new(),
+            next_frame,
+            synced_frame: next_frame - 1,
+            pending_oldest_segment: None,
+            durable_oldest_segment: 0,
             sync_waiters: Vec::new(),
             buffer: AlignedBuffer::new(),
             marker,
@@ -137,7 +139,7 @@ impl State {
         }
     }
 
-    pub(super) fn poison(&self) -> Option<io::Error> {
+    pub(super) fn poison_error(&self) -> Option<io::Error> {
         self.poison.as_ref().map(Poison::error)
     }
 
@@ -148,14 +150,18 @@ impl State {
             .error()
     }
 
-    pub(super) fn synced(&self) -> u64 {
-        self.index_synced
+    pub(super) fn synced_index(&self) -> u64 {
+        self.synced_index
     }
 
     /// The size of all segments in use, counting only the written part of the last one.
-    pub(super) fn bytes(&self) -> u64 {
-        let full: u64 = self.segments.iter().map(|segment| segment.bytes()).sum();
-        full - self.tail().bytes() + self.offset
+    pub(super) fn used_bytes(&self) -> u64 {
+        let full: u64 = self
+            .segments
+            .iter()
+            .map(|segment| segment.size_bytes())
+            .sum();
+        full - self.tail().size_bytes() + self.write_offset
     }
 
     /// The segment that receives the next frame. An open log always has one.
@@ -165,22 +171,22 @@ impl State {
 
     /// Queues an operation for the writer task and makes it visible to readers. If the log is poisoned, returns `done`
     /// with the error.
-    pub(super) fn queue(
+    pub(super) fn enqueue(
         &mut self,
         operation: Operation,
         sync: bool,
-        done: Done,
-    ) -> Option<(Done, io::Error)> {
-        if let Some(error) = self.poison() {
+        done: AppendCallback,
+    ) -> Option<(AppendCallback, io::Error)> {
+        if let Some(error) = self.poison_error() {
             return Some((done, error));
         }
         match &operation {
-            Operation::Records(records) => self.memory.append(records),
+            Operation::Append(records) => self.cache.append(records),
             Operation::Truncate(last) => {
-                self.memory.truncate_after(*last);
+                self.cache.truncate_after(*last);
                 self.truncations_queued += 1;
             }
-            Operation::Purge(through) => self.memory.purge(*through),
+            Operation::Purge(through) => self.cache.purge(*through),
         }
         self.queue.push_back(Batch {
             operation,
@@ -191,8 +197,8 @@ impl State {
     }
 
     /// The offset of the next frame in the last segment.
-    pub(super) fn offset(&self) -> u64 {
-        self.offset
+    pub(super) fn write_offset(&self) -> u64 {
+        self.write_offset
     }
 
     /// Dequeues the batches of the next frame, up to the soft size limit. Also returns the frame's size.
@@ -200,13 +206,13 @@ impl State {
         let header_bytes = FRAME_HEADER_BYTES as u64;
         let bytes_max = limits::LOG_FRAME_BYTES_SOFT as u64 - header_bytes;
         let (batches, bytes) = queue::take_group(&mut self.queue, frame_bytes, bytes_max);
-        self.truncations_queued -= queue::truncations(&batches);
+        self.truncations_queued -= queue::count_truncations(&batches);
         (batches, header_bytes + bytes)
     }
 
     /// Requeues batches that must wait. Returns whether a purge was moved ahead of them.
     pub(super) fn requeue(&mut self, batches: Vec<Batch>) -> bool {
-        self.truncations_queued += queue::truncations(&batches);
+        self.truncations_queued += queue::count_truncations(&batches);
         queue::requeue(&mut self.queue, batches)
     }
 
@@ -225,7 +231,9 @@ impl State {
         records: &[Record],
         preallocator: &Preallocator,
     ) -> bool {
-        if self.phase == Phase::Writing || !self.queue.is_empty() || !self.marker.admits_unsynced()
+        if self.phase == WriterPhase::Writing
+            || !self.queue.is_empty()
+            || !self.marker.admits_unsynced()
         {
             return false;
         }
@@ -234,7 +242,7 @@ impl State {
             return false;
         }
         self.prepare_ahead(preallocator);
-        let fits = self.fits_in_tail(bytes) || (self.rotate_to_ready() && self.fits_in_tail(bytes));
+        let fits = self.fits_in_tail(bytes) || (self.try_rotate() && self.fits_in_tail(bytes));
         fits && self.allocate(bytes, Priority::Data).is_ok()
     }
 
@@ -264,40 +272,40 @@ impl State {
         records: &'r [Record],
     ) -> Vec<Splice<'r>> {
         let tail = self.tail().clone();
-        let mut encoder =
-            FrameEncoder::new(buffer, tail.seed, self.offset).splicing(limits::SHARED_BYTES_MIN);
+        let mut encoder = FrameEncoder::new(buffer, tail.checksum_seed, self.write_offset)
+            .with_splice_threshold(limits::ZERO_COPY_BYTES_MIN);
         for record in records {
-            push(
+            encode_and_index(
                 &mut encoder,
                 &mut self.index,
                 tail.sequence,
-                format::change_of(record),
+                format::record_to_change(record),
             );
         }
-        encoder.finish(self.frame_next, self.frame_synced)
+        encoder.finish(self.next_frame, self.synced_frame)
     }
 
     /// Encodes `batches` as the next frame and updates the index. The buffer must come from [`State::take_buffer`].
     pub(super) fn encode_batches(&mut self, buffer: &mut AlignedBuffer, batches: &[Batch]) {
         let tail = self.tail().clone();
-        let mut encoder = FrameEncoder::new(buffer, tail.seed, self.offset);
+        let mut encoder = FrameEncoder::new(buffer, tail.checksum_seed, self.write_offset);
         for batch in batches {
             match &batch.operation {
-                Operation::Records(records) => {
+                Operation::Append(records) => {
                     for record in records {
-                        let change = format::change_of(record);
-                        push(&mut encoder, &mut self.index, tail.sequence, change);
+                        let change = format::record_to_change(record);
+                        encode_and_index(&mut encoder, &mut self.index, tail.sequence, change);
                     }
                 }
                 Operation::Truncate(last) => {
-                    let change = Change::Truncate { last: *last };
-                    push(&mut encoder, &mut self.index, tail.sequence, change);
+                    let change = LogChange::Truncate { last: *last };
+                    encode_and_index(&mut encoder, &mut self.index, tail.sequence, change);
                     let end = self.index.last().map_or(0, |last| last.index);
-                    self.index_synced = self.index_synced.min(end);
+                    self.synced_index = self.synced_index.min(end);
                 }
                 Operation::Purge(through) => {
                     let last = self.index.last().max_by_index(Some(*through));
-                    let change = |oldest_segment| Change::Purge {
+                    let change = |oldest_segment| LogChange::Purge {
                         through: *through,
                         oldest_segment,
                         last: last.unwrap_or(*through),
@@ -306,11 +314,11 @@ impl State {
                     let _ = self.index.apply(&change(0), tail.sequence, 0);
                     let oldest = self.index.oldest_segment().unwrap_or(tail.sequence);
                     encoder.push(change(oldest));
-                    self.purge_written = Some(oldest);
+                    self.pending_oldest_segment = Some(oldest);
                 }
             }
         }
-        encoder.finish(self.frame_next, self.frame_synced);
+        encoder.finish(self.next_frame, self.synced_frame);
     }
 
     pub(super) fn take_buffer(&mut self) -> AlignedBuffer {
@@ -328,72 +336,77 @@ impl State {
         frame: &[u8],
         splices: &[Splice<'_>],
     ) -> io::Result<()> {
-        fault::check(&self.faults, Access::Write)?;
-        let bytes = self.tail().write_spliced_at(frame, splices, self.offset)?;
+        fault::check(&self.faults, DiskAccess::Write)?;
+        let bytes = self
+            .tail()
+            .write_spliced_at(frame, splices, self.write_offset)?;
         self.advance(bytes);
         self.mark_tail_unsynced();
         Ok(())
     }
 
-    /// Counts the frame just written.
+    /// Advances the write offset and frame number past the frame just written.
     pub(super) fn advance(&mut self, frame_bytes: u64) {
         self.throttle.consume(frame_bytes);
-        self.offset += frame_bytes;
-        self.frame_next += 1;
+        self.write_offset += frame_bytes;
+        self.next_frame += 1;
     }
 
     pub(super) fn mark_tail_unsynced(&mut self) {
         let tail = self.tail();
         if self
-            .unsynced
+            .unsynced_segments
             .last()
             .is_none_or(|last| last.sequence != tail.sequence)
         {
             let tail = tail.clone();
-            self.unsynced.push(tail);
+            self.unsynced_segments.push(tail);
         }
     }
 
     pub(super) fn has_unsynced(&self) -> bool {
-        !self.unsynced.is_empty()
+        !self.unsynced_segments.is_empty()
     }
 
     /// Starts a sync. Returns the segments to sync and the point that will then be durable. The next frame starts on a
     /// new block, so that a synced block is never rewritten.
     pub(super) fn start_sync(&mut self) -> (Vec<Arc<SegmentFile>>, SyncPoint) {
-        self.align();
-        (std::mem::take(&mut self.unsynced), self.sync_point())
+        self.align_to_block();
+        (
+            std::mem::take(&mut self.unsynced_segments),
+            self.sync_point(),
+        )
     }
 
-    pub(super) fn align(&mut self) {
-        self.offset = self.offset.next_multiple_of(BLOCK_BYTES as u64);
+    pub(super) fn align_to_block(&mut self) {
+        self.write_offset = self.write_offset.next_multiple_of(BLOCK_BYTES as u64);
     }
 
     pub(super) fn sync_point(&self) -> SyncPoint {
         SyncPoint {
-            frame: self.frame_next - 1,
+            frame: self.next_frame - 1,
             index: self.index.last().map_or(0, |last| last.index),
         }
     }
 
-    /// Records that the log is durable up to `sync_point`.
+    /// Records that the log is durable up to `point`.
     pub(super) fn finish_sync(&mut self, point: SyncPoint) {
-        self.frame_synced = self.frame_synced.max(point.frame);
-        self.index_synced = self.index_synced.max(point.index);
+        self.synced_frame = self.synced_frame.max(point.frame);
+        self.synced_index = self.synced_index.max(point.index);
     }
 
     /// Records that the log is durable through the frame just written, including purges.
-    pub(super) fn finish_durable(&mut self) {
+    pub(super) fn finish_durable_write(&mut self) {
         self.durable_frames += 1;
         self.finish_sync(self.sync_point());
-        if let Some(oldest) = self.purge_written.take() {
-            self.purge_durable = oldest;
+        if let Some(oldest) = self.pending_oldest_segment.take() {
+            self.durable_oldest_segment = oldest;
         }
     }
 
     pub(super) fn request_sync(&mut self) -> oneshot::Receiver<io::Result<()>> {
         let (sender, receiver) = oneshot::channel();
-        match self.poison() {
+        match self.poison_error() {
             // The receiver is still alive, so the send cannot fail.
             Some(error) => drop(sender.send(Err(error))),
             None => self.sync_waiters.push(sender),
@@ -406,7 +419,7 @@ impl State {
         if self.truncations_queued == 0
             && let Some(last) = self.index.last()
         {
-            self.memory.evict(last.index);
+            self.cache.evict(last.index);
         }
     }
 
@@ -414,8 +427,8 @@ impl State {
     pub(super) fn locate(&self, index: u64) -> Option<(Arc<SegmentFile>, u64)> {
         let (sequence, offset) = self.index.locate(index)?;
         let first = self.segments.front()?.sequence;
-        let at = usize::try_from(sequence.checked_sub(first)?).ok()?;
-        Some((self.segments.get(at)?.clone(), offset))
+        let position = usize::try_from(sequence.checked_sub(first)?).ok()?;
+        Some((self.segments.get(position)?.clone(), offset))
     }
 
     /// Removes and returns the segments that hold no live record, oldest first.
@@ -425,7 +438,7 @@ impl State {
             && self
                 .segments
                 .front()
-                .is_some_and(|segment| segment.sequence < self.purge_durable)
+                .is_some_and(|segment| segment.sequence < self.durable_oldest_segment)
         {
             dropped.extend(self.segments.pop_front());
         }
@@ -435,73 +448,81 @@ impl State {
     /// Whether a frame of `bytes` fits in the last segment. A frame too large for any segment extends the current file.
     pub(super) fn fits_in_tail(&self, bytes: u64) -> bool {
         let tail = self.tail();
-        let end = self.offset.next_multiple_of(BLOCK_BYTES as u64)
+        let end = self.write_offset.next_multiple_of(BLOCK_BYTES as u64)
             + bytes.next_multiple_of(BLOCK_BYTES as u64);
-        end <= tail.bytes()
+        end <= tail.size_bytes()
             || (bytes > tail.capacity() && end <= OFFSET_MAX && self.tail_has_space())
     }
 
     /// Allocates blocks for a frame that extends the last segment. Other frames use preallocated blocks.
     pub(super) fn allocate(&self, bytes: u64, priority: Priority) -> io::Result<()> {
         let (tail, block) = (self.tail(), BLOCK_BYTES as u64);
-        let end = self.offset.next_multiple_of(block) + bytes.next_multiple_of(block);
-        match end > tail.bytes() {
-            true => tail.allocate(self.offset, end - self.offset, priority.reserve_bytes()),
+        let end = self.write_offset.next_multiple_of(block) + bytes.next_multiple_of(block);
+        match end > tail.size_bytes() {
+            true => tail.allocate(
+                self.write_offset,
+                end - self.write_offset,
+                priority.reserve_bytes(),
+            ),
             false => Ok(()),
         }
     }
 
     /// Whether the last segment has unused bytes. A full file, even an externally truncated one, is not extended.
     fn tail_has_space(&self) -> bool {
-        self.offset < self.tail().bytes()
+        self.write_offset < self.tail().size_bytes()
     }
 
     /// Requests the next segment once the last one is half full.
     pub(super) fn prepare_ahead(&mut self, preallocator: &Preallocator) {
-        if let Some(receiver) = &mut self.preparing {
+        if let Some(receiver) = &mut self.pending_preallocation {
             match receiver.try_recv() {
                 Ok(None) => {}
                 Ok(Some(Ok(segment))) => {
-                    self.ready = Some(segment);
-                    self.preparing = None;
+                    self.next_segment = Some(segment);
+                    self.pending_preallocation = None;
                 }
-                // Tried again, and reported, when the segment is needed.
-                Ok(Some(Err(_))) | Err(_) => self.preparing = None,
+                // The preallocation is retried, and its error reported, when the segment is needed.
+                Ok(Some(Err(_))) | Err(_) => self.pending_preallocation = None,
             }
         }
         let half = SEGMENT_HEADER_BYTES + self.tail().capacity() / 2;
-        if self.ready.is_none() && self.preparing.is_none() && self.offset > half {
-            self.preparing = Some(preallocator.prepare(self.tail().sequence + 1, self.fill()));
+        if self.next_segment.is_none()
+            && self.pending_preallocation.is_none()
+            && self.write_offset > half
+        {
+            self.pending_preallocation =
+                Some(preallocator.prepare(self.tail().sequence + 1, self.preallocation_mode()));
         }
     }
 
     /// Chooses how to preallocate the next segment from the last one's sync rate. Zero-filling doubles the bytes
     /// written, but saves a journal commit for each durable frame.
-    fn fill(&self) -> Fill {
-        match self.durable_frames * limits::LOG_UNZEROED_BYTES_PER_SYNC > self.offset {
-            true => Fill::Zeros,
-            false => Fill::Reserved,
+    fn preallocation_mode(&self) -> Preallocation {
+        match self.durable_frames * limits::LOG_UNZEROED_BYTES_PER_SYNC > self.write_offset {
+            true => Preallocation::WriteZeros,
+            false => Preallocation::Fallocate,
         }
     }
 
     /// Returns the receiver for the next segment, requesting the segment if necessary.
-    pub(super) fn take_preparing(
+    pub(super) fn take_pending_preallocation(
         &mut self,
         preallocator: &Preallocator,
     ) -> oneshot::Receiver<io::Result<Arc<SegmentFile>>> {
         let next = self.tail().sequence + 1;
-        self.preparing
+        self.pending_preallocation
             .take()
-            .unwrap_or_else(|| preallocator.prepare(next, self.fill()))
+            .unwrap_or_else(|| preallocator.prepare(next, self.preallocation_mode()))
     }
 
-    pub(super) fn set_ready(&mut self, segment: Arc<SegmentFile>) {
-        self.ready = Some(segment);
+    pub(super) fn set_next_segment(&mut self, segment: Arc<SegmentFile>) {
+        self.next_segment = Some(segment);
     }
 
     /// Rotates to the next segment if it is ready.
-    pub(super) fn rotate_to_ready(&mut self) -> bool {
-        let Some(next) = self.ready.take() else {
+    pub(super) fn try_rotate(&mut self) -> bool {
+        let Some(next) = self.next_segment.take() else {
             return false;
         };
         assert_eq!(
@@ -511,36 +532,38 @@ impl State {
         );
         self.segments.push_back(next);
         self.durable_frames = 0;
-        self.offset = SEGMENT_HEADER_BYTES;
+        self.write_offset = SEGMENT_HEADER_BYTES;
         true
     }
 
-    pub(super) fn mark_relaxed(&mut self) -> Option<impl Future<Output = io::Result<()>> + use<>> {
-        self.marker.relax()
+    pub(super) fn allow_unsynced_acks(
+        &mut self,
+    ) -> Option<impl Future<Output = io::Result<()>> + use<>> {
+        self.marker.set_relaxed()
     }
 
     pub(super) fn mark_synced(&mut self) {
-        if self.phase == Phase::Idle && self.poison.is_none() && !self.has_unsynced() {
+        if self.phase == WriterPhase::Idle && self.poison.is_none() && !self.has_unsynced() {
             self.marker.report_synced();
         }
     }
 
     pub(super) fn mark_loss_persisted(&mut self) -> io::Result<()> {
-        self.marker.loss_persisted()
+        self.marker.clear_lost()
     }
 
     pub(super) fn mark_closed(&mut self) -> io::Result<()> {
-        self.marker.close(self.frame_next)
+        self.marker.close(self.next_frame)
     }
 }
 
 /// Adds a change to the frame and the index. Append order was validated on arrival, so the index cannot reject the
 /// change.
-fn push<'a>(
+fn encode_and_index<'a>(
     encoder: &mut FrameEncoder<'_, 'a>,
-    index: &mut Index,
+    index: &mut RecordIndex,
     sequence: u64,
-    change: Change<'a>,
+    change: LogChange<'a>,
 ) {
     let offset = encoder.push(change);
     if let Err(expected) = index.apply(&change, sequence, offset) {

@@ -5,29 +5,30 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use super::super::tests::{
-    Random, Scratch, append, append_all, contents, kill, open_quietly, record, small,
+    Random, ScratchDir, append, append_and_wait, kill, open_quietly, read_all, record,
+    small_options,
 };
 use super::super::{Backend, Log, Options, Recovery};
 use super::format::{FrameHeader, SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::base::error::Fatal;
 use crate::rt::file::run_test;
 
-type Opened = Result<(Rc<dyn Log>, Recovery), Fatal>;
+type OpenResult = Result<(Rc<dyn Log>, Recovery), Fatal>;
 
-fn open(directory: &Path) -> Opened {
-    open_quietly(directory, Backend::Segment, small())
+fn open(directory: &Path) -> OpenResult {
+    open_quietly(directory, Backend::Segment, small_options())
 }
 
 /// Opens the log with a different boot id.
-fn open_after_reboot(directory: &Path) -> Opened {
+fn open_after_reboot(directory: &Path) -> OpenResult {
     let options = Options {
         boot_id: Some("another boot".to_owned()),
-        ..small()
+        ..small_options()
     };
     open_quietly(directory, Backend::Segment, options)
 }
 
-fn segments(directory: &Path) -> Vec<PathBuf> {
+fn segment_paths(directory: &Path) -> Vec<PathBuf> {
     let mut paths: Vec<_> = fs::read_dir(directory)
         .expect("a directory")
         .map(|entry| entry.expect("an entry").path())
@@ -38,18 +39,18 @@ fn segments(directory: &Path) -> Vec<PathBuf> {
 }
 
 /// Offset, length and sequence number of every frame of a segment.
-fn frames(path: &Path) -> Vec<(u64, u64, u64)> {
+fn list_frames(path: &Path) -> Vec<(u64, u64, u64)> {
     let bytes = fs::read(path).expect("a segment");
     let seed = SegmentHeader::decode(&bytes).expect("a header").seed();
     let mut found = Vec::new();
-    let mut at = SEGMENT_HEADER_BYTES;
-    while at < bytes.len() as u64 {
-        match FrameHeader::find(&bytes, at, seed) {
+    let mut offset = SEGMENT_HEADER_BYTES;
+    while offset < bytes.len() as u64 {
+        match FrameHeader::decode_at(&bytes, offset, seed) {
             Some(header) => {
-                found.push((at, header.frame_bytes(), header.sequence));
-                at += header.frame_bytes();
+                found.push((offset, header.frame_bytes(), header.sequence));
+                offset += header.frame_bytes();
             }
-            None => at += 8,
+            None => offset += 8,
         }
     }
     found
@@ -64,8 +65,8 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// Copies `directory` and applies `change` to the copy of segment `path`.
-fn modified_copy(directory: &Path, path: &Path, change: impl FnOnce(&mut Vec<u8>)) -> Scratch {
-    let target = Scratch::new("changed");
+fn modified_copy(directory: &Path, path: &Path, change: impl FnOnce(&mut Vec<u8>)) -> ScratchDir {
+    let target = ScratchDir::new("changed");
     copy(directory, &target);
     let path = target.join(path.file_name().expect("a name"));
     let mut bytes = fs::read(&path).expect("a segment");
@@ -79,7 +80,7 @@ async fn write_and_kill(directory: &Path, count: u64, sync: impl Fn(u64) -> bool
     let (log, _) = open(directory).expect("open");
     for index in 1..=count {
         let payload = format!("payload {index}").repeat(1 + index as usize % 3);
-        append_all(
+        append_and_wait(
             &*log,
             vec![record(1, index, payload.as_bytes(), sync(index))],
         )
@@ -88,7 +89,7 @@ async fn write_and_kill(directory: &Path, count: u64, sync: impl Fn(u64) -> bool
     kill(log).await;
 }
 
-fn expect_corrupt(result: Opened) -> String {
+fn expect_corrupt(result: OpenResult) -> String {
     match result {
         Err(Fatal::Corrupt { what: message }) => message,
         Err(other) => panic!("unexpected error: {other}"),
@@ -100,10 +101,10 @@ fn expect_corrupt(result: Opened) -> String {
 fn a_tail_torn_at_any_byte_keeps_all_earlier_records() {
     for (sync, by_zeros) in [(true, true), (false, true), (false, false)] {
         run_test(async {
-            let directory = Scratch::new("cut");
+            let directory = ScratchDir::new("cut");
             write_and_kill(&directory, 6, |_| sync).await;
-            let path = segments(&directory)[0].clone();
-            let frames = frames(&path);
+            let path = segment_paths(&directory)[0].clone();
+            let frames = list_frames(&path);
             assert_eq!(frames.len(), 6);
             let (start, bytes, _) = frames[4];
             let (last, last_bytes, _) = frames[5];
@@ -119,23 +120,28 @@ fn a_tail_torn_at_any_byte_keeps_all_earlier_records() {
                     }
                 });
                 let (log, recovery) = open(&target).expect("a torn tail opens");
-                let intact = frames.iter().filter(|(at, bytes, _)| at + bytes <= cut);
+                let intact = frames
+                    .iter()
+                    .filter(|(offset, bytes, _)| offset + bytes <= cut);
                 // Zeroing bytes that were already zero leaves the frame intact.
-                let lost = 6 - recovery.records;
-                assert!(recovery.records >= intact.count() as u64, "cut at {cut}");
+                let lost = 6 - recovery.record_count;
+                assert!(
+                    recovery.record_count >= intact.count() as u64,
+                    "cut at {cut}"
+                );
                 assert!(lost <= 2);
-                let records = contents(&*log).await;
-                assert_eq!(records.len() as u64, recovery.records);
+                let records = read_all(&*log).await;
+                assert_eq!(records.len() as u64, recovery.record_count);
                 if cut % 8 != 0 {
                     kill(log).await;
                     continue;
                 }
-                let next = recovery.records + 1;
-                append_all(&*log, vec![record(2, next, b"after", true)]).await;
+                let next = recovery.record_count + 1;
+                append_and_wait(&*log, vec![record(2, next, b"after", true)]).await;
                 kill(log).await;
                 let (log, recovery) = open(&target).expect("opens again");
-                assert_eq!(recovery.truncated, None, "the cut at {cut} was final");
-                let after = contents(&*log).await;
+                assert_eq!(recovery.truncated_tail, None, "the cut at {cut} was final");
+                let after = read_all(&*log).await;
                 assert_eq!(after[..records.len()], records[..]);
                 assert_eq!(after.len() as u64, next);
                 assert_eq!(after[next as usize - 1].2, "after");
@@ -148,18 +154,19 @@ fn a_tail_torn_at_any_byte_keeps_all_earlier_records() {
 fn a_bit_flip_mid_log_fails_open_and_reports_the_frame() {
     for sync in [true, false] {
         run_test(async {
-            let directory = Scratch::new("flip");
+            let directory = ScratchDir::new("flip");
             write_and_kill(&directory, 60, |_| sync).await;
             let mut random = Random::new(3);
-            for path in segments(&directory) {
-                let frames = frames(&path);
+            for path in segment_paths(&directory) {
+                let frames = list_frames(&path);
                 let frames: Vec<_> = frames.into_iter().filter(|(_, _, n)| *n < 60).collect();
                 if frames.is_empty() {
                     continue;
                 }
                 for _ in 0..150 {
-                    let (at, bytes, number) = frames[random.below(frames.len() as u64) as usize];
-                    let flip = at + random.below(bytes);
+                    let (offset, bytes, number) =
+                        frames[random.below(frames.len() as u64) as usize];
+                    let flip = offset + random.below(bytes);
                     let bit = 1u8 << random.below(8);
                     let target =
                         modified_copy(&directory, &path, |bytes| bytes[flip as usize] ^= bit);
@@ -185,12 +192,12 @@ fn a_bit_flip_mid_log_fails_open_and_reports_the_frame() {
 #[test]
 fn a_bit_flip_in_a_segment_header_fails_open() {
     run_test(async {
-        let directory = Scratch::new("header");
+        let directory = ScratchDir::new("header");
         write_and_kill(&directory, 3, |_| true).await;
-        let path = segments(&directory)[0].clone();
-        for at in 0..32 {
-            let target = modified_copy(&directory, &path, |bytes| bytes[at] ^= 4);
-            assert!(open(&target).is_err(), "byte {at}");
+        let path = segment_paths(&directory)[0].clone();
+        for offset in 0..32 {
+            let target = modified_copy(&directory, &path, |bytes| bytes[offset] ^= 4);
+            assert!(open(&target).is_err(), "byte {offset}");
         }
     });
 }
@@ -198,57 +205,61 @@ fn a_bit_flip_in_a_segment_header_fails_open() {
 #[test]
 fn after_a_reboot_a_torn_unsynced_tail_is_truncated_and_reported() {
     run_test(async {
-        let directory = Scratch::new("reboot");
+        let directory = ScratchDir::new("reboot");
         // 1..=10 durable, 11..=20 not.
         write_and_kill(&directory, 20, |index| index <= 10).await;
-        let path = segments(&directory)[0].clone();
-        let (at, bytes, _) = frames(&path)[14];
+        let path = segment_paths(&directory)[0].clone();
+        let (offset, bytes, _) = list_frames(&path)[14];
         let target = modified_copy(&directory, &path, |content| {
-            content[at as usize..(at + bytes) as usize].fill(0);
+            content[offset as usize..(offset + bytes) as usize].fill(0);
         });
         expect_corrupt(open(&target));
         let (log, recovery) = open_after_reboot(&target).expect("opens");
-        assert_eq!(recovery.records, 14);
+        assert_eq!(recovery.record_count, 14);
         assert!(recovery.acknowledged_may_be_lost);
-        assert!(recovery.truncated.expect("a cut").machine_crash);
+        assert!(recovery.truncated_tail.expect("a cut").machine_crash);
         // The truncated frames must not reappear after new ones.
-        append_all(&*log, vec![record(2, 15, b"new", false)]).await;
+        append_and_wait(&*log, vec![record(2, 15, b"new", false)]).await;
         kill(log).await;
         let (log, recovery) = open_after_reboot(&target).expect("opens");
-        assert_eq!((recovery.records, recovery.truncated), (15, None));
-        assert_eq!(contents(&*log).await[14].2, "new");
+        assert_eq!((recovery.record_count, recovery.truncated_tail), (15, None));
+        assert_eq!(read_all(&*log).await[14].2, "new");
     });
 }
 
 #[test]
 fn a_reboot_after_synced_writes_or_a_clean_shutdown_reports_no_loss() {
     run_test(async {
-        let directory = Scratch::new("synced");
+        let directory = ScratchDir::new("synced");
         write_and_kill(&directory, 5, |_| true).await;
         let (log, recovery) = open_after_reboot(&directory).expect("opens");
         assert!(recovery.boot_changed && !recovery.acknowledged_may_be_lost);
-        append_all(&*log, vec![record(1, 6, b"low", false)]).await;
+        append_and_wait(&*log, vec![record(1, 6, b"low", false)]).await;
         log.close().await.expect("close");
         kill(log).await;
         let (_, recovery) = open(&directory).expect("opens");
-        assert!(recovery.boot_changed && recovery.clean && !recovery.acknowledged_may_be_lost);
+        assert!(
+            recovery.boot_changed
+                && recovery.was_clean_shutdown
+                && !recovery.acknowledged_may_be_lost
+        );
     });
 }
 
 #[test]
 fn a_missing_tail_after_a_clean_shutdown_is_corruption() {
     run_test(async {
-        let directory = Scratch::new("clean");
+        let directory = ScratchDir::new("clean");
         let (log, _) = open(&directory).expect("open");
         for index in 1..=4 {
-            append_all(&*log, vec![record(1, index, b"x", true)]).await;
+            append_and_wait(&*log, vec![record(1, index, b"x", true)]).await;
         }
         log.close().await.expect("close");
         kill(log).await;
-        let path = segments(&directory)[0].clone();
-        let (at, bytes, _) = frames(&path)[3];
+        let path = segment_paths(&directory)[0].clone();
+        let (offset, bytes, _) = list_frames(&path)[3];
         let target = modified_copy(&directory, &path, |content| {
-            content[at as usize..(at + bytes) as usize].fill(0);
+            content[offset as usize..(offset + bytes) as usize].fill(0);
         });
         assert!(expect_corrupt(open(&target)).contains("closed cleanly after frame 4"));
     });
@@ -257,16 +268,16 @@ fn a_missing_tail_after_a_clean_shutdown_is_corruption() {
 #[test]
 fn a_missing_segment_fails_open() {
     run_test(async {
-        let directory = Scratch::new("hole");
+        let directory = ScratchDir::new("hole");
         let (log, _) = open(&directory).expect("open");
         for index in 1..=100 {
-            append_all(&*log, vec![record(1, index, &[1; 3000], true)]).await;
+            append_and_wait(&*log, vec![record(1, index, &[1; 3000], true)]).await;
         }
         kill(log).await;
-        let paths = segments(&directory);
+        let paths = segment_paths(&directory);
         assert!(paths.len() > 4);
         for path in &paths[..paths.len() - 2] {
-            let target = Scratch::new("missing");
+            let target = ScratchDir::new("missing");
             copy(&directory, &target);
             fs::remove_file(target.join(path.file_name().expect("a name"))).expect("removed");
             let message = expect_corrupt(open(&target));
@@ -278,18 +289,18 @@ fn a_missing_segment_fails_open() {
 #[test]
 fn recovery_ignores_stale_frames_in_recycled_segments() {
     run_test(async {
-        let directory = Scratch::new("stale");
+        let directory = ScratchDir::new("stale");
         let mut random = Random::new(9);
         let mut next = 1;
         let mut first = 1;
         for round in 0..30 {
             let (log, recovery) = open(&directory).expect("open");
-            assert_eq!(recovery.records, next - first, "round {round}");
-            assert_eq!(recovery.truncated, None, "round {round}");
+            assert_eq!(recovery.record_count, next - first, "round {round}");
+            assert_eq!(recovery.truncated_tail, None, "round {round}");
             for _ in 0..20 {
                 let sync = random.below(2) == 0;
                 let payload = vec![round as u8; 4000];
-                append_all(&*log, vec![record(1, next, &payload, sync)]).await;
+                append_and_wait(&*log, vec![record(1, next, &payload, sync)]).await;
                 next += 1;
             }
             let through = record(1, next - 1 - random.below(10), b"", true).position;
@@ -298,7 +309,7 @@ fn recovery_ignores_stale_frames_in_recycled_segments() {
             assert!(log.bytes() < 6 * (64 << 10), "purged segments are dropped");
             kill(log).await;
         }
-        let recycled = segments(&directory).iter().any(|path| {
+        let recycled = segment_paths(&directory).iter().any(|path| {
             SegmentHeader::decode(&fs::read(path).expect("read"))
                 .expect("header")
                 .recycled
@@ -310,18 +321,18 @@ fn recovery_ignores_stale_frames_in_recycled_segments() {
 #[test]
 fn a_segment_stored_as_a_payload_is_not_parsed_as_frames() {
     run_test(async {
-        let directory = Scratch::new("nested");
+        let directory = ScratchDir::new("nested");
         write_and_kill(&directory, 8, |_| true).await;
-        let image = fs::read(&segments(&directory)[0]).expect("a segment");
+        let segment_bytes = fs::read(&segment_paths(&directory)[0]).expect("a segment");
         let (log, _) = open(&directory).expect("open");
-        append_all(&*log, vec![record(1, 9, &image, true)]).await;
+        append_and_wait(&*log, vec![record(1, 9, &segment_bytes, true)]).await;
         kill(log).await;
-        let path = segments(&directory)[0].clone();
+        let path = segment_paths(&directory)[0].clone();
         let mut last = (PathBuf::new(), 0, 0);
-        for path in segments(&directory) {
-            for (at, bytes, sequence) in frames(&path) {
+        for path in segment_paths(&directory) {
+            for (offset, bytes, sequence) in list_frames(&path) {
                 if sequence == 9 {
-                    last = (path.clone(), at, bytes);
+                    last = (path.clone(), offset, bytes);
                 }
             }
         }
@@ -330,15 +341,19 @@ fn a_segment_stored_as_a_payload_is_not_parsed_as_frames() {
             bytes[(last.1 + last.2 - 20) as usize] ^= 1;
         });
         let (_, recovery) = open(&target).expect("a torn tail");
-        assert_eq!(recovery.records, 8);
-        assert!(recovery.truncated.is_some_and(|cut| !cut.machine_crash));
+        assert_eq!(recovery.record_count, 8);
+        assert!(
+            recovery
+                .truncated_tail
+                .is_some_and(|cut| !cut.machine_crash)
+        );
     });
 }
 
 #[test]
 fn appends_queued_during_a_durable_write_share_one_frame() {
     run_test(async {
-        let directory = Scratch::new("group");
+        let directory = ScratchDir::new("group");
         let (log, _) = open(&directory).expect("open");
         let mut results = vec![append(&*log, vec![record(1, 1, b"x", true)])];
         crate::rt::yield_now().await;
@@ -348,7 +363,7 @@ fn appends_queued_during_a_durable_write_share_one_frame() {
         for result in results {
             result.await.expect("done is called").expect("append");
         }
-        assert_eq!(frames(&segments(&directory)[0]).len(), 2);
+        assert_eq!(list_frames(&segment_paths(&directory)[0]).len(), 2);
     });
 }
 

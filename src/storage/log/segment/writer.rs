@@ -10,7 +10,7 @@ use crate::base::disk;
 use crate::base::limits;
 use crate::rt::file::{self, AlignedBuffer, BLOCK_BYTES};
 use crate::rt::{self, blocking};
-use crate::storage::log::fault::{self, Access};
+use crate::storage::log::fault::{self, DiskAccess};
 use crate::storage::log::queue::{self, Batch};
 use crate::storage::log::signal::Signal;
 use crate::storage::log::space::{Priority, Shortage};
@@ -18,13 +18,13 @@ use crate::storage::log::space::{Priority, Shortage};
 use super::file::SegmentFile;
 use super::format::SEGMENT_HEADER_BYTES;
 use super::index::OFFSET_MAX;
-use super::state::Phase;
+use super::state::WriterPhase;
 use super::{Shared, preallocator};
 
 /// Runs until the log's handle is dropped.
 pub(super) async fn run(signal: Rc<Signal>, log: Weak<Shared>) {
     loop {
-        // Held only while there is work, so that dropping the handle drops the log.
+        // The strong reference is held only while there is work, so that dropping the handle drops the log.
         {
             let Some(shared) = log.upgrade() else { return };
             while shared.step().await {}
@@ -36,7 +36,7 @@ pub(super) async fn run(signal: Rc<Signal>, log: Weak<Shared>) {
 impl Shared {
     /// Performs one write or sync. Returns `false` if there was no work.
     async fn step(&self) -> bool {
-        if self.state.borrow().poison().is_some() {
+        if self.state.borrow().poison_error().is_some() {
             self.fail_all();
             return false;
         }
@@ -55,7 +55,9 @@ impl Shared {
     fn fail_all(&self) {
         let (queue, waiters, error) = {
             let mut state = self.state.borrow_mut();
-            let Some(error) = state.poison() else { return };
+            let Some(error) = state.poison_error() else {
+                return;
+            };
             let waiters = std::mem::take(&mut state.sync_waiters);
             (state.take_queue(), waiters, error)
         };
@@ -72,10 +74,10 @@ impl Shared {
     async fn write_next(&self) {
         let (mut batches, bytes) = {
             let mut state = self.state.borrow_mut();
-            state.phase = Phase::Writing;
+            state.phase = WriterPhase::Writing;
             state.take_batches()
         };
-        let priority = queue::priority(&batches);
+        let priority = queue::lowest_priority(&batches);
         let result = match self.reserve_space(bytes, priority).await {
             Ok(None) => self.write_frame(&batches, bytes).await,
             // On an error, these batches fail with the rest of the queue.
@@ -87,7 +89,7 @@ impl Shared {
         };
         {
             let mut state = self.state.borrow_mut();
-            state.phase = Phase::Idle;
+            state.phase = WriterPhase::Idle;
             match &result {
                 Ok(()) => state.evict(),
                 Err(error) => drop(state.set_poison("writing to the log", error)),
@@ -103,7 +105,8 @@ impl Shared {
 
     async fn write_frame(&self, batches: &[Batch], bytes: u64) -> io::Result<()> {
         let sync = batches.iter().any(|batch| batch.sync);
-        if let Some(Some(marking)) = (!sync).then(|| self.state.borrow_mut().mark_relaxed()) {
+        if let Some(Some(marking)) = (!sync).then(|| self.state.borrow_mut().allow_unsynced_acks())
+        {
             marking.await?;
         }
         let large = bytes > limits::LOG_FRAME_BYTES_LARGE as u64;
@@ -115,7 +118,7 @@ impl Shared {
                 false => None,
             };
             if direct.is_some() {
-                state.align();
+                state.align_to_block();
             }
             state.encode_batches(&mut buffer, batches);
             direct
@@ -126,7 +129,7 @@ impl Shared {
         self.write_buffered(buffer, large).await?;
         if sync {
             self.sync_unsynced().await?;
-            self.state.borrow_mut().finish_durable();
+            self.state.borrow_mut().finish_durable_write();
         }
         Ok(())
     }
@@ -135,14 +138,18 @@ impl Shared {
     async fn write_direct(&self, mut buffer: AlignedBuffer) -> io::Result<()> {
         let (segment, offset, faults) = {
             let state = self.state.borrow();
-            (state.tail().clone(), state.offset(), state.faults.clone())
+            (
+                state.tail().clone(),
+                state.write_offset(),
+                state.faults.clone(),
+            )
         };
-        fault::check(&faults, Access::WriteDurable)?;
+        fault::check(&faults, DiskAccess::WriteDurable)?;
         let Some(fd) = segment.direct_fd() else {
             return Err(io::Error::other("the segment has no direct descriptor"));
         };
         let write_syncs =
-            segment.syncs_with_write() || buffer.len() <= limits::LOG_FRAME_BYTES_SMALL;
+            segment.has_write_through() || buffer.len() <= limits::LOG_FRAME_BYTES_SMALL;
         let is_short = buffer.len() <= limits::INLINE_SYNC_BYTES_MAX;
         let is_blocking = !write_syncs && is_short && blocking::is_allowed();
         buffer.pad_to(BLOCK_BYTES);
@@ -160,7 +167,7 @@ impl Shared {
             ));
         }
         // Inject sync faults even if the write needs no separate fsync.
-        fault::check(&faults, Access::Sync)?;
+        fault::check(&faults, DiskAccess::Sync)?;
         if !write_syncs && !is_blocking {
             file::fdatasync(fd).await?;
         }
@@ -168,7 +175,7 @@ impl Shared {
         segment.record_end(offset + bytes as u64);
         let mut state = self.state.borrow_mut();
         state.advance(bytes as u64);
-        state.finish_durable();
+        state.finish_durable_write();
         Ok(())
     }
 
@@ -182,9 +189,13 @@ impl Shared {
         }
         let (segment, offset, faults) = {
             let state = self.state.borrow();
-            (state.tail().clone(), state.offset(), state.faults.clone())
+            (
+                state.tail().clone(),
+                state.write_offset(),
+                state.faults.clone(),
+            )
         };
-        fault::check(&faults, Access::Write)?;
+        fault::check(&faults, DiskAccess::Write)?;
         let (result, buffer) = file::blocking(move || {
             let result = segment.write_at(&buffer, offset);
             (result, buffer)
@@ -209,7 +220,7 @@ impl Shared {
             ));
         }
         if !self.state.borrow().throttle.admits(priority) {
-            return Ok(Some(Shortage::Allowance));
+            return Ok(Some(Shortage::GrowthLimit));
         }
         let rotated = self.rotate_for(bytes).await;
         let mut state = self.state.borrow_mut();
@@ -236,13 +247,13 @@ impl Shared {
                 state.prepare_ahead(&self.preallocator);
                 match state.fits_in_tail(bytes) {
                     true => return Ok(()),
-                    false if state.rotate_to_ready() => continue,
-                    false => state.take_preparing(&self.preallocator),
+                    false if state.try_rotate() => continue,
+                    false => state.take_pending_preallocation(&self.preallocator),
                 }
             };
             let segment = file::receive_from_thread(receiver).await;
-            let segment = segment.unwrap_or_else(|| Err(preallocator::thread_exited()))?;
-            self.state.borrow_mut().set_ready(segment);
+            let segment = segment.unwrap_or_else(|| Err(preallocator::thread_exited_error()))?;
+            self.state.borrow_mut().set_next_segment(segment);
         }
     }
 
@@ -251,7 +262,7 @@ impl Shared {
         let (delay, (segments, point)) = {
             let mut state = self.state.borrow_mut();
             let is_overtaken = state.requeue(batches);
-            let delay = state.throttle.wait(shortage)?;
+            let delay = state.throttle.record_shortage(shortage)?;
             if is_overtaken {
                 return Ok(());
             }
@@ -268,7 +279,7 @@ impl Shared {
     async fn sync_for_waiters(&self) {
         let (segments, point, waiters) = {
             let mut state = self.state.borrow_mut();
-            state.phase = Phase::Syncing;
+            state.phase = WriterPhase::Syncing;
             let waiters = std::mem::take(&mut state.sync_waiters);
             let (segments, point) = state.start_sync();
             (segments, point, waiters)
@@ -276,7 +287,7 @@ impl Shared {
         let result = self.sync_segments(&segments).await;
         let result = {
             let mut state = self.state.borrow_mut();
-            state.phase = Phase::Idle;
+            state.phase = WriterPhase::Idle;
             match result {
                 Ok(()) => {
                     state.finish_sync(point);
@@ -302,7 +313,7 @@ impl Shared {
     async fn sync_segments(&self, segments: &[Arc<SegmentFile>]) -> io::Result<()> {
         let faults = self.state.borrow().faults.clone();
         for segment in segments {
-            fault::check(&faults, Access::Sync)?;
+            fault::check(&faults, DiskAccess::Sync)?;
             file::fdatasync(segment.buffered_fd()).await?;
         }
         Ok(())

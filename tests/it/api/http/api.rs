@@ -4,17 +4,17 @@ use std::io::BufRead;
 
 use serde_json::json;
 
-use super::{HttpResponse, start};
-use crate::kit::{CORES, bulk, integer, ok};
+use super::{HttpResponse, start_http_server};
+use crate::kit::{CORE_COUNTS, bulk, integer, ok};
 
 #[test]
 fn keys_support_get_head_put_and_delete() {
-    let (server, client) = start(&[]);
-    let mut wire = server.client();
+    let (server, client) = start_http_server(&[]);
+    let mut resp_client = server.client();
     let bytes: Vec<u8> = (0..=255).collect();
     let created = client.request_with_body("PUT /v1/keys/a/b%2Fc%FF", &bytes);
     assert_eq!((created.status, created.text()), (201, String::new()));
-    assert_eq!(wire.call(&[&b"GET"[..], b"a/b/c\xff"]), bulk(&bytes));
+    assert_eq!(resp_client.call(&[&b"GET"[..], b"a/b/c\xff"]), bulk(&bytes));
     let read = client.request("GET /v1/keys/a/b%2Fc%FF");
     assert_eq!((read.status, &read.body), (200, &bytes));
     assert_eq!(read.header("content-type"), "application/octet-stream");
@@ -30,7 +30,7 @@ fn keys_support_get_head_put_and_delete() {
         .request("GET /v1/keys/a/b%2Fc%FF");
     assert_eq!(typed.header("content-type"), "image/png");
 
-    // In another database, with a TTL.
+    // Writes to another database, with a TTL.
     assert_eq!(
         client
             .request_with_body("PUT /v1/keys/t?db=3&ttl=100&durability=high", b"x")
@@ -57,7 +57,7 @@ fn keys_support_get_head_put_and_delete() {
 
     assert_eq!(client.request("DELETE /v1/keys/t?db=3").status, 204);
     assert_eq!(client.request("DELETE /v1/keys/t?db=3").status, 404);
-    wire.run("RPUSH list 1");
+    resp_client.run("RPUSH list 1");
     let wrong = client.request("GET /v1/keys/list");
     assert_eq!(
         (wrong.status, wrong.json()["code"].clone()),
@@ -86,7 +86,7 @@ fn keys_support_get_head_put_and_delete() {
 
 #[test]
 fn a_failed_precondition_changes_nothing() {
-    let (server, client) = start(&[]);
+    let (server, client) = start_http_server(&[]);
     let absent = client.with_header("If-None-Match", "*");
     assert_eq!(absent.request_with_body("PUT /v1/keys/a", b"1").status, 201);
     assert_eq!(absent.request_with_body("PUT /v1/keys/a", b"2").status, 412);
@@ -112,7 +112,7 @@ fn a_failed_precondition_changes_nothing() {
 /// Concurrent read-modify-write with `If-Match` loses no increment.
 #[test]
 fn conditional_puts_lose_no_concurrent_updates() {
-    let (_server, client) = start(&[]);
+    let (_server, client) = start_http_server(&[]);
     assert_eq!(client.request_with_body("PUT /v1/keys/n", b"0").status, 201);
     std::thread::scope(|scope| {
         for _ in 0..4 {
@@ -135,12 +135,12 @@ fn conditional_puts_lose_no_concurrent_updates() {
 
 #[test]
 fn the_command_route_runs_commands_pipelines_and_transactions() {
-    for cores in CORES {
+    for cores in CORE_COUNTS {
         let port = crate::kit::free_port();
         let server = crate::kit::Server::start(cores, &["--http-port", &port.to_string()]);
-        let client = super::Client::at(port);
+        let client = super::HttpClient::on_port(port);
         let post = |path: &str, body: &str| {
-            let response = client.command(path, body);
+            let response = client.post_command(path, body);
             (response.status, response.json())
         };
         assert_eq!(
@@ -167,7 +167,7 @@ fn the_command_route_runs_commands_pipelines_and_transactions() {
         let expected = json!([{ "result": "OK" }, wrong, { "result": 2 }]);
         assert_eq!(post("", several), (200, expected.clone()));
         assert_eq!(post("?atomic=true", several), (200, expected));
-        // All or nothing.
+        // An unknown command aborts the whole transaction.
         let broken = post("?atomic=true", r#"[["SET","a","9"],["NOSUCH"]]"#);
         assert_eq!((broken.0, broken.1["code"].clone()), (400, json!("ERR")));
         assert_eq!(server.client().run("GET a"), bulk("2"));
@@ -200,16 +200,19 @@ fn the_command_route_runs_commands_pipelines_and_transactions() {
 
 #[test]
 fn subscriptions_stream_server_sent_events() {
-    let (server, client) = start(&[]);
+    let (server, client) = start_http_server(&[]);
     let mut stream = client.send("GET /v1/subscribe?channel=a&channel=b&pattern=n*", b"");
-    let head = HttpResponse::head(&mut stream).unwrap();
+    let head = HttpResponse::read_headers(&mut stream).unwrap();
     assert_eq!(
         (head.status, head.header("content-type")),
         (200, "text/event-stream")
     );
-    let mut wire = server.client();
-    assert_eq!(wire.run("PUBLISH a hello"), integer(1));
-    assert_eq!(wire.call(&[&b"PUBLISH"[..], b"news", b"\xff"]), integer(1));
+    let mut resp_client = server.client();
+    assert_eq!(resp_client.run("PUBLISH a hello"), integer(1));
+    assert_eq!(
+        resp_client.call(&[&b"PUBLISH"[..], b"news", b"\xff"]),
+        integer(1)
+    );
     let mut events = stream
         .lines()
         .map(Result::unwrap)
@@ -222,7 +225,7 @@ fn subscriptions_stream_server_sent_events() {
     drop(events);
     assert_eq!(client.request("GET /v1/subscribe").status, 400);
     crate::kit::eventually("nobody listens any more", || {
-        wire.run("PUBLISH a x") == integer(0)
+        resp_client.run("PUBLISH a x") == integer(0)
     });
-    assert_eq!(wire.run("SET a 1"), ok());
+    assert_eq!(resp_client.run("SET a 1"), ok());
 }

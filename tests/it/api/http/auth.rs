@@ -4,17 +4,17 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
 
-use super::{Client, start};
+use super::{HttpClient, start_http_server};
 use crate::kit::{Certificates, Server, TlsConnection, free_port, ok};
 
-fn basic(client: &Client, name: &str, password: &str) -> Client {
+fn with_basic_auth(client: &HttpClient, name: &str, password: &str) -> HttpClient {
     let encoded = STANDARD.encode(format!("{name}:{password}"));
     client.with_header("Authorization", &format!("Basic {encoded}"))
 }
 
 #[test]
 fn cross_origin_requests_are_forbidden() {
-    let (server, client) = start(&[]);
+    let (server, client) = start_http_server(&[]);
     assert_eq!(server.client().run("SET secret 1"), ok());
     let same_origin = format!("http://127.0.0.1:{}", client.port);
     let pages = [
@@ -57,8 +57,8 @@ fn cross_origin_requests_are_forbidden() {
 
 #[test]
 fn acl_rules_apply_to_http_requests() {
-    let (server, client) = start(&[]);
-    let mut wire = server.client();
+    let (server, client) = start_http_server(&[]);
+    let mut resp_client = server.client();
     for line in [
         "SET app:1 one",
         "SET other:1 two",
@@ -66,12 +66,12 @@ fn acl_rules_apply_to_http_requests() {
         "DEL app:list",
         "RPUSH app:list 1",
     ] {
-        wire.run(line);
+        resp_client.run(line);
     }
     let rule = "ACL SETUSER app on >of-the-app ~app:* &app:* -@all +get +set +scan +del";
-    assert_eq!(wire.run(rule), ok());
+    assert_eq!(resp_client.run(rule), ok());
     let token = client.with_header("Authorization", "Bearer of-the-app");
-    for app in [&token, &basic(&client, "app", "of-the-app")] {
+    for app in [&token, &with_basic_auth(&client, "app", "of-the-app")] {
         // The response has an ETag, although the user may not run `OBJECT VERSION`.
         let read = app.request("GET /v1/keys/app:1");
         assert_eq!((read.status, read.text()), (200, "one".into()));
@@ -107,12 +107,12 @@ fn acl_rules_apply_to_http_requests() {
             "{names}"
         );
         assert_eq!(
-            app.command("", r#"["GET","app:1"]"#).json(),
+            app.post_command("", r#"["GET","app:1"]"#).json(),
             json!({ "result": "one" })
         );
-        assert_eq!(app.command("", r#"["MGET","app:1"]"#).status, 403);
+        assert_eq!(app.post_command("", r#"["MGET","app:1"]"#).status, 403);
         assert_eq!(
-            app.command("?atomic=true", r#"[["GET","app:1"],["GET","other:1"]]"#)
+            app.post_command("?atomic=true", r#"[["GET","app:1"],["GET","other:1"]]"#)
                 .status,
             403
         );
@@ -121,11 +121,11 @@ fn acl_rules_apply_to_http_requests() {
     }
     // Scripts run with the user's permissions, also in a transaction.
     let rule = "ACL SETUSER scripts on >of-scripts ~app:* -@all +eval +get";
-    assert_eq!(wire.run(rule), ok());
+    assert_eq!(resp_client.run(rule), ok());
     let script = r#"[["EVAL","return redis.call('GET', KEYS[1] or 'other:1')",0]]"#;
     let scripts = client.with_header("Authorization", "Bearer of-scripts");
     for path in ["", "?atomic=true"] {
-        let response = scripts.command(path, script).text();
+        let response = scripts.post_command(path, script).text();
         assert!(
             response.contains("No permissions") && !response.contains("two"),
             "{response}"
@@ -134,8 +134,8 @@ fn acl_rules_apply_to_http_requests() {
     for wrong in [
         client.with_header("Authorization", "Bearer nobodys"),
         client.with_header("Authorization", "Digest x"),
-        basic(&client, "app", "wrong"),
-        basic(&client, "nobody", ""),
+        with_basic_auth(&client, "app", "wrong"),
+        with_basic_auth(&client, "nobody", ""),
     ] {
         let response = wrong.request("GET /v1/keys/app:1");
         assert_eq!(response.status, 401);
@@ -143,7 +143,7 @@ fn acl_rules_apply_to_http_requests() {
     }
 
     // With `requirepass`, local clients must authenticate too.
-    assert_eq!(wire.run("CONFIG SET requirepass all"), ok());
+    assert_eq!(resp_client.run("CONFIG SET requirepass all"), ok());
     for line in [
         "GET /v1/keys/app:1",
         "GET /v1/keys",
@@ -155,7 +155,7 @@ fn acl_rules_apply_to_http_requests() {
     }
     assert_eq!(client.request("GET /healthz").status, 200);
     assert_eq!(
-        basic(&client, "default", "all")
+        with_basic_auth(&client, "default", "all")
             .request("GET /v1/keys/app:1")
             .text(),
         "one"
@@ -164,9 +164,9 @@ fn acl_rules_apply_to_http_requests() {
 
 #[test]
 fn query_parameters_need_the_same_permissions_as_in_resp() {
-    let (server, client) = start(&[]);
-    let mut wire = server.client();
-    let app = basic(&client, "app", "pw");
+    let (server, client) = start_http_server(&[]);
+    let mut resp_client = server.client();
+    let app = with_basic_auth(&client, "app", "pw");
     for (parameter, grants) in [
         ("db=1", &["+select"][..]),
         ("durability=low", &["+with", "+client|durability"]),
@@ -177,20 +177,24 @@ fn query_parameters_need_the_same_permissions_as_in_resp() {
                 app.request_with_body(&format!("PUT /v1/keys/k?{parameter}"), b"v"),
                 app.request(&format!("GET /v1/keys/k?{parameter}")),
                 app.request(&format!("GET /v1/keys?{parameter}")),
-                app.command(&format!("?{parameter}"), r#"["SET","k","v"]"#),
-                app.command(&format!("?atomic&{parameter}"), r#"[["SET","k","v"]]"#),
+                app.post_command(&format!("?{parameter}"), r#"["SET","k","v"]"#),
+                app.post_command(&format!("?atomic&{parameter}"), r#"[["SET","k","v"]]"#),
                 app.request(&format!("DELETE /v1/keys/k?{parameter}")),
             ]
             .map(|response| response.status)
         };
         let user = "ACL SETUSER app reset on >pw ~* +@all";
         let denials = grants.join(" ").replace('+', "-");
-        assert_eq!(wire.run(&format!("{user} {denials}")), ok());
-        wire.run("ACL LOG RESET");
+        assert_eq!(resp_client.run(&format!("{user} {denials}")), ok());
+        resp_client.run("ACL LOG RESET");
         assert_eq!(statuses(), [403; 6], "{parameter}");
-        assert_eq!(wire.run("ACL LOG").elements().len(), 1, "{parameter}");
+        assert_eq!(
+            resp_client.run("ACL LOG").elements().len(),
+            1,
+            "{parameter}"
+        );
         for grant in grants {
-            assert_eq!(wire.run(&format!("{user} {denials} {grant}")), ok());
+            assert_eq!(resp_client.run(&format!("{user} {denials} {grant}")), ok());
             assert_eq!(statuses(), [201, 200, 200, 200, 200, 204], "{grant}");
         }
     }
@@ -198,26 +202,28 @@ fn query_parameters_need_the_same_permissions_as_in_resp() {
 
 #[test]
 fn remote_clients_need_a_user_with_a_password() {
-    let (server, client) = start(&[]);
-    let mut wire = server.client();
-    assert_eq!(wire.run("SET a 1"), ok());
-    assert_eq!(wire.run("ACL SETUSER app on >pass ~* +@all"), ok());
-    assert_eq!(wire.run("ACL SETUSER open on nopass ~* +@all"), ok());
+    let (server, client) = start_http_server(&[]);
+    let mut resp_client = server.client();
+    assert_eq!(resp_client.run("SET a 1"), ok());
+    assert_eq!(resp_client.run("ACL SETUSER app on >pass ~* +@all"), ok());
+    assert_eq!(resp_client.run("ACL SETUSER open on nopass ~* +@all"), ok());
     // A request forwarded by a local proxy counts as remote.
     let remote = client.with_header("X-Forwarded-For", "10.1.2.3");
     assert_eq!(remote.request("GET /v1/keys/a").status, 401);
     assert_eq!(
-        basic(&remote, "open", "x").request("GET /v1/keys/a").status,
-        401
-    );
-    assert_eq!(
-        basic(&remote, "default", "x")
+        with_basic_auth(&remote, "open", "x")
             .request("GET /v1/keys/a")
             .status,
         401
     );
     assert_eq!(
-        basic(&remote, "app", "pass")
+        with_basic_auth(&remote, "default", "x")
+            .request("GET /v1/keys/a")
+            .status,
+        401
+    );
+    assert_eq!(
+        with_basic_auth(&remote, "app", "pass")
             .request("GET /v1/keys/a")
             .text(),
         "1"
@@ -245,7 +251,7 @@ fn https_needs_no_client_certificate() {
         &key,
     ];
     let _server = Server::start(1, &args);
-    let mut tls = TlsConnection::connect(&certificates.client(), port);
+    let mut tls = TlsConnection::connect(&certificates.client_config(), port);
     let request =
         format!("GET /v1/keys HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nConnection: close\r\n");
     assert_eq!(tls.run(&request).as_deref(), Some("HTTP/1.1 200 OK"));

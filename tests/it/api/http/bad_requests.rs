@@ -3,15 +3,15 @@
 use std::io::{Read, Write};
 use std::time::Duration;
 
-use quorate::rt::descriptors_max;
+use quorate::rt::raise_descriptor_limit;
 
-use super::{HttpResponse, start};
+use super::{HttpResponse, start_http_server};
 use crate::kit::{SeededRng, eventually, ok, seed_from_env};
 
 /// Randomly mutated requests never get a 5xx status, and the node keeps serving.
 #[test]
 fn mutated_requests_cause_no_server_error() {
-    let (server, client) = start(&[]);
+    let (server, client) = start_http_server(&[]);
     let seed = seed_from_env("QUORATE_HTTP_SEED");
     println!("QUORATE_HTTP_SEED={seed}");
     let mut seed = SeededRng::new(seed);
@@ -28,12 +28,12 @@ fn mutated_requests_cause_no_server_error() {
             if bytes.is_empty() {
                 break;
             }
-            let at = seed.below(bytes.len());
+            let offset = seed.below(bytes.len());
             match seed.below(4) {
-                0 => bytes[at] = seed.below(256) as u8,
-                1 => drop(bytes.remove(at)),
-                2 => bytes.insert(at, seed.below(256) as u8),
-                _ => bytes.truncate(at + 1),
+                0 => bytes[offset] = seed.below(256) as u8,
+                1 => drop(bytes.remove(offset)),
+                2 => bytes.insert(offset, seed.below(256) as u8),
+                _ => bytes.truncate(offset + 1),
             }
         }
         let mut stream = client.connect();
@@ -56,7 +56,7 @@ fn mutated_requests_cause_no_server_error() {
 
 #[test]
 fn oversized_requests_are_rejected_and_idle_connections_evicted() {
-    let (server, client) = start(&[]);
+    let (server, client) = start_http_server(&[]);
     let long = format!("GET /v1/keys/{} HTTP/1.1\r\n", "a".repeat(100_000));
     let mut stream = client.connect();
     let _ = stream.write_all(long.as_bytes());
@@ -67,18 +67,18 @@ fn oversized_requests_are_rejected_and_idle_connections_evicted() {
     let head = "PUT /v1/keys/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 99999999999\r\n\r\n";
     stream.write_all(head.as_bytes()).unwrap();
     assert_eq!(
-        HttpResponse::head(&mut std::io::BufReader::new(stream))
+        HttpResponse::read_headers(&mut std::io::BufReader::new(stream))
             .unwrap()
             .status,
         413
     );
     let deep = format!("[{}", "[".repeat(1_000_000));
-    assert_eq!(client.command("", &deep).status, 400);
+    assert_eq!(client.post_command("", &deep).status, 400);
     let many = format!("[{}[\"PING\"]]", "[\"PING\"],".repeat(10_000));
-    assert_eq!(client.command("", &many).status, 400);
+    assert_eq!(client.post_command("", &many).status, 400);
 
     // Beyond the connection limit, idle connections are evicted.
-    let count = 1024.min(descriptors_max() / 4) + 100;
+    let count = 1024.min(raise_descriptor_limit() / 4) + 100;
     let half_open: Vec<_> = (0..count)
         .map(|_| {
             let mut stream = client.connect();
@@ -92,20 +92,20 @@ fn oversized_requests_are_rejected_and_idle_connections_evicted() {
     // Disconnecting cancels a blocked command.
     let waiting = client.with_header("Content-Type", "application/json");
     let stream = waiting.send("POST /v1/command", br#"["BLPOP","queue",0]"#);
-    let mut wire = server.client();
-    let blocked = |wire: &mut crate::kit::TestClient, count: &str| {
-        let info = wire.run("INFO clients").text();
+    let mut resp_client = server.client();
+    let blocked = |resp_client: &mut crate::kit::TestClient, count: &str| {
+        let info = resp_client.run("INFO clients").text();
         crate::kit::field(&info, "blocked_clients") == Some(count)
     };
-    eventually("it waits", || blocked(&mut wire, "1"));
+    eventually("it waits", || blocked(&mut resp_client, "1"));
     drop(stream);
-    eventually("nobody waits", || blocked(&mut wire, "0"));
+    eventually("nobody waits", || blocked(&mut resp_client, "0"));
 }
 
 /// Large responses that clients do not read stay within their memory budget.
 #[test]
 fn unread_responses_use_bounded_memory() {
-    let (server, client) = start(&[]);
+    let (server, client) = start_http_server(&[]);
     let value = vec![b'x'; 32 << 20];
     assert_eq!(
         client.request_with_body("PUT /v1/keys/a", &value).status,
@@ -115,7 +115,9 @@ fn unread_responses_use_bounded_memory() {
         .map(|_| client.send("GET /v1/keys/a", b""))
         .collect();
     let heads = streams.into_iter().map(|mut stream| {
-        let status = HttpResponse::head(&mut stream).expect("an answer").status;
+        let status = HttpResponse::read_headers(&mut stream)
+            .expect("an answer")
+            .status;
         (status, stream)
     });
     let heads: Vec<_> = heads.collect();

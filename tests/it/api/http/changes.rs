@@ -5,19 +5,19 @@ use std::net::TcpStream;
 
 use serde_json::{Value, json};
 
-use super::{Client, HttpResponse, start};
+use super::{HttpClient, HttpResponse, start_http_server};
 use crate::kit::ok;
 
 /// A stream of server-sent events. Each has a name, an id and JSON data.
-pub struct Events(BufReader<TcpStream>);
+pub struct EventStream(BufReader<TcpStream>);
 
-impl Events {
-    pub fn open(client: &Client, path: &str) -> Events {
+impl EventStream {
+    pub fn open(client: &HttpClient, path: &str) -> EventStream {
         let mut stream = client.send(&format!("GET {path}"), b"");
-        let head = HttpResponse::head(&mut stream).unwrap();
+        let head = HttpResponse::read_headers(&mut stream).unwrap();
         let kind = head.header("content-type").to_string();
         assert_eq!((head.status, &kind[..]), (200, "text/event-stream"));
-        Events(stream)
+        EventStream(stream)
     }
 
     pub fn next(&mut self) -> (String, u64, Value) {
@@ -52,14 +52,14 @@ impl Events {
 
 #[test]
 fn the_feed_streams_changes_and_resumes_after_a_kill() {
-    let (mut server, client) = start(&["--change-feed-size", "1mb"]);
-    let mut wire = server.client();
-    let mut events = Events::open(&client, "/v1/changes");
-    assert_eq!(wire.run("SET a 1"), ok());
-    assert_eq!(wire.run("SELECT 3"), ok());
-    wire.call(&[&b"HSET"[..], b"\xff", b"f", b"v"]);
-    assert_eq!(wire.run("FLUSHDB"), ok());
-    assert_eq!(wire.run("SET last 1"), ok());
+    let (mut server, client) = start_http_server(&["--change-feed-size", "1mb"]);
+    let mut resp_client = server.client();
+    let mut events = EventStream::open(&client, "/v1/changes");
+    assert_eq!(resp_client.run("SET a 1"), ok());
+    assert_eq!(resp_client.run("SELECT 3"), ok());
+    resp_client.call(&[&b"HSET"[..], b"\xff", b"f", b"v"]);
+    assert_eq!(resp_client.run("FLUSHDB"), ok());
+    assert_eq!(resp_client.run("SET last 1"), ok());
     let received = events.read_until("last");
     let changes: Vec<&Value> = received.iter().map(|(_, change)| change).collect();
     let expected = [
@@ -74,23 +74,26 @@ fn the_feed_streams_changes_and_resumes_after_a_kill() {
     server.kill();
     server.launch();
     let seen = received[1].0.to_string();
-    let mut events = Events::open(
+    let mut events = EventStream::open(
         &client.with_header("Last-Event-ID", &seen),
         "/v1/changes?from=1",
     );
     assert_eq!(events.read_until("last"), received[2..]);
     let from = format!("/v1/changes?from={}", received[0].0);
-    assert_eq!(Events::open(&client, &from).read_until("last"), received);
+    assert_eq!(
+        EventStream::open(&client, &from).read_until("last"),
+        received
+    );
 }
 
 /// The feed requires `SCAN` permission, shows only keys that the user may access, and ends when the user is disabled.
 #[test]
 fn the_feed_enforces_acls() {
-    let (server, client) = start(&["--change-feed-size", "1mb"]);
-    let mut wire = server.client();
-    wire.run("ACL SETUSER ada on >x ~own:* +scan");
-    wire.run("ACL SETUSER bob on >x ~* +get");
-    // `ada:x` and `bob:x`
+    let (server, client) = start_http_server(&["--change-feed-size", "1mb"]);
+    let mut resp_client = server.client();
+    resp_client.run("ACL SETUSER ada on >x ~own:* +scan");
+    resp_client.run("ACL SETUSER bob on >x ~* +get");
+    // The credentials are `ada:x` and `bob:x` in base64.
     let [ada, bob] =
         ["Basic YWRhOng=", "Basic Ym9iOng="].map(|one| client.with_header("Authorization", one));
     assert_eq!(bob.request("GET /v1/changes").status, 403);
@@ -101,17 +104,17 @@ fn the_feed_enforces_acls() {
             .status,
         401
     );
-    let mut events = Events::open(&ada, "/v1/changes");
-    wire.run("SET secret 1");
-    wire.run("MSET own:a 1 other 2");
-    wire.run("SET own:b 1");
+    let mut events = EventStream::open(&ada, "/v1/changes");
+    resp_client.run("SET secret 1");
+    resp_client.run("MSET own:a 1 other 2");
+    resp_client.run("SET own:b 1");
     let received = events.read_until("own:b");
     let keys: Vec<&Value> = received.iter().map(|(_, change)| &change["key"]).collect();
     assert_eq!(keys, ["own:a", "own:b"]);
-    wire.run("ACL SETUSER ada off");
+    resp_client.run("ACL SETUSER ada off");
     // The HTTP thread sees the ACL change asynchronously.
     crate::kit::eventually("the stream is closed", || {
-        wire.run("SET own:c 1");
+        resp_client.run("SET own:c 1");
         let mut line = String::new();
         events.0.read_line(&mut line).is_ok_and(|bytes| bytes == 0)
     });
@@ -119,21 +122,22 @@ fn the_feed_enforces_acls() {
 
 #[test]
 fn a_trimmed_position_returns_410_and_a_disabled_feed_400() {
-    let (server, client) = start(&["--change-feed-size", "1"]);
-    let mut wire = server.client();
+    let (server, client) = start_http_server(&["--change-feed-size", "1"]);
+    let mut resp_client = server.client();
     let key = "k".repeat(30_000);
     let mut gone = None;
     crate::kit::eventually("the oldest changes are trimmed", || {
-        assert_eq!(wire.run(&format!("SET {key} 1")), ok());
+        assert_eq!(resp_client.run(&format!("SET {key} 1")), ok());
         let response = client.send("GET /v1/changes?from=1", b"");
-        gone = HttpResponse::head(&mut { response }).filter(|response| response.status == 410);
+        gone =
+            HttpResponse::read_headers(&mut { response }).filter(|response| response.status == 410);
         gone.is_some()
     });
     let first = gone.unwrap().header("quorate-first").to_string();
-    let mut events = Events::open(&client, &format!("/v1/changes?from={first}"));
-    assert_eq!(wire.run("SET last 1"), ok());
+    let mut events = EventStream::open(&client, &format!("/v1/changes?from={first}"));
+    assert_eq!(resp_client.run("SET last 1"), ok());
     assert!(events.read_until("last")[0].0 >= first.parse().unwrap());
-    let (_server, client) = start(&[]);
+    let (_server, client) = start_http_server(&[]);
     let none = client.request("GET /v1/changes");
     assert_eq!(none.status, 400);
     assert!(none.text().contains("change-feed-size"), "{}", none.text());

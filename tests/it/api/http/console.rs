@@ -2,15 +2,15 @@
 
 use std::path::Path;
 
-use super::start;
-use crate::clients::run;
+use super::start_http_server;
+use crate::clients::run_program;
 use crate::kit::ok;
 
 #[test]
 #[ignore = "for --long: it needs a browser"]
 fn every_view_opens_in_chromium() {
-    let (server, client) = start(&[]);
-    let mut wire = server.client();
+    let (server, client) = start_http_server(&[]);
+    let mut resp_client = server.client();
     for line in [
         "HSET user:1 name ada town <script>window.stolen=1</script>",
         "RPUSH queue first second",
@@ -21,10 +21,10 @@ fn every_view_opens_in_chromium() {
         "CONFIG SET slowlog-log-slower-than 1000",
         "DEBUG SLEEP 0.01",
     ] {
-        assert!(!wire.run(line).is_error(""), "{line}");
+        assert!(!resp_client.run(line).is_error(""), "{line}");
     }
-    assert_eq!(wire.call(&[&b"SET"[..], b"\xff\0", b"binary"]), ok());
-    assert_eq!(wire.run("CLIENT SETNAME watcher"), ok());
+    assert_eq!(resp_client.call(&[&b"SET"[..], b"\xff\0", b"binary"]), ok());
+    assert_eq!(resp_client.run("CLIENT SETNAME watcher"), ok());
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/api/http/console.js");
     let screenshot_dir = std::env::var("QUORATE_PICTURES").ok();
     let mut args = vec![
@@ -32,12 +32,12 @@ fn every_view_opens_in_chromium() {
         format!("http://127.0.0.1:{}", client.port),
     ];
     args.extend(screenshot_dir);
-    run(Path::new("node"), &args, None);
+    run_program(Path::new("node"), &args, None);
 }
 
 #[test]
 fn the_page_loads_no_external_resources() {
-    let (_server, client) = start(&[]);
+    let (_server, client) = start_http_server(&[]);
     let response = client.request("GET /");
     let page = response.text();
     assert_eq!(

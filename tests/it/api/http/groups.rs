@@ -1,9 +1,10 @@
-//! HTTP in a partitioned cluster: node 0 keeps the lower half of the slots, with `bar`, and node 1 gets `foo`.
+//! HTTP in a partitioned cluster. After the split, node 0 owns the lower half of the slots, with the key `bar`, and
+//! node 1 the upper half, with `foo`.
 
 use serde_json::{Value, json};
 
-use super::changes::Events;
-use super::{Client, HttpResponse};
+use super::changes::EventStream;
+use super::{HttpClient, HttpResponse};
 use crate::clients::split::{await_groups, split};
 use crate::kit::{Cluster, command, eventually, free_port, ok};
 
@@ -11,17 +12,17 @@ use crate::kit::{Cluster, command, eventually, free_port, ok};
 const NEW_GROUP_OFFSET: u64 = 8192 * 10u64.pow(15);
 
 /// A node and its learner.
-struct Pair {
+struct NodePair {
     cluster: Cluster,
-    clients: [Client; 2],
+    clients: [HttpClient; 2],
 }
 
-impl Pair {
-    fn new(cores: [usize; 2]) -> Pair {
+impl NodePair {
+    fn new(cores: [usize; 2]) -> NodePair {
         let cluster = Cluster::on_loopback(2, 1, &["--change-feed-size", "1mb"]).with_cores(&cores);
         let clients =
-            [0, 1].map(|node| Client::in_namespace_of(&cluster.endpoint(node), free_port()));
-        let mut pair = Pair { cluster, clients };
+            [0, 1].map(|node| HttpClient::in_namespace_of(&cluster.endpoint(node), free_port()));
+        let mut pair = NodePair { cluster, clients };
         pair.start(0);
         pair.start(1);
         pair
@@ -46,18 +47,18 @@ impl Pair {
         assert_eq!(self.cluster.try_run(0, &format!("SET {key} 1")), Some(ok()));
     }
 
-    fn feed(&self, node: usize, from: u64) -> Events {
-        Events::open(&self.clients[node], &format!("/v1/changes?from={from}"))
+    fn open_feed(&self, node: usize, from: u64) -> EventStream {
+        EventStream::open(&self.clients[node], &format!("/v1/changes?from={from}"))
     }
 
-    fn resume(&self, node: usize, seen: u64) -> HttpResponse {
-        let client = self.clients[node].with_header("Last-Event-ID", &seen.to_string());
-        HttpResponse::head(&mut client.send("GET /v1/changes", b"")).unwrap()
+    fn resume_feed(&self, node: usize, last_event_id: u64) -> HttpResponse {
+        let client = self.clients[node].with_header("Last-Event-ID", &last_event_id.to_string());
+        HttpResponse::read_headers(&mut client.send("GET /v1/changes", b"")).unwrap()
     }
 }
 
 /// Checks that the next event is this change, and returns its id.
-fn expect(events: &mut Events, event: &str, key: Option<&str>) -> u64 {
+fn expect_change(events: &mut EventStream, event: &str, key: Option<&str>) -> u64 {
     let (_, id, data) = events.next();
     let index: Value = match id > NEW_GROUP_OFFSET {
         true => id.to_string().into(),
@@ -69,13 +70,16 @@ fn expect(events: &mut Events, event: &str, key: Option<&str>) -> u64 {
 }
 
 #[test]
-fn key_lists_and_feed_readers_count_against_a_split_but_the_console_does_not() {
-    let pair = Pair::new([2, 1]);
-    let counted = || pair.cluster.info(0, "cluster", "cluster_pergroup_commands");
+fn key_listing_and_the_feed_count_as_per_group_commands_but_the_console_does_not() {
+    let pair = NodePair::new([2, 1]);
+    let counted = || {
+        pair.cluster
+            .info_field(0, "cluster", "cluster_pergroup_commands")
+    };
     let console = pair.clients[0].with_header("Quorate-Console", "1");
     assert_eq!(console.request("GET /v1/keys").status, 200);
     assert_eq!(counted(), "");
-    let _feed = pair.feed(0, 0);
+    let _feed = pair.open_feed(0, 0);
     assert_eq!(counted(), "change-feed");
     assert_eq!(pair.clients[0].request("GET /v1/keys").status, 200);
     assert_eq!(counted(), "change-feed,scan");
@@ -83,7 +87,7 @@ fn key_lists_and_feed_readers_count_against_a_split_but_the_console_does_not() {
 
 #[test]
 fn keys_are_forwarded_and_metrics_cover_all_groups() {
-    let mut pair = Pair::new([1, 1]);
+    let mut pair = NodePair::new([1, 1]);
     let [old, new] = pair.clients.clone();
     let created = old.request_with_body("PUT /v1/keys/foo", b"one");
     let first = created.header("etag");
@@ -124,17 +128,17 @@ fn keys_are_forwarded_and_metrics_cover_all_groups() {
 
     let both = r#"[["GET","foo"],["GET","bar"]]"#;
     assert_eq!(
-        old.command("", both).json(),
+        old.post_command("", both).json(),
         json!([{ "result": "two" }, { "result": "1" }])
     );
     for (query, body) in [("?atomic", both), ("", r#"["MGET","foo","bar"]"#)] {
-        let refused = old.command(query, body);
+        let refused = old.post_command(query, body);
         assert_eq!(
             (refused.status, &refused.json()["code"]),
             (400, &json!("CROSSSLOT"))
         );
     }
-    let moved = old.command("", r#"["BLPOP","{foo}list",1]"#);
+    let moved = old.post_command("", r#"["BLPOP","{foo}list",1]"#);
     assert_eq!(
         (moved.status, moved.header("quorate-leader")),
         (421, &pair.cluster.address(1)[..])
@@ -178,23 +182,23 @@ fn keys_are_forwarded_and_metrics_cover_all_groups() {
 
 #[test]
 fn each_group_has_a_change_feed_that_shows_the_split() {
-    let mut pair = Pair::new([1, 4]);
-    let [mut old, mut new] = [0, 1].map(|node| pair.feed(node, 0));
+    let mut pair = NodePair::new([1, 4]);
+    let [mut old, mut new] = [0, 1].map(|node| pair.open_feed(node, 0));
     pair.set("foo");
     split(&pair.cluster, 1);
-    let [at, same] = [&mut old, &mut new].map(|events| {
-        expect(events, "set", Some("foo"));
-        expect(events, "split:8192", None)
+    let [split_id, same] = [&mut old, &mut new].map(|events| {
+        expect_change(events, "set", Some("foo"));
+        expect_change(events, "split:8192", None)
     });
-    assert_eq!(at, same);
-    let forked = expect(&mut new, "group:8192", None);
-    assert!(forked > NEW_GROUP_OFFSET + at);
+    assert_eq!(split_id, same);
+    let forked = expect_change(&mut new, "group:8192", None);
+    assert!(forked > NEW_GROUP_OFFSET + split_id);
     let (mut in_old, mut in_new) = (0, 0);
     while in_old <= forked - NEW_GROUP_OFFSET {
         pair.set("bar");
         pair.set("foo");
-        in_old = expect(&mut old, "set", Some("bar"));
-        in_new = expect(&mut new, "set", Some("foo"));
+        in_old = expect_change(&mut old, "set", Some("bar"));
+        in_new = expect_change(&mut new, "set", Some("foo"));
     }
 
     // Checks the new group's node three times: still running, after replaying the split, and restarted from a
@@ -208,41 +212,41 @@ fn each_group_has_a_change_feed_that_shows_the_split() {
             pair.start(1);
             await_groups(&pair.cluster, 2);
         }
-        let mut events = pair.feed(1, at);
-        expect(&mut events, "split:8192", None);
-        assert_eq!(expect(&mut events, "group:8192", None), forked);
+        let mut events = pair.open_feed(1, split_id);
+        expect_change(&mut events, "split:8192", None);
+        assert_eq!(expect_change(&mut events, "group:8192", None), forked);
         assert_eq!(
-            expect(&mut pair.feed(1, in_new), "set", Some("foo")),
+            expect_change(&mut pair.open_feed(1, in_new), "set", Some("foo")),
             in_new
         );
-        let gap = pair.resume(1, in_old);
+        let gap = pair.resume_feed(1, in_old);
         assert_eq!(
             (gap.status, gap.header("quorate-first")),
             (410, &forked.to_string()[..])
         );
-        eventually("a refusal", || pair.resume(0, in_new).status == 400);
-        let mut events = pair.feed(1, 0);
+        eventually("a refusal", || pair.resume_feed(0, in_new).status == 400);
+        let mut events = pair.open_feed(1, 0);
         pair.set("foo");
-        assert!(expect(&mut events, "set", Some("foo")) > in_new);
+        assert!(expect_change(&mut events, "set", Some("foo")) > in_new);
     }
 }
 
 #[test]
 fn the_feed_shows_a_split_while_clients_are_blocked() {
-    let pair = Pair::new([1, 1]);
+    let pair = NodePair::new([1, 1]);
     let _blocked = [(0, "{bar}list"), (1, "{foo}list")].map(|(node, key)| {
         let mut client = pair.cluster.connect(node);
         client.send(&command(&["BLPOP", key, "0"])).unwrap();
         eventually("a blocked client", || {
-            pair.cluster.info(node, "clients", "blocked_clients") == "1"
+            pair.cluster.info_field(node, "clients", "blocked_clients") == "1"
         });
         client
     });
-    let [mut old, mut new] = [0, 1].map(|node| pair.feed(node, 0));
+    let [mut old, mut new] = [0, 1].map(|node| pair.open_feed(node, 0));
     split(&pair.cluster, 1);
     pair.set("bar");
     pair.set("foo");
-    let at = expect(&mut old, "split:8192", None);
-    assert_eq!(expect(&mut new, "split:8192", None), at);
-    assert!(expect(&mut new, "group:8192", None) > NEW_GROUP_OFFSET + at);
+    let split_id = expect_change(&mut old, "split:8192", None);
+    assert_eq!(expect_change(&mut new, "split:8192", None), split_id);
+    assert!(expect_change(&mut new, "group:8192", None) > NEW_GROUP_OFFSET + split_id);
 }

@@ -2,14 +2,14 @@
 
 use serde_json::json;
 
-use super::{Client, start};
+use super::{HttpClient, start_http_server};
 use crate::kit::{Cluster, bulk, eventually, free_port, ok};
 
 #[test]
 fn a_standalone_node_is_ready() {
     // The probe must work even if the commands it uses are disabled for clients.
     let renames = ["config", "dbsize"].map(|name| ["--rename-command", name, ""]);
-    let (_server, client) = start(renames.as_flattened());
+    let (_server, client) = start_http_server(renames.as_flattened());
     for path in [
         "/healthz",
         "/readyz",
@@ -49,7 +49,7 @@ fn probes_report_leadership_and_quorum_loss() {
     cluster.wait_for_all(3);
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
-    let client = |node: usize| Client::in_namespace_of(&cluster.endpoint(node), ports[node]);
+    let client = |node: usize| HttpClient::in_namespace_of(&cluster.endpoint(node), ports[node]);
     eventually("the leader probe succeeds", || {
         client(leader).request("GET /readyz?leader").status == 200
     });
@@ -84,7 +84,7 @@ fn probes_report_leadership_and_quorum_loss() {
     for node in (0..3).filter(|node| *node != follower) {
         cluster.kill(node);
     }
-    let client = Client::in_namespace_of(&cluster.endpoint(follower), ports[follower]);
+    let client = HttpClient::in_namespace_of(&cluster.endpoint(follower), ports[follower]);
     eventually("it is not ready", || {
         client.request("GET /readyz").status == 503
     });
@@ -96,19 +96,19 @@ fn probes_report_leadership_and_quorum_loss() {
 
 #[test]
 fn a_restarted_node_is_ready_only_once_its_eventual_databases_are_loaded() {
-    let mut cluster = Cluster::of_three(&[]);
+    let mut cluster = Cluster::start_three(&[]);
     let (mut writer, follower) = (cluster.connect(cluster.leader()), cluster.follower());
     assert_eq!(writer.run("CONFIG SET eventual-databases 15"), ok());
     assert_eq!(writer.run("SELECT 15"), ok());
     eventually("the database serves", || writer.run("SET k v") == ok());
-    // Enough for the initial sync to take longer than catching up with the log.
+    // Enough keys that the initial sync takes longer than catching up with the log.
     let fill = (0..5000).map(|key| format!("SET {key} {key:0200}"));
     writer.pipeline(&fill.collect::<Vec<_>>()).unwrap();
     cluster.kill(follower);
     let port = free_port();
     cluster.start(follower, &["--http-port", &port.to_string()]);
     let mut reader = cluster.connect(follower);
-    let client = Client::in_namespace_of(&cluster.endpoint(follower), port);
+    let client = HttpClient::in_namespace_of(&cluster.endpoint(follower), port);
     eventually("it is ready", || {
         client.request("GET /readyz").status == 200
     });

@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-use super::start;
+use super::start_http_server;
 use crate::kit::ok;
 
 /// The metrics that `redis_exporter`'s dashboard, mixin and alerts use.
@@ -22,12 +22,12 @@ const RAFT_METRICS: &str = "has_leader leader_changes_seen_total proposals_commi
 
 #[test]
 fn metrics_have_the_names_that_dashboards_use() {
-    let (server, client) = start(&[]);
-    let mut wire = server.client();
-    assert_eq!(wire.run("SET a 1 EX 100"), ok());
-    assert_eq!(wire.run("SET b 1"), ok());
+    let (server, client) = start_http_server(&[]);
+    let mut resp_client = server.client();
+    assert_eq!(resp_client.run("SET a 1 EX 100"), ok());
+    assert_eq!(resp_client.run("SET b 1"), ok());
     for line in ["MULTI", "GET a", "EXEC"] {
-        wire.run(line);
+        resp_client.run(line);
     }
     let response = client.request("GET /metrics");
     assert!(

@@ -16,22 +16,22 @@ use std::net::{SocketAddr, TcpStream};
 
 use serde_json::Value;
 
-pub use changes::Events;
+pub use changes::EventStream;
 
 use crate::kit::{NodeEndpoint, Server, TEST_TIMEOUT, free_port};
 
 /// Starts a server with HTTP enabled, and returns a client for it.
-pub fn start(args: &[&str]) -> (Server, Client) {
+pub fn start_http_server(args: &[&str]) -> (Server, HttpClient) {
     let port = free_port();
     let text = port.to_string();
     let mut all = vec!["--http-port", &text];
     all.extend(args);
-    (Server::start(1, &all), Client::at(port))
+    (Server::start(1, &all), HttpClient::on_port(port))
 }
 
 /// An HTTP client that opens a new connection for each request.
 #[derive(Clone)]
-pub struct Client {
+pub struct HttpClient {
     pub port: u16,
     /// Set if connections must be made from a node's network namespace.
     endpoint: Option<NodeEndpoint>,
@@ -46,25 +46,25 @@ pub struct HttpResponse {
     pub body: Vec<u8>,
 }
 
-impl Client {
-    pub fn at(port: u16) -> Client {
-        Client {
+impl HttpClient {
+    pub fn on_port(port: u16) -> HttpClient {
+        HttpClient {
             port,
             endpoint: None,
             headers: Vec::new(),
         }
     }
 
-    pub fn in_namespace_of(endpoint: &NodeEndpoint, port: u16) -> Client {
+    pub fn in_namespace_of(endpoint: &NodeEndpoint, port: u16) -> HttpClient {
         let address = SocketAddr::from(([127, 0, 0, 1], port));
-        Client {
-            endpoint: Some(endpoint.at(address)),
-            ..Client::at(port)
+        HttpClient {
+            endpoint: Some(endpoint.with_address(address)),
+            ..HttpClient::on_port(port)
         }
     }
 
     /// Returns a copy of this client that adds the header to each request.
-    pub fn with_header(&self, name: &str, value: &str) -> Client {
+    pub fn with_header(&self, name: &str, value: &str) -> HttpClient {
         let mut client = self.clone();
         client.headers.push((name.into(), value.into()));
         client
@@ -118,7 +118,7 @@ impl Client {
     }
 
     /// Posts `body` to `/v1/command`.
-    pub fn command(&self, path: &str, body: &str) -> HttpResponse {
+    pub fn post_command(&self, path: &str, body: &str) -> HttpResponse {
         let client = self.with_header("Content-Type", "application/json");
         client.request_with_body(&format!("POST /v1/command{path}"), body.as_bytes())
     }
@@ -126,14 +126,14 @@ impl Client {
 
 impl HttpResponse {
     /// Reads the status line and headers, but not the body.
-    pub fn head(from: &mut impl BufRead) -> Option<HttpResponse> {
+    pub fn read_headers(reader: &mut impl BufRead) -> Option<HttpResponse> {
         let mut line = String::new();
-        from.read_line(&mut line).ok()?;
+        reader.read_line(&mut line).ok()?;
         let status = line.split(' ').nth(1)?.parse().ok()?;
         let mut headers = Vec::new();
         loop {
             let mut line = String::new();
-            from.read_line(&mut line).ok()?;
+            reader.read_line(&mut line).ok()?;
             match line.trim_end().split_once(": ") {
                 Some((name, value)) => headers.push((name.to_lowercase(), value.to_string())),
                 None => break,
@@ -146,9 +146,9 @@ impl HttpResponse {
         })
     }
 
-    pub fn read(from: &mut impl BufRead) -> Option<HttpResponse> {
-        let mut response = HttpResponse::head(from)?;
-        from.read_to_end(&mut response.body).ok()?;
+    pub fn read(reader: &mut impl BufRead) -> Option<HttpResponse> {
+        let mut response = HttpResponse::read_headers(reader)?;
+        reader.read_to_end(&mut response.body).ok()?;
         Some(response)
     }
 

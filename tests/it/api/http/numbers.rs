@@ -1,11 +1,11 @@
 //! Numbers in HTTP requests and responses keep their full precision, or are rejected.
 
-use super::start;
+use super::start_http_server;
 use crate::kit::{bulk, ok};
 
 #[test]
 fn arguments_are_stored_as_written() {
-    let (server, client) = start(&[]);
+    let (server, client) = start_http_server(&[]);
     let numbers = [
         "12345678901234567890123",
         "0.1000000000000000055511",
@@ -17,19 +17,22 @@ fn arguments_are_stored_as_written() {
     let body = format!(
         r#"[["RPUSH","5\\","\"6",{{"base64":7,"base64":"OA=="}}],["RPUSH","list",{list}]]"#
     );
-    assert_eq!(client.command("", &body).status, 200);
-    let mut wire = server.client();
-    assert_eq!(wire.run("LRANGE list 0 -1").elements(), numbers.map(bulk));
+    assert_eq!(client.post_command("", &body).status, 200);
+    let mut resp_client = server.client();
     assert_eq!(
-        wire.run("LRANGE 5\\ 0 -1").elements(),
+        resp_client.run("LRANGE list 0 -1").elements(),
+        numbers.map(bulk)
+    );
+    assert_eq!(
+        resp_client.run("LRANGE 5\\ 0 -1").elements(),
         ["\"6", "8"].map(bulk)
     );
-    assert_eq!(client.command("", r#"["SET","n",1e999]"#).status, 400);
+    assert_eq!(client.post_command("", r#"["SET","n",1e999]"#).status, 400);
 }
 
 #[test]
 fn replies_keep_their_digits() {
-    let (_server, client) = start(&[]);
+    let (_server, client) = start_http_server(&[]);
     for (body, result) in [
         (
             r#"["INCRBY","n",9223372036854775807]"#,
@@ -45,7 +48,7 @@ fn replies_keep_their_digits() {
         ),
     ] {
         assert_eq!(
-            client.command("", body).text(),
+            client.post_command("", body).text(),
             format!("{{\"result\":{result}}}")
         );
     }
@@ -53,8 +56,8 @@ fn replies_keep_their_digits() {
 
 #[test]
 fn times_and_indexes_are_exact_or_refused() {
-    let (server, client) = start(&["--change-feed-size", "1mb"]);
-    let mut wire = server.client();
+    let (server, client) = start_http_server(&["--change-feed-size", "1mb"]);
+    let mut resp_client = server.client();
     let mut monitor = server.client();
     assert_eq!(monitor.run("MONITOR"), ok());
     for (ttl, ms) in [("2.007", "2007"), ("2.0071", "2008")] {
@@ -69,13 +72,13 @@ fn times_and_indexes_are_exact_or_refused() {
         assert!(line.ends_with(&format!("\"PX\" \"{ms}\"")), "{line}");
     }
 
-    assert_eq!(wire.run("SET k v PXAT 9000000000000000123"), ok());
-    let before = wire.run("PTTL k").int();
+    assert_eq!(resp_client.run("SET k v PXAT 9000000000000000123"), ok());
+    let before = resp_client.run("PTTL k").int();
     let header = client
         .request("GET /v1/keys/k")
         .header("quorate-ttl")
         .replace('.', "");
-    let after = wire.run("PTTL k").int();
+    let after = resp_client.run("PTTL k").int();
     assert!(
         (after..=before).contains(&header.parse().unwrap()),
         "{header}"

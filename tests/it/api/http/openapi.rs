@@ -2,21 +2,24 @@
 
 use std::path::Path;
 
-use super::start;
-use crate::clients::run;
+use super::start_http_server;
+use crate::clients::run_program;
 
 #[test]
 #[ignore = "for --long: it needs schemathesis"]
 fn the_api_conforms_to_its_openapi_document() {
-    let (server, client) = start(&[]);
-    let mut wire = server.client();
+    let (server, client) = start_http_server(&[]);
+    let mut resp_client = server.client();
     // Data for the generated reads.
     for line in ["SET a 1", "HSET h f v", "RPUSH l 1"] {
-        wire.run(line);
+        resp_client.run(line);
     }
     let url = format!("http://127.0.0.1:{}/v1/openapi.json", client.port);
     let config = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/api/http/schemathesis.toml");
     let args = ["--config-file", config.to_str().unwrap(), "run", &url];
-    run(Path::new("schemathesis"), &args.map(String::from), None);
-    assert_eq!(wire.run("PING"), crate::kit::Value::Simple("PONG".into()));
+    run_program(Path::new("schemathesis"), &args.map(String::from), None);
+    assert_eq!(
+        resp_client.run("PING"),
+        crate::kit::Value::Simple("PONG".into())
+    );
 }

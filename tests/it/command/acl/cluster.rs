@@ -6,7 +6,7 @@ use crate::kit::{Cluster, Value, bulk, error, integer, ok};
 
 #[test]
 fn setuser_and_deluser_apply_on_every_node() {
-    let mut cluster = Cluster::of_three(&[]);
+    let mut cluster = Cluster::start_three(&[]);
     let rules = "ACL SETUSER alice on >foo ~a:* &* +@all";
     assert_eq!(cluster.connect(0).run(rules), ok());
     let mut connections: Vec<_> = (0..3)

@@ -20,42 +20,45 @@ fn newest_log_field(client: &mut TestClient, name: &str) -> Value {
 #[test]
 fn a_wrong_password_delays_only_its_own_connection() {
     for_each_core_count(|server| {
-        let mut wire = server.client();
-        wire.run("ACL SETUSER alice on >right +@all ~*");
+        let mut connection = server.client();
+        connection.run("ACL SETUSER alice on >right +@all ~*");
         let started = Instant::now();
         let mut guesser: Vec<TestClient> = (0..4).map(|_| server.client()).collect();
-        for wire in &mut guesser {
+        for connection in &mut guesser {
             // The requests pipelined after the failed AUTH wait too.
-            wire.send("AUTH alice wrong\r\nAUTH alice right\r\nACL WHOAMI\r\n");
+            connection.send("AUTH alice wrong\r\nAUTH alice right\r\nACL WHOAMI\r\n");
         }
-        for wire in &mut guesser {
-            assert_eq!(wire.replies(3), [error(WRONGPASS), ok(), bulk("alice")]);
+        for connection in &mut guesser {
+            assert_eq!(
+                connection.replies(3),
+                [error(WRONGPASS), ok(), bulk("alice")]
+            );
         }
         assert!(started.elapsed() >= Duration::from_millis(450));
-        assert_eq!(newest_log_field(&mut wire, "reason"), bulk("auth"));
-        assert_eq!(newest_log_field(&mut wire, "object"), bulk("AUTH"));
-        assert_eq!(newest_log_field(&mut wire, "username"), bulk("alice"));
-        assert_eq!(newest_log_field(&mut wire, "count"), integer(4));
-        let client = newest_log_field(&mut wire, "client-info").text();
+        assert_eq!(newest_log_field(&mut connection, "reason"), bulk("auth"));
+        assert_eq!(newest_log_field(&mut connection, "object"), bulk("AUTH"));
+        assert_eq!(newest_log_field(&mut connection, "username"), bulk("alice"));
+        assert_eq!(newest_log_field(&mut connection, "count"), integer(4));
+        let client = newest_log_field(&mut connection, "client-info").text();
         assert!(client.contains("addr=127.0.0.1:") && client.contains(" user=default "));
-        let stats = wire.run("INFO stats").text();
+        let stats = connection.run("INFO stats").text();
         assert_eq!(field(&stats, "acl_access_denied_auth"), Some("4"));
         assert!(server.output().contains("authentication failed"));
         eventually("writes overtake a delayed refusal", || {
-            writes_overtake_a_refusal(&server, &mut wire)
+            write_overtakes_delayed_auth_error(&server, &mut connection)
         });
     });
 }
 
 /// Whether a write completes while the reply to a wrong password is being delayed.
-fn writes_overtake_a_refusal(server: &Server, client: &mut TestClient) -> bool {
+fn write_overtakes_delayed_auth_error(server: &Server, client: &mut TestClient) -> bool {
     assert_eq!(client.run("ACL LOG RESET"), ok());
     let mut guesser = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
     guesser.send(b"AUTH alice wrong\r\n").unwrap();
     eventually("the attempt is logged", || {
         !client.run("ACL LOG").elements().is_empty()
     });
-    // Keys of every shard, so that the core which delays the refusal takes part.
+    // Uses keys of every shard, so that the core that delays the AUTH error takes part.
     assert_eq!(client.run("MSET a 1 b 1 c 1 d 1 e 1 f 1 g 1 h 1"), ok());
     let is_unanswered = guesser.is_quiet();
     assert_eq!(guesser.reply().unwrap(), error(WRONGPASS));

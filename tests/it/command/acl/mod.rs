@@ -23,7 +23,7 @@ use std::path::PathBuf;
 use crate::kit::{Server, TestClient, for_each_core_count, format_reply};
 
 /// Every script, in order of its name.
-fn scripts() -> Vec<PathBuf> {
+fn script_paths() -> Vec<PathBuf> {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/command/acl/scripts");
     let items = fs::read_dir(folder).expect("the folder is there");
     let mut paths: Vec<PathBuf> = items.map(|item| item.expect("an item").path()).collect();
@@ -78,7 +78,7 @@ fn reset(server: &Server) {
 fn golden_scripts_match() {
     let update = std::env::var_os("GOLDEN_UPDATE").is_some();
     for_each_core_count(|server| {
-        for path in scripts() {
+        for path in script_paths() {
             let script = fs::read_to_string(&path).expect("a script is text");
             assert!(
                 script.starts_with("# "),

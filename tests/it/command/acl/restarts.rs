@@ -1,4 +1,4 @@
-//! A member that restarts without its peers revives no credentials.
+//! A member that restarts without its peers still rejects revoked credentials.
 
 use crate::kit::{Cluster, Connection, TEST_TIMEOUT, Value, bulk, eventually, integer, ok};
 
@@ -85,7 +85,9 @@ fn a_restarted_member_never_replies_protected_mode_when_a_password_is_set() {
     assert_eq!(cluster.connect(0).run("CONFIG SET requirepass pw"), ok());
     assert_eq!(log_in(&cluster, 0, "pw").run("SAVE"), ok());
     (0..2).for_each(|node| cluster.kill(node));
-    let remote = cluster.endpoint(1).at(cluster.address(0).parse().unwrap());
+    let remote = cluster
+        .endpoint(1)
+        .with_address(cluster.address(0).parse().unwrap());
     let auth = |cluster: &Cluster| {
         cluster.await_some("a reply", |_| {
             remote.open(TEST_TIMEOUT).ok()?.call(&["AUTH", "pw"]).ok()
@@ -117,7 +119,7 @@ fn an_upgraded_member_keeps_its_users_over_two_restarts_without_a_quorum() {
     cluster.wait_for_all(2);
     let mut admin = cluster.connect(0);
     eventually("version 2", || {
-        cluster.number(0, "raft_cluster_version") == 2
+        cluster.raft_number(0, "raft_cluster_version") == 2
     });
     assert_eq!(admin.run("SAVE"), ok());
     cluster.stop(1);

@@ -19,7 +19,7 @@ fn read_all_files(folder: &Path, found: &mut Vec<u8>) {
     }
 }
 
-fn check(server: &Server) {
+fn check_no_password_leaks(server: &Server) {
     let mut monitor = server.client();
     monitor.run("MONITOR");
     let mut client = server.client();
@@ -59,7 +59,7 @@ fn check(server: &Server) {
         "ACL GETUSER alice",
         "CONFIG GET *",
     ] {
-        outputs.push(format!("{request}: {:?}", text(&client.run(request))));
+        outputs.push(format!("{request}: {:?}", all_text(&client.run(request))));
     }
     client.run("CONFIG SET loglevel notice");
     client.run("ECHO the-end");
@@ -85,10 +85,10 @@ fn check(server: &Server) {
 }
 
 /// All text in a reply.
-fn text(value: &Value) -> String {
+fn all_text(value: &Value) -> String {
     match value {
         Value::Array(items) | Value::Map(items) | Value::Set(items) | Value::Push(items) => {
-            items.iter().map(text).collect::<Vec<_>>().join(" ")
+            items.iter().map(all_text).collect::<Vec<_>>().join(" ")
         }
         Value::Int(number) => number.to_string(),
         Value::Nil | Value::Bool(_) => String::new(),
@@ -98,5 +98,5 @@ fn text(value: &Value) -> String {
 
 #[test]
 fn passwords_never_appear_in_replies_logs_or_files() {
-    for_each_core_count(|server| check(&server));
+    for_each_core_count(|server| check_no_password_leaks(&server));
 }

@@ -6,22 +6,22 @@ use crate::kit::{
     Server, TestClient, Value, bulk, error, format_reply, free_port, ok, run_to_exit,
 };
 
-fn users(client: &mut TestClient) -> String {
+fn acl_list(client: &mut TestClient) -> String {
     let list = client.run("ACL LIST");
     let lines: Vec<String> = list.elements().iter().map(Value::text).collect();
     lines.join("\n")
 }
 
-const HASH: &str = "2c26b46b68ffc68ff99b453c1d30413413422d706483bfa0f98a5e886266e7ae";
+const FOO_SHA256: &str = "2c26b46b68ffc68ff99b453c1d30413413422d706483bfa0f98a5e886266e7ae";
 
 #[test]
 fn users_survive_a_restart_without_user_options() {
     let mut server = Server::start(1, &[]);
     server.client().run("ACL SETUSER alice on >foo +@all ~*");
-    let before = users(&mut server.client());
+    let before = acl_list(&mut server.client());
     server.stop(libc::SIGTERM);
     server.launch_with_cores(3);
-    assert_eq!(users(&mut server.client()), before);
+    assert_eq!(acl_list(&mut server.client()), before);
     assert_eq!(server.client().run("AUTH alice foo"), ok());
 }
 
@@ -30,12 +30,13 @@ fn aclfile_is_applied_by_acl_load_and_at_each_start() {
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("users.acl");
     let path = file.to_str().expect("a path");
-    let alice = format!("user alice on sanitize-payload #{HASH} ~a:* resetchannels -@all +get");
+    let alice =
+        format!("user alice on sanitize-payload #{FOO_SHA256} ~a:* resetchannels -@all +get");
     fs::write(&file, "\nuser alice on >foo ~a:* +get\n").expect("a file");
     let mut server = Server::start(1, &["--aclfile", path]);
     let default = "user default on nopass sanitize-payload ~* &* +@all";
     let mut client = server.client();
-    assert_eq!(users(&mut client), format!("{alice}\n{default}"));
+    assert_eq!(acl_list(&mut client), format!("{alice}\n{default}"));
     // The file is written and read again on demand.
     client.run("ACL SETUSER bob on");
     assert_eq!(client.run("ACL SAVE"), ok());
@@ -48,8 +49,8 @@ fn aclfile_is_applied_by_acl_load_and_at_each_start() {
     client.run("ACL SETUSER default >foo");
     assert_eq!(client.run("ACL LOAD"), ok());
     // Users missing from the file are deleted, except the default user, which is unchanged.
-    let locked = format!("user default on sanitize-payload #{HASH} ~* &* +@all");
-    assert_eq!(users(&mut client), format!("{alice}\n{locked}"));
+    let locked = format!("user default on sanitize-payload #{FOO_SHA256} ~* &* +@all");
+    assert_eq!(acl_list(&mut client), format!("{alice}\n{locked}"));
     assert_eq!(as_alice.run("GET a:1"), Value::Nil);
     fs::write(&file, "user alice +nosuch >s3cret <other\nnonsense\n").expect("a file");
     let refused = format_reply(&client.run("ACL LOAD"));
@@ -61,7 +62,7 @@ fn aclfile_is_applied_by_acl_load_and_at_each_start() {
         !refused.contains("s3cret") && !refused.contains("other"),
         "{refused}"
     );
-    assert_eq!(users(&mut client), format!("{alice}\n{locked}"));
+    assert_eq!(acl_list(&mut client), format!("{alice}\n{locked}"));
     fs::write(
         &file,
         format!("user default on >foo ~* &* +@all\n{alice}\n"),
@@ -72,7 +73,7 @@ fn aclfile_is_applied_by_acl_load_and_at_each_start() {
     server.launch();
     let mut client = server.client();
     assert_eq!(client.run("AUTH foo"), ok());
-    assert_eq!(users(&mut client), format!("{alice}\n{locked}"));
+    assert_eq!(acl_list(&mut client), format!("{alice}\n{locked}"));
 }
 
 #[test]
@@ -84,7 +85,7 @@ fn config_file_users_are_loaded_and_rewritten() {
         "durability low\nuser alice on >foo ~a\nuser bob off\n",
     )
     .expect("a file");
-    let server = Server::start_from(&file, 1);
+    let server = Server::start_with_config(&file, 1);
     let mut client = server.client();
     assert_eq!(
         client.run("ACL USERS"),
@@ -101,8 +102,8 @@ fn config_file_users_are_loaded_and_rewritten() {
     let text = fs::read_to_string(&file).expect("the file");
     let expected = format!(
         "durability low\n\
-         user alice on sanitize-payload \"#{HASH}\" ~a resetchannels -@all\n\
-         user default on sanitize-payload \"#{HASH}\" ~* &* +@all\n"
+         user alice on sanitize-payload \"#{FOO_SHA256}\" ~a resetchannels -@all\n\
+         user default on sanitize-payload \"#{FOO_SHA256}\" ~* &* +@all\n"
     );
     // The command line's directives follow.
     assert!(text.starts_with(&expected), "{text}");

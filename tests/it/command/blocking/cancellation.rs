@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::kit::{Server, Value, bulk, error, eventually, for_each_core_count, integer, ok};
 
-use super::{await_blocked, blocked_client, clients_stat, popped};
+use super::{await_blocked, blocked_client, clients_stat, pop_reply};
 
 #[test]
 fn blocking_commands_return_nil_on_timeout() {
@@ -29,9 +29,9 @@ fn blocking_commands_return_nil_on_timeout() {
         assert_eq!(short.reply(), Value::Nil);
         assert_eq!(clients_stat(&mut control, "blocked_clients"), 1);
         control.run("LPUSH a 1");
-        assert_eq!(long.reply(), popped(&["a", "1"]));
+        assert_eq!(long.reply(), pop_reply(&["a", "1"]));
         assert_eq!(clients_stat(&mut control, "clients_in_timeout_table"), 0);
-        // RESP3 has one null.
+        // RESP3 has a single null type.
         control.run("HELLO 3");
         control.send("BLPOP a 0.001\r\n");
         assert_eq!(control.try_line().as_deref(), Some("_"));
@@ -90,7 +90,7 @@ fn a_disconnected_or_killed_waiter_is_not_served() {
         await_blocked(&mut control, 2);
         assert_eq!(control.run(&format!("CLIENT KILL ID {id}")), integer(1));
         assert_eq!(control.run("RPUSH q 1"), integer(1));
-        assert_eq!(connected.reply(), popped(&["q", "1"]));
+        assert_eq!(connected.reply(), pop_reply(&["q", "1"]));
         killed.expect_close();
         assert_eq!(control.run("EXISTS q never"), integer(0));
         assert_eq!(clients_stat(&mut control, "total_blocking_keys"), 0);
@@ -99,7 +99,7 @@ fn a_disconnected_or_killed_waiter_is_not_served() {
         let mut brief = server.client();
         brief.send("BLPOP q 0\r\n");
         brief.shutdown_write();
-        assert_eq!(brief.reply(), popped(&["q", "2"]));
+        assert_eq!(brief.reply(), pop_reply(&["q", "2"]));
         brief.expect_close();
     });
 }
@@ -125,9 +125,9 @@ fn blocking_commands_do_not_block_in_a_transaction() {
             Value::Nil,
             Value::Nil,
             integer(2),
-            popped(&["a", "x"]),
+            pop_reply(&["a", "x"]),
             bulk("y"),
-            Value::Array(vec![bulk("b"), popped(&["y"])]),
+            Value::Array(vec![bulk("b"), pop_reply(&["y"])]),
         ];
         assert_eq!(client.run("EXEC"), Value::Array(replies));
     });
@@ -147,7 +147,7 @@ fn client_pause_keeps_waiters_blocked() {
         assert_eq!(brief.reply(), Value::Nil);
         assert_eq!(control.run("LLEN q"), integer(0));
         assert_eq!(control.run("CLIENT UNPAUSE"), ok());
-        assert_eq!(waiter.reply(), popped(&["q", "1"]));
+        assert_eq!(waiter.reply(), pop_reply(&["q", "1"]));
         assert_eq!(pusher.reply(), integer(1));
     });
 }

@@ -1,7 +1,7 @@
 //! Blocking commands, with several clients on one node.
 
 mod cancellation;
-mod groups;
+mod consumer_groups;
 mod ordering;
 mod ready_keys;
 mod streams;
@@ -36,6 +36,6 @@ fn blocked_client(
 }
 
 /// The reply of a pop: the key and its elements.
-fn popped(parts: &[&str]) -> Value {
+fn pop_reply(parts: &[&str]) -> Value {
     Value::Array(parts.iter().map(bulk).collect())
 }

@@ -2,7 +2,7 @@
 
 use crate::kit::{TestClient, Value, bulk, for_each_core_count, integer, ok};
 
-use super::{await_blocked, blocked_client, clients_stat, popped};
+use super::{await_blocked, blocked_client, clients_stat, pop_reply};
 
 #[test]
 fn waiters_are_served_in_fifo_order() {
@@ -19,7 +19,7 @@ fn waiters_are_served_in_fifo_order() {
         control.send(pushes);
         control.replies(16);
         for (n, waiter) in waiters.iter_mut().enumerate() {
-            assert_eq!(waiter.reply(), popped(&["q", &n.to_string()]));
+            assert_eq!(waiter.reply(), pop_reply(&["q", &n.to_string()]));
         }
         assert_eq!(control.run("RPUSH q last"), integer(1));
         assert_eq!(clients_stat(&mut control, "total_blocking_keys"), 0);
@@ -64,12 +64,12 @@ fn commands_pipelined_after_a_blocked_one_wait() {
         await_blocked(&mut control, 1);
         assert_eq!(control.run("EXISTS behind"), integer(0));
         control.run("RPUSH a 1");
-        assert_eq!(client.reply(), popped(&["a", "1"]));
+        assert_eq!(client.reply(), pop_reply(&["a", "1"]));
         assert_eq!(client.reply(), integer(1));
         await_blocked(&mut control, 1);
         assert_eq!(control.run("GET behind"), bulk("1"));
         control.run("RPUSH b 2");
-        assert_eq!(client.reply(), popped(&["b", "2"]));
+        assert_eq!(client.reply(), pop_reply(&["b", "2"]));
         assert_eq!(client.reply(), Value::Nil);
         assert_eq!(client.reply(), integer(2));
         // Many pipelined pops, with enough elements for all.
@@ -77,7 +77,7 @@ fn commands_pipelined_after_a_blocked_one_wait() {
         control.run(&format!("RPUSH a {}", numbers.join(" ")));
         client.send("BLPOP a 0\r\n".repeat(100));
         for n in &numbers {
-            assert_eq!(client.reply(), popped(&["a", n]));
+            assert_eq!(client.reply(), pop_reply(&["a", n]));
         }
     });
 }
@@ -94,9 +94,9 @@ fn any_of_a_waiters_keys_unblocks_it() {
             let mut second = blocked_client(&server, &mut control, &request, 2);
             assert_eq!(clients_stat(&mut control, "total_blocking_keys"), 16);
             assert_eq!(control.run(&format!("LPUSH {key} 1")), integer(1));
-            assert_eq!(first.reply(), popped(&[key, "1"]));
+            assert_eq!(first.reply(), pop_reply(&[key, "1"]));
             assert_eq!(control.run(&format!("LPUSH {} 2 3", keys[0])), integer(2));
-            assert_eq!(second.reply(), popped(&[&keys[0], "3"]));
+            assert_eq!(second.reply(), pop_reply(&[&keys[0], "3"]));
             assert_eq!(control.run(&format!("LPOP {}", keys[0])), bulk("2"));
             assert_eq!(clients_stat(&mut control, "total_blocking_keys"), 0);
         }
@@ -107,7 +107,7 @@ fn any_of_a_waiters_keys_unblocks_it() {
         }
         let mut client = blocked_client(&server, &mut server.client(), &request, 1);
         control.run("EXEC");
-        assert_eq!(client.reply(), popped(&["many:0", "x"]));
+        assert_eq!(client.reply(), pop_reply(&["many:0", "x"]));
     });
 }
 

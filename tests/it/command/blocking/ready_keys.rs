@@ -2,7 +2,7 @@
 
 use crate::kit::{TestClient, Value, bulk, for_each_core_count, integer, ok};
 
-use super::{await_blocked, blocked_client, clients_stat, popped};
+use super::{await_blocked, blocked_client, clients_stat, pop_reply};
 
 /// Runs the commands in `lines`, and asserts that `waiter` then gets `reply`.
 fn expect_woken(control: &mut TestClient, lines: &str, waiter: &mut TestClient, reply: Value) {
@@ -34,7 +34,7 @@ fn any_command_that_creates_a_list_unblocks_a_waiter() {
             "SELECT 1; LPUSH q 1; COPY q q DB 0; DEL q; SELECT 0",
         ] {
             let mut waiter = blocked_client(&server, &mut control, "BRPOP q 0", 1);
-            expect_woken(&mut control, lines, &mut waiter, popped(&["q", "1"]));
+            expect_woken(&mut control, lines, &mut waiter, pop_reply(&["q", "1"]));
             assert_eq!(control.run("EXISTS q other"), integer(0), "{lines}");
         }
         control.run("RPUSH other 1");
@@ -44,7 +44,7 @@ fn any_command_that_creates_a_list_unblocks_a_waiter() {
         let mut waiter = blocked_client(&server, &mut control, "BLPOP q 0", 1);
         let restore: [&[u8]; 4] = [b"RESTORE", b"q", b"0", &dump];
         assert_eq!(control.call(&restore), ok());
-        assert_eq!(waiter.reply(), popped(&["q", "1"]));
+        assert_eq!(waiter.reply(), pop_reply(&["q", "1"]));
     });
 }
 
@@ -61,9 +61,14 @@ fn any_command_that_creates_a_sorted_set_unblocks_a_waiter() {
             "ZADD other 1 a; RENAME other z",
         ] {
             let mut waiter = blocked_client(&server, &mut control, "BZPOPMIN none z 0", 1);
-            expect_woken(&mut control, lines, &mut waiter, popped(&["z", "a", "1"]));
+            expect_woken(
+                &mut control,
+                lines,
+                &mut waiter,
+                pop_reply(&["z", "a", "1"]),
+            );
             let mut waiter = blocked_client(&server, &mut control, "BZMPOP 0 1 z MAX", 1);
-            let members = Value::Array(vec![popped(&["a", "1"])]);
+            let members = Value::Array(vec![pop_reply(&["a", "1"])]);
             let reply = Value::Array(vec![bulk("z"), members]);
             expect_woken(&mut control, lines, &mut waiter, reply);
             assert_eq!(control.run("EXISTS z"), integer(0), "{lines}");
@@ -88,7 +93,7 @@ fn only_as_many_waiters_are_served_as_there_are_elements() {
         control.run("RPUSH q a");
         control.run("RPUSH q b");
         control.run("EXEC");
-        assert_eq!(one.reply(), popped(&["q", "a"]));
+        assert_eq!(one.reply(), pop_reply(&["q", "a"]));
         assert_eq!(control.run("LPOP q"), bulk("b"));
 
         let mut first = blocked_client(&server, &mut control, "BLPOP q 0", 1);
@@ -104,9 +109,9 @@ fn only_as_many_waiters_are_served_as_there_are_elements() {
         }
         assert_eq!(clients_stat(&mut control, "blocked_clients"), 2);
         assert_eq!(control.run("LPUSH q x"), integer(1));
-        assert_eq!(first.reply(), popped(&["q", "x"]));
+        assert_eq!(first.reply(), pop_reply(&["q", "x"]));
         assert_eq!(control.run("LPUSH q y"), integer(1));
-        assert_eq!(second.reply(), popped(&["q", "y"]));
+        assert_eq!(second.reply(), pop_reply(&["q", "y"]));
     });
 }
 
@@ -123,9 +128,9 @@ fn a_key_of_the_wrong_type_unblocks_no_client() {
         assert_eq!(clients_stat(&mut control, "total_blocking_keys"), 1);
         // The BLPOP is first in the queue, but is skipped for its type.
         assert_eq!(control.run("ZADD k 1 a"), integer(1));
-        assert_eq!(sorted.reply(), popped(&["k", "a", "1"]));
+        assert_eq!(sorted.reply(), pop_reply(&["k", "a", "1"]));
         assert_eq!(control.run("RPUSH k b"), integer(1));
-        assert_eq!(list.reply(), popped(&["k", "b"]));
+        assert_eq!(list.reply(), pop_reply(&["k", "b"]));
         // A wrong type is an error both on arrival and, for a destination, when the waiter is served.
         let wrong = "WRONGTYPE Operation against a key holding the wrong kind of value";
         control.run("SET text x");
@@ -161,7 +166,7 @@ fn repeated_blocking_pops_skip_the_log_and_miss_no_element() {
         );
         control.run("RPUSH q 1 2 3");
         for n in ["1", "2", "3"] {
-            assert_eq!(client.run("BLPOP q more 0.001"), popped(&["q", n]));
+            assert_eq!(client.run("BLPOP q more 0.001"), pop_reply(&["q", n]));
         }
         assert_eq!(client.run("BLPOP q more 0.001"), Value::Nil);
         control.run("SET q text");

@@ -2,11 +2,11 @@
 
 use crate::kit::{Value, bulk, for_each_core_count, integer};
 
-use super::{await_blocked, blocked_client, popped};
+use super::{await_blocked, blocked_client, pop_reply};
 
 /// The reply for one stream with one entry, which has a field `n`.
 fn entry_reply(key: &str, id: &str, n: &str) -> Value {
-    let entry = Value::Array(vec![bulk(id), popped(&["n", n])]);
+    let entry = Value::Array(vec![bulk(id), pop_reply(&["n", n])]);
     Value::Array(vec![bulk(key), Value::Array(vec![entry])])
 }
 

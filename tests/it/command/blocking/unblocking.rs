@@ -10,13 +10,13 @@ const SETUP: &str = "FLUSHALL; XADD s 1 a 1; XGROUP CREATE s g $; SET text x; SA
     RPUSH list 1; GEOADD geo 1 1 a; XADD bare 5 a 1; XADD unread 5 a 1; XGROUP CREATE unread g 0; \
     XADD read 5 a 1; XGROUP CREATE read g $; XGROUP CREATE other g $ MKSTREAM";
 
-const REQUESTS: &[&str] = &[
+const STREAM_READS: &[&str] = &[
     "XREADGROUP GROUP g c BLOCK 0 STREAMS s >",
     "XREADGROUP GROUP g c BLOCK 0 STREAMS other s > >",
     "XREAD BLOCK 0 STREAMS s $",
 ];
 
-/// These wait for `s` while it is absent.
+/// Blocking pops, which wait for `s` while it is absent.
 const POPS: &[&str] = &[
     "BLPOP absent s 0",
     "BRPOP s 0",
@@ -28,7 +28,7 @@ const POPS: &[&str] = &[
     "BZMPOP 0 1 s MIN",
 ];
 
-/// The commands of each are sent in one pipeline. `@key` stands for the `DUMP` of that key.
+/// Each element is one pipeline. `@key` stands for the `DUMP` payload of that key.
 const WRITES: &[&str] = &[
     "SET s x",
     "SETEX s 1000 x",
@@ -77,17 +77,17 @@ const WRITES: &[&str] = &[
     "EVAL redis.call('copy','list','s','replace') 0",
 ];
 
-fn blocked(control: &mut Connection) -> String {
+fn blocked_count(control: &mut Connection) -> String {
     let info = control.run("INFO clients").text();
     field(&info, "blocked_clients").expect("a count").into()
 }
 
-fn block(waiter: &mut Connection, control: &mut Connection, request: &str) {
-    let before = blocked(control);
+fn send_and_await_blocked(waiter: &mut Connection, control: &mut Connection, request: &str) {
+    let before = blocked_count(control);
     waiter.send(format!("{request}\r\n").as_bytes()).unwrap();
     // Spins: there are hundreds of cases, and each wait is far shorter than a pause of `eventually`.
     let started = std::time::Instant::now();
-    while blocked(control) == before {
+    while blocked_count(control) == before {
         assert!(started.elapsed() < TEST_TIMEOUT, "{request} does not block");
     }
 }
@@ -99,13 +99,17 @@ fn pipeline(control: &mut Connection, lines: &str) {
 }
 
 /// The reply of a blocked client after `write`; nil if it stays blocked.
-fn outcome([control, waiter]: &mut [Connection; 2], request: &str, write: &str) -> String {
+fn reply_after_write(
+    [control, waiter]: &mut [Connection; 2],
+    request: &str,
+    write: &str,
+) -> String {
     pipeline(control, SETUP);
     if POPS.contains(&request) {
         control.run("DEL s");
     }
     let id = waiter.run("CLIENT ID").int();
-    block(waiter, control, request);
+    send_and_await_blocked(waiter, control, request);
     if write.contains('@') {
         let words = write.split(' ').map(|word| match word.strip_prefix('@') {
             Some(key) => control.run(&format!("DUMP {key}")).bytes().to_vec(),
@@ -116,7 +120,7 @@ fn outcome([control, waiter]: &mut [Connection; 2], request: &str, write: &str) 
     } else {
         pipeline(control, write);
     }
-    // A write gets its reply only after the clients that it unblocks.
+    // A write gets its reply only after the clients that it unblocks have been served.
     control.run(&format!("CLIENT UNBLOCK {id}"));
     format_reply(&waiter.reply().unwrap())
 }
@@ -127,10 +131,10 @@ fn compare_with_redis(connect: impl Fn() -> Connection) {
     let Some(redis) = redis else { return };
     let (mut ours, mut theirs) = ([connect(), connect()], [redis.connect(), redis.connect()]);
     let (mut differing, mut unblocked) = (Vec::new(), 0);
-    for request in REQUESTS.iter().chain(POPS) {
+    for request in STREAM_READS.iter().chain(POPS) {
         for write in WRITES {
             let [ours, theirs] =
-                [&mut ours, &mut theirs].map(|clients| outcome(clients, request, write));
+                [&mut ours, &mut theirs].map(|clients| reply_after_write(clients, request, write));
             unblocked += usize::from(theirs != format_reply(&Value::Nil));
             if ours != theirs {
                 differing.push(format!(
@@ -161,7 +165,7 @@ fn writes_through_a_follower_unblock_the_same_clients_as_in_redis() {
 
     let (mut waiter, mut control) = (cluster.connect(follower), cluster.connect(follower));
     pipeline(&mut control, SETUP);
-    block(&mut waiter, &mut control, REQUESTS[0]);
+    send_and_await_blocked(&mut waiter, &mut control, STREAM_READS[0]);
     cluster.connect(cluster.leader()).run("SET s x");
     assert!(waiter.reply().unwrap().is_error("WRONGTYPE"));
     pipeline(
@@ -183,10 +187,10 @@ fn the_rest_of_a_pipeline_runs_before_an_unblocked_client() {
     let server = Server::start(1, &[]);
     let mut clients = [connect(&server), connect(&server)];
     assert_eq!(
-        outcome(&mut clients, POPS[0], "RPUSH s 1; DEL s"),
+        reply_after_write(&mut clients, POPS[0], "RPUSH s 1; DEL s"),
         format_reply(&Value::Nil)
     );
-    let reply = outcome(&mut clients, REQUESTS[0], "SET s x; DEL s");
+    let reply = reply_after_write(&mut clients, STREAM_READS[0], "SET s x; DEL s");
     assert!(reply.contains("NOGROUP"), "{reply}");
 }
 
@@ -194,10 +198,10 @@ fn the_rest_of_a_pipeline_runs_before_an_unblocked_client() {
 fn eviction_and_expiry_unblock_a_consumer() {
     for_each_core_count(|server| {
         let (mut waiter, mut control) = (connect(&server), connect(&server));
-        // Each of these removes an expired key by itself, unless active expiry is first.
+        // A write removes the expired key lazily, unless active expiry removes it first.
         for write in ["XTRIM s MAXLEN 0", "HSET s f v", "INCR s", "PING"] {
             pipeline(&mut control, SETUP);
-            block(&mut waiter, &mut control, REQUESTS[0]);
+            send_and_await_blocked(&mut waiter, &mut control, STREAM_READS[0]);
             control.run("PEXPIRE s 2");
             while control.run("EXISTS s").int() == 1 {}
             control.run(write);
@@ -208,7 +212,7 @@ fn eviction_and_expiry_unblock_a_consumer() {
             );
         }
         pipeline(&mut control, SETUP);
-        block(&mut waiter, &mut control, REQUESTS[0]);
+        send_and_await_blocked(&mut waiter, &mut control, STREAM_READS[0]);
         control.run("CONFIG SET maxmemory-policy allkeys-random maxmemory 1");
         eventually("the stream is evicted", || {
             control.run("SET text x");
@@ -225,9 +229,10 @@ fn a_claiming_consumer_gets_entries_that_become_idle_while_it_is_blocked() {
         let claimed =
             |reply: Value| reply.elements()[0].elements()[1].elements()[0].elements()[0].clone();
         pipeline(&mut control, SETUP);
-        // Nothing is pending when it blocks, and the new entry goes to a consumer that blocked earlier.
-        block(&mut plain, &mut control, REQUESTS[0]);
-        block(
+        // No entry is pending when the claiming consumer blocks, and the new entry goes to a consumer that blocked
+        // earlier.
+        send_and_await_blocked(&mut plain, &mut control, STREAM_READS[0]);
+        send_and_await_blocked(
             &mut claiming,
             &mut control,
             "XREADGROUP GROUP g d BLOCK 0 CLAIM 100 STREAMS other s > >",
@@ -237,16 +242,16 @@ fn a_claiming_consumer_gets_entries_that_become_idle_while_it_is_blocked() {
         assert_eq!(claimed(claiming.reply().unwrap()), bulk("2-0"));
 
         // An entry released by XNACK goes only to the claiming consumer, whatever its minimum idle time.
-        block(&mut plain, &mut control, REQUESTS[0]);
+        send_and_await_blocked(&mut plain, &mut control, STREAM_READS[0]);
         let request =
             "XREADGROUP GROUP g e BLOCK 9000000000000000000 CLAIM 1000000000 STREAMS other s > >";
-        block(&mut claiming, &mut control, request);
+        send_and_await_blocked(&mut claiming, &mut control, request);
         assert_eq!(control.run("XNACK s g FAIL IDS 1 2").int(), 1);
         assert_eq!(claimed(claiming.reply().unwrap()), bulk("2-0"));
-        assert_eq!(blocked(&mut control), "1");
+        assert_eq!(blocked_count(&mut control), "1");
 
         let request = "XREADGROUP GROUP g e BLOCK 0 CLAIM 9223372036854775807 STREAMS s >";
-        block(&mut claiming, &mut control, request);
+        send_and_await_blocked(&mut claiming, &mut control, request);
         control.run("XADD s 3 a 1");
         assert_eq!(claimed(plain.reply().unwrap()), bulk("3-0"));
         control.run("XADD s 4 a 1");
@@ -259,8 +264,8 @@ fn replicaof_unblocks_all_clients_and_replicated_writes_serve_later_readers() {
     let redis = Redis::start();
     for_each_core_count(|server| {
         let [mut control, mut popper, mut reader] = [(); 3].map(|()| connect(&server));
-        block(&mut popper, &mut control, POPS[0]);
-        block(&mut reader, &mut control, REQUESTS[2]);
+        send_and_await_blocked(&mut popper, &mut control, POPS[0]);
+        send_and_await_blocked(&mut reader, &mut control, STREAM_READS[2]);
         assert_eq!(
             control.run(&format!("REPLICAOF 127.0.0.1 {}", redis.port())),
             ok()
@@ -275,7 +280,7 @@ fn replicaof_unblocks_all_clients_and_replicated_writes_serve_later_readers() {
             let info = control.run("INFO replication").text();
             field(&info, "quorate_source_phase") == Some("following")
         });
-        block(&mut reader, &mut control, REQUESTS[2]);
+        send_and_await_blocked(&mut reader, &mut control, STREAM_READS[2]);
         let mut source = redis.connect();
         // A source sends an approximate trim as an exact one, with its `LIMIT`.
         let id = source.run("XADD s MAXLEN ~ 10 LIMIT 10 * a 1").text();

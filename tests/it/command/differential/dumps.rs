@@ -2,8 +2,7 @@
 
 use crate::kit::{Redis, SeededRng, TestClient, Value, for_each_core_count, ok};
 
-/// Values per type and encoding.
-const VALUES: usize = 60;
+const VALUES_PER_ENCODING: usize = 60;
 
 /// Values for Redis' encoding limits: with compact encodings, and without.
 const LIMIT_VALUES: [&str; 2] = ["512", "0"];
@@ -16,7 +15,7 @@ const LIMIT_NAMES: [&str; 4] = [
 ];
 
 /// For each type, the commands that create and read a value.
-const KINDS: [(&str, &str); 5] = [
+const TYPE_COMMANDS: [(&str, &str); 5] = [
     ("SET k", "GET k"),
     ("RPUSH k", "LRANGE k 0 -1"),
     ("SADD k", "SORT k ALPHA"),
@@ -25,7 +24,7 @@ const KINDS: [(&str, &str); 5] = [
 ];
 
 /// A number of any size, or a text: short, longer, or so long that Redis compresses it.
-fn element(rng: &mut SeededRng, only_numbers: bool) -> Vec<u8> {
+fn random_element(rng: &mut SeededRng, only_numbers: bool) -> Vec<u8> {
     let kind = if only_numbers { 0 } else { rng.below(8) };
     match kind {
         0..4 => {
@@ -39,13 +38,13 @@ fn element(rng: &mut SeededRng, only_numbers: bool) -> Vec<u8> {
 }
 
 fn create_command(rng: &mut SeededRng, kind: usize) -> Vec<Vec<u8>> {
-    let words = KINDS[kind].0.split(' ');
+    let words = TYPE_COMMANDS[kind].0.split(' ');
     let mut command: Vec<Vec<u8>> = words.map(|word| word.as_bytes().to_vec()).collect();
     let count = if kind == 0 { 1 } else { 1 + rng.below(40) };
     let only_numbers = rng.one_in(3);
     for _ in 0..count {
         match kind {
-            3 => command.push(element(rng, only_numbers)),
+            3 => command.push(random_element(rng, only_numbers)),
             4 => {
                 let infinite = rng.one_in(20);
                 // Few enough digits that Redis 7.0 prints the score as 7.2 does.
@@ -55,14 +54,14 @@ fn create_command(rng: &mut SeededRng, kind: usize) -> Vec<Vec<u8>> {
             }
             _ => {}
         }
-        command.push(element(rng, only_numbers));
+        command.push(random_element(rng, only_numbers));
     }
     command
 }
 
 /// Reads the value, with a hash's unordered fields sorted.
-fn read(client: &mut TestClient, kind: usize) -> Vec<Vec<Vec<u8>>> {
-    let reply = client.run(KINDS[kind].1);
+fn read_value(client: &mut TestClient, kind: usize) -> Vec<Vec<Vec<u8>>> {
+    let reply = client.run(TYPE_COMMANDS[kind].1);
     if kind == 0 {
         return vec![vec![reply.bytes().to_vec()]];
     }
@@ -79,7 +78,8 @@ fn read(client: &mut TestClient, kind: usize) -> Vec<Vec<Vec<u8>>> {
 fn redis_dumps_restore_to_equal_values() {
     let redis = Redis::start();
     for_each_core_count(|server| {
-        let (mut ours, mut theirs) = (server.client(), TestClient::connect(redis.port()));
+        let (mut quorate_client, mut redis_client) =
+            (server.client(), TestClient::connect(redis.port()));
         let mut rng = SeededRng::new(1);
         for setting in LIMIT_VALUES {
             for name in LIMIT_NAMES {
@@ -89,15 +89,25 @@ fn redis_dumps_restore_to_equal_values() {
                 } else {
                     setting
                 };
-                assert_eq!(theirs.run(&format!("CONFIG SET {name} {value}")), ok());
+                assert_eq!(
+                    redis_client.run(&format!("CONFIG SET {name} {value}")),
+                    ok()
+                );
             }
-            for kind in (0..KINDS.len()).cycle().take(KINDS.len() * VALUES) {
-                theirs.run("DEL k");
-                theirs.call(&create_command(&mut rng, kind));
-                let dump = theirs.run("DUMP k");
+            for kind in (0..TYPE_COMMANDS.len())
+                .cycle()
+                .take(TYPE_COMMANDS.len() * VALUES_PER_ENCODING)
+            {
+                redis_client.run("DEL k");
+                redis_client.call(&create_command(&mut rng, kind));
+                let dump = redis_client.run("DUMP k");
                 let restore: [&[u8]; 5] = [b"RESTORE", b"k", b"0", dump.bytes(), b"REPLACE"];
-                assert_eq!(ours.call(&restore), ok(), "{dump:?}");
-                assert_eq!(read(&mut ours, kind), read(&mut theirs, kind), "{dump:?}");
+                assert_eq!(quorate_client.call(&restore), ok(), "{dump:?}");
+                assert_eq!(
+                    read_value(&mut quorate_client, kind),
+                    read_value(&mut redis_client, kind),
+                    "{dump:?}"
+                );
             }
         }
     });

@@ -13,7 +13,7 @@ pub const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 /// Command templates. Placeholders: `k` any key, `l` a list key, `z` a sorted set key, `t` a stream key, `m` a member,
 /// `n` a small number, `e` a list end, `c` a consumer, `x` a script that pushes to two keys, `C` a counter script. A
 /// word in brackets is omitted at random; any other word is literal.
-pub const WRITING: &[&str] = &[
+pub const WRITES: &[&str] = &[
     "RPUSH l m [m] [m]",
     "LPUSH l m [m] [m]",
     "RPUSH l m m m m",
@@ -63,9 +63,9 @@ pub const BLOCKING: &[&str] = &[
     "BLPOP l",
 ];
 
-/// Streams with a consumer group. None is deleted: since 7.2, Redis then gives a blocked client a different error, and
-/// it replies with all requested streams.
-pub const GROUPS: &[&str] = &[
+/// Commands on streams with a consumer group. No stream is deleted, because Redis' reply to a blocked client then
+/// differs by version: 7.2 has another error, and replies with all requested streams.
+pub const CONSUMER_GROUPS: &[&str] = &[
     "XADD t 1-* n m",
     "XADD t 1-* n m",
     "XADD t 1-* n m",
@@ -84,7 +84,7 @@ pub const GROUPS: &[&str] = &[
     "XTRIM t MAXLEN 1",
 ];
 
-pub const GROUPS_BLOCKING: &[&str] = &[
+pub const CONSUMER_GROUPS_BLOCKING: &[&str] = &[
     "XREADGROUP GROUP g c BLOCK 0 STREAMS t >",
     "XREADGROUP GROUP g c COUNT 1 BLOCK 0 STREAMS t >",
     "XREAD BLOCK 0 STREAMS t $",
@@ -139,7 +139,7 @@ const COUNTER_SCRIPTS: [&str; 3] = [
     "redis.call('SET', KEYS[1], 0, 'EX', 100, 'NX') return redis.call('INCR', KEYS[1])",
 ];
 
-pub const CHANNELS: &[&str] = &[
+pub const PUBSUB: &[&str] = &[
     "SUBSCRIBE k [k] [k]",
     "PSUBSCRIBE p [p]",
     "SSUBSCRIBE k",
@@ -192,10 +192,10 @@ impl fmt::Display for Step {
 
 impl Step {
     pub fn random(rng: &mut SeededRng, server: &ComparedServer, template_sets: &[&[&str]]) -> Step {
-        let waiting = server.waiting();
+        let waiting = server.waiting_clients();
         let client = rng.below(super::CLIENTS);
         if waiting.contains(&client) {
-            let has_queued = waiting.iter().any(|one| server.pending(*one) > 1);
+            let has_queued = waiting.iter().any(|one| server.pending_count(*one) > 1);
             return Step::for_blocked_client(
                 rng,
                 client,
@@ -217,15 +217,15 @@ impl Step {
             .map(|_| random_command(rng, template_sets))
             .collect();
         // Redis serves blocked clients between pipelined requests, and quorate after them, so use a transaction.
-        if is_batch && template_sets[0] != CHANNELS {
+        if is_batch && template_sets[0] != PUBSUB {
             lines.insert(0, vec!["MULTI".into()]);
             lines.push(vec!["EXEC".into()]);
         }
         Step::Send { client, lines }
     }
 
-    /// A step for a blocked client. Only one client at a time has a command queued after its blocked one: those of two
-    /// clients that are unblocked together may run in either order.
+    /// A step for a blocked client. At most one client has a command queued after its blocked one, because the queued
+    /// commands of two clients that are unblocked together may run in either order.
     fn for_blocked_client(
         rng: &mut SeededRng,
         client: usize,
@@ -261,13 +261,13 @@ pub fn random_command(rng: &mut SeededRng, template_sets: &[&[&str]]) -> Vec<Str
     for part in rng.pick(templates).split(' ') {
         let kind = part.trim_start_matches('[').trim_end_matches(']');
         if kind == part || rng.one_in(2) {
-            words.push(argument(rng, kind));
+            words.push(random_argument(rng, kind));
         }
     }
     words
 }
 
-fn argument(rng: &mut SeededRng, kind: &str) -> String {
+fn random_argument(rng: &mut SeededRng, kind: &str) -> String {
     match kind {
         "k" => (*rng.pick(&KEYS)).into(),
         "l" => (*rng.pick(&KEYS[..2])).into(),

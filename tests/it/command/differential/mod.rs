@@ -1,8 +1,8 @@
 //! Differential tests: random steps of several clients must get the same replies from quorate and `redis-server`.
 //!
 //! In a step, one client sends a command, a pipeline or a transaction. The next step starts only when all available
-//! replies have arrived, so that both servers see the same order. That needs no sleep: every client with a pending
-//! reply must be blocked, and `INFO` gives their number.
+//! replies have arrived, so that both servers see the same order. No sleep is needed: every client with a pending reply
+//! must be blocked, and `INFO` reports how many are.
 //!
 //! Commands with random or unordered replies are not used. Each case comes from a seed: `ALIKE_SEED` sets the first,
 //! `ALIKE_CASES` their number.
@@ -13,9 +13,11 @@ mod lua;
 mod server;
 mod users;
 
-use crate::kit::{CORES, Redis, SeededRng, Server};
+use crate::kit::{CORE_COUNTS, Redis, SeededRng, Server};
 
-use grammar::{BLOCKING, CHANNELS, EVENTUAL, GROUPS, GROUPS_BLOCKING, Step, WRITING};
+use grammar::{
+    BLOCKING, CONSUMER_GROUPS, CONSUMER_GROUPS_BLOCKING, EVENTUAL, PUBSUB, Step, WRITES,
+};
 use server::{ComparedServer, StepBarrier};
 
 /// Clients per case.
@@ -61,7 +63,7 @@ fn dataset(server: &mut ComparedServer) -> Vec<String> {
 /// Runs the steps that `next` generates on both servers.
 ///
 /// # Errors
-/// The history, if replies or final data differ.
+/// Returns the steps so far if the replies or the final data differ.
 fn run_case(
     case: u64,
     ours: &mut ComparedServer,
@@ -124,12 +126,14 @@ fn compare_with(
     // Redis against itself: any difference is then a bug in the test.
     match std::env::var_os("ALIKE_REDIS") {
         Some(_) => run_all(Redis::start().port()),
-        None => { CORES.iter() }.for_each(|cores| run_all(Server::start(*cores, args).port())),
+        None => {
+            { CORE_COUNTS.iter() }.for_each(|cores| run_all(Server::start(*cores, args).port()))
+        }
     }
 }
 
-/// Against Redis 7.2, whose blocked commands run again when they are woken, as ours do. In 7.0 a client is served
-/// from the key that was written first, and a stream entry that is added and deleted wakes it with an empty reply.
+/// Compares against Redis 7.2, which like quorate reruns a blocked command when it is woken. Redis 7.0 serves a client
+/// from the key that was written first, and wakes it with an empty reply for a stream entry that is added and deleted.
 fn compare_blocking(count: u64, vocabularies: &'static [&[&str]]) {
     let directory = tempfile::tempdir().unwrap();
     let Some(redis) = Redis::start_pinned("redis-7.2", directory.path(), &[]) else {
@@ -144,22 +148,24 @@ fn compare_blocking(count: u64, vocabularies: &'static [&[&str]]) {
     );
 }
 
-fn compare_waiting(count: u64) {
-    compare_blocking(count, &[WRITING, BLOCKING]);
+fn compare_blocking_pops(count: u64) {
+    compare_blocking(count, &[WRITES, BLOCKING]);
 }
 
-fn compare_groups(count: u64) {
-    compare_blocking(count, &[GROUPS, GROUPS_BLOCKING]);
+fn compare_consumer_groups(count: u64) {
+    compare_blocking(count, &[CONSUMER_GROUPS, CONSUMER_GROUPS_BLOCKING]);
 }
 
-fn compare_messages(count: u64) {
+fn compare_pubsub(count: u64) {
     compare(count, StepBarrier::Pinged, &|rng, server| {
-        Step::random(rng, server, &[CHANNELS])
+        Step::random(rng, server, &[PUBSUB])
     });
 }
 
 fn compare_scripts(count: u64) {
-    compare(count, StepBarrier::Blocked, &|rng, _| lua::script(rng));
+    compare(count, StepBarrier::Blocked, &|rng, _| {
+        lua::random_script_step(rng)
+    });
 }
 
 fn compare_eventual(count: u64) {
@@ -180,17 +186,17 @@ fn eventual_databases_match_redis() {
 
 #[test]
 fn blocking_commands_match_redis() {
-    compare_waiting(CASES);
+    compare_blocking_pops(CASES);
 }
 
 #[test]
 fn consumer_groups_match_redis() {
-    compare_groups(CASES);
+    compare_consumer_groups(CASES);
 }
 
 #[test]
 fn pubsub_matches_redis() {
-    compare_messages(CASES);
+    compare_pubsub(CASES);
 }
 
 #[test]
@@ -207,19 +213,19 @@ fn eventual_databases_match_at_length() {
 #[test]
 #[ignore = "takes minutes"]
 fn blocking_commands_match_at_length() {
-    compare_waiting(CASES_LONG);
+    compare_blocking_pops(CASES_LONG);
 }
 
 #[test]
 #[ignore = "takes minutes"]
 fn consumer_groups_match_at_length() {
-    compare_groups(CASES_LONG);
+    compare_consumer_groups(CASES_LONG);
 }
 
 #[test]
 #[ignore = "takes minutes"]
 fn pubsub_matches_at_length() {
-    compare_messages(CASES_LONG);
+    compare_pubsub(CASES_LONG);
 }
 
 #[test]

@@ -14,7 +14,7 @@ struct Client {
     id: String,
     protocol: &'static str,
     /// Requests without a reply yet.
-    pending: usize,
+    pending_replies: usize,
 }
 
 impl Client {
@@ -26,7 +26,7 @@ impl Client {
             connection,
             id,
             protocol,
-            pending: 0,
+            pending_replies: 0,
         }
     }
 
@@ -92,7 +92,9 @@ impl ComparedServer {
     /// Starts a case: no data, and new clients of both protocols.
     pub fn start_case(&mut self, count: usize, rng: &mut SeededRng) {
         self.clients.clear();
-        crate::kit::eventually("the last case's clients are gone", || self.blocked() == 0);
+        crate::kit::eventually("the last case's clients are gone", || {
+            self.blocked_count() == 0
+        });
         self.control.run("FLUSHALL");
         self.control.run("SCRIPT FLUSH");
         let mut protocol = || if rng.one_in(2) { "2" } else { "3" };
@@ -101,15 +103,15 @@ impl ComparedServer {
     }
 
     /// Which clients wait for a reply.
-    pub fn waiting(&self) -> Vec<usize> {
+    pub fn waiting_clients(&self) -> Vec<usize> {
         let clients = self.clients.iter().enumerate();
-        let waiting = clients.filter(|(_, client)| client.pending > 0);
-        waiting.map(|(at, _)| at).collect()
+        let waiting = clients.filter(|(_, client)| client.pending_replies > 0);
+        waiting.map(|(index, _)| index).collect()
     }
 
-    /// Replies that a client waits for.
-    pub fn pending(&self, client: usize) -> usize {
-        self.clients[client].pending
+    /// The number of replies that a client is waiting for.
+    pub fn pending_count(&self, client: usize) -> usize {
+        self.clients[client].pending_replies
     }
 
     pub fn call(&mut self, words: &[&str]) -> Value {
@@ -117,7 +119,7 @@ impl ComparedServer {
     }
 
     /// The server's `blocked_clients`.
-    fn blocked(&mut self) -> usize {
+    fn blocked_count(&mut self) -> usize {
         let info = self.call(&["INFO", "clients"]).text();
         let blocked = field(&info, "blocked_clients").expect("blocked_clients");
         blocked.parse().expect("a number")
@@ -141,7 +143,7 @@ impl ComparedServer {
                 }
                 let client = &mut self.clients[*client];
                 client.connection.send(&bytes).expect("the server reads");
-                client.pending += lines.len();
+                client.pending_replies += lines.len();
             }
             Step::Reconnect { client } => {
                 let old_client = &mut self.clients[*client];
@@ -150,7 +152,7 @@ impl ComparedServer {
         }
         match self.barrier {
             StepBarrier::Blocked => self.await_replies(expected),
-            StepBarrier::Pinged => Ok(self.messages(expected)),
+            StepBarrier::Pinged => Ok(self.collect_messages(expected)),
         }
     }
 
@@ -160,12 +162,12 @@ impl ComparedServer {
         loop {
             self.read_available(&mut found);
             // Every client that had a pending reply before INFO must be blocked by then.
-            let (waiting, blocked) = (self.waiting().len(), self.blocked());
+            let (waiting, blocked) = (self.waiting_clients().len(), self.blocked_count());
             if blocked == waiting
                 && expected.is_none_or(|expected| has_all_replies(&found, expected))
             {
-                // After one more round trip, replies written before a client blocked have been sent.
-                self.blocked();
+                // One more round trip ensures that replies written before a client blocked have been sent.
+                self.blocked_count();
                 if !self.read_available(&mut found) {
                     return Ok(found);
                 }
@@ -184,21 +186,21 @@ impl ComparedServer {
         for (client, found) in self.clients.iter_mut().zip(&mut *found) {
             while !client.connection.is_quiet() {
                 found.push(format_typed(&client.read()));
-                client.pending = client.pending.saturating_sub(1);
+                client.pending_replies = client.pending_replies.saturating_sub(1);
             }
         }
         before < found.iter().map(Vec::len).sum()
     }
 
     /// Collects each client's messages, up to the reply to a PING.
-    fn messages(&mut self, expected: Option<&Replies>) -> Replies {
+    fn collect_messages(&mut self, expected: Option<&Replies>) -> Replies {
         self.pings += 1;
         let text = format!("ping {}", self.pings);
         let started = Instant::now();
         let mut all = Vec::new();
-        for (at, client) in self.clients.iter_mut().enumerate() {
-            let wanted = expected.map_or(0, |expected| expected[at].len());
-            client.pending = 0;
+        for (index, client) in self.clients.iter_mut().enumerate() {
+            let wanted = expected.map_or(0, |expected| expected[index].len());
+            client.pending_replies = 0;
             let mut found = Vec::new();
             let ping = crate::kit::command(&["PING", &text]);
             client.connection.send(&ping).expect("the server reads");

@@ -92,7 +92,7 @@ fn call_normalized(connection: &mut Connection, words: &[String]) -> String {
 }
 
 /// The user's key patterns, channel patterns and passwords.
-fn patterns(connection: &mut Connection) -> String {
+fn user_patterns(connection: &mut Connection) -> String {
     let user = connection.run("ACL GETUSER u");
     let fields = user.elements().chunks(2);
     let names = ["keys", "channels", "passwords"];
@@ -132,7 +132,7 @@ fn run_case(case: u64, servers: &mut [Connection; 2]) -> Result<(), String> {
             request.push(rng.pick(&rules).replace('_', " "));
         }
         compare(request, servers)?;
-        let [ours, theirs] = servers.each_mut().map(patterns);
+        let [ours, theirs] = servers.each_mut().map(user_patterns);
         if ours != theirs {
             return Err(format!(
                 "ALIKE_SEED={case}\n  ours   {ours}\n  redis  {theirs}"

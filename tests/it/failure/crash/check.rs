@@ -8,8 +8,8 @@ use super::model::{Bytes, Content, Deadline, Entry, Model, TimeWindow};
 use super::writer::{Writer, format_bytes, now_ms};
 use crate::kit::{Connection, Value, encode, ok};
 
-/// Expired keys are removed about ten times a second.
-const EXPIRY_MS_MAX: u64 = 10_000;
+/// Timeout for the removal of expired keys, which runs about ten times a second.
+const EXPIRY_TIMEOUT_MS: u64 = 10_000;
 
 /// The contents of a database.
 type Dataset = BTreeMap<Bytes, Entry>;
@@ -48,7 +48,7 @@ pub fn read_back(connection: &mut Connection, database: usize) -> Result<Dataset
         let Value::Simple(kind) = kind else {
             return Err(format!("TYPE: {kind:?}"));
         };
-        let content = content(connection, &key, &kind).map_err(broken)?;
+        let content = read_content(connection, &key, &kind).map_err(broken)?;
         let deadline = match deadline {
             Value::Int(-1) => Deadline::Never,
             Value::Int(at_ms) => Deadline::At(at_ms as u64),
@@ -59,7 +59,7 @@ pub fn read_back(connection: &mut Connection, database: usize) -> Result<Dataset
     Ok(dataset)
 }
 
-fn content(connection: &mut Connection, key: &[u8], kind: &str) -> std::io::Result<Content> {
+fn read_content(connection: &mut Connection, key: &[u8], kind: &str) -> std::io::Result<Content> {
     let mut call = |words: &[&str]| {
         let words = words.iter().map(|word| match *word {
             "KEY" => key,
@@ -70,7 +70,7 @@ fn content(connection: &mut Connection, key: &[u8], kind: &str) -> std::io::Resu
     let bytes = |value: &Value| value.bytes().to_vec();
     let score = |value: &Value| String::from_utf8_lossy(value.bytes()).parse().unwrap_or(0);
     Ok(match kind {
-        "string" => Content::Text(call(&["GET", "KEY"])?.bytes().into()),
+        "string" => Content::String(call(&["GET", "KEY"])?.bytes().into()),
         "list" => {
             let items = call(&["LRANGE", "KEY", "0", "-1"])?;
             Content::List(items.elements().iter().map(bytes).collect())
@@ -94,7 +94,7 @@ fn content(connection: &mut Connection, key: &[u8], kind: &str) -> std::io::Resu
         _ => {
             let members = call(&["ZRANGE", "KEY", "0", "-1", "WITHSCORES"])?;
             let pairs = members.elements().chunks(2);
-            Content::Scored(
+            Content::SortedSet(
                 pairs
                     .map(|pair| (bytes(&pair[0]), score(&pair[1])))
                     .collect(),
@@ -112,7 +112,7 @@ pub fn wait_for_expiry(connection: &mut Connection, remaining: usize) -> Result<
     loop {
         match connection.run("DBSIZE") {
             Value::Int(count) if count as usize == remaining => return Ok(()),
-            other if now_ms() - started_ms > EXPIRY_MS_MAX => {
+            other if now_ms() - started_ms > EXPIRY_TIMEOUT_MS => {
                 return Err(format!(
                     "{remaining} keys are there, and DBSIZE stays {other:?}"
                 ));
@@ -127,14 +127,14 @@ pub fn wait_for_expiry(connection: &mut Connection, remaining: usize) -> Result<
 /// # Errors
 /// The missing, extra or different keys, by writer.
 pub fn compare(dataset: &Dataset, writers: &mut [&mut Writer]) -> Result<(), String> {
-    let names: Vec<Bytes> = writers.iter().map(|writer| prefix_of(writer)).collect();
+    let names: Vec<Bytes> = writers.iter().map(|writer| key_prefix(writer)).collect();
     let mut ticks = 0;
     for writer in writers.iter_mut() {
-        let found = part_of(dataset, &prefix_of(writer));
+        let found = writer_subset(dataset, &key_prefix(writer));
         reconcile(writer, &found)?;
-        ticks += ticks_in(
+        ticks += counter_value(
             &writer.model.keys,
-            &[&prefix_of(writer)[..], b"ticks"].concat(),
+            &[&key_prefix(writer)[..], b"ticks"].concat(),
         );
     }
     for key in dataset.keys() {
@@ -143,7 +143,7 @@ pub fn compare(dataset: &Dataset, writers: &mut [&mut Writer]) -> Result<(), Str
             return Err(format!("nobody wrote the key {}", format_bytes(key)));
         }
     }
-    let shared = ticks_in(dataset, b"shared:ticks");
+    let shared = counter_value(dataset, b"shared:ticks");
     match shared == ticks {
         true => Ok(()),
         false => Err(format!(
@@ -152,19 +152,19 @@ pub fn compare(dataset: &Dataset, writers: &mut [&mut Writer]) -> Result<(), Str
     }
 }
 
-fn prefix_of(writer: &Writer) -> Bytes {
+fn key_prefix(writer: &Writer) -> Bytes {
     format!("{}:", writer.name).into_bytes()
 }
 
-fn ticks_in(keys: &Dataset, key: &[u8]) -> i64 {
+fn counter_value(keys: &Dataset, key: &[u8]) -> i64 {
     match keys.get(key).map(|entry| &entry.content) {
-        Some(Content::Text(text)) => String::from_utf8_lossy(text).parse().unwrap_or(-1),
+        Some(Content::String(text)) => String::from_utf8_lossy(text).parse().unwrap_or(-1),
         _ => 0,
     }
 }
 
 /// A writer's own keys, and its members of the shared ones.
-fn part_of(dataset: &Dataset, prefix: &[u8]) -> Dataset {
+fn writer_subset(dataset: &Dataset, prefix: &[u8]) -> Dataset {
     let mut part = Dataset::new();
     for (key, entry) in dataset {
         let mut entry = entry.clone();
@@ -179,11 +179,11 @@ fn part_of(dataset: &Dataset, prefix: &[u8]) -> Dataset {
                     fields.retain(|field, _| is_own(field));
                     fields.len()
                 }
-                Content::Scored(members) => {
+                Content::SortedSet(members) => {
                     members.retain(|member, _| is_own(member));
                     members.len()
                 }
-                Content::Text(_) | Content::List(_) => 0,
+                Content::String(_) | Content::List(_) => 0,
             };
             if remaining == 0 {
                 continue;
@@ -203,7 +203,7 @@ fn reconcile(writer: &mut Writer, found: &Dataset) -> Result<(), String> {
         from_ms: writer.sent_ms,
         to_ms: now_ms(),
     };
-    match explain(&writer.model, &steps, found, window) {
+    match find_matching_prefix(&writer.model, &steps, found, window) {
         Some(model) => {
             writer.model = model;
             // Adopt the actual expiry times, where the model knew only bounds.
@@ -217,30 +217,35 @@ fn reconcile(writer: &mut Writer, found: &Dataset) -> Result<(), String> {
                 "{}: with {} steps acknowledged and {} unanswered, no prefix of these explains \
                  what was found. Against what was acknowledged: {}",
                 writer.name,
-                writer.acknowledged,
+                writer.acknowledged_steps,
                 steps.len(),
-                difference(&model.keys, found)
+                describe_differences(&model.keys, found)
             ))
         }
     }
 }
 
-fn explain(model: &Model, steps: &[Step], found: &Dataset, window: TimeWindow) -> Option<Model> {
+fn find_matching_prefix(
+    model: &Model,
+    steps: &[Step],
+    found: &Dataset,
+    window: TimeWindow,
+) -> Option<Model> {
     let mut model = model.clone();
-    for at in 0..=steps.len() {
+    for index in 0..=steps.len() {
         if matches(&model, found) {
             return Some(model);
         }
-        let step = steps.get(at)?;
+        let step = steps.get(index)?;
         for command in &step.commands {
             let replies = model.possible_replies(command);
             if replies.len() > 1 {
                 // A pipeline has at most one random command. Try each possible result, with the rest of this step and
                 // all later ones.
                 return replies.iter().find_map(|reply| {
-                    explain_with_reply(
+                    find_prefix_with_reply(
                         &model,
-                        &steps[at..],
+                        &steps[index..],
                         command,
                         reply.as_ref()?,
                         found,
@@ -254,8 +259,8 @@ fn explain(model: &Model, steps: &[Step], found: &Dataset, window: TimeWindow) -
     None
 }
 
-/// Like [`explain`], assuming that `random_command` in the first step returned `reply`.
-fn explain_with_reply(
+/// Like [`find_matching_prefix`], assuming that `random_command` in the first step returned `reply`.
+fn find_prefix_with_reply(
     model: &Model,
     steps: &[Step],
     random_command: &[Bytes],
@@ -274,20 +279,21 @@ fn explain_with_reply(
     for command in &step.commands[from + 1..] {
         model.run_in_flight(command, None, window);
     }
-    explain(&model, rest, found, window)
+    find_matching_prefix(&model, rest, found, window)
 }
 
 fn matches(model: &Model, found: &Dataset) -> bool {
     let mut model = model.clone();
     model.remove_expired(now_ms());
     model.keys.len() == found.len()
-        && model
-            .keys
-            .iter()
-            .all(|(key, entry)| found.get(key).is_some_and(|other| same(entry, other)))
+        && model.keys.iter().all(|(key, entry)| {
+            found
+                .get(key)
+                .is_some_and(|other| entries_match(entry, other))
+        })
 }
 
-fn same(entry: &Entry, found: &Entry) -> bool {
+fn entries_match(entry: &Entry, found: &Entry) -> bool {
     let deadline = match found.deadline {
         Deadline::At(at_ms) => entry.deadline.may_be(at_ms),
         _ => entry.deadline == Deadline::Never,
@@ -295,17 +301,17 @@ fn same(entry: &Entry, found: &Entry) -> bool {
     deadline && entry.content == found.content
 }
 
-fn difference(model: &Dataset, found: &Dataset) -> String {
+fn describe_differences(model: &Dataset, found: &Dataset) -> String {
     let mut lines = Vec::new();
     for (key, entry) in model {
         match found.get(key) {
             None => lines.push(format!("{} is missing", format_bytes(key))),
-            Some(other) if !same(entry, other) => {
+            Some(other) if !entries_match(entry, other) => {
                 lines.push(format!(
                     "{}: {} became {}",
                     format_bytes(key),
-                    brief(entry),
-                    brief(other)
+                    format_truncated(entry),
+                    format_truncated(other)
                 ));
             }
             Some(_) => {}
@@ -317,11 +323,11 @@ fn difference(model: &Dataset, found: &Dataset) -> String {
     lines.join("; ")
 }
 
-fn brief(entry: &Entry) -> String {
+fn format_truncated(entry: &Entry) -> String {
     let text = format!("{entry:?}");
     let end = text
         .char_indices()
         .nth(300)
-        .map_or(text.len(), |(at, _)| at);
+        .map_or(text.len(), |(index, _)| index);
     text[..end].to_string()
 }

@@ -30,7 +30,7 @@ enum StopMode {
 }
 
 /// A directory in which keys `0..count` were set one by one, with a checkpoint after the first `saved`.
-fn populated(saved: usize, count: usize, mode: StopMode) -> tempfile::TempDir {
+fn populated_directory(saved: usize, count: usize, mode: StopMode) -> tempfile::TempDir {
     let directory = tempfile::tempdir().expect("a directory");
     let mut node = Node::start(directory.path(), &ARGS);
     let mut connection = node.connect();
@@ -59,7 +59,7 @@ fn copy_of(directory: &Path) -> tempfile::TempDir {
     copy
 }
 
-fn expect_refusal(directory: &Path) -> NodeExit {
+fn expect_startup_failure(directory: &Path) -> NodeExit {
     let exit = run_to_exit(directory, free_port(), &ARGS);
     assert_eq!(exit.status.code(), Some(1), "{}", exit.output);
     exit
@@ -80,7 +80,7 @@ fn recover(directory: &Path) -> (usize, String) {
     (count as usize, node.stop())
 }
 
-fn segment(directory: &Path) -> PathBuf {
+fn first_segment_path(directory: &Path) -> PathBuf {
     directory.join("log/0000000000000001.segment")
 }
 
@@ -91,7 +91,7 @@ fn offset_of(path: &Path, number: usize) -> u64 {
     rfind(&bytes, value.as_bytes()).expect("the record") as u64
 }
 
-fn flip(path: &Path, offset: u64) {
+fn flip_bit(path: &Path, offset: u64) {
     let file = File::options().read(true).write(true).open(path);
     let file = file.expect("a file to damage");
     let mut byte = [0];
@@ -102,11 +102,11 @@ fn flip(path: &Path, offset: u64) {
 
 #[test]
 fn a_truncated_log_tail_is_recovered_with_a_notice() {
-    let original = populated(0, 50, StopMode::Kill);
-    let tail = offset_of(&segment(original.path()), 49);
+    let original = populated_directory(0, 50, StopMode::Kill);
+    let tail = offset_of(&first_segment_path(original.path()), 49);
     for length in [tail - 60, tail, tail + 3] {
         let copy = copy_of(original.path());
-        let path = segment(copy.path());
+        let path = first_segment_path(copy.path());
         let file = File::options().write(true).open(&path).expect("a segment");
         file.set_len(length).expect("a cut");
         let (count, output) = recover(copy.path());
@@ -125,9 +125,9 @@ fn a_truncated_log_tail_is_recovered_with_a_notice() {
 
 #[test]
 fn a_torn_last_write_is_truncated() {
-    let original = populated(0, 50, StopMode::Kill);
-    let path = segment(original.path());
-    flip(&path, offset_of(&path, 49));
+    let original = populated_directory(0, 50, StopMode::Kill);
+    let path = first_segment_path(original.path());
+    flip_bit(&path, offset_of(&path, 49));
     let (count, output) = recover(original.path());
     assert_eq!(count, 49, "{output}");
     assert!(output.contains("truncated the log's tail"), "{output}");
@@ -135,12 +135,12 @@ fn a_torn_last_write_is_truncated() {
 
 #[test]
 fn a_bit_flip_inside_the_log_is_refused_with_its_location() {
-    let original = populated(0, 50, StopMode::Kill);
+    let original = populated_directory(0, 50, StopMode::Kill);
     for number in [0, 1, 20, 48] {
         let copy = copy_of(original.path());
-        let path = segment(copy.path());
-        flip(&path, offset_of(&path, number));
-        let output = expect_refusal(copy.path()).output;
+        let path = first_segment_path(copy.path());
+        flip_bit(&path, offset_of(&path, number));
+        let output = expect_startup_failure(copy.path()).output;
         for part in [
             "data corruption",
             "0000000000000001.segment",
@@ -150,7 +150,7 @@ fn a_bit_flip_inside_the_log_is_refused_with_its_location() {
             assert!(output.contains(part), "record {number}, {part}: {output}");
         }
         // A refusal changes nothing: the next start reports the same error.
-        let again = expect_refusal(copy.path()).output;
+        let again = expect_startup_failure(copy.path()).output;
         let last = |output: &str| output.lines().last().map(String::from);
         assert_eq!(last(&output), last(&again));
     }
@@ -158,29 +158,29 @@ fn a_bit_flip_inside_the_log_is_refused_with_its_location() {
 
 #[test]
 fn truncation_of_a_cleanly_closed_log_is_refused() {
-    let original = populated(0, 20, StopMode::Stop);
-    let path = segment(original.path());
+    let original = populated_directory(0, 20, StopMode::Stop);
+    let path = first_segment_path(original.path());
     let length = offset_of(&path, 19);
     let file = File::options().write(true).open(&path).expect("a segment");
     file.set_len(length).expect("a cut");
-    let output = expect_refusal(original.path()).output;
+    let output = expect_startup_failure(original.path()).output;
     assert!(output.contains("closed cleanly"), "{output}");
 }
 
 #[test]
 fn a_bit_flip_in_a_checkpoint_is_refused_with_its_row() {
-    let original = populated(30, 40, StopMode::Kill);
+    let original = populated_directory(30, 40, StopMode::Kill);
     let mut damaged = 0;
     for file in files(&original.path().join("checkpoint")) {
         let bytes = fs::read(&file).expect("a file");
-        let Some(at) = find(&bytes, b"value:17:") else {
+        let Some(offset) = find(&bytes, b"value:17:") else {
             continue;
         };
-        flip(&file, at as u64);
+        flip_bit(&file, offset as u64);
         damaged += 1;
     }
     assert_eq!(damaged, 1, "one table has the row");
-    let output = expect_refusal(original.path()).output;
+    let output = expect_startup_failure(original.path()).output;
     for part in ["data corruption", "checkpoint", "row"] {
         assert!(output.contains(part), "{part}: {output}");
     }
@@ -188,9 +188,9 @@ fn a_bit_flip_in_a_checkpoint_is_refused_with_its_row() {
 
 #[test]
 fn a_missing_checkpoint_with_a_purged_log_is_refused() {
-    let original = populated(30, 40, StopMode::Kill);
+    let original = populated_directory(30, 40, StopMode::Kill);
     fs::remove_dir_all(original.path().join("checkpoint")).expect("the removal");
-    let output = expect_refusal(original.path()).output;
+    let output = expect_startup_failure(original.path()).output;
     assert!(
         output.contains("the entries between are missing"),
         "{output}"
@@ -199,9 +199,9 @@ fn a_missing_checkpoint_with_a_purged_log_is_refused() {
 
 #[test]
 fn a_missing_log_with_a_checkpoint_is_refused() {
-    let original = populated(30, 40, StopMode::Kill);
+    let original = populated_directory(30, 40, StopMode::Kill);
     fs::remove_dir_all(original.path().join("log")).expect("the removal");
-    let output = expect_refusal(original.path()).output;
+    let output = expect_startup_failure(original.path()).output;
     assert!(output.contains("log files are missing"), "{output}");
 }
 
@@ -211,13 +211,13 @@ fn a_missing_log_with_a_checkpoint_is_refused() {
 fn a_bit_flip_anywhere_is_harmless_or_refused() {
     let seed = seed_from_env(SEED_VARIABLE);
     eprintln!("flips: {SEED_VARIABLE}={seed}");
-    let mut random = SeededRng::new(seed);
-    let original = populated(30, 60, StopMode::Kill);
+    let mut rng = SeededRng::new(seed);
+    let original = populated_directory(30, 60, StopMode::Kill);
     let (mut refusals, mut truncations) = (0, 0);
     for _ in 0..24 {
         let copy = copy_of(original.path());
-        let (path, offset) = random_offset(copy.path(), &mut random);
-        flip(&path, offset);
+        let (path, offset) = random_offset(copy.path(), &mut rng);
+        flip_bit(&path, offset);
         let location = format!("{} at {offset}", path.display());
         let mut node = Node::start(copy.path(), &ARGS);
         if let Err(exit) = node.connect_or_exit() {
@@ -241,7 +241,7 @@ fn a_bit_flip_anywhere_is_harmless_or_refused() {
 /// fjall takes a row with a corrupt end marker for the torn tail of its journal, and drops it and all later rows.
 #[test]
 fn a_lost_node_id_or_vote_is_refused() {
-    let original = populated(3, 6, StopMode::Kill);
+    let original = populated_directory(3, 6, StopMode::Kill);
     for (row, missing) in [
         ("node-id", "this node's id is missing"),
         ("vote", "the vote is missing"),
@@ -250,10 +250,10 @@ fn a_lost_node_id_or_vote_is_refused() {
         let path = copy.path().join("meta/0.jnl");
         let bytes = fs::read(&path).expect("a journal");
         let row = find(&bytes, row.as_bytes()).expect("the row");
-        let mode = find(&bytes[row..], b"FJL").expect("the mark at its end");
-        flip(&path, (row + mode) as u64);
+        let marker_offset = find(&bytes[row..], b"FJL").expect("the mark at its end");
+        flip_bit(&path, (row + marker_offset) as u64);
         let expect_error = |what: &str| {
-            let output = expect_refusal(copy.path()).output;
+            let output = expect_startup_failure(copy.path()).output;
             let is_reported = output.contains("data corruption: ") && output.contains(what);
             assert!(is_reported, "{what}: {output}");
         };
@@ -265,15 +265,17 @@ fn a_lost_node_id_or_vote_is_refused() {
 }
 
 /// Picks a random file and offset, mostly avoiding unwritten zeros.
-fn random_offset(directory: &Path, random: &mut SeededRng) -> (PathBuf, u64) {
+fn random_offset(directory: &Path, rng: &mut SeededRng) -> (PathBuf, u64) {
     let files = files(directory);
     loop {
-        let path = random.pick(&files);
+        let path = rng.pick(&files);
         let bytes = fs::read(path).expect("a file");
-        let mode = bytes.iter().rposition(|byte| *byte != 0);
-        let Some(mode) = mode else { continue };
-        let offset = random.below(mode as u64 + 1);
-        if bytes[offset as usize] != 0 || random.one_in(20) {
+        let last_nonzero = bytes.iter().rposition(|byte| *byte != 0);
+        let Some(last_nonzero) = last_nonzero else {
+            continue;
+        };
+        let offset = rng.below(last_nonzero as u64 + 1);
+        if bytes[offset as usize] != 0 || rng.one_in(20) {
             return (path.clone(), offset);
         }
     }

@@ -6,8 +6,8 @@
 
 mod check;
 mod commands;
+mod consumer_groups;
 mod corruption;
-mod groups;
 mod model;
 mod writer;
 
@@ -61,14 +61,14 @@ fn writes_at_high_survive_kills_on_fjall() {
 fn a_node_killed_while_creating_its_files_starts_again() {
     let seed = seed_from_env(SEED_VARIABLE);
     eprintln!("first starts: {SEED_VARIABLE}={seed}");
-    let mut random = SeededRng::new(seed);
+    let mut rng = SeededRng::new(seed);
     for backend in ["segment", "fjall"] {
         let args = [&SMALL_LOG[..], &["--cores", "1", "--log-backend", backend]].concat();
         for _ in 0..6 {
             let directory = KeepOnFailure(Some(tempfile::tempdir().expect("a directory")));
             for _ in 0..4 {
                 let node = Node::start(directory.path(), &args);
-                std::thread::sleep(Duration::from_micros(random.below(60_000)));
+                std::thread::sleep(Duration::from_micros(rng.below(60_000)));
                 node.kill();
             }
             let mut node = Node::start(directory.path(), &args);
@@ -115,7 +115,7 @@ fn crash_rounds(durability: &str, backend: &str, rounds: u64) {
     let seed = seed_from_env(SEED_VARIABLE);
     eprintln!("{durability} on {backend}: {SEED_VARIABLE}={seed}");
     let directory = KeepOnFailure(Some(tempfile::tempdir().expect("a directory")));
-    let mut random = SeededRng::new(seed);
+    let mut rng = SeededRng::new(seed);
     let mut writers: Vec<Writer> = DATABASES
         .iter()
         .enumerate()
@@ -123,39 +123,39 @@ fn crash_rounds(durability: &str, backend: &str, rounds: u64) {
             name: format!("c{number}"),
             database: *database,
             model: Model::default(),
-            generator: CommandGenerator::new(random.next(), number, number == DATABASES.len() - 1),
+            generator: CommandGenerator::new(rng.next(), number, number == DATABASES.len() - 1),
             in_flight: Vec::new(),
             sent_ms: 0,
-            acknowledged: 0,
+            acknowledged_steps: 0,
         })
         .collect();
     for round in 0..rounds {
         // Alternate between one shard and four, so that the layout changes across restarts.
-        let cores: &[&str] = match (round % 2, random.below(3)) {
+        let cores: &[&str] = match (round % 2, rng.below(3)) {
             (0, _) => &["--cores", "1"],
             (_, 0) => &["--cores", "5"],
             (..) => &["--cores", "4", "--raft-core", "shared"],
         };
         let levels = ["--durability", durability, "--log-backend", backend];
         let args = [&levels[..], &SMALL_LOG, cores].concat();
-        let result = crash_round(directory.path(), &args, &mut writers, &mut random);
+        let result = crash_round(directory.path(), &args, &mut writers, &mut rng);
         if let Err(reason) = result {
             panic!(
                 "{durability} on {backend}, round {round}, {args:?}, {SEED_VARIABLE}={seed}: {reason}"
             );
         }
     }
-    let acknowledged: u64 = writers.iter().map(|writer| writer.acknowledged).sum();
+    let acknowledged: u64 = writers.iter().map(|writer| writer.acknowledged_steps).sum();
     eprintln!("{durability} on {backend}: {acknowledged} steps acknowledged in {rounds} rounds");
     assert!(acknowledged > rounds * 20, "hardly anything was written");
 }
 
-/// Writes until a kill, recovers through further kills, and compares.
+/// Writes until the node is killed, kills it again during recovery, and then compares its data with the models.
 fn crash_round(
     directory: &Path,
     args: &[&str],
     writers: &mut [Writer],
-    random: &mut SeededRng,
+    rng: &mut SeededRng,
 ) -> Result<(), String> {
     let mut node = Node::start(directory, args);
     let mut control = node.connect();
@@ -166,10 +166,10 @@ fn crash_round(
             .iter_mut()
             .map(|writer| scope.spawn(|| writer.run(port, &stopping)))
             .collect();
-        let phases = 1 + random.below(3);
+        let phases = 1 + rng.below(3);
         for _ in 0..phases {
-            std::thread::sleep(Duration::from_millis(random.below(700)));
-            if random.one_in(2) {
+            std::thread::sleep(Duration::from_millis(rng.below(700)));
+            if rng.one_in(2) {
                 match control.run("BGSAVE SCHEDULE") {
                     Value::Simple(_) => {}
                     Value::Error(text) if text.ends_with("already in progress") => {}
@@ -177,12 +177,12 @@ fn crash_round(
                 }
             }
         }
-        if random.one_in(2) {
+        if rng.one_in(2) {
             // Aim the kill at the middle of the checkpoint.
-            std::thread::sleep(Duration::from_micros(random.below(60_000)));
+            std::thread::sleep(Duration::from_micros(rng.below(60_000)));
         }
         stopping.store(true, Ordering::SeqCst);
-        if random.one_in(8) {
+        if rng.one_in(8) {
             node.stop();
         } else {
             node.kill();
@@ -193,19 +193,19 @@ fn crash_round(
             .collect()
     });
     results.into_iter().collect::<Result<(), String>>()?;
-    for _ in 0..random.below(4) {
+    for _ in 0..rng.below(4) {
         let recovering = Node::start(directory, args);
-        std::thread::sleep(Duration::from_micros(random.below(300_000)));
+        std::thread::sleep(Duration::from_micros(rng.below(300_000)));
         recovering.kill();
     }
-    compare_all(directory, args, writers, random)
+    compare_all(directory, args, writers, rng)
 }
 
 fn compare_all(
     directory: &Path,
     args: &[&str],
     writers: &mut [Writer],
-    random: &mut SeededRng,
+    rng: &mut SeededRng,
 ) -> Result<(), String> {
     std::thread::sleep(Duration::from_millis(SHORT_TTL_MS_MAX));
     let mut node = Node::start(directory, args);
@@ -222,7 +222,7 @@ fn compare_all(
     }
     // The recovered data must survive one more restart unchanged.
     let digest = connection.run("DEBUG DIGEST");
-    if random.one_in(2) {
+    if rng.one_in(2) {
         node.stop();
     } else {
         node.kill();

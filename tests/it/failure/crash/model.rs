@@ -1,5 +1,5 @@
-//! A model of one connection's keys: Redis commands over plain maps, predicting every reply. Of a shared key it holds
-//! only this connection's members.
+//! A model of one connection's keys: runs Redis commands on plain maps and predicts every reply. For a shared key, it
+//! tracks only this connection's members.
 
 mod collections;
 mod strings;
@@ -13,12 +13,12 @@ pub type Bytes = Vec<u8>;
 /// A key's value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Content {
-    Text(Bytes),
+    String(Bytes),
     List(VecDeque<Bytes>),
     Set(BTreeSet<Bytes>),
     Hash(BTreeMap<Bytes, Bytes>),
     /// Scores are integers here.
-    Scored(BTreeMap<Bytes, i64>),
+    SortedSet(BTreeMap<Bytes, i64>),
 }
 
 /// A key's expiry in Unix ms. A relative expiry is known only within bounds until the node reports it.
@@ -43,7 +43,7 @@ pub struct TimeWindow {
 }
 
 /// The predicted reply to a command.
-enum Expected {
+enum ExpectedReply {
     Value(Value),
     /// Unpredictable, as for a key that expires at about this time.
     Anything,
@@ -53,34 +53,34 @@ enum Expected {
     DeadlineOf(Bytes),
 }
 
-impl From<i64> for Expected {
+impl From<i64> for ExpectedReply {
     fn from(number: i64) -> Self {
-        Expected::Value(Value::Int(number))
+        ExpectedReply::Value(Value::Int(number))
     }
 }
 
-impl From<usize> for Expected {
+impl From<usize> for ExpectedReply {
     fn from(number: usize) -> Self {
-        Expected::Value(Value::Int(number as i64))
+        ExpectedReply::Value(Value::Int(number as i64))
     }
 }
 
-impl From<bool> for Expected {
+impl From<bool> for ExpectedReply {
     fn from(yes: bool) -> Self {
-        Expected::Value(Value::Int(yes.into()))
+        ExpectedReply::Value(Value::Int(yes.into()))
     }
 }
 
-impl From<Option<Bytes>> for Expected {
+impl From<Option<Bytes>> for ExpectedReply {
     fn from(bytes: Option<Bytes>) -> Self {
-        Expected::Value(bytes.map_or(Value::Nil, Value::Bulk))
+        ExpectedReply::Value(bytes.map_or(Value::Nil, Value::Bulk))
     }
 }
 
 /// A key of another type.
 struct WrongType;
 
-type Outcome = Result<Expected, WrongType>;
+type Outcome = Result<ExpectedReply, WrongType>;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Model {
@@ -100,16 +100,18 @@ impl Model {
     ) -> Result<(), String> {
         let expected = match self.dispatch(command, window) {
             Ok(expected) => expected,
-            Err(WrongType) => Expected::Value(Value::Error(
+            Err(WrongType) => ExpectedReply::Value(Value::Error(
                 "WRONGTYPE Operation against a key holding the wrong kind of value".into(),
             )),
         };
         match expected {
-            Expected::Value(expected) if expected == *reply => Ok(()),
-            Expected::Value(expected) => Err(format!("{expected:?} was expected, not {reply:?}")),
-            Expected::Anything => Ok(()),
-            Expected::MemberOf(key) => self.pop_member(&key, reply),
-            Expected::DeadlineOf(key) => self.learn_deadline(&key, reply),
+            ExpectedReply::Value(expected) if expected == *reply => Ok(()),
+            ExpectedReply::Value(expected) => {
+                Err(format!("{expected:?} was expected, not {reply:?}"))
+            }
+            ExpectedReply::Anything => Ok(()),
+            ExpectedReply::MemberOf(key) => self.pop_member(&key, reply),
+            ExpectedReply::DeadlineOf(key) => self.learn_deadline(&key, reply),
         }
     }
 
@@ -149,12 +151,12 @@ impl Model {
         }
     }
 
-    fn key_command(&mut self, name: &str, args: &[&[u8]], window: TimeWindow) -> Expected {
+    fn key_command(&mut self, name: &str, args: &[&[u8]], window: TimeWindow) -> ExpectedReply {
         match (name, args) {
             // A short-lived key may or may not have expired.
             ("DEL", [key]) if is_short_lived(key) => {
                 self.keys.remove(*key);
-                Expected::Anything
+                ExpectedReply::Anything
             }
             ("DEL", keys) => {
                 let existing = keys.iter().filter(|key| self.keys.remove(**key).is_some());
@@ -165,15 +167,15 @@ impl Model {
                 existing.count().into()
             }
             ("RENAME", [from, to]) => match self.keys.remove(*from) {
-                None => Expected::Value(Value::Error("ERR no such key".into())),
+                None => ExpectedReply::Value(Value::Error("ERR no such key".into())),
                 Some(entry) => {
                     self.keys.insert(to.to_vec(), entry);
-                    Expected::Value(ok())
+                    ExpectedReply::Value(ok())
                 }
             },
             ("RENAMENX", [from, to]) => {
                 if !self.keys.contains_key(*from) {
-                    return Expected::Value(Value::Error("ERR no such key".into()));
+                    return ExpectedReply::Value(Value::Error("ERR no such key".into()));
                 }
                 let free = !self.keys.contains_key(*to);
                 if free && let Some(entry) = self.keys.remove(*from) {
@@ -192,11 +194,11 @@ impl Model {
                 }
             }
             ("PEXPIREAT", [key, at_ms]) => {
-                let at_ms = number(at_ms) as u64;
+                let at_ms = parse_number(at_ms) as u64;
                 self.expire(key, Deadline::At(at_ms), at_ms <= window.from_ms)
             }
             ("EXPIRE", [key, seconds]) => {
-                let ms = number(seconds) as u64 * 1000;
+                let ms = parse_number(seconds) as u64 * 1000;
                 // The node's clock may be read a little before ours.
                 let within = Deadline::Within(window.from_ms + ms - 5, window.to_ms + ms + 5);
                 self.expire(key, within, false)
@@ -208,16 +210,16 @@ impl Model {
                 }
                 _ => false.into(),
             },
-            ("PEXPIRETIME", [key]) => Expected::DeadlineOf(key.to_vec()),
+            ("PEXPIRETIME", [key]) => ExpectedReply::DeadlineOf(key.to_vec()),
             ("FLUSHDB", []) => {
                 self.keys.clear();
-                Expected::Value(ok())
+                ExpectedReply::Value(ok())
             }
             _ => unreachable!("{name} with {} arguments", args.len()),
         }
     }
 
-    fn expire(&mut self, key: &[u8], deadline: Deadline, past: bool) -> Expected {
+    fn expire(&mut self, key: &[u8], deadline: Deadline, past: bool) -> ExpectedReply {
         let Some(entry) = self.keys.get_mut(key) else {
             return false.into();
         };
@@ -264,8 +266,8 @@ impl Model {
             Some(Content::List(items)) => items.is_empty(),
             Some(Content::Set(members)) => members.is_empty(),
             Some(Content::Hash(fields)) => fields.is_empty(),
-            Some(Content::Scored(members)) => members.is_empty(),
-            Some(Content::Text(_)) | None => false,
+            Some(Content::SortedSet(members)) => members.is_empty(),
+            Some(Content::String(_)) | None => false,
         };
         if empty {
             self.keys.remove(key);
@@ -298,7 +300,7 @@ fn is_short_lived(key: &[u8]) -> bool {
         .is_some_and(|name| name.starts_with(b"e"))
 }
 
-fn number(bytes: &[u8]) -> i64 {
+fn parse_number(bytes: &[u8]) -> i64 {
     let text = std::str::from_utf8(bytes).unwrap_or_default();
     text.parse().expect("a number that the test itself wrote")
 }

@@ -19,7 +19,7 @@ pub struct Writer {
     /// When the in-flight steps were sent.
     pub sent_ms: u64,
     /// Steps acknowledged over all rounds.
-    pub acknowledged: u64,
+    pub acknowledged_steps: u64,
 }
 
 pub fn now_ms() -> u64 {
@@ -29,7 +29,7 @@ pub fn now_ms() -> u64 {
 
 impl Step {
     fn encode(&self, out: &mut Vec<u8>) {
-        if !self.transaction {
+        if !self.is_transaction {
             let with = self.durability.map(|level| ["WITH", "DURABILITY", level]);
             let with = with.iter().flatten().map(|word| word.as_bytes().to_vec());
             let args: Vec<Bytes> = with.chain(self.commands[0].iter().cloned()).collect();
@@ -43,8 +43,8 @@ impl Step {
     }
 
     /// Reads the step's replies, one for each command.
-    fn replies(&self, connection: &mut Connection) -> io::Result<Vec<Value>> {
-        if !self.transaction {
+    fn read_replies(&self, connection: &mut Connection) -> io::Result<Vec<Value>> {
+        if !self.is_transaction {
             return Ok(vec![connection.reply()?]);
         }
         for _ in 0..=self.commands.len() {
@@ -58,7 +58,7 @@ impl Step {
 }
 
 /// Whether this is an error from a stopping node, which leaves the outcome unknown.
-fn is_refusal(reply: &Value) -> bool {
+fn is_shutdown_error(reply: &Value) -> bool {
     matches!(reply, Value::Error(text)
         if text.starts_with("SHUTDOWN") || text.starts_with("UNCERTAIN"))
 }
@@ -85,7 +85,7 @@ impl Writer {
             let mut request = Vec::new();
             let steps = self.in_flight.iter().rev();
             steps.for_each(|step| step.encode(&mut request));
-            if let Err(error) = self.pipeline(&mut connection, &request)? {
+            if let Err(error) = self.send_pipeline(&mut connection, &request)? {
                 self.in_flight.reverse();
                 if stopping.load(Ordering::SeqCst) {
                     return Ok(());
@@ -96,27 +96,27 @@ impl Writer {
     }
 
     /// Sends one pipeline and checks its replies. Steps without a reply stay in `in_flight`, in reverse order.
-    fn pipeline(
+    fn send_pipeline(
         &mut self,
         connection: &mut Connection,
         request: &[u8],
     ) -> Result<io::Result<()>, String> {
         let sent = connection.send(request);
         while let Some(step) = self.in_flight.last() {
-            let replies = match step.replies(connection) {
+            let replies = match step.read_replies(connection) {
                 Ok(replies) => replies,
                 Err(error) => return Ok(Err(error)),
             };
-            if replies.iter().any(is_refusal) {
+            if replies.iter().any(is_shutdown_error) {
                 return Ok(Err(io::ErrorKind::Interrupted.into()));
             }
             let window = TimeWindow {
                 from_ms: self.sent_ms,
                 to_ms: now_ms(),
             };
-            for (at, command) in step.commands.iter().enumerate() {
+            for (index, command) in step.commands.iter().enumerate() {
                 let nothing = Value::Nil;
-                let reply = replies.get(at).unwrap_or(&nothing);
+                let reply = replies.get(index).unwrap_or(&nothing);
                 let mut outcome = self.model.run(command, reply, window);
                 if replies.len() != step.commands.len() {
                     outcome = Err(format!("{} replies", replies.len()));
@@ -124,7 +124,7 @@ impl Writer {
                 outcome.map_err(|reason| self.describe_mismatch(step, command, &reason))?;
             }
             self.in_flight.pop();
-            self.acknowledged += 1;
+            self.acknowledged_steps += 1;
         }
         Ok(sent)
     }
@@ -134,7 +134,7 @@ impl Writer {
         format!(
             "{}, step {} ({} commands): {}: {reason}",
             self.name,
-            self.acknowledged,
+            self.acknowledged_steps,
             step.commands.len(),
             words.join(" ")
         )

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 
 use crate::clients::{python, timed_command};
 use crate::kit::{
-    Cluster, Connection, Script, Server, Value, bulk, eventually, for_each_core_count, integer, ok,
+    ChildProgram, Cluster, Connection, Server, Value, bulk, eventually, for_each_core_count,
+    integer, ok,
 };
 
 /// Databases 14 and 15 are eventual.
@@ -23,7 +24,7 @@ fn select_eventual(mut connection: Connection) -> Connection {
     connection
 }
 
-fn open(server: &Server) -> Connection {
+fn connect_eventual(server: &Server) -> Connection {
     select_eventual(
         Connection::open(server.port(), crate::kit::TEST_TIMEOUT).expect("the server accepts"),
     )
@@ -36,7 +37,7 @@ fn unsupported_commands_are_rejected_with_a_reason() {
         server.stop(libc::SIGTERM);
         server.add_arguments(&EVENTUAL_ARGS);
         server.launch();
-        let mut connection = open(&server);
+        let mut connection = connect_eventual(&server);
         for line in [
             "APPEND k v",
             "INCRBYFLOAT k 1",
@@ -97,7 +98,7 @@ fn unsupported_commands_are_rejected_with_a_reason() {
 /// `INCREX` without bounds is a counter: increments on different nodes add up.
 #[test]
 fn conditional_commands_work_and_increx_counts() {
-    let cluster = Cluster::of_three(&EVENTUAL_ARGS);
+    let cluster = Cluster::start_three(&EVENTUAL_ARGS);
     let mut connections = [0, 1, 2].map(|node| select_eventual(cluster.connect(node)));
     for (line, expected) in [
         ("MSETEX 2 {k}a hello {k}b 2 NX EX 1000", ":1"),
@@ -169,7 +170,7 @@ fn multi_key_commands_span_all_cores() {
         server.stop(libc::SIGTERM);
         server.add_arguments(&EVENTUAL_ARGS);
         server.launch();
-        let mut connection = open(&server);
+        let mut connection = connect_eventual(&server);
         let keys: Vec<String> = (0..500).map(|n| format!("key:{n}")).collect();
         let pairs = keys.iter().map(|key| format!("{key} {key}"));
         let pairs: Vec<String> = pairs.collect();
@@ -239,7 +240,7 @@ fn multi_key_commands_span_all_cores() {
 fn maxmemory_evicts_the_oldest_keys_or_rejects_writes() {
     let args = [&EVENTUAL_ARGS[..], &["--maxmemory", "60mb"]].concat();
     let server = Server::start(1, &args);
-    let mut connection = open(&server);
+    let mut connection = connect_eventual(&server);
     let value = "x".repeat(1000);
     let fill = |connection: &mut Connection, name: &str, count: usize| {
         let lines: Vec<String> = (0..count)
@@ -263,24 +264,26 @@ fn maxmemory_evicts_the_oldest_keys_or_rejects_writes() {
     assert_eq!(connection.run("GET taken:79999"), bulk(&value));
 }
 
-fn application(script: &str) -> PathBuf {
+fn application_path(script: &str) -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     root.join("tests/it/apps").join(script)
 }
 
 /// Runs a web application against one of three nodes, and kills the other two.
 fn survives_quorum_loss(interpreter: &Path, script: &str) {
-    let mut cluster = Cluster::of_three(&EVENTUAL_ARGS);
+    let mut cluster = Cluster::start_three(&EVENTUAL_ARGS);
     select_eventual(cluster.connect(0));
     let mut command = timed_command(interpreter);
-    command.arg(application(script)).arg(cluster.address(0));
+    command
+        .arg(application_path(script))
+        .arg(cluster.address(0));
     cluster.set_namespace(0, &mut command);
-    let mut script = Script::start(command);
-    assert_eq!(script.line(), "kill");
+    let mut script = ChildProgram::start(command);
+    assert_eq!(script.read_line(), "kill");
     cluster.kill(1);
     cluster.kill(2);
     script.send_line("killed");
-    assert_eq!(script.line(), "site: all well");
+    assert_eq!(script.read_line(), "site: all well");
 }
 
 #[test]
@@ -300,9 +303,9 @@ fn django_redis_works_on_an_eventual_database() {
     let mut connection = Connection::open(server.port(), crate::kit::TEST_TIMEOUT).unwrap();
     connection.run("SELECT 1");
     eventually("it serves", || !connection.run("GET a").is_error("LOADING"));
-    let script = application("django_site.py");
+    let script = application_path("django_site.py");
     let address = format!("127.0.0.1:{}", server.port());
     let args = [script.display().to_string(), address];
-    let output = crate::clients::run(&python(), &args, None);
+    let output = crate::clients::run_program(&python(), &args, None);
     assert!(output.contains("all well"), "{output}");
 }

@@ -9,7 +9,7 @@ fn query_all(connections: &mut [Connection], line: &str) -> Vec<Value> {
 }
 
 /// Waits until every node returns `reply` for the command `line`.
-pub fn expect(connections: &mut [Connection], line: &str, reply: &Value) {
+pub fn await_reply_on_all(connections: &mut [Connection], line: &str, reply: &Value) {
     eventually(&format!("{line}: {reply:?}"), || {
         query_all(connections, line).iter().all(|one| one == reply)
     });
@@ -20,51 +20,51 @@ fn writes_on_any_node_reach_the_others() {
     let cluster = Cluster::on_loopback(3, 1, &EVENTUAL_ARGS).with_cores(&[1, 4, 1]);
     let mut cluster = cluster;
     cluster.bootstrap(3);
-    let mut all: Vec<Connection> = (0..3)
+    let mut connections: Vec<Connection> = (0..3)
         .map(|node| select_eventual(cluster.connect(node)))
         .collect();
-    assert_eq!(all[0].run("SET from:0 a EX 1000"), ok());
-    assert_eq!(all[1].run("MSET from:1 b also:1 c"), ok());
-    expect(
-        &mut all,
+    assert_eq!(connections[0].run("SET from:0 a EX 1000"), ok());
+    assert_eq!(connections[1].run("MSET from:1 b also:1 c"), ok());
+    await_reply_on_all(
+        &mut connections,
         "MGET from:0 from:1 also:1",
         &Value::Array(["a", "b", "c"].map(bulk).into()),
     );
     assert!(
-        query_all(&mut all, "TTL from:0")
+        query_all(&mut connections, "TTL from:0")
             .iter()
             .all(|ttl| ttl.int() > 900)
     );
     // Concurrent increments on all nodes add up.
     for _ in 0..50 {
-        query_all(&mut all, "INCR count");
+        query_all(&mut connections, "INCR count");
     }
-    expect(&mut all, "GET count", &bulk("150"));
+    await_reply_on_all(&mut connections, "GET count", &bulk("150"));
     let script = "if redis.call('INCR', KEYS[1]) == 1 then redis.call('EXPIRE', KEYS[1], 1000) end";
-    for connection in &mut all {
+    for connection in &mut connections {
         connection.call(&["EVAL", script, "1", "limit"]).unwrap();
     }
-    expect(&mut all, "GET limit", &bulk("3"));
+    await_reply_on_all(&mut connections, "GET limit", &bulk("3"));
     assert!(
-        query_all(&mut all, "TTL limit")
+        query_all(&mut connections, "TTL limit")
             .iter()
             .all(|ttl| ttl.int() > 900)
     );
-    assert_eq!(all[2].run("DEL count"), integer(1));
-    expect(&mut all, "EXISTS count", &integer(0));
-    query_all(&mut all, "INCR count");
-    expect(&mut all, "GET count", &bulk("3"));
+    assert_eq!(connections[2].run("DEL count"), integer(1));
+    await_reply_on_all(&mut connections, "EXISTS count", &integer(0));
+    query_all(&mut connections, "INCR count");
+    await_reply_on_all(&mut connections, "GET count", &bulk("3"));
     // A key with a short TTL expires on every node.
-    all[0].run("SET brief 1 PX 300");
-    expect(&mut all, "EXISTS brief", &integer(0));
+    connections[0].run("SET brief 1 PX 300");
+    await_reply_on_all(&mut connections, "EXISTS brief", &integer(0));
     let subscriber = &mut cluster.connect(2);
     subscriber.run("CONFIG SET notify-keyspace-events KEA");
     subscriber.run("SUBSCRIBE __keyspace@14__:told");
-    all[0].run("SET told 1");
+    connections[0].run("SET told 1");
     assert_eq!(subscriber.reply().unwrap().elements()[2], bulk("set"));
-    assert_eq!(all[1].run("FLUSHDB"), ok());
-    expect(&mut all, "DBSIZE", &integer(0));
-    let info = all[0].run("INFO eventual").text();
+    assert_eq!(connections[1].run("FLUSHDB"), ok());
+    await_reply_on_all(&mut connections, "DBSIZE", &integer(0));
+    let info = connections[0].run("INFO eventual").text();
     for field in [
         "eventual_keys:0",
         "eventual_loading:0",
@@ -78,15 +78,15 @@ fn writes_on_any_node_reach_the_others() {
 /// has them.
 #[test]
 fn one_of_three_nodes_accepts_writes_and_resyncs_the_others() {
-    let mut cluster = Cluster::of_three(&EVENTUAL_ARGS);
+    let mut cluster = Cluster::start_three(&EVENTUAL_ARGS);
     let mut one = select_eventual(cluster.connect(0));
     for n in 0..3000 {
         one.run(&format!("SET key:{n} old"));
     }
-    let mut all: Vec<Connection> = (0..3)
+    let mut connections: Vec<Connection> = (0..3)
         .map(|node| select_eventual(cluster.connect(node)))
         .collect();
-    expect(&mut all, "DBSIZE", &integer(3000));
+    await_reply_on_all(&mut connections, "DBSIZE", &integer(3000));
     cluster.kill(1);
     cluster.kill(2);
     for n in 0..1000 {
@@ -108,6 +108,6 @@ fn one_of_three_nodes_accepts_writes_and_resyncs_the_others() {
         connection.run("INCR count");
     }
     restarted.push(one);
-    expect(&mut restarted, "GET count", &bulk("3"));
-    expect(&mut restarted, "DBSIZE", &integer(3000));
+    await_reply_on_all(&mut restarted, "GET count", &bulk("3"));
+    await_reply_on_all(&mut restarted, "DBSIZE", &integer(3000));
 }

@@ -3,7 +3,7 @@
 
 use crate::kit::{Cluster, Connection, Value, bulk, integer, ok};
 
-use super::nodes::expect;
+use super::nodes::await_reply_on_all;
 use super::{EVENTUAL_ARGS, select_eventual};
 
 fn partitionable_cluster() -> Option<(Cluster, Vec<Connection>)> {
@@ -24,7 +24,7 @@ fn deleted_keys_stay_deleted_when_a_node_rejoins() {
     for n in 0..200 {
         all[0].run(&format!("SET key:{n} v"));
     }
-    expect(&mut all, "DBSIZE", &integer(200));
+    await_reply_on_all(&mut all, "DBSIZE", &integer(200));
     cluster.network().isolate(2);
     for n in 0..100 {
         assert_eq!(all[n % 2].run(&format!("DEL key:{n}")), integer(1));
@@ -33,10 +33,10 @@ fn deleted_keys_stay_deleted_when_a_node_rejoins() {
     assert_eq!(all[2].run("GET key:7"), bulk("v"));
     assert_eq!(all[2].run("SET alone yes"), ok());
     cluster.network().heal();
-    expect(&mut all, "GET alone", &bulk("yes"));
-    expect(&mut all, "DBSIZE", &integer(101));
+    await_reply_on_all(&mut all, "GET alone", &bulk("yes"));
+    await_reply_on_all(&mut all, "DBSIZE", &integer(101));
     assert_eq!(all[2].run("GET key:7"), Value::Nil);
-    expect(&mut all, "DBSIZE", &integer(101));
+    await_reply_on_all(&mut all, "DBSIZE", &integer(101));
 }
 
 /// In KeyDB (issues 247 and 366), two nodes that wrote the same key concurrently, or on both sides of a partition,
@@ -74,6 +74,6 @@ fn conflicting_writes_converge() {
     (0..100).for_each(|n| drop(all[1].run(&format!("SET key:{n} new"))));
     cluster.network().heal();
     // The last write wins for each key.
-    (0..100).for_each(|n| expect(&mut all, &format!("GET key:{n}"), &bulk("new")));
-    expect(&mut all, "GET count", &bulk("300"));
+    (0..100).for_each(|n| await_reply_on_all(&mut all, &format!("GET key:{n}"), &bulk("new")));
+    await_reply_on_all(&mut all, "GET count", &bulk("300"));
 }

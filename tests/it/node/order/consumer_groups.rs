@@ -9,13 +9,13 @@ use crate::kit::{SeededRng, Server, Value};
 
 const CONSUMERS: usize = 6;
 const PRODUCERS: usize = 3;
-const ENTRIES: usize = 400;
+const ENTRIES_PER_PRODUCER: usize = 400;
 
 /// An entry's id and, if it was claimed, its previous delivery count.
 type DeliveredEntry = (String, i64);
 
 /// Parses an `XREADGROUP` reply for one stream.
-fn entries(reply: &Value) -> Vec<DeliveredEntry> {
+fn parse_entries(reply: &Value) -> Vec<DeliveredEntry> {
     let Value::Array(streams) = reply else {
         return Vec::new();
     };
@@ -29,28 +29,28 @@ fn entries(reply: &Value) -> Vec<DeliveredEntry> {
 }
 
 fn produce(server: &Server) {
-    let mut wire = server.client();
-    for n in 0..ENTRIES {
-        wire.run(&format!("XADD jobs * n {n}"));
+    let mut client = server.client();
+    for n in 0..ENTRIES_PER_PRODUCER {
+        client.run(&format!("XADD jobs * n {n}"));
     }
 }
 
 /// Consumes until a read times out, and returns the entries it acknowledged. Leaves some pending, to be claimed.
 fn consume(server: &Server, number: usize) -> Vec<DeliveredEntry> {
-    let (mut wire, mut seed) = (server.client(), SeededRng::new(number as u64));
+    let (mut client, mut rng) = (server.client(), SeededRng::new(number as u64));
     let read = format!("XREADGROUP GROUP g c{number} COUNT 7 BLOCK 900 CLAIM 300 STREAMS jobs >");
     let mut acked = Vec::new();
     loop {
-        let delivered = entries(&wire.run(&read));
+        let delivered = parse_entries(&client.run(&read));
         if delivered.is_empty() {
             return acked;
         }
         for (id, deliveries) in delivered {
-            if seed.below(10) == 0 {
+            if rng.below(10) == 0 {
                 continue;
             }
             // Returns 0 if another consumer has claimed and acknowledged the entry meanwhile.
-            if wire.run(&format!("XACK jobs g {id}")).int() == 1 {
+            if client.run(&format!("XACK jobs g {id}")).int() == 1 {
                 acked.push((id, deliveries));
             }
         }
@@ -71,13 +71,13 @@ fn each_entry_is_acknowledged_once() {
         let mut times = BTreeMap::new();
         for acked in &acked {
             let new = acked.iter().filter(|(_, deliveries)| *deliveries == 0);
-            let order: Vec<(u64, u64)> = new.map(|(id, _)| id_of(id)).collect();
+            let order: Vec<(u64, u64)> = new.map(|(id, _)| parse_id(id)).collect();
             assert!(order.is_sorted(), "new entries are out of order");
             for (id, _) in acked {
                 *times.entry(id.clone()).or_insert(0) += 1;
             }
         }
-        assert_eq!(times.len(), PRODUCERS * ENTRIES);
+        assert_eq!(times.len(), PRODUCERS * ENTRIES_PER_PRODUCER);
         assert!(times.values().all(|times| *times == 1));
         let claimed = acked.iter().flatten().filter(|(_, times)| *times > 0);
         assert!(claimed.count() > 20, "too few entries were claimed");
@@ -85,7 +85,7 @@ fn each_entry_is_acknowledged_once() {
     });
 }
 
-fn id_of(text: &str) -> (u64, u64) {
+fn parse_id(text: &str) -> (u64, u64) {
     let (ms, seq) = text.split_once('-').expect("an id");
     (ms.parse().unwrap(), seq.parse().unwrap())
 }

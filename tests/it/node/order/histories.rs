@@ -7,7 +7,7 @@ use adya::{Valid, Workload};
 use super::on_each_layout;
 use super::transaction::{Recorder, command, multi_key_command, with_result, with_results};
 use super::transaction::{expect_valid, random_transaction};
-use crate::history::{Event, Kind, MicroOp, check};
+use crate::history::{Event, EventKind, MicroOp, check};
 use crate::kit::{SeededRng, Server, TestClient, Value};
 
 const CONNECTIONS: u64 = 6;
@@ -24,28 +24,32 @@ fn expect_anomaly(events: &[Event], workload: Workload, what: &str) {
 }
 
 /// Runs a transaction, and returns its operations with their results. Returns `None` if a watched key changed.
-fn run(wire: &mut TestClient, parts: &[MicroOp], seed: &mut SeededRng) -> Option<Vec<MicroOp>> {
-    if let [part] = parts {
-        let reply = wire.run(&command(part));
-        return Some(vec![with_result(part, &reply)]);
+fn run_transaction(
+    client: &mut TestClient,
+    ops: &[MicroOp],
+    rng: &mut SeededRng,
+) -> Option<Vec<MicroOp>> {
+    if let [op] = ops {
+        let reply = client.run(&command(op));
+        return Some(vec![with_result(op, &reply)]);
     }
     // Sometimes runs the first read under `WATCH`, before `MULTI`.
-    let watched = match parts[0] {
-        MicroOp::List(key, _) if seed.below(3) == 0 => Some(key),
+    let watched = match ops[0] {
+        MicroOp::ReadList(key, _) if rng.below(3) == 0 => Some(key),
         _ => None,
     };
-    let (mut done, mut rest) = (Vec::new(), parts);
+    let (mut done, mut rest) = (Vec::new(), ops);
     if let Some(key) = watched {
-        wire.run(&format!("WATCH list:{key}"));
-        let reply = wire.run(&command(&parts[0]));
-        done.push(with_result(&parts[0], &reply));
-        rest = &parts[1..];
+        client.run(&format!("WATCH list:{key}"));
+        let reply = client.run(&command(&ops[0]));
+        done.push(with_result(&ops[0], &reply));
+        rest = &ops[1..];
     }
-    wire.run("MULTI");
-    for part in rest {
-        wire.run(&command(part));
+    client.run("MULTI");
+    for op in rest {
+        client.run(&command(op));
     }
-    match wire.run("EXEC") {
+    match client.run("EXEC") {
         Value::Nil => None,
         replies @ Value::Array(_) => {
             done.extend(with_results(rest, &replies));
@@ -62,29 +66,31 @@ fn run_client(
     recorder: &Recorder,
     end: Instant,
 ) {
-    let mut wire = server.client();
-    let mut seed = SeededRng::new(process);
+    let mut client = server.client();
+    let mut rng = SeededRng::new(process);
     let mut values = 0;
-    while Instant::now() < end && recorder.transactions() < TRANSACTIONS_MAX {
-        let generation = recorder.transactions() / TRANSACTIONS_PER_GENERATION;
-        let parts = random_transaction(&mut seed, workload, generation, process, &mut values);
-        recorder.record(process, Kind::Invoke, &parts);
+    while Instant::now() < end && recorder.transaction_count() < TRANSACTIONS_MAX {
+        let generation = recorder.transaction_count() / TRANSACTIONS_PER_GENERATION;
+        let ops = random_transaction(&mut rng, workload, generation, process, &mut values);
+        recorder.record(process, EventKind::Invoke, &ops);
         let done = match workload {
-            Workload::ListAppend => run(&mut wire, &parts, &mut seed),
-            Workload::RwRegister if seed.below(3) == 0 => run(&mut wire, &parts, &mut seed),
+            Workload::ListAppend => run_transaction(&mut client, &ops, &mut rng),
+            Workload::RwRegister if rng.below(3) == 0 => {
+                run_transaction(&mut client, &ops, &mut rng)
+            }
             Workload::RwRegister => {
-                let reply = wire.run(&multi_key_command(&parts));
-                Some(with_results(&parts, &reply))
+                let reply = client.run(&multi_key_command(&ops));
+                Some(with_results(&ops, &reply))
             }
         };
         match done {
-            Some(done) => recorder.record(process, Kind::Ok, &done),
-            None => recorder.record(process, Kind::Fail, &parts),
+            Some(done) => recorder.record(process, EventKind::Ok, &done),
+            None => recorder.record(process, EventKind::Fail, &ops),
         }
     }
 }
 
-fn record(server: &Server, workload: Workload, duration: Duration) -> Vec<Event> {
+fn record_history(server: &Server, workload: Workload, duration: Duration) -> Vec<Event> {
     let recorder = Recorder::default();
     let end = Instant::now() + duration;
     std::thread::scope(|scope| {
@@ -96,12 +102,12 @@ fn record(server: &Server, workload: Workload, duration: Duration) -> Vec<Event>
     recorder.into_events()
 }
 
-/// The index of the invocation that belongs to the completion at index `at`.
-fn invocation_of(events: &[Event], at: usize) -> usize {
-    let process = events[at].process;
-    events[..at]
+/// The index of the invocation that belongs to the completion at `index`.
+fn invocation_of(events: &[Event], index: usize) -> usize {
+    let process = events[index].process;
+    events[..index]
         .iter()
-        .rposition(|one| one.process == process && one.kind == Kind::Invoke)
+        .rposition(|event| event.process == process && event.kind == EventKind::Invoke)
         .expect("what completes was invoked")
 }
 
@@ -109,31 +115,31 @@ fn invocation_of(events: &[Event], at: usize) -> usize {
 /// read was invoked.
 fn with_a_stale_read(events: &[Event]) -> Vec<Event> {
     let mut events = events.to_vec();
-    for at in (0..events.len()).rev() {
-        if events[at].kind != Kind::Ok {
+    for index in (0..events.len()).rev() {
+        if events[index].kind != EventKind::Ok {
             continue;
         }
-        let [MicroOp::List(key, values)] = &events[at].parts[..] else {
+        let [MicroOp::ReadList(key, values)] = &events[index].ops[..] else {
             continue;
         };
         let Some(last) = values.last() else {
             continue;
         };
         let append = MicroOp::Append(*key, *last);
-        let invoked_at = invocation_of(&events, at);
+        let invoked_at = invocation_of(&events, index);
         let known = events[..invoked_at]
             .iter()
-            .any(|one| one.kind == Kind::Ok && one.parts.contains(&append));
+            .any(|event| event.kind == EventKind::Ok && event.ops.contains(&append));
         // Another read must have seen the element, so that the checker can infer the list's order.
-        let full = events.iter().enumerate().any(|(other, one)| {
-            other != at
-                && one.kind == Kind::Ok
-                && one.parts.iter().any(
-                    |part| matches!(part, MicroOp::List(other, list) if other == key && list.contains(last)),
+        let full = events.iter().enumerate().any(|(other, event)| {
+            other != index
+                && event.kind == EventKind::Ok
+                && event.ops.iter().any(
+                    |op| matches!(op, MicroOp::ReadList(other, list) if other == key && list.contains(last)),
                 )
         });
         if known && full {
-            if let MicroOp::List(_, values) = &mut events[at].parts[0] {
+            if let MicroOp::ReadList(_, values) = &mut events[index].ops[0] {
                 values.pop();
             }
             return events;
@@ -145,31 +151,31 @@ fn with_a_stale_read(events: &[Event]) -> Vec<Event> {
 /// Injects a torn `MSET`: a read sees one of its keys written and another still missing.
 fn with_a_torn_write(events: &[Event]) -> Vec<Event> {
     let mut events = events.to_vec();
-    for at in 0..events.len() {
-        if events[at].kind != Kind::Ok || events[at].parts.len() < 2 {
+    for index in 0..events.len() {
+        if events[index].kind != EventKind::Ok || events[index].ops.len() < 2 {
             continue;
         }
-        let reads: Vec<(u64, u64)> = events[at]
-            .parts
+        let reads: Vec<(u64, u64)> = events[index]
+            .ops
             .iter()
-            .filter_map(|part| match part {
+            .filter_map(|op| match op {
                 MicroOp::Read(key, Some(value)) => Some((*key, *value)),
                 _ => None,
             })
             .collect();
-        let together = events.iter().find(|one| {
+        let together = events.iter().find(|event| {
             let wrote =
-                |(key, value): &&(u64, u64)| one.parts.contains(&MicroOp::Write(*key, *value));
-            one.kind == Kind::Ok && reads.iter().filter(wrote).count() >= 2
+                |(key, value): &&(u64, u64)| event.ops.contains(&MicroOp::Write(*key, *value));
+            event.kind == EventKind::Ok && reads.iter().filter(wrote).count() >= 2
         });
         let Some(writer) = together else { continue };
         let (key, value) = *reads
             .iter()
-            .rfind(|(key, value)| writer.parts.contains(&MicroOp::Write(*key, *value)))
+            .rfind(|(key, value)| writer.ops.contains(&MicroOp::Write(*key, *value)))
             .expect("two of them");
-        for part in &mut events[at].parts {
-            if *part == MicroOp::Read(key, Some(value)) {
-                *part = MicroOp::Read(key, None);
+        for op in &mut events[index].ops {
+            if *op == MicroOp::Read(key, Some(value)) {
+                *op = MicroOp::Read(key, None);
             }
         }
         return events;
@@ -183,7 +189,7 @@ fn appends_and_reads_over_shards_are_strictly_serializable() {
 }
 
 fn check_appends(server: &Server, duration: Duration) {
-    let events = record(server, Workload::ListAppend, duration);
+    let events = record_history(server, Workload::ListAppend, duration);
     eprintln!("{} events", events.len());
     assert!(events.len() > 200);
     expect_valid(&events, Workload::ListAppend);
@@ -202,7 +208,7 @@ fn mset_and_mget_over_shards_are_strictly_serializable() {
 }
 
 fn check_registers(server: &Server, duration: Duration) {
-    let events = record(server, Workload::RwRegister, duration);
+    let events = record_history(server, Workload::RwRegister, duration);
     eprintln!("{} events", events.len());
     assert!(events.len() > 200);
     expect_valid(&events, Workload::RwRegister);

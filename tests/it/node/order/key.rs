@@ -34,8 +34,11 @@ impl Model for KeyModel {
 
     fn partition_operations(history: &[Operation<Self>]) -> Vec<Vec<Operation<Self>>> {
         let mut by_key: HashMap<KeyId, Vec<Operation<Self>>> = HashMap::new();
-        for one in history {
-            by_key.entry(key_id(one)).or_default().push(one.clone());
+        for operation in history {
+            by_key
+                .entry(key_id(operation))
+                .or_default()
+                .push(operation.clone());
         }
         by_key.into_values().collect()
     }
@@ -59,18 +62,18 @@ impl Model for KeyModel {
     }
 }
 
-fn key_id(one: &Operation<KeyModel>) -> KeyId {
-    one.metadata.expect("every operation is of a key")
+fn key_id(operation: &Operation<KeyModel>) -> KeyId {
+    operation.metadata.expect("every operation is of a key")
 }
 
 /// Returns a random command and its operation, without a result. `value` must be unique, and out of reach of increments
 /// from other values.
-pub fn random_op(seed: &mut SeededRng, name: KeyId, value: i64) -> (String, KeyOp) {
+pub fn random_op(rng: &mut SeededRng, name: KeyId, value: i64) -> (String, KeyOp) {
     let key = format!("register:{}:{}", name.0, name.1);
-    match seed.below(10) {
+    match rng.below(10) {
         0..=2 => (format!("SET {key} {value}"), KeyOp::Set(value)),
         3..=4 => (format!("INCR {key}"), KeyOp::Incr(None)),
-        5 if seed.one_in(3) => (format!("DEL {key}"), KeyOp::Del(None)),
+        5 if rng.one_in(3) => (format!("DEL {key}"), KeyOp::Del(None)),
         5 => (format!("SETNX {key} {value}"), KeyOp::SetNx(value, None)),
         _ => (format!("GET {key}"), KeyOp::Get(None)),
     }
@@ -104,11 +107,15 @@ pub fn expect_linearizable(history: &[Operation<KeyModel>]) {
     let mut wrong = KeyModel::partition_operations(history);
     wrong.retain(|of_key| check(of_key) != CheckResult::Ok);
     for of_key in &mut wrong {
-        of_key.sort_by_key(|one| one.call_time);
-        for one in of_key {
+        of_key.sort_by_key(|operation| operation.call_time);
+        for operation in of_key {
             eprintln!(
                 "{:?} {:?} {}..{} {:?}",
-                one.metadata, one.client_id, one.call_time, one.return_time, one.op
+                operation.metadata,
+                operation.client_id,
+                operation.call_time,
+                operation.return_time,
+                operation.op
             );
         }
     }
@@ -118,14 +125,19 @@ pub fn expect_linearizable(history: &[Operation<KeyModel>]) {
 /// Injects a stale read: it returns a value that was overwritten before the read was invoked.
 pub fn with_a_stale_read(history: &[Operation<KeyModel>]) -> Vec<Operation<KeyModel>> {
     let mut history = history.to_vec();
-    let set = |one: &Operation<KeyModel>| match one.op {
-        KeyOp::Set(value) => Some((key_id(one), one.call_time, one.return_time, value)),
+    let set = |operation: &Operation<KeyModel>| match operation.op {
+        KeyOp::Set(value) => Some((
+            key_id(operation),
+            operation.call_time,
+            operation.return_time,
+            value,
+        )),
         _ => None,
     };
     let sets: Vec<(KeyId, i64, i64, i64)> = history.iter().filter_map(set).collect();
-    for at in (0..history.len()).rev() {
-        let (name, invoked) = (key_id(&history[at]), history[at].call_time);
-        if !matches!(history[at].op, KeyOp::Get(Some(_))) {
+    for index in (0..history.len()).rev() {
+        let (name, invoked) = (key_id(&history[index]), history[index].call_time);
+        if !matches!(history[index].op, KeyOp::Get(Some(_))) {
             continue;
         }
         let of_key = || sets.iter().filter(|set| set.0 == name);
@@ -134,7 +146,7 @@ pub fn with_a_stale_read(history: &[Operation<KeyModel>]) -> Vec<Operation<KeyMo
             continue;
         };
         if let Some(older) = of_key().find(|set| set.2 < newer.1) {
-            history[at].op = KeyOp::Get(Some(older.3));
+            history[index].op = KeyOp::Get(Some(older.3));
             return history;
         }
     }

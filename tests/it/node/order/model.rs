@@ -16,8 +16,8 @@ type DbKey = (usize, String);
 #[derive(Default)]
 pub struct Model {
     keys: HashMap<DbKey, StoredValue>,
-    /// Counts changes of each key.
-    changes: HashMap<DbKey, u64>,
+    /// A change counter for each key, which `WATCH` compares.
+    versions: HashMap<DbKey, u64>,
     db: usize,
     queued: Option<Vec<Vec<String>>>,
     watched: Vec<(DbKey, u64)>,
@@ -72,11 +72,11 @@ impl Model {
     }
 
     fn version(&self, db_key: &DbKey) -> u64 {
-        self.changes.get(db_key).copied().unwrap_or(0)
+        self.versions.get(db_key).copied().unwrap_or(0)
     }
 
     fn touch(&mut self, db_key: &DbKey) {
-        *self.changes.entry(db_key.clone()).or_default() += 1;
+        *self.versions.entry(db_key.clone()).or_default() += 1;
     }
 
     fn set(&mut self, key: &str, value: StoredValue) {
@@ -96,7 +96,7 @@ impl Model {
         self.keys.get(&self.db_key(key))
     }
 
-    fn text(&self, key: &str) -> Result<Option<String>, Value> {
+    fn get_string(&self, key: &str) -> Result<Option<String>, Value> {
         match self.get(key) {
             None => Ok(None),
             Some(StoredValue::Text(text)) => Ok(Some(text.clone())),
@@ -104,7 +104,7 @@ impl Model {
         }
     }
 
-    fn list(&self, key: &str) -> Result<Vec<String>, Value> {
+    fn get_list(&self, key: &str) -> Result<Vec<String>, Value> {
         match self.get(key) {
             None => Ok(Vec::new()),
             Some(StoredValue::List(list)) => Ok(list.clone()),
@@ -113,14 +113,14 @@ impl Model {
     }
 
     fn execute(&mut self, words: &[String]) -> Value {
-        let at = |n: usize| words[n].as_str();
-        self.connection(words)
-            .or_else(|| self.on_lists(at, words))
-            .or_else(|| self.on_keys(at, words))
-            .unwrap_or_else(|| self.on_strings(words).unwrap_or_else(|error| error))
+        let arg = |n: usize| words[n].as_str();
+        self.connection_command(words)
+            .or_else(|| self.list_command(arg, words))
+            .or_else(|| self.key_command(arg, words))
+            .unwrap_or_else(|| self.string_command(words).unwrap_or_else(|error| error))
     }
 
-    fn connection(&mut self, words: &[String]) -> Option<Value> {
+    fn connection_command(&mut self, words: &[String]) -> Option<Value> {
         Some(match words[0].as_str() {
             "PING" => Value::Simple("PONG".into()),
             "ECHO" => bulk(&words[1]),
@@ -148,23 +148,23 @@ impl Model {
         })
     }
 
-    fn on_strings(&mut self, words: &[String]) -> Result<Value, Value> {
+    fn string_command(&mut self, words: &[String]) -> Result<Value, Value> {
         let key = words.get(1).map_or("", String::as_str);
         Ok(match words[0].as_str() {
-            "GET" => self.text(key)?.map_or(Value::Nil, bulk),
+            "GET" => self.get_string(key)?.map_or(Value::Nil, bulk),
             "SET" => {
                 self.set(key, StoredValue::Text(words[2].clone()));
                 ok()
             }
-            "STRLEN" => integer(self.text(key)?.map_or(0, |text| text.len()) as i64),
+            "STRLEN" => integer(self.get_string(key)?.map_or(0, |text| text.len()) as i64),
             "APPEND" => {
-                let text = self.text(key)?.unwrap_or_default() + &words[2];
+                let text = self.get_string(key)?.unwrap_or_default() + &words[2];
                 let length = text.len();
                 self.set(key, StoredValue::Text(text));
                 integer(length as i64)
             }
             "INCR" => {
-                let text = self.text(key)?.unwrap_or("0".into());
+                let text = self.get_string(key)?.unwrap_or("0".into());
                 // Redis accepts only canonical integers, so not `092`.
                 let number = text
                     .parse()
@@ -180,7 +180,7 @@ impl Model {
             "MGET" => Value::Array(
                 words[1..]
                     .iter()
-                    .map(|key| self.text(key).ok().flatten().map_or(Value::Nil, bulk))
+                    .map(|key| self.get_string(key).ok().flatten().map_or(Value::Nil, bulk))
                     .collect(),
             ),
             "MSET" => {
@@ -204,60 +204,68 @@ impl Model {
         })
     }
 
-    fn on_lists<'w>(&mut self, at: impl Fn(usize) -> &'w str, words: &[String]) -> Option<Value> {
+    fn list_command<'w>(
+        &mut self,
+        arg: impl Fn(usize) -> &'w str,
+        words: &[String],
+    ) -> Option<Value> {
         let mut run = || -> Result<Option<Value>, Value> {
-            Ok(Some(match at(0) {
+            Ok(Some(match arg(0) {
                 "RPUSH" => {
-                    let mut list = self.list(at(1))?;
+                    let mut list = self.get_list(arg(1))?;
                     list.extend_from_slice(&words[2..]);
                     let length = list.len();
-                    self.set(at(1), StoredValue::List(list));
+                    self.set(arg(1), StoredValue::List(list));
                     integer(length as i64)
                 }
                 "LPOP" => {
-                    let mut list = self.list(at(1))?;
+                    let mut list = self.get_list(arg(1))?;
                     if list.is_empty() {
                         return Ok(Some(Value::Nil));
                     }
                     let first = list.remove(0);
                     if list.is_empty() {
-                        self.remove(at(1));
+                        self.remove(arg(1));
                     } else {
-                        self.set(at(1), StoredValue::List(list));
+                        self.set(arg(1), StoredValue::List(list));
                     }
                     bulk(first)
                 }
-                "LLEN" => integer(self.list(at(1))?.len() as i64),
-                "LRANGE" => Value::Array(self.list(at(1))?.into_iter().map(bulk).collect()),
+                "LLEN" => integer(self.get_list(arg(1))?.len() as i64),
+                "LRANGE" => Value::Array(self.get_list(arg(1))?.into_iter().map(bulk).collect()),
                 _ => return Ok(None),
             }))
         };
         run().unwrap_or_else(Some)
     }
 
-    fn on_keys<'w>(&mut self, at: impl Fn(usize) -> &'w str, words: &[String]) -> Option<Value> {
+    fn key_command<'w>(
+        &mut self,
+        arg: impl Fn(usize) -> &'w str,
+        words: &[String],
+    ) -> Option<Value> {
         let keys = &words[1..];
-        Some(match at(0) {
+        Some(match arg(0) {
             "DEL" => integer(keys.iter().filter(|key| self.remove(key).is_some()).count() as i64),
             "EXISTS" => integer(keys.iter().filter(|key| self.get(key).is_some()).count() as i64),
             "TYPE" => Value::Simple(
-                match self.get(at(1)) {
+                match self.get(arg(1)) {
                     None => "none",
                     Some(StoredValue::Text(_)) => "string",
                     Some(StoredValue::List(_)) => "list",
                 }
                 .into(),
             ),
-            "RENAME" => match self.remove(at(1)) {
+            "RENAME" => match self.remove(arg(1)) {
                 None => error("ERR no such key"),
                 Some(value) => {
-                    self.set(at(2), value);
+                    self.set(arg(2), value);
                     ok()
                 }
             },
-            "COPY" => match self.get(at(1)).cloned() {
+            "COPY" => match self.get(arg(1)).cloned() {
                 Some(value) => {
-                    self.set(at(2), value);
+                    self.set(arg(2), value);
                     integer(1)
                 }
                 None => integer(0),

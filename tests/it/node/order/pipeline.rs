@@ -42,19 +42,19 @@ const REQUESTS: &[&str] = &[
     "ECHO v",
 ];
 
-fn request(seed: &mut SeededRng) -> Vec<String> {
-    let key = |seed: &mut SeededRng, bound: usize| format!("key:{}", seed.below(bound));
-    let template = *seed.pick(REQUESTS);
+fn random_request(rng: &mut SeededRng) -> Vec<String> {
+    let key = |rng: &mut SeededRng, bound: usize| format!("key:{}", rng.below(bound));
+    let template = *rng.pick(REQUESTS);
     template
         .split(' ')
         .map(|word| match word {
-            "k" => key(seed, 9),
+            "k" => key(rng, 9),
             // Never the source key: the model does not cover `RENAME` or `COPY` onto itself.
-            "j" => format!("other:{}", seed.below(3)),
-            "v" => match seed.below(3) {
-                0 => seed.below(100).to_string(),
-                1 => "x".repeat(seed.below(40)),
-                _ => format!("v{}", seed.below(1000)),
+            "j" => format!("other:{}", rng.below(3)),
+            "v" => match rng.below(3) {
+                0 => rng.below(100).to_string(),
+                1 => "x".repeat(rng.below(40)),
+                _ => format!("v{}", rng.below(1000)),
             },
             word => word.to_string(),
         })
@@ -62,28 +62,28 @@ fn request(seed: &mut SeededRng) -> Vec<String> {
 }
 
 /// The next request, which may also be a transaction command or `SELECT`.
-fn next(seed: &mut SeededRng, model: &Model) -> Vec<String> {
+fn next_request(rng: &mut SeededRng, model: &Model) -> Vec<String> {
     let one = |word: &str| vec![word.to_string()];
     if model.is_queueing() {
-        return match seed.below(8) {
+        return match rng.below(8) {
             0 | 1 => one("EXEC"),
-            2 if seed.below(4) == 0 => one("DISCARD"),
-            _ => request(seed),
+            2 if rng.below(4) == 0 => one("DISCARD"),
+            _ => random_request(rng),
         };
     }
-    match seed.below(24) {
+    match rng.below(24) {
         0 | 1 => one("MULTI"),
         2 => {
             let mut words = one("WATCH");
-            words.extend((0..1 + seed.below(3)).map(|_| format!("key:{}", seed.below(9))));
+            words.extend((0..1 + rng.below(3)).map(|_| format!("key:{}", rng.below(9))));
             words
         }
-        3 if seed.below(3) == 0 => one("UNWATCH"),
-        4 => vec!["SELECT".to_string(), seed.below(3).to_string()],
+        3 if rng.below(3) == 0 => one("UNWATCH"),
+        4 => vec!["SELECT".to_string(), rng.below(3).to_string()],
         _ => {
-            let words = request(seed);
+            let words = random_request(rng);
             // No flush while watching: unlike in Redis, it also invalidates watches on missing keys.
-            if words[0] == "FLUSHDB" && (model.is_watching() || seed.below(4) > 0) {
+            if words[0] == "FLUSHDB" && (model.is_watching() || rng.below(4) > 0) {
                 one("MULTI")
             } else {
                 words
@@ -93,16 +93,16 @@ fn next(seed: &mut SeededRng, model: &Model) -> Vec<String> {
 }
 
 fn run_seed(server: &Server, number: u64) {
-    let mut seed = SeededRng::new(number);
-    let mut wire = server.client();
-    wire.run("FLUSHALL");
+    let mut rng = SeededRng::new(number);
+    let mut client = server.client();
+    client.run("FLUSHALL");
     let mut model = Model::default();
     let (mut requests, mut expected) = (Vec::new(), Vec::new());
     for _ in 0..3 {
-        let depth = [1, 5, 50, 500, 3000][seed.below(5)];
+        let depth = [1, 5, 50, 500, 3000][rng.below(5)];
         let mut bytes = Vec::new();
         for _ in 0..depth {
-            let mut words = next(&mut seed, &model);
+            let mut words = next_request(&mut rng, &model);
             // A queued flush could affect watched keys in the same way.
             if model.is_queueing() && words[0] == "FLUSHDB" {
                 words = vec!["DBSIZE".to_string()];
@@ -113,27 +113,33 @@ fn run_seed(server: &Server, number: u64) {
         }
         let mut rest = &bytes[..];
         while !rest.is_empty() {
-            let length = (1 + seed.below(20_000)).min(rest.len());
-            wire.send(&rest[..length]);
+            let length = (1 + rng.below(20_000)).min(rest.len());
+            client.send(&rest[..length]);
             rest = &rest[length..];
         }
-        for at in expected.len() - depth..expected.len() {
-            let actual = wire.reply();
-            if actual != expected[at] {
-                fail(number, at, &requests, &expected, &actual);
+        for index in expected.len() - depth..expected.len() {
+            let actual = client.reply();
+            if actual != expected[index] {
+                report_mismatch(number, index, &requests, &expected, &actual);
             }
         }
     }
 }
 
-fn fail(number: u64, at: usize, requests: &[Vec<String>], expected: &[Value], actual: &Value) -> ! {
-    for before in at.saturating_sub(15)..at {
+fn report_mismatch(
+    number: u64,
+    index: usize,
+    requests: &[Vec<String>],
+    expected: &[Value],
+    actual: &Value,
+) -> ! {
+    for before in index.saturating_sub(15)..index {
         eprintln!("{} -> {:?}", requests[before].join(" "), expected[before]);
     }
     panic!(
-        "seed {number}, request {at}, {}: {actual:?}, not {:?}",
-        requests[at].join(" "),
-        expected[at]
+        "seed {number}, request {index}, {}: {actual:?}, not {:?}",
+        requests[index].join(" "),
+        expected[index]
     );
 }
 

@@ -20,16 +20,16 @@ fn run_client(
     started: Instant,
     end: Instant,
 ) -> Vec<Operation<KeyModel>> {
-    let mut wire = server.client();
-    let mut seed = SeededRng::new(number);
+    let mut client = server.client();
+    let mut rng = SeededRng::new(number);
     let mut done = Vec::new();
     while Instant::now() < end {
-        let name = KeyId(0, seed.below(KEYS));
+        let name = KeyId(0, rng.below(KEYS));
         // Unique per connection and operation.
         let value = (number as i64) << 40 | (done.len() as i64) << 16;
-        let (words, invoked) = random_op(&mut seed, name, value);
+        let (words, invoked) = random_op(&mut rng, name, value);
         let call_time = started.elapsed().as_nanos() as i64;
-        let reply = wire.run(&words);
+        let reply = client.run(&words);
         let return_time = started.elapsed().as_nanos() as i64;
         done.push(Operation {
             client_id: Some(number as u32),
@@ -42,7 +42,7 @@ fn run_client(
     done
 }
 
-fn record(server: &Server, duration: Duration) -> Vec<Operation<KeyModel>> {
+fn record_history(server: &Server, duration: Duration) -> Vec<Operation<KeyModel>> {
     let started = Instant::now();
     let end = started + duration;
     std::thread::scope(|scope| {
@@ -69,7 +69,7 @@ fn with_a_lost_increment(history: &[Operation<KeyModel>]) -> Vec<Operation<KeyMo
 
 fn check_layouts(args: &[&str], duration: Duration) {
     on_each_layout(args, |server| {
-        let history = record(server, duration);
+        let history = record_history(server, duration);
         assert!(history.len() > 200, "only {} operations", history.len());
         eprintln!("{} operations", history.len());
         expect_linearizable(&history);

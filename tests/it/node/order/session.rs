@@ -5,21 +5,21 @@ use std::time::Duration;
 use super::on_each_layout;
 use crate::kit::{Server, Value, bulk, command, error, eventually, integer, ok};
 
-/// For example, commands that set their own durability or suppress a reply.
+/// Such commands include those that set their own durability or suppress a reply.
 #[test]
 fn a_command_forbidden_in_multi_aborts_only_the_transaction() {
     on_each_layout(&[], |server| {
-        let mut wire = server.client();
+        let mut client = server.client();
         for line in ["WITH DURABILITY low SET k v", "CLIENT REPLY SKIP", "SAVE"] {
-            assert_eq!(wire.run("MULTI"), ok());
-            wire.run("SET other v");
+            assert_eq!(client.run("MULTI"), ok());
+            client.run("SET other v");
             let refused = error("ERR Command not allowed inside a transaction");
-            assert_eq!(wire.run(line), refused, "{line}");
-            let reply = wire.run("EXEC");
+            assert_eq!(client.run(line), refused, "{line}");
+            let reply = client.run("EXEC");
             assert!(matches!(&reply, Value::Error(text) if text.starts_with("EXECABORT")));
-            assert_eq!(wire.run("SET k x"), ok());
+            assert_eq!(client.run("SET k x"), ok());
             assert_eq!(
-                wire.run("MGET k other"),
+                client.run("MGET k other"),
                 Value::Array(vec![bulk("x"), Value::Nil])
             );
         }
@@ -29,12 +29,12 @@ fn a_command_forbidden_in_multi_aborts_only_the_transaction() {
 #[test]
 fn nested_multi_or_watch_fails_without_aborting_the_transaction() {
     on_each_layout(&[], |server| {
-        let mut wire = server.client();
+        let mut client = server.client();
         for line in ["MULTI", "WATCH k"] {
-            wire.run("MULTI");
-            assert!(matches!(wire.run(line), Value::Error(_)));
-            wire.run("SET k v");
-            assert_eq!(wire.run("EXEC"), Value::Array(vec![ok()]));
+            client.run("MULTI");
+            assert!(matches!(client.run(line), Value::Error(_)));
+            client.run("SET k v");
+            assert_eq!(client.run("EXEC"), Value::Array(vec![ok()]));
         }
     });
 }
@@ -42,14 +42,14 @@ fn nested_multi_or_watch_fails_without_aborting_the_transaction() {
 #[test]
 fn a_queued_unwatch_does_not_prevent_an_abort() {
     on_each_layout(&[], |server| {
-        let (mut wire, mut other) = (server.client(), server.client());
-        wire.run("WATCH k");
+        let (mut client, mut other) = (server.client(), server.client());
+        client.run("WATCH k");
         other.run("SET k other");
-        wire.run("MULTI");
-        wire.run("UNWATCH");
-        wire.run("SET k mine");
-        assert_eq!(wire.run("EXEC"), Value::Nil);
-        assert_eq!(wire.run("GET k"), bulk("other"));
+        client.run("MULTI");
+        client.run("UNWATCH");
+        client.run("SET k mine");
+        assert_eq!(client.run("EXEC"), Value::Nil);
+        assert_eq!(client.run("GET k"), bulk("other"));
     });
 }
 
@@ -57,18 +57,18 @@ fn a_queued_unwatch_does_not_prevent_an_abort() {
 #[test]
 fn unwatch_and_discard_cancel_an_in_flight_watch() {
     on_each_layout(&[], |server| {
-        let (mut wire, mut other) = (server.client(), server.client());
+        let (mut client, mut other) = (server.client(), server.client());
         for cancel in [&["UNWATCH"][..], &["MULTI", "DISCARD"]] {
             let mut bytes = command(&["WATCH", "a", "b", "c", "k"]);
             for word in cancel {
                 bytes.extend(command(&[word]));
             }
-            wire.send(bytes);
-            wire.replies(1 + cancel.len() as i64);
+            client.send(bytes);
+            client.replies(1 + cancel.len() as i64);
             other.run("SET k other");
-            wire.run("MULTI");
-            wire.run("SET k mine");
-            assert_eq!(wire.run("EXEC"), Value::Array(vec![ok()]));
+            client.run("MULTI");
+            client.run("SET k mine");
+            assert_eq!(client.run("EXEC"), Value::Array(vec![ok()]));
         }
     });
 }
@@ -76,12 +76,12 @@ fn unwatch_and_discard_cancel_an_in_flight_watch() {
 #[test]
 fn a_discarded_transaction_selects_no_database() {
     on_each_layout(&[], |server| {
-        let mut wire = server.client();
-        wire.run("SET k zero");
-        wire.run("MULTI");
-        wire.run("SELECT 3");
-        wire.run("DISCARD");
-        assert_eq!(wire.run("GET k"), bulk("zero"));
+        let mut client = server.client();
+        client.run("SET k zero");
+        client.run("MULTI");
+        client.run("SELECT 3");
+        client.run("DISCARD");
+        assert_eq!(client.run("GET k"), bulk("zero"));
     });
 }
 
@@ -91,7 +91,7 @@ fn a_discarded_transaction_selects_no_database() {
 fn the_first_read_after_a_restart_sees_the_last_write() {
     for cores in [1, 4] {
         let mut server = Server::start(cores, &[]);
-        let mut wire = server.client();
+        let mut client = server.client();
         let value = "x".repeat(2000);
         let keys: Vec<String> = (0..64).map(|n| format!("key:{n}")).collect();
         for round in 0..60 {
@@ -101,18 +101,18 @@ fn the_first_read_after_a_restart_sees_the_last_write() {
                 bytes.extend(command(&["MSET", key, &value, next, &value]));
                 bytes.extend(command(&["SET", key, &format!("{round}")]));
             }
-            wire.send(bytes);
-            wire.replies(2 * keys.len() as i64);
+            client.send(bytes);
+            client.replies(2 * keys.len() as i64);
         }
         for key in &keys {
-            assert_eq!(wire.run(&format!("SET {key} last")), ok());
+            assert_eq!(client.run(&format!("SET {key} last")), ok());
         }
-        drop(wire);
+        drop(client);
         server.stop(libc::SIGTERM);
         server.launch();
-        let mut wires: Vec<_> = (0..4).map(|_| server.client()).collect();
+        let mut clients: Vec<_> = (0..4).map(|_| server.client()).collect();
         for (n, key) in keys.iter().rev().enumerate() {
-            assert_eq!(wires[n % 4].run(&format!("GET {key}")), bulk("last"));
+            assert_eq!(clients[n % 4].run(&format!("GET {key}")), bulk("last"));
         }
     }
 }
@@ -122,17 +122,17 @@ fn the_first_read_after_a_restart_sees_the_last_write() {
 fn keys_that_expired_during_downtime_are_removed() {
     for cores in [1, 4] {
         let mut server = Server::start(cores, &[]);
-        let mut wire = server.client();
+        let mut client = server.client();
         for n in 0..20 {
-            wire.run(&format!("SET due:{n} v PX 300"));
+            client.run(&format!("SET due:{n} v PX 300"));
         }
-        wire.run("SET stays v");
-        assert_eq!(wire.run("SAVE"), ok());
-        drop(wire);
+        client.run("SET stays v");
+        assert_eq!(client.run("SAVE"), ok());
+        drop(client);
         server.stop(libc::SIGTERM);
         std::thread::sleep(Duration::from_millis(400));
         server.launch();
-        let mut wire = server.client();
-        eventually("expired keys to go", || wire.run("DBSIZE") == integer(1));
+        let mut client = server.client();
+        eventually("expired keys to go", || client.run("DBSIZE") == integer(1));
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Mutex;
 
 use adya::{Valid, Workload};
 
-use crate::history::{Event, Kind, MicroOp, check};
+use crate::history::{Event, EventKind, MicroOp, check};
 use crate::kit::{SeededRng, Value};
 
 /// The number of keys in use at a time. Each generation uses new keys, so lists stay short.
@@ -13,48 +13,48 @@ const KEYS: u64 = 6;
 /// The operations of a random transaction, on distinct keys of `generation`. `process` and the counter `values` make
 /// every written value unique.
 pub fn random_transaction(
-    seed: &mut SeededRng,
+    rng: &mut SeededRng,
     workload: Workload,
     generation: u64,
     process: u64,
     values: &mut u64,
 ) -> Vec<MicroOp> {
     let mut keys: Vec<u64> = (0..KEYS).map(|key| generation * KEYS + key).collect();
-    for at in (1..keys.len()).rev() {
-        keys.swap(at, seed.below(at + 1));
+    for index in (1..keys.len()).rev() {
+        keys.swap(index, rng.below(index + 1));
     }
-    keys.truncate(1 + seed.below(4));
-    let writes = seed.one_in(2);
-    let part = |key| {
+    keys.truncate(1 + rng.below(4));
+    let writes = rng.one_in(2);
+    let op = |key| {
         *values += 1;
         let value = process << 32 | *values;
         match workload {
-            Workload::ListAppend if seed.one_in(2) => MicroOp::Append(key, value),
-            Workload::ListAppend => MicroOp::List(key, Vec::new()),
+            Workload::ListAppend if rng.one_in(2) => MicroOp::Append(key, value),
+            Workload::ListAppend => MicroOp::ReadList(key, Vec::new()),
             Workload::RwRegister if writes => MicroOp::Write(key, value),
             Workload::RwRegister => MicroOp::Read(key, None),
         }
     };
-    keys.into_iter().map(part).collect()
+    keys.into_iter().map(op).collect()
 }
 
 /// The command for one operation.
-pub fn command(part: &MicroOp) -> String {
-    match part {
+pub fn command(op: &MicroOp) -> String {
+    match op {
         MicroOp::Append(key, value) => format!("RPUSH list:{key} {value}"),
-        MicroOp::List(key, _) => format!("LRANGE list:{key} 0 -1"),
+        MicroOp::ReadList(key, _) => format!("LRANGE list:{key} 0 -1"),
         MicroOp::Write(key, value) => format!("SET text:{key} {value}"),
         MicroOp::Read(key, _) => format!("GET text:{key}"),
     }
 }
 
 /// One `MSET` or `MGET` for all operations, which must be all string writes or all string reads.
-pub fn multi_key_command(parts: &[MicroOp]) -> String {
-    let name = match parts[0] {
+pub fn multi_key_command(ops: &[MicroOp]) -> String {
+    let name = match ops[0] {
         MicroOp::Write(..) => "MSET",
         _ => "MGET",
     };
-    let words = parts.iter().map(|part| match part {
+    let words = ops.iter().map(|op| match op {
         MicroOp::Write(key, value) => format!(" text:{key} {value}"),
         MicroOp::Read(key, _) => format!(" text:{key}"),
         other => unreachable!("{other:?} among texts"),
@@ -63,28 +63,30 @@ pub fn multi_key_command(parts: &[MicroOp]) -> String {
 }
 
 /// Fills in an operation's result from its reply.
-pub fn with_result(part: &MicroOp, reply: &Value) -> MicroOp {
-    match part {
-        MicroOp::List(key, _) => MicroOp::List(*key, reply.elements().iter().map(number).collect()),
+pub fn with_result(op: &MicroOp, reply: &Value) -> MicroOp {
+    match op {
+        MicroOp::ReadList(key, _) => {
+            MicroOp::ReadList(*key, reply.elements().iter().map(parse_number).collect())
+        }
         MicroOp::Read(key, _) if *reply == Value::Nil => MicroOp::Read(*key, None),
-        MicroOp::Read(key, _) => MicroOp::Read(*key, Some(number(reply))),
-        part => part.clone(),
+        MicroOp::Read(key, _) => MicroOp::Read(*key, Some(parse_number(reply))),
+        op => op.clone(),
     }
 }
 
 /// Fills in the results of all operations. The reply is an array, except for `MSET`.
-pub fn with_results(parts: &[MicroOp], reply: &Value) -> Vec<MicroOp> {
+pub fn with_results(ops: &[MicroOp], reply: &Value) -> Vec<MicroOp> {
     match reply {
         Value::Array(replies) => {
-            assert_eq!(replies.len(), parts.len(), "{parts:?}: {replies:?}");
-            let both = parts.iter().zip(replies);
-            both.map(|(part, reply)| with_result(part, reply)).collect()
+            assert_eq!(replies.len(), ops.len(), "{ops:?}: {replies:?}");
+            let both = ops.iter().zip(replies);
+            both.map(|(op, reply)| with_result(op, reply)).collect()
         }
-        _ => parts.to_vec(),
+        _ => ops.to_vec(),
     }
 }
 
-fn number(value: &Value) -> u64 {
+fn parse_number(value: &Value) -> u64 {
     value.text().parse().expect("a number that we wrote")
 }
 
@@ -94,15 +96,15 @@ fn number(value: &Value) -> u64 {
 pub struct Recorder(Mutex<Vec<Event>>);
 
 impl Recorder {
-    pub fn record(&self, process: u64, kind: Kind, parts: &[MicroOp]) {
+    pub fn record(&self, process: u64, kind: EventKind, ops: &[MicroOp]) {
         self.0.lock().unwrap().push(Event {
             process,
             kind,
-            parts: parts.to_vec(),
+            ops: ops.to_vec(),
         });
     }
 
-    pub fn transactions(&self) -> u64 {
+    pub fn transaction_count(&self) -> u64 {
         self.0.lock().unwrap().len() as u64 / 2
     }
 

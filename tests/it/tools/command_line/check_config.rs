@@ -5,14 +5,14 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 
-use super::{Outcome, command, finish, quorate};
+use super::{ToolOutput, quorate_command, run_quorate, run_to_completion};
 use crate::kit::{Certificates, Server, free_port};
 
 /// The capability that lets root write anywhere.
 const CAP_DAC_OVERRIDE: libc::c_ulong = 1;
 
-fn unprivileged(directory: &Path, line: &str) -> Outcome {
-    let mut command = command(directory, line);
+fn run_unprivileged(directory: &Path, line: &str) -> ToolOutput {
+    let mut command = quorate_command(directory, line);
     // SAFETY: prctl is allowed between fork and exec. It fails for a user who has nothing to drop.
     unsafe {
         command.pre_exec(|| {
@@ -21,10 +21,10 @@ fn unprivileged(directory: &Path, line: &str) -> Outcome {
             Ok(())
         });
     }
-    finish(&mut command)
+    run_to_completion(&mut command)
 }
 
-fn names(directory: &Path) -> Vec<std::ffi::OsString> {
+fn file_names(directory: &Path) -> Vec<std::ffi::OsString> {
     let items = fs::read_dir(directory).unwrap();
     let mut names: Vec<_> = items.map(|item| item.unwrap().file_name()).collect();
     names.sort();
@@ -78,18 +78,18 @@ fn check_config_reports_the_same_errors_as_startup() {
         let options = options.replace("PORT", &free_port().to_string());
         let line = format!("--port {} --cores 1 {options}", free_port());
 
-        let before = names(directory.path());
-        let checked = unprivileged(directory.path(), &format!("check-config {line}"));
+        let before = file_names(directory.path());
+        let checked = run_unprivileged(directory.path(), &format!("check-config {line}"));
         assert_eq!(
-            (checked.code, names(directory.path())),
+            (checked.code, file_names(directory.path())),
             (1, before),
             "{options}"
         );
-        let started = unprivileged(directory.path(), &line);
-        let last = started.err.lines().last().unwrap();
-        let message = last.strip_prefix("quorate: ").expect(&started.err);
+        let started = run_unprivileged(directory.path(), &line);
+        let last = started.stderr.lines().last().unwrap();
+        let message = last.strip_prefix("quorate: ").expect(&started.stderr);
         assert!(
-            checked.err.contains(&format!(" {message}\n")),
+            checked.stderr.contains(&format!(" {message}\n")),
             "{message}: {checked:?}"
         );
     }
@@ -97,13 +97,17 @@ fn check_config_reports_the_same_errors_as_startup() {
 
 #[test]
 fn check_config_reports_every_error_and_warning() {
-    let checked = quorate("check-config --aclfile missing --backup-dir s3:// --appendfsync no");
+    let checked = run_quorate("check-config --aclfile missing --backup-dir s3:// --appendfsync no");
     checked.expect(1, "2 configuration errors");
     checked.expect(1, "backup-dir: missing bucket name");
     checked.expect(1, "warning: appendfsync no means durability");
-    let checked = quorate("check-config --backup-dir gs://bucket --pidfile missing/pid");
+    let checked = run_quorate("check-config --backup-dir gs://bucket --pidfile missing/pid");
     checked.expect(0, "the configuration is valid");
-    assert_eq!(checked.err.matches("warning: ").count(), 2, "{checked:?}");
+    assert_eq!(
+        checked.stderr.matches("warning: ").count(),
+        2,
+        "{checked:?}"
+    );
 }
 
 #[test]
@@ -111,15 +115,15 @@ fn check_config_creates_no_files() {
     let directory = tempfile::tempdir().unwrap();
     let line = "check-config --dir a/data --unixsocket a/data/socket --pidfile a/pid --logfile log \
                 --backup-dir backups --daemonize yes";
-    let checked = finish(&mut command(directory.path(), line));
-    assert_eq!((checked.code, &checked.err[..]), (0, ""));
-    assert!(names(directory.path()).is_empty());
+    let checked = run_to_completion(&mut quorate_command(directory.path(), line));
+    assert_eq!((checked.code, &checked.stderr[..]), (0, ""));
+    assert!(file_names(directory.path()).is_empty());
 }
 
 #[test]
 fn check_config_works_while_the_node_runs() {
     let (certificates, directory) = (Certificates::new(), tempfile::tempdir().unwrap());
-    let mut args = certificates.arguments(free_port());
+    let mut args = certificates.server_args(free_port());
     let socket = directory.path().join("socket").display().to_string();
     args.extend(["--unixsocket".into(), socket]);
     args.extend(["--http-port".into(), free_port().to_string()]);
@@ -129,8 +133,10 @@ fn check_config_works_while_the_node_runs() {
     fs::write(directory.path().join("node.conf"), file).unwrap();
 
     let line = format!("check-config node.conf {}", args.join(" "));
-    finish(&mut command(directory.path(), &line)).expect(0, "the configuration is valid");
+    run_to_completion(&mut quorate_command(directory.path(), &line))
+        .expect(0, "the configuration is valid");
     let line = format!("{line} --log-backend fjall");
-    finish(&mut command(directory.path(), &line)).expect(1, "written with log-backend segment");
-    quorate(&format!("status {}", args[args.len() - 3])).expect(0, "healthy");
+    run_to_completion(&mut quorate_command(directory.path(), &line))
+        .expect(1, "written with log-backend segment");
+    run_quorate(&format!("status {}", args[args.len() - 3])).expect(0, "healthy");
 }

@@ -28,55 +28,65 @@ const TOOLS: [&str; 12] = [
 const EMPTY_RDB: &[u8] = b"REDIS0009\xff\0\0\0\0\0\0\0\0";
 
 #[derive(Debug)]
-struct Outcome {
+struct ToolOutput {
     code: i32,
-    out: String,
-    err: String,
+    stdout: String,
+    stderr: String,
 }
 
-/// `quorate` with the words of `line`, in a working directory.
-fn command(directory: &Path, line: &str) -> Command {
+/// `run_quorate` with the words of `line`, in a working directory.
+fn quorate_command(directory: &Path, line: &str) -> Command {
     let mut command = Command::new(program());
     command.args(line.split_whitespace()).current_dir(directory);
     command.stdin(Stdio::null()).env_remove("REDISCLI_AUTH");
     command
 }
 
-fn finish(command: &mut Command) -> Outcome {
+fn run_to_completion(command: &mut Command) -> ToolOutput {
     let output = command.output().unwrap();
-    Outcome {
+    ToolOutput {
         code: output.status.code().expect("no signal"),
-        out: String::from_utf8(output.stdout).unwrap(),
-        err: String::from_utf8(output.stderr).unwrap(),
+        stdout: String::from_utf8(output.stdout).unwrap(),
+        stderr: String::from_utf8(output.stderr).unwrap(),
     }
 }
 
-/// Runs `quorate` in an empty directory.
-fn quorate(line: &str) -> Outcome {
-    finish(&mut command(tempfile::tempdir().unwrap().path(), line))
+/// Runs `run_quorate` in an empty directory.
+fn run_quorate(line: &str) -> ToolOutput {
+    run_to_completion(&mut quorate_command(
+        tempfile::tempdir().unwrap().path(),
+        line,
+    ))
 }
 
-impl Outcome {
+impl ToolOutput {
     /// Asserts the status, and a part of the output: standard output after status 0, else standard error.
     #[track_caller]
     fn expect(&self, code: i32, part: &str) {
-        let text = if code == 0 { &self.out } else { &self.err };
+        let text = if code == 0 {
+            &self.stdout
+        } else {
+            &self.stderr
+        };
         assert!(self.code == code && text.contains(part), "{part}: {self:?}");
     }
 }
 
 #[test]
 fn help_lists_every_tool_and_each_has_its_own() {
-    let help = quorate("--help");
+    let help = run_quorate("--help");
     help.expect(0, "--durability");
     for line in ["help", "-h", "missing.conf --port 1 --help"] {
-        assert_eq!(quorate(line).out, help.out);
+        assert_eq!(run_quorate(line).stdout, help.stdout);
     }
     for tool in TOOLS {
         help.expect(0, &format!("\n  {tool} "));
-        let tool_help = quorate(&format!("help {tool}"));
+        let tool_help = run_quorate(&format!("help {tool}"));
         tool_help.expect(0, &format!("Usage: quorate {tool}"));
-        assert_eq!(quorate(&format!("{tool} --help")).out, tool_help.out);
+        assert_eq!(
+            run_quorate(&format!("{tool} --help")).stdout,
+            tool_help.stdout
+        );
     }
 }
 
@@ -99,14 +109,14 @@ fn usage_errors_get_a_suggestion_and_status_1() {
         ("verify a b", "too many arguments"),
         ("completions csh", "bash, zsh, fish"),
     ] {
-        quorate(line).expect(1, part);
+        run_quorate(line).expect(1, part);
     }
 }
 
 #[test]
 fn a_configuration_file_may_have_the_name_of_a_new_tool() {
     let directory = tempfile::tempdir().unwrap();
-    let run = |line: &str| finish(&mut command(directory.path(), line));
+    let run = |line: &str| run_to_completion(&mut quorate_command(directory.path(), line));
     for name in [
         "status",
         "help",
@@ -115,12 +125,12 @@ fn a_configuration_file_may_have_the_name_of_a_new_tool() {
         "check-config",
         "improt",
     ] {
-        // Only the server reads the file, and refuses this.
+        // Only the server would read this file, and its error message shows that it did.
         fs::write(directory.path().join(name), "expect 3\n").unwrap();
         for line in [name, &format!("{name} --port 1"), &format!("{name} -")] {
             let refused = run(line);
             assert_eq!(
-                refused.err,
+                refused.stderr,
                 "quorate: expect requires cluster-peers or discover\n"
             );
         }
@@ -131,7 +141,8 @@ fn a_configuration_file_may_have_the_name_of_a_new_tool() {
     run("verify").expect(1, "Usage: quorate verify");
     let page = File::create(directory.path().join("man")).unwrap();
     // `--dir` and its missing value make a server fail at once.
-    finish(command(directory.path(), "man --dir").stdout(page)).expect(1, "quorate man:");
+    run_to_completion(quorate_command(directory.path(), "man --dir").stdout(page))
+        .expect(1, "quorate man:");
 }
 
 #[test]
@@ -140,31 +151,36 @@ fn files_may_begin_with_a_dash_or_be_standard_input() {
     let path = directory.path().join("-old.rdb");
     fs::write(&path, EMPTY_RDB).unwrap();
     let line = "verify --user --help -old.rdb --tls --tls";
-    finish(&mut command(directory.path(), line)).expect(0, "-old.rdb: 18 bytes");
-    let mut piped = command(directory.path(), "verify -");
-    finish(piped.stdin(File::open(path).unwrap())).expect(0, "standard input: 18 bytes");
+    run_to_completion(&mut quorate_command(directory.path(), line)).expect(0, "-old.rdb: 18 bytes");
+    let mut piped = quorate_command(directory.path(), "verify -");
+    run_to_completion(piped.stdin(File::open(path).unwrap())).expect(0, "standard input: 18 bytes");
 }
 
 #[test]
 fn a_password_comes_from_the_option_then_the_url_then_the_environment() {
     let server = Server::start(1, &["--requirepass", "-pw"]);
-    let at = format!("127.0.0.1:{}", server.port());
+    let address = format!("127.0.0.1:{}", server.port());
     for (line, source, target, code) in [
-        (format!("{at} {at}"), "-pw", "-pw", 0),
-        (format!("{at} {at}"), "other", "-pw", 1),
-        (format!("{at} {at}"), "-pw", "other", 1),
-        (format!("redis://:-pw@{at} {at}"), "other", "-pw", 0),
+        (format!("{address} {address}"), "-pw", "-pw", 0),
+        (format!("{address} {address}"), "other", "-pw", 1),
+        (format!("{address} {address}"), "-pw", "other", 1),
         (
-            format!("{at} redis://:other@{at} --pass -pw"),
+            format!("redis://:-pw@{address} {address}"),
+            "other",
+            "-pw",
+            0,
+        ),
+        (
+            format!("{address} redis://:other@{address} --pass -pw"),
             "-pw",
             "other",
             0,
         ),
     ] {
-        let mut compare = command(Path::new("/"), &format!("compare {line}"));
+        let mut compare = quorate_command(Path::new("/"), &format!("compare {line}"));
         compare.envs([("QUORATE_SOURCE_AUTH", source), ("REDISCLI_AUTH", target)]);
         let part = ["all the same", "authentication failed"][code as usize];
-        finish(&mut compare).expect(code, part);
+        run_to_completion(&mut compare).expect(code, part);
     }
 }
 
@@ -195,8 +211,8 @@ fn no_message_quotes_a_password() {
         "status redis://:s3cret@127.0.0.1:1 --json",
         "check-config --discover nats://me:s3cret@127.0.0.1:1 --expect 1",
     ] {
-        let outcome = quorate(line);
-        let output = format!("{}{}", outcome.out, outcome.err);
+        let outcome = run_quorate(line);
+        let output = format!("{}{}", outcome.stdout, outcome.stderr);
         assert!(outcome.code != 0 && !output.is_empty(), "{line}");
         assert!(!output.contains("s3cret"), "{line}: {output}");
     }
@@ -206,7 +222,7 @@ fn no_message_quotes_a_password() {
 fn a_closed_pipe_changes_no_exit_status() {
     let server = Server::start(1, &[]);
     server.client().run("SET k v");
-    let (directory, at) = (
+    let (directory, address) = (
         tempfile::tempdir().unwrap(),
         format!("127.0.0.1:{}", server.port()),
     );
@@ -219,26 +235,27 @@ fn a_closed_pipe_changes_no_exit_status() {
         ("check-config", 0),
         ("improt", 1),
         ("verify missing", 1),
-        (&format!("status {at}"), 0),
-        (&format!("export --from {at} f.rdb"), 0),
-        (&format!("export --from {at} -"), 1),
-        (&format!("import f.rdb --to {at}"), 0),
-        (&format!("compare {at} {at}"), 0),
-        (&format!("cutover {at} {at}"), 1),
-        (&format!("backup --from {at} backups"), 0),
+        (&format!("status {address}"), 0),
+        (&format!("export --from {address} f.rdb"), 0),
+        (&format!("export --from {address} -"), 1),
+        (&format!("import f.rdb --to {address}"), 0),
+        (&format!("compare {address} {address}"), 0),
+        (&format!("cutover {address} {address}"), 1),
+        (&format!("backup --from {address} backups"), 0),
         ("restore backups --dir data", 0),
         ("verify f.rdb", 0),
     ] {
-        // The write end of a socket that is shut down fails even if another test's child has inherited its peer.
+        // Uses a shut-down socket instead of a pipe: writes to it fail even if another test's child has inherited the
+        // other end.
         let (closed, _peer) = std::os::unix::net::UnixStream::pair().unwrap();
         closed.shutdown(std::net::Shutdown::Write).unwrap();
         let closed = std::os::fd::OwnedFd::from(closed);
-        let mut command = command(directory.path(), line);
+        let mut command = quorate_command(directory.path(), line);
         command.stdout(closed.try_clone().unwrap()).stderr(closed);
-        assert_eq!(finish(&mut command).code, code, "{line}");
+        assert_eq!(run_to_completion(&mut command).code, code, "{line}");
     }
     let full = File::options().write(true).open("/dev/full").unwrap();
-    finish(command(directory.path(), "man").stdout(full))
+    run_to_completion(quorate_command(directory.path(), "man").stdout(full))
         .expect(1, "cannot write to standard output");
 }
 
@@ -247,7 +264,7 @@ fn bash_completes_tools_options_and_directives() {
     let directory = tempfile::tempdir().unwrap();
     fs::write(
         directory.path().join("script"),
-        quorate("completions bash").out,
+        run_quorate("completions bash").stdout,
     )
     .unwrap();
     let complete = r#"source ./script; COMP_WORDS=(quorate "$@"); COMP_CWORD=$#
@@ -264,13 +281,18 @@ fn bash_completes_tools_options_and_directives() {
         let mut bash = Command::new("bash");
         bash.args(["-c", complete, "bash"]).args(line.split(' '));
         assert_eq!(
-            finish(bash.current_dir(&directory)).out.trim(),
+            run_to_completion(bash.current_dir(&directory))
+                .stdout
+                .trim(),
             expected,
             "{line}"
         );
     }
     // The adaptations to the server's syntax still match what the generator writes.
-    let (zsh, fish) = (quorate("completions zsh"), quorate("completions fish"));
+    let (zsh, fish) = (
+        run_quorate("completions zsh"),
+        run_quorate("completions fish"),
+    );
     for part in ["'*--durability[", "{_quorate_commands; _files}", "\n(*)\n"] {
         zsh.expect(0, part);
     }
@@ -280,13 +302,13 @@ fn bash_completes_tools_options_and_directives() {
 #[test]
 fn there_is_a_man_page_for_the_server_and_each_tool() {
     let directory = tempfile::tempdir().unwrap();
-    finish(&mut command(directory.path(), "man --dir man1")).expect(0, "");
+    run_to_completion(&mut quorate_command(directory.path(), "man --dir man1")).expect(0, "");
     let page = |name: &str| fs::read_to_string(directory.path().join("man1").join(name)).unwrap();
     let server = page("quorate.1");
-    assert_eq!(server, quorate("man").out);
+    assert_eq!(server, run_quorate("man").stdout);
     assert!(server.contains(r"\-\-durability") && server.contains(r"quorate\-import(1)"));
     for tool in TOOLS {
         assert!(page(&format!("quorate-{tool}.1")).contains(&format!(".TH quorate-{tool} 1")));
     }
-    assert_eq!(page("quorate-status.1"), quorate("man status").out);
+    assert_eq!(page("quorate-status.1"), run_quorate("man status").stdout);
 }

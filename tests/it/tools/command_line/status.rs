@@ -1,26 +1,26 @@
-//! `quorate status`. Where an answer is expected, the timeout is long enough for a busy machine.
+//! Tests of `quorate status`. Where a reply is expected, `--timeout` is long enough for a busy machine.
 
 use std::net::TcpListener;
 use std::path::Path;
 
 use serde_json::{Value, json};
 
-use super::{Outcome, command, finish, quorate};
+use super::{ToolOutput, quorate_command, run_quorate, run_to_completion};
 use crate::clients::split::await_groups;
 use crate::kit::{Certificates, Cluster, Redis, Server, eventually, free_port, ok};
 
 /// The name of an earlier backup.
-const BACKUP: &str = "quorate-20200101T000000Z.rdb";
+const OLD_BACKUP_NAME: &str = "quorate-20200101T000000Z.rdb";
 
-fn parsed(outcome: &Outcome) -> Value {
-    serde_json::from_str(&outcome.out).unwrap_or_else(|_| panic!("{outcome:?}"))
+fn parse_json(outcome: &ToolOutput) -> Value {
+    serde_json::from_str(&outcome.stdout).unwrap_or_else(|_| panic!("{outcome:?}"))
 }
 
-fn status_via(cluster: &Cluster, node: usize, options: &str) -> Outcome {
+fn status_via(cluster: &Cluster, node: usize, options: &str) -> ToolOutput {
     let line = format!("status {} --timeout 30 {options}", cluster.address(node));
-    let mut command = command(Path::new("/"), &line);
+    let mut command = quorate_command(Path::new("/"), &line);
     cluster.set_namespace(node, &mut command);
-    finish(&mut command)
+    run_to_completion(&mut command)
 }
 
 /// Waits for a report with this exit status that `is_awaited` accepts.
@@ -32,7 +32,7 @@ fn await_report(
 ) -> Value {
     cluster.await_some(&format!("status {code}"), |cluster| {
         let outcome = status_via(cluster, node, "--json");
-        Some(parsed(&outcome)).filter(|report| outcome.code == code && is_awaited(report))
+        Some(parse_json(&outcome)).filter(|report| outcome.code == code && is_awaited(report))
     })
 }
 
@@ -46,28 +46,28 @@ fn member<'r>(report: &'r Value, cluster: &Cluster, node: usize) -> &'r Value {
 fn status_reports_a_single_node_with_a_password_tls_and_a_backup() {
     let (certificates, tls_port) = (Certificates::new(), free_port());
     let backups = tempfile::tempdir().unwrap();
-    std::fs::write(backups.path().join(BACKUP), "data").unwrap();
-    let tls = certificates.arguments(tls_port);
+    std::fs::write(backups.path().join(OLD_BACKUP_NAME), "data").unwrap();
+    let tls = certificates.server_args(tls_port);
     let mut args: Vec<&str> = tls.iter().map(String::as_str).collect();
     args.extend(["--requirepass", "pw", "--backup-dir"]);
     args.push(backups.path().to_str().unwrap());
     let server = Server::start(1, &args);
-    let at = format!("127.0.0.1:{}", server.port());
-    let status = |line: String| quorate(&format!("status --timeout 30 {line}"));
+    let address = format!("127.0.0.1:{}", server.port());
+    let status = |line: String| run_quorate(&format!("status --timeout 30 {line}"));
 
     let mut report = Value::Null;
     eventually("a backup", || {
-        report = parsed(&status(format!("{at} --pass pw --json")));
+        report = parse_json(&status(format!("{address} --pass pw --json")));
         report["backup"]["last_bytes"].as_u64() > Some(0)
     });
     let (backup, node) = (&report["backup"], &report["members"][0]);
     let expected = json!({
-        "health": "healthy", "problems": [], "notes": [], "leader": at,
+        "health": "healthy", "problems": [], "notes": [], "leader": address,
         "cluster_id": report["cluster_id"].as_str().unwrap(),
         "term": report["term"].as_u64().unwrap(),
         "committed_index": report["committed_index"].as_u64().unwrap(),
         "members": [{
-            "id": node["id"].as_str().unwrap(), "address": at, "role": "leader", "zone": null,
+            "id": node["id"].as_str().unwrap(), "address": address, "role": "leader", "zone": null,
             "reachable": true, "version": env!("CARGO_PKG_VERSION"),
             "commit": Some(quorate::base::build_info::COMMIT).filter(|commit| !commit.is_empty()),
             "lag_entries": node["lag_entries"].as_u64().unwrap(),
@@ -85,11 +85,12 @@ fn status_reports_a_single_node_with_a_password_tls_and_a_backup() {
     let (ca, cert, key) = (file("ca.pem"), file("client.pem"), file("client.key"));
     let url = format!("rediss://default:pw@127.0.0.1:{tls_port}");
     let over_tls = status(format!("{url} --cacert {ca} --cert {cert} --key {key}"));
-    over_tls.expect(0, &format!("health:  healthy\nleader:  {at}"));
-    let mut from_environment = command(backups.path(), &format!("status {at} --timeout 30"));
-    finish(from_environment.env("REDISCLI_AUTH", "pw")).expect(0, " ago, ");
-    status(at.clone()).expect(1, "NOAUTH");
-    status(format!("{at} --pass other")).expect(1, "authentication failed");
+    over_tls.expect(0, &format!("health:  healthy\nleader:  {address}"));
+    let mut from_environment =
+        quorate_command(backups.path(), &format!("status {address} --timeout 30"));
+    run_to_completion(from_environment.env("REDISCLI_AUTH", "pw")).expect(0, " ago, ");
+    status(address.clone()).expect(1, "NOAUTH");
+    status(format!("{address} --pass other")).expect(1, "authentication failed");
 }
 
 #[test]
@@ -135,7 +136,7 @@ fn status_tracks_a_cluster_from_healthy_to_unavailable() {
     assert_eq!(report["health"], "degraded");
     assert_eq!(member(&report, &cluster, 3)["reachable"], false);
     // Only the learner knows of this backup.
-    std::fs::write(backups.path().join(BACKUP), "").unwrap();
+    std::fs::write(backups.path().join(OLD_BACKUP_NAME), "").unwrap();
     cluster.start(3, &["--backup-dir", folder]);
     await_report(&cluster, 0, 0, |report| {
         report["backup"]["last_time"].is_u64()
@@ -154,26 +155,26 @@ fn status_tracks_a_cluster_from_healthy_to_unavailable() {
     cluster.await_some("a report without the learner", |cluster| {
         let outcome = status_via(cluster, 0, "--timeout 0.3");
         let late = format!("cannot ask {}: no answer within", cluster.address(3));
-        (outcome.code == 4 && outcome.out.contains(&late)).then_some(())
+        (outcome.code == 4 && outcome.stdout.contains(&late)).then_some(())
     });
 }
 
 #[test]
 fn status_fails_for_absent_silent_and_redis_servers() {
-    quorate("status 127.0.0.1:1").expect(2, "127.0.0.1:1: Connection refused");
+    run_quorate("status 127.0.0.1:1").expect(2, "127.0.0.1:1: Connection refused");
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let at = silent.local_addr().unwrap();
-    let outcome = quorate(&format!("status {at} --timeout 0.1 --json"));
+    let address = silent.local_addr().unwrap();
+    let outcome = run_quorate(&format!("status {address} --timeout 0.1 --json"));
     let expected = json!({
-        "health": "unreachable", "problems": [format!("{at}: no answer within 100ms")], "notes": [],
+        "health": "unreachable", "problems": [format!("{address}: no answer within 100ms")], "notes": [],
         "cluster_id": null, "term": null, "committed_index": null, "leader": null, "members": [], "backup": null,
     });
-    assert_eq!((outcome.code, parsed(&outcome)), (2, expected));
-    quorate(&format!("status {at} --timeout nan")).expect(1, "--timeout");
+    assert_eq!((outcome.code, parse_json(&outcome)), (2, expected));
+    run_quorate(&format!("status {address} --timeout nan")).expect(1, "--timeout");
 
     let redis = Redis::start();
     let line = format!("status 127.0.0.1:{} --timeout 30", redis.port());
-    quorate(&line).expect(1, "not a quorate server, but Redis");
+    run_quorate(&line).expect(1, "not a quorate server, but Redis");
 }
 
 #[test]
@@ -185,7 +186,7 @@ fn status_covers_every_group_of_a_partitioned_cluster() {
     }
     await_groups(&cluster, 2);
     assert_eq!(cluster.try_run(0, "SET foo 1"), Some(ok()));
-    let group_of = |node: usize| cluster.info(node, "cluster", "cluster_group");
+    let group_of = |node: usize| cluster.info_field(node, "cluster", "cluster_group");
     let (first, second): (Vec<usize>, _) = (0..4).partition(|node| group_of(*node) == "0");
     let report = await_report(&cluster, first[0], 0, |report| {
         report["groups"][1]["keys"] == 1
@@ -197,11 +198,11 @@ fn status_covers_every_group_of_a_partitioned_cluster() {
     for node in &second {
         assert_eq!(member(&groups[1], &cluster, *node)["reachable"], true);
     }
-    let text = status_via(&cluster, second[0], "").out;
+    let text = status_via(&cluster, second[0], "").stdout;
     assert!(text.contains("\nslots:   8192-16383, 1 keys, "), "{text}");
     assert_eq!(text.matches("\nADDRESS ").count(), 2, "{text}");
 
-    // First without a quorum, then without any running member.
+    // The second group first loses its quorum, then its last running member.
     for (node, members) in second.into_iter().zip([2, 0]) {
         cluster.kill(node);
         let report = await_report(&cluster, first[0], 4, |_| true);

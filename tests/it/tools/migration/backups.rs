@@ -12,9 +12,9 @@ use crate::kit::{
     Connection, Node, SeededRng, TEST_TIMEOUT, bulk, eventually, field, free_port, ok,
 };
 
-use super::{Outcome, path_str, quorate, quorate_prepared};
+use super::{ToolOutput, path_str, run_quorate, run_quorate_with};
 
-fn names(folder: &Path) -> BTreeSet<String> {
+fn backup_names(folder: &Path) -> BTreeSet<String> {
     let items = std::fs::read_dir(folder).into_iter().flatten().flatten();
     let names = items.map(|item| item.file_name().into_string().unwrap());
     names.filter(|name| name.ends_with(".rdb")).collect()
@@ -32,7 +32,7 @@ fn scheduled_backups_are_rotated_and_restorable() {
     assert_eq!(client.run("SET key value"), ok());
     let mut seen = BTreeSet::new();
     eventually("backups are rotated", || {
-        seen.append(&mut names(&backups));
+        seen.append(&mut backup_names(&backups));
         seen.len() > 3
     });
     let info = client.run("INFO persistence").text();
@@ -40,13 +40,13 @@ fn scheduled_backups_are_rotated_and_restorable() {
     node.kill();
     // The kill may come after a new backup is written and before the oldest is pruned.
     assert!(
-        (2..=3).contains(&names(&backups).len()),
+        (2..=3).contains(&backup_names(&backups).len()),
         "{:?}",
-        names(&backups)
+        backup_names(&backups)
     );
 
     // The newest backup has the acknowledged write.
-    quorate(&["restore", path_str(&backups), "--dir", path_str(&restored)]).expect_success();
+    run_quorate(&["restore", path_str(&backups), "--dir", path_str(&restored)]).expect_success();
     let mut node = Node::start(&restored, &[]);
     assert_eq!(node.connect().run("GET key"), bulk("value"));
 }
@@ -71,7 +71,7 @@ fn a_backup_dated_in_the_future_is_reported_and_displaces_none() {
     assert_eq!(client.run("SET key value"), ok());
     let mut seen = BTreeSet::new();
     eventually("backups are rotated", || {
-        seen.append(&mut names(&backups));
+        seen.append(&mut backup_names(&backups));
         seen.len() > future.len() + 3
     });
     let info = client.run("INFO").text();
@@ -82,14 +82,14 @@ fn a_backup_dated_in_the_future_is_reported_and_displaces_none() {
     );
     assert_eq!(number("backup_future_files"), 2);
     assert!(node.stop().contains("is dated in the future"));
-    let remaining = names(&backups);
+    let remaining = backup_names(&backups);
     assert!(
         future.iter().all(|name| remaining.contains(*name)),
         "{remaining:?}"
     );
     assert!((4..=5).contains(&remaining.len()), "{remaining:?}");
 
-    quorate(&["restore", path_str(&backups), "--dir", path_str(&restored)]).expect_success();
+    run_quorate(&["restore", path_str(&backups), "--dir", path_str(&restored)]).expect_success();
     let mut node = Node::start(&restored, &[]);
     assert_eq!(node.connect().run("GET key"), bulk("value"));
 }
@@ -163,9 +163,9 @@ impl MotoServer {
         response
     }
 
-    /// Runs `quorate` with this server's endpoint and credentials.
-    fn quorate(&self, args: &[&str]) -> Outcome {
-        quorate_prepared(args, |command| {
+    /// Runs `run_quorate` with this server's endpoint and credentials.
+    fn run_quorate(&self, args: &[&str]) -> ToolOutput {
+        run_quorate_with(args, |command| {
             let endpoint = format!("http://127.0.0.1:{}", self.port);
             let credentials = [
                 ("AWS_ACCESS_KEY_ID", "one"),
@@ -184,19 +184,19 @@ impl Drop for MotoServer {
 }
 
 /// Writes incompressible values that together exceed one part of a multipart upload.
-fn fill(client: &mut Connection) -> Vec<Vec<u8>> {
-    let mut seed = SeededRng::new(11);
-    let mut texts = Vec::new();
+fn write_large_values(client: &mut Connection) -> Vec<Vec<u8>> {
+    let mut rng = SeededRng::new(11);
+    let mut values = Vec::new();
     for number in 0..5 {
         let text: Vec<u8> = (0..1 << 18)
-            .flat_map(|_| seed.next().to_le_bytes())
+            .flat_map(|_| rng.next().to_le_bytes())
             .collect();
         let key = format!("text:{number}");
         let reply = client.call(&[&b"SET"[..], key.as_bytes(), &text]).unwrap();
         assert_eq!(reply, ok());
-        texts.push(text);
+        values.push(text);
     }
-    texts
+    values
 }
 
 #[test]
@@ -208,11 +208,11 @@ fn backups_in_a_bucket_are_pruned_and_restorable() {
     storage.request("PUT", "/bucket/nodes/quorate-20200101T000000Z.rdb");
     storage.request("PUT", "/bucket/nodes/other");
     let mut node = Node::start(&temp_dir.path().join("data"), &[]);
-    let texts = fill(&mut node.connect());
+    let values = write_large_values(&mut node.connect());
     let from = format!("127.0.0.1:{}", node.port);
     let url = "s3://bucket/nodes";
     let output = storage
-        .quorate(&["backup", "--from", &from, url, "--keep", "1"])
+        .run_quorate(&["backup", "--from", &from, url, "--keep", "1"])
         .expect_success();
     assert!(output.contains("5 keys"), "{output}");
     let listed = storage.request("GET", "/bucket?list-type=2&prefix=nodes/");
@@ -224,17 +224,17 @@ fn backups_in_a_bucket_are_pruned_and_restorable() {
 
     let restored = temp_dir.path().join("restored");
     storage
-        .quorate(&["restore", url, "--dir", path_str(&restored)])
+        .run_quorate(&["restore", url, "--dir", path_str(&restored)])
         .expect_success();
     let mut node = Node::start(&restored, &[]);
     let mut client = node.connect();
-    for (number, text) in texts.iter().enumerate() {
+    for (number, text) in values.iter().enumerate() {
         assert!(
             client.run(&format!("GET text:{number}")) == bulk(text),
             "text:{number}"
         );
     }
-    let refused = storage.quorate(&["backup", "--from", &from, "s3://elsewhere/nodes"]);
+    let refused = storage.run_quorate(&["backup", "--from", &from, "s3://elsewhere/nodes"]);
     let refused = refused.expect_failure();
     assert!(refused.contains("elsewhere"), "{refused}");
 }

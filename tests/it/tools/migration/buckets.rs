@@ -1,19 +1,19 @@
-//! Backups in S3: keys, proxies, certificates and parts.
+//! Backups in S3: object keys, proxies, certificates and multipart uploads.
 
 use crate::kit::{Redis, Server};
 
-use super::s3_mock::Bucket;
+use super::s3_mock::MockBucket;
 use super::targets::{connect, run_all};
-use super::{Outcome, path_str, quorate_prepared};
+use super::{ToolOutput, path_str, run_quorate_with};
 
-/// Runs `quorate` against the mock, with no other environment than `variables`.
-pub fn quorate(
-    bucket: &Bucket,
+/// Runs `run_against_bucket` against the mock, with no other environment than `variables`.
+pub fn run_against_bucket(
+    bucket: &MockBucket,
     scheme: &str,
     variables: &[(&str, &str)],
     args: &[&str],
-) -> Outcome {
-    quorate_prepared(args, |command| {
+) -> ToolOutput {
+    run_quorate_with(args, |command| {
         command.env_clear().envs(variables.iter().copied()).envs([
             ("AWS_ACCESS_KEY_ID", "dummy"),
             ("AWS_SECRET_ACCESS_KEY", "dummy"),
@@ -33,8 +33,8 @@ fn server_with_a_key() -> (Server, String) {
 #[test]
 fn a_folder_may_have_any_name() {
     const OLD: &str = "quorate-20200101T000000Z.rdb";
-    let (bucket, (_server, from)) = (Bucket::start(), server_with_a_key());
-    let run = |args: &[&str]| quorate(&bucket, "http", &[], args);
+    let (bucket, (_server, from)) = (MockBucket::start(), server_with_a_key());
+    let run = |args: &[&str]| run_against_bucket(&bucket, "http", &[], args);
     let keys = || Vec::from_iter(bucket.state().objects.keys().cloned());
     let (folder, legacy) = ("b\u{fc}ro ~1/100%41+#", "b%C3%BCro %7E1/100%2541+%23");
     let url = format!("s3://bucket/{folder}");
@@ -60,7 +60,7 @@ fn a_folder_may_have_any_name() {
 
 #[test]
 fn proxy_variables_and_certificate_stores_are_honoured() {
-    let (bucket, (_server, from)) = (Bucket::start(), server_with_a_key());
+    let (bucket, (_server, from)) = (MockBucket::start(), server_with_a_key());
     let export = ["export", "--from", &from, "s3://bucket/dump.rdb"];
     let proxy = format!("http://127.0.0.1:{}", bucket.port);
     let ca_file = bucket.certificates.path("ca.pem");
@@ -78,36 +78,36 @@ fn proxy_variables_and_certificate_stores_are_honoured() {
         ("http", vec![("SSL_CERT_FILE", "/dev/null")], false),
     ] {
         *bucket.state() = Default::default();
-        quorate(&bucket, scheme, &variables, &export).expect_success();
+        run_against_bucket(&bucket, scheme, &variables, &export).expect_success();
         let state = bucket.state();
         assert!(state.objects["dump.rdb"].starts_with(b"REDIS"));
-        assert_eq!(state.proxied > 0, is_proxied, "{variables:?}");
+        assert_eq!(state.proxied_requests > 0, is_proxied, "{variables:?}");
     }
 }
 
 #[test]
 #[ignore = "for --long: it waits for all retries"]
 fn an_unknown_ca_is_rejected() {
-    let (bucket, (_server, from)) = (Bucket::start(), server_with_a_key());
+    let (bucket, (_server, from)) = (MockBucket::start(), server_with_a_key());
     let other = crate::kit::Certificates::new();
     let variables = [
         ("SSL_CERT_FILE", &*bucket.certificates.path("ca.pem")),
         ("AWS_CA_BUNDLE", &*other.path("ca.pem")),
     ];
     let export = ["export", "--from", &from, "s3://bucket/dump.rdb"];
-    let output = quorate(&bucket, "https", &variables, &export).expect_failure();
+    let output = run_against_bucket(&bucket, "https", &variables, &export).expect_failure();
     assert!(output.contains("certificate"), "{output}");
 }
 
 #[test]
 #[ignore = "for --long: it uploads 180 MB"]
 fn multipart_uploads_use_equal_sized_parts() {
-    let (bucket, temp_dir) = (Bucket::start(), tempfile::tempdir().unwrap());
+    let (bucket, temp_dir) = (MockBucket::start(), tempfile::tempdir().unwrap());
     let redis = Redis::start_on(temp_dir.path(), &["--rdbcompression", "no"]);
     run_all(&mut redis.connect(), &["DEBUG POPULATE 180 key 1000000"]);
     let from = format!("127.0.0.1:{}", redis.port());
     let backup = ["backup", "--from", &from, "s3://bucket/large"];
-    quorate(&bucket, "http", &[], &backup).expect_success();
+    run_against_bucket(&bucket, "http", &[], &backup).expect_success();
     let sizes: Vec<usize> = bucket.state().parts.iter().map(Vec::len).collect();
     assert!(matches!(sizes[..], [a, b, last] if a == b && last < a));
     assert!(sizes[0] * 10_000 >= 880_000_000_000, "{sizes:?}");
@@ -115,5 +115,5 @@ fn multipart_uploads_use_equal_sized_parts() {
         "s3://bucket/{}",
         bucket.state().objects.keys().next().unwrap()
     );
-    quorate(&bucket, "http", &[], &["verify", &path]).expect_success();
+    run_against_bucket(&bucket, "http", &[], &["verify", &path]).expect_success();
 }

@@ -2,10 +2,10 @@
 
 use crate::kit::{Redis, Server, TestClient};
 
-use super::quorate;
+use super::run_quorate;
 
 /// Run on both servers in each database, before one of `DIFFERENCES` is applied.
-const STATE: &[&str] = &[
+const SETUP: &[&str] = &[
     "SET string 1 PXAT 4000000000000",
     "HSET hash a 1 b 2",
     "HPEXPIREAT hash 4000000000000 FIELDS 1 a",
@@ -58,9 +58,9 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ),
 ];
 
-fn run_all(wire: &mut TestClient, lines: &[&str]) {
+fn run_all(client: &mut TestClient, lines: &[&str]) {
     for line in lines {
-        assert!(!wire.run(line).is_error(""), "{line}");
+        assert!(!client.run(line).is_error(""), "{line}");
     }
 }
 
@@ -72,38 +72,39 @@ fn every_visible_difference_is_reported() {
         return;
     };
     let server = Server::start(3, &[]);
-    let (mut theirs, mut ours) = (TestClient::connect(redis.port()), server.client());
+    let (mut redis_client, mut quorate_client) =
+        (TestClient::connect(redis.port()), server.client());
     let [first, second] = [redis.port(), server.port()].map(|port| format!("127.0.0.1:{port}"));
     // Different encodings and a cached HyperLogLog count are not differences.
-    theirs.run(
+    redis_client.run(
         "CONFIG SET hash-max-listpack-entries 0 zset-max-listpack-entries 0 hll-sparse-max-bytes 0",
     );
-    for wire in [&mut theirs, &mut ours] {
-        run_all(wire, STATE);
+    for client in [&mut redis_client, &mut quorate_client] {
+        run_all(client, SETUP);
     }
-    theirs.run("PFCOUNT hll");
-    quorate(&["compare", &first, &second]).expect_success();
-    quorate(&["compare", &second, &first]).expect_success();
-    ours.run("PEXPIREAT string 4000000000500");
-    quorate(&["compare", &first, &second, "--ttl-tolerance", "500"]).expect_success();
+    redis_client.run("PFCOUNT hll");
+    run_quorate(&["compare", &first, &second]).expect_success();
+    run_quorate(&["compare", &second, &first]).expect_success();
+    quorate_client.run("PEXPIREAT string 4000000000500");
+    run_quorate(&["compare", &first, &second, "--ttl-tolerance", "500"]).expect_success();
 
     let mut expected = vec!["function library 'lib' differs".to_string()];
-    ours.call(&[
+    quorate_client.call(&[
         "FUNCTION",
         "LOAD",
         "#!lua name=lib\nredis.register_function('f', function() end)",
     ]);
     for (db, (change, difference)) in (1..).zip(DIFFERENCES) {
-        for wire in [&mut theirs, &mut ours] {
-            wire.run(&format!("SELECT {db}"));
-            run_all(wire, STATE);
+        for client in [&mut redis_client, &mut quorate_client] {
+            client.run(&format!("SELECT {db}"));
+            run_all(client, SETUP);
         }
-        run_all(&mut ours, &[change]);
+        run_all(&mut quorate_client, &[change]);
         expected.push(format!("database {db}: {difference}"));
     }
-    run_all(&mut theirs, &["SELECT 20", "SET high 1"]);
+    run_all(&mut redis_client, &["SELECT 20", "SET high 1"]);
     expected.push("database 20: 'high' differs".into());
-    let output = quorate(&["compare", &first, &second]).expect_failure();
+    let output = run_quorate(&["compare", &first, &second]).expect_failure();
     for part in &expected {
         assert!(output.contains(part), "{part} in {output}");
     }
@@ -111,7 +112,7 @@ fn every_visible_difference_is_reported() {
         output.contains(&format!("{} differences", expected.len() + 1)),
         "{output}"
     );
-    let output = quorate(&["compare", &second, &first]).expect_failure();
+    let output = run_quorate(&["compare", &second, &first]).expect_failure();
     assert!(
         output.contains("'high' differs: only on the second server"),
         "{output}"
@@ -122,9 +123,9 @@ fn every_visible_difference_is_reported() {
 fn unreadable_data_is_not_reported_as_equal() {
     let (one, other) = (Redis::start(), Redis::start());
     let [first, second] = [&one, &other].map(|redis| {
-        let mut wire = TestClient::connect(redis.port());
+        let mut client = TestClient::connect(redis.port());
         run_all(
-            &mut wire,
+            &mut client,
             &[
                 "MSET open 1 secret 1",
                 "ACL SETUSER reader on >pw ~open +@all -function",
@@ -132,7 +133,7 @@ fn unreadable_data_is_not_reported_as_equal() {
         );
         format!("redis://reader:pw@127.0.0.1:{}", redis.port())
     });
-    let output = quorate(&["compare", &first, &second]).expect_incomplete();
+    let output = run_quorate(&["compare", &first, &second]).expect_incomplete();
     assert!(
         output.contains("'secret'") && output.contains("functions"),
         "{output}"
@@ -141,5 +142,5 @@ fn unreadable_data_is_not_reported_as_equal() {
         !output.contains("all the same") && !output.contains("pw"),
         "{output}"
     );
-    quorate(&["compare", &first, &second, "--allow-partial"]).expect_success();
+    run_quorate(&["compare", &first, &second, "--allow-partial"]).expect_success();
 }

@@ -9,29 +9,32 @@ use crate::kit::{
     Connection, Redis, Server, TEST_TIMEOUT, TestClient, Value, eventually, free_port, ok,
 };
 
-use super::{Outcome, quorate};
+use super::{ToolOutput, run_quorate};
 
 fn address(port: u16) -> String {
     format!("127.0.0.1:{port}")
 }
 
-fn cutover(source: u16, target: u16, options: &[&str]) -> Outcome {
+fn cutover(source: u16, target: u16, options: &[&str]) -> ToolOutput {
     let (source, target) = (address(source), address(target));
-    quorate(&[&["cutover", &source, &target], options].concat())
+    run_quorate(&[&["cutover", &source, &target], options].concat())
 }
 
 /// Starts a node that replicates from the server at `port`, and waits until its link is up.
 pub(super) fn start_replica_of(port: u16, cores: usize, args: &[&str]) -> Server {
     let server = Server::start(cores, args);
-    let mut ours = server.client();
-    assert_eq!(ours.run(&format!("REPLICAOF 127.0.0.1 {port}")), ok());
-    await_link(&mut ours, "up");
+    let mut quorate_client = server.client();
+    assert_eq!(
+        quorate_client.run(&format!("REPLICAOF 127.0.0.1 {port}")),
+        ok()
+    );
+    await_link(&mut quorate_client, "up");
     server
 }
 
 pub(super) fn await_link(replica: &mut TestClient, status: &str) {
     eventually(&format!("the link is {status}"), || {
-        replica.info("master_link_status") == status
+        replica.info_field("master_link_status") == status
     });
 }
 
@@ -86,7 +89,7 @@ fn a_wrong_source_and_a_dead_link_are_never_accepted() {
     let output = cutover(master.port(), standalone.port(), &partial).expect_failure();
     assert!(output.contains("the target is not a replica"), "{output}");
 
-    // The replication id is right, and the target cannot reconnect.
+    // The replication id matches, but the target cannot reconnect.
     second.expect(&[
         ("ACL SETUSER default -psync", "OK"),
         ("CLIENT KILL TYPE replica", ":1"),
@@ -95,7 +98,7 @@ fn a_wrong_source_and_a_dead_link_are_never_accepted() {
     expect_refused(master.port(), &target, &partial, "link is down");
     second.expect(&[("REPLICAOF NO ONE", "OK")]);
     expect_refused(replica.port(), &target, &partial, "previous replication id");
-    // As after a restart without persistence.
+    // A new replication id simulates a restart without persistence.
     first.expect(&[("DEBUG CHANGE-REPL-ID", "OK")]);
     expect_refused(master.port(), &target, &partial, "has restarted");
 
@@ -107,7 +110,7 @@ fn a_wrong_source_and_a_dead_link_are_never_accepted() {
     await_link(&mut target.client(), "up");
     let url = format!("redis://default:secret@{}", address(replica.port()));
     let output =
-        quorate(&["cutover", &url, &address(target.port()), "--hold", "60"]).expect_success();
+        run_quorate(&["cutover", &url, &address(target.port()), "--hold", "60"]).expect_success();
     assert!(
         output.contains("has all") && !output.contains("secret"),
         "{output}"
@@ -124,7 +127,7 @@ fn dropped_writes_need_allow_partial() {
     let target = start_replica_of(redis.port(), 1, &[]);
     TestClient::connect(redis.port()).expect(&[("SELECT 20", "OK"), ("SET k v", "OK")]);
     eventually("it is counted", || {
-        target.client().info("quorate_source_left_out") == "1"
+        target.client().info_field("quorate_source_left_out") == "1"
     });
     expect_refused(redis.port(), &target, &[], "1 x database 20");
     let output = cutover(redis.port(), target.port(), &["--allow-partial"]).expect_success();
@@ -139,24 +142,30 @@ fn dropped_writes_need_allow_partial() {
 fn one_master_of_a_redis_cluster_needs_allow_partial() {
     let temp_dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let buses = [(); 2].map(|()| free_port().to_string());
-    let [first, second] = [0, 1].map(|at| {
+    let [first, second] = [0, 1].map(|index| {
         Redis::start_on(
-            temp_dirs[at].path(),
-            &["--cluster-enabled", "yes", "--cluster-port", &buses[at]],
+            temp_dirs[index].path(),
+            &["--cluster-enabled", "yes", "--cluster-port", &buses[index]],
         )
     });
-    let mut theirs = TestClient::connect(first.port());
-    theirs.expect(&[("CLUSTER ADDSLOTSRANGE 0 8191", "OK")]);
+    let mut redis_client = TestClient::connect(first.port());
+    redis_client.expect(&[("CLUSTER ADDSLOTSRANGE 0 8191", "OK")]);
     TestClient::connect(second.port()).expect(&[("CLUSTER ADDSLOTSRANGE 8192 16383", "OK")]);
-    theirs.expect(&[(
+    redis_client.expect(&[(
         &format!("CLUSTER MEET 127.0.0.1 {} {}", second.port(), buses[1]),
         "OK",
     )]);
     let target = start_replica_of(first.port(), 1, &[]);
     eventually("the masters have met", || {
-        theirs.run("CLUSTER NODES").text().contains("8192-16383")
+        redis_client
+            .run("CLUSTER NODES")
+            .text()
+            .contains("8192-16383")
     });
-    assert_eq!(target.client().info("quorate_source_cluster_enabled"), "1");
+    assert_eq!(
+        target.client().info_field("quorate_source_cluster_enabled"),
+        "1"
+    );
     assert!(target.output().contains("is a Redis Cluster node"));
     let expected = format!("Redis Cluster ({})", address(second.port()));
     expect_refused(first.port(), &target, &[], &expected);
@@ -168,18 +177,18 @@ fn one_master_of_a_redis_cluster_needs_allow_partial() {
 type Requests = Arc<Mutex<Vec<String>>>;
 
 /// Alters the reply to the last request, given all requests so far.
-type Fault = fn(&[String], String) -> String;
+type ReplyFault = fn(&[String], String) -> String;
 
 const SOURCE_INFO: &str =
     "role:master\nconnected_slaves:1\nmaster_replid:one\nmaster_repl_offset:100\n";
 const TARGET_INFO: &str = "quorate_source_phase:following\nquorate_source_replid:one\nquorate_source_offset:100\n\
     quorate_source_link:up\nquorate_source_left_out:0\n";
 
-fn count(requests: &[String], text: &str) -> usize {
+fn count_matching(requests: &[String], text: &str) -> usize {
     requests.iter().filter(|one| one.contains(text)).count()
 }
 
-fn mock(name: &'static str, requests: &Requests, fault: Fault) -> u16 {
+fn start_mock_server(name: &'static str, requests: &Requests, fault: ReplyFault) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (port, requests) = (listener.local_addr().unwrap().port(), requests.clone());
     let serve = move |mut connection: Connection| {
@@ -189,7 +198,7 @@ fn mock(name: &'static str, requests: &Requests, fault: Fault) -> u16 {
             requests.push(format!("{name} {}", words.join(" ")));
             let reply = match &requests[requests.len() - 1][..] {
                 "source INFO replication" => SOURCE_INFO.into(),
-                "target INFO replication" if count(&requests, "NO ONE") > 0 => {
+                "target INFO replication" if count_matching(&requests, "NO ONE") > 0 => {
                     TARGET_INFO.replace("following", "left")
                 }
                 "target INFO replication" => TARGET_INFO.into(),
@@ -214,9 +223,10 @@ fn mock(name: &'static str, requests: &Requests, fault: Fault) -> u16 {
     port
 }
 
-fn cutover_of_mocks(hold: &str, fault: Fault) -> (Outcome, Vec<String>) {
+fn cutover_of_mocks(hold: &str, fault: ReplyFault) -> (ToolOutput, Vec<String>) {
     let requests = Requests::default();
-    let [source, target] = ["source", "target"].map(|name| mock(name, &requests, fault));
+    let [source, target] =
+        ["source", "target"].map(|name| start_mock_server(name, &requests, fault));
     let outcome = cutover(source, target, &["--hold", hold]);
     let requests = requests.lock().unwrap().clone();
     (outcome, requests)
@@ -229,32 +239,32 @@ fn replace_after(
     reply: String,
     [old, new]: [&str; 2],
 ) -> String {
-    match count(requests, request) >= times {
+    match count_matching(requests, request) >= times {
         true => reply.replace(old, new),
         false => reply,
     }
 }
 
-const PAUSED: (&str, usize) = ("CLIENT PAUSE", 1);
-const SWITCHED: (&str, usize) = ("NO ONE", 1);
+const AFTER_PAUSE: (&str, usize) = ("CLIENT PAUSE", 1);
+const AFTER_SWITCH: (&str, usize) = ("NO ONE", 1);
 
 #[test]
 fn a_failure_during_the_pause_unpauses_the_source() {
-    let faults: [(&str, &str, Fault); 6] = [
+    let faults: [(&str, &str, ReplyFault); 6] = [
         ("60", "link is down", |all, reply| {
-            replace_after(all, PAUSED, reply, [":up", ":down"])
+            replace_after(all, AFTER_PAUSE, reply, [":up", ":down"])
         }),
         ("60", "another server", |all, reply| {
             replace_after(
                 all,
-                PAUSED,
+                AFTER_PAUSE,
                 reply,
                 ["source_replid:one", "source_replid:two"],
             )
         }),
         ("60", "1 x late", |all, reply| {
             let dropped = "left_out:1\nquorate_source_left_out_0:count=1,reason=late";
-            replace_after(all, PAUSED, reply, ["left_out:0", dropped])
+            replace_after(all, AFTER_PAUSE, reply, ["left_out:0", dropped])
         }),
         ("60", "writes during the pause", |all, reply| {
             replace_after(
@@ -265,10 +275,15 @@ fn a_failure_during_the_pause_unpauses_the_source() {
             )
         }),
         ("1", "has not caught up", |all, reply| {
-            replace_after(all, PAUSED, reply, ["repl_offset:100", "repl_offset:127"])
+            replace_after(
+                all,
+                AFTER_PAUSE,
+                reply,
+                ["repl_offset:100", "repl_offset:127"],
+            )
         }),
         ("1", "pause ends before the switch", |all, reply| {
-            if count(all, "source INFO replication") == 3 && reply == SOURCE_INFO {
+            if count_matching(all, "source INFO replication") == 3 && reply == SOURCE_INFO {
                 std::thread::sleep(Duration::from_secs(1));
             }
             reply
@@ -279,42 +294,53 @@ fn a_failure_during_the_pause_unpauses_the_source() {
         let output = outcome.expect_failure();
         assert!(output.contains(text), "{text}: {output}");
         assert_eq!(requests.last().unwrap(), "source CLIENT UNPAUSE");
-        assert_eq!(count(&requests, "NO ONE"), 0);
+        assert_eq!(count_matching(&requests, "NO ONE"), 0);
     }
     let (outcome, requests) = cutover_of_mocks("60", |all, reply| {
-        replace_after(all, SWITCHED, reply, ["OK", "-NOPERM no"])
+        replace_after(all, AFTER_SWITCH, reply, ["OK", "-NOPERM no"])
     });
     let output = outcome.expect_failure();
     assert!(output.contains("NOPERM"), "{output}");
-    assert_eq!(count(&requests, "UNPAUSE"), 1);
+    assert_eq!(count_matching(&requests, "UNPAUSE"), 1);
 }
 
 #[test]
 fn problems_during_the_switch_are_reported() {
-    let ping: Fault =
-        |all, reply| replace_after(all, SWITCHED, reply, ["repl_offset:100", "repl_offset:114"]);
+    let ping: ReplyFault = |all, reply| {
+        replace_after(
+            all,
+            AFTER_SWITCH,
+            reply,
+            ["repl_offset:100", "repl_offset:114"],
+        )
+    };
     cutover_of_mocks("60", ping).0.expect_success();
-    let faults: [(&str, Fault); 3] = [
+    let faults: [(&str, ReplyFault); 3] = [
         ("writes during the switch", |all, reply| {
-            replace_after(all, SWITCHED, reply, ["repl_offset:100", "repl_offset:127"])
+            replace_after(
+                all,
+                AFTER_SWITCH,
+                reply,
+                ["repl_offset:100", "repl_offset:127"],
+            )
         }),
         ("another sync", |all, reply| {
             replace_after(
                 all,
-                SWITCHED,
+                AFTER_SWITCH,
                 reply,
                 ["source_offset:100", "source_offset:0"],
             )
         }),
         ("unknown whether", |all, reply| {
-            replace_after(all, SWITCHED, reply, ["OK", "-UNCERTAIN"])
+            replace_after(all, AFTER_SWITCH, reply, ["OK", "-UNCERTAIN"])
         }),
     ];
     for (text, fault) in faults {
         let (outcome, requests) = cutover_of_mocks("60", fault);
         let output = outcome.expect_failure();
         assert!(output.contains(text), "{text}: {output}");
-        assert_eq!(count(&requests, "UNPAUSE"), 0);
+        assert_eq!(count_matching(&requests, "UNPAUSE"), 0);
     }
 }
 

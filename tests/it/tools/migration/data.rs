@@ -5,8 +5,7 @@ use crate::kit::{Connection, SeededRng, encode};
 /// Databases that are filled.
 const DATABASES: [&str; 2] = ["0", "5"];
 
-/// Pipeline depth.
-const BATCH: usize = 500;
+const PIPELINE_DEPTH: usize = 500;
 
 /// Collection sizes, chosen to cover both compact and large encodings.
 const SIZES: [u64; 3] = [3, 100, 1500];
@@ -14,21 +13,21 @@ const SIZES: [u64; 3] = [3, 100, 1500];
 type Words = Vec<Vec<u8>>;
 
 /// Fills a server with about `keys` random keys.
-pub fn fill(connection: &mut Connection, seed: &mut SeededRng, keys: usize) {
+pub fn fill_randomly(connection: &mut Connection, rng: &mut SeededRng, keys: usize) {
     let mut commands = Vec::new();
     for database in DATABASES {
         commands.push(words(&["SELECT", database]));
         for number in 0..keys / DATABASES.len() {
             let key = format!("key:{number}");
-            make_key(seed, &key, &mut commands);
-            if seed.one_in(4) {
-                let seconds = (1000 + seed.below(1_000_000)).to_string();
+            make_key(rng, &key, &mut commands);
+            if rng.one_in(4) {
+                let seconds = (1000 + rng.below(1_000_000)).to_string();
                 commands.push(words(&["EXPIRE", &key, &seconds]));
             }
         }
     }
     commands.push(words(&["SELECT", "0"]));
-    for batch in commands.chunks(BATCH) {
+    for batch in commands.chunks(PIPELINE_DEPTH) {
         let mut bytes = Vec::new();
         for command in batch {
             encode(command, &mut bytes);
@@ -47,41 +46,41 @@ fn words(words: &[&str]) -> Words {
 }
 
 /// A random number, short text, binary string or compressible string.
-fn element(seed: &mut SeededRng) -> Vec<u8> {
-    match seed.below(16) {
-        0..6 => (seed.next() as i64 >> seed.below(64))
+fn random_element(rng: &mut SeededRng) -> Vec<u8> {
+    match rng.below(16) {
+        0..6 => (rng.next() as i64 >> rng.below(64))
             .to_string()
             .into_bytes(),
-        6..14 => format!("element {}", seed.below(100_000)).into_bytes(),
-        14 => (0..seed.below(200)).map(|_| seed.next() as u8).collect(),
-        _ => vec![b'x'; seed.below(3000)],
+        6..14 => format!("element {}", rng.below(100_000)).into_bytes(),
+        14 => (0..rng.below(200)).map(|_| rng.next() as u8).collect(),
+        _ => vec![b'x'; rng.below(3000)],
     }
 }
 
 /// Appends the commands that create one key of a random type.
-fn make_key(seed: &mut SeededRng, key: &str, commands: &mut Vec<Words>) {
-    let count = match seed.below(20) {
+fn make_key(rng: &mut SeededRng, key: &str, commands: &mut Vec<Words>) {
+    let count = match rng.below(20) {
         0 => SIZES[2],
         1..4 => SIZES[1],
         _ => SIZES[0],
     };
-    let kind = seed.below(6);
+    let kind = rng.below(6);
     let name = ["SET", "RPUSH", "SADD", "HSET", "ZADD", "XADD"][kind];
     let mut command = words(&[name, key]);
     match kind {
-        0 => command.push(element(seed)),
-        5 => return make_stream(seed, key, count.min(SIZES[1]), commands),
+        0 => command.push(random_element(rng)),
+        5 => return make_stream(rng, key, count.min(SIZES[1]), commands),
         _ => {
-            let only_numbers = seed.one_in(4);
+            let only_numbers = rng.one_in(4);
             for number in 0..count {
                 match kind {
-                    3 => command.push(element(seed)),
-                    4 => command.push(score(seed)),
+                    3 => command.push(random_element(rng)),
+                    4 => command.push(random_score(rng)),
                     _ => {}
                 }
                 command.push(match only_numbers {
                     true => (number * number).to_string().into_bytes(),
-                    false => element(seed),
+                    false => random_element(rng),
                 });
             }
         }
@@ -89,20 +88,20 @@ fn make_key(seed: &mut SeededRng, key: &str, commands: &mut Vec<Words>) {
     commands.push(command);
 }
 
-fn score(seed: &mut SeededRng) -> Vec<u8> {
-    let score = (seed.next() as i64 >> (12 + seed.below(50))) as f64 / 8.0;
+fn random_score(rng: &mut SeededRng) -> Vec<u8> {
+    let score = (rng.next() as i64 >> (12 + rng.below(50))) as f64 / 8.0;
     score.to_string().into_bytes()
 }
 
 /// Appends the commands for a stream, half of the time with a group, a consumer and pending entries.
-fn make_stream(seed: &mut SeededRng, key: &str, count: u64, commands: &mut Vec<Words>) {
+fn make_stream(rng: &mut SeededRng, key: &str, count: u64, commands: &mut Vec<Words>) {
     for number in 1..=count {
-        let id = format!("{number}-{}", seed.below(5_u64));
+        let id = format!("{number}-{}", rng.below(5_u64));
         let mut command = words(&["XADD", key, &id, "field"]);
-        command.push(element(seed));
+        command.push(random_element(rng));
         commands.push(command);
     }
-    if seed.one_in(2) {
+    if rng.one_in(2) {
         commands.push(words(&["XDEL", key, "1-0", "1-1", "2-2"]));
         commands.push(words(&["XGROUP", "CREATE", key, "group", "0"]));
         commands.push(words(&[

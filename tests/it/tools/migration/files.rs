@@ -4,13 +4,13 @@ use std::io::{self, Read};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::Path;
 
-use crate::clients::run;
+use crate::clients::run_program;
 use crate::kit::{
     Connection, Node, Redis, SeededRng, Server, TEST_TIMEOUT, encode, for_each_core_count, ok,
 };
 
-use super::data::fill;
-use super::{path_str, quorate};
+use super::data::fill_randomly;
+use super::{path_str, run_quorate};
 
 const KEYS: usize = 1200;
 
@@ -20,39 +20,42 @@ fn address(port: u16) -> String {
 
 /// Asserts that `quorate compare` finds no difference between two servers.
 fn expect_same(one: u16, other: u16) {
-    let compared = quorate(&["compare", &address(one), &address(other)]).expect_success();
+    let compared = run_quorate(&["compare", &address(one), &address(other)]).expect_success();
     assert!(compared.contains("all the same"), "{compared}");
 }
 
 /// Starts a `redis-server` with random data, saved to `dump.rdb` in `directory`.
 fn populated_redis(directory: &Path, seed: u64) -> (Redis, Connection) {
     let redis = Redis::start_on(directory, &[]);
-    let mut theirs = redis.connect();
-    fill(&mut theirs, &mut SeededRng::new(seed), KEYS);
-    assert_eq!(theirs.run("SAVE"), ok());
-    (redis, theirs)
+    let mut redis_client = redis.connect();
+    fill_randomly(&mut redis_client, &mut SeededRng::new(seed), KEYS);
+    assert_eq!(redis_client.run("SAVE"), ok());
+    (redis, redis_client)
 }
 
 #[test]
 fn an_rdb_file_round_trips() {
     let temp_dir = tempfile::tempdir().unwrap();
-    let (redis, mut theirs) = populated_redis(temp_dir.path(), 1);
-    let (file, digest) = (temp_dir.path().join("dump.rdb"), theirs.run("DEBUG DIGEST"));
+    let (redis, mut redis_client) = populated_redis(temp_dir.path(), 1);
+    let (file, digest) = (
+        temp_dir.path().join("dump.rdb"),
+        redis_client.run("DEBUG DIGEST"),
+    );
     for_each_core_count(|server| {
         let ours = address(server.port());
-        let output = quorate(&["import", path_str(&file), "--to", &ours]).expect_success();
+        let output = run_quorate(&["import", path_str(&file), "--to", &ours]).expect_success();
         assert!(output.contains("keys"), "{output}");
         expect_same(redis.port(), server.port());
 
         let export_dir = tempfile::tempdir().unwrap();
         let exported = export_dir.path().join("dump.rdb");
-        quorate(&["export", "--from", &ours, path_str(&exported)]).expect_success();
-        quorate(&["verify", path_str(&exported)]).expect_success();
+        run_quorate(&["export", "--from", &ours, path_str(&exported)]).expect_success();
+        run_quorate(&["verify", path_str(&exported)]).expect_success();
         let fetched = export_dir.path().join("fetched.rdb");
         let port = server.port().to_string();
         let args = ["-p", &port, "--rdb", path_str(&fetched)].map(String::from);
-        run(Path::new("redis-cli"), &args, None);
-        quorate(&["verify", path_str(&fetched)]).expect_success();
+        run_program(Path::new("redis-cli"), &args, None);
+        run_quorate(&["verify", path_str(&fetched)]).expect_success();
         let reloaded = Redis::start_on(export_dir.path(), &[]);
         assert_eq!(reloaded.connect().run("DEBUG DIGEST"), digest);
         expect_same(redis.port(), reloaded.port());
@@ -62,13 +65,14 @@ fn an_rdb_file_round_trips() {
 #[test]
 fn import_filters_by_database_and_pattern() {
     let temp_dir = tempfile::tempdir().unwrap();
-    let (_redis, mut theirs) = populated_redis(temp_dir.path(), 4);
-    theirs.run("SELECT 5");
-    let wanted = theirs.run("KEYS key:1*").elements().len() as i64;
+    let (_redis, mut redis_client) = populated_redis(temp_dir.path(), 4);
+    redis_client.run("SELECT 5");
+    let wanted = redis_client.run("KEYS key:1*").elements().len() as i64;
     let server = Server::start(1, &[]);
     let (file, ours) = (temp_dir.path().join("dump.rdb"), address(server.port()));
     let only = ["--db", "5", "--match", "key:1*"];
-    quorate(&[&["import", path_str(&file), "--to", &ours][..], &only].concat()).expect_success();
+    run_quorate(&[&["import", path_str(&file), "--to", &ours][..], &only].concat())
+        .expect_success();
     let mut ours = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
     assert_eq!(ours.run("DBSIZE").int(), 0);
     ours.run("SELECT 5");
@@ -114,31 +118,33 @@ fn an_interrupted_import_starts_over_if_the_target_changed() {
 fn import_with_interruption(between: &str) -> String {
     let temp_dir = tempfile::tempdir().unwrap();
     let redis = Redis::start_on(temp_dir.path(), &[]);
-    let (mut theirs, mut seed) = (redis.connect(), SeededRng::new(5));
+    let (mut redis_client, mut rng) = (redis.connect(), SeededRng::new(5));
     for number in 0..80 {
         let text: Vec<u8> = (0..1 << 14)
-            .flat_map(|_| seed.next().to_le_bytes())
+            .flat_map(|_| rng.next().to_le_bytes())
             .collect();
         let key = format!("text:{number}");
         assert_eq!(
-            theirs.call(&[&b"SET"[..], key.as_bytes(), &text]).unwrap(),
+            redis_client
+                .call(&[&b"SET"[..], key.as_bytes(), &text])
+                .unwrap(),
             ok()
         );
     }
-    assert_eq!(theirs.run("SAVE"), ok());
+    assert_eq!(redis_client.run("SAVE"), ok());
     let server = Server::start(1, &[]);
     // The connection breaks in the fourth batch, by which time the first is acknowledged.
     let ours = address(flaky_proxy(server.port(), 4 << 20));
     let file = temp_dir.path().join("dump.rdb");
     let import = ["import", path_str(&file), "--to", &ours];
-    let broken = quorate(&import).expect_failure();
+    let broken = run_quorate(&import).expect_failure();
     assert!(
         broken.contains("run the same command to resume"),
         "{broken}"
     );
     let words: Vec<&str> = between.split(' ').collect();
     assert!(!server.client().call(&words).is_error(""));
-    let output = quorate(&import).expect_success();
+    let output = run_quorate(&import).expect_success();
     expect_same(redis.port(), server.port());
     output
 }
@@ -151,8 +157,8 @@ fn import_and_restore_create_a_data_directory() {
         temp_dir.path().join("dump.rdb"),
         temp_dir.path().join("new"),
     );
-    quorate(&["import", path_str(&file), "--dir", path_str(&new)]).expect_success();
-    let twice = quorate(&["import", path_str(&file), "--dir", path_str(&new)]).expect_failure();
+    run_quorate(&["import", path_str(&file), "--dir", path_str(&new)]).expect_success();
+    let twice = run_quorate(&["import", path_str(&file), "--dir", path_str(&new)]).expect_failure();
     assert!(twice.contains("new"), "{twice}");
     let mut node = Node::start(&new, &["--cores", "3"]);
     node.connect();
@@ -167,14 +173,14 @@ fn import_and_restore_create_a_data_directory() {
     std::fs::write(backups.join("quorate-20200101-000000.rdb"), "old").unwrap();
     std::fs::write(backups.join("other.rdb"), "not ours").unwrap();
     let from = address(node.port);
-    quorate(&["backup", "--from", &from, path_str(&backups), "--keep", "1"]).expect_success();
+    run_quorate(&["backup", "--from", &from, path_str(&backups), "--keep", "1"]).expect_success();
     let names = std::fs::read_dir(&backups).unwrap();
     let names = names.map(|item| item.unwrap().file_name().into_string().unwrap());
     let mut names: Vec<String> = names.collect();
     names.sort();
     assert!(names.len() == 2 && names[0] == "other.rdb", "{names:?}");
     let backup = backups.join(&names[1]);
-    quorate(&["restore", path_str(&backup), "--dir", path_str(&restored)]).expect_success();
+    run_quorate(&["restore", path_str(&backup), "--dir", path_str(&restored)]).expect_success();
     let mut node = Node::start(&restored, &["--cores", "1"]);
     node.connect();
     expect_same(redis.port(), node.port);
@@ -187,22 +193,22 @@ fn a_redis_aof_is_imported() {
         temp_dir.path(),
         &["--appendonly", "yes", "--appendfsync", "no"],
     );
-    let mut theirs = redis.connect();
-    fill(&mut theirs, &mut SeededRng::new(3), KEYS / 4);
+    let mut redis_client = redis.connect();
+    fill_randomly(&mut redis_client, &mut SeededRng::new(3), KEYS / 4);
     // After the rewrite, the AOF is an RDB base followed by commands.
-    assert!(!theirs.run("BGREWRITEAOF").is_error(""));
+    assert!(!redis_client.run("BGREWRITEAOF").is_error(""));
     crate::kit::eventually("the AOF is rewritten", || {
-        let info = theirs.run("INFO persistence").text();
+        let info = redis_client.run("INFO persistence").text();
         info.contains("aof_rewrite_in_progress:0") && info.contains("aof_rewrite_scheduled:0")
     });
     for line in ["MULTI", "INCR counter", "RPUSH more 1 2 3", "SELECT 5"] {
-        theirs.run(line);
+        redis_client.run(line);
     }
-    assert!(!theirs.run("EXEC").is_error(""));
-    theirs.run("SPOP key:1");
+    assert!(!redis_client.run("EXEC").is_error(""));
+    redis_client.run("SPOP key:1");
     let log = temp_dir.path().join("appendonlydir");
     let server = Server::start(3, &[]);
-    quorate(&["import", path_str(&log), "--to", &address(server.port())]).expect_success();
+    run_quorate(&["import", path_str(&log), "--to", &address(server.port())]).expect_success();
     expect_same(redis.port(), server.port());
 }
 
@@ -230,7 +236,7 @@ fn keys_do_not_expire_during_aof_replay() {
     std::fs::write(&file, log).unwrap();
     for_each_core_count(|server| {
         let ours = address(server.port());
-        let output = quorate(&["import", path_str(&file), "--to", &ours]).expect_incomplete();
+        let output = run_quorate(&["import", path_str(&file), "--to", &ours]).expect_incomplete();
         assert!(output.contains("database 20"), "{output}");
         let mut ours = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
         assert_eq!(ours.run("HLEN session").int(), 2);
@@ -250,7 +256,7 @@ fn keys_are_exported_as_json_lines() {
     }
     let from = address(server.port());
     let args = ["export", "--from", &from, "-", "--format", "jsonl"];
-    let output = quorate(&args).expect_success();
+    let output = run_quorate(&args).expect_success();
     for part in ["\"text\"", "\"some\"", "[\"a\",\"b\"]", "1.5"] {
         assert!(output.contains(part), "{part} in {output}");
     }

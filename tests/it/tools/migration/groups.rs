@@ -6,8 +6,8 @@ use crate::kit::{
     Cluster, Connection, Node, Redis, bulk, eventually, field, format_reply, free_port, integer, ok,
 };
 
-use super::s3_mock::Bucket;
-use super::{Outcome, path_str, quorate, quorate_prepared};
+use super::s3_mock::MockBucket;
+use super::{ToolOutput, path_str, run_quorate, run_quorate_with};
 
 const LIBRARY: &str = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
 
@@ -15,7 +15,7 @@ const LIBRARY: &str = "#!lua name=lib\nredis.register_function('one', function()
 const KEYS: usize = 302;
 
 /// Starts `nodes` as a cluster in which each is a group.
-fn partition(cluster: &mut Cluster, nodes: std::ops::Range<usize>, args: &[&str]) {
+fn start_single_node_groups(cluster: &mut Cluster, nodes: std::ops::Range<usize>, args: &[&str]) {
     let peers: Vec<String> = nodes.clone().map(|node| cluster.address(node)).collect();
     let (peers, count) = (peers.join(","), nodes.len().to_string());
     let bootstrap_args = [
@@ -42,7 +42,7 @@ fn await_groups(cluster: &Cluster, node: usize, groups: usize) {
         let info = info.unwrap_or_default();
         crate::groups::serves_all_slots(&info)
             && field(&info, "cluster_size") == Some(&groups.to_string())
-            && cluster.info(node, "cluster", "cluster_unowned_keys") == "0"
+            && cluster.info_field(node, "cluster", "cluster_unowned_keys") == "0"
     });
 }
 
@@ -59,18 +59,20 @@ fn split_off(cluster: &mut Cluster, node: usize, slot: u16) {
     (0..=node).for_each(|node| await_groups(cluster, node, 2));
 }
 
-fn tool(cluster: &Cluster, args: &[&str]) -> Outcome {
-    quorate_prepared(args, |command| cluster.set_namespace(0, command))
+fn run_tool(cluster: &Cluster, args: &[&str]) -> ToolOutput {
+    run_quorate_with(args, |command| cluster.set_namespace(0, command))
 }
 
 fn fill(mut connection: Connection) {
-    let mut lines: Vec<String> = (0..200).map(|at| format!("SET key:{at} {at}")).collect();
+    let mut lines: Vec<String> = (0..200)
+        .map(|index| format!("SET key:{index} {index}"))
+        .collect();
     lines.push("XADD stream 1-1 a b".into());
     lines.push("XGROUP CREATE stream readers 0".into());
     lines.push("XREADGROUP GROUP readers one STREAMS stream >".into());
     lines.push("SET expiring value EX 1000".into());
     lines.push("SELECT 3".into());
-    lines.extend((0..100).map(|at| format!("HSET hash:{at} field {at}")));
+    lines.extend((0..100).map(|index| format!("HSET hash:{index} field {index}")));
     for reply in connection.pipeline(&lines).unwrap() {
         assert!(!reply.is_error(""), "{reply:?}");
     }
@@ -95,8 +97,8 @@ fn assert_contains(output: String, part: &str) {
 fn tools_cover_all_groups() {
     let temp_dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::on_loopback(5, 1, &[]);
-    partition(&mut cluster, 0..2, &[]);
-    partition(&mut cluster, 2..5, &["--follower-mode", "redirect"]);
+    start_single_node_groups(&mut cluster, 0..2, &[]);
+    start_single_node_groups(&mut cluster, 2..5, &["--follower-mode", "redirect"]);
     let (from, to) = (cluster.address(1), cluster.address(3));
     fill(cluster.connect(0));
     assert_eq!(
@@ -104,23 +106,26 @@ fn tools_cover_all_groups() {
         Some(ok())
     );
     let folder = temp_dir.path().join("backups");
-    let compare = || tool(&cluster, &["compare", &from, &to]);
+    let compare = || run_tool(&cluster, &["compare", &from, &to]);
     let expect_same =
         || assert_contains(compare().expect_success(), &format!("{KEYS} keys compared"));
 
-    tool(&cluster, &["backup", "--from", &from, path_str(&folder)]).expect_success();
+    run_tool(&cluster, &["backup", "--from", &from, path_str(&folder)]).expect_success();
     let restore = ["restore", path_str(&folder), "--to", &to];
-    tool(&cluster, &restore).expect_success();
+    run_tool(&cluster, &restore).expect_success();
     expect_same();
     assert_eq!(cluster.try_run(4, "AUTH app secret"), Some(ok()));
-    assert_contains(tool(&cluster, &restore).expect_failure(), "is not empty");
+    assert_contains(
+        run_tool(&cluster, &restore).expect_failure(),
+        "is not empty",
+    );
 
     // --flush reaches every group.
     let aof = temp_dir.path().join("flush.aof");
     std::fs::write(&aof, "*1\r\n$8\r\nFLUSHALL\r\n").unwrap();
     for (format, filter) in [("rdb", &[][..]), ("jsonl", &["--match", "*"])] {
         let flush = ["import", path_str(&aof), "--flush", "--to", &to];
-        tool(&cluster, &[&flush, filter].concat()).expect_success();
+        run_tool(&cluster, &[&flush, filter].concat()).expect_success();
         assert_contains(compare().expect_failure(), &format!("{KEYS} differences"));
         let file = temp_dir.path().join(format);
         let export = [
@@ -132,16 +137,16 @@ fn tools_cover_all_groups() {
             path_str(&file),
         ];
         assert_contains(
-            tool(&cluster, &export).expect_success(),
+            run_tool(&cluster, &export).expect_success(),
             &format!("{KEYS} keys"),
         );
-        tool(&cluster, &["import", path_str(&file), "--to", &to]).expect_success();
+        run_tool(&cluster, &["import", path_str(&file), "--to", &to]).expect_success();
         expect_same();
     }
 
-    // The tools' commands do not count against another split.
+    // The tools' commands are not counted among those that make a later split need `FORCE`.
     for (node, kind) in (0..5).flat_map(|node| [(node, "pergroup"), (node, "slotmap")]) {
-        let used = cluster.info(node, "cluster", &format!("cluster_{kind}_commands"));
+        let used = cluster.info_field(node, "cluster", &format!("cluster_{kind}_commands"));
         assert_eq!(used, "", "node {node}");
     }
 
@@ -151,17 +156,17 @@ fn tools_cover_all_groups() {
         Some(ok())
     );
     let source = format!("redis://reader:x@{from}");
-    let output = tool(&cluster, &["import", &source, "--to", &to]).expect_failure();
+    let output = run_tool(&cluster, &["import", &source, "--to", &to]).expect_failure();
     assert_contains(output, "CLUSTER SLOTS");
 
     cluster.kill(0);
     let lost = temp_dir.path().join("lost");
     for name in ["backup", "export"] {
-        let output = tool(&cluster, &[name, "--from", &from, path_str(&lost)]).expect_failure();
+        let output = run_tool(&cluster, &[name, "--from", &from, path_str(&lost)]).expect_failure();
         assert_contains(output, "the group of slots");
         assert!(!lost.exists());
     }
-    tool(&cluster, &["compare", &from, &to]).expect_failure();
+    run_tool(&cluster, &["compare", &from, &to]).expect_failure();
 }
 
 #[test]
@@ -176,7 +181,7 @@ fn scheduled_backups_are_per_group_after_a_split() {
     cluster.bootstrap(1);
     assert_eq!(cluster.try_run(0, "FLUSHALL"), Some(ok()));
     fill(cluster.connect(0));
-    tool(
+    run_tool(
         &cluster,
         &["backup", "--from", &cluster.address(0), path_str(&folder)],
     )
@@ -188,19 +193,19 @@ fn scheduled_backups_are_per_group_after_a_split() {
     });
     let [unsplit, first] = [&folder, &groups[0]].map(|one| backups(one).pop().unwrap());
     assert_contains(
-        quorate(&["verify", path_str(&first)]).expect_success(),
+        run_quorate(&["verify", path_str(&first)]).expect_success(),
         "slots 0-4999",
     );
 
     let restore =
-        |words: &[&str]| quorate(&[&["restore", "--dir", path_str(&data)], words].concat());
+        |words: &[&str]| run_quorate(&[&["restore", "--dir", path_str(&data)], words].concat());
     assert_contains(
         restore(&[path_str(&first)]).expect_failure(),
         "no backup holds slots 5000-16383",
     );
     let output = restore(&[path_str(&first), path_str(&unsplit)]).expect_failure();
     assert_contains(output, "two of the backups hold slots 0-4999");
-    // No key is in both files, though each side may still have held the other's.
+    // No key is in both files, although each group may still have held the other's keys when it was backed up.
     assert_contains(
         restore(&[path_str(&folder)]).expect_success(),
         &format!("\n{KEYS} keys imported"),
@@ -213,7 +218,7 @@ fn scheduled_backups_are_per_group_after_a_split() {
     std::fs::remove_dir_all(&groups[1]).unwrap();
     let other = temp_dir.path().join("other");
     let output =
-        quorate(&["restore", path_str(&folder), "--dir", path_str(&other)]).expect_failure();
+        run_quorate(&["restore", path_str(&folder), "--dir", path_str(&other)]).expect_failure();
     assert_contains(output, "no backup holds slots 5000-16383");
 }
 
@@ -228,7 +233,7 @@ fn a_schedule_prunes_the_backups_from_before_a_split() {
     ];
     let mut cluster = Cluster::on_loopback(2, 1, &schedule);
     cluster.bootstrap(1);
-    tool(
+    run_tool(
         &cluster,
         &[
             "backup",
@@ -250,21 +255,21 @@ fn a_schedule_prunes_the_backups_from_before_a_split() {
 fn backups_from_before_a_split_are_pruned_from_a_bucket() {
     // No `Cluster` here: the bucket is unreachable from its network namespace.
     let (bucket, temp_dirs) = (
-        Bucket::start(),
+        MockBucket::start(),
         [(); 2].map(|()| tempfile::tempdir().unwrap()),
     );
     let ports = [(); 2].map(|()| free_port());
     let [from, learner] = ports.map(|port| format!("127.0.0.1:{port}"));
-    let start = |at: usize, args: &[&str]| {
+    let start = |index: usize, args: &[&str]| {
         let args = [&["--cores", "1"], args].concat();
-        Node::start_from(None, ports[at], temp_dirs[at].path(), &args)
+        Node::start_with_config(None, ports[index], temp_dirs[index].path(), &args)
     };
     let mut first = start(0, &["--cluster-peers", &from, "--expect", "1"]);
     let mut connection = first.connect();
     eventually("a leader", || connection.run("SET key value") == ok());
     let back_up = || {
         let args = ["backup", "--from", &from, "s3://bucket/all", "--keep", "2"];
-        super::buckets::quorate(&bucket, "http", &[], &args).expect_success();
+        super::buckets::run_against_bucket(&bucket, "http", &[], &args).expect_success();
         let keys = Vec::from_iter(bucket.state().objects.keys().cloned());
         ["all/quorate-", "all/slots-0-4999/", "all/slots-5000-16383/"]
             .map(|folder| keys.iter().filter(|key| key.starts_with(folder)).count())
@@ -279,7 +284,7 @@ fn backups_from_before_a_split_are_pruned_from_a_bucket() {
     // A restore finds the groups' subfolders.
     let data = tempfile::tempdir().unwrap();
     let restore = ["restore", "s3://bucket/all", "--dir", path_str(data.path())];
-    super::buckets::quorate(&bucket, "http", &[], &restore).expect_success();
+    super::buckets::run_against_bucket(&bucket, "http", &[], &restore).expect_success();
     let mut restored = Node::start(data.path(), &[]);
     assert_eq!(restored.connect().run("GET key"), bulk("value"));
 }
@@ -291,7 +296,7 @@ fn some_slots_are_restored_from_their_newest_backups() {
     let mut cluster = Cluster::on_loopback(2, 2, &[]);
     cluster.bootstrap(1);
     let back_up = |cluster: &Cluster, value: &str| {
-        // In slots 3300, 7365 and 15495.
+        // These keys are in slots 3300, 7365 and 15495.
         for key in ["b", "c", "a"] {
             assert_eq!(
                 cluster.try_run(0, &format!("SET {key} {value}")),
@@ -300,7 +305,7 @@ fn some_slots_are_restored_from_their_newest_backups() {
         }
         let user = format!("ACL SETUSER {value} on >secret");
         assert_eq!(cluster.try_run(0, &user), Some(ok()));
-        tool(
+        run_tool(
             cluster,
             &["backup", "--from", &cluster.address(0), path_str(&folder)],
         )
@@ -311,7 +316,7 @@ fn some_slots_are_restored_from_their_newest_backups() {
     back_up(&cluster, "new");
     let data = temp_dir.path().join("data");
     let restore = |from: &Path, options: &[&str]| {
-        quorate(
+        run_quorate(
             &[
                 &[
                     "restore",
@@ -375,11 +380,11 @@ fn the_other_groups_are_saved_while_one_is_down() {
     split_off(&mut cluster, 1, 5000);
     let (from, folder) = (cluster.address(1), path("backups"));
     let backup = ["backup", "--from", &from, path_str(&folder), "--keep", "1"];
-    tool(&cluster, &backup).expect_success();
+    run_tool(&cluster, &backup).expect_success();
     let stored = || ["slots-0-4999", "slots-5000-16383"].map(|name| backups(&folder.join(name)));
     let before = stored();
     let partial = |cluster: &Cluster, args: &[&str]| {
-        let output = tool(cluster, &[args, &["--allow-partial"]].concat()).expect_success();
+        let output = run_tool(cluster, &[args, &["--allow-partial"]].concat()).expect_success();
         assert_contains(output, "left out: 1 x the group of slots 0-4999");
     };
 
@@ -406,20 +411,20 @@ fn the_other_groups_are_saved_while_one_is_down() {
             ],
         );
         assert_contains(
-            quorate(&["verify", path_str(&file)]).expect_incomplete(),
+            run_quorate(&["verify", path_str(&file)]).expect_incomplete(),
             "slots 0-4999",
         );
         let import = ["import", path_str(&file), "--dir", path_str(&imported)];
-        assert_contains(quorate(&import).expect_incomplete(), "slots 0-4999");
+        assert_contains(run_quorate(&import).expect_incomplete(), "slots 0-4999");
         let restore = ["restore", "--dir", path_str(&data), path_str(&file)];
         assert_contains(
-            quorate(&restore).expect_failure(),
+            run_quorate(&restore).expect_failure(),
             "no backup holds slots 0-4999",
         );
-        let completed = quorate(&[&restore[..], &[path_str(&before[0][0])]].concat());
+        let completed = run_quorate(&[&restore[..], &[path_str(&before[0][0])]].concat());
         assert_contains(completed.expect_success(), &all_keys);
     }
-    let restored = quorate(&[
+    let restored = run_quorate(&[
         "restore",
         path_str(&folder),
         "--dir",
@@ -429,7 +434,7 @@ fn the_other_groups_are_saved_while_one_is_down() {
 
     // `--allow-partial` tolerates a group that is down, but not an unwritable folder.
     let file = path("rdb");
-    tool(
+    run_tool(
         &cluster,
         &[
             "backup",
@@ -458,15 +463,15 @@ fn a_group_without_a_quorum_keeps_its_backups() {
         "1",
         "--allow-partial",
     ];
-    tool(&cluster, &backup).expect_success();
+    run_tool(&cluster, &backup).expect_success();
     let last = backups(&temp_dir.path().join("slots-0-4999")).remove(0);
-    let follower = usize::from(cluster.field(0, "raft_role") == "leader");
+    let follower = usize::from(cluster.raft_field(0, "raft_role") == "leader");
     cluster.kill(follower);
     eventually("the quorum is lost", || {
-        cluster.field(1 - follower, "raft_has_quorum") == "0"
+        cluster.raft_field(1 - follower, "raft_has_quorum") == "0"
     });
     assert_contains(
-        tool(&cluster, &backup).expect_success(),
+        run_tool(&cluster, &backup).expect_success(),
         "the group of slots 0-4999",
     );
     assert!(last.exists());
@@ -477,11 +482,11 @@ fn a_group_without_a_quorum_keeps_its_backups() {
 fn a_redis_cluster_is_imported_into_groups() {
     let temp_dirs = [(); 4].map(|()| tempfile::tempdir().unwrap());
     let buses = [(); 2].map(|()| free_port().to_string());
-    let masters = [0, 1].map(|at| {
-        let options = ["--cluster-enabled", "yes", "--cluster-port", &buses[at]];
-        Redis::start_on(temp_dirs[at].path(), &options)
+    let masters = [0, 1].map(|index| {
+        let options = ["--cluster-enabled", "yes", "--cluster-port", &buses[index]];
+        Redis::start_on(temp_dirs[index].path(), &options)
     });
-    let mut sources = [0, 1].map(|at| masters[at].connect());
+    let mut sources = [0, 1].map(|index| masters[index].connect());
     assert_eq!(sources[0].run("CLUSTER ADDSLOTSRANGE 0 3000"), ok());
     assert_eq!(sources[1].run("CLUSTER ADDSLOTSRANGE 3001 16383"), ok());
     let meet = format!("CLUSTER MEET 127.0.0.1 {} {}", masters[1].port(), buses[1]);
@@ -500,9 +505,12 @@ fn a_redis_cluster_is_imported_into_groups() {
         "--groups",
         "2",
     ];
-    let mut nodes =
-        [0, 1].map(|at| Node::start_from(None, ports[at], temp_dirs[2 + at].path(), &args));
-    let writes: Vec<String> = (0..300).map(|at| format!("SET key:{at} {at}")).collect();
+    let mut nodes = [0, 1].map(|index| {
+        Node::start_with_config(None, ports[index], temp_dirs[2 + index].path(), &args)
+    });
+    let writes: Vec<String> = (0..300)
+        .map(|index| format!("SET key:{index} {index}"))
+        .collect();
     for connection in nodes
         .iter_mut()
         .map(Node::connect)
@@ -524,21 +532,21 @@ fn a_redis_cluster_is_imported_into_groups() {
         &addresses[1],
     );
     assert_contains(
-        quorate(&["import", &url, "--to", to]).expect_success(),
+        run_quorate(&["import", &url, "--to", to]).expect_success(),
         "300 keys imported",
     );
     assert_contains(
-        quorate(&["compare", &url, to]).expect_success(),
+        run_quorate(&["compare", &url, to]).expect_success(),
         "300 keys compared",
     );
     assert_contains(
-        quorate(&["cutover", &url, to]).expect_failure(),
+        run_quorate(&["cutover", &url, to]).expect_failure(),
         "the target is partitioned",
     );
 
     // Redis loads the joined snapshots.
     let temp_dir = tempfile::tempdir().unwrap();
-    quorate(&[
+    run_quorate(&[
         "export",
         "--from",
         to,

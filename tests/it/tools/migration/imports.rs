@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use crate::kit::{Redis, Server, TestClient, encode, eventually, ok};
 
-use super::{Outcome, path_str, quorate, quorate_prepared};
+use super::{ToolOutput, path_str, run_quorate, run_quorate_with};
 
 const LIBRARY: &str = "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
 
@@ -13,7 +13,7 @@ fn address(port: u16) -> String {
     format!("127.0.0.1:{port}")
 }
 
-fn aof(lines: &[&str]) -> Vec<u8> {
+fn encode_aof(lines: &[&str]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for line in lines {
         encode(&line.split(' ').collect::<Vec<_>>(), &mut bytes);
@@ -22,17 +22,17 @@ fn aof(lines: &[&str]) -> Vec<u8> {
 }
 
 /// A server, and a folder for the files that are imported into it.
-struct Target {
+struct ImportTarget {
     server: Server,
-    wire: TestClient,
+    client: TestClient,
     temp_dir: tempfile::TempDir,
 }
 
-impl Target {
-    fn start(args: &[&str]) -> Target {
+impl ImportTarget {
+    fn start(args: &[&str]) -> ImportTarget {
         let server = Server::start(3, args);
-        Target {
-            wire: server.client(),
+        ImportTarget {
+            client: server.client(),
             server,
             temp_dir: tempfile::tempdir().unwrap(),
         }
@@ -44,12 +44,12 @@ impl Target {
         path
     }
 
-    fn import_path(&self, path: &Path, options: &[&str]) -> Outcome {
+    fn import_path(&self, path: &Path, options: &[&str]) -> ToolOutput {
         let to = address(self.server.port());
-        quorate(&[&["import", path_str(path), "--to", &to], options].concat())
+        run_quorate(&[&["import", path_str(path), "--to", &to], options].concat())
     }
 
-    fn import(&self, bytes: &[u8], options: &[&str]) -> Outcome {
+    fn import(&self, bytes: &[u8], options: &[&str]) -> ToolOutput {
         self.import_path(&self.write("input", bytes), options)
     }
 
@@ -58,7 +58,7 @@ impl Target {
             address(self.server.port()),
             self.temp_dir.path().join("output"),
         );
-        quorate(&[
+        run_quorate(&[
             "export",
             "--from",
             &from,
@@ -73,10 +73,10 @@ impl Target {
 
 #[test]
 fn an_aof_import_writes_only_its_final_state() {
-    let mut target = Target::start(&[]);
-    target.wire.run("MSET counter 100 mine 1 deleted 1");
-    target.wire.run("SET far 1 EXAT 253402300799");
-    let log = aof(&[
+    let mut target = ImportTarget::start(&[]);
+    target.client.run("MSET counter 100 mine 1 deleted 1");
+    target.client.run("SET far 1 EXAT 253402300799");
+    let log = encode_aof(&[
         "SET deleted 2",
         "FLUSHALL",
         "INCR counter",
@@ -95,7 +95,7 @@ fn an_aof_import_writes_only_its_final_state() {
     ]);
     for _ in 0..2 {
         target.import(&log, &[]).expect_success();
-        target.wire.expect(&[
+        target.client.expect(&[
             ("MGET counter mine deleted relative scripted", "[1 1 1 1 1]"),
             ("LRANGE list 0 -1", "[a b c]"),
             ("HGET fields f", "1"),
@@ -107,15 +107,15 @@ fn an_aof_import_writes_only_its_final_state() {
         ]);
     }
     target.import(&log, &["--flush"]).expect_success();
-    target.wire.expect(&[("MGET counter mine", "[1 nil]")]);
+    target.client.expect(&[("MGET counter mine", "[1 nil]")]);
 }
 
 #[test]
 fn a_filter_applies_to_the_result_and_touches_nothing_else() {
-    let mut target = Target::start(&[]);
-    target.wire.run("MSET other mine shop:stale 1");
-    target.wire.call(&["FUNCTION", "LOAD", LIBRARY]);
-    let mut log = aof(&[
+    let mut target = ImportTarget::start(&[]);
+    target.client.run("MSET other mine shop:stale 1");
+    target.client.call(&["FUNCTION", "LOAD", LIBRARY]);
+    let mut log = encode_aof(&[
         "FLUSHALL",
         "FUNCTION FLUSH",
         "MSET shop:a 1 other 2 temporary 3 shop:gone 4",
@@ -131,7 +131,7 @@ fn a_filter_applies_to_the_result_and_touches_nothing_else() {
     encode(&["FUNCTION", "LOAD", &LIBRARY.replace('1', "2")], &mut log);
     let options = ["--match", "shop:*", "--db", "0", "--flush"];
     target.import(&log, &options).expect_success();
-    target.wire.expect(&[
+    target.client.expect(&[
         ("MGET other shop:a shop:b shop:moved", "[mine 1 3 5]"),
         ("DBSIZE", ":4"),
         ("FCALL f 0", ":1"),
@@ -141,7 +141,7 @@ fn a_filter_applies_to_the_result_and_touches_nothing_else() {
     target
         .import(&log, &["--db", "2", "--flush"])
         .expect_success();
-    target.wire.expect(&[
+    target.client.expect(&[
         ("KEYS *", "[shop:two]"),
         ("SELECT 0", "OK"),
         ("DBSIZE", ":4"),
@@ -150,13 +150,13 @@ fn a_filter_applies_to_the_result_and_touches_nothing_else() {
 
 #[test]
 fn aof_commands_apply_on_top_of_the_rdb_preamble() {
-    let mut target = Target::start(&[]);
+    let mut target = ImportTarget::start(&[]);
     for db in 0..3 {
-        target.wire.run(&format!("SELECT {db}"));
-        target.wire.run(&format!(
+        target.client.run(&format!("SELECT {db}"));
+        target.client.run(&format!(
             "MSET untouched {db} touched {db} weight_a 2 weight_b 1"
         ));
-        target.wire.run("RPUSH list a b");
+        target.client.run("RPUSH list a b");
     }
     // A list large enough to be read and sent in several parts.
     let elements: Vec<String> = (0..3000).map(|number| format!("{number:x<500}")).collect();
@@ -167,12 +167,12 @@ fn aof_commands_apply_on_top_of_the_rdb_preamble() {
             .collect::<String>()
     };
     let noise: Vec<String> = (0..1500).map(noise).collect();
-    target.wire.run(&format!(
+    target.client.run(&format!(
         "RPUSH large {} {}",
         elements.join(" "),
         noise.join(" ")
     ));
-    target.wire.call(&["FUNCTION", "LOAD", LIBRARY]);
+    target.client.call(&["FUNCTION", "LOAD", LIBRARY]);
     let snapshot = target.export("rdb");
     let commands = [
         "INCR touched",
@@ -185,11 +185,16 @@ fn aof_commands_apply_on_top_of_the_rdb_preamble() {
         ("PING", "[]"),
         ("SORT list BY weight_* STORE sorted", "[b a]"),
     ] {
-        target.wire.run("FLUSHALL");
-        target.wire.run("FUNCTION FLUSH");
-        let log = [snapshot.clone(), aof(&commands), aof(&["SELECT 0", last])].concat();
+        target.client.run("FLUSHALL");
+        target.client.run("FUNCTION FLUSH");
+        let log = [
+            snapshot.clone(),
+            encode_aof(&commands),
+            encode_aof(&["SELECT 0", last]),
+        ]
+        .concat();
         target.import(&log, &[]).expect_success();
-        target.wire.expect(&[
+        target.client.expect(&[
             ("SELECT 0", "OK"),
             ("MGET untouched touched", "[2 2]"),
             ("LRANGE sorted 0 -1", sorted),
@@ -206,8 +211,8 @@ fn aof_commands_apply_on_top_of_the_rdb_preamble() {
 
 #[test]
 fn omissions_are_reported_and_change_the_exit_status() {
-    let mut target = Target::start(&[]);
-    let log = aof(&[
+    let mut target = ImportTarget::start(&[]);
+    let log = encode_aof(&[
         "SET kept 1",
         "JSON.SET über $ 1",
         "LPUSH kept 1",
@@ -218,14 +223,14 @@ fn omissions_are_reported_and_change_the_exit_status() {
     for part in ["'JSON.SET'", "'über'", "WRONGTYPE", "database 16: 'high'"] {
         assert!(output.contains(part), "{part} in {output}");
     }
-    target.wire.expect(&[("KEYS *", "[kept]")]);
+    target.client.expect(&[("KEYS *", "[kept]")]);
     assert!(
         target
             .import(&log, &["--allow-partial"])
             .expect_success()
             .contains("'high'")
     );
-    quorate(&["verify", path_str(&target.write("log", &log))]).expect_incomplete();
+    run_quorate(&["verify", path_str(&target.write("log", &log))]).expect_incomplete();
 
     // A module's value, a key of database 20, and a string.
     let rdb = b"REDIS0009\x07\x03mod\x81\0\0\0\0\0\0\0\x01\0\xfe\x14\0\x04high\x01v\xfe\0\0\x01k\x01v\xff\0\0\0\0\0\0\0\0";
@@ -234,31 +239,33 @@ fn omissions_are_reported_and_change_the_exit_status() {
         output.contains("'mod'") && output.contains("database 20: 'high'"),
         "{output}"
     );
-    target.wire.expect(&[("GET k", "v"), ("EXISTS high", ":0")]);
+    target
+        .client
+        .expect(&[("GET k", "v"), ("EXISTS high", ":0")]);
     target.import(rdb, &["--match", "k"]).expect_success();
     let (file, new) = (
         target.write("a.rdb", rdb),
         target.temp_dir.path().join("new"),
     );
-    quorate(&["verify", path_str(&file)]).expect_incomplete();
-    quorate(&["restore", path_str(&file), "--dir", path_str(&new)]).expect_incomplete();
+    run_quorate(&["verify", path_str(&file)]).expect_incomplete();
+    run_quorate(&["restore", path_str(&file), "--dir", path_str(&new)]).expect_incomplete();
 }
 
 #[test]
 fn keys_that_the_target_refuses_or_evicts_are_omissions() {
-    let target = Target::start(&[]);
+    let target = ImportTarget::start(&[]);
     let redis = Redis::start_on(target.temp_dir.path(), &["--rename-command", "RESTORE", ""]);
-    let (mut wire, to) = (TestClient::connect(redis.port()), address(redis.port()));
+    let (mut redis_client, to) = (TestClient::connect(redis.port()), address(redis.port()));
     let import =
-        |log: &[u8]| quorate(&["import", path_str(&target.write("log", log)), "--to", &to]);
-    let output = import(&aof(&["SET a 1", "SELECT 3", "SADD set 1"])).expect_incomplete();
+        |log: &[u8]| run_quorate(&["import", path_str(&target.write("log", log)), "--to", &to]);
+    let output = import(&encode_aof(&["SET a 1", "SELECT 3", "SADD set 1"])).expect_incomplete();
     assert!(
         output.contains("database 3: 'set'") && output.contains("1 keys imported"),
         "{output}"
     );
 
     assert_eq!(
-        wire.run("CONFIG SET maxmemory 4mb maxmemory-policy allkeys-lru"),
+        redis_client.run("CONFIG SET maxmemory 4mb maxmemory-policy allkeys-lru"),
         ok()
     );
     let lines: Vec<String> = (0..100)
@@ -266,7 +273,7 @@ fn keys_that_the_target_refuses_or_evicts_are_omissions() {
         .collect();
     let lines: Vec<&str> = lines.iter().map(String::as_str).collect();
     assert!(
-        import(&aof(&lines))
+        import(&encode_aof(&lines))
             .expect_incomplete()
             .contains("eviction")
     );
@@ -274,8 +281,8 @@ fn keys_that_the_target_refuses_or_evicts_are_omissions() {
 
 #[test]
 fn pipes_and_compressed_files_are_read() {
-    let mut target = Target::start(&[]);
-    target.wire.run("SET a 1");
+    let mut target = ImportTarget::start(&[]);
+    target.client.run("SET a 1");
     let rdb = target.export("rdb");
     let gzip = |bytes: &[u8]| {
         let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
@@ -287,29 +294,29 @@ fn pipes_and_compressed_files_are_read() {
     let to = address(target.server.port());
     for (name, bytes) in [
         ("/dev/stdin", rdb.clone()),
-        // As `redis-cli --rdb -` writes it.
+        // With the trailing EOF mark that `redis-cli --rdb -` leaves in its output.
         ("-", [&rdb[..], &[b'f'; 40]].concat()),
         ("-", [gzip(head), gzip(tail)].concat()),
         ("-", [zstd(head), zstd(tail)].concat()),
-        ("-", gzip(&aof(&["SET a 1"]))),
+        ("-", gzip(&encode_aof(&["SET a 1"]))),
         ("-", zstd(&target.export("jsonl"))),
         (
             "-",
             "\u{feff}{\"key\":\"a\",\"type\":\"string\",\"value\":\"1\"}\r\n\r\n".into(),
         ),
     ] {
-        target.wire.run("FLUSHALL");
+        target.client.run("FLUSHALL");
         let (reader, mut writer) = std::io::pipe().unwrap();
         writer.write_all(&bytes).unwrap();
         drop(writer);
-        quorate_prepared(&["import", name, "--to", &to], |command| {
+        run_quorate_with(&["import", name, "--to", &to], |command| {
             command.stdin(reader);
         })
         .expect_success();
-        target.wire.expect(&[("GET a", "1")]);
+        target.client.expect(&[("GET a", "1")]);
     }
     assert!(
-        quorate(&["import", "-", "--to", &to])
+        run_quorate(&["import", "-", "--to", &to])
             .expect_failure()
             .contains("empty")
     );
@@ -317,37 +324,37 @@ fn pipes_and_compressed_files_are_read() {
 
 #[test]
 fn a_truncated_aof_is_imported_only_on_request() {
-    let mut target = Target::start(&[]);
-    let intact = aof(&["SET a 1"]);
+    let mut target = ImportTarget::start(&[]);
+    let intact = encode_aof(&["SET a 1"]);
     for rest in [
-        &aof(&["MULTI", "SET b 1"])[..],
+        &encode_aof(&["MULTI", "SET b 1"])[..],
         b"*2\r\n$4\r\nINCR\r\n$1\r\nb\r",
         b"#TS:1",
     ] {
-        target.wire.run("FLUSHALL");
+        target.client.run("FLUSHALL");
         let log = [&intact[..], rest].concat();
         let output = target.import(&log, &[]).expect_failure();
         assert!(
             output.contains(&format!("truncated at byte {}", intact.len())),
             "{output}"
         );
-        target.wire.expect(&[("DBSIZE", ":0")]);
+        target.client.expect(&[("DBSIZE", ":0")]);
         target.import(&log, &["--allow-partial"]).expect_success();
-        target.wire.expect(&[("KEYS *", "[a]")]);
+        target.client.expect(&[("KEYS *", "[a]")]);
     }
 }
 
 #[test]
 fn a_corrupt_file_without_a_checksum_imports_nothing() {
-    let mut target = Target::start(&[]);
+    let mut target = ImportTarget::start(&[]);
     let rdb = b"REDIS0009\0\x01k\x01v\x10\x01x\x03abc\xff\0\0\0\0\0\0\0\0";
     assert!(target.import(rdb, &[]).expect_failure().contains("'x'"));
-    target.wire.expect(&[("DBSIZE", ":0")]);
+    target.client.expect(&[("DBSIZE", ":0")]);
 }
 
 #[test]
 fn a_manifest_names_the_files_of_an_aof() {
-    let mut target = Target::start(&[]);
+    let mut target = ImportTarget::start(&[]);
     let options = [
         "--appendonly",
         "yes",
@@ -357,13 +364,13 @@ fn a_manifest_names_the_files_of_an_aof() {
         "my log",
     ];
     let redis = Redis::start_on(target.temp_dir.path(), &options);
-    let mut theirs = TestClient::connect(redis.port());
-    theirs.run("RPUSH list a");
-    theirs.run("BGREWRITEAOF");
+    let mut redis_client = TestClient::connect(redis.port());
+    redis_client.run("RPUSH list a");
+    redis_client.run("BGREWRITEAOF");
     eventually("the AOF is rewritten", || {
-        theirs.info("aof_rewrite_in_progress") == "0"
+        redis_client.info_field("aof_rewrite_in_progress") == "0"
     });
-    theirs.run("RPUSH list b");
+    redis_client.run("RPUSH list b");
     // Redis 7.0 does not log the group's new `entries-read`.
     for line in [
         "XADD s 1 a 1",
@@ -371,17 +378,17 @@ fn a_manifest_names_the_files_of_an_aof() {
         "XADD s 3 a 1",
         "XGROUP CREATE s g 0",
     ] {
-        theirs.run(line);
+        redis_client.run(line);
     }
-    theirs.run("XREADGROUP GROUP g c COUNT 2 STREAMS s >");
+    redis_client.run("XREADGROUP GROUP g c COUNT 2 STREAMS s >");
     let manifest = target.temp_dir.path().join("appendonlydir/my log.manifest");
     target.import_path(&manifest, &[]).expect_success();
     assert_eq!(
-        target.wire.run("XINFO GROUPS s"),
-        theirs.run("XINFO GROUPS s")
+        target.client.run("XINFO GROUPS s"),
+        redis_client.run("XINFO GROUPS s")
     );
     target
-        .wire
+        .client
         .expect(&[("LRANGE list 0 -1", "[a b]"), ("FLUSHALL", "OK")]);
     let intact = std::fs::read(&manifest).unwrap();
     let first_line = intact.iter().position(|byte| *byte == b'\n').unwrap() + 1;
@@ -392,13 +399,13 @@ fn a_manifest_names_the_files_of_an_aof() {
             .expect_failure();
         assert!(output.contains("truncated"), "{output}");
     }
-    target.wire.expect(&[("DBSIZE", ":0")]);
+    target.client.expect(&[("DBSIZE", ":0")]);
 }
 
 #[test]
 fn json_lines_round_trip_losslessly() {
-    let (mut from, mut to) = (Target::start(&[]), Target::start(&[]));
-    from.wire.call(&[
+    let (mut from, mut to) = (ImportTarget::start(&[]), ImportTarget::start(&[]));
+    from.client.call(&[
         &b"HSET"[..],
         b"\xff",
         b"\xff\n",
@@ -406,7 +413,7 @@ fn json_lines_round_trip_losslessly() {
         b"\\xff\\n",
         b"text",
     ]);
-    from.wire.call(&[
+    from.client.call(&[
         &b"HPEXPIREAT"[..],
         b"\xff",
         b"4000000000000",
@@ -414,7 +421,7 @@ fn json_lines_round_trip_losslessly() {
         b"1",
         b"\xff\n",
     ]);
-    from.wire.call(&[
+    from.client.call(&[
         &b"ZADD"[..],
         b"z",
         b"0.1234567890123456789",
@@ -422,7 +429,7 @@ fn json_lines_round_trip_losslessly() {
         b"-inf",
         b"\\",
     ]);
-    from.wire.call(&["FUNCTION", "LOAD", LIBRARY]);
+    from.client.call(&["FUNCTION", "LOAD", LIBRARY]);
     for line in [
         "XADD s 1-1 a 1 a 2",
         "XADD s 2-1 b 2",
@@ -434,28 +441,28 @@ fn json_lines_round_trip_losslessly() {
         "XDEL s 1-1",
         "XGROUP CREATE empty group $ MKSTREAM",
     ] {
-        assert!(!from.wire.run(line).is_error(""), "{line}");
+        assert!(!from.client.run(line).is_error(""), "{line}");
     }
     let lines = from.export("jsonl");
     to.import(&lines, &[]).expect_success();
     let [one, other] = [&from, &to].map(|target| address(target.server.port()));
-    quorate(&["compare", &one, &other]).expect_success();
+    run_quorate(&["compare", &one, &other]).expect_success();
     assert_eq!(
-        from.wire.run("XINFO STREAM s FULL"),
-        to.wire.run("XINFO STREAM s FULL")
+        from.client.run("XINFO STREAM s FULL"),
+        to.client.run("XINFO STREAM s FULL")
     );
 
-    // As release 1286908 writes the fields 0xFF and `\n`.
+    // The hash fields 0xFF and `\n`, as release 1286908 exports them.
     let old = br#"{"db":0,"key":"old","type":"hash","value":{"\\xff":"1","\\n":"2"}}"#;
     assert!(
         to.import(old, &[])
             .expect_success()
             .contains("does not state its format")
     );
-    let fields = to.wire.call(&[&b"HMGET"[..], b"old", b"\xff", b"\\n"]);
+    let fields = to.client.call(&[&b"HMGET"[..], b"old", b"\xff", b"\\n"]);
     assert_eq!(crate::kit::format_reply(&fields), "[1 2]");
 
-    to.wire.run("FLUSHALL");
+    to.client.run("FLUSHALL");
     let valid = r#"{"key":"k","type":"list","value":["a"]}"#;
     for invalid in [
         r#"{"key":"k","type":"list","value":[1]}"#,
@@ -471,5 +478,5 @@ fn json_lines_round_trip_losslessly() {
             .expect_failure();
         assert!(output.contains("line 2"), "{output}");
     }
-    to.wire.expect(&[("DBSIZE", ":0")]);
+    to.client.expect(&[("DBSIZE", ":0")]);
 }

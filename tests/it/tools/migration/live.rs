@@ -10,33 +10,33 @@ use crate::kit::{
     bulk, eventually, field, for_each_core_count, free_port, ok,
 };
 
-use super::data::fill;
-use super::{quorate, quorate_prepared};
+use super::data::fill_randomly;
+use super::{run_quorate, run_quorate_with};
 
 const WRITERS: usize = 4;
 
 /// Writes per writer before each step: link loss, leader transfer and cutover.
-const WRITES: u64 = 100;
+const WRITES_PER_STEP: u64 = 100;
 
 const KEYS: usize = 500;
 
 /// Delay between a writer's writes, so that a debug build on a busy machine keeps up.
-const PAUSE: Duration = Duration::from_millis(2);
+const WRITE_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Long enough for any reply that `CLIENT PAUSE` does not hold back.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(300);
 
-fn phase(ours: &mut Connection) -> String {
-    let info = ours.run("INFO replication").text();
+fn source_phase(quorate_client: &mut Connection) -> String {
+    let info = quorate_client.run("INFO replication").text();
     field(&info, "quorate_source_phase").unwrap_or("").into()
 }
 
-pub(super) fn replicate_from(ours: &mut Connection, port: u16) {
+pub(super) fn replicate_from(quorate_client: &mut Connection, port: u16) {
     let line = format!("REPLICAOF 127.0.0.1 {port}");
-    let reply = ours.run(&line);
+    let reply = quorate_client.run(&line);
     // `REPLICAOF` discards existing data, so a non-empty node wants it repeated as confirmation.
     if reply.is_error("") {
-        assert_eq!(ours.run(&line), ok(), "after {reply:?}");
+        assert_eq!(quorate_client.run(&line), ok(), "after {reply:?}");
     }
 }
 
@@ -44,37 +44,42 @@ pub(super) fn replicate_from(ours: &mut Connection, port: u16) {
 fn replicaof_syncs_from_redis_until_no_one() {
     let temp_dir = tempfile::tempdir().unwrap();
     let redis = Redis::start_on(temp_dir.path(), &[]);
-    fill(&mut redis.connect(), &mut SeededRng::new(7), KEYS);
+    fill_randomly(&mut redis.connect(), &mut SeededRng::new(7), KEYS);
     for_each_core_count(|server| {
-        let mut theirs = redis.connect();
-        let mut ours = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
-        ours.run("SET mine 1");
-        let first_reply = ours.run(&format!("REPLICAOF 127.0.0.1 {}", redis.port()));
+        let mut redis_client = redis.connect();
+        let mut quorate_client = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
+        quorate_client.run("SET mine 1");
+        let first_reply = quorate_client.run(&format!("REPLICAOF 127.0.0.1 {}", redis.port()));
         assert!(first_reply.is_error(""), "{first_reply:?}");
-        assert_eq!(ours.run("GET mine").text(), "1");
-        replicate_from(&mut ours, redis.port());
-        eventually("it follows", || phase(&mut ours) == "following");
-        assert_eq!(ours.run("GET mine"), Value::Nil);
-        let refused = ours.run("SET mine 1");
+        assert_eq!(quorate_client.run("GET mine").text(), "1");
+        replicate_from(&mut quorate_client, redis.port());
+        eventually("it follows", || {
+            source_phase(&mut quorate_client) == "following"
+        });
+        assert_eq!(quorate_client.run("GET mine"), Value::Nil);
+        let refused = quorate_client.run("SET mine 1");
         assert!(refused.is_error("READONLY"), "{refused:?}");
 
         // The node acknowledges its offset, so `WAIT` works on the source.
-        theirs.run("SPOP key:1");
-        theirs.run("SETEX short 1 gone");
-        assert_eq!(theirs.run("WAIT 1 20000").int(), 1);
+        redis_client.run("SPOP key:1");
+        redis_client.run("SETEX short 1 gone");
+        assert_eq!(redis_client.run("WAIT 1 20000").int(), 1);
         let (target, source) = (format!("127.0.0.1:{}", server.port()), redis.port());
         let source = format!("127.0.0.1:{source}");
-        let compared = quorate(&["compare", &source, &target]).expect_success();
+        let compared = run_quorate(&["compare", &source, &target]).expect_success();
         assert!(compared.contains("all the same"), "{compared}");
 
-        assert_eq!(ours.run("REPLICAOF NO ONE"), ok());
-        assert_eq!(ours.run("SET mine 1"), ok());
-        theirs.run(&format!("SET theirs {}", server.port()));
+        assert_eq!(quorate_client.run("REPLICAOF NO ONE"), ok());
+        assert_eq!(quorate_client.run("SET mine 1"), ok());
+        redis_client.run(&format!("SET theirs {}", server.port()));
         eventually("the source is left", || {
-            let info = theirs.run("INFO replication").text();
+            let info = redis_client.run("INFO replication").text();
             field(&info, "connected_slaves") == Some("0")
         });
-        assert_ne!(ours.run("GET theirs"), bulk(server.port().to_string()));
+        assert_ne!(
+            quorate_client.run("GET theirs"),
+            bulk(server.port().to_string())
+        );
     });
 }
 
@@ -82,18 +87,18 @@ fn replicaof_syncs_from_redis_until_no_one() {
 fn replicaof_supports_tls_and_authentication() {
     let (temp_dir, certificates) = (tempfile::tempdir().unwrap(), Certificates::new());
     let port = free_port();
-    let args = certificates.arguments(port);
+    let args = certificates.server_args(port);
     let redis = Redis::start_on(
         temp_dir.path(),
         &args.iter().map(String::as_str).collect::<Vec<_>>(),
     );
-    let mut theirs = redis.connect();
-    assert_eq!(theirs.run("SET theirs 1"), ok());
+    let mut redis_client = redis.connect();
+    assert_eq!(redis_client.run("SET theirs 1"), ok());
     assert_eq!(
-        theirs.run("ACL SETUSER copier on >word +ping +replconf +psync"),
+        redis_client.run("ACL SETUSER copier on >word +ping +replconf +psync"),
         ok()
     );
-    assert_eq!(theirs.run("ACL SETUSER default resetpass"), ok());
+    assert_eq!(redis_client.run("ACL SETUSER default resetpass"), ok());
 
     let [ca_file, certificate, key] =
         ["ca.pem", "client.pem", "client.key"].map(|name| certificates.path(name));
@@ -106,18 +111,20 @@ fn replicaof_supports_tls_and_authentication() {
         &key,
     ];
     let server = Server::start(1, &[&["--tls-replication", "yes"][..], &files].concat());
-    let mut ours = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
-    replicate_from(&mut ours, port);
+    let mut quorate_client = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
+    replicate_from(&mut quorate_client, port);
     eventually("INFO asks for masterauth", || {
-        let info = ours.run("INFO replication").text();
+        let info = quorate_client.run("INFO replication").text();
         field(&info, "quorate_source_trouble").is_some_and(|text| text.contains("masterauth"))
     });
     assert_eq!(
-        ours.run("CONFIG SET masteruser copier masterauth word"),
+        quorate_client.run("CONFIG SET masteruser copier masterauth word"),
         ok()
     );
-    eventually("it follows", || phase(&mut ours) == "following");
-    assert_eq!(ours.run("GET theirs"), bulk("1"));
+    eventually("it follows", || {
+        source_phase(&mut quorate_client) == "following"
+    });
+    assert_eq!(quorate_client.run("GET theirs"), bulk("1"));
 }
 
 /// A client that writes numbers to a list, in order, until it is told to stop.
@@ -128,17 +135,19 @@ struct Writer {
 }
 
 impl Writer {
-    fn start(theirs: &NodeEndpoint, list: String) -> Writer {
+    fn start(redis_endpoint: &NodeEndpoint, list: String) -> Writer {
         let stopped = Arc::new(AtomicBool::new(false));
-        let mut redis = theirs.open(REPLY_TIMEOUT).expect("redis-server accepts");
+        let mut redis = redis_endpoint
+            .open(REPLY_TIMEOUT)
+            .expect("redis-server accepts");
         let (name, is_stopped) = (list.clone(), Arc::clone(&stopped));
         let thread = std::thread::spawn(move || {
             let mut acknowledged = 0;
             while !is_stopped.load(SeqCst)
-                && write(&mut redis, &name, acknowledged + 1, &is_stopped)
+                && append_number(&mut redis, &name, acknowledged + 1, &is_stopped)
             {
                 acknowledged += 1;
-                std::thread::sleep(PAUSE);
+                std::thread::sleep(WRITE_INTERVAL);
             }
             acknowledged
         });
@@ -157,7 +166,7 @@ impl Writer {
 }
 
 /// Appends a number by a plain command, a script or a transaction. Returns whether it was acknowledged.
-fn write(redis: &mut Connection, list: &str, number: u64, stopped: &AtomicBool) -> bool {
+fn append_number(redis: &mut Connection, list: &str, number: u64, stopped: &AtomicBool) -> bool {
     let push = format!("RPUSH {list} {number}");
     let script = format!("EVAL return(redis.call('RPUSH',KEYS[1],ARGV[1])) 1 {list} {number}");
     let (sadd, spop) = (
@@ -192,17 +201,19 @@ fn write(redis: &mut Connection, list: &str, number: u64, stopped: &AtomicBool) 
 /// Cuts over from Redis while clients write, and checks that the cluster has every acknowledged write.
 fn cut_over_under_load(rounds: usize) {
     let temp_dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::of_three(&[]);
-    let (redis, theirs) =
+    let cluster = Cluster::start_three(&[]);
+    let (redis, redis_endpoint) =
         Redis::start_in_namespace(&cluster.endpoint(0), temp_dir.path(), |command| {
             cluster.set_namespace(0, command);
         });
-    let mut control = theirs.open(TEST_TIMEOUT).unwrap();
-    fill(&mut control, &mut SeededRng::new(8), KEYS);
+    let mut control = redis_endpoint.open(TEST_TIMEOUT).unwrap();
+    fill_randomly(&mut control, &mut SeededRng::new(8), KEYS);
     let source = format!("127.0.0.1:{}", redis.port());
     for round in 0..rounds {
         let lists = (0..WRITERS).map(|writer| format!("list:{round}:{writer}"));
-        let writers: Vec<Writer> = lists.map(|list| Writer::start(&theirs, list)).collect();
+        let writers: Vec<Writer> = lists
+            .map(|list| Writer::start(&redis_endpoint, list))
+            .collect();
         let mut await_writes = |count: u64| {
             let mut has_reached = |writer: &Writer| {
                 let length = control.run(&format!("LLEN {}", writer.list)).int();
@@ -211,39 +222,39 @@ fn cut_over_under_load(rounds: usize) {
             eventually("much is written", || writers.iter().all(&mut has_reached));
         };
         replicate_from(&mut cluster.connect(round % 3), redis.port());
-        await_writes(WRITES);
+        await_writes(WRITES_PER_STEP);
         await_phase(&cluster, "following");
-        for node in 0..cluster.count() {
+        for node in 0..cluster.node_count() {
             let refused = cluster.connect(node).run("SET mine 1");
             assert!(refused.is_error("READONLY"), "node {node}: {refused:?}");
         }
-        let full_syncs = full_sync_count(&theirs);
-        theirs
+        let full_syncs = full_sync_count(&redis_endpoint);
+        redis_endpoint
             .open(TEST_TIMEOUT)
             .unwrap()
             .run("CLIENT KILL TYPE replica");
-        await_writes(2 * WRITES);
+        await_writes(2 * WRITES_PER_STEP);
         cluster.try_run(cluster.leader(), "RAFT TRANSFER");
-        await_writes(3 * WRITES);
+        await_writes(3 * WRITES_PER_STEP);
         await_phase(&cluster, "following");
 
         eventually("the link is up", || {
-            cluster.info(cluster.leader(), "replication", "quorate_source_link") == "up"
+            cluster.info_field(cluster.leader(), "replication", "quorate_source_link") == "up"
         });
         let target = cluster.address((round + 1) % 3);
         let cutover = ["cutover", &source, &target, "--hold", "60"];
-        let moved = quorate_prepared(&cutover, |command| cluster.set_namespace(0, command));
+        let moved = run_quorate_with(&cutover, |command| cluster.set_namespace(0, command));
         moved.expect_success();
         assert_eq!(
-            full_sync_count(&theirs),
+            full_sync_count(&redis_endpoint),
             full_syncs,
             "an unexpected full sync"
         );
         let ended = writers.into_iter().map(Writer::stop);
-        let mut ours = cluster.connect((round + 2) % 3);
-        assert_eq!(ours.run(&format!("SET moved {round}")), ok());
+        let mut quorate_client = cluster.connect((round + 2) % 3);
+        assert_eq!(quorate_client.run(&format!("SET moved {round}")), ok());
         for (list, acknowledged) in ended {
-            let found = ours.run(&format!("LRANGE {list} 0 -1"));
+            let found = quorate_client.run(&format!("LRANGE {list} 0 -1"));
             let found: Vec<String> = found.elements().iter().map(Value::text).collect();
             let all = (1..=found.len()).map(|number| number.to_string());
             assert!(found.iter().cloned().eq(all), "{list}: {found:?}");
@@ -260,15 +271,19 @@ fn cut_over_under_load(rounds: usize) {
     }
 }
 
-fn full_sync_count(theirs: &NodeEndpoint) -> String {
-    let info = theirs.open(TEST_TIMEOUT).unwrap().run("INFO stats").text();
+fn full_sync_count(redis_endpoint: &NodeEndpoint) -> String {
+    let info = redis_endpoint
+        .open(TEST_TIMEOUT)
+        .unwrap()
+        .run("INFO stats")
+        .text();
     field(&info, "sync_full").expect("Redis counts them").into()
 }
 
 pub(super) fn await_phase(cluster: &Cluster, expected: &str) {
     cluster.await_some(&format!("{expected} a source"), |cluster| {
-        let is = |node| cluster.info(node, "replication", "quorate_source_phase") == expected;
-        (0..cluster.count()).all(is).then_some(())
+        let is = |node| cluster.info_field(node, "replication", "quorate_source_phase") == expected;
+        (0..cluster.node_count()).all(is).then_some(())
     });
 }
 

@@ -3,22 +3,22 @@
 mod backups;
 mod buckets;
 mod comparisons;
+mod corrupt_files;
 mod cutover;
 mod data;
-mod dropped;
+mod dropped_writes;
 mod files;
 mod groups;
-mod hostile;
 mod imports;
-mod later_sources;
 mod live;
+mod mock_source;
+mod newer_sources;
 mod replicas;
 mod restores;
 mod roles;
 mod round_trip;
 mod s3_mock;
 mod scans;
-mod scripted;
 mod targets;
 
 use std::path::Path;
@@ -27,13 +27,13 @@ use std::process::{Command, ExitStatus, Stdio};
 use crate::kit::program;
 
 /// The exit status and output of a command-line tool.
-struct Outcome {
+struct ToolOutput {
     status: ExitStatus,
     /// Stdout, then stderr.
     output: String,
 }
 
-impl Outcome {
+impl ToolOutput {
     /// Asserts that the tool succeeded, and returns its output.
     fn expect_success(self) -> String {
         assert!(self.status.success(), "{}", self.output);
@@ -53,21 +53,21 @@ impl Outcome {
     }
 }
 
-/// Runs `quorate` with these arguments until it ends.
-fn quorate<A: AsRef<std::ffi::OsStr>>(args: &[A]) -> Outcome {
-    quorate_prepared(args, |_| {})
+/// Runs `run_quorate` with these arguments until it ends.
+fn run_quorate<A: AsRef<std::ffi::OsStr>>(args: &[A]) -> ToolOutput {
+    run_quorate_with(args, |_| {})
 }
 
-fn quorate_prepared<A: AsRef<std::ffi::OsStr>>(
+fn run_quorate_with<A: AsRef<std::ffi::OsStr>>(
     args: &[A],
     prepare: impl FnOnce(&mut Command),
-) -> Outcome {
+) -> ToolOutput {
     let mut command = Command::new(program());
     command.args(args).stdin(Stdio::null());
     prepare(&mut command);
     let output = command.output().expect("the binary starts");
     let combined = [output.stdout, output.stderr].concat();
-    Outcome {
+    ToolOutput {
         status: output.status,
         output: String::from_utf8(combined).expect("UTF-8"),
     }

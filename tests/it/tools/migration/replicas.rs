@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use crate::kit::{
-    Cluster, Connection, Forwarder, Redis, SeededRng, Server, TEST_TIMEOUT, Value, bulk,
-    eventually, field, for_each_core_count, format_reply, ok,
+    Cluster, Connection, Redis, SeededRng, Server, TEST_TIMEOUT, TcpProxy, Value, bulk, eventually,
+    field, for_each_core_count, format_reply, ok,
 };
 
-use super::data::fill;
-use super::quorate;
+use super::data::fill_randomly;
+use super::run_quorate;
 
 const CLIENTS: u64 = 3;
 
@@ -94,17 +94,17 @@ redis.register_function('shuffle', function(keys, args)
     return redis.call('SADD', keys[2], math.random(1000))
 end)";
 
-fn random_command(seed: &mut SeededRng) -> Vec<String> {
-    let line = match seed.below(200) {
+fn random_command(rng: &mut SeededRng) -> Vec<String> {
+    let line = match rng.below(200) {
         0 => "FLUSHDB",
-        _ => seed.pick(TEMPLATES),
+        _ => rng.pick(TEMPLATES),
     };
     let words = line.split(' ').map(|word| match word {
-        "m" => format!("member {}", seed.below(20)),
-        "[m" => format!("[member {}", seed.below(20)),
-        "n" => seed.below(6).to_string(),
+        "m" => format!("member {}", rng.below(20)),
+        "[m" => format!("[member {}", rng.below(20)),
+        "n" => rng.below(6).to_string(),
         "B" | "E" | "G" | "H" | "I" | "L" | "P" | "S" | "X" | "Z" => {
-            format!("{word}:{}", seed.below(3))
+            format!("{word}:{}", rng.below(3))
         }
         word => word.into(),
     });
@@ -116,14 +116,14 @@ fn run_random_clients(port: u16, first_seed: u64) {
     std::thread::scope(|scope| {
         for client in 0..CLIENTS {
             scope.spawn(move || {
-                let mut seed = SeededRng::new(first_seed + client);
+                let mut rng = SeededRng::new(first_seed + client);
                 let mut connection =
                     Connection::open(port, TEST_TIMEOUT).expect("the server accepts");
                 for _ in 0..STEPS {
-                    let lines: Vec<Vec<String>> = match seed.one_in(10) {
-                        false => vec![random_command(&mut seed)],
+                    let lines: Vec<Vec<String>> = match rng.one_in(10) {
+                        false => vec![random_command(&mut rng)],
                         true => {
-                            let inner = (0..3).map(|_| random_command(&mut seed));
+                            let inner = (0..3).map(|_| random_command(&mut rng));
                             let begin = [vec!["MULTI".to_string()]].into_iter();
                             begin.chain(inner).chain([vec!["EXEC".into()]]).collect()
                         }
@@ -141,25 +141,25 @@ fn replicate_from(redis: &mut Connection, port: u16) {
     assert_eq!(redis.run(&format!("REPLICAOF 127.0.0.1 {port}")), ok());
 }
 
-fn info(connection: &mut Connection, section: &str, name: &str) -> String {
+fn info_field(connection: &mut Connection, section: &str, name: &str) -> String {
     let info = connection.run(&format!("INFO {section}")).text();
     field(&info, name).unwrap_or_default().into()
 }
 
 /// Waits until the node reports that its only replica has caught up.
-fn await_equal_offsets(ours: &mut Connection) {
+fn await_equal_offsets(primary: &mut Connection) {
     eventually("the replica has everything", || {
-        let info = ours.run("INFO replication").text();
+        let info = primary.run("INFO replication").text();
         let offset = field(&info, "master_repl_offset").expect("an offset");
         let line = field(&info, "slave0").unwrap_or_default();
         line.contains("state=online") && line.contains(&format!("offset={offset},"))
     });
 }
 
-fn expect_equal(ours: u16, theirs: u16) {
-    for (one, other) in [(ours, theirs), (theirs, ours)] {
+fn expect_equal(primary_port: u16, replica_port: u16) {
+    for (one, other) in [(primary_port, replica_port), (replica_port, primary_port)] {
         let addresses = [one, other].map(|port| format!("127.0.0.1:{port}"));
-        let compared = quorate(&["compare", &addresses[0], &addresses[1]]).expect_success();
+        let compared = run_quorate(&["compare", &addresses[0], &addresses[1]]).expect_success();
         assert!(compared.contains("all the same"), "{compared}");
     }
 }
@@ -177,25 +177,25 @@ fn restore_functions_of_a_later_redis(ours: &mut Connection) {
 #[test]
 fn a_redis_replica_stays_equal_under_random_commands() {
     for_each_core_count(|server| {
-        let mut ours = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
-        fill(&mut ours, &mut SeededRng::new(9), KEYS);
-        let loaded = ours.call(&["FUNCTION", "LOAD", LIBRARY]).unwrap();
+        let mut primary = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
+        fill_randomly(&mut primary, &mut SeededRng::new(9), KEYS);
+        let loaded = primary.call(&["FUNCTION", "LOAD", LIBRARY]).unwrap();
         assert_eq!(loaded, bulk("cards"));
         let temp_dir = tempfile::tempdir().unwrap();
         let redis = Redis::start_on(temp_dir.path(), &[]);
-        let mut theirs = redis.connect();
+        let mut replica = redis.connect();
         std::thread::scope(|scope| {
             scope.spawn(|| run_random_clients(server.port(), 1));
-            replicate_from(&mut theirs, server.port());
+            replicate_from(&mut replica, server.port());
         });
-        await_equal_offsets(&mut ours);
+        await_equal_offsets(&mut primary);
         expect_equal(server.port(), redis.port());
-        let functions = theirs.run("FUNCTION LIST");
+        let functions = replica.run("FUNCTION LIST");
         assert!(
             format_reply(&functions).contains("shuffle"),
             "{functions:?}"
         );
-        restore_functions_of_a_later_redis(&mut ours);
+        restore_functions_of_a_later_redis(&mut primary);
         // With unequal scores, a lexicographic range is implementation-defined.
         for (line, reply) in [
             ("ZADD mixed 1 b 2 c 3 a", 3),
@@ -203,38 +203,38 @@ fn a_redis_replica_stays_equal_under_random_commands() {
             ("ZADD alike 0 a 0 b 0 c", 3),
             ("ZREMRANGEBYLEX alike [b [c", 2),
         ] {
-            assert_eq!(ours.run(line), Value::Int(reply), "{line}");
+            assert_eq!(primary.run(line), Value::Int(reply), "{line}");
         }
-        await_equal_offsets(&mut ours);
+        await_equal_offsets(&mut primary);
         expect_equal(server.port(), redis.port());
-        assert_eq!(theirs.run("FUNCTION LIST"), functions);
+        assert_eq!(replica.run("FUNCTION LIST"), functions);
 
         // After a lost link, the replica gets a partial resync.
-        let saves = info(&mut ours, "persistence", "rdb_saves");
-        assert_eq!(ours.run("CLIENT KILL TYPE replica"), Value::Int(1));
+        let saves = info_field(&mut primary, "persistence", "rdb_saves");
+        assert_eq!(primary.run("CLIENT KILL TYPE replica"), Value::Int(1));
         run_random_clients(server.port(), 100);
-        assert_eq!(ours.run("FUNCTION DELETE cards"), ok());
-        await_equal_offsets(&mut ours);
+        assert_eq!(primary.run("FUNCTION DELETE cards"), ok());
+        await_equal_offsets(&mut primary);
         expect_equal(server.port(), redis.port());
-        assert_eq!(info(&mut ours, "persistence", "rdb_saves"), saves);
-        assert_eq!(theirs.run("FUNCTION LIST"), Value::Array(Vec::new()));
+        assert_eq!(info_field(&mut primary, "persistence", "rdb_saves"), saves);
+        assert_eq!(replica.run("FUNCTION LIST"), Value::Array(Vec::new()));
 
-        let refused = info(&mut theirs, "stats", "unexpected_error_replies");
+        let refused = info_field(&mut replica, "stats", "unexpected_error_replies");
         assert_eq!(refused, "0", "the replica rejected a command");
         let expiring = "HPEXPIRE fields 1000000 FIELDS 1 a";
         for line in ["MULTI", "HSET fields a 1", expiring, "SET beside 1", "EXEC"] {
-            assert!(!ours.run(line).is_error(""), "{line}");
+            assert!(!primary.run(line).is_error(""), "{line}");
         }
         // The replica may not support field expiry, but must get the rest of the transaction.
-        await_equal_offsets(&mut ours);
-        assert_eq!(theirs.run("HGET fields a"), bulk("1"));
-        assert_eq!(theirs.run("GET beside"), bulk("1"));
+        await_equal_offsets(&mut primary);
+        assert_eq!(replica.run("HGET fields a"), bulk("1"));
+        assert_eq!(replica.run("GET beside"), bulk("1"));
 
         // Promotes the replica.
-        assert_eq!(theirs.run("REPLICAOF NO ONE"), ok());
-        assert_eq!(theirs.run("SET own 1"), ok());
+        assert_eq!(replica.run("REPLICAOF NO ONE"), ok());
+        assert_eq!(replica.run("SET own 1"), ok());
         eventually("it has left", || {
-            info(&mut ours, "replication", "connected_slaves") == "0"
+            info_field(&mut primary, "replication", "connected_slaves") == "0"
         });
     });
 }
@@ -242,14 +242,14 @@ fn a_redis_replica_stays_equal_under_random_commands() {
 #[test]
 fn a_quorate_replica_stays_equal_under_random_commands() {
     let [source, copy] = [3, 2].map(|cores| Server::start(cores, &[]));
-    let [mut theirs, mut ours] = [&source, &copy].map(|server| {
+    let [mut primary, mut replica] = [&source, &copy].map(|server| {
         let connection = Connection::open(server.port(), TEST_TIMEOUT);
         connection.expect("the server accepts")
     });
-    fill(&mut theirs, &mut SeededRng::new(10), KEYS);
-    replicate_from(&mut ours, source.port());
+    fill_randomly(&mut primary, &mut SeededRng::new(10), KEYS);
+    replicate_from(&mut replica, source.port());
     run_random_clients(source.port(), 200);
-    await_equal_offsets(&mut theirs);
+    await_equal_offsets(&mut primary);
     expect_equal(source.port(), copy.port());
 }
 
@@ -262,7 +262,7 @@ fn stalled_replica(port: u16) -> Connection {
     replica.send(b"PSYNC ? -1\r\n").unwrap();
     let mut mark = None;
     while mark.is_none() {
-        let line = replica.line().expect("a line");
+        let line = replica.read_line().expect("a line");
         mark = line.strip_prefix("$EOF:").map(String::from);
     }
     replica
@@ -272,16 +272,17 @@ fn stalled_replica(port: u16) -> Connection {
 fn a_slow_replica_is_disconnected() {
     let limit = "replica 4mb 0 0";
     let server = Server::start(2, &["--client-output-buffer-limit", limit]);
-    let mut ours = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
-    let replicas = |ours: &mut Connection| info(ours, "replication", "connected_slaves");
+    let mut primary = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
+    let replicas =
+        |primary: &mut Connection| info_field(primary, "replication", "connected_slaves");
     let mut stalled = stalled_replica(server.port());
-    assert_eq!(replicas(&mut ours), "1");
+    assert_eq!(replicas(&mut primary), "1");
     // Writes more than the output buffer limit.
     let value = "x".repeat(100_000);
     for _ in 0..60 {
-        assert_eq!(ours.call(&["SET", "key", &value]).unwrap(), ok());
+        assert_eq!(primary.call(&["SET", "key", &value]).unwrap(), ok());
     }
-    eventually("it is cut off", || replicas(&mut ours) == "0");
+    eventually("it is cut off", || replicas(&mut primary) == "0");
     eventually("its connection ends", || {
         stalled
             .stream()
@@ -293,11 +294,11 @@ fn a_slow_replica_is_disconnected() {
 
 #[test]
 fn a_redis_replicates_from_any_node_of_a_cluster() {
-    let mut cluster = Cluster::of_three(&[]);
+    let mut cluster = Cluster::start_three(&[]);
     let temp_dir = tempfile::tempdir().unwrap();
     let node = cluster.follower();
     // Redis uses one fixed address, which is forwarded to another node once this one dies.
-    let forwarder = Forwarder::start(&cluster, node);
+    let forwarder = TcpProxy::start(&cluster, node);
     let (redis, theirs) =
         Redis::start_in_namespace(&cluster.endpoint(node), temp_dir.path(), |command| {
             cluster.set_namespace(node, command);

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use crate::kit::{Connection, Node, Redis, Server, Value, bulk, eventually, field, ok, program};
 
 use super::targets::{connect, run_all};
-use super::{Outcome, path_str, quorate};
+use super::{ToolOutput, path_str, run_quorate};
 
 const SETUP: &[&str] = &[
     "SET key value",
@@ -33,12 +33,12 @@ fn query_replies(connection: &mut Connection) -> Vec<Value> {
     QUERIES.iter().map(|line| connection.run(line)).collect()
 }
 
-fn backup(port: u16, folder: &Path, options: &[&str]) -> Outcome {
+fn backup(port: u16, folder: &Path, options: &[&str]) -> ToolOutput {
     let from = format!("127.0.0.1:{port}");
-    quorate(&[&["backup", "--from", &from, path_str(folder)], options].concat())
+    run_quorate(&[&["backup", "--from", &from, path_str(folder)], options].concat())
 }
 
-fn newest(folder: &Path) -> Option<PathBuf> {
+fn newest_backup(folder: &Path) -> Option<PathBuf> {
     let files = std::fs::read_dir(folder).ok()?.flatten();
     let files = files.map(|file| file.path());
     files.filter(|path| path_str(path).ends_with(".rdb")).max()
@@ -68,7 +68,7 @@ fn expect_restored(file: &Path, expected: &[Value]) {
     let mode = file.metadata().unwrap().permissions().mode();
     assert_eq!(mode & 0o077, 0, "{mode:o}");
     let temp_dir = tempfile::tempdir().unwrap();
-    quorate(&[
+    run_quorate(&[
         "restore",
         path_str(file),
         "--dir",
@@ -98,7 +98,7 @@ fn a_backup_restores_users_and_settings() {
     let expected = query_replies(&mut client);
 
     backup(server.port(), &manual, &["--pass", "s3cret"]).expect_success();
-    let file = newest(&manual).unwrap();
+    let file = newest_backup(&manual).unwrap();
     expect_restored(&file, &expected);
     std::fs::rename(file, path("dump.rdb")).unwrap();
     let redis = Redis::start_on(temp_dir.path(), &[]);
@@ -106,10 +106,10 @@ fn a_backup_restores_users_and_settings() {
 
     // The next backup may have started before the setup, so wait for two.
     for _ in 0..2 {
-        let before = newest(&scheduled);
-        eventually("a backup is made", || newest(&scheduled) > before);
+        let before = newest_backup(&scheduled);
+        eventually("a backup is made", || newest_backup(&scheduled) > before);
     }
-    expect_restored(&newest(&scheduled).unwrap(), &expected);
+    expect_restored(&newest_backup(&scheduled).unwrap(), &expected);
     assert!(server.output().contains("eventual databases [3]"));
 }
 
@@ -123,7 +123,7 @@ fn password_hashes_need_the_permission_to_list_users() {
         temp_dir.path().join("dump.rdb"),
     );
     let from = format!("127.0.0.1:{}", server.port());
-    quorate(&[
+    run_quorate(&[
         "export",
         "--from",
         &from,
@@ -140,12 +140,12 @@ fn password_hashes_need_the_permission_to_list_users() {
     let options = ["--user", "copier", "--pass", "copies", "--keep", "1"];
     let output = backup(server.port(), &folder, &options).expect_incomplete();
     assert!(output.contains("list of users") && output.contains("settings"));
-    assert!(older.exists() && !has_users(&newest(&folder).unwrap()));
+    assert!(older.exists() && !has_users(&newest_backup(&folder).unwrap()));
 
     // A backup without users, as earlier releases wrote them.
     let directory = temp_dir.path().join("restored");
-    let output =
-        quorate(&["restore", path_str(&folder), "--dir", path_str(&directory)]).expect_success();
+    let output = run_quorate(&["restore", path_str(&folder), "--dir", path_str(&directory)])
+        .expect_success();
     assert!(output.contains("has no users"), "{output}");
     let mut node = Node::start(&directory, &[]);
     assert_eq!(node.connect().run("GET key"), bulk("value"));
@@ -169,8 +169,8 @@ fn invalid_settings_and_users_are_reported_and_grant_no_access() {
     let temp_dir = tempfile::tempdir().unwrap();
     let (file, directory) = (temp_dir.path().join("a.rdb"), temp_dir.path().join("data"));
     std::fs::write(&file, bytes).unwrap();
-    let output =
-        quorate(&["restore", path_str(&file), "--dir", path_str(&directory)]).expect_incomplete();
+    let output = run_quorate(&["restore", path_str(&file), "--dir", path_str(&directory)])
+        .expect_incomplete();
     assert!(output.contains("2 x setting") && output.contains("default: "));
     let node = Node::start(&directory, &[]);
     eventually("the default user is disabled", || {
@@ -179,7 +179,7 @@ fn invalid_settings_and_users_are_reported_and_grant_no_access() {
     });
 }
 
-/// The older release would report a setting that it lacks as left out.
+/// A backup must not contain newer settings: an older release would report them as omissions when restoring it.
 #[test]
 fn a_backup_has_the_settings_of_its_cluster_version_and_pins_no_script_limit() {
     for (version, has_minimum) in [("2", false), ("3", true)] {
@@ -191,13 +191,13 @@ fn a_backup_has_the_settings_of_its_cluster_version_and_pins_no_script_limit() {
         });
         assert_eq!(node.connect().run("SET key value"), ok());
         let from = format!("127.0.0.1:{}", node.port);
-        quorate(&["backup", path_str(&folder), "--from", &from]).expect_success();
+        run_quorate(&["backup", path_str(&folder), "--from", &from]).expect_success();
         let mut files = std::fs::read_dir(&folder).unwrap();
         let file = files.next().unwrap().unwrap().path();
         let backup = String::from_utf8_lossy(&std::fs::read(&file).unwrap()).into_owned();
         assert_eq!(backup.contains("min-durability"), has_minimum);
 
-        quorate(&["restore", path_str(&file), "--dir", path_str(&restored)]).expect_success();
+        run_quorate(&["restore", path_str(&file), "--dir", path_str(&restored)]).expect_success();
         let mut node = Node::start(&restored, &["--maxmemory", "100mb"]);
         let info = node.connect().run("INFO memory").text();
         let limit: u64 = field(&info, "script_max_memory").unwrap().parse().unwrap();
@@ -240,12 +240,12 @@ fn backups_are_rejected_during_a_full_sync() {
 
     // The restored node is not a replica.
     let directory = temp_dir.path().join("restored");
-    quorate(&["restore", path_str(&folder), "--dir", path_str(&directory)]).expect_success();
+    run_quorate(&["restore", path_str(&folder), "--dir", path_str(&directory)]).expect_success();
     let mut node = Node::start(&directory, &[]);
     assert_eq!(node.connect().run("SET key other GET"), bulk("value"));
 }
 
-fn metric(connection: &mut Connection, name: &str) -> u64 {
+fn backup_metric(connection: &mut Connection, name: &str) -> u64 {
     let page = connection.run("INFO prometheus").text();
     let prefix = format!("quorate_backup_{name} ");
     let value = page.lines().find_map(|line| line.strip_prefix(&prefix));
@@ -255,7 +255,7 @@ fn metric(connection: &mut Connection, name: &str) -> u64 {
 #[test]
 fn metrics_show_a_backup_that_this_process_did_not_make() {
     let temp_dir = tempfile::tempdir().unwrap();
-    // One period lasts from 1970 to 2038, so none is due.
+    // The backup interval spans 1970 to 2038, so no backup is due.
     let schedule = [
         "--backup-dir",
         path_str(temp_dir.path()),
@@ -270,13 +270,13 @@ fn metrics_show_a_backup_that_this_process_did_not_make() {
     let server = Server::start(1, &schedule);
     let mut client = connect(server.port());
     eventually("the backup is found", || {
-        metric(&mut client, "last_timestamp_seconds") == 1_577_836_800
+        backup_metric(&mut client, "last_timestamp_seconds") == 1_577_836_800
     });
     let now_s = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
-    let age_s = metric(&mut client, "last_age_seconds");
+    let age_s = backup_metric(&mut client, "last_age_seconds");
     assert!(age_s.abs_diff(now_s - 1_577_836_800) < 3600, "{age_s}");
-    assert_eq!(metric(&mut client, "last_size_bytes"), 5);
-    assert_eq!(metric(&mut client, "last_status"), 1);
+    assert_eq!(backup_metric(&mut client, "last_size_bytes"), 5);
+    assert_eq!(backup_metric(&mut client, "last_status"), 1);
     let info = client.run("INFO persistence").text();
     assert_eq!(field(&info, "backup_last_time"), Some("1577836800"));
 }

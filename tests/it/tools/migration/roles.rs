@@ -4,7 +4,7 @@ use crate::kit::{Redis, Server, TestClient, Value, command, eventually, format_r
 
 use super::cutover::await_link;
 
-const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
+const READONLY_ERROR: &str = "READONLY You can't write against a read only replica.";
 
 /// Runs a scenario with the ports of a source and of the server under test.
 fn on_redis_and_quorate(scenario: impl Fn(u16, u16)) {
@@ -16,9 +16,9 @@ fn on_redis_and_quorate(scenario: impl Fn(u16, u16)) {
     }
 }
 
-fn demote(control: &mut TestClient, source: u16) {
+fn make_replica(control: &mut TestClient, source: u16) {
     assert_eq!(control.run(&format!("REPLICAOF 127.0.0.1 {source}")), ok());
-    eventually("it is a replica", || control.info("role") == "slave");
+    eventually("it is a replica", || control.info_field("role") == "slave");
     await_link(control, "up");
 }
 
@@ -38,7 +38,9 @@ fn blocked_clients_are_disconnected_and_transactions_aborted() {
         });
         let mut pipelined = TestClient::connect(port);
         pipelined.send("BLPOP a 0\r\nPING\r\n");
-        eventually("all are blocked", || control.info("blocked_clients") == "4");
+        eventually("all are blocked", || {
+            control.info_field("blocked_clients") == "4"
+        });
         let [mut writer, mut reader] = [(); 2].map(|()| TestClient::connect(port));
         writer.expect(&[("MULTI", "OK"), ("SET a 1", "QUEUED")]);
         reader.expect(&[
@@ -46,7 +48,7 @@ fn blocked_clients_are_disconnected_and_transactions_aborted() {
             ("EVAL return(1) 0", "QUEUED"),
             ("GET a", "QUEUED"),
         ]);
-        demote(&mut control, source);
+        make_replica(&mut control, source);
 
         for mut client in blocked.into_iter().chain([pipelined]) {
             assert!(client.reply().is_error("UNBLOCKED force unblock"));
@@ -54,7 +56,7 @@ fn blocked_clients_are_disconnected_and_transactions_aborted() {
         }
         writer.expect(&[(
             "EXEC",
-            &format!("-EXECABORT Transaction discarded because of: {READ_ONLY}"),
+            &format!("-EXECABORT Transaction discarded because of: {READONLY_ERROR}"),
         )]);
         reader.expect(&[("EXEC", "[:1 nil]")]);
         for (script, is_refused) in [
@@ -73,13 +75,15 @@ fn blocked_clients_are_disconnected_and_transactions_aborted() {
 
         // A promotion affects no client.
         reader.send("XREAD BLOCK 0 STREAMS s $\r\n");
-        eventually("it is blocked", || control.info("blocked_clients") == "1");
+        eventually("it is blocked", || {
+            control.info_field("blocked_clients") == "1"
+        });
         writer.expect(&[("MULTI", "OK")]);
         control.expect(&[("REPLICAOF NO ONE", "OK")]);
         eventually("it is a master", || accepts_writes(port));
         writer.expect(&[("XADD s 1 a 1", "QUEUED"), ("EXEC", "[1-0]")]);
         assert_eq!(format_reply(&reader.reply()), "[[s [[1-0 [a 1]]]]]");
-        assert_eq!(control.info("role"), "master");
+        assert_eq!(control.info_field("role"), "master");
         assert_eq!(control.run("ROLE").elements()[0].text(), "master");
         assert_eq!(hello_role(&mut control), "master");
     });
@@ -94,13 +98,13 @@ fn source_changes_reach_subscribers_trackers_and_watchers() {
     on_redis_and_quorate(|source, port| {
         let [mut control, mut subscriber, mut tracker, mut watcher] =
             [(); 4].map(|()| TestClient::connect(port));
-        let mut theirs = TestClient::connect(source);
+        let mut source_client = TestClient::connect(source);
         subscriber.run("SUBSCRIBE channel");
         subscriber.run("SSUBSCRIBE shard");
         tracker.run("HELLO 3");
         tracker.expect(&[("CLIENT TRACKING on", "OK"), ("GET k", "nil")]);
         watcher.expect(&[("WATCH k", "OK")]);
-        demote(&mut control, source);
+        make_replica(&mut control, source);
         assert_eq!(format_reply(&tracker.reply()), ">[invalidate nil]");
         let role = control.run("ROLE");
         let expected = format!("[slave 127.0.0.1 :{source} connected]");
@@ -108,7 +112,7 @@ fn source_changes_reach_subscribers_trackers_and_watchers() {
             format_reply(&Value::Array(role.elements()[..4].to_vec())),
             expected
         );
-        assert_eq!(control.info("master_port"), source.to_string());
+        assert_eq!(control.info_field("master_port"), source.to_string());
         assert_eq!(hello_role(&mut control), "replica");
 
         for line in [
@@ -118,9 +122,9 @@ fn source_changes_reach_subscribers_trackers_and_watchers() {
             "SPUBLISH shard 2",
             "EXEC",
         ] {
-            theirs.run(line);
+            source_client.run(line);
         }
-        theirs.send(command(&[
+        source_client.send(command(&[
             "EVAL",
             "redis.call('PUBLISH', 'channel', 3)",
             "0",

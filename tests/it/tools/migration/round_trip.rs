@@ -3,20 +3,20 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::clients::run;
+use crate::clients::run_program;
 use crate::kit::{program, seed_from_env, skip};
 
 use super::path_str;
 
 /// Ten times the default size, and a mutation for `compare` after every route.
-const LONG: &[&str] = &["--commands=10000", "--thorough"];
+const LONG_RUN_ARGS: &[&str] = &["--commands=10000", "--thorough"];
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
 /// The path of a server version that `scripts/install` pins. Skips the test if it is missing.
-fn pinned(name: &str) -> Option<PathBuf> {
+fn pinned_server(name: &str) -> Option<PathBuf> {
     let server = root().join(format!(".cache/servers/{name}/bin/redis-server"));
     if !server.exists() {
         skip(&format!(
@@ -33,7 +33,7 @@ fn round_trip(server: &Path, seed: u64, options: &[&str]) {
         Vec::from([path_str(&script), path_str(program()), path_str(server)].map(String::from));
     args.push(format!("--seed={seed}"));
     args.extend(options.iter().map(ToString::to_string));
-    let output = run(Path::new("python3"), &args, None);
+    let output = run_program(Path::new("python3"), &args, None);
     assert!(output.contains("routes passed"), "{output}");
 }
 
@@ -50,14 +50,14 @@ fn data_round_trips_with_redis_7_0() {
 
 #[test]
 fn data_round_trips_with_redis_8() {
-    if let Some(server) = pinned("redis-8") {
+    if let Some(server) = pinned_server("redis-8") {
         short_round_trip(&server, 2);
     }
 }
 
 #[test]
 fn data_round_trips_with_valkey_9() {
-    if let Some(server) = pinned("valkey-9") {
+    if let Some(server) = pinned_server("valkey-9") {
         short_round_trip(&server, 3);
     }
 }
@@ -68,12 +68,12 @@ fn data_round_trips_with_new_seeds_and_more_data() {
     let first = seed_from_env("ROUND_TRIP_SEED");
     let servers = [
         Some("redis-server".into()),
-        pinned("redis-8"),
-        pinned("valkey-9"),
+        pinned_server("redis-8"),
+        pinned_server("valkey-9"),
     ];
     for server in servers.iter().flatten() {
         for round in 0..3 {
-            round_trip(server, first.wrapping_add(round), LONG);
+            round_trip(server, first.wrapping_add(round), LONG_RUN_ARGS);
         }
     }
 }

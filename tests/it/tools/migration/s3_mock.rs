@@ -13,24 +13,24 @@ use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use crate::kit::Certificates;
 
 #[derive(Default)]
-pub struct State {
+pub struct BucketState {
     pub objects: BTreeMap<String, Vec<u8>>,
     /// The parts of the last upload.
     pub parts: Vec<Vec<u8>>,
     /// The number of requests that addressed this server as a proxy.
-    pub proxied: usize,
+    pub proxied_requests: usize,
 }
 
-pub struct Bucket {
+pub struct MockBucket {
     pub port: u16,
     pub certificates: Certificates,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<BucketState>>,
 }
 
-impl Bucket {
-    pub fn start() -> Bucket {
+impl MockBucket {
+    pub fn start() -> MockBucket {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let bucket = Bucket {
+        let bucket = MockBucket {
             port: listener.local_addr().unwrap().port(),
             certificates: Certificates::new(),
             state: Arc::default(),
@@ -45,7 +45,7 @@ impl Bucket {
         bucket
     }
 
-    pub fn state(&self) -> MutexGuard<'_, State> {
+    pub fn state(&self) -> MutexGuard<'_, BucketState> {
         self.state.lock().unwrap()
     }
 }
@@ -60,7 +60,11 @@ fn server_config(certificates: &Certificates) -> Arc<ServerConfig> {
     Arc::new(builder.with_single_cert(vec![certificate], key).unwrap())
 }
 
-fn accept(socket: &TcpStream, tls: &Arc<ServerConfig>, state: &Mutex<State>) -> io::Result<()> {
+fn accept(
+    socket: &TcpStream,
+    tls: &Arc<ServerConfig>,
+    state: &Mutex<BucketState>,
+) -> io::Result<()> {
     const TLS_HANDSHAKE: u8 = 0x16;
     let mut first = [0];
     socket.peek(&mut first)?;
@@ -78,7 +82,7 @@ fn accept(socket: &TcpStream, tls: &Arc<ServerConfig>, state: &Mutex<State>) -> 
 }
 
 /// Answers one request. Returns whether it was a `CONNECT`.
-fn serve(stream: impl Read + Write, state: &Mutex<State>) -> io::Result<bool> {
+fn serve(stream: impl Read + Write, state: &Mutex<BucketState>) -> io::Result<bool> {
     let mut stream = BufReader::new(stream);
     let mut head = String::new();
     while stream.read_line(&mut head)? > 2 {}
@@ -90,7 +94,7 @@ fn serve(stream: impl Read + Write, state: &Mutex<State>) -> io::Result<bool> {
     let mut body = vec![0; length.unwrap_or(0)];
     stream.read_exact(&mut body)?;
     let (stream, mut state) = (stream.get_mut(), state.lock().unwrap());
-    state.proxied += usize::from(!target.starts_with('/'));
+    state.proxied_requests += usize::from(!target.starts_with('/'));
     if method == "CONNECT" {
         stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n")?;
         return Ok(true);
@@ -110,21 +114,23 @@ fn serve(stream: impl Read + Write, state: &Mutex<State>) -> io::Result<bool> {
     stream.flush().map(|()| false)
 }
 
-fn decode(text: &str) -> String {
+fn percent_decode(text: &str) -> String {
     percent_decode_str(text).decode_utf8().unwrap().into()
 }
 
-impl State {
+impl BucketState {
     /// The body of the response. `None`: there is no such key.
     fn reply(&mut self, method: &str, resource: &str, body: Vec<u8>) -> Option<Vec<u8>> {
         let (path, query) = resource.split_once('?').unwrap_or((resource, ""));
-        let key = decode(path.trim_start_matches('/'));
+        let key = percent_decode(path.trim_start_matches('/'));
         let xml = match method {
             "GET" if key.is_empty() => {
-                assert!(decode(query).contains("delimiter=/"), "{query}");
+                assert!(percent_decode(query).contains("delimiter=/"), "{query}");
                 let mut pairs = query.split('&');
                 let prefix = pairs.find_map(|pair| pair.strip_prefix("prefix="));
-                self.list(&decode(&prefix.unwrap_or_default().replace('+', " ")))
+                self.list(&percent_decode(
+                    &prefix.unwrap_or_default().replace('+', " "),
+                ))
             }
             "GET" | "HEAD" => return self.objects.get(&key).cloned(),
             "POST" if query.starts_with("uploads") => {

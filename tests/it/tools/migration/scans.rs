@@ -2,8 +2,8 @@
 
 use crate::kit::{Certificates, Redis, SeededRng, Server, TestClient, eventually, free_port, ok};
 
-use super::data::fill;
-use super::{path_str, quorate};
+use super::data::fill_randomly;
+use super::{path_str, run_quorate};
 
 const LIBRARY: &str = "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
 
@@ -14,21 +14,21 @@ fn a_server_without_psync_is_imported_over_tls() {
         Certificates::new(),
         free_port(),
     );
-    let tls = certificates.arguments(port);
+    let tls = certificates.server_args(port);
     let redis = Redis::start_on(
         temp_dir.path(),
         &tls.iter().map(String::as_str).collect::<Vec<_>>(),
     );
-    fill(&mut redis.connect(), &mut SeededRng::new(11), 200);
-    let mut theirs = TestClient::connect(redis.port());
-    theirs.call(&["FUNCTION", "LOAD", LIBRARY]);
+    fill_randomly(&mut redis.connect(), &mut SeededRng::new(11), 200);
+    let mut redis_client = TestClient::connect(redis.port());
+    redis_client.call(&["FUNCTION", "LOAD", LIBRARY]);
     // A value large enough to be read in several parts.
-    theirs.run("CONFIG SET rdbcompression no");
+    redis_client.run("CONFIG SET rdbcompression no");
     let members: Vec<String> = (0..3000).map(|member| format!("{member:0500}")).collect();
-    theirs.run(&format!("SADD large {}", members.join(" ")));
-    theirs.run("EXPIRE large 100000");
+    redis_client.run(&format!("SADD large {}", members.join(" ")));
+    redis_client.run("EXPIRE large 100000");
     assert_eq!(
-        theirs.run("ACL SETUSER app on >p@ss ~* +@all -@dangerous"),
+        redis_client.run("ACL SETUSER app on >p@ss ~* +@all -@dangerous"),
         ok()
     );
 
@@ -40,7 +40,7 @@ fn a_server_without_psync_is_imported_over_tls() {
     let [ca_file, certificate, key] =
         ["ca.pem", "client.pem", "client.key"].map(|name| certificates.path(name));
     let with_tls = |args: &[&str]| {
-        quorate(
+        run_quorate(
             &[
                 args,
                 &["--cacert", &ca_file, "--cert", &certificate, "--key", &key],
@@ -48,7 +48,7 @@ fn a_server_without_psync_is_imported_over_tls() {
             .concat(),
         )
     };
-    quorate(&["import", &url, "--to", &to, "--cacert", &ca_file]).expect_failure();
+    run_quorate(&["import", &url, "--to", &to, "--cacert", &ca_file]).expect_failure();
     with_tls(&[
         "import",
         &format!("{url}/5"),
@@ -73,7 +73,7 @@ fn a_server_without_psync_is_imported_over_tls() {
 
     let (from, file) = (format!("localhost:{port}"), temp_dir.path().join("out.rdb"));
     with_tls(&["export", "--from", &from, "--tls", path_str(&file)]).expect_success();
-    assert_eq!(theirs.run("ACL SETUSER app resetkeys ~key:*"), ok());
+    assert_eq!(redis_client.run("ACL SETUSER app resetkeys ~key:*"), ok());
     let output = with_tls(&["import", &url, "--to", &to]).expect_incomplete();
     assert!(output.contains("'large'"), "{output}");
 }
@@ -82,28 +82,31 @@ fn a_server_without_psync_is_imported_over_tls() {
 fn all_masters_of_a_cluster_are_copied_and_compared() {
     let temp_dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let buses = [(); 2].map(|()| free_port().to_string());
-    let masters = [0, 1].map(|at| {
-        let options = ["--cluster-enabled", "yes", "--cluster-port", &buses[at]];
-        Redis::start_on(temp_dirs[at].path(), &options)
+    let masters = [0, 1].map(|index| {
+        let options = ["--cluster-enabled", "yes", "--cluster-port", &buses[index]];
+        Redis::start_on(temp_dirs[index].path(), &options)
     });
-    let mut wires = [0, 1].map(|at| TestClient::connect(masters[at].port()));
-    assert_eq!(wires[0].run("CLUSTER ADDSLOTSRANGE 0 8000"), ok());
-    assert_eq!(wires[1].run("CLUSTER ADDSLOTSRANGE 8001 16383"), ok());
+    let mut clients = [0, 1].map(|index| TestClient::connect(masters[index].port()));
+    assert_eq!(clients[0].run("CLUSTER ADDSLOTSRANGE 0 8000"), ok());
+    assert_eq!(clients[1].run("CLUSTER ADDSLOTSRANGE 8001 16383"), ok());
     assert_eq!(
-        wires[0].run(&format!(
+        clients[0].run(&format!(
             "CLUSTER MEET 127.0.0.1 {} {}",
             masters[1].port(),
             buses[1]
         )),
         ok()
     );
-    for wire in &mut wires {
+    for client in &mut clients {
         eventually("the cluster is up", || {
-            wire.run("CLUSTER INFO").text().contains("cluster_state:ok")
+            client
+                .run("CLUSTER INFO")
+                .text()
+                .contains("cluster_state:ok")
         });
-        wire.call(&["FUNCTION", "LOAD", LIBRARY]);
+        client.call(&["FUNCTION", "LOAD", LIBRARY]);
         for key in 0..1000 {
-            let reply = wire.run(&format!("SET key:{key} {key}"));
+            let reply = client.run(&format!("SET key:{key} {key}"));
             assert!(reply == ok() || reply.is_error("MOVED"));
         }
     }
@@ -113,27 +116,27 @@ fn all_masters_of_a_cluster_are_copied_and_compared() {
         format!("127.0.0.1:{}", server.port()),
     );
     assert!(
-        quorate(&["import", &url, "--to", &to])
+        run_quorate(&["import", &url, "--to", &to])
             .expect_success()
             .contains("2 masters")
     );
     server
         .client()
         .expect(&[("DBSIZE", ":1000"), ("FCALL f 0", ":1")]);
-    quorate(&["compare", &url, &to]).expect_success();
-    quorate(&["compare", &to, &url]).expect_success();
+    run_quorate(&["compare", &url, &to]).expect_success();
+    run_quorate(&["compare", &to, &url]).expect_success();
 
-    let other = wires[0].run("CLUSTER MYID").text();
+    let other = clients[0].run("CLUSTER MYID").text();
     assert_eq!(
-        wires[1].run(&format!("CLUSTER SETSLOT 16383 MIGRATING {other}")),
+        clients[1].run(&format!("CLUSTER SETSLOT 16383 MIGRATING {other}")),
         ok()
     );
-    let output = quorate(&["import", &url, "--to", &to]).expect_incomplete();
+    let output = run_quorate(&["import", &url, "--to", &to]).expect_incomplete();
     assert!(output.contains("being migrated"), "{output}");
     // The second master owns this key's slot.
-    assert_eq!(wires[1].run("SET foo 1"), ok());
+    assert_eq!(clients[1].run("SET foo 1"), ok());
     assert!(
-        quorate(&["compare", &url, &to])
+        run_quorate(&["compare", &url, &to])
             .expect_failure()
             .contains("'foo'")
     );
@@ -154,19 +157,19 @@ fn data_hidden_by_acls_is_reported_as_omitted() {
     let server = Server::start(1, &[]);
     let to = format!("127.0.0.1:{}", server.port());
     let url = |user: &str| format!("redis://{user}:pw@127.0.0.1:{}", redis.port());
-    let output = quorate(&["import", &url("reader"), "--to", &to]).expect_incomplete();
+    let output = run_quorate(&["import", &url("reader"), "--to", &to]).expect_incomplete();
     assert!(
         output.contains("databases [1, 2, 3,") && output.contains("the functions of"),
         "{output}"
     );
-    let output = quorate(&["compare", &url("reader"), &to]).expect_incomplete();
+    let output = run_quorate(&["compare", &url("reader"), &to]).expect_incomplete();
     assert!(output.contains("SELECT is refused"), "{output}");
     server.client().run("FLUSHALL");
-    let output = quorate(&["import", &url("some"), "--to", &to]).expect_incomplete();
+    let output = run_quorate(&["import", &url("some"), "--to", &to]).expect_incomplete();
     assert!(output.contains("2 keys imported"), "{output}");
 
     let data = temp_dir.path().join("data");
     std::fs::create_dir(&data).unwrap();
-    quorate(&["import", &url("blind"), "--dir", path_str(&data)]).expect_failure();
+    run_quorate(&["import", &url("blind"), "--dir", path_str(&data)]).expect_failure();
     assert_eq!(std::fs::read_dir(&data).unwrap().count(), 0);
 }

@@ -9,11 +9,11 @@ use crate::kit::{
     format_reply, ok, program,
 };
 
-use super::{Outcome, path_str, quorate};
+use super::{ToolOutput, path_str, run_quorate};
 
 const EXPIRES_AT_MS: i64 = 4_000_000_000_000;
 
-const FIELDS: i64 = 1200;
+const HASH_FIELD_COUNT: i64 = 1200;
 
 /// Field size in 16-byte words, large enough that the hash is read in several parts.
 const LARGE_FIELD_WORDS: usize = 64;
@@ -21,7 +21,7 @@ const LARGE_FIELD_WORDS: usize = 64;
 const LIBRARY: &str = "#!lua name=answers\nredis.register_function('one', function() return 1 end)";
 
 /// A stream with counters that no loader could derive, and a consumer that was never active.
-const STREAM: &[&str] = &[
+const STREAM_SETUP: &[&str] = &[
     "XADD stream 1-1 a 1",
     "XADD stream 2-1 a 2",
     "XADD stream 3-1 a 3",
@@ -44,14 +44,17 @@ pub(super) fn run_all(connection: &mut Connection, lines: &[&str]) {
 
 /// Writes a value for each capability that differs between server versions.
 fn fill(connection: &mut Connection, words: usize) {
-    let mut seed = SeededRng::new(1);
-    run_all(connection, STREAM);
+    let mut rng = SeededRng::new(1);
+    run_all(connection, STREAM_SETUP);
     let mut hash = vec!["HSET".to_string(), "hash".to_string()];
-    for number in 0..FIELDS {
-        let value = (0..words).map(|_| format!("{:016x}", seed.next()));
+    for number in 0..HASH_FIELD_COUNT {
+        let value = (0..words).map(|_| format!("{:016x}", rng.next()));
         hash.extend([format!("f{number}"), value.collect()]);
     }
-    assert_eq!(connection.call(&hash).unwrap(), Value::Int(FIELDS));
+    assert_eq!(
+        connection.call(&hash).unwrap(),
+        Value::Int(HASH_FIELD_COUNT)
+    );
     let expire = format!("HPEXPIREAT hash {EXPIRES_AT_MS} FIELDS 1 f7");
     run_all(connection, &[&expire, "SADD set a b", "XADD plain 1-1 a 1"]);
     let loaded = connection.call(&["FUNCTION", "LOAD", LIBRARY]).unwrap();
@@ -59,7 +62,7 @@ fn fill(connection: &mut Connection, words: usize) {
 }
 
 /// The value that follows `name` in a flat map.
-fn entry(map: &Value, name: &str) -> Value {
+fn map_value(map: &Value, name: &str) -> Value {
     let mut pairs = map.elements().chunks(2);
     let found = pairs.find(|pair| pair[0] == bulk(name));
     found.unwrap_or_else(|| panic!("no {name} in {map:?}"))[1].clone()
@@ -75,20 +78,29 @@ enum Fidelity {
 }
 
 fn expect_data(server: &mut Connection, [stream, hash]: [&str; 2], fidelity: Fidelity) {
-    assert_eq!(server.run(&format!("HLEN {hash}")), Value::Int(FIELDS));
+    assert_eq!(
+        server.run(&format!("HLEN {hash}")),
+        Value::Int(HASH_FIELD_COUNT)
+    );
     assert_eq!(server.run(&format!("XLEN {stream}")), Value::Int(2));
     assert_eq!(server.run("SCARD set"), Value::Int(2));
     if fidelity >= Fidelity::Counters {
         assert!(format_reply(&server.run("FUNCTION LIST")).contains("answers"));
         let info = server.run(&format!("XINFO STREAM {stream}"));
-        assert_eq!(entry(&info, "entries-added"), Value::Int(3));
-        assert_eq!(entry(&info, "max-deleted-entry-id"), bulk("2-1"));
+        assert_eq!(map_value(&info, "entries-added"), Value::Int(3));
+        assert_eq!(map_value(&info, "max-deleted-entry-id"), bulk("2-1"));
         let groups = server.run(&format!("XINFO GROUPS {stream}"));
-        assert_eq!(entry(&groups.elements()[0], "entries-read"), Value::Int(1));
+        assert_eq!(
+            map_value(&groups.elements()[0], "entries-read"),
+            Value::Int(1)
+        );
     }
     if fidelity >= Fidelity::ActiveTime {
         let consumers = server.run(&format!("XINFO CONSUMERS {stream} group"));
-        assert_eq!(entry(&consumers.elements()[0], "inactive"), Value::Int(-1));
+        assert_eq!(
+            map_value(&consumers.elements()[0], "inactive"),
+            Value::Int(-1)
+        );
     }
     if fidelity >= Fidelity::FieldExpiry {
         let times = server.run(&format!("HPEXPIRETIME {hash} FIELDS 2 f7 f8"));
@@ -98,16 +110,16 @@ fn expect_data(server: &mut Connection, [stream, hash]: [&str; 2], fidelity: Fid
 }
 
 /// Starts a pinned server, or for `redis-7.0` the installed one.
-fn start(name: &str, directory: &Path) -> Option<Redis> {
+fn start_named_server(name: &str, directory: &Path) -> Option<Redis> {
     match name {
         "redis-7.0" => Some(Redis::start_on(directory, &[])),
         _ => Redis::start_pinned(name, directory, &[]),
     }
 }
 
-fn export(port: u16, path: &Path, options: &[&str]) -> Outcome {
+fn export(port: u16, path: &Path, options: &[&str]) -> ToolOutput {
     let from = format!("127.0.0.1:{port}");
-    quorate(&[&["export", "--from", &from, path_str(path)], options].concat())
+    run_quorate(&[&["export", "--from", &from, path_str(path)], options].concat())
 }
 
 /// Exports for a target, and loads the file in `loader`.
@@ -131,7 +143,7 @@ fn export_and_load(port: u16, target: Option<&str>, loader: &str, fidelity: Fide
             "{target:?}: {output}"
         );
     }
-    if let Some(redis) = start(loader, temp_dir.path()) {
+    if let Some(redis) = start_named_server(loader, temp_dir.path()) {
         expect_data(&mut redis.connect(), ["stream", "hash"], fidelity);
     }
 }
@@ -156,31 +168,31 @@ fn an_export_loads_in_its_target() {
 #[test]
 fn a_backup_with_consumers_is_lossless_and_loads_in_redis_7_0() {
     let (server, copy) = (Server::start(2, &[]), Server::start(1, &[]));
-    let mut ours = connect(server.port());
-    fill(&mut ours, 1);
-    run_all(&mut ours, &["HPERSIST hash FIELDS 1 f7"]);
+    let mut quorate_client = connect(server.port());
+    fill(&mut quorate_client, 1);
+    run_all(&mut quorate_client, &["HPERSIST hash FIELDS 1 f7"]);
     let temp_dir = tempfile::tempdir().unwrap();
     let [from, to] = [&server, &copy].map(|one| format!("127.0.0.1:{}", one.port()));
-    quorate(&["backup", "--from", &from, path_str(temp_dir.path())]).expect_success();
+    run_quorate(&["backup", "--from", &from, path_str(temp_dir.path())]).expect_success();
     let backup = std::fs::read_dir(temp_dir.path()).unwrap().next().unwrap();
     let file = temp_dir.path().join("dump.rdb");
     std::fs::rename(backup.unwrap().path(), &file).unwrap();
     let redis = Redis::start_on(temp_dir.path(), &[]);
     expect_data(&mut redis.connect(), ["stream", "hash"], Fidelity::Counters);
-    let output = quorate(&["import", path_str(&file), "--to", &to]).expect_success();
+    let output = run_quorate(&["import", path_str(&file), "--to", &to]).expect_success();
     assert!(
         output.contains("only `quorate restore` applies"),
         "{output}"
     );
     let full = "XINFO STREAM stream FULL";
-    assert_eq!(connect(copy.port()).run(full), ours.run(full));
+    assert_eq!(connect(copy.port()).run(full), quorate_client.run(full));
 }
 
 #[test]
 fn redis_and_valkey_are_exported_for_each_other() {
     for [name, other] in [["redis-8", "valkey-9"], ["valkey-9", "redis-8"]] {
         let temp_dir = tempfile::tempdir().unwrap();
-        let Some(source) = start(name, temp_dir.path()) else {
+        let Some(source) = start_named_server(name, temp_dir.path()) else {
             continue;
         };
         fill(&mut source.connect(), LARGE_FIELD_WORDS);
@@ -210,7 +222,7 @@ fn idempotent_producers_need_a_target_that_has_them() {
     )
     .expect_success();
     export(server.port(), &file, &["--target", "redis"]).expect_success();
-    if let Some(redis) = start("redis-8", temp_dir.path()) {
+    if let Some(redis) = start_named_server("redis-8", temp_dir.path()) {
         let mut theirs = redis.connect();
         run_all(&mut theirs, &["XADD s IDMP p m * a 1"]);
         assert_eq!(theirs.run("XLEN s"), Value::Int(1));
@@ -218,10 +230,10 @@ fn idempotent_producers_need_a_target_that_has_them() {
 }
 
 /// Waits until the replica at `port` has every write, and returns its line of `INFO`.
-fn await_replica(ours: &mut Connection, port: u16) -> String {
+fn await_replica(quorate_client: &mut Connection, port: u16) -> String {
     let mut found = String::new();
     eventually("the replica has everything", || {
-        let info = ours.run("INFO replication").text();
+        let info = quorate_client.run("INFO replication").text();
         let offset = field(&info, "master_repl_offset").expect("an offset");
         let wanted = format!("port={port},state=online,offset={offset},");
         let line = info.lines().find(|line| line.contains(&wanted));
@@ -233,18 +245,18 @@ fn await_replica(ours: &mut Connection, port: u16) -> String {
 #[test]
 fn replicas_of_different_versions_sync_concurrently() {
     let server = Server::start(3, &[]);
-    let mut ours = connect(server.port());
-    fill(&mut ours, 1);
+    let mut quorate_client = connect(server.port());
+    fill(&mut quorate_client, 1);
     let replicaof = format!("REPLICAOF 127.0.0.1 {}", server.port());
     let start_replica = |name: &str| {
         let temp_dir = tempfile::tempdir().unwrap();
-        let redis = start(name, temp_dir.path())?;
+        let redis = start_named_server(name, temp_dir.path())?;
         assert_eq!(redis.connect().run(&replicaof), ok());
         Some((redis, temp_dir))
     };
     let newer = ["valkey-9", "redis-8"].map(start_replica);
     for (redis, _) in newer.iter().flatten() {
-        assert!(!await_replica(&mut ours, redis.port()).contains("omitted"));
+        assert!(!await_replica(&mut quorate_client, redis.port()).contains("omitted"));
         expect_data(
             &mut redis.connect(),
             ["stream", "hash"],
@@ -252,21 +264,21 @@ fn replicas_of_different_versions_sync_concurrently() {
         );
     }
 
-    // Redis 7.0 loads no snapshot with field expiry.
-    run_all(&mut ours, &["HPERSIST hash FIELDS 1 f7"]);
+    // Redis 7.0 cannot load a snapshot that has field expiry.
+    run_all(&mut quorate_client, &["HPERSIST hash FIELDS 1 f7"]);
     let (old, _temp_dir) = start_replica("redis-7.0").unwrap();
-    assert!(await_replica(&mut ours, old.port()).ends_with("omitted=1"));
+    assert!(await_replica(&mut quorate_client, old.port()).ends_with("omitted=1"));
     expect_data(&mut old.connect(), ["stream", "hash"], Fidelity::Counters);
 
     let expire = format!("HPEXPIREAT hash {EXPIRES_AT_MS} FIELDS 1 f7");
     let copies = ["MULTI", "COPY stream s2", "COPY hash h2", "EXEC"];
-    run_all(&mut ours, &[&expire]);
-    run_all(&mut ours, &copies);
+    run_all(&mut quorate_client, &[&expire]);
+    run_all(&mut quorate_client, &copies);
     for (redis, _) in newer.iter().flatten() {
-        assert!(!await_replica(&mut ours, redis.port()).contains("omitted"));
+        assert!(!await_replica(&mut quorate_client, redis.port()).contains("omitted"));
         expect_data(&mut redis.connect(), ["s2", "h2"], Fidelity::FieldExpiry);
     }
-    assert!(await_replica(&mut ours, old.port()).ends_with("omitted=2"));
+    assert!(await_replica(&mut quorate_client, old.port()).ends_with("omitted=2"));
     expect_data(&mut old.connect(), ["s2", "h2"], Fidelity::Counters);
     assert!(server.output().contains("active time of stream consumers"));
 }
@@ -274,8 +286,8 @@ fn replicas_of_different_versions_sync_concurrently() {
 #[test]
 fn only_a_quorate_replica_gets_producers_and_released_entries() {
     let [source, copy] = [3, 2].map(|cores| Server::start(cores, &[]));
-    let [mut ours, mut theirs] = [&source, &copy].map(|server| connect(server.port()));
-    let write = |ours: &mut Connection, key: &str| {
+    let [mut quorate_client, mut theirs] = [&source, &copy].map(|server| connect(server.port()));
+    let write = |quorate_client: &mut Connection, key: &str| {
         for line in [
             "XADD KEY 1-1 a 1",
             "XCFGSET KEY IDMP-DURATION 9000",
@@ -285,32 +297,32 @@ fn only_a_quorate_replica_gets_producers_and_released_entries() {
             "XREADGROUP GROUP group reader STREAMS KEY >",
             "XNACK KEY group SILENT IDS 1 1-1",
         ] {
-            run_all(ours, &[&line.replace("KEY", key)]);
+            run_all(quorate_client, &[&line.replace("KEY", key)]);
         }
     };
-    write(&mut ours, "before");
+    write(&mut quorate_client, "before");
     let redis = Redis::start();
     let replicaof = format!("REPLICAOF 127.0.0.1 {}", source.port());
     assert_eq!(
         (theirs.run(&replicaof), redis.connect().run(&replicaof)),
         (ok(), ok())
     );
-    await_replica(&mut ours, redis.port());
+    await_replica(&mut quorate_client, redis.port());
     eventually("the snapshot is loaded", || {
         theirs.run("XLEN before") == Value::Int(3)
     });
-    write(&mut ours, "after");
-    run_all(&mut ours, &["SET last 1"]);
+    write(&mut quorate_client, "after");
+    run_all(&mut quorate_client, &["SET last 1"]);
     eventually("the commands arrive", || {
         theirs.run("GET last") == bulk("1")
     });
     for key in ["before", "after"] {
         for line in ["XINFO STREAM KEY", "XINFO GROUPS KEY", "XPENDING KEY group"] {
             let line = line.replace("KEY", key);
-            assert_eq!(theirs.run(&line), ours.run(&line), "{line}");
+            assert_eq!(theirs.run(&line), quorate_client.run(&line), "{line}");
         }
     }
-    assert!(await_replica(&mut ours, redis.port()).contains("omitted="));
+    assert!(await_replica(&mut quorate_client, redis.port()).contains("omitted="));
     let mut old = redis.connect();
     assert_eq!(old.run("XLEN after"), Value::Int(3));
     let stats = old.run("INFO stats").text();
@@ -382,7 +394,7 @@ fn an_export_goes_to_pipes_and_is_compressed() {
             assert!(bytes.windows(5).any(|window| window == b"value"));
             if format == "rdb" {
                 std::fs::write(path("check.rdb"), bytes).unwrap();
-                quorate(&["verify", path_str(&path("check.rdb"))]).expect_success();
+                run_quorate(&["verify", path_str(&path("check.rdb"))]).expect_success();
             }
         }
     }
@@ -429,13 +441,13 @@ fn one_master_of_a_redis_cluster_is_an_omission() {
 
 #[test]
 fn an_export_through_a_follower_has_every_acknowledged_write() {
-    let cluster = Cluster::of_three(&[]);
+    let cluster = Cluster::start_three(&[]);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     run_all(&mut cluster.connect(leader), &["SET last written"]);
-    let from = cluster.info(follower, "server", "tcp_port");
+    let from = cluster.info_field(follower, "server", "tcp_port");
     let from = format!("127.0.0.1:{from}");
     let args = ["export", "--from", &from, "-", "--format", "jsonl"];
     let exported =
-        super::quorate_prepared(&args, |command| cluster.set_namespace(follower, command));
+        super::run_quorate_with(&args, |command| cluster.set_namespace(follower, command));
     assert!(exported.expect_success().contains("written"));
 }

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::{Bytes, Content, Deadline, Entry, Expected, Model, Outcome, WrongType, number};
+use super::{
+    Bytes, Content, Deadline, Entry, ExpectedReply, Model, Outcome, WrongType, parse_number,
+};
 use crate::kit::{Value, bulk, ok};
 
 /// Defines the accessor for one type, which creates an empty collection if the key is missing.
@@ -25,12 +27,12 @@ impl Model {
     accessor!(list, List, VecDeque<Bytes>);
     accessor!(set_of, Set, BTreeSet<Bytes>);
     accessor!(hash, Hash, BTreeMap<Bytes, Bytes>);
-    accessor!(scored, Scored, BTreeMap<Bytes, i64>);
+    accessor!(scored, SortedSet, BTreeMap<Bytes, i64>);
 
     pub(super) fn collection_command(&mut self, name: &str, args: &[&[u8]]) -> Outcome {
         let outcome = match name.as_bytes()[0] {
             b'H' => self.hash_command(name, args),
-            b'Z' => self.scored_command(name, args),
+            b'Z' => self.sorted_set_command(name, args),
             b'S' => self.set_command(name, args),
             _ => self.list_command(name, args),
         };
@@ -54,9 +56,9 @@ impl Model {
             ("LPOP", [key]) => self.list(key)?.pop_front().into(),
             ("RPOP", [key]) => self.list(key)?.pop_back().into(),
             ("LTRIM", [key, b"0", last]) => {
-                let keep = number(last) as usize + 1;
+                let keep = parse_number(last) as usize + 1;
                 self.list(key)?.truncate(keep);
-                Expected::Value(ok())
+                ExpectedReply::Value(ok())
             }
             ("LREM", [key, b"0", item]) => {
                 let list = self.list(key)?;
@@ -69,8 +71,8 @@ impl Model {
                 match list.iter().position(|one| one == pivot) {
                     _ if list.is_empty() => 0i64.into(),
                     None => (-1i64).into(),
-                    Some(at) => {
-                        list.insert(at, item.to_vec());
+                    Some(index) => {
+                        list.insert(index, item.to_vec());
                         list.len().into()
                     }
                 }
@@ -84,7 +86,7 @@ impl Model {
             }
             ("LRANGE", [key, b"0", b"-1"]) => {
                 let items = self.list(key)?.iter().map(bulk).collect();
-                Expected::Value(Value::Array(items))
+                ExpectedReply::Value(Value::Array(items))
             }
             _ => unreachable!("{name} with {} arguments", args.len()),
         })
@@ -104,7 +106,7 @@ impl Model {
             }
             ("SPOP", [key]) => {
                 self.set_of(key)?;
-                Expected::MemberOf(key.to_vec())
+                ExpectedReply::MemberOf(key.to_vec())
             }
             ("SMOVE", [from, to, member]) => {
                 let moved = self.set_of(from)?.remove(*member);
@@ -152,8 +154,8 @@ impl Model {
             }
             ("HINCRBY", [key, field, by]) => {
                 let hash = self.hash(key)?;
-                let old = hash.get(*field).map_or(0, |text| number(text));
-                let new = old + number(by);
+                let old = hash.get(*field).map_or(0, |text| parse_number(text));
+                let new = old + parse_number(by);
                 hash.insert(field.to_vec(), new.to_string().into_bytes());
                 new.into()
             }
@@ -162,18 +164,20 @@ impl Model {
         })
     }
 
-    fn scored_command(&mut self, name: &str, args: &[&[u8]]) -> Outcome {
+    fn sorted_set_command(&mut self, name: &str, args: &[&[u8]]) -> Outcome {
         Ok(match (name, args) {
             ("ZADD", [key, pairs @ ..]) => {
                 let members = self.scored(key)?;
-                let new = pairs
-                    .chunks(2)
-                    .filter(|pair| members.insert(pair[1].to_vec(), number(pair[0])).is_none());
+                let new = pairs.chunks(2).filter(|pair| {
+                    members
+                        .insert(pair[1].to_vec(), parse_number(pair[0]))
+                        .is_none()
+                });
                 new.count().into()
             }
             ("ZINCRBY", [key, by, member]) => {
                 let score = self.scored(key)?.entry(member.to_vec()).or_default();
-                *score += number(by);
+                *score += parse_number(by);
                 Some(score.to_string().into_bytes()).into()
             }
             ("ZREM", [key, removed @ ..]) => {
@@ -193,7 +197,7 @@ impl Model {
                     members.remove(&member);
                     reply = vec![Value::Bulk(member), bulk(score.to_string())];
                 }
-                Expected::Value(Value::Array(reply))
+                ExpectedReply::Value(Value::Array(reply))
             }
             ("ZUNIONSTORE", [to, b"2", one, other]) => {
                 let mut sum = self.scored(one)?.clone();
@@ -201,7 +205,7 @@ impl Model {
                     *sum.entry(member).or_default() += score;
                 }
                 let count = sum.len();
-                self.put(to, Content::Scored(sum));
+                self.put(to, Content::SortedSet(sum));
                 count.into()
             }
             _ => unreachable!("{name} with {} arguments", args.len()),

@@ -4,7 +4,7 @@ use super::dense;
 use super::estimate::Histogram;
 use super::sketch::REGISTERS;
 
-/// Raises each of `values` to its dense register.
+/// Sets each element of `values` to the maximum of itself and the corresponding dense register.
 pub fn merge_dense(registers: &[u8], values: &mut [u8; REGISTERS]) {
     #[cfg(target_arch = "x86_64")]
     if is_x86_feature_detected!("avx2") {
@@ -20,7 +20,7 @@ fn merge_dense_portable(registers: &[u8], values: &mut [u8]) {
     }
 }
 
-/// How many registers hold each value. All are below 64.
+/// Counts the registers that hold each value. All values must be below 64.
 pub fn histogram(values: &[u8; REGISTERS]) -> Histogram {
     #[cfg(target_arch = "x86_64")]
     if is_x86_feature_detected!("avx2") {
@@ -31,7 +31,7 @@ pub fn histogram(values: &[u8; REGISTERS]) -> Histogram {
 }
 
 fn histogram_portable(values: &[u8; REGISTERS]) -> Histogram {
-    // Neighbours are often equal: with one table, each increment would wait for the last.
+    // Neighbouring registers are often equal. With a single table, each increment would stall on the previous store.
     let mut tables: [Histogram; 4] = [[0; _]; _];
     for four in values.as_chunks::<4>().0 {
         for (table, value) in tables.iter_mut().zip(four) {
@@ -54,7 +54,7 @@ mod avx2 {
         unsafe { _mm256_loadu_si256(bytes.as_ptr().cast()) }
     }
 
-    /// 24 bytes at a time become 32 values.
+    /// Unpacks 24 bytes into 32 register values per iteration.
     #[target_feature(enable = "avx2")]
     pub fn merge_dense(registers: &[u8], values: &mut [u8; REGISTERS]) {
         // Each half gets 12 of the bytes, and each 32-bit lane 3 of those.
@@ -65,7 +65,7 @@ mod avx2 {
         let field = |bits, byte: u32| _mm256_and_si256(bits, _mm256_set1_epi32(63 << (8 * byte)));
         let mut done = 0;
         for values in values.as_chunks_mut::<32>().0 {
-            // The load is 8 bytes longer, so the last group is left over.
+            // The 32-byte load reads 8 bytes past the group, so the portable loop handles the last group.
             let Some(packed) = registers[24 * done..].first_chunk() else {
                 break;
             };
@@ -88,11 +88,11 @@ mod avx2 {
     /// counted.
     #[target_feature(enable = "avx2")]
     pub fn histogram(values: &[u8; REGISTERS]) -> Histogram {
-        /// 128 vectors: the counts fit into bytes.
+        /// A block is 128 vectors, so each lane's count fits in a byte.
         const BLOCK: usize = 4096;
         let mut histogram: Histogram = [0; _];
         for block in values.as_chunks::<BLOCK>().0 {
-            let mut left = BLOCK as u32;
+            let mut remaining = BLOCK as u32;
             for (group, counts) in histogram.as_chunks_mut::<4>().0.iter_mut().enumerate() {
                 let wanted = [0, 1, 2, 3].map(|value| _mm256_set1_epi8(4 * group as i8 + value));
                 let mut found = [_mm256_setzero_si256(); 4];
@@ -104,13 +104,13 @@ mod avx2 {
                 }
                 for (count, found) in counts.iter_mut().zip(found) {
                     let sums = _mm256_sad_epu8(found, _mm256_setzero_si256());
-                    // SAFETY: both are 32 bytes of plain data.
+                    // SAFETY: `__m256i` and `[u64; 4]` are both 32 bytes of plain data.
                     let sums = unsafe { std::mem::transmute::<__m256i, [u64; 4]>(sums) };
                     let sum = sums.iter().sum::<u64>() as u32;
                     *count += sum;
-                    left -= sum;
+                    remaining -= sum;
                 }
-                if left == 0 {
+                if remaining == 0 {
                     break;
                 }
             }
@@ -133,15 +133,15 @@ mod tests {
             let mut registers = Vec::new();
             dense::write(&other, &mut registers);
             let expected: [u8; REGISTERS] =
-                std::array::from_fn(|at| initial[at].max(dense::value(&registers, at)));
-            let (mut chosen, mut portable) = (initial, initial);
-            merge_dense(&registers, &mut chosen);
+                std::array::from_fn(|index| initial[index].max(dense::value(&registers, index)));
+            let (mut dispatched, mut portable) = (initial, initial);
+            merge_dense(&registers, &mut dispatched);
             merge_dense_portable(&registers, &mut portable);
-            assert!(chosen == expected && portable == expected, "{bound}");
+            assert!(dispatched == expected && portable == expected, "{bound}");
             let counts: Histogram = std::array::from_fn(|value| {
                 expected
                     .iter()
-                    .filter(|one| usize::from(**one) == value)
+                    .filter(|register| usize::from(**register) == value)
                     .count() as u32
             });
             assert_eq!(

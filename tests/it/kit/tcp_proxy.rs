@@ -9,7 +9,7 @@ use std::thread::JoinHandle;
 use super::{Cluster, NodeEndpoint};
 
 /// Forwards connections to the first node of a list that accepts them, as a load balancer does.
-pub struct Forwarder {
+pub struct TcpProxy {
     address: SocketAddr,
     /// The endpoint at which this process reaches the proxy.
     endpoint: NodeEndpoint,
@@ -17,17 +17,17 @@ pub struct Forwarder {
     acceptor: Option<JoinHandle<()>>,
 }
 
-impl Forwarder {
+impl TcpProxy {
     /// Prefers `node`, and falls back to the following nodes in order.
-    pub fn start(cluster: &Cluster, node: usize) -> Forwarder {
-        let order = (0..cluster.count()).map(|step| (node + step) % cluster.count());
+    pub fn start(cluster: &Cluster, node: usize) -> TcpProxy {
+        let order = (0..cluster.node_count()).map(|step| (node + step) % cluster.node_count());
         let nodes: Vec<NodeEndpoint> = order.map(|node| cluster.endpoint(node)).collect();
         let listener = nodes[0].listen();
         let address = listener.local_addr().expect("its own address");
-        let endpoint = nodes[0].at(address);
+        let endpoint = nodes[0].with_address(address);
         let stopping = Arc::new(AtomicBool::new(false));
         let stop_flag = stopping.clone();
-        Forwarder {
+        TcpProxy {
             address,
             endpoint,
             stopping,
@@ -42,7 +42,7 @@ impl Forwarder {
     }
 }
 
-impl Drop for Forwarder {
+impl Drop for TcpProxy {
     fn drop(&mut self) {
         self.stopping.store(true, Ordering::SeqCst);
         // Wake the thread from `accept`.

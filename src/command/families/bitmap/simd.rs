@@ -74,16 +74,22 @@ mod avx2 {
             // SAFETY: eight vectors have the block's size, and any bytes are a vector.
             let [a, b, c, d, e, f, g, h] =
                 unsafe { block.as_ptr().cast::<[__m256i; 8]>().read_unaligned() };
-            let (first, second) = (add(&mut ones, a, b), add(&mut ones, c, d));
-            let low = add(&mut twos, first, second);
-            let (first, second) = (add(&mut ones, e, f), add(&mut ones, g, h));
-            let high = add(&mut twos, first, second);
-            total = _mm256_add_epi64(total, count_lanes(add(&mut fours, low, high)));
+            let (first, second) = (
+                carry_save_add(&mut ones, a, b),
+                carry_save_add(&mut ones, c, d),
+            );
+            let low = carry_save_add(&mut twos, first, second);
+            let (first, second) = (
+                carry_save_add(&mut ones, e, f),
+                carry_save_add(&mut ones, g, h),
+            );
+            let high = carry_save_add(&mut twos, first, second);
+            total = _mm256_add_epi64(total, count_lanes(carry_save_add(&mut fours, low, high)));
         }
         for lower in [fours, twos, ones] {
             total = _mm256_add_epi64(_mm256_slli_epi64::<1>(total), count_lanes(lower));
         }
-        // SAFETY: both are 32 bytes of plain data.
+        // SAFETY: `__m256i` and `[u64; 4]` are both 32 bytes of plain data.
         let lanes = unsafe { std::mem::transmute::<__m256i, [u64; 4]>(total) };
         lanes.iter().sum::<u64>() as usize + super::count_ones_portable(rest)
     }
@@ -91,7 +97,7 @@ mod avx2 {
     /// Adds two vectors to `sum`, bit by bit, and returns the carries.
     #[inline]
     #[target_feature(enable = "avx2")]
-    fn add(sum: &mut __m256i, a: __m256i, b: __m256i) -> __m256i {
+    fn carry_save_add(sum: &mut __m256i, a: __m256i, b: __m256i) -> __m256i {
         let either = _mm256_xor_si256(a, b);
         let carries = _mm256_or_si256(_mm256_and_si256(a, b), _mm256_and_si256(either, *sum));
         *sum = _mm256_xor_si256(either, *sum);
@@ -120,7 +126,7 @@ mod tests {
     #[test]
     fn simd_matches_scalar_at_any_length_and_alignment() {
         let mut rng = Rng::new(1);
-        let random: Vec<u8> = (0..70_000).map(|_| rng.number() as u8).collect();
+        let random: Vec<u8> = (0..70_000).map(|_| rng.next_u64() as u8).collect();
         for bytes in [random, vec![0xFF; 70_000]] {
             for length in (0..1100).chain([69_000]) {
                 let bytes = &bytes[length % 33..][..length];

@@ -16,39 +16,39 @@ use super::codec;
 use super::lineage::Split;
 use super::proposals::Proposals;
 use super::runtime::JoinError;
-use super::types::{Entry, LeaderId, LogId, Node, PayloadPart, StoredMembership, Types};
+use super::types::{Entry, LeaderId, LogId, Node, PayloadPart, StoredMembership, TypeConfig};
 use crate::storage::log::Position;
 
 type Meta = SnapshotMeta<LeaderId, u64, Node>;
 type Checkpoint = Snapshot<LeaderId, u64, Node, Chunks>;
 
 /// The applier as openraft sees it.
-pub(super) struct Machine {
+pub(super) struct StateMachine {
     applier: Rc<dyn Applier>,
     proposals: Rc<Proposals>,
     applied: Option<LogId>,
     membership: StoredMembership,
-    /// The parts of a large payload whose last part has not arrived. A checkpoint ends before them.
-    parts: Vec<Bytes>,
+    /// The parts so far of a large payload that spans several entries. A checkpoint never ends inside such a payload.
+    payload_parts: Vec<Bytes>,
 }
 
-impl Machine {
+impl StateMachine {
     /// Starts at the applier's checkpoint.
     ///
     /// # Errors
     /// If the checkpoint's membership cannot be decoded.
     pub(super) fn open(applier: Rc<dyn Applier>, proposals: Rc<Proposals>) -> io::Result<Self> {
-        let mut machine = Machine {
+        let mut machine = StateMachine {
             applied: None,
             membership: StoredMembership::default(),
-            parts: Vec::new(),
+            payload_parts: Vec::new(),
             applier,
             proposals,
         };
         if let Some(checkpoint) = machine.applier.checkpoint() {
             machine.membership = codec::decode_stored_membership(&checkpoint.membership)?;
             machine.applied = Some(checkpoint.position.into());
-            machine.proposals.last_complete.set(machine.applied);
+            machine.proposals.last_complete_entry.set(machine.applied);
         }
         Ok(machine)
     }
@@ -57,16 +57,16 @@ impl Machine {
         let position = Position::from(entry.log_id);
         self.applied = Some(entry.log_id);
         if let EntryPayload::Normal(proposal) = &entry.payload
-            && matches!(proposal.part, PayloadPart::First | PayloadPart::Next)
+            && matches!(proposal.part, PayloadPart::First | PayloadPart::Middle)
         {
             if proposal.part == PayloadPart::First {
-                self.parts.clear();
+                self.payload_parts.clear();
             }
-            self.parts.push(proposal.payload.clone());
-            return self.applier.part(position);
+            self.payload_parts.push(proposal.payload.clone());
+            return self.applier.on_fragment(position);
         }
-        self.proposals.last_complete.set(self.applied);
-        let mut parts = std::mem::take(&mut self.parts);
+        self.proposals.last_complete_entry.set(self.applied);
+        let mut parts = std::mem::take(&mut self.payload_parts);
         match entry.payload {
             EntryPayload::Normal(proposal) if proposal.part == PayloadPart::Last => {
                 parts.push(proposal.payload);
@@ -82,19 +82,19 @@ impl Machine {
             EntryPayload::Membership(membership) => {
                 let term = self.membership.log_id().map_or(0, |id| id.leader_id.term);
                 let before = (term, self.membership.membership());
-                let split = Split::of(before, entry.log_id, &membership);
+                let split = Split::from_membership_change(before, entry.log_id, &membership);
                 self.membership = StoredMembership::new(Some(entry.log_id), membership);
                 let stored = codec::encode_stored_membership(&self.membership);
                 match split {
                     None => self.applier.skip(position, Some(stored)),
-                    Some(split) => self.applier.split(position, stored, split),
+                    Some(split) => self.applier.on_split(position, stored, split),
                 }
             }
         }
     }
 }
 
-impl RaftStateMachine<Types> for Machine {
+impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotData = Chunks;
     type SnapshotBuilder = CheckpointBuilder;
 
@@ -104,7 +104,7 @@ impl RaftStateMachine<Types> for Machine {
 
     async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
         while let Some((entry, responder)) = entries.try_next().await? {
             while !self.applier.has_capacity() {
@@ -133,7 +133,7 @@ impl RaftStateMachine<Types> for Machine {
             return None;
         }
         let build_at = if force {
-            self.proposals.last_complete.get()
+            self.proposals.last_complete_entry.get()
         } else {
             None
         };
@@ -146,7 +146,7 @@ impl RaftStateMachine<Types> for Machine {
     async fn get_snapshot_builder(&mut self) -> CheckpointBuilder {
         CheckpointBuilder {
             applier: self.applier.clone(),
-            build_at: self.proposals.last_complete.get(),
+            build_at: self.proposals.last_complete_entry.get(),
         }
     }
 
@@ -160,8 +160,8 @@ impl RaftStateMachine<Types> for Machine {
         let installed = self.applier.install(checkpoint, chunks).await;
         installed.inspect_err(|error| self.proposals.poison(error))?;
         self.applied = meta.last_log_id;
-        self.parts.clear();
-        self.proposals.last_complete.set(self.applied);
+        self.payload_parts.clear();
+        self.proposals.last_complete_entry.set(self.applied);
         self.membership = meta.last_membership.clone();
         Ok(())
     }
@@ -169,7 +169,7 @@ impl RaftStateMachine<Types> for Machine {
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Checkpoint>> {
         let exported = self.applier.export();
         exported
-            .map(|(meta, chunks)| checkpoint(&meta, chunks))
+            .map(|(meta, chunks)| to_snapshot(&meta, chunks))
             .transpose()
     }
 }
@@ -181,7 +181,7 @@ pub(super) struct CheckpointBuilder {
     build_at: Option<LogId>,
 }
 
-impl RaftSnapshotBuilder<Types> for CheckpointBuilder {
+impl RaftSnapshotBuilder<TypeConfig> for CheckpointBuilder {
     type SnapshotData = Chunks;
 
     async fn build_snapshot(&mut self) -> io::Result<Checkpoint> {
@@ -193,7 +193,7 @@ impl RaftSnapshotBuilder<Types> for CheckpointBuilder {
         // it.
         let no_chunks = futures::stream::empty().boxed_local();
         match meta {
-            Some(meta) => checkpoint(&meta, no_chunks),
+            Some(meta) => to_snapshot(&meta, no_chunks),
             // Nothing was ever applied.
             None => Ok(Snapshot {
                 meta: Meta::default(),
@@ -203,7 +203,7 @@ impl RaftSnapshotBuilder<Types> for CheckpointBuilder {
     }
 }
 
-fn checkpoint(meta: &CheckpointMeta, chunks: Chunks) -> io::Result<Checkpoint> {
+fn to_snapshot(meta: &CheckpointMeta, chunks: Chunks) -> io::Result<Checkpoint> {
     Ok(Snapshot {
         meta: SnapshotMeta {
             last_log_id: Some(meta.position.into()),

@@ -6,20 +6,20 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use super::signal;
 
 /// A running program; terminated when dropped.
-pub struct Script {
+pub struct ChildProgram {
     child: Child,
     input: ChildStdin,
     output: BufReader<ChildStdout>,
 }
 
-impl Script {
+impl ChildProgram {
     /// Starts `command`, which must run the program under coreutils' `timeout`.
-    pub fn start(mut command: Command) -> Script {
+    pub fn start(mut command: Command) -> ChildProgram {
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = command.spawn().expect("coreutils' timeout runs");
         let input = child.stdin.take().expect("its input");
         let output = BufReader::new(child.stdout.take().expect("its output"));
-        Script {
+        ChildProgram {
             child,
             input,
             output,
@@ -30,7 +30,7 @@ impl Script {
     ///
     /// # Panics
     /// If the program exits instead.
-    pub fn line(&mut self) -> String {
+    pub fn read_line(&mut self) -> String {
         let mut line = String::new();
         self.output.read_line(&mut line).expect("a line");
         assert!(
@@ -41,7 +41,7 @@ impl Script {
     }
 
     pub fn send_line(&mut self, line: &str) {
-        // A single write.
+        // Append the newline first, so that the line is sent in a single write.
         let line = format!("{line}\n");
         self.input
             .write_all(line.as_bytes())
@@ -49,7 +49,7 @@ impl Script {
     }
 }
 
-impl Drop for Script {
+impl Drop for ChildProgram {
     fn drop(&mut self) {
         // `timeout` forwards the signal to the program.
         signal(&self.child, libc::SIGTERM);

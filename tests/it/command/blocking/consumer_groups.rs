@@ -5,16 +5,16 @@ use std::time::Instant;
 
 use crate::kit::{Value, bulk, for_each_core_count, integer};
 
-use super::{await_blocked, blocked_client, popped};
+use super::{await_blocked, blocked_client, pop_reply};
 
 /// The reply for one stream with one entry, which has a field `n`.
 fn entry_reply(key: &str, id: &str, n: &str) -> Value {
-    let entry = Value::Array(vec![bulk(id), popped(&["n", n])]);
+    let entry = Value::Array(vec![bulk(id), pop_reply(&["n", n])]);
     let entries = Value::Array(vec![entry]);
     Value::Array(vec![Value::Array(vec![bulk(key), entries])])
 }
 
-fn read(group: &str, consumer: &str) -> String {
+fn read_request(group: &str, consumer: &str) -> String {
     format!("XREADGROUP GROUP {group} {consumer} BLOCK 0 STREAMS s other > >")
 }
 
@@ -27,9 +27,9 @@ fn each_entry_goes_to_the_longest_waiting_consumer() {
                 control.run(&format!("XGROUP CREATE {key} {group} $ MKSTREAM"));
             }
         }
-        let mut first = blocked_client(&server, &mut control, &read("g", "one"), 1);
-        let mut second = blocked_client(&server, &mut control, &read("g", "two"), 2);
-        let mut other_group = blocked_client(&server, &mut control, &read("h", "one"), 3);
+        let mut first = blocked_client(&server, &mut control, &read_request("g", "one"), 1);
+        let mut second = blocked_client(&server, &mut control, &read_request("g", "two"), 2);
+        let mut other_group = blocked_client(&server, &mut control, &read_request("h", "one"), 3);
         let mut plain = blocked_client(&server, &mut control, "XREAD BLOCK 0 STREAMS s $", 4);
         control.run("XADD s 1 n 1");
         assert_eq!(first.reply(), entry_reply("s", "1-0", "1"));
@@ -45,12 +45,15 @@ fn each_entry_goes_to_the_longest_waiting_consumer() {
         assert_eq!(consumers.elements().len(), 2);
         // Available entries are returned at once, and reading the history never blocks.
         control.run("XADD s 2 n 2");
-        assert_eq!(first.run(&read("g", "one")), entry_reply("s", "2-0", "2"));
+        assert_eq!(
+            first.run(&read_request("g", "one")),
+            entry_reply("s", "2-0", "2")
+        );
         let again = first.run("XREADGROUP GROUP g one BLOCK 0 STREAMS s 0");
         assert_eq!(again, entry_reply("s", "2-0", "2"));
         // Entries added together all go to the first consumer; the others stay blocked.
-        let mut third = blocked_client(&server, &mut control, &read("g", "three"), 1);
-        let mut fourth = blocked_client(&server, &mut control, &read("g", "four"), 2);
+        let mut third = blocked_client(&server, &mut control, &read_request("g", "three"), 1);
+        let mut fourth = blocked_client(&server, &mut control, &read_request("g", "four"), 2);
         for line in ["MULTI", "XADD s 3 n 3", "XADD s 4 n 4", "EXEC"] {
             control.run(line);
         }
@@ -117,7 +120,7 @@ fn xreadgroup_claim_unblocks_when_an_entry_becomes_idle() {
         control.run("XADD s 2 n 2");
         let reply = slow.reply();
         let entry = reply.elements()[0].elements()[1].elements()[0].elements();
-        let new = [bulk("2-0"), popped(&["n", "2"]), integer(0), integer(0)];
+        let new = [bulk("2-0"), pop_reply(&["n", "2"]), integer(0), integer(0)];
         assert_eq!(entry, new);
         // The BLOCK timeout wins if it expires first.
         let late = "XREADGROUP GROUP g two BLOCK 50 CLAIM 60000 STREAMS s other > >";

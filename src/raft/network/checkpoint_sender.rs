@@ -20,37 +20,37 @@ use crc32fast::Hasher;
 use futures::StreamExt;
 use openraft::raft::SnapshotResponse;
 
-use super::lane::{Kind, Lane};
+use super::lane::{Lane, RequestKind};
 use super::link::{ResponseReceiver, Target, await_response};
 use super::requests::read_response;
 use super::transport::Transport;
 use crate::base::limits::PEER_CHECKPOINT_WINDOW_BYTES;
 use crate::raft::applier::Chunks;
-use crate::raft::codec::Fields;
+use crate::raft::codec::FieldReader;
 use crate::raft::peers::{Checkpoint, Peer};
-use crate::raft::types::{Types, Vote};
+use crate::raft::types::{TypeConfig, Vote};
 use crate::raft::wire;
 use crate::rt;
 
 /// The number and checksum of the chunks transferred so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ChunkProgress {
-    pub chunks: u64,
+    pub chunk_count: u64,
     pub checksum: u32,
 }
 
 /// The receiver's response to an announcement.
 pub(super) enum AnnounceResponse {
-    Send(ChunkProgress),
-    Done(SnapshotResponse<Types>),
+    ResumeFrom(ChunkProgress),
+    Done(SnapshotResponse<TypeConfig>),
 }
 
 impl AnnounceResponse {
-    pub(super) fn put(&self, out: &mut Vec<u8>) {
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            AnnounceResponse::Send(received) => {
+            AnnounceResponse::ResumeFrom(received) => {
                 out.put_u8(0);
-                received.put(out);
+                received.encode(out);
             }
             AnnounceResponse::Done(response) => {
                 out.put_u8(1);
@@ -59,31 +59,34 @@ impl AnnounceResponse {
         }
     }
 
-    fn read(bytes: &[u8]) -> io::Result<AnnounceResponse> {
-        let mut fields = Fields::new(bytes, "checkpoint announcement reply");
+    fn decode(bytes: &[u8]) -> io::Result<AnnounceResponse> {
+        let mut fields = FieldReader::new(bytes, "checkpoint announcement reply");
         match fields.u8()? {
-            0 => ChunkProgress::read(fields.rest()).map(AnnounceResponse::Send),
+            0 => ChunkProgress::decode(fields.rest()).map(AnnounceResponse::ResumeFrom),
             1 => wire::decode_install_response(fields.rest()).map(AnnounceResponse::Done),
-            _ => Err(fields.invalid()),
+            _ => Err(fields.invalid_data_error()),
         }
     }
 }
 
 impl ChunkProgress {
-    pub(super) fn put(&self, out: &mut Vec<u8>) {
-        out.put_u64_le(self.chunks);
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        out.put_u64_le(self.chunk_count);
         out.put_u32_le(self.checksum);
     }
 
-    pub(super) fn read(bytes: &[u8]) -> io::Result<ChunkProgress> {
-        let mut fields = Fields::new(bytes, "chunk count");
-        let (chunks, checksum) = (fields.u64()?, fields.u32()?);
-        fields.end()?;
-        Ok(ChunkProgress { chunks, checksum })
+    pub(super) fn decode(bytes: &[u8]) -> io::Result<ChunkProgress> {
+        let mut fields = FieldReader::new(bytes, "chunk count");
+        let (chunk_count, checksum) = (fields.u64()?, fields.u32()?);
+        fields.expect_end()?;
+        Ok(ChunkProgress {
+            chunk_count,
+            checksum,
+        })
     }
 }
 
-/// Sends a checkpoint and has it installed.
+/// Sends a checkpoint and waits until the receiver has installed it.
 ///
 /// # Errors
 /// If the transfer or the install fails. The receiver keeps its chunks for the next attempt.
@@ -92,19 +95,19 @@ pub(super) async fn send(
     to: &Peer,
     vote: Vote,
     checkpoint: Checkpoint,
-) -> io::Result<SnapshotResponse<Types>> {
-    let sending = Sending {
+) -> io::Result<SnapshotResponse<TypeConfig>> {
+    let sender = CheckpointSender {
         transport,
         target: transport.target(to, Lane::Bulk)?,
     };
     let announce = |out: &mut Vec<u8>| wire::put_checkpoint(out, &vote, &checkpoint.meta);
-    let announced = sending.request(Kind::Announce, announce);
-    let received = match read_response(announced, AnnounceResponse::read).await? {
-        AnnounceResponse::Send(received) => received,
+    let announced = sender.request(RequestKind::StartCheckpoint, announce);
+    let received = match read_response(announced, AnnounceResponse::decode).await? {
+        AnnounceResponse::ResumeFrom(received) => received,
         AnnounceResponse::Done(response) => return Ok(response),
     };
-    let sent = sending.chunks(checkpoint.snapshot, received).await?;
-    let installed = sending.request(Kind::Install, |out| sent.put(out));
+    let sent = sender.send_chunks(checkpoint.snapshot, received).await?;
+    let installed = sender.request(RequestKind::InstallCheckpoint, |out| sent.encode(out));
     let response = read_response(installed, wire::decode_install_response).await?;
     if response.vote == vote {
         let counters = &transport.0.local.counters;
@@ -113,37 +116,39 @@ pub(super) async fn send(
     Ok(response)
 }
 
-struct Sending<'t> {
+struct CheckpointSender<'t> {
     transport: &'t Transport,
     target: Target,
 }
 
-impl Sending<'_> {
+impl CheckpointSender<'_> {
     fn request(
         &self,
-        kind: Kind,
+        kind: RequestKind,
         write: impl FnOnce(&mut Vec<u8>),
     ) -> Result<ResponseReceiver, super::CallError> {
         self.transport.request(self.target.clone(), kind, write)
     }
 
     /// Sends the chunks that the receiver lacks, with a bounded window of unacknowledged bytes.
-    async fn chunks(
+    async fn send_chunks(
         &self,
         mut chunks: Chunks,
         received: ChunkProgress,
     ) -> io::Result<ChunkProgress> {
         let counters = &self.transport.0.local.counters;
-        let (mut checksum, mut number) = (Hasher::new(), 0);
+        let (mut checksum, mut chunk_count) = (Hasher::new(), 0);
         let mut window: VecDeque<(usize, ResponseReceiver)> = VecDeque::new();
         let mut window_bytes = 0;
         let mut limiter = RateLimiter::new();
         while let Some(chunk) = chunks.next().await {
             let chunk = chunk?;
             checksum.update(&chunk);
-            number += 1;
-            if number <= received.chunks {
-                if number == received.chunks && checksum.clone().finalize() != received.checksum {
+            chunk_count += 1;
+            if chunk_count <= received.chunk_count {
+                if chunk_count == received.chunk_count
+                    && checksum.clone().finalize() != received.checksum
+                {
                     return Err(self.reset_receiver().await);
                 }
                 counters.update(|counters| counters.checkpoint_chunks_resumed += 1);
@@ -157,8 +162,8 @@ impl Sending<'_> {
             }
             let bytes_per_second = self.transport.0.checkpoint_bytes_per_second.get();
             limiter.wait(chunk.len(), bytes_per_second).await;
-            let ack = self.request(Kind::Chunk, |out| {
-                out.put_u64_le(number - 1);
+            let ack = self.request(RequestKind::CheckpointChunk, |out| {
+                out.put_u64_le(chunk_count - 1);
                 out.put_slice(&chunk);
             })?;
             counters.update(|counters| counters.checkpoint_bytes_sent += chunk.len() as u64);
@@ -168,11 +173,11 @@ impl Sending<'_> {
         for (_, ack) in window {
             await_response(Ok(ack)).await?;
         }
-        if number < received.chunks {
+        if chunk_count < received.chunk_count {
             return Err(self.reset_receiver().await);
         }
         Ok(ChunkProgress {
-            chunks: number,
+            chunk_count,
             checksum: checksum.finalize(),
         })
     }
@@ -180,10 +185,10 @@ impl Sending<'_> {
     /// Makes the receiver discard its mismatched chunks, so that the next attempt starts over.
     async fn reset_receiver(&self) -> io::Error {
         let mismatch = ChunkProgress {
-            chunks: u64::MAX,
+            chunk_count: u64::MAX,
             checksum: 0,
         };
-        let refused = self.request(Kind::Install, |out| mismatch.put(out));
+        let refused = self.request(RequestKind::InstallCheckpoint, |out| mismatch.encode(out));
         // The rejection is expected.
         let _ = await_response(refused).await;
         io::Error::other("the receiver discarded a partial transfer of another checkpoint")
@@ -192,13 +197,13 @@ impl Sending<'_> {
 
 /// Limits the average bytes per second.
 struct RateLimiter {
-    next: Instant,
+    next_send_at: Instant,
 }
 
 impl RateLimiter {
     fn new() -> Self {
         RateLimiter {
-            next: Instant::now(),
+            next_send_at: Instant::now(),
         }
     }
 
@@ -208,11 +213,11 @@ impl RateLimiter {
             return;
         }
         let now = Instant::now();
-        if self.next > now {
-            rt::sleep(self.next - now).await;
+        if self.next_send_at > now {
+            rt::sleep(self.next_send_at - now).await;
         }
         let seconds = bytes as f64 / bytes_per_second as f64;
         // Unused allowance does not accumulate while the receiver is slow.
-        self.next = self.next.max(now) + Duration::from_secs_f64(seconds);
+        self.next_send_at = self.next_send_at.max(now) + Duration::from_secs_f64(seconds);
     }
 }

@@ -14,19 +14,19 @@ pub(crate) struct LogCache {
     purged: Option<Position>,
     last: Option<Position>,
     /// Index of the first record, if there is one.
-    start: u64,
+    first_index: u64,
     /// The records from some index to the last one, without a gap.
     recent: VecDeque<Record>,
     recent_bytes: usize,
     recent_bytes_max: usize,
 }
 
-fn cost(record: &Record) -> usize {
+fn memory_cost(record: &Record) -> usize {
     record.payload.len() + RECORD_OVERHEAD_BYTES
 }
 
 impl LogCache {
-    /// An empty cache for a log whose first record, if any, has index `start`.
+    /// An empty cache for a log whose first record, if any, has index `first_index`.
     pub(crate) fn new(
         purged: Option<Position>,
         last: Option<Position>,
@@ -37,7 +37,7 @@ impl LogCache {
         LogCache {
             purged,
             last,
-            start: start.unwrap_or(last.map_or(0, |last| last.index + 1)),
+            first_index: start.unwrap_or(last.map_or(0, |last| last.index + 1)),
             recent: VecDeque::new(),
             recent_bytes: 0,
             recent_bytes_max,
@@ -61,10 +61,10 @@ impl LogCache {
                     last.index + 1,
                     "a log record must follow the last one"
                 ),
-                None => self.start = record.position.index,
+                None => self.first_index = record.position.index,
             }
             self.last = Some(record.position);
-            self.recent_bytes += cost(record);
+            self.recent_bytes += memory_cost(record);
             self.recent.push_back(record.clone());
         }
     }
@@ -91,10 +91,10 @@ impl LogCache {
             if record.position.index < keep {
                 break;
             }
-            self.recent_bytes -= cost(record);
+            self.recent_bytes -= memory_cost(record);
             self.recent.pop_back();
         }
-        self.start = self.start.min(keep);
+        self.first_index = self.first_index.min(keep);
         self.last = last;
     }
 
@@ -104,7 +104,7 @@ impl LogCache {
             return;
         }
         self.purged = Some(through);
-        self.start = self.start.max(through.index + 1);
+        self.first_index = self.first_index.max(through.index + 1);
         self.last = self.last.max_by_index(self.purged);
         self.drop_before(through.index + 1);
     }
@@ -127,20 +127,20 @@ impl LogCache {
             if record.position.index >= index {
                 break;
             }
-            self.recent_bytes -= cost(record);
+            self.recent_bytes -= memory_cost(record);
             self.recent.pop_front();
         }
     }
 
     /// `range` narrowed to what the log holds.
     pub(crate) fn clamp(&self, range: Range<u64>) -> Range<u64> {
-        let start = range.start.max(self.start);
+        let start = range.start.max(self.first_index);
         let end = self.last.map_or(0, |last| range.end.min(last.index + 1));
         start..end.max(start)
     }
 
     /// Index of the oldest record in memory; the end of the log when there is none.
-    pub(crate) fn recent_start(&self) -> u64 {
+    pub(crate) fn first_cached_index(&self) -> u64 {
         match self.recent.front() {
             Some(record) => record.position.index,
             None => self.last.map_or(0, |last| last.index + 1),
@@ -149,8 +149,8 @@ impl LogCache {
 
     /// Appends the records in `range` to `records`, if its start is cached. Stops before the payloads exceed
     /// `bytes_max`, unless `records` is still empty.
-    pub(crate) fn collect(&self, range: Range<u64>, bytes_max: usize, records: &mut Vec<Record>) {
-        let base = self.recent_start();
+    pub(crate) fn read_into(&self, range: Range<u64>, bytes_max: usize, records: &mut Vec<Record>) {
+        let base = self.first_cached_index();
         if range.start < base {
             return;
         }

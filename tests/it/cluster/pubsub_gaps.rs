@@ -1,4 +1,4 @@
-//! A subscriber gets every message, or is disconnected and counted.
+//! A subscriber either receives every message, or is disconnected and counted in `INFO stats`.
 
 use std::io::ErrorKind;
 
@@ -7,16 +7,16 @@ use crate::kit::{
     format_reply, integer, ok,
 };
 
-const UNLIMITED: [&str; 2] = ["--client-output-buffer-limit", "pubsub 0 0 0"];
+const UNLIMITED_OUTPUT_BUFFER: [&str; 2] = ["--client-output-buffer-limit", "pubsub 0 0 0"];
 const MESSAGE_BYTES: usize = 100_000;
 
-fn subscriber(mut connection: Connection, line: &str) -> Connection {
+fn subscribe(mut connection: Connection, line: &str) -> Connection {
     assert!(matches!(connection.run(line), Value::Array(_)), "{line}");
     connection
 }
 
 /// Publishes numbered messages in one pipeline. Returns the receiver count of each.
-fn burst(mut publisher: Connection, count: usize) -> Vec<i64> {
+fn publish_burst(mut publisher: Connection, count: usize) -> Vec<i64> {
     let mut writer = publisher.stream().try_clone().unwrap();
     std::thread::scope(|scope| {
         scope.spawn(move || {
@@ -54,43 +54,46 @@ fn read_in_order(subscriber: &mut Connection, count: usize) -> usize {
     count
 }
 
-fn counter(cluster: &Cluster, node: usize, name: &str) -> u64 {
-    cluster.info(node, "stats", name).parse().unwrap()
+fn stats_counter(cluster: &Cluster, node: usize, name: &str) -> u64 {
+    cluster.info_field(node, "stats", name).parse().unwrap()
 }
 
 #[test]
 fn a_burst_arrives_completely_on_other_nodes() {
     const COUNT: usize = 2500;
-    let mut cluster = Cluster::on_loopback(3, 1, &UNLIMITED).with_cores(&[1, 3, 1]);
+    let mut cluster = Cluster::on_loopback(3, 1, &UNLIMITED_OUTPUT_BUFFER).with_cores(&[1, 3, 1]);
     cluster.bootstrap(3);
     std::thread::scope(|scope| {
         for node in [1, 2] {
-            let mut news = subscriber(cluster.connect(node), "SUBSCRIBE news");
+            let mut news = subscribe(cluster.connect(node), "SUBSCRIBE news");
             scope.spawn(move || assert_eq!(read_in_order(&mut news, COUNT), COUNT));
         }
-        assert_eq!(burst(cluster.connect(0), COUNT).len(), COUNT);
+        assert_eq!(publish_burst(cluster.connect(0), COUNT).len(), COUNT);
     });
-    assert_eq!(counter(&cluster, 0, "pubsub_dropped_messages"), 0);
+    assert_eq!(stats_counter(&cluster, 0, "pubsub_dropped_messages"), 0);
 }
 
 #[test]
 fn messages_dropped_for_a_stalled_node_disconnect_its_subscribers() {
     const COUNT: usize = 1500;
-    let mut cluster = Cluster::on_loopback(3, 3, &UNLIMITED);
+    let mut cluster = Cluster::on_loopback(3, 3, &UNLIMITED_OUTPUT_BUFFER);
     cluster.bootstrap(3);
     let (origin, stalled) = (cluster.leader(), cluster.follower());
     let mut affected =
-        ["SUBSCRIBE news", "PSUBSCRIBE n*"].map(|line| subscriber(cluster.connect(stalled), line));
-    let mut unaffected = subscriber(cluster.connect(stalled), "SUBSCRIBE other");
+        ["SUBSCRIBE news", "PSUBSCRIBE n*"].map(|line| subscribe(cluster.connect(stalled), line));
+    let mut unaffected = subscribe(cluster.connect(stalled), "SUBSCRIBE other");
     cluster.pause(stalled);
-    assert_eq!(burst(cluster.connect(origin), COUNT), [0; COUNT]);
+    assert_eq!(publish_burst(cluster.connect(origin), COUNT), [0; COUNT]);
     cluster.resume(stalled);
     for subscriber in &mut affected {
         assert!(read_in_order(subscriber, COUNT) < COUNT);
     }
     assert_eq!(format_reply(&unaffected.run("PING")), "[pong ]");
-    assert!(counter(&cluster, origin, "pubsub_dropped_messages") > 0);
-    assert_eq!(counter(&cluster, stalled, "pubsub_gap_disconnections"), 2);
+    assert!(stats_counter(&cluster, origin, "pubsub_dropped_messages") > 0);
+    assert_eq!(
+        stats_counter(&cluster, stalled, "pubsub_gap_disconnections"),
+        2
+    );
 }
 
 #[test]
@@ -100,14 +103,14 @@ fn messages_lost_in_a_partition_disconnect_their_subscribers() {
     };
     cluster.bootstrap(3);
     let (origin, isolated) = (cluster.leader(), cluster.follower());
-    let mut affected = subscriber(cluster.connect(isolated), "SUBSCRIBE news");
+    let mut affected = subscribe(cluster.connect(isolated), "SUBSCRIBE news");
     cluster.network().isolate(isolated);
     let mut publisher = cluster.connect(origin);
     assert_eq!(publisher.run("PUBLISH news lost"), integer(0));
     eventually("the drop", || {
-        counter(&cluster, origin, "pubsub_dropped_messages") > 0
+        stats_counter(&cluster, origin, "pubsub_dropped_messages") > 0
     });
-    let mut later = subscriber(cluster.connect(isolated), "SUBSCRIBE news");
+    let mut later = subscribe(cluster.connect(isolated), "SUBSCRIBE news");
     cluster.network().heal();
     assert_eq!(read_in_order(&mut affected, 1), 0);
     eventually("the node is counted again", || {
@@ -127,23 +130,26 @@ fn a_snapshot_disconnects_the_subscribers_of_its_node() {
     };
     cluster.bootstrap(3);
     let (leader, lagging) = (cluster.leader(), cluster.follower());
-    let mut affected = subscriber(cluster.connect(lagging), "SUBSCRIBE news");
+    let mut affected = subscribe(cluster.connect(lagging), "SUBSCRIBE news");
     cluster.network().isolate(lagging);
     let mut connection = cluster.connect(leader);
     connection
         .call(&["EVAL", "redis.call('publish', 'news', '0 ')", "0"])
         .unwrap();
     let (index, filler) = (
-        cluster.number(leader, "raft_applied_index"),
+        cluster.raft_number(leader, "raft_applied_index"),
         "x".repeat(100_000),
     );
     eventually("the log is purged", || {
         assert_eq!(connection.call(&["SET", "filler", &filler]).unwrap(), ok());
-        cluster.number(leader, "raft_purged_index") > index
+        cluster.raft_number(leader, "raft_purged_index") > index
     });
     cluster.network().heal();
     assert_eq!(read_in_order(&mut affected, 1), 0);
-    assert_eq!(counter(&cluster, lagging, "pubsub_gap_disconnections"), 1);
+    assert_eq!(
+        stats_counter(&cluster, lagging, "pubsub_gap_disconnections"),
+        1
+    );
 }
 
 /// Neither a script nor a notification can wait for buffer space.
@@ -151,10 +157,14 @@ fn a_snapshot_disconnects_the_subscribers_of_its_node() {
 fn a_command_that_overflows_the_message_buffer_disconnects_subscribers() {
     const COUNT: usize = 1000;
     for cores in [1, 5] {
-        let settings = [&UNLIMITED[..], &["--notify-keyspace-events", "Eg"]].concat();
+        let settings = [
+            &UNLIMITED_OUTPUT_BUFFER[..],
+            &["--notify-keyspace-events", "Eg"],
+        ]
+        .concat();
         let server = Server::start(cores, &settings);
         let connect = || Connection::open(server.port(), TEST_TIMEOUT).unwrap();
-        let mut unaffected = subscriber(connect(), "SUBSCRIBE other");
+        let mut unaffected = subscribe(connect(), "SUBSCRIBE other");
         for (channel, calls) in [
             ("news", "redis.call('publish', 'news', text)"),
             (
@@ -163,7 +173,7 @@ fn a_command_that_overflows_the_message_buffer_disconnects_subscribers() {
             ),
         ] {
             let mut affected =
-                [(); 4].map(|()| subscriber(connect(), &format!("SUBSCRIBE {channel}")));
+                [(); 4].map(|()| subscribe(connect(), &format!("SUBSCRIBE {channel}")));
             let script = format!(
                 "for i = 0, {COUNT} - 1 do local text = i .. ' ' .. ('x'):rep({MESSAGE_BYTES}) {calls} end"
             );

@@ -1,38 +1,38 @@
-//! A key on its way from one keyspace to another.
+//! A key that one shard temporarily moves (lends) to another, for a command whose keys span shards.
 
 use super::Keyspace;
 use super::entry::Entry;
 
 /// A key moved from one keyspace to another without changing its version.
-pub struct Lent {
+pub struct LentKey {
     pub db: u8,
     pub key: Vec<u8>,
     /// `None` if the key does not exist.
     entry: Option<Entry>,
-    /// When a key of its slot was last deleted: what WATCH compares for an absent key.
-    removed_version: u64,
+    /// The version of the last deletion in the key's slot, which `WATCH` compares for an absent key.
+    tombstone_version: u64,
 }
 
-impl Lent {
+impl LentKey {
     /// Takes a key out of a keyspace.
-    pub fn take(keyspace: &mut Keyspace, db: u8, key: &[u8]) -> Lent {
+    pub fn take_from(keyspace: &mut Keyspace, db: u8, key: &[u8]) -> LentKey {
         let database = keyspace.db_mut(db as usize);
-        let removed_version = database.removed_version(key);
-        Lent {
+        let tombstone_version = database.tombstone_version(key);
+        LentKey {
             db,
             key: key.to_vec(),
             entry: database.take_entry(key),
-            removed_version,
+            tombstone_version,
         }
     }
 
     /// Puts a key into a keyspace that does not have it.
-    pub fn put(self, keyspace: &mut Keyspace) {
+    pub fn put_into(self, keyspace: &mut Keyspace) {
         let database = keyspace.db_mut(self.db as usize);
-        database.merge_removed_version(&self.key, self.removed_version);
+        database.merge_tombstone_version(&self.key, self.tombstone_version);
         match self.entry {
             Some(entry) => database.put_entry(entry),
-            // The borrower may have deleted the key.
+            // The shard that ran the command may have deleted the key.
             None => database.dirty_keys.record_removal(&self.key),
         }
     }

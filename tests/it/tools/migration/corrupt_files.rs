@@ -5,24 +5,24 @@ use std::path::Path;
 
 use crate::kit::{Redis, SeededRng};
 
-use super::data::fill;
-use super::{path_str, quorate_prepared};
+use super::data::fill_randomly;
+use super::{path_str, run_quorate_with};
 
 /// Ample for a small file, whatever lengths the file declares.
-const MEMORY_MAX: u64 = 100 << 20;
+const MEMORY_BYTES_MAX: u64 = 100 << 20;
 
 const ROUNDS: usize = 12;
 
 /// Runs `verify` on an invalid file, and returns the byte offset in the error message.
 fn error_offset(file: &Path, bytes: &[u8]) -> u64 {
     std::fs::write(file, bytes).unwrap();
-    let outcome = quorate_prepared(&["verify", path_str(file)], |command| {
+    let outcome = run_quorate_with(&["verify", path_str(file)], |command| {
         // SAFETY: setrlimit is async-signal-safe and touches nothing of this process.
         unsafe {
             command.pre_exec(|| {
                 let limit = libc::rlimit {
-                    rlim_cur: MEMORY_MAX,
-                    rlim_max: MEMORY_MAX,
+                    rlim_cur: MEMORY_BYTES_MAX,
+                    rlim_max: MEMORY_BYTES_MAX,
                 };
                 match libc::setrlimit(libc::RLIMIT_DATA, &raw const limit) {
                     0 => Ok(()),
@@ -43,22 +43,22 @@ fn error_offset(file: &Path, bytes: &[u8]) -> u64 {
 fn corruption_is_reported_with_its_offset() {
     let temp_dir = tempfile::tempdir().unwrap();
     let redis = Redis::start_on(temp_dir.path(), &[]);
-    let (mut theirs, mut seed) = (redis.connect(), SeededRng::new(9));
-    fill(&mut theirs, &mut seed, 200);
-    theirs.run("SAVE");
+    let (mut redis_client, mut rng) = (redis.connect(), SeededRng::new(9));
+    fill_randomly(&mut redis_client, &mut rng, 200);
+    redis_client.run("SAVE");
     let intact = std::fs::read(temp_dir.path().join("dump.rdb")).unwrap();
     let file = temp_dir.path().join("bad.rdb");
     for _ in 0..ROUNDS {
-        let at = seed.below(intact.len());
-        assert!(error_offset(&file, &intact[..at]) <= at as u64);
+        let offset = rng.below(intact.len());
+        assert!(error_offset(&file, &intact[..offset]) <= offset as u64);
         let mut damaged = intact.clone();
-        damaged[at] ^= 1 << seed.below(8_u32);
+        damaged[offset] ^= 1 << rng.below(8_u32);
         error_offset(&file, &damaged);
     }
 }
 
 #[test]
-fn forged_lengths_allocate_no_memory() {
+fn forged_lengths_are_rejected_in_bounded_memory() {
     let temp_dir = tempfile::tempdir().unwrap();
     let file = temp_dir.path().join("bad.rdb");
     let length = |length: u64| [&[0x81][..], &length.to_be_bytes()].concat();

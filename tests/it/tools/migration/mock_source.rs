@@ -6,18 +6,18 @@ use std::net::{TcpListener, TcpStream};
 use crate::kit::{Connection, Server, TEST_TIMEOUT, bulk, encode, eventually, field, ok};
 
 /// An RDB file without keys.
-const EMPTY: &[u8] = b"REDIS0009\xFF\0\0\0\0\0\0\0\0";
+const EMPTY_RDB: &[u8] = b"REDIS0009\xFF\0\0\0\0\0\0\0\0";
 
 /// The source's end of a replication link.
-pub(super) struct Source {
+pub(super) struct MockSource {
     stream: TcpStream,
     /// The replica's `PSYNC` command, with its arguments.
     psync_args: Vec<String>,
 }
 
-impl Source {
+impl MockSource {
     /// Accepts the next replica and completes its handshake up to `PSYNC`.
-    pub fn accept(listener: &TcpListener) -> Source {
+    pub fn accept(listener: &TcpListener) -> MockSource {
         let (stream, _) = listener.accept().unwrap();
         stream.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
         let mut reader = BufReader::new(stream.try_clone().unwrap());
@@ -32,7 +32,7 @@ impl Source {
             let reply = match &args[0][..] {
                 "PING" => "+PONG\r\n",
                 "PSYNC" => {
-                    return Source {
+                    return MockSource {
                         stream,
                         psync_args: args,
                     };
@@ -45,7 +45,7 @@ impl Source {
 
     /// Answers `PSYNC` with an RDB file that has these records.
     pub fn full_sync(&mut self, id: &str, offset: usize, records: &[u8]) {
-        let (magic, end) = EMPTY.split_at(9);
+        let (magic, end) = EMPTY_RDB.split_at(9);
         let file = [magic, records, end].concat();
         self.send(format!("+FULLRESYNC {id} {offset}\r\n${}\r\n", file.len()).as_bytes());
         self.send(&file);
@@ -80,7 +80,7 @@ impl Source {
     }
 
     /// Sends commands, and returns their size in bytes.
-    pub fn write(&mut self, lines: &[&str]) -> usize {
+    pub fn send_commands(&mut self, lines: &[&str]) -> usize {
         let mut bytes = Vec::new();
         for line in lines {
             encode(&line.split(' ').collect::<Vec<_>>(), &mut bytes);
@@ -90,7 +90,7 @@ impl Source {
     }
 }
 
-fn info(client: &mut Connection, name: &str) -> String {
+fn replication_field(client: &mut Connection, name: &str) -> String {
     let info = client.run("INFO replication").text();
     field(&info, name).unwrap_or("").into()
 }
@@ -102,9 +102,9 @@ fn replication_survives_unusual_and_forbidden_commands() {
     let server = Server::start(2, &[]);
     let mut client = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
     assert_eq!(client.run(&format!("REPLICAOF 127.0.0.1 {port}")), ok());
-    let mut source = Source::accept(&listener);
+    let mut source = MockSource::accept(&listener);
     source.full_sync("one", 100, b"");
-    let sent = source.write(&[
+    let sent = source.send_commands(&[
         "SELECT 0",
         "XADD stream 1-1 a 1",
         // This time has already passed on the replica, but the source extended the TTL before it expired.
@@ -128,7 +128,10 @@ fn replication_survives_unusual_and_forbidden_commands() {
     assert_eq!(client.run("DBSIZE").int(), 3);
     assert_eq!(client.run("ACL USERS").elements().len(), 1);
     // Dropped: the three forbidden commands, and the write to a database that does not exist.
-    assert_eq!(info(&mut client, "quorate_source_left_out"), "4");
+    assert_eq!(
+        replication_field(&mut client, "quorate_source_left_out"),
+        "4"
+    );
 
     // Reads work, also in transactions. A Sentinel's `SLAVEOF` inside `MULTI` is rejected.
     for line in ["MULTI", "GET last", "GET written"] {
@@ -141,13 +144,13 @@ fn replication_survives_unusual_and_forbidden_commands() {
 
     // After a failover, the source continues under a new replication id.
     drop(source);
-    let mut source = Source::accept(&listener);
+    let mut source = MockSource::accept(&listener);
     assert_eq!(
         source.psync_args,
         ["PSYNC", "one", &(101 + sent).to_string()]
     );
     source.send(b"+CONTINUE two\r\n");
-    source.write(&["SET last 2"]);
+    source.send_commands(&["SET last 2"]);
     eventually("the new history goes on", || {
         client.run("GET last") == bulk("2")
     });

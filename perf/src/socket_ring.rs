@@ -6,10 +6,10 @@
 //! ([`Wait::Sleep`]), spinning would take CPU from the servers, so the thread sleeps in the kernel.
 //!
 //! Invariants
-//! - A received chunk stays valid until [`Wire::recycle`]; each buffer id is recycled once.
+//! - A received chunk stays valid until [`SocketRing::recycle`]; each buffer id is recycled once.
 //! - Sent bytes outlive the ring (`'bytes`): nothing is copied on the way to the kernel.
 //!
-//! Two sends in flight on one connection are not ordered. The loops keep at most one.
+//! The kernel does not order two sends in flight on one connection, so the load loops keep at most one.
 
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::io;
@@ -27,9 +27,9 @@ const BUFFER_GROUP: u16 = 0;
 /// Holds a whole batch of 64 values of 32 bytes several times over.
 const BUFFER_BYTES: usize = 16 * 1024;
 /// A power of two, as the kernel requires, and more than twice the connections that the benchmarks use.
-const BUFFERS: u16 = 256;
-const SUBMISSIONS: u32 = 4096;
-const SENT: u64 = 1 << 32;
+const BUFFER_COUNT: u16 = 256;
+const SQ_ENTRIES: u32 = 4096;
+const SEND_TAG: u64 = 1 << 32;
 /// The longest sleep between checks of the clock.
 pub const SLEEP_MAX: Duration = Duration::from_millis(10);
 
@@ -55,14 +55,14 @@ impl FromStr for Wait {
 }
 
 impl Wait {
-    /// The sleep limit for [`Wire::poll`]: `sleep_max` capped at [`SLEEP_MAX`], or `None` when spinning.
-    pub fn at_most(self, sleep_max: Duration) -> Option<Duration> {
+    /// The sleep limit for [`SocketRing::poll`]: `sleep_max` capped at [`SLEEP_MAX`], or `None` when spinning.
+    pub fn sleep_limit(self, sleep_max: Duration) -> Option<Duration> {
         (self == Self::Sleep).then_some(sleep_max.min(SLEEP_MAX))
     }
 }
 
 /// Minimizes the timer slack: threads otherwise wake up to 50 us late.
-pub fn sleep_exactly() {
+pub fn minimize_timer_slack() {
     // SAFETY: no pointers involved.
     unsafe { libc::prctl(libc::PR_SET_TIMERSLACK, 1) };
 }
@@ -70,7 +70,7 @@ pub fn sleep_exactly() {
 /// An event on a connection.
 #[derive(Clone, Copy, Debug)]
 pub enum Event {
-    /// `bytes` arrived; read them with [`Wire::chunk`], then [`Wire::recycle`] the event.
+    /// `bytes` bytes arrived. Read them with [`SocketRing::chunk`], then call [`SocketRing::recycle`].
     Received {
         connection: usize,
         buffer: u16,
@@ -83,15 +83,15 @@ pub enum Event {
 }
 
 /// Connected sockets and their ring.
-pub struct Wire<'bytes> {
+pub struct SocketRing<'bytes> {
     ring: IoUring,
-    buffers: Buffers,
+    buffers: BufferRing,
     sockets: Vec<TcpStream>,
-    rearm: Vec<usize>,
+    connections_to_rearm: Vec<usize>,
     bytes: PhantomData<&'bytes [u8]>,
 }
 
-impl<'bytes> Wire<'bytes> {
+impl<'bytes> SocketRing<'bytes> {
     /// Opens `connections` connections to `address`.
     ///
     /// # Errors
@@ -100,36 +100,36 @@ impl<'bytes> Wire<'bytes> {
         let sockets = (0..connections)
             .map(|_| TcpStream::connect(address))
             .collect::<io::Result<Vec<_>>>()?;
-        Self::adopt(sockets)
+        Self::from_sockets(sockets)
     }
 
     /// Puts connected sockets on a new ring and starts receiving.
     ///
     /// # Errors
     /// When the ring cannot be made (kernel before 6.1, or io_uring forbidden).
-    pub fn adopt(sockets: Vec<TcpStream>) -> io::Result<Self> {
+    pub fn from_sockets(sockets: Vec<TcpStream>) -> io::Result<Self> {
         let ring = IoUring::builder()
             .setup_single_issuer()
             .setup_defer_taskrun()
             .setup_taskrun_flag()
-            .setup_cqsize(SUBMISSIONS * 4)
-            .build(SUBMISSIONS)?;
-        let buffers = Buffers::register(&ring)?;
+            .setup_cqsize(SQ_ENTRIES * 4)
+            .build(SQ_ENTRIES)?;
+        let buffers = BufferRing::register(&ring)?;
         for socket in &sockets {
             socket.set_nodelay(true)?;
         }
-        let rearm = (0..sockets.len()).collect();
+        let connections_to_rearm = (0..sockets.len()).collect();
         Ok(Self {
             ring,
             buffers,
             sockets,
-            rearm,
+            connections_to_rearm,
             bytes: PhantomData,
         })
     }
 
-    /// Queues `bytes` for `connection`, to be submitted by the next [`Wire::poll`]. With `notify`, an [`Event::Sent`]
-    /// reports when the kernel has taken all of them.
+    /// Queues `bytes` for `connection`, to be submitted by the next [`SocketRing::poll`]. With `notify`, an
+    /// [`Event::Sent`] reports when the kernel has taken all of them.
     ///
     /// # Errors
     /// When the ring refuses the entries already queued.
@@ -138,7 +138,7 @@ impl<'bytes> Wire<'bytes> {
         let mut entry = opcode::Send::new(descriptor, bytes.as_ptr(), bytes.len() as u32)
             .flags(libc::MSG_NOSIGNAL | libc::MSG_WAITALL)
             .build()
-            .user_data(SENT | connection as u64);
+            .user_data(SEND_TAG | connection as u64);
         if !notify {
             entry = entry.flags(squeue::Flags::SKIP_SUCCESS);
         }
@@ -156,8 +156,8 @@ impl<'bytes> Wire<'bytes> {
         events: &mut Vec<Event>,
         sleep_max: Option<Duration>,
     ) -> io::Result<bool> {
-        for index in 0..self.rearm.len() {
-            let connection = self.rearm[index];
+        for index in 0..self.connections_to_rearm.len() {
+            let connection = self.connections_to_rearm[index];
             let descriptor = types::Fd(self.sockets[connection].as_raw_fd());
             let entry = opcode::RecvMulti::new(descriptor, BUFFER_GROUP)
                 .build()
@@ -165,7 +165,7 @@ impl<'bytes> Wire<'bytes> {
             // SAFETY: the buffers belong to the registered ring, which lives as long as `self`.
             unsafe { self.push(&entry)? };
         }
-        self.rearm.clear();
+        self.connections_to_rearm.clear();
         let (submitter, mut queue, mut completions) = self.ring.split();
         queue.sync();
         let pending = queue.len() as u32;
@@ -188,7 +188,7 @@ impl<'bytes> Wire<'bytes> {
             completions.sync();
         }
         for completion in completions {
-            if let Some(event) = to_event(&completion, &mut self.rearm)? {
+            if let Some(event) = to_event(&completion, &mut self.connections_to_rearm)? {
                 events.push(event);
             }
         }
@@ -207,7 +207,7 @@ impl<'bytes> Wire<'bytes> {
 
     /// Safety: whatever `entry` points to must live as long as the ring.
     unsafe fn push(&mut self, entry: &squeue::Entry) -> io::Result<()> {
-        // SAFETY: passed on to the caller.
+        // SAFETY: the caller guarantees that the memory `entry` points to outlives the ring.
         while unsafe { self.ring.submission().push(entry) }.is_err() {
             self.ring.submit()?;
         }
@@ -216,9 +216,9 @@ impl<'bytes> Wire<'bytes> {
 }
 
 fn to_event(completion: &cqueue::Entry, rearm: &mut Vec<usize>) -> io::Result<Option<Event>> {
-    let connection = (completion.user_data() & !SENT) as usize;
+    let connection = (completion.user_data() & !SEND_TAG) as usize;
     let result = completion.result();
-    if completion.user_data() & SENT != 0 {
+    if completion.user_data() & SEND_TAG != 0 {
         if result < 0 {
             return Err(io::Error::from_raw_os_error(-result));
         }
@@ -248,20 +248,22 @@ fn to_event(completion: &cqueue::Entry, rearm: &mut Vec<usize>) -> io::Result<Op
 }
 
 /// The ring of receive buffers that the kernel picks from.
-struct Buffers {
+struct BufferRing {
     entries: *mut types::BufRingEntry,
     memory: *mut u8,
     tail: u16,
 }
 
-impl Buffers {
-    const ENTRIES_LAYOUT: Layout =
-        match Layout::from_size_align(BUFFERS as usize * size_of::<types::BufRingEntry>(), 4096) {
-            Ok(layout) => layout,
-            Err(_) => panic!("layout of the buffer ring"),
-        };
+impl BufferRing {
+    const ENTRIES_LAYOUT: Layout = match Layout::from_size_align(
+        BUFFER_COUNT as usize * size_of::<types::BufRingEntry>(),
+        4096,
+    ) {
+        Ok(layout) => layout,
+        Err(_) => panic!("layout of the buffer ring"),
+    };
     const MEMORY_LAYOUT: Layout =
-        match Layout::from_size_align(BUFFERS as usize * BUFFER_BYTES, 4096) {
+        match Layout::from_size_align(BUFFER_COUNT as usize * BUFFER_BYTES, 4096) {
             Ok(layout) => layout,
             Err(_) => panic!("layout of the buffers"),
         };
@@ -282,24 +284,24 @@ impl Buffers {
             memory,
             tail: 0,
         };
-        // SAFETY: the memory is page aligned, holds BUFFERS entries and is freed after the ring
-        // is gone (field order in `Wire`).
+        // SAFETY: the memory is page aligned, holds `BUFFER_COUNT` entries, and is freed after the ring is dropped
+        // (field order in `SocketRing`).
         unsafe {
             ring.submitter().register_buf_ring_with_flags(
                 buffers.entries as u64,
-                BUFFERS,
+                BUFFER_COUNT,
                 BUFFER_GROUP,
                 0,
             )?;
         }
-        for buffer in 0..BUFFERS {
+        for buffer in 0..BUFFER_COUNT {
             buffers.provide(buffer);
         }
         Ok(buffers)
     }
 
     fn get(&self, buffer: u16, bytes: usize) -> &[u8] {
-        assert!(buffer < BUFFERS && bytes <= BUFFER_BYTES);
+        assert!(buffer < BUFFER_COUNT && bytes <= BUFFER_BYTES);
         // SAFETY: within the allocation, and the kernel does not write to a buffer it handed out.
         unsafe {
             std::slice::from_raw_parts(self.memory.add(usize::from(buffer) * BUFFER_BYTES), bytes)
@@ -307,8 +309,8 @@ impl Buffers {
     }
 
     fn provide(&mut self, buffer: u16) {
-        assert!(buffer < BUFFERS);
-        let slot = usize::from(self.tail & (BUFFERS - 1));
+        assert!(buffer < BUFFER_COUNT);
+        let slot = usize::from(self.tail & (BUFFER_COUNT - 1));
         // SAFETY: `slot` is within the ring, `buffer` within the memory; the tail lies in the
         // first entry's reserved field and is published last.
         unsafe {
@@ -325,7 +327,7 @@ impl Buffers {
     }
 }
 
-impl Drop for Buffers {
+impl Drop for BufferRing {
     fn drop(&mut self) {
         // SAFETY: allocated in `register` with these layouts.
         unsafe {

@@ -6,16 +6,16 @@ use crate::rt::memory::good_size;
 
 const PAGE_ITEMS: usize = 1024;
 
-/// Items by index. All pages but the last are full, and one spare empty page may follow.
+/// A vector stored in pages. All pages but the last are full, and one spare empty page may follow.
 #[derive(Debug, Clone)]
-pub struct Sequence<T> {
+pub struct PagedVec<T> {
     pages: Vec<Vec<T>>,
     len: usize,
 }
 
-impl<T> Sequence<T> {
+impl<T> PagedVec<T> {
     pub const fn new() -> Self {
-        Sequence {
+        PagedVec {
             pages: Vec::new(),
             len: 0,
         }
@@ -39,17 +39,20 @@ impl<T> Sequence<T> {
     }
 
     pub fn push(&mut self, item: T) {
-        let at = self.len / PAGE_ITEMS;
-        if at == self.pages.len() {
+        let page_index = self.len / PAGE_ITEMS;
+        if page_index == self.pages.len() {
             // Only the first page starts small.
-            self.pages
-                .push(Vec::with_capacity(if at == 0 { 4 } else { PAGE_ITEMS }));
+            self.pages.push(Vec::with_capacity(if page_index == 0 {
+                4
+            } else {
+                PAGE_ITEMS
+            }));
         }
-        self.pages[at].push(item);
+        self.pages[page_index].push(item);
         self.len += 1;
     }
 
-    /// Takes the item at `index` out; the last one takes its index.
+    /// Removes the item at `index`; the last item moves into the gap.
     pub fn swap_remove(&mut self, index: usize) -> Option<T> {
         let last = self.len.checked_sub(1)?;
         if index > last {
@@ -65,10 +68,10 @@ impl<T> Sequence<T> {
     }
 
     fn shrink(&mut self) {
-        let full = self.len / PAGE_ITEMS;
+        let full_pages = self.len / PAGE_ITEMS;
         // Keep a spare page until the length falls further, to avoid repeated allocation.
-        if self.pages.len() > full + 1 && self.len % PAGE_ITEMS < PAGE_ITEMS / 2 {
-            self.pages.truncate(full + 1);
+        if self.pages.len() > full_pages + 1 && self.len % PAGE_ITEMS < PAGE_ITEMS / 2 {
+            self.pages.truncate(full_pages + 1);
         }
         if let [only] = &mut self.pages[..]
             && only.capacity() > 16
@@ -101,7 +104,7 @@ impl<T> Sequence<T> {
     }
 }
 
-impl<T> Index<usize> for Sequence<T> {
+impl<T> Index<usize> for PagedVec<T> {
     type Output = T;
 
     #[inline]
@@ -110,7 +113,7 @@ impl<T> Index<usize> for Sequence<T> {
     }
 }
 
-impl<T> IndexMut<usize> for Sequence<T> {
+impl<T> IndexMut<usize> for PagedVec<T> {
     #[inline]
     fn index_mut(&mut self, index: usize) -> &mut T {
         &mut self.pages[index / PAGE_ITEMS][index % PAGE_ITEMS]
@@ -122,13 +125,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sequence_matches_a_vector_model() {
-        let (mut sequence, mut model) = (Sequence::new(), Vec::new());
-        let mut draw = 4u64;
-        let mut most = 0;
+    fn paged_vec_matches_a_vector_model() {
+        let (mut sequence, mut model) = (PagedVec::new(), Vec::new());
+        let mut rng_state = 4u64;
+        let mut peak_len = 0;
         for step in 0..40_000usize {
-            draw = draw.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            let random = (draw >> 33) as usize;
+            rng_state = rng_state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1);
+            let random = (rng_state >> 33) as usize;
             if random % 8 < if step % 20_000 < 10_000 { 6 } else { 1 } {
                 sequence.push(step);
                 model.push(step);
@@ -136,7 +141,7 @@ mod tests {
                 let index = random / 8 % model.len();
                 assert_eq!(sequence.swap_remove(index), Some(model.swap_remove(index)));
             }
-            most = most.max(model.len());
+            peak_len = peak_len.max(model.len());
             if step % 500 == 0 {
                 assert!(sequence.iter().eq(&model));
                 assert_eq!(sequence.get(model.len()), None);
@@ -147,6 +152,6 @@ mod tests {
                 assert!(allocated <= 2 * PAGE_ITEMS * 8 + 4 * 8 * model.len().max(16));
             }
         }
-        assert!(most > 3 * PAGE_ITEMS);
+        assert!(peak_len > 3 * PAGE_ITEMS);
     }
 }

@@ -18,7 +18,7 @@ const ACKS_MIN: usize = 15;
 
 /// The facts that the node has confirmed to the clients.
 #[derive(Default)]
-struct Confirmed {
+struct ConfirmedState {
     /// Ids of entries that were added.
     added: BTreeSet<String>,
     /// The consumer to which each entry was delivered.
@@ -27,7 +27,7 @@ struct Confirmed {
 }
 
 /// The ids of a reply of `XREADGROUP` on one stream.
-fn ids(reply: &Value) -> Vec<String> {
+fn entry_ids(reply: &Value) -> Vec<String> {
     let Value::Array(streams) = reply else {
         return Vec::new();
     };
@@ -35,7 +35,7 @@ fn ids(reply: &Value) -> Vec<String> {
     entries.map(|entry| entry.elements()[0].text()).collect()
 }
 
-fn produce(connection: &mut Connection, confirmed: &Mutex<Confirmed>) -> io::Result<()> {
+fn produce(connection: &mut Connection, confirmed: &Mutex<ConfirmedState>) -> io::Result<()> {
     loop {
         let id = connection.call(&["XADD", "jobs", "*", "job", "1"])?;
         if let Value::Bulk(_) = id {
@@ -49,8 +49,8 @@ fn produce(connection: &mut Connection, confirmed: &Mutex<Confirmed>) -> io::Res
 fn consume(
     connection: &mut Connection,
     number: usize,
-    confirmed: &Mutex<Confirmed>,
-    random: &mut SeededRng,
+    confirmed: &Mutex<ConfirmedState>,
+    rng: &mut SeededRng,
 ) -> io::Result<()> {
     let name = format!("c{number}");
     let mut after_id = "0".to_string();
@@ -65,7 +65,7 @@ fn consume(
             );
             return Ok(());
         }
-        let ids = ids(&reply);
+        let ids = entry_ids(&reply);
         for id in &ids {
             let owner = {
                 let mut confirmed = confirmed.lock().unwrap();
@@ -76,8 +76,7 @@ fn consume(
                 *confirmed.delivered.entry(id.clone()).or_insert(number)
             };
             assert_eq!(owner, number, "{id} was given to two");
-            if random.below(10) < 8 && connection.call(&["XACK", "jobs", "g", id])? == Value::Int(1)
-            {
+            if rng.below(10) < 8 && connection.call(&["XACK", "jobs", "g", id])? == Value::Int(1) {
                 confirmed.lock().unwrap().acknowledged.insert(id.clone());
             }
         }
@@ -89,24 +88,24 @@ fn consume(
 }
 
 /// Runs the producer and the consumers, then kills the node.
-fn crash_round(node: Node, confirmed: &Mutex<Confirmed>, random: &mut SeededRng) {
+fn crash_round(node: Node, confirmed: &Mutex<ConfirmedState>, rng: &mut SeededRng) {
     let port = node.port;
     let stopping = AtomicBool::new(false);
     let enough = confirmed.lock().unwrap().acknowledged.len() + ACKS_MIN;
     std::thread::scope(|scope| {
         for number in 0..=CONSUMERS {
-            let mut random = SeededRng::new(random.next());
+            let mut rng = SeededRng::new(rng.next());
             let stopping = &stopping;
             scope.spawn(move || {
                 let connection = Connection::open(port, Duration::from_secs(30));
                 let result = connection.and_then(|mut connection| match number {
                     CONSUMERS => produce(&mut connection, confirmed),
-                    _ => consume(&mut connection, number, confirmed, &mut random),
+                    _ => consume(&mut connection, number, confirmed, &mut rng),
                 });
                 assert!(stopping.load(Ordering::SeqCst), "{number}: {result:?}");
             });
         }
-        std::thread::sleep(Duration::from_millis(200 + random.below(800)));
+        std::thread::sleep(Duration::from_millis(200 + rng.below(800)));
         // On a loaded machine that may be too short for anything to happen.
         let done = || confirmed.lock().unwrap().acknowledged.len();
         eventually("some are acknowledged", || done() >= enough);
@@ -116,32 +115,32 @@ fn crash_round(node: Node, confirmed: &Mutex<Confirmed>, random: &mut SeededRng)
 }
 
 /// The ids of a consumer's pending entries.
-fn pending(connection: &mut Connection, number: usize) -> BTreeSet<String> {
+fn pending_ids(connection: &mut Connection, number: usize) -> BTreeSet<String> {
     let reply = connection.run(&format!("XREADGROUP GROUP g c{number} STREAMS jobs 0"));
-    ids(&reply).into_iter().collect()
+    entry_ids(&reply).into_iter().collect()
 }
 
 #[test]
 fn each_entry_keeps_one_consumer_across_crashes() {
     let seed = seed_from_env(SEED_VARIABLE);
     eprintln!("groups: {SEED_VARIABLE}={seed}");
-    let mut random = SeededRng::new(seed);
+    let mut rng = SeededRng::new(seed);
     for cores in ["1", "4"] {
         let directory = KeepOnFailure(Some(tempfile::tempdir().expect("a directory")));
         let args = [&SMALL_LOG[..], &["--cores", cores, "--durability", "high"]].concat();
-        let confirmed = Mutex::new(Confirmed::default());
+        let confirmed = Mutex::new(ConfirmedState::default());
         let mut node = Node::start(directory.path(), &args);
         assert_eq!(node.connect().run("XGROUP CREATE jobs g 0 MKSTREAM"), ok());
         for _ in 0..ROUNDS {
-            crash_round(node, &confirmed, &mut random);
+            crash_round(node, &confirmed, &mut rng);
             node = Node::start(directory.path(), &args);
             node.connect();
         }
         let mut connection = node.connect();
         let rest = connection.run("XREADGROUP GROUP g late STREAMS jobs >");
-        let rest: BTreeSet<String> = ids(&rest).into_iter().collect();
+        let rest: BTreeSet<String> = entry_ids(&rest).into_iter().collect();
         let pending: Vec<BTreeSet<String>> = (0..CONSUMERS)
-            .map(|number| pending(&mut connection, number))
+            .map(|number| pending_ids(&mut connection, number))
             .collect();
         let confirmed = confirmed.into_inner().unwrap();
         for (id, owner) in &confirmed.delivered {

@@ -1,31 +1,31 @@
-//! A run: one node of a large list.
+//! One node of a large list, like a quicklist node in Redis.
 
 use crate::rt::memory::good_size;
 
 use super::elements::{self, ElementBuffer, End};
 
-/// A run's capacity, unless its only element is longer. Balances the bytes moved per change against the runs walked per
-/// lookup.
-pub const RUN_BYTES: usize = 2048;
+/// A node's capacity, unless its only element is longer. Balances the bytes moved per change against the nodes walked
+/// per lookup.
+pub const LIST_NODE_BYTES: usize = 2048;
 
 /// Packed `elements` with spare capacity at both ends, so that pushes and pops move no other element.
 #[derive(Debug, Clone)]
-pub struct Run {
+pub struct ListNode {
     memory: Vec<u8>,
     /// The elements occupy `memory[start..]`.
     start: u32,
     count: u32,
 }
 
-impl Run {
-    /// An empty run for pushes at `end`, with a capacity of at least `needed` bytes.
+impl ListNode {
+    /// An empty node for pushes at `end`, with a capacity of at least `needed` bytes.
     pub fn new(end: End, needed: usize) -> Self {
-        let capacity = needed.max(RUN_BYTES);
+        let capacity = needed.max(LIST_NODE_BYTES);
         let mut memory = Vec::with_capacity(capacity);
         if end == End::Front {
             memory.resize(capacity, 0);
         }
-        Run {
+        ListNode {
             start: memory.len() as u32,
             memory,
             count: 0,
@@ -48,12 +48,12 @@ impl Run {
     }
 
     /// Splits off the elements from `index` on.
-    pub fn split_off(&mut self, index: usize) -> Run {
-        let at = elements::start_of(self, index);
-        let mut tail = Run::new(End::Back, self.bytes().len() - at);
-        tail.splice(0, 0, [&self.bytes()[at..]]);
+    pub fn split_off(&mut self, index: usize) -> ListNode {
+        let offset = elements::offset_of(self, index);
+        let mut tail = ListNode::new(End::Back, self.bytes().len() - offset);
+        tail.splice(0, 0, [&self.bytes()[offset..]]);
         tail.set_count(self.count() - index);
-        self.splice(at, self.bytes().len() - at, []);
+        self.splice(offset, self.bytes().len() - offset, []);
         self.set_count(index);
         tail
     }
@@ -68,13 +68,13 @@ impl Run {
     #[cold]
     fn shrink(&mut self) {
         let bytes = self.bytes();
-        let mut memory = Vec::with_capacity(bytes.len().max(RUN_BYTES));
+        let mut memory = Vec::with_capacity(bytes.len().max(LIST_NODE_BYTES));
         memory.extend_from_slice(bytes);
         (self.memory, self.start) = (memory, 0);
     }
 }
 
-impl ElementBuffer for Run {
+impl ElementBuffer for ListNode {
     #[inline]
     fn bytes(&self) -> &[u8] {
         &self.memory[self.start as usize..]
@@ -86,17 +86,17 @@ impl ElementBuffer for Run {
     }
 
     #[inline]
-    fn splice<const N: usize>(&mut self, at: usize, removed: usize, parts: [&[u8]; N]) {
+    fn splice<const N: usize>(&mut self, offset: usize, removed: usize, parts: [&[u8]; N]) {
         let inserted: usize = parts.iter().map(|part| part.len()).sum();
-        let mut to = self.start as usize + at;
-        if at == 0 && inserted <= to + removed {
+        let mut to = self.start as usize + offset;
+        if offset == 0 && inserted <= to + removed {
             to = to + removed - inserted;
             self.start = to as u32;
         } else {
             if self.start > 0 && self.memory.len() + inserted > self.memory.capacity() + removed {
                 self.memory.drain(..self.start as usize);
                 self.start = 0;
-                to = at;
+                to = offset;
             }
             let (tail, len) = (to + removed, self.memory.len());
             if inserted > removed {
@@ -112,7 +112,7 @@ impl ElementBuffer for Run {
             self.memory[to..to + part.len()].copy_from_slice(part);
             to += part.len();
         }
-        if self.memory.capacity() > 2 * RUN_BYTES.max(self.bytes().len()) {
+        if self.memory.capacity() > 2 * LIST_NODE_BYTES.max(self.bytes().len()) {
             self.shrink();
         }
     }

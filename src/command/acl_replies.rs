@@ -5,11 +5,11 @@ use crate::base::metrics::AclLogEntry;
 use crate::data::acl::{Selector, User, Users};
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
-use super::permission::permits;
+use super::permission::check_permission;
 use super::resolve::resolve;
 use super::spec::Category;
 use super::table::by_name;
-use super::user_names::of_category;
+use super::user_names::commands_in_category;
 
 /// The default and maximum bits of an `ACL GENPASS` password.
 const PASSWORD_BITS: i64 = 256;
@@ -38,7 +38,7 @@ pub fn names(users: &Users) -> Reply<'static> {
 }
 
 /// `ACL GETUSER name`
-pub fn user(users: &Users, name: &[u8]) -> Reply<'static> {
+pub fn getuser(users: &Users, name: &[u8]) -> Reply<'static> {
     let Some(user) = users.get(name) else {
         return Reply::Null;
     };
@@ -51,13 +51,13 @@ pub fn user(users: &Users, name: &[u8]) -> Reply<'static> {
         Reply::bulks(passwords),
     ];
     let mut selectors = user.selectors().iter();
-    map.extend(selectors.next().into_iter().flat_map(selector));
-    let others = selectors.map(|one| Reply::Map(selector(one).into()));
+    map.extend(selectors.next().into_iter().flat_map(selector_fields));
+    let others = selectors.map(|entry| Reply::Map(selector_fields(entry).into()));
     map.extend([Reply::bulk(b"selectors"), Reply::Array(others.collect())]);
     Reply::Map(map)
 }
 
-fn selector(selector: &Selector) -> [Reply<'static>; 6] {
+fn selector_fields(selector: &Selector) -> [Reply<'static>; 6] {
     [
         Reply::bulk(b"commands"),
         Reply::bulk_owned(selector.command_rules()),
@@ -73,12 +73,12 @@ fn selector(selector: &Selector) -> [Reply<'static>; 6] {
 /// # Errors
 /// There is no such category.
 pub fn categories(args: Args<'_>) -> Result<Reply<'static>, Error> {
-    let Some(name) = args.at(2) else {
+    let Some(name) = args.try_get(2) else {
         let names = Category::NAMES.iter().map(|name| &name[1..]);
         return Ok(Reply::bulks(names));
     };
     let name = String::from_utf8_lossy(name);
-    match of_category(&name) {
+    match commands_in_category(&name) {
         Some(commands) => Ok(Reply::bulks(commands.map(|spec| spec.name))),
         None => {
             let truncated: String = name.chars().take(128).collect();
@@ -91,8 +91,8 @@ pub fn categories(args: Args<'_>) -> Result<Reply<'static>, Error> {
 ///
 /// # Errors
 /// The number of bits is out of range.
-pub fn password(args: Args<'_>) -> Result<Reply<'static>, Error> {
-    let bits = match args.at(2) {
+pub fn genpass(args: Args<'_>) -> Result<Reply<'static>, Error> {
+    let bits = match args.try_get(2) {
         None => PASSWORD_BITS,
         Some(bits) => parse_int(bits).ok_or(Error::NOT_INTEGER)?,
     };
@@ -116,27 +116,27 @@ pub fn acl_log(
     now_ms: u64,
 ) -> Reply<'static> {
     let mut merged: Vec<AclLogEntry> = Vec::new();
-    for refusal in all {
-        match merged.iter_mut().find(|one| one.can_merge(&refusal)) {
-            Some(known) => known.merge(refusal),
-            None => merged.push(refusal),
+    for denial in all {
+        match merged.iter_mut().find(|entry| entry.can_merge(&denial)) {
+            Some(known) => known.merge(denial),
+            None => merged.push(denial),
         }
     }
-    merged.sort_by_key(|one| std::cmp::Reverse((one.last_ms, one.id)));
+    merged.sort_by_key(|entry| std::cmp::Reverse((entry.last_ms, entry.id)));
     merged.truncate(count);
-    let entries = merged.into_iter().map(|one| {
-        let age_s = now_ms.saturating_sub(one.last_ms) as f64 / 1000.0;
+    let entries = merged.into_iter().map(|entry| {
+        let age_s = now_ms.saturating_sub(entry.last_ms) as f64 / 1000.0;
         let fields = [
-            ("count", Reply::Int(one.count as i64)),
-            ("reason", Reply::bulk_owned(one.reason)),
-            ("context", Reply::bulk_owned(one.context)),
-            ("object", Reply::bulk_owned(one.object)),
-            ("username", Reply::bulk_owned(one.user)),
+            ("count", Reply::Int(entry.count as i64)),
+            ("reason", Reply::bulk_owned(entry.reason)),
+            ("context", Reply::bulk_owned(entry.context)),
+            ("object", Reply::bulk_owned(entry.object)),
+            ("username", Reply::bulk_owned(entry.user)),
             ("age-seconds", Reply::Double(age_s)),
-            ("client-info", Reply::bulk_owned(one.client)),
-            ("entry-id", Reply::Int(one.id as i64)),
-            ("timestamp-created", Reply::Int(one.first_ms as i64)),
-            ("timestamp-last-updated", Reply::Int(one.last_ms as i64)),
+            ("client-info", Reply::bulk_owned(entry.client)),
+            ("entry-id", Reply::Int(entry.id as i64)),
+            ("timestamp-created", Reply::Int(entry.first_ms as i64)),
+            ("timestamp-last-updated", Reply::Int(entry.last_ms as i64)),
         ];
         let fields = fields.into_iter();
         Reply::Map(
@@ -153,7 +153,7 @@ pub fn acl_log(
 /// # Errors
 /// An unknown user or command, or wrong arity.
 pub fn dry_run(users: &Users, args: Args<'_>) -> Result<Reply<'static>, Error> {
-    let text = |at: usize| String::from_utf8_lossy(args.get(at)).into_owned();
+    let text = |index: usize| String::from_utf8_lossy(args.get(index)).into_owned();
     let Some(user) = users.get(args.get(2)) else {
         return Err(Error::new(format!("ERR User '{}' not found", text(2))));
     };
@@ -162,8 +162,8 @@ pub fn dry_run(users: &Users, args: Args<'_>) -> Result<Reply<'static>, Error> {
         Some(_) if error.0.starts_with("ERR wrong number") => error,
         _ => Error::new(format!("ERR Command '{}' not found", text(3))),
     })?;
-    Ok(match permits(user, spec, request) {
+    Ok(match check_permission(user, spec, request) {
         Ok(()) => Reply::Ok,
-        Err(denied) => Reply::bulk_owned(denied.detail(user, spec, request)),
+        Err(denied) => Reply::bulk_owned(denied.detailed_message(user, spec, request)),
     })
 }

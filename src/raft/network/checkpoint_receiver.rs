@@ -22,14 +22,14 @@ use futures::stream::{self, StreamExt};
 use openraft::raft::SnapshotResponse;
 use openraft::storage::Snapshot;
 
+use super::checkpoint_sender::{AnnounceResponse, ChunkProgress};
 use super::counters::Counters;
-use super::sending::{AnnounceResponse, ChunkProgress};
-use super::serving::{ResponseFuture, encode_response, reject};
+use super::inbound::{ResponseFuture, encode_response, reject};
 use crate::base::limits::{PEER_CHECKPOINT_RESUME_MS, PEER_CHUNK_BYTES_MAX};
 use crate::raft::Group;
 use crate::raft::applier::Chunks;
-use crate::raft::lineage::hide_later_group;
-use crate::raft::types::{LogId, Types, Vote};
+use crate::raft::lineage::check_vote_visible;
+use crate::raft::types::{LogId, TypeConfig, Vote};
 use crate::raft::wire::{self, Meta};
 use crate::rt;
 use crate::rt::scratch::Scratch;
@@ -38,39 +38,39 @@ use crate::rt::scratch::Scratch;
 const HEADER_BYTES: usize = 8;
 
 /// Receives at most one checkpoint at a time.
-pub(super) struct Receiver {
-    folder: PathBuf,
+pub(super) struct CheckpointReceiver {
+    scratch_dir: PathBuf,
     counters: Rc<Counters>,
-    current: RefCell<Option<Receiving>>,
+    current: RefCell<Option<IncomingCheckpoint>>,
 }
 
-struct Receiving {
+struct IncomingCheckpoint {
     meta: Meta,
     /// The leader's vote from the latest announcement.
     vote: Vote,
     /// The connection that announced the checkpoint last. Only it may send chunks.
-    connection: u64,
+    connection_id: u64,
     scratch: Scratch,
     scratch_bytes: u64,
-    chunks: u64,
+    chunk_count: u64,
     checksum: Hasher,
     last_active: Instant,
-    installing: Option<Installing>,
+    pending_install: Option<InstallFuture>,
 }
 
-type Installing = Shared<LocalBoxFuture<'static, Result<Bytes, String>>>;
+type InstallFuture = Shared<LocalBoxFuture<'static, Result<Bytes, String>>>;
 
-impl Receiver {
-    pub(super) fn new(folder: PathBuf, counters: Rc<Counters>) -> Rc<Self> {
-        Rc::new(Receiver {
-            folder,
+impl CheckpointReceiver {
+    pub(super) fn new(scratch_dir: PathBuf, counters: Rc<Counters>) -> Rc<Self> {
+        Rc::new(CheckpointReceiver {
+            scratch_dir,
             counters,
             current: RefCell::new(None),
         })
     }
 
     /// Handles the announcement of a new or resumed transfer.
-    pub(super) fn announce(
+    pub(super) fn handle_announce(
         self: Rc<Self>,
         group: Group,
         connection: u64,
@@ -78,23 +78,23 @@ impl Receiver {
         meta: Meta,
     ) -> ResponseFuture {
         async move {
-            let announced = self.announced(&group, connection, vote, meta).await?;
+            let announced = self.start_or_resume(&group, connection, vote, meta).await?;
             encode_response(Ok::<_, String>(announced), |out, announced| {
-                announced.put(out);
+                announced.encode(out);
             })
         }
         .boxed_local()
     }
 
-    async fn announced(
+    async fn start_or_resume(
         &self,
         group: &Group,
-        connection: u64,
+        connection_id: u64,
         vote: Vote,
         meta: Meta,
     ) -> Result<AnnounceResponse, String> {
         let (local_vote, committed) = vote_and_committed(group).await?;
-        hide_later_group(vote, local_vote).map_err(|error| error.to_string())?;
+        check_vote_visible(vote, local_vote).map_err(|error| error.to_string())?;
         if local_vote > vote {
             return Ok(AnnounceResponse::Done(SnapshotResponse::new(local_vote)));
         }
@@ -109,62 +109,62 @@ impl Receiver {
             return Err("the checkpoint conflicts with entries committed on this node".into());
         }
         let mut current = self.current.borrow_mut();
-        let receiving = match &mut *current {
-            Some(receiving) if receiving.meta == meta => receiving,
+        let incoming = match &mut *current {
+            Some(incoming) if incoming.meta == meta => incoming,
             _ => {
-                let scratch = Scratch::create(&self.folder).map_err(|error| {
-                    let folder = self.folder.display();
+                let scratch = Scratch::create(&self.scratch_dir).map_err(|error| {
+                    let folder = self.scratch_dir.display();
                     format!("no disk space for a checkpoint in {folder}: {error}")
                 })?;
-                current.insert(Receiving {
+                current.insert(IncomingCheckpoint {
                     meta,
                     vote,
-                    connection,
+                    connection_id,
                     scratch,
                     scratch_bytes: 0,
-                    chunks: 0,
+                    chunk_count: 0,
                     checksum: Hasher::new(),
                     last_active: Instant::now(),
-                    installing: None,
+                    pending_install: None,
                 })
             }
         };
-        receiving.vote = vote;
-        receiving.connection = connection;
-        receiving.last_active = Instant::now();
-        Ok(AnnounceResponse::Send(receiving.progress()))
+        incoming.vote = vote;
+        incoming.connection_id = connection_id;
+        incoming.last_active = Instant::now();
+        Ok(AnnounceResponse::ResumeFrom(incoming.progress()))
     }
 
     /// Stores a chunk. The payload is a 64-bit sequence number, then the chunk's bytes.
-    pub(super) fn chunk(self: &Rc<Self>, connection: u64, payload: Bytes) -> ResponseFuture {
-        let Some((number, bytes)) = payload.split_first_chunk() else {
+    pub(super) fn store_chunk(self: &Rc<Self>, connection: u64, payload: Bytes) -> ResponseFuture {
+        let Some((sequence, bytes)) = payload.split_first_chunk() else {
             return reject("chunk without a sequence number");
         };
-        let number = u64::from_le_bytes(*number);
+        let sequence = u64::from_le_bytes(*sequence);
         let length = bytes.len();
         let mut current = self.current.borrow_mut();
-        let receiving = match expected(&mut current, connection, number) {
-            Ok(receiving) => receiving,
+        let incoming = match expect_chunk(&mut current, connection, sequence) {
+            Ok(incoming) => incoming,
             Err(reason) => return reject(reason),
         };
         let mut block = Vec::with_capacity(HEADER_BYTES + length);
         block.put_u32_le(length as u32);
         block.put_u32_le(crc32fast::hash(bytes));
         block.put_slice(bytes);
-        let (scratch, offset) = (receiving.scratch.clone(), receiving.scratch_bytes);
+        let (scratch, offset) = (incoming.scratch.clone(), incoming.scratch_bytes);
         let receiver = self.clone();
         async move {
             let (stored, block) = scratch.write(block, offset).await;
             // Meanwhile another sender may have taken over, and sent the same chunk.
             let mut current = receiver.current.borrow_mut();
-            let receiving = expected(&mut current, connection, number)?;
+            let incoming = expect_chunk(&mut current, connection, sequence)?;
             if let Err(error) = stored {
                 *current = None;
                 return Err(format!("cannot store a chunk: {error}"));
             }
-            receiving.chunks += 1;
-            receiving.scratch_bytes += block.len() as u64;
-            receiving.checksum.update(&block[HEADER_BYTES..]);
+            incoming.chunk_count += 1;
+            incoming.scratch_bytes += block.len() as u64;
+            incoming.checksum.update(&block[HEADER_BYTES..]);
             let bytes = length as u64;
             let counters = &receiver.counters;
             counters.update(|counters| counters.checkpoint_bytes_received += bytes);
@@ -180,25 +180,25 @@ impl Receiver {
         connection: u64,
         payload: Bytes,
     ) -> ResponseFuture {
-        let Ok(sent) = ChunkProgress::read(&payload) else {
+        let Ok(sent) = ChunkProgress::decode(&payload) else {
             return reject("install request without a chunk count");
         };
         let mut current = self.current.borrow_mut();
-        let Some(receiving) = &mut *current else {
+        let Some(incoming) = &mut *current else {
             return reject("no checkpoint was announced");
         };
-        if receiving.connection != connection {
+        if incoming.connection_id != connection {
             return reject("superseded by another sender");
         }
-        if let Some(installing) = &receiving.installing {
+        if let Some(installing) = &incoming.pending_install {
             return installing.clone().boxed_local();
         }
-        if receiving.progress() != sent {
+        if incoming.progress() != sent {
             *current = None;
             return reject("the received checkpoint does not match what was sent; discarded");
         }
-        let chunks = receiving.chunks();
-        let (vote, meta) = (receiving.vote, receiving.meta.clone());
+        let chunks = incoming.read_chunks();
+        let (vote, meta) = (incoming.vote, incoming.meta.clone());
         let receiver = self.clone();
         let installing = async move {
             let response = install(&group, vote, meta.clone(), chunks).await;
@@ -209,7 +209,7 @@ impl Receiver {
             encode_response(response, wire::put_install_response)
         };
         let installing = installing.boxed_local().shared();
-        receiving.installing = Some(installing.clone());
+        incoming.pending_install = Some(installing.clone());
         drop(current);
         // The install continues even if the sender disconnects.
         rt::spawn(installing.clone().map(drop));
@@ -219,8 +219,8 @@ impl Receiver {
     /// Discards a transfer that has been idle for too long.
     pub(super) fn sweep(&self, now: Instant) {
         let timeout = Duration::from_millis(PEER_CHECKPOINT_RESUME_MS);
-        self.current.borrow_mut().take_if(|receiving| {
-            receiving.installing.is_none() && now.duration_since(receiving.last_active) > timeout
+        self.current.borrow_mut().take_if(|incoming| {
+            incoming.pending_install.is_none() && now.duration_since(incoming.last_active) > timeout
         });
     }
 
@@ -233,38 +233,38 @@ impl Receiver {
     pub(super) fn fill_disk(&self) {
         let full = Scratch::full();
         let mut current = self.current.borrow_mut();
-        current.as_mut().expect("one is being received").scratch = full;
+        current.as_mut().expect("a transfer is in progress").scratch = full;
     }
 }
 
-/// The current transfer, if it expects chunk `number` from this connection next.
-fn expected(
-    current: &mut Option<Receiving>,
+/// The current transfer, if chunk `sequence` from this connection is the next one that it expects.
+fn expect_chunk(
+    current: &mut Option<IncomingCheckpoint>,
     connection: u64,
-    number: u64,
-) -> Result<&mut Receiving, &'static str> {
-    let receiving = current.as_mut().ok_or("no checkpoint was announced")?;
-    if receiving.connection != connection || receiving.installing.is_some() {
+    sequence: u64,
+) -> Result<&mut IncomingCheckpoint, &'static str> {
+    let incoming = current.as_mut().ok_or("no checkpoint was announced")?;
+    if incoming.connection_id != connection || incoming.pending_install.is_some() {
         return Err("superseded by another sender");
     }
-    if receiving.chunks != number {
+    if incoming.chunk_count != sequence {
         return Err("chunk out of order");
     }
-    receiving.last_active = Instant::now();
-    Ok(receiving)
+    incoming.last_active = Instant::now();
+    Ok(incoming)
 }
 
-impl Receiving {
+impl IncomingCheckpoint {
     fn progress(&self) -> ChunkProgress {
         ChunkProgress {
-            chunks: self.chunks,
+            chunk_count: self.chunk_count,
             checksum: self.checksum.clone().finalize(),
         }
     }
 
     /// Reads the stored chunks back, one at a time.
-    fn chunks(&self) -> Chunks {
-        let rest = (self.scratch.clone(), 0, self.chunks);
+    fn read_chunks(&self) -> Chunks {
+        let rest = (self.scratch.clone(), 0, self.chunk_count);
         let chunks = stream::try_unfold(rest, async |(scratch, offset, chunks)| {
             if chunks == 0 {
                 return Ok(None);
@@ -278,20 +278,20 @@ impl Receiving {
 }
 
 async fn read_chunk(scratch: &Scratch, offset: u64) -> io::Result<Bytes> {
-    let damaged = || {
+    let corrupt_error = || {
         let text = "a received checkpoint was corrupted on disk";
         io::Error::new(io::ErrorKind::InvalidData, text)
     };
     let header = scratch.read(offset, HEADER_BYTES).await?;
     let (length, checksum) = header.split_at(4);
     let length = length.try_into().map(u32::from_le_bytes);
-    let length = length.map_err(|_| damaged())? as usize;
+    let length = length.map_err(|_| corrupt_error())? as usize;
     if length > PEER_CHUNK_BYTES_MAX {
-        return Err(damaged());
+        return Err(corrupt_error());
     }
     let chunk = scratch.read(offset + HEADER_BYTES as u64, length).await?;
     if checksum != crc32fast::hash(&chunk).to_le_bytes() {
-        return Err(damaged());
+        return Err(corrupt_error());
     }
     Ok(Bytes::from(chunk))
 }
@@ -301,7 +301,7 @@ async fn install(
     vote: Vote,
     meta: Meta,
     snapshot: Chunks,
-) -> Result<SnapshotResponse<Types>, String> {
+) -> Result<SnapshotResponse<TypeConfig>, String> {
     // More may have been committed meanwhile, and a conflicting checkpoint would stop the core.
     let (_, committed) = vote_and_committed(group).await?;
     let index = |id: Option<LogId>| id.map(|id| id.index);

@@ -1,7 +1,7 @@
 //! The thread that commits: fjall syncs under a lock and may sleep, so no executor calls it.
 //!
-//! It checks for disk space before each commit. fjall's background threads may still run out of space or
-//! descriptors, which poisons the database. It is then reopened from the disk, and checked to end where it should.
+//! The thread checks for disk space before each commit. fjall's background threads may still run out of space or
+//! descriptors, which poisons the database. The database is then reopened, and its last index is verified.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -18,19 +18,20 @@ use futures::channel::oneshot;
 use super::end::EndFile;
 use super::engine::Engine;
 use super::recovery::{
-    DATABASE, PURGED_KEY, Recovered, decode_position, encode_position, encode_row,
+    DATABASE_DIR, PURGED_KEY, RecoveredRows, decode_position, encode_position, encode_row,
 };
 use crate::base::disk;
 use crate::base::error::Fatal;
 use crate::base::limits::{
-    LOG_RESERVE_BYTES, ROWS_PAUSE_FREE_BYTES, ROWS_REOPENS_MAX, ROWS_REOPENS_WINDOW_MS,
+    FJALL_LOG_PAUSE_FREE_BYTES, FJALL_LOG_REOPENS_MAX, FJALL_LOG_REOPENS_WINDOW_MS,
+    LOG_RESERVE_BYTES,
 };
 use crate::base::sync::Mutex;
 use crate::storage::log::Position;
-use crate::storage::log::fault::{self, Access, Faults};
+use crate::storage::log::fault::{self, DiskAccess, FaultHook};
 use crate::storage::log::queue::Operation;
 use crate::storage::log::space::Priority;
-use crate::storage::lsm::{io_error, reopen_error};
+use crate::storage::lsm::{reopen_error, to_io_error};
 
 /// Operations that are committed together. Without records, it is just a sync.
 pub(super) struct CommitGroup {
@@ -43,9 +44,9 @@ pub(super) struct CommitGroup {
 
 /// The end and size of the stored rows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Extent {
+pub(super) struct RowExtent {
     /// One past the last stored or purged index.
-    pub(super) end: u64,
+    pub(super) end_index: u64,
     /// Bytes of all values.
     pub(super) bytes: u64,
 }
@@ -57,42 +58,43 @@ pub(super) enum CommitError {
     Failure(io::Error),
 }
 
-type Reply = oneshot::Sender<Result<Extent, CommitError>>;
+type ResultSender = oneshot::Sender<Result<RowExtent, CommitError>>;
 
-/// The rows, for readers, who hold the lock while they read. `None` while the database is closed.
+/// The keyspace of log rows, shared with readers, which hold the lock while they read. `None` while the database is
+/// closed.
 pub(super) type SharedRows = Arc<Mutex<Option<Keyspace>>>;
 
 /// Handle to the thread. Dropping it waits for the commit in flight.
 pub(super) struct Committer {
     pub(super) rows: SharedRows,
-    groups: Option<Sender<(CommitGroup, Reply)>>,
+    groups: Option<Sender<(CommitGroup, ResultSender)>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Committer {
     pub(super) fn start(
         directory: &Path,
-        recovered: Recovered,
-        faults: Option<Faults>,
+        recovered: RecoveredRows,
+        faults: Option<FaultHook>,
     ) -> io::Result<Self> {
         // Only one group is in flight, because the log's task awaits each.
         let (groups, inbox) = bounded(1);
         let rows = Arc::new(Mutex::new(Some(recovered.engine.rows.clone())));
         let worker = Worker {
-            path: directory.join(DATABASE),
+            path: directory.join(DATABASE_DIR),
             has_garbage: recovered.purged.is_some(),
-            purged: recovered.purged.map(|purged| purged.index),
+            purged_index: recovered.purged.map(|purged| purged.index),
             engine: Some(recovered.engine),
             rows: rows.clone(),
             end_file: recovered.end_file,
-            sizes: recovered.sizes,
+            row_sizes: recovered.row_sizes,
             extent: recovered.extent,
-            unexplained: (0, Instant::now()),
+            unexplained_failures: (0, Instant::now()),
             faults,
         };
         let thread = std::thread::Builder::new()
             .name("log-rows".to_owned())
-            .spawn(move || worker.work(&inbox))?;
+            .spawn(move || worker.run(&inbox))?;
         Ok(Committer {
             rows,
             groups: Some(groups),
@@ -103,7 +105,7 @@ impl Committer {
     pub(super) fn send(
         &self,
         group: CommitGroup,
-    ) -> oneshot::Receiver<Result<Extent, CommitError>> {
+    ) -> oneshot::Receiver<Result<RowExtent, CommitError>> {
         let (reply, receiver) = oneshot::channel();
         if let Some(groups) = &self.groups {
             // If the thread has exited, the reply sender is dropped, which the caller sees.
@@ -130,25 +132,25 @@ struct Worker {
     engine: Option<Engine>,
     rows: SharedRows,
     end_file: EndFile,
-    /// Bytes of each row's value, oldest first; the last one belongs to `extent.end - 1`.
-    sizes: VecDeque<u64>,
-    extent: Extent,
-    purged: Option<u64>,
+    /// The size of each row's value, oldest first. The last belongs to index `extent.end_index - 1`.
+    row_sizes: VecDeque<u64>,
+    extent: RowExtent,
+    purged_index: Option<u64>,
     /// Rows were purged since the last compaction.
     has_garbage: bool,
     /// The number of recent background failures that no shortage explains, and the time of the last.
-    unexplained: (u32, Instant),
-    faults: Option<Faults>,
+    unexplained_failures: (u32, Instant),
+    faults: Option<FaultHook>,
 }
 
 impl Worker {
-    fn work(mut self, inbox: &Receiver<(CommitGroup, Reply)>) {
+    fn run(mut self, inbox: &Receiver<(CommitGroup, ResultSender)>) {
         while let Ok((group, reply)) = inbox.recv() {
-            let is_sync = group.operations.iter().all(is_empty);
+            let is_sync = group.operations.iter().all(is_empty_append);
             let access = match (is_sync, group.sync) {
-                (true, _) => Access::Sync,
-                (false, true) => Access::WriteDurable,
-                (false, false) => Access::Write,
+                (true, _) => DiskAccess::Sync,
+                (false, true) => DiskAccess::WriteDurable,
+                (false, false) => DiskAccess::Write,
             };
             let result = fault::check(&self.faults, access).map_err(CommitError::Failure);
             let result = result.and_then(|()| match self.commit(&group) {
@@ -156,7 +158,7 @@ impl Worker {
                 Err(error) if disk::is_shortage(&error) => Err(CommitError::Shortage(error)),
                 Err(error) => Err(CommitError::Failure(error)),
             });
-            // A log that is being dropped no longer waits.
+            // The receiver is gone if the log is being dropped.
             let is_committed = result.is_ok();
             let _ = reply.send(result);
             let is_purge = |operation| matches!(operation, &Operation::Purge(_));
@@ -174,15 +176,18 @@ impl Worker {
         loop {
             let engine = self.ensure_space(group)?;
             // The sizes are copied only for the rare group that removes rows.
-            let removes = |operation| !matches!(operation, &Operation::Records(_));
+            let removes = |operation| !matches!(operation, &Operation::Append(_));
             let sizes = group
                 .operations
                 .iter()
                 .any(removes)
-                .then(|| self.sizes.clone());
-            let before = (self.extent, self.purged, self.sizes.len());
+                .then(|| self.row_sizes.clone());
+            let before = (self.extent, self.purged_index, self.row_sizes.len());
             let written = self.write(&engine, group);
-            let error = match written.map(|()| self.end_file.commit(self.extent.end, group.sync)) {
+            let error = match written.map(|()| {
+                self.end_file
+                    .record_commit(self.extent.end_index, group.sync)
+            }) {
                 Ok(Ok(())) => {
                     self.engine = Some(engine);
                     return Ok(());
@@ -191,22 +196,24 @@ impl Worker {
                 Ok(Err(error)) => error.into(),
                 Err(error) => error,
             };
-            (self.extent, self.purged) = (before.0, before.1);
+            (self.extent, self.purged_index) = (before.0, before.1);
             match sizes {
-                Some(sizes) => self.sizes = sizes,
-                None => self.sizes.truncate(before.2),
+                Some(sizes) => self.row_sizes = sizes,
+                None => self.row_sizes.truncate(before.2),
             }
-            self.fail(engine, error)?;
+            self.handle_failure(engine, error)?;
         }
     }
 
-    /// Closes a database that has failed. `Ok` if it is to be reopened at once.
-    fn fail(&mut self, engine: Engine, error: fjall::Error) -> io::Result<()> {
-        // fjall does not keep the error of a background thread. Its unfinished files are still there.
+    /// Handles a database error, closing the database if it is poisoned or short of resources. `Ok` means reopen it
+    /// immediately.
+    fn handle_failure(&mut self, engine: Engine, error: fjall::Error) -> io::Result<()> {
+        // fjall does not report a background thread's error, so infer it now, while that thread's unfinished files
+        // still take up space.
         let is_poisoned = matches!(error, fjall::Error::Poisoned);
         let is_full = disk::free_bytes(&self.path) < engine.disk_bytes();
         let probe = File::open(&self.path).map(drop);
-        let error = io_error(error);
+        let error = to_io_error(error);
         if !is_poisoned && !disk::is_shortage(&error) {
             // Keep the database open for reads.
             self.engine = Some(engine);
@@ -216,15 +223,15 @@ impl Worker {
         if !is_poisoned {
             return Err(error);
         }
-        let (count, last) = self.unexplained;
-        let is_recent = last.elapsed() < Duration::from_millis(ROWS_REOPENS_WINDOW_MS);
+        let (count, last) = self.unexplained_failures;
+        let is_recent = last.elapsed() < Duration::from_millis(FJALL_LOG_REOPENS_WINDOW_MS);
         if !is_full && probe.is_ok() {
-            self.unexplained = (if is_recent { count + 1 } else { 1 }, Instant::now());
+            self.unexplained_failures = (if is_recent { count + 1 } else { 1 }, Instant::now());
         }
         tracing::warn!("a flush or compaction of the log's database failed: reopening it");
-        match self.unexplained.0 > ROWS_REOPENS_MAX {
+        match self.unexplained_failures.0 > FJALL_LOG_REOPENS_MAX {
             true => Err(error),
-            // The log waits before it reopens the database, which would fail again at once.
+            // Report a full disk, so that the log waits: a database reopened now would fail again.
             false if is_full => Err(io::Error::from_raw_os_error(libc::ENOSPC)),
             false => probe,
         }
@@ -238,10 +245,10 @@ impl Worker {
     /// Reopens the database by `open`, and makes it hold exactly what was committed.
     fn reopen(&mut self, open: fn(&Path) -> Result<Engine, Fatal>) -> io::Result<Engine> {
         let engine = open(&self.path).map_err(reopen_error)?;
-        let purged = engine.state.get(PURGED_KEY).map_err(io_error)?;
+        let purged = engine.state.get(PURGED_KEY).map_err(to_io_error)?;
         let purged = purged.and_then(|row| decode_position(&row));
         let last = engine.rows.last_key_value().map(fjall::Guard::key);
-        let last = last.transpose().map_err(io_error)?;
+        let last = last.transpose().map_err(to_io_error)?;
         let last = last.and_then(|key| Some(u64::from_be_bytes((*key).try_into().ok()?)));
         let end = last
             .max(purged.map(|purged| purged.index))
@@ -252,15 +259,15 @@ impl Worker {
         }
         // The commit that failed may have reached the journal.
         let mut batch = engine.database.batch();
-        for row in engine.rows.range(self.extent.end.to_be_bytes()..) {
-            batch.remove(&engine.rows, row.key().map_err(io_error)?);
+        for row in engine.rows.range(self.extent.end_index.to_be_bytes()..) {
+            batch.remove(&engine.rows, row.key().map_err(to_io_error)?);
         }
-        batch.commit().map_err(io_error)?;
+        batch.commit().map_err(to_io_error)?;
         *self.rows.lock() = Some(engine.rows.clone());
         Ok(engine)
     }
 
-    /// Takes the database, once it is open and the disk has space for `group`.
+    /// Takes the engine out of `self`, after reopening or compacting it as needed to make space for `group`.
     fn ensure_space(&mut self, group: &CommitGroup) -> io::Result<Engine> {
         loop {
             let engine = match self.engine.take() {
@@ -271,7 +278,7 @@ impl Worker {
             // A row is written to the journal, and later to a table.
             let needed_bytes = match group.priority {
                 Priority::Data => 2 * group.bytes + engine.unflushed_bytes() + LOG_RESERVE_BYTES,
-                _ if group.operations.iter().all(is_empty) => 0,
+                _ if group.operations.iter().all(is_empty_append) => 0,
                 priority => priority.reserve_bytes(),
             };
             if engine.may_resume(free_bytes) {
@@ -294,7 +301,7 @@ impl Worker {
         self.has_garbage && live_bytes < free_bytes && 2 * live_bytes < engine.disk_bytes()
     }
 
-    /// Compacts after a purge if the disk is tight. Otherwise fjall's own compactions suffice.
+    /// Compacts after a purge if disk space is low. Otherwise fjall's own compactions suffice.
     fn reclaim_space(&mut self) -> io::Result<()> {
         let Some(engine) = self.engine.take() else {
             return Ok(());
@@ -302,7 +309,7 @@ impl Worker {
         let free_bytes = disk::free_bytes(&self.path);
         // Appends wait meanwhile, so a large database is compacted only when it has to be.
         let disk_bytes = engine.disk_bytes();
-        let is_tight = free_bytes < (4 * disk_bytes).min(disk_bytes + ROWS_PAUSE_FREE_BYTES);
+        let is_tight = free_bytes < (4 * disk_bytes).min(disk_bytes + FJALL_LOG_PAUSE_FREE_BYTES);
         if is_tight && self.is_worth_compacting(&engine, free_bytes) {
             return self.compact(engine);
         }
@@ -314,14 +321,14 @@ impl Worker {
         self.has_garbage = false;
         if engine.is_paused() {
             if let Err(error) = engine.flush_paused() {
-                return self.fail(engine, error);
+                return self.handle_failure(engine, error);
             }
             self.close(engine);
             engine = self.reopen(Engine::open_running)?;
         }
         match engine.compact() {
             Ok(()) => self.engine = Some(engine),
-            Err(error) => self.fail(engine, error)?,
+            Err(error) => self.handle_failure(engine, error)?,
         }
         Ok(())
     }
@@ -335,12 +342,12 @@ impl Worker {
         let mut batch = engine.database.batch().durability(Some(mode));
         for operation in &group.operations {
             match operation {
-                Operation::Records(records) => {
+                Operation::Append(records) => {
                     for record in records {
                         let value = encode_row(record);
-                        self.sizes.push_back(value.len() as u64);
+                        self.row_sizes.push_back(value.len() as u64);
                         self.extent.bytes += value.len() as u64;
-                        self.extent.end = record.position.index + 1;
+                        self.extent.end_index = record.position.index + 1;
                         batch.insert(&engine.rows, record.position.index.to_be_bytes(), value);
                     }
                 }
@@ -361,36 +368,39 @@ impl Worker {
         last: Option<Position>,
     ) -> io::Result<()> {
         let keep = last.map_or(0, |last| last.index + 1);
-        let floor = self.purged.map_or(0, |purged| purged + 1);
+        let floor = self.purged_index.map_or(0, |purged| purged + 1);
         let end = keep.max(floor);
-        if end >= self.extent.end {
+        if end >= self.extent.end_index {
             return Ok(());
         }
-        self.end_file.lower(end)?;
-        let start = self.extent.end - self.sizes.len() as u64;
-        for index in end.max(start)..self.extent.end {
+        self.end_file.lower_to(end)?;
+        let start = self.extent.end_index - self.row_sizes.len() as u64;
+        for index in end.max(start)..self.extent.end_index {
             batch.remove(&engine.rows, index.to_be_bytes());
-            self.extent.bytes -= self.sizes.pop_back().unwrap_or(0);
+            self.extent.bytes -= self.row_sizes.pop_back().unwrap_or(0);
         }
-        self.extent.end = end;
+        self.extent.end_index = end;
         Ok(())
     }
 
     fn purge(&mut self, engine: &Engine, batch: &mut OwnedWriteBatch, through: Position) {
-        if self.purged.is_some_and(|purged| purged >= through.index) {
+        if self
+            .purged_index
+            .is_some_and(|purged| purged >= through.index)
+        {
             return;
         }
-        (self.purged, self.has_garbage) = (Some(through.index), true);
+        (self.purged_index, self.has_garbage) = (Some(through.index), true);
         batch.insert(&engine.state, PURGED_KEY, encode_position(through));
-        let start = self.extent.end - self.sizes.len() as u64;
-        for index in start..self.extent.end.min(through.index + 1) {
+        let start = self.extent.end_index - self.row_sizes.len() as u64;
+        for index in start..self.extent.end_index.min(through.index + 1) {
             batch.remove(&engine.rows, index.to_be_bytes());
-            self.extent.bytes -= self.sizes.pop_front().unwrap_or(0);
+            self.extent.bytes -= self.row_sizes.pop_front().unwrap_or(0);
         }
-        self.extent.end = self.extent.end.max(through.index + 1);
+        self.extent.end_index = self.extent.end_index.max(through.index + 1);
     }
 }
 
-fn is_empty(operation: &Operation) -> bool {
-    matches!(operation, Operation::Records(records) if records.is_empty())
+fn is_empty_append(operation: &Operation) -> bool {
+    matches!(operation, Operation::Append(records) if records.is_empty())
 }

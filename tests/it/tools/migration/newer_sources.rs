@@ -4,9 +4,9 @@ use std::path::Path;
 
 use crate::kit::{Redis, Server, TestClient, eventually, ok};
 
-use super::{path_str, quorate};
+use super::{path_str, run_quorate};
 
-const BOTH: &[&str] = &[
+const COMMON_COMMANDS: &[&str] = &[
     "MSETEX 3 a 1 b 2 ex 3 NX EX 1000",
     "MSETEX 2 a 4 b 5 XX KEEPTTL",
     "MSETEX 1 latest 1 PXAT 9223372036854775807",
@@ -21,7 +21,7 @@ const BOTH: &[&str] = &[
     "ZADD z 1 x 2 y",
 ];
 
-const REDIS: &[&str] = &[
+const REDIS_COMMANDS: &[&str] = &[
     "SET a 6 IFNE 0",
     "SET a 7 IFEQ 6 XX",
     "SET b 8 IFDNE 0000000000000000 KEEPTTL",
@@ -33,7 +33,7 @@ const REDIS: &[&str] = &[
     "ZUNIONSTORE counted 2 z z AGGREGATE COUNT",
 ];
 
-const VALKEY: &[&str] = &[
+const VALKEY_COMMANDS: &[&str] = &[
     "HSETEX h NX FIELDS 1 f v",
     "HSETEX h XX FNX EX 1000 FIELDS 1 g v",
     "GEOADD g 1 1 in 9 9 out",
@@ -42,7 +42,7 @@ const VALKEY: &[&str] = &[
 
 fn expect_same(redis: &Redis, server: &Server) {
     let [source, target] = [redis.port(), server.port()].map(|port| format!("127.0.0.1:{port}"));
-    let compared = quorate(&["compare", &source, &target]).expect_success();
+    let compared = run_quorate(&["compare", &source, &target]).expect_success();
     assert!(compared.contains("all the same"), "{compared}");
 }
 
@@ -50,41 +50,49 @@ fn replicate_and_import(name: &str, commands: &[&str], dir: &Path) {
     let Some(redis) = Redis::start_pinned(name, dir, &["--appendonly", "yes"]) else {
         return;
     };
-    let (replica, mut theirs) = (Server::start(5, &[]), TestClient::connect(redis.port()));
-    let mut ours = replica.client();
+    let (replica, mut redis_client) = (Server::start(5, &[]), TestClient::connect(redis.port()));
+    let mut quorate_client = replica.client();
     assert_eq!(
-        ours.run(&format!("REPLICAOF 127.0.0.1 {}", redis.port())),
+        quorate_client.run(&format!("REPLICAOF 127.0.0.1 {}", redis.port())),
         ok()
     );
     eventually("it follows", || {
-        ours.info("quorate_source_phase") == "following"
+        quorate_client.info_field("quorate_source_phase") == "following"
     });
-    for line in BOTH.iter().chain(commands) {
-        assert!(!theirs.run(line).is_error(""), "{line}");
+    for line in COMMON_COMMANDS.iter().chain(commands) {
+        assert!(!redis_client.run(line).is_error(""), "{line}");
     }
-    assert_eq!(theirs.run("WAIT 1 60000").int(), 1);
-    assert_eq!(ours.info("quorate_source_left_out"), "0");
+    assert_eq!(redis_client.run("WAIT 1 60000").int(), 1);
+    assert_eq!(quorate_client.info_field("quorate_source_left_out"), "0");
     expect_same(&redis, &replica);
 
-    assert_eq!(theirs.run("WAITAOF 1 0 0").elements()[0].int(), 1);
+    assert_eq!(redis_client.run("WAITAOF 1 0 0").elements()[0].int(), 1);
     std::thread::sleep(std::time::Duration::from_millis(300));
     let (importer, files) = (Server::start(5, &[]), dir.join("appendonlydir"));
     let to = format!("127.0.0.1:{}", importer.port());
-    quorate(&["import", path_str(&files), "--to", &to]).expect_success();
+    run_quorate(&["import", path_str(&files), "--to", &to]).expect_success();
     expect_same(&redis, &importer);
 }
 
 #[test]
 fn redis_8_is_replicated_and_its_aof_imported() {
-    replicate_and_import("redis-8", REDIS, tempfile::tempdir().unwrap().path());
+    replicate_and_import(
+        "redis-8",
+        REDIS_COMMANDS,
+        tempfile::tempdir().unwrap().path(),
+    );
 }
 
 #[test]
 fn valkey_9_is_replicated_and_its_aof_imported() {
-    replicate_and_import("valkey-9", VALKEY, tempfile::tempdir().unwrap().path());
+    replicate_and_import(
+        "valkey-9",
+        VALKEY_COMMANDS,
+        tempfile::tempdir().unwrap().path(),
+    );
 }
 
-/// Valkey refuses the full sync of such a hash to a replica that does not announce a version.
+/// If a hash has field TTLs, Valkey refuses a full sync to a replica that does not announce its version.
 #[test]
 fn field_ttls_replicate_from_redis_and_valkey_and_survive_a_cutover() {
     for name in ["valkey-9", "redis-8"] {
@@ -92,8 +100,8 @@ fn field_ttls_replicate_from_redis_and_valkey_and_survive_a_cutover() {
         let Some(redis) = Redis::start_pinned(name, dir.path(), &[]) else {
             continue;
         };
-        let mut theirs = TestClient::connect(redis.port());
-        theirs.expect(&[("HSETEX h EXAT 4102444800 FIELDS 3 synced 1 n 1 f 1.5", ":1")]);
+        let mut redis_client = TestClient::connect(redis.port());
+        redis_client.expect(&[("HSETEX h EXAT 4102444800 FIELDS 3 synced 1 n 1 f 1.5", ":1")]);
         let server = super::cutover::start_replica_of(redis.port(), 3, &[]);
         for line in [
             "HSET h a 1 b 2 c 3 d 4 e 5",
@@ -106,14 +114,18 @@ fn field_ttls_replicate_from_redis_and_valkey_and_survive_a_cutover() {
             "HINCRBYFLOAT h f 1",
             "HSETEX h FXX KEEPTTL FIELDS 1 a 6",
         ] {
-            assert!(!theirs.run(line).is_error(""), "{line}");
+            assert!(!redis_client.run(line).is_error(""), "{line}");
         }
         let [source, target] =
             [redis.port(), server.port()].map(|port| format!("127.0.0.1:{port}"));
-        quorate(&["cutover", &source, &target]).expect_success();
+        run_quorate(&["cutover", &source, &target]).expect_success();
         for read in ["HMGET h", "HPEXPIRETIME h FIELDS 8"] {
             let line = format!("{read} synced n f a b c d e");
-            assert_eq!(server.client().run(&line), theirs.run(&line), "{name}");
+            assert_eq!(
+                server.client().run(&line),
+                redis_client.run(&line),
+                "{name}"
+            );
         }
     }
 }
@@ -125,38 +137,38 @@ fn fields_in_an_aof_base_survive_if_their_ttl_is_later_removed() {
     let Some(redis) = Redis::start_pinned("redis-8", dir.path(), &["--appendonly", "yes"]) else {
         return;
     };
-    let mut theirs = TestClient::connect(redis.port());
+    let mut redis_client = TestClient::connect(redis.port());
     let filler: Vec<String> = (0..3000)
         .map(|field| format!("{field} {field:0500}"))
         .collect();
-    theirs.run(&format!(
+    redis_client.run(&format!(
         "HSETEX large EXAT 4102444800 FIELDS 3000 {}",
         filler.join(" ")
     ));
     // Keeps `HDEL`s for expired fields out of the AOF.
-    theirs.run("DEBUG SET-ACTIVE-EXPIRE 0");
+    redis_client.run("DEBUG SET-ACTIVE-EXPIRE 0");
     for key in ["small", "large"] {
-        theirs.run(&format!("HSETEX {key} EX 5 FIELDS 2 kept 1 gone 2"));
+        redis_client.run(&format!("HSETEX {key} EX 5 FIELDS 2 kept 1 gone 2"));
     }
-    theirs.run("BGREWRITEAOF");
+    redis_client.run("BGREWRITEAOF");
     for key in ["small", "large"] {
-        theirs.expect(&[(&format!("HPERSIST {key} FIELDS 1 kept"), "[:1]")]);
+        redis_client.expect(&[(&format!("HPERSIST {key} FIELDS 1 kept"), "[:1]")]);
     }
     eventually("the AOF is rewritten and the fields are due", || {
-        theirs.info("aof_rewrite_in_progress") == "0"
-            && theirs.run("HTTL large FIELDS 1 gone").elements()[0].int() == -2
+        redis_client.info_field("aof_rewrite_in_progress") == "0"
+            && redis_client.run("HTTL large FIELDS 1 gone").elements()[0].int() == -2
     });
     let (server, files) = (Server::start(5, &[]), dir.path().join("appendonlydir"));
     let to = format!("127.0.0.1:{}", server.port());
-    quorate(&["import", path_str(&files), "--to", &to]).expect_success();
-    let mut ours = server.client();
-    ours.expect(&[
+    run_quorate(&["import", path_str(&files), "--to", &to]).expect_success();
+    let mut quorate_client = server.client();
+    quorate_client.expect(&[
         ("HGETALL small", "[kept 1]"),
         ("HLEN large", ":3001"),
         ("HEXPIRETIME large FIELDS 2 kept gone", "[:-1 :-2]"),
     ]);
     for field in 0..3000 {
-        ours.expect(&[(
+        quorate_client.expect(&[(
             &format!("HEXPIRETIME large FIELDS 1 {field}"),
             "[:4102444800]",
         )]);

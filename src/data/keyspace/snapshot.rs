@@ -1,22 +1,22 @@
-//! Serializes a keyspace into chunks, in slices and at one log position, and loads it from chunks.
+//! Serializes a snapshot of a keyspace at one log position, chunk by chunk, and loads a keyspace from chunks.
 
 use crate::base::limits::DATABASES;
-use crate::data::value::chunk::{self, ChunkReader, EntryImage, Record};
+use crate::data::value::chunk::{self, ChunkReader, EntryRecord, Record};
 use crate::data::value::{ImageError, ImageReader, Value};
 
 use super::database::Database;
 use super::entry::{Entry, EntryMeta};
 use super::{Keyspace, PREFETCH_BATCH};
 
-/// The result of writing one slice of a capture.
+/// The result of writing one chunk of a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Slice {
-    /// There is more to come.
+pub enum CaptureProgress {
+    /// More chunks follow.
     More,
-    /// The image is complete.
-    Last,
-    /// No capture is running, or this is the placeholder for a lent keyspace.
-    None,
+    /// The snapshot is complete.
+    Done,
+    /// No capture is running, or the keyspace has temporarily moved to another shard and this is its placeholder.
+    NotRunning,
 }
 
 impl Keyspace {
@@ -26,7 +26,7 @@ impl Keyspace {
     /// `since_version` is the version of the previous checkpoint, if any. Returns the mask of databases (bit n for
     /// database n) that are captured incrementally.
     ///
-    /// Call at the same log position on every shard, with no loan outstanding, as for any mutation of all keys.
+    /// Call this at the same log position on every shard, while no key is on another shard for a cross-shard command.
     /// O(databases).
     pub fn start_capture(&mut self, since_version: Option<u64>, upto_version: u64) -> u16 {
         let mut incremental = 0;
@@ -37,36 +37,34 @@ impl Keyspace {
         incremental
     }
 
-    /// Appends the next records of the image to `out`, a chunk, until that has about `limit`
-    /// bytes.
+    /// Appends the snapshot's next records to the chunk `out`, until it has about `limit` bytes.
     ///
-    /// O(limit). Goes beyond `limit` by what was captured early
-    /// ([`Keyspace::capture_early_bytes`]), and by one value where that is larger.
-    pub fn capture_slice(&mut self, limit: usize, out: &mut Vec<u8>) -> Slice {
+    /// O(limit). May exceed `limit` by the buffered pre-images ([`Keyspace::pre_image_bytes`]) and by one large value.
+    pub fn capture_next_chunk(&mut self, limit: usize, out: &mut Vec<u8>) -> CaptureProgress {
         if self
             .databases
             .iter()
             .all(|database| database.capture().is_none())
         {
-            return Slice::None;
+            return CaptureProgress::NotRunning;
         }
         chunk::start_chunk(out);
-        let mut slice = Slice::Last;
+        let mut progress = CaptureProgress::Done;
         for database in &mut self.databases {
-            if !database.capture_slice(limit, out) {
-                slice = Slice::More;
+            if !database.capture_next_chunk(limit, out) {
+                progress = CaptureProgress::More;
             }
         }
-        slice
+        progress
     }
 
-    /// The size of the old images buffered for the next slice, or 0 without a capture. The shard pauses mutations while
-    /// this exceeds [`crate::base::limits::CAPTURE_EARLY_BYTES`].
-    pub fn capture_early_bytes(&self) -> usize {
+    /// The size of the pre-images (old values of changed keys) buffered for the next chunk, or 0 without a capture. The
+    /// shard pauses mutations while this exceeds [`crate::base::limits::CAPTURE_PRE_IMAGE_BYTES_MAX`].
+    pub fn pre_image_bytes(&self) -> usize {
         self.databases
             .iter()
             .filter_map(|database| database.capture())
-            .map(|capture| capture.early_bytes())
+            .map(|capture| capture.pre_image_bytes())
             .sum()
     }
 
@@ -75,7 +73,7 @@ impl Keyspace {
         self.databases.iter_mut().for_each(Database::end_capture);
     }
 
-    /// Loads a chunk, whose keys must all be absent. Returns the catalog image if the chunk has one.
+    /// Loads a chunk, whose keys must all be absent. Returns the encoded catalog if the chunk has one.
     ///
     /// # Errors
     /// The chunk is malformed. Some earlier records may have been loaded.
@@ -85,16 +83,16 @@ impl Keyspace {
         let (mut catalog, mut pending) = (None, Vec::with_capacity(PREFETCH_BATCH));
         while let Some((record, _)) = reader.next_record()? {
             match record {
-                Record::Entry(image) => {
-                    let (db, entry) = (database_of(image.db)?, entry_of(&image)?);
-                    self.databases[db].prefetch_bucket(image.key);
+                Record::Entry(stored) => {
+                    let (db, entry) = (checked_db_index(stored.db)?, decode_entry(&stored)?);
+                    self.databases[db].prefetch_bucket(stored.key);
                     pending.push((db, entry));
                     if pending.len() == PREFETCH_BATCH {
                         self.put_entries(&mut pending);
                     }
                 }
                 Record::Tombstones(tombs) => {
-                    let db = database_of(tombs.db)?;
+                    let db = checked_db_index(tombs.db)?;
                     self.databases[db].restore_tombstones(0, tombs.iter());
                 }
                 Record::Database {
@@ -102,10 +100,10 @@ impl Keyspace {
                     cleared_version,
                     ..
                 } => {
-                    let db = database_of(db)?;
+                    let db = checked_db_index(db)?;
                     self.databases[db].restore_tombstones(cleared_version, std::iter::empty());
                 }
-                Record::Catalog(image) => catalog = Some(image),
+                Record::Catalog(stored) => catalog = Some(stored),
                 Record::Removed { .. } | Record::Inherited(_) => {
                     return Err(ImageError("truncated image"));
                 }
@@ -115,7 +113,7 @@ impl Keyspace {
         Ok(catalog)
     }
 
-    /// Prepares an empty database for about so many keys. To be followed by [`Keyspace::shrink_to_fit`].
+    /// Reserves capacity for about `keys` keys in an empty database. Call [`Keyspace::shrink_to_fit`] after loading.
     pub fn reserve(&mut self, db: usize, keys: usize) {
         self.databases[db].table.reserve(keys);
     }
@@ -134,24 +132,24 @@ impl Keyspace {
     }
 }
 
-fn entry_of(image: &EntryImage<'_>) -> Result<Entry, ImageError> {
+fn decode_entry(record: &EntryRecord<'_>) -> Result<Entry, ImageError> {
     let meta = EntryMeta {
-        version: image.version,
-        expires_at_ms: image.expires_at_ms,
+        version: record.version,
+        expires_at_ms: record.expires_at_ms,
         clock: None,
     };
-    if let Some(bytes) = Value::string_of_image(image.value) {
-        return Ok(Entry::of_string(image.key, bytes, meta));
+    if let Some(bytes) = Value::string_of_image(record.value) {
+        return Ok(Entry::from_string(record.key, bytes, meta));
     }
-    let mut reader = ImageReader::new(image.value);
+    let mut reader = ImageReader::new(record.value);
     let value = Value::read_image(&mut reader)?;
     match reader.rest().is_empty() {
-        true => Ok(Entry::new(image.key, value, meta)),
+        true => Ok(Entry::new(record.key, value, meta)),
         false => Err(ImageError("trailing bytes after a value")),
     }
 }
 
-fn database_of(db: u8) -> Result<usize, ImageError> {
+fn checked_db_index(db: u8) -> Result<usize, ImageError> {
     if (db as usize) < DATABASES {
         Ok(db as usize)
     } else {

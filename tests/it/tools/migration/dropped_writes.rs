@@ -7,24 +7,24 @@ use crate::kit::{
 };
 
 use super::cutover::start_replica_of;
-use super::quorate_prepared;
-use super::scripted::Source;
+use super::mock_source::MockSource;
+use super::run_quorate_with;
 
-fn replicate_from_scripted_source(server: &Server) -> (TcpListener, Source) {
+fn replicate_from_scripted_source(server: &Server) -> (TcpListener, MockSource) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     server
         .client()
         .expect(&[(&format!("REPLICAOF 127.0.0.1 {port}"), "OK")]);
-    let source = Source::accept(&listener);
+    let source = MockSource::accept(&listener);
     (listener, source)
 }
 
 /// Writes a marker, and waits until it is applied. Returns the number of bytes sent.
-fn sync_marker(source: &mut Source, ours: &mut TestClient, marker: &str) -> usize {
-    let bytes = source.write(&["SELECT 0", &format!("SET marker {marker}")]);
+fn sync_marker(source: &mut MockSource, quorate_client: &mut TestClient, marker: &str) -> usize {
+    let bytes = source.send_commands(&["SELECT 0", &format!("SET marker {marker}")]);
     eventually("the marker arrives", || {
-        ours.run("GET marker") == bulk(marker)
+        quorate_client.run("GET marker") == bulk(marker)
     });
     bytes
 }
@@ -42,24 +42,24 @@ fn dropped_writes_are_counted_by_reason_and_survive_a_restart() {
         ],
     );
     let (listener, mut source) = replicate_from_scripted_source(&server);
-    let mut ours = server.client();
+    let mut quorate_client = server.client();
     source.full_sync("one", 100, b"");
-    // These do not depend on the selected database.
+    // None of these counts as a dropped write, although database 20 does not exist.
     let mut complete = 100
-        + source.write(&[
+        + source.send_commands(&[
             "SET gone 1",
             "SELECT 20",
             "FLUSHDB",
             "FLUSHALL",
             "PUBLISH c m",
         ]);
-    complete += sync_marker(&mut source, &mut ours, "a");
-    ours.expect(&[("EXISTS gone", ":0")]);
-    assert_eq!(ours.info("quorate_source_left_out"), "0");
+    complete += sync_marker(&mut source, &mut quorate_client, "a");
+    quorate_client.expect(&[("EXISTS gone", ":0")]);
+    assert_eq!(quorate_client.info_field("quorate_source_left_out"), "0");
 
-    source.write(&["RPUSH marker x"]);
-    sync_marker(&mut source, &mut ours, "b");
-    source.write(&[
+    source.send_commands(&["RPUSH marker x"]);
+    sync_marker(&mut source, &mut quorate_client, "b");
+    source.send_commands(&[
         "JSON.SET k $ 1",
         "SELECT 14",
         "SET k v",
@@ -67,10 +67,10 @@ fn dropped_writes_are_counted_by_reason_and_survive_a_restart() {
         "SET k v",
         "DEL k",
     ]);
-    sync_marker(&mut source, &mut ours, "c");
-    let expect_counted = |ours: &mut TestClient| {
-        assert_eq!(ours.info("quorate_source_left_out"), "5");
-        let info = ours.run("INFO replication").text();
+    sync_marker(&mut source, &mut quorate_client, "c");
+    let expect_counted = |quorate_client: &mut TestClient| {
+        assert_eq!(quorate_client.info_field("quorate_source_left_out"), "5");
+        let info = quorate_client.run("INFO replication").text();
         for text in [
             "count=1,reason='rpush' failed with WRONGTYPE",
             "count=1,reason=unsupported command 'json.set'",
@@ -80,10 +80,10 @@ fn dropped_writes_are_counted_by_reason_and_survive_a_restart() {
             assert!(info.contains(text), "{text}: {info}");
         }
     };
-    expect_counted(&mut ours);
+    expect_counted(&mut quorate_client);
     assert_eq!(source.highest_acknowledged(), complete);
     let metrics = || {
-        crate::api::http::Client::at(http)
+        crate::api::http::HttpClient::on_port(http)
             .request("GET /metrics")
             .text()
     };
@@ -102,89 +102,90 @@ fn dropped_writes_are_counted_by_reason_and_survive_a_restart() {
     for (cores, marker) in [(1, "d"), (2, "e")] {
         server.kill();
         server.launch_with_cores(cores);
-        (source, ours) = (Source::accept(&listener), server.client());
+        (source, quorate_client) = (MockSource::accept(&listener), server.client());
         assert!(metrics().contains(&format!("{link} 0")));
         source.send(b"+CONTINUE\r\n");
-        sync_marker(&mut source, &mut ours, marker);
-        expect_counted(&mut ours);
+        sync_marker(&mut source, &mut quorate_client, marker);
+        expect_counted(&mut quorate_client);
         assert_eq!(source.highest_acknowledged(), complete);
-        ours.expect(&[("SAVE", "OK")]);
+        quorate_client.expect(&[("SAVE", "OK")]);
     }
 
     // A full sync resets the count. This one has a key in database 20, and one in the eventual database.
     drop(source);
-    let mut source = Source::accept(&listener);
+    let mut source = MockSource::accept(&listener);
     source.full_sync("two", 5000, b"\xFE\x14\x00\x01k\x01v\xFE\x0E\x00\x01k\x01v");
-    sync_marker(&mut source, &mut ours, "f");
-    assert_eq!(ours.info("quorate_source_left_out"), "2");
+    sync_marker(&mut source, &mut quorate_client, "f");
+    assert_eq!(quorate_client.info_field("quorate_source_left_out"), "2");
     assert_eq!(source.highest_acknowledged(), 0);
     drop(source);
-    let mut source = Source::accept(&listener);
+    let mut source = MockSource::accept(&listener);
     source.full_sync("three", 9000, b"");
-    let sent = sync_marker(&mut source, &mut ours, "g");
-    assert_eq!(ours.info("quorate_source_left_out"), "0");
+    let sent = sync_marker(&mut source, &mut quorate_client, "g");
+    assert_eq!(quorate_client.info_field("quorate_source_left_out"), "0");
     assert_eq!(source.highest_acknowledged(), 9000 + sent);
 
     // Switching to another source also resets the count.
-    source.write(&["NOSUCH"]);
-    sync_marker(&mut source, &mut ours, "h");
+    source.send_commands(&["NOSUCH"]);
+    sync_marker(&mut source, &mut quorate_client, "h");
     let other = format!("REPLICAOF 127.0.0.1 {}", free_port());
-    assert!(ours.run(&other).is_error("ERR"));
-    assert_eq!(ours.run(&other), ok());
+    assert!(quorate_client.run(&other).is_error("ERR"));
+    assert_eq!(quorate_client.run(&other), ok());
     eventually("the count is reset", || {
-        ours.info("quorate_source_left_out") == "0"
+        quorate_client.info_field("quorate_source_left_out") == "0"
     });
 }
 
 #[test]
 fn the_dropped_count_survives_a_failover() {
     let temp_dir = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::of_three(&[]);
+    let mut cluster = Cluster::start_three(&[]);
     let (redis, endpoint) =
         Redis::start_in_namespace(&cluster.endpoint(0), temp_dir.path(), |command| {
             cluster.set_namespace(0, command);
             command.args(["--databases", "32"]);
         });
-    let mut theirs = endpoint.open(TEST_TIMEOUT).unwrap();
+    let mut source_client = endpoint.open(TEST_TIMEOUT).unwrap();
     super::live::replicate_from(&mut cluster.connect(0), redis.port());
     super::live::await_phase(&cluster, "following");
 
-    // Messages reach every node, after the writes before them.
+    // A published message reaches every node, after the writes that precede it.
     let mut subscribers = [0, 1, 2].map(|node| cluster.connect(node));
     for subscriber in &mut subscribers {
         subscriber.run("HELLO 3");
         subscriber.run("CLIENT CONSISTENCY STALE");
         subscriber.run("SUBSCRIBE channel");
     }
-    theirs
+    source_client
         .pipeline(&["MULTI", "SET k v", "PUBLISH channel m", "EXEC"])
         .unwrap();
     for subscriber in &mut subscribers {
         assert_eq!(subscriber.reply().unwrap().elements()[2], bulk("m"));
         assert_eq!(subscriber.run("GET k"), bulk("v"));
     }
-    assert_eq!(theirs.run("WAIT 1 60000").int(), 1);
+    assert_eq!(source_client.run("WAIT 1 60000").int(), 1);
 
-    theirs
+    source_client
         .pipeline(&["SELECT 20", "SET k v", "SELECT 0"])
         .unwrap();
-    let count =
-        |cluster: &Cluster, node| cluster.info(node, "replication", "quorate_source_left_out");
+    let count = |cluster: &Cluster, node| {
+        cluster.info_field(node, "replication", "quorate_source_left_out")
+    };
     eventually("every node has the count", || {
         (0..3).all(|node| count(&cluster, node) == "1")
     });
     cluster.kill(cluster.leader());
-    theirs.run("SET k later");
+    source_client.run("SET k later");
     let leader = cluster.leader();
     eventually("the stream goes on", || {
         cluster.try_run(leader, "GET k") == Some(bulk("later"))
     });
-    assert_eq!(theirs.run("WAIT 1 200").int(), 0);
+    assert_eq!(source_client.run("WAIT 1 200").int(), 0);
     let (source, target) = (
         format!("127.0.0.1:{}", redis.port()),
         cluster.address(cluster.follower()),
     );
-    let refused = quorate_prepared(&["cutover", &source, &target], |command| {
+    let refused = run_quorate_with(&["cutover", &source, &target], |command| {
         cluster.set_namespace(0, command)
     });
     let output = refused.expect_failure();
@@ -205,29 +206,31 @@ fn below_cluster_version_2_the_count_is_unknown() {
         });
     let (source, target) = (format!("127.0.0.1:{}", redis.port()), cluster.address(0));
     let cutover = |cluster: &Cluster| {
-        quorate_prepared(&["cutover", &source, &target], |command| {
+        run_quorate_with(&["cutover", &source, &target], |command| {
             cluster.set_namespace(0, command)
         })
     };
-    let count = |cluster: &Cluster| cluster.info(0, "replication", "quorate_source_left_out");
-    let mut theirs = endpoint.open(TEST_TIMEOUT).unwrap();
+    let count = |cluster: &Cluster| cluster.info_field(0, "replication", "quorate_source_left_out");
+    let mut source_client = endpoint.open(TEST_TIMEOUT).unwrap();
     super::live::replicate_from(&mut cluster.connect(0), redis.port());
     super::live::await_phase(&cluster, "following");
     let mut subscriber = cluster.connect(0);
     subscriber.run("SUBSCRIBE channel");
-    theirs.pipeline(&["SET k v", "PUBLISH channel m"]).unwrap();
+    source_client
+        .pipeline(&["SET k v", "PUBLISH channel m"])
+        .unwrap();
     assert_eq!(subscriber.reply().unwrap().elements()[2], bulk("m"));
     eventually("it arrives", || {
         cluster.try_run(0, "GET k") == Some(bulk("v"))
     });
     assert_eq!(count(&cluster), "-1");
-    assert_eq!(theirs.run("WAIT 1 200").int(), 0);
+    assert_eq!(source_client.run("WAIT 1 200").int(), 0);
     let output = cutover(&cluster).expect_failure();
     assert!(output.contains("an unknown number of writes"), "{output}");
 
     cluster.stop(0);
     cluster.start(0, &[]);
-    assert_eq!(theirs.run("WAIT 1 50000").int(), 1);
+    assert_eq!(source_client.run("WAIT 1 50000").int(), 1);
     assert_eq!(count(&cluster), "0");
     cutover(&cluster).expect_success();
     assert_eq!(cluster.try_run(0, "GET k"), Some(bulk("v")));
@@ -251,7 +254,7 @@ fn chained_replication_starts_in_the_selected_database() {
     first.expect(&[("SET after 1", "OK")]);
     // `cutover` also accepts the top-level master, because the chain shares its offsets.
     let [source, target] = [master.port(), server.port()].map(|port| format!("127.0.0.1:{port}"));
-    super::quorate(&["cutover", &source, &target]).expect_success();
+    super::run_quorate(&["cutover", &source, &target]).expect_success();
     server.client().expect(&[
         ("DBSIZE", ":0"),
         ("SELECT 5", "OK"),
@@ -265,54 +268,57 @@ fn oversized_commands_cause_no_reconnect_loop() {
     const MB: usize = 1024 * 1024;
     let server = Server::start(2, &[]);
     let (_listener, mut source) = replicate_from_scripted_source(&server);
-    let mut ours = server.client();
+    let mut quorate_client = server.client();
     source.full_sync("one", 0, b"");
     source.send(&command(
         &[&["RPUSH", "list"][..], &vec!["x"; 2 * MB]].concat(),
     ));
-    sync_marker(&mut source, &mut ours, "a");
-    assert_eq!(ours.run("LLEN list").int(), 2 * MB as i64);
+    sync_marker(&mut source, &mut quorate_client, "a");
+    assert_eq!(quorate_client.run("LLEN list").int(), 2 * MB as i64);
 
     // Larger than a client's transaction may be.
-    source.write(&["MULTI"]);
+    source.send_commands(&["MULTI"]);
     let set = command(&["SET", "large", &"x".repeat(8 * MB)]);
     for _ in 0..70 {
         source.send(&set);
-        source.write(&["INCR count"]);
+        source.send_commands(&["INCR count"]);
     }
-    source.write(&["EXEC"]);
-    sync_marker(&mut source, &mut ours, "b");
-    ours.expect(&[("GET count", "70")]);
-    assert_eq!(ours.info("quorate_source_left_out"), "0");
+    source.send_commands(&["EXEC"]);
+    sync_marker(&mut source, &mut quorate_client, "b");
+    quorate_client.expect(&[("GET count", "70")]);
+    assert_eq!(quorate_client.info_field("quorate_source_left_out"), "0");
 
     source.send(format!("*3\r\n$3\r\nSET\r\n$4\r\nhuge\r\n${}\r\n", 1400 * MB).as_bytes());
     let piece = vec![b'x'; MB];
     (0..1400).for_each(|_| source.send(&piece));
     source.send(b"\r\n");
-    sync_marker(&mut source, &mut ours, "c");
+    sync_marker(&mut source, &mut quorate_client, "c");
     assert_eq!(
-        ours.info("quorate_source_left_out_0"),
+        quorate_client.info_field("quorate_source_left_out_0"),
         "count=1,reason='set' is too large"
     );
 }
 
-/// The version that is announced for Valkey must not make a quorate source leave out what Valkey lacks.
+/// A quorate replica announces a Valkey version. That must not make a quorate source omit data that Valkey cannot
+/// store.
 #[test]
 fn a_quorate_source_sends_what_valkey_cannot_hold() {
     let source = Server::start(2, &[]);
-    let mut theirs = source.client();
+    let mut source_client = source.client();
     let add = "XADD s IDMP producer one * a 1";
-    let id = theirs.run(add);
-    theirs.expect(&[("HSETEX synced EXAT 4102444800 FIELDS 1 f v", ":1")]);
+    let id = source_client.run(add);
+    source_client.expect(&[("HSETEX synced EXAT 4102444800 FIELDS 1 f v", ":1")]);
     let copy = start_replica_of(source.port(), 1, &[]);
-    theirs.expect(&[("HSETEX streamed EXAT 4102444800 FIELDS 1 f v", ":1")]);
-    let mut ours = copy.client();
-    theirs.expect(&[("SET last 1", "OK")]);
-    eventually("all has arrived", || ours.run("GET last") == bulk("1"));
-    assert_eq!(ours.info("quorate_source_left_out"), "0");
-    ours.expect(&[("REPLICAOF NO ONE", "OK")]);
-    assert_eq!(ours.run(add), id);
+    source_client.expect(&[("HSETEX streamed EXAT 4102444800 FIELDS 1 f v", ":1")]);
+    let mut quorate_client = copy.client();
+    source_client.expect(&[("SET last 1", "OK")]);
+    eventually("all has arrived", || {
+        quorate_client.run("GET last") == bulk("1")
+    });
+    assert_eq!(quorate_client.info_field("quorate_source_left_out"), "0");
+    quorate_client.expect(&[("REPLICAOF NO ONE", "OK")]);
+    assert_eq!(quorate_client.run(add), id);
     for key in ["synced", "streamed"] {
-        ours.expect(&[(&format!("HEXPIRETIME {key} FIELDS 1 f"), "[:4102444800]")]);
+        quorate_client.expect(&[(&format!("HEXPIRETIME {key} FIELDS 1 f"), "[:4102444800]")]);
     }
 }

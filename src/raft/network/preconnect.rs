@@ -8,22 +8,22 @@ use std::time::Duration;
 
 use super::lane::Lane;
 use super::link::Target;
-use super::transport::Shared;
+use super::transport::TransportState;
 use crate::base::address::NodeAddress;
 use crate::base::limits::PEER_PRECONNECT_MS;
 use crate::rt::{self, CoreInstant};
 
-/// The lanes that a failover needs.
-const LANES: [Lane; 3] = [Lane::Votes, Lane::Entries, Lane::Node];
+/// The connections, by traffic class, that a failover needs.
+const FAILOVER_LANES: [Lane; 3] = [Lane::Votes, Lane::Entries, Lane::Node];
 
 /// Keeps the connections open until the transport stops.
-pub(super) async fn keep_connected(shared: Rc<Shared>) {
+pub(super) async fn keep_connected(shared: Rc<TransportState>) {
     while !shared.is_stopping() {
         for (id, address) in voter_peers(&shared) {
             let Ok(address) = address.parse::<NodeAddress>() else {
                 continue;
             };
-            for lane in LANES {
+            for lane in FAILOVER_LANES {
                 // Calls identify their target by address only.
                 let id = if lane == Lane::Node { 0 } else { id };
                 let target = Target {
@@ -38,8 +38,8 @@ pub(super) async fn keep_connected(shared: Rc<Shared>) {
     }
 }
 
-fn voter_peers(shared: &Shared) -> Vec<(u64, String)> {
-    let serving = shared.serving.borrow();
+fn voter_peers(shared: &TransportState) -> Vec<(u64, String)> {
+    let serving = shared.handlers.borrow();
     let group = serving.as_ref().map(|serving| &serving.group);
     group.map(|group| group.voter_peers()).unwrap_or_default()
 }

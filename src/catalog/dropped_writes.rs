@@ -1,7 +1,8 @@
-//! Counts the source's writes that were dropped since its last full sync started.
+//! Counts dropped writes: writes from the `REPLICAOF` source that this cluster could not apply, since the last full
+//! sync started.
 //!
-//! The row is empty if there are none. Otherwise its first line is the offset before the first of them, and each
-//! further line is a count and a reason separated by a space.
+//! The catalog row is empty if no write was dropped. Otherwise its first line is the replication offset before the
+//! first dropped write, and each further line is a count and a reason separated by a space.
 
 use std::fmt;
 
@@ -11,17 +12,23 @@ const OTHER_REASONS: &str = "other reasons";
 
 /// Dropped writes, by reason.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Dropped {
-    /// In the order of their first occurrence.
+pub struct DroppedWrites {
+    /// Each reason with its count, in order of first occurrence.
     reasons: Vec<(String, u64)>,
     complete_offset: Option<u64>,
 }
 
-impl Dropped {
-    /// Counts writes that the source made after `offset`.
+impl DroppedWrites {
+    /// Records `count` dropped writes, which the source made after replication offset `offset`.
     pub fn add(&mut self, reason: &str, count: u64, offset: u64) {
         self.complete_offset.get_or_insert(offset);
-        let printable = |one: char| if one.is_control() { '?' } else { one };
+        let printable = |character: char| {
+            if character.is_control() {
+                '?'
+            } else {
+                character
+            }
+        };
         let characters = reason.chars().take(DROP_REASON_CHARS_MAX);
         let mut reason: String = characters.map(printable).collect();
         let is_new = !self.reasons.iter().any(|(known, _)| *known == reason);
@@ -44,27 +51,28 @@ impl Dropped {
         &self.reasons
     }
 
-    /// The offset up to which nothing is missing: 0 if part of the snapshot is. `None`: nothing is missing.
+    /// The replication offset up to which no write was dropped; 0 if part of the snapshot was. `None` if nothing was
+    /// dropped.
     pub fn complete_offset(&self) -> Option<u64> {
         self.complete_offset
     }
 
     /// Parses a row.
-    pub fn read(row: &[u8]) -> Option<Dropped> {
+    pub fn parse(row: &[u8]) -> Option<DroppedWrites> {
         let mut lines = std::str::from_utf8(row).ok()?.lines();
         let complete_offset = lines.next().map(str::parse).transpose().ok()?;
         let reasons = lines.map(|line| {
             let (count, reason) = line.split_once(' ')?;
             Some((reason.to_string(), count.parse().ok()?))
         });
-        Some(Dropped {
+        Some(DroppedWrites {
             reasons: reasons.collect::<Option<_>>()?,
             complete_offset,
         })
     }
 }
 
-impl fmt::Display for Dropped {
+impl fmt::Display for DroppedWrites {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(offset) = self.complete_offset {
             write!(f, "{offset}")?;
@@ -80,8 +88,8 @@ mod tests {
 
     #[test]
     fn the_row_is_bounded_and_reads_back() {
-        let mut dropped = Dropped::default();
-        assert_eq!(Dropped::read(b""), Some(dropped.clone()));
+        let mut dropped = DroppedWrites::default();
+        assert_eq!(DroppedWrites::parse(b""), Some(dropped.clone()));
         dropped.add("two\r\nlines", 2, 70);
         dropped.add(&"ü".repeat(1000), 1, 80);
         for number in 0..100 {
@@ -97,7 +105,7 @@ mod tests {
         );
         let row = dropped.to_string();
         assert!(row.len() < 600, "{row}");
-        assert_eq!(Dropped::read(row.as_bytes()), Some(dropped));
-        assert_eq!(Dropped::read(b"7\nno count"), None);
+        assert_eq!(DroppedWrites::parse(row.as_bytes()), Some(dropped));
+        assert_eq!(DroppedWrites::parse(b"7\nno count"), None);
     }
 }

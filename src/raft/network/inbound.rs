@@ -19,25 +19,25 @@ use super::connection::{Outbox, ReadError, Reader};
 use super::counters::TransportCounters;
 use super::frame::{Frame, FrameError};
 use super::handshake::{self, HandshakeError, Hello};
-use super::lane::{Kind, Lane, REFUSAL, RESPONSE};
-use super::transport::{Accepted, Serving, Shared, TaskGuard};
+use super::lane::{Lane, REFUSAL, RESPONSE, RequestKind};
+use super::transport::{InboundConnection, RequestHandlers, TaskGuard, TransportState};
 use crate::base::limits::{
-    PEER_CONNECTIONS_MAX, PEER_HANDSHAKE_MS, PEER_QUEUED_BYTES_MAX, PEER_SERVED_BYTES_MAX,
-    PEER_SERVED_MAX, PEER_TCP_TIMEOUT_MS,
+    PEER_CONCURRENT_REQUEST_BYTES_MAX, PEER_CONCURRENT_REQUESTS_MAX, PEER_CONNECTIONS_MAX,
+    PEER_HANDSHAKE_TIMEOUT_MS, PEER_QUEUED_BYTES_MAX, PEER_TCP_TIMEOUT_MS,
 };
-use crate::raft::types::{self, Types, Vote};
+use crate::raft::types::{self, TypeConfig, Vote};
 use crate::raft::wire;
 use crate::rt;
 use crate::rt::net::{self, Listener, Stream};
 
 /// The delay after a failed accept, such as when descriptors run out.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A request's response, or the reason for its rejection.
 pub(super) type ResponseFuture = LocalBoxFuture<'static, Result<Bytes, String>>;
 
 /// Accepts a listener's connections until the transport stops.
-pub(super) async fn accept(shared: Rc<Shared>, listener: Listener) {
+pub(super) async fn accept_loop(shared: Rc<TransportState>, listener: Listener) {
     let _running = TaskGuard::new(&shared);
     let mut is_failing = false;
     while !shared.is_stopping() {
@@ -45,58 +45,61 @@ pub(super) async fn accept(shared: Rc<Shared>, listener: Listener) {
         let was_failing = std::mem::replace(&mut is_failing, accepted.is_err());
         match accepted {
             Ok(stream) if shared.is_stopping() => stream.shutdown(),
-            Ok(stream) => admit(&shared, stream),
+            Ok(stream) => spawn_connection(&shared, stream),
             Err(_) if shared.is_stopping() => break,
             Err(error) => {
                 if !was_failing {
                     tracing::warn!("cannot accept a peer connection: {error}; retrying");
                 }
-                rt::sleep(ACCEPT_PAUSE).await;
+                rt::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
 }
 
-fn admit(shared: &Rc<Shared>, stream: Stream) {
-    let is_full = shared.accepted.borrow().len() >= PEER_CONNECTIONS_MAX;
+fn spawn_connection(shared: &Rc<TransportState>, stream: Stream) {
+    let is_full = shared.inbound.borrow().len() >= PEER_CONNECTIONS_MAX;
     let Some(permit) = shared
         .local
-        .handshakes
+        .handshake_limiter
         .try_acquire(&stream)
         .filter(|_| !is_full)
     else {
         return drop_unauthenticated(shared, &stream, "too many connections");
     };
-    let number = shared.accepted_next.get();
-    shared.accepted_next.set(number + 1);
+    let connection_id = shared.next_connection_id.get();
+    shared.next_connection_id.set(connection_id + 1);
     let outbox = Rc::new(Outbox::default());
-    let accepted = Accepted {
+    let accepted = InboundConnection {
         stream: stream.clone(),
-        from: None,
-        since: Instant::now(),
+        peer_id: None,
+        accepted_at: Instant::now(),
         outbox: outbox.clone(),
     };
-    shared.accepted.borrow_mut().insert(number, accepted);
+    shared.inbound.borrow_mut().insert(connection_id, accepted);
     let shared = shared.clone();
     rt::spawn(async move {
         let _running = TaskGuard::new(&shared);
         let authenticated = authenticate(&shared, &stream).await;
         drop(permit);
         if let Some((hello, channel, reader)) = authenticated {
-            if let Some(accepted) = shared.accepted.borrow_mut().get_mut(&number) {
-                accepted.from = Some(hello.from);
+            if let Some(accepted) = shared.inbound.borrow_mut().get_mut(&connection_id) {
+                accepted.peer_id = Some(hello.from);
             }
-            serve(&shared, (number, outbox), hello, &channel, reader).await;
+            serve(&shared, (connection_id, outbox), hello, &channel, reader).await;
         }
         stream.shutdown();
-        shared.accepted.borrow_mut().remove(&number);
+        shared.inbound.borrow_mut().remove(&connection_id);
     });
 }
 
 /// Runs the handshake with a timeout. `None` if the peer was rejected.
-async fn authenticate(shared: &Shared, stream: &Stream) -> Option<(Hello, Channel, Reader)> {
+async fn authenticate(
+    shared: &TransportState,
+    stream: &Stream,
+) -> Option<(Hello, Channel, Reader)> {
     let counters = &shared.local.counters;
-    let channel = match Channel::accepted(stream.clone(), shared.local.tls.as_ref()) {
+    let channel = match Channel::inbound(stream.clone(), shared.local.tls.as_ref()) {
         Ok(channel) => channel,
         Err(error) => {
             drop_unauthenticated(shared, stream, &error.to_string());
@@ -104,16 +107,16 @@ async fn authenticate(shared: &Shared, stream: &Stream) -> Option<(Hello, Channe
         }
     };
     let mut reader = Reader::new(channel.clone(), counters.clone());
-    let deadline = Duration::from_millis(PEER_HANDSHAKE_MS);
+    let deadline = Duration::from_millis(PEER_HANDSHAKE_TIMEOUT_MS);
     let secrets = shared.local.auth.secrets_for(stream);
-    let (node, versions) = (shared.local.node_id, shared.local.versions.get());
+    let (node, versions) = (shared.local.node_id, shared.local.compatibility.get());
     let received = handshake::accept(&channel, &mut reader, &secrets, node, versions);
     let reason = match net::with_timeout(deadline, received).await {
         Some(Ok(hello)) => {
             // On failure the kernel's longer default timeout applies, which is acceptable.
             let _ = stream.set_timeout(Duration::from_millis(PEER_TCP_TIMEOUT_MS));
-            shared.local.handshakes.record_member(stream);
-            reader.admit(hello.lane, hello.lane.request_bytes());
+            shared.local.handshake_limiter.record_member(stream);
+            reader.raise_limits(hello.lane, hello.lane.request_buffer_bytes());
             return Some((hello, channel, reader));
         }
         Some(Err(refused)) => {
@@ -128,7 +131,7 @@ async fn authenticate(shared: &Shared, stream: &Stream) -> Option<(Hello, Channe
     None
 }
 
-fn drop_unauthenticated(shared: &Shared, stream: &Stream, reason: &str) {
+fn drop_unauthenticated(shared: &TransportState, stream: &Stream, reason: &str) {
     let mut rejected = 0;
     let count = |counters: &mut TransportCounters| {
         counters.unauthenticated_dropped += 1;
@@ -148,10 +151,10 @@ fn drop_unauthenticated(shared: &Shared, stream: &Stream, reason: &str) {
 }
 
 /// The state shared by a connection's requests.
-struct Session {
-    shared: Rc<Shared>,
-    number: u64,
-    from: u64,
+struct PeerSession {
+    shared: Rc<TransportState>,
+    connection_id: u64,
+    peer_id: u64,
     lane: Lane,
     outbox: Rc<Outbox>,
     in_flight: Cell<usize>,
@@ -161,16 +164,16 @@ struct Session {
 
 /// Serves one connection's requests until it closes.
 async fn serve(
-    shared: &Rc<Shared>,
-    (number, outbox): (u64, Rc<Outbox>),
+    shared: &Rc<TransportState>,
+    (connection_id, outbox): (u64, Rc<Outbox>),
     hello: Hello,
     channel: &Channel,
     reader: Reader,
 ) {
-    let session = Rc::new(Session {
+    let session = Rc::new(PeerSession {
         shared: shared.clone(),
-        number,
-        from: hello.from,
+        connection_id,
+        peer_id: hello.from,
         lane: hello.lane,
         outbox,
         in_flight: Cell::new(0),
@@ -178,7 +181,7 @@ async fn serve(
         capacity_waker: RefCell::new(None),
     });
     let written = std::pin::pin!(session.outbox.write_to(channel, &shared.local.counters));
-    let read = std::pin::pin!(session.read(reader));
+    let read = std::pin::pin!(session.read_requests(reader));
     if let Either::Right((error, _)) = select(written, read).await
         && let ReadError::Protocol(violation) = error
     {
@@ -192,8 +195,8 @@ async fn serve(
     session.outbox.close();
 }
 
-impl Session {
-    async fn read(self: &Rc<Self>, mut reader: Reader) -> ReadError {
+impl PeerSession {
+    async fn read_requests(self: &Rc<Self>, mut reader: Reader) -> ReadError {
         loop {
             let started = match reader.next().await {
                 Ok(frame) => self.start_request(frame),
@@ -212,9 +215,13 @@ impl Session {
         self: &Rc<Self>,
         frame: Frame,
     ) -> Result<Option<impl Future<Output = ()> + use<>>, FrameError> {
-        let kind = self.lane.kind(frame.kind)?;
-        // Cap the charge, so that one large request does not block the others. Its memory is already allocated.
-        let bytes = frame.payload.len().min(PEER_SERVED_BYTES_MAX / 2);
+        let kind = self.lane.decode_kind(frame.kind)?;
+        // Cap the bytes counted as in flight, so that one large request does not block the others. Its memory is
+        // already allocated.
+        let bytes = frame
+            .payload
+            .len()
+            .min(PEER_CONCURRENT_REQUEST_BYTES_MAX / 2);
         let mut pending = self.dispatch(kind, frame.payload)?;
         if let Some(response) = pending.as_mut().now_or_never() {
             self.respond(frame.id, response);
@@ -234,87 +241,93 @@ impl Session {
                 waker.wake();
             }
         };
-        if matches!(kind, Kind::Announce | Kind::Chunk) {
+        if matches!(
+            kind,
+            RequestKind::StartCheckpoint | RequestKind::CheckpointChunk
+        ) {
             return Ok(Some(finish));
         }
         rt::spawn(finish);
         Ok(None)
     }
 
-    fn dispatch(&self, kind: Kind, payload: Bytes) -> Result<ResponseFuture, FrameError> {
+    fn dispatch(&self, kind: RequestKind, payload: Bytes) -> Result<ResponseFuture, FrameError> {
         let malformed = |_error| FrameError::Payload(kind as u8);
-        let Some(serving) = self.shared.serving.borrow().clone() else {
+        let Some(handlers) = self.shared.handlers.borrow().clone() else {
             return Ok(match (kind, &*self.shared.fallback_handler.borrow()) {
-                (Kind::Call, Some(handler)) => handler.call(self.from, payload),
+                (RequestKind::Call, Some(handler)) => handler.call(self.peer_id, payload),
                 _ => reject("this node is starting or stopping"),
             });
         };
         Ok(match kind {
-            Kind::Append => {
+            RequestKind::Append => {
                 let request = wire::decode_append(&payload).map_err(malformed)?;
                 self.check_sender(request.vote)?;
-                append(serving, request).boxed_local()
+                handle_append(handlers, request).boxed_local()
             }
-            Kind::Heartbeat => {
+            RequestKind::Heartbeat => {
                 let request = wire::decode_append(&payload).map_err(malformed)?;
                 self.check_sender(request.vote)?;
                 if !request.entries.is_empty() {
                     return Err(FrameError::Payload(kind as u8));
                 }
-                heartbeat(serving, request).boxed_local()
+                handle_heartbeat(handlers, request).boxed_local()
             }
-            Kind::Follows => {
+            RequestKind::ConfirmLeader => {
                 let vote = wire::decode_leader_query(&payload).map_err(malformed)?;
                 self.check_sender(vote)?;
-                bool_response(serving.group.follows(vote))
+                bool_response(handlers.group.follows(vote))
             }
-            Kind::WouldLead => bool_response(serving.group.would_lead()),
-            Kind::Vote | Kind::PreVote => {
+            RequestKind::PreTransfer => bool_response(handlers.group.would_lead()),
+            RequestKind::Vote | RequestKind::PreVote => {
                 let request = wire::decode_vote_request(&payload).map_err(malformed)?;
                 self.check_sender(request.vote)?;
-                let pre = kind == Kind::PreVote;
+                let pre = kind == RequestKind::PreVote;
                 async move {
                     let response = match pre {
-                        true => serving.group.handle_pre_vote(request).await,
-                        false => serving.group.handle_vote(request).await,
+                        true => handlers.group.handle_pre_vote(request).await,
+                        false => handlers.group.handle_vote(request).await,
                     };
                     encode_response(response, wire::put_vote_response)
                 }
                 .boxed_local()
             }
-            Kind::Transfer => {
+            RequestKind::TransferLeader => {
                 let request = wire::decode_transfer(&payload).map_err(malformed)?;
                 self.check_sender(*request.from_leader())?;
                 async move {
-                    let response = serving.group.handle_transfer(request).await;
+                    let response = handlers.group.handle_transfer(request).await;
                     encode_response(response, wire::put_transfer_response)
                 }
                 .boxed_local()
             }
-            Kind::Call => {
+            RequestKind::Call => {
                 if self.lane == Lane::Node {
-                    let mut last_calls = self.shared.last_calls.borrow_mut();
-                    last_calls.insert(self.from, Instant::now());
+                    let mut last_calls = self.shared.last_call_times.borrow_mut();
+                    last_calls.insert(self.peer_id, Instant::now());
                 }
-                serving.handler.call(self.from, payload)
+                handlers.handler.call(self.peer_id, payload)
             }
-            Kind::Announce => {
+            RequestKind::StartCheckpoint => {
                 let (vote, meta) = wire::decode_checkpoint(&payload).map_err(malformed)?;
                 self.check_sender(vote)?;
-                let receiver = self.shared.receiver.clone();
-                receiver.announce(serving.group, self.number, vote, meta)
+                let receiver = self.shared.checkpoint_receiver.clone();
+                receiver.handle_announce(handlers.group, self.connection_id, vote, meta)
             }
-            Kind::Chunk => self.shared.receiver.chunk(self.number, payload),
-            Kind::Install => {
-                let receiver = self.shared.receiver.clone();
-                receiver.install(serving.group, self.number, payload)
+            RequestKind::CheckpointChunk => self
+                .shared
+                .checkpoint_receiver
+                .store_chunk(self.connection_id, payload),
+            RequestKind::InstallCheckpoint => {
+                let receiver = self.shared.checkpoint_receiver.clone();
+                receiver.install(handlers.group, self.connection_id, payload)
             }
         })
     }
 
     /// Checks that `vote` is the sender's: no node may act for another.
     fn check_sender(&self, vote: Vote) -> Result<(), FrameError> {
-        if vote.leader_id.node_id == self.from && self.from != self.shared.local.node_id {
+        if vote.leader_id.node_id == self.peer_id && self.peer_id != self.shared.local.node_id {
             Ok(())
         } else {
             Err(FrameError::Payload(0))
@@ -338,8 +351,8 @@ impl Session {
     /// Waits while too many requests are in flight, or too many response bytes are queued.
     async fn wait_for_capacity(&self) {
         poll_fn(|context| {
-            let is_full = self.in_flight.get() >= PEER_SERVED_MAX
-                || self.in_flight_bytes.get() >= PEER_SERVED_BYTES_MAX;
+            let is_full = self.in_flight.get() >= PEER_CONCURRENT_REQUESTS_MAX
+                || self.in_flight_bytes.get() >= PEER_CONCURRENT_REQUEST_BYTES_MAX;
             if is_full {
                 *self.capacity_waker.borrow_mut() = Some(context.waker().clone());
                 return Poll::Pending;
@@ -372,40 +385,47 @@ pub(super) fn encode_response<T, E: std::fmt::Display>(
     Ok(Bytes::from(out))
 }
 
-/// Whether the entries come from the current leader, and continue this node's log or its early acks.
+/// Whether the entries come from the current leader, and follow either this node's last log entry or the last entry
+/// that the planted bug acknowledged early.
 #[cfg(feature = "sim")]
-fn will_be_accepted(serving: &Serving, request: &AppendEntriesRequest<Types>) -> bool {
-    let state = serving.group.state();
+fn will_be_accepted(
+    handlers: &RequestHandlers,
+    request: &AppendEntriesRequest<TypeConfig>,
+) -> bool {
+    let state = handlers.group.state();
     let previous = request.prev_log_id.map(|id| id.index);
     let leader = request.vote.leader_id.node_id;
-    let follows = state.last_index == previous || serving.acknowledged_early.get() == previous;
+    let follows = state.last_index == previous || handlers.early_ack_index.get() == previous;
     let is_leader = state.leader == Some(leader) && state.term == request.vote.leader_id.term;
     follows && is_leader && !request.entries.is_empty()
 }
 
-async fn append(serving: Serving, request: AppendEntriesRequest<Types>) -> Result<Bytes, String> {
+async fn handle_append(
+    handlers: RequestHandlers,
+    request: AppendEntriesRequest<TypeConfig>,
+) -> Result<Bytes, String> {
     let vote = request.vote;
     #[cfg(feature = "sim")]
     if rt::sim::has_bug(rt::sim::Bug::AcknowledgeBeforeCommit)
-        && will_be_accepted(&serving, &request)
+        && will_be_accepted(&handlers, &request)
     {
         let last = request.entries.last().map(|entry| entry.log_id.index);
-        serving.acknowledged_early.set(last);
+        handlers.early_ack_index.set(last);
         rt::spawn(async move {
             rt::sleep(Duration::from_millis(1500)).await;
-            drop(serving.group.handle_append(request).await);
+            drop(handlers.group.handle_append(request).await);
         });
         let early = Ok::<_, std::convert::Infallible>(AppendEntriesResponse::Success);
         return encode_response(early, wire::put_append_response);
     }
-    if !serving.group.is_witness() && request.entries.iter().any(types::is_stripped) {
+    if !handlers.group.is_witness() && request.entries.iter().any(types::is_stripped) {
         return Err(
             "a data node cannot accept a witness's entries, which have no payload".to_string(),
         );
     }
-    let response = serving.group.handle_append(request).await;
+    let response = handlers.group.handle_append(request).await;
     if matches!(response, Ok(AppendEntriesResponse::Success)) {
-        serving.persisted_vote.set(Some(vote));
+        handlers.persisted_vote.set(Some(vote));
     }
     encode_response(response, wire::put_append_response)
 }
@@ -413,30 +433,30 @@ async fn append(serving: Serving, request: AppendEntriesRequest<Types>) -> Resul
 /// Responds as soon as the leader's vote is accepted. openraft would respond only once all accepted entries are on
 /// disk, so a slow disk would look like a lost follower.
 ///
-/// This applies only if the response reveals nothing about this node's log, and the vote is already on disk: openraft
-/// has acknowledged an earlier append under it.
-async fn heartbeat(
-    serving: Serving,
-    request: AppendEntriesRequest<Types>,
+/// The early response is sent only if it reveals nothing about this node's log and the vote is already on disk, which
+/// is known once openraft has acknowledged an append under that vote.
+async fn handle_heartbeat(
+    handlers: RequestHandlers,
+    request: AppendEntriesRequest<TypeConfig>,
 ) -> Result<Bytes, String> {
     let (vote, previous) = (request.vote, request.prev_log_id);
     #[cfg(feature = "sim")]
-    if serving.acknowledged_early.get().is_some()
-        && serving.acknowledged_early.get() == previous.map(|id| id.index)
+    if handlers.early_ack_index.get().is_some()
+        && handlers.early_ack_index.get() == previous.map(|id| id.index)
     {
-        serving.group.record_leader_contact();
+        handlers.group.record_leader_contact();
         let success = Ok::<_, String>(AppendEntriesResponse::Success);
         return encode_response(success, wire::put_append_response);
     }
-    if serving.persisted_vote.get() != Some(vote) {
-        return append(serving, request).await;
+    if handlers.persisted_vote.get() != Some(vote) {
+        return handle_append(handlers, request).await;
     }
     let (sender, accepted) = oneshot::channel();
-    let appended = std::pin::pin!(append(serving.clone(), request));
+    let appended = std::pin::pin!(handle_append(handlers.clone(), request));
     // The core handles this query after the append, so it has accepted or rejected the vote by then. If the log is
     // shorter than the leader assumes, openraft must respond.
     let checked = std::pin::pin!(async {
-        let requested = serving.group.raft.external_request(move |state| {
+        let requested = handlers.group.raft.external_request(move |state| {
             let accepted = *state.vote_ref() == vote && previous.as_ref() <= state.log_ids.last();
             // The append may have completed first.
             let _ = sender.send(accepted);
@@ -448,7 +468,7 @@ async fn heartbeat(
         Either::Right((true, _)) => {
             #[cfg(feature = "sim")]
             crate::raft::probe::report_ack(vote, None);
-            serving.group.record_leader_contact();
+            handlers.group.record_leader_contact();
             encode_response(
                 Ok::<_, String>(AppendEntriesResponse::Success),
                 wire::put_append_response,

@@ -20,7 +20,7 @@ pub trait Record: Copy + Send + 'static {
 
     /// The time of the last update, in Unix ms; 0 if the type does not track it.
     #[inline]
-    fn since_ms(&self) -> u64 {
+    fn updated_ms(&self) -> u64 {
         0
     }
 }
@@ -35,19 +35,19 @@ impl Record for StreamId {
 #[derive(Debug, Clone)]
 struct Page<R> {
     records: Vec<R>,
-    /// A lower bound on the records' `since_ms`. Exact after [`ById::oldest`] has visited the page.
-    since_ms: u64,
+    /// A lower bound on the records' `updated_ms`. Exact after [`IdMap::oldest`] has visited the page.
+    min_updated_ms: u64,
 }
 
 impl<R: Record> Page<R> {
-    fn refresh_since_ms(&mut self) {
-        let since = self.records.iter().map(R::since_ms);
-        self.since_ms = since.min().unwrap_or(u64::MAX);
+    fn refresh_min_updated_ms(&mut self) {
+        let since = self.records.iter().map(R::updated_ms);
+        self.min_updated_ms = since.min().unwrap_or(u64::MAX);
     }
 }
 
 #[derive(Debug, Clone)]
-pub struct ById<R: Record> {
+pub struct IdMap<R: Record> {
     /// No page is empty.
     pages: VecDeque<Page<R>>,
     len: usize,
@@ -55,9 +55,9 @@ pub struct ById<R: Record> {
     capacity: usize,
 }
 
-impl<R: Record> Default for ById<R> {
+impl<R: Record> Default for IdMap<R> {
     fn default() -> Self {
-        ById {
+        IdMap {
             pages: VecDeque::new(),
             len: 0,
             capacity: 0,
@@ -65,7 +65,7 @@ impl<R: Record> Default for ById<R> {
     }
 }
 
-impl<R: Record> ById<R> {
+impl<R: Record> IdMap<R> {
     #[inline]
     pub fn len(&self) -> usize {
         self.len
@@ -81,17 +81,17 @@ impl<R: Record> ById<R> {
 
     /// O(log n).
     pub fn get(&self, id: StreamId) -> Option<R> {
-        let (at, index) = self.find(id).ok()?;
-        Some(self.pages[at].records[index])
+        let (page_index, index) = self.find(id).ok()?;
+        Some(self.pages[page_index].records[index])
     }
 
     /// Inserts or replaces a record. O(log n + page size).
     pub fn insert(&mut self, record: R) {
-        let (mut at, mut index) = match self.find(record.id()) {
-            Ok((at, index)) => {
-                let page = &mut self.pages[at];
+        let (mut page_index, mut index) = match self.find(record.id()) {
+            Ok((page_index, index)) => {
+                let page = &mut self.pages[page_index];
                 page.records[index] = record;
-                page.since_ms = page.since_ms.min(record.since_ms());
+                page.min_updated_ms = page.min_updated_ms.min(record.updated_ms());
                 return;
             }
             Err(index) => index,
@@ -99,45 +99,49 @@ impl<R: Record> ById<R> {
         if self.pages.is_empty() {
             self.pages.push_back(Page {
                 records: Vec::new(),
-                since_ms: u64::MAX,
+                min_updated_ms: u64::MAX,
             });
         }
-        if self.pages[at].records.len() == PAGE_RECORDS_MAX {
-            let is_newest = at + 1 == self.pages.len() && index == PAGE_RECORDS_MAX;
+        if self.pages[page_index].records.len() == PAGE_RECORDS_MAX {
+            let is_newest = page_index + 1 == self.pages.len() && index == PAGE_RECORDS_MAX;
             let split_at = if is_newest {
                 PAGE_RECORDS_MAX
             } else {
                 PAGE_RECORDS_MAX / 2
             };
-            let page = &mut self.pages[at];
+            let page = &mut self.pages[page_index];
             let rest = Page {
                 records: page.records.split_off(split_at),
-                since_ms: if is_newest { u64::MAX } else { page.since_ms },
+                min_updated_ms: if is_newest {
+                    u64::MAX
+                } else {
+                    page.min_updated_ms
+                },
             };
             self.capacity += rest.records.capacity();
-            self.pages.insert(at + 1, rest);
+            self.pages.insert(page_index + 1, rest);
             if index >= split_at {
-                (at, index) = (at + 1, index - split_at);
+                (page_index, index) = (page_index + 1, index - split_at);
             }
         }
-        self.change(at, |records| records.insert(index, record));
-        let since_ms = &mut self.pages[at].since_ms;
-        *since_ms = record.since_ms().min(*since_ms);
+        self.update_page(page_index, |records| records.insert(index, record));
+        let min_updated_ms = &mut self.pages[page_index].min_updated_ms;
+        *min_updated_ms = record.updated_ms().min(*min_updated_ms);
         self.len += 1;
     }
 
     /// O(log n + page size).
     pub fn remove(&mut self, id: StreamId) -> Option<R> {
-        let (at, index) = self.find(id).ok()?;
-        let records = &mut self.pages[at].records;
+        let (page_index, index) = self.find(id).ok()?;
+        let records = &mut self.pages[page_index].records;
         let record = records.remove(index);
         self.len -= 1;
         match records.len() {
             0 => {
                 self.capacity -= records.capacity();
-                self.pages.remove(at);
+                self.pages.remove(page_index);
             }
-            len if len < PAGE_RECORDS_MAX / 4 => self.join(at),
+            len if len < PAGE_RECORDS_MAX / 4 => self.merge_with_neighbour(page_index),
             _ => {}
         }
         if self.pages.len() < self.pages.capacity() / 4 {
@@ -153,18 +157,18 @@ impl<R: Record> ById<R> {
     }
 
     /// The records from `id` on. O(log n) to the first.
-    pub fn from(&self, id: StreamId) -> impl Iterator<Item = R> {
-        let (at, index) = self.find(id).unwrap_or_else(|index| index);
-        let first = self.pages.get(at);
+    pub fn iter_from(&self, id: StreamId) -> impl Iterator<Item = R> {
+        let (page_index, index) = self.find(id).unwrap_or_else(|index| index);
+        let first = self.pages.get(page_index);
         let first = first.map_or(&[][..], |page| &page.records[index..]);
-        let others = self.pages.iter().skip(at + 1);
+        let others = self.pages.iter().skip(page_index + 1);
         let others = others.flat_map(|page| &page.records);
         first.iter().chain(others).copied()
     }
 
-    /// A lower bound on all records' `since_ms`, or `None` if empty. O(pages).
-    pub fn since_ms(&self) -> Option<u64> {
-        self.pages.iter().map(|page| page.since_ms).min()
+    /// A lower bound on all records' `updated_ms`, or `None` if there are none. O(pages).
+    pub fn min_updated_ms(&self) -> Option<u64> {
+        self.pages.iter().map(|page| page.min_updated_ms).min()
     }
 
     /// Returns up to `limit` records last updated at or before `until_ms`, oldest first. O(pages + records of the
@@ -172,24 +176,34 @@ impl<R: Record> ById<R> {
     pub fn oldest(&mut self, until_ms: u64, limit: usize) -> Vec<R> {
         // A min-heap of records and of pages not yet expanded.
         let mut next = BinaryHeap::new();
-        for (at, page) in self.pages.iter().enumerate() {
-            if page.since_ms <= until_ms {
-                next.push(Reverse((page.since_ms, StreamId::MIN, at, None)));
+        for (page_index, page) in self.pages.iter().enumerate() {
+            if page.min_updated_ms <= until_ms {
+                next.push(Reverse((
+                    page.min_updated_ms,
+                    StreamId::MIN,
+                    page_index,
+                    None,
+                )));
             }
         }
         let mut found = Vec::new();
         while found.len() < limit
-            && let Some(Reverse((_, _, at, index))) = next.pop()
+            && let Some(Reverse((_, _, page_index, index))) = next.pop()
         {
             if let Some(index) = index {
-                found.push(self.pages[at].records[index]);
+                found.push(self.pages[page_index].records[index]);
                 continue;
             }
-            let page = &mut self.pages[at];
-            page.refresh_since_ms();
+            let page = &mut self.pages[page_index];
+            page.refresh_min_updated_ms();
             for (index, record) in page.records.iter().enumerate() {
-                if record.since_ms() <= until_ms {
-                    next.push(Reverse((record.since_ms(), record.id(), at, Some(index))));
+                if record.updated_ms() <= until_ms {
+                    next.push(Reverse((
+                        record.updated_ms(),
+                        record.id(),
+                        page_index,
+                        Some(index),
+                    )));
                 }
             }
         }
@@ -206,42 +220,47 @@ impl<R: Record> ById<R> {
         let after = self
             .pages
             .partition_point(|page| page.records[0].id() <= id);
-        let at = after.saturating_sub(1);
-        let records = self.pages.get(at).map_or(&[][..], |page| &page.records);
+        let page_index = after.saturating_sub(1);
+        let records = self
+            .pages
+            .get(page_index)
+            .map_or(&[][..], |page| &page.records);
         let index = records.binary_search_by_key(&id, R::id);
-        index.map(|index| (at, index)).map_err(|index| (at, index))
+        index
+            .map(|index| (page_index, index))
+            .map_err(|index| (page_index, index))
     }
 
     /// Merges a small page with a neighbour if together they fill at most half a page.
-    fn join(&mut self, at: usize) {
+    fn merge_with_neighbour(&mut self, page_index: usize) {
         let is_small = |first: usize| {
             let both = self.pages.get(first).zip(self.pages.get(first + 1));
-            both.is_some_and(|(one, other)| {
-                one.records.len() + other.records.len() <= PAGE_RECORDS_MAX / 2
+            both.is_some_and(|(page, other)| {
+                page.records.len() + other.records.len() <= PAGE_RECORDS_MAX / 2
             })
         };
-        let first = [Some(at), at.checked_sub(1)];
+        let first = [Some(page_index), page_index.checked_sub(1)];
         let Some(first) = first.into_iter().flatten().find(|first| is_small(*first)) else {
             return;
         };
         if let Some(other) = self.pages.remove(first + 1) {
             self.capacity -= other.records.capacity();
-            self.change(first, |records| records.extend(other.records));
-            let since_ms = &mut self.pages[first].since_ms;
-            *since_ms = other.since_ms.min(*since_ms);
+            self.update_page(first, |records| records.extend(other.records));
+            let min_updated_ms = &mut self.pages[first].min_updated_ms;
+            *min_updated_ms = other.min_updated_ms.min(*min_updated_ms);
         }
     }
 
-    /// Applies `change` to a page and updates the capacity.
-    fn change(&mut self, at: usize, change: impl FnOnce(&mut Vec<R>)) {
-        let records = &mut self.pages[at].records;
+    /// Applies `update_page` to a page and updates the capacity.
+    fn update_page(&mut self, page_index: usize, change: impl FnOnce(&mut Vec<R>)) {
+        let records = &mut self.pages[page_index].records;
         self.capacity -= records.capacity();
         change(records);
         self.capacity += records.capacity();
     }
 }
 
-impl<R: Record> Drop for ById<R> {
+impl<R: Record> Drop for IdMap<R> {
     /// Frees a large collection on another thread.
     fn drop(&mut self) {
         if self.pages.len() > INLINE_FREE_ELEMENTS_MAX {
@@ -264,22 +283,22 @@ mod tests {
     }
 
     #[test]
-    fn matches_an_ordered_set_model() {
+    fn id_map_matches_an_ordered_set_model() {
         let mut state = 1u64;
-        let mut draw = |bound: u64| {
+        let mut random_below = |bound: u64| {
             state = state
                 .wrapping_mul(6_364_136_223_846_793_005)
                 .wrapping_add(1);
             (state >> 33) % bound
         };
         for round in 0..6 {
-            let (mut set, mut expected) = (ById::default(), BTreeSet::new());
+            let (mut set, mut expected) = (IdMap::default(), BTreeSet::new());
             let span = [50, 1000, 20_000][round % 3];
             for step in 0..20_000 {
-                // It grows, shrinks and grows again.
+                // The set alternately grows and shrinks.
                 let is_growing = step / 5000 % 2 == 0;
-                let number = id(draw(span));
-                if draw(10) < if is_growing { 8 } else { 1 } {
+                let number = id(random_below(span));
+                if random_below(10) < if is_growing { 8 } else { 1 } {
                     set.insert(number);
                     expected.insert(number);
                 } else {
@@ -289,8 +308,8 @@ mod tests {
                 assert_eq!(set.len(), expected.len());
                 if step % 500 == 0 {
                     assert!(set.iter().eq(expected.iter().copied()));
-                    let from = id(draw(span));
-                    assert!(set.from(from).eq(expected.range(from..).copied()));
+                    let from = id(random_below(span));
+                    assert!(set.iter_from(from).eq(expected.range(from..).copied()));
                     assert_eq!(set.get(from).is_some(), expected.contains(&from));
                     assert_eq!(set.last(), expected.last().copied());
                     let capacity = set.pages.iter().map(|page| page.records.capacity());
@@ -309,7 +328,7 @@ mod tests {
 
     #[test]
     fn ascending_inserts_fill_the_pages() {
-        let mut set = ById::default();
+        let mut set = IdMap::default();
         (0..100_000).for_each(|number| set.insert(id(number)));
         assert!(set.heap_bytes() < 100_000 * 17);
         (0..99_000).for_each(|number| assert!(set.remove(id(number)).is_some()));
