@@ -10,7 +10,7 @@ type Layers = &'static [&'static str];
 pub const LAYERS: &[(&str, Layers)] = &[
     ("", &[
         "base", "rt", "net", "data", "storage", "catalog", "command raft", "shard", "psync", "client", "features",
-        "node", "server", "api tools", "bin lib",
+        "node", "server", "api", "tools", "bin lib",
     ]),
     ("base::", &[
         "address build_info clock compat disk error escape glob key_version layout limits slot sync",
