@@ -139,14 +139,8 @@ pub(super) fn run(
         None => {
             // Only a script that compiles is cached.
             lua::check(args.get(1), input.limits.version)?;
-            if !is_read_only
-                && let Some(change) =
-                    catalog.store_script_change(sha.as_bytes(), args.get(1), false)
-            {
-                let evicted = change.rows.iter().filter(|row| row.value.is_none()).count() as u64;
-                context.change_catalog(change)?;
-                let counter = &context.database().evicted_scripts;
-                counter.set(counter.get() + evicted);
+            if !is_read_only {
+                cache_script(context, catalog, sha, args.get(1))?;
             }
             args.get(1)
         }
@@ -162,6 +156,22 @@ pub(super) fn run(
     let mut calls = ScriptCalls::new(context, inner, args, allowed, no_writes, allows_full_memory);
     calls.limit_data(catalog);
     into_outcome(lua::run(sha.as_str(), body, &input, &mut calls))
+}
+
+/// Adds a script to the catalog, which may evict others.
+fn cache_script(
+    context: &mut Context<'_>,
+    catalog: &Catalog,
+    sha: Sha,
+    body: &[u8],
+) -> Result<(), Error> {
+    if let Some(change) = catalog.store_script_change(sha.as_bytes(), body, false) {
+        let evicted = change.rows.iter().filter(|row| row.value.is_none()).count() as u64;
+        context.change_catalog(change)?;
+        let counter = &context.database().evicted_scripts;
+        counter.set(counter.get() + evicted);
+    }
+    Ok(())
 }
 
 /// Checks a script that declares flags, but not `no-writes`, before it runs.

@@ -123,10 +123,8 @@ pub fn each_line(file: impl Read, visit: &mut RecordVisitor<'_>) -> Result<u64, 
         visit(InputRecord::NoFormat, position)?;
     }
     if awaits_end {
-        visit(
-            InputRecord::Truncated("the last line, with \"end\" and a newline, is missing"),
-            position,
-        )?;
+        let reason = "the last line, with \"end\" and a newline, is missing";
+        visit(InputRecord::Truncated(reason), position)?;
     }
     Ok(position)
 }

@@ -71,7 +71,7 @@ fn load_items<'r>(
     to: &mut SourcePosition,
 ) -> Result<(Vec<u8>, Option<DroppedWrites>), String> {
     // A random id fences off batches of an earlier attempt that may still reach the log.
-    let loading_position = SourcePosition {
+    let loading = SourcePosition {
         phase: SourcePhase::Loading,
         replication_id: rand::random::<u64>().to_string(),
         offset: 0,
@@ -81,7 +81,7 @@ fn load_items<'r>(
     for words in [&[&b"FLUSHALL"[..]][..], &[b"FUNCTION", b"FLUSH"]] {
         batch.push(encode_mutation(words, 0)?);
     }
-    batch.commit(cluster, source, &source.position, &loading_position, false)?;
+    batch.commit(cluster, source, &source.position, &loading, false)?;
     let mut batch = Batch::default();
     let (mut last_keepalive, mut has_more_databases) = (Instant::now(), false);
     loop {
@@ -129,13 +129,7 @@ fn load_items<'r>(
             Item::Aux(..) => {}
         }
         if batch.bytes >= RDB_PART_BYTES {
-            std::mem::take(&mut batch).commit(
-                cluster,
-                source,
-                &loading_position,
-                &loading_position,
-                false,
-            )?;
+            std::mem::take(&mut batch).commit(cluster, source, &loading, &loading, false)?;
         }
         if last_keepalive.elapsed() >= KEEPALIVE_INTERVAL {
             last_keepalive = Instant::now();
@@ -152,7 +146,7 @@ fn load_items<'r>(
             }
         }
     }
-    let dropped = batch.commit(cluster, source, &loading_position, to, true)?;
+    let dropped = batch.commit(cluster, source, &loading, to, true)?;
     let position = reader.position();
     cluster.update_link_status(&mut |status| status.loaded_bytes = position);
     Ok((reader.into_rest().0, dropped))

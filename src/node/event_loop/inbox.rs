@@ -16,6 +16,7 @@ use crate::node::core::scatter_gather::{Continuation, CoreRequest, to_each_core}
 use crate::node::order::proxied::REMOTE_ORIGIN;
 use crate::node::order::proxy::ProxyReplies;
 use crate::node::order::sequencer::Outgoing;
+use crate::node::order::submission::Submission;
 use crate::node::raft_core::RaftCore;
 use crate::node::raft_status::NodeStatus;
 use crate::shard::{BatchOrigin, Delivery, Host, Shard, ShardMessage, UnblockReason};
@@ -244,14 +245,7 @@ impl Engine {
             Message::Deliver(delivery) => self.deliver(delivery, clients),
             Message::Reads(reads) => self.run_reads(from, &reads, clients),
             Message::Replies(replies) => self.deliver_replies(&replies, clients),
-            Message::Submit(submission) => {
-                if submission.is_immediate {
-                    self.last_unblocked_ms = self.now_ms;
-                }
-                if let Some(raft) = &self.raft {
-                    raft.sequencer.submit(*submission);
-                }
-            }
+            Message::Submit(submission) => self.on_submission(*submission),
             Message::BatchRejected(batch, reason) => {
                 self.on_batch_rejected(&batch, &reason, clients)
             }
@@ -267,11 +261,7 @@ impl Engine {
                 }
             }
             Message::ReplayDelivered => self.startup.is_recovering = true,
-            Message::ReplayApplied => {
-                if self.raft.as_ref().is_some_and(RaftCore::on_shard_recovered) {
-                    self.serve_when_ready();
-                }
-            }
+            Message::ReplayApplied => self.on_replay_applied(),
             Message::CaughtUp => self.user_source.on_first_read_index(),
             Message::StartServing => self.startup.start_serving(),
             Message::Status(status) => self.on_status(status),
@@ -308,8 +298,8 @@ impl Engine {
                 Some(client) => client.set_blocked(wait),
                 None => self.unblock_waiter(wait, UnblockReason::Disconnected, clients),
             },
-            Message::Unblock(waiter, ending) => {
-                self.with_waiters(clients, |shard, host| shard.end_wait(waiter, ending, host));
+            Message::Unblock(waiter, reason) => {
+                self.with_waiters(clients, |shard, host| shard.end_wait(waiter, reason, host));
             }
             Message::UserChanged(waiter, user) => self.recheck_waiter(waiter, &user, clients),
             Message::Psync(message) => {
@@ -335,6 +325,21 @@ impl Engine {
                     self.outbox.send(from, Message::Tracking(response.into()));
                 }
             }
+        }
+    }
+
+    fn on_submission(&mut self, submission: Submission) {
+        if submission.is_immediate {
+            self.last_unblocked_ms = self.now_ms;
+        }
+        if let Some(raft) = &self.raft {
+            raft.sequencer.submit(submission);
+        }
+    }
+
+    fn on_replay_applied(&mut self) {
+        if self.raft.as_ref().is_some_and(RaftCore::on_shard_recovered) {
+            self.serve_when_ready();
         }
     }
 

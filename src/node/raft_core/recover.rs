@@ -190,20 +190,25 @@ pub async fn recover_on(
     write.await.map_err(failed)?;
     clear_loss_marker(&*log)?;
     log.close().await.map_err(failed)?;
-    let (what, options) = match group.slots() == SlotRange::ALL {
+    let steps = next_steps(group.slots(), &address.to_string());
+    Ok(format!("{report}\n\n{steps}"))
+}
+
+/// What the operator does once the node at `address` has been recovered with `slots`.
+fn next_steps(slots: SlotRange, address: &str) -> String {
+    let (what, options) = match slots == SlotRange::ALL {
         true => (
             "a single-node cluster",
             " or with the original bootstrap options",
         ),
         false => ("the only member of its group", ""),
     };
-    Ok(format!(
-        "{report}\n\n\
-         This node is now {what}. Start it normally. Then start the others, each with an empty directory, with \
+    format!(
+        "This node is now {what}. Start it normally. Then start the others, each with an empty directory, with \
          --join {address}{options}.\n\
          Delete the old nodes' remaining data: if restarted, a majority of them would continue as the old \
          cluster (split brain)."
-    ))
+    )
 }
 
 const DRY_RUN: &str = "\

@@ -209,11 +209,8 @@ pub async fn start_raft_on(
     state_machine.load_group_map(&meta);
     let options = group_options(config, &local, is_new.then_some(&mode), withholds_vote);
     let transport = listen(config, local.id, address.is_some(), is_core_shared(layout)).await?;
-    let (entries, network, votes) = (
-        log.clone(),
-        transport.clone(),
-        Rc::new(MetaVoteStore(meta.clone())),
-    );
+    let votes = Rc::new(MetaVoteStore(meta.clone()));
+    let (entries, network) = (log.clone(), transport.clone());
     let group = Group::start(options, entries, votes, state_machine.clone(), network).await?;
     let cluster_id = Rc::new(ClusterId::load(meta.clone(), &group).await?);
     let acks = Rc::new(Acks::new(group.clone(), log.clone(), transport.clone()));
@@ -221,19 +218,7 @@ pub async fn start_raft_on(
     let bootstrap_promise = BootstrapPromise::load(meta.clone())?;
     let digests = Rc::new(Digests::new(layout.shards));
     let dispatcher = transport.zip(address).map(|(transport, address)| {
-        let (relay, eventual) = peer_services(&group, &transport, &address, &parker);
-        let rpc = Rc::new(Rpc {
-            sequencer: sequencer.clone(),
-            group: group.clone(),
-            transport,
-            relay,
-            eventual,
-            access_reports: AccessReports::default(),
-            digests: digests.clone(),
-            acks: acks.clone(),
-            reads_by_lease: Cell::new(false),
-            leaving_learners: RefCell::default(),
-        });
+        let rpc = new_rpc(&sequencer, &group, transport, &address, &digests, &acks);
         let cluster = Rc::new(Cluster {
             rpc,
             local,
@@ -310,20 +295,31 @@ fn is_core_shared(layout: Layout) -> bool {
     !layout.dedicated && !cfg!(feature = "sim")
 }
 
-/// Creates the services that bypass the log: the pub/sub relay and the exchange for eventual databases.
-fn peer_services(
+/// Creates the state for peer calls, including the services that bypass the log: the pub/sub relay and the exchange
+/// for eventual databases.
+fn new_rpc(
+    sequencer: &Rc<Sequencer>,
     group: &Group,
-    transport: &Transport,
+    transport: Transport,
     address: &NodeAddress,
-    parker: &Parker,
-) -> (Rc<Relay>, Rc<PeerSync>) {
-    let parts = || (group.clone(), transport.clone(), parker.clone());
-    let ((group, network, waker), others) = (parts(), parts());
-    let exchange = PeerSync::new(others.0, others.1, others.2);
-    (
-        Rc::new(Relay::new(group, network, address.clone(), waker)),
-        Rc::new(exchange),
-    )
+    digests: &Rc<Digests>,
+    acks: &Rc<Acks>,
+) -> Rc<Rpc> {
+    let parker = || sequencer.parker().clone();
+    let eventual = PeerSync::new(group.clone(), transport.clone(), parker());
+    let relay = Relay::new(group.clone(), transport.clone(), address.clone(), parker());
+    Rc::new(Rpc {
+        sequencer: sequencer.clone(),
+        group: group.clone(),
+        transport,
+        relay: Rc::new(relay),
+        eventual: Rc::new(eventual),
+        access_reports: AccessReports::default(),
+        digests: digests.clone(),
+        acks: acks.clone(),
+        reads_by_lease: Cell::new(false),
+        leaving_learners: RefCell::default(),
+    })
 }
 
 /// Starts peer discovery, if `discover` is set.

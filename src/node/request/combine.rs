@@ -105,33 +105,27 @@ impl Engine {
             return Reply::Error(error);
         }
         let total = sum_counts(responses);
+        let snapshot = || self.merge_reports(responses);
         match &gather.continuation {
-            Continuation::Info(sections) => Reply::Verbatim(metrics::render_info(
-                sections,
-                &self.merge_reports(responses),
-            )),
-            Continuation::MemoryStats => memory::stats(&self.merge_reports(responses)),
-            Continuation::MemoryDoctor => memory::doctor(&self.merge_reports(responses)),
-            Continuation::LatencyDoctor => Reply::Verbatim(metrics::doctor_report(
-                &self.merge_reports(responses).stage_latencies,
-            )),
-            Continuation::LatencyLatest => {
-                latency::latest(&self.merge_reports(responses).latency_events)
+            Continuation::Info(sections) => {
+                Reply::Verbatim(metrics::render_info(sections, &snapshot()))
             }
+            Continuation::MemoryStats => memory::stats(&snapshot()),
+            Continuation::MemoryDoctor => memory::doctor(&snapshot()),
+            Continuation::LatencyDoctor => {
+                Reply::Verbatim(metrics::doctor_report(&snapshot().stage_latencies))
+            }
+            Continuation::LatencyLatest => latency::latest(&snapshot().latency_events),
             Continuation::LatencyHistory(name) => {
-                latency::history(&self.merge_reports(responses).latency_events, name)
+                latency::history(&snapshot().latency_events, name)
             }
             Continuation::LatencyGraph(name) => {
                 let now_s = clock::now_ms() / 1000;
-                latency::graph(&self.merge_reports(responses).latency_events, name, now_s)
+                latency::graph(&snapshot().latency_events, name, now_s)
             }
             Continuation::LatencyReset => Reply::count(events_of(responses).len()),
-            Continuation::LatencyStages => {
-                latency::stages(&self.merge_reports(responses).stage_latencies)
-            }
-            Continuation::LatencyHistogram(names) => {
-                latency_histogram(names, &self.merge_reports(responses).commands)
-            }
+            Continuation::LatencyStages => latency::stages(&snapshot().stage_latencies),
+            Continuation::LatencyHistogram(names) => latency_histogram(names, &snapshot().commands),
             Continuation::ClientLines => {
                 let lines = each!(Lines in responses);
                 Reply::Verbatim(lines.flatten().map(String::as_str).collect())
@@ -185,7 +179,7 @@ impl Engine {
                 _ => Reply::count(total),
             },
             Continuation::LastSave => {
-                let saved_ms = self.merge_reports(responses).persistence.checkpoint_last_ms;
+                let saved_ms = snapshot().persistence.checkpoint_last_ms;
                 Reply::Int((saved_ms.max(self.startup.started_ms) / 1000) as i64)
             }
             // The other continuations are completed in `on_core_response`.
