@@ -34,6 +34,60 @@ fn no_file_has_a_generic_name() {
     assert_no_violations("generic file names", violations);
 }
 
+/// Paraphrases, and the standard terms to use instead.
+const PARAPHRASES: &[(&str, &str)] = &[
+    ("anew", "reset"),
+    ("census", "counts"),
+    ("founding", "bootstrap"),
+    ("heard", "received"),
+    ("patience", "timeout"),
+    ("standing", "status"),
+    ("stranger", "unauthenticated"),
+    ("tell", "notify"),
+    ("told", "notified"),
+    ("trouble", "error"),
+];
+
+/// The lowercase words of an identifier in snake case or camel case.
+fn words(identifier: &str) -> Vec<String> {
+    let (mut snake_case, mut previous) = (String::new(), '_');
+    for letter in identifier.chars() {
+        if letter.is_uppercase() && previous.is_lowercase() {
+            snake_case.push('_');
+        }
+        snake_case.push(letter.to_ascii_lowercase());
+        previous = letter;
+    }
+    snake_case.split('_').map(String::from).collect()
+}
+
+#[test]
+fn declarations_use_standard_terms() {
+    assert_eq!(words("BatchId_TTL_ms"), ["batch", "id", "ttl", "ms"]);
+    let keywords = [
+        "const", "enum", "fn", "let", "mod", "mut", "static", "struct", "trait", "type",
+    ];
+    let mut violations = Vec::new();
+    for file in ["src", "tests/it", "tests/sim", "perf"]
+        .into_iter()
+        .flat_map(sources)
+    {
+        for (line_number, line) in file.lines() {
+            let code = line.split(['/', '"']).next().unwrap_or_default();
+            let tokens: Vec<&str> = code
+                .split(|c: char| !c.is_alphanumeric() && c != '_')
+                .collect();
+            let declarations = tokens.windows(2).filter(|pair| keywords.contains(&pair[0]));
+            for word in declarations.flat_map(|pair| words(pair[1])) {
+                if let Some((_, term)) = PARAPHRASES.iter().find(|(banned, _)| *banned == word) {
+                    violations.push(format!("{}:{line_number}: {word}, for {term}", file.path));
+                }
+            }
+        }
+    }
+    assert_no_violations("paraphrases in names", violations);
+}
+
 #[test]
 fn product_code_has_no_unreviewed_panics() {
     let mut violations = Vec::new();
