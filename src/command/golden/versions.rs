@@ -1,4 +1,4 @@
-//! Behaviour that changed in cluster version 2: a version 1 log must still replay with its original replies.
+//! Behaviour that changed with the cluster version: an older log must still replay with its original replies.
 
 use crate::catalog::{Catalog, version};
 use crate::data::rdb::append_footer;
@@ -103,4 +103,22 @@ fn a_field_expiry_that_overflows_is_refused_from_version_2() {
     assert_eq!(time, format!("[{MAX_EXPIRY}]"));
     assert_eq!(run(&mut fixture, "HEXPIRE k 100 LT FIELDS 1 f"), "[:1]");
     assert_eq!(restore(&mut fixture, "0", &hash), "-ERR Bad data format");
+}
+
+#[test]
+fn no_change_of_ttls_revives_an_expired_field_from_version_3() {
+    for (line, version, exists) in [
+        ("HPERSIST h FIELDS 2 a b", version::SECOND, ":1"),
+        ("HPERSIST h FIELDS 2 a b", version::THIRD, ":0"),
+        ("HGETEX h PERSIST FIELDS 2 a b", version::THIRD, ":0"),
+        ("HGETEX h EX 9 FIELDS 2 a b", version::THIRD, ":0"),
+        ("HEXPIRE h 9 FIELDS 2 a b", version::THIRD, ":0"),
+    ] {
+        let mut fixture = Fixture::at_version(version);
+        fixture.run_line("HSETEX h PX 10 FIELDS 1 a 1");
+        fixture.run_line("HSETEX h EX 100 FIELDS 1 b 2");
+        fixture.now_ms += 20;
+        assert!(!run(&mut fixture, line).starts_with('-'), "{line}");
+        assert_eq!(run(&mut fixture, "HEXISTS h a"), exists, "{line}");
+    }
 }

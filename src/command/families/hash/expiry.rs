@@ -197,10 +197,15 @@ pub(super) fn hpersist<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
         return Ok(Reply::Array(codes.map(Reply::Int).collect()));
     }
     let mut replies = Vec::new();
+    // Older entries replay with their bug: it revived expired fields that the leader had not removed yet.
+    let revives = !context.version_at_least(version::THIRD);
     if let Some(mut hash) = context.change::<Hash>(key)? {
         for field in request.fields() {
-            replies.push(Reply::Int(code(time_of(&hash, field))));
-            hash.set_expiry(field, None);
+            let time = time_of(&hash, field);
+            replies.push(Reply::Int(code(time)));
+            if time.is_some() || revives {
+                hash.set_expiry(field, None);
+            }
         }
     }
     let effects = ExpiryEvents {
