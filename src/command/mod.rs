@@ -103,7 +103,7 @@ pub use replicaof::{
     is_rejected_while_replicating, is_replicaof_command, may_write_while_replicating,
     read_only_error,
 };
-pub use resolve::{by_full_name, by_original_name, resolve};
+pub use resolve::{built_in, by_full_name, by_original_name, resolve};
 pub use runner::{ChangeOrigin, Listener, run, run_owned, run_queued, run_read};
 pub use spec::{
     Arity, Category, Combine, Flags, Group, Handler, KeyScope, Keys, Outcome, Route, Spec,

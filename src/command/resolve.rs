@@ -73,6 +73,15 @@ pub fn by_original_name(args: Args<'_>) -> Option<&'static Spec> {
     }
 }
 
+/// A built-in command, even if `rename-command` has renamed or disabled it. O(commands).
+///
+/// # Panics
+/// If there is none of that name.
+pub fn built_in(name: &str) -> &'static Spec {
+    let found = table().iter().find(|spec| spec.name == name);
+    found.expect("the name of a built-in command")
+}
+
 /// A subcommand's name without its container's.
 fn short_name(spec: &Spec) -> &'static str {
     spec.name.split_once('|').map_or(spec.name, |(_, sub)| sub)

@@ -5,7 +5,7 @@
 use crate::base::slot::{shard_of, slot_of};
 use crate::client::{Client, Commands, Flow, INTERNAL_CLIENT, Request, write_command};
 use crate::command::{
-    Combine, Route, Spec, by_id, by_name, cursor_shard, mutation, user_or_deny_all,
+    Combine, Route, Spec, built_in, by_id, cursor_shard, mutation, user_or_deny_all,
 };
 use crate::net::resp::{Args, Error, Protocol, Reply, Span, parse_int};
 use crate::shard::Caller;
@@ -344,9 +344,7 @@ impl<H: Host> EventualRunner<'_, H> {
 
     /// `FLUSHALL`: flushes the eventual databases on every shard. The other databases are flushed through the log.
     pub fn flush_all(&mut self) {
-        let Some(flushdb) = by_name(b"flushdb") else {
-            return;
-        };
+        let flushdb = built_in("flushdb");
         let caller = Caller {
             client: INTERNAL_CLIENT,
             seq: 0,

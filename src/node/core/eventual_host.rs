@@ -1,9 +1,11 @@
 //! The core's services for its eventual databases.
 
+use std::sync::LazyLock;
+
 use crate::base::metrics::{CoreMetrics, Timing};
 use crate::client::Request;
 use crate::command::session::Session;
-use crate::command::{ChangeOrigin, Fanout, Listener, Spec, by_name};
+use crate::command::{ChangeOrigin, Fanout, Listener, Spec, built_in};
 use crate::data::keyspace::{Change, EventSet};
 use crate::features::eventual::{self, Host, ResponseJoin, no_args};
 use crate::features::tracking::ClientRef;
@@ -78,9 +80,10 @@ impl Host for EventualHost<'_> {
     }
 
     fn notify(&mut self, changes: &[Change]) {
-        if let (false, Some(set)) = (changes.is_empty(), by_name(b"set")) {
+        static SET: LazyLock<&Spec> = LazyLock::new(|| built_in("set"));
+        if !changes.is_empty() {
             self.outbox
-                .notify_changes(self.metrics, None, set, no_args(), changes);
+                .notify_changes(self.metrics, None, &SET, no_args(), changes);
         }
     }
 

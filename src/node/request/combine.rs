@@ -8,7 +8,7 @@ use crate::base::metrics::{
 };
 use crate::client::{Clients, SourceLinkStatus, replica_fields, replica_role, source_fields};
 use crate::command::session::RedirectLookup;
-use crate::command::{EXEC_ID, acl_replies, by_id, by_name, latency, memory};
+use crate::command::{EXEC_ID, acl_replies, built_in, by_id, latency, memory};
 use crate::features::eventual::ReplicaStats;
 use crate::features::pubsub::{ChannelCounts, SubscriptionStats};
 use crate::features::tracking::TrackingStats;
@@ -293,9 +293,7 @@ impl Engine {
         }
         snapshot.counters = all.counters;
         // Hide internal commands, except that the internal transaction command is reported as `EXEC`.
-        if let Some(exec) = by_name(b"exec") {
-            all.commands.move_stats(EXEC_ID, exec.id);
-        }
+        all.commands.move_stats(EXEC_ID, built_in("exec").id);
         let named = all.commands.iter();
         let named = named.filter_map(|(id, stats)| Some((by_id(id)?.name, stats.clone())));
         snapshot.commands = named.filter(|(name, _)| !name.starts_with("__")).collect();

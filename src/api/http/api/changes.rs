@@ -18,7 +18,7 @@ use crate::api::http::limits::HTTP_KEEPALIVE_S;
 use crate::api::http::query::RequestOptions;
 use crate::api::http::response::{HttpError, HttpResult, ok_response};
 use crate::api::http::session::{HttpSession, may_access};
-use crate::command::by_name;
+use crate::command::built_in;
 use crate::data::acl::User;
 use crate::features::changes::{Change, ChangeSet, Gone, group_of};
 
@@ -84,7 +84,7 @@ pub async fn stream_changes(request: ApiRequest<'_>) -> HttpResult {
 
 /// Whether the user may run `SCAN`.
 fn may_scan(user: &Arc<User>) -> bool {
-    let scan = by_name(b"scan").map_or(0, |spec| spec.id);
+    let scan = built_in("scan").id;
     let mut selectors = user.selectors().iter();
     selectors.any(|selector| selector.may_run(scan, None))
 }

@@ -30,6 +30,20 @@ fn connect_eventual(server: &Server) -> Connection {
     )
 }
 
+#[test]
+fn flushall_empties_eventual_databases_when_flushdb_is_disabled() {
+    for_each_core_count(|mut server| {
+        server.stop(libc::SIGTERM);
+        server.add_arguments(&EVENTUAL_ARGS);
+        server.add_arguments(&["--rename-command", "flushdb", ""]);
+        server.launch();
+        let mut connection = connect_eventual(&server);
+        assert_eq!(connection.run("SET k v"), ok());
+        assert_eq!(connection.run("FLUSHALL"), ok());
+        assert_eq!(connection.run("EXISTS k"), integer(0));
+    });
+}
+
 /// Commands that could lose updates are rejected, and the error suggests an alternative.
 #[test]
 fn unsupported_commands_are_rejected_with_a_reason() {
