@@ -46,8 +46,8 @@ fn git_commit() -> Option<String> {
 }
 
 /// mimalloc with size classes of 24, 40 and 56 bytes, which most keys fit and `src/rt/memory.rs` counts on.
-/// `libmimalloc-sys` has no option for that, so only its sources are used. `src/bin/quorate/mimalloc.rs` links the result:
-/// a crate that depends on the library does not get it.
+/// `libmimalloc-sys` has no option for that, so only its sources are used. `src/bin/quorate/mimalloc.rs` links the
+/// result: a crate that depends on the library does not get it.
 fn build_mimalloc() {
     let include = env::var("DEP_MIMALLOC_INCLUDE_DIR").expect("libmimalloc-sys names its headers");
     cc::Build::new()

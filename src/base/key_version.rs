@@ -13,7 +13,7 @@ const GENERATION_OFFSET: u64 = (1 << 14) + 1;
 pub struct Version(pub u64);
 
 impl Version {
-    /// Only the lower 24 bits of `write_position` count.
+    /// Only the lower 24 bits of `write` count.
     #[inline]
     pub const fn new(index: u64, write: u64) -> Version {
         Version(index << WRITE_BITS | write & WRITE_MASK)

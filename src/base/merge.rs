@@ -32,7 +32,7 @@ impl<B: Batch> ShardMerger<B> {
         ShardMerger((0..shards).map(input).collect())
     }
 
-    /// Adds the rest of a shard's output up to log index `applied_index`.
+    /// Adds the rest of a shard's output up to log index `applied`.
     pub fn add(&mut self, shard: usize, applied: u64, batch: B) {
         let Some(input) = self.0.get_mut(shard) else {
             return;

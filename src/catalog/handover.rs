@@ -11,8 +11,8 @@
 //! | row, in addition to those of `owned_slots.rs` | value, in digits |
 //! |---|---|
 //! | `epoch` | the epoch of the last split in this log |
-//! | `undecided_split` | 1 until that split is decided |
-//! | `awaited_split`, `parent` | in the new group, until it owns them: the end of its slots, and the group that decides |
+//! | `undecided` | 1 until that split is decided |
+//! | `awaited`, `parent` | in the new group, until it owns them: the end of its slots, and the group that decides |
 //! | `given:GROUP` | 1 + the epoch of the split that has given slots to that group |
 //! | `left:ADDRESS` | the group that the node at this address has left for |
 //! | `generation` | see [`Catalog::generation`] |

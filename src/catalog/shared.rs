@@ -93,7 +93,7 @@ impl Catalog {
         }
     }
 
-    /// The change that makes another catalog's shared rows equal to this one's. `shared_row_hashes` holds that catalog's row
+    /// The change that makes another catalog's shared rows equal to this one's. `inventory` holds that catalog's row
     /// hashes.
     pub fn difference(&self, inventory: &Change) -> Change {
         let rows = inventory.rows.iter();

@@ -8,7 +8,7 @@
 //! | `place` | host, port, replication session number, space-separated |
 //! | `at` | phase, replication id, offset, database, space-separated |
 //! | `asked` | a `REPLICAOF` awaiting confirmation because it would delete keys: host, port, Unix time in ms |
-//! | `dropped_writes` | see `dropped_writes.rs`; exists from the first full sync at cluster version 2 on |
+//! | `dropped` | see `dropped_writes.rs`; exists from the first full sync at cluster version 2 on |
 
 use std::fmt;
 

@@ -1,8 +1,9 @@
 //! Whether a script is confined to the slot of its keys, so that it needs only that shard.
 //!
 //! With `script-undeclared-keys slot` or `no`, every script is confined. With `yes`, a script is confined only if
-//! static analysis ([`lua::find_call_sites`]) proves that each call names a fixed command and takes its keys from `KEYS`. Such
-//! a script gives the same result on one shard as on all, so the analysis is local to a node and is not logged.
+//! static analysis ([`lua::find_call_sites`]) proves that each call names a fixed command and takes its keys from
+//! `KEYS`. Such a script gives the same result on one shard as on all, so the analysis is local to a node and is not
+//! logged.
 
 use std::sync::Arc;
 

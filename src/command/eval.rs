@@ -3,8 +3,8 @@
 //! A script runs on every replica when its entry is applied, in the engine of `lua/`. Its result depends only on the
 //! entry and the state. The script cache is replicated too, so `EVALSHA` finds a script on any node.
 //!
-//! A script may touch undeclared keys, unless `script-undeclared-keys` forbids it ([`UndeclaredKeys`]). All other shards
-//! therefore pause at its log position ([`key_scope`]), unless static analysis shows that it stays in one slot
+//! A script may touch undeclared keys, unless `script-undeclared-keys` forbids it ([`UndeclaredKeys`]). All other
+//! shards therefore pause at its log position ([`key_scope`]), unless static analysis shows that it stays in one slot
 //! (`confinement.rs`). They also pause if `EVAL` carries a new script, which every shard must cache.
 
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,5 +1,5 @@
 //! The internal commands that split a Raft group: they transfer slots, drop keys in slots that the group no longer
-//! owns, measure slot sizes and mirror the catalog that all groups share. Numeric arguments are decimal. A `parse_slice`
+//! owns, measure slot sizes and mirror the catalog that all groups share. Numeric arguments are decimal. A `slice`
 //! argument selects a range of the keyspace's scan order.
 
 use crate::base::slot::{SlotRange, slot_of};

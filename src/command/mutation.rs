@@ -74,7 +74,7 @@ pub fn write(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, args: Args<'_>) {
     }
 }
 
-/// Flags the command at the start of `total_len` as admitted while memory was full.
+/// Flags the command at the start of `bytes` as admitted while memory was full.
 pub fn set_memory_full(bytes: &mut [u8]) {
     if let Some(flag) = bytes.get_mut(9) {
         *flag |= MEMORY_FULL;
@@ -86,7 +86,7 @@ pub fn write_slices(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, arguments: &[
     write(out, id, slot, db, OwnedArgs::unnamed(arguments).args());
 }
 
-/// Parses the header of the command at the start of `total_len`. `None` if it is truncated or its length is invalid.
+/// Parses the header of the command at the start of `bytes`. `None` if it is truncated or its length is invalid.
 #[inline]
 pub fn parse_header(bytes: &[u8]) -> Option<MutationHeader> {
     let header: &[u8; HEADER_BYTES] = bytes.first_chunk()?;
@@ -140,7 +140,7 @@ fn split_trailer(bytes: &[u8], header: MutationHeader, wanted: Trailer) -> Optio
     Some((rest, last))
 }
 
-/// A trailer of the command at the start of `total_len`.
+/// A trailer of the command at the start of `bytes`.
 #[inline]
 pub fn trailer(bytes: &[u8], header: MutationHeader, trailer: Trailer) -> Option<&[u8]> {
     match header.flags & trailer as u8 {
@@ -149,7 +149,7 @@ pub fn trailer(bytes: &[u8], header: MutationHeader, trailer: Trailer) -> Option
     }
 }
 
-/// The user whose ACL applies to the calls of the command at the start of `total_len`. `None` means unrestricted.
+/// The user whose ACL applies to the calls of the command at the start of `bytes`. `None` means unrestricted.
 #[inline]
 pub fn user(bytes: &[u8], header: MutationHeader) -> Option<&[u8]> {
     trailer(bytes, header, Trailer::User)
@@ -180,7 +180,7 @@ pub fn typed_name<'a>(name: &'static str, args: Args<'a>) -> Cow<'a, [u8]> {
     }
 }
 
-/// The first argument of the command at the start of `total_len`, which is usually its key.
+/// The first argument of the command at the start of `bytes`, which is usually its key.
 #[inline]
 pub fn first_argument(bytes: &[u8]) -> Option<&[u8]> {
     let length = bytes.get(HEADER_BYTES..HEADER_BYTES + 4)?;
@@ -188,7 +188,7 @@ pub fn first_argument(bytes: &[u8]) -> Option<&[u8]> {
     bytes.get(HEADER_BYTES + 4..HEADER_BYTES + 4 + length)
 }
 
-/// Parses the arguments of the command at the start of `total_len` into `spans`. Argument 0, the name, is empty. `None` if
+/// Parses the arguments of the command at the start of `bytes` into `spans`. Argument 0, the name, is empty. `None` if
 /// the encoding is inconsistent.
 #[inline]
 pub fn parse_args<'a>(

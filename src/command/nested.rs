@@ -1,8 +1,8 @@
 //! Runs a nested command: one queued in a transaction or called by a script. Its keys may be on any shard.
 //!
-//! If the outer command has borrowed every shard's keyspace ([`Context::other_keyspaces`]), the nested command's keys are moved
-//! into one keyspace while it runs, and moved back afterwards. A command that determines keys at run time finds them
-//! itself ([`Context::entry_on_any_shard`], [`Context::on_shard_of`]).
+//! If the outer command has borrowed every shard's keyspace ([`Context::other_keyspaces`]), the nested command's keys
+//! are moved into one keyspace while it runs, and moved back afterwards. A command that determines keys at run time
+//! finds them itself ([`Context::entry_on_any_shard`], [`Context::on_shard_of`]).
 
 use crate::base::slot::{shard_of, slot_of};
 use crate::catalog::version;

@@ -4,7 +4,7 @@
 //!
 //! | text | an argument that |
 //! |---|---|
-//! | `parse_value`, `count:integer` | is a string, or of the type named |
+//! | `value`, `count:integer` | is a string, or of the type named |
 //! | `key:key` | is a key; a suffix such as `/1` selects a key specification other than the next one |
 //! | `ADDR=addr(ip:port)` | follows a keyword, and has a display text |
 //! | `NX`, `change=CH` | is a keyword, optionally with a different name |

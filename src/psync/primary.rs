@@ -1,4 +1,5 @@
-//! One core's part in serving replicas: its shard's changes go to the Raft core, which starts syncs and feeds the streams.
+//! One core's part in serving replicas: its shard's changes go to the Raft core, which starts syncs and feeds the
+//! streams.
 
 use std::rc::Rc;
 use std::sync::Arc;

@@ -115,7 +115,7 @@ impl SurvivorState {
         !configs.is_empty() && configs.iter().all(has_majority)
     }
 
-    /// Makes `to_member`, which must have a new id, the only voter of a group with all of this node's data. If
+    /// Makes `member`, which must have a new id, the only voter of a group with all of this node's data. If
     /// interrupted, it can be repeated with another id.
     ///
     /// # Errors

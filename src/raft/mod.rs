@@ -2,7 +2,8 @@
 //!
 //! A payload passed to [`Group::propose`] reaches [`Applier::apply`] on every member, in the same order, once a quorum
 //! has it. openraft implements the protocol. This module gives it a runtime (glommio), a log
-//! ([`Log`](crate::storage::log::Log)), a vote store, a state machine (an [`Applier`]) and a network, and hides its types.
+//! ([`Log`](crate::storage::log::Log)), a vote store, a state machine (an [`Applier`]) and a network, and hides its
+//! types.
 //!
 //! ```text
 //! propose -> core (openraft) -> store -> Log            the entry is written

@@ -47,7 +47,7 @@ impl PendingIo {
         self.start_stall_timer();
     }
 
-    /// Records that the append starting at `first_log_id` has completed or failed.
+    /// Records that the append starting at `first` has completed or failed.
     pub(super) fn complete(&self, first: LogId) {
         let mut appends = self.appends.borrow_mut();
         // A poisoned log rejects a new append before it fails the queued ones.

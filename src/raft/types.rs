@@ -221,8 +221,8 @@ pub(super) fn record_to_entry(record: Record) -> io::Result<Entry> {
 
 /// Receives the outcome of one proposal from openraft: committed, rejected or unknown.
 ///
-/// Exactly one of two things happens: the tag is passed on with the applied entry, or [`Proposals::report_failure`] is called.
-/// If it is dropped without a result, as when the core stops, the outcome is unknown.
+/// Exactly one of two things happens: the tag is passed on with the applied entry, or [`Proposals::report_failure`] is
+/// called. If it is dropped without a result, as when the core stops, the outcome is unknown.
 pub(super) struct ProposalResponder {
     tag: u64,
     /// Taken once the outcome is known.

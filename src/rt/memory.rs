@@ -15,7 +15,8 @@ const SIMULATED_BYTES: u64 = 1 << 30;
 
 static SAMPLE_COUNT: AtomicU64 = AtomicU64::new(0);
 
-/// Memory counts as fragmented only if it stays free for this many samples. Until then it may still be returned to the OS.
+/// Memory counts as fragmented only if it stays free for this many samples. Until then it may still be returned to the
+/// OS.
 const FRAGMENTATION_WINDOW_SAMPLES: u64 = 10;
 
 /// The machine's memory, or the cgroup's limit if that is lower. Read once; 0 if unknown.

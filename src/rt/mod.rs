@@ -4,9 +4,9 @@
 //! executor is glommio's, but the ring is quorate's own, because glommio's lacks COOP_TASKRUN, and its TCP streams cost
 //! a poll and two system calls per request. With epoll, both are quorate's own ([`backend`]).
 //!
-//! The core's main task ends each iteration in the ring ([`Ring::submit_and_wait`]). There the other tasks run and timers fire
-//! ([`timer`]). If no work is left, the thread sleeps until the kernel or its doorbell, an eventfd ([`park`]), wakes
-//! it. glommio's reactor never runs: it takes about fifteen system calls to sleep and wake.
+//! The core's main task ends each iteration in the ring ([`Ring::submit_and_wait`]). There the other tasks run and
+//! timers fire ([`timer`]). If no work is left, the thread sleeps until the kernel or its doorbell, an eventfd
+//! ([`park`]), wakes it. glommio's reactor never runs: it takes about fifteen system calls to sleep and wake.
 //!
 //! Invariants
 //! - Only this module uses `glommio::`.

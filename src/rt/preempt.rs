@@ -1,8 +1,8 @@
 //! Preemption of a core's main task, for synchronous code that runs for seconds: a script.
 //!
-//! The task is polled on a separate stack. At a [`yield_point`], that stack is suspended, the executor's other tasks run
-//! once, and the task resumes. This lets Raft keep sending heartbeats, voting and replicating on a core that it shares
-//! with a shard.
+//! The task is polled on a separate stack. At a [`yield_point`], that stack is suspended, the executor's other tasks
+//! run once, and the task resumes. This lets Raft keep sending heartbeats, voting and replicating on a core that it
+//! shares with a shard.
 //!
 //! Invariants
 //! - The suspended task keeps all its borrows. Code that reaches a [`yield_point`] holds no `RefCell` borrow

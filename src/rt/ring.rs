@@ -329,8 +329,8 @@ impl Ring {
         self.push(socket, action, TAG_SEND | token);
     }
 
-    /// Gives the memory of the receive buffers back to the system. The caller must have processed every completion that it
-    /// was given; if the ring holds further ones, nothing happens.
+    /// Gives the memory of the receive buffers back to the system. The caller must have processed every completion that
+    /// it was given; if the ring holds further ones, nothing happens.
     pub fn release_buffers(&self) {
         let is_drained = match &mut *self.0.driver.borrow_mut() {
             Driver::Uring(uring) => uring.is_drained(),

@@ -66,8 +66,8 @@ impl Shard {
         true
     }
 
-    /// The chunk that precedes the keys. It holds the catalog (shard 0 only), and the `database_mask` (bit n for database
-    /// n) for which the previous checkpoint remains valid.
+    /// The chunk that precedes the keys. It holds the catalog (shard 0 only), and the `database_mask` (bit n for
+    /// database n) for which the previous checkpoint remains valid.
     pub(super) fn first_chunk(&self, database_mask: u16) -> Option<Vec<u8>> {
         let mut chunk = Vec::new();
         chunk::start_chunk(&mut chunk);
@@ -104,7 +104,8 @@ impl Shard {
         self.capture.is_some() || self.capture_result.is_some()
     }
 
-    /// The time until the next slice; `NotRunning` without a capture, or while a cross-shard command suspends the shard.
+    /// The time until the next slice; `NotRunning` without a capture, or while a cross-shard command suspends the
+    /// shard.
     pub fn next_capture_delay(&self) -> Option<Duration> {
         if self.capture_result.is_some() {
             return Some(Duration::ZERO);

@@ -98,8 +98,8 @@ impl Shard {
         }
     }
 
-    /// Applies the [catalog change](crate::command::CATALOG_CHANGE_ID) mutation. The shard faults if this build does not understand
-    /// it.
+    /// Applies the [catalog change](crate::command::CATALOG_CHANGE_ID) mutation. The shard faults if this build does
+    /// not understand it.
     #[cold]
     pub(super) fn change_catalog(&mut self, args: Args<'_>) -> Reply<'static> {
         let mut next = Catalog::clone(&self.catalog);

@@ -94,7 +94,7 @@ pub trait Host: Listener {
         reply: &Reply<'_>,
     );
 
-    /// Records that this shard ran its share, `parse_args`, of a multi-shard command. Returns the nanoseconds that it took.
+    /// Records that this shard ran its share, `args`, of a multi-shard command. Returns the nanoseconds that it took.
     fn record_piece(
         &mut self,
         _spec: &Spec,

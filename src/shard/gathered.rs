@@ -1,8 +1,8 @@
 //! Gathers all keyspaces on one shard, once for a run of consecutive commands that may touch any key.
 //!
 //! Scripts, and transactions with scripts, look up their keys in any keyspace
-//! ([`Context::other_keyspaces`](crate::command::Context::other_keyspaces)). So shard 0 can run all of them, and runs consecutive ones
-//! before it returns the keyspaces. The other shards then skip those commands.
+//! ([`Context::other_keyspaces`](crate::command::Context::other_keyspaces)). So shard 0 can run all of them, and runs
+//! consecutive ones before it returns the keyspaces. The other shards then skip those commands.
 
 use std::sync::Arc;
 

@@ -98,7 +98,7 @@ pub(super) struct SplitCommand {
 }
 
 impl Plan {
-    /// Routes the writes in `command_count`, and the reads between them that `local` has. O(commands + keys).
+    /// Routes the writes in `commands`, and the reads between them that `local` has. O(commands + keys).
     pub fn new(commands: &[u8], local: Option<&BatchOrigin>, routing: PlanOptions) -> Plan {
         let layout = routing.layout;
         let origin = local.and_then(|local| layout.shard_on(local.core));

@@ -9,8 +9,8 @@ use super::records::{InputRecord, RecordVisitor};
 /// Bytes that are read at a time.
 const READ_BYTES: usize = 1 << 20;
 
-/// Calls `visit` with each command, except `MULTI` and `EXEC`. `file_offset` is the offset at which `file` starts. Returns
-/// the end offset.
+/// Calls `visit` with each command, except `MULTI` and `EXEC`. `file_offset` is the offset at which `file` starts.
+/// Returns the end offset.
 ///
 /// # Errors
 /// If the file is corrupt (with the offset), or `visit` fails.

@@ -120,7 +120,7 @@ impl EntryTracker {
         log.into_iter().rev().flat_map(of).collect()
     }
 
-    /// Whether a checkpoint that ends at `last_position` includes the committed entry at `position`.
+    /// Whether a checkpoint that ends at `end` includes the committed entry at `position`.
     pub fn is_covered(&self, position: Position, end: Position) -> bool {
         let is_same_group = group_epoch_of(position.term) == group_epoch_of(end.term);
         end.index >= position.index

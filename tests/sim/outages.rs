@@ -21,7 +21,7 @@ fn pick_victims(cluster: &Cluster) -> Vec<Rc<Machine>> {
     cluster.machines.iter().filter(is_victim).cloned().collect()
 }
 
-/// Calls `end_all` after a random delay: shorter than an election timeout, several timeouts long, or long enough for a
+/// Calls `end` after a random delay: shorter than an election timeout, several timeouts long, or long enough for a
 /// stall to be detected.
 pub fn schedule_end(end: impl FnOnce() + 'static) {
     rt::spawn(async move {

@@ -1,8 +1,8 @@
 //! Checks, for every command that any shard runs, that its slot has a single owning group.
 //!
-//! The simulator keeps its own record of the splits and their decisions, from the logs and from the commits of the nodes
-//! that stay. A shard may run a command on a slot only if that record gives the slot to its group at its position in the
-//! log. [`Owners`] needs no such record, so it also holds across forced recoveries.
+//! The simulator keeps its own record of the splits and their decisions, from the logs and from the commits of the
+//! nodes that stay. A shard may run a command on a slot only if that record gives the slot to its group at its position
+//! in the log. [`Owners`] needs no such record, so it also holds across forced recoveries.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -33,7 +33,7 @@ pub struct PipelinedOp {
 }
 
 impl Worker {
-    /// Sends up to `count_outcome` pipelines to the worker's node, with pauses below `think_ms`, until the run stops.
+    /// Sends up to `count` pipelines to the worker's node, with pauses below `think_ms`, until the run stops.
     pub async fn run_pipelines(self: Rc<Self>, count: u64, think_ms: u64) {
         let mut session = None;
         for _ in (0..count).take_while(|_| !self.stop.get()) {

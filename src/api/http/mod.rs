@@ -1,6 +1,7 @@
 //! The HTTP server: a control plane for operators, monitoring and programs without a Redis client.
 //!
-//! It runs on a dedicated thread and uses the embedding API ([`crate::api::embed`]). None of it is on the RESP request path.
+//! It runs on a dedicated thread and uses the embedding API ([`crate::api::embed`]). None of it is on the RESP request
+//! path.
 //!
 //! | file | what it does |
 //! |---|---|

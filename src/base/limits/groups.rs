@@ -58,8 +58,8 @@ pub const DROP_POLL_MS: u64 = 10;
 /// How long `RAFT SPLIT` waits for one of its conditions, and for the new group's first leader.
 pub const SPLIT_WAIT_MS: u64 = 5000;
 
-/// How long the old group's leader waits for the new group's first commit before it aborts the split. The slots are down
-/// meanwhile. It outlasts a restart of the new nodes and an election.
+/// How long the old group's leader waits for the new group's first commit before it aborts the split. The slots are
+/// down meanwhile. It outlasts a restart of the new nodes and an election.
 pub const SPLIT_DECISION_MS: u64 = 10_000;
 
 /// How long a node listens before it bootstraps a cluster, in case an existing cluster claims its address for a group

@@ -206,7 +206,7 @@ impl CoreMetrics {
         })
     }
 
-    /// Counts a command that was split across shards and took `total_ns` in total.
+    /// Counts a command that was split across shards and took `ns` in total.
     #[inline]
     pub fn record_split_call(&mut self, id: u16, ns: u64) {
         self.counters.commands_processed += 1;

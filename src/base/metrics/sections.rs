@@ -348,7 +348,7 @@ pub(super) fn write_latencystats(snapshot: &Snapshot, lines: &mut InfoWriter) {
     }
 }
 
-/// Percentiles in microseconds, as Redis' `write_latencystats`.
+/// Percentiles in microseconds, as Redis' `latencystats`.
 fn format_percentiles(histogram: &Histogram) -> String {
     let us = |share: f64| histogram.quantile_ns(share) as f64 / 1000.0;
     let (p50, p99, p999) = (us(0.5), us(0.99), us(0.999));

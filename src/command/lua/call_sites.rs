@@ -1,9 +1,9 @@
 //! Finds every command that a script can call, by a data-flow analysis of its bytecode.
 //!
 //! The analysis is conservative. It follows three values through registers and upvalues: the tables `KEYS` and
-//! `redis`, and the function `redis.call` or `redis.pcall`. It gives up if one of them goes anywhere else, if the script
-//! could get at the globals in another way, or if a command's name is not a constant. So `KEYS` is never modified, and
-//! no call is missed.
+//! `redis`, and the function `redis.call` or `redis.pcall`. It gives up if one of them goes anywhere else, if the
+//! script could get at the globals in another way, or if a command's name is not a constant. So `KEYS` is never
+//! modified, and no call is missed.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

@@ -1,8 +1,9 @@
 //! Bindings for the parts of Lua's C API that we use.
 //!
 //! A Lua error jumps over the frames up to the protected call without running destructors. So code called from Lua must
-//! keep its allocations in Lua's heap or in the run ([`super::run::ScriptRun`]), and must own nothing that needs dropping
-//! when it calls a function of this file. Outside a protected call, only functions that do not allocate may be used.
+//! keep its allocations in Lua's heap or in the run ([`super::run::ScriptRun`]), and must own nothing that needs
+//! dropping when it calls a function of this file. Outside a protected call, only functions that do not allocate may be
+//! used.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 

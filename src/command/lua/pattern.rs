@@ -103,7 +103,7 @@ impl<'t> Matcher<'t> {
         found
     }
 
-    /// Matches the pattern from `pattern_byte` against the text from `position`, and returns the end of the match.
+    /// Matches the pattern from `item` against the text from `position`, and returns the end of the match.
     fn match_items(&mut self, mut position: usize, mut item: usize) -> MatchResult {
         loop {
             self.charge_step()?;
@@ -167,7 +167,7 @@ impl<'t> Matcher<'t> {
         }
     }
 
-    /// The end of the single-character class that starts at `pattern_byte`.
+    /// The end of the single-character class that starts at `item`.
     fn item_end(&mut self, item: usize) -> Result<usize, MatchError> {
         let mut position = item + 1;
         match self.pattern_byte(item) {

@@ -39,8 +39,8 @@ pub(super) struct Capture {
     db: u8,
     versions: VersionRange,
     header: Option<DatabaseHeader>,
-    /// The keys removed since the previous checkpoint (see [`keys_in_block`]). `changed_hashes` has those added or changed;
-    /// if it is `None`, the scan visits every entry.
+    /// The keys removed since the previous checkpoint (see [`keys_in_block`]). `changed_hashes` has those added or
+    /// changed; if it is `None`, the scan visits every entry.
     removed_keys: Vec<Vec<u8>>,
     changed_hashes: Option<DirtyHashes>,
     tombstones: VecDeque<(u16, Block)>,

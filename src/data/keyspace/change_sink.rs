@@ -3,7 +3,7 @@
 //! The [`WriteHandle`](super::WriteHandle) records a [`Change`] for each requested event, and for no
 //! other. The runner (`command/runner.rs`) drains the sink after each command and passes the changes to
 //! the [`Listener`](crate::command::Listener) with the command and its arguments. To observe changes,
-//! add the events to the listener's filter, `filter`, and handle them in `changed`.
+//! add the events to the listener's filter, `wanted_events`, and handle them in `on_changes`.
 //!
 //! Invariants
 //! - Exactly the keys whose value, expiry or existence changes are reported, in the order of the

@@ -148,10 +148,10 @@ impl Database {
         }
     }
 
-    /// Samples up to `count` random entries, only those with an expiry if `volatile_keys`. Returns fewer if the database is
+    /// Samples up to `count` random entries, only those with an expiry if `volatile`. Returns fewer if the database is
     /// small or many expiries changed recently. May return duplicates and expired entries.
     ///
-    /// O(count), plus a few hundred cheap steps if `volatile_keys`.
+    /// O(count), plus a few hundred cheap steps if `volatile`.
     pub fn sample(&self, count: usize, volatile: bool, seed: u64) -> Vec<EntryRef<'_>> {
         if !volatile {
             return self.table.sample(count, seed);

@@ -104,8 +104,8 @@ impl DirtyKeys {
         *self = DirtyKeys::default();
     }
 
-    /// Returns the changes since `version`: blocks of removed keys (see [`keys_in_block`]) and the changed hashes. `None` if
-    /// they were not tracked.
+    /// Returns the changes since `version`: blocks of removed keys (see [`keys_in_block`]) and the changed hashes.
+    /// `None` if they were not tracked.
     pub fn into_changes_since(
         self,
         version: Option<u64>,

@@ -190,7 +190,7 @@ impl ExpiryIndex {
     }
 }
 
-/// Appends an item and adds any new allocation to `allocated_bytes`.
+/// Appends an item and adds any new allocation to `bytes`.
 fn push_item(chunks: &mut VecDeque<Vec<ExpiryItem>>, due: ExpiryItem, bytes: &mut usize) {
     if chunks.back().is_none_or(|chunk| chunk.len() == CHUNK_ITEMS) {
         chunks.push_back(Vec::new());

@@ -75,8 +75,8 @@ impl EvictionPool {
 }
 
 impl Keyspace {
-    /// Selects keys that free `bytes` bytes, sampling about [`EVICTION_SCAN_KEYS`] keys at most. `next_seed` supplies random
-    /// numbers.
+    /// Selects keys that free `bytes` bytes, sampling about [`EVICTION_SCAN_KEYS`] keys at most. `next_seed` supplies
+    /// random numbers.
     pub fn find_victims(
         &self,
         pool: &mut EvictionPool,

@@ -114,7 +114,7 @@ impl TargetServer {
     /// Redis 8.0.
     pub const REDIS_8: TargetServer = TargetServer::Redis(EXPIRING_FIELDS_VERSION);
 
-    /// `redis-X[.Y]` or `valkey-X[.Y]`, or `from_redis_release` or `from_valkey_release` for the newest. `None`: no such server, or one before
+    /// `redis-X[.Y]` or `valkey-X[.Y]`, or `redis` or `valkey` for the newest. `None`: no such server, or one before
     /// Redis 5.
     pub fn from_name(name: &str) -> Option<TargetServer> {
         let (product, release) = match name.split_once('-') {

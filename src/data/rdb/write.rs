@@ -57,8 +57,8 @@ pub enum RdbFormat {
     Redis5,
     /// For this server, and Redis since 7.2.
     Redis72,
-    /// The oldest type that preserves all the state that the receiver supports; see [`TargetServer::report_losses`]. In types
-    /// before Redis 8.8, released stream entries go to the consumer with the empty name.
+    /// The oldest type that preserves all the state that the receiver supports; see [`TargetServer::report_losses`]. In
+    /// types before Redis 8.8, released stream entries go to the consumer with the empty name.
     For(TargetServer),
 }
 

@@ -27,7 +27,7 @@ pub struct FileWriter {
 }
 
 impl FileWriter {
-    /// Starts a file with the auxiliary fields `write_aux`. Set `has_functions` if function libraries will follow; they need
+    /// Starts a file with the auxiliary fields `aux`. Set `has_functions` if function libraries will follow; they need
     /// Redis 7.0.
     pub fn new(format: RdbFormat, has_functions: bool, aux: &[(&str, &str)]) -> FileWriter {
         static CRC: crc::Crc<u64, Table<16>> = CHECKSUM;

@@ -216,7 +216,7 @@ fn parse_exponent(text: &[u8]) -> Option<i64> {
     Some(if negative { -scale } else { scale })
 }
 
-/// Rounds `bits * 2^exponent` to 64 bits, half to even. `bit_len` is not 0.
+/// Rounds `bits * 2^exponent` to 64 bits, half to even. `bits` is not 0.
 fn round(bits: u128, exponent: i32) -> (u64, i32) {
     let length = 128 - bits.leading_zeros();
     if length <= 64 {

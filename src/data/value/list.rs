@@ -31,7 +31,7 @@ struct LargeList {
     is_quicklist: bool,
 }
 
-/// Flag: the reported encoding is `is_quicklist`. See [`List::update_encoding`].
+/// Flag: the reported encoding is `quicklist`. See [`List::update_encoding`].
 const QUICKLIST: u8 = 1;
 
 /// Whether another element of `len` bytes fits in the block.
@@ -295,7 +295,7 @@ impl LargeList {
         }
     }
 
-    /// Applies `update_node` to a node and updates the totals.
+    /// Applies `change` to a node and updates the totals.
     #[inline]
     fn update_node<R>(&mut self, node_index: usize, change: impl FnOnce(&mut ListNode) -> R) -> R {
         let node = &mut self.nodes[node_index];

@@ -32,7 +32,7 @@ enum Repr {
 }
 
 impl Text {
-    /// A string value. Canonical integers are stored as integers (Redis' `from_int` encoding).
+    /// A string value. Canonical integers are stored as integers (Redis' `int` encoding).
     #[inline]
     pub fn from_value(bytes: &[u8]) -> Text {
         StringRef::from_bytes(bytes).to_text()

@@ -12,7 +12,7 @@ const EMBSTR_BYTES_MAX: usize = 44;
 /// A borrowed string: bytes or an integer.
 #[derive(Debug, Clone, Copy)]
 pub enum StringRef<'v> {
-    /// An integer in canonical decimal form (Redis' `from_int` encoding).
+    /// An integer in canonical decimal form (Redis' `int` encoding).
     Int(i64),
     Bytes(&'v [u8]),
     /// Bytes that were changed in place.

@@ -1,4 +1,5 @@
-//! Pub/sub and keyspace notifications. Each core has one [`PubSub`]; the Raft core also has the [`Relay`] to other nodes.
+//! Pub/sub and keyspace notifications. Each core has one [`PubSub`]; the Raft core also has the [`Relay`] to other
+//! nodes.
 //!
 //! A message goes from the publishing core to every core that may have a subscriber, in one batch per event-loop
 //! iteration, and through the Raft core to the other nodes. Each core encodes it once for its own connections. Messages

@@ -44,7 +44,7 @@ impl PublishBatch {
     }
 }
 
-/// Calls `each` with every command in `core_bytes`. Returns false if they are malformed.
+/// Calls `each` with every command in `bytes`. Returns false if they are malformed.
 pub(super) fn each_command(
     mut bytes: &[u8],
     mut each: impl FnMut(&'static Spec, Args<'_>),

@@ -1,4 +1,5 @@
-//! Counts subscribers before a script that may publish is proposed. See [`subscriber_counts`] for how the counts are used.
+//! Counts subscribers before a script that may publish is proposed. See [`subscriber_counts`] for how the counts are
+//! used.
 //!
 //! The request stays in its connection's input until the other cores and nodes have answered, so the counts
 //! cover every subscription that was confirmed before it was sent.

@@ -10,7 +10,7 @@ pub struct Span {
 }
 
 impl Span {
-    /// The span moved forward by `total_len`.
+    /// The span moved forward by `bytes`.
     #[inline]
     pub fn shifted(self, bytes: u32) -> Span {
         Span {

@@ -66,8 +66,8 @@ impl BootstrapPromise {
         })
     }
 
-    /// Changes the promise from `from` to `promised_to`, unless it has changed or been confirmed to a candidate since the caller
-    /// read `grant_count`. Returns whether the change was persisted.
+    /// Changes the promise from `from` to `to`, unless it has changed or been confirmed to a candidate since the caller
+    /// read `grants`. Returns whether the change was persisted.
     async fn compare_and_set(&self, from: u64, to: u64, grants: u64) -> bool {
         if self.is_changing.get()
             || self.promised_to.get() != from
@@ -137,7 +137,7 @@ enum BootstrapStep {
     Join(Vec<PromiseResponse>),
 }
 
-/// Decides the next step of node `local_id`. `promised_to` is its promise at the start of this round of queries.
+/// Decides the next step of node `local_id`. `promised` is its promise at the start of this round of queries.
 fn next_step(
     local_id: u64,
     promised: u64,

@@ -31,7 +31,7 @@ impl ActiveExpiry {
         self.is_scheduled && self.in_flight_batch.is_none() && !self.is_disabled
     }
 
-    /// How many keys this scan may examine, given the core's count of `last_command_count`. With a backlog it grows with the
+    /// How many keys this scan may examine, given the core's count of `commands`. With a backlog it grows with the
     /// commands since the last scan, so that expiry keeps pace with writes that set a TTL.
     pub fn next_scan_budget(&mut self, commands: u64) -> usize {
         let since =

@@ -5,8 +5,8 @@
 //! those until the catalog has reached them.
 //!
 //! Invariants
-//! - After a core applies a change of users, it sends no reply until the change is saved, or [`USERS_SAVE_WAIT_MS_MAX`] has
-//!   passed.
+//! - After a core applies a change of users, it sends no reply until the change is saved, or [`USERS_SAVE_WAIT_MS_MAX`]
+//!   has passed.
 //! - Without saved users, a node knows none until it has applied its first read index.
 
 use std::cell::{Cell, RefCell};
@@ -118,8 +118,8 @@ impl UserSource {
         self.is_catching_up
     }
 
-    /// Switches to the catalog if it is current. Returns whether it switched in this call. A recovered cluster may have a
-    /// shorter log, so the saved index alone is not enough.
+    /// Switches to the catalog if it is current. Returns whether it switched in this call. A recovered cluster may have
+    /// a shorter log, so the saved index alone is not enough.
     pub fn try_switch_to_catalog(&mut self, applied_index: u64, has_backlog: bool) -> bool {
         let is_current = match self.source {
             Source::Catalog => return false,

@@ -200,7 +200,7 @@ fn dispatch(engine: &mut Engine, client: &mut Client, words: &[&str]) -> Flow {
     engine.dispatch(client, 1, &resolved, args)
 }
 
-/// Completes `add_counters` pending key version requests, starting at sequence number `first`.
+/// Completes `count` pending key version requests, starting at sequence number `first`.
 fn complete_versions(client: &mut Client, first: u32, count: u32) {
     for number in first..first + count {
         client.complete(number, true, &mut |out| out.extend_from_slice(b":5\r\n"));

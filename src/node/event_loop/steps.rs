@@ -97,7 +97,8 @@ impl Engine {
             .scan_slot(self.shard.as_ref(), now_ms, &mut self.outbox)
     }
 
-    /// Whether this iteration's replies have to wait, because they may reveal a change of users that is not on disk yet.
+    /// Whether this iteration's replies have to wait, because they may reveal a change of users that is not on disk
+    /// yet.
     #[inline]
     pub fn holds_replies(&mut self) -> bool {
         self.user_source.holds_replies()

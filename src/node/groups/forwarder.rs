@@ -1,7 +1,7 @@
 //! Queues, orders and retries the commands that this node forwards to other groups. `calls.rs` does the I/O.
 //!
-//! Each group has a queue. A call takes all queued commands, except the commands of connections that have another call in
-//! flight for the same slots. So a connection's commands on a slot stay in order when a call is refused, or when a
+//! Each group has a queue. A call takes all queued commands, except the commands of connections that have another call
+//! in flight for the same slots. So a connection's commands on a slot stay in order when a call is refused, or when a
 //! split moves the slot, and a slow call holds up no other connection.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};

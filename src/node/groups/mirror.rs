@@ -1,7 +1,7 @@
 //! Keeps the shared catalog of every group equal to the first group's (`catalog/shared.rs`).
 //!
-//! After a change, the first group's leader asks the other leaders to fetch it, and only then replies. A group that misses
-//! this sees the higher revision in the first group's next report.
+//! After a change, the first group's leader asks the other leaders to fetch it, and only then replies. A group that
+//! misses this sees the higher revision in the first group's next report.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -147,7 +147,7 @@ impl Groups {
     }
 }
 
-/// Lists the ways in which a group of `resolve_learners` would be less resilient than one of `voters`.
+/// Lists the ways in which a group of `learners` would be less resilient than one of `voters`.
 fn weaknesses(voters: &[Member], learners: &[Member]) -> Vec<String> {
     let copies = |group: &[Member]| group.iter().filter(|peer| !peer.is_witness).count();
     let failures = |group: &[Member]| group.len().saturating_sub(1) / 2;

@@ -8,8 +8,8 @@
 //!
 //! **Loss of the leader.** A batch in flight is then in doubt, and no later batch is sent. Applying an entry of a later
 //! term resolves the doubt, because terms in a log never decrease. Either the batch has been applied by then, or it
-//! never will be and is sent to the new leader. After [`BATCH_TIMEOUT_MS`](crate::base::limits::BATCH_TIMEOUT_MS) without
-//! an outcome, its clients get `-UNCERTAIN`.
+//! never will be and is sent to the new leader. After [`BATCH_TIMEOUT_MS`](crate::base::limits::BATCH_TIMEOUT_MS)
+//! without an outcome, its clients get `-UNCERTAIN`.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

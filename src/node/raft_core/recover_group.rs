@@ -277,7 +277,7 @@ impl GroupRecovery {
         }
     }
 
-    /// The group's id, epoch and first entry after the recovery. `last_entry_ms` is the time of the log's last entry.
+    /// The group's id, epoch and first entry after the recovery. `written_ms` is the time of the log's last entry.
     pub fn recovery_plan(&self, written_ms: Option<u64>) -> RecoveryPlan {
         let commands = self.encode_recovery_commands();
         let mut writer = EntryWriter::new(commands.len(), 1);

@@ -345,7 +345,7 @@ fn merge_subscriptions(responses: &[CoreResponse]) -> ChannelCounts {
     all
 }
 
-/// Builds the reply to `LATENCY HISTOGRAM` for the commands `name_hashes`.
+/// Builds the reply to `LATENCY HISTOGRAM` for the commands `names`.
 fn latency_histogram(
     names: &[Vec<u8>],
     commands: &[(&'static str, CommandStats)],

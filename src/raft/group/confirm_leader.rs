@@ -101,7 +101,7 @@ impl VoterClient {
         matches!(Glommio::timeout(timeout, request).await, Ok(Ok(true)))
     }
 
-    /// The `count` nearest of `voter_client`, and the round-trip time of the slowest. `None` if too few are available.
+    /// The `count` nearest of `voters`, and the round-trip time of the slowest. `None` if too few are available.
     fn nearest(&self, mut voters: Vec<u64>, count: usize) -> Option<(Vec<u64>, Duration)> {
         let mut stats = self.stats.borrow_mut();
         let backoff = Duration::from_millis(READ_ROUND_BACKOFF_MS);

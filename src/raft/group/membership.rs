@@ -110,7 +110,7 @@ impl Group {
             .await
     }
 
-    /// Replaces member `old`, which lost its data, with the learner `to_member` at the same address. One entry does both,
+    /// Replaces member `old`, which lost its data, with the learner `member` at the same address. One entry does both,
     /// so the address never looks free to another group.
     ///
     /// # Errors
@@ -386,7 +386,7 @@ fn check_address_free(members: &StoredMembership, member: &Member) -> Result<(),
     }
 }
 
-/// The id of any other member recorded at `to_member`'s address.
+/// The id of any other member recorded at `member`'s address.
 fn other_member_at_address(members: &StoredMembership, member: &Member) -> Option<u64> {
     let mut others = members.nodes().filter(|(id, _)| **id != member.id);
     let found = others.find(|(_, node)| node.addr == member.address);

@@ -137,7 +137,7 @@ fn check_no_gap(log: &dyn Log, applier: &dyn Applier) -> Result<bool, Fatal> {
     Ok(log.last().is_none() && purged.is_none() && checkpoint.is_none())
 }
 
-/// Writes and syncs the membership entry that starts a group with `voter_client`. At index 0 it is identical on every voter,
+/// Writes and syncs the membership entry that starts a group with `voters`. At index 0 it is identical on every voter,
 /// so their logs agree.
 pub(in crate::raft) async fn write_membership(
     log: &dyn Log,

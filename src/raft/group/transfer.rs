@@ -153,7 +153,7 @@ impl Group {
         }
     }
 
-    /// The reachable `voter_client`, most up-to-date first.
+    /// The reachable `voters`, most up-to-date first.
     fn most_caught_up(&self, voters: &[u64]) -> Vec<u64> {
         let metrics = self.raft.metrics();
         let current: &RaftMetrics<TypeConfig> = &metrics.borrow_watched();
@@ -181,8 +181,8 @@ impl Group {
     }
 
     /// Prepares for shutdown: this node declines leadership from now on, and transfers it if it leads. It keeps
-    /// replicating and voting until it is [stopped](Group::stop). Resolves within [`SHUTDOWN_TRANSFER_TIMEOUT_MS`], even if the
-    /// transfer fails.
+    /// replicating and voting until it is [stopped](Group::stop). Resolves within [`SHUTDOWN_TRANSFER_TIMEOUT_MS`],
+    /// even if the transfer fails.
     pub async fn prepare_shutdown(&self) {
         self.vote_state.is_shutting_down.set(true);
         self.update_candidacy();

@@ -59,7 +59,7 @@ impl AckTracker {
         SentAppend { sequence, sent_at }
     }
 
-    /// Records that `node` accepted the append `sent_count`.
+    /// Records that `node` accepted the append `sent`.
     pub(super) fn record_ack(&self, node: u64, sent: SentAppend) {
         {
             let mut acked = self.0.last_accepted.borrow_mut();

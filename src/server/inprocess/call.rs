@@ -15,7 +15,8 @@ use super::request::Request;
 use super::{Reply, parse};
 
 /// A pending command, from [`Node::execute`](crate::api::embed::Node::execute) or
-/// [`Session::execute`](crate::api::embed::Session::execute). Await it on any executor, or block with [`wait`](Call::wait).
+/// [`Session::execute`](crate::api::embed::Session::execute). Await it on any executor, or block with
+/// [`wait`](Call::wait).
 ///
 /// Nothing is sent until the call is first polled. It then stays queued until its core has capacity.
 ///

@@ -140,7 +140,7 @@ impl Connection {
         }
     }
 
-    /// Dispatches the requests in `memory_bytes`. Returns the number of bytes consumed.
+    /// Dispatches the requests in `bytes`. Returns the number of bytes consumed.
     #[inline]
     fn dispatch_requests(
         &mut self,

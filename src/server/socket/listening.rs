@@ -108,7 +108,7 @@ impl fmt::Display for Listening {
     }
 }
 
-/// The addresses that `bind` names and `check_port_free` accepts.
+/// The addresses that `bind` names and `probe` accepts.
 pub(crate) fn resolve_bind(
     bind: &[String],
     port: u16,

@@ -31,7 +31,7 @@ pub struct Service {
 impl Service {
     /// Daemonizes if `config` says so. The parent waits until the child is ready, or fails with it, and the child keeps
     /// the terminal until then, so a failed start is visible. No other thread may exist yet. The node is ready after
-    /// `remaining_steps` calls of [`Service::step`].
+    /// `steps` calls of [`Service::step`].
     ///
     /// # Errors
     /// If the process cannot fork.

@@ -5,8 +5,8 @@
 //! | `quorate-user` | name, a space, and the rules as `ACL LIST` shows them, with password hashes | user |
 //! | `quorate-setting` | name, a space, and the value as `CONFIG GET` shows it | cluster-wide setting |
 //!
-//! They may appear anywhere in the file. `SYNC` never sends them: a scheduled backup reads them from its checkpoint, and
-//! `quorate backup` asks with `ACL LIST` and `CONFIG GET`, so the usual permissions apply.
+//! They may appear anywhere in the file. `SYNC` never sends them: a scheduled backup reads them from its checkpoint,
+//! and `quorate backup` asks with `ACL LIST` and `CONFIG GET`, so the usual permissions apply.
 
 use std::io;
 

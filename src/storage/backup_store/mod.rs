@@ -131,7 +131,7 @@ pub fn backup_file_name(started_s: u64) -> String {
     format!("{NAME_PREFIX}{}{NAME_SUFFIX}", format_date(started_s))
 }
 
-/// Whether `backup_file_name` is a generated backup name. A copy that the user has renamed, such as `quorate-before-upgrade.rdb`,
+/// Whether `name` is a generated backup name. A copy that the user has renamed, such as `quorate-before-upgrade.rdb`,
 /// is neither restored nor removed.
 fn is_backup_name(name: &str) -> bool {
     let date = name
@@ -178,7 +178,7 @@ impl Location {
         Ok((Location::parse(folder)?, name.into()))
     }
 
-    /// The full path of file `backup_file_name`.
+    /// The full path of file `name`.
     pub fn path(&self, name: &str) -> PathBuf {
         match self {
             Location::Folder(folder) => folder.join(name),

@@ -44,7 +44,7 @@ struct Loader<'l> {
 }
 
 impl Store {
-    /// Loads the newest checkpoint for a node with `shard_count` shards. Returns `None` if there is none.
+    /// Loads the newest checkpoint for a node with `shards` shards. Returns `None` if there is none.
     ///
     /// `sink(shard)` creates the consumer of that shard's chunks. Each entry is delivered once, after the metadata
     /// records. Consumers run on the loader threads and may block to apply back-pressure. Any of these threads may call

@@ -1,8 +1,8 @@
 //! Checkpoints: the keyspace at one log index, stored in fjall.
 //!
 //! A checkpoint consists of a full base and a few incremental layers. A layer holds the keys changed or deleted since
-//! the previous checkpoint. A new base is written when the layers grow too many or too large ([`crate::base::limits`]), or
-//! when a shard has not tracked its changes.
+//! the previous checkpoint. A new base is written when the layers grow too many or too large ([`crate::base::limits`]),
+//! or when a shard has not tracked its changes.
 //!
 //! Each base or layer has its own fjall keyspace, named `image-<generation>`. The manifest references a keyspace only
 //! after all its rows are durable, and obsolete keyspaces are deleted only after that. So after the first checkpoint, a
@@ -25,8 +25,8 @@
 //! Invariants
 //! - The storage engine blocks, so it is only called on the thread of the [`Store`] (`checkpoint`),
 //!   on the threads that a load, an export or a snapshot reader starts, and by [`Store::open`].
-//! - The thread's queue is bounded in bytes ([`crate::base::limits::CHECKPOINT_QUEUE_BYTES`]). Producers wait asynchronously
-//!   for capacity.
+//! - The thread's queue is bounded in bytes ([`crate::base::limits::CHECKPOINT_QUEUE_BYTES`]). Producers wait
+//!   asynchronously for capacity.
 //! - Each row has a checksum, each layer a row count and a sum of checksums, and each checkpoint an entry count. A
 //!   corrupt checkpoint is rejected with an error that names the row, and is never repaired.
 //! - A failed checkpoint leaves the previous one intact. The next attempt reopens the storage engine, since a failed

@@ -186,7 +186,7 @@ impl RowWriter {
         emit(&self.key, &self.value)
     }
 
-    /// Emits a single-row record, or a removal row if `emit_record` is empty.
+    /// Emits a single-row record, or a removal row if `record` is empty.
     pub fn emit_record<E>(
         &mut self,
         prefix: &RowPrefix,
@@ -197,7 +197,7 @@ impl RowWriter {
         self.emit_row(prefix, name, [record, &[]], &mut emit)
     }
 
-    /// Emits an entry row that refers to multi-part record `record_number`.
+    /// Emits an entry row that refers to multi-part record `number`.
     pub fn emit_reference<E>(
         &mut self,
         prefix: &RowPrefix,

@@ -3,9 +3,9 @@
 //!
 //! The store is a separate fjall database, written by its own thread (fjall blocks) and synced on every write. Reads
 //! come from a copy in memory. To detect lost writes, the write count is stored both in the database and in a
-//! `WriteCounter` file, `DIRECTORY.write_count`. On a full disk the store uses preallocated space (`Reserve`), and waits once
-//! that is exhausted. If a shortage of space or descriptors poisons fjall anyway, the database is reopened and the
-//! write repeated.
+//! `WriteCounter` file, `DIRECTORY.write_count`. On a full disk the store uses preallocated space (`Reserve`), and
+//! waits once that is exhausted. If a shortage of space or descriptors poisons fjall anyway, the database is reopened
+//! and the write repeated.
 //!
 //! It is not meant for large values or frequent writes.
 

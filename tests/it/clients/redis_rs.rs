@@ -1,4 +1,4 @@
-//! Tests with the `redis_rs_connection` crate (redis-rs).
+//! Tests with the `redis` crate (redis-rs).
 
 use std::collections::{HashMap, HashSet};
 

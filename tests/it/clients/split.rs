@@ -41,7 +41,7 @@ pub fn split(cluster: &Cluster, first: usize) {
     await_groups(cluster, 2);
 }
 
-/// Waits until every node knows `node_count` groups that serve all slots.
+/// Waits until every node knows `count` groups that serve all slots.
 pub fn await_groups(cluster: &Cluster, count: usize) {
     let size = format!("cluster_size:{count}\r");
     for node in 0..cluster.node_count() {

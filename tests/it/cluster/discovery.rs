@@ -52,7 +52,7 @@ fn start_with_discovery(
     }
 }
 
-/// Asserts that the first `node_count` nodes are voters of one cluster.
+/// Asserts that the first `count` nodes are voters of one cluster.
 fn expect_one_cluster(cluster: &Cluster, count: usize) {
     cluster.wait_for_all(count);
     let id = |node: usize| cluster.raft_field(node, "raft_cluster_id");

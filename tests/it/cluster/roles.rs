@@ -78,7 +78,8 @@ fn an_interrupted_join_is_completed_after_a_restart() {
     await_voters(&cluster, 4);
 }
 
-/// A stopped cluster in which only the leader and node 3 have the entry that adds node 3. Returns it with the followers.
+/// A stopped cluster in which only the leader and node 3 have the entry that adds node 3. Returns it with the
+/// followers.
 fn lose_join_entry(has_checkpoint: bool) -> (Cluster, [usize; 2]) {
     let mut cluster = Cluster::on_loopback(5, 1, &[]);
     // The leader accepts a change for one election timeout after it has lost its quorum.

@@ -37,7 +37,7 @@ fn limit_address_space(process_id: u32, free: u64) {
         rlim_max: libc::RLIM_INFINITY,
     };
     let (process, old) = (process_id as i32, std::ptr::null_mut());
-    // SAFETY: `set_rlimit` outlives the call, and the pointer for the old limit may be null.
+    // SAFETY: `limit` outlives the call, and the pointer for the old limit may be null.
     let result = unsafe { libc::prlimit(process, libc::RLIMIT_AS, &limit, old) };
     assert_eq!(result, 0);
 }

@@ -17,8 +17,8 @@ fn add_crashing_learner(cluster: &mut Cluster, node: usize, failpoint: &str) {
     await_reply(cluster, node, "DBSIZE", ":");
 }
 
-/// Sends `RAFT SPLIT` through node `via`, and waits for the crash of the last learner. Returns the connection that awaits
-/// the reply.
+/// Sends `RAFT SPLIT` through node `via`, and waits for the crash of the last learner. Returns the connection that
+/// awaits the reply.
 fn start_split(
     cluster: &mut Cluster,
     via: usize,

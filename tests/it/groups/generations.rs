@@ -1,4 +1,5 @@
-//! A forced recovery reuses log indexes. Feed positions, ETags and watches from before it must not match the new history.
+//! A forced recovery reuses log indexes. Feed positions, ETags and watches from before it must not match the new
+//! history.
 
 use super::{
     await_groups, await_reply, back_up, expect_exit, expect_replies, kill_and_wipe, recover,

@@ -63,7 +63,7 @@ pub fn serves_all_slots(info: &str) -> bool {
     info.contains("cluster_state:ok") && info.contains("cluster_slots_ok:16384")
 }
 
-/// Waits until every running node knows `node_count` groups with leaders, and holds only its own group's keys.
+/// Waits until every running node knows `count` groups with leaders, and holds only its own group's keys.
 pub fn await_groups(cluster: &Cluster, count: usize) {
     cluster.await_some("all groups are settled", |cluster| {
         let is_settled = |node| {

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use super::TEST_TIMEOUT;
 
-/// A CA (`ca.pem`) and the certificates that it signed: `server` and `client_config`, each with `.pem` and `.key`.
+/// A CA (`ca.pem`) and the certificates that it signed: `server` and `client`, each with `.pem` and `.key`.
 pub struct Certificates {
     folder: TempDir,
     issuer: rcgen::CertifiedIssuer<'static, rcgen::KeyPair>,

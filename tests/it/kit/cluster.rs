@@ -83,7 +83,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Prepares `node_count` nodes that share a loopback, without starting them.
+    /// Prepares `count` nodes that share a loopback, without starting them.
     pub fn on_loopback(count: usize, cores: usize, args: &[&str]) -> Cluster {
         let namespace = match Namespace::create() {
             Ok(namespace) => Some(Arc::new(namespace)),
@@ -107,7 +107,7 @@ impl Cluster {
         cluster
     }
 
-    /// Prepares `node_count` nodes on a network that can be partitioned. Skips the test if that cannot be created.
+    /// Prepares `count` nodes on a network that can be partitioned. Skips the test if that cannot be created.
     pub fn with_network(count: usize, cores: usize, args: &[&str]) -> Option<Cluster> {
         match Network::create(count) {
             Ok(network) => {
@@ -184,7 +184,7 @@ impl Cluster {
         format!("{}:{}", self.members[node].host, self.members[node].port)
     }
 
-    /// The addresses of the first `node_count` nodes, formatted for `--cluster-peers`.
+    /// The addresses of the first `count` nodes, formatted for `--cluster-peers`.
     pub fn peers(&self, count: usize) -> String {
         let peers: Vec<String> = (0..count).map(|node| self.address(node)).collect();
         peers.join(",")
@@ -198,7 +198,7 @@ impl Cluster {
         }
     }
 
-    /// Starts the first `node_count` nodes as a cluster, and waits until all serve.
+    /// Starts the first `count` nodes as a cluster, and waits until all serve.
     pub fn bootstrap(&mut self, count: usize) {
         let (peers, expected) = (self.peers(count), count.to_string());
         for node in 0..count {
@@ -423,7 +423,7 @@ impl Cluster {
         found.expect("a running follower")
     }
 
-    /// Waits until each of the first `node_count` nodes is a voter and takes writes.
+    /// Waits until each of the first `count` nodes is a voter and takes writes.
     pub fn wait_for_all(&self, count: usize) {
         for node in 0..count {
             self.await_some(&format!("node {node} takes writes"), |cluster| {

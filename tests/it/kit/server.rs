@@ -62,7 +62,7 @@ impl Server {
         TestClient::connect(self.port)
     }
 
-    /// A connection of the crate `redis_rs_connection`.
+    /// A connection of the crate `redis`.
     pub fn redis_rs_connection(&self) -> redis::Connection {
         let client = redis::Client::open(format!("redis://127.0.0.1:{}/", self.port)).unwrap();
         let connection = client.get_connection().expect("redis-rs connects");

@@ -49,7 +49,7 @@ where
         }
     }
 
-    /// Modifies the value if the key exists. `cas_loop` is called again after a concurrent write.
+    /// Modifies the value if the key exists. `change` is called again after a concurrent write.
     pub fn and_modify(mut self, change: impl FnMut(&mut V) + Send + 'static) -> Self {
         self.changes.push(Box::new(change));
         self

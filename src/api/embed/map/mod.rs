@@ -205,7 +205,7 @@ where
         })
     }
 
-    /// Atomically inserts, updates or removes a key. `cas_loop` maps the current value to the new one, with `None` for
+    /// Atomically inserts, updates or removes a key. `change` maps the current value to the new one, with `None` for
     /// absent, and is called again after a concurrent write. Returns the new value.
     ///
     /// # Errors

@@ -130,7 +130,7 @@ fn search_cost(set: Option<&SortedSet>, request: &SearchRequest<'_>) -> usize {
     set.map_or(0, members).min(limit) * cost_per_member
 }
 
-/// The ranks of the members in `covering_cells`.
+/// The ranks of the members in `cells`.
 fn rank_ranges<'a>(
     set: &'a SortedSet,
     cells: &'a [Cell],
@@ -144,7 +144,7 @@ fn rank_ranges<'a>(
     })
 }
 
-/// Like [`find_matches`], among the members in `covering_cells`. `distance_to` returns `None` for a point outside the area.
+/// Like [`find_matches`], among the members in `cells`. `distance_to` returns `None` for a point outside the area.
 fn find_in_cells<'s>(
     set: &'s SortedSet,
     request: &SearchRequest<'_>,

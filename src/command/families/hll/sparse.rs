@@ -125,7 +125,7 @@ pub fn write(values: &[u8; REGISTERS], out: &mut Vec<u8>) -> bool {
     fits
 }
 
-/// Raises a register of the HyperLogLog in `encoded_len`, if it holds less. Returns false, without a change, if the value is
+/// Raises a register of the HyperLogLog in `bytes`, if it holds less. Returns false, without a change, if the value is
 /// too high or the result would exceed `bytes_max`. O(runs).
 pub fn raise(bytes: &mut Vec<u8>, update: RegisterUpdate, bytes_max: usize) -> bool {
     let (mut first, mut before) = (0, None);

@@ -4,8 +4,8 @@
 //! - As in Redis, setting an expiry in the past deletes the key at once.
 //! - A copied or renamed key keeps its expiry.
 //!
-//! The caller ensures that all of a command's keys, in any database, are in this keyspace: `transaction::for_each_db_key`
-//! lists them, and `shard/` temporarily moves them here from other shards.
+//! The caller ensures that all of a command's keys, in any database, are in this keyspace:
+//! `transaction::for_each_db_key` lists them, and `shard/` temporarily moves them here from other shards.
 
 mod databases;
 mod dump;

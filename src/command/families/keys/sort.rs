@@ -222,7 +222,7 @@ fn sorted_replies<'k>(
     Ok(replies)
 }
 
-/// Sorts the elements by their `by_pattern` lookups, or by their own values.
+/// Sorts the elements by their `by` lookups, or by their own values.
 fn sort_elements<'k>(
     context: &'k Context<'_>,
     elements: Vec<Cow<'k, [u8]>>,

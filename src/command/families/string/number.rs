@@ -26,7 +26,7 @@ pub(super) fn decrby<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     increment(context, args.get(1), by)
 }
 
-/// Adds `by` to the number at `from_bytes`.
+/// Adds `by` to the number at `key`.
 fn increment<'k>(context: &'k mut Context<'_>, key: &[u8], by: i64) -> Outcome<'k> {
     let Some(text) = context.peek_string(key)? else {
         context.set(key, Value::String(Text::from_int(by)), 0);

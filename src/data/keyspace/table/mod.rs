@@ -450,7 +450,8 @@ impl Table {
         }
     }
 
-    /// Mutably visits the entries of segment `segment_index`. Returns false if there is no such segment. O(segment size).
+    /// Mutably visits the entries of segment `segment_index`. Returns false if there is no such segment. O(segment
+    /// size).
     pub fn for_each_in_segment(
         &mut self,
         segment_index: usize,

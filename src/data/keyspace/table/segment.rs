@@ -69,7 +69,7 @@ impl Segment {
         self.buckets.len() < BUCKETS_BEFORE_SPLIT
     }
 
-    /// The index of the home bucket of `scan_position`. Buckets divide the segment's range evenly.
+    /// The index of the home bucket of `order`. Buckets divide the segment's range evenly.
     #[inline]
     fn home_index(&self, order: u64) -> usize {
         let within = u128::from(order << self.depth);
@@ -131,7 +131,7 @@ impl Segment {
         &self.buckets[self.home_index(hash.scan_position())]
     }
 
-    /// The buckets from the home bucket of `scan_position` to the end.
+    /// The buckets from the home bucket of `order` to the end.
     pub fn buckets_from(&self, order: u64) -> &[Bucket] {
         self.buckets
             .get(self.home_index(order)..)

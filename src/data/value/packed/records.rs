@@ -123,7 +123,7 @@ pub struct RecordLocation {
     span: Span,
 }
 
-/// Looks for `name_start`.
+/// Looks for `name`.
 #[inline]
 pub fn find<const PAIRS: bool>(block: &Block, name: &[u8]) -> Option<RecordLocation> {
     let (bytes, count) = (block.bytes(), block.count());
@@ -213,7 +213,7 @@ pub fn get<const PAIRS: bool>(block: &Block, index: usize) -> Option<(&[u8], &[u
     ))
 }
 
-/// Sets the value of `name_start`, appending it if absent. Returns whether it is new.
+/// Sets the value of `name`, appending it if absent. Returns whether it is new.
 #[inline]
 pub fn insert<const PAIRS: bool>(
     block: &mut Block,

@@ -251,7 +251,7 @@ impl<R: Record> IdMap<R> {
         }
     }
 
-    /// Applies `update_page` to a page and updates the capacity.
+    /// Applies `change` to a page and updates the capacity.
     fn update_page(&mut self, page_index: usize, change: impl FnOnce(&mut Vec<R>)) {
         let records = &mut self.pages[page_index].records;
         self.capacity -= records.capacity();

@@ -42,7 +42,8 @@ pub enum ReferencePolicy {
 #[derive(Debug, Clone, Copy)]
 pub struct Trim {
     pub threshold: TrimThreshold,
-    /// Remove only entire blocks, which may leave extra entries. As in Redis, applies only with [`ReferencePolicy::Keep`].
+    /// Remove only entire blocks, which may leave extra entries. As in Redis, applies only with
+    /// [`ReferencePolicy::Keep`].
     pub is_approximate: bool,
     /// The maximum number of entries to remove.
     pub limit: usize,

@@ -216,7 +216,7 @@ impl PeerSync {
     }
 }
 
-/// Sleeps for `pause_ms` plus the time that the rate limit allots to `record_bytes`.
+/// Sleeps for `pause_ms` plus the time that the rate limit allots to `bytes`.
 async fn throttle(pause_ms: u64, bytes: usize) {
     let ms = pause_ms + (bytes / EVENTUAL_BYTES_PER_MS) as u64;
     if ms > 0 {

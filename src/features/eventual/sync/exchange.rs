@@ -1,4 +1,5 @@
-//! This node's part in the sync: it pushes changes, tracks the peers' clocks, and decides when the initial sync is done.
+//! This node's part in the sync: it pushes changes, tracks the peers' clocks, and decides when the initial sync is
+//! done.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

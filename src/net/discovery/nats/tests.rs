@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::net::discovery::server_tests::TestServer;
 
-/// Creates a directory with a test CA (`ca.pem`), and with `start_nats_server` and `client` certificates and keys for 127.0.0.1.
+/// Creates a directory with a test CA (`ca.pem`), and with `server` and `client` certificates and keys for 127.0.0.1.
 fn create_certificates() -> TempDir {
     let folder = tempfile::tempdir().unwrap();
     let mut params = rcgen::CertificateParams::default();

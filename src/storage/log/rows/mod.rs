@@ -194,7 +194,7 @@ impl State {
         None
     }
 
-    /// Records a commit that included this many `count_truncations`.
+    /// Records a commit that included this many `truncations`.
     fn record_commit(&mut self, extent: RowExtent, synced: bool, truncations: usize) {
         self.extent = extent;
         self.truncations_queued -= truncations;

@@ -206,7 +206,7 @@ impl SegmentFile {
         Ok(bytes)
     }
 
-    /// As [`SegmentFile::read_at`], replacing the content of `size_bytes` and reusing it if it is long enough.
+    /// As [`SegmentFile::read_at`], replacing the content of `bytes` and reusing it if it is long enough.
     pub(super) fn read_into(
         &self,
         bytes: &mut Vec<u8>,
@@ -249,7 +249,7 @@ pub(super) enum Preallocation {
     Fallocate,
 }
 
-/// Turns the file at `path` into the segment `sequence` of at least `size_bytes`: writes the header, extends the file with
+/// Turns the file at `path` into the segment `sequence` of at least `bytes`: writes the header, extends the file with
 /// zeros, and syncs. Fails with `ErrorKind::Interrupted` if `should_continue`, which is polled, returns false.
 pub(super) fn initialise(
     path: &Path,

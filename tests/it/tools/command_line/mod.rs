@@ -34,7 +34,7 @@ struct ToolOutput {
     stderr: String,
 }
 
-/// `run_quorate` with the words of `line`, in a working directory.
+/// `quorate` with the words of `line`, in a working directory.
 fn quorate_command(directory: &Path, line: &str) -> Command {
     let mut command = Command::new(program());
     command.args(line.split_whitespace()).current_dir(directory);
@@ -51,7 +51,7 @@ fn run_to_completion(command: &mut Command) -> ToolOutput {
     }
 }
 
-/// Runs `run_quorate` in an empty directory.
+/// Runs `quorate` in an empty directory.
 fn run_quorate(line: &str) -> ToolOutput {
     run_to_completion(&mut quorate_command(
         tempfile::tempdir().unwrap().path(),

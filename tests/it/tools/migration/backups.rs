@@ -163,7 +163,7 @@ impl MotoServer {
         response
     }
 
-    /// Runs `run_quorate` with this server's endpoint and credentials.
+    /// Runs `quorate` with this server's endpoint and credentials.
     fn run_quorate(&self, args: &[&str]) -> ToolOutput {
         run_quorate_with(args, |command| {
             let endpoint = format!("http://127.0.0.1:{}", self.port);

@@ -6,7 +6,7 @@ use super::s3_mock::MockBucket;
 use super::targets::{connect, run_all};
 use super::{ToolOutput, path_str, run_quorate_with};
 
-/// Runs `run_against_bucket` against the mock, with no other environment than `variables`.
+/// Runs `quorate` against the mock, with no other environment than `variables`.
 pub fn run_against_bucket(
     bucket: &MockBucket,
     scheme: &str,

@@ -53,7 +53,7 @@ impl ToolOutput {
     }
 }
 
-/// Runs `run_quorate` with these arguments until it ends.
+/// Runs `quorate` with these arguments until it ends.
 fn run_quorate<A: AsRef<std::ffi::OsStr>>(args: &[A]) -> ToolOutput {
     run_quorate_with(args, |_| {})
 }
