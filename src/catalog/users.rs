@@ -55,7 +55,14 @@ mod tests {
         assert_eq!(users.get(b"alice").unwrap().rules(), user.rules());
         let again = Catalog::from_bytes(catalog.as_bytes()).unwrap();
         assert_eq!(again, catalog);
-        assert_eq!(again.users(&OPTIONS).get(b"alice").unwrap().made_at(), 3);
+        assert_eq!(
+            again
+                .users(&OPTIONS)
+                .get(b"alice")
+                .unwrap()
+                .created_version(),
+            3
+        );
         let settings = Change::from_settings(&[("set-max-intset-entries".into(), "7".into())]);
         catalog.apply_change(settings).unwrap();
         assert!(Arc::ptr_eq(catalog.users(&OPTIONS), &users));

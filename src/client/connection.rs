@@ -286,7 +286,7 @@ impl Client {
     }
 
     /// Like [`Client::reserve_ordered`], but the reply is held back until [`Client::release`].
-    pub fn reserve_guarded(&mut self) -> u32 {
+    pub fn reserve_all_voters(&mut self) -> u32 {
         let seq = self.reserve_ordered();
         if let Some(last @ ReplySlot::Awaited) = self.reply_slots.back_mut() {
             *last = ReplySlot::Guarded(None);

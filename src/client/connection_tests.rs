@@ -72,7 +72,7 @@ fn a_guarded_reply_is_sent_after_arrival_and_release() {
         let (first, has_older, failed) = (case & 1 == 0, case & 2 == 0, case & 4 == 0);
         let mut client = Client::default();
         let before = has_older.then(|| client.reserve_ordered());
-        let guarded = client.reserve_guarded();
+        let guarded = client.reserve_all_voters();
         client.reply(&Reply::Int(9));
         let failure = failed.then_some(&error);
         if first {

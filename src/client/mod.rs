@@ -5,7 +5,7 @@
 //! - Replies leave in the order of the requests, whichever core or node produces them.
 //! - A client's outstanding replies are bounded. At the limit, no more of its requests are read.
 //!
-//! Not done here: sockets (`server`), in-process calls (`embed`), running commands (`node`).
+//! Not done here: sockets (`server`), in-process calls (`server/inprocess/`), running commands (`node`).
 
 mod blocking;
 mod connection;

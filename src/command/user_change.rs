@@ -194,7 +194,7 @@ pub(super) fn replace<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
             continue;
         }
         // Keep the creation position, so that an existing user's connections stay open.
-        let created_at = existing.map_or(context.version, |user| user.made_at());
+        let created_at = existing.map_or(context.version, |user| user.created_version());
         let user = User::read(name, created_at, rules, &REPLICATED_RULE_OPTIONS);
         let user = user.map_err(|error| Error::new(format!("ERR {error}")))?;
         change.put_user(&user.changed_at(context.now_ms));

@@ -1,4 +1,4 @@
-//! Maps each [`PeerCall`] to its handler. Runs on the Raft core.
+//! Maps each [`PeerCall`], a request from another node outside Raft's own protocol, to its handler on the Raft core.
 //!
 //! Calls are dispatched in arrival order. A handler that depends on that order queues its work before it returns its
 //! future.
@@ -20,7 +20,7 @@ type Response = LocalBoxFuture<'static, Bytes>;
 /// Serves the calls of other nodes.
 pub struct PeerDispatcher {
     cluster: Rc<Cluster>,
-    /// Weak, because [`Groups`] holds the dispatcher.
+    /// The reference is weak, because [`Groups`] holds the dispatcher.
     groups: OnceCell<Weak<Groups>>,
 }
 
@@ -39,7 +39,7 @@ impl PeerDispatcher {
         self.cluster.clone()
     }
 
-    /// Starts partitioning. Its calls are unsupported before this, and after the result is dropped.
+    /// Starts partitioning (several Raft groups). Calls between groups are served only while the returned value lives.
     pub fn start_groups(self: Rc<Self>) -> Rc<Groups> {
         let groups = Groups::start(self.cluster.clone(), self.clone());
         self.groups.get_or_init(|| Rc::downgrade(&groups));

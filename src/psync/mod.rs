@@ -175,12 +175,12 @@ impl Replicas {
         (self.has_streams(), waiting)
     }
 
-    /// The replicas, for `INFO`. The last write is at log index `written_index`.
-    fn views(&self, written_index: u64, now_ms: u64) -> Vec<ReplicaView> {
+    /// The replicas, for `INFO`. The last write is at log index `last_command_index`.
+    fn views(&self, last_command_index: u64, now_ms: u64) -> Vec<ReplicaView> {
         let streams = self.streams.borrow();
         let views = streams
             .iter()
-            .map(|entry| entry.1.views(written_index, now_ms));
+            .map(|entry| entry.1.views(last_command_index, now_ms));
         views.flatten().collect()
     }
 }

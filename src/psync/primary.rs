@@ -128,10 +128,12 @@ impl Primary {
         }
     }
 
-    /// The replicas, for `INFO`. The last write is at `written_index`.
-    pub fn views(&self, written_index: u64, now_ms: u64) -> Vec<ReplicaView> {
+    /// The replicas, for `INFO`. The last write is at `last_command_index`.
+    pub fn views(&self, last_command_index: u64, now_ms: u64) -> Vec<ReplicaView> {
         let replicas = self.replicas.as_ref();
-        replicas.map_or(Vec::new(), |replicas| replicas.views(written_index, now_ms))
+        replicas.map_or(Vec::new(), |replicas| {
+            replicas.views(last_command_index, now_ms)
+        })
     }
 
     /// Starts a full or partial sync. Runs on the Raft core.

@@ -197,10 +197,10 @@ impl State {
     }
 
     /// A lower bound of the log index that is complete at `offset`. `None` if `offset` covers everything up to the last
-    /// write, at `written_index`.
-    fn index_at(&self, offset: u64, written_index: u64) -> Option<u64> {
+    /// write, at `last_command_index`.
+    fn index_at(&self, offset: u64, last_command_index: u64) -> Option<u64> {
         if offset >= self.commands_end_offset {
-            return (self.index < written_index).then_some(self.index);
+            return (self.index < last_command_index).then_some(self.index);
         }
         let next_block = self
             .blocks
@@ -380,8 +380,8 @@ impl ReplicationStream {
         pings
     }
 
-    /// The replicas, for `INFO`. The last write is at log index `written_index`.
-    pub fn views(&self, written_index: u64, now_ms: u64) -> Vec<ReplicaView> {
+    /// The replicas, for `INFO`. The last write is at log index `last_command_index`.
+    pub fn views(&self, last_command_index: u64, now_ms: u64) -> Vec<ReplicaView> {
         let state = self.0.state.lock();
         let connected = state
             .replicas
@@ -396,7 +396,7 @@ impl ReplicationStream {
                 _ => "online",
             },
             acked_index: match replica.stage {
-                Stage::Online => state.index_at(replica.acked_offset, written_index),
+                Stage::Online => state.index_at(replica.acked_offset, last_command_index),
                 _ => Some(0),
             },
             idle_ms: now_ms.saturating_sub(replica.last_active_ms),

@@ -1,4 +1,4 @@
-//! The runtime: executors, timers, each core's ring, cross-core queues, wakes, and the host's limits.
+//! The runtime: executors, timers, each core's ring, cross-core queues, wakeups, and the host's limits.
 //!
 //! Each core runs one [`Runtime`]: an executor for its tasks, and a [`ring`] for sockets and files. With io_uring the
 //! executor is glommio's, but the ring is quorate's own, because glommio's lacks COOP_TASKRUN, and its TCP streams cost
@@ -16,9 +16,9 @@
 //! - A core announces that it will sleep before it checks its queues for the last time, so any later push rings its
 //!   doorbell.
 //! - Futures that other threads wake are awaited through [`cross_thread`]. Every task goes through [`spawn`] or
-//!   [`counted`], because a core sleeps when no counted task has run.
+//!   [`counted`], which record each poll, because a core sleeps when no task was polled.
 //!
-//! Not done here: protocols and file formats (`resp/`, `log/`).
+//! Not done here: protocols and file formats (`net/resp/`, `storage/log/`).
 
 pub mod allocator;
 pub mod backend;

@@ -333,7 +333,7 @@ fn load_files(
                     if !entry.is_continuation {
                         loader.pipeline.set_input_offset(base_offset + offset);
                     }
-                    if prescan.is_replayed(entry.db, entry.key) {
+                    if prescan.is_touched_by_aof(entry.db, entry.key) {
                         replay.load_entry(&entry, dialect)?;
                     } else if let Some(db) = prescan.destination(entry.db)
                         && (base_offset + offset >= resume_at
@@ -343,7 +343,7 @@ fn load_files(
                         loader.load_entry(&Entry { db, ..entry }, dialect)?;
                     }
                 }
-                InputRecord::Item(Item::Library(_), _) if !prescan.has_catalog(file) => {}
+                InputRecord::Item(Item::Library(_), _) if !prescan.is_catalog_source(file) => {}
                 InputRecord::Item(Item::Library(code), _) if prescan.has_commands => {
                     replay.load_library(code, loader)
                 }

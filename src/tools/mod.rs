@@ -24,10 +24,10 @@
 //!   (`outcome.rs`).
 //! - A tool covers every group of a partitioned cluster (`groups.rs`), or fails.
 //! - A tool's `clap` definition is the one source of its parser, help, completions and man page. The server's own
-//!   arguments follow Redis' rules, which `clap` cannot express; `config` parses them.
+//!   arguments follow Redis' rules, which `clap` cannot express; `base/config` parses them.
 //! - All messages go through `output.rs`, which survives a closed pipe and redacts passwords.
 //!
-//! Not done here: continuous replication (`replicaof/`), and the file format (`rdb/`).
+//! Not done here: continuous replication (`features/replicaof/`), and the file format (`data/rdb/`).
 
 mod aof;
 mod arguments;

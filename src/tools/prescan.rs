@@ -22,10 +22,10 @@ use super::records::{InputRecord, each_record};
 #[derive(Default)]
 pub struct Prescan {
     pub total_bytes: u64,
-    /// The auxiliary fields of the file for which [`Prescan::has_catalog`] is true.
+    /// The auxiliary fields of the file for which [`Prescan::is_catalog_source`] is true.
     pub aux: Vec<(Vec<u8>, Vec<u8>)>,
-    /// For each file, in order, the requested slots that it contains. Slots are missing only from a single group's
-    /// snapshot or a partial export.
+    /// The slot ranges to import from each file, in order. A single group's snapshot or a partial export covers only
+    /// some slots.
     pub slots: Vec<Vec<SlotRange>>,
     pub has_commands: bool,
     /// Set if the last file is truncated.
@@ -89,7 +89,7 @@ impl Prescan {
             })?;
             let held = common_slots(slots, input.slots).map(|held| subtract_slots(held, &missing));
             prescan.slots.push(held.unwrap_or_default());
-            if !aux.is_empty() && prescan.has_catalog(prescan.slots.len() - 1) {
+            if !aux.is_empty() && prescan.is_catalog_source(prescan.slots.len() - 1) {
                 prescan.aux = aux;
             }
             if !has_checksum {
@@ -102,7 +102,7 @@ impl Prescan {
 
     /// Whether to import the functions, users and settings of the file with this index. With one file per group, only
     /// the first group's are authoritative.
-    pub fn has_catalog(&self, file: usize) -> bool {
+    pub fn is_catalog_source(&self, file: usize) -> bool {
         let start = |held: &[SlotRange]| held.first().map_or(u16::MAX, |slots| slots.start);
         let first_slot = start(&self.slots[file]);
         self.slots.iter().all(|other| first_slot <= start(other))
@@ -142,13 +142,13 @@ impl Prescan {
 
     /// Whether the commands may read or change a key of the snapshot.
     #[inline]
-    pub fn is_replayed(&self, db: u64, key: &[u8]) -> bool {
+    pub fn is_touched_by_aof(&self, db: u64, key: &[u8]) -> bool {
         self.has_commands
             && db < DATABASES as u64
             && (self.touches_any_key || self.touched_keys.contains(&xxh3_64(key)))
     }
 
-    /// The final database of a snapshot key that is not replayed. `None` if it is flushed.
+    /// The database, after all `SWAPDB`s, of a snapshot key that no AOF command touches. `None` if it is flushed.
     #[inline]
     pub fn destination(&self, db: u64) -> Option<u64> {
         if !self.has_commands || db >= DATABASES as u64 {

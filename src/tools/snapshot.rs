@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 /// Read timeout for a group's node until its snapshot is requested. A node without a quorum replies after 5 s.
 const GROUP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The error of a tool that has left out every group.
+/// The error when `--allow-partial` has skipped every Raft group.
 pub const NO_GROUP_ERROR: &str = "no group could be read";
 
 /// The newest Valkey whose files are read.
@@ -275,7 +275,7 @@ impl SnapshotSource {
                 .map_err(|error| with_endpoint(&error))?;
         }
         let header = FileReader::new(&self.link.client.pending()[..header_bytes]);
-        let mut header = header.map_err(|damage| with_endpoint(&damage))?;
+        let mut header = header.map_err(|error| with_endpoint(&error))?;
         let slots = match header.next_item() {
             Ok(Item::Aux(name, slots)) if name == SLOTS_FIELD.as_bytes() => parse_slots(slots)?,
             _ => SlotRange::ALL,

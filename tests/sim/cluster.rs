@@ -423,13 +423,13 @@ impl Cluster {
 impl Machine {
     /// Opens the stores for a starting process.
     fn open_disks(&self) -> Disks {
-        let write_ended = Rc::new(Cell::new(false));
+        let log_write_done = Rc::new(Cell::new(false));
         Disks {
-            log: DiskLog::open(&self.disk, write_ended.clone()),
-            may_have_lost: self.disk.may_have_lost(),
+            log: DiskLog::open(&self.disk, log_write_done.clone()),
+            may_have_lost_entries: self.disk.may_have_lost(),
             meta: self.meta.clone(),
             checkpoint_db: self.checkpoint_db.borrow().clone(),
-            write_ended,
+            log_write_done,
         }
     }
 

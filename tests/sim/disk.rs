@@ -245,7 +245,7 @@ struct Inner {
     is_full: Cell<bool>,
     writer: RefCell<Option<Waker>>,
     poison: RefCell<Option<String>>,
-    write_ended: Rc<Cell<bool>>,
+    log_write_done: Rc<Cell<bool>>,
 }
 
 struct SyncWaiter {
@@ -254,8 +254,8 @@ struct SyncWaiter {
 }
 
 impl DiskLog {
-    /// Opens the log on `disk`. `write_ended` is set whenever a sync completes.
-    pub fn open(disk: &Rc<Disk>, write_ended: Rc<Cell<bool>>) -> Rc<DiskLog> {
+    /// Opens the log on `disk`. `log_write_done` is set whenever a sync completes.
+    pub fn open(disk: &Rc<Disk>, log_write_done: Rc<Cell<bool>>) -> Rc<DiskLog> {
         let content = disk.content_with_unsynced();
         // Recovery makes everything that it finds durable.
         for pending in disk.unsynced.take() {
@@ -275,7 +275,7 @@ impl DiskLog {
             is_full: Cell::new(false),
             writer: RefCell::new(None),
             poison: RefCell::new(None),
-            write_ended,
+            log_write_done,
         });
         rt::spawn(inner.clone().run_writer());
         Rc::new(DiskLog(inner))
@@ -357,7 +357,7 @@ impl Inner {
         self.synced_changes.set(change_count);
         let last = self.disk.durable.borrow().last();
         self.synced_index.set(last.map_or(0, |last| last.index));
-        self.write_ended.set(true);
+        self.log_write_done.set(true);
         loop {
             let mut waiting = self.sync_waiters.borrow_mut();
             match waiting.front() {

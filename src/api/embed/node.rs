@@ -102,7 +102,7 @@ impl Node {
         self.0.next_shard.fetch_add(1, Ordering::Relaxed) % self.0.layout.shards
     }
 
-    /// Opens a session, which provides ordered calls, transactions and per-session levels.
+    /// Opens a session, which provides ordered calls, transactions, and its own durability and consistency levels.
     pub fn session(&self) -> Session {
         self.session_on(self.next_shard())
     }
@@ -139,7 +139,8 @@ impl Node {
         Ready::new(self.clone())
     }
 
-    /// Whether some clients get `-LOADING` although the application's reads succeed. May be slightly stale.
+    /// Whether the node is catching up after its start, or has no catalog yet. Clients may then get `-LOADING` even
+    /// though the application's reads succeed. The result may be slightly stale.
     pub(crate) fn is_loading(&self) -> bool {
         self.0.node_state.is_loading()
     }
@@ -155,7 +156,7 @@ impl Node {
         self.0.node_state.is_leader()
     }
 
-    /// Whether this node's group has the first slots, or is the only one.
+    /// Whether this node's Raft group owns slot 0.
     pub(super) fn is_in_first_group(&self) -> bool {
         self.0.node_state.slots().start == 0
     }
@@ -179,8 +180,8 @@ impl Node {
     /// Reads the change feed from the log index `from`, or from now on if that is 0: see [`Changes`].
     ///
     /// # Errors
-    /// [`Error::Command`] if `change-feed-size` is 0, or `from` is in the feed of a group that has split off without
-    /// this node.
+    /// [`Error::Command`] if `change-feed-size` is 0, or if `from`, which encodes its group, belongs to a split-off
+    /// group that this node is not in.
     pub fn changes(&self, from: u64) -> Result<Changes, Error> {
         let disabled = || {
             let text = "ERR the change feed is disabled: set change-feed-size";

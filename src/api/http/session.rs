@@ -66,7 +66,9 @@ impl<'s> HttpSession<'s> {
             session.execute([b"AUTH", &name[..], password]).await?;
             let users = state.node.users();
             // A user that is not in this node's snapshot yet may be `nopass`.
-            let is_nopass = users.get(name).is_none_or(|user| user.takes_any());
+            let is_nopass = users
+                .get(name)
+                .is_none_or(|user| user.accepts_any_password());
             if is_nopass && !identity.is_local {
                 return Err(noauth_error(
                     "this user has no password, which remote clients need",
@@ -278,7 +280,7 @@ fn token_owner(state: &HttpState, token: &[u8]) -> Option<Vec<u8>> {
     let users = state.node.users();
     let owners = users
         .iter()
-        .filter(|user| !user.takes_any() && user.takes(&password));
+        .filter(|user| !user.accepts_any_password() && user.accepts_password(&password));
     let names: Vec<Vec<u8>> = owners.map(|user| user.name().to_vec()).collect();
     match &names[..] {
         [name] => Some(name.clone()),

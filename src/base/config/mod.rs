@@ -11,7 +11,7 @@
 //! Values are applied in this order, and the last wins: the default, the file with its includes, standard input, the
 //! command line.
 //!
-//! Not done here: resolving `cores` against the machine (`main`), acting on a change (`node/`).
+//! Not done here: resolving `cores` against the machine (`server/assembly/`), acting on a change (`node/`).
 
 mod cluster;
 mod directive;

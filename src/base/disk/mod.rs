@@ -5,7 +5,7 @@
 //! - A lack of space or descriptors is a *shortage*: storage waits until it ends, and fails only on other errors.
 //! - Recovery reads no file before [`drop_cache`] has run on it.
 //!
-//! Not done here: I/O on a core (`rt`), and handling a nearly full disk (`log`, `node`).
+//! Not done here: I/O on a core (`rt`), and handling a nearly full disk (`storage/log`, `node`).
 
 mod page_cache;
 

@@ -1,7 +1,7 @@
 //! All fixed limits and timeouts, each with its reason.
 //!
-//! A limit that users may want to change is a setting instead (`config`). This file has the general limits, and the
-//! others are grouped by topic:
+//! A limit that users may want to change is a setting instead (`base/config`). This file has the general limits, and
+//! the others are grouped by topic:
 //! - `peers.rs`: traffic between nodes
 //! - `scripts.rs`: scripts and functions
 //! - `eviction.rs`: eviction

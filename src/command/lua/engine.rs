@@ -255,7 +255,7 @@ impl Engine {
         } else if failed {
             Err(Failure::read(lua, lua.top()).into_error(name))
         } else {
-            Ok(reply::read(lua, lua.top(), protocol, input))
+            Ok(reply::lua_to_reply(lua, lua.top(), protocol, input))
         }
     }
 }

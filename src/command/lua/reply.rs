@@ -33,7 +33,12 @@ pub fn push_field(lua: Lua, table: i32, name: &str) -> Kind {
 }
 
 /// Converts a script's result to a reply. `script_protocol` is the protocol set by `redis.setresp`.
-pub fn read(lua: Lua, index: i32, script_protocol: Protocol, input: &Input<'_>) -> Reply<'static> {
+pub fn lua_to_reply(
+    lua: Lua,
+    index: i32,
+    script_protocol: Protocol,
+    input: &Input<'_>,
+) -> Reply<'static> {
     let bytes_max = input.limits.reply_bytes_max();
     let mut reader = Reader {
         lua,

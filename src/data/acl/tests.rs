@@ -175,7 +175,7 @@ fn keys_and_channels_match_patterns() {
 fn only_the_password_hash_is_stored() {
     let mut user = user_with("on >s3cret").unwrap();
     let hash = Password::of(b"s3cret");
-    assert!(user.takes(&hash) && !user.takes(&Password::of(b"other")));
+    assert!(user.accepts_password(&hash) && !user.accepts_password(&Password::of(b"other")));
     assert_eq!(Password::from_hex(hash.to_string().as_bytes()), Some(hash));
     let shown = format!("{user:?}");
     assert!(!shown.contains("s3cret") && !shown.contains(&hash.to_string()[..8]));
@@ -188,16 +188,16 @@ fn only_the_password_hash_is_stored() {
         format!("!{hash}").as_bytes()
     );
     user.apply(b"off", &OPTIONS).unwrap();
-    assert!(!user.takes(&hash));
+    assert!(!user.accepts_password(&hash));
     user.apply(b"on", &OPTIONS).unwrap();
     user.apply(format!("!{hash}").as_bytes(), &OPTIONS).unwrap();
-    assert!(!user.takes(&hash));
+    assert!(!user.accepts_password(&hash));
     user.apply(b"nopass", &OPTIONS).unwrap();
-    assert!(user.takes(&Password::of(b"any")) && user.is_open());
+    assert!(user.accepts_password(&Password::of(b"any")) && user.is_open());
 }
 
 #[test]
-fn unchanged_rows_are_not_parsed_again() {
+fn unchanged_serialized_users_are_not_reparsed() {
     let row = |rules: &str| Arc::<[u8]>::from(user_with(rules).unwrap().row());
     let (one, two) = (row("on +get"), row("+set"));
     let only_alice = Users::of([(&b"alice"[..], &one)].into_iter(), None, &OPTIONS);
@@ -210,12 +210,12 @@ fn unchanged_rows_are_not_parsed_again() {
     assert!(is_same(b"alice") && is_same(DEFAULT));
     let names: Vec<&[u8]> = both.iter().map(|user| user.name()).collect();
     assert_eq!(names, [&b"alice"[..], b"bob", DEFAULT]);
-    assert_eq!(both.get(b"alice").unwrap().made_at(), 7);
+    assert_eq!(both.get(b"alice").unwrap().created_version(), 7);
     let later = user_with("on").unwrap().changed_at(8).row().into();
     let users = Users::of([(&b"alice"[..], &later)].into_iter(), None, &OPTIONS);
     assert_eq!(users.get(b"alice").unwrap().changed_ms(), 8);
     assert!(both.default_user().is_open() && both.default_user().is_unrestricted());
-    // A corrupt row gives a user without permissions.
+    // A corrupt serialized user loads as disabled, without permissions.
     let damaged = Arc::<[u8]>::from(&b"1234567812345678nonsense"[..]);
     let rows = [(DEFAULT, &damaged)];
     let users = Users::of(rows.into_iter(), None, &OPTIONS);

@@ -10,7 +10,7 @@ use super::{Password, RuleError, RuleOptions, Selector};
 pub struct User {
     name: Box<[u8]>,
     /// The log position at which the user was created, which distinguishes it from a deleted user with the same name.
-    made_at: u64,
+    created_version: u64,
     /// When the rules last changed, in Unix ms.
     changed_ms: u64,
     is_on: bool,
@@ -25,10 +25,10 @@ pub struct User {
 
 impl User {
     /// A disabled user without permissions.
-    pub fn new(name: &[u8], made_at: u64, all_channels: bool) -> User {
+    pub fn new(name: &[u8], created_version: u64, all_channels: bool) -> User {
         User {
             name: name.into(),
-            made_at,
+            created_version,
             changed_ms: 0,
             is_on: false,
             nopass: false,
@@ -60,11 +60,11 @@ impl User {
     /// The error of the first invalid rule.
     pub fn read(
         name: &[u8],
-        made_at: u64,
+        created_version: u64,
         rules: &[u8],
         options: &RuleOptions,
     ) -> Result<User, RuleError> {
-        let mut user = User::new(name, made_at, false);
+        let mut user = User::new(name, created_version, false);
         let words: Vec<&[u8]> = split_words(rules).collect();
         for rule in join_selectors(&words).map_err(|_| RuleError::Syntax)? {
             user.apply(&rule, options)?;
@@ -108,7 +108,7 @@ impl User {
             }
             _ if is("clearselectors") => self.selectors.truncate(1),
             _ if is("reset") => {
-                let new = User::new(&self.name, self.made_at, options.all_channels);
+                let new = User::new(&self.name, self.created_version, options.all_channels);
                 *self = new.changed_at(self.changed_ms);
             }
             _ => self.selectors[0].apply(rule, options)?,
@@ -133,7 +133,7 @@ impl User {
             keeps_unknown: true,
             ..*options
         };
-        let user = User::read(&self.name, self.made_at, &self.rules(), &options);
+        let user = User::read(&self.name, self.created_version, &self.rules(), &options);
         user.map_err(|_| RuleError::Ambiguous)
     }
 
@@ -142,8 +142,8 @@ impl User {
     }
 
     /// The log position at which the user was created, or 0 for an initial user.
-    pub fn made_at(&self) -> u64 {
-        self.made_at
+    pub fn created_version(&self) -> u64 {
+        self.created_version
     }
 
     /// When the rules last changed, in Unix ms, or 0 if they never did.
@@ -157,7 +157,7 @@ impl User {
     }
 
     /// Whether any password is accepted (`nopass`).
-    pub fn takes_any(&self) -> bool {
+    pub fn accepts_any_password(&self) -> bool {
         self.nopass
     }
 
@@ -167,7 +167,7 @@ impl User {
     }
 
     /// Whether the user is enabled and accepts this password. Compares with each password in constant time.
-    pub fn takes(&self, password: &Password) -> bool {
+    pub fn accepts_password(&self, password: &Password) -> bool {
         let known = self.passwords.iter();
         let is_known = known.fold(false, |found, stored| {
             found | stored.constant_time_eq(password)

@@ -48,7 +48,7 @@ impl User {
     /// | 8 | time of the last rule change, Unix ms, little-endian |
     /// | .. | its rules, as `ACL LIST` shows them |
     pub fn row(&self) -> Vec<u8> {
-        let header = [self.made_at(), self.changed_ms()].map(u64::to_le_bytes);
+        let header = [self.created_version(), self.changed_ms()].map(u64::to_le_bytes);
         [header.as_flattened(), &self.rules()[..]].concat()
     }
 
@@ -57,9 +57,9 @@ impl User {
         let Some((header, rules)) = row.split_first_chunk::<HEADER_BYTES>() else {
             return User::new(name, 0, false);
         };
-        let (made_at, changed_ms) = (read_u64_le(&header[..8]), read_u64_le(&header[8..]));
-        let user = User::read(name, made_at, rules, options);
-        let user = user.unwrap_or_else(|_| User::new(name, made_at, false));
+        let (created_version, changed_ms) = (read_u64_le(&header[..8]), read_u64_le(&header[8..]));
+        let user = User::read(name, created_version, rules, options);
+        let user = user.unwrap_or_else(|_| User::new(name, created_version, false));
         user.changed_at(changed_ms)
     }
 }

@@ -36,8 +36,8 @@ impl LongDouble {
         infinite: false,
     };
 
-    /// Parses `[+-]digits[.digits][e[+-]digits]` or `[+-]inf[inity]`. `None` for anything else, including out-of-range
-    /// values and hexadecimal, which Redis accepts.
+    /// Parses `[+-]digits[.digits][e[+-]digits]` or `[+-]inf[inity]`. Returns `None` if the text is malformed or out of
+    /// range. Unlike Redis, it rejects hexadecimal.
     pub fn parse(text: &[u8]) -> Option<LongDouble> {
         if text.len() >= TEXT_BYTES_MAX {
             return None;
@@ -216,7 +216,7 @@ fn parse_exponent(text: &[u8]) -> Option<i64> {
     Some(if negative { -scale } else { scale })
 }
 
-/// Rounds `bits * 2^exponent` to 64 bits, half to even. `bits` is not 0.
+/// Rounds `bits * 2^exponent` to 64 bits, half to even. `bits` must not be 0.
 fn round(bits: u128, exponent: i32) -> (u64, i32) {
     let length = 128 - bits.leading_zeros();
     if length <= 64 {

@@ -13,7 +13,7 @@
 //! A small collection is packed into one allocation (`packed`). A large one has an allocation per member (`members`),
 //! which all its indexes share.
 //!
-//! Commands are in `command/`, and key expiry is in `keyspace/`.
+//! Commands are in `command/`, and key expiry is in `data/keyspace/`.
 
 pub mod chunk;
 pub mod custom;

@@ -35,7 +35,7 @@
 //! - No core waits for the writer. Changes that it cannot accept in time are lost for all consumers, who are told so.
 //! - A slow consumer costs nothing: it reads from the files.
 //!
-//! Event names are defined in `pubsub/notifications.rs`, and access control in `http/`.
+//! Event names are defined in `features/pubsub/notifications.rs`, and access control in `api/http/`.
 
 mod buffer;
 mod consumer;

@@ -14,13 +14,13 @@ use super::replica::{Replica, parse_counter_base};
 use super::state::{CrdtState, KeyStamps};
 
 /// A key's fingerprint covers this many leading bytes of its value, plus the length and the stamps.
-const COMPARED_BYTES: usize = 64;
+const FINGERPRINT_PREFIX_BYTES: usize = 64;
 
 /// A request from the sync task to this node's replicas.
 #[derive(Debug, Clone)]
 pub enum SyncRequest {
-    /// Lists a slice of the scan order, in the format of [`decode_summaries`]. Includes only tombstones newer than the
-    /// stamp.
+    /// Lists summaries of the keys in a hash range, and of the tombstones there that are newer than the stamp, in the
+    /// format of [`decode_summaries`].
     List(ScanOrderRange, Stamp),
     /// Fetches the records of keys, each given as a database (1 byte) and a scan position (8 bytes).
     Fetch(Bytes),
@@ -35,6 +35,7 @@ pub const KEY_SUMMARY_BYTES: usize = 29;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeySummary {
     pub db: u8,
+    /// The key's scan position: [`Hash64::sort_key`].
     pub position: u64,
     /// The stamp of the key's last write, or `COUNTER_STAMP` for a counter.
     pub write_stamp: Stamp,
@@ -45,7 +46,7 @@ pub struct KeySummary {
 }
 
 /// Replaces a counter's write stamp, so that both nodes send theirs: each may have increments that the other lacks.
-const COUNTER_STAMP: Stamp = Stamp::END;
+const COUNTER_STAMP: Stamp = Stamp::INFINITY;
 
 impl KeySummary {
     /// Whether to send this version of a key to a node that has the differing version `other`.
@@ -97,7 +98,7 @@ fn fingerprint(times: KeyStamps, counter: Option<&Counter>, text: &[u8]) -> u64 
         bytes.extend_from_slice(&part.id.to_le_bytes());
         bytes.extend_from_slice(&part.increment_count.to_le_bytes());
     }
-    bytes.extend_from_slice(&text[..text.len().min(COMPARED_BYTES)]);
+    bytes.extend_from_slice(&text[..text.len().min(FINGERPRINT_PREFIX_BYTES)]);
     xxh3_64(&bytes)
 }
 
@@ -177,7 +178,7 @@ impl Replica {
         let metadata = &self.metadata_by_db[usize::from(db)];
         let table = self.keyspace.db(db.into()).table();
         if let Some(entry) = table.find(hash, |_| true) {
-            return put_entry(metadata, db, hash, entry, out);
+            return encode_entry(metadata, db, hash, entry, out);
         }
         if let Some(tombstone) = metadata.tombstone(hash) {
             let name = RecordKey::Position(hash.sort_key());
@@ -233,8 +234,8 @@ impl Replica {
     ) -> Result<Vec<Change>, ImageError> {
         let ((shard, shards), databases) = (self.shard, self.database_mask);
         let is_local = |slot, db| {
-            let is_here = shards == 1 || shard_of(slot, shards) == shard;
-            is_here && databases >> db & 1 != 0
+            let owns_slot = shards == 1 || shard_of(slot, shards) == shard;
+            owns_slot && databases >> db & 1 != 0
         };
         let records = record::decode_all(records, is_local)?;
         self.sink.set_filter(events);
@@ -263,7 +264,8 @@ impl Replica {
                 && remote
                     .start_stamps()
                     .all(|started| started <= metadata.floor);
-            // Floors propagate in their own records, and a purged tombstone is not recreated.
+            // Ignore a record that predates the last flush (flushes replicate separately), and a delete whose tombstone
+            // was already purged.
             if is_below || !remote.has_data() && remote.times.newest_stamp <= self.purged_up_to {
                 return;
             }
@@ -284,7 +286,7 @@ impl Replica {
             merged.merge(&CrdtState::deleted_before(metadata.floor.next()));
         }
         match tombstone {
-            // The tombstone records the last delete.
+            // With a tombstone, a plain merge is safe. Without one, a delete may have been purged.
             Some(_) => merged.merge(&remote),
             None => merged.merge_after_purge(&remote, self.purged_up_to),
         }
@@ -310,14 +312,14 @@ impl Replica {
     ) {
         let times = state.times;
         let database = self.keyspace.db_mut(db.into());
-        let is_here = database.table().find(hash, |_| true).is_some();
+        let exists = database.table().find(hash, |_| true).is_some();
         let version = times.newest_stamp.0;
         let mut handle = WriteHandle::new(database, &mut self.sink, db.into(), now_ms, version);
         let metadata = &mut self.metadata_by_db[usize::from(db)];
         metadata.newest_stamp = metadata.newest_stamp.max(times.newest_stamp);
         let text = state.visible_value().filter(|_| state.is_live(now_ms));
         let Some(text) = text else {
-            if is_here {
+            if exists {
                 handle.remove(key);
             }
             metadata.key_meta.remove(&hash);
@@ -337,7 +339,7 @@ impl Replica {
                 Box::new(Counter {
                     base: base.flatten(),
                     local_id: local_id
-                        .filter(|local_id| has_part(&state, *local_id))
+                        .filter(|local_id| has_counter_contribution(&state, *local_id))
                         .unwrap_or(0),
                     parts: state.parts,
                 })
@@ -356,13 +358,13 @@ impl Replica {
     }
 }
 
-fn has_part(state: &CrdtState, id: u64) -> bool {
+fn has_counter_contribution(state: &CrdtState, id: u64) -> bool {
     let parts = &state.parts;
     parts.binary_search_by_key(&id, |part| part.id).is_ok()
 }
 
 /// Appends the record of an existing key.
-fn put_entry(metadata: &Metadata, db: u8, hash: Hash64, entry: EntryRef<'_>, out: &mut Vec<u8>) {
+fn encode_entry(metadata: &Metadata, db: u8, hash: Hash64, entry: EntryRef<'_>, out: &mut Vec<u8>) {
     let key = entry.key();
     let (position, times) = ((slot_of(key), db), metadata.times_of(hash, entry));
     let counter = metadata

@@ -118,7 +118,7 @@ fn decode_one<'r>(
     flags: u8,
 ) -> Result<Record<'r>, ImageError> {
     let mut stamp = || match Stamp(record.u64()?) {
-        stamp if stamp < Stamp::END => Ok(stamp),
+        stamp if stamp < Stamp::INFINITY => Ok(stamp),
         _ => Err(ImageError("invalid timestamp")),
     };
     let (write_stamp, expiry_stamp, newest_stamp) = (stamp()?, stamp()?, stamp()?);
@@ -142,7 +142,9 @@ fn decode_one<'r>(
             increment_count: record.u64()?,
             amount: record.u64()? as i64,
         };
-        if part.start_stamp >= Stamp::END || parts.last().is_some_and(|last| last.id >= part.id) {
+        if part.start_stamp >= Stamp::INFINITY
+            || parts.last().is_some_and(|last| last.id >= part.id)
+        {
             return Err(ImageError("counter parts out of order"));
         }
         parts.push(part);

@@ -6,15 +6,15 @@ const EPOCH_MS: u64 = 1_577_836_800_000;
 /// Later times are clamped to this offset, about 270 years.
 const MS_MAX: u64 = (1 << 43) - 1;
 
-/// Milliseconds and a logical counter. A stamp is stored as the entry's version, in the bits that fit inline
-/// (`data/keyspace/entry/shape.rs`): 16 ms map to one log index, and each ms has 256 stamps. A key that is written more
-/// often runs slightly ahead of the clock.
+/// Milliseconds and a logical counter: bits 24 and up hold `ms / 16`, bits 8-11 `ms % 16`, and bits 0-7 the counter. A
+/// stamp is stored as the entry's version, and these are the bits that fit inline (`data/keyspace/entry/shape.rs`). A
+/// key that is written more than 256 times per ms runs slightly ahead of the clock.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp(pub u64);
 
 impl Stamp {
     /// Greater than any stamp that a clock produces.
-    pub const END: Stamp = Stamp(1 << 63);
+    pub const INFINITY: Stamp = Stamp(1 << 63);
 
     /// The first stamp of a Unix millisecond.
     #[inline]
@@ -23,7 +23,7 @@ impl Stamp {
         Stamp((ms >> 4) << 24 | (ms & 15) << 8)
     }
 
-    /// The last stamp of the same millisecond, unless this stamp has run ahead of the clock.
+    /// This stamp with its 8-bit logical counter at the maximum.
     pub fn last_of_ms(self) -> Stamp {
         Stamp(self.0 | 255)
     }
@@ -50,7 +50,7 @@ mod tests {
         let mut last = Stamp::default();
         for ms in (0..100).chain(now_ms..now_ms + 100).chain([u64::MAX]) {
             let stamp = Stamp::from_unix_ms(ms);
-            assert!(stamp >= last && stamp.next() > stamp && stamp < Stamp::END);
+            assert!(stamp >= last && stamp.next() > stamp && stamp < Stamp::INFINITY);
             assert!(ms <= now_ms || stamp > last, "{ms}");
             assert!(
                 !(now_ms..MS_MAX).contains(&ms) || stamp.last_of_ms() < Stamp::from_unix_ms(ms + 1)

@@ -142,7 +142,7 @@ impl CrdtState {
     /// that stamp. Incoming data that is so old and is missing locally must have been deleted, unless even older data
     /// survives locally.
     pub fn merge_after_purge(&mut self, other: &CrdtState, purged_up_to: Stamp) {
-        let first = self.start_stamps().min().unwrap_or(Stamp::END);
+        let first = self.start_stamps().min().unwrap_or(Stamp::INFINITY);
         let deleted = other
             .start_stamps()
             .filter(|start| *start <= purged_up_to && *start < first);

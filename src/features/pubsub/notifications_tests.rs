@@ -234,10 +234,10 @@ fn redis_matches_on_keyspace_events() {
             with_args(&words, |args| scene.run(args));
             let (mut ours, mut theirs) = (our_events(&scene, &words), theirs);
             // Since 7.2 a read creates its consumer even if it returns nothing.
-            let is_joining = |event: &String| event.starts_with("xgroup-createconsumer");
+            let is_create_consumer = |event: &String| event.starts_with("xgroup-createconsumer");
             if !is_redis_8 && words[0] != "XGROUP" {
-                ours.retain(|event| !is_joining(event));
-                theirs.retain(|event| !is_joining(event));
+                ours.retain(|event| !is_create_consumer(event));
+                theirs.retain(|event| !is_create_consumer(event));
             }
             match &words[0][..] {
                 // Redis looks each key up twice.

@@ -5,7 +5,7 @@
 //! - Reads and writes time out ([`RespClient::set_timeout`]).
 //! - A length that a server claims reserves no memory.
 //!
-//! Not done here: parsing (`resp/`), and which commands are sent (`replicaof/`, `tools/`).
+//! Not done here: parsing (`net/resp/`), and which commands are sent (`features/replicaof/`, `tools/`).
 
 mod endpoint;
 mod info;

@@ -120,18 +120,18 @@ impl Digests {
         self.0.borrow_mut().add_shard_digest(part, elapsed_us);
     }
 
-    /// Returns the slice whose digest is due, if any. The leader calls it about ten times a second. `written_index` is
-    /// the index of the last entry with batches.
+    /// Returns the slice whose digest is due, if any. The leader calls it about ten times a second.
+    /// `last_command_index` is the index of the last entry with batches.
     pub fn next_due_slice(
         &self,
-        written_index: u64,
+        last_command_index: u64,
         last_index: u64,
         now_ms: u64,
     ) -> Option<ScanOrderRange> {
         let mut state = self.0.borrow_mut();
         state
             .sweep
-            .next_due_slice(written_index, last_index, now_ms)
+            .next_due_slice(last_command_index, last_index, now_ms)
     }
 
     /// Starts a comparison if one is due. If it returns true, follow with [`Digests::finish_comparison`].
@@ -330,7 +330,7 @@ fn entry_time_us(elapsed_us: u64, entries: u64) -> u64 {
 impl Sweep {
     fn next_due_slice(
         &mut self,
-        written_index: u64,
+        last_command_index: u64,
         last_index: u64,
         now_ms: u64,
     ) -> Option<ScanOrderRange> {
@@ -340,7 +340,7 @@ impl Sweep {
             }
             // The entry was lost: request the slice again.
         } else if self.start == 0 {
-            let idle = written_index <= self.started_index;
+            let idle = last_command_index <= self.started_index;
             if idle || now_ms.saturating_sub(self.started_ms) < DIGEST_SWEEP_MS_MIN {
                 return None;
             }

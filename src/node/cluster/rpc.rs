@@ -110,7 +110,7 @@ impl Rpc {
 
     /// Checks whether requests are late because the leader runs a long script. Called about ten times a second.
     pub fn poll_leader_busy(self: &Rc<Self>) {
-        let leader = self.sequencer.leader_to_poll();
+        let leader = self.sequencer.leader_due_for_busy_check();
         let Some(leader) = leader.and_then(|leader| self.group.address_of(leader)) else {
             return;
         };
@@ -130,7 +130,11 @@ impl Rpc {
         let encode = |out: &mut Vec<u8>| {
             out.put_u8(PeerCall::Forward as u8);
             out.put_u64_le(forward.term);
-            let all = if forward.all { FLAG_ALL_VOTERS } else { 0 };
+            let all = if forward.needs_all_voters {
+                FLAG_ALL_VOTERS
+            } else {
+                0
+            };
             out.put_u8(u8::from(forward.sync) | all);
             out.put_slice(&forward.batches);
         };
@@ -173,7 +177,7 @@ impl Rpc {
             }
             Err(error) => {
                 tracing::debug!("a call with commands for the leader failed: {error}");
-                Outcome::of_error(&error)
+                Outcome::from_error(&error)
             }
         }
     }

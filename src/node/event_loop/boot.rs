@@ -353,7 +353,7 @@ impl CoreStart {
             ring,
             parker,
             stop: self.stop,
-            undrained: self.undrained_cores,
+            undrained_cores: self.undrained_cores,
         };
         let result = running.run().await;
         rt::blocking::shutdown();

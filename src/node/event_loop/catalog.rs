@@ -178,7 +178,8 @@ impl Engine {
     fn current_user(&self, id: u64, client: &Client) -> Option<Arc<User>> {
         let before = client.session.login.user()?;
         let current = self.users.get(before.name());
-        let current = current.filter(|current| current.made_at() == before.made_at())?;
+        let current =
+            current.filter(|current| current.created_version() == before.created_version())?;
         if client.session.login.used_stale_rules(current) && !current.is_open() {
             return None;
         }

@@ -281,7 +281,7 @@ fn replies_that_wait_for_an_older_one_are_bounded() {
         (&["echo", &large], OUTPUT_BYTES_PAUSE / large.len()),
     ] {
         let mut client = Client::default();
-        let oldest = client.reserve_guarded();
+        let oldest = client.reserve_all_voters();
         for _ in 0..fit {
             assert_eq!(dispatch(&mut engine, &mut client, words), Flow::Continue);
         }

@@ -1,8 +1,9 @@
 //! One iteration of a core's event loop, generic over its I/O. The server (`main_task`) and the simulator (`simulated`)
 //! both run it.
 //!
-//! An iteration takes the I/O completions, runs requests, messages and deliveries, submits its batch of writes, and
-//! sends one buffer of replies per connection.
+//! An iteration takes the I/O completions, and runs requests, messages from other cores and *deliveries* (committed
+//! writes and ordered reads for this core's shard). It then submits its writes as one batch, and sends one buffer of
+//! replies per connection. The *engine* is the core's state and logic, without its I/O.
 //!
 //! Not done here: sleeping between iterations, and shutdown.
 
@@ -17,11 +18,11 @@ use crate::rt::{self, Parker};
 /// Interval of periodic work, such as expiry and idle timeouts.
 const TICK_MS: u64 = 100;
 
-/// How often the main task yields so that the Raft tasks can take an entry from proposal to delivery, before it sends
-/// replies without that entry's.
+/// How many times the main task yields so that the Raft tasks can commit and deliver a proposed entry. After that, the
+/// entry's replies wait for a later iteration.
 pub(super) const RAFT_YIELDS_MAX: usize = 12;
 
-/// Inline log syncs per iteration, at most. During one, other cores may submit the batches for the next.
+/// The most blocking log syncs per iteration. During one sync, other cores may submit the batches for the next.
 const INLINE_SYNCS_MAX: usize = 4;
 
 /// A core's engine, clients and disk.
@@ -35,8 +36,8 @@ pub(super) trait CoreIo {
     /// Runs an engine step that may reply to clients.
     fn with_clients<R>(&mut self, step: impl FnOnce(&mut Engine, &mut Self::Clients) -> R) -> R;
 
-    /// Handles the client I/O that completed since the last iteration, and runs the requests that it delivered.
-    fn handle_completions(&mut self);
+    /// Handles the client I/O that completed since the last iteration, and runs the requests that have arrived.
+    fn on_completions(&mut self);
 
     /// Resumes clients that had to wait. Returns whether any made progress.
     fn resume_clients(&mut self) -> bool;
@@ -54,7 +55,7 @@ pub(super) trait CoreIo {
     fn take_file_completed(&mut self) -> bool;
 
     /// Whether a file or peer socket operation waits for the end of this iteration.
-    fn has_file_to_submit(&self) -> bool;
+    fn has_unsubmitted_io(&self) -> bool;
 
     /// Runs the log writes that block the core. Returns whether there were any.
     fn run_inline_writes(&mut self) -> io::Result<bool>;
@@ -65,13 +66,13 @@ pub(super) trait CoreIo {
 
 /// The result of an iteration.
 pub(super) struct Iteration {
-    /// Unix time at its start.
+    /// The Unix time at which the iteration started.
     pub now_ms: u64,
-    /// It made progress, so the core must not sleep.
+    /// The iteration made progress, so the core must not sleep.
     pub is_busy: bool,
-    /// Its replies were not sent. See [`Engine::holds_replies`].
+    /// The iteration's replies were not sent. See [`Engine::holds_replies`].
     pub holds_replies: bool,
-    /// The time from its start to the next tick. Never zero.
+    /// The time from the iteration's start to the next tick. It is never zero.
     pub until_tick: Duration,
 }
 
@@ -96,7 +97,7 @@ impl EventLoop {
     pub async fn iterate(&mut self, core: &mut impl CoreIo) -> io::Result<Iteration> {
         core.engine().start_iteration();
         let now_ms = core.engine().now_ms();
-        core.handle_completions();
+        core.on_completions();
         let mut is_busy = core.with_clients(|engine, clients| self.run_steps(engine, clients));
         is_busy |= core.resume_clients();
         if core.engine().take_started_serving() {
@@ -156,7 +157,7 @@ impl EventLoop {
 async fn let_raft_run(core: &mut impl CoreIo) -> bool {
     let mut has_received = false;
     for _ in 0..RAFT_YIELDS_MAX {
-        if !core.engine().is_proposing() || core.has_file_to_submit() {
+        if !core.engine().is_proposing() || core.has_unsubmitted_io() {
             break;
         }
         rt::yield_now().await;

@@ -1,4 +1,5 @@
-//! The main task of a core: runs the event loop (`iteration`) on the ring, and drains the connections at shutdown.
+//! The main task of a core: runs the event loop (`iteration`) on the core's *ring* (io_uring or its epoll equivalent),
+//! and drains the connections at shutdown. The *front end* owns those connections.
 //!
 //! An idle core sleeps in the ring ([`Ring::submit_and_wait`]), where completions, timers and other cores wake it.
 
@@ -20,7 +21,7 @@ use super::iteration::{CoreIo, EventLoop, RAFT_YIELDS_MAX};
 /// How long a stopping core waits for replies to be read, in ms.
 const DRAIN_MS: u64 = 2000;
 
-/// The part of `DRAIN_MS` in which requests that were already received still run.
+/// Requests that were already received still run for this long at the start of `DRAIN_MS`.
 const GRACEFUL_MS: u64 = 1000;
 
 const _: () = assert!(GRACEFUL_MS < DRAIN_MS && SHUTDOWN_TRANSFER_TIMEOUT_MS < DRAIN_MS);
@@ -36,8 +37,8 @@ pub struct Core<F> {
     pub ring: Ring,
     pub parker: Parker,
     pub stop: Arc<AtomicBool>,
-    /// Cores of the node that still have connections.
-    pub undrained: Arc<AtomicUsize>,
+    /// The number of this node's cores that still have connections.
+    pub undrained_cores: Arc<AtomicUsize>,
 }
 
 impl<F: Frontend> Core<F> {
@@ -58,8 +59,9 @@ impl<F: Frontend> Core<F> {
             for _ in 0..RAFT_YIELDS_MAX {
                 // The main task will hit the same ring error and report it.
                 let _ = ring.run_inline_writes(&mut completions);
-                let rested = ring.submit_and_wait(&mut completions, true, Duration::ZERO, || true);
-                let _ = rested.await;
+                let ring_poll =
+                    ring.submit_and_wait(&mut completions, true, Duration::ZERO, || true);
+                let _ = ring_poll.await;
             }
             deferred.replace(completions);
             // Polling the ring has consumed the notifications that were meant for the main task.
@@ -68,7 +70,7 @@ impl<F: Frontend> Core<F> {
         preempt::run(self.run_loop(&deferred), serve_raft).await?
     }
 
-    /// `deferred` gets the completions that arrive while the task is preempted.
+    /// Runs iterations until shutdown. `deferred` gets the completions that arrive while the task is preempted.
     async fn run_loop(&mut self, deferred: &RefCell<Vec<Completion>>) -> io::Result<()> {
         let mut event_loop = EventLoop::new(self.parker.clone());
         let mut io = RingIo {
@@ -97,10 +99,10 @@ impl<F: Frontend> Core<F> {
                 let is_closed = core.front.is_closed() || now_ms >= until_ms + SOCKET_RELEASE_MS;
                 if !drained && is_closed && has_left && !iteration.holds_replies {
                     drained = true;
-                    core.undrained.fetch_sub(1, Ordering::SeqCst);
+                    core.undrained_cores.fetch_sub(1, Ordering::SeqCst);
                 }
                 // Until all cores are drained, their clients may need this core's shard or log.
-                let all_drained = core.undrained.load(Ordering::SeqCst) == 0;
+                let all_drained = core.undrained_cores.load(Ordering::SeqCst) == 0;
                 if drained && (all_drained || has_fault || now_ms >= until_ms) {
                     return Ok(());
                 }
@@ -136,7 +138,7 @@ impl<F: Frontend> CoreIo for RingIo<'_, F> {
         step(&mut self.core.engine, &mut self.core.front)
     }
 
-    fn handle_completions(&mut self) {
+    fn on_completions(&mut self) {
         let core = &mut *self.core;
         blocking::allow(core.engine.may_sync_inline());
         for completion in self.completions.drain(..) {
@@ -177,7 +179,7 @@ impl<F: Frontend> CoreIo for RingIo<'_, F> {
         self.core.ring.take_file_completed()
     }
 
-    fn has_file_to_submit(&self) -> bool {
+    fn has_unsubmitted_io(&self) -> bool {
         self.core.ring.has_unsubmitted_ops()
     }
 

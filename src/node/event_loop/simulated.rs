@@ -1,5 +1,5 @@
 //! A simulated node: the real engine, Raft group and cluster code on a virtual disk. It runs the server's event loop
-//! (`iteration`) without a ring.
+//! (`iteration`) without io_uring or epoll. A *front* stands in for one core's client connections.
 
 use std::cell::{Cell, RefCell};
 use std::ops::DerefMut;
@@ -40,17 +40,17 @@ use super::iteration::{CoreIo, EventLoop};
 /// The storage that survives a node's restarts.
 pub struct Disks {
     pub log: Rc<dyn Log>,
-    /// Acknowledged entries may be missing from the log, by a crash before this start.
-    pub may_have_lost: bool,
+    /// A crash before this start may have lost acknowledged entries from the log.
+    pub may_have_lost_entries: bool,
     pub meta: Rc<MetaDisk>,
     pub checkpoint_db: Arc<CheckpointDb>,
-    /// Set by the log when one of its writes has completed.
-    pub write_ended: Rc<Cell<bool>>,
+    /// The log sets this flag when one of its writes has completed.
+    pub log_write_done: Rc<Cell<bool>>,
 }
 
 /// The clients of one core.
 pub trait SimulatedFront: Clients {
-    /// Called when the node starts serving.
+    /// Starts accepting clients, once the node serves.
     fn open(&mut self);
 
     /// Dispatches pending requests. Returns whether there were any.
@@ -68,7 +68,7 @@ struct SimulatedCore<W> {
     /// The clients may have requests that no wakeup will signal.
     must_resume: bool,
     parker: Parker,
-    write_ended: Rc<Cell<bool>>,
+    log_write_done: Rc<Cell<bool>>,
     fault: Rc<RefCell<Option<String>>>,
 }
 
@@ -103,8 +103,8 @@ impl Running {
             .map_err(setup)?;
         let parkers: Vec<Parker> = doorbells.iter().cloned().map(Parker::new).collect();
         let has_input: Vec<Rc<Cell<bool>>> = (0..layout.cores).map(|_| Rc::default()).collect();
-        let write_ended = disks.write_ended;
-        let storage = persistent_state(disks.log, disks.may_have_lost, disks.meta, store);
+        let log_write_done = disks.log_write_done;
+        let storage = persistent_state(disks.log, disks.may_have_lost_entries, disks.meta, store);
         let parker = parkers[layout.raft_core].clone();
         let raft = start_raft_on(&config, layout, storage, parker).await?;
         let (group, cluster) = (raft.group.clone(), raft.cluster.clone());
@@ -133,7 +133,7 @@ impl Running {
                 has_input: has_input[core].clone(),
                 must_resume: false,
                 parker: parker.clone(),
-                write_ended: write_ended.clone(),
+                log_write_done: log_write_done.clone(),
                 fault: fault.clone(),
             };
             rt::spawn(simulated.run());
@@ -232,7 +232,7 @@ impl Running {
         changed.map_err(|error| error.0.to_string())
     }
 
-    /// As [`Running::change`], in one attempt. Returns whether it was made.
+    /// Tries [`Running::change`] once, without retries. Returns whether it succeeded.
     pub async fn try_change(&self, change: &str) -> bool {
         match self.cluster.clone() {
             Some(cluster) => cluster.try_change(change).await.is_ok(),
@@ -261,7 +261,7 @@ fn persistent_state(
     }
 }
 
-/// The decisions on splits that an entry proposes, in order.
+/// Decodes an entry's decisions to commit or abort group splits, in order.
 pub fn decisions(payload: &[u8]) -> Vec<(SplitAttempt, SplitDecision)> {
     let (mut found, mut spans) = (Vec::new(), Vec::new());
     for (_, range) in entry::decode_parts(payload).unwrap_or_default() {
@@ -296,7 +296,7 @@ pub fn decisions(payload: &[u8]) -> Vec<(SplitAttempt, SplitDecision)> {
 /// If the recovery is rejected or fails.
 pub async fn recover(config: &Config, disks: Disks, recovery: &Recovery) -> Result<String, Fatal> {
     let store = Arc::new(Store::with_database(disks.checkpoint_db));
-    let storage = persistent_state(disks.log, disks.may_have_lost, disks.meta, store);
+    let storage = persistent_state(disks.log, disks.may_have_lost_entries, disks.meta, store);
     let (version, slots) = (
         crate::catalog::version::NEWEST,
         crate::base::slot::SlotRange::ALL,
@@ -360,7 +360,7 @@ impl<W: SimulatedFront> CoreIo for SimulatedCore<W> {
         step(&mut self.engine.borrow_mut(), &mut self.front.borrow_mut())
     }
 
-    fn handle_completions(&mut self) {
+    fn on_completions(&mut self) {
         if self.has_input.take() {
             // The requests may use up the time budget before all of them have run.
             self.must_resume |= self.resume_clients();
@@ -381,11 +381,11 @@ impl<W: SimulatedFront> CoreIo for SimulatedCore<W> {
     fn release_idle_memory(&mut self) {}
 
     fn take_file_completed(&mut self) -> bool {
-        self.engine.borrow().raft.is_some() && self.write_ended.take()
+        self.engine.borrow().raft.is_some() && self.log_write_done.take()
     }
 
     /// Simulated I/O starts at once.
-    fn has_file_to_submit(&self) -> bool {
+    fn has_unsubmitted_io(&self) -> bool {
         false
     }
 

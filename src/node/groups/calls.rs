@@ -102,7 +102,7 @@ impl Groups {
                 }
                 // A node that does not serve calls yet has run nothing.
                 Err(CallError::Refused(_)) => (Outcome::Refused, Bytes::new(), 0),
-                Err(error) => (Outcome::of_error(&error), Bytes::new(), 0),
+                Err(error) => (Outcome::from_error(&error), Bytes::new(), 0),
             };
             if !matches!(outcome, Outcome::Done(..)) {
                 groups

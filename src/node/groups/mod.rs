@@ -177,11 +177,13 @@ impl Groups {
     fn update_gate(&self) {
         let slots = self.catalog.borrow().slots();
         let is_in_doubt = self.is_fencing.get() || self.gossip.is_first_round_due();
-        self.rpc().sequencer.set_gate(match slots.count() {
-            _ if self.cluster.local.is_witness => Gate::Open,
-            1.. if !is_in_doubt => Gate::OpenIn(slots.start),
-            _ => Gate::Closed,
-        });
+        self.rpc()
+            .sequencer
+            .set_admission_gate(match slots.count() {
+                _ if self.cluster.local.is_witness => Gate::Open,
+                1.. if !is_in_doubt => Gate::OpenIn(slots.start),
+                _ => Gate::Closed,
+            });
     }
 
     /// Called about ten times a second, with the number of this node's Redis replicas.

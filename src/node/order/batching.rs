@@ -1,7 +1,8 @@
-//! How the sequencer builds a log entry from queued local and forwarded batches.
+//! Builds a log entry from this node's (*local*) batches and those that followers have *forwarded*. Each batch becomes
+//! one *part* of the entry.
 //!
-//! Neither starves the other: local batches get half of an entry, forwarded ones the rest. A batch too
-//! large for its share gets an entry to itself; the two sides alternate in that with every entry.
+//! Neither kind starves the other: local batches get half of an entry, forwarded ones the rest. A batch too large for
+//! its share gets an entry to itself; the priority for that alternates between the kinds with every entry.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -23,11 +24,11 @@ use super::submission::Submission;
 #[derive(Default)]
 pub struct Batcher {
     /// Batches from other nodes.
-    forwarded: VecDeque<ForwardedBatch>,
+    forwarded_batches: VecDeque<ForwardedBatch>,
     /// Forwarded batches take priority in the next entry, if they and the local ones do not both fit.
     forwarded_first: bool,
-    /// The slice whose digest the next entry requests.
-    digest_due: Option<ScanOrderRange>,
+    /// The key hash range whose digest the next entry requests.
+    digest_range: Option<ScanOrderRange>,
     /// Until then, entries without a client's write are not synced.
     unsynced_until_ms: u64,
 }
@@ -37,17 +38,17 @@ pub struct EntryContext {
     pub tag: u64,
     pub term: u64,
     pub seed: u64,
-    /// The time on the steady clock.
+    /// The time on the monotonic clock.
     pub polled_ms: u64,
-    /// The gate holds the local batches back.
-    pub is_held: bool,
+    /// Local batches must stay queued, because the group may not serve (see `gate`).
+    pub is_admission_paused: bool,
 }
 
 /// An entry that is ready to be proposed.
 pub struct BuiltEntry {
     pub payload: Bytes,
     pub sync: bool,
-    /// One for each forwarded batch.
+    /// The responder of each forwarded batch in the entry.
     pub responders: Vec<Rc<ForwardResponder>>,
 }
 
@@ -56,16 +57,16 @@ impl Batcher {
         if !batch.sync {
             self.unsynced_until_ms = now_ms + UNSYNCED_GRACE_MS;
         }
-        self.forwarded.push_back(batch);
+        self.forwarded_batches.push_back(batch);
     }
 
     pub fn has_forwarded(&self) -> bool {
-        !self.forwarded.is_empty()
+        !self.forwarded_batches.is_empty()
     }
 
     /// Rejects the waiting batches of the nodes that `is_rejected` selects.
     pub fn reject_forwarded(&mut self, is_rejected: impl Fn(u64) -> bool) {
-        self.forwarded.retain(|batch| {
+        self.forwarded_batches.retain(|batch| {
             let is_rejected = is_rejected(batch.id.node);
             if is_rejected {
                 batch.responder.complete(Err(Unavailable::NoLeader));
@@ -75,7 +76,7 @@ impl Batcher {
     }
 
     pub fn request_digest(&mut self, slice: ScanOrderRange) {
-        self.digest_due = Some(slice);
+        self.digest_range = Some(slice);
     }
 
     /// Makes internal writes synced, unless a client has recently written without a sync.
@@ -104,18 +105,18 @@ impl Batcher {
     ) -> Option<BuiltEntry> {
         let EntryContext { tag, seed, .. } = context;
         let now_ms = clock::now_ms();
-        let run = match context.is_held {
+        let run = match context.is_admission_paused {
             true => BatchRun::default(),
             false => self.local_run(queue),
         };
         let waiting: usize = self
-            .forwarded
+            .forwarded_batches
             .iter()
             .map(|forwarded| forwarded.commands.len())
             .sum();
         let evictions = eviction.take_evictions(run.bytes + waiting.min(ENTRY_BYTES_SOFT), tag);
-        let is_single = run.batches == 1 && self.forwarded.is_empty();
-        if is_single && self.digest_due.is_none() && evictions.is_empty() {
+        let is_single = run.batches == 1 && self.forwarded_batches.is_empty();
+        if is_single && self.digest_range.is_none() && evictions.is_empty() {
             let (payload, sync) = queue.seal_single(&run, tag, now_ms, seed)?;
             return Some(BuiltEntry {
                 payload,
@@ -128,7 +129,7 @@ impl Batcher {
         let fits = taken.is_empty() || forwarded_bytes + run.bytes <= ENTRY_BYTES_SOFT;
         let run = if fits { run } else { BatchRun::default() };
         self.forwarded_first = !self.forwarded_first;
-        let digest = self.digest_due.take();
+        let digest = self.digest_range.take();
         let parts = taken.len() + run.batches;
         if parts == 0 && digest.is_none() && evictions.is_empty() {
             return None;
@@ -166,13 +167,20 @@ impl Batcher {
     /// The number of commands that wait for the next entry. A forward request counts as one, because a follower sends
     /// only one at a time.
     pub fn commands_waiting(&self, queue: &Queue) -> usize {
-        let responders = self.forwarded.iter().map(|forwarded| &forwarded.responder);
+        let responders = self
+            .forwarded_batches
+            .iter()
+            .map(|forwarded| &forwarded.responder);
         queue.commands_waiting() + count_requests(responders)
     }
 
     /// The local batches that fit into the next entry.
     fn local_run(&self, queue: &Queue) -> BatchRun {
-        let share = if self.forwarded.is_empty() { 1 } else { 2 };
+        let share = if self.forwarded_batches.is_empty() {
+            1
+        } else {
+            2
+        };
         let bytes_max = ENTRY_BYTES_SOFT / share;
         queue.next_run(RunTarget::Group, bytes_max, ENTRY_BATCHES_MAX / share)
     }
@@ -188,7 +196,7 @@ impl Batcher {
         // An oversized batch gets an entry to itself.
         let may_be_large = self.forwarded_first || run.batches == 0;
         let (mut taken, mut bytes) = (Vec::new(), 0);
-        while let Some(next) = self.forwarded.pop_front() {
+        while let Some(next) = self.forwarded_batches.pop_front() {
             if next.term != term || next.responder.has_failed() {
                 next.responder.complete(Err(Unavailable::NoLeader));
                 continue;
@@ -196,7 +204,7 @@ impl Batcher {
             bytes += next.commands.len();
             let is_full = bytes > bytes_max || taken.len() + run.batches == ENTRY_BATCHES_MAX;
             if is_full && !(taken.is_empty() && may_be_large) {
-                self.forwarded.push_front(next);
+                self.forwarded_batches.push_front(next);
                 break;
             }
             taken.push(next);

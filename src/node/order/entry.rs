@@ -10,7 +10,7 @@
 //!
 //! All numbers are little-endian. Node and number identify a batch: the node that accepted it replies to its clients
 //! when it applies the batch. Two node ids are reserved. A part of node 0 has no commands, and its number encodes the
-//! keyspace slice to digest after the entry. A part of the highest id holds the leader's internal commands, such as
+//! key hash range to checksum after the entry. A part of the highest id holds the leader's internal commands, such as
 //! evictions, and gets no replies.
 
 use std::ops::Range;

@@ -1,7 +1,7 @@
 //! Eviction: tracks memory usage and picks the keys that the next entry evicts.
 //!
-//! Only the leader decides. Its shards submit candidates; an entry evicts as many as its writes need, in a
-//! part that precedes them. Followers evict what the log says.
+//! Only the leader decides. In a *search*, it asks its shards for candidate keys (*victims*). An entry evicts as many
+//! as its writes need, before those writes run. Followers evict what the log says.
 //!
 //! Invariants
 //! - Nothing is evicted while memory is below the limit.
@@ -42,23 +42,23 @@ pub struct Eviction {
     /// Bytes at which memory is full; 0 is no limit.
     limit_bytes: u64,
     /// The `maxmemory-policy` allows eviction.
-    evicts: bool,
+    is_eviction_allowed: bool,
     /// Eviction candidates, the most urgent last.
     candidates: Vec<Victim>,
     candidate_bytes: u64,
     candidates_since_ms: u64,
     /// The tag of each entry in flight, and the bytes that its evictions will free.
-    in_flight: Vec<(u64, u64)>,
+    evictions_in_flight: Vec<(u64, u64)>,
     /// The size of the last entry's writes.
     last_entry_bytes: u64,
     /// Shards that have yet to respond in the current search.
     pending_shards: usize,
     /// No shard that has responded so far has an evictable key.
-    none_left: bool,
+    no_keys_left: bool,
     /// No shard had an evictable key in the last complete search.
     is_exhausted: bool,
     /// No shard that has responded so far found a new candidate.
-    none_found: bool,
+    no_candidates_found: bool,
     /// When the last search ended, if it found nothing.
     empty_search_ms: Option<u64>,
 }
@@ -73,7 +73,11 @@ impl Eviction {
         if limit == 0 {
             return 0;
         }
-        let in_flight: u64 = self.in_flight.iter().map(|(_, bytes)| bytes).sum();
+        let in_flight: u64 = self
+            .evictions_in_flight
+            .iter()
+            .map(|(_, bytes)| bytes)
+            .sum();
         let needed = self.usage.bytes() + incoming;
         let over = needed.saturating_sub(limit + in_flight);
         if over > 0 {
@@ -88,7 +92,7 @@ impl Eviction {
     /// Whether commands that need memory must be rejected.
     pub fn is_full(&self) -> bool {
         let is_over = self.limit_bytes > 0 && self.usage.bytes() > self.limit_bytes;
-        is_over && (!self.evicts || self.is_exhausted)
+        is_over && (!self.is_eviction_allowed || self.is_exhausted)
     }
 
     /// Whether an entry is needed just for evictions.
@@ -96,9 +100,9 @@ impl Eviction {
         !self.candidates.is_empty() && self.excess_bytes(0) > 0
     }
 
-    /// The bytes of candidates to request from the shards, if a search is due. Calls `now_ms` only if there is a limit.
+    /// How many bytes' worth of candidates to request from the shards, if any. Calls `now_ms` only if there is a limit.
     pub fn bytes_wanted(&mut self, now_ms: impl FnOnce() -> u64) -> Option<u64> {
-        if !self.evicts || self.limit_bytes == 0 || self.pending_shards > 0 {
+        if !self.is_eviction_allowed || self.limit_bytes == 0 || self.pending_shards > 0 {
             return None;
         }
         let now_ms = now_ms();
@@ -113,19 +117,23 @@ impl Eviction {
         (wanted > self.candidate_bytes).then(|| wanted - self.candidate_bytes)
     }
 
-    /// Records that a search has started on `shards` shards.
+    /// Records that `shards` shards were asked for candidates.
     pub fn start_search(&mut self, shards: usize) {
-        (self.pending_shards, self.none_left, self.none_found) = (shards, true, true);
+        (
+            self.pending_shards,
+            self.no_keys_left,
+            self.no_candidates_found,
+        ) = (shards, true, true);
     }
 
     /// Adds one shard's candidates.
     pub fn add(&mut self, victims: Victims, now_ms: u64) {
         self.pending_shards = self.pending_shards.saturating_sub(1);
-        self.none_left &= victims.none_left;
-        self.none_found &= victims.keys.is_empty();
+        self.no_keys_left &= victims.none_left;
+        self.no_candidates_found &= victims.keys.is_empty();
         if self.pending_shards == 0 {
-            self.is_exhausted = self.none_left;
-            self.empty_search_ms = self.none_found.then_some(now_ms);
+            self.is_exhausted = self.no_keys_left;
+            self.empty_search_ms = self.no_candidates_found.then_some(now_ms);
         }
         let victims = victims.keys;
         if self.candidates.is_empty() {
@@ -158,14 +166,15 @@ impl Eviction {
         }
         self.candidate_bytes = self.candidate_bytes.saturating_sub(bytes);
         if bytes > 0 {
-            self.in_flight.push((tag, bytes));
+            self.evictions_in_flight.push((tag, bytes));
         }
         commands
     }
 
-    /// Called when an entry is delivered or has failed.
+    /// Stops counting an entry's evictions as pending, once it is delivered or has failed.
     pub fn on_entry_done(&mut self, tag: u64) {
-        self.in_flight.retain(|(in_flight, _)| *in_flight != tag);
+        self.evictions_in_flight
+            .retain(|(in_flight, _)| *in_flight != tag);
     }
 
     pub fn clear_candidates(&mut self) {
@@ -186,8 +195,8 @@ impl Sequencer {
     }
 
     /// Sets whether the `maxmemory-policy` allows eviction.
-    pub fn set_evicts(&self, evicts: bool) {
-        self.eviction().evicts = evicts;
+    pub fn set_eviction_allowed(&self, is_eviction_allowed: bool) {
+        self.eviction().is_eviction_allowed = is_eviction_allowed;
     }
 
     /// Whether commands that need memory must be rejected.
@@ -204,7 +213,7 @@ mod tests {
     fn empty_victim_search_is_retried_after_a_delay() {
         let mut eviction = Eviction {
             limit_bytes: 1,
-            evicts: true,
+            is_eviction_allowed: true,
             ..Eviction::default()
         };
         assert!(eviction.bytes_wanted(|| 1000).is_some());

@@ -6,10 +6,10 @@
 //! transactions and `WATCH` work on every node. A call may span several entries. It counts as rejected only if none of
 //! its batches was logged, and no batch is proposed after an earlier one of its call has failed.
 //!
-//! **Loss of the leader.** A batch in flight is then in doubt, and no later batch is sent. Applying an entry of a later
-//! term resolves the doubt, because terms in a log never decrease. Either the batch has been applied by then, or it
-//! never will be and is sent to the new leader. After [`BATCH_TIMEOUT_MS`](crate::base::limits::BATCH_TIMEOUT_MS)
-//! without an outcome, its clients get `-UNCERTAIN`.
+//! **Loss of the leader.** A batch in flight is then *in doubt*: it may or may not be in the log. No later batch is
+//! sent. Applying an entry of a later term resolves the doubt, because terms in a log never decrease. Either the batch
+//! has been applied by then, or it never will be and is sent to the new leader. After
+//! [`BATCH_TIMEOUT_MS`](crate::base::limits::BATCH_TIMEOUT_MS) without an outcome, its clients get `-UNCERTAIN`.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -40,10 +40,10 @@ pub struct ForwardedBatch {
 /// as rejected only if every batch was.
 pub struct ForwardResponder {
     sender: RefCell<Option<oneshot::Sender<Result<(), Unavailable>>>>,
-    pending: Cell<usize>,
+    pending_batches: Cell<usize>,
     /// Some batch is in the log, or may be.
-    logged: Cell<bool>,
-    failed: RefCell<Option<Unavailable>>,
+    may_be_logged: Cell<bool>,
+    failure: RefCell<Option<Unavailable>>,
 }
 
 impl ForwardResponder {
@@ -53,29 +53,30 @@ impl ForwardResponder {
     ) -> Rc<ForwardResponder> {
         Rc::new(ForwardResponder {
             sender: RefCell::new(Some(sender)),
-            pending: Cell::new(batches),
-            logged: Cell::new(false),
-            failed: RefCell::default(),
+            pending_batches: Cell::new(batches),
+            may_be_logged: Cell::new(false),
+            failure: RefCell::default(),
         })
     }
 
     /// Records the outcome of one batch.
     pub fn complete(&self, result: Result<(), Unavailable>) {
-        self.pending.set(self.pending.get().saturating_sub(1));
+        self.pending_batches
+            .set(self.pending_batches.get().saturating_sub(1));
         match result {
-            Err(reason) if reason.had_no_effect() => *self.failed.borrow_mut() = Some(reason),
+            Err(reason) if reason.had_no_effect() => *self.failure.borrow_mut() = Some(reason),
             Err(reason) => {
-                self.logged.set(true);
-                *self.failed.borrow_mut() = Some(reason);
+                self.may_be_logged.set(true);
+                *self.failure.borrow_mut() = Some(reason);
             }
-            Ok(()) => self.logged.set(true),
+            Ok(()) => self.may_be_logged.set(true),
         }
-        if self.pending.get() > 0 {
+        if self.pending_batches.get() > 0 {
             return;
         }
-        let outcome = match self.failed.take() {
+        let outcome = match self.failure.take() {
             None => Ok(()),
-            Some(reason) if !self.logged.get() => Err(reason),
+            Some(reason) if !self.may_be_logged.get() => Err(reason),
             Some(_) => Err(Unavailable::Uncertain),
         };
         if let Some(sender) = self.sender.borrow_mut().take() {
@@ -86,7 +87,7 @@ impl ForwardResponder {
 
     /// Whether a batch was rejected or is in doubt. No later batch of the call may then be logged.
     pub fn has_failed(&self) -> bool {
-        self.failed.borrow().is_some()
+        self.failure.borrow().is_some()
     }
 }
 
@@ -100,15 +101,15 @@ enum ForwardState {
     Sent(u64),
 }
 
-/// Batches for the leader.
+/// A call that carries this node's batches to the leader.
 pub struct ForwardCall {
     pub call: u64,
     pub leader: u64,
     pub term: u64,
     pub sync: bool,
     /// The batches must reach every voter's disk.
-    pub all: bool,
-    /// Laid out as an entry.
+    pub needs_all_voters: bool,
+    /// The batches, encoded like an entry's payload.
     pub batches: Bytes,
 }
 
@@ -140,7 +141,7 @@ impl BatchForwarder {
         }
         let call = queue.allocate_number();
         let mut writer = EntryWriter::new(run.bytes, run.batches);
-        let (sync, all) = queue.write(&run, &mut writer);
+        let (sync, needs_all_voters) = queue.write(&run, &mut writer);
         let batches = writer.seal(0, 0);
         queue.mark_sent(&run, &batches, 0, BatchState::Forwarded { call, term });
         self.state = ForwardState::Ready(ForwardCall {
@@ -148,7 +149,7 @@ impl BatchForwarder {
             leader,
             term,
             sync,
-            all,
+            needs_all_voters,
             batches,
         });
     }

@@ -1,4 +1,4 @@
-//! Holds a node's batches in its queue while its group may not serve.
+//! The admission *gate*: holds a node's batches in its queue while its Raft group may not serve.
 //!
 //! A new group rejects every command until it owns its slots. If the first commands of a pipeline were logged before
 //! that point and the rest after it, they would run out of order. So they all wait here.
@@ -16,13 +16,14 @@ use super::sequencer::Sequencer;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Gate {
     Open,
-    /// Open while the node is in this group, which owns slots according to its catalog.
+    /// The gate is open while the node is in this group, which owns slots according to its catalog.
     OpenIn(u16),
     Closed,
 }
 
 impl Sequencer {
-    /// On the leader of `term`: logs an internal command ahead of the held batches. Resolves once it is committed.
+    /// Logs an internal command ahead of the held batches, if this node leads in `term`. The receiver yields the
+    /// outcome.
     pub fn bypass_gate(
         &self,
         command: Vec<u8>,

@@ -20,18 +20,19 @@ use crate::base::limits::{DISTANT_QUORUM_US_MIN, ENTRIES_PIPELINED_MAX};
 /// The next entry waits for more commands for at most the average entry latency divided by this.
 const DELAY_DIVISOR: u32 = 2;
 
-/// The latency of the leader's entries, sampled one at a time.
+/// Paces the leader's entries by their latency, which it samples for one entry at a time.
 #[derive(Default)]
 pub struct GroupCommit {
     sample: Option<EntrySample>,
-    /// Average time from proposal to the local write. `commit_time` is the average from there to the commit.
+    /// The average time from a proposal to its local write.
     write_time: Duration,
+    /// The average time from the local write to the commit.
     commit_time: Duration,
     /// Like `write_time`, but zero for entries that did not wait for the disk.
     sync_time: Duration,
     /// The recent minimum of `commit_time`: the network latency, without queueing under load.
     quorum_latency: Duration,
-    last_proposed: Option<Instant>,
+    last_proposed_at: Option<Instant>,
     batch_window: Option<BatchWindow>,
 }
 
@@ -51,7 +52,7 @@ struct EntrySample {
 impl GroupCommit {
     /// Records that an entry was proposed. With `sync`, a call to [`GroupCommit::on_written`] follows.
     pub fn on_proposed(&mut self, tag: u64, sync: bool, now: Instant) {
-        self.last_proposed = Some(now);
+        self.last_proposed_at = Some(now);
         self.sample.get_or_insert(EntrySample {
             tag,
             sync,
@@ -93,18 +94,18 @@ impl GroupCommit {
     }
 
     /// The earliest time to propose the next entry while others are in flight; `None` unless the quorum is distant.
-    pub fn pipelines_at(&self) -> Option<Instant> {
+    pub fn next_pipelined_at(&self) -> Option<Instant> {
         let is_distant = self.quorum_latency >= Duration::from_micros(DISTANT_QUORUM_US_MIN)
             && self.quorum_latency >= self.sync_time;
         let gap = ((self.write_time + self.commit_time) / ENTRIES_PIPELINED_MAX as u32)
             .max(self.sync_time);
-        self.last_proposed
+        self.last_proposed_at
             .filter(|_| is_distant)
             .map(|last| last + gap)
     }
 
     /// After a commit, makes the next entry wait for `commands` commands: those just answered plus those queued.
-    pub fn collect(&mut self, commands: usize, now: Instant) {
+    pub fn open_batch_window(&mut self, commands: usize, now: Instant) {
         let delay_max = (self.write_time + self.commit_time) / DELAY_DIVISOR;
         self.batch_window = self.waits_for_commit().then(|| BatchWindow {
             commands,
@@ -113,12 +114,10 @@ impl GroupCommit {
     }
 
     /// The time until which the next entry waits, with `commands` in the queue.
-    pub fn collects_until(&mut self, commands: usize, now: Instant) -> Option<Instant> {
+    pub fn delay_deadline(&mut self, commands: usize, now: Instant) -> Option<Instant> {
         self.batch_window
-            .take_if(|collecting| collecting.commands <= commands || collecting.until <= now);
-        self.batch_window
-            .as_ref()
-            .map(|collecting| collecting.until)
+            .take_if(|window| window.commands <= commands || window.until <= now);
+        self.batch_window.as_ref().map(|window| window.until)
     }
 
     /// Whether the next entry should wait for the commit of the one that was written.
@@ -160,7 +159,7 @@ mod tests {
     #[test]
     fn entries_are_pipelined_to_a_distant_quorum_only() {
         let gap = |group_commit: &GroupCommit| {
-            Some(group_commit.pipelines_at()? - group_commit.last_proposed?)
+            Some(group_commit.next_pipelined_at()? - group_commit.last_proposed_at?)
         };
         let mut group_commit = GroupCommit::default();
         simulate_entries(&mut group_commit, 40, 100, 200);
@@ -183,35 +182,35 @@ mod tests {
     fn next_entry_waits_for_answered_clients_until_a_deadline() {
         let (mut group_commit, now) = (GroupCommit::default(), Instant::now());
         let after = |us| now + Duration::from_micros(us);
-        group_commit.collect(10, now);
+        group_commit.open_batch_window(10, now);
         assert_eq!(
-            group_commit.collects_until(1, now),
+            group_commit.delay_deadline(1, now),
             None,
             "nothing was measured yet"
         );
         simulate_entries(&mut group_commit, 20, 500, 100);
-        group_commit.collect(10, now);
-        assert_eq!(group_commit.collects_until(9, after(150)), Some(after(300)));
+        group_commit.open_batch_window(10, now);
+        assert_eq!(group_commit.delay_deadline(9, after(150)), Some(after(300)));
         assert_eq!(
-            group_commit.collects_until(10, after(150)),
+            group_commit.delay_deadline(10, after(150)),
             None,
             "all commands arrived"
         );
         assert_eq!(
-            group_commit.collects_until(1, after(160)),
+            group_commit.delay_deadline(1, after(160)),
             None,
             "the wait has ended"
         );
-        group_commit.collect(10, now);
+        group_commit.open_batch_window(10, now);
         assert_eq!(
-            group_commit.collects_until(1, after(300)),
+            group_commit.delay_deadline(1, after(300)),
             None,
             "time is over"
         );
         simulate_entries(&mut group_commit, 40, 400, 1000);
-        group_commit.collect(10, now);
+        group_commit.open_batch_window(10, now);
         assert_eq!(
-            group_commit.collects_until(1, now),
+            group_commit.delay_deadline(1, now),
             None,
             "no entry waits here"
         );

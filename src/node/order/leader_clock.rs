@@ -15,7 +15,7 @@ use super::sequencer::Sequencer;
 pub(super) struct LeaderClock {
     /// The leader's last reported time in Unix ms, and when it arrived. `None` on the leader, or if the leader runs an
     /// older release.
-    reading: Option<(u64, Instant)>,
+    last_report: Option<(u64, Instant)>,
     /// The timestamp of the last entry applied since that report. It may be newer than the estimate.
     entry_ms: u64,
     /// How far the local wall clock is ahead of the leader's.
@@ -27,7 +27,7 @@ pub(super) struct LeaderClock {
 impl LeaderClock {
     /// The Unix time in ms against which reads check expiry.
     pub(super) fn now_ms(&self) -> u64 {
-        match self.reading {
+        match self.last_report {
             Some((ms, at)) => (ms + at.elapsed().as_millis() as u64).max(self.entry_ms),
             None => clock::now_ms(),
         }
@@ -40,7 +40,7 @@ impl LeaderClock {
 
     /// Records the leader's time `leader_ms`, taken during a `round_trip` that ended at local time `local_ms`.
     fn observe(&mut self, leader_ms: u64, local_ms: u64, round_trip: Duration) {
-        (self.reading, self.entry_ms) = (Some((leader_ms, Instant::now())), 0);
+        (self.last_report, self.entry_ms) = (Some((leader_ms, Instant::now())), 0);
         // A slow round trip only bounds the skew, so the estimate moves no further than it must.
         let most = local_ms as i64 - leader_ms as i64;
         let least = most - round_trip.as_millis() as i64 - 1;
@@ -51,7 +51,8 @@ impl LeaderClock {
         };
     }
 
-    /// Called when contact with the leader is lost. The last reading stays valid for reads that have their index.
+    /// Forgets the skew after contact with the leader is lost. The last reported time stays valid for reads that have
+    /// their index.
     pub(super) fn reset_skew(&mut self) {
         self.skew_ms = 0;
     }

@@ -2,7 +2,7 @@
 //!
 //! The server owns its process, so every allocation counts. An embedded node shares the process with the
 //! application and other nodes, under an allocator that it cannot query, so only its dataset counts: each core
-//! publishes the size of its part.
+//! publishes the size of its own data.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -29,8 +29,8 @@ pub struct Dataset {
 
 #[derive(Debug, Default)]
 struct CoreBytes {
-    shard: AtomicU64,
-    eventual: AtomicU64,
+    shard_bytes: AtomicU64,
+    eventual_bytes: AtomicU64,
 }
 
 impl MemoryUsage {
@@ -52,7 +52,7 @@ impl MemoryUsage {
         };
         let cores = dataset.cores.iter();
         cores
-            .map(|core| core.shard.load(Relaxed) + core.eventual.load(Relaxed))
+            .map(|core| core.shard_bytes.load(Relaxed) + core.eventual_bytes.load(Relaxed))
             .sum()
     }
 
@@ -101,8 +101,8 @@ impl MemoryUsage {
         let core = &dataset.cores[core];
         if let Some(keyspace) = keyspace {
             let sizes = keyspace.databases().map(|db| self.database_bytes(db));
-            core.shard.store(sizes.sum(), Relaxed);
+            core.shard_bytes.store(sizes.sum(), Relaxed);
         }
-        core.eventual.store(eventual_bytes() as u64, Relaxed);
+        core.eventual_bytes.store(eventual_bytes() as u64, Relaxed);
     }
 }

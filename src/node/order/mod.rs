@@ -1,9 +1,12 @@
-//! Puts the cores' submissions into one order: batches become log entries, and entries and reads become deliveries.
+//! Puts the commands of all cores into one order.
+//!
+//! A *batch* is one core's commands from one event loop iteration. Batches become log entries. Committed entries and
+//! the reads ordered among them become *deliveries*, the units of work that the shards receive.
 //!
 //! ```text
 //! submission -> queue -> batching -> entry -> Raft -> sequencer -> delivery
-//!                  \--> forward: to the leader, if another node leads
-//!                  \--> proxy: the same, if this node cannot serve its clients
+//!                  \--> forward: the leader logs this follower's writes
+//!                  \--> proxy: the leader runs the commands, if this follower cannot
 //! ```
 //!
 //! Not done here: the calls between nodes (`cluster`), the shards' work on a delivery

@@ -1,4 +1,5 @@
-//! The deliveries and outcomes that wait for the main task to send them.
+//! The sequencer's output, which waits for the main task to send it. A *delivery* carries committed writes and ordered
+//! reads to the shards. An *outcome* tells the core that submitted a batch how to answer its clients.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,13 +12,13 @@ use super::proxy::ProxyReplies;
 
 /// The sequencer's output.
 pub enum Outgoing {
-    /// To the shards that need it.
+    /// Hands a delivery to the shards that have work in it.
     Deliver(Arc<Delivery>),
-    /// To the core that the batch came from.
+    /// Tells the batch's core that the batch has failed.
     Refuse(Arc<BatchOrigin>, Unavailable),
-    /// To the batch's core: send the held replies. The flag is false if some voter has not acknowledged.
+    /// Tells the batch's core to send the held replies. The flag is false if some voter has not acknowledged.
     Release(Arc<BatchOrigin>, bool),
-    /// To the batch's core: the leader's replies to a proxied batch.
+    /// Gives the batch's core the leader's replies to a proxied batch.
     Replies(Arc<BatchOrigin>, Arc<ProxyReplies>),
 }
 

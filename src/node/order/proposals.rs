@@ -1,4 +1,5 @@
-//! The entries that this node has proposed, and when it may propose the next one.
+//! The entries that this node has proposed, and when it may propose the next one. A *tag* is the local number that
+//! identifies a proposal until it commits or fails.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -30,9 +31,9 @@ pub struct Proposals {
     /// Entries are never pipelined to a distant quorum. Set in tests, because pipelining depends on timing.
     is_unpipelined: bool,
     /// The log's last index when the latest entry was proposed, while entries are pipelined.
-    proposed_after: u64,
+    last_index_at_proposal: u64,
     /// The next entry waits for more commands until then.
-    collects_until: Option<Instant>,
+    delay_deadline: Option<Instant>,
 }
 
 impl Proposals {
@@ -52,17 +53,17 @@ impl Proposals {
         self.next_tag
     }
 
-    /// Whether another entry may be in flight now. If it may later, `collects_until` says when.
+    /// Whether another entry may be in flight now. If it may later, `delay_deadline` says when.
     pub fn may_propose(
         &mut self,
         group: &impl Proposer,
         role: RaftRole,
         commands_waiting: impl FnOnce() -> usize,
     ) -> bool {
-        let Some(at) = self.pipelines_at(role) else {
+        let Some(at) = self.next_pipelined_at(role) else {
             return self.has_free_slot();
         };
-        // Twice the usual number: a late commit must not hold up the next entries.
+        // The limit is twice the usual number, so that a late commit does not hold up the next entries.
         if self.in_flight.len() >= 2 * ENTRIES_PIPELINED_MAX {
             return false;
         }
@@ -71,12 +72,12 @@ impl Proposals {
         }
         // An entry that is not appended yet may still be refused, and its successor accepted.
         let now = Instant::now();
-        let at = match group.last_index() > self.proposed_after {
+        let at = match group.last_index() > self.last_index_at_proposal {
             true => at,
             false => at.max(now + APPEND_POLL),
         };
         if at > now && commands_waiting() > 0 {
-            self.collects_until = Some(at);
+            self.delay_deadline = Some(at);
         }
         at <= now
     }
@@ -89,8 +90,8 @@ impl Proposals {
         sync: bool,
         responders: Vec<Rc<ForwardResponder>>,
     ) {
-        if self.pipelines_at(status.role).is_some() {
-            self.proposed_after = group.last_index();
+        if self.next_pipelined_at(status.role).is_some() {
+            self.last_index_at_proposal = group.last_index();
         } else {
             assert!(
                 self.has_free_slot(),
@@ -125,8 +126,9 @@ impl Proposals {
     }
 
     /// After a commit, records how many commands the next entry can expect.
-    pub fn collect(&mut self, commands: usize) {
-        self.group_commit.collect(commands, Instant::now());
+    pub fn open_batch_window(&mut self, commands: usize) {
+        self.group_commit
+            .open_batch_window(commands, Instant::now());
     }
 
     /// Whether the next entry waits for more commands.
@@ -137,28 +139,28 @@ impl Proposals {
     ) -> bool {
         let commands = match role {
             RaftRole::Standalone => 0,
-            _ if self.pipelines_at(role).is_some() => 0,
+            _ if self.next_pipelined_at(role).is_some() => 0,
             _ => commands_waiting(),
         };
         if commands > 0 {
-            self.collects_until = self.group_commit.collects_until(commands, Instant::now());
+            self.delay_deadline = self.group_commit.delay_deadline(commands, Instant::now());
         }
-        self.collects_until.is_some()
+        self.delay_deadline.is_some()
     }
 
-    /// The longest that the next entry still waits for more commands.
+    /// The remaining group commit delay.
     pub fn commit_delay(&self) -> Option<Duration> {
-        let until = self.collects_until?;
+        let until = self.delay_deadline?;
         Some(until.saturating_duration_since(Instant::now()))
     }
 
     pub fn is_commit_delay_over(&self) -> bool {
-        self.collects_until
+        self.delay_deadline
             .is_some_and(|until| until <= Instant::now())
     }
 
     pub fn clear_commit_delay(&mut self) {
-        self.collects_until = None;
+        self.delay_deadline = None;
     }
 
     /// Whether another entry may be in flight without pipelining.
@@ -166,9 +168,9 @@ impl Proposals {
         self.in_flight.len() < ENTRIES_IN_FLIGHT + usize::from(self.is_write_done)
     }
 
-    fn pipelines_at(&self, role: RaftRole) -> Option<Instant> {
+    fn next_pipelined_at(&self, role: RaftRole) -> Option<Instant> {
         self.group_commit
-            .pipelines_at()
+            .next_pipelined_at()
             .filter(|_| !self.is_unpipelined && role != RaftRole::Standalone)
     }
 }

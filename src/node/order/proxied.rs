@@ -1,4 +1,4 @@
-//! Serves clients that other nodes proxy to this one: see `proxy`.
+//! The leader's side of *proxying*: it runs the commands of another node's clients. `proxy` is the sender's side.
 //!
 //! Their commands are queued as a batch of a virtual core. The shards' replies are collected here and
 //! returned together.
@@ -41,7 +41,7 @@ pub struct ProxiedClients {
 
 /// The replies collected for one call.
 struct ProxiedCall {
-    /// In the order of the commands.
+    /// The replies, in the order of the commands.
     replies: Vec<Option<Vec<u8>>>,
     missing_replies: usize,
     bytes: usize,
@@ -81,11 +81,11 @@ impl ProxiedCall {
 impl Sequencer {
     /// Sets the minimum durability of other nodes' writes.
     pub fn set_min_durability(&self, level: Durability) {
-        self.proxied().min_durability.set(Some(level));
+        self.proxied_clients().min_durability.set(Some(level));
     }
 
     pub(super) fn min_durability(&self) -> Durability {
-        self.proxied()
+        self.proxied_clients()
             .min_durability
             .get()
             .unwrap_or(Durability::Low)
@@ -94,7 +94,7 @@ impl Sequencer {
     /// Queues a proxied request. The receiver yields the response, or `None` if certainly nothing ran. Returns `None`
     /// if the request is malformed or has a blocking command.
     pub fn submit_proxied(&self, request: Bytes) -> Option<oneshot::Receiver<Option<Bytes>>> {
-        let call_id = self.proxied().next_call_id.get();
+        let call_id = self.proxied_clients().next_call_id.get();
         let submission = decode_submission(request, PROXIED_BIT | call_id, self.min_durability())?;
         let (sender, response) = oneshot::channel();
         let callers = &submission.local.callers;
@@ -106,8 +106,11 @@ impl Sequencer {
             remote_index: 0,
             sender,
         };
-        self.proxied().next_call_id.set(call_id + 1);
-        self.proxied().calls.borrow_mut().insert(call_id, call);
+        self.proxied_clients().next_call_id.set(call_id + 1);
+        self.proxied_clients()
+            .calls
+            .borrow_mut()
+            .insert(call_id, call);
         self.submit(submission);
         self.parker().notify();
         Some(response)
@@ -115,7 +118,7 @@ impl Sequencer {
 
     /// Whether any proxied call is pending.
     pub fn has_proxied(&self) -> bool {
-        !self.proxied().calls.borrow().is_empty()
+        !self.proxied_clients().calls.borrow().is_empty()
     }
 
     /// Records a shard's reply to a proxied command.
@@ -153,7 +156,7 @@ impl Sequencer {
         // On `NoReplicas` only the writes are rejected; the reads still run.
         let reads_continue = *reason == Unavailable::NoReplicas;
         if reason.had_no_effect() && !reads_continue {
-            let mut calls = self.proxied().calls.borrow_mut();
+            let mut calls = self.proxied_clients().calls.borrow_mut();
             if let Some(call) = calls.remove(&(first.client & !PROXIED_BIT)) {
                 let _ = call.sender.send(None);
             }
@@ -185,7 +188,10 @@ impl Sequencer {
 
     /// Applies `change` to a call, and responds once the call is complete.
     fn update_call(&self, client: u64, change: impl FnOnce(&mut ProxiedCall)) {
-        let (call_id, mut calls) = (client & !PROXIED_BIT, self.proxied().calls.borrow_mut());
+        let (call_id, mut calls) = (
+            client & !PROXIED_BIT,
+            self.proxied_clients().calls.borrow_mut(),
+        );
         let Some(call) = calls.get_mut(&call_id) else {
             return;
         };

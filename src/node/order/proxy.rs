@@ -59,22 +59,22 @@ pub struct ProxyReplies {
 /// Proxies this node's batches to the leader, one call at a time.
 #[derive(Default)]
 pub(super) struct Proxy {
-    pending: Option<PendingCall>,
+    pending_call: Option<PendingCall>,
 }
 
 /// A proxy call that is in flight or ready to be sent.
 pub(super) struct PendingCall {
     call: u64,
     leader: u64,
-    deposed: DeposedTimer,
-    ready: Option<ProxyCall>,
+    deposed_timer: DeposedTimer,
+    unsent_call: Option<ProxyCall>,
     /// Each batch's number, and which of its commands were sent.
     batches: Vec<(u64, Vec<bool>)>,
 }
 
 impl Proxy {
     pub fn is_idle(&self) -> bool {
-        self.pending.is_none()
+        self.pending_call.is_none()
     }
 
     /// Builds a call from the waiting batches. If none of their commands can be proxied, returns the call's number: the
@@ -82,7 +82,7 @@ impl Proxy {
     pub fn prepare(&mut self, queue: &mut Queue, leader: u64) -> Option<u64> {
         assert!(self.is_idle(), "only one proxy call may be in flight");
         let call = queue.allocate_number();
-        let mut ready = ProxyCall {
+        let mut unsent_call = ProxyCall {
             call,
             leader,
             flags: 0,
@@ -93,12 +93,12 @@ impl Proxy {
         for batch in queue.iter_mut().take_while(|batch| batch.is_unsent()) {
             let fits = bytes + batch.commands().len() + batch.local.reads.len() <= ENTRY_BYTES_SOFT;
             // The leader accepts or rejects a request as a whole.
-            let same_level = (ready.flags & ALL != 0) == batch.local.needs_all_voters;
+            let same_level = (unsent_call.flags & ALL != 0) == batch.local.needs_all_voters;
             if has_commands && !(fits && same_level) {
                 break;
             }
-            ready.flags |= if batch.sync { SYNC } else { 0 };
-            ready.flags |= if batch.local.needs_all_voters { ALL } else { 0 };
+            unsent_call.flags |= if batch.sync { SYNC } else { 0 };
+            unsent_call.flags |= if batch.local.needs_all_voters { ALL } else { 0 };
             let writes = batch.share_commands();
             let sent = commands(&writes, &batch.local).map(|(caller, command)| {
                 let is_sent = can_proxy(caller, command);
@@ -107,17 +107,17 @@ impl Proxy {
                 is_sent
             });
             batches.push((batch.number, sent.collect()));
-            ready.batches.push((writes, batch.local.clone()));
+            unsent_call.batches.push((writes, batch.local.clone()));
             batch.state = BatchState::Proxied { call };
         }
         if batches.is_empty() {
             return None;
         }
-        self.pending = Some(PendingCall {
+        self.pending_call = Some(PendingCall {
             call,
             leader,
-            deposed: DeposedTimer::default(),
-            ready: has_commands.then_some(ready),
+            deposed_timer: DeposedTimer::default(),
+            unsent_call: has_commands.then_some(unsent_call),
             batches,
         });
         (!has_commands).then_some(call)
@@ -125,24 +125,24 @@ impl Proxy {
 
     /// Takes the call that is ready to be sent.
     pub fn take_call(&mut self) -> Option<ProxyCall> {
-        self.pending.as_mut()?.ready.take()
+        self.pending_call.as_mut()?.unsent_call.take()
     }
 
     /// Ends a call. Returns `None` if it was abandoned.
     pub fn finish(&mut self, call: u64) -> Option<PendingCall> {
-        self.pending.take_if(|pending| pending.call == call)
+        self.pending_call.take_if(|pending| pending.call == call)
     }
 
     /// Returns the call to abandon because its leader has been replaced and does not answer. Every later batch waits
     /// for that call, and if this node is the new leader, so do the clients of other groups.
     pub fn deposed_call(&mut self, status: RaftStatus, now_ms: u64) -> Option<u64> {
-        let pending = self.pending.as_mut()?;
+        let pending = self.pending_call.as_mut()?;
         let is_deposed = match status.role {
             RaftRole::Follower { leader } => leader != pending.leader,
             _ => status.leads(),
         };
         pending
-            .deposed
+            .deposed_timer
             .tick(is_deposed, now_ms)
             .then_some(pending.call)
     }
@@ -153,7 +153,7 @@ impl Proxy {
             let state = BatchState::Proxied { call: pending.call };
             !queue.iter_mut().any(|batch| batch.state == state)
         };
-        self.pending.take_if(is_orphaned).is_some()
+        self.pending_call.take_if(is_orphaned).is_some()
     }
 }
 

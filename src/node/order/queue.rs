@@ -1,4 +1,8 @@
 //! The queue of this node's pending batches, in submission order.
+//!
+//! A *batch* is one core's commands from one event loop iteration; in an entry it is a *part*. A *run* is a range of
+//! batches that are sent together. A batch is *in doubt* if it was sent and may or may not be in the log. A *round* is
+//! one ReadIndex request for all waiting reads.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -34,15 +38,15 @@ pub enum BatchData {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BatchState {
-    /// Not sent, or certainly not in the log.
+    /// The batch was not sent, or is certainly not in the log.
     Waiting,
-    /// In the entry with this tag.
+    /// The batch is in the proposed entry with this tag.
     Proposed(u64),
-    /// In a call to the node that led in `term`.
+    /// The batch is in a forward call to the leader of `term`.
     Forwarded { call: u64, term: u64 },
-    /// May or may not have been logged in `term`.
+    /// The batch may or may not have been logged in `term`.
     InDoubt { term: u64 },
-    /// In a proxy call to the leader.
+    /// The batch is in a proxy call to the leader.
     Proxied { call: u64 },
     /// A read-only batch, with its read index round and, once known, the index.
     Reads {
@@ -51,7 +55,7 @@ pub enum BatchState {
     },
 }
 
-/// A *run*: a range of the queue whose waiting batches may be sent together.
+/// A range of the queue whose waiting batches may be sent together.
 #[derive(Debug, Default)]
 pub struct BatchRun {
     range: Range<usize>,
@@ -62,9 +66,9 @@ pub struct BatchRun {
 /// Where a run is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RunTarget {
-    /// Proposed to the local Raft group.
+    /// The run is proposed to the local Raft group.
     Group,
-    /// Forwarded to the leader.
+    /// The run is forwarded to the leader.
     Leader,
 }
 
@@ -167,7 +171,7 @@ impl Queue {
         Queue {
             node,
             batches: VecDeque::new(),
-            // A random start avoids the numbers of earlier runs without relying on the clock.
+            // A random start avoids the numbers used before a restart, without relying on the clock.
             last_number: rand::random::<u64>() >> 1,
         }
     }
@@ -226,7 +230,7 @@ impl Queue {
     }
 
     /// The size of the largest batch if it exceeds `REPLICATE_BYTES_MAX`, otherwise 0.
-    pub fn largest_bytes(&self) -> usize {
+    pub fn largest_oversized_bytes(&self) -> usize {
         let bytes = self.batches.iter().map(Batch::bytes);
         bytes
             .filter(|bytes| *bytes > REPLICATE_BYTES_MAX)
@@ -311,14 +315,14 @@ impl Queue {
     pub fn write(&mut self, run: &BatchRun, writer: &mut EntryWriter) -> (bool, bool) {
         self.assert_in_order(run);
         let node = self.node;
-        let (mut sync, mut all) = (false, false);
+        let (mut sync, mut needs_all_voters) = (false, false);
         for batch in self.waiting_in(run) {
             let number = batch.number;
             writer.push(BatchId { node, number }, batch.commands());
             sync |= batch.sync;
-            all |= batch.local.needs_all_voters;
+            needs_all_voters |= batch.local.needs_all_voters;
         }
-        (sync, all)
+        (sync, needs_all_voters)
     }
 
     /// Marks a run as sent in `payload`, where it follows `parts_before` other parts.

@@ -9,7 +9,7 @@ use super::queue::Queue;
 
 #[derive(Default)]
 pub struct ReadRounds {
-    in_flight: Option<Round>,
+    round_in_flight: Option<Round>,
     /// When to retry after a failed round.
     retry_after_ms: u64,
     freshness: Freshness,
@@ -32,13 +32,13 @@ struct Freshness {
 impl ReadRounds {
     /// Starts a round, if reads need one and none is in flight.
     pub fn start(&mut self, queue: &mut Queue, now_ms: u64) -> Option<u64> {
-        let waits = self.in_flight.is_some() || now_ms < self.retry_after_ms;
+        let waits = self.round_in_flight.is_some() || now_ms < self.retry_after_ms;
         if waits || !queue.has_reads_without_round() {
             return None;
         }
         let number = queue.allocate_number();
         queue.start_round(number);
-        self.in_flight = Some(Round {
+        self.round_in_flight = Some(Round {
             number,
             started_ms: now_ms,
         });
@@ -47,7 +47,7 @@ impl ReadRounds {
 
     /// Completes a round. It has failed if `index` is `None`.
     pub fn on_done(&mut self, number: u64, index: Option<u64>, queue: &mut Queue, now_ms: u64) {
-        let round = self.in_flight.take_if(|round| round.number == number);
+        let round = self.round_in_flight.take_if(|round| round.number == number);
         if index.is_none() {
             self.retry_after_ms = now_ms + FORWARD_RETRY_MS;
         } else if let Some(round) = round {
@@ -75,11 +75,11 @@ impl ReadRounds {
 
     /// Abandons the round in flight. All reads wait for a new one.
     pub fn restart(&mut self, queue: &mut Queue) {
-        self.in_flight = None;
+        self.round_in_flight = None;
         queue.restart_reads();
     }
 
-    /// The log continues as a new group's, for which the old group's read indexes are meaningless.
+    /// Forgets all read indexes when the node moves to a split-off group, in whose log they are meaningless.
     pub fn leave_group(&mut self, queue: &mut Queue) {
         self.freshness = Freshness::default();
         self.restart(queue);

@@ -44,7 +44,7 @@ pub const UNKNOWN: u8 = 2;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome<T> {
     Done(T),
-    /// Certainly nothing has run, so the commands may be sent again.
+    /// No command has run, so all may be sent again.
     Refused,
     /// The commands may have run.
     Unknown,
@@ -60,7 +60,7 @@ pub struct Executed {
 
 impl<T> Outcome<T> {
     /// The outcome of a call that has failed in the transport.
-    pub fn of_error(error: &CallError) -> Self {
+    pub fn from_error(error: &CallError) -> Self {
         match error {
             CallError::NotSent(_) => Outcome::Refused,
             CallError::NoResponse(_) | CallError::Refused(_) => Outcome::Unknown,

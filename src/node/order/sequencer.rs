@@ -1,4 +1,13 @@
-//! The sequencer: turns batches into entries, and entries and reads into deliveries, in one order.
+//! The sequencer: puts this node's writes and ordered reads into log order, and hands them to the shards.
+//!
+//! Terms
+//! - A *batch* is one core's commands from one event loop iteration.
+//! - A *delivery* is what the shards receive: a committed entry, the reads ordered before it, or both.
+//! - A *part* is one batch within an entry or a delivery.
+//! - A follower *forwards* a batch for the leader to log, or *proxies* it for the leader to run and answer.
+//! - A batch is *in doubt* if it was sent and may or may not be in the log.
+//! - The *gate* holds this node's batches back while its Raft group may not serve.
+//! - A *fork* entry is the first entry that only the new group has after a group split.
 //!
 //! The batches that this node's cores submit stay in one queue until they have an outcome. A leader builds entries from
 //! that queue and from forwarded batches. A follower forwards its batches to the leader, one call at a time. Either
@@ -15,14 +24,14 @@
 //! - Reads queue after the writes of their connection. They run once they are at the front and their read index is
 //!   applied, or right before a later batch: that batch entered the log after the reads arrived, so the state is recent
 //!   enough. Reads after a proxied batch use a read index that was requested after its response.
-//! - Timeouts use the steady clock, so setting the time does not affect them. An entry's timestamp is Unix time.
+//! - Timeouts use the monotonic clock, so setting the time does not affect them. An entry's timestamp is Unix time.
 //!
 //! `queue` asserts the order of sending, the rule for batches in doubt, and that no write bypasses the log. The order
 //! of committed entries is not asserted, because they come from the disk and from peers.
 //!
-//! This file passes events between the parts, each of which has private state: `batching` builds entries, `proposals`
-//! paces them, `forward` and `proxy` prepare calls to the leader, `read_index` runs the rounds for reads, `timeouts`
-//! fails late batches, and `output` queues the results.
+//! This file passes events between modules that keep their state private: `batching` builds entries, `proposals` paces
+//! them, `forward` and `proxy` prepare calls to the leader, `read_index` tracks ReadIndex requests, `timeouts` fails
+//! late batches, and `output` queues the results.
 //!
 //! Not done here: the calls between nodes (`cluster::rpc`).
 
@@ -70,13 +79,13 @@ mod model_tests;
 #[cfg(test)]
 mod tests;
 
-/// Batches in, deliveries out. Lives on the Raft core; the group's applier and the core's main
-/// task share it.
+/// Orders client batches through Raft, and hands committed entries to the shards. It lives on the Raft core, where the
+/// group's applier and the main task share it.
 pub struct Sequencer {
     state: RefCell<State>,
     parker: Parker,
-    /// Clients of other nodes.
-    proxied: ProxiedClients,
+    /// The pending calls of clients whose commands other nodes proxy to this one.
+    proxied_clients: ProxiedClients,
 }
 
 struct State {
@@ -89,7 +98,8 @@ struct State {
     timeouts: Timeouts,
     eviction: Eviction,
     leader_clock: LeaderClock,
-    gate: Gate,
+    /// Holds local batches in the queue while the group may not serve.
+    admission_gate: Gate,
     applied: Applied,
     output: Output,
     raft_status: RaftStatus,
@@ -108,7 +118,7 @@ struct Applied {
     /// Index of the last applied fragment of a large entry.
     fragment_index: u64,
     /// Index of the last entry that had batches.
-    written_index: u64,
+    last_command_index: u64,
     /// Batches whose replies wait for every voter, with their entries.
     awaiting_all_voters: Vec<(Position, Arc<BatchOrigin>)>,
 }
@@ -125,13 +135,13 @@ struct Schedule {
     send_after_ms: u64,
 }
 
-/// Counts forward calls sent, forwarded batches proposed, read index rounds and failed proposals.
+/// The sequencer's event counters.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SequencerCounts {
-    pub forwarded: u64,
-    pub accepted: u64,
-    pub rounds: u64,
-    pub failed: u64,
+    pub forward_calls: u64,
+    pub forwarded_batches_proposed: u64,
+    pub read_index_rounds: u64,
+    pub proposals_failed: u64,
 }
 
 impl Sequencer {
@@ -140,7 +150,7 @@ impl Sequencer {
         Sequencer {
             state: RefCell::new(State::new(node)),
             parker,
-            proxied: ProxiedClients::default(),
+            proxied_clients: ProxiedClients::default(),
         }
     }
 
@@ -162,9 +172,9 @@ impl Sequencer {
         state.schedule.needs_poll |= state.proposals.on_log_write_done(role);
     }
 
-    /// The group committed an entry.
-    pub fn committed(&self, position: Position, tag: Option<u64>, payload: Bytes) {
-        self.state.borrow_mut().committed(position, tag, payload);
+    /// Delivers a committed entry to the shards. `tag` identifies the proposal if this node made it.
+    pub fn on_committed(&self, position: Position, tag: Option<u64>, payload: Bytes) {
+        self.state.borrow_mut().on_committed(position, tag, payload);
         self.parker.notify();
     }
 
@@ -176,14 +186,15 @@ impl Sequencer {
         self.parker.notify();
     }
 
-    /// Advances past an entry without commands.
-    pub fn skipped(&self, position: Position) {
-        self.state.borrow_mut().skipped(position);
+    /// Advances past an entry without commands. A witness, which stores none, also skips to a checkpoint this way.
+    pub fn on_empty_entry(&self, position: Position) {
+        self.state.borrow_mut().on_empty_entry(position);
         self.parker.notify();
     }
 
-    /// Applies a split or fork entry, by delivering the equivalent internal command to the shards.
-    pub fn split(&self, position: Position, split: &Split) {
+    /// Applies a group split by delivering an internal command to the shards. The parent group releases or freezes the
+    /// slots, and the new group (`is_fork`) acquires or awaits them.
+    pub fn on_split(&self, position: Position, split: &Split) {
         let (mut command, slot) = (Vec::new(), split.group.to_string());
         let epoch = split.epoch.map(|epoch| epoch.to_string());
         let (id, arguments) = match (&epoch, split.is_fork) {
@@ -202,13 +213,13 @@ impl Sequencer {
         state.schedule.status_polled_ms = 0;
         // The command reads neither the time nor the seed.
         let now_ms = state.leader_clock.now_ms();
-        state.committed(position, None, writer.seal(now_ms, 0));
+        state.on_committed(position, None, writer.seal(now_ms, 0));
         drop(state);
         self.parker.notify();
     }
 
-    /// Makes every shard capture its keyspace at the current position.
-    pub fn capture(&self, sink: ChunkSink) {
+    /// Makes every shard write a snapshot of its keyspace at the current position to `sink`.
+    pub fn take_snapshot(&self, sink: ChunkSink) {
         let mut state = self.state.borrow_mut();
         let mut delivery = state.delivery(None, Bytes::new(), Vec::new());
         delivery.capture = Some(sink);
@@ -217,9 +228,9 @@ impl Sequencer {
         self.parker.notify();
     }
 
-    /// Makes every shard replace its keyspace with its part of the checkpoint at `position`. Later commits are
+    /// Makes every shard replace its keyspace with its share of the checkpoint at `position`. Later commits are
     /// delivered after it. A batch in flight may be among the skipped entries, so its outcome is uncertain.
-    pub fn replace(&self, position: Position, reader: Arc<SnapshotReader>) {
+    pub fn install_snapshot(&self, position: Position, reader: Arc<SnapshotReader>) {
         let mut state = self.state.borrow_mut();
         if group_of(position.term) != group_of(state.applied.position.term) {
             state.leave_group();
@@ -234,20 +245,21 @@ impl Sequencer {
         self.parker.notify();
     }
 
-    /// Batches that were applied since the last call and whose replies wait for every voter, with
-    /// their entries. To be followed by [`Sequencer::release`] for each.
+    /// Takes the applied batches whose replies wait for every voter, with their log positions. The caller must call
+    /// [`Sequencer::release_replies`] for each.
     pub fn take_awaiting_all_voters(&self) -> Vec<(Position, Arc<BatchOrigin>)> {
         std::mem::take(&mut self.state.borrow_mut().applied.awaiting_all_voters)
     }
 
-    /// Releases a batch's held replies. Unless `is_acked` by all voters, its writes get an error instead.
-    pub fn release(&self, local: Arc<BatchOrigin>, is_acked: bool) {
-        let released = Outgoing::Release(local, is_acked);
+    /// Releases a batch's held replies. If some voter has not acknowledged it, its writes get an error instead.
+    pub fn release_replies(&self, origin: Arc<BatchOrigin>, is_acked: bool) {
+        let released = Outgoing::Release(origin, is_acked);
         self.state.borrow_mut().output.push_outcome(released);
         self.parker.notify();
     }
 
-    /// Requests the digest of `slice` in the next entry, which is proposed even without batches.
+    /// Makes the next entry tell each replica to checksum the key hash range `slice`. That entry is proposed even
+    /// without batches.
     pub fn request_digest(&self, slice: ScanOrderRange) {
         let mut state = self.state.borrow_mut();
         state.batcher.request_digest(slice);
@@ -257,8 +269,8 @@ impl Sequencer {
     }
 
     /// Index of the last entry with batches.
-    pub fn written_index(&self) -> u64 {
-        self.state.borrow().applied.written_index
+    pub fn last_command_index(&self) -> u64 {
+        self.state.borrow().applied.last_command_index
     }
 
     /// Whether the output queue is below its bound.
@@ -267,8 +279,8 @@ impl Sequencer {
     }
 
     /// Handles a proposal that was rejected or whose outcome is unknown.
-    pub fn failed(&self, tag: u64, reason: &Unavailable) {
-        self.state.borrow_mut().failed(tag, reason);
+    pub fn on_proposal_failed(&self, tag: u64, reason: &Unavailable) {
+        self.state.borrow_mut().on_proposal_failed(tag, reason);
         self.parker.notify();
     }
 
@@ -283,7 +295,7 @@ impl Sequencer {
         state.check_timeouts(now_ms);
     }
 
-    /// The next thing for the main task to send.
+    /// Takes the next delivery or outcome for the main task to send.
     pub fn next_outgoing(&self) -> Option<Outgoing> {
         self.state.borrow_mut().output.pop()
     }
@@ -325,7 +337,7 @@ impl Sequencer {
 
     /// Queues a batch that another node has forwarded.
     pub fn submit_forwarded(&self, mut batch: ForwardedBatch) {
-        // A follower that has just restarted may not have applied the minimum yet.
+        // A restarted follower may not know the current minimum durability, so the leader enforces it too.
         batch.sync |= self.min_durability() >= Durability::High;
         self.state.borrow_mut().submit_forwarded(batch);
         self.parker.notify();
@@ -376,10 +388,12 @@ impl Sequencer {
     }
 
     /// Returns the leader if it is time to ask whether it runs a long script.
-    pub fn leader_to_poll(&self) -> Option<u64> {
+    pub fn leader_due_for_busy_check(&self) -> Option<u64> {
         let state = &mut *self.state.borrow_mut();
         let (role, now_ms) = (state.raft_status.role, clock::monotonic_ms());
-        state.timeouts.leader_to_poll(&state.queue, role, now_ms)
+        state
+            .timeouts
+            .leader_due_for_busy_check(&state.queue, role, now_ms)
     }
 
     /// Records that the leader runs a long script.
@@ -388,21 +402,21 @@ impl Sequencer {
         self.state.borrow_mut().timeouts.on_leader_busy(now_ms);
     }
 
-    /// The longest that the next entry still waits for more commands.
+    /// The remaining group commit delay.
     pub fn commit_delay(&self) -> Option<Duration> {
         self.state.borrow().proposals.commit_delay()
     }
 
-    pub fn set_gate(&self, gate: Gate) {
+    pub fn set_admission_gate(&self, gate: Gate) {
         let mut state = self.state.borrow_mut();
-        if std::mem::replace(&mut state.gate, gate) != gate {
+        if std::mem::replace(&mut state.admission_gate, gate) != gate {
             state.deliver_reads();
             state.schedule.needs_poll = true;
             self.parker.notify();
         }
     }
 
-    /// The bytes of candidates to request from the shards, if a search is due. Follow with
+    /// How many bytes' worth of eviction candidates to request from the shards, if any. The caller must then call
     /// [`Sequencer::start_victim_search`].
     #[inline]
     pub fn victim_bytes_wanted(&self) -> Option<u64> {
@@ -411,7 +425,7 @@ impl Sequencer {
         state.eviction.bytes_wanted(clock::monotonic_ms)
     }
 
-    /// Records that a search has started on `shards` shards.
+    /// Records that `shards` shards were asked for eviction candidates.
     pub fn start_victim_search(&self, shards: usize) {
         self.state.borrow_mut().eviction.start_search(shards);
     }
@@ -428,8 +442,8 @@ impl Sequencer {
         &self.parker
     }
 
-    pub(super) fn proxied(&self) -> &ProxiedClients {
-        &self.proxied
+    pub(super) fn proxied_clients(&self) -> &ProxiedClients {
+        &self.proxied_clients
     }
 
     pub(super) fn eviction(&self) -> RefMut<'_, Eviction> {
@@ -458,13 +472,13 @@ impl State {
             raft_status: RaftStatus::default(),
             schedule: Schedule::default(),
             counts: SequencerCounts::default(),
-            gate: Gate::Open,
+            admission_gate: Gate::Open,
             degraded: None,
             rng: Rng::new(clock::now_us()),
         }
     }
 
-    /// For tests, whose pauses would look like network latency.
+    /// Disables latency-adaptive pipelining, which a pause in a test would trigger.
     #[cfg(test)]
     fn unpipelined(node: u64) -> Self {
         State {
@@ -475,7 +489,7 @@ impl State {
 
     fn submit(&mut self, mut submission: Submission, now_ms: u64) {
         if submission.is_immediate {
-            return self.deliver_without_entry(vec![reads_part(Arc::new(submission.local))]);
+            return self.deliver_without_entry(vec![read_only_batch(Arc::new(submission.local))]);
         }
         let number = self.queue.allocate_number();
         let state = if submission.commands.is_empty() {
@@ -530,7 +544,7 @@ impl State {
         self.proposals.clear_commit_delay();
         let is_standalone = self.raft_status.role == RaftRole::Standalone;
         let proposed = if is_standalone && matches!(self.degraded, Some(Unavailable::DiskFull(_))) {
-            // Keep batches out of the log's queue, so that their rejection is certain.
+            // The disk is full. Do not propose, so that batches fail definitely rather than as uncertain.
             false
         } else if self.raft_status.leads() || self.raft_status.role == RaftRole::Down {
             self.propose(group)
@@ -546,7 +560,7 @@ impl State {
     /// Builds and proposes entries up to the limit in flight. Returns whether the group accepted any.
     fn propose(&mut self, group: &impl Proposer) -> bool {
         if self.schedule.polled_ms < self.schedule.send_after_ms {
-            // Backing off, for example during a leadership transfer. The next tick retries at the latest.
+            // The node is backing off, for example during a leadership transfer. The next tick retries at the latest.
             return false;
         }
         let status = self.raft_status;
@@ -564,11 +578,11 @@ impl State {
             let Some(entry) = self.build_entry(tag) else {
                 break;
             };
-            self.counts.accepted += entry.responders.len() as u64;
+            self.counts.forwarded_batches_proposed += entry.responders.len() as u64;
             self.proposals
                 .start(group, status, entry.sync, entry.responders);
             if let Err(reason) = group.propose(status.term, tag, entry.payload, entry.sync) {
-                self.failed(tag, &reason);
+                self.on_proposal_failed(tag, &reason);
                 break;
             }
             proposed = true;
@@ -582,19 +596,19 @@ impl State {
             term: self.raft_status.term,
             seed: self.rng.next_u64(),
             polled_ms: self.schedule.polled_ms,
-            is_held: self.is_held(),
+            is_admission_paused: self.is_admission_paused(),
         };
         self.batcher
             .build_entry(&mut self.queue, &mut self.eviction, context)
     }
 
     #[inline]
-    fn is_held(&self) -> bool {
+    fn is_admission_paused(&self) -> bool {
         let term = self.raft_status.term.max(self.applied.position.term);
-        self.gate.holds(term)
+        self.admission_gate.holds(term)
     }
 
-    fn committed(&mut self, position: Position, tag: Option<u64>, payload: Bytes) {
+    fn on_committed(&mut self, position: Position, tag: Option<u64>, payload: Bytes) {
         let (mut parts, mut digest, mut answered) = (Vec::new(), None, 0);
         match entry::decode_parts(&payload) {
             Some(found) => {
@@ -604,18 +618,18 @@ impl State {
                         digest = ScanOrderRange::from_code(id.number);
                         continue;
                     }
-                    let local = if id.node == self.queue.node() {
-                        let on_reads = |local| parts.push(reads_part(local));
-                        let local = self.queue.take(id.number, on_reads);
-                        answered += local.as_ref().map_or(0, |local| local.callers.len());
-                        let awaiting = local.iter().filter(|local| local.needs_all_voters);
-                        let awaiting = awaiting.map(|local| (position, local.clone()));
+                    let origin = if id.node == self.queue.node() {
+                        let on_reads = |origin| parts.push(read_only_batch(origin));
+                        let origin = self.queue.take(id.number, on_reads);
+                        answered += origin.as_ref().map_or(0, |origin| origin.callers.len());
+                        let awaiting = origin.iter().filter(|origin| origin.needs_all_voters);
+                        let awaiting = awaiting.map(|origin| (position, origin.clone()));
                         self.applied.awaiting_all_voters.extend(awaiting);
-                        local
+                        origin
                     } else {
                         None
                     };
-                    parts.push(DeliveredBatch::new(commands, local));
+                    parts.push(DeliveredBatch::new(commands, origin));
                 }
             }
             // Deliver a malformed entry unchanged: the shards reject it and report the fault.
@@ -631,11 +645,11 @@ impl State {
                 .for_each(|responder| responder.complete(Ok(())));
             if self.raft_status.role != RaftRole::Standalone {
                 let commands = answered + self.batcher.commands_waiting(&self.queue);
-                self.proposals.collect(commands);
+                self.proposals.open_batch_window(commands);
             }
         }
         if !parts.is_empty() {
-            self.applied.written_index = position.index;
+            self.applied.last_command_index = position.index;
         }
         let mut delivery = self.delivery(Some(position), payload, parts);
         delivery.digest = digest;
@@ -645,7 +659,7 @@ impl State {
         self.schedule.needs_poll = true;
     }
 
-    fn skipped(&mut self, position: Position) {
+    fn on_empty_entry(&mut self, position: Position) {
         self.applied.position = position;
         self.schedule.status_polled_ms = 0;
         self.resolve_in_doubt(position.term);
@@ -683,18 +697,18 @@ impl State {
         }
     }
 
-    fn failed(&mut self, tag: u64, reason: &Unavailable) {
+    fn on_proposal_failed(&mut self, tag: u64, reason: &Unavailable) {
         let Some(proposal) = self.take_proposal(tag) else {
             return;
         };
-        self.counts.failed += 1;
+        self.counts.proposals_failed += 1;
         self.schedule.needs_poll = true;
         self.schedule.status_polled_ms = 0;
         // A standalone node has no other leader that could resolve the doubt.
-        let is_standalone =
+        let is_unresolvable =
             self.raft_status.role == RaftRole::Standalone && *reason == Unavailable::Uncertain;
         let stopped =
-            is_standalone || matches!(reason, Unavailable::Poisoned(_) | Unavailable::Stopping);
+            is_unresolvable || matches!(reason, Unavailable::Poisoned(_) | Unavailable::Stopping);
         for batch in self.queue.iter_mut() {
             if batch.state == BatchState::Proposed(tag) {
                 match reason {
@@ -742,7 +756,7 @@ impl State {
         let proxies = must_proxy(role, self.degraded.as_ref());
         let may_send = match proxies {
             true => self.proxy.is_idle(),
-            false => self.forwarder.is_idle() && !self.is_held(),
+            false => self.forwarder.is_idle() && !self.is_admission_paused(),
         };
         if !may_send {
             return;
@@ -759,7 +773,7 @@ impl State {
 
     fn take_forward(&mut self) -> Option<ForwardCall> {
         let call = self.forwarder.take_call()?;
-        self.counts.forwarded += 1;
+        self.counts.forward_calls += 1;
         Some(call)
     }
 
@@ -798,7 +812,7 @@ impl State {
     /// entry of a newer term is applied, and reads request a new index.
     fn on_new_term(&mut self) {
         self.forwarder.abandon(&mut self.queue);
-        // That entry may already be applied, and no other may follow soon.
+        // The new term's first entry may already be applied, so resolve the doubt now.
         self.resolve_in_doubt(self.applied.position.term);
         self.read_rounds.restart(&mut self.queue);
     }
@@ -810,7 +824,7 @@ impl State {
             return None;
         }
         let round = self.read_rounds.start(&mut self.queue, now_ms)?;
-        self.counts.rounds += 1;
+        self.counts.read_index_rounds += 1;
         Some(round)
     }
 
@@ -852,13 +866,13 @@ impl State {
     fn deliver_reads(&mut self) {
         let index = self.applied.position.index.max(self.applied.fragment_index);
         self.read_rounds.on_delivered(index);
-        if self.is_held() {
+        if self.is_admission_paused() {
             return;
         }
         let is_standalone = self.raft_status.role == RaftRole::Standalone;
         let mut parts = Vec::new();
-        while let Some(local) = self.queue.pop_reads(is_standalone, index) {
-            parts.push(reads_part(local));
+        while let Some(origin) = self.queue.pop_reads(is_standalone, index) {
+            parts.push(read_only_batch(origin));
         }
         if !parts.is_empty() {
             self.deliver_without_entry(parts);
@@ -881,11 +895,11 @@ impl State {
         let (now_ms, seed) = match position {
             Some(position) => {
                 self.applied.position = position;
-                let stamps = entry::time_and_seed(&payload);
+                let time_and_seed = entry::time_and_seed(&payload);
                 if position.term == self.raft_status.term {
-                    self.leader_clock.observe_entry(stamps.0);
+                    self.leader_clock.observe_entry(time_and_seed.0);
                 }
-                stamps
+                time_and_seed
             }
             None => (self.leader_clock.now_ms(), self.rng.next_u64()),
         };
@@ -903,6 +917,6 @@ impl State {
     }
 }
 
-fn reads_part(local: Arc<BatchOrigin>) -> DeliveredBatch {
-    DeliveredBatch::new(0..0, Some(local))
+fn read_only_batch(origin: Arc<BatchOrigin>) -> DeliveredBatch {
+    DeliveredBatch::new(0..0, Some(origin))
 }

@@ -42,7 +42,7 @@ impl Submission {
     }
 }
 
-/// The caller for an internal write on `core`, which gets no reply.
+/// The placeholder reply address of an internal write on `core`, which gets no reply.
 pub fn internal_caller(core: usize) -> Caller {
     Caller {
         client: INTERNAL_CLIENT,

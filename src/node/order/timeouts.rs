@@ -11,16 +11,16 @@ use super::output::Output;
 use super::proxy::must_proxy;
 use super::queue::{Batch, BatchState, Queue};
 
-/// A gap between two ticks that is too long for an ordinary iteration.
+/// A longer gap between two ticks means that a script has blocked this core.
 const PREEMPTED_MS: u64 = 1000;
 
 /// Tracks the delays that extend timeouts: long scripts and large entries.
 #[derive(Default)]
 pub(super) struct Timeouts {
     /// When timeouts were last checked.
-    ticked_ms: u64,
+    last_tick_ms: u64,
     /// When the last fragment of a large entry was applied.
-    fragment_ms: u64,
+    last_fragment_ms: u64,
     /// When the leader was last asked whether it runs a long script.
     leader_polled_ms: u64,
     leader_busy_until_ms: u64,
@@ -30,7 +30,7 @@ pub(super) struct Timeouts {
 
 impl Timeouts {
     pub fn on_fragment(&mut self, now_ms: u64) {
-        self.fragment_ms = now_ms;
+        self.last_fragment_ms = now_ms;
     }
 
     pub fn on_leader_busy(&mut self, now_ms: u64) {
@@ -41,8 +41,8 @@ impl Timeouts {
         self.are_votes_withheld = are_withheld;
     }
 
-    /// Does not count the time since the last call toward timeouts if a long script ran here (`is_busy`) or on the
-    /// leader, as long as there is a quorum. If the script has preempted this core, it does not count anyway.
+    /// Excludes the time since the last call from the timeouts if a long script ran here (`is_busy`) or on the leader.
+    /// Without a quorum, the time is excluded only if the script has blocked this core.
     pub fn discount_script_time(
         &mut self,
         queue: &mut Queue,
@@ -50,7 +50,7 @@ impl Timeouts {
         is_busy: bool,
         now_ms: u64,
     ) {
-        let elapsed_ms = now_ms - std::mem::replace(&mut self.ticked_ms, now_ms);
+        let elapsed_ms = now_ms - std::mem::replace(&mut self.last_tick_ms, now_ms);
         let is_script_wait = match role {
             RaftRole::Follower { .. } => is_busy || now_ms < self.leader_busy_until_ms,
             RaftRole::Leader { has_quorum: true } => is_busy,
@@ -62,7 +62,12 @@ impl Timeouts {
     }
 
     /// Returns the leader once a request has waited long enough to check whether a script delays it.
-    pub fn leader_to_poll(&mut self, queue: &Queue, role: RaftRole, now_ms: u64) -> Option<u64> {
+    pub fn leader_due_for_busy_check(
+        &mut self,
+        queue: &Queue,
+        role: RaftRole,
+        now_ms: u64,
+    ) -> Option<u64> {
         let RaftRole::Follower { leader } = role else {
             return None;
         };
@@ -95,9 +100,9 @@ impl Timeouts {
         // A large batch needs extra time, and so do those queued after it.
         let transfer_ms = match role {
             RaftRole::Leaderless | RaftRole::Down => 0,
-            _ => queue.largest_bytes() as u64 / LARGE_VALUE_BYTES_PER_MS,
+            _ => queue.largest_oversized_bytes() as u64 / LARGE_VALUE_BYTES_PER_MS,
         };
-        let since_ms = self.fragment_ms;
+        let since_ms = self.last_fragment_ms;
         let is_due = |batch: &Batch| {
             let timeout_ms = match batch.state {
                 BatchState::Waiting | BatchState::Reads { .. } => unsent_timeout_ms,

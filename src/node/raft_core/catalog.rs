@@ -212,8 +212,9 @@ impl RaftCore {
         }
         self.apply_catalog_memory(catalog);
         self.sequencer.set_min_durability(catalog.min_durability());
-        self.sequencer
-            .set_evicts(catalog.eviction().policy.is_some() && !catalog.has_active_source());
+        self.sequencer.set_eviction_allowed(
+            catalog.eviction().policy.is_some() && !catalog.has_active_source(),
+        );
         let (proposer, version) = (&self.catalog_proposer, catalog.version());
         proposer.proposed_ms.set(None);
         if proposer.version.replace(version) == version {

@@ -200,7 +200,7 @@ impl StateMachine {
     pub async fn install_position(&self, meta: CheckpointMeta) -> io::Result<()> {
         self.abort_local_checkpoint().await;
         *self.membership.borrow_mut() = meta.membership;
-        self.sequencer.skipped(meta.position);
+        self.sequencer.on_empty_entry(meta.position);
         // An error would stop the group until a restart. Each failure is logged.
         while self.build_checkpoint(meta.position).await.is_err() {
             self.back_off().await?;
@@ -248,7 +248,8 @@ impl StateMachine {
             self.back_off().await?;
         };
         self.replicas.force_full_resync();
-        self.sequencer.replace(meta.position, reader.clone());
+        self.sequencer
+            .install_snapshot(meta.position, reader.clone());
         reader.wait_complete().await?;
         self.record_install(meta.position.index);
         tracing::info!(

@@ -175,7 +175,7 @@ impl RaftCore {
                 let timeout = Duration::from_millis(ALL_VOTERS_TIMEOUT_MS);
                 let outcome = acks.wait(AckTarget { index, required }, timeout).await;
                 // A new group's leader cannot vouch for the old group's voters.
-                sequencer.release(
+                sequencer.release_replies(
                     local,
                     outcome.is_satisfied && outcome.group == group_of(term),
                 );
@@ -291,7 +291,7 @@ impl RaftCore {
             return;
         }
         let (written, last) = (
-            self.sequencer.written_index(),
+            self.sequencer.last_command_index(),
             self.sequencer.position().index,
         );
         if let Some(slice) = self.digests.next_due_slice(written, last, now_ms) {

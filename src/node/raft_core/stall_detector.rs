@@ -1,5 +1,5 @@
 //! Detects CPU starvation and process stalls. A starved leader sends no heartbeats and its followers start an
-//! election, so the log has to show the cause.
+//! election, so this module logs a warning that explains the election.
 //!
 //! The kernel reports how long a thread has run, and how long it has waited for a CPU.
 

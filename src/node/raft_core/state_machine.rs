@@ -221,7 +221,7 @@ impl StateMachine {
         let writer = self.store.start(origin)?;
         let (done, all_captured) = oneshot::channel();
         self.replicas.mark_checkpoint(position.index);
-        self.sequencer.capture(writer.sink());
+        self.sequencer.take_snapshot(writer.sink());
         *self.capture.borrow_mut() = Some(CaptureProgress {
             pending_shards: self.shards,
             error: None,
@@ -344,7 +344,7 @@ impl Applier for StateMachine {
         self.advance_applied(position.index);
         self.timers.record_commit();
         let payload = self.backlog.admit(payload);
-        self.sequencer.committed(position, tag, payload);
+        self.sequencer.on_committed(position, tag, payload);
     }
 
     fn on_fragment(&self, position: Position) {
@@ -357,7 +357,7 @@ impl Applier for StateMachine {
         if let Some(membership) = membership {
             *self.membership.borrow_mut() = membership;
         }
-        self.sequencer.skipped(position);
+        self.sequencer.on_empty_entry(position);
     }
 
     fn on_split(&self, position: Position, membership: Bytes, split: Split) {
@@ -367,7 +367,7 @@ impl Applier for StateMachine {
         }
         self.advance_applied(position.index);
         *self.membership.borrow_mut() = membership;
-        self.sequencer.split(position, &split);
+        self.sequencer.on_split(position, &split);
     }
 
     fn has_capacity(&self) -> bool {
@@ -468,6 +468,6 @@ impl Applier for StateMachine {
     }
 
     fn on_proposal_failed(&self, tag: u64, reason: Unavailable) {
-        self.sequencer.failed(tag, &reason);
+        self.sequencer.on_proposal_failed(tag, &reason);
     }
 }

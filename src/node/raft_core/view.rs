@@ -98,8 +98,8 @@ impl RaftCore {
             counters: ClusterCounters {
                 elections: state.terms_started,
                 leader_changes: self.leader_changes.get(),
-                proposals_failed: counts.failed,
-                batches_forwarded: counts.forwarded,
+                proposals_failed: counts.proposals_failed,
+                batches_forwarded: counts.forward_calls,
                 strangers_dropped: transport.unauthenticated_dropped,
                 snapshots_sent: transport.checkpoints_sent,
                 snapshots_taken: self.state_machine.installed_count(),

@@ -82,7 +82,7 @@ fn reply_after_pending(
 fn auth(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let args = request.args;
     let (name, password) = match args.len() {
-        2 if engine.knows_users() && engine.users.default_user().takes_any() => {
+        2 if engine.knows_users() && engine.users.default_user().accepts_any_password() => {
             let text = "ERR AUTH <password> called without any password configured for the default \
                         user. Are you sure your configuration is correct?";
             return reply_now(client, Err(Error::fixed(text)));
@@ -117,7 +117,7 @@ pub(super) fn log_in(
     // Hash even for an unknown name, so that timing does not reveal which users exist.
     let password = Password::of(password);
     let user = engine.users.get(name);
-    if let Some(user) = user.filter(|user| user.takes(&password)) {
+    if let Some(user) = user.filter(|user| user.accepts_password(&password)) {
         client
             .session
             .login

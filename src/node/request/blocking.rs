@@ -122,7 +122,7 @@ impl Engine {
         if caller.is_read {
             return self.writes.push_read(caller, false, write);
         }
-        let level = self.durability(call.durability);
+        let level = self.keyspace_write_durability(call.durability);
         match self.prepare_batch(level) {
             Some(_) => self.writes.push(caller, level >= Durability::High, write),
             None => self.on_waiter_rejected(call.waiter, &Unavailable::NoReplicas, clients),

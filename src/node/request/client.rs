@@ -166,7 +166,7 @@ fn set_reply_mode(client: &mut Client, args: Args<'_>) -> Flow {
 
 /// `CLIENT DURABILITY [level]`
 fn durability(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
-    let level = engine.durability(client.session.durability);
+    let level = engine.keyspace_write_durability(client.session.durability);
     let Some(word) = request.args.try_get(2) else {
         return reply_now(client, Ok(Reply::bulk_owned(level.name().to_string())));
     };

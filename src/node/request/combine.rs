@@ -332,7 +332,7 @@ impl Engine {
             multiplexing_api: self.startup.backend.kernel_api_name(),
             cores: self.layout.cores,
             raft_core_dedicated: self.layout.dedicated,
-            durability: self.durability(None).to_string(),
+            durability: self.keyspace_write_durability(None).to_string(),
             consistency: self.default_levels.consistency.to_string(),
         }
     }

@@ -196,7 +196,7 @@ impl Engine {
             }
             Route::Read => self.read(client, request),
             Route::Write => self.write(client, request, durability),
-            Route::ReadAll(_) => self.read_all(client, request),
+            Route::ReadAll(_) => self.read_multi_shard(client, request),
             Route::WriteAll(_) => {
                 let flow = self.write(client, request, durability);
                 if flow != Flow::Wait && self.eventual.is_enabled() && spec.name == "flushall" {

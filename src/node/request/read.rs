@@ -43,11 +43,11 @@ impl Engine {
     fn route_read(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let Request { spec, args, .. } = request;
         let ShardTarget::One(slot, shard) = self.shard_target(spec, args) else {
-            return self.read_all(client, request);
+            return self.read_multi_shard(client, request);
         };
         if client.has_ordered()
             || !self.can_read_locally(client)
-            || self.needs_shard_host(client, spec)
+            || self.needs_script_call_hooks(client, spec)
         {
             return self.read_in_order(client, request, slot);
         }
@@ -103,7 +103,8 @@ impl Engine {
         let (core, now_ms) = (self.layout.core_of(shard), self.leader_ms());
         let local = self.shard.as_mut().filter(|_| core == self.core);
         if local.as_ref().is_some_and(|local| !local.is_fenced()) {
-            // Keys that another shard has borrowed return in log order, so order the read with the log too.
+            // The shard is not fenced, so it is unreadable because a cross-shard command holds some of its keys. Queue
+            // the read behind that command, in log order.
             return self.read_in_order(client, request, slot);
         }
         if !client.read_window.has_capacity() {
@@ -160,12 +161,13 @@ impl Engine {
     }
 
     /// Dispatches a read of several shards, which runs at one position in log order.
-    pub(super) fn read_all(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
+    pub(super) fn read_multi_shard(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let Request { id, spec, args } = request;
         if !self.has_capacity() || client.has_remote() || !client.read_window.has_capacity() {
             return Flow::Wait;
         }
-        let may_run_locally = self.layout.shards == 1 && !self.needs_shard_host(client, spec);
+        let may_run_locally =
+            self.layout.shards == 1 && !self.needs_script_call_hooks(client, spec);
         let is_direct = may_run_locally && !client.has_ordered() && self.can_read_locally(client);
         if is_direct && self.shard.as_ref().is_some_and(|local| local.is_readable()) {
             return self.read_local(client, request);
@@ -190,7 +192,7 @@ impl Engine {
             false => client.reserve_immediate_read(),
         };
         let db = client.session.db;
-        let caller = self.read_caller(client, id, seq);
+        let caller = self.ordered_read_caller(client, id, seq);
         self.writes.push_read(caller, after_batch, |reads| {
             write_command(client, &self.catalog, reads, (command, slot, db), args);
         });
@@ -201,18 +203,18 @@ impl Engine {
         client.has_batched() || !self.can_read_locally(client)
     }
 
-    /// The caller for request `seq` of a connection, as an ordered read.
-    pub(super) fn read_caller(&self, client: &Client, id: u64, seq: u32) -> Caller {
+    /// The reply address of a connection's request `seq`, marked as a read in log order.
+    pub(super) fn ordered_read_caller(&self, client: &Client, id: u64, seq: u32) -> Caller {
         Caller {
             is_ordered: true,
             ..client.caller(self.core, id, seq)
         }
     }
 
-    /// Whether a script must run through the shard's host, which handles its calls for tracking, ACL checks, `MONITOR`
-    /// and subscriber counts.
+    /// Whether a script's `redis.call`s need the shard's hooks for tracking, ACL checks, `MONITOR` or subscriber
+    /// counts.
     #[inline]
-    fn needs_shard_host(&self, client: &Client, spec: &Spec) -> bool {
+    fn needs_script_call_hooks(&self, client: &Client, spec: &Spec) -> bool {
         let session = &client.session;
         spec.group == Group::Scripting
             && (session.tracking.tracks_reads()

@@ -311,9 +311,9 @@ impl Engine {
         report.subscriptions = self.outbox.pubsub.stats();
         report.tracking = self.outbox.tracking.stats();
         if let Some(raft) = &self.raft {
-            let written_index = raft.sequencer.written_index();
+            let last_command_index = raft.sequencer.last_command_index();
             report.topology = raft.topology();
-            report.replicas = self.outbox.psync.views(written_index, self.now_ms);
+            report.replicas = self.outbox.psync.views(last_command_index, self.now_ms);
         }
         report.round_trips = { self.raft.as_ref() }.map_or(Vec::new(), |raft| raft.round_trips());
         report.raft = self.raft.as_ref().map(|raft| {

@@ -231,7 +231,7 @@ impl Engine {
         slot: u16,
     ) {
         // Use the client's durability: an unsynced entry could keep that group's nodes from voting after a power loss.
-        let level = self.durability(client.session.durability);
+        let level = self.keyspace_write_durability(client.session.durability);
         let partition = &mut self.outbox.routing;
         each_script(spec, args, &mut |name, sha| {
             let sha = Sha::parse(sha).filter(|_| name.starts_with("evalsha"));

@@ -457,7 +457,7 @@ impl Engine {
             let after = self.reads_after_batch(client);
             let seq = client.reserve_watch_version(watched, index + 1 == args.len());
             client.read_window.start();
-            let caller = self.read_caller(client, id, seq);
+            let caller = self.ordered_read_caller(client, id, seq);
             let write = |out: &mut Vec<u8>| {
                 mutation::write_slices(out, KEY_VERSION_ID, slot_of(key), db, &[key])
             };

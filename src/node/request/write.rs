@@ -55,12 +55,12 @@ impl Engine {
             self.submit_batch();
         }
         let level = self.write_durability(command, durability);
-        let Some(all) = self.prepare_batch(level) else {
+        let Some(needs_all_voters) = self.prepare_batch(level) else {
             return client.reply_error(Unavailable::NoReplicas.into());
         };
         client.last_write_batch = self.writes.batch_number();
-        let seq = match all {
-            true => client.reserve_guarded(),
+        let seq = match needs_all_voters {
+            true => client.reserve_all_voters(),
             false => client.reserve_ordered(),
         };
         let caller = Caller {
@@ -93,8 +93,8 @@ impl Engine {
             .max(floor)
     }
 
-    /// Like [`Self::write_durability`], for any command on keys.
-    pub(super) fn durability(&self, requested: Option<Durability>) -> Durability {
+    /// The `requested` or default level, raised to the cluster's `min-durability`. No per-command minimum applies.
+    pub(super) fn keyspace_write_durability(&self, requested: Option<Durability>) -> Durability {
         let level = requested.unwrap_or(self.default_levels.durability);
         level.max(self.catalog.min_durability())
     }
@@ -103,25 +103,28 @@ impl Engine {
     /// leader is known to reject such a batch.
     #[inline]
     pub(in crate::node) fn prepare_batch(&mut self, level: Durability) -> Option<bool> {
-        let all = level == Durability::All && self.status.raft.role != RaftRole::Standalone;
-        (all == self.writes.requires_all_voters() || self.start_batch(all)).then_some(all)
+        let needs_all_voters =
+            level == Durability::All && self.status.raft.role != RaftRole::Standalone;
+        (needs_all_voters == self.writes.requires_all_voters()
+            || self.start_batch(needs_all_voters))
+        .then_some(needs_all_voters)
     }
 
-    /// Starts a new batch, whose replies wait for every voter if `all` is set. The two kinds are not mixed, because the
+    /// Starts a new batch, whose replies wait if `needs_all_voters` is set. The two kinds are not mixed, because the
     /// leader may reject an `all` batch. Returns false if it is known that it would.
     #[cold]
-    fn start_batch(&mut self, all: bool) -> bool {
-        if all && self.status.degraded.voters_missing {
+    fn start_batch(&mut self, needs_all_voters: bool) -> bool {
+        if needs_all_voters && self.status.degraded.voters_missing {
             return false;
         }
         if self.writes.has_writes() {
             self.submit_batch();
         }
-        self.writes.set_requires_all_voters(all);
+        self.writes.set_requires_all_voters(needs_all_voters);
         true
     }
 
-    /// Caches a read's script on every shard, so that `EVALSHA_RO` finds it later.
+    /// Caches the script of an `EVAL_RO` on every shard, so that `EVALSHA_RO` finds it later.
     /// Returns whether it added a command to the batch for that.
     #[cold]
     pub(super) fn cache_script(&mut self, spec: &Spec, args: Args<'_>) -> bool {

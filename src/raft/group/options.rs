@@ -15,7 +15,7 @@ use crate::base::limits::{
 /// The options for starting a group member.
 #[derive(Debug, Clone)]
 pub struct GroupOptions {
-    /// This node's id. An id must never be reused without its log and vote.
+    /// This node's id. A node that loses its log or its vote must take a new id.
     pub node_id: u64,
     /// The initial voters, used only if this node's log is empty. All of them must get the same list. If it is empty,
     /// the node waits for a leader to add it, or for [`initialize`](super::Group::initialize).

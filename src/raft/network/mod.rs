@@ -25,7 +25,7 @@
 //! - Unauthenticated connections cannot crowd out members. Members connect ahead of time ([`preconnect`]), and their IP
 //!   addresses have a separate handshake quota.
 //!
-//! Retries are left to openraft and other callers, and finding nodes to `discovery/`. Certificates are read only at
+//! Retries are left to openraft and other callers, and finding nodes to `net/discovery/`. Certificates are read only at
 //! startup.
 
 mod admission;

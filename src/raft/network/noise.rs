@@ -226,8 +226,8 @@ mod tests {
     fn cipher_pair(secret: &[u8]) -> (Cipher, Cipher) {
         let (init, message) = Initiator::new(secret, b"said").unwrap();
         assert_eq!(message.len(), NOISE_MESSAGE_BYTES);
-        let (listening, response) = respond(secret, b"said", &message).unwrap();
-        (init.finish(&response).unwrap(), listening)
+        let (responder, response) = respond(secret, b"said", &message).unwrap();
+        (init.finish(&response).unwrap(), responder)
     }
 
     #[test]

@@ -99,7 +99,7 @@ fn a_follower_under_back_pressure_acknowledges_and_votes() {
         }
         let queued = follower.state().committed_index.unwrap();
         assert!(queued < APPLY_LAG_ENTRIES_MAX + 100, "{queued}");
-        // Heartbeats alone deliver the remaining commit index.
+        // With no new entries, heartbeats must advance the follower's commit index.
         stalled.is_stalled.set(false);
         wait_until(|| (stalled.applied.get() == ENTRIES).then_some(())).await;
         stalled.is_stalled.set(true);

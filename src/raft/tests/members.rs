@@ -498,7 +498,7 @@ fn a_repeated_change_is_not_confirmed_while_its_entry_is_uncommitted() {
 }
 
 #[test]
-fn a_wiped_member_is_superseded_unless_it_is_leaving() {
+fn replace_member_is_atomic_and_rejected_for_a_member_being_split_off() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
         let leader = cluster.wait_for_leader(|_| true).await;

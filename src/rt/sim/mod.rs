@@ -11,8 +11,8 @@
 //! - A task belongs to the process whose task spawned it. A killed process never runs again; its sockets are closed as
 //!   by a kernel, or go silent as after a machine crash.
 //!
-//! Not done here: the log's disk (the tests implement `log::Log`), and the clock that `std` reads (the tests override
-//! `clock_gettime` to call [`clock_ns`]).
+//! Not done here: the log's disk (the tests implement `storage::log::Log`), and the clock that `std` reads (the tests
+//! override `clock_gettime` to call [`clock_ns`]).
 
 pub mod net;
 pub mod park;

@@ -13,7 +13,7 @@
 //! - Dropping a future before its core has dequeued the call cancels it. After that, only the reply
 //!   is lost.
 //! - A future owns its request and reply, so the live futures bound the queue. A core dequeues no
-//!   more than the bounds in `limits`.
+//!   more than the bounds in `base/limits`.
 //! - A session's calls run and complete in the order in which they were first polled.
 //! - No core waits for an application thread: shared locks are held only briefly.
 //! - Every pending future is resolved before the node exits.

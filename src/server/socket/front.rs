@@ -95,7 +95,7 @@ impl Clients for Connections {
     }
 
     fn set_default_user(&mut self, user: Option<&User>) {
-        self.needs_no_password = user.map(User::takes_any);
+        self.needs_no_password = user.map(User::accepts_any_password);
     }
 
     fn configure(&mut self, config: &Config, names: &[Name]) {

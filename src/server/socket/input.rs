@@ -36,10 +36,11 @@ impl QueryBuffer {
         self.front.capacity() + self.overflow.len() * BLOCK_BYTES
     }
 
-    /// Appends received bytes. If the connection `waits`, they may go to an overflow block; otherwise they continue the
-    /// first request. O(bytes).
-    pub fn push(&mut self, bytes: &[u8], waits: bool) {
-        if self.overflow.is_empty() && (!waits || self.front.len() + bytes.len() <= BLOCK_BYTES) {
+    /// Appends received bytes to `front`. They go to an overflow block instead if one exists, or if dispatch is paused
+    /// and `front` would exceed a block. O(bytes).
+    pub fn push(&mut self, bytes: &[u8], is_paused: bool) {
+        if self.overflow.is_empty() && (!is_paused || self.front.len() + bytes.len() <= BLOCK_BYTES)
+        {
             return self.front.extend_from_slice(bytes);
         }
         self.overflow_bytes += bytes.len();

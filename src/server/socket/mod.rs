@@ -17,7 +17,7 @@
 //!   is still sending.
 //! - A table entry is reused only after all kernel operations of the old connection have completed.
 //!
-//! Not done here: the TLS protocol (`tls/`), and HTTP, which uses in-process calls (`embed`).
+//! Not done here: the TLS protocol (`net/tls/`), and HTTP, which uses in-process calls (`server/inprocess/`).
 
 mod accepting;
 mod closing;

@@ -32,7 +32,7 @@
 //! - A failed checkpoint leaves the previous one intact. The next attempt reopens the storage engine, since a failed
 //!   write poisons it.
 //!
-//! `node/` schedules checkpoints and purges the log; `keyspace/` interprets records and tracks changes. Layers are
+//! `node/` schedules checkpoints and purges the log; `data/keyspace/` interprets records and tracks changes. Layers are
 //! never compacted on disk: the shards write the next base from memory.
 
 #[cfg(not(feature = "sim"))]

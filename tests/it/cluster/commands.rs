@@ -163,7 +163,7 @@ fn a_follower_in_redirect_mode_replies_moved() {
 
 /// Covers expiring hash fields, consumer groups, geo indexes and HyperLogLogs.
 #[test]
-fn newer_data_types_replicate_identically() {
+fn field_ttls_streams_geo_and_hll_replicate_identically() {
     let cluster = Cluster::start_three(&[]);
     for node in 0..3 {
         let mut client = cluster.connect(node);

@@ -11,8 +11,8 @@ use crate::node::order::transaction::{
     Recorder, command, multi_key_command, random_transaction, with_result, with_results,
 };
 
-/// Requests, over all clients, for which a generation of keys is used.
-const GENERATION_REQUESTS: u64 = 150;
+/// The clients switch to fresh keys after this many requests in total.
+const REQUESTS_PER_KEY_SET: u64 = 150;
 
 /// Runs and records transactions until the run ends. A process of the history is sequential, so after an unknown
 /// outcome the client continues under a new process id.
@@ -35,7 +35,7 @@ pub fn run_client(
     };
     while client.connect() {
         std::thread::sleep(Duration::from_micros(seed.below(pause_us)));
-        let generation = run.request_count() / GENERATION_REQUESTS;
+        let generation = run.request_count() / REQUESTS_PER_KEY_SET;
         let ops = random_transaction(&mut seed, workload, generation, number, &mut values);
         recorder.record(process, EventKind::Invoke, &ops);
         let outcome = match (workload, seed.below(3)) {

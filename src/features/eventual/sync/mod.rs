@@ -20,7 +20,8 @@
 //!   exactly, however long it lasted.
 //! - One pair compares at a time, at a bounded rate.
 //!
-//! `eventual/merging.rs` interprets the records, and `eventual/maintenance.rs` routes them to the cores.
+//! `features/eventual/merging.rs` interprets the records, and `features/eventual/maintenance.rs` routes them to the
+//! cores.
 
 mod anti_entropy;
 mod clocks;

@@ -39,7 +39,7 @@ impl SyncHeader {
         let (kind, now_ms) = (bytes.try_get_u8().ok()?, bytes.try_get_u64_le().ok()?);
         let purged_up_to = Stamp(bytes.try_get_u64_le().ok()?);
         let flags = bytes.try_get_u8().ok()?;
-        (purged_up_to < Stamp::END).then_some(SyncHeader {
+        (purged_up_to < Stamp::INFINITY).then_some(SyncHeader {
             kind,
             now_ms,
             purged_up_to,

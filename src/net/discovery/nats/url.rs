@@ -29,7 +29,7 @@ pub struct TlsOptions {
     certificate: Option<PathBuf>,
     key: Option<PathBuf>,
     key_password: Option<String>,
-    /// The server sends its `INFO` after the handshake.
+    /// NATS' `handshake_first`: the TLS handshake precedes the server's `INFO` instead of following it.
     pub is_handshake_first: bool,
 }
 
@@ -38,7 +38,7 @@ pub struct Url {
     pub host: String,
     pub port: u16,
     pub subject: String,
-    /// Tried in order: the percent-decoded login, then the literal one, for compatibility with release 1286908.
+    /// The logins to try: the percent-decoded one, then the raw one, because an older release did not decode them.
     pub logins: Vec<Login>,
     /// Set for `tls://`, which never falls back to plain text.
     pub tls: Option<TlsOptions>,
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn logins_are_decoded_and_then_taken_literally() {
+    fn credentials_are_percent_decoded_with_a_raw_fallback() {
         let logins = |login| Url::parse(&format!("nats://{login}h/a")).unwrap().logins;
         let user = |password: &str| Login::User("me".into(), password.into());
         assert_eq!(logins(""), [Login::Anonymous]);

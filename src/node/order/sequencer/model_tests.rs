@@ -183,7 +183,9 @@ impl World {
             .raft_status
             .set(RaftStatus { term, role });
         for tag in std::mem::take(&mut self.nodes[node].superseded) {
-            self.nodes[node].state.failed(tag, &Unavailable::Uncertain);
+            self.nodes[node]
+                .state
+                .on_proposal_failed(tag, &Unavailable::Uncertain);
         }
     }
 
@@ -277,13 +279,14 @@ impl World {
             index: node.applied as u64,
         };
         if entry.payload.is_empty() {
-            node.state.skipped(position);
+            node.state.on_empty_entry(position);
         } else {
             let own = entry
                 .proposer
                 .filter(|(proposer, _)| *proposer == node_index);
             let tag = own.map(|(_, tag)| tag);
-            node.state.committed(position, tag, entry.payload.clone());
+            node.state
+                .on_committed(position, tag, entry.payload.clone());
         }
         self.collect(node_index);
     }

@@ -105,7 +105,7 @@ fn entries_read_back_however_many_batches_wait() {
                     leader: 7,
                     index,
                 };
-                state.committed(position, Some(tag), payload);
+                state.on_committed(position, Some(tag), payload);
             }
             for outgoing in state.output.queued().drain(..) {
                 if let Outgoing::Deliver(delivery) = outgoing {
@@ -153,7 +153,7 @@ fn checkpoint_install_makes_batches_in_flight_uncertain() {
     let refused: Vec<(usize, Unavailable)> = refused.collect();
     let uncertain = |number| (number, Unavailable::Uncertain);
     assert_eq!(refused, [uncertain(0), uncertain(8)]);
-    state.failed(tag, &Unavailable::Uncertain);
+    state.on_proposal_failed(tag, &Unavailable::Uncertain);
     assert!(state.propose(&group), "what waited is proposed");
     let sent = group.0.take();
     let [(_, payload)] = &sent[..] else {
@@ -191,7 +191,7 @@ fn new_term_abandons_calls_to_a_hung_leader() {
             .start_read_round(2)
             .is_some_and(|round| round != old_round)
     );
-    state.skipped(Position {
+    state.on_empty_entry(Position {
         term: 2,
         leader: 9,
         index: 1,
@@ -221,7 +221,7 @@ fn a_read_index_of_an_older_term_is_requested_again() {
     let first = state.start_read_round(1).unwrap();
     state.on_read_round_done(first, Some(105), 1);
     state.set_raft_status(follower(2, 9));
-    state.skipped(Position {
+    state.on_empty_entry(Position {
         term: 2,
         leader: 9,
         index: 101,
@@ -316,7 +316,7 @@ fn lead_under_load(
                 leader: LEADER_ID,
                 index,
             };
-            state.committed(position, Some(tag), payload);
+            state.on_committed(position, Some(tag), payload);
         }
         state.output.queued().clear();
     }
@@ -435,7 +435,7 @@ fn read_after_a_proxied_write_waits_for_a_later_read_index() {
 
         // The node catches up to index 5 while the leader has yet to commit the write, at index 6.
         state.degraded = None;
-        state.skipped(at(5));
+        state.on_empty_entry(at(5));
         state.submit(batch(1), 1);
         let early = state.start_read_round(1).unwrap();
         if round_ends_first {
@@ -458,7 +458,7 @@ fn read_after_a_proxied_write_waits_for_a_later_read_index() {
 
         let late = state.start_read_round(5).unwrap();
         state.on_read_round_done(late, Some(6), 6);
-        state.skipped(at(6));
+        state.on_empty_entry(at(6));
         assert!(matches!(
             state.output.queued().make_contiguous(),
             [_, Outgoing::Deliver(read)] if read.index == 6
@@ -486,7 +486,7 @@ fn a_proxied_outcome_overtakes_the_apply_backlog_but_no_local_batch() {
                 index,
                 ..Position::default()
             };
-            state.committed(position, None, writer.seal(0, 0));
+            state.on_committed(position, None, writer.seal(0, 0));
         };
         commit_remote_batch(&mut state, 1);
         let mut stale_read = batch(1);

@@ -80,7 +80,7 @@ impl SegmentPool {
         let path = file::segment_path(&self.directory, sequence);
         fs::rename(&spare, &path)?;
         self.directory_file.sync_all()?;
-        // After a failure the next attempt replaces the file, which has no frames.
+        // If `open` fails, the empty segment stays, and a retry renames over it.
         Ok(Arc::new(SegmentFile::open(path, header)?))
     }
 

@@ -40,8 +40,9 @@ pub(super) struct RecoveredSegments {
     pub(super) truncated: Option<TruncatedTail>,
     /// After a truncation, the offset from which the last segment must be zeroed.
     pub(super) truncate_offset: u64,
-    /// Segments made obsolete by a completed purge, oldest first. `surplus_segments` are those after the log's end.
+    /// Segments made obsolete by a completed purge, oldest first.
     pub(super) purged_segments: Vec<Arc<SegmentFile>>,
+    /// Segments after the log's end.
     pub(super) surplus_segments: Vec<Arc<SegmentFile>>,
     pub(super) spares: Vec<(u64, PathBuf)>,
 }
@@ -51,7 +52,7 @@ struct ValidEnd {
     /// The index into the list of segments.
     segment_index: usize,
     offset: u64,
-    /// The offset of a frame with a valid header but invalid records, and the ordinal of the first of those.
+    /// For a frame with a valid header but invalid records: (its offset, the index of its first invalid record).
     torn_frame: Option<(u64, u32)>,
     /// Nonzero bytes follow the end, which may be the start of a frame.
     has_trailing_bytes: bool,
@@ -69,8 +70,8 @@ struct LaterFrame {
 /// A summary of the frames after the valid prefix.
 struct TrailingFrames {
     first: LaterFrame,
-    /// The highest watermark among them.
-    watermark: u64,
+    /// The last frame that any of their headers reports as synced.
+    last_synced_frame: u64,
 }
 
 struct RecoveryScan<'a> {
@@ -341,9 +342,9 @@ impl RecoveryScan<'_> {
                 };
                 let trailing = trailing.get_or_insert(TrailingFrames {
                     first: later,
-                    watermark: 0,
+                    last_synced_frame: 0,
                 });
-                trailing.watermark = trailing.watermark.max(header.watermark);
+                trailing.last_synced_frame = trailing.last_synced_frame.max(header.watermark);
                 if sequence < trailing.first.sequence {
                     trailing.first = later;
                 }
@@ -375,7 +376,7 @@ impl RecoveryScan<'_> {
             let frame = self
                 .expected_frame
                 .unwrap_or(first.sequence.saturating_sub(1));
-            if trailing.watermark >= frame || !last_shutdown.boot_changed {
+            if trailing.last_synced_frame >= frame || !last_shutdown.boot_changed {
                 return Err(Fatal::Corrupt {
                     what: format!(
                         "{}, but the later frame {} in {} at byte {} is intact",
@@ -431,8 +432,8 @@ impl RecoveryScan<'_> {
         )
     }
 
-    /// The number of bytes after `end` in its segment, up to the last nonzero one. 0 for a recycled file, whose stale
-    /// bytes look the same.
+    /// The number of bytes after `end` in its segment, up to the last nonzero one. 0 for a recycled file, where old
+    /// contents cannot be told from a torn write.
     fn truncated_bytes(&self, end: &ValidEnd) -> u64 {
         let segment = &self.segments[end.segment_index];
         if segment.header.recycled {

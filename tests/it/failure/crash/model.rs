@@ -1,5 +1,5 @@
-//! A model of one connection's keys: runs Redis commands on plain maps and predicts every reply. For a shared key, it
-//! tracks only this connection's members.
+//! A model of one connection's keys: runs Redis commands on plain maps and predicts every reply. For a collection that
+//! several connections write, it tracks only the elements that this one added.
 
 mod collections;
 mod strings;
