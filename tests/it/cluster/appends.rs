@@ -9,14 +9,15 @@ use crate::kit::{Cluster, NodeEndpoint, Value};
 /// The record of one client's appends.
 pub struct AppendHistory {
     name: String,
-    /// The acknowledged numbers, and those with an unknown outcome, ascending.
+    /// The numbers whose append was acknowledged, in ascending order.
     acknowledged: Vec<u64>,
+    /// The numbers whose append has an unknown outcome.
     unknown: BTreeSet<u64>,
     pub ack_times_us: Vec<i64>,
 }
 
-/// Runs one client until the run ends. Each append also writes `filler_bytes` to grow the log, so that a node that was
-/// down needs a checkpoint.
+/// Runs one client until the run ends. Each append also writes a value of `filler_bytes` bytes to grow the Raft log, so
+/// that a node that was down needs a checkpoint to catch up.
 pub fn run_client(
     endpoint: NodeEndpoint,
     number: usize,
@@ -71,7 +72,7 @@ impl AppendHistory {
             let is_unknown = self.unknown.contains(value);
             assert!(
                 is_unknown,
-                "{}: {value} was refused and is there",
+                "{}: {value} was rejected, but is in the list",
                 self.name
             );
         }

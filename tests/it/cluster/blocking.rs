@@ -1,4 +1,4 @@
-//! Blocking commands through any node of a cluster.
+//! Blocking commands through any node of a cluster. A *waiter* is a client that is blocked on a key.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::kit::{Cluster, Connection, SMALL_LOG, Value, bulk, eventually, field,
 /// Waits until `count` clients of a node are blocked.
 fn await_blocked(cluster: &Cluster, node: usize, count: u64) {
     let mut control = cluster.connect(node);
-    eventually(&format!("{count} wait on node {node}"), || {
+    eventually(&format!("{count} blocked clients on node {node}"), || {
         let info = control.run("INFO clients").text();
         field(&info, "blocked_clients") == Some(&count.to_string())
     });
@@ -30,7 +30,7 @@ fn pop_reply(key: &str, element: &str) -> Value {
 }
 
 #[test]
-fn every_node_serves_its_waiters() {
+fn a_push_through_any_node_unblocks_waiters_on_every_node() {
     for cores in [1, 4] {
         let mut cluster = Cluster::on_loopback(3, cores, &[]);
         cluster.bootstrap(3);
@@ -46,7 +46,7 @@ fn every_node_serves_its_waiters() {
             assert_eq!(seen, ["1", "2", "3"].map(|one| pop_reply("q", one)));
             assert_eq!(pusher.run("LPOP q"), bulk("4"));
         }
-        // Among the clients of one node, a chain of moves behaves exactly as in Redis.
+        // Among the clients of one node, a chain of `BLMOVE`s behaves exactly as in Redis.
         for node in 0..3 {
             let mut movers: Vec<Connection> = (0..5)
                 .map(|n| {
@@ -89,11 +89,11 @@ fn a_leader_crash_loses_only_jobs_with_a_pop_in_flight() {
             }
         }
         let is_busy = || run.done.load(Ordering::Relaxed) > 300;
-        eventually("they work", is_busy);
+        eventually("the workload to make progress", is_busy);
         cluster.kill(leader);
         let before = run.done.load(Ordering::Relaxed);
         cluster.leader();
-        eventually("they work on", || {
+        eventually("the workload to resume after the crash", || {
             run.done.load(Ordering::Relaxed) > before + 500
         });
         run.stopping.store(true, Ordering::SeqCst);
@@ -107,9 +107,9 @@ fn a_leader_crash_loses_only_jobs_with_a_pop_in_flight() {
     let (follower_in_doubt, leader_in_doubt) = (in_doubt(&on_followers), in_doubt(&on_leader));
     let all: Vec<queues::QueueHistory> = on_followers.into_iter().chain(on_leader).collect();
     let (lost, popped) = queues::count_lost(&all, &cluster);
-    eprintln!("{popped} popped, {lost} lost, {leader_in_doubt} on their way to the dead");
+    eprintln!("{popped} popped, {lost} lost, {leader_in_doubt} pops in doubt on the killed leader");
     let in_doubt = leader_in_doubt + follower_in_doubt;
-    assert!(lost <= in_doubt, "{lost} lost, {in_doubt} unheard");
+    assert!(lost <= in_doubt, "{lost} lost, {in_doubt} pops in doubt");
     assert!(popped > 100, "{popped}");
 }
 
@@ -141,7 +141,7 @@ fn installing_a_checkpoint_unblocks_waiters() {
         let replaced = "installed a checkpoint from another node";
         assert!(
             cluster.output(lagging).contains(replaced),
-            "it was not behind enough"
+            "the node did not lag enough to need a checkpoint"
         );
         pusher.run("RPUSH none y");
         assert_eq!(other.reply().unwrap(), pop_reply("none", "y"));
@@ -156,7 +156,7 @@ fn a_redirecting_follower_redirects_blocking_commands() {
     assert!(connection.run("BLMOVE q p LEFT LEFT 0").is_error("MOVED "));
 }
 
-/// A pop for a waiter uses the waiter's durability level.
+/// The pop that serves a waiter is logged at the waiter's durability level, not the pusher's.
 #[test]
 fn a_waiter_with_durability_all_waits_for_every_voter() {
     let mut cluster = Cluster::start_three(&[]);

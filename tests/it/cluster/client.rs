@@ -20,7 +20,7 @@ pub enum Outcome {
     Unknown,
 }
 
-/// State shared by all clients of a test run: the stop flag and outcome counters.
+/// State shared by all clients of a test run: the start time, the stop flag and outcome counters.
 pub struct WorkloadRun {
     pub started: Instant,
     pub stopping: AtomicBool,
@@ -44,7 +44,7 @@ impl WorkloadRun {
         self.stopping.load(Ordering::SeqCst)
     }
 
-    /// Requests of all clients so far, whatever their outcome.
+    /// The number of requests that all clients have made so far, whatever their outcome.
     pub fn request_count(&self) -> u64 {
         let counters = [&self.done, &self.refused, &self.unknown];
         let counts = counters.map(|one| one.load(Ordering::Relaxed));
@@ -68,7 +68,7 @@ pub struct WorkloadClient<'run> {
 /// Classifies the error reply to a write.
 ///
 /// # Panics
-/// If no fault explains the error.
+/// If the error is not one that an injected fault can cause.
 fn classify_error(text: &str) -> Outcome {
     let code = text.split(' ').next().unwrap_or_default();
     match code {
@@ -76,7 +76,7 @@ fn classify_error(text: &str) -> Outcome {
         "CLUSTERDOWN" | "TRYAGAIN" | "LOADING" | "BUSY" | "MISCONF" | "SHUTDOWN" | "EXECABORT" => {
             Outcome::Refused
         }
-        _ => panic!("no fault explains: {text}"),
+        _ => panic!("unexpected error reply: {text}"),
     }
 }
 
@@ -109,7 +109,8 @@ impl<'run> WorkloadClient<'run> {
         self.connection = None;
     }
 
-    /// Pipelines requests and waits for all replies. The last reply, EXEC's in a transaction, decides the outcome.
+    /// Pipelines requests and waits for all replies. The last reply (in a transaction, that of `EXEC`) decides the
+    /// outcome.
     pub fn execute(&mut self, lines: &[String]) -> Outcome {
         let outcome = self.exchange(lines);
         let counter = match outcome {

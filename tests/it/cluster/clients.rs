@@ -5,7 +5,7 @@ use std::path::Path;
 use crate::clients::{python, timed_command};
 use crate::kit::{ChildProgram, Cluster, Value, eventually, ok};
 
-/// Starts a script that checks its client once for each input line.
+/// Starts the script `name`, which tests its client library against the cluster once for each line on its stdin.
 fn start_script(cluster: &Cluster, interpreter: &Path, name: &str) -> ChildProgram {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut command = timed_command(interpreter);
@@ -26,8 +26,8 @@ fn expect_client_works(script: &mut ChildProgram) -> String {
     line
 }
 
-/// Asserts that the client works and soon sends to the leader. A client refreshes its topology in the background, and
-/// may ask a node that does not know the new leader yet.
+/// Asserts that the client works and soon sends its commands to the leader. This may take retries: a client refreshes
+/// its topology in the background, and may ask a node that does not know the new leader yet.
 fn expect_client_finds_leader(script: &mut ChildProgram, cluster: &Cluster) {
     eventually("the client sends to the leader", || {
         expect_client_works(script) == format!("works {}", port(cluster, cluster.leader()))
@@ -126,7 +126,7 @@ fn replica_ports(cluster: &Cluster, node: usize) -> [Vec<String>; 2] {
     ]
 }
 
-/// Some clients wait forever for any node that is listed.
+/// Some clients wait forever for every listed node to respond, so a dead node must not be listed.
 #[test]
 fn a_dead_node_is_not_advertised_to_clients() {
     // Keeps elections and heartbeat timeouts out of this test.
@@ -136,13 +136,13 @@ fn a_dead_node_is_not_advertised_to_clients() {
     let [killed, survivor] = [1, 2].map(|step| (leader + step) % 3);
     cluster.kill(killed);
     for node in [leader, survivor] {
-        eventually("both name the one that is left", || {
+        eventually("the node to list only the surviving replica", || {
             let remaining = vec![port(&cluster, survivor)];
             replica_ports(&cluster, node) == [remaining.clone(), remaining]
         });
     }
     cluster.kill(leader);
-    eventually("the leader is named as down", || {
+    eventually("the leader to be reported as down", || {
         let master = cluster.try_run(survivor, "SENTINEL MASTER mymaster");
         let master = master.expect("a node that answers");
         let mut flags = master.elements().iter().map(Value::text);

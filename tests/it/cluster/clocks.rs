@@ -30,7 +30,7 @@ fn build_clock_shift_library(folder: &Path, seconds: i64) -> PathBuf {
 #[test]
 fn a_follower_with_a_skewed_clock_expires_keys_by_the_leaders_clock() {
     let folder = tempfile::tempdir().unwrap();
-    // A node that loses its leader forgets the skew.
+    // Use a long election timeout, because a follower that loses its leader resets its measured clock skew.
     let args = ["--cluster-election-ms", "2000"];
     let mut cluster = Cluster::on_loopback(3, 1, &args).with_cores(&[1, 1, 3]);
     cluster.start(0, &[]);
@@ -51,7 +51,7 @@ fn a_follower_with_a_skewed_clock_expires_keys_by_the_leaders_clock() {
             assert_eq!(follower.run(&format!("SET {key} v EX 600")), ok());
         }
         assert_eq!(follower.run("SET brief v PX 1"), ok());
-        eventually("the key is due", || {
+        eventually("the key to expire", || {
             cluster.try_run(0, "GET brief") == Some(Value::Nil)
         });
         for level in ["linearizable", "bounded 60000", "stale"] {

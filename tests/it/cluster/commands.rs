@@ -88,7 +88,7 @@ fn watch_survives_a_leadership_transfer() {
             assert_eq!(second.run("SET w 5"), ok());
         }
         assert_eq!(second.run("RAFT TRANSFER"), ok());
-        cluster.await_some("another leads", |cluster| {
+        cluster.await_some("a new leader", |cluster| {
             (cluster.leader() != leader).then_some(())
         });
         first.run("MULTI");
@@ -145,14 +145,14 @@ fn a_follower_in_redirect_mode_replies_moved() {
     let moved = error(&format!("MOVED 12182 {}", cluster.address(leader)));
     // Retry: a request that arrives while the follower has no leader is held, and then forwarded.
     for line in ["SET foo 1", "GET foo", "WITH DURABILITY low SET foo 1"] {
-        cluster.await_some("it redirects", |cluster| {
+        cluster.await_some("the follower to redirect", |cluster| {
             (cluster.try_run(follower, line) == Some(moved.clone())).then_some(())
         });
     }
     assert_eq!(connection.run("PING"), Value::Simple("PONG".into()));
     assert_eq!(cluster.connect(leader).run("SET foo 1"), ok());
     // Stale reads are served locally.
-    cluster.await_some("it is there", |cluster| {
+    cluster.await_some("the write to reach the follower", |cluster| {
         let read = cluster.try_run(follower, "WITH CONSISTENCY stale GET foo");
         (read == Some(bulk("1"))).then_some(())
     });

@@ -56,11 +56,11 @@ fn start_with_discovery(
 fn expect_one_cluster(cluster: &Cluster, count: usize) {
     cluster.wait_for_all(count);
     let id = |node: usize| cluster.raft_field(node, "raft_cluster_id");
-    eventually("they know their cluster", || {
+    eventually("node 0 to know the cluster id", || {
         !id(0).trim_matches('0').is_empty()
     });
     for node in 0..count {
-        eventually("it is the same", || id(node) == id(0));
+        eventually("the same cluster id on every node", || id(node) == id(0));
         let voters = || cluster.raft_field(node, "raft_voters").split(',').count();
         eventually("all are voters", || voters() == count);
     }
@@ -137,7 +137,7 @@ fn nodes_find_each_other_by_dns() {
     let server = Sidecar::start(&cluster, "dnsmasq", &one);
     let source = format!("dns:_quorate._tcp.test@127.0.0.1:{port}");
     start_with_discovery(&mut cluster, 0..3, &source, "3");
-    eventually("they have asked", || {
+    eventually("the first DNS result", || {
         cluster.output(2).contains(" found 127.0.0.1")
     });
     assert_eq!(cluster.raft_field(0, "raft_voters"), "");

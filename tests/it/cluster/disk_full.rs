@@ -1,4 +1,4 @@
-//! A member whose disk is full proxies commands to the leader.
+//! A member whose disk is full cannot apply the log, so it proxies commands: the leader executes and answers them.
 
 use std::time::{Duration, Instant};
 
@@ -51,7 +51,7 @@ fn check_proxied_commands(cluster: &Cluster, node: usize) {
     ] {
         assert_eq!(connection.run(line), expected, "{line}");
     }
-    // Blocking commands cannot be proxied: a waiter is registered on its own node.
+    // Blocking commands cannot be proxied, because a blocked client is registered on the node that it is connected to.
     let refused = connection.run("BLPOP list 1");
     assert!(refused.is_error("MISCONF "), "{refused:?}");
     // A write through another node aborts the WATCH.
@@ -105,10 +105,10 @@ fn a_member_with_a_full_disk_proxies_and_recovers() {
         number += 1;
         assert!(
             started.elapsed() < Duration::from_secs(60),
-            "it is not full"
+            "the disk did not fill up"
         );
     }
-    cluster.await_some("another one leads", |cluster| {
+    cluster.await_some("a new leader", |cluster| {
         (cluster.leader() != 0).then_some(())
     });
     let expect_served = || {
@@ -121,13 +121,13 @@ fn a_member_with_a_full_disk_proxies_and_recovers() {
         });
     };
     expect_served();
-    // More entries than the node can hold in memory.
+    // Write more log entries than the full node can buffer in memory.
     for number in 0..100 {
         let line = format!("SET load:{} {value}", number % 10);
         assert_eq!(
             cluster.try_run(1, &line),
             Some(ok()),
-            "the others have room"
+            "the other nodes still have disk space"
         );
     }
     expect_served();

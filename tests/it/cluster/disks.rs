@@ -7,7 +7,7 @@ use quorate::base::limits::DIGEST_SWEEP_MS_MIN;
 
 use crate::kit::{Cluster, SMALL_LOG, TEST_TIMEOUT, Volume, bulk, command, ok};
 
-/// Moves the log of a running node to `volume`. Its votes stay on a healthy disk.
+/// Moves the log of a running node to `volume`, and restarts the node. Its stored Raft vote stays on a healthy disk.
 fn move_log(cluster: &mut Cluster, node: usize, volume: &Volume) {
     cluster.stop(node);
     let from = cluster.directory(node).join("log");
@@ -31,8 +31,8 @@ fn make_leader(cluster: &Cluster, node: usize) {
     });
 }
 
-/// Waits until the leader has stopped appending the digest entries that follow a write. Only one entry
-/// is in flight at a time, so a write would queue behind a digest that cannot commit.
+/// Waits until the leader has stopped appending digest entries, which follow a write and make the replicas compare
+/// their data. Only one entry is in flight at a time, so a write would queue behind a digest entry that cannot commit.
 fn await_idle_log(cluster: &Cluster, leader: usize) {
     cluster.await_some("an idle log", |cluster| {
         let last = cluster.raft_number(leader, "raft_last_index");
@@ -43,7 +43,7 @@ fn await_idle_log(cluster: &Cluster, leader: usize) {
 
 /// Both followers receive an entry that their logs cannot write, and then start an election. Their responses still
 /// reach the old leader, and must not acknowledge the entry.
-fn pending_appends_are_not_acknowledged(backend: &str, degrade: fn(&Volume)) {
+fn expect_pending_appends_unacknowledged(backend: &str, degrade: fn(&Volume)) {
     let args = [&SMALL_LOG[2..], &["--log-backend", backend]].concat();
     let mut cluster = Cluster::on_loopback(3, 1, &args);
     let Some(volume) = Volume::mount(256) else {
@@ -53,8 +53,9 @@ fn pending_appends_are_not_acknowledged(backend: &str, degrade: fn(&Volume)) {
     (1..3).for_each(|node| move_log(&mut cluster, node, &volume));
     cluster.wait_for_all(3);
     make_leader(&cluster, 0);
-    // The shutdown marker is cleared seconds after this write, often on the degraded disk.
-    cluster.await_some("a write at low", |cluster| {
+    // A write at durability `low` sets a flag in each log's shutdown marker file. The flag is cleared seconds later,
+    // often when the disk is already degraded.
+    cluster.await_some("a write at durability low", |cluster| {
         (cluster.try_run(0, "WITH DURABILITY low SET low 1")? == ok()).then_some(())
     });
     cluster.wait_for_all(3);
@@ -73,7 +74,7 @@ fn pending_appends_are_not_acknowledged(backend: &str, degrade: fn(&Volume)) {
             .then_some(())
     });
     cluster.pause(0);
-    // Longer than the lease and an election timeout together.
+    // Pause the leader for longer than its lease and an election timeout together.
     std::thread::sleep(Duration::from_millis(1500));
     cluster.resume(0);
     let reply = client.reply().unwrap();
@@ -89,12 +90,12 @@ fn pending_appends_are_not_acknowledged(backend: &str, degrade: fn(&Volume)) {
 
 #[test]
 fn full_segment_logs_acknowledge_nothing_across_an_election() {
-    pending_appends_are_not_acknowledged("segment", Volume::fill);
+    expect_pending_appends_unacknowledged("segment", Volume::fill);
 }
 
 #[test]
 fn stalled_fjall_logs_acknowledge_nothing_across_an_election() {
-    pending_appends_are_not_acknowledged("fjall", Volume::freeze);
+    expect_pending_appends_unacknowledged("fjall", Volume::freeze);
 }
 
 #[test]
@@ -106,7 +107,7 @@ fn a_node_with_a_full_disk_votes_serves_and_stops() {
     cluster.set_directory(2, &volume.path().join("data"));
     cluster.bootstrap(3);
     volume.fill();
-    // More votes than fit into the last block of the vote store.
+    // Cause more votes than fit into the last allocated disk block of the vote store.
     for round in 0..40 {
         make_leader(&cluster, round % 2);
     }

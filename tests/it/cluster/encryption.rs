@@ -2,7 +2,7 @@
 
 use crate::kit::{Cluster, Value, bulk, ok};
 
-const MARKER: &str = "nobody-else-is-to-read-this";
+const PLAINTEXT_MARKER: &str = "nobody-else-is-to-read-this";
 
 /// A running cluster of three nodes in separate namespaces.
 fn start_cluster(args: &[&str]) -> Option<Cluster> {
@@ -13,18 +13,18 @@ fn start_cluster(args: &[&str]) -> Option<Cluster> {
 
 /// The number of packets between nodes that contain, in plaintext, a value written through a follower.
 fn plaintext_packets(cluster: &Cluster) -> usize {
-    cluster.network().sniff_for(MARKER);
+    cluster.network().sniff_for(PLAINTEXT_MARKER);
     let follower = cluster.follower();
     for number in 0..10 {
         let written = cluster
             .connect(follower)
-            .run(&format!("SET key:{number} {MARKER}"));
+            .run(&format!("SET key:{number} {PLAINTEXT_MARKER}"));
         assert_eq!(written, ok());
     }
     for node in 0..3 {
-        assert_eq!(cluster.connect(node).run("GET key:9"), bulk(MARKER));
+        assert_eq!(cluster.connect(node).run("GET key:9"), bulk(PLAINTEXT_MARKER));
     }
-    cluster.network().sniffed_count()
+    cluster.network().sniffed_packet_count()
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn the_secret_is_rotated_node_by_node() {
         set_secrets(&cluster, node, "another", "another");
     }
     cluster.start(3, &join);
-    cluster.await_some("it is told why", |cluster| {
+    cluster.await_some("the node to log the secret mismatch", |cluster| {
         let output = cluster.output(3);
         output.contains("cluster-secret mismatch").then_some(())
     });

@@ -18,18 +18,21 @@ use crate::node::order::transaction::{Recorder, expect_valid};
 /// Sets the seed, to repeat a run as far as timing allows.
 const SEED_VARIABLE: &str = "QUORATE_FAULTS_SEED";
 
-/// Longest that a cluster with a quorum may be without a leader. Far above the usual time, to allow for a loaded
-/// machine.
+/// The longest time for which a cluster with a quorum may be without a leader. Far above the usual time, to allow for a
+/// loaded machine.
 const LEADERLESS_MS_MAX: i64 = 20_000;
 
-/// Size of the small disk.
+/// The size of the tmpfs that [`Fault::FullDisk`] fills.
 const DISK_KIB: usize = 64 * 1024;
 
 /// The histories that the clients recorded.
 struct Histories {
     registers: Vec<porcupine_rs::Operation<KeyModel>>,
+    /// Transactions that append to lists and read them.
     appends: Recorder,
+    /// Transactions that write and read string keys.
     strings: Recorder,
+    /// For each client of the `appends` workload, the appends to its own list.
     append_histories: Vec<AppendHistory>,
     queues: Vec<QueueHistory>,
     ack_times_us: Vec<i64>,
@@ -108,9 +111,9 @@ fn record_histories<'run>(
             .collect();
         let lists: Vec<_> = lists
             .into_iter()
-            .map(|one| one.expect("a ledger"))
+            .map(|one| one.expect("an append history"))
             .collect();
-        let workers: Vec<_> = workers.into_iter().map(|one| one.expect("work")).collect();
+        let workers: Vec<_> = workers.into_iter().map(|one| one.expect("a queue history")).collect();
         (keys, lists, workers)
     });
     for (operations, acknowledged_us) in registers {
@@ -125,7 +128,8 @@ fn record_histories<'run>(
     histories
 }
 
-/// The longest time without an acknowledged write although there was a quorum, and the faults active during it.
+/// The longest time without an acknowledged write although there was a quorum, and the faults that were active during
+/// that time.
 fn leaderless_ms_max(
     acknowledged_us: &mut [i64],
     injected: &[(Fault, i64, i64)],
@@ -161,7 +165,7 @@ fn check_histories(name: &str, nemesis: &Nemesis<'_>, mut histories: Histories) 
     eprintln!(
         "{name}: {} operations ({} refused, {} uncertain), {} faults in {} s, {} lost acknowledged \
          writes of {}, longest without an acknowledged write {leaderless_ms} ms ({concurrent_faults:?}), \
-         {} checkpoints taken over",
+         {} checkpoints installed",
         count(&run.done),
         count(&run.refused),
         count(&run.unknown),

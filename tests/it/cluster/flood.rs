@@ -10,7 +10,7 @@ use crate::kit::{Cluster, NodeEndpoint, PEER_OFFSET, ok};
 /// Concurrent connections to each node.
 const CONNECTIONS: usize = 250;
 
-/// Far above a normal failover, and far below one that the flood delays.
+/// Far above the time of a normal failover, and far below that of a failover which the flood delays.
 const FAILOVER_TIME_MAX: Duration = Duration::from_secs(8);
 
 /// Keeps `CONNECTIONS` silent connections open, and reopens those that the node drops.
@@ -36,7 +36,7 @@ fn flood(port: &NodeEndpoint, attempts: &AtomicU64, stopping: &AtomicBool) {
     }
 }
 
-/// During the flood, a dead leader is replaced as usual, and rejoins.
+/// During the flood, a killed leader is replaced as quickly as usual, and rejoins after its restart.
 #[test]
 fn a_connection_flood_does_not_delay_failover() {
     let Some(mut cluster) = Cluster::with_network(4, 1, &[]) else {
@@ -61,7 +61,7 @@ fn a_connection_flood_does_not_delay_failover() {
             let started = Instant::now();
             cluster.kill(leader);
             while connection.run("SET a 1") != ok() {
-                assert!(started.elapsed() < FAILOVER_TIME_MAX, "nobody leads");
+                assert!(started.elapsed() < FAILOVER_TIME_MAX, "no leader was elected");
             }
             let elapsed = started.elapsed();
             cluster.start(leader, &[]);
@@ -72,7 +72,7 @@ fn a_connection_flood_does_not_delay_failover() {
         result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     });
     let attempts = attempts.into_inner();
-    eprintln!("replaced after {elapsed:?}, while strangers knocked {attempts} times");
+    eprintln!("failover took {elapsed:?}, during {attempts} connection attempts");
     assert!(attempts > 3 * CONNECTIONS as u64);
     assert!(elapsed < FAILOVER_TIME_MAX, "{elapsed:?}");
     let dropped = (0..3).map(|node| cluster.raft_number(node, "raft_strangers_dropped"));

@@ -4,10 +4,11 @@ use std::time::{Duration, Instant};
 
 use crate::kit::{Cluster, Connection, Value, bulk, command, encode, eventually, integer, ok};
 
-/// Far above the requested timeouts, for a loaded machine, but low enough to detect an endless wait.
+/// An upper bound for any wait. It is far above the requested timeouts, to allow for a loaded machine, but low enough
+/// to detect an endless wait.
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
-/// Three nodes: with one shard, with two, and with three plus a dedicated Raft core.
+/// Starts three nodes: one with one shard, one with two shards, and one with three shards plus a dedicated Raft core.
 fn start_cluster() -> Cluster {
     let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[1, 2, 4]);
     cluster.bootstrap(3);
@@ -24,7 +25,8 @@ fn leader_and_followers(cluster: &Cluster) -> (usize, [usize; 2]) {
     (leader, [(leader + 1) % 3, (leader + 2) % 3])
 }
 
-/// The fields of `RAFT DIGEST`: state, agreed index, mismatch.
+/// The fields of `RAFT DIGEST`: the state, the last log index at which the replicas' digests agreed, and the
+/// description of a mismatch (empty if there is none).
 fn digest_report(connection: &mut Connection) -> (String, i64, String) {
     let report = connection.run("RAFT DIGEST");
     let report = report.elements();
@@ -71,7 +73,7 @@ fn digests_agree_under_load_and_detect_a_corrupted_replica() {
     let mut seen = 0;
     for round in 0..4 {
         send_mixed_writes(&cluster, round);
-        eventually("a later index at which all agree, known to all", || {
+        eventually("every node to report a newer agreed index", || {
             let report: Vec<_> = connections.iter_mut().map(digest_report).collect();
             for (_, _, mismatch) in &report {
                 assert_eq!(mismatch, "", "in round {round}");
@@ -122,13 +124,14 @@ fn only_the_leader_proposes_expiry() {
             assert_eq!(connections[leader].run(&line), ok());
         }
         for connection in &mut connections {
-            eventually("keys past due are gone from every node", || {
+            eventually("the expired keys to be removed", || {
                 connection.run("DBSIZE") == size
             });
         }
         followers.map(forwarded) == before
     };
-    // Right after the bootstrap a follower may forward an internal batch: its script memory limit.
+    // Right after the bootstrap, a follower may forward an internal write that reports its script memory limit. So
+    // require only three consecutive rounds in which the followers forward nothing.
     let rounds: Vec<bool> = (0..10).map(is_clean).collect();
     assert!(rounds.windows(3).any(|run| run == [true; 3]), "{rounds:?}");
 }
@@ -153,9 +156,9 @@ fn lease_reads_need_no_quorum_round_until_the_lease_expires() {
         let started = Instant::now();
         followers.iter().for_each(|node| cluster.pause(*node));
         let read = connection.run("GET key");
-        // The lease counts from a heartbeat before `started`.
+        // The lease began at a heartbeat that was sent before `started`.
         let in_time = started.elapsed() < lease - 2 * heartbeat;
-        assert!(!in_time || read == value, "without a round: {read:?}");
+        assert!(!in_time || read == value, "a lease read failed: {read:?}");
         if !in_time {
             // The machine stalled: another node may be elected now.
             followers.iter().for_each(|node| cluster.resume(*node));
@@ -169,7 +172,7 @@ fn lease_reads_need_no_quorum_round_until_the_lease_expires() {
     let refused = connection.run("GET key");
     assert!(refused.is_error("CLUSTERDOWN"), "{refused:?}");
     followers.iter().for_each(|node| cluster.resume(*node));
-    eventually("a round, or a new lease", || {
+    eventually("reads to succeed again", || {
         connection.run("GET key") == value
     });
     assert_eq!(connection.run("CONFIG SET read-lease no"), ok());
@@ -178,15 +181,15 @@ fn lease_reads_need_no_quorum_round_until_the_lease_expires() {
 
 fn await_writes_succeed(connections: &mut [Connection]) {
     for connection in connections {
-        eventually("all voters again", || {
+        eventually("writes at durability all to succeed", || {
             connection.run("SET key again") == ok()
         });
     }
 }
 
-/// With a voter paused, sends a write at durability `all` through each of `nodes`. Returns whether these writes waited
-/// while later ones completed. False if the machine stalled so long that the voter was already known to be down, or the
-/// writes had timed out.
+/// While a voter is paused, sends a write at durability `all` through each of `nodes`. Returns whether these writes
+/// waited while later ones completed. Returns false if the machine stalled for so long that the voter was already known
+/// to be down, or that the writes had timed out.
 fn later_writes_overtake(
     cluster: &Cluster,
     connections: &mut [Connection],
@@ -238,7 +241,7 @@ fn durability_all_waits_for_every_voter_without_delaying_other_writes() {
         assert_eq!(connection.run("EXEC"), Value::Array(vec![Value::Int(4)]));
     }
     eventually(
-        "writes at all are in flight while the voter is paused",
+        "writes at durability all are in flight while the voter is paused",
         || {
             cluster.pause(paused);
             let overtaken = later_writes_overtake(&cluster, &mut connections, [leader, other]);
@@ -306,7 +309,7 @@ fn wait_counts_the_other_nodes_that_have_a_write() {
         assert_eq!(waiting.run("SET key 2"), ok());
         waiting.send(&command(&["WAIT", "2", "0"])).expect("sent");
         assert_eq!(cluster.connect(node).run("SET besides 1"), ok());
-        assert!(waiting.is_quiet(), "two nodes do not have it");
+        assert!(waiting.is_quiet(), "WAIT 2 returned although a node is paused");
         drop(waiting);
         for (line, expected) in [
             ("WAIT 2 400", Value::Int(1)),

@@ -5,11 +5,12 @@ use std::time::{Duration, Instant};
 
 use crate::kit::{Cluster, NodeEndpoint, encode, ok};
 
-/// Connections per node, and requests in flight on each.
+/// The number of connections to each node.
 const CONNECTIONS: usize = 8;
+/// The number of requests in flight on each connection.
 const PIPELINE_DEPTH: usize = 16;
 
-/// Minimum size of a checkpoint.
+/// The amount of data that is written first, which makes every checkpoint at least this large.
 const DATA_BYTES: usize = 32 << 20;
 const VALUE_BYTES: usize = 16 * 1024;
 
@@ -43,7 +44,7 @@ fn generate_load(endpoint: NodeEndpoint, number: usize, done: &AtomicU64, stoppi
 }
 
 /// Sets a stop flag when dropped, so that load threads exit even if the test panics.
-pub(super) struct StopOnDrop<'ending>(pub &'ending AtomicBool);
+pub(super) struct StopOnDrop<'flag>(pub &'flag AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
@@ -112,14 +113,14 @@ fn expect_stable_term(duration: Duration) {
         cluster.raft_number(leader, "raft_term"),
     );
     assert!(installed > 0, "no checkpoint was sent");
-    assert_eq!(cluster.leader(), leader, "another leads");
+    assert_eq!(cluster.leader(), leader, "the leader changed");
     for node in 0..3 {
         assert_eq!(cluster.raft_number(node, "raft_term"), term, "node {node}");
     }
     let ended = started.elapsed();
     cluster.expect_equal_digests();
     eprintln!(
-        "{:?} later all nodes hold the same",
+        "{:?} later all digests are equal",
         started.elapsed() - ended
     );
 }

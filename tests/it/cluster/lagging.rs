@@ -6,11 +6,13 @@ use std::time::{Duration, Instant};
 
 use crate::kit::{Cluster, Value, eventually, field, ok};
 
-/// Writes while a node is down: several times what its apply backlog holds, in entries and in bytes.
+/// The number of writes made while a node is down. They exceed the limits of its apply backlog several times, both in
+/// entries and in bytes.
 const WRITES: usize = 400;
 const PADDING_BYTES: usize = 45_000;
 
-/// Takes some milliseconds to apply. Lua is optimized in every build, so the time to catch up is the same in all.
+/// A script that takes some milliseconds to apply. Lua is optimized in every build, so catching up takes equally long
+/// in debug and release builds.
 const SLOW_SET: &str = "for _ = 1, 1000000 do end return redis.call('SET', KEYS[1], ARGV[1])";
 
 /// Upper bound for a reply, on a busy machine.
@@ -67,7 +69,7 @@ fn a_lagging_node_reports_loading_until_it_is_ready() {
         match reply {
             Some(Value::Error(text)) => {
                 assert!(text.starts_with("LOADING "), "{text}");
-                assert!(!ready, "it said that it was ready");
+                assert!(!ready, "LOADING after the node logged that it is ready");
                 refused += 1;
             }
             Some(value) => {
@@ -83,7 +85,7 @@ fn a_lagging_node_reports_loading_until_it_is_ready() {
         assert!(begun.elapsed() < Duration::from_secs(120), "never ready");
     }
     is_ready.store(true, Ordering::SeqCst);
-    let (loading, longest) = loading.join().expect("it ends");
+    let (loading, longest) = loading.join().expect("the polling thread does not panic");
     let output = cluster.output(lagging);
     eprintln!(
         "ready after {:?}: {refused} refused, {loading} times loading",

@@ -31,8 +31,9 @@ fn run_small_traffic(
     (count, longest)
 }
 
-/// Sets a value of `bytes` through the leader and then through a follower, with small traffic on all nodes. Asserts
-/// that no election happens and every node has the value. `election_ms` is shorter than the whole transfer.
+/// Sets a value of `bytes` bytes through the leader and then through a follower, while clients of all nodes send small
+/// requests. Asserts that no election happens and every node has the value. `election_ms` is shorter than the whole
+/// transfer.
 fn replicate_large_value(bytes: usize, election_ms: &str) {
     let cluster = Cluster::start_three(&["--cluster-election-ms", election_ms]);
     let (leader, follower) = (cluster.leader(), cluster.follower());
@@ -57,8 +58,8 @@ fn replicate_large_value(bytes: usize, election_ms: &str) {
                 let mut connection = cluster
                     .endpoint(node)
                     .open(LARGE_VALUE_TIMEOUT)
-                    .expect("it serves");
-                connection.send(&request).expect("it listens");
+                    .expect("the node accepts");
+                connection.send(&request).expect("the node reads");
                 assert_eq!(connection.reply().expect("a reply"), ok(), "{key}");
                 eprintln!("{bytes} bytes {key} took {:?}", started.elapsed());
             }
@@ -67,7 +68,7 @@ fn replicate_large_value(bytes: usize, election_ms: &str) {
         stopping.store(true, Ordering::SeqCst);
         for other in others {
             let (count, longest) = other.join().expect("no error");
-            eprintln!("beside it {count} small writes and reads, {longest:?} at most");
+            eprintln!("meanwhile {count} small writes and reads, slowest {longest:?}");
         }
         set.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     });
@@ -75,7 +76,7 @@ fn replicate_large_value(bytes: usize, election_ms: &str) {
         let mut connection = cluster
             .endpoint(node)
             .open(TEST_TIMEOUT)
-            .expect("it serves");
+            .expect("the node accepts");
         for key in ["of the leader", "of another"] {
             let length = connection.call(&["STRLEN", key]).expect("a reply");
             assert_eq!(length, Value::Int(bytes as i64), "node {node}");
@@ -85,20 +86,20 @@ fn replicate_large_value(bytes: usize, election_ms: &str) {
         assert_eq!(
             cluster.raft_field(node, "raft_term"),
             term,
-            "a leader was lost"
+            "an election took place"
         );
     }
 }
 
 #[test]
 fn a_large_value_replicates_without_an_election() {
-    // Heartbeats are late on a busy machine.
+    // The election timeout is generous, because heartbeats are late on a busy machine.
     replicate_large_value(100 << 20, "1500");
 }
 
 #[test]
 #[ignore = "takes a minute, and gigabytes of memory"]
 fn the_largest_value_replicates_without_an_election() {
-    // On a busy machine a node that faults in gigabytes can go unscheduled for over a second.
+    // On a busy machine, a node that page-faults gigabytes of memory can go unscheduled for over a second.
     replicate_large_value(512 << 20, "3000");
 }

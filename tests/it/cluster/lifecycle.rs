@@ -54,7 +54,7 @@ fn bootstrap_waits_for_all_expected_nodes() {
     let mut cluster = Cluster::on_loopback(3, 1, &[]);
     let peers = cluster.peers(3);
     let args = ["--cluster-peers", &peers, "--expect", "3"];
-    // The bootstrap candidate starts last, so no cluster forms before.
+    // Node 0, which would bootstrap the cluster, starts last. No cluster may form before that.
     cluster.start(2, &args);
     cluster.start(1, &args);
     cluster.connect(1);
@@ -107,7 +107,7 @@ fn a_node_joins_and_becomes_a_voter() {
 }
 
 #[test]
-fn restarts_need_no_flags() {
+fn members_restart_without_cluster_flags() {
     let mut cluster = Cluster::start_three(&[]);
     assert_eq!(cluster.connect(1).run("SET a 1"), ok());
     let before: Vec<String> = (0..3).map(|node| node_id(&cluster, node)).collect();
@@ -197,7 +197,7 @@ fn a_wiped_node_joins_as_a_new_one() {
     }
 }
 
-/// 8 MiB at 64 KiB a second take longer than the test timeout.
+/// At 64 KiB per second, sending the 8 MiB checkpoint would take longer than the test timeout.
 #[test]
 fn checkpoint_send_rate_limits_the_transfer() {
     let rate = ["--checkpoint-send-rate", "64kb"];
@@ -220,14 +220,14 @@ fn checkpoint_send_rate_limits_the_transfer() {
         (cluster.raft_field(leader, "raft_purged_index") != "0").then_some(())
     });
     cluster.start(node, &["--join", &cluster.address(leader)]);
-    cluster.await_some("it is a learner", |cluster| {
+    cluster.await_some("the node to join as a learner", |cluster| {
         (!cluster.raft_field(leader, "raft_learners").is_empty()).then_some(())
     });
     std::thread::sleep(Duration::from_secs(3));
     assert_eq!(cluster.raft_field(leader, "raft_snapshots_sent"), "0");
     let faster = "CONFIG SET checkpoint-send-rate 0";
     assert_eq!(connection.run(faster), ok());
-    cluster.await_some("it is sent", |cluster| {
+    cluster.await_some("the checkpoint to be sent", |cluster| {
         (cluster.raft_field(leader, "raft_snapshots_sent") != "0").then_some(())
     });
     cluster.wait_for_all(3);
@@ -235,7 +235,7 @@ fn checkpoint_send_rate_limits_the_transfer() {
     assert_eq!(cluster.connect(node).run("DBSIZE"), size);
 }
 
-/// A lost disk, in a deployment that gives all nodes the same flags at every start.
+/// Models a lost disk, in a deployment that gives all nodes the same flags at every start.
 #[test]
 fn a_wiped_node_with_bootstrap_flags_joins_the_existing_cluster() {
     let mut cluster = Cluster::start_three(&[]);
@@ -290,14 +290,14 @@ fn membership_commands_work_through_any_node() {
     expect_voters(&cluster, &[0, 1, 2, 3]);
     // The target of a transfer can request it too.
     assert_eq!(cluster.connect(3).run(&format!("RAFT TRANSFER {id}")), ok());
-    cluster.await_some("it leads", |cluster| (cluster.leader() == 3).then_some(()));
+    cluster.await_some("node 3 to lead", |cluster| (cluster.leader() == 3).then_some(()));
     assert_eq!(connection.run("SET a 2"), ok());
     // Retry: the follower may not know the new leader yet.
-    eventually("the lead goes back", || {
+    eventually("the transfer to the old leader", || {
         let transfer = format!("RAFT TRANSFER {}", cluster.address(leader));
         connection.run(&transfer) == ok()
     });
-    cluster.await_some("it leads", |cluster| {
+    cluster.await_some("the old leader to lead again", |cluster| {
         (cluster.leader() == leader).then_some(())
     });
     assert_eq!(connection.run(&format!("RAFTREMOVEPEER {id}")), ok());
@@ -323,7 +323,7 @@ fn the_leader_can_be_removed() {
     let mut connection = cluster.connect(follower);
     assert_eq!(connection.run("SET a 1"), ok());
     assert_eq!(connection.run(&format!("RAFT REMOVEPEER {id}")), ok());
-    cluster.await_some("another leads", |cluster| {
+    cluster.await_some("a new leader", |cluster| {
         let others = (0..4).filter(|node| *node != leader);
         let leads = |node: &usize| cluster.raft_field(*node, "raft_role") == "leader";
         others.into_iter().find(leads)
@@ -331,7 +331,7 @@ fn the_leader_can_be_removed() {
     assert_eq!(connection.run("SET a 2"), ok());
     assert_eq!(connection.run("GET a"), bulk("2"));
     // A follower learns of the removal a little later.
-    cluster.await_some("three are left", |cluster| {
+    cluster.await_some("three voters", |cluster| {
         (listed_ids(cluster, follower, "raft_voters").len() == 3).then_some(())
     });
 }

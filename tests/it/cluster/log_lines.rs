@@ -89,7 +89,8 @@ fn failures_and_membership_changes_are_logged_with_addresses() {
             "quorum lost: no majority of the 3 voters is reachable",
         ],
     );
-    // Expected: one unreachable node earlier, two now, and at most two lines about blocked writes.
+    // Expected alerts: one for the node that was killed earlier, two for those just killed, and at most two about
+    // blocked writes.
     let output = cluster.output(next);
     assert!(unexpected_alerts(&output).len() <= 5, "{output}");
 }
@@ -141,7 +142,8 @@ fn a_full_disk_is_logged_once() {
     ));
 }
 
-/// Spins on `cpu`, which starves idle-priority threads there. Returns false if the thread cannot be set up.
+/// Spins on `cpu` until `is_over` is set, which starves idle-priority threads there. Returns false if this thread
+/// cannot be pinned to the CPU at normal priority.
 fn hog_cpu(cpu: usize, is_over: &AtomicBool) -> bool {
     // SAFETY: the calls affect only this thread, and both structures are valid when zeroed.
     let is_pinned = unsafe {
@@ -174,7 +176,7 @@ fn set_idle_priority(pid: u32) {
     }
 }
 
-/// These lines let an operator find the cause of an election.
+/// These log lines let an operator find the cause of an election.
 #[test]
 fn stalls_and_cpu_starvation_are_logged() {
     let mut cluster = Cluster::start_three(&[]);

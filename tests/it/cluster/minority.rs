@@ -72,7 +72,7 @@ fn expect_rejections(cluster: &Cluster, node: usize, name: &str) {
         "MSET cut 4 also 4",
         "GET known",
         "WITH CONSISTENCY linearizable GET known",
-        // The staleness bound cannot be guaranteed either.
+        // Without a quorum, the node cannot guarantee a staleness bound either.
         "WITH CONSISTENCY bounded 100 GET known",
         "MGET known other",
     ];
@@ -178,7 +178,7 @@ fn a_node_with_the_wrong_secret_cannot_join() {
             (dropped(cluster) > before + 2).then_some(())
         });
         assert_eq!(cluster.raft_field(3, "raft_voters"), "", "{secret:?}");
-        cluster.await_some("it says why", |cluster| {
+        cluster.await_some("the node to log the secret mismatch", |cluster| {
             let output = cluster.output(3);
             let reason = "refused: cluster-secret mismatch";
             (output.contains("still waiting") && output.contains(reason)).then_some(())

@@ -1,7 +1,7 @@
 //! Cluster tests with real processes and real faults.
 //!
 //! - `lifecycle`, `discovery`: how a cluster bootstraps, grows, shrinks and restarts.
-//! - `roles`: a member stays the voter or learner that the operator made it.
+//! - `roles`: a member keeps the role, voter or learner, that the operator gave it.
 //! - `unauthenticated`: which peers are rejected, and what both sides log.
 //! - `commands`: any node accepts any command.
 //! - `blocking`: blocking commands on any node.
@@ -22,11 +22,12 @@
 //! - `large`: large values that could delay other traffic.
 //! - `lagging`: a node that restarts far behind the leader.
 //! - `disk_full`: a node whose disk is full.
-//! - `disks`, `soak`: elections on full and stalled disks, and many such faults at once.
-//! - `witness`: two data nodes and a witness; and zones.
+//! - `disks`: elections while disks are full or stalled.
+//! - `soak`: a long run with overlapping disk, pause and partition faults.
+//! - `witness`: two data nodes and a witness (a voter without data); clusters that span zones.
 //! - `failover`, `heartbeats`: a dead leader is replaced, and a healthy one is not.
 //!
-//! Not covered here: power loss (see `crash` and the simulation), and clusters that span machines.
+//! Not covered here: power loss (see `failure::crash` and the simulation), and clusters that span machines.
 
 mod appends;
 mod architecture;

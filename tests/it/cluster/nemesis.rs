@@ -13,7 +13,7 @@ pub enum Fault {
     KillAll,
     PauseLeader,
     PauseFollower,
-    /// Partitioned from all other nodes, in both directions.
+    /// The leader is partitioned from all other nodes, in both directions.
     IsolateLeader,
     IsolateFollower,
     /// The leader's outgoing packets are dropped.
@@ -32,6 +32,7 @@ pub enum Fault {
     FullDisk,
     /// A follower restarts without its data.
     WipeFollower,
+    /// `RAFT TRANSFER` moves the leadership to another node.
     Transfer,
 }
 
@@ -73,9 +74,11 @@ pub struct Nemesis<'run> {
     pub rng: SeededRng,
     /// The mount point of the last node's small disk.
     pub disk: Option<&'run Path>,
-    /// Each fault with its start and end, in microseconds of the run.
+    /// Each injected fault with its start and end time, in microseconds since the run started.
     pub injected: Vec<(Fault, i64, i64)>,
+    /// The number of checkpoints that nodes have installed from other nodes.
     pub checkpoints_installed: usize,
+    /// For each node, how many installations its output showed at the last check.
     pub last_install_counts: [usize; 3],
 }
 
@@ -102,7 +105,7 @@ impl Nemesis<'_> {
         eprintln!("{fault:?} of node {node} (leader {leader}): {took_ms} ms");
     }
 
-    /// Returns the affected node.
+    /// Injects a fault, and returns the affected node.
     fn inject(&mut self, fault: Fault, leader: usize) -> usize {
         let follower = self.cluster.follower();
         let other = self.cluster.node_count() - leader - follower;
@@ -135,7 +138,7 @@ impl Nemesis<'_> {
             Fault::SplitFollowers => cluster.network().partition(follower, other),
             Fault::PoorNetwork => cluster.network().set_all_links(LinkFaults {
                 is_partitioned: false,
-                lost_permille: 50,
+                packet_loss_permille: 50,
                 delay: Duration::from_millis(10),
                 jitter: Duration::from_millis(20),
             }),

@@ -14,7 +14,7 @@ fn subscribe(cluster: &Cluster, node: usize, channel: &str) -> Connection {
 fn message_payload(message: &Value) -> String {
     match message.elements() {
         [kind, _, text] if kind.text() == "message" => text.text(),
-        _ => panic!("no message: {message:?}"),
+        _ => panic!("not a message: {message:?}"),
     }
 }
 
@@ -89,7 +89,7 @@ fn pubsub_works_across_a_failover() {
     cluster.start(leader, &[]);
     cluster.wait_for_all(3);
     let mut on_restarted = subscribe(&cluster, leader, "news");
-    eventually("the node that came back hears", || {
+    eventually("the restarted node's subscriber to be counted", || {
         publisher.run("PUBLISH news 3") == integer(2)
     });
     // Messages queued for the node while it was down may arrive after the subscription.
@@ -124,7 +124,7 @@ fn a_stalled_node_does_not_block_publishers() {
             );
         }
     }
-    eventually("it is counted again", || {
+    eventually("the resumed node's subscriber to be counted", || {
         std::thread::sleep(Duration::from_millis(10));
         publisher.run("PUBLISH news more") == integer(2)
     });

@@ -107,7 +107,7 @@ fn messages_lost_in_a_partition_disconnect_their_subscribers() {
     cluster.network().isolate(isolated);
     let mut publisher = cluster.connect(origin);
     assert_eq!(publisher.run("PUBLISH news lost"), integer(0));
-    eventually("the drop", || {
+    eventually("the message to be dropped", || {
         stats_counter(&cluster, origin, "pubsub_dropped_messages") > 0
     });
     let mut later = subscribe(cluster.connect(isolated), "SUBSCRIBE news");
@@ -122,9 +122,10 @@ fn messages_lost_in_a_partition_disconnect_their_subscribers() {
     );
 }
 
-/// The snapshot replaces entries whose scripts published messages.
+/// A node that installs a Raft snapshot skips the log entries that it covers, and so misses the messages that scripts
+/// in those entries published.
 #[test]
-fn a_snapshot_disconnects_the_subscribers_of_its_node() {
+fn installing_a_snapshot_disconnects_the_nodes_subscribers() {
     let Some(mut cluster) = Cluster::with_network(3, 1, &SMALL_LOG) else {
         return;
     };
@@ -152,7 +153,7 @@ fn a_snapshot_disconnects_the_subscribers_of_its_node() {
     );
 }
 
-/// Neither a script nor a notification can wait for buffer space.
+/// Unlike `PUBLISH`, neither a script nor a keyspace notification can wait for buffer space.
 #[test]
 fn a_command_that_overflows_the_message_buffer_disconnects_subscribers() {
     const COUNT: usize = 1000;

@@ -12,8 +12,9 @@ const QUEUES: usize = 3;
 /// The record of one client's pushes and pops.
 #[derive(Default)]
 pub struct QueueHistory {
-    /// Jobs whose push was acknowledged, and those with an unknown outcome.
+    /// Jobs whose push was acknowledged.
     pushed: BTreeSet<u64>,
+    /// Jobs whose push has an unknown outcome.
     unknown: BTreeSet<u64>,
     popped: Vec<u64>,
     /// Pops with an unknown outcome.
@@ -89,7 +90,7 @@ fn popped_job(reply: &Value) -> Option<u64> {
 /// Asserts that no job appears twice or without a push. Returns the numbers of lost and of popped jobs.
 pub fn count_lost(all: &[QueueHistory], cluster: &Cluster) -> (usize, usize) {
     let mut seen = BTreeSet::new();
-    let mut see = |job| assert!(seen.insert(job), "job {job} came twice");
+    let mut see = |job| assert!(seen.insert(job), "job {job} appeared twice");
     all.iter()
         .flat_map(|one| &one.popped)
         .for_each(|job| see(*job));
@@ -106,7 +107,7 @@ pub fn count_lost(all: &[QueueHistory], cluster: &Cluster) -> (usize, usize) {
     let pushed: BTreeSet<u64> = all.iter().flat_map(|one| &one.pushed).copied().collect();
     for job in seen.difference(&pushed) {
         let is_unknown = all.iter().any(|one| one.unknown.contains(job));
-        assert!(is_unknown, "job {job} was refused and came");
+        assert!(is_unknown, "job {job} appeared although its push was rejected");
     }
     (pushed.difference(&seen).count(), popped)
 }

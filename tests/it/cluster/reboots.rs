@@ -1,6 +1,8 @@
 //! Elections after machine crashes. No data is lost here; the simulator covers the loss of unsynced entries.
 //!
-//! A node's shutdown marker is *relaxed* while the node may have acknowledged unsynced entries.
+//! A node's shutdown marker, the file `log/mark`, tells recovery how the log was closed. The marker is *relaxed* while
+//! the node may have acknowledged unsynced entries. A node that reboots with a relaxed marker may have lost such
+//! entries, so it withholds its vote.
 
 use std::process::Command;
 
@@ -20,11 +22,11 @@ fn await_value(cluster: &Cluster, node: usize) {
 }
 
 #[test]
-fn a_majority_serves_after_a_power_loss_at_high() {
+fn a_majority_serves_after_a_power_loss_at_high_durability() {
     let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[1, 3, 1]);
     cluster.bootstrap(3);
     let mut follower = cluster.connect(cluster.follower());
-    // Cover every kind of internal entry: expiry, a cached script, a digest.
+    // Cover every kind of log entry that the server creates itself: key expiry, script caching, and a digest check.
     assert_eq!(follower.run("SET k v"), ok());
     assert_eq!(follower.run("SET brief v PX 1"), ok());
     assert_eq!(follower.run("EVAL_RO return(1) 0"), Value::Int(1));
@@ -61,8 +63,8 @@ fn a_withheld_vote_is_reported_with_its_remedy() {
     let mut cluster = Cluster::start_three(&["--durability", "low"]);
     let (mut leader, stopped) = (cluster.leader(), cluster.follower());
     cluster.stop(stopped);
-    // Retry: the marker stays set for only two seconds, and on a loaded machine the kill may come later.
-    eventually("a reboot of the leader with its marker set", || {
+    // Retry: the marker stays relaxed for only two seconds, and on a loaded machine the kill may come later.
+    eventually("a reboot of the leader with a relaxed marker", || {
         leader = cluster.leader();
         let is_written = cluster.try_run(leader, "SET k v") == Some(ok());
         cluster.pause(leader);
@@ -114,7 +116,8 @@ fn a_withheld_vote_is_reported_with_its_remedy() {
     await_value(&cluster, other);
 }
 
-/// The checkpoints are older than the setting, and the write is admitted before there is a leader.
+/// The checkpoints predate `min-durability`, so a restarted node learns the setting only by replaying its log. The
+/// write is admitted before that, while there is no leader yet.
 #[test]
 fn min_durability_applies_to_writes_that_wait_for_the_first_election() {
     let mut cluster = Cluster::start_three(&["--durability", "low"]);
@@ -125,7 +128,7 @@ fn min_durability_applies_to_writes_that_wait_for_the_first_election() {
         cluster.try_run(0, "CONFIG SET min-durability high"),
         Some(ok())
     );
-    eventually("no marker is set", || {
+    eventually("no marker is relaxed", || {
         (0..3).all(|node| !has_relaxed_marker(&cluster, node))
     });
     (0..3).for_each(|node| cluster.kill(node));

@@ -84,7 +84,7 @@ fn cluster_recover_forces_a_new_cluster_from_one_survivor() {
     assert!(matches!(refused, Value::Error(_)), "{refused:?}");
     assert_eq!(cluster.connect(survivor).run("SET key:99 newer"), ok());
     assert_eq!(cluster.connect(other).run("GET key:99"), bulk("newer"));
-    cluster.await_some("it says why it is alone", |cluster| {
+    cluster.await_some("the old member to log the cluster mismatch", |cluster| {
         let output = cluster.output(one);
         output
             .contains("belongs to another cluster now")
@@ -127,14 +127,14 @@ fn a_removed_node_can_rejoin() {
             cluster.stop(node);
         }
         cluster.start(node, &["--join", &cluster.address(leader)]);
-        cluster.await_some("it says what to do", |cluster| {
+        cluster.await_some("the node to log how to rejoin", |cluster| {
             cluster
                 .output(node)
                 .contains(&format!("add it again with RAFT ADDPEER {address}"))
                 .then_some(())
         });
         assert_eq!(connection.run(&format!("RAFT ADDPEER {address}")), ok());
-        cluster.await_some("it has a vote", |cluster| votes(cluster, &id));
+        cluster.await_some("the node to be a voter", |cluster| votes(cluster, &id));
         assert_eq!(cluster.connect(node).run("GET a"), bulk("1"));
         cluster.expect_equal_digests();
     }

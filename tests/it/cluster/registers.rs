@@ -15,9 +15,9 @@ use crate::node::order::key::{
 
 const KEYS: usize = 4;
 
-/// Requests, over all clients, for which a key is used. Counting requests keeps histories equally long on slow and fast
-/// machines.
-const GENERATION_REQUESTS: u64 = 220;
+/// The clients switch to fresh keys after this many requests in total. Counting requests, not time, keeps histories
+/// equally long on slow and fast machines.
+const REQUESTS_PER_KEY_SET: u64 = 220;
 
 /// Runs one client until the run ends. Returns its operations and the times of acknowledged writes.
 pub fn run_client(
@@ -32,8 +32,8 @@ pub fn run_client(
     let mut writes = 0;
     while client.connect() {
         std::thread::sleep(Duration::from_micros(seed.below(12_000)));
-        let name = KeyId(run.request_count() / GENERATION_REQUESTS, seed.below(KEYS));
-        // Values are unique per client and write, and so far apart that increments never reach another.
+        let name = KeyId(run.request_count() / REQUESTS_PER_KEY_SET, seed.below(KEYS));
+        // Each write has a unique value. The values are so far apart that incrementing one never reaches another.
         writes += 1;
         let value = (number as i64) << 44 | writes << 16;
         let (words, request) = random_op(&mut seed, name, value);
@@ -64,7 +64,7 @@ pub fn run_client(
     (done, client.ack_times_us)
 }
 
-/// Checks that every key is linearizable, and that the checker detects a planted stale read.
+/// Checks that every key is linearizable, and that the checker detects an injected stale read.
 pub fn check(history: &[Operation<KeyModel>]) {
     expect_linearizable(history);
     let corrupted = crate::node::order::key::check(&with_a_stale_read(history));

@@ -11,8 +11,8 @@ fn expect_learner(cluster: &Cluster, node: usize) {
         let serves = cluster.try_run(node, "GET absent") == Some(Value::Nil);
         (serves && peers.contains(&cluster.address(node))).then_some(())
     });
-    // Sleep, because the absence of a request cannot be awaited. A node seeking promotion would have asked five times
-    // by then.
+    // A promotion request that never comes cannot be awaited, so sleep. A node that wanted to be promoted would have
+    // asked five times by then.
     std::thread::sleep(Duration::from_secs(1));
     let id = cluster.raft_field(node, "raft_node_id");
     assert_eq!(cluster.raft_field(0, "raft_learners"), id);
@@ -78,11 +78,12 @@ fn an_interrupted_join_is_completed_after_a_restart() {
     await_voters(&cluster, 4);
 }
 
-/// A stopped cluster in which only the leader and node 3 have the entry that adds node 3. Returns it with the
-/// followers.
+/// Returns a stopped cluster in which only the leader and node 3 have the log entry that adds node 3. Also returns the
+/// two followers, which lack that entry.
 fn lose_join_entry(has_checkpoint: bool) -> (Cluster, [usize; 2]) {
     let mut cluster = Cluster::on_loopback(5, 1, &[]);
-    // The leader accepts a change for one election timeout after it has lost its quorum.
+    // After losing its quorum, the leader still accepts a membership change for one election timeout, so make that
+    // long.
     let peers = cluster.peers(3);
     let args = ["--cluster-peers", &peers, "--cluster-election-ms", "10000"];
     (0..3).for_each(|node| cluster.start(node, &args));

@@ -8,7 +8,7 @@ use crate::kit::{Cluster, NodeEndpoint, TEST_TIMEOUT, encode, ok};
 
 const WRITERS_PER_NODE: usize = 4;
 
-/// Requests in flight on the node when it gets SIGTERM.
+/// The number of requests in flight on the node when it gets SIGTERM.
 const PIPELINE_DEPTH: usize = 500;
 
 /// Writes continuously until `stopping` is set. No write may be refused.
@@ -55,10 +55,10 @@ fn restart_under_load(cluster: &mut Cluster, node: usize) -> bool {
         for number in 0..PIPELINE_DEPTH {
             encode(&["SET", &format!("own:{number}"), "x"], &mut requests);
         }
-        client.send(&requests).expect("it listens");
+        client.send(&requests).expect("the node reads");
         let output = cluster.stop(node);
         // Requests sent before the stop get their replies, and then the connection closes.
-        let replies = client.read_to_end().expect("an end");
+        let replies = client.read_to_end().expect("the connection closes");
         assert_eq!(
             String::from_utf8_lossy(&replies),
             "+OK\r\n".repeat(PIPELINE_DEPTH)
@@ -110,7 +110,7 @@ fn thirty_rolling_restarts_reject_no_write() {
     assert!(transfers > 15, "{transfers} transfers");
 }
 
-/// The last nodes stop although no successor is left, and the data survives.
+/// The last nodes stop although no node is left to take over the leadership, and the data survives.
 #[test]
 fn a_whole_cluster_stops_and_restarts() {
     let mut cluster = Cluster::start_three(&[]);

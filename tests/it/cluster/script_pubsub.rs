@@ -4,7 +4,7 @@ use crate::kit::{
     Cluster, Connection, Server, Value, bulk, command, eventually, format_reply, integer, ok,
 };
 
-/// Publishes the new value of a counter to its key's channel, and stores the count of subscribers.
+/// Increments a counter, publishes its new value on the channel `KEYS[1]`, and stores the subscriber count in `heard`.
 const INCR_AND_PUBLISH: &str = "local n = redis.call('incr', 'n')
     redis.call('set', 'heard', redis.call('publish', KEYS[1], n)) return n";
 
@@ -30,8 +30,8 @@ fn incr_and_publish(connection: &mut Connection) -> Value {
         .unwrap()
 }
 
-/// Checks that scripts get exact subscriber counts for channels passed as keys or arguments. `connect` takes a node's
-/// number.
+/// Checks that scripts get exact subscriber counts for channels passed as keys or arguments. `connect` opens a
+/// connection to the node with the given number.
 fn check_subscriber_counts(connect: impl Fn(usize) -> Connection) {
     let mut connection = connect(0);
     let mut eval = |script: &str, rest: &[&str]| {
@@ -44,7 +44,7 @@ fn check_subscriber_counts(connect: impl Fn(usize) -> Connection) {
     // These use a separate channel, because a lagging node may apply them after the subscriptions below.
     assert_eq!(eval(by_key, &["1", "early"]), ":0");
     assert_eq!(eval(computed, &["1", "early"]), ":0");
-    // Several per node, so that some land on other cores.
+    // Several subscribers per node, so that some land on other cores than the script's client.
     let mut plain: Vec<_> = (0..6)
         .map(|index| subscribe(connect(index % 3), "SUBSCRIBE news"))
         .collect();
@@ -59,7 +59,8 @@ fn check_subscriber_counts(connect: impl Fn(usize) -> Connection) {
         eval(numsub, &["0", "news", "none"]),
         "[[news :6 none :0] [news :1]]"
     );
-    // For a computed channel or command name, the count is 1 if any subscriber may exist.
+    // If the script computes the channel or command name, the exact count is unknown. It is reported as 1 if any
+    // subscriber may exist.
     assert_eq!(eval(computed, &["1", "new"]), ":1");
     assert_eq!(eval(computed, &["1", "other"]), ":1");
     assert_eq!(
@@ -206,7 +207,8 @@ fn each_committed_message_arrives_once_and_none_from_a_replay() {
     cluster.expect_equal_digests();
 }
 
-/// In both cases, the subscriber's node does not get the script from the log.
+/// A witness stores no log payloads, and writes to an eventually consistent database bypass the log. So in both cases,
+/// the subscriber's node does not get the script from the log.
 #[test]
 fn script_messages_work_with_a_witness_and_an_eventual_database() {
     let mut cluster = Cluster::on_loopback(3, 1, &["--eventual-databases", "15"]);
@@ -233,9 +235,10 @@ fn script_messages_work_with_a_witness_and_an_eventual_database() {
     assert_eq!(
         connection.call(&publish).unwrap(),
         integer(1),
-        "it waits for no other node"
+        "the script does not wait for other nodes' counts"
     );
-    // No subscriber counts are collected for this script, or left over for the next.
+    // A script in an eventually consistent database does not query other nodes for subscriber counts. Check that it
+    // leaves no stale counts behind for the next script, which runs in database 0.
     let queued = "EVAL return(redis.call('publish','nobody','')) 0";
     assert_eq!(
         format_reply(

@@ -1,4 +1,4 @@
-//! CLUSTER, RAFT, ROLE: a single node is a cluster of one.
+//! `CLUSTER`, `RAFT` and `ROLE` on a single node, which is a cluster of one.
 
 use crate::kit::{Server, Value, bulk, error, eventually, field, for_each_core_count, integer, ok};
 
@@ -112,7 +112,7 @@ fn slot_counts_add_up_to_the_number_of_keys() {
         }
         let counted: i64 = client.replies(16384).iter().map(Value::int).sum();
         assert_eq!(counted, 100);
-        // Only the selected database counts, without expired keys.
+        // Only keys of the selected database are counted, and expired keys are not.
         assert_eq!(client.run("SELECT 1"), ok());
         assert_eq!(client.run("CLUSTER COUNTKEYSINSLOT 12182"), integer(0));
         assert_eq!(client.run("SET foo x PX 1"), ok());
@@ -134,8 +134,8 @@ fn a_single_node_reports_itself_as_leader() {
         let mut client = server.client();
         let address = format!("127.0.0.1:{}", server.port());
         assert_eq!(client.run("SET a 1"), ok());
-        // The reply to a write may precede some shards' progress reports.
-        eventually("what was written is known to be applied", || {
+        // The reply to a write may arrive before all shards have reported their applied index.
+        eventually("the applied index to reach the last index", || {
             let info = client.run("INFO raft").text();
             field(&info, "raft_applied_index") == field(&info, "raft_last_index")
         });
@@ -222,14 +222,14 @@ fn invalid_membership_changes_are_rejected() {
         }
         for command in ["RAFT ADDPEER", "RAFTREMOVEPEER", "RAFT DEMOTE"] {
             let Value::Error(message) = client.run(command) else {
-                panic!("{command} was taken");
+                panic!("{command} was accepted");
             };
             assert!(
                 message.starts_with("ERR wrong number of arguments"),
                 "{message}"
             );
         }
-        // The only voter cannot be demoted or removed or transfer its leadership, and keeps serving.
+        // The only voter cannot be demoted or removed, and cannot transfer its leadership. It keeps serving.
         let myself = format!("127.0.0.1:{}", server.port());
         for command in ["RAFT DEMOTE", "RAFT REMOVEPEER", "RAFT TRANSFER"] {
             let refused = client.run(&format!("{command} {myself}"));

@@ -1,7 +1,8 @@
 //! Starts a cluster on the data directories of each earlier release, and runs `redis-benchmark` through rounds of
 //! overlapping disk, pause and partition faults. Every acknowledged write is then read back from every node.
 //!
-//! `QUORATE_SOAK_BINARY` names the build under test, `QUORATE_SOAK_ROUNDS` and `QUORATE_SOAK_SEED` the run.
+//! `QUORATE_SOAK_BINARY` names the build under test. `QUORATE_SOAK_ROUNDS` sets the number of rounds, and
+//! `QUORATE_SOAK_SEED` the random seed.
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -15,7 +16,7 @@ use crate::kit::{
 };
 use crate::releases::{RELEASES, release_binary};
 
-/// Bounds the writers' traffic, whatever the number of rounds.
+/// The most writes that one writer sends, whatever the number of rounds.
 const WRITES_MAX: u64 = 1_000_000;
 
 /// Keys whose `SET` was acknowledged. Each key's value is its name.
@@ -70,7 +71,7 @@ impl Drop for StopWriters {
     }
 }
 
-/// `redis-benchmark` exits at the first error reply, so each round starts its own.
+/// A `redis-benchmark` process; killed when dropped. It exits at the first error reply, so each round starts a new one.
 struct Benchmark(Child);
 
 impl Benchmark {
@@ -130,7 +131,8 @@ fn run_fault_round(cluster: &mut Cluster, volumes: &[Volume], rng: &mut SeededRn
     cluster.network().heal();
     wait(rng, 500);
     volumes.iter().for_each(Volume::thaw);
-    // Appends that wait for space are lost in the kill. The followers then elect without the old leader.
+    // Sometimes kill all nodes, which loses the log appends that wait for disk space. The followers restart first, and
+    // so elect a new leader without the old one.
     if rng.one_in(3) {
         (0..3).for_each(|node| cluster.kill(node));
         volumes.iter().for_each(Volume::free);
@@ -217,7 +219,7 @@ fn no_acknowledged_write_is_lost() {
     let test = std::thread::current().name().unwrap().to_string();
     std::thread::scope(|scope| {
         for release in RELEASES {
-            // A skip is reported under its thread's name.
+            // A skip is reported under the current thread's name, so give each thread the test's name.
             let thread = std::thread::Builder::new().name(test.clone());
             thread.spawn_scoped(scope, || soak(release)).unwrap();
         }

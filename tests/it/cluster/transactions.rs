@@ -14,8 +14,8 @@ use crate::node::order::transaction::{
 /// The clients switch to fresh keys after this many requests in total.
 const REQUESTS_PER_KEY_SET: u64 = 150;
 
-/// Runs and records transactions until the run ends. A process of the history is sequential, so after an unknown
-/// outcome the client continues under a new process id.
+/// Runs and records transactions until the run ends. `adya` requires each logical process in a history to be
+/// sequential, so after an unknown outcome the client continues under a new process id.
 pub fn run_client(
     endpoint: NodeEndpoint,
     number: u64,
@@ -59,7 +59,7 @@ struct Refused;
 /// `None` if the outcome is unknown.
 type TransactionOutcome = Option<Result<Vec<MicroOp>, Refused>>;
 
-/// MSET or MGET.
+/// Runs the operations as one `MSET` or `MGET`.
 fn run_multi_key(client: &mut WorkloadClient<'_>, ops: &[MicroOp]) -> TransactionOutcome {
     match client.execute(&[multi_key_command(ops)]) {
         Outcome::Done(replies) => Some(Ok(with_results(ops, &replies[0]))),
@@ -68,7 +68,7 @@ fn run_multi_key(client: &mut WorkloadClient<'_>, ops: &[MicroOp]) -> Transactio
     }
 }
 
-/// MULTI and EXEC, sometimes preceded by WATCH and a read.
+/// Runs the operations in `MULTI` and `EXEC`. Sometimes the first read runs before that, under `WATCH`.
 fn run_transaction(
     client: &mut WorkloadClient<'_>,
     ops: &[MicroOp],

@@ -2,7 +2,8 @@
 
 use crate::kit::{Cluster, ok};
 
-/// Restarts a node with a new setting. Before it joins, it knows no users and so must reject `CONFIG SET`.
+/// Restarts a node with `args`, which begin with a setting and its value. First checks that `CONFIG SET` cannot change
+/// that setting: until the node has joined, it knows no ACL users and so must reject the command.
 fn restart_with(cluster: &mut Cluster, node: usize, args: &[&str]) {
     let [name, value] = args[..2] else {
         panic!("a setting with its value");

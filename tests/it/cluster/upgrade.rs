@@ -12,13 +12,13 @@ use super::appends;
 use super::client::WorkloadRun;
 use crate::kit::{Cluster, SMALL_LOG, Value, bulk, integer, ok};
 
-/// `catalog::version::OVERRIDE_VAR`, with the version after the newest.
+/// The environment variable `catalog::version::OVERRIDE_VAR`, set to one above the newest cluster version.
 const NEXT_VERSION_ENV: (&str, &str) = ("QUORATE_SPEAKS", "4");
 const _: () = assert!(NEWEST == 3, "raise NEXT_VERSION_ENV");
 
 const CLIENTS: usize = 3;
 
-/// Stops a node and starts it as the next release, or as this one.
+/// Restarts a node, either claiming the next cluster version or with this build's own version.
 fn restart_as_version(cluster: &mut Cluster, node: usize, is_next_version: bool) {
     cluster.stop(node);
     cluster.start_with(node, &[], is_next_version.then_some(NEXT_VERSION_ENV));
@@ -78,7 +78,7 @@ fn a_joining_node_adopts_cluster_wide_settings() {
     let mut client = cluster.connect(0);
     assert_eq!(client.run("CONFIG SET hash-max-listpack-entries 3"), ok());
     let filler = "x".repeat(100_000);
-    cluster.await_some("the log to be cut", |cluster| {
+    cluster.await_some("the log to be purged", |cluster| {
         assert_eq!(
             cluster.connect(0).run(&format!("SET filler {filler}")),
             ok()
@@ -94,7 +94,7 @@ fn a_joining_node_adopts_cluster_wide_settings() {
         .connect(1)
         .run("CONFIG GET hash-max-listpack-entries");
     assert_eq!(reply.elements()[1], bulk("3"));
-    cluster.await_some("it says so", |cluster| {
+    cluster.await_some("the node to log the ignored setting", |cluster| {
         let output = cluster.output(1);
         output
             .contains(r#"ignoring "hash-max-listpack-entries 9""#)
@@ -127,21 +127,21 @@ fn a_cluster_is_upgraded_node_by_node() {
     });
     cluster.expect_equal_digests();
     for history in histories {
-        let history = history.expect("a client's account");
+        let history = history.expect("a client's history");
         assert!(history.acknowledged_count() > 0);
         for node in 0..3 {
             assert_eq!(history.missing_count(&cluster, node), 0, "on node {node}");
         }
     }
 
-    // Once the cluster version is raised, the old build is refused, with its data or without.
+    // Once the cluster version is raised, a node of the old version is refused, both with its data and after a wipe.
     let advice = "start this node with the build that the cluster's other nodes run";
     cluster.stop(2);
     cluster.start_with(2, &[], None);
     cluster.expect_failure(2, advice);
     cluster.wipe(2);
     cluster.start_with(2, &["--join", &cluster.address(0)], None);
-    cluster.await_some("the node is told why", |cluster| {
+    cluster.await_some("the node to log the reason", |cluster| {
         let output = cluster.output(2);
         (output.contains("still waiting to join") && output.contains(advice)).then_some(())
     });

@@ -1,4 +1,5 @@
-//! Two data nodes with a witness, and clusters that span two zones.
+//! Two data nodes with a witness, and clusters that span two zones. A witness is a voter that stores log ids but no
+//! data, and never leads.
 
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -8,7 +9,7 @@ use super::appends::{self, AppendHistory};
 use super::client::WorkloadRun;
 use crate::kit::{Cluster, SMALL_LOG, Value, bulk, ok};
 
-/// The witness has the first address, so the bootstrap must choose another node.
+/// The witness's node number. It has the first address, so the bootstrap must choose another node as the first leader.
 const WITNESS: usize = 0;
 
 /// A long election timeout, so that a node that briefly gets no CPU does not count as lost.
@@ -56,7 +57,7 @@ fn kill_under_load(cluster: &mut Cluster, lost: usize, histories: &mut Vec<Appen
         let before = run.done.load(Ordering::Relaxed);
         let started = Instant::now();
         while run.done.load(Ordering::Relaxed) < before + count {
-            assert!(started.elapsed() < Duration::from_secs(60), "writes wait");
+            assert!(started.elapsed() < Duration::from_secs(60), "writes are stalled");
             std::thread::sleep(Duration::from_millis(5));
         }
     };
@@ -74,7 +75,7 @@ fn kill_under_load(cluster: &mut Cluster, lost: usize, histories: &mut Vec<Appen
         };
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(plan));
         run.stopping.store(true, Ordering::SeqCst);
-        let histories = clients.into_iter().map(|one| one.join().expect("a ledger"));
+        let histories = clients.into_iter().map(|one| one.join().expect("an append history"));
         let histories = histories.collect();
         if let Err(failure) = result {
             std::panic::resume_unwind(failure);
@@ -86,7 +87,7 @@ fn kill_under_load(cluster: &mut Cluster, lost: usize, histories: &mut Vec<Appen
     cluster.wait_for_all(3);
 }
 
-/// Whether a file below `directory` has these bytes.
+/// Whether any file below `directory` contains `bytes`.
 fn any_file_contains(directory: &Path, bytes: &[u8]) -> bool {
     let entries = std::fs::read_dir(directory).expect("a folder");
     entries
@@ -163,7 +164,7 @@ fn a_witness_serves_no_data_and_is_not_counted_by_wait() {
     assert!(!slots.contains(port), "{slots}");
 
     // Durability `all` does not wait for the witness. After a log purge, the witness needs only a log position to catch
-    // up.
+    // up, not the data of a checkpoint.
     cluster.kill(WITNESS);
     assert_eq!(connection.run("WITH DURABILITY all SET a 2"), ok());
     let last = cluster.raft_number(leader, "raft_last_index");
@@ -189,8 +190,8 @@ fn a_witness_serves_no_data_and_is_not_counted_by_wait() {
     cluster.expect_failure(WITNESS, "belongs to a witness");
 }
 
-/// An entry that the witness acknowledged exists only on a lost disk. The other data node must not be elected; only a
-/// forced recovery may discard the entry.
+/// An entry was committed by the leader and the witness, so its data exists only on the leader's disk, which is then
+/// lost. The other data node must not be elected; only a forced recovery may discard the entry.
 #[test]
 fn a_witness_blocks_the_election_of_a_node_that_lacks_committed_entries() {
     let mut cluster = start_two_nodes_and_a_witness(&[]);
@@ -203,7 +204,7 @@ fn a_witness_blocks_the_election_of_a_node_that_lacks_committed_entries() {
     assert_eq!(connection.run("SET a new"), ok());
     cluster.kill(lost);
     cluster.start(survivor, &[]);
-    cluster.await_some("it says why nobody leads", |cluster| {
+    cluster.await_some("the survivor to log why there is no leader", |cluster| {
         let output = cluster.output(survivor);
         output
             .contains("no reachable node can be elected")

@@ -20,7 +20,7 @@ fn reported_backend(connection: &mut Connection) -> String {
     name.to_string()
 }
 
-/// The one line that reports the fallback.
+/// The log line that reports the fallback to epoll. Asserts that no other line mentions io_uring.
 fn fallback_log_line(node: &Node) -> String {
     let output = node.output();
     let lines: Vec<_> = output.lines().filter(|l| l.contains("io_uring")).collect();
@@ -68,7 +68,7 @@ fn fail_with(errno: i32) -> u32 {
 }
 
 #[test]
-fn auto_falls_back_to_epoll_on_any_io_uring_failure() {
+fn io_backend_auto_falls_back_to_epoll_on_any_io_uring_failure() {
     let directory = tempfile::tempdir().unwrap();
     let refusals = [
         (SYS_io_uring_setup, fail_with(libc::EPERM), "is denied"),
@@ -76,7 +76,7 @@ fn auto_falls_back_to_epoll_on_any_io_uring_failure() {
         (SYS_io_uring_setup, fail_with(libc::EINVAL), "too old"),
         (SYS_io_uring_register, fail_with(libc::EINVAL), "too old"),
         (SYS_io_uring_enter, fail_with(libc::EACCES), "is denied"),
-        // systemd's SystemCallFilter does this unless SystemCallErrorNumber is set.
+        // systemd's `SystemCallFilter` kills the process unless `SystemCallErrorNumber` is set.
         (
             SYS_io_uring_setup,
             libc::SECCOMP_RET_KILL_PROCESS,
@@ -103,7 +103,7 @@ fn auto_falls_back_to_epoll_on_any_io_uring_failure() {
 }
 
 #[test]
-fn a_filter_that_allows_io_uring_changes_nothing() {
+fn a_seccomp_filter_that_allows_io_uring_causes_no_fallback() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = start_restricted(program(), directory.path(), &ARGS, |command| {
         add_seccomp_filter(command, libc::SYS_reboot, libc::SECCOMP_RET_KILL_PROCESS);
@@ -112,7 +112,7 @@ fn a_filter_that_allows_io_uring_changes_nothing() {
 }
 
 #[test]
-fn uring_does_not_fall_back_and_names_the_remedies() {
+fn io_backend_uring_fails_with_advice_instead_of_falling_back() {
     for (errno, advice) in [
         (libc::EPERM, "kernel.io_uring_disabled=0"),
         (libc::EPERM, "seccomp"),
@@ -175,7 +175,8 @@ fn an_unprivileged_user_gets_io_uring_with_8_mib_memlock() {
     }
     let (_directory, binary, data) = unprivileged_install();
     let args = ["--cores", "4", "--log-segment-size", "1mb"];
-    // Restarts in quick succession, because the kernel releases locked memory with a delay.
+    // Restart in quick succession: the kernel releases a dead process's locked memory with a delay, and the next start
+    // must still get io_uring.
     for round in 0..4 {
         let mut node = start_restricted(&binary, &data, &args, unprivileged_with_memlock(8 << 20));
         let mut connection = node.connect();

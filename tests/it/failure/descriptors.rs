@@ -14,7 +14,7 @@ use crate::kit::{
 
 const OPEN_FILES_LIMIT: u64 = 256;
 
-/// Connections to one listener: more than the limit, fewer than its backlog.
+/// The number of connections to one listener: more than `OPEN_FILES_LIMIT`, but fewer than the listen backlog.
 const FLOOD_SIZE: usize = 300;
 
 const MAX_CLIENTS_ERROR: &str = "-ERR max number of clients reached\r\n";
@@ -47,8 +47,8 @@ fn maxclients(connection: &mut Connection) -> u64 {
     reply.elements()[1].text().parse().unwrap()
 }
 
-/// Sets the soft limit of a running process, and returns the previous one.
-pub(super) fn set_soft_limit(process_id: u32, soft: u64) -> u64 {
+/// Sets the soft open-file limit of a running process, and returns the previous one.
+pub(super) fn set_soft_open_files_limit(process_id: u32, soft: u64) -> u64 {
     let (process, resource) = (process_id as i32, libc::RLIMIT_NOFILE);
     // SAFETY: all zeros is a valid `rlimit`, and the pointers are null or point to locals that outlive the calls.
     unsafe {
@@ -170,7 +170,7 @@ impl NodeWithListeners {
         (idle, local)
     }
 
-    fn expect_no_shortage(&self) {
+    fn expect_no_descriptor_shortage(&self) {
         let output = self.node.output();
         assert!(!output.contains("Too many open files"), "{output}");
     }
@@ -190,7 +190,7 @@ fn floods_on_all_listeners_leave_descriptors_for_files_and_health_probes() {
         let idle = listeners.flood();
         expect_can_create_files(&mut first);
         assert!(listeners.is_live(), "{backend}");
-        listeners.expect_no_shortage();
+        listeners.expect_no_descriptor_shortage();
         drop(idle);
         let client = listeners.certificates.client_config();
         eventually("a TLS client is served", || {
@@ -243,45 +243,47 @@ fn the_cluster_version_is_saved_once_there_are_descriptors() {
     eventually("version 2 is saved", || is_saved("2"));
     // Writes once, so that the files needed by the next write are already open.
     assert_eq!(admin.run("SET k v"), ok());
-    let soft = set_soft_limit(cluster.process_id(follower), 3);
+    let soft = set_soft_open_files_limit(cluster.process_id(follower), 3);
     let remove = format!("RAFT REMOVEPEER {old}");
     eventually("the removal", || admin.run(&remove) == ok());
     eventually("the save fails", || {
         cluster.output(follower).contains("cannot persist")
     });
-    set_soft_limit(cluster.process_id(follower), soft);
+    set_soft_open_files_limit(cluster.process_id(follower), soft);
     eventually("version 3 is saved", || is_saved("3"));
 }
 
-/// Mimics a process with descriptors that the node does not know about, so `maxclients` is too high.
+/// The highest descriptor numbers are reserved for files and peer links. Lowering the limit after startup mimics a
+/// process with descriptors that the node does not know about, so that `maxclients` is too high.
 #[test]
-fn no_listener_uses_the_reserve_of_a_lowered_limit() {
+fn listeners_leave_reserved_descriptors_free_after_the_limit_is_lowered() {
     let mut listeners = NodeWithListeners::start("auto", None);
     let mut first = listeners.node.connect();
-    set_soft_limit(listeners.node.process_id(), OPEN_FILES_LIMIT);
+    set_soft_open_files_limit(listeners.node.process_id(), OPEN_FILES_LIMIT);
     assert!(maxclients(&mut first) > OPEN_FILES_LIMIT);
     let clients = flood(listeners.node.port);
     assert_eq!(first_line(&clients[FLOOD_SIZE - 1]), MAX_CLIENTS_ERROR);
     let idle = listeners.flood();
     expect_can_create_files(&mut first);
-    listeners.expect_no_shortage();
+    listeners.expect_no_descriptor_shortage();
     drop((clients, idle));
     eventually("HTTP answers", || listeners.is_live());
 }
 
 #[test]
-fn nodes_without_descriptors_wait_for_peer_links_and_clients() {
+fn peer_and_client_connections_wait_while_a_node_is_out_of_descriptors() {
     let mut cluster = Cluster::start_three(&[]);
     let (leader, restarted) = (cluster.leader(), cluster.follower());
     let others = [leader, 3 - leader - restarted];
     let mut client = cluster.connect(leader);
     assert_eq!(client.run("SET before 1"), ok());
-    let limits = others.map(|node| set_soft_limit(cluster.process_id(node), 3));
+    let limits = others.map(|node| set_soft_open_files_limit(cluster.process_id(node), 3));
     cluster.kill(restarted);
     cluster.start(restarted, &[]);
     let mut waiting = Vec::new();
     for node in others {
-        // io_uring's pending accept has the old limit: its connection is rejected, not kept waiting.
+        // io_uring's pending accept was submitted under the old limit, so the first connection is accepted and then
+        // rejected instead of waiting. So open and drop one connection first.
         let open = || cluster.endpoint(node).open(TEST_TIMEOUT).unwrap();
         drop(open());
         waiting.push(open());
@@ -291,7 +293,7 @@ fn nodes_without_descriptors_wait_for_peer_links_and_clients() {
     }
     for (node, soft) in others.into_iter().zip(limits) {
         assert!(cluster.is_running(node), "{}", cluster.output(node));
-        set_soft_limit(cluster.process_id(node), soft);
+        set_soft_open_files_limit(cluster.process_id(node), soft);
     }
     for connection in &mut waiting {
         assert_eq!(connection.run("PING").text(), "PONG");

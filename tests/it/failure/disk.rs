@@ -73,7 +73,7 @@ impl MountedFs {
         let backing = &self
             .backing
             .as_ref()
-            .expect("a disk on another one")
+            .expect("a loop device with a backing file system")
             .mount_point;
         let image = backing.join("image");
         assert!(run(
@@ -134,7 +134,8 @@ fn write_until_full(disk: &MountedFs, durability: &str) -> (Node, usize, String)
     let mut node = Node::start(&disk.data_dir(), &args);
     let mut connection = node.connect();
     let (mut count, mut write_error) = (0, String::new());
-    // A slow checkpoint can cause a write to be rejected, and then free space.
+    // While a slow checkpoint runs, a write can be rejected although the checkpoint then frees space. Retry until the
+    // disk stays full.
     eventually("a disk that stays full", || {
         let (written, refusal) = set_until_refused(&mut connection, 10_000);
         count = count.max(written);

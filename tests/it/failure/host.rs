@@ -1,4 +1,4 @@
-//! The limits of the host: its cgroup, its resource limits, its file systems.
+//! Limits that the host imposes: cgroups, resource limits and file systems.
 
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -33,7 +33,7 @@ fn memory_and_cores_follow_the_process_own_cgroup() {
         return;
     }
     let directory = tempfile::tempdir().unwrap();
-    // The node sees a hierarchy of plain files, with the limits two levels below its root.
+    // The node sees a fake cgroup hierarchy of plain files, with the limits set below its root.
     let prepare = r#"
         mkdir -p groups/db.slice/quorate.service
         echo max >groups/memory.max
@@ -51,8 +51,8 @@ fn memory_and_cores_follow_the_process_own_cgroup() {
 }
 
 #[test]
-fn a_file_system_without_a_size_is_not_full() {
-    if !is_root("a_file_system_without_a_size_is_not_full") {
+fn a_file_system_that_reports_no_size_is_not_treated_as_full() {
+    if !is_root("a_file_system_that_reports_no_size_is_not_treated_as_full") {
         return;
     }
     for mount in ["-t ramfs", "-t tmpfs -o size=0"] {
@@ -60,7 +60,7 @@ fn a_file_system_without_a_size_is_not_full() {
         let prepare = format!("mkdir data\nmount {mount} none data");
         let mut node = start_in_mount_namespace(&prepare, directory.path(), &ARGS);
         let mut connection = node.connect();
-        // Several segments, and a value that is larger than one.
+        // Write enough for several log segments, and then a value that is larger than a segment.
         let (written, refusal) = super::set_until_refused(&mut connection, 400);
         assert_eq!(refusal, None, "{mount}");
         let large = connection.call(&["SET", "large", &"x".repeat(3 << 20)]);

@@ -12,7 +12,7 @@ use crate::kit::{Node, Value, program};
 
 const NOBODY_ID: u32 = 65534;
 
-/// Starts a node that `prepare` restricts.
+/// Starts a node after `prepare` has added restrictions, such as resource limits, to its command.
 pub fn start_restricted(
     program: &Path,
     data: &Path,

@@ -20,7 +20,7 @@ use std::path::Path;
 
 use crate::kit::{Connection, Node, Value, bulk, ok};
 
-/// One core, and small files so that disks fill soon.
+/// Arguments for one core, and for small log segments so that disks fill soon.
 const ARGS: [&str; 4] = ["--cores", "1", "--log-segment-size", "1mb"];
 
 /// Whether the process is root, as needed to mount or switch users. Reports the test as skipped otherwise.

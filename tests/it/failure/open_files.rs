@@ -1,14 +1,14 @@
 //! Storage waits, instead of failing, while the process is out of file descriptors.
 
-use super::descriptors::set_soft_limit;
+use super::descriptors::set_soft_open_files_limit;
 use crate::kit::{Node, bulk, command, eventually, ok};
 
-/// Sends `count` writes while the node is out of descriptors. Once the log waits, lifts the limit and expects all
-/// writes to succeed.
+/// Sends `count` writes of `bytes` bytes each while the node is out of descriptors. Once the node logs that it is
+/// waiting for one, lifts the limit and expects all writes to succeed.
 fn write_without_descriptors(node: &mut Node, bytes: usize, count: usize) {
     let mut connection = node.connect();
     assert_eq!(connection.run("SET before 1"), ok());
-    let limit = set_soft_limit(node.process_id(), 3);
+    let limit = set_soft_open_files_limit(node.process_id(), 3);
     let refused = connection.run("SAVE");
     assert!(refused.is_error("ERR"), "{refused:?}");
     let value = "x".repeat(bytes);
@@ -22,7 +22,7 @@ fn write_without_descriptors(node: &mut Node, bytes: usize, count: usize) {
     eventually("the log waits", || {
         node.output().contains("waiting for a file descriptor")
     });
-    set_soft_limit(node.process_id(), limit);
+    set_soft_open_files_limit(node.process_id(), limit);
     let mut connection = writer.join().unwrap();
     assert_eq!(connection.run("SAVE"), ok());
     assert_eq!(connection.run("GET before"), bulk("1"));
@@ -62,14 +62,14 @@ fn the_change_feed_loses_nothing_without_descriptors() {
     };
     assert_eq!(connection.run("SET before 1"), ok());
     eventually("the feed has a file", || !sizes().is_empty());
-    let limit = set_soft_limit(node.process_id(), 3);
-    // Twice the size at which the feed starts a new file.
+    let limit = set_soft_open_files_limit(node.process_id(), 3);
+    // Write twice the size at which the change feed starts a new file.
     let line = format!("SET {} 1", "k".repeat(50_000));
     (0..42).for_each(|_| assert_eq!(connection.run(&line), ok()));
-    eventually("the feed has them", || {
+    eventually("the feed to contain the writes", || {
         sizes().iter().sum::<u64>() > 42 * 50_000
     });
-    set_soft_limit(node.process_id(), limit);
+    set_soft_open_files_limit(node.process_id(), limit);
     assert_eq!(connection.run("SET after 1"), ok());
     eventually("the feed has a new file", || sizes().len() == 2);
     assert!(!node.stop().contains("change feed"));

@@ -85,12 +85,12 @@ fn scripts_and_functions_stop_within_the_address_space_and_replay_identically() 
 }
 
 #[test]
-fn the_smallest_member_sets_the_limit_until_it_is_removed() {
+fn the_member_with_least_memory_sets_the_script_limit_until_it_is_removed() {
     let mut cluster = Cluster::start_three(&[]);
     let (leader, small) = (cluster.leader(), cluster.follower());
     let mut client = cluster.connect(leader);
     limit_address_space(cluster.process_id(small), 400 * MIB);
-    eventually("the follower's report", || {
+    eventually("the follower's memory limit to apply", || {
         effective_limit(&mut client) == 64 * MIB
     });
     expect_stopped_at(&mut client, &["EVAL", ALLOCATING_SCRIPT, "0"], 64 * MIB);
@@ -119,9 +119,10 @@ fn an_explicit_limit_is_not_lowered_even_if_it_equals_the_default() {
     expect_stopped_at(&mut client, &["EVAL", ALLOCATING_SCRIPT, "0"], 3 * MIB);
 }
 
-/// A node of the previous release would stop on the catalog rows that record the members' limits.
+/// A node of the previous release would stop on the catalog (replicated metadata) rows that record each member's script
+/// memory limit.
 #[test]
-fn the_default_is_lowered_only_from_cluster_version_3() {
+fn the_default_script_limit_is_lowered_only_from_cluster_version_3() {
     let directory = tempfile::tempdir().unwrap();
     let small = [&ARGS[..], &["--maxmemory", "100mb"]].concat();
     let mut node = start_restricted(program(), directory.path(), &small, |command| {
@@ -156,12 +157,12 @@ fn with_1mb_value(script: &str) -> String {
     format!("local v = string.rep('x', 1e6) {script}")
 }
 
-/// A node whose scripts may add 128 MiB.
+/// Starts a node with so little address space that a script may grow the dataset by only 128 MiB.
 fn start_memory_limited_node(directory: &std::path::Path) -> (Node, Connection) {
     let mut node = Node::start(directory, &ARGS);
     let mut client = node.connect();
     limit_address_space(node.process_id(), 400 * MIB);
-    eventually("the node's report", || {
+    eventually("the lower memory limit to apply", || {
         effective_limit(&mut client) == 64 * MIB
     });
     (node, client)
@@ -179,7 +180,7 @@ fn a_script_cannot_exhaust_memory_by_writes_or_by_the_reply_to_a_call() {
 }
 
 #[test]
-fn data_that_a_script_overwrites_or_removes_does_not_count_and_a_set_limit_lifts_the_bound() {
+fn the_script_data_limit_ignores_freed_data_and_is_lifted_by_an_explicit_memory_limit() {
     let directory = tempfile::tempdir().unwrap();
     let (_node, mut client) = start_memory_limited_node(directory.path());
     let succeeds = |client: &mut Connection, script: &str| {
@@ -210,7 +211,7 @@ fn a_script_that_overwrites_gigabytes_forces_a_redis_replica_to_resync() {
         let script = with_1mb_value(&format!("for i = 1, {rounds} do {step} end"));
         assert_eq!(client.call(&["EVAL", &script, "0"]).unwrap(), Value::Nil);
         let steps = client.run("GET steps");
-        eventually("the replica has it", || replica.run("GET steps") == steps);
+        eventually("the replica to catch up", || replica.run("GET steps") == steps);
         node.output().contains("full resync required")
     };
     assert_eq!([1, 10, 1000].map(&mut run), [false, false, true]);
@@ -223,11 +224,11 @@ fn replicas_with_other_shard_counts_refuse_the_same_write() {
     cluster.bootstrap(3);
     let mut client = cluster.connect(cluster.follower());
     limit_address_space(cluster.process_id(0), 400 * MIB);
-    eventually("the report", || effective_limit(&mut client) == 64 * MIB);
+    eventually("the lower memory limit to apply", || effective_limit(&mut client) == 64 * MIB);
     assert_eq!(client.run("FLUSHALL"), ok());
     let reply = client.call(&["EVAL", &with_1mb_value(DATA_HOGS[0]), "0"]);
     assert!(reply.unwrap().is_error("OOM"));
-    // Twice the next value would cross 128 MiB.
+    // A call's arguments count twice towards the 128 MiB limit, so the 134th value of 1 MB is refused.
     assert_eq!(client.run("DBSIZE"), Value::Int(133));
     cluster.kill(1);
     cluster.start(1, &[]);

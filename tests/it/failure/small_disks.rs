@@ -96,7 +96,8 @@ fn a_fjall_log_recovers_from_a_full_disk() {
     node.stop();
 }
 
-/// The log has no space for another record, not even the new leader's, and there is no checkpoint.
+/// The disk has no space for another log record, not even the blank entry of a newly elected leader, and there is no
+/// checkpoint yet.
 #[test]
 fn a_restart_frees_a_disk_that_is_full_of_log() {
     let Some(disk) = MountedFs::tmpfs(64 * KIB) else {
@@ -108,7 +109,7 @@ fn a_restart_frees_a_disk_that_is_full_of_log() {
     overwrite(&mut connection, 1, 50 * KIB, 160);
     for bytes in [50 * KIB, 1] {
         let line = format!("SET key:0 {}", "x".repeat(bytes));
-        // A segment that could not be preallocated gives its space back.
+        // Refill the disk before each write, because a segment that could not be preallocated gives its space back.
         let is_refused = |_| {
             disk.fill(0);
             connection.run(&line) != ok()
@@ -134,7 +135,7 @@ fn cluster_on_tmpfs(disk_kib: usize, args: &[&str]) -> Option<(Vec<MountedFs>, C
     Some((disks, cluster))
 }
 
-fn serves_with_a_follower_down(backend: &str, disk_kib: usize, value_bytes: usize) {
+fn expect_serves_with_a_follower_down(backend: &str, disk_kib: usize, value_bytes: usize) {
     let Some((_disks, mut cluster)) = cluster_on_tmpfs(disk_kib, &["--log-backend", backend])
     else {
         return;
@@ -152,16 +153,16 @@ fn serves_with_a_follower_down(backend: &str, disk_kib: usize, value_bytes: usiz
 
 #[test]
 fn a_cluster_on_small_disks_serves_with_a_follower_down() {
-    serves_with_a_follower_down("segment", 8 * KIB, 100 * KIB);
+    expect_serves_with_a_follower_down("segment", 8 * KIB, 100 * KIB);
 }
 
 #[test]
 #[ignore = "writes 1.3 GB"]
 fn a_cluster_of_fjall_logs_on_small_disks_serves_with_a_follower_down() {
-    serves_with_a_follower_down("fjall", 256 * KIB, 1024 * KIB);
+    expect_serves_with_a_follower_down("fjall", 256 * KIB, 1024 * KIB);
 }
 
-/// Every log waits for space, and every Raft core waits for its log before it can save a vote.
+/// Every node's log waits for disk space, and every node must finish its pending appends before it can save a vote.
 #[test]
 fn a_cluster_whose_disks_are_all_full_of_log_frees_them() {
     let Some((disks, mut cluster)) = cluster_on_tmpfs(64 * KIB, &["--log-segment-size", "1mb"])
@@ -178,11 +179,11 @@ fn a_cluster_whose_disks_are_all_full_of_log_frees_them() {
         disks.iter().for_each(|disk| disk.fill(0));
         connection.run(&format!("SET large {large}")) != ok()
     });
-    // Longer than the lease and an election timeout together.
+    // Pause the leader for longer than its lease and an election timeout together.
     cluster.pause(leader);
     std::thread::sleep(Duration::from_millis(1500));
     cluster.resume(leader);
-    // Enough for a checkpoint, and not for the log.
+    // Free enough space for a checkpoint, but not for the pending log entry.
     disks.iter().for_each(|disk| disk.fill(900));
     set_with_retry(&mut cluster.connect(0), "large", &large);
     cluster.wait_for_all(3);

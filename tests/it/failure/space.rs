@@ -1,4 +1,4 @@
-//! A disk that fills completely just before a file write that the node can no longer reject.
+//! A disk that fills up just before the node makes a file write that it can no longer avoid by rejecting a request.
 
 use std::time::Duration;
 

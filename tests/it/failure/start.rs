@@ -77,7 +77,7 @@ fn a_port_in_use_is_reported() {
     assert!(exit.output.contains("--port"), "{}", exit.output);
 }
 
-/// Listeners of one node share their port; those of two nodes must not.
+/// The listeners of one node share their port through `SO_REUSEPORT`. The listeners of two nodes must not.
 #[test]
 fn two_nodes_cannot_share_a_port() {
     let (one, other) = (tempfile::tempdir(), tempfile::tempdir());

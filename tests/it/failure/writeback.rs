@@ -42,7 +42,8 @@ impl FlakyDisk {
         self.0.mount_point().join("mount/data")
     }
 
-    /// Finds the free blocks by filling them with a pattern.
+    /// Makes writes to all free blocks fail. Finds those blocks by filling them with a pattern, and then punches holes
+    /// in the image where the pattern is.
     fn fail_new_blocks(&self) {
         let (pattern, path) = (
             [0xa5; BLOCK_BYTES],
@@ -85,7 +86,8 @@ impl Drop for FlakyDisk {
     }
 }
 
-/// `fail` makes a write fail. Writes acknowledged after the restart must survive a reboot.
+/// Runs `fail`, which must cause a disk write to fail, and restarts the node. Writes acknowledged after that restart
+/// must survive a reboot.
 fn expect_writes_survive_reboot(backend: &str, fail: impl FnOnce(&mut Node)) {
     let Some(disk) = FlakyDisk::mount() else {
         return;
@@ -112,7 +114,7 @@ fn expect_writes_survive_reboot(backend: &str, fail: impl FnOnce(&mut Node)) {
     node.stop();
 }
 
-/// An unsynced write that needs new blocks, and a synced one after it.
+/// Makes an fsync fail: sends an unsynced write that needs new blocks, and then a synced write.
 fn fail_a_sync(node: &mut Node) {
     let mut connection = node.connect();
     let large = "x".repeat(1_500_000);

@@ -1,4 +1,4 @@
-//! Splits whose new group does not start, and nodes that have left in a split.
+//! Splits of a Raft group whose new group does not start, and nodes that a split has moved to another group.
 
 use super::{
     add_learners, await_groups, await_healthy, await_log, await_reply, back_up, expect_exit,
@@ -17,8 +17,8 @@ fn add_crashing_learner(cluster: &mut Cluster, node: usize, failpoint: &str) {
     await_reply(cluster, node, "DBSIZE", ":");
 }
 
-/// Sends `RAFT SPLIT` through node `via`, and waits for the crash of the last learner. Returns the connection that
-/// awaits the reply.
+/// Sends `RAFT SPLIT` through node `via`, and waits until the last of the learners `nodes` crashes. Returns the
+/// connection that awaits the reply.
 fn start_split(
     cluster: &mut Cluster,
     via: usize,
@@ -34,7 +34,7 @@ fn start_split(
     admin
 }
 
-/// The events without a key in a feed, with their indexes, up to a change of the key `last`.
+/// The change feed's events that have no key, each with its log index. Reads up to the first change of the key `last`.
 fn keyless_events(client: &HttpClient) -> Vec<(u64, String)> {
     let (mut events, mut found) = (EventStream::open(client, "/v1/changes?from=1"), Vec::new());
     loop {
@@ -76,7 +76,7 @@ fn an_aborted_first_split_leaves_one_group_and_can_be_retried() {
     add_learners(&mut cluster, 2..3);
     add_crashing_learner(&mut cluster, 3, "fork");
     let mut admin = start_split(&mut cluster, follower, 2..4, 8192);
-    eventually("a fork", || {
+    eventually("the new group to form", || {
         cluster.info_field(2, "cluster", "cluster_group") == "8192"
             && cluster.info_field(follower, "cluster", "cluster_split_undecided") == "1"
     });
@@ -169,12 +169,12 @@ fn a_split_is_aborted_when_its_new_group_does_not_start_in_time() {
 }
 
 #[test]
-fn a_split_that_is_decided_cannot_be_aborted() {
+fn a_committed_split_cannot_be_aborted() {
     let mut cluster = Cluster::on_loopback(2, 1, &[]);
     cluster.bootstrap(1);
     expect_replies(&mut cluster.connect(0), &[("SET a 1", "OK")]);
     add_crashing_learner(&mut cluster, 1, "slots-given");
-    let _asking = start_split(&mut cluster, 0, 1..2, 8192);
+    let _admin = start_split(&mut cluster, 0, 1..2, 8192);
     // The error depends on whether the learner has been removed yet.
     let refusal = format_reply(&cluster.try_run(0, "RAFT SPLIT ABORT").unwrap());
     assert!(

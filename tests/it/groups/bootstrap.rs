@@ -1,4 +1,4 @@
-//! A cluster that starts partitioned, and groups that fail.
+//! A cluster that is bootstrapped with several Raft groups, and failures of whole groups.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use super::{
 use crate::kit::{Cluster, command, eventually, format_reply, ok};
 
 #[test]
-fn nine_nodes_form_three_groups_that_fail_one_at_a_time() {
+fn nine_nodes_form_three_groups_that_fail_independently() {
     // One key in each group.
     const KEYS: [&str; 3] = ["b", "c", "a"];
     let mut cluster = Cluster::on_loopback(9, 1, &[]);
@@ -29,7 +29,8 @@ fn nine_nodes_form_three_groups_that_fail_one_at_a_time() {
         );
     }
 
-    // The first group loses its quorum. Only its slots and changes to the shared catalog become unavailable.
+    // The first group loses its quorum. Only its slots become unavailable, along with changes to the catalog (users,
+    // functions and settings), which all groups share and the first group owns.
     groups[0][1..].iter().for_each(|node| cluster.kill(*node));
     let [mut waiting, mut changing, mut serving] = [(); 3].map(|()| cluster.connect(groups[1][0]));
     eventually("a failed state", || {
@@ -98,7 +99,8 @@ fn a_group_is_recovered_without_the_others_noticing() {
     expect_replies(&mut cluster.connect(second[0]), &[("INCR b", ":1")]);
 }
 
-/// A group at the new version would refuse connections with the other groups' old nodes.
+/// A group that had moved to the new cluster version would refuse connections with the not yet upgraded nodes of other
+/// groups.
 #[test]
 fn no_group_raises_its_version_before_all_are_upgraded() {
     let old = Some(("QUORATE_SPEAKS", "2"));
@@ -135,7 +137,7 @@ fn no_group_raises_its_version_before_all_are_upgraded() {
     eventually("a new setting", || {
         cluster.try_run(0, "CONFIG SET min-durability all") == Some(ok())
     });
-    eventually("the other group has both", || {
+    eventually("the other group to have the version and the setting", || {
         versions(&cluster) == [3; 4] && cluster.info_field(3, "server", "durability") == "all"
     });
 }
@@ -163,7 +165,8 @@ fn a_cluster_whose_id_was_lost_with_its_bootstrap_node_can_split() {
     };
     let first = await_id(&cluster);
 
-    // The member that is down may still have the id. The sleep gives the leader time to try to query it.
+    // The member that is down may still have the cluster id, so the leader must not generate a new one. The sleep gives
+    // the leader time to try to query that member.
     erase_id(&mut cluster, 2);
     std::thread::sleep(Duration::from_secs(2));
     cluster.start(2, &[]);

@@ -1,4 +1,4 @@
-//! What clients of a partitioned cluster see, through a node of either group.
+//! What clients see of a cluster that is partitioned into two Raft groups, through a node of either group.
 
 use super::{HIGH_SLOT_TAG, LOW_SLOT_TAG, bootstrap_groups, expect_replies, group_nodes};
 use crate::kit::{Cluster, Connection, Value, eventually, format_reply, ok};
@@ -22,7 +22,7 @@ fn call(connection: &mut Connection, words: &[&str]) -> String {
 }
 
 #[test]
-fn any_node_runs_commands_on_one_slot() {
+fn any_node_runs_single_slot_commands_for_either_group() {
     let (cluster, followers) = start_two_groups();
     for node in 0..4 {
         let mut connection = cluster.connect(node);

@@ -1,4 +1,8 @@
-//! Forced recoveries, and groups that lose all their data. The keys `b`, `c` and `a` are in slots 3300, 7365 and 15495.
+//! Forced recoveries, and Raft groups that lose all their data.
+//!
+//! The keys `b`, `c` and `a` are in slots 3300, 7365 and 15495. A group's id is its first slot. Each recovery raises
+//! the group's *epoch*, and a node that learns of a later epoch is *fenced*: it stops for good. The *catalog* is the
+//! state that all groups share: users, functions, scripts and settings.
 
 use std::process::Command;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -15,7 +19,7 @@ use crate::kit::{
 const LIBRARY: &str = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
 const SUPERSEDED_ERROR: &str = "without this node, which has the data of epoch";
 
-/// Stops a node after it has persisted all writes so far and its map of the groups.
+/// Stops a node after a checkpoint has persisted all writes so far, and its map of which group owns which slots.
 fn checkpoint_and_stop(cluster: &mut Cluster, node: usize) {
     assert_eq!(cluster.try_run(node, "SET b 1"), Some(ok()));
     assert_eq!(cluster.try_run(node, "SAVE"), Some(ok()));
@@ -23,8 +27,8 @@ fn checkpoint_and_stop(cluster: &mut Cluster, node: usize) {
     await_reply(cluster, 0, "GET b", "1");
 }
 
-/// Waits until `node` considers another group failed. From then on it claims that group's addresses for its cluster, so
-/// that empty nodes there do not bootstrap a new one.
+/// Waits until `node` considers another group failed. From then on it probes that group's addresses, which keeps empty
+/// nodes there from bootstrapping a new cluster.
 fn await_group_failure(cluster: &Cluster, node: usize) {
     eventually("a failed group", || {
         format_reply(&cluster.try_run(node, "CLUSTER INFO").unwrap()).contains("cluster_state:fail")
@@ -40,7 +44,7 @@ fn join_as_voter(cluster: &mut Cluster, node: usize, member: usize) {
     });
 }
 
-/// Replaces the user `old` by `new`, and adds a function and a setting.
+/// Replaces the ACL user `old` with the user `new`, loads a function library, and changes a setting.
 fn change_catalog(cluster: &Cluster, node: usize) {
     let mut client = cluster.connect(node);
     assert_eq!(
@@ -70,8 +74,9 @@ fn await_changed_catalog(cluster: &Cluster, nodes: &[usize]) {
     }
 }
 
-/// Group 0 is nodes 0 to 2, group 8192 node 3, and group 4096 node 4. Node 2 is stopped, and has missed the last split.
-fn with_a_missed_split() -> Cluster {
+/// Returns a cluster in which nodes 0 to 2 form group 0, node 3 is group 8192, and node 4 is group 4096. Node 2 is
+/// stopped, and has missed the split that created group 4096.
+fn cluster_with_a_missed_split() -> Cluster {
     miss_a_split(Cluster::on_loopback(5, 1, &[]))
 }
 
@@ -111,7 +116,7 @@ fn a_leader_that_crashes_right_after_a_split_knows_the_new_group_without_a_quoru
 
 #[test]
 fn a_recovered_node_learns_of_a_missed_split_and_its_old_group_is_fenced() {
-    let mut cluster = with_a_missed_split();
+    let mut cluster = cluster_with_a_missed_split();
     (0..2).for_each(|node| cluster.kill(node));
     let leader_line = format!(
         "Group 4096 has slots 4096-8191, and is led by {}.",
@@ -171,7 +176,7 @@ fn a_recovered_node_learns_of_a_missed_split_and_its_old_group_is_fenced() {
 #[test]
 #[ignore = "takes long"]
 fn a_stale_node_cannot_replace_a_recovered_group_that_lacks_a_quorum() {
-    let mut cluster = with_a_missed_split();
+    let mut cluster = cluster_with_a_missed_split();
     kill_and_wipe(&mut cluster, &[0]);
     cluster.kill(1);
     expect_exit(&recover(&mut cluster, 2, "--yes"), 0, &[]);
@@ -192,7 +197,7 @@ fn a_stale_node_cannot_replace_a_recovered_group_that_lacks_a_quorum() {
 
 #[test]
 fn a_group_recovered_in_isolation_cedes_slots_and_imposes_its_catalog() {
-    let mut cluster = with_a_missed_split();
+    let mut cluster = cluster_with_a_missed_split();
     kill_and_wipe(&mut cluster, &[0, 1]);
     (3..5).for_each(|node| cluster.kill(node));
     let refusal = [
@@ -221,7 +226,7 @@ fn a_group_recovered_in_isolation_cedes_slots_and_imposes_its_catalog() {
         &["group 8192: no member answers"],
     );
 
-    // Node 4 replays its split, which the recovered log does not contain.
+    // On restart, node 4 replays the split that created its group. The recovered log of group 0 lacks that split.
     cluster.start(4, &[]);
     await_log(&cluster, 2, "group 4096 has the slots from 4096 on");
     await_reply(&cluster, 2, "GET c", "new");
@@ -239,7 +244,7 @@ fn a_group_recovered_in_isolation_cedes_slots_and_imposes_its_catalog() {
 
 #[test]
 fn a_missed_split_is_learned_from_a_third_group_and_is_not_split_again() {
-    let mut cluster = with_a_missed_split();
+    let mut cluster = cluster_with_a_missed_split();
     // The checkpoint persists node 3's map of the groups.
     assert_eq!(cluster.try_run(3, "SAVE"), Some(ok()));
     kill_and_wipe(&mut cluster, &[0, 1]);
@@ -252,7 +257,7 @@ fn a_missed_split_is_learned_from_a_third_group_and_is_not_split_again() {
     cluster.start(2, &[]);
     cluster.start(0, &["--join", &cluster.address(2), "--join-as", "learner"]);
     await_reply(&cluster, 0, "GET b", "1");
-    // Either split would take the key `c` from its owner.
+    // Either split would take the key `c` away from group 4096, which node 2 does not know about.
     let splits = ["SLOT 4096 FORCE", "SLOT 6000 FORCE"]
         .map(|options| split_command(&cluster, 0..1, options));
     for line in &splits {
@@ -277,7 +282,7 @@ fn a_missed_split_is_learned_from_a_third_group_and_is_not_split_again() {
 }
 
 #[test]
-fn a_group_that_only_the_operator_knows_of_needs_force_to_split_and_gets_its_slots_back() {
+fn a_group_named_only_by_assume_down_blocks_unforced_splits_and_regains_its_slots() {
     let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[1, 3, 1]);
     cluster.bootstrap(1);
     add_learners(&mut cluster, 1..2);
@@ -298,7 +303,7 @@ fn a_group_that_only_the_operator_knows_of_needs_force_to_split_and_gets_its_slo
     cluster.start(1, &[]);
     cluster.start(0, &["--join", &cluster.address(1), "--join-as", "learner"]);
     await_reply(&cluster, 0, "GET a", "old");
-    // Checked before and after a restart from a checkpoint.
+    // Check the refusal both before and after a restart from a checkpoint.
     for _ in 0..2 {
         let split = split_command(&cluster, 0..1, "SLOT 8192");
         await_reply(&cluster, 0, &split, "-ERR group 8192 has been missing");
@@ -428,7 +433,8 @@ fn a_recovered_node_that_missed_the_first_split_finds_the_new_group() {
     );
     cluster.start(3, &[]);
     await_reply(&cluster, 2, "GET a", "new");
-    // Node 4's first queries get no response, and without a quorum it does not replay its log.
+    // Node 4's first queries to the other group get no response, and without a quorum it does not replay its log. It
+    // must still be fenced once that group is back.
     cluster.stop(2);
     cluster.start(4, &[]);
     await_log(&cluster, 4, "no leader");
@@ -444,7 +450,7 @@ fn a_recovered_node_that_missed_the_first_split_finds_the_new_group() {
 }
 
 /// Runs `action` while a client increments `key` through `node`. Every increment must succeed.
-fn while_serving(cluster: &mut Cluster, node: usize, key: &str, action: impl FnOnce(&mut Cluster)) {
+fn run_during_increments(cluster: &mut Cluster, node: usize, key: &str, action: impl FnOnce(&mut Cluster)) {
     let mut client = cluster.endpoint(node).open(TEST_TIMEOUT).unwrap();
     let line = format!("INCR {key}");
     let mut count = client.run(&line).int();
@@ -483,7 +489,7 @@ fn a_lost_first_group_bootstraps_no_second_cluster_and_is_restored() {
     expect_replies(&mut cluster.connect(1), &[("SET b lost", "OK")]);
     change_catalog(&cluster, 1);
     await_changed_catalog(&cluster, &[2]);
-    while_serving(&mut cluster, 2, "a", |cluster| {
+    run_during_increments(&mut cluster, 2, "a", |cluster| {
         kill_and_wipe(cluster, &[0, 1]);
         await_group_failure(cluster, 2);
         let peers = cluster.peers(2);
@@ -491,7 +497,7 @@ fn a_lost_first_group_bootstraps_no_second_cluster_and_is_restored() {
         for node in 0..2 {
             await_log(cluster, node, "so it does not bootstrap another");
         }
-        // The command waits for a leader for longer than a bootstrap takes.
+        // Before it fails, the command waits for a leader for longer than a bootstrap would take.
         let refusal = cluster.try_run(0, "SET a 0").unwrap();
         assert!(refusal.is_error(""), "{refusal:?}");
         assert_eq!(cluster.raft_field(1, "raft_voters"), "");
@@ -542,7 +548,7 @@ fn a_lost_group_is_restored_from_a_backup_taken_before_its_split() {
         &[("SET a 2", "OK"), ("SET c 2", "OK")],
     );
     change_catalog(&cluster, 0);
-    while_serving(&mut cluster, 0, "b", |cluster| {
+    run_during_increments(&mut cluster, 0, "b", |cluster| {
         kill_and_wipe(cluster, &[1, 2]);
         await_group_failure(cluster, 0);
         let flags = as_group_flags(cluster, 4096, 3);
@@ -551,7 +557,7 @@ fn a_lost_group_is_restored_from_a_backup_taken_before_its_split() {
         expect_exit(&recover(cluster, 1, &flags), 1, &[refusal]);
         cluster.wipe(1);
 
-        // By mistake two nodes are restored, and only the one with the higher address may stay.
+        // Two nodes are restored by mistake. Only the one with the higher address may stay; the other is fenced.
         restore(
             cluster,
             1,
@@ -585,7 +591,7 @@ fn a_lost_group_is_restored_from_a_backup_taken_before_its_split() {
     await_healthy(&cluster, 2);
 }
 
-fn with_a_missed_split_at_version_2() -> Cluster {
+fn cluster_with_a_missed_split_at_version_2() -> Cluster {
     let mut cluster = Cluster::on_loopback(5, 1, &[]);
     cluster.set_env_var(Some(("QUORATE_SPEAKS", "2")));
     let mut cluster = miss_a_split(cluster);
@@ -597,7 +603,7 @@ fn with_a_missed_split_at_version_2() -> Cluster {
 #[test]
 #[ignore = "takes long"]
 fn a_recovery_at_version_2_releases_missed_slots_and_catalogs_converge() {
-    let mut cluster = with_a_missed_split_at_version_2();
+    let mut cluster = cluster_with_a_missed_split_at_version_2();
     cluster.set_env_var(None);
     expect_exit(
         &recover(&mut cluster, 2, "--yes"),
@@ -618,7 +624,7 @@ fn a_recovery_at_version_2_releases_missed_slots_and_catalogs_converge() {
 #[test]
 #[ignore = "takes long"]
 fn status_reports_overlapping_slots_after_assume_down_at_version_2() {
-    let mut cluster = with_a_missed_split_at_version_2();
+    let mut cluster = cluster_with_a_missed_split_at_version_2();
     (3..5).for_each(|node| cluster.kill(node));
     expect_exit(
         &recover(&mut cluster, 2, "--yes --assume-down 8192"),

@@ -1,5 +1,5 @@
-//! A forced recovery reuses log indexes. Feed positions, ETags and watches from before it must not match the new
-//! history.
+//! A forced recovery reuses log indexes, so it starts a new *generation*. Change feed positions, ETags and watches from
+//! before the recovery must not match the new history.
 
 use super::{
     await_groups, await_reply, back_up, expect_exit, expect_replies, kill_and_wipe, recover,
@@ -34,7 +34,7 @@ fn write_versions(client: &HttpClient, events: &mut EventStream) -> (Vec<u64>, V
     (0..40).map(put).unzip()
 }
 
-/// Expects a gap after `position`, and returns where the feed resumes.
+/// Asserts that resuming the change feed after `position` reports a gap. Returns the first position that is available.
 #[track_caller]
 fn expect_gap_after(client: &HttpClient, position: u64) -> u64 {
     let client = client.with_header("Last-Event-ID", &position.to_string());
@@ -74,7 +74,8 @@ fn each_recovery_causes_a_feed_gap_and_invalidates_etags() {
         client = start_with_http(&mut cluster, survivor, &[]);
         let (positions, tags) = reuse_lost_indexes(&client, &lost);
 
-        // A replay of the recovery, and then a checkpoint after it, keep the new positions and ETags.
+        // Restart twice: first replaying the log, then loading the checkpoint that `SAVE` wrote. The new positions and
+        // ETags must survive both.
         for _ in 0..2 {
             cluster.stop(survivor);
             client = start_with_http(&mut cluster, survivor, &[]);

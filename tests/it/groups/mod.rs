@@ -1,13 +1,16 @@
-//! Partitioning, with real processes.
+//! Partitioning of the slots over several Raft groups, tested with real processes.
 //!
-//! - `splits`: `RAFT SPLIT` under load and with kills; when it is refused.
+//! `RAFT SPLIT` turns learners of a group into a new group, which takes over the upper part of its slots. A group's id
+//! is its first slot.
+//!
+//! - `splits`: `RAFT SPLIT` under load and with killed nodes, and when it is refused.
 //! - `split_checks`: when a split needs `FORCE`.
 //! - `unowned`: how the keys of the other group are dropped after a split.
 //! - `commands`: what clients of a partitioned cluster see.
 //! - `bootstrap`: a cluster that starts partitioned, and groups that fail.
 //! - `aborts`: splits whose new group does not start.
 //! - `disasters`: forced recoveries, and groups that lose all their data.
-//! - `generations`: feed positions and key versions across a forced recovery.
+//! - `generations`: change feed positions and key versions across a forced recovery.
 
 mod aborts;
 mod bootstrap;
@@ -30,7 +33,7 @@ use crate::kit::{
 const LOW_SLOT_TAG: &str = "{b}";
 const HIGH_SLOT_TAG: &str = "{a}";
 
-/// Sends each line, and compares the start of the reply.
+/// Sends each command line, and asserts that its formatted reply starts with the expected text.
 #[track_caller]
 fn expect_replies(connection: &mut Connection, exchanges: &[(&str, &str)]) {
     for (line, expected) in exchanges {
@@ -58,7 +61,8 @@ fn split_command(cluster: &Cluster, nodes: std::ops::Range<usize>, options: &str
         .into()
 }
 
-/// Whether a reply to `CLUSTER INFO` shows a leader for every slot. The state alone is also `ok` during a split.
+/// Whether a reply to `CLUSTER INFO` shows a leader for every slot. `cluster_state` alone does not tell, because it is
+/// also `ok` during a split.
 pub fn serves_all_slots(info: &str) -> bool {
     info.contains("cluster_state:ok") && info.contains("cluster_slots_ok:16384")
 }

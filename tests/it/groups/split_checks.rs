@@ -4,6 +4,7 @@ use crate::kit::{Cluster, command, eventually, format_reply, ok};
 
 use super::{add_learners, await_groups, expect_replies, split_command};
 
+/// The commands that `INFO cluster` lists as obstacles to a split. `kind` is `crossslot`, `pergroup` or `slotmap`.
 fn flagged_commands(cluster: &Cluster, node: usize, kind: &str) -> String {
     cluster.info_field(node, "cluster", &format!("cluster_{kind}_commands"))
 }
@@ -42,7 +43,7 @@ fn a_rejected_split_lists_every_reason() {
 }
 
 #[test]
-fn commands_and_waiting_clients_are_counted_until_they_are_reset() {
+fn commands_and_clients_that_block_a_split_are_reported_until_resetstat() {
     let mut cluster = Cluster::on_loopback(2, 2, &["--notify-keyspace-events", "KA"]);
     cluster.bootstrap(1);
     add_learners(&mut cluster, 1..2);
@@ -95,7 +96,7 @@ fn commands_and_waiting_clients_are_counted_until_they_are_reset() {
         let mut waiting = cluster.connect(1);
         waiting.send(&command(words)).unwrap();
         let mut await_after_reset = |expected: &str| {
-            eventually("the uses that outlast a reset", || {
+            eventually("the expected list after CONFIG RESETSTAT", || {
                 admin.run("CONFIG RESETSTAT") == ok()
                     && flagged_commands(&cluster, 1, "pergroup") == expected
             });

@@ -13,7 +13,7 @@ use crate::kit::{
 /// The number of lists, in different slots, that each writer appends to.
 const LISTS_PER_WRITER: u64 = 6;
 
-/// The numbers that a writer has appended: acknowledged, and with an unknown outcome.
+/// The numbers that a writer has appended, by outcome, and the error replies that it received.
 #[derive(Default)]
 struct AppendHistory {
     acknowledged: Vec<u64>,
@@ -41,7 +41,7 @@ fn list_key(writer: usize, number: u64) -> String {
 }
 
 impl Load {
-    /// Appends rising numbers in pipelines, each followed by a read that has to see it.
+    /// Appends increasing numbers in pipelines. Each append is followed by a read that must see it.
     fn run_writer(&self, endpoint: &NodeEndpoint, writer: usize) -> AppendHistory {
         let (mut appended, mut connection, mut next) = (AppendHistory::default(), None, 0);
         while !self.is_over.load(Ordering::SeqCst) {
@@ -171,7 +171,7 @@ fn plain_clients_run_through_two_splits_without_an_error() {
 }
 
 #[test]
-fn three_nodes_become_six_with_kills() {
+fn a_split_under_load_survives_node_kills() {
     let mut cluster = Cluster::on_loopback(6, 1, &SMALL_LOG).with_cores(&[1, 2, 1, 1, 1, 2]);
     cluster.bootstrap(3);
     add_learners(&mut cluster, 3..6);
@@ -295,7 +295,7 @@ fn a_split_is_refused_with_its_reason_until_it_is_safe() {
     );
     cluster.resume(1);
 
-    // In flight during the split: a watched key, blocked clients, and cached reads.
+    // Set up state that spans the split: a watched key, blocked clients, and client-side cached reads.
     let [mut watching, mut low, mut high, mut caching] = [(); 4].map(|()| cluster.connect(0));
     expect_replies(&mut watching, &[("WATCH a", "OK")]);
     expect_replies(
@@ -308,7 +308,7 @@ fn a_split_is_refused_with_its_reason_until_it_is_safe() {
     );
     low.send(&command(&["BLPOP", LOW_SLOT_TAG, "0"])).unwrap();
     high.send(&command(&["BLPOP", HIGH_SLOT_TAG, "0"])).unwrap();
-    cluster.await_some("two wait", |one| {
+    cluster.await_some("two blocked clients", |one| {
         (one.info_field(0, "clients", "blocked_clients") == "2").then_some(())
     });
     assert_eq!(first.run(&forced), ok());
@@ -360,7 +360,7 @@ fn two_groups_hold_more_than_one_node_can() {
         keys
     };
     let single_group_keys = fill(&mut connection, usize::MAX);
-    eventually("the advice", || cluster.output(0).contains("RAFT SPLIT"));
+    eventually("the log to recommend a split", || cluster.output(0).contains("RAFT SPLIT"));
     assert_eq!(connection.run(&split_command(&cluster, 1..2, "")), ok());
     await_groups(&cluster, 2);
     let halves = [0, 1].map(|node| dbsize(&cluster, node));
@@ -375,7 +375,7 @@ fn two_groups_hold_more_than_one_node_can() {
             break;
         }
     }
-    // That OOM may have been a transient peak. The group's values alone exceed the new limit.
+    // That OOM may have been a transient peak. So lower the limit until the group's values alone exceed it.
     let mut other = cluster.connect(1);
     expect_replies(&mut other, &[("CONFIG SET maxmemory 20mb", "OK")]);
     eventually("a full group", || {
@@ -394,7 +394,8 @@ fn two_groups_hold_more_than_one_node_can() {
         &mut other,
         &[("SET b 1", "OK"), ("CONFIG SET maxmemory 64mb", "OK")],
     );
-    // The dropped keys stay dropped, also in an incremental checkpoint.
+    // The keys that each group dropped after the split must stay dropped after a restart from an incremental
+    // checkpoint.
     let sizes = [0, 1].map(|node| dbsize(&cluster, node));
     for node in 0..2 {
         assert_eq!(cluster.try_run(node, "SAVE"), Some(ok()));

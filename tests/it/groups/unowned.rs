@@ -1,4 +1,4 @@
-//! Dropping the other group's keys after a split.
+//! After a Raft group is split, each of the two groups drops the keys whose slots now belong to the other.
 
 use std::ops::Range;
 
@@ -7,7 +7,7 @@ use super::{
 };
 use crate::kit::{Cluster, SMALL_LOG, TEST_TIMEOUT, Value, command, ok};
 
-/// Keys in each half of the slots: enough for a kill to interrupt the drop.
+/// The number of keys in each half of the slot range: enough that a kill can interrupt their deletion.
 const KEYS_PER_HALF: i64 = 30_000;
 
 /// Writes `count` keys to each half of the slots, spread over the shards.
@@ -40,7 +40,7 @@ fn await_dbsize(cluster: &Cluster, node: usize, accepts: impl Fn(i64) -> bool) -
     })
 }
 
-/// Checks that each node of a group has `keys` keys, the same ones, and has found no divergence.
+/// Checks that the `nodes` of a group all have the same `keys` keys, and that none has detected divergence.
 fn expect_agreement(cluster: &Cluster, nodes: Range<usize>, keys: i64) {
     for node in nodes.clone() {
         assert_eq!(await_dbsize(cluster, node, |_| true), keys, "node {node}");
@@ -94,7 +94,7 @@ fn dropping_unowned_keys_survives_a_leader_crash_and_restarts() {
 }
 
 #[test]
-fn a_member_that_missed_the_drop_catches_up() {
+fn a_member_that_was_down_during_a_split_drops_unowned_keys_on_restart() {
     let mut cluster = Cluster::on_loopback(4, 1, &[]).with_cores(&[1, 2, 2, 1]);
     cluster.bootstrap(3);
     fill(&cluster, 5000);

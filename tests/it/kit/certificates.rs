@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use super::TEST_TIMEOUT;
 
-/// A CA (`ca.pem`) and the certificates that it signed: `server` and `client`, each with `.pem` and `.key`.
+/// A CA (`ca.pem`) and two certificates that it signed, `server` and `client`. Each has a `.pem` and a `.key` file.
 pub struct Certificates {
     folder: TempDir,
     issuer: rcgen::CertifiedIssuer<'static, rcgen::KeyPair>,

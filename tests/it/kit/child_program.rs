@@ -35,7 +35,7 @@ impl ChildProgram {
         self.output.read_line(&mut line).expect("a line");
         assert!(
             !line.is_empty(),
-            "it ended; scripts/install installs what it needs"
+            "the program exited; scripts/install installs its dependencies"
         );
         line.trim().to_string()
     }

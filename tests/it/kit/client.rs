@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{Connection, TEST_TIMEOUT, Value, command, field};
 
-/// A connection whose reads and writes time out after [`TEST_TIMEOUT`].
+/// A client connection whose reads and writes time out after [`TEST_TIMEOUT`].
 pub struct TestClient(Connection);
 
 impl TestClient {
@@ -66,7 +66,7 @@ impl TestClient {
         self.0.reply().ok()
     }
 
-    /// Reads this many replies.
+    /// Reads `count` replies.
     pub fn replies(&mut self, count: i64) -> Vec<Value> {
         (0..count).map(|_| self.reply()).collect()
     }

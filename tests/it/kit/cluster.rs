@@ -1,8 +1,9 @@
 //! A test cluster of several node processes.
 //!
-//! The nodes share a private network namespace, or each has its own, joined by a switch that the test controls. Without
-//! namespaces they use the machine's loopback. A node keeps its port and directory across restarts. A node is killed
-//! when the thread that started it exits, so that thread must outlive it.
+//! There are two setups. Either all nodes share one private network namespace, or each node has its own namespace and a
+//! switch that the test controls connects them. If no namespace can be created, the first setup falls back to the
+//! machine's loopback. A node keeps its port and directory across restarts. A node is killed when the thread that
+//! started it exits, so that thread must outlive it.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -72,7 +73,7 @@ struct Member {
     cores: usize,
 }
 
-/// The nodes, numbered from 0.
+/// A test cluster. Its nodes are identified by their index, starting at 0.
 pub struct Cluster {
     members: Vec<Member>,
     network: Option<Network>,
@@ -107,7 +108,8 @@ impl Cluster {
         cluster
     }
 
-    /// Prepares `count` nodes on a network that can be partitioned. Skips the test if that cannot be created.
+    /// Prepares `count` nodes on a network that can be partitioned. If the network cannot be created, reports the test
+    /// as skipped and returns `None`.
     pub fn with_network(count: usize, cores: usize, args: &[&str]) -> Option<Cluster> {
         match Network::create(count) {
             Ok(network) => {
@@ -148,7 +150,7 @@ impl Cluster {
         }
     }
 
-    /// Gives each node its own number of cores.
+    /// Sets the core count of each node: node `i` gets `cores[i]`.
     pub fn with_cores(mut self, cores: &[usize]) -> Cluster {
         for (member, cores) in self.members.iter_mut().zip(cores) {
             member.cores = *cores;
@@ -156,12 +158,12 @@ impl Cluster {
         self
     }
 
-    /// Nodes run this binary from their next start on.
+    /// Sets the binary that nodes run from their next start on.
     pub fn set_program(&mut self, program: PathBuf) {
         self.program = program;
     }
 
-    /// Nodes get this environment variable from their next start on.
+    /// Sets or clears the extra environment variable that nodes get from their next start on.
     pub fn set_env_var(&mut self, env_var: Option<(&'static str, &'static str)>) {
         self.env_var = env_var;
     }
@@ -207,18 +209,18 @@ impl Cluster {
         self.wait_for_all(count);
     }
 
-    /// Starts a node on its directory, with `args` after the shared arguments.
+    /// Starts a node on its data directory, with `args` appended to the arguments that all nodes share.
     pub fn start(&mut self, node: usize, args: &[&str]) {
         self.start_with(node, args, self.env_var);
     }
 
-    /// As [`Cluster::start`], with a variable in its environment.
+    /// Like [`Cluster::start`], but with `env_var` as the node's extra environment variable.
     pub fn start_with(&mut self, node: usize, args: &[&str], env_var: Option<(&str, &str)>) {
         let cores = self.members[node].cores.to_string();
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
         let core = (node % cpus).to_string();
         let member = &mut self.members[node];
-        assert!(member.node.is_none(), "node {node} runs");
+        assert!(member.node.is_none(), "node {node} is already running");
         let mut all = vec!["--cores", &cores];
         if self.network.is_some() {
             // Peers connect over the switch, clients over the node's loopback.
@@ -266,7 +268,7 @@ impl Cluster {
     /// The pid of a running node.
     pub fn process_id(&self, node: usize) -> u32 {
         let running = self.members[node].node.as_ref();
-        running.expect("a node that runs").process_id()
+        running.expect("the node is running").process_id()
     }
 
     pub fn is_running(&self, node: usize) -> bool {
@@ -274,11 +276,11 @@ impl Cluster {
     }
 
     fn node(&mut self, node: usize) -> &mut Node {
-        self.members[node].node.as_mut().expect("a node that runs")
+        self.members[node].node.as_mut().expect("the node is running")
     }
 
     fn take_node(&mut self, node: usize) -> Node {
-        self.members[node].node.take().expect("a node that runs")
+        self.members[node].node.take().expect("the node is running")
     }
 
     /// Kills a node with SIGKILL.
@@ -286,7 +288,8 @@ impl Cluster {
         self.take_node(node).kill();
     }
 
-    /// Kills a node, and makes its next start detect a machine reboot. No data is lost.
+    /// Kills a node, and changes the boot id in its shutdown marker file, so that its next start detects a machine
+    /// reboot. No data is lost.
     pub fn reboot(&mut self, node: usize) {
         self.kill(node);
         let path = self.directory(node).join("log/mark");
@@ -303,7 +306,7 @@ impl Cluster {
     pub fn expect_failure(&mut self, node: usize, text: &str) {
         let exit = self.take_node(node).wait_for_exit();
         let refused = !exit.status.success() && exit.output.contains(text);
-        assert!(refused, "no refusal:\n{}", exit.output);
+        assert!(refused, "expected a failure with {text:?}:\n{}", exit.output);
     }
 
     /// Suspends a node with SIGSTOP.
@@ -340,7 +343,7 @@ impl Cluster {
 
     /// Deletes all data of a stopped node.
     pub fn wipe(&mut self, node: usize) {
-        assert!(!self.is_running(node), "node {node} runs");
+        assert!(!self.is_running(node), "node {node} is still running");
         std::fs::remove_dir_all(&self.members[node].directory).expect("the directory is removed");
     }
 
@@ -370,7 +373,8 @@ impl Cluster {
         }
     }
 
-    /// Sends one command on a new connection, without waiting for the node to be ready. `None` without a reply.
+    /// Sends one command on a new connection, without waiting for the node to be ready. Returns `None` if there is no
+    /// reply.
     pub fn try_run(&self, node: usize, line: &str) -> Option<Value> {
         let mut connection = self.endpoint(node).open(Duration::from_secs(10)).ok()?;
         let words: Vec<&str> = line.split(' ').collect();
@@ -390,13 +394,14 @@ impl Cluster {
         self.info_field(node, "raft", name)
     }
 
-    /// A node's shard count: one per core, except a dedicated Raft core.
+    /// A node's shard count: one shard per core, not counting a core that is dedicated to Raft.
     pub fn shard_count(&self, node: usize) -> u64 {
         let number = |name| self.info_field(node, "server", name).parse::<u64>();
         let both = number("cores").and_then(|cores| Ok(cores - number("raft_core_dedicated")?));
         both.expect("a node that answers")
     }
 
+    /// A numeric field of `INFO raft`; 0 if the node does not reply.
     pub fn raft_number(&self, node: usize, name: &str) -> u64 {
         self.raft_field(node, name).parse().unwrap_or(0)
     }
@@ -405,7 +410,8 @@ impl Cluster {
     pub fn leader(&self) -> usize {
         self.await_some("a leader", |cluster| {
             let leads = |node: &usize| {
-                // Take both fields from one reply: a leader deposed in between would have a quorum as a follower.
+                // Read both fields from one reply. With two requests, a leader that is deposed in between would report
+                // the role `leader` first, and then the quorum that it has as a follower.
                 let text = cluster.try_run(*node, "INFO raft")?.text();
                 let is = |name, value| field(&text, name) == Some(value);
                 Some(is("raft_role", "leader") && is("raft_has_quorum", "1"))
@@ -441,7 +447,7 @@ impl Cluster {
 
     /// Waits until every node knows the cluster id, which a removed node needs to rejoin.
     pub fn await_cluster_id(&self) {
-        self.await_some("all know their cluster", |cluster| {
+        self.await_some("every node to know the cluster id", |cluster| {
             let id_of = |node| cluster.raft_field(node, "raft_cluster_id");
             let first = id_of(0);
             let all = (1..cluster.members.len()).all(|node| id_of(node) == first);
@@ -498,7 +504,8 @@ impl Drop for Cluster {
     }
 }
 
-/// Waits until the kernel releases a killed node's ports: rings are torn down after their process exits.
+/// Waits until the kernel releases a killed node's ports. That takes a moment, because io_uring instances are torn down
+/// asynchronously after their process exits.
 fn await_ports_free(member: &Member) {
     let is_free = || super::port::is_free(member.port);
     super::eventually("the ports are free", || match &member.namespace {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::value::encode;
 use super::{Value, command};
 
-/// Consumed bytes above which the input buffer is compacted.
+/// The input buffer is compacted once more than this many of its bytes have been consumed.
 const CONSUMED_BYTES_MAX: usize = 1 << 20;
 
 pub struct Connection {
@@ -59,7 +59,8 @@ impl Connection {
             .unwrap_or_else(|error| panic!("{line}: {error}"))
     }
 
-    /// Sends several space-separated commands in one write, and reads all replies, even if the write failed.
+    /// Sends several commands in one write, and reads all replies, even if the write failed. Each line is one command,
+    /// with its arguments separated by spaces.
     ///
     /// # Errors
     /// If a reply is missing, or the write failed.
@@ -116,7 +117,7 @@ impl Connection {
         (0..count).map(|_| self.read_value()).collect()
     }
 
-    /// The next line.
+    /// Reads the next line, and returns it without its CRLF.
     pub fn read_line(&mut self) -> io::Result<String> {
         let mut seen = 0;
         loop {
@@ -137,7 +138,7 @@ impl Connection {
         }
         let (bytes, rest) = self.input[self.consumed..].split_at(length);
         if !rest.starts_with(b"\r\n") {
-            return Err(invalid_reply("bytes without an end"));
+            return Err(invalid_reply("bulk string without a trailing CRLF"));
         }
         let bytes = bytes.to_vec();
         self.consumed += length + 2;
@@ -156,7 +157,8 @@ impl Connection {
         let mut buffer = [0; 64 * 1024];
         loop {
             match self.stream.read(&mut buffer) {
-                // The kernel does not restart a read with a timeout, so merely suspending this process causes EINTR.
+                // The kernel does not restart a read on a socket with a timeout, so merely suspending this process
+                // causes EINTR.
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
                 Ok(count) => {
@@ -176,7 +178,7 @@ impl Connection {
             match self.fill() {
                 Ok(0) => break,
                 Ok(_) => {}
-                // The peer closed with unread input.
+                // The peer closed the connection while it had unread input, which causes a reset.
                 Err(error) if error.kind() == io::ErrorKind::ConnectionReset => break,
                 Err(error) => return Err(error),
             }
@@ -198,7 +200,7 @@ impl Connection {
 }
 
 fn invalid_reply(line: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("no reply: {line:?}"))
+    io::Error::new(io::ErrorKind::InvalidData, format!("invalid reply: {line:?}"))
 }
 
 /// Without the retry loop in [`Connection::fill`], the first signal would fail the read.

@@ -16,10 +16,10 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Largest packet, as on Ethernet.
+/// The largest packet size: the MTU of Ethernet.
 const PACKET_BYTES_MAX: usize = 1500;
 
-/// Maximum delayed packets in flight; further ones are dropped, as by a real switch.
+/// The maximum number of delayed packets in flight. Further packets are dropped, as a real switch would drop them.
 const IN_FLIGHT_MAX: usize = 10_000;
 
 const TUNSETIFF: libc::c_ulong = 0x4004_54ca;
@@ -85,13 +85,14 @@ impl Namespace {
 pub struct LinkFaults {
     pub is_partitioned: bool,
     /// Packets dropped per thousand.
-    pub lost_permille: u64,
+    pub packet_loss_permille: u64,
     pub delay: Duration,
     /// Maximum extra random delay, which reorders packets.
     pub jitter: Duration,
 }
 
-/// The faults of each link, by source and destination, and the sniffer.
+/// State shared with the switch thread: the faults of each link, indexed by source and then destination node, and the
+/// packet sniffer.
 struct Links(Mutex<Vec<Vec<LinkFaults>>>, Mutex<Sniffer>);
 
 /// A text to search for in packets, and the number of packets that contained it.
@@ -153,7 +154,7 @@ impl Network {
         };
     }
 
-    pub fn sniffed_count(&self) -> usize {
+    pub fn sniffed_packet_count(&self) -> usize {
         self.links.1.lock().unwrap().matches
     }
 
@@ -205,7 +206,7 @@ fn create_tun_device(node: usize) -> io::Result<File> {
         .write(true)
         .custom_flags(libc::O_NONBLOCK)
         .open("/dev/net/tun")?;
-    // The name, then flags, in the layout of `struct ifreq`.
+    // The interface name, then the flags, in the layout of `struct ifreq`.
     let mut request = [0u8; 40];
     request[..5].copy_from_slice(b"wire0");
     let flags = (libc::IFF_TUN | libc::IFF_NO_PI) as u16;
@@ -223,7 +224,8 @@ fn create_tun_device(node: usize) -> io::Result<File> {
 struct Switch {
     devices: Vec<File>,
     links: Arc<Links>,
-    /// Delayed packets, by arrival time and a sequence number that breaks ties.
+    /// Delayed packets, each with its destination node. The key is the delivery time and a sequence number that breaks
+    /// ties.
     in_flight: BTreeMap<(Instant, u64), (usize, Vec<u8>)>,
     rng_state: u64,
     sequence: u64,
@@ -259,7 +261,7 @@ impl Switch {
     fn forward_from(&mut self, from: usize) {
         let mut packet = [0; PACKET_BYTES_MAX];
         while let Ok(length) = self.devices[from].read(&mut packet) {
-            // The last byte of the destination of an IPv4 packet; others are dropped.
+            // The last byte of an IPv4 packet's destination address identifies the node. Other packets are dropped.
             let to = match (packet[0] >> 4, length) {
                 (4, 20..) => usize::from(packet[19]).wrapping_sub(1),
                 _ => continue,
@@ -278,7 +280,7 @@ impl Switch {
             sniffer.matches += usize::from(is_match);
         }
         let faults = self.links.0.lock().unwrap()[from][to];
-        let is_lost = faults.is_partitioned || self.random_below(1000) < faults.lost_permille;
+        let is_lost = faults.is_partitioned || self.random_below(1000) < faults.packet_loss_permille;
         if is_lost || self.in_flight.len() >= IN_FLIGHT_MAX {
             return;
         }

@@ -21,7 +21,7 @@ pub fn program() -> &'static Path {
     &PROGRAM
 }
 
-/// Sends a signal to a child that was not waited for.
+/// Sends a signal to a child process that has not been reaped yet.
 pub fn signal(child: &Child, number: i32) {
     // SAFETY: kill takes no pointers, and the pid is still the child's because it has not been reaped.
     unsafe { libc::kill(child.id() as i32, number) };
@@ -62,8 +62,9 @@ fn build_command(program: &Path, args: &[String]) -> (Command, PathBuf) {
     (command, output)
 }
 
-/// A node zero-fills a log segment when it starts. At the default size, that delays the fsyncs of concurrent tests
-/// by more than an election timeout. A node on a volume of its own keeps the default.
+/// Extra arguments that make log segments small. A node zero-fills a segment when it starts. At the default size, that
+/// delays the fsyncs of concurrent tests by more than an election timeout. A node on a volume of its own keeps the
+/// default size.
 fn segment_size_args(directory: &Path, args: &[&str]) -> &'static [&'static str] {
     let device = |path: &Path| Some(path.metadata().ok()?.dev());
     let shares_disk = directory.ancestors().find_map(device) == device(&std::env::temp_dir());
@@ -94,7 +95,8 @@ pub fn run_to_exit(directory: &Path, port: u16, args: &[&str]) -> NodeExit {
 }
 
 impl Node {
-    /// Starts a node on `directory` with `args` after `--port` and `--dir`. Does not wait.
+    /// Starts a node on `directory` and a free port, with `args` after `--port` and `--dir`. Does not wait until it
+    /// serves.
     pub fn start(directory: &Path, args: &[&str]) -> Node {
         Node::start_prepared(program(), directory, args, |_| {})
     }
@@ -167,7 +169,7 @@ impl Node {
     /// Waits until the node serves and returns a connection, or returns how it exited.
     ///
     /// # Panics
-    /// When it takes too long, or has panicked.
+    /// On a timeout, or if the node has panicked.
     pub fn connect_or_exit(&mut self) -> Result<Connection, NodeExit> {
         let started = Instant::now();
         loop {
@@ -194,7 +196,7 @@ impl Node {
         }
     }
 
-    /// Everything that the node wrote so far.
+    /// The node's stdout and stderr so far.
     pub fn output(&self) -> String {
         String::from_utf8_lossy(&fs::read(&self.output).unwrap_or_default()).into_owned()
     }
@@ -205,7 +207,7 @@ impl Node {
     /// If the node has already exited or panicked.
     pub fn kill(mut self) {
         let exit = self.child.try_wait().expect("the state of the node");
-        assert!(exit.is_none(), "ended by itself:\n{}", self.output());
+        assert!(exit.is_none(), "the node had already exited:\n{}", self.output());
         self.child.kill().expect("a kill");
         self.child.wait().expect("the end of the node");
         self.assert_no_panic();
@@ -253,7 +255,7 @@ impl Node {
     /// Waits until the node exits.
     ///
     /// # Panics
-    /// When it does not, or has panicked.
+    /// On a timeout, or if the node has panicked.
     pub fn wait_for_exit(&mut self) -> NodeExit {
         let started = Instant::now();
         loop {

@@ -62,7 +62,7 @@ impl Server {
         TestClient::connect(self.port)
     }
 
-    /// A connection of the crate `redis`.
+    /// A connection made with the `redis` crate (redis-rs).
     pub fn redis_rs_connection(&self) -> redis::Connection {
         let client = redis::Client::open(format!("redis://127.0.0.1:{}/", self.port)).unwrap();
         let connection = client.get_connection().expect("redis-rs connects");
@@ -101,12 +101,12 @@ impl Server {
         self.args.extend(args.iter().map(ToString::to_string));
     }
 
-    /// The temporary directory; the data is in its subfolder `data`.
+    /// The server's temporary directory. The data directory is its subdirectory `data`.
     pub fn directory(&self) -> &Path {
         self.dir.path()
     }
 
-    /// Starts the server again, with this many cores.
+    /// Starts the stopped server again, with `cores` cores.
     pub fn launch_with_cores(&mut self, cores: usize) {
         self.cores = cores;
         self.launch();
@@ -114,11 +114,11 @@ impl Server {
 
     /// Starts the stopped server on its directory, with a new port.
     pub fn launch(&mut self) {
-        assert!(self.node.is_none(), "the server runs");
+        assert!(self.node.is_none(), "the server is already running");
         self.port = free_port();
         let mut node = self.spawn();
         let mut connection = node.connect();
-        // Read to EOF, so that the server no longer counts this connection.
+        // Send `QUIT` and read to EOF, so that the server no longer counts this connection as a client.
         let sent = connection.send(b"QUIT\r\n");
         let rest = sent.and_then(|()| connection.read_to_end());
         assert_eq!(rest.expect("a reply to QUIT"), b"+OK\r\n");

@@ -26,7 +26,7 @@ impl Value {
                 String::from_utf8_lossy(bytes).into_owned()
             }
             Value::Simple(text) | Value::Error(text) | Value::Double(text) => text.clone(),
-            other => panic!("no text: {other:?}"),
+            other => panic!("not a string: {other:?}"),
         }
     }
 
@@ -41,7 +41,7 @@ impl Value {
     pub fn int(&self) -> i64 {
         match self {
             Value::Int(value) => *value,
-            other => panic!("no integer: {other:?}"),
+            other => panic!("not an integer: {other:?}"),
         }
     }
 
@@ -57,7 +57,7 @@ impl Value {
             | Value::Map(elements)
             | Value::Set(elements)
             | Value::Push(elements) => elements,
-            other => panic!("no elements: {other:?}"),
+            other => panic!("not a collection: {other:?}"),
         }
     }
 }
@@ -78,14 +78,14 @@ pub fn error(text: &str) -> Value {
     Value::Error(text.into())
 }
 
-/// A request in RESP.
+/// Encodes a command as a RESP request.
 pub fn command<A: AsRef<[u8]>>(args: &[A]) -> Vec<u8> {
     let mut bytes = Vec::new();
     encode(args, &mut bytes);
     bytes
 }
 
-/// Appends a request.
+/// Appends a command to `out` as a RESP request.
 pub fn encode<A: AsRef<[u8]>>(args: &[A], out: &mut Vec<u8>) {
     out.extend_from_slice(format!("*{}\r\n", args.len()).as_bytes());
     for arg in args {
@@ -96,7 +96,7 @@ pub fn encode<A: AsRef<[u8]>>(args: &[A], out: &mut Vec<u8>) {
     }
 }
 
-/// The value of a `name:value` line, as in the texts of INFO.
+/// The value of the `name:value` line in `text`, which is formatted like an `INFO` reply.
 pub fn field<'t>(text: &'t str, name: &str) -> Option<&'t str> {
     let mut lines = text.lines().filter_map(|line| line.split_once(':'));
     let found = lines.find(|(found, _)| *found == name);

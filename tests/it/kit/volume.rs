@@ -4,8 +4,8 @@ use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::Command;
 
-/// A mounted volume; thawed and unmounted when dropped. Drop it before its nodes: a process that writes to a frozen
-/// file system cannot be killed.
+/// A mounted volume; thawed and unmounted when dropped. Drop it before the nodes that use it: a process that writes to
+/// a frozen file system cannot be killed.
 pub struct Volume(tempfile::TempDir);
 
 impl Volume {
@@ -42,7 +42,7 @@ impl Volume {
         self.run("rm -f mount/filler").unwrap();
     }
 
-    /// Blocks every write.
+    /// Freezes the file system, so that every write to it blocks.
     pub fn freeze(&self) {
         self.run("fsfreeze --freeze mount").unwrap();
     }

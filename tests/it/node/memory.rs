@@ -81,7 +81,7 @@ fn allocating_commands_are_rejected_at_maxmemory() {
 }
 
 #[test]
-fn a_new_limit_holds_on_every_core_once_it_is_acknowledged() {
+fn a_new_maxmemory_applies_on_every_core_once_config_set_replies() {
     let server = Server::start(5, &[]);
     let mut clients: Vec<TestClient> = (0..8).map(|_| server.client()).collect();
     for round in 0..300 {
@@ -128,7 +128,7 @@ fn lru_evicts_unused_keys() {
             "{after} of {before}, {evicted} evicted, {next} written"
         );
         eventually("memory is within its limit", || {
-            // Each thread buffers up to 32 kB of its memory accounting.
+            // Allow some slack: each thread buffers up to 32 kB of allocations before it adds them to `used_memory`.
             info_number(&mut client, "used_memory") <= limit + 256 * 1024
         });
     });
@@ -150,7 +150,7 @@ fn keys_without_an_expiry_stay_under_a_volatile_policy() {
 }
 
 #[test]
-fn the_smallest_limit_of_all_nodes_counts_and_replicas_stay_equal() {
+fn the_lowest_maxmemory_of_any_node_drives_eviction_and_replicas_stay_equal() {
     // Every write must succeed, so a late heartbeat must not cost the leader its quorum.
     let args = ["--cluster-election-ms", "2000"];
     let mut cluster = Cluster::on_loopback(3, 1, &args).with_cores(&[1, 2, 1]);
@@ -166,7 +166,7 @@ fn the_smallest_limit_of_all_nodes_counts_and_replicas_stay_equal() {
     let line = format!("CONFIG SET maxmemory {limit} maxmemory-policy allkeys-random");
     assert_eq!(connection.run(&line), ok());
     let node = cluster.raft_field(follower, "raft_node_id");
-    cluster.await_some("the leader knows of it", |cluster| {
+    cluster.await_some("the leader to know the follower's limit", |cluster| {
         let leader = cluster.leader();
         let memory = |name| cluster.info_field(leader, "memory", name);
         let is_known = memory("maxmemory_smallest") == limit.to_string()
@@ -235,7 +235,7 @@ fn eviction_resurrects_no_old_value_after_a_crash() {
     let written = acknowledged.iter().filter(|round| **round == 4).count();
     assert!(
         missing > 1000 && written > KEYS / 2,
-        "{missing} gone, {written} written"
+        "{missing} evicted, {written} written"
     );
     cluster.expect_equal_digests();
 }

@@ -1,4 +1,4 @@
-//! The first write after memory was freed, or its limit raised, is not refused.
+//! The first write after memory is freed, or after `maxmemory` is raised, is not refused with `OOM`.
 
 use crate::kit::{
     Cluster, Connection, TEST_TIMEOUT, Value, eventually, field, for_each_core_count, integer, ok,
@@ -15,7 +15,7 @@ fn fill(connection: &mut Connection, is_hash: bool) {
     }
 }
 
-/// Sets the limit below the size of the data, and waits until it refuses writes.
+/// Sets `maxmemory` below the size of the data, and waits until writes are refused.
 fn set_maxmemory_below_usage(connection: &mut Connection) {
     let info = connection.run("INFO memory").text();
     let data: u64 = field(&info, "used_memory_dataset")
@@ -33,6 +33,8 @@ fn set_maxmemory_below_usage(connection: &mut Connection) {
     });
 }
 
+/// Fills the memory, then pipelines the command `release`, which frees memory, and the commands `write`. Asserts that
+/// the last reply is `expected`.
 fn expect_write_after_free(
     connection: &mut Connection,
     release: &str,

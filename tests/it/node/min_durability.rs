@@ -10,7 +10,7 @@ use crate::kit::{
 const NO_ELECTIONS: [&str; 2] = ["--cluster-election-ms", "2000"];
 
 /// Retries a write at durability `all`, which is rejected while a voter is starved of CPU.
-fn write_to_all(connection: &mut Connection, line: &str) {
+fn write_at_durability_all(connection: &mut Connection, line: &str) {
     eventually("all voters answer", || {
         let reply = connection.run(line);
         assert!(reply == ok() || reply.is_error("NOREPLICAS"), "{reply:?}");
@@ -25,7 +25,7 @@ fn set_minimum(connection: &mut Connection, level: &str) {
 
 /// Waits until the missing voter is detected, then checks that every way to write `key` at `low` is rejected.
 fn expect_refusals(connection: &mut Connection, key: &str) {
-    eventually("the voter is missed", || {
+    eventually("the dead voter to be detected", || {
         connection.run(&format!("DEL {key}")).is_error("NOREPLICAS")
     });
     for lines in [
@@ -61,7 +61,7 @@ fn min_durability_applies_to_every_write_path_on_every_node() {
     let mut admin = cluster.connect(0);
     assert_eq!(admin.run("RPUSH list a"), integer(1));
     set_minimum(&mut admin, "all");
-    write_to_all(&mut admin, "WITH DURABILITY low SET accepted v");
+    write_at_durability_all(&mut admin, "WITH DURABILITY low SET accepted v");
     cluster.kill(2);
     for (node, port) in ports[..2].iter().enumerate() {
         let mut connection = cluster.connect(node);
@@ -73,7 +73,7 @@ fn min_durability_applies_to_every_write_path_on_every_node() {
         let refused = http.request_with_body("PUT /v1/keys/k?durability=low", b"v");
         assert_eq!(refused.json()["code"], "NOREPLICAS");
         assert_eq!(connection.run("SELECT 15"), ok());
-        eventually("an eventual write", || connection.run("SET k v") == ok());
+        eventually("a write to the eventually consistent database", || connection.run("SET k v") == ok());
     }
     assert_eq!(admin.run("ACL SETUSER app off"), ok());
     set_minimum(&mut admin, "high");
@@ -97,7 +97,7 @@ fn min_durability_applies_to_writes_for_another_group() {
     // The slot of `a` is in the new group.
     eventually("the new group", || connection.run("DEL a") == integer(0));
     set_minimum(&mut connection, "all");
-    eventually("its members have the minimum", || {
+    eventually("the new group to have the setting", || {
         (1..4).all(|node| cluster.info_field(node, "server", "durability") == "all")
     });
     cluster.kill(3);
@@ -120,7 +120,7 @@ fn min_durability_applies_to_writes_from_a_redis_source() {
         cluster.connect(leader),
     );
     set_minimum(&mut admin, "all");
-    write_to_all(&mut admin, "FLUSHALL");
+    write_at_durability_all(&mut admin, "FLUSHALL");
     assert_eq!(
         admin.run(&format!("REPLICAOF 127.0.0.1 {}", redis.port())),
         ok()
@@ -128,7 +128,7 @@ fn min_durability_applies_to_writes_from_a_redis_source() {
     assert_eq!(source.run("INCR count"), integer(1));
     eventually("the first write", || admin.run("GET count") == bulk("1"));
     cluster.kill(follower);
-    eventually("the voter is missed", || {
+    eventually("the dead voter to be detected", || {
         admin.run("SCRIPT LOAD return(1)").is_error("NOREPLICAS")
     });
     assert_eq!(source.run("INCR count"), integer(2));

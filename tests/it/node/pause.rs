@@ -36,7 +36,7 @@ fn a_pause_holds_back_writes_until_it_ends() {
         queued.send("EXEC\r\n");
         let mut with_durability = server.client();
         with_durability.send("WITH DURABILITY low INCR n\r\n");
-        eventually("all of them wait", || blocked_count(&mut control) == "10");
+        eventually("ten blocked clients", || blocked_count(&mut control) == "10");
         assert!(control.run("CLIENT LIST").text().contains(" flags=b "));
         assert_eq!(
             control.run("MGET k n"),
@@ -45,9 +45,9 @@ fn a_pause_holds_back_writes_until_it_ends() {
         // The command of a client that disconnects while paused is dropped.
         let mut disconnecting = server.client();
         disconnecting.send("INCR n\r\n");
-        eventually("it waits, too", || blocked_count(&mut control) == "11");
+        eventually("one more blocked client", || blocked_count(&mut control) == "11");
         drop(disconnecting);
-        eventually("it is gone", || blocked_count(&mut control) == "10");
+        eventually("the disconnected client to be removed", || blocked_count(&mut control) == "10");
         assert_eq!(control.run("CLIENT UNPAUSE"), ok());
         assert_eq!(queued.reply(), Value::Array(vec![ok()]));
         with_durability.reply().int();
@@ -66,7 +66,7 @@ fn pause_all_ends_at_its_timeout() {
     for_each_core_count(|server| {
         let mut control = server.client();
         assert_eq!(control.run("CLIENT PAUSE 300"), ok());
-        // In Redis, too, nothing is exempt: this is answered after the pause.
+        // As in Redis, no command is exempt from the pause: this `PING` is answered only after it ends.
         assert_eq!(server.client().run("PING"), Value::Simple("PONG".into()));
         assert_eq!(blocked_count(&mut control), "0");
         let arity =
@@ -98,7 +98,7 @@ fn expired_keys_are_not_removed_while_writes_are_paused() {
     assert_eq!(client.run("EXISTS brief"), integer(0));
     assert_eq!(client.run("DBSIZE"), integer(1));
     client.run("CLIENT UNPAUSE");
-    eventually("it is removed", || client.run("DBSIZE") == integer(0));
+    eventually("the expired key to be removed", || client.run("DBSIZE") == integer(0));
 }
 
 #[test]
@@ -151,7 +151,7 @@ fn back_to_back_save_commands_each_write_a_checkpoint() {
         assert_eq!(client.run("SAVE"), ok());
         let started = client.run("BGSAVE SCHEDULE");
         assert!(matches!(started, Value::Simple(_)), "{started:?}");
-        eventually("all are complete", || {
+        eventually("all three checkpoints to complete", || {
             let info = client.run("INFO persistence").text();
             field(&info, "rdb_saves") == Some("3")
         });

@@ -98,7 +98,7 @@ fn slowlog_commands(client: &mut TestClient) -> Vec<String> {
 }
 
 #[test]
-fn the_slow_log_misses_nothing() {
+fn the_slow_log_records_every_slow_command() {
     for_each_core_count(|server| {
         let mut client = server.client();
         // Adding or looking up 100,000 members always takes more than a millisecond.

@@ -13,7 +13,7 @@ const SLOW_SCRIPT: [&str; 3] = [
     "0",
 ];
 
-/// Writes `log_mb` MB of `MSET`s over 500 kB of data, with one slow script for each MB.
+/// Writes `log_mb` MB of log, as `MSET`s that overwrite the same 500 kB of data, with one slow script for each MB.
 fn write_log(log_mb: usize, mut run: impl FnMut(&[&str])) {
     let keys: Vec<String> = (0..50).map(|key| format!("key:{key}")).collect();
     let value = "v".repeat(10_000);
@@ -27,7 +27,7 @@ fn write_log(log_mb: usize, mut run: impl FnMut(&[&str])) {
 }
 
 #[test]
-fn replay_holds_a_bounded_part_of_the_log() {
+fn log_replay_uses_bounded_memory() {
     let mut server = Server::start(1, &[]);
     let mut client = server.client();
     write_log(LOG_MB, |command| {

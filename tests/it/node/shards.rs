@@ -1,4 +1,5 @@
-//! Work that runs on several shards in parallel: multi-key commands that are split by shard, and single-slot scripts.
+//! Work that runs on several shards in parallel: multi-shard commands, which run as one subrequest per shard, and
+//! scripts that are confined to one slot.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
@@ -210,7 +211,7 @@ fn a_single_slot_script_blocks_only_its_own_shard() {
     });
     assert!(
         long.is_silent_for(Duration::from_millis(1)),
-        "the long one still runs"
+        "the long script finished too early"
     );
 }
 
@@ -231,7 +232,7 @@ fn a_pipelined_evalsha_ro_finds_the_script_that_eval_ro_cached() {
     }
 }
 
-/// If the keys were moved to one shard for each command, it would cost two messages for every other shard.
+/// If each command moved its keys to one shard and back, it would cost two messages for every other shard involved.
 #[test]
 fn cross_shard_writes_cost_messages_per_batch_not_per_command() {
     const COMMANDS: i64 = 2000;
@@ -254,8 +255,8 @@ fn cross_shard_writes_cost_messages_per_batch_not_per_command() {
     }
 }
 
-/// Each such command takes exclusive access to a shard as soon as the previous one releases it, which could starve the
-/// checkpoint.
+/// Each command that needs all shards takes exclusive access to a shard as soon as the previous command releases it,
+/// which could starve the checkpoint.
 #[test]
 fn a_checkpoint_completes_under_continuous_all_shard_commands() {
     let server = Server::start(3, &[]);

@@ -1,4 +1,4 @@
-//! Binaries of earlier releases, for long tests.
+//! Server binaries of earlier releases, for the long-running tests. Releases are named by commit hash.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -6,8 +6,8 @@ use std::process::Command;
 
 use super::RELEASES;
 
-/// The server of a release: `quorate-COMMIT` in the folder that `QUORATE_RELEASE_BINARIES` names, or
-/// else a debug build from the git history, cached in the target directory.
+/// The path of a release's server binary: `quorate-COMMIT` in the folder that `QUORATE_RELEASE_BINARIES` names, or else
+/// a debug build from the git history, cached in the target directory.
 pub fn release_binary(commit: &str) -> PathBuf {
     assert!(RELEASES.contains(&commit), "{commit} is not a release");
     let name = format!("quorate-{commit}");
@@ -27,7 +27,7 @@ pub fn release_binary(commit: &str) -> PathBuf {
         run(Command::new("git")
             .args(["-C", repository, "archive", commit, "-o"])
             .arg(&archive));
-        // Fresh modification times, or cargo would reuse another release's build.
+        // `-m` gives the files fresh modification times. Otherwise cargo would reuse another release's build.
         run(Command::new("tar")
             .arg("-xmf")
             .arg(&archive)

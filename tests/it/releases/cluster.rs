@@ -1,10 +1,11 @@
-//! Cluster directories of every release. The nodes keep their addresses, in a network namespace.
+//! This build starts on the data directories that each release's clusters wrote. The nodes run in a network namespace,
+//! so that they can keep their recorded addresses.
 
 use super::RELEASES;
 use super::fixture::{Fixture, write_probe};
 use crate::kit::{Cluster, Connection, Value, bulk, integer, ok, skip};
 
-/// The nodes of the `cluster` fixture. The first also has an uncommitted tail.
+/// The node numbers in the `cluster` fixture. The lagging node's log also has an uncommitted tail.
 const LAGGING: usize = 0;
 const CHECKPOINTED: usize = 1;
 const LOG_ONLY: usize = 2;
@@ -62,7 +63,8 @@ impl FixtureCluster {
     }
 }
 
-/// Starts the lagging node with only `leader`, which therefore wins the election.
+/// Starts the lagging node together with only `leader`, which therefore wins the election. Then adds node `last` and an
+/// empty node, and checks that all four converge.
 fn expect_convergence(leader: usize, last: usize) {
     for release in RELEASES {
         let Some(mut nodes) = FixtureCluster::unpack(release, "cluster") else {
@@ -121,13 +123,14 @@ fn a_cluster_with_zones_and_a_witness_opens() {
         };
         nodes.start(&[0, 1, 2]);
         nodes.verify(&[0, 1]);
-        // Now the quorum needs the witness.
+        // Stop the other data node, so that the quorum needs the witness.
         nodes.cluster.stop(nodes.cluster.leader() ^ 1);
         nodes.verify(&[nodes.cluster.leader()]);
     }
 }
 
-/// Every node serves the keys of all groups, before and after a checkpoint of this build.
+/// Starts the partitioned cluster of the fixture `name`. Checks that every node serves the keys of all groups, both
+/// before and after this build writes a checkpoint.
 fn expect_groups_open(name: &str) {
     for release in &RELEASES[2..] {
         let Some(mut nodes) = FixtureCluster::unpack(release, name) else {

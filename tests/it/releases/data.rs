@@ -1,4 +1,4 @@
-//! Single-node directories and `DUMP` payloads of every release.
+//! This build reads the single-node data directories and `DUMP` payloads that each release wrote.
 
 use std::process::Command;
 
@@ -18,7 +18,7 @@ fn expect_fixture_opens(name: &str) {
         write_probe(&mut node.connect());
         node.kill();
 
-        // Old and new entries replay together, on another number of shards.
+        // The release's log entries and this build's are replayed together, with a different number of shards.
         let mut node = fixture.start(4);
         let mut client = node.connect();
         assert_eq!(client.run("GETDEL probe"), bulk("new"));
@@ -61,7 +61,8 @@ fn an_embedded_directory_opens() {
         assert_eq!(count.as_int(), Some(3));
         node.stop().wait().unwrap();
     } else {
-        // Commands are registered once per process. The first release had no custom ones.
+        // Custom commands are registered once per process, so each release needs a child process. The first release had
+        // no custom commands.
         for release in &RELEASES[1..] {
             let mut child = Command::new(std::env::current_exe().unwrap());
             child.args(["--exact", "releases::data::an_embedded_directory_opens"]);

@@ -1,4 +1,5 @@
-//! The archives that `tests/releases/make.py` wrote.
+//! Test fixtures: archives of each release's data directories and expected replies, written by
+//! `tests/releases/make.py`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,13 +11,13 @@ use tempfile::TempDir;
 use super::binary::run;
 use crate::kit::{Connection, Node, Value, encode};
 
-/// A file of a release's fixtures.
+/// The path of the file `name` among a release's fixtures.
 pub fn fixture_path(release: &str, name: &str) -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     root.join("tests/releases").join(release).join(name)
 }
 
-/// A request with the release's reply, in Latin-1.
+/// A request and the reply that the release gave. Bytes are stored as Latin-1 text.
 type Query = (Vec<String>, Json);
 
 #[derive(Deserialize)]
@@ -90,7 +91,7 @@ impl Fixture {
             .collect()
     }
 
-    /// Starts the only node.
+    /// Starts the node of a single-node fixture.
     pub fn start(&self, cores: usize) -> Node {
         let cores = cores.to_string();
         let args = [self.settings(0), vec!["--cores", &cores]].concat();
@@ -146,7 +147,8 @@ fn to_json(value: &Value) -> Json {
     }
 }
 
-/// Writes a key that would get another value if its entry were replayed as a legacy one.
+/// Sets the key `probe` to `new` with `SET .. IFEQ`. Release `1d47c92` rejected that option, so the key would stay
+/// `old` if the entry were wrongly replayed with that release's behaviour.
 pub fn write_probe(client: &mut Connection) {
     assert_eq!(client.run("SET probe old"), crate::kit::ok());
     assert_eq!(client.run("SET probe new IFEQ old"), crate::kit::ok());

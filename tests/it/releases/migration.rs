@@ -1,4 +1,4 @@
-//! Crashes and damage during the migration from release 1d47c92.
+//! Crashes and corruption while a data directory of release `1d47c92` (the *legacy* formats) is migrated.
 
 use std::os::unix::process::ExitStatusExt;
 
@@ -7,7 +7,7 @@ use quorate::catalog::version::NEWEST;
 use super::fixture::Fixture;
 use crate::kit::{Node, eventually, field, ok, program};
 
-/// The failpoints, in order. The second is reached only after a crash.
+/// The migration's failpoints, in the order in which they are reached. The second is reached only after a crash.
 const FAILPOINTS: [&str; 7] = [
     "image-created",
     "partial-image-removed",
@@ -33,7 +33,7 @@ fn kill_at(fixture: &Fixture, step: &str) {
 }
 
 #[test]
-fn a_kill_at_any_step_loses_nothing() {
+fn a_kill_at_any_migration_step_loses_nothing() {
     let each = [0..1, 0..2, 2..3, 3..4, 4..5, 5..6, 6..7].map(|steps| ("segment", steps));
     for (backend, steps) in each.into_iter().chain([("fjall", 0..7)]) {
         let fixture = Fixture::unpack("1d47c92", &format!("{backend}-checkpoint"));
@@ -98,7 +98,8 @@ fn at_version_1_the_version_file_appears_once_legacy_entries_are_purged() {
     assert!(file.exists());
 }
 
-/// Release 1286908 would replay the legacy entries wrongly. It refuses a directory of a later version.
+/// Release `1286908` would replay the legacy log entries wrongly. It refuses a directory with a later cluster version,
+/// so recording the version prevents that.
 #[test]
 fn the_version_is_recorded_while_legacy_entries_remain() {
     let fixture = Fixture::unpack("1d47c92", "segment-log");
@@ -113,7 +114,7 @@ fn the_version_is_recorded_while_legacy_entries_remain() {
 }
 
 #[test]
-fn a_later_directory_without_its_version_file_is_refused() {
+fn a_non_legacy_directory_without_its_version_file_is_refused() {
     let fixture = Fixture::unpack("1286908", "segment-log");
     std::fs::remove_file(fixture.directory(0).join("version")).unwrap();
     let output = fixture.start(1).wait_for_exit().output;

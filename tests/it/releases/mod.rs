@@ -1,4 +1,4 @@
-//! Compatibility with every release: its data opens, and its programs keep working.
+//! Compatibility with every release: this build opens its data, and programs written for it keep working.
 
 mod binary;
 mod cluster;
@@ -12,5 +12,5 @@ mod surface;
 
 pub use binary::release_binary;
 
-/// The released commits, oldest first.
+/// The commit hashes of the releases, oldest first.
 pub const RELEASES: [&str; 3] = ["1d47c92", "1286908", "d9f6588"];

@@ -1,4 +1,4 @@
-//! A rolling upgrade of a partitioned cluster.
+//! A rolling upgrade of a cluster that is partitioned into several Raft groups.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -12,10 +12,10 @@ use crate::groups::{
 };
 use crate::kit::{Cluster, eventually, free_port, integer, program};
 
-/// A key of each group. Nodes 0 to 2 are the first group, and nodes 3 to 5 the second.
+/// One key in each group. Nodes 0 to 2 form the first group, and nodes 3 to 5 the second.
 const KEYS: [&str; 2] = ["b", "a"];
 
-/// The indexes of the first `count` increments in a feed, from index `from` on.
+/// The log indexes of the first `count` increments in a node's change feed, from index `from` on.
 fn increment_indexes(client: &HttpClient, from: u64, count: usize) -> Vec<u64> {
     let mut events = EventStream::open(client, &format!("/v1/changes?from={from}"));
     let next = || Some(events.next());

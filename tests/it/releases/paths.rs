@@ -1,4 +1,4 @@
-//! Every path that a release's embedding docs, examples or public signatures use still compiles.
+//! Every Rust import path that a release's embedding docs, examples or public signatures use still compiles.
 
 #![allow(unused_imports, reason = "the imports are the test")]
 
@@ -19,7 +19,7 @@ use quorate::{
     Ending, Error, Event, Gone, Map, Node, Ready, Replica, Reply, Session, State, Watch,
 };
 
-/// The root's items, under the paths of their modules.
+/// The items that the crate root exports, imported through their modules' paths.
 mod by_module {
     use quorate::changes::{Change, ChangeSet, Gone};
     use quorate::config::{Consistency, Durability};

@@ -20,7 +20,8 @@ struct MixedCluster {
     nodes: [Option<Node>; 3],
     ports: [u16; 3],
     temp_dir: TempDir,
-    /// Acknowledged writes through each node. Dropping this stops the clients.
+    /// The number of acknowledged writes through each node. The writers hold weak references, so dropping this stops
+    /// them.
     ack_counts: Arc<[AtomicUsize; 3]>,
 }
 
@@ -68,10 +69,11 @@ impl MixedCluster {
         }
     }
 
-    /// Restarts a node with another binary once it needs a snapshot, then makes it the leader.
+    /// Stops a node, waits until the others have purged the log entries that it lacks, and restarts it with `binary`,
+    /// so that it needs a snapshot. Then makes it the leader.
     fn replace_binary(&mut self, node: usize, binary: &Path) {
         let output = self.nodes[node].take().unwrap().stop();
-        // Released versions log the second wording.
+        // Release `1286908` logs the second wording.
         for divergence in ["replica divergence detected", "do not hold the same"] {
             assert!(!output.contains(divergence), "{output}");
         }
@@ -95,7 +97,7 @@ impl MixedCluster {
         self.await_writes();
     }
 
-    /// Adds three learners and splits the slots with them.
+    /// Adds three learners, and splits them off as a new Raft group with the upper half of the slots.
     fn split(&self) -> [Node; 3] {
         let ports = [(); 3].map(|()| free_port());
         let learners = ports.map(|port| {
@@ -118,7 +120,7 @@ impl MixedCluster {
         learners
     }
 
-    /// Starts a client that appends ascending numbers to a list, and returns the acknowledged ones.
+    /// Starts a client thread that appends ascending numbers to a list. The thread returns the acknowledged numbers.
     fn spawn_writer(&self, node: usize) -> std::thread::JoinHandle<Vec<u64>> {
         let (port, progress) = (self.ports[node], Arc::downgrade(&self.ack_counts));
         std::thread::spawn(move || {
@@ -173,12 +175,12 @@ fn upgrade_from(release: &str) {
     cluster.await_writes();
     cluster.replace_binary(0, new);
 
-    // Nodes of 1286908 cannot read this payload of 1d47c92, and must get the value anyway.
+    // Nodes of release `1286908` cannot read this `DUMP` payload from release `1d47c92`, but must still get the value.
     let payload = b"\x00\x01\x00\x00\x00v\x01Q\x1c\x90^\x96";
     let restore = [&b"RESTORE"[..], b"restored", b"0", payload, b"REPLACE"];
     let mut client = Connection::open(cluster.ports[0], TEST_TIMEOUT).unwrap();
     eventually("RESTORE", || client.call(&restore).unwrap() == ok());
-    eventually("its value", || {
+    eventually("the restored value on an old node", || {
         cluster.query(2, "GET restored") == Some(bulk("v"))
     });
 

@@ -23,7 +23,8 @@ mod examples_1286908;
 #[path = "../../releases/d9f6588/examples/mod.rs"]
 mod examples_d9f6588;
 
-/// Checks each item of this kind in every release's `surface.txt`.
+/// Asserts that `exists` holds for each item of this kind in every release's `surface.txt`, which lists the release's
+/// public interface.
 fn expect_all(kind: &str, mut exists: impl FnMut(&str) -> bool) {
     let read = |release| std::fs::read_to_string(fixture_path(release, "surface.txt")).unwrap();
     let text = RELEASES.map(read).concat();
@@ -31,7 +32,7 @@ fn expect_all(kind: &str, mut exists: impl FnMut(&str) -> bool) {
     let (present, missing): (Vec<_>, Vec<_>) = items.map(str::trim).partition(|item| exists(item));
     assert!(
         missing.is_empty() && !present.is_empty(),
-        "{kind} gone: {missing:?}"
+        "missing {kind}: {missing:?}"
     );
 }
 
@@ -43,7 +44,7 @@ fn every_command_exists_and_accepts_its_arity() {
         let (name, arity) = item.split_once(' ').unwrap();
         let released: i64 = arity.parse().unwrap();
         match client.call(&["COMMAND", "INFO", name]).elements() {
-            // A negative arity is a minimum.
+            // A negative arity is a minimum argument count, so the command may now accept more forms than it did.
             [Value::Array(info)] => {
                 info[1].int() == released || (-released.abs()..0).contains(&info[1].int())
             }

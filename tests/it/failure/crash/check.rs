@@ -8,7 +8,7 @@ use super::model::{Bytes, Content, Deadline, Entry, Model, TimeWindow};
 use super::writer::{Writer, format_bytes, now_ms};
 use crate::kit::{Connection, Value, encode, ok};
 
-/// Timeout for the removal of expired keys, which runs about ten times a second.
+/// The timeout for active expiry, which runs about ten times a second, to remove the expired keys.
 const EXPIRY_TIMEOUT_MS: u64 = 10_000;
 
 /// The contents of a database.
@@ -114,7 +114,7 @@ pub fn wait_for_expiry(connection: &mut Connection, remaining: usize) -> Result<
             Value::Int(count) if count as usize == remaining => return Ok(()),
             other if now_ms() - started_ms > EXPIRY_TIMEOUT_MS => {
                 return Err(format!(
-                    "{remaining} keys are there, and DBSIZE stays {other:?}"
+                    "expected {remaining} keys, but DBSIZE stays at {other:?}"
                 ));
             }
             _ => std::thread::sleep(Duration::from_millis(10)),
@@ -125,7 +125,7 @@ pub fn wait_for_expiry(connection: &mut Connection, remaining: usize) -> Result<
 /// Compares a database with the models of all its writers, and updates each model to the actual state.
 ///
 /// # Errors
-/// The missing, extra or different keys, by writer.
+/// A description of the missing, extra or different keys of the first writer whose model does not match.
 pub fn compare(dataset: &Dataset, writers: &mut [&mut Writer]) -> Result<(), String> {
     let names: Vec<Bytes> = writers.iter().map(|writer| key_prefix(writer)).collect();
     let mut ticks = 0;
@@ -163,7 +163,8 @@ fn counter_value(keys: &Dataset, key: &[u8]) -> i64 {
     }
 }
 
-/// A writer's own keys, and its members of the shared ones.
+/// The part of `dataset` that belongs to the writer with key prefix `prefix`: its own keys, and its members of the
+/// shared collections.
 fn writer_subset(dataset: &Dataset, prefix: &[u8]) -> Dataset {
     let mut part = Dataset::new();
     for (key, entry) in dataset {
@@ -196,7 +197,7 @@ fn writer_subset(dataset: &Dataset, prefix: &[u8]) -> Dataset {
     part
 }
 
-/// Finds the prefix of the in-flight steps that explains `found`.
+/// Finds the prefix of the writer's in-flight steps that results in the state `found`, and updates its model to match.
 fn reconcile(writer: &mut Writer, found: &Dataset) -> Result<(), String> {
     let steps = std::mem::take(&mut writer.in_flight);
     let window = TimeWindow {
@@ -215,7 +216,7 @@ fn reconcile(writer: &mut Writer, found: &Dataset) -> Result<(), String> {
             model.remove_expired(now_ms());
             Err(format!(
                 "{}: with {} steps acknowledged and {} unanswered, no prefix of these explains \
-                 what was found. Against what was acknowledged: {}",
+                 what was found. Differences from the acknowledged state: {}",
                 writer.name,
                 writer.acknowledged_steps,
                 steps.len(),
@@ -233,7 +234,7 @@ fn find_matching_prefix(
 ) -> Option<Model> {
     let mut model = model.clone();
     for index in 0..=steps.len() {
-        if matches(&model, found) {
+        if model_matches(&model, found) {
             return Some(model);
         }
         let step = steps.get(index)?;
@@ -282,7 +283,7 @@ fn find_prefix_with_reply(
     find_matching_prefix(&model, rest, found, window)
 }
 
-fn matches(model: &Model, found: &Dataset) -> bool {
+fn model_matches(model: &Model, found: &Dataset) -> bool {
     let mut model = model.clone();
     model.remove_expired(now_ms());
     model.keys.len() == found.len()

@@ -41,8 +41,8 @@ impl CommandGenerator {
         }
     }
 
-    /// The steps of one pipeline, with at most one random command (SPOP). `now_ms` is used only for the expiry of
-    /// short-lived keys.
+    /// Generates the steps of one pipeline, with at most one command whose result is random (`SPOP`). `now_ms` is used
+    /// only for the expiry of short-lived keys.
     pub fn pipeline(&mut self, now_ms: u64) -> Vec<Step> {
         let length = match self.rng.below(10) {
             0..4 => 1,

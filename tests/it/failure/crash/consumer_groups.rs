@@ -16,7 +16,7 @@ const ROUNDS: u64 = 4;
 /// Minimum number of entries acknowledged per round.
 const ACKS_MIN: usize = 15;
 
-/// The facts that the node has confirmed to the clients.
+/// The state of the stream and its group, as far as the node's replies have confirmed it.
 #[derive(Default)]
 struct ConfirmedState {
     /// Ids of entries that were added.
@@ -26,7 +26,7 @@ struct ConfirmedState {
     acknowledged: BTreeSet<String>,
 }
 
-/// The ids of a reply of `XREADGROUP` on one stream.
+/// The entry ids in the reply to an `XREADGROUP` on one stream.
 fn entry_ids(reply: &Value) -> Vec<String> {
     let Value::Array(streams) = reply else {
         return Vec::new();
@@ -71,11 +71,11 @@ fn consume(
                 let mut confirmed = confirmed.lock().unwrap();
                 assert!(
                     !confirmed.acknowledged.contains(id),
-                    "{id} comes back to {name}"
+                    "{id} was redelivered to {name} after its XACK"
                 );
                 *confirmed.delivered.entry(id.clone()).or_insert(number)
             };
-            assert_eq!(owner, number, "{id} was given to two");
+            assert_eq!(owner, number, "{id} was delivered to two consumers");
             if rng.below(10) < 8 && connection.call(&["XACK", "jobs", "g", id])? == Value::Int(1) {
                 confirmed.lock().unwrap().acknowledged.insert(id.clone());
             }
@@ -106,9 +106,9 @@ fn crash_round(node: Node, confirmed: &Mutex<ConfirmedState>, rng: &mut SeededRn
             });
         }
         std::thread::sleep(Duration::from_millis(200 + rng.below(800)));
-        // On a loaded machine that may be too short for anything to happen.
+        // On a loaded machine, that sleep may be too short for any entry to be acknowledged.
         let done = || confirmed.lock().unwrap().acknowledged.len();
-        eventually("some are acknowledged", || done() >= enough);
+        eventually("enough acknowledged entries", || done() >= enough);
         stopping.store(true, Ordering::SeqCst);
         node.kill();
     });
@@ -152,12 +152,12 @@ fn each_entry_keeps_one_consumer_across_crashes() {
             assert_eq!(
                 holders,
                 usize::from(is_pending),
-                "{id} is with somebody else"
+                "{id} is pending for another consumer"
             );
-            assert!(!rest.contains(id), "{id} is given anew");
+            assert!(!rest.contains(id), "{id} was delivered again as a new entry");
             assert!(
                 !(is_pending && confirmed.acknowledged.contains(id)),
-                "{id} is back"
+                "{id} is pending again after its XACK"
             );
         }
         for id in &confirmed.added {

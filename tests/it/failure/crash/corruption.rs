@@ -29,7 +29,8 @@ enum StopMode {
     Stop,
 }
 
-/// A directory in which keys `0..count` were set one by one, with a checkpoint after the first `saved`.
+/// Creates a data directory in which keys `0..count` were set one by one. If `saved` is not 0, a checkpoint was taken
+/// after the first `saved` keys.
 fn populated_directory(saved: usize, count: usize, mode: StopMode) -> tempfile::TempDir {
     let directory = tempfile::tempdir().expect("a directory");
     let mut node = Node::start(directory.path(), &ARGS);
@@ -65,7 +66,7 @@ fn expect_startup_failure(directory: &Path) -> NodeExit {
     exit
 }
 
-/// Starts a node, and checks that its keys are a prefix of those written. Returns their count and its output.
+/// Starts a node, and checks that its keys are a prefix of those written. Returns the key count and the node's output.
 fn recover(directory: &Path) -> (usize, String) {
     let mut node = Node::start(directory, &ARGS);
     let mut connection = node.connect();
@@ -84,7 +85,7 @@ fn first_segment_path(directory: &Path) -> PathBuf {
     directory.join("log/0000000000000001.segment")
 }
 
-/// The offset of a key's value in the segment.
+/// The offset of the value of key `number` in the segment file at `path`.
 fn offset_of(path: &Path, number: usize) -> u64 {
     let bytes = fs::read(path).expect("a segment");
     let value = format!("value:{number}:");
@@ -108,7 +109,7 @@ fn a_truncated_log_tail_is_recovered_with_a_notice() {
         let copy = copy_of(original.path());
         let path = first_segment_path(copy.path());
         let file = File::options().write(true).open(&path).expect("a segment");
-        file.set_len(length).expect("a cut");
+        file.set_len(length).expect("the truncation");
         let (count, output) = recover(copy.path());
         assert_eq!(count, 49, "{output}");
         assert!(output.contains("truncated the log's tail"), "{output}");
@@ -162,7 +163,7 @@ fn truncation_of_a_cleanly_closed_log_is_refused() {
     let path = first_segment_path(original.path());
     let length = offset_of(&path, 19);
     let file = File::options().write(true).open(&path).expect("a segment");
-    file.set_len(length).expect("a cut");
+    file.set_len(length).expect("the truncation");
     let output = expect_startup_failure(original.path()).output;
     assert!(output.contains("closed cleanly"), "{output}");
 }
@@ -235,10 +236,11 @@ fn a_bit_flip_anywhere_is_harmless_or_refused() {
             "{count} keys, {location}: {output}"
         );
     }
-    eprintln!("flips: {refusals} refused, {truncations} cut");
+    eprintln!("flips: {refusals} refused, {truncations} truncated");
 }
 
-/// fjall takes a row with a corrupt end marker for the torn tail of its journal, and drops it and all later rows.
+/// If a row's end marker is corrupt, fjall mistakes the row for the torn tail of its journal, and silently drops it and
+/// all later rows.
 #[test]
 fn a_lost_node_id_or_vote_is_refused() {
     let original = populated_directory(3, 6, StopMode::Kill);
@@ -258,7 +260,8 @@ fn a_lost_node_id_or_vote_is_refused() {
             assert!(is_reported, "{what}: {output}");
         };
         expect_error("writes are present");
-        // Without the write counter, the missing row itself is detected.
+        // `meta.count` records how many writes the meta store should hold. Without it, the missing row itself is
+        // detected.
         fs::remove_file(copy.path().join("meta.count")).expect("the removal");
         expect_error(missing);
     }

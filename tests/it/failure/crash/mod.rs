@@ -24,9 +24,10 @@ use writer::Writer;
 /// Sets the seed, to repeat a run.
 const SEED_VARIABLE: &str = "QUORATE_CRASH_SEED";
 
-/// The database of each connection. The last one is not shared.
+/// The database of each connection. The last connection has its database to itself, so it may run `FLUSHDB`.
 const DATABASES: [usize; 5] = [0, 0, 0, 5, 9];
 
+// Each of the next six tests kills a node at one durability level (`low`, `medium`, `high`) and on one log backend.
 #[test]
 fn writes_at_low_survive_kills_on_segments() {
     crash_rounds("low", "segment", 5);
@@ -78,7 +79,7 @@ fn a_node_killed_while_creating_its_files_starts_again() {
     }
 }
 
-/// 300 rounds over all levels and backends; `scripts/test --long`.
+/// 300 rounds over all durability levels and log backends. `scripts/test --long` runs this.
 #[test]
 #[ignore = "takes half an hour"]
 fn writes_survive_kills_at_length() {
@@ -217,7 +218,7 @@ fn compare_all(
             .filter(|writer| writer.database == database)
             .collect();
         check::compare(&dataset, &mut in_database)
-            .map_err(|reason| format!("{reason}\nThe node said:\n{}", node.output()))?;
+            .map_err(|reason| format!("{reason}\nThe node's output:\n{}", node.output()))?;
         check::wait_for_expiry(&mut connection, dataset.len())?;
     }
     // The recovered data must survive one more restart unchanged.

@@ -1,5 +1,5 @@
 //! A model of one connection's keys: runs Redis commands on plain maps and predicts every reply. For a collection that
-//! several connections write, it tracks only the elements that this one added.
+//! several connections write, it tracks only the elements that this connection added.
 
 mod collections;
 mod strings;
@@ -21,7 +21,8 @@ pub enum Content {
     SortedSet(BTreeMap<Bytes, i64>),
 }
 
-/// A key's expiry in Unix ms. A relative expiry is known only within bounds until the node reports it.
+/// A key's expiry time in Unix milliseconds. After a relative `EXPIRE`, the time is known only within bounds until the
+/// node reports it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Deadline {
     Never,
@@ -35,7 +36,7 @@ pub struct Entry {
     pub deadline: Deadline,
 }
 
-/// The interval in which the node ran a command, Unix ms.
+/// The interval in which the node ran a command, in Unix milliseconds.
 #[derive(Debug, Clone, Copy)]
 pub struct TimeWindow {
     pub from_ms: u64,
@@ -47,9 +48,9 @@ enum ExpectedReply {
     Value(Value),
     /// Unpredictable, as for a key that expires at about this time.
     Anything,
-    /// One of a set's members, or nil when there is none.
+    /// A random member of the set at this key, or nil if the set is empty.
     MemberOf(Bytes),
-    /// The key's deadline.
+    /// The expiry time of this key.
     DeadlineOf(Bytes),
 }
 
@@ -77,7 +78,7 @@ impl From<Option<Bytes>> for ExpectedReply {
     }
 }
 
-/// A key of another type.
+/// The error for a command on a key of another type.
 struct WrongType;
 
 type Outcome = Result<ExpectedReply, WrongType>;
@@ -115,7 +116,8 @@ impl Model {
         }
     }
 
-    /// The possible results of `command`: several only for SPOP, which is random.
+    /// The results that `command` can have. `SPOP` has one for each member of its set. A deterministic command has a
+    /// single `None`.
     pub fn possible_replies(&self, command: &[Bytes]) -> Vec<Option<Value>> {
         if command[0] != b"SPOP" {
             return vec![None];
@@ -239,7 +241,7 @@ impl Model {
                 self.drop_empty(key);
                 Ok(())
             }
-            (entry, reply) => Err(format!("{reply:?} is no member of {entry:?}")),
+            (entry, reply) => Err(format!("{reply:?} is not a member of {entry:?}")),
         }
     }
 

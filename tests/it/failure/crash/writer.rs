@@ -18,7 +18,7 @@ pub struct Writer {
     pub in_flight: Vec<Step>,
     /// When the in-flight steps were sent.
     pub sent_ms: u64,
-    /// Steps acknowledged over all rounds.
+    /// The number of steps acknowledged over all rounds.
     pub acknowledged_steps: u64,
 }
 

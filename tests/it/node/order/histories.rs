@@ -12,7 +12,7 @@ use crate::kit::{SeededRng, Server, TestClient, Value};
 
 const CONNECTIONS: u64 = 6;
 
-/// The number of transactions before the workload moves on to new keys.
+/// The number of transactions after which the workload moves on to a new set of keys, called a generation.
 const TRANSACTIONS_PER_GENERATION: u64 = 60;
 
 /// Limits the history's length, because adya's register analysis is quadratic in it.
@@ -20,7 +20,7 @@ const TRANSACTIONS_MAX: u64 = 2500;
 
 fn expect_anomaly(events: &[Event], workload: Workload, what: &str) {
     let report = check(events, workload);
-    assert_eq!(report.valid, Valid::False, "{what} went unseen");
+    assert_eq!(report.valid, Valid::False, "{what} was not detected");
 }
 
 /// Runs a transaction, and returns its operations with their results. Returns `None` if a watched key changed.
@@ -108,7 +108,7 @@ fn invocation_of(events: &[Event], index: usize) -> usize {
     events[..index]
         .iter()
         .rposition(|event| event.process == process && event.kind == EventKind::Invoke)
-        .expect("what completes was invoked")
+        .expect("every completion has an invocation")
 }
 
 /// Injects a stale read: removes the last element from a list read, although its append was acknowledged before the
@@ -172,7 +172,7 @@ fn with_a_torn_write(events: &[Event]) -> Vec<Event> {
         let (key, value) = *reads
             .iter()
             .rfind(|(key, value)| writer.ops.contains(&MicroOp::Write(*key, *value)))
-            .expect("two of them");
+            .expect("two reads of the writer's keys");
         for op in &mut events[index].ops {
             if *op == MicroOp::Read(key, Some(value)) {
                 *op = MicroOp::Read(key, None);

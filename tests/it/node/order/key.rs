@@ -13,9 +13,9 @@ pub enum KeyOp {
     Set(i64),
     Get(Option<i64>),
     Incr(Option<i64>),
-    /// Whether the key existed.
+    /// `DEL`, with whether the key existed.
     Del(Option<bool>),
-    /// The value, and whether it was set.
+    /// `SETNX`, with the value and whether it was set.
     SetNx(i64, Option<bool>),
 }
 
@@ -23,7 +23,8 @@ pub enum KeyOp {
 #[derive(Clone, Debug)]
 pub struct KeyModel;
 
-/// Identifies a key by its generation and its number within that generation.
+/// Identifies a key by its generation and its number within that generation. A workload may periodically move on to a
+/// new generation of keys, to keep each key's history short.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct KeyId(pub u64, pub usize);
 
@@ -63,11 +64,11 @@ impl Model for KeyModel {
 }
 
 fn key_id(operation: &Operation<KeyModel>) -> KeyId {
-    operation.metadata.expect("every operation is of a key")
+    operation.metadata.expect("every operation has a key")
 }
 
-/// Returns a random command and its operation, without a result. `value` must be unique, and out of reach of increments
-/// from other values.
+/// Returns a random command and its operation, without a result. `value` must be unique, and so far from all other
+/// values that incrementing one of them never reaches it.
 pub fn random_op(rng: &mut SeededRng, name: KeyId, value: i64) -> (String, KeyOp) {
     let key = format!("register:{}:{}", name.0, name.1);
     match rng.below(10) {

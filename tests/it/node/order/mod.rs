@@ -6,10 +6,11 @@
 //! - `consumer_groups`: each stream entry is acknowledged once, by one consumer of its group.
 //! - `histories`: cross-shard transactions under many connections are strictly serializable (checked by `adya`).
 //!
-//! `key` and `transaction` hold the workloads and checkers of `registers` and `histories`; `cluster` reuses them under
-//! faults.
+//! `key` holds the workload and checker of `registers`, and `transaction` those of `histories`. The `cluster` tests
+//! reuse both under faults.
 //!
-//! Both tests also verify their checker: it must reject a history with an injected stale read or partial transaction.
+//! `registers` and `histories` also verify their checkers, which must reject a history with an injected stale read or
+//! partial transaction.
 
 mod consumer_groups;
 mod histories;

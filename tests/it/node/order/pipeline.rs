@@ -61,7 +61,7 @@ fn random_request(rng: &mut SeededRng) -> Vec<String> {
         .collect()
 }
 
-/// The next request, which may also be a transaction command or `SELECT`.
+/// Generates the next request. Unlike [`random_request`], it may also be a transaction command or `SELECT`.
 fn next_request(rng: &mut SeededRng, model: &Model) -> Vec<String> {
     let one = |word: &str| vec![word.to_string()];
     if model.is_queueing() {
@@ -82,7 +82,7 @@ fn next_request(rng: &mut SeededRng, model: &Model) -> Vec<String> {
         4 => vec!["SELECT".to_string(), rng.below(3).to_string()],
         _ => {
             let words = random_request(rng);
-            // No flush while watching: unlike in Redis, it also invalidates watches on missing keys.
+            // Never flush while keys are watched: unlike in Redis, a flush also invalidates watches on missing keys.
             if words[0] == "FLUSHDB" && (model.is_watching() || rng.below(4) > 0) {
                 one("MULTI")
             } else {
@@ -103,7 +103,7 @@ fn run_seed(server: &Server, number: u64) {
         let mut bytes = Vec::new();
         for _ in 0..depth {
             let mut words = next_request(&mut rng, &model);
-            // A queued flush could affect watched keys in the same way.
+            // Do not queue a flush either, since it could also invalidate watches on missing keys.
             if model.is_queueing() && words[0] == "FLUSHDB" {
                 words = vec!["DBSIZE".to_string()];
             }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::on_each_layout;
 use crate::kit::{Server, Value, bulk, command, error, eventually, integer, ok};
 
-/// Such commands include those that set their own durability or suppress a reply.
+/// The forbidden commands include those that set their own durability or suppress a reply.
 #[test]
 fn a_command_forbidden_in_multi_aborts_only_the_transaction() {
     on_each_layout(&[], |server| {
@@ -117,7 +117,7 @@ fn the_first_read_after_a_restart_sees_the_last_write() {
     }
 }
 
-/// Expired keys of a checkpoint are found as soon as the node serves.
+/// Keys that expired in a checkpoint while the node was down are actively removed as soon as the node serves.
 #[test]
 fn keys_that_expired_during_downtime_are_removed() {
     for cores in [1, 4] {
@@ -133,6 +133,6 @@ fn keys_that_expired_during_downtime_are_removed() {
         std::thread::sleep(Duration::from_millis(400));
         server.launch();
         let mut client = server.client();
-        eventually("expired keys to go", || client.run("DBSIZE") == integer(1));
+        eventually("the expired keys to be removed", || client.run("DBSIZE") == integer(1));
     }
 }

@@ -7,7 +7,8 @@ use adya::{Valid, Workload};
 use crate::history::{Event, EventKind, MicroOp, check};
 use crate::kit::{SeededRng, Value};
 
-/// The number of keys in use at a time. Each generation uses new keys, so lists stay short.
+/// The number of keys in use at a time. The workload regularly moves on to a new set of keys, called a generation, so
+/// that lists stay short.
 const KEYS: u64 = 6;
 
 /// The operations of a random transaction, on distinct keys of `generation`. `process` and the counter `values` make
@@ -57,7 +58,7 @@ pub fn multi_key_command(ops: &[MicroOp]) -> String {
     let words = ops.iter().map(|op| match op {
         MicroOp::Write(key, value) => format!(" text:{key} {value}"),
         MicroOp::Read(key, _) => format!(" text:{key}"),
-        other => unreachable!("{other:?} among texts"),
+        other => unreachable!("{other:?} among string operations"),
     });
     words.fold(name.to_string(), |all, one| all + &one)
 }

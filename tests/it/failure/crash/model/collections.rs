@@ -1,4 +1,4 @@
-//! Lists, sets, hashes and sorted sets of the model.
+//! The model's list, set, hash and sorted set commands.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -24,10 +24,10 @@ macro_rules! accessor {
 }
 
 impl Model {
-    accessor!(list, List, VecDeque<Bytes>);
-    accessor!(set_of, Set, BTreeSet<Bytes>);
-    accessor!(hash, Hash, BTreeMap<Bytes, Bytes>);
-    accessor!(scored, SortedSet, BTreeMap<Bytes, i64>);
+    accessor!(list_mut, List, VecDeque<Bytes>);
+    accessor!(set_mut, Set, BTreeSet<Bytes>);
+    accessor!(hash_mut, Hash, BTreeMap<Bytes, Bytes>);
+    accessor!(sorted_set_mut, SortedSet, BTreeMap<Bytes, i64>);
 
     pub(super) fn collection_command(&mut self, name: &str, args: &[&[u8]]) -> Outcome {
         let outcome = match name.as_bytes()[0] {
@@ -44,30 +44,30 @@ impl Model {
     fn list_command(&mut self, name: &str, args: &[&[u8]]) -> Outcome {
         Ok(match (name, args) {
             ("RPUSH", [key, items @ ..]) => {
-                let list = self.list(key)?;
+                let list = self.list_mut(key)?;
                 list.extend(items.iter().map(|item| item.to_vec()));
                 list.len().into()
             }
             ("LPUSH", [key, items @ ..]) => {
-                let list = self.list(key)?;
+                let list = self.list_mut(key)?;
                 items.iter().for_each(|item| list.push_front(item.to_vec()));
                 list.len().into()
             }
-            ("LPOP", [key]) => self.list(key)?.pop_front().into(),
-            ("RPOP", [key]) => self.list(key)?.pop_back().into(),
+            ("LPOP", [key]) => self.list_mut(key)?.pop_front().into(),
+            ("RPOP", [key]) => self.list_mut(key)?.pop_back().into(),
             ("LTRIM", [key, b"0", last]) => {
                 let keep = parse_number(last) as usize + 1;
-                self.list(key)?.truncate(keep);
+                self.list_mut(key)?.truncate(keep);
                 ExpectedReply::Value(ok())
             }
             ("LREM", [key, b"0", item]) => {
-                let list = self.list(key)?;
+                let list = self.list_mut(key)?;
                 let before = list.len();
                 list.retain(|one| one != item);
                 (before - list.len()).into()
             }
             ("LINSERT", [key, b"BEFORE", pivot, item]) => {
-                let list = self.list(key)?;
+                let list = self.list_mut(key)?;
                 match list.iter().position(|one| one == pivot) {
                     _ if list.is_empty() => 0i64.into(),
                     None => (-1i64).into(),
@@ -78,14 +78,14 @@ impl Model {
                 }
             }
             ("LMOVE", [from, to, b"LEFT", b"RIGHT"]) => {
-                let item = self.list(from)?.pop_front();
+                let item = self.list_mut(from)?.pop_front();
                 if let Some(item) = &item {
-                    self.list(to)?.push_back(item.clone());
+                    self.list_mut(to)?.push_back(item.clone());
                 }
                 item.into()
             }
             ("LRANGE", [key, b"0", b"-1"]) => {
-                let items = self.list(key)?.iter().map(bulk).collect();
+                let items = self.list_mut(key)?.iter().map(bulk).collect();
                 ExpectedReply::Value(Value::Array(items))
             }
             _ => unreachable!("{name} with {} arguments", args.len()),
@@ -95,28 +95,28 @@ impl Model {
     fn set_command(&mut self, name: &str, args: &[&[u8]]) -> Outcome {
         Ok(match (name, args) {
             ("SADD", [key, members @ ..]) => {
-                let set = self.set_of(key)?;
+                let set = self.set_mut(key)?;
                 let new = members.iter().filter(|member| set.insert(member.to_vec()));
                 new.count().into()
             }
             ("SREM", [key, members @ ..]) => {
-                let set = self.set_of(key)?;
+                let set = self.set_mut(key)?;
                 let removed = members.iter().filter(|member| set.remove(**member));
                 removed.count().into()
             }
             ("SPOP", [key]) => {
-                self.set_of(key)?;
+                self.set_mut(key)?;
                 ExpectedReply::MemberOf(key.to_vec())
             }
             ("SMOVE", [from, to, member]) => {
-                let moved = self.set_of(from)?.remove(*member);
+                let moved = self.set_mut(from)?.remove(*member);
                 if moved {
-                    self.set_of(to)?.insert(member.to_vec());
+                    self.set_mut(to)?.insert(member.to_vec());
                 }
                 moved.into()
             }
             ("SUNIONSTORE" | "SINTERSTORE" | "SDIFFSTORE", [to, one, other]) => {
-                let (one, other) = (self.set_of(one)?.clone(), self.set_of(other)?.clone());
+                let (one, other) = (self.set_mut(one)?.clone(), self.set_mut(other)?.clone());
                 let result = match name {
                     "SUNIONSTORE" => &one | &other,
                     "SINTERSTORE" => &one & &other,
@@ -133,14 +133,14 @@ impl Model {
     fn hash_command(&mut self, name: &str, args: &[&[u8]]) -> Outcome {
         Ok(match (name, args) {
             ("HSET", [key, pairs @ ..]) => {
-                let hash = self.hash(key)?;
+                let hash = self.hash_mut(key)?;
                 let new = pairs
                     .chunks(2)
                     .filter(|pair| hash.insert(pair[0].to_vec(), pair[1].to_vec()).is_none());
                 new.count().into()
             }
             ("HSETNX", [key, field, value]) => {
-                let hash = self.hash(key)?;
+                let hash = self.hash_mut(key)?;
                 let new = !hash.contains_key(*field);
                 if new {
                     hash.insert(field.to_vec(), value.to_vec());
@@ -148,18 +148,18 @@ impl Model {
                 new.into()
             }
             ("HDEL", [key, fields @ ..]) => {
-                let hash = self.hash(key)?;
+                let hash = self.hash_mut(key)?;
                 let removed = fields.iter().filter(|field| hash.remove(**field).is_some());
                 removed.count().into()
             }
             ("HINCRBY", [key, field, by]) => {
-                let hash = self.hash(key)?;
+                let hash = self.hash_mut(key)?;
                 let old = hash.get(*field).map_or(0, |text| parse_number(text));
                 let new = old + parse_number(by);
                 hash.insert(field.to_vec(), new.to_string().into_bytes());
                 new.into()
             }
-            ("HGET", [key, field]) => self.hash(key)?.get(*field).cloned().into(),
+            ("HGET", [key, field]) => self.hash_mut(key)?.get(*field).cloned().into(),
             _ => unreachable!("{name} with {} arguments", args.len()),
         })
     }
@@ -167,7 +167,7 @@ impl Model {
     fn sorted_set_command(&mut self, name: &str, args: &[&[u8]]) -> Outcome {
         Ok(match (name, args) {
             ("ZADD", [key, pairs @ ..]) => {
-                let members = self.scored(key)?;
+                let members = self.sorted_set_mut(key)?;
                 let new = pairs.chunks(2).filter(|pair| {
                     members
                         .insert(pair[1].to_vec(), parse_number(pair[0]))
@@ -176,20 +176,21 @@ impl Model {
                 new.count().into()
             }
             ("ZINCRBY", [key, by, member]) => {
-                let score = self.scored(key)?.entry(member.to_vec()).or_default();
+                let score = self.sorted_set_mut(key)?.entry(member.to_vec()).or_default();
                 *score += parse_number(by);
                 Some(score.to_string().into_bytes()).into()
             }
             ("ZREM", [key, removed @ ..]) => {
-                let members = self.scored(key)?;
+                let members = self.sorted_set_mut(key)?;
                 let removed = removed
                     .iter()
                     .filter(|member| members.remove(**member).is_some());
                 removed.count().into()
             }
             ("ZPOPMIN", [key]) => {
-                let members = self.scored(key)?;
-                // Equal scores come in the order of members, as the map has them.
+                let members = self.sorted_set_mut(key)?;
+                // Of members with equal scores, the lexicographically smallest is popped, which is also the first in
+                // the map.
                 let least = members.iter().min_by_key(|(_, score)| **score);
                 let mut reply = Vec::new();
                 if let Some((member, score)) = least.map(|(member, score)| (member.clone(), *score))
@@ -200,8 +201,8 @@ impl Model {
                 ExpectedReply::Value(Value::Array(reply))
             }
             ("ZUNIONSTORE", [to, b"2", one, other]) => {
-                let mut sum = self.scored(one)?.clone();
-                for (member, score) in self.scored(other)?.clone() {
+                let mut sum = self.sorted_set_mut(one)?.clone();
+                for (member, score) in self.sorted_set_mut(other)?.clone() {
                     *sum.entry(member).or_default() += score;
                 }
                 let count = sum.len();

@@ -1,4 +1,4 @@
-//! Strings of the model.
+//! The model's string commands.
 
 use super::{
     Bytes, Content, Deadline, Entry, ExpectedReply, Model, Outcome, WrongType, is_short_lived,
