@@ -20,7 +20,7 @@ fn main() {
     println!("cargo:rustc-env=QUORATE_BUILD_COMMIT={commit:.8}");
 }
 
-/// The checked-out commit, in release builds only: each new commit recompiles the crate.
+/// The checked-out commit. Only release builds record it, because each new commit would recompile the crate.
 fn git_commit() -> Option<String> {
     // A copy of the sources may lie inside another project's repository.
     if env::var("PROFILE").ok()? != "release" || !Path::new(".git").exists() {
@@ -45,9 +45,9 @@ fn git_commit() -> Option<String> {
     rev_parse(&["HEAD"])
 }
 
-/// mimalloc with size classes of 24, 40 and 56 bytes, which most keys fit and `src/rt/memory.rs` counts on.
-/// `libmimalloc-sys` has no option for that, so only its sources are used. `src/bin/quorate/mimalloc.rs` links the
-/// result: a crate that depends on the library does not get it.
+/// Builds mimalloc with additional size classes of 24, 40 and 56 bytes. Most keys fit these, and `src/rt/memory.rs`
+/// relies on them. `libmimalloc-sys` has no option for that, so only its sources are used. Only the server binary links
+/// the result (`src/bin/quorate/mimalloc.rs`); a crate that depends on the library does not get it.
 fn build_mimalloc() {
     let include = env::var("DEP_MIMALLOC_INCLUDE_DIR").expect("libmimalloc-sys names its headers");
     cc::Build::new()

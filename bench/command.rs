@@ -24,7 +24,7 @@ pub fn measure(criterion: &mut Criterion) {
     ];
     for (name, bytes) in &requests {
         let mut decoder = Decoder::default();
-        decoder.decode(bytes).expect("the request is whole");
+        decoder.decode(bytes).expect("the request is complete");
         let args = Args::new(bytes, decoder.spans());
         group.bench_function(format!("resolve {name}"), |bencher| {
             bencher.iter(|| resolve(black_box(args)).is_ok());
@@ -36,7 +36,7 @@ pub fn measure(criterion: &mut Criterion) {
     let options = rule_options(&Config::default());
     let request = encode_request(&[b"GET", b"shop:basket:000000012345"]);
     let mut decoder = Decoder::default();
-    decoder.decode(&request).expect("the request is whole");
+    decoder.decode(&request).expect("the request is complete");
     let args = Args::new(&request, decoder.spans());
     let get = resolve(args).expect("a command");
     for (name, rules) in [

@@ -5,7 +5,7 @@ use std::hint::black_box;
 use criterion::Criterion;
 use quorate::data::keyspace::{ChangeSink, Keyspace, WriteHandle};
 
-/// Key counts that fit in the L2 cache, and that fit in no cache.
+/// Two key counts: one that fits in the L2 cache, and one that fits in no CPU cache.
 const KEY_COUNTS: [(&str, usize); 2] = [("1k keys", 1_000), ("1M keys", 1_000_000)];
 
 const NOW_MS: u64 = 1_700_000_000_000;
@@ -20,7 +20,7 @@ fn key(number: usize) -> [u8; 16] {
     key
 }
 
-/// Numbers below `count` in an order that no prefetcher guesses.
+/// Returns a generator of indexes below `count`, in an order that the CPU's prefetcher cannot predict.
 fn random_indexes(count: usize) -> impl FnMut() -> usize {
     let mut state = 0x9E37_79B9_7F4A_7C15_u64;
     move || {

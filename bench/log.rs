@@ -17,11 +17,11 @@ fn time_appends(directory: &Path, count: u64, payload: &Bytes, sync: bool) -> Du
     let doorbell = Doorbell::new().expect("an eventfd");
     let runtime = Runtime::new(rt::Backend::Uring, doorbell);
     runtime
-        .expect("the kernel gives an io_uring")
+        .expect("io_uring is available")
         .run(async |ring| {
             let opened = log::open(directory, Backend::Segment, Options::default(), &mut |_| {});
             let (log, _) = opened.expect("the log opens");
-            // Not timed: the first append after opening also updates the shutdown marker.
+            // Not timed: the first append after opening also updates the log's clean-shutdown marker.
             ring.drive(append_all(&*log, 1, payload, sync)).await;
             let elapsed = ring.drive(append_all(&*log, count, payload, sync)).await;
             let closed = ring.drive(log.close()).await;
@@ -54,7 +54,7 @@ async fn append_all(log: &dyn Log, count: u64, payload: &Bytes, sync: bool) -> D
         };
         log.append(vec![record], Box::new(notify));
         let appended = appended.await.expect("the log answers");
-        appended.expect("the disk takes it");
+        appended.expect("the append succeeds");
         if index % PURGE_EVERY == 0 {
             elapsed += started.elapsed();
             log.purge(position).await.expect("the log is purged");

@@ -32,7 +32,7 @@ fn main() {
     criterion.final_summary();
 }
 
-/// A request as clients send it.
+/// Encodes a request in RESP, as clients send it.
 fn encode_request(words: &[&[u8]]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
     for word in words {

@@ -1,4 +1,4 @@
-//! Round trips between two cores, either spinning or sleeping between messages.
+//! Round trips over the mesh (the message queues between cores), with the cores spinning or sleeping between messages.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ const SLEEP_MAX: Duration = Duration::from_secs(1);
 const STOP: u64 = u64::MAX;
 
 fn runtime(doorbell: Doorbell) -> Runtime {
-    Runtime::new(Backend::Uring, doorbell).expect("the kernel gives an io_uring")
+    Runtime::new(Backend::Uring, doorbell).expect("io_uring is available")
 }
 
 /// Waits for the next message, by sleeping or by polling.
@@ -25,9 +25,9 @@ async fn receive(mesh: &mut Mesh<u64>, ring: &Ring, sleeps: bool) -> u64 {
             rt::yield_now().await;
             continue;
         }
-        let (mut completions, has_mail) = (Vec::new(), || mesh.has_messages());
-        let rested = ring.submit_and_wait(&mut completions, false, SLEEP_MAX, has_mail);
-        rested.await.expect("the ring works");
+        let (mut completions, has_messages) = (Vec::new(), || mesh.has_messages());
+        let waited = ring.submit_and_wait(&mut completions, false, SLEEP_MAX, has_messages);
+        waited.await.expect("the ring works");
     }
 }
 

@@ -29,7 +29,7 @@ pub fn measure(criterion: &mut Criterion) {
                 while !rest.is_empty() {
                     let Ok(Decoded::Request(used) | Decoded::Inline(used)) = decoder.decode(rest)
                     else {
-                        panic!("the pipeline is whole");
+                        panic!("the pipeline holds only complete requests");
                     };
                     black_box(decoder.spans());
                     rest = &rest[used..];

@@ -1,4 +1,4 @@
-//! Compares embedded calls with network clients of the same node: see `README.md` here.
+//! Compares the throughput of in-process calls with that of network clients of the same node. See `perf/README.md`.
 //!
 //! `cargo bench --bench embedded` prints a Markdown table. The node runs on CPU 0 and the caller on CPU 1, unless a row
 //! says otherwise. Needs `redis-benchmark`.
@@ -148,7 +148,7 @@ impl Bench {
         rate
     }
 
-    /// The rate with `count` batches in flight.
+    /// Operations per second with `count` batches in flight.
     fn batch_rate(&self, command: &str, count: usize) -> f64 {
         measure_rate(|done| {
             let batches = (0..count).map(|batch| {

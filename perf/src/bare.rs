@@ -1,11 +1,11 @@
 //! A minimal server that only receives and replies. It gives the upper bound for any server when the client is the
-//! bottleneck, as `redis-benchmark` is at P=1.
+//! bottleneck, as `redis-benchmark` is without pipelining.
 //!
 //! Like redis-server, it has one thread on epoll. It stores nothing: `GET` always returns the same value, `CONFIG` a
-//! fixed setting for `redis-benchmark`, `PING` `+PONG`, and everything else `+OK`. By contrast, `ceiling` never sleeps,
-//! and serves only this tool's loads.
+//! fixed setting for `redis-benchmark`, `PING` `+PONG`, and everything else `+OK`. By contrast, the server in `ceiling`
+//! never sleeps, and serves only this tool's loads.
 //!
-//! With followers, it replies to a `SET` once a majority has it on disk ([`Replicas`]). Writes that arrive while an
+//! With followers, it replies to a `SET` once a majority has it on disk ([`Replicas`]). Writes that arrive while a log
 //! entry is in flight form the next entry.
 
 use std::io::{self, Read, Write};
@@ -31,7 +31,8 @@ struct Client {
     replies: Vec<u8>,
 }
 
-/// The writes and clients of the next entry, and the clients that wait for the entry in flight (`sent`).
+/// The writes collected for the next log entry (`bytes`), the clients that sent them (`clients`), and the clients that
+/// wait for the entry in flight (`sent`).
 #[derive(Default)]
 struct PendingWrites {
     bytes: Vec<u8>,
@@ -220,7 +221,7 @@ mod tests {
         let expected = b"$3\r\nxxx\r\n+PONG\r\n+OK\r\n";
         for cut in 0..requests.len() {
             for part in [&requests[..cut], &requests[cut..]] {
-                socket.write_all(part).expect("it is open");
+                socket.write_all(part).expect("the socket is open");
             }
             let mut replies = vec![0; expected.len()];
             socket.read_exact(&mut replies).expect("all replies");

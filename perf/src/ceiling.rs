@@ -1,7 +1,7 @@
-//! The ideal server: answers by counting bytes, keeps nothing.
+//! An ideal server: it stores nothing, and finds the end of a request by counting bytes instead of parsing.
 //!
-//! It knows one request length and one reply. The closed loop's rate against it is the limit of client, kernel and
-//! loopback together: no server can be measured above that.
+//! All requests must have the same length, and all get the same reply. The closed loop's rate against this server is
+//! the combined limit of client, kernel and loopback: no server can be measured above it.
 
 use std::net::TcpListener;
 
@@ -10,7 +10,8 @@ use crate::socket_ring::{Event, SocketRing};
 /// The maximum number of replies per send.
 const REPLIES_PER_SEND: usize = 1024;
 
-/// Serves rounds of `connections` connections on `listener` until the process is ended.
+/// Serves one run after another until the process is killed. Each run accepts `connections` connections on `listener`,
+/// and ends when all have closed.
 ///
 /// # Errors
 /// If the ring cannot be created or `accept` fails.

@@ -11,10 +11,10 @@ use crate::workload::Workload;
 pub struct Batch {
     from: usize,
     to: usize,
-    outstanding: u64,
+    outstanding_units: u64,
     has_received: bool,
-    verified: bool,
-    /// Received bytes of a first batch, until it is complete.
+    is_first_batch_verified: bool,
+    /// The reply bytes received for the connection's first batch, kept until the batch is complete and compared.
     first_batch_bytes: Vec<u8>,
 }
 
@@ -23,11 +23,11 @@ impl Batch {
     pub fn start(&mut self, workload: &Workload, from: usize, to: usize) {
         self.from = from;
         self.to = to;
-        self.outstanding = workload.reply_units(from, to);
+        self.outstanding_units = workload.reply_units(from, to);
         self.has_received = false;
     }
 
-    /// Takes a received chunk; true when the batch is complete.
+    /// Consumes a received chunk of reply bytes. Returns true when the batch is complete.
     ///
     /// # Errors
     /// The chunk does not match the expected replies.
@@ -38,21 +38,21 @@ impl Batch {
                 return Err(unexpected_reply("a reply of another kind", chunk));
             }
         }
-        if !self.verified {
+        if !self.is_first_batch_verified {
             self.first_batch_bytes.extend_from_slice(chunk);
         }
         let units = workload.count_reply_units(chunk);
-        self.outstanding = self
-            .outstanding
+        self.outstanding_units = self
+            .outstanding_units
             .checked_sub(units)
             .ok_or_else(|| unexpected_reply("more than the replies asked for", chunk))?;
-        if self.outstanding > 0 {
+        if self.outstanding_units > 0 {
             return Ok(false);
         }
         if chunk[chunk.len() - 1] != b'\n' {
             return Err(unexpected_reply("replies cut off", chunk));
         }
-        if !self.verified {
+        if !self.is_first_batch_verified {
             self.verify(workload)?;
         }
         Ok(true)
@@ -70,7 +70,7 @@ impl Batch {
 
     /// Whether replies are outstanding.
     pub fn is_pending(&self) -> bool {
-        self.outstanding > 0
+        self.outstanding_units > 0
     }
 
     fn verify(&mut self, workload: &Workload) -> Result<(), String> {
@@ -87,7 +87,7 @@ impl Batch {
                 &self.first_batch_bytes[at..],
             ));
         }
-        self.verified = true;
+        self.is_first_batch_verified = true;
         self.first_batch_bytes = Vec::new();
         Ok(())
     }
@@ -106,18 +106,18 @@ mod tests {
     use crate::workload::WorkloadSpec;
 
     fn set_workload() -> Workload {
-        let shape = WorkloadSpec {
+        let spec = WorkloadSpec {
             command: Command::Set,
             keys: 10,
             value_bytes: 8,
             requests: 8,
             seed: 3,
         };
-        Workload::random(&shape)
+        Workload::random(&spec)
     }
 
     #[test]
-    fn a_batch_is_complete_when_all_its_bytes_are_there() {
+    fn a_batch_is_complete_when_all_reply_bytes_have_arrived() {
         let workload = set_workload();
         let mut batch = Batch::default();
         batch.start(&workload, 0, 2);

@@ -37,7 +37,7 @@ pub struct Plan {
 pub struct Outcome {
     pub replies: u64,
     pub window: Duration,
-    /// Share of the window in which the client had nothing to do, 0 to 1; unknown if it slept.
+    /// The fraction of the window in which the client had nothing to do, 0 to 1. `None` with [`Wait::Sleep`].
     pub idle_share: Option<f64>,
     /// Latency in ns of the batches that started and ended in the window.
     pub latency: Histogram<u64>,
@@ -45,7 +45,7 @@ pub struct Outcome {
     pub client_cpu_ns: u64,
 }
 
-/// Runs warm-up and window.
+/// Runs the warm-up, then the measurement window.
 ///
 /// # Errors
 /// A wrong reply, a closed or stalled connection, or a failed system call.
@@ -99,7 +99,7 @@ struct Load<'run> {
     wait: Wait,
     /// Where the next batch begins in the workload.
     cursor: usize,
-    /// Requests sent, over all rounds of the workload.
+    /// Requests sent, summed over all passes through the workload.
     sent: usize,
     /// Stop after one pass over the workload.
     single_pass: bool,

@@ -20,7 +20,7 @@ pub enum Command {
     SetWait {
         sets: usize,
     },
-    /// `WAIT 1 0`: answers once one replica has all that this connection wrote.
+    /// `WAIT 1 0`: replies once one replica has acknowledged all writes of this connection.
     Wait,
     Incr,
     Mset,
@@ -32,11 +32,11 @@ pub enum Command {
 }
 
 impl Command {
-    /// Parses a name of `--command`; `mixed` takes the share of reads from `get_percent`,
-    /// `set-wait` the writes of a batch from `pipeline`.
+    /// Parses the value of `--command`. `get_percent` is the percentage of reads for `mixed`, and `pipeline` the number
+    /// of writes per batch for `set-wait`.
     ///
     /// # Errors
-    /// Names the known commands when `name` is none of them.
+    /// If `name` is unknown. The message lists the known commands.
     pub fn parse(name: &str, get_percent: u8, pipeline: usize) -> Result<Self, String> {
         Ok(match name {
             "get" => Self::Get,
@@ -58,7 +58,8 @@ impl Command {
         })
     }
 
-    /// How replies are counted: `INCR` and `LPUSH` answer numbers of varying width.
+    /// The unit in which replies are counted: lines for `INCR` and `LPUSH`, which return numbers of varying width, and
+    /// otherwise bytes.
     pub fn counting(self) -> Counting {
         match self {
             Self::Incr | Self::Lpush => Counting::Lines,
@@ -67,7 +68,7 @@ impl Command {
     }
 
     /// Whether every reply is known byte by byte beforehand.
-    pub fn replies_known(self) -> bool {
+    pub fn has_predictable_replies(self) -> bool {
         matches!(
             self,
             Self::Get
@@ -80,7 +81,8 @@ impl Command {
         )
     }
 
-    /// The number of requests in a batch of `pipeline` counted operations.
+    /// The number of requests in a batch of `pipeline` operations: one more for `SetWait`, whose `WAIT` is not counted
+    /// as an operation.
     pub fn batch_requests(self, pipeline: usize) -> usize {
         pipeline + usize::from(matches!(self, Self::SetWait { .. }))
     }

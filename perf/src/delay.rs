@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use crate::socket_ring;
 
-/// Forwards every connection to `target`, for ever.
+/// Forwards every connection to `target`, with `delay` in each direction. Returns only on an error.
 pub fn serve(listener: &TcpListener, target: SocketAddr, delay: Duration) -> io::Result<()> {
     loop {
         let (near, _) = listener.accept()?;
-        // The target is not up yet: the caller sees its connection closed, and retries.
+        // If the target is not up yet, the client sees its connection closed, and retries.
         let Ok(far) = TcpStream::connect(target) else {
             continue;
         };
@@ -43,7 +43,7 @@ fn forward(mut from: TcpStream, mut to: TcpStream, delay: Duration) -> io::Resul
                 break;
             }
         }
-        // It fails only if the connection has ended already.
+        // Shutdown fails only if the connection has already ended.
         let _ = to.shutdown(Shutdown::Both);
     });
     Ok(())

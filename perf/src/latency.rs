@@ -13,12 +13,12 @@ pub fn histogram() -> Result<Histogram<u64>, String> {
     Histogram::new_with_bounds(1, LATENCY_NS_MAX, 3).map_err(|error| error.to_string())
 }
 
-/// Adds one latency; one too short for the clock counts as a nanosecond.
+/// Records a latency. One below the clock's resolution counts as 1 ns.
 pub fn record(histogram: &mut Histogram<u64>, latency_ns: u64) {
     histogram.saturating_record(latency_ns.max(1));
 }
 
-/// `"name_us": {"p50": .., ..}`, in microseconds.
+/// Formats the percentiles as a JSON field, in microseconds: `"<name>_us": {"p50": .., ..}`.
 pub fn json(name: &str, histogram: &Histogram<u64>) -> String {
     let us = |quantile| histogram.value_at_quantile(quantile) as f64 / 1000.0;
     format!(

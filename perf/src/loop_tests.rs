@@ -1,4 +1,4 @@
-//! Both loops, spinning and sleeping, against the ideal server.
+//! Tests the closed and the open loop, each spinning and sleeping, against the ideal server in `ceiling`.
 
 use std::net::{SocketAddr, TcpListener};
 use std::time::Duration;
@@ -22,7 +22,7 @@ fn set_workload() -> Workload {
     })
 }
 
-/// Serves until the tests end.
+/// Starts the ideal server on a thread that runs until the test process exits, and returns its address.
 fn ideal_server() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();

@@ -62,7 +62,7 @@ delay:    --to PORT --delay-us 500 (each way)
 commands: get set mixed set-wait incr mset lpush hset sadd zadd ping
 ";
 
-/// Requests encoded before a run; more than fit a core's cache at 32-byte values.
+/// The number of requests encoded before a run. With 32-byte values, they exceed a core's cache.
 const REQUESTS: usize = 1 << 17;
 
 fn main() -> ExitCode {
@@ -124,8 +124,8 @@ fn connections(options: &mut Options) -> Result<usize, String> {
 
 fn run_closed_loop(mut options: Options) -> Result<(), String> {
     let pipeline = options.take("pipeline", 1)?.clamp(1, REQUESTS / 2);
-    let shape = workload_spec(&mut options, pipeline)?;
-    let batch = shape.command.batch_requests(pipeline);
+    let spec = workload_spec(&mut options, pipeline)?;
+    let batch = spec.command.batch_requests(pipeline);
     let plan = closed_loop::Plan {
         address: address(&mut options)?,
         connections: connections(&mut options)?,
@@ -136,7 +136,7 @@ fn run_closed_loop(mut options: Options) -> Result<(), String> {
         wait: options.take("wait", Wait::Spin)?,
     };
     options.finish()?;
-    let outcome = closed_loop::run(&plan, &Workload::random(&shape))?;
+    let outcome = closed_loop::run(&plan, &Workload::random(&spec))?;
     let idle_share = number_or_null(outcome.idle_share, 4);
     report(
         // A batch's `WAIT` is not counted.
@@ -178,12 +178,12 @@ fn run_open_loop(mut options: Options) -> Result<(), String> {
     if plan.wait == Wait::Sleep {
         socket_ring::minimize_timer_slack();
     }
-    let shape = workload_spec(&mut options, 1)?;
-    if shape.command.batch_requests(1) != 1 {
+    let spec = workload_spec(&mut options, 1)?;
+    if spec.command.batch_requests(1) != 1 {
         return Err("--command: only for closed, requests of a batch belong together".to_owned());
     }
     options.finish()?;
-    let outcome = open_loop::run(&plan, &Workload::random(&shape))?;
+    let outcome = open_loop::run(&plan, &Workload::random(&spec))?;
     report(
         outcome.latency.len(),
         outcome.window,
@@ -231,9 +231,9 @@ fn preload(mut options: Options) -> Result<(), String> {
         server_pids: Vec::new(),
         wait: Wait::Sleep,
     };
-    let shape = workload_spec(&mut options, 1)?;
+    let spec = workload_spec(&mut options, 1)?;
     options.finish()?;
-    let loaded = closed_loop::send_all(&plan, &Workload::every_key(shape.keys, shape.value_bytes))?;
+    let loaded = closed_loop::send_all(&plan, &Workload::every_key(spec.keys, spec.value_bytes))?;
     println!("{{\"keys\": {loaded}}}");
     Ok(())
 }
@@ -241,11 +241,11 @@ fn preload(mut options: Options) -> Result<(), String> {
 fn ceiling_server(mut options: Options) -> Result<(), String> {
     let address = address(&mut options)?;
     let connections = connections(&mut options)?;
-    let shape = workload_spec(&mut options, 1)?;
+    let spec = workload_spec(&mut options, 1)?;
     options.finish()?;
     let sample = Workload::random(&WorkloadSpec {
         requests: 1,
-        ..shape
+        ..spec
     });
     let reply = sample
         .replies(0, 1)

@@ -20,7 +20,7 @@ use crate::server_cpu::CpuMeter;
 use crate::socket_ring::{Event, SLEEP_MAX, SocketRing, Wait};
 use crate::workload::Workload;
 
-/// Requests due and unanswered, over all connections, at which the run counts as overloaded.
+/// The run counts as overloaded above this many requests, over all connections, that are due but unanswered.
 const BACKLOG_MAX: usize = 1_000_000;
 /// How long to wait for outstanding replies after the window.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -28,7 +28,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How requests are spaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Arrivals {
-    /// Exponential gaps: independent users.
+    /// Exponentially distributed gaps, as with independent users.
     Poisson,
     /// Equal gaps.
     Constant,
@@ -57,7 +57,7 @@ pub struct Outcome {
     pub client_cpu_ns: u64,
 }
 
-/// Runs warm-up, window and drain.
+/// Runs the warm-up and the measurement window, then waits for outstanding replies.
 ///
 /// # Errors
 /// An overloaded server, a wrong reply, a closed connection, or a failed system call.
@@ -94,16 +94,16 @@ pub fn run(plan: &Plan, workload: &Workload) -> Result<Outcome, String> {
 
 /// The send and reply progress of one connection.
 struct ConnectionState {
-    /// The next request of the workload to send, and the next to be answered.
+    /// Indexes into the workload: the next request to send, and the next to be answered.
     unsent: usize,
     unanswered: usize,
     /// Due times of the requests not yet sent, and of those not yet answered (sent or not).
     due_unsent: VecDeque<u64>,
     due_unanswered: VecDeque<u64>,
     sending: bool,
-    /// Reply units received after the last complete reply.
+    /// Bytes or lines (see `Counting`) received after the last complete reply.
     units: u64,
-    /// The last chunk ended inside a line, which `units` cannot show when it counts lines.
+    /// Whether the last chunk ended inside a line. `units` cannot show that when it counts lines.
     inside_line: bool,
 }
 
@@ -128,7 +128,7 @@ impl<'run> Load<'run> {
     fn new(plan: &Plan, workload: &'run Workload) -> Result<Self, String> {
         let ring = SocketRing::connect(plan.address, plan.connections)
             .map_err(|error| format!("connecting to {}: {error}", plan.address))?;
-        let lane = |index: usize| {
+        let state = |index: usize| {
             let offset = index * workload.len() / plan.connections;
             ConnectionState {
                 unsent: offset,
@@ -144,7 +144,7 @@ impl<'run> Load<'run> {
         Ok(Self {
             ring,
             workload,
-            connections: (0..plan.connections).map(lane).collect(),
+            connections: (0..plan.connections).map(state).collect(),
             random: Random::new(plan.seed),
             arrivals: plan.arrivals,
             mean_gap_ns: 1e9 / plan.rate,
@@ -163,7 +163,7 @@ impl<'run> Load<'run> {
         self.started.elapsed().as_nanos() as u64
     }
 
-    /// Sends due requests and handles completions. Returns the time at which it started.
+    /// Sends due requests if `arriving`, and handles completions. Returns the time at the start of the call.
     fn poll(&mut self, arriving: bool) -> Result<u64, String> {
         let now_ns = self.now_ns();
         if arriving {
@@ -204,9 +204,9 @@ impl<'run> Load<'run> {
     fn dispatch_due_requests(&mut self, now_ns: u64) -> Result<(), String> {
         while self.next_due_ns <= now_ns as f64 {
             let connection = self.random.below(self.connections.len() as u64) as usize;
-            let lane = &mut self.connections[connection];
-            lane.due_unsent.push_back(self.next_due_ns as u64);
-            lane.due_unanswered.push_back(self.next_due_ns as u64);
+            let state = &mut self.connections[connection];
+            state.due_unsent.push_back(self.next_due_ns as u64);
+            state.due_unanswered.push_back(self.next_due_ns as u64);
             self.backlog += 1;
             if self.backlog > BACKLOG_MAX {
                 return Err(format!("overloaded: {BACKLOG_MAX} requests unanswered"));
@@ -223,19 +223,19 @@ impl<'run> Load<'run> {
     /// Sends all that is due on `connection`, up to the end of the workload's buffer.
     fn send(&mut self, connection: usize) -> Result<(), String> {
         let now_ns = self.now_ns();
-        let lane = &mut self.connections[connection];
-        if lane.sending || lane.due_unsent.is_empty() {
+        let state = &mut self.connections[connection];
+        if state.sending || state.due_unsent.is_empty() {
             return Ok(());
         }
-        let from = lane.unsent;
-        let to = (from + lane.due_unsent.len()).min(self.workload.len());
-        for due_ns in lane.due_unsent.drain(..to - from) {
+        let from = state.unsent;
+        let to = (from + state.due_unsent.len()).min(self.workload.len());
+        for due_ns in state.due_unsent.drain(..to - from) {
             if self.window_ns.contains(&due_ns) {
                 latency::record(&mut self.send_lag, now_ns.saturating_sub(due_ns));
             }
         }
-        lane.unsent = if to == self.workload.len() { 0 } else { to };
-        lane.sending = true;
+        state.unsent = if to == self.workload.len() { 0 } else { to };
+        state.sending = true;
         self.ring
             .send(connection, self.workload.requests(from, to), true)
             .map_err(|error| format!("sending: {error}"))
@@ -248,30 +248,30 @@ impl<'run> Load<'run> {
         bytes: usize,
         received_ns: u64,
     ) -> Result<(), String> {
-        let lane = &mut self.connections[connection];
+        let state = &mut self.connections[connection];
         let chunk = self.ring.chunk(buffer, bytes);
-        let at_reply = lane.units == 0 && !lane.inside_line;
-        if at_reply && chunk[0] != self.workload.first_reply_byte(lane.unanswered) {
+        let at_reply = state.units == 0 && !state.inside_line;
+        if at_reply && chunk[0] != self.workload.first_reply_byte(state.unanswered) {
             return Err(unexpected_reply("a reply of another kind", chunk));
         }
-        lane.inside_line = chunk[chunk.len() - 1] != b'\n';
-        lane.units += self.workload.count_reply_units(chunk);
-        while let Some(due_ns) = lane.due_unanswered.front().copied() {
+        state.inside_line = chunk[chunk.len() - 1] != b'\n';
+        state.units += self.workload.count_reply_units(chunk);
+        while let Some(due_ns) = state.due_unanswered.front().copied() {
             let needed = self
                 .workload
-                .reply_units(lane.unanswered, lane.unanswered + 1);
-            if lane.units < needed {
+                .reply_units(state.unanswered, state.unanswered + 1);
+            if state.units < needed {
                 break;
             }
-            lane.units -= needed;
-            lane.due_unanswered.pop_front();
-            lane.unanswered = (lane.unanswered + 1) % self.workload.len();
+            state.units -= needed;
+            state.due_unanswered.pop_front();
+            state.unanswered = (state.unanswered + 1) % self.workload.len();
             self.backlog -= 1;
             if self.window_ns.contains(&due_ns) {
                 latency::record(&mut self.latency, received_ns.saturating_sub(due_ns));
             }
         }
-        if lane.due_unanswered.is_empty() && lane.units > 0 {
+        if state.due_unanswered.is_empty() && state.units > 0 {
             return Err(unexpected_reply("more than the replies asked for", chunk));
         }
         self.ring.recycle(buffer);

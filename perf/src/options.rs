@@ -8,7 +8,7 @@ use std::time::Duration;
 pub struct Options(BTreeMap<String, String>);
 
 impl Options {
-    /// Pairs up `arguments`.
+    /// Parses `arguments` as `--name value` pairs.
     ///
     /// # Errors
     /// An argument that is not an option, an option without a value, or a repeated option.
@@ -29,10 +29,10 @@ impl Options {
         Ok(Self(options))
     }
 
-    /// The value of `name`, or `default`.
+    /// Takes the value of the option `name`, or returns `default`.
     ///
     /// # Errors
-    /// When it does not parse.
+    /// If the value does not parse.
     pub fn take<T: FromStr>(&mut self, name: &str, default: T) -> Result<T, String> {
         match self.0.remove(name) {
             None => Ok(default),
@@ -42,7 +42,7 @@ impl Options {
         }
     }
 
-    /// Seconds, fractions allowed.
+    /// Takes a duration that is given in seconds, with fractions allowed.
     ///
     /// # Errors
     /// If the value is not a valid number of seconds.
@@ -51,10 +51,10 @@ impl Options {
             .map_err(|error| format!("--{name}: {error}"))
     }
 
-    /// A comma-separated list, empty by default. `what` names an item in error messages.
+    /// Takes a comma-separated list, empty by default. `what` names an item in error messages.
     ///
     /// # Errors
-    /// When one does not parse.
+    /// If an item does not parse.
     pub fn take_list<T: FromStr>(&mut self, name: &str, what: &str) -> Result<Vec<T>, String> {
         let list: String = self.take(name, String::new())?;
         list.split(',')
@@ -69,7 +69,7 @@ impl Options {
     /// Checks that every option was taken.
     ///
     /// # Errors
-    /// Names an unknown option.
+    /// If an option is left over, which means that it is unknown.
     pub fn finish(self) -> Result<(), String> {
         match self.0.keys().next() {
             None => Ok(()),

@@ -1,8 +1,8 @@
 //! Measures current memory latency.
 //!
-//! On a shared host the neighbours' use of the last-level cache and of memory does not show in
-//! `/proc/stat`, yet it can double what a server pays per key. A chain of dependent loads through
-//! more memory than the core's own caches hold shows it.
+//! On a shared host, other tenants' use of the last-level cache and of memory does not show in `/proc/stat`, yet it can
+//! double a server's CPU time per key. Pointer chasing through more memory than the core's private caches hold reveals
+//! it.
 
 use std::time::{Duration, Instant};
 
@@ -34,7 +34,7 @@ struct CacheLine {
     next: usize,
 }
 
-/// One cycle through all lines in random order (Sattolo's shuffle).
+/// Builds a linked list that visits all cache lines in one cycle, in random order (Sattolo's shuffle).
 fn chain(lines: usize) -> Vec<CacheLine> {
     let mut random = Random::new(5);
     let mut chain: Vec<CacheLine> = (0..lines).map(|next| CacheLine { next }).collect();

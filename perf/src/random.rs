@@ -1,4 +1,4 @@
-//! A small seeded generator (SplitMix64, Steele et al. 2014): loads must repeat exactly.
+//! A small seeded random number generator (SplitMix64, Steele et al. 2014), so that loads are reproducible.
 
 /// The generator's state.
 pub struct Random(u64);
@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn exponential_gaps_have_their_mean() {
+    fn exponential_samples_have_the_requested_mean() {
         let mut random = Random::new(1);
         let sum: f64 = (0..100_000).map(|_| random.exponential(10.0)).sum();
         assert!((sum / 100_000.0 - 10.0).abs() < 0.2);

@@ -23,23 +23,23 @@ const READ_BYTES: usize = 8 << 20;
 /// How long a follower may take to start listening.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The leader's view of all nodes, itself among them.
+/// The leader's view of all nodes, including itself.
 pub struct Replicas {
     nodes: Vec<Node>,
-    proposed: usize,
+    proposed_entries: usize,
 }
 
 /// A node's connection, and the number of entries on its disk.
 struct Node {
     socket: File,
-    written: usize,
+    written_entries: usize,
 }
 
 impl Replicas {
     /// Creates the leader's log at `log`, and connects to the followers at these loopback ports.
     ///
     /// # Errors
-    /// When the log cannot be made or a follower does not listen.
+    /// If the log cannot be created or a follower does not listen.
     pub fn connect(log: &Path, followers: &[u16]) -> io::Result<Replicas> {
         let (near, far) = UnixStream::pair()?;
         let log = create_log(log)?;
@@ -52,14 +52,14 @@ impl Replicas {
         }
         let nodes = sockets
             .into_iter()
-            .map(|socket| Node { socket, written: 0 });
+            .map(|socket| Node { socket, written_entries: 0 });
         Ok(Replicas {
             nodes: nodes.collect(),
-            proposed: 0,
+            proposed_entries: 0,
         })
     }
 
-    /// Descriptors that become readable when a node has written.
+    /// The nodes' sockets. One becomes readable when its node acknowledges a write.
     pub fn descriptors(&self) -> impl Iterator<Item = RawFd> {
         self.nodes.iter().map(|node| node.socket.as_raw_fd())
     }
@@ -69,7 +69,7 @@ impl Replicas {
     /// # Errors
     /// If a node has disconnected.
     pub fn propose(&mut self, entry: &[u8]) -> io::Result<()> {
-        self.proposed += 1;
+        self.proposed_entries += 1;
         let mut frame = Vec::with_capacity(4 + entry.len());
         frame.extend_from_slice(&(entry.len() as u32).to_le_bytes());
         frame.extend_from_slice(entry);
@@ -88,7 +88,7 @@ impl Replicas {
             return Ok(false);
         };
         let count = (&node.socket).read(&mut [0; 256])?;
-        node.written += count;
+        node.written_entries += count;
         match count {
             0 => Err(io::ErrorKind::UnexpectedEof.into()),
             _ => Ok(true),
@@ -97,7 +97,7 @@ impl Replicas {
 
     /// Whether a majority has every entry.
     pub fn is_committed(&self) -> bool {
-        let has = |node: &&Node| node.written == self.proposed;
+        let has = |node: &&Node| node.written_entries == self.proposed_entries;
         self.nodes.iter().filter(has).count() * 2 > self.nodes.len()
     }
 }
@@ -191,16 +191,16 @@ mod tests {
         let log = create_log(&folder.join("follower")).expect("a log");
         // The second follower never acknowledges.
         let mut replicas = Replicas::connect(&folder.join("leader"), &[port, port]).expect("nodes");
-        let (first, _) = listener.accept().expect("the first");
-        let _second = listener.accept().expect("the second");
+        let (first, _) = listener.accept().expect("the first follower");
+        let _second = listener.accept().expect("the second follower");
         std::thread::spawn(move || run_follower(&File::from(OwnedFd::from(first)), &log));
         let descriptors: Vec<_> = replicas.descriptors().collect();
-        assert!(replicas.is_committed(), "there is none yet");
+        assert!(replicas.is_committed(), "no entry is proposed yet");
         for entry in [&b"first"[..], &[7; 100_000]] {
-            replicas.propose(entry).expect("they are there");
+            replicas.propose(entry).expect("the nodes are connected");
             assert!(!replicas.is_committed());
-            assert!(replicas.read_acks(descriptors[0]).expect("its own disk"));
-            assert!(!replicas.is_committed(), "one of three");
+            assert!(replicas.read_acks(descriptors[0]).expect("the leader's ack"));
+            assert!(!replicas.is_committed(), "one of three is no majority");
             assert!(
                 replicas
                     .read_acks(descriptors[1])
@@ -208,13 +208,13 @@ mod tests {
             );
             assert!(replicas.is_committed());
         }
-        assert!(!replicas.read_acks(-1).expect("nobody's"));
-        let written = std::fs::read(folder.join("follower")).expect("it was written");
+        assert!(!replicas.read_acks(-1).expect("unknown descriptors are ignored"));
+        let written = std::fs::read(folder.join("follower")).expect("the follower's log");
         assert_eq!(&written[..9], b"\x05\0\0\0first");
         assert_eq!(
             written[PAGE_BYTES..][..104],
             [&100_000u32.to_le_bytes()[..], &[7; 100]].concat()
         );
-        std::fs::remove_dir_all(&folder).expect("it is ours");
+        std::fs::remove_dir_all(&folder).expect("the folder is removed");
     }
 }

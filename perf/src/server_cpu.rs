@@ -1,24 +1,24 @@
-//! CPU time of the measured servers, read from outside, and of the client itself.
+//! CPU time of the measured servers, read from `/proc`, and of the client itself.
 //!
-//! `/proc/PID/task/*/schedstat` counts nanoseconds on a CPU per thread, io_uring's kernel workers
-//! included. A thread that ends inside the window would take its time with it; then the coarser
-//! `/proc/PID/stat` (10 ms steps, ended threads included) is used.
+//! `/proc/PID/task/*/schedstat` counts nanoseconds on a CPU per thread, including io_uring's kernel workers. It loses
+//! the time of a thread that exits during the window. In that case the coarser `/proc/PID/stat` is used, which has 10
+//! ms steps but includes exited threads.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 
-/// Nanoseconds on a CPU so far, per thread of some processes.
+/// The CPU time that a set of processes has used so far, in nanoseconds: per thread, and in total.
 pub struct CpuTime {
     thread_ns: BTreeMap<(u32, u32), u64>,
     process_ns: u64,
 }
 
 impl CpuTime {
-    /// Reads the clocks of `pids`.
+    /// Reads the CPU time of the processes `pids`.
     ///
     /// # Errors
-    /// When a process is gone.
+    /// If a process has exited.
     pub fn read(pids: &[u32]) -> io::Result<Self> {
         let mut thread_ns = BTreeMap::new();
         let mut process_ns = 0;
@@ -66,7 +66,7 @@ impl CpuMeter {
     /// Starts measuring. With empty `pids`, only the client is measured.
     ///
     /// # Errors
-    /// When a process is gone.
+    /// If a process has exited.
     pub fn start(pids: &[u32]) -> Result<Self, String> {
         let read = |pids: &[u32]| CpuTime::read(pids).map_err(|error| format!("CPU time: {error}"));
         Ok(Self {
@@ -130,7 +130,7 @@ mod tests {
         let started = std::time::Instant::now();
         // Spins until the process has used 10 ms of CPU, however busy the machine is.
         while CpuTime::read(&pids).unwrap().since(&before) < 10_000_000 {
-            assert!(started.elapsed().as_secs() < 60, "no time of its own");
+            assert!(started.elapsed().as_secs() < 60, "the process's CPU time does not grow");
         }
     }
 }

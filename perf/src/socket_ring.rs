@@ -24,7 +24,7 @@ use io_uring::{IoUring, cqueue, opcode, squeue, types};
 
 const ENTER_GETEVENTS: u32 = 1;
 const BUFFER_GROUP: u16 = 0;
-/// Holds a whole batch of 64 values of 32 bytes several times over.
+/// The size of a receive buffer: several times the replies to a batch of 64 `GET`s of 32-byte values.
 const BUFFER_BYTES: usize = 16 * 1024;
 /// A power of two, as the kernel requires, and more than twice the connections that the benchmarks use.
 const BUFFER_COUNT: u16 = 256;
@@ -78,7 +78,7 @@ pub enum Event {
     },
     /// A send with `notify` has completed.
     Sent { connection: usize },
-    /// The other side of some connection closed.
+    /// The peer closed one of the connections.
     Closed,
 }
 
@@ -132,7 +132,7 @@ impl<'bytes> SocketRing<'bytes> {
     /// [`Event::Sent`] reports when the kernel has taken all of them.
     ///
     /// # Errors
-    /// When the ring refuses the entries already queued.
+    /// If the submission queue is full and submitting it fails.
     pub fn send(&mut self, connection: usize, bytes: &'bytes [u8], notify: bool) -> io::Result<()> {
         let descriptor = types::Fd(self.sockets[connection].as_raw_fd());
         let mut entry = opcode::Send::new(descriptor, bytes.as_ptr(), bytes.len() as u32)

@@ -1,13 +1,13 @@
 //! Pre-encoded requests, which the load loops cycle through.
 //!
-//! A [`Workload`] is a buffer of encoded requests over random keys, with the size of the reply
-//! that each must get. The load loops only slice it, so one operation costs the client two
-//! system calls' worth of kernel work and a few loads.
+//! A [`Workload`] is a buffer of encoded requests over random keys, with the size of the reply that each must get. The
+//! load loops only slice it, so one operation costs the client little more than the kernel's work for a send and a
+//! receive.
 //!
 //! Invariants
 //! - The generator is seeded, so the same options give the same bytes, and compared servers get identical loads.
-//! - A key's value depends on the key alone ([`crate::command::value_of`]), so a `GET` has one right answer
-//!   whatever `SET`s ran before it, and replies can be compared byte by byte.
+//! - A key's value depends on the key alone ([`crate::command::value_of`]), so a `GET` has one right answer whatever
+//!   `SET`s ran before it, and replies can be compared byte by byte.
 //! - Each data type has its own key prefix, so types never conflict. Strings use redis-benchmark's `key:%012d`, so that
 //!   its `GET`s hit the preloaded keys.
 
@@ -46,28 +46,28 @@ struct Replies {
 }
 
 impl Workload {
-    /// Encodes `shape` with random keys.
-    pub fn random(shape: &WorkloadSpec) -> Self {
-        let mut random = Random::new(shape.seed);
-        let mut builder = WorkloadBuilder::new(shape);
-        for _ in 0..shape.requests {
-            builder.push(shape, || random.below(shape.keys));
+    /// Encodes the requests that `spec` describes, with random keys.
+    pub fn random(spec: &WorkloadSpec) -> Self {
+        let mut random = Random::new(spec.seed);
+        let mut builder = WorkloadBuilder::new(spec);
+        for _ in 0..spec.requests {
+            builder.push(spec, || random.below(spec.keys));
         }
-        builder.finish(shape.command.counting())
+        builder.finish(spec.command.counting())
     }
 
     /// Encodes one `SET` for every key, in order, to preload a server.
     pub fn every_key(keys: u64, value_bytes: usize) -> Self {
-        let shape = WorkloadSpec {
+        let spec = WorkloadSpec {
             command: Command::Set,
             keys,
             value_bytes,
             requests: keys as usize,
             seed: 0,
         };
-        let mut builder = WorkloadBuilder::new(&shape);
+        let mut builder = WorkloadBuilder::new(&spec);
         for key in 0..keys {
-            builder.push(&shape, || key);
+            builder.push(&spec, || key);
         }
         builder.finish(Counting::Bytes)
     }
@@ -98,7 +98,7 @@ impl Workload {
         self.first_byte[request]
     }
 
-    /// Reply units in a received chunk.
+    /// The size of a received chunk in the workload's unit: bytes or lines.
     pub fn count_reply_units(&self, chunk: &[u8]) -> u64 {
         match self.counting {
             Counting::Bytes => chunk.len() as u64,
@@ -119,23 +119,23 @@ struct WorkloadBuilder {
 }
 
 impl WorkloadBuilder {
-    fn new(shape: &WorkloadSpec) -> Self {
+    fn new(spec: &WorkloadSpec) -> Self {
         Self {
-            bytes: Vec::with_capacity(shape.requests * (shape.value_bytes + 48)),
+            bytes: Vec::with_capacity(spec.requests * (spec.value_bytes + 48)),
             starts: vec![0],
             units: vec![0],
             replies: Replies {
                 bytes: Vec::new(),
                 starts: vec![0],
             },
-            has_exact_replies: shape.command.replies_known(),
-            first_byte: Vec::with_capacity(shape.requests),
-            mix_rng: Random::new(shape.seed ^ 0xc011),
+            has_exact_replies: spec.command.has_predictable_replies(),
+            first_byte: Vec::with_capacity(spec.requests),
+            mix_rng: Random::new(spec.seed ^ 0xc011),
         }
     }
 
-    fn push(&mut self, shape: &WorkloadSpec, next_key: impl FnMut() -> u64) {
-        let command = match shape.command {
+    fn push(&mut self, spec: &WorkloadSpec, next_key: impl FnMut() -> u64) {
+        let command = match spec.command {
             Command::Mixed { get_percent } if self.mix_rng.below(100) < u64::from(get_percent) => {
                 Command::Get
             }
@@ -145,11 +145,11 @@ impl WorkloadBuilder {
             Command::Mixed { .. } | Command::SetWait { .. } => Command::Set,
             other => other,
         };
-        let request = command.request(shape.value_bytes, next_key);
+        let request = command.request(spec.value_bytes, next_key);
         request.encode(&mut self.bytes);
         self.starts.push(self.bytes.len());
         self.first_byte.push(request.reply[0]);
-        let units = match shape.command.counting() {
+        let units = match spec.command.counting() {
             Counting::Bytes => request.reply.len() as u64,
             Counting::Lines => 1,
         };
@@ -177,7 +177,7 @@ mod tests {
     use super::*;
     use crate::command::value_of;
 
-    fn shape(command: Command) -> WorkloadSpec {
+    fn spec(command: Command) -> WorkloadSpec {
         WorkloadSpec {
             command,
             keys: 100,
@@ -191,7 +191,7 @@ mod tests {
     fn a_get_is_encoded_in_resp_with_its_expected_reply() {
         let workload = Workload::random(&WorkloadSpec {
             keys: 1,
-            ..shape(Command::Get)
+            ..spec(Command::Get)
         });
         let value = String::from_utf8(value_of(0, 4)).unwrap();
         assert_eq!(
@@ -207,7 +207,7 @@ mod tests {
 
     #[test]
     fn a_mixed_load_counts_each_reply_by_its_own_length() {
-        let workload = Workload::random(&shape(Command::Mixed { get_percent: 50 }));
+        let workload = Workload::random(&spec(Command::Mixed { get_percent: 50 }));
         let replies = workload.replies(0, 64).unwrap();
         assert_eq!(workload.reply_units(0, 64), replies.len() as u64);
         let reads = (0..64)
@@ -220,7 +220,7 @@ mod tests {
     fn each_batch_of_writes_ends_in_a_wait() {
         let workload = Workload::random(&WorkloadSpec {
             requests: 6,
-            ..shape(Command::SetWait { sets: 2 })
+            ..spec(Command::SetWait { sets: 2 })
         });
         for batch in [0, 3] {
             let replies = workload.replies(batch, batch + 3).unwrap();
@@ -231,8 +231,8 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_counted_in_lines() {
-        let workload = Workload::random(&shape(Command::Incr));
+    fn integer_replies_are_counted_in_lines() {
+        let workload = Workload::random(&spec(Command::Incr));
         assert_eq!(workload.count_reply_units(b":1\r\n:100\r\n:2"), 2);
         assert_eq!(workload.reply_units(0, 64), 64);
         assert!(workload.replies(0, 1).is_none());
@@ -241,14 +241,14 @@ mod tests {
     #[test]
     fn the_same_seed_gives_the_same_bytes() {
         let (one, two) = (
-            Workload::random(&shape(Command::Set)),
-            Workload::random(&shape(Command::Set)),
+            Workload::random(&spec(Command::Set)),
+            Workload::random(&spec(Command::Set)),
         );
         assert_eq!(one.requests(0, 64), two.requests(0, 64));
     }
 
     #[test]
-    fn loading_touches_every_key_once() {
+    fn the_preload_workload_sets_every_key_once() {
         let workload = Workload::every_key(3, 4);
         assert_eq!(workload.len(), 3);
         assert!(

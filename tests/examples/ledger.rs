@@ -175,7 +175,7 @@ impl Drop for Member {
 /// An operation and its result.
 #[derive(Debug, Clone)]
 enum LedgerOp {
-    /// From, to, amount and result.
+    /// Source account, destination account, amount and result.
     Transfer(usize, usize, i64, TransferResult),
     /// The number of transfers, then all balances.
     Read(Vec<i64>),
@@ -325,7 +325,7 @@ fn run_bank() -> AppResult<()> {
     std::fs::remove_dir_all(folder)?;
     let check = |history: &[_]| check_operations_timeout(history, Duration::from_secs(60));
     println!(
-        "{} things were done, as by one: {:?}",
+        "{} operations, linearizability check: {:?}",
         history.len(),
         check(&history)
     );
@@ -342,7 +342,7 @@ fn run_bank() -> AppResult<()> {
             OPENING_BALANCE * ACCOUNTS as i64
         );
     }
-    println!("{} times nobody missed a cent", reads.len());
+    println!("{} reads saw the correct total", reads.len());
     // The checker must detect a missing cent.
     reads[0][1] -= 1;
     assert_eq!(check(&history), CheckResult::Illegal);

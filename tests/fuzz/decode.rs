@@ -13,14 +13,14 @@ struct DecodedStream {
     error: Option<String>,
 }
 
-/// Decodes `bytes` at once and in pieces, whose size `split` selects.
+/// Decodes `bytes` all at once and in chunks, and compares the results. `split` selects the chunk size.
 ///
 /// # Panics
 /// When one of the properties above does not hold.
 pub fn check(split: u8, bytes: &[u8]) {
     let whole = decode(bytes, bytes.len().max(1));
     let pieces = decode(bytes, usize::from(split % 61) + 1);
-    assert_eq!(whole, pieces, "cut into pieces of {}", split % 61 + 1);
+    assert_eq!(whole, pieces, "split into chunks of {}", split % 61 + 1);
     let again = decode(&encode(&whole.requests), usize::MAX);
     assert_eq!(again.requests, whole.requests);
     assert_eq!(again.error, None);

@@ -15,7 +15,7 @@ fn serialize(value: &Value) -> Vec<u8> {
     out
 }
 
-/// `version` selects the file header, unless the input has one.
+/// Reads `data` as an RDB file. Unless it starts with a file header, `version` selects one to prepend.
 pub fn check(version: u8, data: &[u8]) {
     let limits = EncodingLimits::default();
     let magic = match version % 4 {
@@ -44,7 +44,7 @@ pub fn check(version: u8, data: &[u8]) {
                 };
                 assert!(value.heap_bytes() <= file.len() * HEAP_BYTES_PER_INPUT_BYTE_MAX + 4096);
                 let first = serialize(&value);
-                let again = read_value(&first, Dialect::Redis, &limits).expect("what was written");
+                let again = read_value(&first, Dialect::Redis, &limits).expect("a serialized value can be read back");
                 assert!(
                     serialize(&again) == first,
                     "the value changed in a round trip"

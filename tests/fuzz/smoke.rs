@@ -63,7 +63,8 @@ fn the_rdb_reader_survives_mutated_input() {
     run_target(&seeds, ROUNDS / 2, rdb::check);
 }
 
-/// Checks each seed input with every `split` value, then `rounds` mutations.
+/// Runs `check` on each seed input with every value of its first argument (the read size or RDB version), then on
+/// `rounds` mutated inputs.
 fn run_target(seeds: &[Vec<u8>], rounds: u64, check: fn(u8, &[u8])) {
     for seed in seeds {
         for split in 0..=u8::MAX {

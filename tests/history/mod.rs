@@ -55,7 +55,7 @@ pub fn to_json_lines(events: &[Event]) -> String {
 }
 
 pub fn check(events: &[Event], workload: Workload) -> Report {
-    let history = History::from_json(&to_json_lines(events)).expect("our own lines");
+    let history = History::from_json(&to_json_lines(events)).expect("the generated history parses");
     let options = Opts {
         timeout: Duration::from_secs(20),
         // The single-key checks verify separately that every key is linearizable.

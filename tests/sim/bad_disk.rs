@@ -15,7 +15,8 @@ use crate::workload::Worker;
 /// Simulated time within which every node has to serve again.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// Degrades all stores of one machine, then restarts the leader while that disk is still degraded.
+/// Stalls or fills all stores (log, votes and checkpoints) of one machine, then restarts the leader while that disk is
+/// still degraded.
 pub async fn scenario(cluster: &Rc<Cluster>, client: &impl Fn(u64) -> Worker) -> Option<()> {
     let leader = || cluster.machines.iter().find(|machine| machine.is_leader());
     let victim = [leader()?, cluster.random_machine()][sim::below(2) as usize];
@@ -24,7 +25,7 @@ pub async fn scenario(cluster: &Rc<Cluster>, client: &impl Fn(u64) -> Worker) ->
     }
     let health = [Health::Stalled, Health::Full][sim::below(2) as usize];
     if sim::below(2) == 0 {
-        // The successor may be the victim, which accepts and then cannot save its vote.
+        // The transfer may pick the victim, which accepts it and then cannot persist its vote.
         Device::Votes.set(victim.number, health);
         transfer_leadership(cluster);
         sleep_random_ms(200, 300).await;
@@ -45,7 +46,7 @@ pub async fn scenario(cluster: &Rc<Cluster>, client: &impl Fn(u64) -> Worker) ->
         None => cluster.report_violation(format!("{condition} and no other node leads")),
     }
     if sim::below(3) == 0 {
-        // The backlog that builds up on a blocked core must not prevent its recovery.
+        // The backlog that builds up during a long disk outage must not prevent the node's recovery.
         sleep_random_ms(60_000, 90_000).await;
     }
     outages::end_all(victim);

@@ -113,7 +113,7 @@ fn check_key(key: u64, ops: &[&KeyRequest]) -> Result<(), String> {
 }
 
 /// Checks that every key is linearizable.
-pub fn linearizable_keys(ops: &[KeyRequest]) -> Result<(), String> {
+pub fn check_linearizable_keys(ops: &[KeyRequest]) -> Result<(), String> {
     let mut keys: BTreeMap<u64, Vec<&KeyRequest>> = BTreeMap::new();
     for request in ops {
         // A read without a reply constrains nothing.
@@ -142,7 +142,7 @@ pub fn linearizable_keys(ops: &[KeyRequest]) -> Result<(), String> {
     Ok(())
 }
 
-fn serializable(events: &[Event], workload: Workload) -> Result<(), String> {
+fn check_serializable(events: &[Event], workload: Workload) -> Result<(), String> {
     let report = check(events, workload);
     match report.valid {
         Valid::True => Ok(()),
@@ -158,7 +158,7 @@ fn serializable(events: &[Event], workload: Workload) -> Result<(), String> {
 }
 
 /// Checks that each stream entry went to one consumer of its group, and was not redelivered after `XACK`.
-pub fn stream_deliveries(deliveries: &[StreamDelivery]) -> Result<(), String> {
+pub fn check_stream_deliveries(deliveries: &[StreamDelivery]) -> Result<(), String> {
     let mut owners: BTreeMap<(u64, &str), u64> = BTreeMap::new();
     for delivery in deliveries {
         let owner = *owners
@@ -166,7 +166,7 @@ pub fn stream_deliveries(deliveries: &[StreamDelivery]) -> Result<(), String> {
             .or_insert(delivery.client);
         if owner != delivery.client || delivery.was_acked {
             return Err(format!(
-                "a group gave an entry twice: {delivery:?}, first to {owner}"
+                "a consumer group delivered an entry twice: {delivery:?}, first to {owner}"
             ));
         }
     }
@@ -184,9 +184,9 @@ pub fn pipelined(history: &History) -> Result<(), String> {
 /// Runs every checker on the history.
 pub fn all(history: &History) -> Result<(), String> {
     pipelined(history)?;
-    linearizable_keys(&history.registers.borrow())?;
-    linearizable_keys(&history.queues.borrow()).map_err(|reason| format!("a queue: {reason}"))?;
-    stream_deliveries(&history.deliveries.borrow())?;
-    serializable(&history.lists.borrow(), Workload::ListAppend)?;
-    serializable(&history.strings.borrow(), Workload::RwRegister)
+    check_linearizable_keys(&history.registers.borrow())?;
+    check_linearizable_keys(&history.queues.borrow()).map_err(|reason| format!("a queue: {reason}"))?;
+    check_stream_deliveries(&history.deliveries.borrow())?;
+    check_serializable(&history.lists.borrow(), Workload::ListAppend)?;
+    check_serializable(&history.strings.borrow(), Workload::RwRegister)
 }

@@ -22,7 +22,7 @@ pub struct SimConnections {
     connections: BTreeMap<u64, Connection>,
     last_id: u64,
     is_open: bool,
-    /// The waits of blocked connections that have closed.
+    /// The wait handles of connections that closed while blocked, for the engine to cancel.
     abandoned_waits: Vec<WaitHandle>,
 }
 

@@ -38,14 +38,14 @@ pub struct Setup {
     pub durability: &'static str,
     pub skips_vote_sync: bool,
     pub reads_by_lease: bool,
-    /// Memory is full from the start, so writes evict keys with a TTL.
+    /// `maxmemory` counts as reached from the start, so writes evict keys with a TTL.
     pub is_memory_full: bool,
-    /// The last bootstrap node is a witness.
+    /// The last bootstrap node is a witness: it votes, but stores no keys.
     pub has_witness: bool,
     /// A majority of the bootstrap nodes is in one zone, and the rest in another.
     pub has_zones: bool,
-    /// Database 14 is eventual.
-    pub has_eventual_db: bool,
+    /// Database 14 is eventually consistent.
+    pub has_eventually_consistent_db: bool,
     /// How many synced entries the log keeps in memory.
     pub log_cache_entries: usize,
     /// Some writes ask for a higher level than `durability`.
@@ -85,11 +85,11 @@ pub fn machine_number(address: &str) -> u64 {
 /// A simulated machine with its disks and, while it is up, its node's process.
 pub struct Machine {
     pub number: u64,
-    /// See [`Setup::splits`].
+    /// The set of machines that this one joins with: 0 for the bootstrap nodes, n for the learners of the nth split.
     pub cohort: usize,
     /// The machine is not started until its split is due.
     pub is_spare: Cell<bool>,
-    /// The latest group that its node was seen in.
+    /// The id of the Raft group in which the machine's node was last seen.
     pub group: Cell<u16>,
     pub disk: Rc<Disk>,
     checkpoint_db: RefCell<Arc<CheckpointDb>>,
@@ -100,21 +100,22 @@ pub struct Machine {
     pub start_count: Cell<u64>,
     /// The node joins an existing cluster instead of bootstrapping one.
     pub should_join: Cell<bool>,
-    /// Overrides the cohort's options for finding the cluster.
+    /// Command-line options that replace the default ones for bootstrapping or joining.
     pub options: RefCell<Option<String>>,
     /// A forced recovery has superseded this machine's data, so its node may stop and refuse to start.
     pub is_superseded: Cell<bool>,
-    /// The node has stopped or refused to start because it was fenced.
+    /// The node has stopped or refused to start, because its split was aborted or a forced recovery excluded it.
     pub is_fenced: Cell<bool>,
     /// The node runs a temporary standalone cluster, as `quorate restore` does. The checkers ignore it.
-    pub is_scratch: Cell<bool>,
-    /// How many aborted splits had included this machine when it was last wiped after an abort.
+    pub is_restoring: Cell<bool>,
+    /// The number of aborted splits that included this machine, as of its last wipe. A higher current count means that
+    /// it has to be wiped again.
     pub aborts_seen: Cell<usize>,
     pub is_witness: bool,
     pub is_powered_off: Cell<bool>,
     /// How often its process was suspended.
     pub pause_count: Cell<u64>,
-    /// The newest checkpoint that was lost with a disk.
+    /// The position of the newest checkpoint that a wipe of this machine has erased.
     wiped_checkpoint: Cell<Option<Position>>,
 }
 
@@ -153,7 +154,7 @@ impl Cluster {
                 options: RefCell::new(None),
                 is_superseded: Cell::new(false),
                 is_fenced: Cell::new(false),
-                is_scratch: Cell::new(false),
+                is_restoring: Cell::new(false),
                 aborts_seen: Cell::new(0),
                 is_witness: setup.has_witness && number == setup.bootstrap_nodes(),
                 is_powered_off: Cell::new(false),
@@ -220,7 +221,8 @@ impl Cluster {
         self.violation.borrow_mut().get_or_insert(reason);
     }
 
-    /// Whether the node's stop `reason` is fencing that the simulation expects. Updates `is_fenced`.
+    /// Whether the node's stop `reason` is expected: its split was aborted, or a forced recovery excluded it. Updates
+    /// `is_fenced`.
     fn is_expected_fencing(&self, machine: &Machine, reason: &str) -> bool {
         let is_aborted =
             self.entries.splits.abort_count(machine.number) > machine.aborts_seen.get();
@@ -243,7 +245,7 @@ impl Cluster {
         if self.setup.is_memory_full {
             line += " --maxmemory 1gb --maxmemory-policy volatile-random";
         }
-        if self.setup.has_eventual_db {
+        if self.setup.has_eventually_consistent_db {
             line += " --eventual-databases 14";
         }
         if machine.is_witness {
@@ -279,7 +281,7 @@ impl Cluster {
         }
     }
 
-    /// Starts a machine's node, which must be down. Does nothing for a spare.
+    /// Starts a machine's node, which must be down. Does nothing while [`Machine::is_spare`] is set.
     pub fn start(self: &Rc<Self>, machine: &Rc<Machine>) {
         if machine.is_spare.get() {
             return;
@@ -333,7 +335,7 @@ impl Cluster {
             drop(sender.send(recovered.map_err(|error| error.to_string())));
         });
         machine.process.set(Some(process));
-        let ended = |_| Err("it was ended".to_string());
+        let ended = |_| Err("the recovery process was killed".to_string());
         let recovered = outcome.await.unwrap_or_else(ended);
         if machine.process.get() == Some(process) {
             self.kill(machine);
@@ -343,14 +345,14 @@ impl Cluster {
 
     /// Kills the node of a machine, as kill -9 does.
     pub fn kill(&self, machine: &Machine) {
-        if self.take_process(machine, false) {
+        if self.end_process(machine, false) {
             machine.disk.on_process_kill();
         }
     }
 
     /// Simulates a power failure.
     pub fn crash(&self, machine: &Machine) {
-        if self.take_process(machine, true) {
+        if self.end_process(machine, true) {
             machine.is_powered_off.set(true);
         }
         machine.disk.on_power_loss();
@@ -370,7 +372,7 @@ impl Cluster {
         }
     }
 
-    fn take_process(&self, machine: &Machine, silently: bool) -> bool {
+    fn end_process(&self, machine: &Machine, silently: bool) -> bool {
         self.check_invariants(machine);
         let Some(process) = machine.process.take() else {
             return false;
@@ -405,7 +407,7 @@ impl Cluster {
             .fault()
             .is_some_and(|reason| self.is_expected_fencing(machine, &reason))
         {
-            // The process exits.
+            // A real node would exit now, so end its process.
             drop(machine.running.take());
             return self.kill(machine);
         }
@@ -454,7 +456,7 @@ impl Machine {
         })
     }
 
-    /// Whether its log or its checkpoint has the entry, see [`Disk::has_entry`].
+    /// Whether the machine's log or checkpoint has the entry. For `synced`, see [`Disk::has_entry`].
     pub fn has_entry(&self, position: Position, synced: bool) -> bool {
         let covers = |end: Position| self.disk.entries.is_covered(position, end);
         self.disk.has_entry(position, synced)
@@ -485,7 +487,7 @@ impl Machine {
         self.running.borrow().clone()
     }
 
-    /// Returns 0 while the node is down.
+    /// The node's Raft id, or 0 while the node is down.
     pub fn node_id(&self) -> u64 {
         self.running().map_or(0, |running| running.state().node_id)
     }
@@ -507,7 +509,7 @@ impl Machine {
     pub fn connect(self: &Rc<Self>) -> Option<Session> {
         self.process
             .get()
-            .filter(|_| !self.is_witness && !self.is_fenced.get() && !self.is_scratch.get())?;
+            .filter(|_| !self.is_witness && !self.is_fenced.get() && !self.is_restoring.get())?;
         let core_connections = self.connections.borrow();
         if core_connections.is_empty() {
             return None;

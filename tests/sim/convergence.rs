@@ -24,7 +24,7 @@ const CONVERGE_TIMEOUT: Duration = Duration::from_secs(90);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Heals all faults, starts all nodes, and waits until all clients have finished, all splits are complete, and the
-/// nodes of each group agree.
+/// nodes of each Raft group agree. Returns the digest of the whole dataset.
 ///
 /// # Errors
 /// Nodes diverge, do not converge in time, or have violated an invariant.
@@ -150,7 +150,7 @@ impl fmt::Display for FinalRequest {
             FinalRequest::Register(key) => write!(out, "a read of k{key}"),
             FinalRequest::List(key) => write!(out, "a read of l{key}"),
             FinalRequest::Strings(generation) => {
-                write!(out, "a read of texts, generation {generation}")
+                write!(out, "a read of strings, generation {generation}")
             }
             FinalRequest::Queue(key) => write!(out, "a read of q{key}"),
             FinalRequest::Pipelined(key) => write!(out, "a read of p{key}"),
@@ -172,14 +172,14 @@ pub async fn check_service(
     let mut served = converged;
     for machine in cluster.data_machines() {
         let result =
-            check_service_on(machine, worker(machine.number), generations, served.is_ok()).await;
+            check_machine_serves(machine, worker(machine.number), generations, served.is_ok()).await;
         served = served.and(result);
     }
     served
 }
 
-/// Without `retries`, gives up at the first failed request.
-async fn check_service_on(
+/// Sends the final requests to one machine. Without `retries`, gives up at the first failed request.
+async fn check_machine_serves(
     machine: &Rc<Machine>,
     mut worker: Worker,
     generations: Generations,

@@ -1,7 +1,9 @@
-//! Seeds in which a cluster splits twice, and then one of its groups loses its quorum or all its disks.
+//! Simulation runs in which a cluster is split into three Raft groups, and then one group loses its quorum or all its
+//! disks and is recovered by force. A cohort is the three machines of one group, numbered in the order of joining.
 //!
-//! Acknowledged writes may be lost, so no history is checked. Instead: at every acknowledgement the slot has one owner,
-//! superseded nodes stop, and in the end all groups serve and have the same users.
+//! Acknowledged writes may be lost, so no history is checked. The checks are instead that a slot has one owner at every
+//! acknowledgement, that nodes excluded by the recovery stop, and that in the end all groups serve and have the same
+//! ACL users.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -34,7 +36,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Disaster {
     /// The cohort whose group fails: 0 or 1.
     cohort: usize,
-    /// One voter survives; it has been down since this many splits were complete. `None` if all disks are lost.
+    /// One voter survives. It is killed once this many splits are complete, and so misses the later ones. `None` if all
+    /// disks are lost.
     splits_seen_by_survivor: Option<usize>,
     /// The other voters come back with their data after the recovery.
     old_voters_return: bool,
@@ -90,7 +93,8 @@ async fn run_for(cluster: &Cluster, seconds: u64) -> Result<(), String> {
     .await
 }
 
-/// The slots of a cohort, if its running nodes agree, hold no other keys, and see three voters with a quorum.
+/// The slots that a cohort owns. Fails unless its running nodes agree on them, hold no keys of other slots, and see
+/// three voters with a quorum.
 fn converged_slots(cluster: &Cluster, cohort: usize) -> Result<SlotRange, String> {
     let mut all = Vec::new();
     for running in cluster
@@ -121,6 +125,8 @@ async fn write_markers(worker: Worker) {
 }
 
 impl Disaster {
+    /// Runs the splits, the disaster and the recovery under load.
+    ///
     /// # Errors
     /// The check that failed.
     pub async fn run(self, setup: Setup, history: Rc<History>) -> Result<Outcome, String> {
@@ -199,7 +205,7 @@ impl Disaster {
                 split.ok_or("a split does not end")?;
             }
         }
-        // All groups learn of each other, and have acknowledged something.
+        // Gives all groups time to learn of each other and to acknowledge some writes.
         run_for(cluster, 3).await?;
         let before = all()?;
         self.fail_and_recover(splitter, &victims, &before).await?;
@@ -242,7 +248,7 @@ impl Disaster {
             self.lose_all_disks(cluster, victims).await?;
         }
         cluster.recover(first, recovery).await?;
-        first.is_scratch.set(false);
+        first.is_restoring.set(false);
         cluster.start(first);
         offline
             .iter()
@@ -271,8 +277,8 @@ impl Disaster {
         run_for(cluster, 1).await
     }
 
-    /// Wipes the group and checks that its empty nodes do not become members. Then prepares the first one as `quorate
-    /// restore` would.
+    /// Wipes the group and checks that its empty nodes do not become members. Then prepares the first node as
+    /// `quorate restore` would.
     async fn lose_all_disks(
         self,
         cluster: &Rc<Cluster>,
@@ -293,7 +299,7 @@ impl Disaster {
         }
         victims.iter().for_each(|one| cluster.wipe(one));
         let first = &victims[0];
-        first.is_scratch.set(true);
+        first.is_restoring.set(true);
         first.options.replace(Some(String::new()));
         isolate(cluster, first.number);
         restart_later(cluster, first, 100);
@@ -331,7 +337,7 @@ fn disasters_at_length() {
 }
 
 #[test]
-fn finds_a_recovery_that_does_not_ask_the_other_groups() {
+fn finds_a_forced_recovery_that_does_not_query_the_other_groups() {
     let mut plan = plan(0);
     plan.bug = Some(Bug::RecoverWithoutSurvey);
     let reason = plan.run().unwrap_err();

@@ -75,7 +75,7 @@ struct UnsyncedChange {
 pub struct Disk {
     durable: RefCell<LogContent>,
     unsynced: RefCell<VecDeque<UnsyncedChange>>,
-    /// Models the shutdown marker: unsynced records were acknowledged recently.
+    /// Models the log's shutdown marker file, which records that entries were recently acknowledged without a sync.
     has_unsynced_acks: Cell<bool>,
     /// Acknowledged records may have been lost, and no process has persisted that fact yet.
     may_have_lost: Cell<bool>,
@@ -227,7 +227,7 @@ fn torn_append(mut records: Vec<Record>) -> UnsyncedChange {
     }
 }
 
-/// A process' log on a [`Disk`].
+/// The log that one process has open on a [`Disk`].
 pub struct DiskLog(Rc<Inner>);
 
 struct Inner {
@@ -240,7 +240,7 @@ struct Inner {
     synced_changes: Cell<u64>,
     synced_index: Cell<u64>,
     sync_target: Cell<u64>,
-    /// Entries before this index were not appended by this process.
+    /// The first index that this process appended. Earlier entries count as read from disk, not from the cache.
     cache_start: Cell<u64>,
     is_full: Cell<bool>,
     writer: RefCell<Option<Waker>>,
@@ -362,7 +362,7 @@ impl Inner {
             let mut waiting = self.sync_waiters.borrow_mut();
             match waiting.front() {
                 Some(front) if front.change_count <= change_count => {
-                    let front = waiting.pop_front().expect("it is there");
+                    let front = waiting.pop_front().expect("the queue is not empty");
                     drop(waiting);
                     (front.done)(Ok(()));
                 }
@@ -439,7 +439,8 @@ impl Log for DiskLog {
             if past || (bytes > bytes_max && !read.is_empty()) {
                 break;
             }
-            // As in both backends, the disk does not store the sync flag.
+            // As in both real log backends, the disk does not store the sync flag. An entry that is read from disk has
+            // it set, unless the planted bug is active.
             let sync = match record.position.index < cache_start {
                 true => !sim::has_bug(sim::Bug::ColdEntriesUnsynced),
                 false => record.sync,
@@ -473,7 +474,8 @@ impl Log for DiskLog {
         self.0.push_and_sync(None)
     }
 
-    /// Omits the real log's quiet period, which only widens the window in which a crash counts as a loss.
+    /// Clears the shutdown marker at once. The real log first waits for a period without unsynced writes, which only
+    /// widens the window in which a crash counts as a possible loss.
     fn report_synced(&self) {
         if self.0.disk.unsynced.borrow().is_empty() {
             self.0.disk.has_unsynced_acks.set(false);

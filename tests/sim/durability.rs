@@ -35,7 +35,7 @@ pub struct EntryTracker {
     memberships: RefCell<BTreeMap<Position, Members>>,
     pub splits: SplitTracker,
     owners: Owners,
-    /// Groups lose their quorums or all their disks, and with them acknowledged entries.
+    /// The run destroys quorums or all disks of a group, so acknowledged entries may be lost.
     pub allows_data_loss: Cell<bool>,
     /// A forced recovery has shrunk the cluster, and it has not grown back yet.
     pub is_recovering: Cell<bool>,
@@ -46,9 +46,9 @@ struct TrackedEntry {
     record: Record,
     created_at: u64,
     previous: Option<Position>,
-    /// The last entry up to this one that has to be synced.
+    /// The last entry, up to and including this one, that has to be synced.
     last_requiring_sync: Option<Position>,
-    /// The last membership entry up to this one.
+    /// The last membership entry, up to and including this one.
     membership: Option<Position>,
 }
 
@@ -94,14 +94,14 @@ impl EntryTracker {
     }
 
     /// The entry at `index` of the log that ends at `last`.
-    fn at_index(&self, last: Position, index: u64) -> Position {
+    fn position_at_index(&self, last: Position, index: u64) -> Position {
         let created = self.created.borrow();
         let mut log = std::iter::successors(Some(last), |position| created[position].previous);
         log.find(|position| position.index == index)
             .expect("a log has no holes")
     }
 
-    /// The decisions on splits after `index` in the log that ends at `last`, with their indexes.
+    /// The commits and aborts of splits after `index` in the log that ends at `last`, with their indexes.
     fn split_decisions(
         &self,
         last: Position,
@@ -124,7 +124,7 @@ impl EntryTracker {
     pub fn is_covered(&self, position: Position, end: Position) -> bool {
         let is_same_group = group_epoch_of(position.term) == group_epoch_of(end.term);
         end.index >= position.index
-            && (is_same_group || self.at_index(end, position.index) == position)
+            && (is_same_group || self.position_at_index(end, position.index) == position)
     }
 
     /// Whether `holders` form a quorum of a membership that may commit `position`: the one effective there, or a later
@@ -187,8 +187,9 @@ impl EntryTracker {
         Ok(true)
     }
 
-    /// Finds the newest committed entry, in any group, in which `marker` ends. A marker may span two entries, and a
-    /// redirected command is logged in both groups. Entries created before `sent_at` are skipped.
+    /// Finds the newest committed entry, in any group, that holds the end of `marker`, a unique value that a client
+    /// wrote. A marker may span two entries, and a redirected command is logged in both groups. Entries created before
+    /// `sent_at` are skipped.
     pub fn find_marker(&self, marker: &str, sent_at: u64) -> Option<Position> {
         let (created, committed) = (self.created.borrow(), self.committed.borrow());
         let payload = |position: Position| &created[&position].record.payload[..];
@@ -221,11 +222,11 @@ pub fn install_checks(cluster: &Rc<Cluster>) {
         };
         let machine = cluster.machine(sim::current().machine);
         let (entries, node) = (&cluster.entries, machine.number);
-        if machine.is_scratch.get() {
+        if machine.is_restoring.get() {
             return;
         }
         if let Guarantee::Committed(last) = promise {
-            let at_index = |index| entries.at_index(last, index);
+            let at_index = |index| entries.position_at_index(last, index);
             entries.splits.record_commit(node, last, at_index, |index| {
                 entries.split_decisions(last, index)
             });

@@ -1,5 +1,5 @@
-//! Eventual databases under faults: writes on all sides of partitions, a clock that is an hour off and jumps, nodes
-//! that are unreachable for longer than tombstones are retained, and wiped nodes.
+//! Eventually consistent databases under faults: writes on all sides of partitions, a clock that is an hour off and
+//! jumps, nodes that are unreachable for longer than tombstones are retained, and wiped nodes.
 //!
 //! Once all faults are healed, the nodes must converge: each key has its last write, each counter the sum of all
 //! acknowledged `INCR`s, and no deleted key reappears.
@@ -21,7 +21,7 @@ use crate::run::Plan;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(12);
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The maximum error of the nodes' shared clock. A write that is later by more than this must win.
+/// The maximum error of the shared clock that timestamps writes. A write that is later by more than this must win.
 const CLOCK_ERROR_MS: u64 = 1000;
 
 const KEYS_PER_KIND: u64 = 6;
@@ -42,7 +42,7 @@ struct Oracle {
 }
 
 async fn send(machine: &Rc<Machine>, request: &str) -> Result<Reply, String> {
-    let session = machine.connect().ok_or("it does not run")?;
+    let session = machine.connect().ok_or("the node is down")?;
     let requests = ["SELECT 14".to_string(), request.to_string()];
     session.request_all(&requests, REPLY_TIMEOUT).await
 }
@@ -64,7 +64,7 @@ async fn send_with_retries(machine: &Rc<Machine>, request: &str) -> Result<Reply
 }
 
 impl Oracle {
-    /// Writes to a node, until `stop`.
+    /// Sends random `SET`s and `INCR`s to one node until `stop` is set, and records those that are acknowledged.
     async fn run_writer(self: Rc<Self>, machine: Rc<Machine>, stop: Rc<Cell<bool>>) {
         while !stop.get() {
             let (key, started) = (sim::below(KEYS_PER_KIND), Instant::now());
@@ -128,7 +128,7 @@ impl Oracle {
     fn check(&self, found: &BTreeMap<String, Reply>) -> Result<(), String> {
         for key in self.deleted.borrow().iter() {
             if found[key] != Reply::Nil {
-                return Err(format!("{key} was deleted and is there: {:?}", found[key]));
+                return Err(format!("{key} was deleted, but reappeared: {:?}", found[key]));
             }
         }
         for (key, sum) in self.sums.borrow().iter() {
@@ -167,7 +167,7 @@ enum Round {
 
 async fn run_rounds(seed: u64, rounds: &'static [Round]) -> Result<(), String> {
     let mut setup = Plan::three_nodes(seed, &[]).setup;
-    (setup.has_eventual_db, setup.cores) = (true, [1, 3][seed as usize % 2]);
+    (setup.has_eventually_consistent_db, setup.cores) = (true, [1, 3][seed as usize % 2]);
     let cluster = Cluster::new(setup);
     cluster.machines.iter().for_each(|one| cluster.start(one));
     let oracle = Rc::new(Oracle::default());
@@ -175,7 +175,7 @@ async fn run_rounds(seed: u64, rounds: &'static [Round]) -> Result<(), String> {
         send_with_retries(machine, "GET nothing").await?;
     }
     for (number, round) in rounds.iter().enumerate() {
-        // Only one clock is skewed: two of three would define the shared time.
+        // Only one clock is skewed, because two of three would outvote the third on the time that the nodes share.
         let off_ms = [0, 3_600_000, -3_600_000, 5000][sim::below(4) as usize];
         sim::set_clock(1 + seed % 3, off_ms);
         let doomed: Vec<String> = (0..KEYS_PER_KIND)
@@ -190,7 +190,7 @@ async fn run_rounds(seed: u64, rounds: &'static [Round]) -> Result<(), String> {
                 while send_with_retries(machine, &format!("GET {key}")).await? == Reply::Nil {
                     rt::sleep(Duration::from_millis(50)).await;
                     if started.elapsed() > CONVERGE_TIMEOUT {
-                        return Err(format!("node {} never heard of {key}", machine.number));
+                        return Err(format!("node {} never received {key}", machine.number));
                     }
                 }
             }

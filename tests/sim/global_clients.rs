@@ -1,4 +1,4 @@
-//! Clients of a partitioned cluster whose commands concern all groups: they change users, publish and `WAIT`.
+//! Clients whose commands concern all Raft groups of a sharded cluster: they change ACL users, publish, and `WAIT`.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +25,7 @@ pub struct GlobalClients {
     worker: Worker,
     /// Whether each user exists. Only users whose last change was acknowledged are listed.
     users: RefCell<BTreeMap<String, bool>>,
-    /// Acknowledged changes of users may be lost for now.
+    /// While set, acknowledged changes of users may be lost, and so are not recorded.
     pub may_lose_users: Cell<bool>,
 }
 
@@ -139,7 +139,8 @@ impl GlobalClients {
         let Reply::Int(replicas) = self.request(session, "WAIT 2 200".into()).await? else {
             return None;
         };
-        // In other setups, a replica may have lost the write since.
+        // Below durability `high`, or after a membership change, a replica may have lost the write since it was
+        // counted.
         let is_checkable = cluster.setup.is_durable()
             && cluster.setup.checks_disks
             && !cluster.has_changed_voters.get();

@@ -1,9 +1,9 @@
 //! Deterministic simulation of a whole cluster, in one thread and from one seed.
 //!
-//! Three or five nodes run the product's code (boot, transport, openraft, sequencer, forwarding, shards, checkpoints,
-//! commands) on a virtual clock, network and disk. Clients use every node, while a nemesis partitions, slows and kills
-//! nodes and fills their disks. A seed always gives the same run, poll for poll. At the end all faults are healed, and
-//! these properties must hold:
+//! Three or five nodes run the server's code (boot, event loop, transport, openraft, write ordering and forwarding,
+//! shards, checkpoints, commands) on a virtual clock, network and disk. Clients use every node, while a nemesis (fault
+//! injector) partitions, slows and kills nodes and fills their disks. A seed always gives the same run, down to the
+//! order in which tasks are polled. At the end all faults are healed, and these properties must hold:
 //!
 //! - every node answers one write and a read of every key, and a running node has replied to every request, if only
 //!   with an unknown outcome;
@@ -14,19 +14,19 @@
 //! - every node has the same dataset at the same log index;
 //! - therefore no acknowledged write was lost, within the guarantee of its durability level.
 //!
-//! During the run, `durability` checks every acknowledgement against the disks, and `ownership` every
-//! command against the decided splits. `disasters` has runs of its own, in which groups are recovered.
+//! During the run, `durability` checks every acknowledgement against the disks, and `ownership` checks that every
+//! command runs in the Raft group that owns its slot. `disasters` has separate runs, with forced recoveries of groups.
 //!
-//! `cargo test --features sim --test sim` runs the default seeds. For a long run:
-//! `QUORATE_SIM_STEPS=5000000 cargo test --features sim --test sim -- --ignored at_length`, from
-//! `QUORATE_SIM_SEED` on. For one seed with the nodes' logs:
-//! `QUORATE_SIM_SEED=17 QUORATE_SIM_LOG=debug cargo test --features sim --test sim -- --ignored one_seed`;
-//! with `QUORATE_SIM_SWARM=1` for a seed of `swarm`, `QUORATE_SIM_SPLITS=1` for one of `splits`, and
+//! `cargo test --features sim --test sim` runs the default seeds. For a long run, starting at `QUORATE_SIM_SEED`:
+//! `QUORATE_SIM_STEPS=5000000 cargo test --features sim --test sim -- --ignored at_length`.
+//! For one seed with the nodes' logs:
+//! `QUORATE_SIM_SEED=17 QUORATE_SIM_LOG=debug cargo test --features sim --test sim -- --ignored one_seed`.
+//! Add `QUORATE_SIM_SWARM=1` for a seed of `swarm`, `QUORATE_SIM_SPLITS=1` for one of `splits`, or
 //! `QUORATE_SIM_DISASTERS=1` for one of `disasters`.
 //!
-//! Not simulated: the log's files and fjall (`disk` models their guarantees), the kernel's TCP (replaced by
-//! `rt::sim::net`), client sockets, the event loop of `node::Core` (mirrored in `node::simulated`), and threads: all
-//! cores share one.
+//! Real code that does not run here: the log's files and fjall (`disk` models their guarantees), the kernel's TCP
+//! (replaced by `rt::sim::net`), and the event loop's I/O on io_uring or epoll and client sockets (replaced by
+//! `src/node/event_loop/simulated.rs` and `client`). There are no threads: all cores share one.
 
 mod bad_disk;
 mod check;

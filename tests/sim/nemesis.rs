@@ -17,12 +17,13 @@ use crate::{bad_disk, outages, scenarios};
 /// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// A temporary partition: an isolated machine, a one-way cut, a bridge, or two halves.
+    /// A temporary network partition: an isolated machine, a one-way cut, a cut between just two machines, or two
+    /// halves.
     Partition,
     /// A link becomes slow or lossy.
-    Weather,
-    /// Connections break.
-    Breaks,
+    SlowLink,
+    /// The TCP connections between two machines are reset.
+    ConnectionReset,
     /// `kill -9` of one node, the leaders, or all nodes.
     Kill,
     /// A graceful shutdown, which transfers leadership first.
@@ -38,34 +39,34 @@ pub enum Fault {
     /// A leadership transfer.
     Transfer,
     /// A voter is demoted and promoted again.
-    Members,
+    DemoteAndPromote,
     /// A machine loses its disk and rejoins.
     Wipe,
     /// A node loses power just after it has voted, while the candidates are partitioned from each other.
     ForgottenVote,
-    /// The node that has acknowledged the most loses power, and restarts again before it has caught up.
+    /// A follower loses acknowledged entries in a power failure, and restarts repeatedly before it has caught up.
     ForgottenTail,
     /// With durability `high`, any subset of machines loses power, and only a majority returns.
     PowerLoss,
     /// A deposed leader gets a delayed response from before the election, while it is serving reads.
-    LateAnswer,
-    /// A majority loses its disks for good, and the most up-to-date node runs a forced recovery.
+    LateResponse,
+    /// A majority loses its disks permanently, and the most up-to-date node runs a forced recovery.
     LostMajority,
-    /// One disk stays full or stalled, and the cluster has to serve.
+    /// One disk stays full or stalled, and the cluster must keep serving.
     BadDisk,
-    /// A store completes no write for a while.
+    /// One store (log, votes or checkpoints) completes no write for a while.
     Stall(Device),
-    /// A store has no space for a while.
+    /// One store has no space for a while.
     Full(Device),
     /// Processes are suspended for a while.
     Pause,
     /// Links drop one direction for a while.
-    OneWay,
+    OneWayCut,
     /// Processes are out of descriptors for a while.
-    Descriptors,
+    OutOfDescriptors,
 }
 
-/// Faults that continue in the background. The most important are listed twice.
+/// Faults that continue in the background. The most important are listed twice, so that they are drawn more often.
 pub const OUTAGES: &[Fault] = &[
     Fault::Stall(Device::Log),
     Fault::Stall(Device::Log),
@@ -76,22 +77,22 @@ pub const OUTAGES: &[Fault] = &[
     Fault::Full(Device::Checkpoints),
     Fault::Pause,
     Fault::Pause,
-    Fault::OneWay,
-    Fault::OneWay,
-    Fault::Descriptors,
+    Fault::OneWayCut,
+    Fault::OneWayCut,
+    Fault::OutOfDescriptors,
 ];
 
 pub const ALL: &[Fault] = &[
     Fault::Partition,
-    Fault::Weather,
-    Fault::Breaks,
+    Fault::SlowLink,
+    Fault::ConnectionReset,
     Fault::Kill,
     Fault::Crash,
     Fault::Disk,
     Fault::Clock,
     Fault::Checkpoint,
     Fault::Transfer,
-    Fault::Members,
+    Fault::DemoteAndPromote,
     Fault::Wipe,
     Fault::Stop,
 ];
@@ -101,7 +102,7 @@ pub const SCENARIOS: &[Fault] = &[
     Fault::ForgottenVote,
     Fault::ForgottenTail,
     Fault::PowerLoss,
-    Fault::LateAnswer,
+    Fault::LateResponse,
     Fault::LostMajority,
     Fault::BadDisk,
 ];
@@ -124,8 +125,8 @@ pub async fn inject_faults(
         }
         match fault {
             Fault::Partition => partition(cluster).await,
-            Fault::Weather => degrade_link(cluster),
-            Fault::Breaks => break_connections(cluster),
+            Fault::SlowLink => degrade_link(cluster),
+            Fault::ConnectionReset => break_connections(cluster),
             Fault::Kill => kill(cluster),
             Fault::Stop => stop_one(cluster),
             Fault::Crash => crash(cluster),
@@ -133,18 +134,18 @@ pub async fn inject_faults(
             Fault::Clock => skew_clock(cluster),
             Fault::Checkpoint => trigger_checkpoint(cluster),
             Fault::Transfer => transfer_leadership(cluster),
-            Fault::Members => demote_and_promote(cluster).await,
+            Fault::DemoteAndPromote => demote_and_promote(cluster).await,
             Fault::Wipe => wipe(cluster),
             Fault::Stall(device) => outages::degrade(cluster, device, Health::Stalled),
             Fault::Full(device) => outages::degrade(cluster, device, Health::Full),
             Fault::Pause => outages::suspend(cluster),
-            Fault::OneWay => outages::cut_one_way(cluster),
-            Fault::Descriptors => outages::exhaust_descriptors(cluster),
+            Fault::OneWayCut => outages::cut_one_way(cluster),
+            Fault::OutOfDescriptors => outages::exhaust_descriptors(cluster),
             Fault::BadDisk => count(bad_disk::scenario(cluster, &reader).await),
             Fault::ForgottenTail => count(scenarios::forgotten_tail(cluster).await),
             Fault::ForgottenVote => count(scenarios::forgotten_vote(cluster).await),
             Fault::PowerLoss => count(scenarios::power_loss(cluster).await),
-            Fault::LateAnswer => count(scenarios::late_response(cluster, &reader).await),
+            Fault::LateResponse => count(scenarios::late_response(cluster, &reader).await),
             Fault::LostMajority => count(scenarios::lost_majority(cluster).await),
         }
     }

@@ -9,7 +9,7 @@ use quorate::rt::{self, sim};
 use crate::cluster::{Cluster, Machine};
 use crate::nemesis::{cut_link, heal_link, sleep_random_ms};
 
-/// The leader, its followers, one machine or a random subset: faults are often correlated.
+/// Picks the leader, its followers, one machine or a random subset, because real faults are often correlated.
 fn pick_victims(cluster: &Cluster) -> Vec<Rc<Machine>> {
     let (kind, number) = (sim::below(5), cluster.random_machine().number);
     let is_victim = |machine: &&Rc<Machine>| match kind {
@@ -51,7 +51,7 @@ pub fn suspend(cluster: &Cluster) {
     }
 }
 
-/// Drops what some machines send, or what they receive.
+/// Drops, for a while, either the outgoing or the incoming traffic of some machines on most of their links.
 pub fn cut_one_way(cluster: &Cluster) {
     for machine in pick_victims(cluster) {
         let (number, outbound) = (machine.number, sim::below(2) == 0);

@@ -1,8 +1,11 @@
-//! Checks, for every command that any shard runs, that its slot has a single owning group.
+//! Checks, for every command that any shard runs, that its slot has a single owning Raft group.
+//!
+//! A split moves slots and nodes from a parent group to a new one. The parent logs a *split entry*, the leaving nodes
+//! start the new group's log with a *fork entry*, and the parent then logs its *decision*: commit or abort.
 //!
 //! The simulator keeps its own record of the splits and their decisions, from the logs and from the commits of the
-//! nodes that stay. A shard may run a command on a slot only if that record gives the slot to its group at its position
-//! in the log. [`Owners`] needs no such record, so it also holds across forced recoveries.
+//! nodes that stay in the parent. A shard may run a command on a slot only if that record gives the slot to its group
+//! at its position in the log. [`Owners`] needs no such record, so its check also holds across forced recoveries.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -44,8 +47,8 @@ impl Split {
         self.epoch.is_none() || matches!(self.decision, Some((SplitDecision::Committed, _)))
     }
 
-    /// Whether the parent has its slots back when it runs the entry after `index`.
-    fn is_aborted_by(&self, index: u64) -> bool {
+    /// Whether an abort has returned the slots to the parent by the time it applies the entry after `index`.
+    fn is_aborted_as_of(&self, index: u64) -> bool {
         matches!(self.decision, Some((SplitDecision::Aborted, at)) if at <= index.saturating_add(1))
     }
 }
@@ -57,18 +60,18 @@ pub enum SplitStage {
     Committed,
     Forked,
     Decided,
-    /// The old group is about to remove a node that has left.
-    Released,
+    /// The parent group is about to remove a node that has left.
+    LeaverRemoved,
 }
 
-/// A split has reached a stage on a machine.
+/// The stage that a split has reached, the number of the machine where it did, and the split.
 pub type SplitEvent = (SplitStage, u64, Split);
 
 #[derive(Default)]
 pub struct SplitTracker {
     /// Every split that any leader has appended.
     proposed: RefCell<Vec<Split>>,
-    /// Splits that their group has neither committed nor overwritten.
+    /// Splits whose entry the parent group has neither committed nor overwritten yet.
     pending: RefCell<Vec<Split>>,
     committed: RefCell<Vec<Split>>,
     /// Machines that are voters in some fork entry.
@@ -77,7 +80,8 @@ pub struct SplitTracker {
 }
 
 impl SplitTracker {
-    /// Records the first append of a membership entry, which follows `previous` and replaces `before`.
+    /// Records the first append of a membership entry: it is at `position`, follows the entry at `previous`, and
+    /// changes the membership from `before` to `after`.
     pub fn record_append(
         &self,
         previous: Position,
@@ -112,12 +116,12 @@ impl SplitTracker {
         let split = proposed
             .iter()
             .rfind(|one| (one.group, one.epoch) == (group, epoch));
-        let split = split.expect("every mark comes from a split entry");
+        let split = split.expect("only a split entry marks nodes as leaving");
         if group_of(position.term) == group && group_of(previous.term) != group {
             self.forked_machines.borrow_mut().extend(&split.leaving);
             self.notify_listener(SplitStage::Forked, split);
         } else if after.leaving.len() < before.leaving.len() {
-            self.notify_listener(SplitStage::Released, split);
+            self.notify_listener(SplitStage::LeaverRemoved, split);
         }
     }
 
@@ -171,7 +175,7 @@ impl SplitTracker {
         }
     }
 
-    /// The splits that have given their slots away.
+    /// The splits that are final: the new group owns the slots.
     pub fn completed(&self) -> Vec<Split> {
         let committed = self.committed.borrow();
         committed
@@ -190,11 +194,11 @@ impl SplitTracker {
         split.map(|split| split.group)
     }
 
-    /// How many splits that named `machine` were aborted.
+    /// How many aborted splits would have moved `machine`.
     pub fn abort_count(&self, machine: u64) -> usize {
         let committed = self.committed.borrow();
         let is_aborted =
-            |split: &&Split| split.is_aborted_by(u64::MAX) && split.leaving.contains(&machine);
+            |split: &&Split| split.is_aborted_as_of(u64::MAX) && split.leaving.contains(&machine);
         committed.iter().filter(is_aborted).count()
     }
 
@@ -202,7 +206,7 @@ impl SplitTracker {
         self.forked_machines.borrow().contains(&machine)
     }
 
-    /// Call when `machine` has been wiped after an abort.
+    /// Forgets that `machine` was in a fork entry. Call it when the machine has been wiped after an abort.
     pub fn clear_fork(&self, machine: u64) {
         self.forked_machines
             .borrow_mut()
@@ -214,7 +218,7 @@ impl SplitTracker {
         let committed = self.committed.borrow();
         let applied = committed
             .iter()
-            .filter(|one| one.position.index <= index && !one.is_aborted_by(index));
+            .filter(|one| one.position.index <= index && !one.is_aborted_as_of(index));
         let first_end = match applied
             .clone()
             .find(|one| one.group == group && one.is_final())

@@ -82,7 +82,7 @@ impl Worker {
         }
     }
 
-    /// Reads a key's final value, and records how many commands had completed before.
+    /// Reads a key's final value, and records it with the number of commands that had completed before the read.
     pub async fn read_pipelined(&self, session: &Session, key: u64) -> Result<(), RequestError> {
         let known = self.history.pipelined.borrow().len();
         let text = match self.request(session, &[format!("GET p{key}")]).await? {
@@ -97,7 +97,8 @@ impl Worker {
     }
 }
 
-/// Checks that all commands are consistent with each of the final values in `texts`.
+/// Checks that the commands are consistent with each final read in `texts`: its key, the number of commands that
+/// completed before it, and its value.
 pub fn check(ops: &[PipelinedOp], texts: &[(u64, usize, String)]) -> Result<(), String> {
     let mut texts = texts.to_vec();
     texts.sort();

@@ -54,7 +54,7 @@ fn acknowledging_before_the_commit_is_found() {
 
 #[test]
 fn reading_without_a_read_index_is_found() {
-    let faults = [Fault::Partition, Fault::Weather];
+    let faults = [Fault::Partition, Fault::SlowLink];
     let broken = |seed| Plan {
         bug: Some(Bug::ReadWithoutIndex),
         ..Plan::three_nodes(seed, &faults)
@@ -84,13 +84,13 @@ fn stalled_reads_after_an_election_are_found() {
 fn a_read_confirmed_by_a_stale_response_is_found() {
     for reads_by_lease in [false, true] {
         let broken = |seed| {
-            let mut plan = Plan::three_nodes(seed, &[Fault::LateAnswer]);
+            let mut plan = Plan::three_nodes(seed, &[Fault::LateResponse]);
             plan.setup.reads_by_lease = reads_by_lease;
             plan.bug = Some(Bug::TrustStaleResponses);
             plan
         };
         expect_found(
-            "a round confirmed by an old answer",
+            "a read confirmed by a stale response",
             broken,
             is_history_violation,
             |plan| Plan { bug: None, ..plan },

@@ -105,7 +105,7 @@ pub struct History {
     pub acked_stream_entries: RefCell<BTreeSet<(u64, String)>>,
     /// The numbers of the evictable keys whose writes were acknowledged.
     pub evictable_keys: RefCell<Vec<u64>>,
-    /// The commands of `pipelines`, and the final values of their keys.
+    /// The commands of the clients in `pipelines`, and the final values of their keys.
     pub pipelined: RefCell<Vec<PipelinedOp>>,
     pub pipelined_values: RefCell<Vec<(u64, usize, String)>>,
     pub counts: Cell<RequestCounts>,
@@ -124,7 +124,7 @@ impl History {
     }
 
     pub fn generations(&self) -> Generations {
-        // A transaction is two events.
+        // Each transaction records two events: its invocation and its completion.
         let transactions = |events: &RefCell<Vec<Event>>| events.borrow().len() / 2;
         Generations {
             registers: (self.registers.borrow().len() / OPS_PER_GENERATION) as u64,

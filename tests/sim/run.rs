@@ -27,16 +27,16 @@ pub struct Plan {
     pub seed: u64,
     pub setup: Setup,
     pub faults: Vec<Fault>,
-    /// Faults that are aimed at the steps of splits.
+    /// Faults that are injected when a Raft group's split reaches one of its stages.
     pub split_faults: Vec<SplitFault>,
     /// Each node also has a read-only client, because on a deposed leader the other clients soon block in a write.
     pub has_readers: bool,
-    /// How many nemeses draw from `faults` concurrently.
+    /// The number of concurrent fault injectors (nemeses), each of which draws from `faults`.
     pub nemeses: usize,
     /// Virtual time under load and faults.
     pub duration: Duration,
     pub bug: Option<Bug>,
-    /// Runs instead of the clients and faults above.
+    /// If set, this scenario runs instead of the usual clients and faults.
     pub disaster: Option<Disaster>,
 }
 
@@ -79,7 +79,7 @@ impl Plan {
             is_memory_full: seed % 3 == 0,
             has_witness: false,
             has_zones: false,
-            has_eventual_db: false,
+            has_eventually_consistent_db: false,
             log_cache_entries: usize::MAX,
             mixes_durability_levels: false,
             checks_disks: true,
@@ -118,7 +118,7 @@ impl Plan {
                 is_memory_full: false,
                 has_witness: false,
                 has_zones: false,
-                has_eventual_db: false,
+                has_eventually_consistent_db: false,
                 log_cache_entries: usize::MAX,
                 mixes_durability_levels: false,
                 checks_disks: true,
@@ -230,7 +230,8 @@ and: {other}"
             };
             Rc::new(splitter).start();
         }
-        // Lets the cluster bootstrap before faults start. The initial division into groups is exposed to them.
+        // Lets the cluster bootstrap before faults start. With several groups the wait is shorter, so that faults also
+        // hit the initial split.
         let warmup_ms = if self.setup.groups > 1 { 400 } else { 1500 };
         rt::sleep(Duration::from_millis(warmup_ms)).await;
         let watched = async {

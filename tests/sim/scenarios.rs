@@ -14,7 +14,7 @@ use crate::nemesis::{
 use crate::workload::Worker;
 
 /// One node votes for a second, which is then isolated. The voter loses power at once, and after its restart can reach
-/// only the third node. Finally the second node returns.
+/// only the third node. Finally the second node returns. A voter that forgot its vote could elect a second leader.
 pub async fn forgotten_vote(cluster: &Rc<Cluster>) -> Option<()> {
     let leader = leader(cluster)?;
     let voter = cluster.machine(1 + leader.number % 3).clone();
@@ -69,7 +69,7 @@ pub async fn forgotten_tail(cluster: &Rc<Cluster>) -> Option<()> {
     let completed = holder.disk.may_have_lost().then_some(());
     heal_between(holder.number, third.number);
     for _ in 0..3 {
-        // Some starts are interrupted just as they record the loss.
+        // Some restarts are killed just as the node records that it may have lost entries.
         match sim::below(2) {
             0 => rt::sleep(Duration::from_micros(sim::below(3000))).await,
             _ => sleep_random_ms(20, 100).await,
@@ -112,9 +112,9 @@ pub async fn power_loss(cluster: &Rc<Cluster>) -> Option<()> {
     Some(())
 }
 
-/// Stalls the leader's sync of an entry and delays one follower's response to it, until a new leader has taken writes.
-/// Then the sync completes, so the old leader commits the entry and announces that; then the delayed response arrives.
-/// Reads on the old leader must not return stale values.
+/// Stalls the leader's sync of an entry and delays one follower's response to it, until a new leader has accepted
+/// writes. Then the sync completes, so the old leader commits the entry and announces that. Finally the delayed
+/// response arrives. Reads on the old leader must not return stale values.
 pub async fn late_response(cluster: &Rc<Cluster>, reader: &impl Fn(u64) -> Worker) -> Option<()> {
     let leader = leader(cluster)?;
     if !all_are_voters(cluster) {
@@ -176,7 +176,7 @@ pub async fn lost_majority(cluster: &Rc<Cluster>) -> Option<()> {
     recovered.ok()?;
     sleep_random_ms(1000, 4000).await;
     if old.is_leader() {
-        let reason = format!("node {} leads, which is of the old cluster", old.number);
+        let reason = format!("node {} of the old cluster is a leader", old.number);
         cluster.report_violation(reason);
     }
     cluster.wipe(old);

@@ -27,7 +27,7 @@ const WITNESS_SEEDS: u64 = 40;
 const ACKNOWLEDGED_PERCENT: u64 = 95;
 
 /// The minimum share and number of acknowledged requests per seed. The number matters because clients of an unavailable
-/// cluster mostly wait rather than fail. The worst of 545 seeds had 90 % and 169.
+/// cluster mostly wait rather than fail. The lowest values in 545 seeds were 90 % and 169 requests.
 const SEED_ACKNOWLEDGED_PERCENT: u64 = 75;
 const SEED_ACKNOWLEDGED_MIN: u64 = 50;
 
@@ -144,7 +144,7 @@ pub fn env_number(name: &str, default: u64) -> u64 {
 }
 
 #[test]
-fn seeds_pass() {
+fn default_seeds_pass() {
     run_seeds(0..env_number("QUORATE_SIM_SEEDS", SEEDS), u64::MAX, plan);
 }
 
@@ -161,7 +161,7 @@ fn seeds_pass_with_leases() {
     run_seeds(seeds, u64::MAX, by_lease);
 }
 
-/// Two nodes with data, or four, and a witness; every other seed has two zones instead.
+/// Even seeds have a witness (a voter that stores no keys) and two or four data nodes. Odd seeds have two zones.
 #[test]
 fn seeds_pass_with_a_witness_or_zones() {
     let with_topology = |seed| {
@@ -184,11 +184,11 @@ pub fn expect_scenario_passes(plan: &Plan) {
     assert!(completed, "{}: {outcome:?}", describe(plan));
 }
 
-/// A deposed leader must not count an old response as confirming a read round.
+/// A deposed leader must not count a response from before the election towards the quorum that confirms a read.
 #[test]
 fn a_late_response_confirms_no_read() {
     for (seed, reads_by_lease) in [(5, false), (6, false), (13, false), (0, true), (15, true)] {
-        let mut plan = Plan::three_nodes(seed, &[Fault::LateAnswer]);
+        let mut plan = Plan::three_nodes(seed, &[Fault::LateResponse]);
         plan.setup.reads_by_lease = reads_by_lease;
         expect_scenario_passes(&plan);
     }
@@ -204,9 +204,9 @@ fn a_lost_log_tail_is_remembered_across_restarts() {
     }
 }
 
-/// Every other seed evicts and expires keys.
+/// Even seeds also evict and expire keys.
 #[test]
-fn a_majority_elects_a_leader_after_any_reboot_at_high() {
+fn a_majority_elects_a_leader_after_any_reboot_at_high_durability() {
     for seed in 0..6 {
         let mut plan = Plan::three_nodes(seed, &[Fault::PowerLoss]);
         plan.setup.is_memory_full = seed % 2 == 0;
@@ -248,7 +248,7 @@ fn a_seed_runs_deterministically() {
 
 #[test]
 #[ignore = "long; configured by QUORATE_SIM_STEPS, QUORATE_SIM_SEED"]
-fn at_length() {
+fn seeds_at_length() {
     let first = env_number("QUORATE_SIM_SEED", 1_000_000);
     let steps_max = env_number("QUORATE_SIM_STEPS", 20_000_000);
     run_seeds(first..u64::MAX, steps_max, plan);

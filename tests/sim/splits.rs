@@ -1,4 +1,4 @@
-//! Seeds in which a cluster splits into up to four groups, under load and all faults of `swarm`.
+//! Simulation runs in which a cluster is split into up to four Raft groups, under load and all faults of `swarm`.
 
 use std::time::Duration;
 
@@ -17,7 +17,8 @@ const SEEDS: u64 = 12;
 /// A planted bug must be detected within this many seeds.
 const BUG_SEEDS: u64 = 20;
 
-/// The groups at bootstrap, and [`Setup::splits`](crate::cluster::Setup::splits).
+/// Each topology is the number of groups at bootstrap, and the later splits as in
+/// [`Setup::splits`](crate::cluster::Setup::splits).
 const TOPOLOGIES: &[(u64, &[usize])] = &[
     (1, &[0]),
     (1, &[0, 1]),
@@ -62,7 +63,7 @@ fn splits_at_length() {
     run_all(first..u64::MAX, steps_max, plan, Ok);
 }
 
-/// One split of three nodes, with no faults but `split_faults`.
+/// A plan in which a group of three nodes is split once, with no faults other than `split_faults`.
 fn one_split(seed: u64, split_faults: &[SplitFault]) -> Plan {
     let mut plan = Plan::three_nodes(seed, &[]);
     (plan.setup.nodes, plan.setup.splits) = (6, &[0]);
@@ -99,7 +100,7 @@ fn expect_found(bug: Bug, plan: impl Fn(u64) -> Plan, symptom: &str) {
 fn finds_a_group_that_serves_before_its_split_is_committed() {
     // Only a split at bootstrap is final immediately: any other new group waits for the parent's decision.
     let plan = |seed| {
-        let mut plan = one_split(seed, &[SplitFault::Minority]);
+        let mut plan = one_split(seed, &[SplitFault::ReachesOnlyLeavers]);
         (plan.setup.groups, plan.setup.splits) = (2, &[]);
         plan
     };
@@ -122,7 +123,7 @@ fn finds_a_group_that_serves_after_its_split_was_aborted() {
 
 #[test]
 fn an_aborted_split_is_retried() {
-    for fault in [SplitFault::Abort, SplitFault::Abandon] {
+    for fault in [SplitFault::Abort, SplitFault::LeaversDown] {
         let mut outcomes = (0..BUG_SEEDS).map(|seed| one_split(seed, &[fault]).run().unwrap());
         assert!(outcomes.any(|outcome| outcome.aborts > 0), "{fault:?}");
     }

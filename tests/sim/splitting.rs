@@ -1,4 +1,6 @@
-//! Splits during a run: the simulated operators that request them, faults aimed at them, and the check of the result.
+//! Splits of Raft groups during a run: the simulated operators that request them, faults aimed at them, and the check
+//! of the result. A cohort is a set of machines that join together: the bootstrap nodes, or the three learners that one
+//! split moves to a new group.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -27,15 +29,15 @@ pub enum SplitFault {
     Pause,
     Checkpoint,
     Transfer,
-    /// A node that is to leave loses its disk.
+    /// A node that is moving to the new group loses its disk.
     Wipe,
-    /// The leader's split entry reaches only the nodes that leave.
-    Minority,
+    /// The leader's split entry reaches only the nodes that move to the new group.
+    ReachesOnlyLeavers,
     /// An operator aborts the split.
     Abort,
-    /// The nodes that leave are down for longer than the old group waits for them.
-    Abandon,
-    /// An operator removes a node that is to leave.
+    /// The nodes that move to the new group are down for longer than the old group waits for them.
+    LeaversDown,
+    /// An operator removes a node that is moving to the new group.
     Remove,
 }
 
@@ -49,10 +51,10 @@ pub const SPLIT_FAULTS: &[SplitFault] = &[
     SplitFault::Checkpoint,
     SplitFault::Transfer,
     SplitFault::Wipe,
-    SplitFault::Minority,
+    SplitFault::ReachesOnlyLeavers,
     SplitFault::Abort,
     SplitFault::Abort,
-    SplitFault::Abandon,
+    SplitFault::LeaversDown,
     SplitFault::Remove,
 ];
 
@@ -142,7 +144,7 @@ impl Splitter {
             match outcome.await {
                 Ok(Ok(())) if splits.destination(leaving[0].number).is_none() => {
                     cluster.report_violation(
-                        "ownership: RAFT SPLIT answered OK before it gave the slots".into(),
+                        "ownership: RAFT SPLIT answered OK before the new group owned the slots".into(),
                     );
                 }
                 Ok(Err(reason)) if reason.contains("differs") || reason.contains("diverged") => {
@@ -156,7 +158,7 @@ impl Splitter {
 
     async fn maybe_inject_fault(self: Rc<Self>, (stage, origin, split): SplitEvent) {
         let cluster = &self.cluster;
-        if stage != SplitStage::Released {
+        if stage != SplitStage::LeaverRemoved {
             for machine in &split.leaving {
                 self.spawn_pipelines(*machine, 6, 4);
             }
@@ -167,7 +169,7 @@ impl Splitter {
         let Some(fault) = fault.copied().filter(|_| sim::below(2) == 0) else {
             return;
         };
-        if fault != SplitFault::Minority && sim::below(3) > 0 {
+        if fault != SplitFault::ReachesOnlyLeavers && sim::below(3) > 0 {
             let us_max = [500, 3000, 20_000][sim::below(3) as usize];
             rt::sleep(std::time::Duration::from_micros(sim::below(us_max))).await;
         }
@@ -184,9 +186,9 @@ impl Splitter {
             .map_or(0, |origin| cluster.setup.splits[origin]);
         let leaves = |machine: &Machine| split.leaving.contains(&machine.number);
         let is_victim = |machine: &&Rc<Machine>| match (fault, kind) {
-            (SplitFault::Minority, _) => machine.number != origin && !leaves(machine),
+            (SplitFault::ReachesOnlyLeavers, _) => machine.number != origin && !leaves(machine),
             (SplitFault::Abort, _) => machine.number == cluster.cohort(parent)[0].number + kind % 2,
-            (SplitFault::Abandon, _) => leaves(machine),
+            (SplitFault::LeaversDown, _) => leaves(machine),
             (SplitFault::Wipe | SplitFault::Remove, _) | (_, 0) => machine.number == one,
             (_, 1) => leaves(machine) && machine.number != one,
             (_, 2) => leaves(machine),
@@ -238,7 +240,7 @@ fn inject(cluster: &Rc<Cluster>, fault: SplitFault, victim: &Rc<Machine>, origin
             let links = |other| [(number, other), (other, number)][directions.clone()].to_vec();
             cut_for_a_while(others.flat_map(links).collect());
         }
-        SplitFault::Minority => cut_for_a_while(vec![(origin, number), (number, origin)]),
+        SplitFault::ReachesOnlyLeavers => cut_for_a_while(vec![(origin, number), (number, origin)]),
         SplitFault::Stall(device) => {
             device.set(number, Health::Stalled);
             schedule_end(move || device.set(number, Health::Healthy));
@@ -251,7 +253,7 @@ fn inject(cluster: &Rc<Cluster>, fault: SplitFault, victim: &Rc<Machine>, origin
         SplitFault::Abort => spawn_on_node(victim, |running| async move {
             drop(running.change("SPLIT ABORT").await);
         }),
-        SplitFault::Abandon => {
+        SplitFault::LeaversDown => {
             cluster.kill(victim);
             // Marking the machine as a spare keeps it down, even at the end of the run.
             victim.is_spare.set(true);
@@ -262,7 +264,8 @@ fn inject(cluster: &Rc<Cluster>, fault: SplitFault, victim: &Rc<Machine>, origin
                 restart_later(&cluster, &victim, 100);
             });
         }
-        // Only while the leader has the node marked as leaving: otherwise it is an ordinary removal, and succeeds.
+        // Tried only while the leader has the node marked as leaving, when it must be rejected. Otherwise it would be
+        // an ordinary removal, and succeed.
         SplitFault::Remove => {
             let (cluster, id) = (cluster.clone(), victim.node_id());
             spawn_on_node(
@@ -305,8 +308,8 @@ fn may_wipe(cluster: &Cluster, victim: &Machine) -> bool {
     cluster.setup.is_durable() && is_first && cluster.is_learner(victim)
 }
 
-/// Whether every split has completed: each node is a member of its group, serves the slots that the splits have left
-/// to that group, and has no other keys; the groups' slots tile the whole range.
+/// Checks that every split has completed: each node is a member of its group, serves that group's slots, and has no
+/// keys of other slots. The groups' slot ranges must cover all slots without overlap.
 pub fn check_complete(cluster: &Cluster) -> Result<(), String> {
     let splits = &cluster.entries.splits;
     let mut served = Vec::new();

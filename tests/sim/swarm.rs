@@ -1,4 +1,4 @@
-//! Swarm testing: each seed draws its own topology, levels and mix of faults, and the faults overlap.
+//! Swarm testing: each seed draws its own topology, durability level and mix of faults, and the faults overlap.
 //!
 //! A quorum may be down for most of such a run, so these seeds check only safety and recovery once the faults end.
 //! `seeds.rs` injects one fault at a time, and also checks availability.

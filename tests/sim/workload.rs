@@ -71,7 +71,7 @@ pub fn classify(
     }
 }
 
-/// Blocking commands are not forwarded to another group.
+/// Whether the request may block. Such commands get `MOVED` instead of being forwarded to another Raft group.
 fn is_blocking(request: &str) -> bool {
     request.starts_with("BLPOP") || request.contains(" BLOCK ")
 }
@@ -168,7 +168,8 @@ impl Worker {
         }
     }
 
-    /// The name of a key for multi-key commands. In a partitioned cluster, the keys of a generation share a slot.
+    /// The name of a key for multi-key commands. With several Raft groups, a hash tag puts the keys of one generation
+    /// (see [`Generations`]) in the same slot.
     fn key_name(&self, kind: char, key: u64) -> String {
         match self.cluster.setup.is_partitioned() {
             true => format!("{kind}{key}{{{kind}{}}}", key / KEYS),
@@ -188,7 +189,7 @@ impl Worker {
         }
     }
 
-    /// Writes a value that can be found in the log, and checks the disks when the reply comes.
+    /// Writes a marker, a unique value that can be found in the log, and checks the disks when the reply comes.
     pub async fn write_marker(&self, session: &Session) -> Result<(), RequestError> {
         let setup = &self.cluster.setup;
         let marker = format!("<marker:{}>", self.history.next_unique());
@@ -424,8 +425,8 @@ impl Worker {
         Ok(())
     }
 
-    /// The name of key `index` in batch `number`. Only the reply to a batch's last `SET` is checked, which implies the
-    /// others only if all keys share a slot.
+    /// The name of key `index` in batch `number`. Only the reply to a batch's last `SET` is checked. With several Raft
+    /// groups, it confirms the earlier `SET`s only if all keys share a slot, hence the hash tag.
     fn cache_key(&self, number: u64, index: u64) -> String {
         match self.cluster.setup.is_partitioned() {
             true => format!("{{c{number}}}:{index}"),
@@ -492,7 +493,7 @@ impl Worker {
                     request += &format!(" {} {value}", self.key_name('t', *key))
                 }
                 MicroOp::Read(key, _) => request += &format!(" {}", self.key_name('t', *key)),
-                _ => unreachable!("texts only"),
+                _ => unreachable!("strings only"),
             }
         }
         let with_result = |reply: &Reply| {
@@ -589,7 +590,8 @@ impl Worker {
     }
 }
 
-/// Wraps a command in a script that either declares its key, and so runs on one shard, or needs all shards.
+/// Wraps a command in a script. With `is_confined`, the script declares its key and so runs on one shard. Otherwise it
+/// needs all shards.
 fn as_script(request: &str, is_confined: bool) -> String {
     let (name, rest) = request.split_once(' ').expect("a command with a key");
     match is_confined {

@@ -1,13 +1,13 @@
 //! No import cycle crosses a folder boundary.
 //!
 //! Files in one folder may import each other freely. A subfolder must not be in a cycle with its siblings, so that it
-//! can be read without those that depend on it.
+//! can be read without the modules that depend on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::source::{SourceFile, assert_no_violations, sources};
 
-/// The imports among the entries of one folder.
+/// Maps each file or subfolder of one folder to the siblings that it imports.
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
 /// The module path of a file below `src/`. A folder's module file has the folder's path.
@@ -88,7 +88,7 @@ fn reexports(folder: &SourceFile) -> BTreeMap<String, String> {
     from
 }
 
-/// Whether `from` leads back to itself by way of `to`.
+/// Whether the edge from `from` to `to` is part of a cycle.
 fn is_cycle(graph: &Graph, from: &str, to: &str) -> bool {
     let (mut seen, mut open) = (BTreeSet::new(), vec![to]);
     while let Some(at) = open.pop() {

@@ -16,7 +16,7 @@ fn run_steps(ci: &str, steps: &str) -> (bool, String) {
     (output.status.success(), summary)
 }
 
-/// Three tests, of which one reports a skip twice.
+/// A step with three tests, one of which reports a skip twice.
 const STEP_WITH_SKIP: &str = r#"tests unit 60 sh -c '
     printf "a::b: needs root\na::b: needs root\n" >>"$QUORATE_SKIPS"
     echo "test result: ok. 3 passed; 0 failed"'"#;
@@ -87,7 +87,7 @@ fn a_failure_timeout_or_crash_of_a_queued_step_fails_the_run() {
 }
 
 #[test]
-fn a_step_is_timed() {
+fn the_duration_of_a_step_is_recorded() {
     let steps = r#"step nap 60 sleep 1
         step timed 60 test "$(steps_times | awk '$4 == "nap" { print $2 }')" -ge 1"#;
     assert!(run_steps("", steps).0);

@@ -27,8 +27,8 @@ pub const LAYERS: &[(&str, Layers)] = &[
     ("api::", &["embed", "http"]),
 ];
 
-/// Modules that must not import another one outside their tests, although the layers allow it.
-const INDEPENDENT: &[(&str, &str)] = &[
+/// Pairs of a module and a path that it must not import outside its tests, although the layers allow it.
+const FORBIDDEN_IMPORTS: &[(&str, &str)] = &[
     ("command::lua", "command::"),
     ("command::lua", "data::keyspace"),
     ("command::session", "command::"),
@@ -108,7 +108,8 @@ fn modules_import_downward() {
                 for target in referenced_modules(line, &root) {
                     let is_allowed = match rank(layers, target) {
                         Some(other) => target == module || other < rank_of_file,
-                        // An item is fine, but the alias of a released module path would bypass this test.
+                        // A name that is no module of this folder is an item, which is fine. But it may not be a module
+                        // of another folder: that would be a compatibility re-export, which would bypass this test.
                         None => LAYERS
                             .iter()
                             .all(|(_, layers)| rank(layers, target).is_none()),
@@ -117,7 +118,8 @@ fn modules_import_downward() {
                         violations.push(format!("{}:{at}: {module} imports {target}", file.path));
                     }
                 }
-                // `use crate::{a, b}` would hide the names from this test. `node` has items of its own.
+                // `use crate::{a, b}` would hide the names from this test. `node` is exempt, because it also defines
+                // items that are imported this way.
                 if *folder != "node::" && line.contains(&format!("{root}{{")) {
                     violations.push(format!("{}:{at}: import one module per line", file.path));
                 }
@@ -131,7 +133,7 @@ fn modules_import_downward() {
 fn independent_modules_stay_independent() {
     let mut violations = Vec::new();
     for file in sources("src") {
-        for (module, other) in INDEPENDENT
+        for (module, other) in FORBIDDEN_IMPORTS
             .iter()
             .filter(|(module, _)| file.module().starts_with(module))
         {

@@ -3,7 +3,7 @@
 use crate::layers::LAYERS;
 use crate::source::{assert_no_violations, sources};
 
-/// Words that say nothing about the domain.
+/// Words that file names must not contain, because they say nothing about the content.
 const BANNED_NAMES: &[&str] = &[
     "utils", "util", "common", "helpers", "helper", "manager", "misc",
 ];
@@ -34,7 +34,7 @@ fn no_file_has_a_generic_name() {
     assert_no_violations("generic file names", violations);
 }
 
-/// Paraphrases, and the standard terms to use instead.
+/// Words that identifiers must not contain, each with the standard term to use instead.
 const PARAPHRASES: &[(&str, &str)] = &[
     ("anew", "reset"),
     ("census", "counts"),
@@ -106,7 +106,7 @@ fn product_code_has_no_unreviewed_panics() {
 }
 
 /// The only file that may call a command's handler.
-const RUNNER: &str = "src/command/runner.rs";
+const RUNNER_PATH: &str = "src/command/runner.rs";
 
 #[test]
 fn only_the_runner_calls_handlers() {
@@ -124,14 +124,14 @@ fn only_the_runner_calls_handlers() {
             .product_lines()
             .filter(|(_, line)| line.contains(".handler"));
         for (line_number, line) in uses {
-            match file.path == RUNNER {
+            match file.path == RUNNER_PATH {
                 true => calls += 1,
                 false => violations.push(format!("{}:{line_number}: {}", file.path, line.trim())),
             }
         }
     }
     assert_no_violations("handlers called outside the runner", violations);
-    assert_eq!(calls, 1, "{RUNNER} calls it in one place");
+    assert_eq!(calls, 1, "{RUNNER_PATH} must call handlers in exactly one place");
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn reviewed_panics_are_still_there() {
             .any(|file| file.path == *path && file.text.contains(part))
     });
     assert_no_violations(
-        "no longer there",
+        "reviewed panics that no longer exist",
         stale
             .map(|(path, part, _)| format!("{path}: {part}"))
             .collect(),
@@ -199,7 +199,7 @@ fn every_mod_rs_has_a_header_comment() {
             .lines()
             .take_while(|line| line.starts_with("//!"))
             .count();
-        // Top-level folders must state their invariants; deeper ones at least their purpose.
+        // A component's header must also state its invariants, so it needs more lines. Others need only their purpose.
         let enough = if is_component(&file.module()) { 5 } else { 1 };
         if prose < enough {
             violations.push(format!("{}: {prose} lines of prose", file.path));
@@ -208,7 +208,7 @@ fn every_mod_rs_has_a_header_comment() {
     assert_no_violations("mod.rs without its purpose", violations);
 }
 
-/// Whether a module is one of the layers of `src/`, or of a folder that only groups modules.
+/// Whether a module is a component: a direct child of `src/`, or of a folder that only groups modules.
 fn is_component(module: &str) -> bool {
     let is_group = |name: &str| {
         name != "node"

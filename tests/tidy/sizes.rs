@@ -2,13 +2,14 @@
 
 use crate::source::{assert_no_violations, sources};
 
-/// Lines of a file, its tests included.
+/// The most lines that a file may have, including its tests.
 const FILE_LINES_MAX: usize = 1000;
 
-/// Lines of a function, from its `fn` to its closing brace.
+/// The most lines that a function may have, from its `fn` to its closing brace.
 const FUNCTION_LINES_MAX: usize = 90;
 
-/// Exempt functions: a single table, or a `match` with one arm per command, that reads better unsplit.
+/// Exempt functions, by file and name. Each is a single table, or a `match` with one arm per command, that reads better
+/// unsplit.
 const LONG_FUNCTIONS: &[(&str, &str)] = &[];
 
 #[test]

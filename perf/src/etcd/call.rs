@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 
 /// The gRPC message prefix: a compression flag and the length.
 const PREFIX_BYTES: usize = 5;
-/// Larger than all responses in flight, so that no call waits for flow control.
+/// The HTTP/2 flow-control window. Larger than all responses in flight, so that no call waits for it.
 const WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 
 /// One HTTP/2 connection; clones share it.
@@ -129,7 +129,7 @@ async fn read_body(body: &mut RecvStream) -> Result<Bytes, String> {
         body.flow_control()
             .release_capacity(part.len())
             .map_err(|error| error.to_string())?;
-        // Usually there is only one part.
+        // The body usually arrives in one chunk, which needs no copy.
         whole = match whole.is_empty() {
             true => part,
             false => [whole, part].concat().into(),

@@ -18,14 +18,14 @@ pub struct PutRequest {
     pub value: Vec<u8>,
 }
 
-/// `etcdserverpb.PutResponse`, and `TxnResponse` as far as its header.
+/// `etcdserverpb.PutResponse`. Also decodes a `TxnResponse`, of which only the header is needed.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct PutResponse {
     #[prost(message, optional, tag = "1")]
     pub header: Option<ResponseHeader>,
 }
 
-/// `etcdserverpb.RangeRequest` of one key; `serializable` left out means linearizable.
+/// `etcdserverpb.RangeRequest` for one key. The `serializable` field is omitted, so the read is linearizable.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct RangeRequest {
     #[prost(bytes = "vec", tag = "1")]
@@ -50,7 +50,7 @@ pub struct RangeResponse {
     pub kvs: Vec<KeyValue>,
 }
 
-/// `etcdserverpb.RequestOp`, of whose choices only the put is used.
+/// `etcdserverpb.RequestOp`. Only the put variant of its `oneof` is used.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct RequestOp {
     #[prost(message, optional, tag = "2")]
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_put_has_the_bytes_of_the_specification() {
+    fn a_put_is_encoded_as_protobuf_specifies() {
         let put = PutRequest {
             key: b"k".into(),
             value: b"v".into(),
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_response_is_read_past_unknown_fields() {
+    fn decoding_a_range_response_skips_unknown_fields() {
         // header { member_id: 5, revision: 9 }, kvs { key "k", version 1, value "v" }, count 1
         let bytes = b"\x0a\x04\x10\x05\x18\x09\x12\x08\x0a\x01k\x20\x01\x2a\x01v\x20\x01";
         let response = RangeResponse::decode(&bytes[..]).unwrap();

@@ -32,7 +32,7 @@ use crate::server_cpu::CpuMeter;
 use call::{Connection, Endpoint};
 use messages::{PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest};
 
-/// Keys of one transaction of a preload; etcd takes 128 operations at most.
+/// Keys per transaction of a preload. etcd accepts at most 128 operations in a transaction.
 const PRELOAD_KEYS: u64 = 100;
 /// How long to wait for outstanding responses after the window.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -42,17 +42,17 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 pub enum Command {
     /// A put of a random key.
     Put,
-    /// A linearizable range of one random key.
+    /// A linearizable read (`Range`) of one random key.
     Get,
-    /// A put of every key once, many in a transaction.
+    /// Puts every key once, `PRELOAD_KEYS` per transaction.
     Preload,
 }
 
 impl Command {
-    /// Parses a name of `--command`.
+    /// Parses the value of `--command`.
     ///
     /// # Errors
-    /// Names the known commands when `name` is none of them.
+    /// If `name` is unknown. The message lists the known commands.
     pub fn parse(name: &str) -> Result<Self, String> {
         match name {
             "put" => Ok(Self::Put),
@@ -98,10 +98,10 @@ pub struct Outcome {
     pub client_cpu_ns: u64,
 }
 
-/// Runs warm-up and window; or the whole preload.
+/// Runs the warm-up and the measurement window, or the whole preload.
 ///
 /// # Errors
-/// A failed call, a wrong answer, a broken connection, or no answer at all.
+/// A failed call, a wrong response, a broken connection, or no response at all.
 pub fn run(plan: &Plan) -> Result<Outcome, String> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -93,7 +93,7 @@ fn get_response(value: Vec<u8>) -> Option<Bytes> {
 fn correct_responses_are_counted() {
     assert!(run_against_mock(Command::Put, put_response(2), "0").unwrap() > 5);
     assert!(run_against_mock(Command::Get, get_response(value_of(0, 4)), "0").unwrap() > 5);
-    // One key is one transaction.
+    // Preloading the single key takes one transaction.
     let loaded = run_against_mock(Command::Preload, put_response(2), "0");
     assert_eq!(loaded, Ok(1));
 }

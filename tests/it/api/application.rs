@@ -63,7 +63,7 @@ fn custom_values_behave_like_built_in_types() {
         client.run("NOTE c three");
         client.run("PEXPIRE a 1");
         assert_eq!(client.run("EXEC").elements(), [integer(3), integer(1)]);
-        eventually("it expires", || client.run("EXISTS a") == integer(0));
+        eventually("the key expires", || client.run("EXISTS a") == integer(0));
         let script = "EVAL return(redis.call('note',KEYS[1],'four')) 1 c";
         assert_eq!(client.run(script), integer(4));
         assert_eq!(client.run("NOTEANY x y z"), integer(3));
@@ -79,7 +79,8 @@ fn custom_values_behave_like_built_in_types() {
         client.run("ACL SETUSER ada (+get ~d)");
         assert!(ada.run("NOTEANY d").is_error("NOPERM"));
 
-        // A dump can be restored, but not on a server that lacks the type.
+        // A `DUMP` payload of a custom type is rejected by a server that lacks the type. It is restored on this node
+        // below.
         let dump = client.run("DUMP c").bytes().to_vec();
         let restore = |client: &mut TestClient| {
             client.call(&[b"RESTORE", &b"c"[..], b"0", &dump, b"REPLACE"])
@@ -109,7 +110,7 @@ fn custom_values_behave_like_built_in_types() {
     }
 }
 
-/// A server has neither the commands nor the types of an application.
+/// The `quorate` binary cannot load a data directory that uses an embedding application's commands or types.
 #[test]
 fn a_server_without_the_custom_type_or_command_fails_to_start() {
     register_custom_commands();
@@ -230,7 +231,8 @@ fn the_change_feed_is_ordered_and_replays_after_a_restart() {
     }
 }
 
-/// A joining node has the same changes from its checkpoint on, and reports a gap before that.
+/// A node that joins from a checkpoint has the same changes as the others after that checkpoint, and reports a gap
+/// before it.
 #[test]
 fn every_node_has_the_same_change_feed() {
     register_custom_commands();

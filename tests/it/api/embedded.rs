@@ -82,7 +82,7 @@ pub fn register_custom_commands() {
         registered.unwrap();
         let fail = quorate::Command::write("fail", |replica, args| match args.get(1) {
             Some(_) => replica.execute(["FAIL"]),
-            None => panic!("as it should"),
+            None => panic!("deliberate panic for the test"),
         });
         fail.register().unwrap();
         let twice = quorate::Command::read("take", |_, _| Ok(Reply::Nil));
@@ -107,7 +107,7 @@ fn custom_commands_behave_like_built_in_ones() {
         node.ready().wait().unwrap();
         let mut client = TestClient::connect(port);
         assert_eq!(client.run("Take a b"), integer(1));
-        // Names that became built-in after cluster version 1 can still be custom commands.
+        // A custom command may use a name that became a built-in command only after cluster version 1.
         assert_eq!(client.run("DIGEST a"), crate::kit::Value::Nil);
         assert_eq!(client.run("JSON.GET a"), crate::kit::Value::Nil);
         let wrong = client.run("TAKE a");
@@ -176,13 +176,13 @@ fn an_embedded_node_and_a_server_form_one_cluster() {
         let members = node.cluster().members;
         members.iter().filter(|member| member.voter).count()
     };
-    eventually("the server has a vote", || voters() == 2);
+    eventually("the server becomes a voter", || voters() == 2);
     let mut client = server.client();
     assert_eq!(client.run("GET a"), bulk("1"));
     assert_eq!(client.run("SET a 2"), ok());
     let read = node.execute(["GET", "a"]).at(Consistency::Linearizable);
     assert_eq!(read.wait(), Ok(Reply::Bytes("2".into())));
-    // After a transfer to the server, the embedded node forwards its writes.
+    // After a leadership transfer to the server, the embedded node forwards its writes.
     let members = node.cluster();
     let other = members.members.iter().find(|one| one.id != members.node_id);
     let other = other.unwrap().id.to_string();
@@ -193,7 +193,7 @@ fn an_embedded_node_and_a_server_form_one_cluster() {
     assert_eq!(client.run("GET a"), bulk("3"));
 }
 
-/// The call must wait while the other cores count their subscribers, although it has no session.
+/// An embedded call has no session, but must still wait while the other cores count their subscribers.
 #[test]
 fn an_embedded_eval_publishes_to_subscribers_on_all_cores() {
     register_custom_commands();

@@ -153,7 +153,7 @@ where
         assert_eq!(read, number);
         last = Some(con);
     }
-    let mut con = last.expect("there were some");
+    let mut con = last.expect("at least one connection");
     let keys = con.scan_match::<_, String>("task:*").await?;
     assert_eq!(keys.collect::<Vec<_>>().await.len(), 5);
     Ok(())

@@ -2,12 +2,11 @@
 //! application's typical use.
 //!
 //! - On one node, with one shard and with three.
-//! - On three nodes, with a worker at each, while the leader is killed. If the application acknowledges jobs, all
-//!   complete; otherwise only those being popped at that time may be lost.
+//! - On three nodes, with a worker on each, while the leader is killed. If the application acknowledges jobs, every job
+//!   must complete. Otherwise, only jobs that were being popped during the crash may be lost.
 //!
-//! `scripts/install` puts the applications into `.venv` and into `node_modules` here. To see a script
-//! against Redis itself: `.venv/bin/python tests/it/apps/celery_jobs.py HOST:PORT`, on a server
-//! without data.
+//! `scripts/install` installs the applications into `.venv`, and into `node_modules` in this folder. To run a script
+//! against an empty Redis instead: `.venv/bin/python tests/it/apps/celery_jobs.py HOST:PORT`.
 
 use std::path::{Path, PathBuf};
 

@@ -1,7 +1,7 @@
-//! Real client libraries against the binary. The scripts are in this folder.
+//! Runs real client libraries against the server binary. The scripts are in this folder.
 //!
-//! `scripts/install` puts redis-py into `.venv` and the JavaScript clients into `node_modules`
-//! here; Debian has the rest. A missing client is a failure, not a silent pass.
+//! `scripts/install` installs redis-py into `.venv`, and the JavaScript clients into `node_modules` in this folder. The
+//! other clients are Debian packages. A missing client fails its test.
 
 mod benchmark;
 mod cluster;
@@ -52,7 +52,7 @@ pub fn run_program(program: &Path, args: &[String], input: Option<PathBuf>) -> S
     stdout
 }
 
-/// redis-py's interpreter.
+/// The Python interpreter of `.venv`, which has redis-py.
 pub fn python() -> PathBuf {
     repository_root().join(".venv/bin/python")
 }

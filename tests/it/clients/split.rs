@@ -1,4 +1,4 @@
-//! Cluster clients and BullMQ keep writing while three nodes become two groups of three.
+//! Cluster clients and BullMQ keep writing while a Raft group of three nodes is split into two groups of three.
 
 use std::path::Path;
 use std::time::Duration;
@@ -14,7 +14,7 @@ const PREFIX: &str = "{foo}";
 /// How long the clients keep writing after the split.
 const RUN_AFTER_SPLIT: Duration = Duration::from_secs(2);
 
-/// Starts the nodes from `first` on as learners of node 0's group.
+/// Starts the nodes with index `first` and above as learners of node 0's group.
 pub fn join_learners(cluster: &mut Cluster, first: usize) {
     let seed = cluster.address(0);
     for node in first..cluster.node_count() {
@@ -22,8 +22,8 @@ pub fn join_learners(cluster: &mut Cluster, first: usize) {
     }
 }
 
-/// Splits off the upper half of the slots to the learners from `first` on, and waits until every node knows both
-/// groups.
+/// Moves the upper half of the slots to a new group, formed by the learners with index `first` and above. Waits until
+/// every node knows both groups.
 pub fn split(cluster: &Cluster, first: usize) {
     let learners: Vec<String> = (first..cluster.node_count())
         .map(|node| cluster.address(node))

@@ -9,7 +9,7 @@ use crate::kit::for_each_core_count;
 use super::{python, run_program, run_script};
 
 #[test]
-fn clients_log_in() {
+fn client_libraries_authenticate_with_user_and_password() {
     for_each_core_count(|server| {
         let mut admin = server.client();
         admin.run("ACL SETUSER alice on >secret ~a* &* +@all -@dangerous");

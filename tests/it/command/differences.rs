@@ -80,7 +80,7 @@ fn writes_wait_for_the_disk_by_default() {
 }
 
 #[test]
-fn defaults_and_limits_of_settings_differ() {
+fn setting_defaults_and_mutability_differ_from_redis() {
     let buffers = "[client-output-buffer-limit normal";
     expect_replies_of_both(&[
         (
@@ -135,7 +135,7 @@ fn geosearch_finds_places_at_the_edges_of_the_map() {
 }
 
 #[test]
-fn object_reports_accesses_only_under_a_policy_that_needs_them() {
+fn object_idletime_and_freq_need_a_matching_eviction_policy() {
     expect_replies_of_both(&[
         ("SET k 1", "OK", "OK"),
         ("OBJECT REFCOUNT k", ":1", ":"),
@@ -174,7 +174,7 @@ fn hlen_leaves_out_expired_fields_before_they_are_removed() {
             ("DEBUG SET-ACTIVE-EXPIRE 0", "OK"),
             ("HSETEX h PX 50 FIELDS 1 f v", ":1"),
         ]);
-        eventually("the field is due", || {
+        eventually("the field expires", || {
             format_reply(&client.run("HTTL h FIELDS 1 f")) == "[:-2]"
         });
         client.expect(&[
@@ -238,7 +238,7 @@ fn a_transaction_rejects_commands_that_change_the_connection() {
 }
 
 #[test]
-fn a_transaction_runs_server_commands_after_those_on_keys() {
+fn a_transaction_runs_server_commands_after_key_commands() {
     let (server, redis) = (Server::start(2, &[]), Redis::start());
     for (mut client, sees_key) in [
         (server.client(), true),
@@ -403,11 +403,11 @@ fn a_redis_replica_is_not_sent_values_of_custom_types() {
 }
 
 #[test]
-fn eventual_databases_are_outside_of_transactions_scripts_and_checkpoints() {
+fn replicated_flushall_export_and_checkpoints_skip_eventual_databases() {
     let mut server = Server::start(2, &["--eventual-databases", "14"]);
     let (mut logged, mut eventual) = (server.client(), server.client());
     eventual.run("SELECT 14");
-    eventually("it serves", || eventual.run("SET k v") == ok());
+    eventually("the database serves", || eventual.run("SET k v") == ok());
     logged.expect(&[
         ("MULTI", "OK"),
         ("FLUSHALL", "QUEUED"),
@@ -431,7 +431,7 @@ fn eventual_databases_are_outside_of_transactions_scripts_and_checkpoints() {
     server.launch();
     let mut eventual = server.client();
     eventual.run("SELECT 14");
-    eventually("it serves", || !eventual.run("GET k").is_error("LOADING"));
+    eventually("the database serves", || !eventual.run("GET k").is_error("LOADING"));
     assert_eq!(eventual.run("GET k"), Value::Nil);
 }
 

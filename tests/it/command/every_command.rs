@@ -115,7 +115,7 @@ fn replies_match_redis() {
             waiting.send("WAIT 1 0\r\n");
             let request = format!("CLIENT UNBLOCK {id} {reason}");
             let mut control = server.client();
-            eventually("it waits", || control.run(&request).int() == 1);
+            eventually("WAIT is unblocked", || control.run(&request).int() == 1);
             assert_eq!(format_reply(&waiting.reply()), reply);
         }
         assert_eq!(waiting.run("ECHO on"), bulk("on"));

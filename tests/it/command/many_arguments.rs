@@ -113,7 +113,7 @@ fn huge_requests_from_a_redis_source_need_cluster_version_2() {
     eventually("REPLICAOF is accepted", || {
         cluster.try_run(0, &replicaof) == Some(ok())
     });
-    eventually("it follows", || {
+    eventually("the node replicates the source", || {
         cluster.info_field(0, "replication", "quorate_source_phase") == "following"
     });
     let mut source = endpoint.open(TEST_TIMEOUT).unwrap();
@@ -124,7 +124,7 @@ fn huge_requests_from_a_redis_source_need_cluster_version_2() {
     assert_eq!(cluster.connect(0).run("EXISTS list"), integer(0));
     cluster.stop(0);
     cluster.start(0, &[]);
-    eventually("the full sync at version 2 brings it", || {
+    eventually("the full sync at version 2 copies the list", || {
         cluster.try_run(0, "LLEN list").as_ref() == Some(&pushed)
     });
 }

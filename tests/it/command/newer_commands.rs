@@ -48,7 +48,7 @@ fn info_has_the_fields_of_redis_7_4() {
 }
 
 #[test]
-fn clients_are_killed_by_age() {
+fn client_kill_maxage_closes_older_connections() {
     let server = Server::start(2, &[]);
     let (mut old, mut client) = (server.client(), server.client());
     old.run("PING");
@@ -63,7 +63,7 @@ fn clients_are_killed_by_age() {
             "-ERR maxage is not an integer or out of range",
         ),
     ]);
-    eventually("it is old enough", || {
+    eventually("the older client is killed", || {
         client.run("CLIENT KILL MAXAGE 1") == integer(1)
     });
     old.expect_close();
@@ -71,7 +71,7 @@ fn clients_are_killed_by_age() {
 
 /// Two writers race for the same keys with `NX`, and a reader never sees a mix.
 #[test]
-fn msetex_over_shards_is_atomic() {
+fn multi_shard_msetex_is_atomic() {
     let server = Server::start(5, &[]);
     let keys = |round: usize| (0..8).map(move |key| format!("{round}:{key}"));
     let wins: i64 = std::thread::scope(|scope| {

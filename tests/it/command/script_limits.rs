@@ -24,7 +24,7 @@ fn expect_stopped(reply: &Value, setting: &str) {
 }
 
 #[test]
-fn the_limits_are_settings_and_a_replay_stops_where_the_script_did() {
+fn script_limits_are_configurable_and_log_replay_stops_a_script_at_the_same_point() {
     let mut server = Server::start(4, &["--script-max-work", "30000000"]);
     let mut client = connect(&server);
     let count = "while true do redis.call('incr', 'count') end";
@@ -55,7 +55,7 @@ fn the_limits_are_settings_and_a_replay_stops_where_the_script_did() {
     let slow = "while os.clock() < 0.5 do end";
     assert_eq!(client.run("CONFIG SET script-max-work 9000000000"), ok());
     assert_eq!(eval(&mut client, slow), Value::Nil);
-    eventually("the warning", || {
+    eventually("the slow-script warning is logged", || {
         server
             .output()
             .contains("slow script: still running after 1 ms")
@@ -66,8 +66,8 @@ fn the_limits_are_settings_and_a_replay_stops_where_the_script_did() {
     assert_eq!(connect(&server).run("MGET count grown"), before);
 }
 
-/// Runs scripts that exceed the limits of cluster version 1. Uses the first `variants` of three scripts that delete the
-/// jobs.
+/// Runs scripts that exceed the limits of cluster version 1. Three alternative scripts delete the jobs; the first
+/// `variants` of them are run.
 fn expect_large_scripts_finish(jobs: usize, variants: usize, json_bytes: usize, args: &[&str]) {
     let server = Server::start(4, &[&["--durability", "low"], args].concat());
     let mut client = connect(&server);
@@ -127,7 +127,8 @@ fn calibrate_work_units(cluster: &Cluster, seconds: u64) -> u64 {
     work * seconds * 1000 / (started.elapsed().as_millis() as u64).max(1)
 }
 
-/// Raft shares its core with the script on the leader and on one follower. The script outlasts every timeout.
+/// The leader and one follower have a single core, so Raft shares it with the script. The script runs for longer than
+/// any Raft timeout.
 #[test]
 fn an_endless_script_causes_no_election_and_no_error() {
     let timeouts = [
@@ -188,7 +189,7 @@ fn an_endless_script_causes_no_election_and_no_error() {
     }
 }
 
-/// A node of the previous release would stop on a log entry with an unknown setting.
+/// A node of the previous release would shut down on a log entry with a setting that it does not know.
 #[test]
 fn script_limit_settings_require_cluster_version_2() {
     let old = Some(("QUORATE_SPEAKS", "1"));

@@ -119,7 +119,7 @@ fn undeclared_keys_can_be_forbidden() {
                 client.run(&format!("CONFIG SET script-undeclared-keys {setting}")),
                 ok()
             );
-            eventually("the setting holds", || {
+            eventually("the setting takes effect", || {
                 let reply = client.run("CONFIG GET script-undeclared-keys");
                 reply.elements()[1] == bulk(setting)
             });

@@ -2,7 +2,7 @@
 
 use crate::kit::{Server, TestClient, Value, bulk, for_each_core_count, integer, ok};
 
-/// The list's length. The elements' weights and names are spread over all shards.
+/// The length of the list `ids`. The keys with its elements' weights and names are spread over all shards.
 const ELEMENTS: i64 = 40;
 
 fn populate(server: &Server) {
@@ -14,7 +14,7 @@ fn populate(server: &Server) {
     }
 }
 
-/// The names of these elements.
+/// The expected reply of `GET of:*->name` for these elements.
 fn names(elements: impl Iterator<Item = i64>) -> Value {
     Value::Array(elements.map(|n| bulk(format!("n{n}"))).collect())
 }
@@ -86,7 +86,7 @@ fn sort_sees_a_consistent_snapshot() {
 }
 
 #[test]
-fn info_counts_keys_while_sort_borrows_them() {
+fn info_key_count_is_unchanged_while_sort_reads_other_shards() {
     for_each_core_count(|server| {
         populate(&server);
         let mut client = server.client();

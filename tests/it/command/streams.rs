@@ -54,13 +54,13 @@ fn producers_and_released_entries_replicate_from_redis_8() {
     };
     let (server, mut source) = (Server::start(1, &[]), redis.connect());
     let mut client = connect(&server);
-    // Database 0 comes with the full sync, database 1 as commands.
+    // Database 0 is transferred by the full sync, and database 1 by the replication stream.
     source.pipeline(&SETUP).unwrap();
     assert_eq!(
         client.run(&format!("REPLICAOF 127.0.0.1 {}", redis.port())),
         ok()
     );
-    eventually("it follows", || {
+    eventually("the node replicates the source", || {
         let info = client.run("INFO replication").text();
         field(&info, "quorate_source_phase") == Some("following")
     });
@@ -95,7 +95,7 @@ fn an_older_redis_loads_the_full_sync() {
     assert_eq!((ours.len(), &ours), (3, &theirs));
 }
 
-/// In Redis none of these aborts the transaction.
+/// In Redis, neither a duplicate idempotent `XADD` nor `XNACK` aborts the transaction.
 #[test]
 fn stream_metadata_changes_abort_a_watch() {
     let server = Server::start(1, &[]);

@@ -1,4 +1,4 @@
-//! MULTI, EXEC and WATCH between connections and over shards.
+//! `MULTI`, `EXEC` and `WATCH`, with several connections and with keys on several shards.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -166,7 +166,7 @@ fn node_local_commands_run_at_exec_in_order() {
         assert_eq!(half_closed.replies(3)[2], queued());
         assert_eq!(half_closed.reply().elements().len(), 2);
         half_closed.expect_close();
-        // More commands than the limit on pending replies.
+        // A transaction may queue more commands than a connection's limit on pending replies.
         client.run("MULTI");
         client.send("SLOWLOG LEN\r\n".repeat(70_000));
         client.replies(70_000);
@@ -209,7 +209,7 @@ fn changing_a_watched_key_aborts_the_transaction() {
             other.run(&format!("GET {key}"));
             other.run("DEL nosuch");
             assert_eq!(attempt(&mut watcher), Value::Array(vec![ok(), ok()]));
-            // `UNWATCH` discards the change.
+            // After `UNWATCH`, an earlier change no longer aborts the transaction.
             watcher.run(&format!("WATCH {key}"));
             other.run(&format!("SET {key} two"));
             watcher.run("UNWATCH");
@@ -241,7 +241,7 @@ fn changing_a_watched_key_aborts_the_transaction() {
 fn expiry_of_a_watched_key_aborts_the_transaction() {
     for_each_core_count(|server| {
         let mut client = server.client();
-        eventually("it is watched before it is due", || {
+        eventually("the key is watched before it expires", || {
             client.run("UNWATCH");
             client.run("SET brief x PX 1000");
             client.run("WATCH brief");

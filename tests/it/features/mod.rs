@@ -1,4 +1,4 @@
-//! Pub/sub, client-side caching and eventual databases.
+//! Pub/sub, client-side caching and eventually consistent databases.
 
 mod eventual;
 mod pubsub;

@@ -78,7 +78,7 @@ fn a_resp2_subscriber_may_run_only_pubsub_commands() {
             ],
         );
         client.expect_close();
-        eventually("nobody listens", || {
+        eventually("the pattern subscription ends", || {
             server.client().run("PUBSUB NUMPAT") == integer(0)
         });
     });
@@ -89,7 +89,7 @@ fn resp3_pushes_are_interleaved_with_replies() {
     for_each_core_count(|server| {
         let mut client = server.client();
         client.run("HELLO 3");
-        // Not pipelined: with several cores, the count arrives asynchronously.
+        // Not pipelined, because with several cores the subscription count in the reply is computed asynchronously.
         expect_exchange(&mut client, &["SUBSCRIBE a"], &[">[subscribe a :1]"]);
         expect_exchange(
             &mut client,
@@ -253,7 +253,7 @@ fn a_slow_subscriber_blocks_no_other_client() {
         let (_slow, mut quick) = (subscribe(&server, "a"), subscribe(&server, "a"));
         let text = "x".repeat(100_000);
         let mut receivers = 2;
-        // More than the limit and the kernel's buffers hold.
+        // Publishes more than the output buffer limit and the kernel's socket buffers can hold together.
         for sent in 0..2000 {
             let reply = control.call(&["PUBLISH", "a", &text]).int();
             assert!(

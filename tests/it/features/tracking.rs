@@ -93,7 +93,7 @@ fn keys_of_eventual_databases_are_tracked() {
         server.launch();
         let mut connection = open(&server);
         connection.run("SELECT 14");
-        eventually("it has its data", || {
+        eventually("the database has loaded", || {
             connection.run("SET k 1") == Value::Simple("OK".into())
         });
         run_scenario(
@@ -191,7 +191,7 @@ fn a_blocked_client_receives_invalidations() {
             cache.read("GET k", &["k"]);
             cache.connection.send(blocking.as_bytes()).unwrap();
             cache.connection.send(b"\r\n").unwrap();
-            eventually("it waits", || {
+            eventually("the client is blocked", || {
                 let info = writer.run("INFO clients").text();
                 field(&info, "blocked_clients") == Some("1")
             });
@@ -434,7 +434,7 @@ fn installing_a_checkpoint_invalidates_caches() {
         }
         cache.entries["a"] == "new"
     });
-    eventually("it was a checkpoint", || {
+    eventually("the follower has installed a checkpoint", || {
         cluster.raft_number(lagging, "raft_snapshots_taken") > 0
     });
 }

@@ -31,7 +31,7 @@ fn sample(client: &HttpClient, name: &str, label: &str) -> Option<f64> {
 }
 
 #[test]
-fn a_cluster_serves_the_metrics_of_the_rules() {
+fn a_cluster_exports_every_metric_that_the_alert_rules_use() {
     let backups = tempfile::tempdir().unwrap();
     let args = ["--backup-dir", backups.path().to_str().unwrap()];
     let mut cluster = Cluster::on_loopback(3, 1, &args);

@@ -1,5 +1,5 @@
-//! Builds from outside the checkout, as users run them. None sees the repository's `.cargo`, and only one sees its
-//! `[patch]`.
+//! Builds the crate from outside the checkout, as users do. No build sees the repository's `.cargo` folder, and only
+//! the install from git sees its `[patch]` section.
 
 use std::fs;
 use std::path::{Path, PathBuf};

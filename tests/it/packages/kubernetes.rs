@@ -15,7 +15,7 @@ use crate::kit::{
     Cluster, Node, PEER_OFFSET, Value, bulk, eventually, free_port, ok, program, skip,
 };
 
-/// The arguments in the manifest of release 1286908.
+/// The node's arguments in the manifest of an earlier release (commit `1286908`).
 const RELEASED_ARGS: &str = "--dir /var/lib/quorate --bind * --port 6379 --announce-address $(NAME).quorate-nodes:6379 \
                         --discover dns:quorate-nodes --expect 3 --http-port 8379 --http-bind *";
 
@@ -28,7 +28,7 @@ struct Manifest {
 }
 
 impl Manifest {
-    /// Also runs the static checks in `manifest.py`.
+    /// Parses the manifest with `manifest.py`, which also runs static checks on it.
     fn read() -> Manifest {
         let paths = ["tests/it/packages/manifest.py", "packaging/kubernetes.yaml"];
         let args = paths.map(|path| root().join(path).display().to_string());
@@ -61,7 +61,8 @@ fn set_up_pod_hostnames(cluster: &mut Cluster, folder: &Path) {
         hosts.display(),
         program().display()
     );
-    // Written by another process: a descriptor that a parallel test's fork inherits would make the file busy.
+    // Another process writes the script. If this one did, a parallel test's fork could inherit the descriptor, and
+    // executing the script would fail with `ETXTBSY`.
     let write = [
         "-c",
         "printf %s \"$1\" >\"$0\"",
@@ -107,12 +108,12 @@ fn a_rolling_update_from_the_released_manifest_works_and_pods_serve_without_a_qu
     let released = Vec::from_iter(RELEASED_ARGS.split_whitespace().map(String::from));
     (0..3).for_each(|node| start_pod(&mut cluster, node, &released));
     cluster.wait_for_all(3);
-    eventually("a write", || cluster.try_run(0, "SET a 1") == Some(ok()));
-    eventually("an eventual write", || {
+    eventually("a write succeeds", || cluster.try_run(0, "SET a 1") == Some(ok()));
+    eventually("an eventually consistent write succeeds", || {
         query_eventual(&cluster, 0, "SET session 1") == ok()
     });
     let await_session = |cluster: &Cluster, node| {
-        eventually("the eventual key", || {
+        eventually("the eventually consistent key is replicated", || {
             query_eventual(cluster, node, "GET session") == bulk("1")
         });
     };
@@ -129,7 +130,7 @@ fn a_rolling_update_from_the_released_manifest_works_and_pods_serve_without_a_qu
             let probe = || http(&cluster, node).request(&format!("GET {path}"));
             eventually(path, || probe().status == 200);
         }
-        // In Kubernetes, `minReadySeconds` leaves time for this sync.
+        // Waits for the eventually consistent database to sync. In Kubernetes, `minReadySeconds` leaves time for that.
         await_session(&cluster, node);
     }
     cluster.wait_for_all(3);
@@ -139,7 +140,7 @@ fn a_rolling_update_from_the_released_manifest_works_and_pods_serve_without_a_qu
             (0..3).all(|pod| info.contains(&format!("=quorate-{pod}.quorate-nodes.shop.svc:")))
         });
         assert_eq!(cluster.raft_field(node, "raft_voters"), voters);
-        eventually("the data", || {
+        eventually("the key is readable", || {
             cluster.try_run(node, "GET a") == Some(bulk("1"))
         });
     }
@@ -151,10 +152,11 @@ fn a_rolling_update_from_the_released_manifest_works_and_pods_serve_without_a_qu
     };
     assert!((1..memory("total_system_memory")).contains(&memory("maxmemory")));
 
-    // The pod leaves the Service `quorate`, is not restarted, and serves the clients of `quorate-any`.
+    // Without a quorum, the pod is not ready (so it leaves the Service `quorate`) but is still live (so it is not
+    // restarted). It serves the clients of the Service `quorate-any`.
     (1..3).for_each(|node| cluster.kill(node));
     let client = http(&cluster, 0);
-    eventually("it is not ready", || {
+    eventually("the pod is not ready", || {
         client.request("GET /readyz").status == 503
     });
     assert_eq!(client.request("GET /healthz").status, 200);

@@ -34,8 +34,8 @@ fn build_package() -> (String, TempDir) {
     (path, folder)
 }
 
-/// Whether the namespaces and mounts of an installation can be made; skips the test otherwise.
-/// Being root is not enough in a chroot or a container.
+/// Whether this process can create the namespaces and mounts that isolate an installation. If not, reports the test as
+/// skipped. Being root is not enough in a chroot or a container.
 fn can_isolate() -> bool {
     let temp_dir = tempfile::tempdir().unwrap();
     let mounts = "mount -t tmpfs tmpfs \"$0\" && cd \"$0\" && mkdir upper work root && \
@@ -76,7 +76,7 @@ fn the_debian_package_installs_and_its_unit_serves() {
 
 #[test]
 #[ignore = "for --long: it needs buildah"]
-fn the_image_runs_unprivileged() {
+fn the_container_image_runs_unprivileged() {
     let (package, _folder) = build_package();
     let script = root().join("tests/it/packages/image.sh");
     let args = [script, root().join("scripts/image"), package.into()];

@@ -12,7 +12,7 @@ fn info_counter(client: &mut TestClient, section: &str, name: &str) -> u64 {
     found.parse().unwrap()
 }
 
-/// Many clients write a whole pipeline before they read the first reply.
+/// Many client libraries write a whole pipeline before they read the first reply.
 #[test]
 fn a_client_may_write_everything_before_it_reads() {
     for_each_core_count(|server| {
@@ -82,7 +82,7 @@ fn a_client_over_a_buffer_limit_is_disconnected() {
             assert!(sent < 100 * MB, "{limit}: still open after {sent} bytes");
         }
         assert_eq!(client.run("PING"), Value::Simple("PONG".into()), "{limit}");
-        eventually("it is counted", || {
+        eventually("the disconnection is counted", || {
             info_counter(&mut client, "stats", counter) == 1
         });
     }
@@ -104,7 +104,7 @@ fn a_client_disconnected_while_sending_receives_the_error() {
             })
         });
         for sent in sending.collect::<Vec<_>>() {
-            let rest = sent.join().expect("it was read to its end");
+            let rest = sent.join().expect("the client reads until the connection closes");
             let expected: &[u8] = b"-ERR Protocol error: invalid bulk length\r\n";
             assert_eq!(
                 String::from_utf8_lossy(&rest),
@@ -122,7 +122,7 @@ fn a_client_disconnected_while_sending_receives_the_error() {
         let mut sent = 0;
         while killed.try_send(vec![b'x'; MB]) {
             sent += 1;
-            assert!(sent < 10_000, "it never learns that it was closed");
+            assert!(sent < 10_000, "sends still succeed after the kill");
         }
         assert_eq!(client.run("EXISTS k"), Value::Int(0));
     });
@@ -179,7 +179,7 @@ fn a_half_closed_client_receives_all_replies() {
     });
 }
 
-/// Any web page can have its visitor's browser send a request to a server on the same machine.
+/// Guards against cross-protocol scripting: any web page can make a browser send an HTTP request to a local server.
 #[test]
 fn commands_inside_an_http_request_are_not_run() {
     for_each_core_count(|server| {

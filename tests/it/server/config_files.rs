@@ -9,7 +9,7 @@ use crate::kit::{
     ok, run_to_exit,
 };
 
-/// Lines that Redis 8.8 and Valkey 9.1 ship or write.
+/// Lines from the stock and rewritten config files of Redis 8.8 and Valkey 9.1.
 const STOCK_CONFIG: &str = r#"
 loadmodule ./modules/redisbloom/redisbloom.so
 array-slice-size 4096
@@ -34,7 +34,7 @@ user app on nopass sanitize-payload ~a %RW~* resetchannels alldbs -@all +get -@a
 "#;
 
 #[test]
-fn files_of_redis_and_valkey_start_a_node_before_and_after_a_rewrite() {
+fn redis_and_valkey_config_files_load_before_and_after_config_rewrite() {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, STOCK_CONFIG).unwrap();
     let mut server = Server::start_with_config(file.path(), 1);
@@ -97,7 +97,7 @@ fn config_rewrite_updates_requirepass_when_an_aclfile_is_used() {
 }
 
 #[test]
-fn the_unix_socket_gets_its_group_or_the_start_fails() {
+fn unixsocketgroup_sets_the_group_or_fails_startup() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("socket").display().to_string();
     let output = |words: &[&str]| {

@@ -42,10 +42,10 @@ fn closed_connections_leak_no_descriptors() {
                 }
             }
         }
-        eventually("their descriptors are closed", || {
+        eventually("the clients' descriptors are closed", || {
             descriptor_count(&server) <= before
         });
-        eventually("they are no longer counted", || {
+        eventually("closed clients are no longer counted", || {
             connected_count(&mut client) == 1
         });
         let listed = client.run("CLIENT LIST").text();
@@ -151,7 +151,7 @@ fn a_client_that_never_reads_is_closed_at_its_limit() {
                 break;
             }
         }
-        eventually("it is closed", || connected_count(&mut client) == 1);
+        eventually("the non-reading client is closed", || connected_count(&mut client) == 1);
         assert!(non_reader.read_to_end().len() < 64 << 20);
         assert!(server.output().contains("client-output-buffer-limit"));
         assert_eq!(client.run("PING"), pong());
@@ -269,7 +269,7 @@ fn client_kill_works_by_id_address_and_type() {
             integer(1)
         );
         killer.expect_close();
-        eventually("they are no longer counted", || {
+        eventually("closed clients are no longer counted", || {
             connected_count(&mut server.client()) == 1
         });
     });

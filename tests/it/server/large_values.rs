@@ -69,7 +69,7 @@ fn a_slow_reader_gets_the_old_value_despite_later_writes() {
     });
 }
 
-/// The writes span two log segments, and the second is not zero-filled.
+/// The writes span two log segments, and the second segment has not been filled with zeros in advance.
 #[test]
 fn large_writes_survive_a_kill() {
     const COUNT: usize = 240;

@@ -114,7 +114,7 @@ fn a_stop_under_load_keeps_acknowledged_writes() {
                     }
                 });
             }
-            eventually("all of them write", || {
+            eventually("every writer has made progress", || {
                 let has_started = |count: &AtomicU32| count.load(Ordering::SeqCst) >= 50;
                 acknowledged.iter().all(has_started)
             });
@@ -176,7 +176,7 @@ fn data_survives_a_restart_from_a_checkpoint() {
             }
             client.replies(200);
         }
-        eventually("no other checkpoint is under way", || {
+        eventually("no other checkpoint is in progress", || {
             client.run("SAVE") == ok()
         });
         client.run("SET after checkpoint");
@@ -189,7 +189,7 @@ fn data_survives_a_restart_from_a_checkpoint() {
 }
 
 #[test]
-fn both_log_backends_keep_the_data() {
+fn data_survives_a_restart_with_both_log_backends() {
     for backend in ["segment", "fjall"] {
         for durability in ["low", "medium", "high", "all"] {
             let mut server =
@@ -204,7 +204,7 @@ fn both_log_backends_keep_the_data() {
 }
 
 #[test]
-fn the_number_of_cores_may_change() {
+fn data_survives_restarts_with_different_core_counts() {
     let mut server = Server::start(1, &[]);
     populate(&server);
     let before = digest(&server);
@@ -251,7 +251,7 @@ fn a_configuration_file_is_read() {
         client.run("CONFIG GET maxclients"),
         Value::Array(vec![bulk("maxclients"), bulk("77")])
     );
-    eventually("it serves", || {
+    eventually("the server serves", || {
         client.run("PING") == Value::Simple("PONG".into())
     });
 }

@@ -16,7 +16,7 @@ fn a_request_may_be_split_at_every_byte() {
         let mut client = server.client();
         for offset in 1..bytes.len() {
             client.send(&bytes[..offset]);
-            // Long enough that the server sees two pieces, most of the time.
+            // Long enough that the server usually receives the two halves in separate reads.
             std::thread::sleep(Duration::from_micros(500));
             client.send(&bytes[offset..]);
             assert_eq!(client.replies(3), [ok(), bulk("a value"), bulk("in line")]);
@@ -295,7 +295,7 @@ fn unusual_input_is_handled_as_in_redis() {
 }
 
 #[test]
-fn inline_commands_and_others_share_a_pipeline() {
+fn inline_and_multibulk_commands_share_a_pipeline() {
     for_each_core_count(|server| {
         let mut requests = Vec::new();
         for number in 0..50 {

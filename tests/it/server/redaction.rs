@@ -11,13 +11,14 @@ use quorate::base::config::is_secret;
 use crate::api::http::HttpClient;
 use crate::kit::{Node, eventually, format_reply, free_port, ok, program, run_to_exit};
 
-/// Part of every secret here.
+/// A substring of every secret in these tests.
 const SECRET: &str = "s3cret";
 
 const S3_ERROR: &str = "<Error><Code>ExpiredToken</Code><Message>The token has expired.</Message>\
                         <Token-0>s3cret-session</Token-0></Error>";
 
-/// An S3 endpoint that refuses one request, and repeats the session token as AWS does.
+/// Starts a mock S3 endpoint that rejects one request, and echoes the session token in its error as AWS does. Returns
+/// its port.
 fn start_failing_s3_mock() -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -101,7 +102,7 @@ fn a_running_node_shows_no_secret() {
         connection.run("REPLICAOF redis://:s3cret@127.0.0.1 1"),
         ok()
     );
-    eventually("the refusal", || node.output().contains("not a URL"));
+    eventually("the URL is rejected", || node.output().contains("not a URL"));
     for line in [
         "ROLE",
         "INFO everything",
@@ -148,7 +149,7 @@ fn an_invalid_discovery_source_is_not_quoted() {
 }
 
 #[test]
-fn a_tool_does_not_quote_a_url() {
+fn tool_errors_do_not_reveal_url_credentials() {
     let folder = tempfile::tempdir().unwrap();
     let address = format!("127.0.0.1:{}", free_port());
     for (server, location) in [

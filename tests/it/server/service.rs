@@ -50,7 +50,7 @@ impl Drop for DaemonGuard<'_> {
 }
 
 #[test]
-fn a_stock_file_starts_a_daemon() {
+fn a_stock_redis_config_starts_a_daemon() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).to_str().unwrap().to_string();
     let (file, pid_file, log) = (path("redis.conf"), path("redis.pid"), path("redis.log"));
@@ -78,7 +78,7 @@ fn a_stock_file_starts_a_daemon() {
     assert_eq!(
         unsafe { libc::getsid(pid) },
         pid,
-        "it has a session of its own"
+        "the daemon is a session leader"
     );
     let mut client = TestClient::connect(port);
     assert_eq!(client.run("SET a 1"), ok());
@@ -106,8 +106,8 @@ fn a_stock_file_starts_a_daemon() {
     // Rotates the log file as logrotate does.
     std::fs::rename(&log, path("redis.log.1")).unwrap();
     client.send(b"*1\r\n$8\r\nSHUTDOWN\r\n");
-    eventually("it stops", || !Path::new(&pid_file).exists());
-    eventually("the new logfile has the stop", || {
+    eventually("the daemon stops", || !Path::new(&pid_file).exists());
+    eventually("the new log file records the shutdown", || {
         std::fs::read_to_string(&log).is_ok_and(|text| text.contains("stopped"))
     });
 }

@@ -194,7 +194,7 @@ fn scan_returns_every_stable_key_during_resizes() {
                 while started.elapsed() < TEST_TIMEOUT
                     && !done.load(std::sync::atomic::Ordering::Relaxed)
                 {
-                    // The tables grow and shrink meanwhile.
+                    // Adds and deletes keys, so that the hash tables grow and shrink during the scan.
                     for number in 0..2000 {
                         client.send(command(&["SET", &format!("comes:{round}:{number}"), "x"]));
                     }
@@ -227,7 +227,7 @@ fn scan_returns_every_stable_key_during_resizes() {
             done.store(true, std::sync::atomic::Ordering::Relaxed);
             assert!(changing.join().unwrap() > 0);
         });
-        eventually("only what stays is left", || {
+        eventually("only the stable keys remain", || {
             client.run("DBSIZE") == integer(3000)
         });
         client.run("SADD types a");

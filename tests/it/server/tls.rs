@@ -99,7 +99,7 @@ fn handshakes_run_off_the_core_threads() {
         assert_eq!(connection.run("PING").as_deref(), Some("+PONG"));
     }
     let after = thread_cpu_times(server.pid());
-    // Timers also use CPU time, so subtract an idle period of equal length.
+    // Timers also use CPU time, so the CPU time of an idle period of equal length is subtracted.
     std::thread::sleep(started.elapsed());
     let idle = thread_cpu_times(server.pid());
     let cpu_ns = |is_selected: &dyn Fn(&str) -> bool| -> u64 {
@@ -163,9 +163,9 @@ fn plaintext_and_missing_client_certificates_are_rejected() {
     socket
         .set_read_timeout(Some(TEST_TIMEOUT))
         .expect("a timeout");
-    std::io::Write::write_all(&mut socket, b"PING\r\nPING\r\n").expect("it reads");
+    std::io::Write::write_all(&mut socket, b"PING\r\nPING\r\n").expect("the server reads");
     let mut response = Vec::new();
-    socket.read_to_end(&mut response).expect("it closes");
+    socket.read_to_end(&mut response).expect("the server closes");
     assert_eq!(response.first(), Some(&21));
     // A TLS client without a certificate is rejected too.
     let words = [

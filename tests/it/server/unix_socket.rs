@@ -52,7 +52,7 @@ fn clients_connect_over_the_unix_socket() {
             line.contains(&format!(" addr={path}:0 laddr={path}:0 ")) && line.contains(" flags=U ")
         };
         assert_eq!(listed.lines().filter(is_local).count(), 8, "{listed}");
-        // Redis' own client, with a reply that does not fit into one receive.
+        // Uses `redis-cli`, with a reply that is too large for one read.
         let long = "x".repeat(300_000);
         assert_eq!(tcp_client.call(&["SET", "long", &long]), ok());
         let words = ["-s", &path, "GET", "long"].map(String::from);

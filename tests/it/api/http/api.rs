@@ -30,7 +30,7 @@ fn keys_support_get_head_put_and_delete() {
         .request("GET /v1/keys/a/b%2Fc%FF");
     assert_eq!(typed.header("content-type"), "image/png");
 
-    // Writes to another database, with a TTL.
+    // `db` selects another database, and `ttl` sets an expiry.
     assert_eq!(
         client
             .request_with_body("PUT /v1/keys/t?db=3&ttl=100&durability=high", b"x")
@@ -224,7 +224,7 @@ fn subscriptions_stream_server_sent_events() {
     assert_eq!(next(), expected);
     drop(events);
     assert_eq!(client.request("GET /v1/subscribe").status, 400);
-    crate::kit::eventually("nobody listens any more", || {
+    crate::kit::eventually("the subscription ends", || {
         resp_client.run("PUBLISH a x") == integer(0)
     });
     assert_eq!(resp_client.run("SET a 1"), ok());

@@ -97,9 +97,9 @@ fn oversized_requests_are_rejected_and_idle_connections_evicted() {
         let info = resp_client.run("INFO clients").text();
         crate::kit::field(&info, "blocked_clients") == Some(count)
     };
-    eventually("it waits", || blocked(&mut resp_client, "1"));
+    eventually("the command blocks", || blocked(&mut resp_client, "1"));
     drop(stream);
-    eventually("nobody waits", || blocked(&mut resp_client, "0"));
+    eventually("no client is blocked", || blocked(&mut resp_client, "0"));
 }
 
 /// Large responses that clients do not read stay within their memory budget.

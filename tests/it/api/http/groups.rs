@@ -1,5 +1,5 @@
-//! HTTP in a partitioned cluster. After the split, node 0 owns the lower half of the slots, with the key `bar`, and
-//! node 1 the upper half, with `foo`.
+//! HTTP in a cluster that is sharded over two Raft groups. After the split, node 0 owns the lower half of the slots,
+//! with the key `bar`, and node 1 the upper half, with `foo`.
 
 use serde_json::{Value, json};
 
@@ -8,10 +8,10 @@ use super::{HttpClient, HttpResponse};
 use crate::clients::split::{await_groups, split};
 use crate::kit::{Cluster, command, eventually, free_port, ok};
 
-/// The offset added to log indexes in the new group's feed.
+/// The offset that the new group's change feed adds to log indexes, so that its event ids differ from the old group's.
 const NEW_GROUP_OFFSET: u64 = 8192 * 10u64.pow(15);
 
-/// A node and its learner.
+/// A cluster of one voter (node 0) and one learner (node 1), with an HTTP client for each.
 struct NodePair {
     cluster: Cluster,
     clients: [HttpClient; 2],
@@ -36,7 +36,7 @@ impl NodePair {
         };
         let args = [&role[..], &["--http-port", &port]].concat();
         self.cluster.start(node, &args);
-        self.cluster.await_some("it serves", |cluster| {
+        self.cluster.await_some("the node serves", |cluster| {
             cluster
                 .try_run(node, "DBSIZE")
                 .filter(|reply| !reply.is_error(""))
@@ -224,7 +224,7 @@ fn each_group_has_a_change_feed_that_shows_the_split() {
             (gap.status, gap.header("quorate-first")),
             (410, &forked.to_string()[..])
         );
-        eventually("a refusal", || pair.resume_feed(0, in_new).status == 400);
+        eventually("the old group rejects the new group's event id", || pair.resume_feed(0, in_new).status == 400);
         let mut events = pair.open_feed(1, 0);
         pair.set("foo");
         assert!(expect_change(&mut events, "set", Some("foo")) > in_new);

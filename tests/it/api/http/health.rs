@@ -78,14 +78,14 @@ fn probes_report_leadership_and_quorum_loss() {
     );
 
     let stale = "GET /v1/keys/a?consistency=stale";
-    eventually("the follower has it", || {
+    eventually("the write reaches the follower", || {
         client(follower).request(stale).text() == "1"
     });
     for node in (0..3).filter(|node| *node != follower) {
         cluster.kill(node);
     }
     let client = HttpClient::in_namespace_of(&cluster.endpoint(follower), ports[follower]);
-    eventually("it is not ready", || {
+    eventually("the node is not ready", || {
         client.request("GET /readyz").status == 503
     });
     assert_eq!(client.request("GET /healthz").status, 200);
@@ -109,7 +109,7 @@ fn a_restarted_node_is_ready_only_once_its_eventual_databases_are_loaded() {
     cluster.start(follower, &["--http-port", &port.to_string()]);
     let mut reader = cluster.connect(follower);
     let client = HttpClient::in_namespace_of(&cluster.endpoint(follower), port);
-    eventually("it is ready", || {
+    eventually("the node is ready", || {
         client.request("GET /readyz").status == 200
     });
     let replies = reader.pipeline(&["SELECT 15", "GET k"]).unwrap();

@@ -16,7 +16,7 @@ const REDIS_METRICS: &str = "redis_up redis_uptime_in_seconds redis_connected_cl
     redis_db_keys_expiring{db=\"db0\"} redis_cluster_state redis_cluster_slots_fail redis_cluster_slots_pfail \
     redis_instance_info{role=\"master\"";
 
-/// Named after etcd's metrics; listed without the `quorate_raft_` prefix.
+/// Raft metrics, named after etcd's. Listed without the `quorate_raft_` prefix.
 const RAFT_METRICS: &str = "has_leader leader_changes_seen_total proposals_committed_total proposals_applied_total \
     proposals_pending proposals_failed_total log_fsync_duration_seconds_bucket{le=";
 

@@ -117,10 +117,10 @@ impl HttpClient {
         HttpResponse::read(&mut self.send(line, body)).expect("an answer")
     }
 
-    /// Posts `body` to `/v1/command`.
-    pub fn post_command(&self, path: &str, body: &str) -> HttpResponse {
+    /// Posts `body` to `/v1/command`. `query` is empty or starts with `?`.
+    pub fn post_command(&self, query: &str, body: &str) -> HttpResponse {
         let client = self.with_header("Content-Type", "application/json");
-        client.request_with_body(&format!("POST /v1/command{path}"), body.as_bytes())
+        client.request_with_body(&format!("POST /v1/command{query}"), body.as_bytes())
     }
 }
 

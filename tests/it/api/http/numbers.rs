@@ -4,7 +4,7 @@ use super::start_http_server;
 use crate::kit::{bulk, ok};
 
 #[test]
-fn arguments_are_stored_as_written() {
+fn numeric_arguments_are_stored_as_written() {
     let (server, client) = start_http_server(&[]);
     let numbers = [
         "12345678901234567890123",
@@ -31,7 +31,7 @@ fn arguments_are_stored_as_written() {
 }
 
 #[test]
-fn replies_keep_their_digits() {
+fn numeric_replies_keep_full_precision() {
     let (_server, client) = start_http_server(&[]);
     for (body, result) in [
         (

@@ -41,7 +41,7 @@ fn setuser_and_deluser_apply_on_every_node() {
     connections.remove(leader);
     assert_eq!(cluster.connect(leader).run("ACL DELUSER alice"), integer(1));
     for mut connection in connections {
-        assert_eq!(connection.read_to_end().expect("it is closed"), b"");
+        assert_eq!(connection.read_to_end().expect("the connection is closed"), b"");
     }
 }
 
@@ -53,7 +53,7 @@ fn requirepass_is_enforced_throughout_bootstrap() {
         cluster.start(node, &["--cluster-peers", &peers, "--expect", "3"]);
     }
     for node in 0..3 {
-        cluster.await_some("it knows its users", |cluster| {
+        cluster.await_some("the node has loaded its users", |cluster| {
             let mut connection = cluster.endpoint(node).open(Duration::from_secs(10)).ok()?;
             let reply = connection.call(&["SET", "a", "1"]).ok()?;
             let is_loading = matches!(&reply, Value::Error(text) if text.starts_with("LOADING"));

@@ -22,7 +22,7 @@ use std::path::PathBuf;
 
 use crate::kit::{Server, TestClient, for_each_core_count, format_reply};
 
-/// Every script, in order of its name.
+/// The paths of all golden scripts, sorted by name.
 fn script_paths() -> Vec<PathBuf> {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/command/acl/scripts");
     let items = fs::read_dir(folder).expect("the folder is there");

@@ -3,7 +3,7 @@
 use crate::kit::{Cluster, Connection, TEST_TIMEOUT, Value, bulk, eventually, integer, ok};
 
 fn open(cluster: &Cluster, node: usize) -> Connection {
-    cluster.await_some("it accepts", |cluster| {
+    cluster.await_some("the node accepts connections", |cluster| {
         cluster.endpoint(node).open(TEST_TIMEOUT).ok()
     })
 }
@@ -35,7 +35,7 @@ fn revoked_credentials_stay_revoked_on_a_lone_survivor() {
     let mut other = log_in(&cluster, 1, "new");
     assert_eq!(admin.run("ACL DELUSER gone"), integer(1));
     cluster.kill(0);
-    eventually("it has applied the deletion", || {
+    eventually("node 1 has applied the deletion", || {
         other.run("ACL GETUSER gone") == Value::Nil
     });
     cluster.kill(1);
@@ -102,7 +102,7 @@ fn a_restarted_member_never_replies_protected_mode_when_a_password_is_set() {
     assert!(auth(&cluster).is_error("LOADING"));
     assert!(open(&cluster, 0).run("INFO").is_error("LOADING"));
     cluster.start(1, &[]);
-    eventually("it knows its users", || auth(&cluster) == ok());
+    eventually("the node has loaded its users", || auth(&cluster) == ok());
 }
 
 /// The checkpoint has the old cluster version, and only the log has the upgrade.

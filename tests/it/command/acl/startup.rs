@@ -37,7 +37,7 @@ fn aclfile_is_applied_by_acl_load_and_at_each_start() {
     let default = "user default on nopass sanitize-payload ~* &* +@all";
     let mut client = server.client();
     assert_eq!(acl_list(&mut client), format!("{alice}\n{default}"));
-    // The file is written and read again on demand.
+    // `ACL SAVE` writes the file, and `ACL LOAD` reads it again.
     client.run("ACL SETUSER bob on");
     assert_eq!(client.run("ACL SAVE"), ok());
     let bob = "user bob on sanitize-payload resetchannels -@all";
@@ -105,7 +105,7 @@ fn config_file_users_are_loaded_and_rewritten() {
          user alice on sanitize-payload \"#{FOO_SHA256}\" ~a resetchannels -@all\n\
          user default on sanitize-payload \"#{FOO_SHA256}\" ~* &* +@all\n"
     );
-    // The command line's directives follow.
+    // Only the start is compared, because the rewritten file continues with the command line's settings.
     assert!(text.starts_with(&expected), "{text}");
     assert!(!text.contains("requirepass"), "{text}");
 }

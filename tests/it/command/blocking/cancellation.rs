@@ -53,7 +53,7 @@ fn client_unblock_ends_a_wait() {
             ),
         ] {
             let unblock = format!("CLIENT UNBLOCK {id}{mode}");
-            assert_eq!(control.run(&unblock), integer(0), "it does not wait");
+            assert_eq!(control.run(&unblock), integer(0), "the client is not blocked yet");
             client.send("BLPOP a b c 0\r\n");
             await_blocked(&mut control, 1);
             let line = control.run(&format!("CLIENT LIST ID {id}")).text();
@@ -66,7 +66,7 @@ fn client_unblock_ends_a_wait() {
             assert_eq!(control.run(&unblock), integer(0));
         }
         assert_eq!(control.run("LPUSH b 1"), integer(1));
-        assert_eq!(control.run("LLEN b"), integer(1), "nobody waits for it");
+        assert_eq!(control.run("LLEN b"), integer(1), "no client popped the element");
     });
 }
 
@@ -180,7 +180,7 @@ fn shutdown_does_not_wait_for_blocked_clients() {
         server.stop(libc::SIGTERM);
         assert!(started.elapsed() < Duration::from_secs(30));
         waiters.iter_mut().for_each(|client| client.expect_close());
-        // Blocked clients are not in the log.
+        // Blocked clients are not recorded in the log, so after a restart nothing consumes the element.
         server.launch();
         let mut control = server.client();
         assert_eq!(control.run("RPUSH all 1"), integer(1));

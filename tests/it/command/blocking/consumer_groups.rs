@@ -43,7 +43,7 @@ fn each_entry_goes_to_the_longest_waiting_consumer() {
         // A blocked consumer is created even if it gets no entry.
         let consumers = control.run("XINFO CONSUMERS s g");
         assert_eq!(consumers.elements().len(), 2);
-        // Available entries are returned at once, and reading the history never blocks.
+        // Available entries are returned at once, and reading the consumer's pending entries (id 0) never blocks.
         control.run("XADD s 2 n 2");
         assert_eq!(
             first.run(&read_request("g", "one")),
@@ -91,7 +91,8 @@ fn deleting_the_group_or_stream_unblocks_with_nogroup() {
     });
 }
 
-/// Another consumer's entry is delivered once it is idle for long enough, without any write to the stream.
+/// An entry pending for another consumer is claimed once it has been idle for long enough, without any write to the
+/// stream.
 #[test]
 fn xreadgroup_claim_unblocks_when_an_entry_becomes_idle() {
     for_each_core_count(|server| {

@@ -13,7 +13,7 @@ fn waiters_are_served_in_fifo_order() {
             .collect();
         assert_eq!(clients_stat(&mut control, "total_blocking_keys"), 2);
         assert_eq!(clients_stat(&mut control, "clients_in_timeout_table"), 0);
-        // Several elements in one command, several in one pipeline, and one with no waiter left.
+        // Pushes several elements in one command, then several in one pipeline, and finally one when no waiter is left.
         assert_eq!(control.run("RPUSH q 0 1 2 3"), integer(4));
         let pushes: String = (4..20).map(|n| format!("RPUSH q {n}\r\n")).collect();
         control.send(pushes);
@@ -163,6 +163,6 @@ fn concurrent_workers_pop_each_job_exactly_once() {
             .flat_map(|pusher| (0..jobs).map(move |job| format!("{pusher}-{job}")))
             .collect();
         all.sort();
-        assert_eq!(done, all, "each once");
+        assert_eq!(done, all, "each job is popped exactly once");
     });
 }

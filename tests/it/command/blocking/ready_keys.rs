@@ -126,23 +126,25 @@ fn a_key_of_the_wrong_type_unblocks_no_client() {
         }
         assert_eq!(clients_stat(&mut control, "blocked_clients"), 2);
         assert_eq!(clients_stat(&mut control, "total_blocking_keys"), 1);
-        // The BLPOP is first in the queue, but is skipped for its type.
+        // The `BLPOP` client has waited longest, but is skipped because the key is a sorted set.
         assert_eq!(control.run("ZADD k 1 a"), integer(1));
         assert_eq!(sorted.reply(), pop_reply(&["k", "a", "1"]));
         assert_eq!(control.run("RPUSH k b"), integer(1));
         assert_eq!(list.reply(), pop_reply(&["k", "b"]));
-        // A wrong type is an error both on arrival and, for a destination, when the waiter is served.
+        // A key of the wrong type is an error when the command arrives. A destination of the wrong type is an error
+        // when the waiter is served.
         let wrong = "WRONGTYPE Operation against a key holding the wrong kind of value";
         control.run("SET text x");
         assert!(server.client().run("BLPOP text 0").is_error(wrong));
         let mut mover = blocked_client(&server, &mut control, "BLMOVE k text LEFT LEFT 0", 1);
         assert_eq!(control.run("RPUSH k b"), integer(1));
         assert!(mover.reply().is_error(wrong));
-        assert_eq!(control.run("LLEN k"), integer(1), "it is still there");
+        assert_eq!(control.run("LLEN k"), integer(1), "the element was not popped");
     });
 }
 
-/// When a client repeats a request that blocked, the node first checks, without logging, whether it would block again.
+/// When a client repeats a request that blocked, the node first checks whether it would block again, without appending
+/// to the Raft log.
 #[test]
 fn repeated_blocking_pops_skip_the_log_and_miss_no_element() {
     for_each_core_count(|server| {

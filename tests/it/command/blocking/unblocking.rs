@@ -5,7 +5,7 @@ use crate::kit::{
     for_each_core_count, format_reply, ok,
 };
 
-/// `s` is the key that clients wait for; the others are sources of every type.
+/// Creates `s`, the key that clients wait for, and keys of every type that `WRITES` uses as sources.
 const SETUP: &str = "FLUSHALL; XADD s 1 a 1; XGROUP CREATE s g $; SET text x; SADD set 1; ZADD zset 1 a; \
     RPUSH list 1; GEOADD geo 1 1 a; XADD bare 5 a 1; XADD unread 5 a 1; XGROUP CREATE unread g 0; \
     XADD read 5 a 1; XGROUP CREATE read g $; XGROUP CREATE other g $ MKSTREAM";
@@ -181,7 +181,8 @@ fn writes_through_a_follower_unblock_the_same_clients_as_in_redis() {
     cluster.expect_equal_digests();
 }
 
-/// Redis serves a blocked client between any two commands; here its command gets a later log position.
+/// Redis serves a blocked client between any two commands. In quorate, the unblocked command gets a later log position
+/// than the rest of the pipeline.
 #[test]
 fn the_rest_of_a_pipeline_runs_before_an_unblocked_client() {
     let server = Server::start(1, &[]);
@@ -282,7 +283,7 @@ fn replicaof_unblocks_all_clients_and_replicated_writes_serve_later_readers() {
         });
         send_and_await_blocked(&mut reader, &mut control, STREAM_READS[2]);
         let mut source = redis.connect();
-        // A source sends an approximate trim as an exact one, with its `LIMIT`.
+        // Redis replicates an approximate trim as an exact one, but keeps its `LIMIT` argument.
         let id = source.run("XADD s MAXLEN ~ 10 LIMIT 10 * a 1").text();
         assert_eq!(
             format_reply(&reader.reply().unwrap()),

@@ -90,7 +90,7 @@ pub const CONSUMER_GROUPS_BLOCKING: &[&str] = &[
     "XREAD BLOCK 0 STREAMS t $",
 ];
 
-/// Commands that eventual databases support, on one node.
+/// Commands that eventually consistent databases support. They are compared on a single node.
 pub const EVENTUAL: &[&str] = &[
     "SET k m",
     "SET k n",
@@ -158,7 +158,7 @@ pub const PUBSUB: &[&str] = &[
     "RESET",
 ];
 
-/// Scripts that make a list and a sorted set ready, in either order.
+/// Scripts that write to a list and a sorted set, in either order, and so may unblock clients.
 const PUSH_SCRIPTS: [&str; 3] = [
     "redis.call('RPUSH', KEYS[1], ARGV[1]) return redis.call('ZADD', KEYS[2], 1, 'x', 2, 'y')",
     "redis.call('RPUSH', KEYS[1], 1) return redis.call('LPOP', KEYS[1])",
@@ -216,7 +216,8 @@ impl Step {
         let mut lines: Vec<_> = (0..count)
             .map(|_| random_command(rng, template_sets))
             .collect();
-        // Redis serves blocked clients between pipelined requests, and quorate after them, so use a transaction.
+        // Redis serves blocked clients between pipelined requests, and quorate only after them. In a transaction, both
+        // serve them at the end.
         if is_batch && template_sets[0] != PUBSUB {
             lines.insert(0, vec!["MULTI".into()]);
             lines.push(vec!["EXEC".into()]);

@@ -90,7 +90,7 @@ fn run_case(
     match our_data == their_data {
         true => Ok(()),
         false => Err(format!(
-            "{history}\n  left here   {our_data:?}\n  left there  {their_data:?}"
+            "{history}\n  our data    {our_data:?}\n  redis data  {their_data:?}"
         )),
     }
 }
@@ -123,7 +123,7 @@ fn compare_with(
         let failures: Vec<String> = failures.take(FAILURES_MAX).collect();
         assert!(failures.is_empty(), "{}", failures.join("\n\n"));
     };
-    // Redis against itself: any difference is then a bug in the test.
+    // With `ALIKE_REDIS` set, Redis is compared with itself: any difference is then a bug in the test.
     match std::env::var_os("ALIKE_REDIS") {
         Some(_) => run_all(Redis::start().port()),
         None => {
@@ -206,30 +206,30 @@ fn scripts_match_redis() {
 
 #[test]
 #[ignore = "takes minutes"]
-fn eventual_databases_match_at_length() {
+fn eventual_databases_match_redis_in_a_long_run() {
     compare_eventual(CASES_LONG);
 }
 
 #[test]
 #[ignore = "takes minutes"]
-fn blocking_commands_match_at_length() {
+fn blocking_commands_match_redis_in_a_long_run() {
     compare_blocking_pops(CASES_LONG);
 }
 
 #[test]
 #[ignore = "takes minutes"]
-fn consumer_groups_match_at_length() {
+fn consumer_groups_match_redis_in_a_long_run() {
     compare_consumer_groups(CASES_LONG);
 }
 
 #[test]
 #[ignore = "takes minutes"]
-fn pubsub_matches_at_length() {
+fn pubsub_matches_redis_in_a_long_run() {
     compare_pubsub(CASES_LONG);
 }
 
 #[test]
 #[ignore = "takes minutes"]
-fn scripts_match_at_length() {
+fn scripts_match_redis_in_a_long_run() {
     compare_scripts(CASES_LONG);
 }

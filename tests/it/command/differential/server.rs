@@ -6,7 +6,7 @@ use crate::kit::{Connection, SeededRng, TEST_TIMEOUT, Value, field};
 
 use super::grammar::Step;
 
-/// Timeout for a step's replies; above any timeout of a node.
+/// Timeout for a step's replies. Longer than any of the server's own timeouts.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Client {
@@ -161,7 +161,7 @@ impl ComparedServer {
         let mut found = vec![Vec::new(); self.clients.len()];
         loop {
             self.read_available(&mut found);
-            // Every client that had a pending reply before INFO must be blocked by then.
+            // The step is complete when every client that still awaits a reply is reported as blocked.
             let (waiting, blocked) = (self.waiting_clients().len(), self.blocked_count());
             if blocked == waiting
                 && expected.is_none_or(|expected| has_all_replies(&found, expected))

@@ -175,6 +175,6 @@ fn acl_permissions_match_redis() {
 
 #[test]
 #[ignore = "takes minutes"]
-fn acl_permissions_match_at_length() {
+fn acl_permissions_match_redis_in_a_long_run() {
     compare(5 * CASES_LONG);
 }

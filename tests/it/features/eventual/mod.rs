@@ -1,5 +1,6 @@
-//! Eventual databases on real processes: rejected commands, single-node behaviour, and convergence after crashes and
-//! partitions. Includes cases in which KeyDB's nodes diverged.
+//! Eventually consistent ("eventual") databases, whose writes bypass the Raft log, on real processes: rejected
+//! commands, single-node behaviour, and convergence after crashes and partitions. Includes cases in which KeyDB's nodes
+//! diverged.
 
 mod nodes;
 mod partitions;
@@ -12,7 +13,7 @@ use crate::kit::{
     integer, ok,
 };
 
-/// Databases 14 and 15 are eventual.
+/// Makes databases 14 and 15 eventually consistent.
 pub const EVENTUAL_ARGS: [&str; 2] = ["--eventual-databases", "14 15"];
 
 /// Selects an eventual database and waits until it has loaded.
@@ -111,7 +112,7 @@ fn unsupported_commands_are_rejected_with_a_reason() {
 
 /// `INCREX` without bounds is a counter: increments on different nodes add up.
 #[test]
-fn conditional_commands_work_and_increx_counts() {
+fn conditional_commands_work_and_increx_adds_up_across_nodes() {
     let cluster = Cluster::start_three(&EVENTUAL_ARGS);
     let mut connections = [0, 1, 2].map(|node| select_eventual(cluster.connect(node)));
     for (line, expected) in [
@@ -145,7 +146,7 @@ fn conditional_commands_work_and_increx_counts() {
 }
 
 #[test]
-fn only_empty_databases_can_change_their_kind() {
+fn only_empty_databases_can_change_consistency_mode() {
     for_each_core_count(|server| {
         let mut connection = Connection::open(server.port(), crate::kit::TEST_TIMEOUT).unwrap();
         connection.run("SELECT 3");
@@ -161,7 +162,7 @@ fn only_empty_databases_can_change_their_kind() {
         let setting = connection.run("CONFIG GET eventual-databases");
         assert_eq!(setting.elements()[1], bulk("4 5"));
         connection.run("SELECT 4");
-        eventually("it is eventual", || connection.run("SET key 1") == ok());
+        eventually("the database accepts writes", || connection.run("SET key 1") == ok());
         assert!(
             connection
                 .run("LPUSH list 1")
@@ -170,7 +171,7 @@ fn only_empty_databases_can_change_their_kind() {
         let refused = connection.call(&["CONFIG", "SET", "eventual-databases", ""]);
         assert!(refused.unwrap().text().contains("database 4 has keys"));
         assert_eq!(connection.run("FLUSHALL"), ok());
-        eventually("it is empty", || connection.run("DBSIZE") == integer(0));
+        eventually("the database is empty", || connection.run("DBSIZE") == integer(0));
         let emptied = connection.call(&["CONFIG", "SET", "eventual-databases", ""]);
         assert_eq!(emptied.unwrap(), ok());
         assert_eq!(connection.run("LPUSH list 1"), integer(1));
@@ -284,7 +285,7 @@ fn application_path(script: &str) -> PathBuf {
 }
 
 /// Runs a web application against one of three nodes, and kills the other two.
-fn survives_quorum_loss(interpreter: &Path, script: &str) {
+fn check_application_survives_quorum_loss(interpreter: &Path, script: &str) {
     let mut cluster = Cluster::start_three(&EVENTUAL_ARGS);
     select_eventual(cluster.connect(0));
     let mut command = timed_command(interpreter);
@@ -302,12 +303,12 @@ fn survives_quorum_loss(interpreter: &Path, script: &str) {
 
 #[test]
 fn flask_and_django_survive_quorum_loss() {
-    survives_quorum_loss(&python(), "eventual_site.py");
+    check_application_survives_quorum_loss(&python(), "eventual_site.py");
 }
 
 #[test]
 fn express_sessions_and_rate_limits_survive_quorum_loss() {
-    survives_quorum_loss(Path::new("node"), "eventual_site.js");
+    check_application_survives_quorum_loss(Path::new("node"), "eventual_site.js");
 }
 
 /// Other tests run the same application on a replicated database.
@@ -316,7 +317,7 @@ fn django_redis_works_on_an_eventual_database() {
     let server = Server::start(4, &["--eventual-databases", "1"]);
     let mut connection = Connection::open(server.port(), crate::kit::TEST_TIMEOUT).unwrap();
     connection.run("SELECT 1");
-    eventually("it serves", || !connection.run("GET a").is_error("LOADING"));
+    eventually("the database has loaded", || !connection.run("GET a").is_error("LOADING"));
     let script = application_path("django_site.py");
     let address = format!("127.0.0.1:{}", server.port());
     let args = [script.display().to_string(), address];

@@ -1,4 +1,4 @@
-//! Replication of eventual databases among three nodes, including crashes and restarts.
+//! Replication of eventually consistent databases among three nodes, including crashes and restarts.
 
 use crate::kit::{Cluster, Connection, Value, bulk, eventually, integer, ok};
 

@@ -1,5 +1,5 @@
-//! Convergence after network partitions. In these cases KeyDB resurrected deleted keys or diverged:
-//! <https://github.com/Snapchat/KeyDB/issues/83>, 247, 366, 390.
+//! Convergence of eventually consistent databases after network partitions. In these cases KeyDB resurrected deleted
+//! keys or diverged: <https://github.com/Snapchat/KeyDB/issues/83>, and its issues 247, 366 and 390.
 
 use crate::kit::{Cluster, Connection, Value, bulk, integer, ok};
 
@@ -69,7 +69,7 @@ fn conflicting_writes_converge() {
         all[0].run("INCRBY count 2");
         all[2].run("INCR count");
     }
-    // Long enough that the nodes' shared clock orders the writes unambiguously.
+    // Waits for longer than any clock skew between the nodes, so that the next writes get later timestamps.
     std::thread::sleep(std::time::Duration::from_secs(2));
     (0..100).for_each(|n| drop(all[1].run(&format!("SET key:{n} new"))));
     cluster.network().heal();

@@ -13,7 +13,8 @@ const CAP_DAC_OVERRIDE: libc::c_ulong = 1;
 
 fn run_unprivileged(directory: &Path, line: &str) -> ToolOutput {
     let mut command = quorate_command(directory, line);
-    // SAFETY: prctl is allowed between fork and exec. It fails for a user who has nothing to drop.
+    // SAFETY: prctl is allowed between fork and exec. Dropping the capability fails harmlessly for a user who does not
+    // have it.
     unsafe {
         command.pre_exec(|| {
             libc::prctl(libc::PR_CAPBSET_DROP, CAP_DAC_OVERRIDE);
@@ -42,7 +43,7 @@ fn check_config_reports_the_same_errors_as_startup() {
         "--expect 3",
         "--logfile missing/log",
         "--logfile readonly/log",
-        // An address that is reserved for documentation.
+        // 192.0.2.1 is reserved for documentation, so no interface has it.
         "--bind 192.0.2.1",
         "--bind -192.0.2.1",
         "--bind -192.0.2.1 127.0.0.1 --cluster-secret s",

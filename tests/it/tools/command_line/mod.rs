@@ -34,7 +34,7 @@ struct ToolOutput {
     stderr: String,
 }
 
-/// `quorate` with the words of `line`, in a working directory.
+/// Builds a command that runs `quorate` in `directory`, with the words of `line` as arguments.
 fn quorate_command(directory: &Path, line: &str) -> Command {
     let mut command = Command::new(program());
     command.args(line.split_whitespace()).current_dir(directory);
@@ -60,7 +60,7 @@ fn run_quorate(line: &str) -> ToolOutput {
 }
 
 impl ToolOutput {
-    /// Asserts the status, and a part of the output: standard output after status 0, else standard error.
+    /// Asserts the exit status, and that the output contains `part`: standard output for status 0, else standard error.
     #[track_caller]
     fn expect(&self, code: i32, part: &str) {
         let text = if code == 0 {
@@ -73,7 +73,7 @@ impl ToolOutput {
 }
 
 #[test]
-fn help_lists_every_tool_and_each_has_its_own() {
+fn help_lists_every_tool_and_each_tool_has_its_own_help() {
     let help = run_quorate("--help");
     help.expect(0, "--durability");
     for line in ["help", "-h", "missing.conf --port 1 --help"] {
@@ -140,7 +140,8 @@ fn a_configuration_file_may_have_the_name_of_a_new_tool() {
     fs::write(directory.path().join("verify"), "expect 3\n").unwrap();
     run("verify").expect(1, "Usage: quorate verify");
     let page = File::create(directory.path().join("man")).unwrap();
-    // `--dir` and its missing value make a server fail at once.
+    // The shell's `quorate man > man` creates a file named `man`. The tool must still run; if the server ran instead,
+    // `--dir` without a value would make it fail at once.
     run_to_completion(quorate_command(directory.path(), "man --dir").stdout(page))
         .expect(1, "quorate man:");
 }
@@ -288,7 +289,7 @@ fn bash_completes_tools_options_and_directives() {
             "{line}"
         );
     }
-    // The adaptations to the server's syntax still match what the generator writes.
+    // The scripts are patched for the server's syntax. Checks that the patches still apply to the generator's output.
     let (zsh, fish) = (
         run_quorate("completions zsh"),
         run_quorate("completions fish"),

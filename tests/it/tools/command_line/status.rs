@@ -150,7 +150,7 @@ fn status_tracks_a_cluster_from_healthy_to_unavailable() {
         (&json!("unavailable"), &Value::Null)
     );
     assert_eq!(member(&report, &cluster, 1)["reachable"], false);
-    // A stopped process accepts connections, and never answers.
+    // A suspended process accepts connections, but never replies.
     cluster.pause(3);
     cluster.await_some("a report without the learner", |cluster| {
         let outcome = status_via(cluster, 0, "--timeout 0.3");

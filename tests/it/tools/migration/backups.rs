@@ -52,7 +52,7 @@ fn scheduled_backups_are_rotated_and_restorable() {
 }
 
 #[test]
-fn a_backup_dated_in_the_future_is_reported_and_displaces_none() {
+fn a_backup_dated_in_the_future_is_reported_and_not_counted_in_rotation() {
     let temp_dir = tempfile::tempdir().unwrap();
     let [data, backups, restored] =
         ["data", "backups", "restored"].map(|name| temp_dir.path().join(name));
@@ -133,10 +133,10 @@ impl MotoServer {
             &port.to_string(),
         ]);
         command.stdout(Stdio::null()).stderr(Stdio::null());
-        // SAFETY: prctl is async-signal-safe and touches nothing of this process.
+        // SAFETY: prctl is async-signal-safe and accesses no memory of this process.
         unsafe {
             command.pre_exec(|| {
-                // A test that dies leaves no server behind.
+                // Kills the server if the test process dies.
                 libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
                 Ok(())
             });

@@ -31,7 +31,7 @@ fn server_with_a_key() -> (Server, String) {
 }
 
 #[test]
-fn a_folder_may_have_any_name() {
+fn a_bucket_folder_name_may_contain_special_characters() {
     const OLD: &str = "quorate-20200101T000000Z.rdb";
     let (bucket, (_server, from)) = (MockBucket::start(), server_with_a_key());
     let run = |args: &[&str]| run_against_bucket(&bucket, "http", &[], args);
@@ -48,7 +48,7 @@ fn a_folder_may_have_any_name() {
     assert!(keys()[0].starts_with(&format!("{folder}/quorate-")));
     restore();
 
-    // The same backup under the key that release 1286908 gave it.
+    // Moves the backup to the percent-encoded key that an earlier release (commit `1286908`) would have used.
     let (_, bytes) = bucket.state().objects.pop_first().unwrap();
     let old_key = format!("{legacy}/{OLD}");
     bucket.state().objects.insert(old_key, bytes);

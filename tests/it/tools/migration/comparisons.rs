@@ -4,7 +4,7 @@ use crate::kit::{Redis, Server, TestClient};
 
 use super::run_quorate;
 
-/// Run on both servers in each database, before one of `DIFFERENCES` is applied.
+/// Commands that run on both servers in each database, before one of `DIFFERENCES` is applied.
 const SETUP: &[&str] = &[
     "SET string 1 PXAT 4000000000000",
     "HSET hash a 1 b 2",

@@ -8,7 +8,7 @@ use crate::kit::{Redis, SeededRng};
 use super::data::fill_randomly;
 use super::{path_str, run_quorate_with};
 
-/// Ample for a small file, whatever lengths the file declares.
+/// The tool's memory limit. Ample for a small file, provided that the tool does not trust the lengths that it declares.
 const MEMORY_BYTES_MAX: u64 = 100 << 20;
 
 const ROUNDS: usize = 12;
@@ -17,7 +17,7 @@ const ROUNDS: usize = 12;
 fn error_offset(file: &Path, bytes: &[u8]) -> u64 {
     std::fs::write(file, bytes).unwrap();
     let outcome = run_quorate_with(&["verify", path_str(file)], |command| {
-        // SAFETY: setrlimit is async-signal-safe and touches nothing of this process.
+        // SAFETY: setrlimit is async-signal-safe and reads only the local `limit`.
         unsafe {
             command.pre_exec(|| {
                 let limit = libc::rlimit {

@@ -1,4 +1,5 @@
-//! `quorate cutover` reports success only if everything has arrived, and a refusal changes nothing.
+//! `quorate cutover` succeeds only once the target has caught up with the source. A failed precheck changes neither
+//! server.
 
 use std::io::Write;
 use std::net::TcpListener;
@@ -38,7 +39,7 @@ pub(super) fn await_link(replica: &mut TestClient, status: &str) {
     });
 }
 
-/// Expects a refusal that has not paused the source, nor switched the target.
+/// Asserts that the cutover fails with `text`, without having paused the source or promoted the target.
 #[track_caller]
 fn expect_refused(source: u16, target: &Server, options: &[&str], text: &str) {
     let output = cutover(source, target.port(), options).expect_failure();
@@ -126,7 +127,7 @@ fn dropped_writes_need_allow_partial() {
     let redis = Redis::start_on(temp_dir.path(), &["--databases", "32"]);
     let target = start_replica_of(redis.port(), 1, &[]);
     TestClient::connect(redis.port()).expect(&[("SELECT 20", "OK"), ("SET k v", "OK")]);
-    eventually("it is counted", || {
+    eventually("the dropped write is counted", || {
         target.client().info_field("quorate_source_left_out") == "1"
     });
     expect_refused(redis.port(), &target, &[], "1 x database 20");
@@ -246,7 +247,7 @@ fn replace_after(
 }
 
 const AFTER_PAUSE: (&str, usize) = ("CLIENT PAUSE", 1);
-const AFTER_SWITCH: (&str, usize) = ("NO ONE", 1);
+const AFTER_PROMOTION: (&str, usize) = ("NO ONE", 1);
 
 #[test]
 fn a_failure_during_the_pause_unpauses_the_source() {
@@ -297,7 +298,7 @@ fn a_failure_during_the_pause_unpauses_the_source() {
         assert_eq!(count_matching(&requests, "NO ONE"), 0);
     }
     let (outcome, requests) = cutover_of_mocks("60", |all, reply| {
-        replace_after(all, AFTER_SWITCH, reply, ["OK", "-NOPERM no"])
+        replace_after(all, AFTER_PROMOTION, reply, ["OK", "-NOPERM no"])
     });
     let output = outcome.expect_failure();
     assert!(output.contains("NOPERM"), "{output}");
@@ -309,7 +310,7 @@ fn problems_during_the_switch_are_reported() {
     let ping: ReplyFault = |all, reply| {
         replace_after(
             all,
-            AFTER_SWITCH,
+            AFTER_PROMOTION,
             reply,
             ["repl_offset:100", "repl_offset:114"],
         )
@@ -319,7 +320,7 @@ fn problems_during_the_switch_are_reported() {
         ("writes during the switch", |all, reply| {
             replace_after(
                 all,
-                AFTER_SWITCH,
+                AFTER_PROMOTION,
                 reply,
                 ["repl_offset:100", "repl_offset:127"],
             )
@@ -327,13 +328,13 @@ fn problems_during_the_switch_are_reported() {
         ("another sync", |all, reply| {
             replace_after(
                 all,
-                AFTER_SWITCH,
+                AFTER_PROMOTION,
                 reply,
                 ["source_offset:100", "source_offset:0"],
             )
         }),
         ("unknown whether", |all, reply| {
-            replace_after(all, AFTER_SWITCH, reply, ["OK", "-UNCERTAIN"])
+            replace_after(all, AFTER_PROMOTION, reply, ["OK", "-UNCERTAIN"])
         }),
     ];
     for (text, fault) in faults {

@@ -2,7 +2,7 @@
 
 use crate::kit::{Connection, SeededRng, encode};
 
-/// Databases that are filled.
+/// The databases that `fill_randomly` writes to.
 const DATABASES: [&str; 2] = ["0", "5"];
 
 const PIPELINE_DEPTH: usize = 500;

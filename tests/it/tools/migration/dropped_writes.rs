@@ -1,4 +1,5 @@
-//! Writes from a source that cannot be applied are counted in replicated state, and never acknowledged.
+//! With `REPLICAOF`, writes from the source (the Redis master) that quorate cannot apply are dropped. They are counted
+//! in Raft-replicated state, and never acknowledged to the source.
 
 use std::net::TcpListener;
 
@@ -20,7 +21,7 @@ fn replicate_from_scripted_source(server: &Server) -> (TcpListener, MockSource) 
     (listener, source)
 }
 
-/// Writes a marker, and waits until it is applied. Returns the number of bytes sent.
+/// Has the source set the key `marker`, and waits until the replica has applied it. Returns the number of bytes sent.
 fn sync_marker(source: &mut MockSource, quorate_client: &mut TestClient, marker: &str) -> usize {
     let bytes = source.send_commands(&["SELECT 0", &format!("SET marker {marker}")]);
     eventually("the marker arrives", || {
@@ -111,7 +112,8 @@ fn dropped_writes_are_counted_by_reason_and_survive_a_restart() {
         quorate_client.expect(&[("SAVE", "OK")]);
     }
 
-    // A full sync resets the count. This one has a key in database 20, and one in the eventual database.
+    // A full sync resets the count. This one drops two keys: one in database 20, and one in the eventually consistent
+    // database 14.
     drop(source);
     let mut source = MockSource::accept(&listener);
     source.full_sync("two", 5000, b"\xFE\x14\x00\x01k\x01v\xFE\x0E\x00\x01k\x01v");
@@ -177,7 +179,7 @@ fn the_dropped_count_survives_a_failover() {
     cluster.kill(cluster.leader());
     source_client.run("SET k later");
     let leader = cluster.leader();
-    eventually("the stream goes on", || {
+    eventually("replication resumes", || {
         cluster.try_run(leader, "GET k") == Some(bulk("later"))
     });
     assert_eq!(source_client.run("WAIT 1 200").int(), 0);
@@ -220,7 +222,7 @@ fn below_cluster_version_2_the_count_is_unknown() {
         .pipeline(&["SET k v", "PUBLISH channel m"])
         .unwrap();
     assert_eq!(subscriber.reply().unwrap().elements()[2], bulk("m"));
-    eventually("it arrives", || {
+    eventually("the write is replicated", || {
         cluster.try_run(0, "GET k") == Some(bulk("v"))
     });
     assert_eq!(count(&cluster), "-1");
@@ -276,7 +278,7 @@ fn oversized_commands_cause_no_reconnect_loop() {
     sync_marker(&mut source, &mut quorate_client, "a");
     assert_eq!(quorate_client.run("LLEN list").int(), 2 * MB as i64);
 
-    // Larger than a client's transaction may be.
+    // A transaction that is larger than the limit for clients.
     source.send_commands(&["MULTI"]);
     let set = command(&["SET", "large", &"x".repeat(8 * MB)]);
     for _ in 0..70 {
@@ -302,7 +304,7 @@ fn oversized_commands_cause_no_reconnect_loop() {
 /// A quorate replica announces a Valkey version. That must not make a quorate source omit data that Valkey cannot
 /// store.
 #[test]
-fn a_quorate_source_sends_what_valkey_cannot_hold() {
+fn a_quorate_replica_gets_data_that_valkey_cannot_store() {
     let source = Server::start(2, &[]);
     let mut source_client = source.client();
     let add = "XADD s IDMP producer one * a 1";
@@ -312,7 +314,7 @@ fn a_quorate_source_sends_what_valkey_cannot_hold() {
     source_client.expect(&[("HSETEX streamed EXAT 4102444800 FIELDS 1 f v", ":1")]);
     let mut quorate_client = copy.client();
     source_client.expect(&[("SET last 1", "OK")]);
-    eventually("all has arrived", || {
+    eventually("the replica has caught up", || {
         quorate_client.run("GET last") == bulk("1")
     });
     assert_eq!(quorate_client.info_field("quorate_source_left_out"), "0");

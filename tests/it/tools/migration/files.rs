@@ -133,7 +133,7 @@ fn import_with_interruption(between: &str) -> String {
     }
     assert_eq!(redis_client.run("SAVE"), ok());
     let server = Server::start(1, &[]);
-    // The connection breaks in the fourth batch, by which time the first is acknowledged.
+    // The connection breaks in the import's fourth batch of commands, by which time the first batch is acknowledged.
     let ours = address(flaky_proxy(server.port(), 4 << 20));
     let file = temp_dir.path().join("dump.rdb");
     let import = ["import", path_str(&file), "--to", &ours];

@@ -1,4 +1,4 @@
-//! The tools and scheduled backups with a partitioned cluster.
+//! The tools and scheduled backups with a cluster that is sharded over several Raft groups.
 
 use std::path::{Path, PathBuf};
 
@@ -11,10 +11,10 @@ use super::{ToolOutput, path_str, run_quorate, run_quorate_with};
 
 const LIBRARY: &str = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
 
-/// Keys that [`fill`] writes.
+/// The number of keys that [`fill`] writes.
 const KEYS: usize = 302;
 
-/// Starts `nodes` as a cluster in which each is a group.
+/// Starts `nodes` as a cluster in which each node forms its own Raft group.
 fn start_single_node_groups(cluster: &mut Cluster, nodes: std::ops::Range<usize>, args: &[&str]) {
     let peers: Vec<String> = nodes.clone().map(|node| cluster.address(node)).collect();
     let (peers, count) = (peers.join(","), nodes.len().to_string());
@@ -46,7 +46,7 @@ fn await_groups(cluster: &Cluster, node: usize, groups: usize) {
     });
 }
 
-/// Starts `node`, and gives it the slots of node 0's only group from `slot` on.
+/// Starts `node`, and splits node 0's group so that `node` owns the slots from `slot` upwards.
 fn split_off(cluster: &mut Cluster, node: usize, slot: u16) {
     cluster.start(
         node,
@@ -120,7 +120,7 @@ fn tools_cover_all_groups() {
         "is not empty",
     );
 
-    // --flush reaches every group.
+    // `--flush` empties every group.
     let aof = temp_dir.path().join("flush.aof");
     std::fs::write(&aof, "*1\r\n$8\r\nFLUSHALL\r\n").unwrap();
     for (format, filter) in [("rdb", &[][..]), ("jsonl", &["--match", "*"])] {
@@ -144,7 +144,7 @@ fn tools_cover_all_groups() {
         expect_same();
     }
 
-    // The tools' commands are not counted among those that make a later split need `FORCE`.
+    // Clients' use of per-group or slot-map commands makes a later split need `FORCE`. The tools' use must not count.
     for (node, kind) in (0..5).flat_map(|node| [(node, "pergroup"), (node, "slotmap")]) {
         let used = cluster.info_field(node, "cluster", &format!("cluster_{kind}_commands"));
         assert_eq!(used, "", "node {node}");
@@ -214,7 +214,7 @@ fn scheduled_backups_are_per_group_after_a_split() {
     assert_eq!(node.connect().run("DBSIZE"), integer(202));
     assert_eq!(node.connect().run("FCALL one 0"), integer(1));
 
-    // The older backup of all slots does not stand in for a missing group.
+    // A missing group's backup is an error: the older backup from before the split is not used in its place.
     std::fs::remove_dir_all(&groups[1]).unwrap();
     let other = temp_dir.path().join("other");
     let output =
@@ -245,7 +245,7 @@ fn a_schedule_prunes_the_backups_from_before_a_split() {
     .expect_success();
     assert!(!backups(temp_dir.path()).is_empty());
     split_off(&mut cluster, 1, 5000);
-    eventually("it is pruned", || backups(temp_dir.path()).is_empty());
+    eventually("the backup from before the split is pruned", || backups(temp_dir.path()).is_empty());
     for group in ["slots-0-4999", "slots-5000-16383"] {
         assert_eq!(backups(&temp_dir.path().join(group)).len(), 1);
     }
@@ -370,7 +370,7 @@ fn some_slots_are_restored_from_their_newest_backups() {
 }
 
 #[test]
-fn the_other_groups_are_saved_while_one_is_down() {
+fn allow_partial_backs_up_the_other_groups_while_one_is_down() {
     let temp_dir = tempfile::tempdir().unwrap();
     let path = |name: &str| temp_dir.path().join(name);
     let mut cluster = Cluster::on_loopback(2, 2, &[]);
@@ -544,7 +544,7 @@ fn a_redis_cluster_is_imported_into_groups() {
         "the target is partitioned",
     );
 
-    // Redis loads the joined snapshots.
+    // The export merges the groups' snapshots into one file that Redis loads.
     let temp_dir = tempfile::tempdir().unwrap();
     run_quorate(&[
         "export",

@@ -1,4 +1,4 @@
-//! `import` of files: status 0 means that everything arrived and nothing else was touched.
+//! `quorate import` of files: exit status 0 means that all data was imported and no other key was changed.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -232,7 +232,7 @@ fn omissions_are_reported_and_change_the_exit_status() {
     );
     run_quorate(&["verify", path_str(&target.write("log", &log))]).expect_incomplete();
 
-    // A module's value, a key of database 20, and a string.
+    // An RDB file with a module's value, a key in database 20, and a string.
     let rdb = b"REDIS0009\x07\x03mod\x81\0\0\0\0\0\0\0\x01\0\xfe\x14\0\x04high\x01v\xfe\0\0\x01k\x01v\xff\0\0\0\0\0\0\0\0";
     let output = target.import(rdb, &[]).expect_incomplete();
     assert!(
@@ -452,7 +452,7 @@ fn json_lines_round_trip_losslessly() {
         to.client.run("XINFO STREAM s FULL")
     );
 
-    // The hash fields 0xFF and `\n`, as release 1286908 exports them.
+    // The hash fields 0xFF and `\n`, as an earlier release (commit `1286908`) exports them.
     let old = br#"{"db":0,"key":"old","type":"hash","value":{"\\xff":"1","\\n":"2"}}"#;
     assert!(
         to.import(old, &[])

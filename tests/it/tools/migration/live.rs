@@ -34,7 +34,7 @@ fn source_phase(quorate_client: &mut Connection) -> String {
 pub(super) fn replicate_from(quorate_client: &mut Connection, port: u16) {
     let line = format!("REPLICAOF 127.0.0.1 {port}");
     let reply = quorate_client.run(&line);
-    // `REPLICAOF` discards existing data, so a non-empty node wants it repeated as confirmation.
+    // `REPLICAOF` discards existing data, so a non-empty node requires it a second time as confirmation.
     if reply.is_error("") {
         assert_eq!(quorate_client.run(&line), ok(), "after {reply:?}");
     }
@@ -53,7 +53,7 @@ fn replicaof_syncs_from_redis_until_no_one() {
         assert!(first_reply.is_error(""), "{first_reply:?}");
         assert_eq!(quorate_client.run("GET mine").text(), "1");
         replicate_from(&mut quorate_client, redis.port());
-        eventually("it follows", || {
+        eventually("the node replicates the source", || {
             source_phase(&mut quorate_client) == "following"
         });
         assert_eq!(quorate_client.run("GET mine"), Value::Nil);
@@ -72,7 +72,7 @@ fn replicaof_syncs_from_redis_until_no_one() {
         assert_eq!(quorate_client.run("REPLICAOF NO ONE"), ok());
         assert_eq!(quorate_client.run("SET mine 1"), ok());
         redis_client.run(&format!("SET theirs {}", server.port()));
-        eventually("the source is left", || {
+        eventually("the node disconnects from the source", || {
             let info = redis_client.run("INFO replication").text();
             field(&info, "connected_slaves") == Some("0")
         });
@@ -121,7 +121,7 @@ fn replicaof_supports_tls_and_authentication() {
         quorate_client.run("CONFIG SET masteruser copier masterauth word"),
         ok()
     );
-    eventually("it follows", || {
+    eventually("the node replicates the source", || {
         source_phase(&mut quorate_client) == "following"
     });
     assert_eq!(quorate_client.run("GET theirs"), bulk("1"));
@@ -161,7 +161,7 @@ impl Writer {
     /// Stops the writer. Returns its list's key and the number of acknowledged writes.
     fn stop(self) -> (String, u64) {
         self.stopped.store(true, SeqCst);
-        (self.list, self.thread.join().expect("a writer that ends"))
+        (self.list, self.thread.join().expect("the writer does not panic"))
     }
 }
 
@@ -219,7 +219,7 @@ fn cut_over_under_load(rounds: usize) {
                 let length = control.run(&format!("LLEN {}", writer.list)).int();
                 length as u64 >= count
             };
-            eventually("much is written", || writers.iter().all(&mut has_reached));
+            eventually("every writer has made progress", || writers.iter().all(&mut has_reached));
         };
         replicate_from(&mut cluster.connect(round % 3), redis.port());
         await_writes(WRITES_PER_STEP);
@@ -277,11 +277,11 @@ fn full_sync_count(redis_endpoint: &NodeEndpoint) -> String {
         .unwrap()
         .run("INFO stats")
         .text();
-    field(&info, "sync_full").expect("Redis counts them").into()
+    field(&info, "sync_full").expect("INFO has sync_full").into()
 }
 
 pub(super) fn await_phase(cluster: &Cluster, expected: &str) {
-    cluster.await_some(&format!("{expected} a source"), |cluster| {
+    cluster.await_some(&format!("the source phase is {expected}"), |cluster| {
         let is = |node| cluster.info_field(node, "replication", "quorate_source_phase") == expected;
         (0..cluster.node_count()).all(is).then_some(())
     });

@@ -23,7 +23,7 @@ impl MockSource {
         let mut reader = BufReader::new(stream.try_clone().unwrap());
         let mut line = || {
             let mut line = String::new();
-            assert!(reader.read_line(&mut line).unwrap() > 0, "it has hung up");
+            assert!(reader.read_line(&mut line).unwrap() > 0, "the replica disconnected");
             line.trim_end().to_string()
         };
         loop {
@@ -65,7 +65,7 @@ impl MockSource {
         for _ in 0..7 {
             assert!(
                 reader.read_until(b'\n', &mut bytes).unwrap() > 0,
-                "it has hung up"
+                "the replica disconnected"
             );
         }
         let text = String::from_utf8(bytes).unwrap();
@@ -107,7 +107,7 @@ fn replication_survives_unusual_and_forbidden_commands() {
     let sent = source.send_commands(&[
         "SELECT 0",
         "XADD stream 1-1 a 1",
-        // This time has already passed on the replica, but the source extended the TTL before it expired.
+        // This expiry time has already passed on the replica, but the source extended the TTL before the key expired.
         "PEXPIREAT stream 1000",
         "XADD stream 2-1 a 2",
         "PEXPIREAT stream 4000000000000",
@@ -122,7 +122,7 @@ fn replication_survives_unusual_and_forbidden_commands() {
         "SELECT 0",
         "SET last 1",
     ]);
-    eventually("all of it is here", || client.run("GET last") == bulk("1"));
+    eventually("the last write is applied", || client.run("GET last") == bulk("1"));
     assert_eq!(client.run("XLEN stream").int(), 2);
     assert_eq!(client.run("GET written"), bulk("1"));
     assert_eq!(client.run("DBSIZE").int(), 3);
@@ -151,7 +151,7 @@ fn replication_survives_unusual_and_forbidden_commands() {
     );
     source.send(b"+CONTINUE two\r\n");
     source.send_commands(&["SET last 2"]);
-    eventually("the new history goes on", || {
+    eventually("replication continues under the new id", || {
         client.run("GET last") == bulk("2")
     });
 }

@@ -56,7 +56,7 @@ fn replicate_and_import(name: &str, commands: &[&str], dir: &Path) {
         quorate_client.run(&format!("REPLICAOF 127.0.0.1 {}", redis.port())),
         ok()
     );
-    eventually("it follows", || {
+    eventually("the node replicates the source", || {
         quorate_client.info_field("quorate_source_phase") == "following"
     });
     for line in COMMON_COMMANDS.iter().chain(commands) {
@@ -154,7 +154,7 @@ fn fields_in_an_aof_base_survive_if_their_ttl_is_later_removed() {
     for key in ["small", "large"] {
         redis_client.expect(&[(&format!("HPERSIST {key} FIELDS 1 kept"), "[:1]")]);
     }
-    eventually("the AOF is rewritten and the fields are due", || {
+    eventually("the AOF is rewritten and the fields have expired", || {
         redis_client.info_field("aof_rewrite_in_progress") == "0"
             && redis_client.run("HTTL large FIELDS 1 gone").elements()[0].int() == -2
     });

@@ -148,7 +148,7 @@ fn info_field(connection: &mut Connection, section: &str, name: &str) -> String 
 
 /// Waits until the node reports that its only replica has caught up.
 fn await_equal_offsets(primary: &mut Connection) {
-    eventually("the replica has everything", || {
+    eventually("the replica has caught up", || {
         let info = primary.run("INFO replication").text();
         let offset = field(&info, "master_repl_offset").expect("an offset");
         let line = field(&info, "slave0").unwrap_or_default();
@@ -164,8 +164,8 @@ fn expect_equal(primary_port: u16, replica_port: u16) {
     }
 }
 
-/// Dumps all functions and restores them from a payload with Redis 7.2's RDB version.
-fn restore_functions_of_a_later_redis(ours: &mut Connection) {
+/// Dumps all functions, changes the payload's RDB version to that of Redis 7.2, and restores it.
+fn restore_functions_with_newer_rdb_version(ours: &mut Connection) {
     let dumped = ours.run("FUNCTION DUMP");
     let (content, _) = dumped.bytes().split_last_chunk::<10>().expect("a payload");
     // A zero checksum means that none was computed.
@@ -195,7 +195,7 @@ fn a_redis_replica_stays_equal_under_random_commands() {
             format_reply(&functions).contains("shuffle"),
             "{functions:?}"
         );
-        restore_functions_of_a_later_redis(&mut primary);
+        restore_functions_with_newer_rdb_version(&mut primary);
         // With unequal scores, a lexicographic range is implementation-defined.
         for (line, reply) in [
             ("ZADD mixed 1 b 2 c 3 a", 3),
@@ -233,7 +233,7 @@ fn a_redis_replica_stays_equal_under_random_commands() {
         // Promotes the replica.
         assert_eq!(replica.run("REPLICAOF NO ONE"), ok());
         assert_eq!(replica.run("SET own 1"), ok());
-        eventually("it has left", || {
+        eventually("the replica has disconnected", || {
             info_field(&mut primary, "replication", "connected_slaves") == "0"
         });
     });
@@ -282,7 +282,7 @@ fn a_slow_replica_is_disconnected() {
     for _ in 0..60 {
         assert_eq!(primary.call(&["SET", "key", &value]).unwrap(), ok());
     }
-    eventually("it is cut off", || replicas(&mut primary) == "0");
+    eventually("the slow replica is dropped", || replicas(&mut primary) == "0");
     eventually("its connection ends", || {
         stalled
             .stream()
@@ -320,12 +320,12 @@ fn a_redis_replicates_from_any_node_of_a_cluster() {
         written
     };
     let count = write(&cluster, cluster.leader());
-    eventually("it has everything", || {
+    eventually("Redis has caught up", || {
         theirs.run("LLEN list") == Value::Int(count)
     });
     cluster.kill(node);
     let count = write(&cluster, cluster.leader());
-    eventually("it has everything again", || {
+    eventually("Redis catches up through another node", || {
         theirs.run("LLEN list") == Value::Int(count)
     });
     drop(redis);

@@ -104,7 +104,7 @@ fn a_backup_restores_users_and_settings() {
     let redis = Redis::start_on(temp_dir.path(), &[]);
     assert_eq!(redis.connect().run("GET key"), bulk("value"));
 
-    // The next backup may have started before the setup, so wait for two.
+    // The next backup may have started before the `SETUP` commands ran, so wait for two.
     for _ in 0..2 {
         let before = newest_backup(&scheduled);
         eventually("a backup is made", || newest_backup(&scheduled) > before);
@@ -179,7 +179,8 @@ fn invalid_settings_and_users_are_reported_and_grant_no_access() {
     });
 }
 
-/// A backup must not contain newer settings: an older release would report them as omissions when restoring it.
+/// A backup must not contain settings that are newer than its cluster version: an older release would report them as
+/// omissions when restoring it. Nor may it fix the script memory limit, which follows the restored node's `maxmemory`.
 #[test]
 fn a_backup_has_the_settings_of_its_cluster_version_and_pins_no_script_limit() {
     for (version, has_minimum) in [("2", false), ("3", true)] {

@@ -18,7 +18,7 @@ fn on_redis_and_quorate(scenario: impl Fn(u16, u16)) {
 
 fn make_replica(control: &mut TestClient, source: u16) {
     assert_eq!(control.run(&format!("REPLICAOF 127.0.0.1 {source}")), ok());
-    eventually("it is a replica", || control.info_field("role") == "slave");
+    eventually("the server is a replica", || control.info_field("role") == "slave");
     await_link(control, "up");
 }
 
@@ -75,12 +75,12 @@ fn blocked_clients_are_disconnected_and_transactions_aborted() {
 
         // A promotion affects no client.
         reader.send("XREAD BLOCK 0 STREAMS s $\r\n");
-        eventually("it is blocked", || {
+        eventually("the reader is blocked", || {
             control.info_field("blocked_clients") == "1"
         });
         writer.expect(&[("MULTI", "OK")]);
         control.expect(&[("REPLICAOF NO ONE", "OK")]);
-        eventually("it is a master", || accepts_writes(port));
+        eventually("the server is a master", || accepts_writes(port));
         writer.expect(&[("XADD s 1 a 1", "QUEUED"), ("EXEC", "[1-0]")]);
         assert_eq!(format_reply(&reader.reply()), "[[s [[1-0 [a 1]]]]]");
         assert_eq!(control.info_field("role"), "master");

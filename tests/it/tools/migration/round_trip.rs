@@ -1,5 +1,5 @@
-//! Imports and exports random data by every route. An independent implementation, `round_trip/main.py`, compares the
-//! results. `ROUND_TRIP_SEED` selects the data.
+//! Imports and exports random data by every route (combination of tool and format). An independent implementation,
+//! `round_trip/main.py`, compares the results. `ROUND_TRIP_SEED` selects the data.
 
 use std::path::{Path, PathBuf};
 
@@ -8,7 +8,8 @@ use crate::kit::{program, seed_from_env, skip};
 
 use super::path_str;
 
-/// Ten times the default size, and a mutation for `compare` after every route.
+/// Ten times the default number of commands. `--thorough` also alters the data after every route, to check that
+/// `compare` notices.
 const LONG_RUN_ARGS: &[&str] = &["--commands=10000", "--thorough"];
 
 fn root() -> &'static Path {

@@ -119,7 +119,7 @@ fn percent_decode(text: &str) -> String {
 }
 
 impl BucketState {
-    /// The body of the response. `None`: there is no such key.
+    /// Handles a request, and returns the response body. `None` if there is no such key.
     fn reply(&mut self, method: &str, resource: &str, body: Vec<u8>) -> Option<Vec<u8>> {
         let (path, query) = resource.split_once('?').unwrap_or((resource, ""));
         let key = percent_decode(path.trim_start_matches('/'));

@@ -20,7 +20,7 @@ const LARGE_FIELD_WORDS: usize = 64;
 
 const LIBRARY: &str = "#!lua name=answers\nredis.register_function('one', function() return 1 end)";
 
-/// A stream with counters that no loader could derive, and a consumer that was never active.
+/// Creates a stream with counters that cannot be derived from its entries, and a consumer that was never active.
 const STREAM_SETUP: &[&str] = &[
     "XADD stream 1-1 a 1",
     "XADD stream 2-1 a 2",
@@ -122,7 +122,7 @@ fn export(port: u16, path: &Path, options: &[&str]) -> ToolOutput {
     run_quorate(&[&["export", "--from", &from, path_str(path)], options].concat())
 }
 
-/// Exports for a target, and loads the file in `loader`.
+/// Exports with `--target`, checks the reported omissions, and loads the file into the server version `loader`.
 fn export_and_load(port: u16, target: Option<&str>, loader: &str, fidelity: Fidelity) {
     let temp_dir = tempfile::tempdir().unwrap();
     let options = target.map_or(Vec::new(), |target| vec!["--target", target]);
@@ -149,7 +149,7 @@ fn export_and_load(port: u16, target: Option<&str>, loader: &str, fidelity: Fide
 }
 
 #[test]
-fn an_export_loads_in_its_target() {
+fn an_export_loads_in_the_targeted_server_version() {
     let server = Server::start(3, &[]);
     fill(&mut connect(server.port()), 1);
     for (target, loader, fidelity) in [
@@ -208,7 +208,7 @@ fn redis_and_valkey_are_exported_for_each_other() {
 }
 
 #[test]
-fn idempotent_producers_need_a_target_that_has_them() {
+fn idempotent_producers_are_omitted_for_targets_without_support() {
     let server = Server::start(1, &[]);
     run_all(&mut connect(server.port()), &["XADD s IDMP p m * a 1"]);
     let temp_dir = tempfile::tempdir().unwrap();
@@ -232,7 +232,7 @@ fn idempotent_producers_need_a_target_that_has_them() {
 /// Waits until the replica at `port` has every write, and returns its line of `INFO`.
 fn await_replica(quorate_client: &mut Connection, port: u16) -> String {
     let mut found = String::new();
-    eventually("the replica has everything", || {
+    eventually("the replica has caught up", || {
         let info = quorate_client.run("INFO replication").text();
         let offset = field(&info, "master_repl_offset").expect("an offset");
         let wanted = format!("port={port},state=online,offset={offset},");
@@ -401,7 +401,7 @@ fn an_export_goes_to_pipes_and_is_compressed() {
 }
 
 #[test]
-fn keys_of_eventual_databases_are_an_omission() {
+fn an_export_reports_keys_of_eventual_databases_as_omitted() {
     let server = Server::start(2, &["--eventual-databases", "3"]);
     let temp_dir = tempfile::tempdir().unwrap();
     let file = temp_dir.path().join("dump.rdb");
@@ -413,7 +413,7 @@ fn keys_of_eventual_databases_are_an_omission() {
 }
 
 #[test]
-fn one_master_of_a_redis_cluster_is_an_omission() {
+fn exporting_one_master_of_a_redis_cluster_is_reported_as_incomplete() {
     let temp_dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let masters = temp_dirs.each_ref().map(|temp_dir| {
         let bus = crate::kit::free_port().to_string();
