@@ -49,7 +49,7 @@ const CREATE: Access = access("OW", &["insert"]);
 const REMOVE: Access = access("RM", &["delete"]);
 /// A channel in a key's position.
 const NO_KEY: Access = access("not_key", &[]);
-/// Depends on the options.
+/// Reads or overwrites the value, depending on the request's options.
 const VARIABLE: Access = access("RW", &["access", "update", "variable_flags"]);
 /// Removes the key, after comparing its value if the options say so.
 const VARIABLE_DELETE: Access = access("RW", &["delete", "variable_flags"]);
@@ -208,7 +208,7 @@ const OVERRIDES: &[(&[&str], Access, Option<Access>)] = &[
 ];
 
 impl Access {
-    /// The access of `spec` to its first key, and to its other keys.
+    /// How the command uses its first key, and how it uses its other keys.
     pub fn for_command(spec: &Spec) -> (Access, Access) {
         let (first, rest) = OVERRIDES
             .iter()

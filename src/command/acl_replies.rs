@@ -11,7 +11,7 @@ use super::spec::Category;
 use super::table::by_name;
 use super::user_names::commands_in_category;
 
-/// The default and maximum bits of an `ACL GENPASS` password.
+/// The default and maximum length, in bits, of an `ACL GENPASS` password.
 const PASSWORD_BITS: i64 = 256;
 const PASSWORD_BITS_MAX: i64 = 4096;
 

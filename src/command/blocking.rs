@@ -23,7 +23,7 @@ pub struct BlockingSpec {
     /// A request's timeout in ms; 0 means no limit. `None` if the request does not block (`XREAD` without `BLOCK`).
     /// Called only for requests that the handler accepted.
     pub timeout_ms: fn(Args<'_>) -> Option<u64>,
-    /// The number of leading keys that a request waits on.
+    /// How many of a request's keys, counted from the first, it waits on.
     pub key_count: usize,
     /// The maximum number of waiters in the named queue that a key's value (`None` if deleted) can unblock. Only that
     /// many are retried.
@@ -47,17 +47,19 @@ pub type RetryArgsFn = fn(&Context<'_>, Args<'_>) -> Vec<Vec<u8>>;
 /// See [`GroupReader::error`].
 pub type QueueErrorFn = fn(Option<ValueRef<'_>>, &[u8], &[u8]) -> Option<Error>;
 
-/// A consumer's wait also ends when its group is deleted, and when a pending entry has been idle for long enough.
+/// Extra wake-up conditions of a blocked `XREADGROUP`: its wait also ends when its consumer group is deleted, and when
+/// a pending entry has been idle for long enough.
 #[derive(Debug)]
 pub struct GroupReader {
-    /// Returns the error for a queue's waiters, given the value, the key and the queue's name. A waiter whose retry
-    /// finds no data gets this error, even if the group has been recreated meanwhile.
+    /// Returns the error, if any, with which to unblock a queue's waiters, given the value, the key and the queue's
+    /// name. A waiter whose retry finds no data gets this error, even if the group has been recreated meanwhile.
     pub error: QueueErrorFn,
     /// When to retry a request even if its keys do not change, in Unix ms.
     pub retry_at_ms: fn(&Context<'_>, Args<'_>) -> Option<u64>,
     /// The idle time after which the request claims an entry; `None` without `CLAIM`.
     pub min_idle_ms: fn(Args<'_>) -> Option<u64>,
-    /// A lower bound on the delivery times of the pending entries of a queue's group, in Unix ms.
+    /// A lower bound on the delivery times of a consumer group's pending entries, in Unix ms. Takes the key's value and
+    /// the name of the group's wait queue.
     pub pending_since_ms: fn(Option<ValueRef<'_>>, &[u8]) -> Option<u64>,
 }
 

@@ -2,8 +2,8 @@
 //!
 //! With `script-undeclared-keys slot` or `no`, every script is confined. With `yes`, a script is confined only if
 //! static analysis ([`lua::find_call_sites`]) proves that each call names a fixed command and takes its keys from
-//! `KEYS`. Such a script gives the same result on one shard as on all, so the analysis is local to a node and is not
-//! logged.
+//! `KEYS`. Such a script gives the same result on one shard as on all, so each node runs the analysis itself, and the
+//! result is not logged.
 
 use std::sync::Arc;
 
@@ -29,8 +29,8 @@ pub enum ScriptName {
 }
 
 impl ScriptName {
-    /// The code that an `EVAL`, `EVALSHA` or `FCALL` runs, and the slot of its keys: 0 without keys. `None` for another
-    /// command, for a malformed one, and for keys of several slots.
+    /// Identifies the code that an `EVAL`, `EVALSHA` or `FCALL` runs, and returns it with the slot of its keys (0 if it
+    /// has none). `None` for any other command, a malformed request, or keys in several slots.
     pub fn from_request(spec: &Spec, args: Args<'_>) -> Option<(ScriptName, u16)> {
         let name = match spec.name {
             "eval" | "eval_ro" => ScriptName::Script(Sha::from_body(args.try_get(1)?)),
@@ -53,7 +53,8 @@ pub struct ConfinementCache {
 }
 
 impl ConfinementCache {
-    /// Whether the script touches only the slot of its keys at the log position of `catalog`. The same on every shard.
+    /// Whether the script touches only the slot of its keys, given the settings and cached scripts in `catalog`. Every
+    /// shard gets the same result.
     #[inline]
     pub fn is_confined(&mut self, catalog: &Arc<Catalog>, name: &ScriptName) -> bool {
         if let Some((cached_catalog, last, is_confined)) = &self.last_result
@@ -94,7 +95,8 @@ fn uses_declared_keys(call: &CallSite) -> bool {
     let Some(spec) = by_name(&call.command).filter(|spec| spec.subcommands.is_empty()) else {
         return false;
     };
-    // `PUBLISH` is excluded, because the messages from one connection's scripts must stay in order.
+    // These keyless commands can run on any shard. `PUBLISH` is not among them, because the messages from one
+    // connection's scripts must stay in order.
     if matches!(spec.name, "time" | "ping" | "echo") {
         return true;
     }

@@ -12,8 +12,8 @@ use crate::data::keyspace::{
 use crate::data::value::{StringRef, Structure, Value};
 use crate::net::resp::{Args, Error};
 
-/// A deterministic random generator. For a mutation it is seeded from the log entry and the position in it, so every
-/// replica gets the same numbers. Reads share one generator per shard.
+/// A deterministic random generator. For a write it is seeded from the log entry and the command's position in that
+/// entry, so every replica gets the same numbers. Reads share one generator per shard.
 #[derive(Debug, Clone)]
 pub struct Rng(u64);
 
@@ -43,7 +43,7 @@ pub struct Context<'c> {
     /// For a command that may touch any key: the keyspaces of all shards, by shard index, with a placeholder at this
     /// shard's index. Empty for other commands.
     pub other_keyspaces: &'c mut [Keyspace],
-    /// The catalog at this log position.
+    /// The catalog (the replicated state other than keys: settings, users, scripts) at this log position.
     pub catalog: &'c Catalog,
     /// The new catalog, if the command changes it ([`Context::change_catalog`]).
     pub changed_catalog: &'c mut Option<Arc<Catalog>>,
@@ -53,10 +53,10 @@ pub struct Context<'c> {
     pub sink: &'c mut ChangeSink,
     /// The selected database.
     pub db: usize,
-    /// The time of the mutation (the leader's timestamp), or of the read.
+    /// The current time in Unix ms. For a write it is the leader's timestamp in the log entry.
     pub now_ms: u64,
-    /// Keys that expire by this time count as missing. It is `now_ms`, or 0 for a command from the replication source,
-    /// which decides expiry itself.
+    /// Keys that expire by this time count as missing. It is `now_ms`, or 0 for a command from the replication source
+    /// (the Redis named in `REPLICAOF`), which decides expiry itself.
     pub expiry_cutoff_ms: u64,
     /// The mutation's log position, which becomes the version of every key that it changes.
     pub version: u64,
@@ -66,11 +66,13 @@ pub struct Context<'c> {
     pub shard_count: usize,
     /// Whether the client uses RESP3, in which some replies have a different structure.
     pub resp3: bool,
-    /// Whether `maxmemory` was reached when the command was admitted. If so, a script's calls may not allocate more.
+    /// Whether `maxmemory` was reached when the command was admitted. If so, a script may not call `DENYOOM` commands.
     pub is_memory_full: bool,
-    /// Whether release 1d47c92 logged the command: it must replay to its old result ([`crate::base::legacy`]).
+    /// Whether the legacy release (commit `1d47c92`) logged the command. It must then replay to its old result
+    /// ([`crate::base::legacy`]).
     pub is_legacy: bool,
-    /// Whether this node received the command from its client. Only that node sends messages to other nodes.
+    /// Whether the command's client is connected to this node. Only that node sends the command's Pub/Sub messages to
+    /// other nodes.
     pub is_origin: bool,
     /// Whether a script has called the command.
     pub in_script: bool,
@@ -80,19 +82,19 @@ pub struct Context<'c> {
     pub subscriber_counts: Option<&'c [u8]>,
 }
 
-/// The error for a command that spans an eventual and a replicated database.
-pub const MIXED_DB_KINDS: Error = Error::fixed(
+/// The error for a command that spans an eventually consistent ("eventual") and a Raft-replicated database.
+pub const MIXED_CONSISTENCY_MODES: Error = Error::fixed(
     "ERR one of the two databases is eventual and has no log: a command is about databases of one kind",
 );
 
 impl Context<'_> {
     /// # Errors
-    /// Exactly one of `db` and the selected database is eventual.
-    pub fn check_same_db_kind(&self, db: usize) -> Result<(), Error> {
+    /// One of `db` and the selected database is eventually consistent, and the other is not.
+    pub fn check_same_consistency_mode(&self, db: usize) -> Result<(), Error> {
         let catalog = self.latest_catalog();
         match catalog.is_eventual(db) == catalog.is_eventual(self.db) {
             true => Ok(()),
-            false => Err(MIXED_DB_KINDS),
+            false => Err(MIXED_CONSISTENCY_MODES),
         }
     }
 
@@ -143,7 +145,7 @@ impl Context<'_> {
     }
 
     /// Changes the catalog for all later commands. Allowed only in a command that runs on every shard, or that has
-    /// borrowed all keyspaces; the other shards are then notified.
+    /// borrowed the keyspaces of all shards. In the second case, the other shards are notified of the change.
     ///
     /// # Errors
     /// This build does not recognize the change's catalog rows. The catalog is left unchanged.
@@ -181,7 +183,7 @@ impl Context<'_> {
         self.write_handle().entry(key)
     }
 
-    /// The structure at `key`, or `None` if the key is missing.
+    /// The data structure (list, hash and so on) at `key`, or `None` if the key is missing.
     ///
     /// # Errors
     /// `WRONGTYPE` when the key holds another type.

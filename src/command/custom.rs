@@ -32,7 +32,7 @@ pub(super) const FIRST_ID: u16 = 800;
 /// The maximum number of custom commands, since ACL permissions cover only ids below `IDS_MAX`.
 const COUNT_MAX: usize = IDS_MAX - FIRST_ID as usize;
 
-/// A custom command's access to the data.
+/// The interface through which a custom command reads and writes data.
 pub trait CommandContext {
     /// Runs a command at this log position. A failure is returned as [`Reply::Error`].
     fn call(&mut self, args: Args<'_>) -> Reply<'static>;
@@ -59,7 +59,7 @@ pub trait CommandContext {
         change: &mut dyn FnMut(&mut Custom),
     ) -> Result<(), Error>;
 
-    /// The time of the entry, in ms since 1970: the same on every replica.
+    /// The timestamp of the command's log entry, in Unix ms. It is the same on every replica.
     fn now_ms(&self) -> u64;
 
     /// The next random number, the same on every replica.
@@ -120,8 +120,8 @@ pub fn register(spec: Spec, callback: CustomHandler) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether this lower-case name is reserved. Names added after cluster version 1 are not, so that no application
-/// breaks: its command shadows the built-in one.
+/// Whether this lower-case name is reserved. Built-in commands added after cluster version 1 do not reserve their
+/// names, so that no existing application breaks: its custom command shadows the built-in one.
 pub fn is_reserved(name: &str) -> bool {
     let mut built_in = FAMILIES.iter().flat_map(|family| family.iter());
     built_in.any(|spec| spec.name == name && spec.version == version::FIRST)

@@ -1,7 +1,7 @@
 //! A command's summary and complexity at a cluster version.
 //!
 //! Scripts can read these texts through `COMMAND DOCS` and `COMMAND HELP`, so a logged script must replay with the
-//! texts of its version. `docs_v2.txt` has those of versions 1 and 2, most of which come from Redis' command
+//! texts of its version. `docs_v2.txt` has the texts of versions 1 and 2, most of which come from Redis' command
 //! reference. It must never change. A line holds a name, a summary and a complexity, separated by tabs.
 
 use std::collections::HashMap;

@@ -26,7 +26,7 @@ use super::spec::{Flags, KeyScope, Keys, Outcome, Spec};
 
 const NO_SCRIPT: Error = Error::fixed("NOSCRIPT No matching script. Please use EVAL.");
 
-/// Index of the entry whose scripts do not run; 0 for none.
+/// Index of the log entry whose scripts do not run; 0 for none.
 static SKIPPED_ENTRY_INDEX: AtomicU64 = AtomicU64::new(0);
 
 /// Makes the scripts in the entry at `index` return an error instead of running. This recovers from a script that

@@ -1,4 +1,5 @@
-//! The commands allowed in an eventual database, where nodes write concurrently and a key's last write wins.
+//! The commands allowed in an eventually consistent ("eventual") database, where nodes write concurrently and a key's
+//! last write wins.
 //!
 //! The other commands could lose data silently: of two concurrent changes to a list, only one would survive.
 
@@ -63,12 +64,12 @@ const ALLOWED_COMMANDS: &[&str] = &[
     "unlink",
 ];
 
-/// Checks the id too, because a custom command may shadow a listed name.
+/// Whether the command is in `ALLOWED_COMMANDS`. Checks the id too, because a custom command may shadow a listed name.
 fn is_listed(spec: &Spec) -> bool {
     spec.id < super::custom::FIRST_ID && ALLOWED_COMMANDS.contains(&spec.name)
 }
 
-/// Indexed by command id.
+/// Whether a command is allowed, indexed by command id.
 static IS_ALLOWED: LazyLock<Vec<bool>> = LazyLock::new(|| {
     let mut allowed = vec![false; usize::from(ERROR_REPLY_ID) + 1];
     allowed[usize::from(ERROR_REPLY_ID)] = true;
@@ -80,7 +81,8 @@ static IS_ALLOWED: LazyLock<Vec<bool>> = LazyLock::new(|| {
     allowed
 });
 
-/// Concurrent increments are summed, so no bound can be enforced, and a float sum depends on the order.
+/// These `INCREX` options are rejected because concurrent increments from different nodes are summed: no bound can be
+/// enforced, and a float sum depends on the order of addition.
 const INCREX_OPTION_UNSUPPORTED: Error = Error::fixed(
     "ERR INCREX with BYFLOAT, LBOUND, UBOUND or SATURATE is refused in an eventual database: other nodes \
      may increment at the same moment. Use a database with a log",
@@ -116,7 +118,8 @@ fn rejection_error(spec: &Spec, args: Args<'_>) -> Error {
     ))
 }
 
-/// Whether a command is independent of the selected database, and so takes its normal route.
+/// Whether a command is independent of the selected database, and so is routed as usual even if an eventual database is
+/// selected.
 pub fn is_db_independent(spec: &Spec) -> bool {
     matches!(spec.keys, Keys::None) && !ALLOWED_COMMANDS.contains(&spec.name)
 }

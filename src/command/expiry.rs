@@ -74,7 +74,7 @@ impl Condition {
         }
     }
 
-    /// Whether the expiry `before` may become `after`.
+    /// Whether the condition allows replacing the current expiry, `before`, with `after`.
     pub fn allows(self, before: Option<u64>, after: i64) -> bool {
         let before = before.map(|before| before as i64);
         match self {

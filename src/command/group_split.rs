@@ -1,6 +1,6 @@
 //! The internal commands that split a Raft group: they transfer slots, drop keys in slots that the group no longer
 //! owns, measure slot sizes and mirror the catalog that all groups share. Numeric arguments are decimal. A `slice`
-//! argument selects a range of the keyspace's scan order.
+//! argument selects a part of the keyspace, as a range of scan positions.
 
 use crate::base::slot::{SlotRange, slot_of};
 use crate::catalog::{Change, version};
@@ -10,19 +10,19 @@ use crate::net::resp::{Args, Error, Reply, parse_int};
 use super::context::Context;
 use super::spec::{Combine, Flags, Group, Keys, Outcome, Route, Spec};
 
-/// `__release slot`: the group stops serving the slots from `slot` on. A split entry in the log is applied as this
-/// command.
+/// `__release slot`: the group stops serving the slots from `slot` on. The log entry that starts a split is applied as
+/// this command.
 pub const RELEASE_SLOTS_ID: u16 = 550;
-/// `__acquire slot`: the new group starts serving the slots from `slot` on. A fork entry, the new group's first, is
-/// applied as this command.
+/// `__acquire slot`: the new group starts serving the slots from `slot` on. The new group's first log entry (its fork
+/// entry) is applied as this command.
 pub const ACQUIRE_SLOTS_ID: u16 = 551;
 /// `__drop end slice`: silently removes other groups' keys from a slice of the keyspace, and returns the number of keys
 /// visited. It fails unless the group's slots end at `end`. Only logged at cluster version 2.
 pub const DROP_UNOWNED_ID: u16 = 552;
 /// `__allowdrop end`: lets every shard remove other groups' keys in the background. Fails like `__drop`.
 pub const ALLOW_DROP_ID: u16 = 557;
-/// `__dropped end`: records that all unowned keys are removed; a shard first completes its removal. Fails like
-/// `__drop`.
+/// `__dropped end`: records that all keys of other groups are removed. A shard that is still removing them finishes
+/// first. Fails like `__drop`.
 pub const FINISH_DROP_ID: u16 = 556;
 /// `__weigh slice`: returns one string per shard, holding the slot (`u16`) and memory size (`u64`) of each key in the
 /// slice.
@@ -99,7 +99,7 @@ pub(super) fn parse_first_number<N: TryFrom<i64>>(args: Args<'_>) -> Result<N, E
     number.ok_or(Error::NOT_INTEGER)
 }
 
-/// Parses the last argument as a range of the scan order.
+/// Parses the last argument as a range of scan positions.
 fn parse_slice(args: Args<'_>) -> Result<ScanOrderRange, Error> {
     ScanOrderRange::from_code(parse_first_number(args.skip(args.len() - 2))?).ok_or(Error::SYNTAX)
 }

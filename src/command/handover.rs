@@ -1,4 +1,5 @@
-//! The internal commands that hand slots over between groups (`catalog/handover.rs`). Numeric arguments are decimal.
+//! The internal commands that hand slots over between Raft groups (`catalog/handover.rs`). Numeric arguments are
+//! decimal.
 //!
 //! A command is a no-op if the catalog is already past that step, so a leader may propose it twice or from stale state.
 
@@ -9,21 +10,21 @@ use super::context::Context;
 use super::group_split::{CATALOG_ROUTE, parse_first_number};
 use super::spec::{Outcome, Spec};
 
-/// `__freeze group epoch`: freezes the slots that are to move to the new group. A split entry in the log is applied as
-/// this command.
-pub const FREEZE_SLOTS_ID: u16 = 558;
-/// `__await group epoch`: makes the new group wait for the split to be decided. A fork entry, the new group's first, is
+/// `__freeze group epoch`: freezes the slots that are to move to the new group. The log entry that starts a split is
 /// applied as this command.
+pub const FREEZE_SLOTS_ID: u16 = 558;
+/// `__await group epoch`: makes the new group wait until the split is committed or aborted. The new group's first log
+/// entry (its fork entry) is applied as this command.
 pub const AWAIT_SLOTS_ID: u16 = 559;
 /// `__give group epoch address..` commits a split. Returns 1 if the slots were handed over, now or earlier.
 pub const COMMIT_SPLIT_ID: u16 = 560;
-/// `__abort group epoch` aborts an undecided split. Returns the same as `__give`.
+/// `__abort group epoch` aborts a split unless it is already committed. Returns the same as `__give`.
 pub const ABORT_SPLIT_ID: u16 = 561;
-/// `__own group`: the new group serves its slots.
+/// `__own group`: the new group takes ownership of its slots and starts serving them.
 pub const OWN_SLOTS_ID: u16 = 562;
 /// `__cede group epoch`: gives up slots that this group still claims but the given group owns.
 pub const CEDE_SLOTS_ID: u16 = 563;
-/// `__become group`: a restored cluster becomes that group.
+/// `__become group`: turns a single-group cluster, restored from a backup, into that group of a partitioned cluster.
 pub const BECOME_GROUP_ID: u16 = 564;
 /// `__adopt copy`: replaces the shared catalog with another group's copy, unless the copy is older.
 pub const ADOPT_CATALOG_ID: u16 = 565;

@@ -52,7 +52,7 @@ pub(super) fn command_at_version(args: Args<'_>, version: u16) -> Result<Reply<'
     })
 }
 
-/// Commands that Redis deprecates: name, since which version, and replacement.
+/// Commands that Redis deprecates: the name, the Redis version that deprecated it, and what to use instead.
 #[rustfmt::skip]
 const DEPRECATED: &[(&str, &str, &str)] = &[
     ("getset", "6.2.0", "`SET` with the `!GET` argument"),
@@ -79,7 +79,7 @@ const DEPRECATED: &[(&str, &str, &str)] = &[
 ];
 
 /// Commands with the doc flag `syscmd`.
-const INTERNAL: &[&str] = &[
+const SYSTEM_COMMANDS: &[&str] = &[
     "debug",
     "pfdebug",
     "pfselftest",
@@ -96,19 +96,19 @@ fn name_set(names: impl Iterator<Item = &'static str>) -> Reply<'static> {
     Reply::Set(names.map(Reply::Simple).collect())
 }
 
-fn subcommands_at(spec: &Spec, version: u16) -> impl Iterator<Item = &'static Spec> + use<> {
+fn subcommands_at_version(spec: &Spec, version: u16) -> impl Iterator<Item = &'static Spec> + use<> {
     let all = spec.subcommands.iter();
     all.filter(move |spec| spec.version <= version)
 }
 
 /// The ten elements of `COMMAND INFO`.
 fn info(spec: &Spec, version: u16) -> Reply<'static> {
-    let (destination_index, last, step) = match spec.keys {
+    let (first, last, step) = match spec.keys {
         Keys::Range {
-            first: destination_index,
+            first,
             last,
             step,
-        } => (destination_index, last, step),
+        } => (first, last, step),
         Keys::Counted {
             destination_index, ..
         } if destination_index != 0 => (destination_index as i32, destination_index as i32, 1),
@@ -120,7 +120,7 @@ fn info(spec: &Spec, version: u16) -> Reply<'static> {
         Reply::Set(vec![])
     } else {
         Reply::Array(
-            subcommands_at(spec, version)
+            subcommands_at_version(spec, version)
                 .map(|spec| info(spec, version))
                 .collect(),
         )
@@ -129,7 +129,7 @@ fn info(spec: &Spec, version: u16) -> Reply<'static> {
         bulk(spec.name),
         Reply::Int(spec.arity as i64),
         name_set(flags(spec)),
-        Reply::Int(destination_index as i64),
+        Reply::Int(first as i64),
         Reply::Int(last as i64),
         Reply::Int(step as i64),
         name_set(categories(spec)),
@@ -162,7 +162,8 @@ fn bit_names(bits: u32, names: &'static [&'static str]) -> impl Iterator<Item = 
 fn key_specs(spec: &Spec) -> Vec<Reply<'static>> {
     let (first_access, rest_access) = Access::for_command(spec);
     let same_access = first_access == rest_access;
-    // For keys after a keyword at any position, or derived from the key's contents.
+    // A key specification of type `unknown`: for keys that follow a keyword at any position, or whose names are derived
+    // from another key's value.
     let unknown = |flags: Reply<'static>| {
         let unknown = || map_reply([("type", bulk("unknown")), ("spec", Reply::Map(vec![]))]);
         map_reply([
@@ -189,30 +190,30 @@ fn key_specs(spec: &Spec) -> Vec<Reply<'static>> {
             [key].into_iter().chain(stored).collect()
         }
         Keys::Range {
-            first: destination_index,
+            first,
             last,
             step,
-        } if same_access || last == destination_index => {
+        } if same_access || last == first => {
             let last = if last < 0 {
                 last
             } else {
-                last - destination_index
+                last - first
             };
             vec![key_spec(
                 first_access,
-                destination_index,
+                first,
                 find_keys_range(last, step, 0),
             )]
         }
         Keys::Range {
-            first: destination_index,
+            first,
             last,
             step,
         } => {
-            let second = destination_index + step;
+            let second = first + step;
             let last = if last < 0 { last } else { last - second };
             vec![
-                key_spec(first_access, destination_index, find_keys_range(0, 1, 0)),
+                key_spec(first_access, first, find_keys_range(0, 1, 0)),
                 key_spec(rest_access, second, find_keys_range(last, step, 0)),
             ]
         }
@@ -334,7 +335,7 @@ fn docs(spec: &'static Spec, version: u16) -> Reply<'static> {
         map.extend([bulk("deprecated_since"), bulk(since)]);
         map.extend([bulk("replaced_by"), bulk(instead)]);
     }
-    if INTERNAL.contains(&spec.name) {
+    if SYSTEM_COMMANDS.contains(&spec.name) {
         let flags = Reply::Set(vec![Reply::Simple("syscmd")]);
         map.extend([bulk("doc_flags"), flags]);
     }
@@ -344,7 +345,7 @@ fn docs(spec: &'static Spec, version: u16) -> Reply<'static> {
     }
     if !spec.subcommands.is_empty() {
         map.push(bulk("subcommands"));
-        map.push(docs_of(subcommands_at(spec, version), version));
+        map.push(docs_of(subcommands_at_version(spec, version), version));
     }
     Reply::Map(map)
 }

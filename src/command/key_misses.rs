@@ -54,7 +54,7 @@ impl KeyMisses {
         }
     }
 
-    /// The absent keys that the command actually looked up.
+    /// The absent keys that the command actually looked up: the first `n`, where `n` is the number of misses it caused.
     pub fn into_missed_keys(mut self, context: &Context<'_>) -> Vec<Text> {
         let new_misses = context
             .database()

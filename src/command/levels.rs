@@ -12,7 +12,7 @@ use super::spec::{Flags, Group, KeyScope, Keys, Spec};
 use super::transaction::{CATALOG_CHANGE_ID, ERROR_REPLY_ID};
 use super::user_change::{DELETE_USERS_ID, REPLACE_USERS_ID, SET_USER_ID};
 
-/// `WITH` belongs to no command family, because it resolves another command.
+/// The spec of `WITH`. It is not in `families/`, because finding its keys means resolving the command that it wraps.
 pub(super) const SPECS: &[Spec] = &[Spec {
     keys: Keys::Custom(keys_of_with),
     complexity: "That of the command.",
@@ -117,7 +117,7 @@ pub fn parse_consistency(args: Args<'_>) -> Result<(Consistency, usize), Error> 
         })
 }
 
-/// The keys of `WITH` are those of the command in it.
+/// The keys of `WITH` are those of the command that it wraps.
 fn keys_of_with(args: Args<'_>, positions: &mut Vec<usize>) -> KeyScope {
     if let Ok((_, arg_index)) = parse_with_prefix(args) {
         let inner = args.skip(arg_index);
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
     use crate::command::golden::grammar::with_line_args;
 
-    fn split(line: &str) -> Result<(LevelOverrides, usize), String> {
+    fn parse(line: &str) -> Result<(LevelOverrides, usize), String> {
         with_line_args(line, |args| {
             parse_with_prefix(args).map_err(|error| error.0.into_owned())
         })
@@ -145,7 +145,7 @@ mod tests {
             durability: Some(Durability::Low),
             consistency: None,
         };
-        assert_eq!(split("WITH durability LOW set k v"), Ok((low, 3)));
+        assert_eq!(parse("WITH durability LOW set k v"), Ok((low, 3)));
         let both = LevelOverrides {
             consistency: Some(Consistency::Bounded(5)),
             ..low
@@ -154,7 +154,7 @@ mod tests {
             "with consistency bounded 5 durability low get k",
             "with durability low consistency bounded 5 get k",
         ] {
-            assert_eq!(split(line), Ok((both, 6)), "{line}");
+            assert_eq!(parse(line), Ok((both, 6)), "{line}");
         }
         for bad in [
             "with get k",
@@ -163,10 +163,10 @@ mod tests {
             "with durability low with durability low get k",
             "with consistency bounded",
         ] {
-            assert!(split(bad).is_err(), "{bad}");
+            assert!(parse(bad).is_err(), "{bad}");
         }
         assert_eq!(
-            split("with durability strong get k"),
+            parse("with durability strong get k"),
             Err("ERR durability must be one of the following: low, medium, high, all".into())
         );
     }

@@ -242,7 +242,7 @@ fn command_docs_match_redis() {
                 match field {
                     "arguments" => {
                         let tree = tree.without_fields(&["since", "deprecated_since", "summary"]);
-                        // Valkey gives the count of fields a key specification.
+                        // Valkey reports a `key_spec_index` for the field count, which is not a key.
                         let tree = match name == "hsetex" {
                             true => tree.without_fields(&["key_spec_index"]),
                             false => tree,
@@ -310,7 +310,7 @@ fn other_commands_of_redis_and_valkey_are_reported_as_unsupported() {
     let theirs = servers.iter().flatten();
     let missing = theirs.filter(|(name, _)| !quorate.contains_key(*name));
     let mut names: Vec<&str> = missing.map(|(name, _)| name.as_str()).collect();
-    // Modules that the reference servers are built without.
+    // Commands of modules that the reference servers are built without.
     names.extend([
         "JSON.GET",
         "FT.SEARCH",

@@ -3,17 +3,17 @@
 //! Invariants
 //! - [`Spec`] is the one source of truth: arity, flags, keys, categories, route, documentation.
 //!   Routing, `COMMAND`, ACLs and tests read it; nothing restates it.
-//! - A handler is a synchronous function of its context and arguments. It has no client and no Raft, and gets time and
-//!   randomness only from the context. The same handler runs for a log entry, a transaction and an embedding
-//!   application.
-//! - A handler whose spec does not say `WRITE` changes nothing.
+//! - A handler is a synchronous function of its context and arguments. It has no access to the client or to Raft, and
+//!   gets the time and random numbers only from the context. The same handler runs for a log entry, a transaction and
+//!   an embedding application.
+//! - A handler whose spec lacks the `WRITE` flag changes nothing.
 //! - Only the runner (`runner.rs`) calls a handler.
-//! - Ids are written to the log: an id is never changed nor used again.
+//! - Ids are written to the log: an id is never changed or reused.
 //!
 //! | where | what |
 //! |---|---|
 //! | `families/` | the commands: specs and handlers, one file or folder per family |
-//! | `spec.rs`, `table.rs`, `resolve.rs`, `rename.rs` | the table, and look-up in it |
+//! | `spec.rs`, `table.rs`, `resolve.rs`, `rename.rs` | the command table, and lookup by name or id |
 //! | `runner.rs`, `context.rs`, `mutation.rs`, `nested.rs` | running a command, and its encoding in the log |
 //! | `eval.rs`, `transaction.rs`, `replicaof.rs`, `custom.rs` | commands that run other commands |
 //! | `split.rs`, `confinement.rs` | which commands and scripts can run on the shards in parallel |

@@ -1,4 +1,4 @@
-//! The binary encoding of a command, used in the log and between cores.
+//! A mutation: the binary encoding of a command, used in the log and between cores.
 //!
 //! | bytes | meaning |
 //! |---|---|
@@ -6,10 +6,10 @@
 //! | 2 | id of the command |
 //! | 2 | slot of its keys, or [`NO_SINGLE_SLOT`] |
 //! | 1 | database |
-//! | 1 | flags: 1 memory was full at admission; 2, 4, 8 the trailers; 16 its name was typed in upper case |
+//! | 1 | flag bits: 1 = memory was full at admission; 2, 4, 8 = has that [`Trailer`]; 16 = name was in upper case |
 //! | 4 | number of arguments, excluding the name |
 //! | .. | each argument: 4 bytes length, then its bytes |
-//! | .. | each [`Trailer`] that it has, in their order: its bytes, then 4 bytes for their length |
+//! | .. | each trailer that is present, in the order of the flag bits: its bytes, then 4 bytes length |
 //!
 //! All numbers are little-endian.
 

@@ -20,10 +20,10 @@ use super::transaction::for_each_db_key;
 /// A database, a key, and the key's shard.
 type KeyLocation = (u8, Vec<u8>, usize);
 
-/// Runs a command nested in the one that owns `context`. The reply and the changes are the same for any number of
-/// shards. `listener` is notified of the changes once for each shard that the command runs on.
+/// Runs a nested command; `context` is that of the outer command. The reply and the changes are the same for any number
+/// of shards. `listener` is notified of the changes once for each shard that the command runs on.
 ///
-/// `PUBLISH` returns 0 regardless of the number of receivers. A script's `PUBLISH` does not take this path.
+/// A nested `PUBLISH` returns 0 regardless of the number of receivers. A script's `PUBLISH` does not take this path.
 pub fn run_nested(
     context: &mut Context<'_>,
     spec: &'static Spec,

@@ -59,7 +59,7 @@ const NO_REQUIREMENTS: Requirements = Requirements {
     channels: ChannelArgs::None,
 };
 
-/// Indexed by command id.
+/// Each command's requirements, indexed by command id.
 static REQUIREMENTS: LazyLock<Box<[Requirements]>> = LazyLock::new(|| {
     let mut required = vec![NO_REQUIREMENTS; IDS_MAX];
     let all = CLIENT_COMMANDS.iter().copied();

@@ -1,4 +1,4 @@
-//! Which group of a partitioned cluster runs a command.
+//! Which Raft group runs a command, in a partitioned cluster (one whose slots are divided among several groups).
 
 use crate::base::slot::{Placement, slot_of};
 use crate::catalog::Change;
@@ -8,7 +8,7 @@ use super::families::scripting::CACHE_SCRIPT_ID;
 use super::group_split::is_partitioning_command;
 use super::replicaof::is_replicaof_command;
 use super::spec::{Combine, Group, KeyScope, Route, Spec};
-use super::transaction::{CATALOG_CHANGE_ID, EXEC_ID, decode_queued, for_each_watched};
+use super::transaction::{CATALOG_CHANGE_ID, EXEC_ID, decode_queued, for_each_watched_key};
 
 pub const CROSS_SLOT: Error = Error::fixed("CROSSSLOT Keys in request don't hash to the same slot");
 
@@ -37,7 +37,8 @@ fn placement_of_many(spec: &Spec, args: Args<'_>) -> Placement {
                     combined = combined.combine(Placement::Slot(slot_of(args.get(arg_index))));
                 }
             });
-            // A script is confined to its slot while it runs.
+            // A command that may touch any key is cross-slot. A script is not, because its calls are checked against
+            // its slot while it runs.
             match scope == KeyScope::All && spec.group != Group::Scripting {
                 true => Placement::CrossSlot,
                 false => combined,
@@ -48,7 +49,7 @@ fn placement_of_many(spec: &Spec, args: Args<'_>) -> Placement {
 
 fn placement_of_transaction(args: Args<'_>) -> Placement {
     let (mut combined, mut spans) = (Placement::Anywhere, Vec::new());
-    for_each_watched(args.get(1), |_, key, _| {
+    for_each_watched_key(args.get(1), |_, key, _| {
         combined = combined.combine(Placement::Slot(slot_of(key)));
     });
     for queued in args.iter_from(2) {

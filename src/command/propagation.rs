@@ -1,21 +1,22 @@
 //! Propagation: what each command sends to Redis replicas to keep them identical.
 //!
-//! | command | propagated as |
+//! | commands | propagated as |
 //! |---|---|
-//! | [`VERBATIM`]: deterministic given the data | verbatim |
-//! | `SPOP`, `BLPOP` and others that choose what they remove | the removal |
-//! | on hash fields | the resulting state of the named fields |
-//! | `XADD`, `XTRIM` | the assigned id, the remaining length, and other effects of `DELREF` or `ACKED` |
-//! | on consumer groups | the resulting pending entries (`families/stream/propagation.rs`) |
-//! | on whole databases, and on functions | verbatim, once |
+//! | those in [`VERBATIM`], whose effect depends only on the data | the command itself |
+//! | `SPOP`, `BLPOP` and others that choose what they remove | a command that removes exactly those elements |
+//! | hash commands | the resulting state of the named fields |
+//! | `XADD`, `XTRIM` | the entry with its assigned id, a trim to the resulting length, effects of `DELREF` or `ACKED` |
+//! | consumer group commands | the resulting pending entries (`families/stream/propagation.rs`) |
+//! | commands on whole databases or on functions | the command itself, from one shard only |
 //! | any other | the resulting state of each changed key: `SET`, `RESTORE`, `DEL`, `PEXPIREAT`, `PERSIST` |
 //!
 //! The last form is correct for every command, but large for collections. Scripts, transactions and custom commands
-//! propagate their inner commands. Everything sent is valid in Redis 7.0, except field expiry, which needs 7.4.
-//! A `RESTORE` payload is lossless here; `psync/translate.rs` rewrites it for a replica that cannot read its type.
+//! propagate their inner commands. Everything sent is valid in Redis 7.0, except field expiry, which needs 7.4. A
+//! `RESTORE` payload is written here in a format that loses nothing; `psync/translate.rs` rewrites it for a replica
+//! that cannot read its type.
 //!
-//! A replica keeps an expired key until its source deletes it, and the source's commands still find it. So the
-//! deletion of a key that a command found expired is sent before the command.
+//! A replica keeps an expired key until its source deletes it, and replicated commands still see that key. So if a
+//! command finds a key expired, a `DEL` of the key is sent before the command.
 //!
 //! `PUBLISH` changes no data, so this module does not propagate it.
 
@@ -88,7 +89,8 @@ enum Strategy {
     StreamDelivery,
     StreamDelete,
     StreamNack,
-    /// The command changes only state that Redis 7.0 does not have.
+    /// The command changes only state that Redis 7.0 does not have. It is marked with
+    /// `PropagationBuffer::LOSSLESS_PREFIX`, and sent only to replicas that are quorate servers.
     Lossless,
     Global,
     /// `__expire`: deletes the hash fields that expired.
@@ -147,7 +149,7 @@ impl Propagation {
             has_failed: false,
             reply_strings: Vec::new(),
             delivered_ids: match spec.name {
-                "xreadgroup" => streams::deleted_pending(context, args),
+                "xreadgroup" => streams::deleted_pending_ids(context, args),
                 _ => IdsByKey::new(),
             },
             trim_effects: match strategy {
@@ -185,8 +187,8 @@ impl Propagation {
             propagated.put(version, db, words);
         });
         // A script can overwrite one key any number of times, so its propagated commands must be bounded. The script
-        // itself must not fail, since only some nodes have replicas. The limit is halved because building the stream
-        // copies the commands.
+        // itself must not fail, since only some nodes have replicas. The limit is halved because building the
+        // replication stream copies the commands.
         if let Some(bytes_max) = context.reply_bytes_max {
             propagated.limit_last_mutation(bytes_max / 2);
         }
@@ -198,7 +200,7 @@ impl Propagation {
         match self.strategy {
             Strategy::Global if self.has_failed || !is_propagating_shard(spec, context) => return,
             Strategy::Global if spec.name == "function|restore" => {
-                let payload = reseal_with_oldest_version(args.get(2));
+                let payload = with_oldest_rdb_version(args.get(2));
                 let policy = args.iter_from(3);
                 let restore = [&b"FUNCTION"[..], b"RESTORE", &payload].into_iter();
                 return emit(db, &restore.chain(policy).collect::<Vec<_>>());
@@ -312,7 +314,7 @@ fn is_propagating_shard(spec: &Spec, context: &Context<'_>) -> bool {
     context.shard == 0 || runs_once
 }
 
-/// Whether there is a sorted set whose members do not all have the same score. O(log n).
+/// Whether `key` holds a sorted set whose members do not all have the same score. O(log n).
 fn has_mixed_scores(context: &Context<'_>, key: &[u8]) -> bool {
     let set = context.peek::<SortedSet>(key).ok().flatten();
     // Look up by rank, because `SortedSet::get_index` uses storage order.
@@ -320,9 +322,9 @@ fn has_mixed_scores(context: &Context<'_>, key: &[u8]) -> bool {
     set.is_some_and(|set| score(set, 0) != score(set, set.len().saturating_sub(1)))
 }
 
-/// Reseals a function payload with the lowest RDB version that has functions, because Redis rejects versions newer than
-/// its own.
-fn reseal_with_oldest_version(payload: &[u8]) -> Vec<u8> {
+/// Rewrites the footer of a `FUNCTION DUMP` payload with the lowest RDB version that has functions, because Redis
+/// rejects versions newer than its own.
+fn with_oldest_rdb_version(payload: &[u8]) -> Vec<u8> {
     let mut content = strip_footer(payload).map_or(Vec::new(), |(content, _)| content.to_vec());
     append_footer(&mut content, FUNCTIONS_VERSION);
     content
@@ -377,8 +379,8 @@ fn emit_keys(context: &Context<'_>, changes: &[Change], emit: &mut Emit<'_>) {
     }
 }
 
-/// Replaces a key by `RESTORE`. Field expiry follows as commands: Redis and Valkey have different types for it, and a
-/// replica that knows neither must still get the hash.
+/// Replaces a key by `RESTORE`. Hash field TTLs follow as `HPEXPIREAT` commands: Redis and Valkey use different RDB
+/// types for them, and a replica that knows neither must still get the hash.
 fn emit_value(key: &[u8], expiry: &[u8], value: ValueRef<'_>, emit: &mut dyn FnMut(&[&[u8]])) {
     let receiver = match value {
         ValueRef::Hash(_) => TargetServer::REDIS_7_2,
@@ -429,7 +431,7 @@ fn emit_fields(spec: &Spec, context: &Context<'_>, args: Args<'_>, emit: &mut dy
             None => hdel.push(field),
         }
     }
-    // `HSET` before `HDEL`: a hash that is briefly empty would lose its expiry.
+    // `HSET` before `HDEL`: a hash that is briefly empty would be deleted, and so lose its TTL.
     for words in [hset, hdel] {
         if words.len() > 2 {
             emit(&words);

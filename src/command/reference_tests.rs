@@ -35,7 +35,7 @@ fn table_row(spec: &Spec) -> String {
     };
     let summary = spec.summary;
 
-    // Whether a command is allowed is decided before its arguments are parsed.
+    // Dummy arguments suffice: whether a command is allowed is decided before its arguments are parsed.
     words.resize(words.len().max(spec.arity.unsigned_abs() as usize), "1");
     let script = format!("return redis.pcall('{}')", words.join("', '"));
     let reply = with_args(&["eval", &script, "0"], |args| Fixture::new().run(args));
@@ -50,7 +50,7 @@ fn table_row(spec: &Spec) -> String {
 }
 
 #[test]
-fn golden_page_is_current() {
+fn golden_commands_page_is_current() {
     let mut specs: Vec<&Spec> = CLIENT_COMMANDS.to_vec();
     specs.retain(|spec| spec.id < custom::FIRST_ID);
     specs.sort_by_key(|spec| (group_name(spec.group), spec.name));

@@ -3,10 +3,10 @@
 //!
 //! | argument of [`SOURCE_BATCH_ID`] | meaning |
 //! |---|---|
-//! | 1 | number of the replication session |
-//! | 2 | expected offset; on a mismatch nothing is applied |
-//! | 3 | offset after the batch |
-//! | 4.. | commands, as `mutation` writes them |
+//! | 1 | id of the replication session |
+//! | 2 | replication offset before the batch; on a mismatch nothing is applied |
+//! | 3 | replication offset after the batch |
+//! | 4.. | the commands, each encoded as in `mutation.rs` |
 //!
 //! A source write that cannot be logged (a *dropped write*) is represented by an [`ERROR_REPLY_ID`] command with a
 //! reason and a count, which every cluster version can apply. From version 2 on, the catalog counts dropped writes,
@@ -208,13 +208,13 @@ fn replica_of(context: &mut Context<'_>, args: Args<'_>) -> Outcome<'static> {
              command within a minute to confirm"
         )));
     }
-    // The log position is unique, so it serves as the session number.
+    // The log position is unique, so it serves as the id of the replication session.
     context.change_catalog(Change::set_source(host, port, context.version))?;
     Ok(Reply::Ok)
 }
 
-/// Applies a batch from the source. Returns the number of failed commands and the first error; from cluster version 2
-/// on also the catalog's row of dropped writes, if any.
+/// Applies a batch from the source. Returns the number of failed commands and the first error. From cluster version 2
+/// on, it also returns the catalog's record of dropped writes, if there is one.
 fn apply_batch(
     context: &mut Context<'_>,
     args: Args<'_>,
@@ -256,13 +256,15 @@ fn apply_batch(
             count(&String::from_utf8_lossy(args.get(1)), writes as u64);
             continue;
         }
-        // Clients would never see the keys: an eventual database is not in the log.
+        // Drop writes to an eventually consistent database. It is not fed from the log, so clients would never see the
+        // keys.
         let has_database = || !spec.publishes() && !is_db_independent(spec);
         if counts_dropped && context.latest_catalog().is_eventual(db.into()) && has_database() {
             count(&format!("database {db} is eventual here"), 1);
             continue;
         }
-        // Stream commands need the real time for consumer timestamps.
+        // Commands run at time 0, so that nothing expires. Only stream commands get the real time, for consumer
+        // timestamps.
         let has_times = spec.group == Group::Stream;
         context.now_ms = if has_times { now_ms } else { 0 };
         if let Reply::Error(error) = run(context, spec, db, args) {

@@ -1,7 +1,7 @@
 //! The runner: the one place that calls a command's handler.
 //!
-//! Reads, applied entries, commands in transactions and scripts, and each shard's part of a multi-shard command all
-//! pass through it. After each command it reports the changes to the listener.
+//! Reads, applied entries, commands in transactions and scripts, and each shard's subrequest of a multi-shard command
+//! all pass through it. After each command it reports the changes to the listener.
 
 use crate::base::metrics::Timing;
 use crate::data::acl::User;
@@ -122,7 +122,7 @@ pub fn run_owned<L: Listener>(
     reply
 }
 
-/// Runs one queued command of a transaction whose commands run on their own shards.
+/// Runs one queued command of a transaction that is executed in parallel, each command on the shard of its keys.
 pub fn run_queued<L: Listener>(
     context: &mut Context<'_>,
     spec: &'static Spec,
@@ -158,7 +158,7 @@ fn call_handler<'k, L: Listener>(
 /// Records a read's key accesses for the eviction policy. Writes record their own.
 #[cold]
 fn record_reads(spec: &Spec, context: &mut Context<'_>, args: Args<'_>) {
-    if !spec.flags.has(Flags::READONLY) || NO_TOUCH.contains(&spec.name) {
+    if !spec.flags.has(Flags::READONLY) || NO_TOUCH_COMMANDS.contains(&spec.name) {
         return;
     }
     let (now_ms, db) = (context.now_ms, context.db);
@@ -173,7 +173,7 @@ fn record_reads(spec: &Spec, context: &mut Context<'_>, args: Args<'_>) {
 }
 
 /// Metadata reads that do not count as an access, as in Redis.
-const NO_TOUCH: [&str; 12] = [
+const NO_TOUCH_COMMANDS: [&str; 12] = [
     "exists",
     "expiretime",
     "memory|usage",

@@ -27,7 +27,7 @@ use super::transaction::for_each_db_key;
 
 /// A script's access to the command runner.
 pub(super) trait RunNested {
-    /// Runs a command nested in the one that owns `context`.
+    /// Runs a nested command; `context` is that of the outer command.
     fn run(
         &mut self,
         context: &mut Context<'_>,
@@ -45,7 +45,7 @@ pub(super) trait RunNested {
 
 /// Which keys a script may touch.
 pub(super) enum AllowedKeys<'a> {
-    /// Any key. Holds the declared ones.
+    /// Any key. The field holds the keys that the script declared.
     All(&'a [&'a [u8]]),
     /// Keys in these slots. Commands that may reach beyond them are rejected.
     Slots(Vec<u16>),
@@ -54,7 +54,8 @@ pub(super) enum AllowedKeys<'a> {
 }
 
 impl<'a> AllowedKeys<'a> {
-    /// The policy for a script that declares `keys`, given the catalog's setting and the borrowed keyspaces.
+    /// The policy for a script that declares `keys`, given `script-undeclared-keys` and whether the script has access
+    /// to the other shards' keyspaces.
     pub fn for_script(
         catalog: &Catalog,
         context: &Context<'_>,
@@ -109,7 +110,7 @@ pub(super) struct ScriptCalls<'s, 'c> {
     args: Args<'s>,
     /// Parsed on first use.
     subscriber_counts: Option<SubscriberCounts<'s>>,
-    /// Whether a cross-slot access is yet to be reported; see [`ScriptCalls::report_cross_slot`].
+    /// Whether the next cross-slot access should be reported; see [`ScriptCalls::report_cross_slot`].
     reports_cross_slot: bool,
 }
 
@@ -177,7 +178,7 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
         if !self.may_grow && spec.flags.has(Flags::DENYOOM) {
             return Err(Error::OUT_OF_MEMORY);
         }
-        // Once a script has written, full memory does not stop it halfway.
+        // Once a script has written, `maxmemory` no longer rejects its calls, so that it does not stop halfway.
         self.may_grow |= spec.flags.has(Flags::WRITE);
         match self.allowed {
             AllowedKeys::All(declared) => self.report_cross_slot(declared, spec, args),
@@ -287,8 +288,8 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
         }
     }
 
-    /// Reports a call that a partitioned cluster would reject. Reports at most once per script, and only on the
-    /// client's node.
+    /// Reports a call outside the slot of the script's declared keys, which a cluster of several Raft groups would
+    /// reject. Reports at most once per script, and only on the client's node.
     #[inline]
     fn report_cross_slot(&mut self, declared: &[&[u8]], spec: &Spec, args: Args<'_>) {
         let is_declared = || spec.is_single_key() && declared.first() == Some(&args.get(1));
@@ -351,7 +352,7 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
         Ok(reply)
     }
 
-    /// The sum of these kinds of subscribers to a channel, from the counts logged with the script.
+    /// The total number of a channel's subscribers of the given kinds, from the counts logged with the script.
     fn subscriber_count(&mut self, channel: &[u8], kinds: &[CountKind]) -> i64 {
         let Some(bytes) = self.context.subscriber_counts else {
             return 1;
@@ -366,7 +367,8 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
         if self.no_writes {
             return Err(NO_WRITES);
         }
-        // A script that was logged just before its database became eventual runs on every replica.
+        // In an eventually consistent database, only the client's node publishes. It normally runs the script alone,
+        // but a script logged just before the database changed mode runs on every replica.
         let is_origin = self.context.is_origin;
         let fanout = match self.context.catalog.is_eventual(self.db.into()) {
             true => is_origin.then_some(Fanout::Cluster),
@@ -409,7 +411,7 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
                 if !(0..DATABASES as i64).contains(&db) {
                     return Err(Error::fixed("ERR DB index is out of range"));
                 }
-                self.context.check_same_db_kind(db as usize)?;
+                self.context.check_same_consistency_mode(db as usize)?;
                 self.db = db as u8;
                 Reply::Ok
             }

@@ -1,4 +1,4 @@
-//! The work that a script is charged for a command, beyond the call and its reply.
+//! The work that a command charges to the calling script's budget, in addition to the cost of the call and its reply.
 //!
 //! Only commands that can be slow yet have a small reply are charged. The estimates depend only on logical sizes, so
 //! they are equal on all replicas. They are part of the engine version: see `lua/version.rs`.
@@ -10,7 +10,7 @@ use crate::net::resp::{Args, Reply, parse_int};
 use super::context::Context;
 use super::spec::Spec;
 
-/// The work charged per element: at most the nanoseconds that Redis needs for it.
+/// The work units charged per element scanned, looked up or inserted: at most the nanoseconds that Redis needs for it.
 const LIST_STEP_WORK: u64 = 8;
 const LOOKUP_WORK: u64 = 30;
 const INSERTION_WORK: u64 = 60;
@@ -116,7 +116,7 @@ impl KeySizes<'_, '_> {
             }
             "lindex" | "lset" => {
                 let (length, index) = (self.element_count(args.get(1)), number(2).unwrap_or(0));
-                // Blocks are skipped from the nearer end.
+                // The lookup starts at the nearer end of the list and skips whole blocks.
                 index
                     .unsigned_abs()
                     .min(length.saturating_sub(index.unsigned_abs()))

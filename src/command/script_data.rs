@@ -1,8 +1,8 @@
 //! Bounds the memory that a script takes outside Lua's heap: the data that it adds, and the reply of each call.
 //!
-//! All replicas must refuse the same call, so sizes are logical. Allocated sizes differ with a replica's shard count
-//! and with whether it has loaded a checkpoint. The estimates decide the results of log entries from cluster
-//! version 3 on: changing them needs a new version.
+//! All replicas must refuse the same call, so sizes are computed from the data's contents, not from allocations.
+//! Allocated sizes differ with a replica's shard count and with whether it has loaded a checkpoint. The estimates
+//! decide the results of log entries from cluster version 3 on: changing them needs a new version.
 
 use crate::base::limits::{SCRIPT_ELEMENT_BYTES, SCRIPT_KEY_BYTES, SCRIPT_UNMEASURED_BYTES};
 use crate::data::value::ValueRef;
@@ -15,16 +15,19 @@ use super::spec::{Flags, Route, Spec};
 pub(super) struct DataGrowth {
     limit: Option<u64>,
     bytes: i64,
-    /// Bytes that may still be estimated from arguments alone, which needs no lookup.
+    /// How many more bytes of writes may be estimated from their arguments alone. That is cheaper than measuring,
+    /// because it needs no key lookup.
     estimate_budget_bytes: u64,
 }
 
 /// How a call is charged once it has run.
 pub(super) enum Charge {
     Nothing,
-    /// By the change in the lengths of its keys. Holds their size before the call.
+    /// Charge the change in its keys' shallow size (string lengths and element counts). Holds that size before the
+    /// call.
     Keys(i64),
-    /// By the change in one key's contents. Holds its argument index and its size before the call.
+    /// Charge the change in one key's deep size (including its elements' bytes). Holds the key's argument index and its
+    /// size before the call.
     Contents(usize, i64),
 }
 
@@ -104,7 +107,7 @@ impl DataGrowth {
             Charge::Contents(arg_index, before) => deep_size(sizes, args.get(arg_index)) - before,
             Charge::Keys(before) => {
                 let change = shallow_size_of_keys(sizes, spec, args) - before;
-                change + element_change(sizes, (spec, args), reply, change)
+                change + element_bytes_change(sizes, (spec, args), reply, change)
             }
         };
     }
@@ -140,9 +143,9 @@ fn shallow_size(key: &[u8], value: ValueRef<'_>) -> usize {
     SCRIPT_KEY_BYTES as usize + key.len() + value
 }
 
-/// The bytes that a command has put into the elements of a collection, or taken out of them. Collections do not
-/// keep that sum, so it is taken from the arguments and the reply.
-fn element_change(
+/// The bytes that a command has put into the elements of a collection, or taken out of them. Collections do not track
+/// the total size of their elements, so it is estimated from the arguments and the reply.
+fn element_bytes_change(
     sizes: &KeySizes<'_, '_>,
     (spec, args): (&Spec, Args<'_>),
     reply: &Reply<'_>,
@@ -210,7 +213,7 @@ pub(super) fn limit_reply<'k>(spec: &Spec, reply: Reply<'k>, limit: u64) -> Repl
     let is_exempt = || match spec.route {
         Route::Read => false,
         Route::Write => spec.name != "sort",
-        // A shard's share of the reply depends on the number of shards.
+        // The size of one shard's partial reply depends on the number of shards, so replicas could disagree.
         _ => true,
     };
     if payload_bytes(&reply, SCRIPT_ELEMENT_BYTES) <= limit || is_exempt() {

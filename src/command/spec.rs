@@ -15,9 +15,9 @@ pub type Handler = for<'k, 'c> fn(&'k mut Context<'c>, Args<'_>) -> Outcome<'k>;
 /// Where a command is executed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Route {
-    /// By the core that holds the connection, from the session or the node (`node/`).
+    /// On the connection's core, using connection or node state rather than a keyspace (`node/`).
     Session,
-    /// By the shards of its keys, without a mutation.
+    /// On the shards of its keys, without a log entry.
     Read,
     /// Through the log, applied by the shards of its keys.
     Write,
@@ -27,7 +27,7 @@ pub enum Route {
     WriteAll(Combine),
 }
 
-/// How the replies of all shards become one.
+/// How the replies of all shards are merged into one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Combine {
     /// Integers are added.
@@ -51,7 +51,7 @@ pub enum Combine {
 #[derive(Debug, Clone, Copy)]
 pub enum Keys {
     None,
-    /// From `first` to `last` (negative: from the end, -1 the last) every `step`.
+    /// Every `step`th argument from `first` to `last`. A negative `last` counts from the end: -1 is the last argument.
     Range {
         first: i32,
         last: i32,
@@ -86,7 +86,7 @@ pub enum KeyScope {
 }
 
 impl Keys {
-    /// Keys from argument 1 to `last` every `step`.
+    /// Every `step`th argument from 1 to `last` is a key.
     pub const fn from_first(last: i32, step: i32) -> Keys {
         Keys::Range {
             first: 1,
@@ -272,7 +272,7 @@ pub struct Spec {
     pub arity: Arity,
     pub flags: Flags,
     pub keys: Keys,
-    /// Categories beyond those that flags and group imply.
+    /// ACL categories in addition to those that the flags and the group imply.
     pub category: Category,
     pub group: Group,
     pub route: Route,
@@ -339,7 +339,7 @@ impl Spec {
         match self.keys {
             Keys::None => {}
             Keys::Range {
-                first: destination_index,
+                first,
                 last,
                 step,
             } => {
@@ -348,10 +348,10 @@ impl Spec {
                 } else {
                     last
                 };
-                let mut numkeys_index = destination_index;
-                while numkeys_index <= end && (numkeys_index as usize) < args.len() {
-                    visit(numkeys_index as usize);
-                    numkeys_index += step;
+                let mut index = first;
+                while index <= end && (index as usize) < args.len() {
+                    visit(index as usize);
+                    index += step;
                 }
             }
             Keys::Counted {
@@ -380,9 +380,9 @@ impl Spec {
             }
             Keys::Streams { from } => {
                 let word =
-                    (from..args.len()).find(|numkeys_index| args.is(*numkeys_index, "streams"));
-                let destination_index = word.map_or(args.len(), |numkeys_index| numkeys_index + 1);
-                (destination_index..destination_index + (args.len() - destination_index) / 2)
+                    (from..args.len()).find(|index| args.is(*index, "streams"));
+                let first_key = word.map_or(args.len(), |index| index + 1);
+                (first_key..first_key + (args.len() - first_key) / 2)
                     .for_each(visit);
             }
             Keys::Custom(positions) => {
@@ -441,8 +441,8 @@ impl Spec {
         STREAM_CONSUMING.contains(&self.name)
     }
 
-    /// Whether the command's changes may serve a waiter. No client blocks on strings, hashes or sets, although their
-    /// commands may still replace or remove a stream that a consumer waits for.
+    /// Whether the command's changes may unblock a blocked client. No client blocks on strings, hashes or sets,
+    /// although their commands may still replace or remove a stream that a consumer waits for.
     pub fn may_serve_waiters(&self) -> bool {
         use Group::{Bitmap, Hash, HyperLogLog, Set, String};
         match self.group {
@@ -476,7 +476,7 @@ impl Spec {
             _ if !self.subcommands.is_empty() => Category::NONE,
             // Generic commands are in `@keyspace` only if they act on keys (`WAIT` does not).
             Group::Generic if self.route == Route::Session => Category::NONE,
-            // A generic command on certain types (SORT) belongs to those alone.
+            // A generic command with categories of data types (`SORT`) is not also in `@keyspace`.
             Group::Generic if self.category.has_type() => Category::NONE,
             Group::Generic => Category::KEYSPACE,
             Group::String => Category::STRING,

@@ -1,4 +1,4 @@
-//! Commands whose keys do not depend on each other, so that each shard can run its own part.
+//! Multi-shard commands whose keys are independent of each other, so that each shard can run its own subrequest.
 
 use crate::net::resp::Args;
 
@@ -6,22 +6,22 @@ use super::replicaof::is_replicaof_command;
 use super::spec::{Group, Route, Spec};
 use super::transaction::EXEC_ID;
 
-/// How a command divides into parts, and how their replies combine.
+/// How a multi-shard command divides into per-shard subrequests, and how their replies are combined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ShardSplit {
-    /// `MGET`: an array with one element per key.
+    /// `MGET`: the reply is an array with one element per key.
     Values,
-    /// `DEL`, `UNLINK`, `EXISTS`, `TOUCH`: the sum of the counts.
+    /// `DEL`, `UNLINK`, `EXISTS`, `TOUCH`: the reply is the sum of the shards' counts.
     Sum,
-    /// `MSET`: pairs of a key and a value; `OK`.
+    /// `MSET`: the arguments are key-value pairs, and the reply is `OK`.
     Pairs,
-    /// A transaction without `WATCH`: an array with one element per queued command.
+    /// A transaction without `WATCH`: the reply is an array with one element per queued command.
     Queued,
 }
 
 impl ShardSplit {
-    /// Returns how to split a request, or `None` if it needs all its keys at once or is malformed. A transaction also
-    /// needs every queued command to be [independent](Self::is_independent).
+    /// Returns how to divide a request among the shards, or `None` if it needs all its keys at once or is malformed. A
+    /// transaction also needs every queued command to be [independent](Self::is_independent).
     pub fn for_request(spec: &Spec, args: Args<'_>) -> Option<ShardSplit> {
         match spec.name {
             "mget" => Some(ShardSplit::Values),

@@ -2,13 +2,14 @@
 //!
 //! Subscriptions are not replicated, but a script must compute the same result on every replica. So before a script
 //! that may publish is proposed, its node queries all nodes for the subscribers of each key and argument, and logs the
-//! counts with it. An uncounted channel gets 1 if it may have a subscriber, else 0.
+//! counts with it. For any other channel, such as one whose name the script computes, the count is 1 if it may have a
+//! subscriber, else 0.
 //!
-//! | bytes of each count | meaning |
+//! | bytes | field of one logged count |
 //! |---|---|
 //! | 4 | the count, which is not 0 |
 //! | 4 | length of what follows |
-//! | .. | a [`CountKind`], then the channel if it has one |
+//! | .. | a [`CountKind`] byte, then the channel's name if the kind is counted per channel |
 
 use std::collections::{HashMap, HashSet};
 
@@ -23,15 +24,16 @@ use super::spec::Spec;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum CountKind {
-    /// Subscribers of a channel, patterns that match it, and subscribers of a shard channel.
+    /// Per-channel counts, in this order: subscribers of the channel, patterns that match it, and subscribers of a
+    /// shard channel.
     Channel = 0,
     Pattern = 1,
     Shard = 2,
-    /// Not 0 if there are subscriptions of that kind that the counts above may not cover.
+    /// For each of the three kinds above: nonzero if there may be subscriptions to channels that were not counted.
     OtherChannels = 3,
     OtherPatterns = 4,
     OtherShards = 5,
-    /// Nodes that did not answer.
+    /// The number of nodes that did not reply to the query.
     Unreachable = 6,
 }
 
@@ -91,7 +93,7 @@ impl PublishDetector {
         self.caches.iter_mut().for_each(HashMap::clear);
     }
 
-    /// Whether the script of an `EVAL`, `EVALSHA`, `FCALL` or their read-only forms may publish or ask `PUBSUB`.
+    /// Whether the script of an `EVAL`, `EVALSHA`, `FCALL` or their read-only forms may call `PUBLISH` or `PUBSUB`.
     pub fn needs_counts(&mut self, catalog: &Catalog, spec: &Spec, args: Args<'_>) -> bool {
         let script = args.try_get(1).unwrap_or_default();
         let in_text = match spec.name {
@@ -133,7 +135,7 @@ impl PublishDetector {
     }
 }
 
-/// The counts as one script reads them.
+/// The decoded subscriber counts of one script.
 pub(super) struct SubscriberCounts<'a> {
     counts: HashMap<&'a [u8], u32>,
     /// Channels that were counted: they have no subscriber unless `counts` says so.

@@ -1,4 +1,4 @@
-//! Argument syntax for `COMMAND DOCS`, from which redis-cli builds its hints, and for the `HELP` of containers.
+//! Argument syntax for `COMMAND DOCS`, from which redis-cli builds its hints, and for the `HELP` of container commands.
 //!
 //! `syntax.txt` has a line for each command with arguments: its name, then the arguments.
 //!
@@ -8,8 +8,11 @@
 //! | `key:key` | is a key; a suffix such as `/1` selects a key specification other than the next one |
 //! | `ADDR=addr(ip:port)` | follows a keyword, and has a display text |
 //! | `NX`, `change=CH` | is a keyword, optionally with a different name |
-//! | `range=(start end)`, `order=(ASC \| DESC)` | is all of these, or one of them |
-//! | `[..]`, `..+...`, `.....` | is optional; may repeat with its keyword; may repeat |
+//! | `range=(start end)` | consists of all of the arguments in parentheses |
+//! | `order=(ASC \| DESC)` | is one of the alternatives in parentheses |
+//! | `[arg]` | is optional |
+//! | `arg...` | may repeat |
+//! | `KEYWORD=arg+...` | may repeat together with its keyword |
 //!
 //! `syntax_v1.txt` has the lines that were different at cluster version 1, where scripts could read them.
 //!
@@ -71,7 +74,7 @@ struct Argument {
     display: Option<&'static str>,
     kind: &'static str,
     token: Option<&'static str>,
-    key: Option<i64>,
+    key_spec_index: Option<i64>,
     optional: bool,
     multiple: bool,
     /// Repeated together with its token.
@@ -92,8 +95,8 @@ impl Argument {
         if self.arguments.is_empty() {
             add("display_text", text(self.display.unwrap_or(&self.name)));
         }
-        if let Some(key) = self.key {
-            add("key_spec_index", Reply::Int(key));
+        if let Some(index) = self.key_spec_index {
+            add("key_spec_index", Reply::Int(index));
         }
         if let Some(token) = self.token {
             add("token", text(token));
@@ -232,12 +235,12 @@ impl SyntaxParser {
             false => "string",
         };
         if self.eat("/") {
-            argument.key = self.take_until(&['+', '.', ' ', ')', ']']).parse().ok();
+            argument.key_spec_index = self.take_until(&['+', '.', ' ', ')', ']']).parse().ok();
         } else if argument.kind == "key" {
-            argument.key = Some(self.next_key_spec_index);
+            argument.key_spec_index = Some(self.next_key_spec_index);
         }
         if argument.kind == "key" {
-            self.next_key_spec_index = argument.key.map_or(0, |key| key + 1);
+            self.next_key_spec_index = argument.key_spec_index.map_or(0, |index| index + 1);
         }
     }
 }
@@ -296,7 +299,7 @@ mod tests {
                 "{}",
                 spec.name
             );
-            // Not the converse: `QUIT` accepts any arguments.
+            // A fixed arity implies a fixed syntax, but not the converse: `QUIT` accepts any arguments.
             assert!(spec.arity < 0 || fixed, "{}", spec.name);
         }
     }

@@ -141,7 +141,7 @@ pub fn table() -> &'static [&'static Spec] {
     &TABLE.all
 }
 
-/// The command or subcommand with this id, as the log and the statistics number them.
+/// The command or subcommand with this id. The log and the statistics identify commands by id.
 #[inline]
 pub fn by_id(id: u16) -> Option<&'static Spec> {
     TABLE.by_id.get(id as usize).copied().flatten()
@@ -181,7 +181,7 @@ fn pack_name(name: &[u8]) -> Option<u128> {
             .map(|bytes| u32::from_le_bytes(*bytes));
         u64::from(bytes.unwrap_or_default())
     };
-    // Two loads that may overlap, in place of a copy of unknown length.
+    // Two fixed-size loads, which may overlap, avoid a variable-length copy.
     let (low, high) = match name.len() {
         0 => (0, 0),
         // The first, middle and last byte cover any name of up to three bytes.
@@ -204,7 +204,8 @@ fn pack_name(name: &[u8]) -> Option<u128> {
 fn to_ascii_lowercase(bytes: u64) -> u64 {
     const EVERY_BYTE: u64 = 0x0101_0101_0101_0101;
     let low_bits = bytes & (0x7F * EVERY_BYTE);
-    // The top bit of each byte holds the tests: at least 'A', above 'Z', ASCII.
+    // Each comparison leaves its result in the top bit of each byte. A byte is upper case if it is at least 'A', is not
+    // above 'Z', and is ASCII.
     let from_a = low_bits + (0x80 - b'A' as u64) * EVERY_BYTE;
     let above_z = low_bits + (0x7F - b'Z' as u64) * EVERY_BYTE;
     let upper = (from_a & !above_z & !bytes) & (0x80 * EVERY_BYTE);

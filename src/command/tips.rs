@@ -1,8 +1,8 @@
 //! Command tips: which replies are nondeterministic, and which nodes a cluster client should query and how it should
 //! merge the replies.
 //!
-//! The tips equal Redis'. They apply here too: settings and metrics are per node, and within a group all slots have one
-//! owner, so no request is split.
+//! The tips are the same as Redis'. They are valid here too: settings and metrics are per node, and all slots of a Raft
+//! group have one owner, so a client need not divide a request within a group.
 
 /// Each tip, with the commands that it applies to.
 const TIPS: &[(&str, &[&str])] = &[

@@ -118,7 +118,7 @@ pub fn encode_watched(watched: &[WatchedKey]) -> Vec<u8> {
 }
 
 /// Calls `visit` with the database, name and version of every watched key.
-pub(super) fn for_each_watched(list: &[u8], mut visit: impl FnMut(u8, &[u8], u64)) {
+pub(super) fn for_each_watched_key(list: &[u8], mut visit: impl FnMut(u8, &[u8], u64)) {
     let mut reader = ImageReader::new(list);
     while let (Ok(db), Ok(version)) = (reader.byte(), reader.u64()) {
         match reader.field() {
@@ -189,7 +189,7 @@ fn visit_keys(
             _ => scope,
         };
     }
-    for_each_watched(args.get(1), |db, key, _| visit(db, key));
+    for_each_watched_key(args.get(1), |db, key, _| visit(db, key));
     let mut spans = Vec::new();
     let mut scope = KeyScope::Named;
     for queued in args.iter_from(2) {
@@ -220,7 +220,7 @@ pub fn run_transaction(
     mut run: impl FnMut(&mut Context<'_>, &'static Spec, u8, Args<'_>) -> Reply<'static>,
 ) -> Reply<'static> {
     let (mut unchanged, generation) = (true, context.catalog.generation());
-    for_each_watched(args.get(1), |db, key, version| {
+    for_each_watched_key(args.get(1), |db, key, version| {
         unchanged &= context.on_shard_of(key, |context| {
             let database = context.keyspace.db(db as usize);
             let current = match context.is_legacy {
@@ -244,7 +244,8 @@ pub fn run_transaction(
             None if mutation::parse_header(queued)
                 .is_some_and(|header| header.id == FIXED_REPLY) =>
             {
-                // No client waits for the reply, but later commands depend on the RNG advancing.
+                // A connection command queued by the legacy release. No client waits for the reply, but later commands
+                // depend on the RNG advancing.
                 context.rng.next_u64();
                 Reply::Ok
             }

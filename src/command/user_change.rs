@@ -91,7 +91,8 @@ pub(super) fn rule_error(rule: &[u8], error: RuleError) -> Error {
     ))
 }
 
-/// Applies `rules` to a copy of the existing user, or to a new user created at `created_at`.
+/// Applies `rules` to a copy of the existing user, or to a new user whose creation is recorded at log position
+/// `created_at`.
 ///
 /// # Errors
 /// Redis' message for the first invalid rule.
@@ -193,7 +194,7 @@ pub(super) fn replace<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
         if existing.is_some_and(|user| user.rules() == rules) {
             continue;
         }
-        // Keep the creation position, so that an existing user's connections stay open.
+        // Keep the log position at which the user was created, so that an existing user's connections stay open.
         let created_at = existing.map_or(context.version, |user| user.created_version());
         let user = User::read(name, created_at, rules, &REPLICATED_RULE_OPTIONS);
         let user = user.map_err(|error| Error::new(format!("ERR {error}")))?;

@@ -63,8 +63,8 @@ impl ConfiguredUsers {
         })
     }
 
-    /// The change that makes the catalog match the settings, if they differ. Used at a start with an empty catalog, and
-    /// on a standalone node.
+    /// The change that makes the catalog match the settings, if they differ. Used at startup if the catalog is still
+    /// empty, or if the node is standalone.
     pub fn plan_sync(&self, catalog: &Catalog) -> Option<Change> {
         let current = users(catalog);
         let mut change = Change::default();

@@ -1,4 +1,5 @@
-//! The specs of `ACL`. A user change reaches the catalog and takes effect in these steps:
+//! The specs of `ACL`. A change to a user reaches the catalog (the replicated state other than keys) and takes effect
+//! in these steps:
 //!
 //! ```text
 //! ACL SETUSER   parsed on the connection's core (`node/request/acl.rs`), which writes `__setuser`

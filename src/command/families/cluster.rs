@@ -136,7 +136,7 @@ const RAFT: &[Spec] = &[
     help_spec(532, "raft|help"),
 ];
 
-/// A subcommand of `CLUSTER` that shows members.
+/// The spec of a `CLUSTER` subcommand that describes the cluster's nodes.
 const fn cluster_spec(
     id: u16,
     name: &'static str,

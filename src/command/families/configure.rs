@@ -18,8 +18,8 @@ pub fn get(args: Args<'_>, config: &Config) -> Reply<'static> {
     )
 }
 
-/// Applies `CONFIG SET name value ..` to `config` atomically. The caller broadcasts the returned local changes to the
-/// other cores, and proposes the cluster-wide ones.
+/// Applies `CONFIG SET name value ..` to `config` atomically. The caller broadcasts the returned node-local changes to
+/// the other cores, and proposes the cluster-wide ones through Raft.
 ///
 /// # Errors
 /// Redis' error messages. `config` is then unchanged.

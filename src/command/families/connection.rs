@@ -1,4 +1,4 @@
-//! Specs of the connection commands. The node answers them from the session.
+//! Specs of the connection commands. They have no handlers: `node/` runs them on the connection's state.
 
 use crate::command::spec::{Category, Flags, Group, Keys, Route, Spec};
 
@@ -39,7 +39,7 @@ pub(in crate::command) const ADMIN: Flags = SESSION_FLAGS.or(Flags::ADMIN);
 /// Flags of a `HELP` subcommand.
 pub(in crate::command) const HELP_FLAGS: Flags = Flags::LOADING.or(Flags::STALE);
 
-const HANDSHAKE: Flags = FAST_FLAGS
+const HANDSHAKE_FLAGS: Flags = FAST_FLAGS
     .or(Flags::NOSCRIPT)
     .or(Flags::NO_AUTH)
     .or(Flags::ALLOW_BUSY);
@@ -62,7 +62,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             402,
             "hello",
             -1,
-            HANDSHAKE,
+            HANDSHAKE_FLAGS,
             "Chooses the RESP version, optionally logs in, and describes the server.",
         )
     },
@@ -77,7 +77,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         404,
         "quit",
         -1,
-        HANDSHAKE,
+        HANDSHAKE_FLAGS,
         "Replies with OK, then disconnects.",
     ),
     Spec {
@@ -86,7 +86,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             405,
             "reset",
             1,
-            HANDSHAKE,
+            HANDSHAKE_FLAGS,
             "Puts this connection back into its initial state.",
         )
     },
@@ -96,7 +96,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             406,
             "auth",
             -2,
-            HANDSHAKE,
+            HANDSHAKE_FLAGS,
             "Logs in with a password, as the named or the default user.",
         )
     },

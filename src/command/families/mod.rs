@@ -1,6 +1,6 @@
 //! The command families: each has the specs of its commands (`SPECS`) and the handlers of those that act on keys.
 //!
-//! The table (`command/table.rs`) lists the families, and the runner calls their handlers; a family knows neither.
+//! The table (`command/table.rs`) lists the families, and the runner calls their handlers; a family depends on neither.
 //! To add a command, add its spec and handler to its family, with an unused id from the family's range.
 
 // Data types.

@@ -15,8 +15,8 @@ pub const SPUBLISH_ID: u16 = 577;
 pub enum Fanout {
     /// Only this node runs the command, so it sends the message to all other nodes.
     Cluster,
-    /// Every replica runs the command and delivers the message to its own subscribers. Witnesses run no scripts, so the
-    /// node that received the command from the client sends them the message.
+    /// Every replica runs the command and delivers the message to its own subscribers. Witnesses (voters that hold no
+    /// data) run no scripts, so the node that received the command from the client sends them the message.
     Replica { is_origin: bool },
 }
 

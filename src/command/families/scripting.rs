@@ -128,7 +128,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         )
     },
     Spec {
-        handler: Some(scripts::cache_evaluated),
+        handler: Some(scripts::cache_eval_ro_script),
         ..catalog_spec(
             CACHE_SCRIPT_ID,
             "__script",

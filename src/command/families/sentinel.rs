@@ -1,4 +1,4 @@
-//! Specs of Sentinel's leader discovery commands. Every node answers from its own view.
+//! Specs of Sentinel's leader discovery commands. Each node replies from its own view of the Raft group.
 
 use crate::command::spec::{Flags, Spec};
 

@@ -1,4 +1,4 @@
-//! Specs of the server commands. The node answers them.
+//! Specs of the server commands. They have no handlers: `node/` runs them.
 
 use crate::command::spec::{Category, Flags, Group, Spec};
 

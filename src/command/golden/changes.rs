@@ -1,5 +1,5 @@
 //! Checks that every write command reports exactly its changes to the change sink, and that the commands it propagates
-//! keep a Redis replica equal.
+//! keep a Redis replica identical to its source.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use super::replica::Replica;
 use super::streams::{GROUP_REFERENCES, IDEMPOTENCY};
 use super::{Fixture, keyspaces};
 
-/// Write commands that the other grammars omit.
+/// Templates of the write commands that the other grammars (lists of command templates, see `grammar.rs`) omit.
 pub const OTHER_WRITES: &[&str] = &[
     "PSETEX k t v",
     "XGROUP CREATE stream g 0 MKSTREAM",

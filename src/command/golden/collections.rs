@@ -124,7 +124,7 @@ const COMMANDS: &[&str] = &[
 ];
 
 /// Commands whose reply order is unspecified.
-const UNORDERED: &[&str] = &[
+const UNORDERED_REPLY_COMMANDS: &[&str] = &[
     "SMEMBERS",
     "SPOP",
     "SINTER",
@@ -217,7 +217,7 @@ fn replies_match(command: &str, ours: &str, theirs: &str) -> bool {
         items.collect::<Vec<_>>()
     };
     let (mut ours, mut theirs) = (items(ours), items(theirs));
-    if UNORDERED.contains(&command) {
+    if UNORDERED_REPLY_COMMANDS.contains(&command) {
         for items in [&mut ours, &mut theirs] {
             for item in items.iter_mut() {
                 *item = item.trim_matches(['[', ']', '{', '}', '~']).to_string();
@@ -262,7 +262,7 @@ fn redis_matches_on_random_well_typed_collection_commands() {
 }
 
 /// Commands that bump the key version even if the value stays the same, as in Redis.
-const ALWAYS_CHANGE: &[&str] = &[
+const ALWAYS_BUMP_VERSION: &[&str] = &[
     "LTRIM",
     "HSET",
     "HMSET",
@@ -285,9 +285,9 @@ fn snapshot_keys(fixture: &Fixture) -> BTreeMap<Vec<u8>, (Vec<u8>, u64)> {
     let entries = fixture.keyspace.db(0).table().iter();
     entries
         .map(|entry| {
-            let mut image = Vec::new();
-            entry.value().write_image(&mut image);
-            (entry.key().to_vec(), (image, entry.version()))
+            let mut serialized = Vec::new();
+            entry.value().write_image(&mut serialized);
+            (entry.key().to_vec(), (serialized, entry.version()))
         })
         .collect()
 }
@@ -303,18 +303,18 @@ fn key_version_changes_exactly_when_the_value_does() {
             let reply = with_args(&words, |args| fixture.run(args));
             let after = snapshot_keys(&fixture);
             let writes = by_name(words[0].as_bytes()).is_some_and(|s| s.flags.has(Flags::WRITE));
-            // Two pairs may change a member's score and then restore it.
-            let may_only_touch = ALWAYS_CHANGE.contains(&words[0].as_str())
+            // A `ZADD` with two score-member pairs may change a member's score and then restore it.
+            let may_only_touch = ALWAYS_BUMP_VERSION.contains(&words[0].as_str())
                 || (words[0] == "ZADD" && words.len() > 5);
             if !writes || reply.starts_with(b"-") {
                 assert_eq!(before, after, "seed {seed}: {words:?}");
             }
-            for (key, (image, version)) in &after {
-                let Some((old_image, old_version)) = before.get(key) else {
+            for (key, (serialized, version)) in &after {
+                let Some((old_serialized, old_version)) = before.get(key) else {
                     continue;
                 };
                 let is_marked = version != old_version;
-                let is_changed = image != old_image;
+                let is_changed = serialized != old_serialized;
                 assert!(
                     is_marked == is_changed || (is_marked && may_only_touch),
                     "seed {seed}: {words:?}"

@@ -9,7 +9,7 @@ enum Rule {
     Differs(String, String),
     /// The text between the two markers, inclusive, is not compared.
     Ignore(String, String),
-    /// Decimals are compared by value.
+    /// Decimal numbers are compared by value, not by their text.
     Decimals,
 }
 
@@ -45,7 +45,8 @@ impl KnownDifferences {
         self.replies_match(subject, "", "", |_, _| false)
     }
 
-    /// Whether two rendered replies to `subject` are the `same`, apart from known differences.
+    /// Whether two rendered replies are equal according to `same`, apart from known differences. `subject` is the
+    /// command line or other item that the rules' patterns are matched against.
     pub fn replies_match(
         &self,
         subject: &str,
@@ -79,7 +80,8 @@ impl KnownDifferences {
     }
 }
 
-/// Whether only one side stored a result, so that the rest of a round cannot be compared.
+/// Whether a command with `STORE` failed on only one of the two servers. Their data then differs, so the rest of the
+/// test round cannot be compared.
 pub fn has_diverged(words: &[String], ours: &str, theirs: &str) -> bool {
     words.iter().any(|word| word == "STORE") && ours.starts_with('-') != theirs.starts_with('-')
 }
@@ -139,8 +141,8 @@ fn a_rule_allows_only_the_difference_it_describes() {
     assert!(!known.is_listed("A key"));
 }
 
-/// One example for each rule about a reply: commands whose last reply differs from the server's. Rules about settings
-/// and `COMMAND` are checked in `redis.rs`, those about events in the notification tests.
+/// One example for each rule about a reply: a reference server, and commands whose last reply differs between it and
+/// quorate. Rules about settings and `COMMAND` are checked in `redis.rs`, those about events in the notification tests.
 #[rustfmt::skip]
 const EXAMPLES: &[(&str, &str)] = &[
     ("redis-8", "GEOADD g 1 1 a; GEOPOS g a"),

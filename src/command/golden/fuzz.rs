@@ -55,7 +55,7 @@ pub fn replies_match(command: &str, ours: &str, theirs: &str) -> bool {
             _ => ours == theirs,
         },
         "XINFO" => strip_xinfo_internals(ours) == strip_xinfo_internals(theirs),
-        // Since 7.2 a read creates its consumer even if it returns nothing.
+        // Consumer counts may differ: since Redis 7.2, `XREADGROUP` creates its consumer even if it returns nothing.
         "XGROUP" => ours == theirs || number(ours).is_some() && number(theirs).is_some(),
         "XPENDING" => strip_idle_times(ours) == strip_idle_times(theirs),
         "GEORADIUS" => ours == theirs || sorted(ours) == sorted(theirs),
@@ -87,7 +87,7 @@ pub fn round_count() -> u64 {
 
 /// An `XINFO` reply without the consumer counts and the size of Redis' radix tree, which may have empty nodes.
 fn strip_xinfo_internals<'i>(info: &'i str) -> Vec<&'i str> {
-    // Before 7.2 a group could be ahead of its stream.
+    // Before Redis 7.2 a group could be ahead of its stream and report a negative lag. Treat that as 0.
     let counted = |item: &'i str| match item.starts_with(":-") {
         true => ":0",
         false => item.trim_end_matches(']'),
@@ -270,8 +270,8 @@ fn redis_matches_on_watch_aborts_and_hit_counts() {
                 after.0 - before.0,
                 after.1 - before.1,
             );
-            // Redis signals no change if the string grew but every operation failed.
-            let is_longer = words[0] == "BITFIELD" && (ours.1, ours.2) == (theirs.1, theirs.2);
+            // Redis does not abort a `WATCH` if `BITFIELD` grew the string but all of its operations failed.
+            let is_bitfield_exception = words[0] == "BITFIELD" && (ours.1, ours.2) == (theirs.1, theirs.2);
             let subject = format!("lookups of {}", words.join(" "));
             let is_same = known.replies_match(
                 &subject,
@@ -279,7 +279,7 @@ fn redis_matches_on_watch_aborts_and_hit_counts() {
                 &format!("{theirs:?}"),
                 str::eq,
             );
-            if !is_same && !is_longer {
+            if !is_same && !is_bitfield_exception {
                 let tail = history[history.len().saturating_sub(6)..].join("\n    ");
                 differing.entry(words[0].clone()).or_insert_with(|| {
                     format!(

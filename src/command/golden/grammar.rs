@@ -1,4 +1,4 @@
-//! Grammars for generating random commands.
+//! Generates random commands from grammars. A grammar is a list of command templates with placeholders.
 
 use crate::command::Rng;
 use crate::net::resp::{Args, OwnedArgs};
@@ -355,7 +355,8 @@ fn random_argument(rng: &mut Rng, kind: &str) -> String {
                 _ => format!("0.{}", rng.below(100)),
             }
         }
-        // Rarely equal, because which of two equal TTLs ends later would depend on timing.
+        // Draw TTLs from a wide range, so that two are rarely equal: which of two equal TTLs ends later would depend on
+        // timing.
         "t" if rng.below(4) > 0 => (100 + rng.below(1_000_000)).to_string(),
         "t" => pick(rng, &["0", "-1", "x"]).into(),
         "o" => (rng.below(200) as i64 - 3).to_string(),
@@ -416,7 +417,7 @@ fn extended_argument(rng: &mut Rng, kind: &str) -> String {
             _ => format!("{}.{}", rng.below(320) as i64 - 160, rng.below(1000)),
         },
         "lat" => format!("{}.{}", rng.below(100) as i64 - 50, rng.below(1000)),
-        // Far from the current time, so that both servers agree on what has expired.
+        // A Unix time far from the current time, so that both servers agree on what has expired.
         "when" => pick(
             rng,
             &["2000000000", "2000000100", "2100000000000", "1", "0", "x"],
@@ -433,7 +434,8 @@ fn extended_argument(rng: &mut Rng, kind: &str) -> String {
             1 => pick(rng, &["inf", "-inf", "2.5", "-0.125"]).into(),
             _ => random_argument(rng, "n"),
         },
-        // Within one region, so that polygons contain members. Never on an edge, and never repeated.
+        // A longitude in a narrow range, so that polygons contain members. The random decimals keep points distinct and
+        // off the polygons' edges.
         "east" => format!("{}.{}", rng.below(60) as i64 - 20, rng.below(1_000_000)),
         "unit" => pick(rng, &["m", "km", "FT", "mi", "yd"]).into(),
         "length" => match rng.below(20) {
@@ -449,7 +451,8 @@ fn extended_argument(rng: &mut Rng, kind: &str) -> String {
             1 => rng.below(100).to_string(),
             _ => format!("{}-{}", pick(rng, &["7", "50", "99"]), rng.below(14)),
         },
-        // Usually greater than the last id. The time part is fixed, so ids do not depend on the clock.
+        // An id for `XADD`, usually greater than the stream's last id. The time part is fixed, so ids do not depend on
+        // the clock.
         "new" => match rng.below(20) {
             0 => random_argument(rng, "id"),
             1..5 => format!("{}-*", pick(rng, &["7", "50"])),

@@ -1,4 +1,4 @@
-//! Golden scripts: `tests/golden/<family>/<scenario>.txt`, run on a bare keyspace.
+//! Golden scripts: `tests/golden/<family>/<scenario>.txt`, run directly on a keyspace, without a node or a log.
 //!
 //! | line | meaning |
 //! |---|---|
@@ -9,7 +9,7 @@
 //! | `!advance 10` | advances the clock, in ms |
 //! | `!db 1` | selects a database |
 //! | `!resp 3` | chooses the protocol |
-//! | `!redis 8`, `!valkey 9` | compared only with such a server, of that version or a later one |
+//! | `!redis 8`, `!valkey 9` | the script is compared only with that server, at that major version or later |
 //!
 //! `GOLDEN_UPDATE=1 cargo test golden` regenerates the replies: review the diff before you commit it. `cargo test redis
 //! -- --ignored` starts a `redis-server`, runs the scripts and random commands against it, and expects identical bytes.
@@ -55,7 +55,7 @@ pub(crate) struct Fixture {
     pub protocol: Protocol,
     pub shard: usize,
     pub shard_count: usize,
-    /// What the last command changed.
+    /// The changes that the last command reported.
     pub changes: Vec<Change>,
     /// The commands that the last command propagated to Redis replicas.
     pub propagated: PropagationBuffer,
@@ -178,7 +178,7 @@ impl Fixture {
             "resp" if value == 3 => self.protocol = Protocol::Resp3,
             "resp" => self.protocol = Protocol::Resp2,
             "redis" | "valkey" => {}
-            other => panic!("no directive is called {other}"),
+            other => panic!("unknown directive {other}"),
         }
     }
 }
@@ -227,27 +227,27 @@ fn parse_steps(script: &str) -> impl Iterator<Item = (&str, Step<'_>)> {
 
 /// Runs a script on `fixture`, and returns it with the actual replies filled in.
 fn run_script(script: &str, mut fixture: Fixture) -> String {
-    let mut played = String::new();
+    let mut output = String::new();
     for (line, step) in parse_steps(script) {
-        played.push_str(line);
-        played.push('\n');
+        output.push_str(line);
+        output.push('\n');
         match step {
             Step::Comment => {}
             Step::Directive(directive) => fixture.apply_directive(directive),
             Step::Command { line, .. } => {
-                played.push_str(&render::reply(&fixture.run_line(line)));
-                played.push('\n');
+                output.push_str(&render::reply(&fixture.run_line(line)));
+                output.push('\n');
             }
         }
     }
-    played
+    output
 }
 
 /// Every script, in order of its path.
 fn script_paths() -> Vec<PathBuf> {
     fn collect(folder: &Path, found: &mut Vec<PathBuf>) {
-        for item in fs::read_dir(folder).expect("the folder is there") {
-            let path = item.expect("it can be read").path();
+        for item in fs::read_dir(folder).expect("the golden folder exists") {
+            let path = item.expect("the directory entry is readable").path();
             if path.is_dir() {
                 collect(&path, found);
             } else if path.extension().is_some_and(|extension| extension == "txt") {
@@ -266,17 +266,17 @@ fn script_paths() -> Vec<PathBuf> {
 fn first_difference(
     path: &Path,
     script: &str,
-    played: &str,
+    output: &str,
     may_differ: impl Fn(&str) -> bool,
 ) -> Option<String> {
     let mut command = "";
-    for (number, (expected, actual)) in script.lines().zip(played.lines()).enumerate() {
+    for (number, (expected, actual)) in script.lines().zip(output.lines()).enumerate() {
         if let Some(line) = expected.strip_prefix(['>', '~']) {
             command = line.trim_start().split(' ').next().unwrap_or_default();
         }
         if expected != actual && !may_differ(command) {
             return Some(format!(
-                "{}:{}\n  written {expected}\n  played  {actual}",
+                "{}:{}\n  expected {expected}\n  actual   {actual}",
                 path.display(),
                 number + 1
             ));
@@ -296,12 +296,12 @@ fn golden_scripts_give_the_recorded_replies() {
             "{} must start with a comment",
             path.display()
         );
-        let played = run_script(&script, Fixture::new());
-        if update && played != script {
-            fs::write(&path, played).expect("the script can be written");
+        let output = run_script(&script, Fixture::new());
+        if update && output != script {
+            fs::write(&path, output).expect("the script can be written");
             continue;
         }
-        differing.extend(first_difference(&path, &script, &played, |_| false));
+        differing.extend(first_difference(&path, &script, &output, |_| false));
     }
     assert!(differing.is_empty(), "{}", differing.join("\n"));
 }
@@ -318,8 +318,8 @@ fn golden_scripts_give_the_same_replies_on_several_shards() {
     for path in script_paths() {
         let script = fs::read_to_string(&path).expect("a script is text");
         for shards in [2, 5] {
-            let played = run_script(&script, Fixture::with_shards(shards));
-            differing.extend(first_difference(&path, &script, &played, may_differ));
+            let output = run_script(&script, Fixture::with_shards(shards));
+            differing.extend(first_difference(&path, &script, &output, may_differ));
         }
     }
     assert!(differing.is_empty(), "{}", differing.join("\n"));

@@ -66,7 +66,8 @@ impl RedisReplica {
         Some((key_state(&copy, 0, key)?.0, expiry.max(0) as u64))
     }
 
-    /// Runs what the last command propagated, and compares the keys that it changed.
+    /// Sends Redis the commands that the fixture's last command propagated, and compares the changed keys on both
+    /// sides.
     fn replay(&mut self, fixture: &Fixture) -> Result<(), String> {
         for (db, bytes) in fixture.propagated.mutation_at(0) {
             let mut decoder = Decoder::default();
@@ -77,7 +78,7 @@ impl RedisReplica {
             }
             let reply = match args.is(0, "restore") {
                 true => {
-                    let payload = for_unknown_redis(args.get(3));
+                    let payload = payload_for_unknown_redis(args.get(3));
                     let mut words: Vec<&[u8]> = args.iter_from(0).collect();
                     words[3] = &payload;
                     with_args(&words, |args| self.run(db, args))
@@ -107,7 +108,7 @@ impl RedisReplica {
 }
 
 /// Converts a `DUMP` payload to the form sent to a replica that announces no version.
-fn for_unknown_redis(payload: &[u8]) -> Vec<u8> {
+fn payload_for_unknown_redis(payload: &[u8]) -> Vec<u8> {
     let (content, dialect) = strip_footer(payload).expect("a payload");
     let value = read_value(content, dialect, &Default::default()).expect("a value");
     dump_payload_as(value.view(), RdbFormat::For(TargetServer::UnknownRedis))

@@ -272,12 +272,12 @@ fn redis_matches_on_command_metadata() {
         if info == "[nil]" || info == "[nil-array]" {
             continue;
         }
-        let (destination_index, last, step) = match spec.keys {
+        let (first, last, step) = match spec.keys {
             Keys::Range {
-                first: destination_index,
+                first,
                 last,
                 step,
-            } => (destination_index, last, step),
+            } => (first, last, step),
             Keys::Counted {
                 destination_index: 0,
                 ..
@@ -290,10 +290,10 @@ fn redis_matches_on_command_metadata() {
                 destination_index, ..
             } => (destination_index as i32, destination_index as i32, 1),
         };
-        let range = format!("], :{destination_index}, :{last}, :{step}, [");
+        let range = format!("], :{first}, :{last}, :{step}, [");
         let head = format!("[[\"{}\", :{}, [", spec.name, spec.arity);
         let flags = names_of(spec.flags.0, &Flags::NAMES);
-        // We do not have the flags `skip_slowlog` and `no_async_loading`.
+        // Ignore Redis' flags that are not in `Flags::NAMES`.
         let mut theirs = words_after(&info, &head);
         theirs.retain(|flag| Flags::NAMES.contains(&flag.as_str()));
         // Before 7.2, scripts could not call blocking commands.

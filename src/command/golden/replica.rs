@@ -1,4 +1,4 @@
-//! A second keyspace that applies the propagated commands and must stay equal.
+//! A second keyspace that applies the propagated commands and must stay identical to the first.
 
 use std::collections::BTreeMap;
 
@@ -49,7 +49,8 @@ impl Replica {
                 "{}",
                 spec.name
             );
-            // Otherwise every read by a consumer would send the entire stream.
+            // `XREADGROUP` must not be propagated as `RESTORE`, or every read by a consumer would send the entire
+            // stream.
             let is_read = command[0].eq_ignore_ascii_case(b"xreadgroup");
             assert!(!is_read || spec.name != "restore", "{:?}", escaped(command));
             // A replica expires nothing while it applies its primary's commands. Stream commands need the real time for
@@ -106,7 +107,7 @@ pub fn canonical_form(entry: EntryRef<'_>) -> Vec<Vec<u8>> {
         ValueRef::List(list) => return list.iter().map(<[u8]>::to_vec).collect(),
         ValueRef::Set(set) => set
             .iter()
-            .map(|left| left.to_bytes().into_owned())
+            .map(|member| member.to_bytes().into_owned())
             .collect(),
         ValueRef::Hash(hash) => {
             let fields = hash.iter().map(|(field, value)| {
@@ -130,15 +131,16 @@ pub fn canonical_form(entry: EntryRef<'_>) -> Vec<Vec<u8>> {
             }
             for (name, group) in stream.groups() {
                 texts.push(pair(name, &id(group.last_id)));
-                // A replica gives released entries to the consumer with the empty name.
-                let named = group.consumers().filter(|left| !left.name.is_empty());
-                texts.extend(named.map(|left| pair(name, &left.name)));
-                for left in group.pending_from(StreamId::MIN) {
+                // On a replica, entries released by `XNACK` belong to a consumer with an empty name, so ignore that
+                // consumer.
+                let named = group.consumers().filter(|consumer| !consumer.name.is_empty());
+                texts.extend(named.map(|consumer| pair(name, &consumer.name)));
+                for pending in group.pending_from(StreamId::MIN) {
                     let description = format!(
                         "{:?} {} {}",
-                        left.id, left.delivered_ms, left.delivery_count
+                        pending.id, pending.delivered_ms, pending.delivery_count
                     );
-                    texts.push(pair(group.consumer_of(left), description.as_bytes()));
+                    texts.push(pair(group.consumer_of(pending), description.as_bytes()));
                 }
             }
             return texts;

@@ -71,7 +71,8 @@ const CLAIMS: &[&str] = &[
     "XPENDING a g - + 20",
 ];
 
-/// Ids lie in the future, so that `*` gives the same on both sides and no message expires.
+/// Templates for idempotent producers. The ids are in the future, so that `*` generates the same id on both servers and
+/// no idempotent id expires.
 const PRODUCERS: &[&str] = &[
     "XADD key 9999999999999-* x y",
     "XADD key NOMKSTREAM IDMP name name * x name",
@@ -293,7 +294,7 @@ fn replaying_a_redis_8_aof_gives_the_same_stream() {
             reply.escape_ascii()
         );
     };
-    // A rewrite does not keep the counters.
+    // An AOF rewrite does not keep the `iids-added` and `iids-duplicates` counters.
     let without_counters = |reply| {
         let text = normalize_state(reply);
         let Some((head, tail)) = text.split_once(", \"iids-added\"") else {
@@ -319,8 +320,8 @@ fn replaying_a_redis_8_aof_gives_the_same_stream() {
                 }
             }
             let words = grammar(&mut rng);
-            // Redis does not log that a consumer reads its own entries again, and a rewrite leaves out the
-            // messages whose entries are trimmed.
+            // Skip commands whose effect the AOF loses: Redis does not log a consumer rereading its pending entries,
+            // and an AOF rewrite omits the idempotent ids of trimmed entries.
             let line = words.join(" ");
             if !line.ends_with("STREAMS a 0") && (step >= 50 || !line.contains("MAXLEN")) {
                 with_args(&words, |args| redis.run(args));

@@ -93,7 +93,8 @@ fn an_expiry_that_overflowed_at_version_1_saturates_at_version_2() {
 
 #[test]
 fn a_field_expiry_that_overflows_is_refused_from_version_2() {
-    // A hash with field expiry: the earliest time, a count, then offset + 1, field and value.
+    // RDB type 24, a hash with field expiry: the earliest expiry and the field count, then for each field its expiry
+    // (as the offset from the earliest, plus 1), name and value.
     let hash = [&[24][..], &u64::MAX.to_le_bytes(), b"\x01\x05\x01f\x01v"].concat();
     let mut fixture = Fixture::at_version(version::FIRST);
     assert_eq!(restore(&mut fixture, "0", &hash), "+OK");
@@ -106,7 +107,7 @@ fn a_field_expiry_that_overflows_is_refused_from_version_2() {
 }
 
 #[test]
-fn no_change_of_ttls_revives_an_expired_field_from_version_3() {
+fn changing_field_ttls_does_not_revive_an_expired_field_from_version_3() {
     for (line, version, exists) in [
         ("HPERSIST h FIELDS 2 a b", version::SECOND, ":1"),
         ("HPERSIST h FIELDS 2 a b", version::THIRD, ":0"),

@@ -25,7 +25,7 @@ pub fn set_warn_after_ms(ms: u64) {
     WARN_AFTER_MS.store(ms, Relaxed);
 }
 
-/// Whether a long script runs in this process, or has just ended.
+/// Whether a long-running script is executing in this process, or has just ended.
 pub fn is_busy() -> bool {
     let last_ms = LONG_SCRIPT_SEEN_MS.load(Relaxed);
     last_ms != 0 && clock::monotonic_ms() < last_ms + SCRIPT_BUSY_MS

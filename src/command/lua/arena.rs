@@ -1,11 +1,11 @@
-//! Lua's memory: a region for each engine, at a multiple of 4 GiB.
+//! Lua's allocator. Each engine (Lua VM) has its own memory region, at a fixed address that is a multiple of 4 GiB.
 //!
 //! Lua hashes only the lower 32 bits of an address, and `guard.h` prints every address as if it were in the first
 //! region. So a script cannot tell which region it runs in.
 //!
-//! The allocator keeps all its state at the start of the region. A copy of the region (an image) therefore captures the
-//! whole VM, and restoring it puts every value at its old address. This makes everything deterministic that depends on
-//! addresses (the order of table-valued keys, `tostring`) or on memory usage.
+//! The allocator keeps all its state at the start of the region. A copy of the region (a memory *image*) therefore
+//! holds the whole VM, and restoring it puts every value at its old address. So everything that depends on addresses
+//! (the order of table-valued keys, `tostring`) or on memory usage is deterministic.
 //!
 //! Small blocks are bump-allocated from pages and have a free list per size class. Larger blocks are runs of pages,
 //! found by first fit. Pages of small blocks are never freed.
@@ -44,7 +44,7 @@ const _: () = assert!(PAGES_MAX.is_multiple_of(64) && PAGES_MAX * PAGE_BYTES <= 
 
 static MAPPED_BYTES: AtomicU64 = AtomicU64::new(0);
 
-/// Address space that all engines have mapped.
+/// The total address space, in bytes, that the engines have mapped.
 pub fn mapped_bytes() -> u64 {
     MAPPED_BYTES.load(Ordering::Relaxed)
 }
@@ -65,12 +65,12 @@ static mut EXTENSIONS: [Extension; SCRIPT_VMS_MAX] = [const {
 
 /// The extension of the region that begins at `start`.
 fn extension<'e>(start: usize) -> &'e mut Extension {
-    // SAFETY: only the holder of that engine's lock gets here, and keeps no reference.
+    // SAFETY: only the thread that holds that engine's lock calls this, and it does not keep the reference.
     unsafe { &mut *std::ptr::addr_of_mut!(EXTENSIONS[(start - BASE_ADDRESS) / REGION_STRIDE]) }
 }
 
 impl Extension {
-    /// Maps the region up to page `end`.
+    /// Maps the region at address `start` up to at least page `end`.
     #[cold]
     fn grow(&mut self, start: usize, end: usize) {
         let pages = end.next_multiple_of(IMAGE_PAGES).min(PAGES_MAX) - IMAGE_PAGES;
@@ -81,7 +81,7 @@ impl Extension {
         )
         .is_none()
         {
-            // Other replicas continue, so failing the script here would diverge from them.
+            // Abort rather than fail the script: it succeeds on other replicas, so this one would diverge from them.
             tracing::error!(
                 "out of memory: cannot map {} bytes for a script; raise this process' address \
                  space or overcommit limit, and lower script-max-memory once the node runs",
@@ -194,7 +194,7 @@ impl Arena {
         let pages = &self.header().used_bitmap;
         let last = pages.iter().rposition(|word| *word != 0).unwrap_or(0);
         let used = last * 64 + (64 - pages[last].leading_zeros() as usize);
-        // SAFETY: the region is mapped and at least as long.
+        // SAFETY: the region is mapped, and is at least `used` pages long.
         unsafe {
             std::slice::from_raw_parts(self.0.as_ptr().cast::<u8>(), used * PAGE_BYTES).into()
         }
@@ -218,7 +218,7 @@ impl Arena {
         self.header().is_full
     }
 
-    /// Returns memory above the idle size to the OS.
+    /// Returns the memory beyond the first `SCRIPT_IDLE_BYTES_MAX` bytes to the OS.
     pub fn trim(&mut self) {
         let touched = self.header().pages_touched as usize * PAGE_BYTES;
         if touched <= SCRIPT_IDLE_BYTES_MAX {
@@ -314,7 +314,7 @@ impl Header {
         Some(())
     }
 
-    /// The word of the bitmap that has this page.
+    /// The word of the used-page bitmap that holds this page's bit.
     fn bitmap_word(&mut self, page: usize) -> &mut u64 {
         match page.checked_sub(IMAGE_PAGES) {
             None => &mut self.used_bitmap[page / 64],
@@ -429,7 +429,7 @@ pub unsafe extern "C" fn allocate(
     new: usize,
 ) -> *mut c_void {
     let start = std::ptr::with_exposed_provenance_mut::<u8>(start.addr());
-    // SAFETY: the region is mapped, since Lua runs; its lock is held.
+    // SAFETY: Lua is running, so the region is mapped and its engine's lock is held.
     let header = unsafe { &mut *start.cast::<Header>() };
     let offset = block.addr() as u32;
     if new == 0 {
@@ -439,7 +439,8 @@ pub unsafe extern "C" fn allocate(
         return std::ptr::null_mut();
     }
     if new > old {
-        // Charge more than the copy, because the garbage collector visits the block later.
+        // Charge the script's work budget for more than copying the bytes, because the garbage collector visits the
+        // block later.
         budget::spend(budget::version().costs().allocation);
         budget::spend_bytes(new);
     }

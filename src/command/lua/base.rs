@@ -7,25 +7,25 @@ use super::setup::is_locked;
 
 pub const FUNCTIONS: [(&str, Function); 6] = [
     ("collectgarbage", collect_garbage),
-    ("gcinfo", collect_info),
+    ("gcinfo", gc_info),
     ("load", load),
     ("loadstring", load_string),
     ("pcall", pcall),
     ("setmetatable", set_metatable),
 ];
 
-/// The table `os`.
+/// The functions of the `os` table.
 pub const OS: [(&str, Function); 1] = [("clock", clock)];
 
 /// Seconds since the script started, counting one unit of work as a nanosecond, so that all replicas agree.
 extern "C-unwind" fn clock(lua: Lua) -> i32 {
-    // About the cost of the system call that this replaces.
+    // Charge about as much as the system call that this replaces would take.
     budget::spend(100);
     lua.push_number(budget::work_spent() as f64 / 1e9);
     1
 }
 
-/// A Redis error is a table, but `pcall` returns only its message, as before Redis 7.
+/// `pcall`. A Redis error is a table, but this returns only its message, as before Redis 7.
 extern "C-unwind" fn pcall(lua: Lua) -> i32 {
     if lua.top() == 0 {
         lua.push_boolean(false);
@@ -66,7 +66,7 @@ extern "C-unwind" fn set_metatable(lua: Lua) -> i32 {
     1
 }
 
-/// Scripts cannot trigger or tune garbage collection, because a full collection is slow.
+/// `collectgarbage`. Scripts cannot trigger or tune garbage collection, because a full collection is slow.
 extern "C-unwind" fn collect_garbage(lua: Lua) -> i32 {
     let option = match lua.kind(1) {
         Kind::Absent | Kind::Nil => b"collect",
@@ -89,7 +89,7 @@ extern "C-unwind" fn collect_garbage(lua: Lua) -> i32 {
     1
 }
 
-extern "C-unwind" fn collect_info(lua: Lua) -> i32 {
+extern "C-unwind" fn gc_info(lua: Lua) -> i32 {
     lua.push_number((lua.used_bytes() / 1024) as f64);
     1
 }
@@ -106,7 +106,8 @@ extern "C-unwind" fn load_string(lua: Lua) -> i32 {
     compile(lua)
 }
 
-/// Collects all pieces before compiling, so that no script code runs during compilation.
+/// `load`. Reads the whole source from the reader function before compiling, so that no script code runs during
+/// compilation.
 extern "C-unwind" fn load(lua: Lua) -> i32 {
     if !matches!(lua.kind(2), Kind::Absent | Kind::Nil) {
         lua.check_bytes(2);
@@ -148,8 +149,8 @@ extern "C-unwind" fn load(lua: Lua) -> i32 {
     compile(lua)
 }
 
-/// Compiles stack value 1 with value 2 as the chunk name. Both stay on the stack, because Lua does not anchor the name
-/// itself (CVE-2025-49844).
+/// Compiles stack value 1 with value 2 as the chunk name. Both stay on the stack, because Lua itself does not protect
+/// the name from garbage collection (CVE-2025-49844).
 fn compile(lua: Lua) -> i32 {
     let source = lua.bytes(1).unwrap_or_default();
     if source.len() > budget::version().source_bytes_max() {
@@ -157,7 +158,7 @@ fn compile(lua: Lua) -> i32 {
         lua.push_bytes(b"chunk is too long");
         return 2;
     }
-    // Lua truncates the name at its first NUL, so anchor the truncated string.
+    // Lua truncates the name at its first NUL, so keep the truncated string on the stack too.
     let name = lua.bytes(2).unwrap_or_default();
     let end = name.iter().position(|byte| *byte == 0);
     lua.push_bytes(&name[..end.unwrap_or(name.len())]);

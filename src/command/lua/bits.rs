@@ -84,7 +84,7 @@ extern "C-unwind" fn rotate_right(lua: Lua) -> i32 {
     shift(lua, u32::rotate_right)
 }
 
-/// Formats eight digits, or the given number. A negative number selects upper case.
+/// `bit.tohex`: formats eight hex digits, or as many as argument 2 says. A negative count selects upper case.
 extern "C-unwind" fn to_hex(lua: Lua) -> i32 {
     let value = to_u32(lua, 1);
     let digits = match lua.top() {

@@ -10,7 +10,7 @@ use super::activity;
 use super::ffi::{Lua, State};
 use super::version::Version;
 
-/// Instructions between two charges to the budget.
+/// The number of Lua instructions between two charges to the budget.
 pub const HOOK_INSTRUCTIONS: i32 = 1000;
 
 /// Must equal `quorate_cached_bytes` in `guard.h`. Larger copies miss the CPU cache, and are charged at a different
@@ -36,7 +36,7 @@ struct Meter {
 struct Budget {
     meter: *mut Meter,
     granted: i64,
-    /// Work beyond the current slice.
+    /// The remaining work budget, not counting the current slice.
     reserve: i64,
     version: Version,
 }
@@ -101,7 +101,7 @@ pub fn open(work: u64, version: Version) {
     let granted = i64::try_from(work).unwrap_or(i64::MAX);
     let left = granted.min(SCRIPT_WORK_SLICE as i64);
     activity::on_script_start();
-    // SAFETY: both are thread-local, and no reference to them is held.
+    // SAFETY: the budget and the meter are thread-local, and no reference to them is held.
     unsafe {
         *budget() = Budget {
             meter: quorate_lua_meter(),
@@ -125,7 +125,7 @@ pub fn open(work: u64, version: Version) {
     }
 }
 
-/// Lifts the limit, so that the script's result can be read.
+/// Ends metering and lifts the work limit, so that the script's result can be read.
 pub fn close() {
     // SAFETY: as in `open`.
     unsafe {
@@ -159,7 +159,7 @@ pub fn version() -> Version {
     unsafe { (*budget()).version }
 }
 
-/// Work that the script has done.
+/// The units of work that the script has used so far.
 pub fn work_spent() -> u64 {
     // SAFETY: as in `open`.
     unsafe { ((*budget()).granted - (*budget()).reserve).saturating_sub((*meter()).left) as u64 }
@@ -186,7 +186,7 @@ pub fn spend_bytes(bytes: usize) {
     spend(bytes as u64 >> shifts[usize::from(bytes > CPU_CACHE_BYTES)]);
 }
 
-/// Charges for searching `bytes` bytes, at the cached rate for any size.
+/// Charges for searching `bytes` bytes. Always uses the rate for data that fits in the CPU cache.
 pub fn spend_search(bytes: usize) {
     spend(bytes as u64 >> version().costs().byte_shifts[0]);
 }

@@ -10,7 +10,7 @@ pub struct Prototype<'d> {
     pub nested: Vec<Prototype<'d>>,
 }
 
-/// Fields as in Lua's `lopcodes.h`.
+/// A Lua VM instruction. Its operands are named as in Lua's `lopcodes.h`.
 #[derive(Clone, Copy)]
 pub struct Instruction(u32);
 
@@ -73,14 +73,14 @@ impl<'d> Reader<'d> {
     }
 
     fn function(&mut self) -> Option<Prototype<'d>> {
-        // The source's name, and the first and last line.
+        // Skip the source's name, and the function's first and last line numbers.
         self.string()?;
         self.bytes(2 * INT_BYTES)?;
         let [upvalues, _parameters, _is_vararg, registers] = self.array()?;
         let code = self.list(|reader| Some(Instruction(u32::from_ne_bytes(reader.array()?))))?;
         let strings = self.list(Reader::constant)?;
         let nested = self.list(Reader::function)?;
-        // Debug information: lines, local variables, names of upvalues.
+        // Skip the debug information: lines, local variables, names of upvalues.
         self.list(|reader| reader.bytes(INT_BYTES).map(drop))?;
         self.list(|reader| {
             reader

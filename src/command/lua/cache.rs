@@ -7,7 +7,7 @@ use crate::base::limits::SCRIPT_CACHE_BYTES_MAX;
 
 use super::engine::{BaseImageKey, Image};
 
-/// Identifies an image by its inputs.
+/// Identifies an image by what it was built from: a base image, and a script or library.
 #[derive(Clone, Copy)]
 pub struct CacheKey<'k> {
     pub base: BaseImageKey,
@@ -55,7 +55,7 @@ impl CacheEntry {
     }
 }
 
-/// The contents affect only speed, never results, so they may differ between replicas.
+/// The image cache. Its contents affect only speed, never results, so they may differ between replicas.
 #[derive(Default)]
 pub struct Cache {
     images: HashMap<OwnedKey, CacheEntry, RandomState>,

@@ -1,9 +1,9 @@
 //! Finds every command that a script can call, by a data-flow analysis of its bytecode.
 //!
-//! The analysis is conservative. It follows three values through registers and upvalues: the tables `KEYS` and
-//! `redis`, and the function `redis.call` or `redis.pcall`. It gives up if one of them goes anywhere else, if the
-//! script could get at the globals in another way, or if a command's name is not a constant. So `KEYS` is never
-//! modified, and no call is missed.
+//! The analysis is conservative. It tracks three values through registers and upvalues: the tables `KEYS` and `redis`,
+//! and the function `redis.call` or `redis.pcall`. It gives up if one of them escapes (into a table, an argument or a
+//! return value), if the script could reach the globals in another way, or if a command's name is not a constant. So
+//! `KEYS` is never modified, and no call is missed.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -20,7 +20,7 @@ pub struct CallSite {
     pub is_variadic: bool,
 }
 
-/// Globals that lead neither to the tracked values nor to the table of globals.
+/// Globals through which a script can reach neither the tracked values nor the table of globals.
 const SAFE_GLOBALS: [&str; 20] = [
     "ARGV", "assert", "bit", "cjson", "cmsgpack", "error", "ipairs", "math", "next", "pairs",
     "pcall", "select", "string", "struct", "table", "tonumber", "tostring", "type", "unpack",
@@ -30,7 +30,7 @@ const SAFE_GLOBALS: [&str; 20] = [
 /// The analysis budget per script, in registers copied: a few milliseconds.
 const EFFORT_MAX: usize = 2_000_000;
 
-/// Operands from this value on are constants.
+/// An operand at or above this value refers to a constant rather than a register.
 const FIRST_CONSTANT: usize = 256;
 
 mod op {
@@ -111,12 +111,12 @@ enum Capture {
     Frozen,
 }
 
-/// The registers before an instruction. Methods return `None` to give up.
+/// The abstract state of the registers before an instruction. A method returns `None` if the analysis must give up.
 #[derive(Clone, PartialEq)]
 struct Registers(Vec<(Value, Capture)>);
 
 impl Registers {
-    /// A register, or a constant.
+    /// The abstract value of an operand, which names a register or a constant.
     fn get(&self, operand: usize) -> Option<Value> {
         match operand.checked_sub(FIRST_CONSTANT) {
             Some(constant) => Some(Value::Constant(constant as u32)),
@@ -167,7 +167,7 @@ impl Registers {
         Some(value)
     }
 
-    /// Adds the state of another path. Returns whether that changed anything.
+    /// Merges in the state from another control-flow path. Returns whether that changed anything.
     fn merge(&mut self, other: &Registers) -> bool {
         let mut is_changed = false;
         for (register, other) in self.0.iter_mut().zip(&other.0) {
@@ -230,7 +230,7 @@ impl Scope<'_> {
 }
 
 impl Analysis {
-    /// Iterates until the state before each instruction covers all paths to it.
+    /// Iterates to a fixed point, at which the state before each instruction covers all paths to it.
     fn analyze_function(&mut self, function: &Prototype<'_>, upvalues: &[Value]) -> Option<()> {
         let scope = Scope { function, upvalues };
         self.effort_left = self.effort_left.checked_sub(function.code.len())?;

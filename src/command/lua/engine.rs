@@ -28,7 +28,8 @@ use super::{budget, reply, setup};
 pub mod stack {
     /// The error handler, which adds the source location.
     pub const HANDLER: i32 = 1;
-    /// The function that turns the script or library and the run's input into a callable and its arguments.
+    /// The function that prepares a run. Given the script or library, it returns the function to call and its
+    /// arguments.
     pub const PREPARE: i32 = 2;
     /// The strings of [`FIELDS`](super::super::reply::FIELDS), preallocated because reading a result must not allocate.
     pub const FIELDS: i32 = 3;
@@ -67,7 +68,7 @@ pub struct Engine {
 static ENGINES: [CachePadded<Mutex<Option<Engine>>>; SCRIPT_VMS_MAX] =
     [const { CachePadded::new(Mutex::new(None)) }; _];
 
-/// The number of usable engines: higher ones cannot be mapped.
+/// The number of usable engines. It is lowered when an engine's memory region cannot be mapped.
 static USABLE_ENGINES: AtomicUsize = AtomicUsize::new(SCRIPT_VMS_MAX);
 
 thread_local! {
@@ -121,7 +122,7 @@ fn lock() -> Result<MutexGuard<'static, Option<Engine>>, Error> {
         {
             let mut engine = match ENGINES[index].try_lock() {
                 Ok(engine) => engine,
-                // Whatever a panic left behind is overwritten by the next image.
+                // Poisoning is harmless: restoring the next image overwrites any VM state that a panic left behind.
                 Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
                 Err(TryLockError::WouldBlock) => continue,
             };
@@ -157,7 +158,7 @@ impl Engine {
         })
     }
 
-    /// Puts a base image into the arena.
+    /// Restores a base image into the arena, building it on first use.
     fn restore(&mut self, base: BaseImageKey) -> Result<Lua, Error> {
         let known = self
             .base_images
@@ -178,7 +179,7 @@ impl Engine {
         Ok(image.lua)
     }
 
-    /// Builds an image from a base. `push_code` pushes the script or library onto its stack.
+    /// Builds an image from a base image. `push_code` pushes the script or library onto the Lua stack.
     ///
     /// # Errors
     /// `push_code` fails, or exceeds the work or memory limit.
@@ -260,7 +261,7 @@ impl Engine {
     }
 }
 
-/// Collects garbage and takes an image.
+/// Collects garbage, then copies the VM's memory into an image.
 fn take_image(lua: Lua, arena: &mut Arena) -> Result<Image, Error> {
     match lua.protect(Lua::collect_garbage) {
         true => Ok(Image {
@@ -286,7 +287,7 @@ pub extern "C-unwind" fn push_script(lua: Lua) -> i32 {
     1
 }
 
-/// Prepares the call of the run's function: passes the keys and the arguments as two tables.
+/// Prepares the call of the library function that `FCALL` names: passes the keys and the arguments as two tables.
 pub extern "C-unwind" fn push_function(lua: Lua) -> i32 {
     let Some(run) = run::current() else { return 0 };
     let (input, name) = (run.input, run.name);

@@ -14,7 +14,7 @@ pub const WORK_LIMIT_EXCEEDED: Error = Error::fixed(
 pub const MEMORY_LIMIT_EXCEEDED: Error =
     Error::fixed("ERR the script was stopped: it needs more memory than one script may have");
 
-/// The reply of a script that has used up its work.
+/// The error for a script that has exhausted its work budget.
 pub fn out_of_work(limits: &Limits) -> Error {
     match limits.version {
         Version::V1 => WORK_LIMIT_EXCEEDED,
@@ -22,7 +22,7 @@ pub fn out_of_work(limits: &Limits) -> Error {
     }
 }
 
-/// The reply of a script that has used up its memory.
+/// The error for a script that has exceeded its memory limit.
 pub fn out_of_memory(limits: &Limits) -> Error {
     match limits.version {
         Version::V1 => MEMORY_LIMIT_EXCEEDED,
@@ -107,7 +107,7 @@ pub enum Failure {
     /// An error table.
     Raised {
         text: String,
-        /// Source and line.
+        /// The source name and line number.
         location: Option<(String, String)>,
     },
     /// An error that the handler could not convert to a table.

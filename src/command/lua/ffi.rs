@@ -1,9 +1,8 @@
 //! Bindings for the parts of Lua's C API that we use.
 //!
-//! A Lua error jumps over the frames up to the protected call without running destructors. So code called from Lua must
-//! keep its allocations in Lua's heap or in the run ([`super::run::ScriptRun`]), and must own nothing that needs
-//! dropping when it calls a function of this file. Outside a protected call, only functions that do not allocate may be
-//! used.
+//! A Lua error `longjmp`s to the enclosing protected call, without running destructors. So code called from Lua must
+//! keep its allocations in Lua's heap or in [`super::run::ScriptRun`], and must own nothing that needs dropping when it
+//! calls a function of this file. Outside a protected call, only functions that do not allocate may be used.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 
@@ -327,7 +326,7 @@ impl Lua {
         unsafe { luaL_argerror(self.0, index, text.as_ptr()) }
     }
 
-    /// Raises `bad argument #1 to 'name' (expected expected, got ..)`.
+    /// Raises `bad argument #1 to 'name' (X expected, got ..)`, where `X` is `expected`.
     pub fn fail_type(self, index: c_int, expected: &CStr) -> ! {
         // SAFETY: `self.0` is a live Lua state, and `expected` is NUL-terminated.
         unsafe { luaL_typerror(self.0, index, expected.as_ptr()) }
@@ -338,7 +337,7 @@ impl Lua {
         unsafe { lua_gc(self.0, GC_COLLECT, 0) };
     }
 
-    /// Bytes that Lua uses.
+    /// The size of Lua's heap in bytes, including uncollected garbage.
     pub fn used_bytes(self) -> usize {
         // SAFETY: `self.0` is a live Lua state.
         let (kilobytes, rest) =

@@ -1,8 +1,8 @@
 //! Loads function libraries and records the functions that they register.
 //!
-//! The registrations are tables on the stack of the library's VM snapshot (image). Every call starts from that image,
-//! so it cannot see what earlier calls stored in the library's variables. Redis keeps such state, but here it would
-//! differ between nodes.
+//! The registered functions are stored in tables on the Lua stack of the library's VM snapshot (image). Every call
+//! starts from that image, so it cannot see what earlier calls stored in the library's variables. Redis keeps such
+//! state, but here it would differ between nodes.
 
 use crate::net::resp::Error;
 
@@ -183,7 +183,7 @@ fn read_named(lua: Lua, first: i32) {
     }
 }
 
-/// The flags in the table on top of the stack, a bit for each.
+/// Converts the table of flag names on top of the stack to a bitmask, in the order of `FLAG_NAMES`.
 fn read_flags(lua: Lua) -> f64 {
     if lua.kind(-1) != Kind::Table {
         raise(

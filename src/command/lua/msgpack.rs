@@ -179,8 +179,8 @@ extern "C-unwind" fn unpack_limit(lua: Lua) -> i32 {
     unpack_values(lua, limit, offset)
 }
 
-/// Unpacks up to `limit` values from `offset`, or all if both are 0. In the first case the results start with the next
-/// offset, or -1 at the end.
+/// Unpacks up to `limit` values, starting at byte `offset`. They are preceded by the offset of the next value, or by -1
+/// at the end of the input. If `limit` and `offset` are both 0, unpacks all values and returns no offset.
 fn unpack_values(lua: Lua, limit: isize, offset: isize) -> i32 {
     let text = lua.check_bytes(1);
     lua.set_top(1);

@@ -179,7 +179,7 @@ extern "C-unwind" fn pack(lua: Lua) -> i32 {
     1
 }
 
-/// The numeric argument at `index`. Past the last argument it finds the nil and raises an error.
+/// The numeric argument at `index`. Past the last argument it reads the nil that `pack` pushed, and raises an error.
 fn check_number(lua: Lua, index: i32, count: i32) -> f64 {
     lua.check_number(index.min(count + 1))
 }

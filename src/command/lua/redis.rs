@@ -12,7 +12,8 @@ use super::{activity, budget, reply};
 /// The fixed work charged per call: roughly the dispatch overhead.
 const CALL_WORK: u64 = 500;
 
-/// Calls between two checks of the clock, since a command may take far longer than it is charged for.
+/// The number of `redis.call`s between two checks of the wall clock. The work budget alone would check too rarely,
+/// since a command may take far longer than it is charged for.
 const CALLS_PER_TICK: u64 = 8;
 
 /// The API available to both scripts and functions.
@@ -84,7 +85,7 @@ fn current_run<'r>(lua: Lua) -> &'r mut ScriptRun<'static> {
     }
 }
 
-/// Copies a command's arguments into the run. Numbers are formatted at full precision.
+/// Copies a command's arguments from the Lua stack into `run`. Numbers are formatted at full precision.
 fn take_arguments(lua: Lua, run: &mut ScriptRun<'_>) -> Result<(), &'static str> {
     run.arguments.clear();
     run.spans.clear();
@@ -225,7 +226,7 @@ extern "C-unwind" fn sha1_hex(lua: Lua) -> i32 {
         raise(lua, "ERR wrong number of arguments");
     }
     let bytes = lua.bytes(1).unwrap_or_default();
-    // About 2 ns per byte.
+    // Charge the script's work budget: hashing takes about 2 ns per byte.
     budget::spend(bytes.len() as u64 / 2);
     let mut digits = [0; 40];
     for (pair, byte) in digits.chunks_exact_mut(2).zip(Sha1::digest(bytes)) {
@@ -270,7 +271,7 @@ extern "C-unwind" fn set_protocol(lua: Lua) -> i32 {
     0
 }
 
-/// Only validates its argument: a script's writes always reach every node.
+/// `redis.set_repl`. It only validates its argument: a script's writes always reach every node.
 extern "C-unwind" fn set_replication(lua: Lua) -> i32 {
     if lua.top() != 1 {
         raise(lua, "ERR redis.set_repl() requires one argument.");

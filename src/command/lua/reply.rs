@@ -105,7 +105,7 @@ impl Reader {
 
     fn convert_table(&mut self, index: i32, depth: usize) -> Option<Reply<'static>> {
         let lua = self.lua;
-        // Allocation overhead.
+        // Count the table's allocation overhead towards the reply's size limit.
         self.charge_bytes(64)?;
         if let Some(text) = self.string_field(index, "err") {
             self.charge_bytes(text.len())?;
@@ -288,7 +288,7 @@ fn push_verbatim(lua: Lua, format: &[u8], text: &[u8]) {
 }
 
 /// Pushes an array with the capacity that appending the items one by one would give, because `#` on a table with holes
-/// depends on it. If some items are nil, the table is really grown that way.
+/// depends on it. If some items are nil (`has_holes`), the table starts empty and does grow item by item.
 pub fn push_items<I: ExactSizeIterator>(
     lua: Lua,
     items: I,

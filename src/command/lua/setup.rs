@@ -24,8 +24,8 @@ const READONLY_BIT: u8 = 0x80;
 /// Lua raised an error, which means that the build is broken.
 pub fn prepare(lua: Lua, is_library: bool) -> Result<(), Error> {
     let set_up = match is_library {
-        true => for_libraries,
-        false => for_scripts,
+        true => set_up_for_libraries,
+        false => set_up_for_scripts,
     };
     lua.push_function(set_up, 0);
     match lua.pcall(0, super::ffi::MULTRET, 0) {
@@ -37,8 +37,9 @@ pub fn prepare(lua: Lua, is_library: bool) -> Result<(), Error> {
     }
 }
 
-/// Sets up the script environment. Its results are the fixed stack of every image (`engine::stack`).
-extern "C-unwind" fn for_scripts(lua: Lua) -> i32 {
+/// Sets up the script environment. Its return values stay at fixed stack indices (`engine::stack`) in every VM
+/// snapshot.
+extern "C-unwind" fn set_up_for_scripts(lua: Lua) -> i32 {
     open_libraries(lua);
     lua.get_field(GLOBALS, c"redis");
     add_functions(lua, &redis::SCRIPT_ONLY_FUNCTIONS);
@@ -58,7 +59,7 @@ extern "C-unwind" fn for_scripts(lua: Lua) -> i32 {
 
 /// Sets up the library environment. A loading library may only register functions, so the globals are an empty table
 /// whose `__index` is swapped after loading.
-extern "C-unwind" fn for_libraries(lua: Lua) -> i32 {
+extern "C-unwind" fn set_up_for_libraries(lua: Lua) -> i32 {
     open_libraries(lua);
     lua.push_value(GLOBALS);
     raise_on_missing_key(lua);
@@ -162,7 +163,7 @@ fn open_libraries(lua: Lua) {
     lua.pop(2);
 }
 
-/// Pops the table on top of the stack into `globals`, as `redis` and, as Valkey names it, `server`.
+/// Pops the top table and stores it in `globals` as `redis`. From engine version 2 on, also as `server`, Valkey's name.
 pub fn set_api(lua: Lua, globals: i32) {
     if budget::version() != Version::V1 {
         lua.push_value(-1);
@@ -182,7 +183,7 @@ pub fn add_functions(lua: Lua, functions: &[(&str, Function)]) {
 
 /// Makes the table on top of the stack raise an error when a missing key is read.
 pub fn raise_on_missing_key(lua: Lua) {
-    extern "C-unwind" fn refuse(lua: Lua) -> i32 {
+    extern "C-unwind" fn raise_missing_global(lua: Lua) -> i32 {
         if lua.top() != 2 || lua.bytes(2).is_none() {
             lua.fail("Second argument to luaProtectedTableError must be a string or number");
         }
@@ -194,7 +195,7 @@ pub fn raise_on_missing_key(lua: Lua) {
         lua.raise()
     }
     lua.new_table(0, 0);
-    lua.push_function(refuse, 0);
+    lua.push_function(raise_missing_global, 0);
     lua.set_field(-2, c"__index");
     lua.set_metatable(-2);
 }

@@ -9,7 +9,7 @@ use super::pattern::{Capture, MatchError, Matcher, until_nul};
 
 pub const FUNCTIONS: [(&str, Function); 6] = [
     ("find", find),
-    ("gfind", renamed),
+    ("gfind", gfind_renamed_error),
     ("gmatch", match_all),
     ("gsub", replace),
     ("match", match_one),
@@ -81,7 +81,7 @@ fn match_or_raise(lua: Lua, found: Result<Option<usize>, MatchError>) -> Option<
     }
 }
 
-/// Puts a capture on the stack, or the whole match where there are none.
+/// Pushes capture `index`, or the whole match if the pattern has no captures.
 fn push_capture(
     lua: Lua,
     matcher: &Matcher<'_>,
@@ -98,7 +98,7 @@ fn push_capture(
     }
 }
 
-/// Puts all captures on the stack; without any, the whole match, if given.
+/// Pushes all captures. If there are none, pushes `full_match` if it is given.
 fn push_captures(
     lua: Lua,
     matcher: &Matcher<'_>,
@@ -118,7 +118,7 @@ fn push_captures(
     count as i32
 }
 
-extern "C-unwind" fn renamed(lua: Lua) -> i32 {
+extern "C-unwind" fn gfind_renamed_error(lua: Lua) -> i32 {
     lua.fail("'string.gfind' was renamed to 'string.gmatch'")
 }
 

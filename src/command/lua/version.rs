@@ -1,4 +1,4 @@
-//! Versions of the engine. The cluster version at a script's log position selects one.
+//! Versions of the Lua engine. The cluster version at a script's log position selects one.
 //!
 //! Scripts can observe addresses, table order and the point at which a limit stops them. Any change to the
 //! set-up, the allocator, the costs or Lua itself therefore needs a new version; an old one never changes.
@@ -30,7 +30,7 @@ pub(super) struct Costs {
     pub byte_shifts: [u32; 2],
     /// One allocation, including its later collection.
     pub allocation: u64,
-    /// A new coroutine, which may end before its instructions are counted.
+    /// Creating a coroutine. It is charged up front, because it may end before the hook counts its instructions.
     pub coroutine: u32,
     /// The allocator skipping a free page range that is too short.
     pub skip_free_range: u64,

@@ -1,4 +1,5 @@
-//! One connection's state, independent of its transport: user, protocol, database, transaction, levels and names.
+//! One connection's state, independent of its transport: user, protocol, database, transaction, durability and
+//! consistency levels, and client names.
 //!
 //! - A session lives on the core that accepted the connection, and no other core sees it.
 //! - Sessions are not replicated: a logged command carries the session state that it needs.
@@ -29,7 +30,7 @@ pub struct Session {
     pub address: String,
     pub local_address: String,
     pub is_unix_socket: bool,
-    /// Unix time in ms.
+    /// When the client connected, in Unix ms.
     pub connected_at_ms: u64,
     pub last_active_ms: u64,
     /// Name of the last command, for `CLIENT LIST`.
@@ -61,16 +62,17 @@ pub struct ReplconfOptions {
     pub valkey_rdb_version: Option<u16>,
     /// The client announced a capability that Redis has since 8.0.
     pub is_redis_8: bool,
-    /// The client announced `capa quorate`. Its announced version is only meant for Valkey.
+    /// The client announced `capa quorate`. Any Valkey version that it announced is meant for Valkey servers only.
     pub is_quorate: bool,
 }
 
-/// The `REPLCONF` option that asks which databases are eventual, and therefore missing from snapshots. Redis rejects
-/// the option, and release 1286908 replies `OK`.
+/// The `REPLCONF` option that asks which databases are eventually consistent, and therefore missing from snapshots.
+/// Redis rejects the option, and the quorate release at commit `1286908` replies `OK`.
 pub const EVENTUAL_DATABASES_QUERY: &str = "quorate-eventual-databases";
 
-/// The connection name of quorate's own tools and console. They support partitioned clusters, so their commands never
-/// make `RAFT SPLIT` require `FORCE`.
+/// The connection name of quorate's own tools and console. `RAFT SPLIT` requires `FORCE` after clients have sent
+/// commands whose behaviour a split would change. These tools support partitioned clusters, so their commands do not
+/// count.
 pub const TOOL_NAME: &str = "quorate-tool";
 
 /// The mode of a connection.
@@ -110,7 +112,7 @@ pub enum ReplyMode {
     #[default]
     On,
     Off,
-    /// Leave the next reply out.
+    /// Suppress the next reply.
     SkipNext,
 }
 
@@ -119,7 +121,7 @@ pub enum ReplyMode {
 pub struct Transaction {
     /// The database of the next queued command: the connection's, or that of the last queued `SELECT`.
     pub db: u8,
-    /// Commands as mutations, in order.
+    /// The queued commands in order, each encoded as a mutation (`command/mutation.rs`).
     pub queued: VecDeque<Vec<u8>>,
     pub queued_bytes: usize,
     /// A command was rejected while queueing, so `EXEC` will abort.
@@ -130,12 +132,13 @@ pub struct Transaction {
     pub may_allocate: bool,
     /// Whether any queued command acts on the node or the connection rather than on keys.
     pub has_session_commands: bool,
-    /// Where a partitioned cluster must run the queued key commands, taken together.
+    /// The combined placement of the queued key commands: which Raft group of a partitioned cluster must run them.
     pub placement: crate::base::slot::Placement,
     pub phase: ExecPhase,
 }
 
-/// The phase of a transaction. A transaction without session commands is dropped at `EXEC`.
+/// The phase of a transaction. Its *key commands* run first, as one unit. Its *session commands*, which act on the node
+/// or the connection, run afterwards. Without session commands, the `Transaction` is dropped at `EXEC`.
 #[derive(Debug, Default)]
 pub enum ExecPhase {
     #[default]
@@ -150,7 +153,7 @@ pub enum ExecPhase {
 }
 
 impl Session {
-    /// Restores the state of a new connection (`RESET`), including name and levels.
+    /// Restores the state of a new connection (`RESET`), including its name and its durability and consistency levels.
     pub fn reset(&mut self) {
         self.login.reset();
         self.protocol = Protocol::Resp2;

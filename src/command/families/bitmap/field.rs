@@ -1,4 +1,4 @@
-//! `BITFIELD`: numbers of any width in a string.
+//! `BITFIELD`: integers of up to 64 bits at any bit offset in a string.
 
 use crate::command::context::Context;
 use crate::command::spec::Outcome;

@@ -71,7 +71,7 @@ mod avx2 {
         let (blocks, rest) = bytes.as_chunks::<256>();
         let [mut total, mut ones, mut twos, mut fours] = [_mm256_setzero_si256(); 4];
         for block in blocks {
-            // SAFETY: eight vectors have the block's size, and any bytes are a vector.
+            // SAFETY: eight vectors have the block's size, and any bit pattern is a valid `__m256i`.
             let [a, b, c, d, e, f, g, h] =
                 unsafe { block.as_ptr().cast::<[__m256i; 8]>().read_unaligned() };
             let (first, second) = (

@@ -1,4 +1,4 @@
-//! Areas, and the cells of the grid that cover them.
+//! Search areas (circles and boxes), and the geohash cells that cover them.
 
 use super::distance::{EARTH_RADIUS, Origin};
 use super::grid::{Cell, LATITUDE_MAX, LONGITUDE_MAX, Point, STEPS_MAX, cell_degrees};
@@ -163,7 +163,8 @@ impl Area {
     }
 }
 
-/// The offsets (-1 to 1) from row or column `index` that overlap `centre` plus or minus `extent` degrees.
+/// Which of row or column `index` and its two neighbours overlap the range `centre` plus or minus `extent` degrees, as
+/// offsets from -1 to 1.
 fn overlapping_offsets(
     centre: f64,
     extent: f64,

@@ -9,7 +9,7 @@ use std::ops::Range;
 /// The precision of scores, in bits per axis.
 pub const STEPS_MAX: u32 = 26;
 
-/// The exclusive end of all cells' scores. Only a point on the map's north or east edge scores this or more.
+/// The exclusive end of all cells' scores. Only a point on the map's north or east edge has this score or a higher one.
 pub const SCORES_END: f64 = (1u64 << (2 * STEPS_MAX)) as f64;
 
 /// The latitude limit of Web Mercator.
@@ -115,7 +115,7 @@ fn centre_degrees(index: u32, max_degrees: f64) -> f64 {
     middle.clamp(-max_degrees, max_degrees)
 }
 
-/// Puts a zero before each bit.
+/// Moves bit `n` to bit `2n`, leaving zeros in between, for interleaving.
 #[inline]
 fn spread_bits(bits: u32) -> u64 {
     let mut bits = u64::from(bits);
@@ -126,7 +126,7 @@ fn spread_bits(bits: u32) -> u64 {
     (bits | bits << 1) & 0x5555_5555_5555_5555
 }
 
-/// Takes every second bit, the lowest first.
+/// Moves bit `2n` to bit `n`: the inverse of `spread_bits`.
 #[inline]
 fn compact_bits(bits: u64) -> u32 {
     let mut bits = bits & 0x5555_5555_5555_5555;

@@ -1,4 +1,4 @@
-//! Adding and reading positions.
+//! `GEOADD`, `GEODIST`, `GEOHASH` and `GEOPOS`.
 
 use crate::command::context::Context;
 use crate::command::families::argument::parse_float;

@@ -9,7 +9,7 @@ use super::grid::{Cell, Point, STEPS_MAX};
 use super::points::parse_point;
 
 /// The maximum number of rows, and of columns, of the cells that cover a polygon.
-const COVER_SPAN: u32 = 3;
+const COVER_CELLS_PER_AXIS_MAX: u32 = 3;
 
 #[derive(Debug)]
 pub struct Polygon {
@@ -78,12 +78,12 @@ impl Polygon {
         crossed.count() % 2 == 1
     }
 
-    /// Covers the bounding box with the finest cells that fit in `COVER_SPAN` rows and columns.
+    /// Covers the bounding box with the finest cells that fit in `COVER_CELLS_PER_AXIS_MAX` rows and columns.
     pub fn covering_cells(&self) -> Vec<Cell> {
         let corners = |steps| (self.south_west.cell(steps), self.north_east.cell(steps));
         let fits = |steps: &u32| {
             let (low, high) = corners(*steps);
-            high.row - low.row < COVER_SPAN && high.column - low.column < COVER_SPAN
+            high.row - low.row < COVER_CELLS_PER_AXIS_MAX && high.column - low.column < COVER_CELLS_PER_AXIS_MAX
         };
         let steps = (1..=STEPS_MAX).rfind(fits).unwrap_or(1);
         let (low, high) = corners(steps);
@@ -95,7 +95,7 @@ impl Polygon {
     }
 }
 
-/// The direction of the sum of the vertices as unit vectors.
+/// The centroid on the sphere: the direction of the sum of the vertices' unit vectors.
 fn centroid(vertices: &[Point]) -> Point {
     let (mut x, mut y, mut z) = (0.0, 0.0, 0.0);
     for vertex in vertices {

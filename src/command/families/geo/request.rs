@@ -71,7 +71,7 @@ impl GeoCommand {
 }
 
 impl<'a> SearchRequest<'a> {
-    /// `set` is the sorted set to search. If it is missing, a centre member is not looked up.
+    /// Parses a search in the sorted set `set`. If the set is missing, a member given as the centre is not looked up.
     ///
     /// # Errors
     /// The same errors as Redis, checked in the same order.

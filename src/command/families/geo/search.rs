@@ -111,7 +111,8 @@ fn find_matches<'s>(set: Option<&'s SortedSet>, request: &SearchRequest<'_>) -> 
     }
 }
 
-/// The cost of a search to a script, in units of one list element scanned: see `script_cost.rs`.
+/// The work that a search charges to a calling script. One unit is the cost of scanning one list element: see
+/// `script_cost.rs`.
 fn search_cost(set: Option<&SortedSet>, request: &SearchRequest<'_>) -> usize {
     let (cells, cost_per_member) = match (&request.polygon, request.centre.zip(request.shape)) {
         (Some(polygon), _) => (polygon.covering_cells(), 4 + polygon.argument_count() / 16),

@@ -58,7 +58,7 @@ pub(super) fn hrandfield<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Ou
             None => Reply::Null,
         });
     };
-    // With expired fields in between, the live ones cannot be indexed directly.
+    // If the hash still holds expired fields, its indexes include them, so collect the live fields to sample from.
     let live: Vec<_> = match fields.unfiltered() {
         Some(_) => Vec::new(),
         None => fields.iter().collect(),

@@ -1,7 +1,7 @@
 //! Field expiry: the `HEXPIRE` family, `HGETEX`, `HSETEX` and `HGETDEL`.
 //!
-//! A field counts as missing as soon as it expires. The leader proposes its removal, as it does for keys; a write to
-//! the field removes it first.
+//! A field counts as missing as soon as it expires. The leader then proposes its removal, as it does for expired keys.
+//! A write to an expired field removes it before writing.
 
 use crate::base::limits::EXPIRE_SCAN_KEYS;
 use crate::catalog::version;
@@ -197,7 +197,8 @@ pub(super) fn hpersist<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
         return Ok(Reply::Array(codes.map(Reply::Int).collect()));
     }
     let mut replies = Vec::new();
-    // Older entries replay with their bug: it revived expired fields that the leader had not removed yet.
+    // Before cluster version 3, `HPERSIST` revived expired fields that the leader had not removed yet. Log entries from
+    // those versions must replay with that bug.
     let revives = !context.version_at_least(version::THIRD);
     if let Some(mut hash) = context.change::<Hash>(key)? {
         for field in request.fields() {
@@ -283,7 +284,7 @@ pub(super) fn hsetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
         Some(Condition::Present) => !request.fields().all(exists),
         _ => false,
     };
-    if is_refused || request.key_exists == Some(hash.is_none()) {
+    if is_refused || request.key_must_exist == Some(hash.is_none()) {
         return Ok(Reply::Int(0));
     }
     let limits = context.catalog.encodings();

@@ -29,7 +29,7 @@ pub(super) enum ExpiryChange {
     Keep,
 }
 
-/// Which options a command takes besides `FIELDS`.
+/// The command being parsed, which determines the options that it accepts besides `FIELDS`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Command {
     Expire,
@@ -53,8 +53,8 @@ pub(super) struct FieldsRequest<'a> {
     /// Arguments per field: 1, or 2 with a value.
     args_per_field: usize,
     pub condition: Option<Condition>,
-    /// `NX`, `XX`: whether the key has to exist.
-    pub key_exists: Option<bool>,
+    /// `Some(true)` for `XX` (the key must exist), `Some(false)` for `NX` (it must not).
+    pub key_must_exist: Option<bool>,
     pub expiry: ExpiryChange,
 }
 
@@ -72,7 +72,7 @@ impl<'a> FieldsRequest<'a> {
             field_count: 0,
             args_per_field: if command.is_hsetex() { 2 } else { 1 },
             condition: None,
-            key_exists: None,
+            key_must_exist: None,
             expiry: ExpiryChange::Unspecified,
         };
         while arg_index < args.len() {
@@ -87,7 +87,7 @@ impl<'a> FieldsRequest<'a> {
                 && (args.is(arg_index, "nx") || args.is(arg_index, "xx"))
             {
                 let exists = args.is(arg_index, "xx");
-                if request.key_exists.replace(exists) == Some(!exists) {
+                if request.key_must_exist.replace(exists) == Some(!exists) {
                     return Err(Error::SYNTAX);
                 }
                 arg_index += 1;
@@ -122,7 +122,7 @@ impl<'a> FieldsRequest<'a> {
             field_count,
             args_per_field: 1,
             condition: None,
-            key_exists: None,
+            key_must_exist: None,
             expiry: ExpiryChange::Unspecified,
         })
     }

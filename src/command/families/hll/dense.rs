@@ -23,7 +23,7 @@ pub fn value(registers: &[u8], register: usize) -> u8 {
     ((low | u16::from(high) << 8) >> shift) as u8 & VALUE_MASK
 }
 
-/// All values in order.
+/// The values of all registers, in order.
 #[inline]
 pub fn values(registers: &[u8]) -> impl Iterator<Item = u8> {
     registers.as_chunks::<3>().0.iter().flat_map(|&[a, b, c]| {

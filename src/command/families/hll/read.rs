@@ -48,8 +48,8 @@ fn count(sketch: &Sketch<'_>) -> u64 {
     })
 }
 
-/// Redis caches the count in the value. Here a read changes nothing, so each thread caches it by a hash of the
-/// registers.
+/// Estimates the cardinality of a dense HyperLogLog. Redis caches the count in the value, but here a read may not
+/// change it, so each thread has a cache keyed by a hash of the registers.
 fn count_dense(sketch: &Sketch<'_>) -> u64 {
     thread_local! {
         /// The hash seed is secret, so that clients cannot construct a collision.

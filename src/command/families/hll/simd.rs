@@ -57,7 +57,7 @@ mod avx2 {
     /// Unpacks 24 bytes into 32 register values per iteration.
     #[target_feature(enable = "avx2")]
     pub fn merge_dense(registers: &[u8], values: &mut [u8; REGISTERS]) {
-        // Each half gets 12 of the bytes, and each 32-bit lane 3 of those.
+        // Shuffle masks: each 128-bit half gets 12 of the 24 bytes, and each 32-bit lane gets 3 of those (4 registers).
         let halves = _mm256_setr_epi32(0, 1, 2, 0, 3, 4, 5, 0);
         let lanes = _mm256_broadcastsi128_si256(_mm_setr_epi8(
             0, 1, 2, -1, 3, 4, 5, -1, 6, 7, 8, -1, 9, 10, 11, -1,
@@ -84,8 +84,8 @@ mod avx2 {
         super::merge_dense_portable(&registers[24 * done..], &mut values[32 * done..]);
     }
 
-    /// Register values are small, so this counts four values per pass, from 0 until a block's registers are all
-    /// counted.
+    /// Makes several passes over each block: the first counts the values 0 to 3, the next 4 to 7, and so on until all
+    /// registers are counted. Register values are small, so few passes are needed.
     #[target_feature(enable = "avx2")]
     pub fn histogram(values: &[u8; REGISTERS]) -> Histogram {
         /// A block is 128 vectors, so each lane's count fits in a byte.

@@ -3,8 +3,8 @@
 //! | bytes | meaning |
 //! |---|---|
 //! | 4 | `HYLL` |
-//! | 1 | encoding: 0 as in `dense.rs`, 1 as in `sparse.rs` |
-//! | 3 | 0 |
+//! | 1 | encoding: 0 = dense (`dense.rs`), 1 = sparse (`sparse.rs`) |
+//! | 3 | unused, zero |
 //! | 8 | cached count, little-endian; the highest bit marks it as stale |
 //! | .. | the registers |
 //!
@@ -20,7 +20,7 @@ pub const REGISTERS: usize = 1 << REGISTER_BITS;
 /// Bits of a hash that choose its register.
 const REGISTER_BITS: u32 = 14;
 
-/// The highest value that an element gives a register.
+/// The highest value that adding an element can set a register to.
 pub const VALUE_MAX: usize = (u64::BITS - REGISTER_BITS + 1) as usize;
 
 pub const HEADER_BYTES: usize = 16;

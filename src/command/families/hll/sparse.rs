@@ -1,10 +1,10 @@
 //! The sparse encoding: run-length encoded registers, for low cardinalities.
 //!
-//! | bits | registers |
+//! | opcode bits | meaning |
 //! |---|---|
-//! | `00nnnnnn` | n + 1 that hold 0 |
-//! | `01nnnnnn nnnnnnnn` | the same, for longer runs |
-//! | `1vvvvvnn` | n + 1 that hold v + 1 |
+//! | `00nnnnnn` | n + 1 consecutive registers hold 0 |
+//! | `01nnnnnn nnnnnnnn` | the same, with a 14-bit n for longer runs |
+//! | `1vvvvvnn` | n + 1 consecutive registers hold v + 1 |
 
 use super::sketch::{HEADER_BYTES, REGISTERS, RegisterUpdate};
 
@@ -81,7 +81,7 @@ pub fn is_valid(registers: &[u8]) -> bool {
     length == REGISTERS && bytes == registers.len()
 }
 
-/// O(runs).
+/// The value of one register. O(runs).
 pub fn value(registers: &[u8], register: usize) -> u8 {
     let mut end = 0;
     let mut covering = runs(registers).skip_while(|(_, run)| {
@@ -125,8 +125,8 @@ pub fn write(values: &[u8; REGISTERS], out: &mut Vec<u8>) -> bool {
     fits
 }
 
-/// Raises a register of the HyperLogLog in `bytes`, if it holds less. Returns false, without a change, if the value is
-/// too high or the result would exceed `bytes_max`. O(runs).
+/// Sets a register of the HyperLogLog in `bytes` to the update's value, if that is higher. Returns false, without a
+/// change, if the sparse encoding cannot hold the value or the result would exceed `bytes_max`. O(runs).
 pub fn raise(bytes: &mut Vec<u8>, update: RegisterUpdate, bytes_max: usize) -> bool {
     let (mut first, mut before) = (0, None);
     let mut covering = None;

@@ -128,7 +128,7 @@ fn corrupted_strings_are_handled_consistently() {
             let now = fixture.run_line("GET forged");
             assert!(
                 now.ends_with(&[&bytes[..], b"\r\n"].concat()),
-                "nothing is changed"
+                "a rejected string is left unchanged"
             );
             continue;
         }

@@ -1,7 +1,7 @@
 //! `DBSIZE`, `FLUSHDB`, `FLUSHALL` and `SWAPDB`. Each shard runs them on its own keyspace.
 
 use crate::base::limits::DATABASES;
-use crate::command::context::{Context, MIXED_DB_KINDS};
+use crate::command::context::{Context, MIXED_CONSISTENCY_MODES};
 use crate::command::spec::Outcome;
 use crate::net::resp::{Args, Error, Reply};
 
@@ -46,9 +46,9 @@ pub(super) fn swapdb<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
         .iter()
         .any(|db| context.latest_catalog().is_eventual(*db))
     {
-        return Err(MIXED_DB_KINDS);
+        return Err(MIXED_CONSISTENCY_MODES);
     }
-    // In legacy log entries, SWAPDB did not invalidate WATCH. Key version 0 preserves that.
+    // In the legacy release, `SWAPDB` did not abort a `WATCH`. Passing key version 0 replays its log entries that way.
     let version = if context.is_legacy {
         0
     } else {

@@ -61,10 +61,11 @@ fn decode_legacy_payload(dump: &[u8]) -> Result<Value, Error> {
     value.filter(is_valid).ok_or(BAD_FORMAT)
 }
 
-/// As [`mutation::write`] for a client's `RESTORE`, with a legacy payload converted to RDB.
+/// As [`mutation::write`] for a client's `RESTORE`, but converts a payload in the legacy release's `DUMP` format to
+/// RDB.
 ///
-/// The conversion cannot happen in the handler: release 1286908 logged such payloads and then rejected them. Accepting
-/// them would change the replay of its entries, and diverge from its nodes during a rolling upgrade.
+/// The conversion cannot happen in the handler: the release at commit `1286908` logged such payloads and then rejected
+/// them. Accepting them would change the replay of its entries, and diverge from its nodes during a rolling upgrade.
 #[cold]
 pub fn write_restore(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, args: Args<'_>) {
     let Some(Ok(value)) = args.try_get(3).map(decode_legacy_payload) else {
@@ -144,7 +145,7 @@ pub(super) fn restore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
         if expires_at_ms > EXPIRY_MS_MAX {
             return Err(invalid_time_error("restore"));
         }
-        if has_overflowing_field(&value) {
+        if has_out_of_range_field_expiry(&value) {
             return Err(BAD_FORMAT);
         }
     }
@@ -157,7 +158,7 @@ pub(super) fn restore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
 }
 
 /// Whether the value is a hash with a field that expires after [`EXPIRY_MS_MAX`].
-fn has_overflowing_field(value: &Value) -> bool {
+fn has_out_of_range_field_expiry(value: &Value) -> bool {
     matches!(value, Value::Hash(hash) if hash.last_expiry_ms() > Some(EXPIRY_MS_MAX))
 }
 

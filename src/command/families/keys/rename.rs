@@ -80,7 +80,7 @@ pub(super) fn copy<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     if destination == context.db && from == to {
         return Err(SAME_OBJECT);
     }
-    context.check_same_db_kind(destination)?;
+    context.check_same_consistency_mode(destination)?;
     let Some(entry) = context.entry(from) else {
         return Ok(Reply::Int(0));
     };
@@ -102,7 +102,7 @@ pub(super) fn move_<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
     if destination == context.db {
         return Err(SAME_OBJECT);
     }
-    context.check_same_db_kind(destination)?;
+    context.check_same_consistency_mode(destination)?;
     let existing = context.keyspace.db(destination).peek(key, context.now_ms);
     if context.peek_entry(key).is_none() || existing.is_some() {
         return Ok(Reply::Int(0));

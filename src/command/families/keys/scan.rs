@@ -4,8 +4,8 @@
 //!
 //! | bits | meaning |
 //! |---|---|
-//! | 14-51 | position in the shard's scan order |
-//! | 7-13 | shard |
+//! | 14-51 | scan position within the shard |
+//! | 7-13 | shard index |
 //! | 0-6 | shard count minus 1 |
 //!
 //! Cursor 0 starts and ends a scan. A key that exists throughout is returned exactly once, unless the shard count
@@ -29,7 +29,7 @@ const RANDOM_PICKS_MAX: usize = 100;
 /// The position at which a scan resumes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Cursor {
-    /// The position in the table's scan order.
+    /// The scan position in the shard's hash table.
     position: u64,
     shard: usize,
 }
@@ -59,7 +59,7 @@ pub fn cursor_shard(cursor: u64, shards: usize) -> usize {
     Cursor::decode(cursor, shards).shard
 }
 
-/// Whether a key is unexpired and in a slot that this group owns.
+/// Whether a key is unexpired and in a slot that this Raft group owns.
 #[inline]
 fn is_visible(context: &Context<'_>, entry: EntryRef<'_>) -> bool {
     !entry.is_expired(context.now_ms) && !context.catalog.is_unowned(entry.key())

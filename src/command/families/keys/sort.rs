@@ -196,7 +196,8 @@ fn sorted_replies<'k>(
     let is_in_script = context.in_script && context.version_at_least(version::SECOND);
     let needs_order = options.destination.is_some() || is_in_script;
     if is_set && needs_order {
-        // A set's iteration order must not affect stored or scripted results, whether unsorted or among ties.
+        // A set's iteration order must not affect a result that is stored or returned to a script. Without this, it
+        // would show with `BY nosort`, or among elements with equal sort keys.
         elements.sort_unstable();
     }
     if options.by_pattern.is_some_and(|by| !by.contains(&b'*')) {

@@ -23,7 +23,7 @@ pub const EXPIRE_ID: u16 = 99;
 /// Id of `__evict`, which the leader proposes to evict a key.
 pub const EVICT_ID: u16 = 98;
 
-/// Id of `__touch`, by which a follower reports the keys that its clients have read.
+/// Id of `__touch`, by which a follower reports the keys that its clients have read, for LRU and LFU eviction.
 pub const TOUCH_ID: u16 = 97;
 
 /// Ids of `RESTORE` and `RESTORE-ASKING`.

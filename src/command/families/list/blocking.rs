@@ -8,7 +8,7 @@ use crate::net::resp::{Args, Reply};
 
 use super::ends::{self, End};
 
-/// The timeout is the last argument.
+/// For `BLPOP` and `BRPOP`, whose timeout is the last argument.
 pub(super) const TIMEOUT_LAST: BlockingSpec = BlockingSpec {
     timeout_ms: |args| parse_timeout_s(args.get(args.len() - 1), 0).ok(),
     key_count: usize::MAX,
@@ -22,13 +22,13 @@ pub(super) const TIMEOUT_LAST: BlockingSpec = BlockingSpec {
     group_reader: None,
 };
 
-/// The timeout is the first argument.
+/// For `BLMPOP`, whose timeout is the first argument.
 pub(super) const TIMEOUT_FIRST: BlockingSpec = BlockingSpec {
     timeout_ms: |args| parse_timeout_s(args.get(1), 0).ok(),
     ..TIMEOUT_LAST
 };
 
-/// Waits on the source list only.
+/// For `BLMOVE` and `BRPOPLPUSH`, which wait on the source list only.
 pub(super) const WAIT_ON_SOURCE: BlockingSpec = BlockingSpec {
     key_count: 1,
     ..TIMEOUT_LAST

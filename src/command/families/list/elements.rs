@@ -1,4 +1,4 @@
-//! Reads and writes inside a list.
+//! List commands that access elements by index or by value.
 
 use crate::command::context::Context;
 use crate::command::families::argument::{

@@ -1,4 +1,4 @@
-//! `FUNCTION`: libraries in the catalog.
+//! `FUNCTION`: manages Lua libraries, which are stored in the catalog (the replicated state other than keys).
 
 use crate::base::glob;
 use crate::base::limits::LIBRARIES_BYTES_MAX;

@@ -10,7 +10,7 @@ mod tests;
 use crate::catalog::{Catalog, version};
 use crate::command::lua::{self, Limits};
 
-/// The engine version and the limits at a catalog's log position.
+/// The Lua engine version and the script limits that apply at the catalog's log position.
 pub(in crate::command) fn limits(catalog: &Catalog) -> Limits {
     if catalog.version() < version::SECOND {
         return Limits::V1;

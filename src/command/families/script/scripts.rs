@@ -1,4 +1,4 @@
-//! `SCRIPT`: the script cache in the catalog.
+//! `SCRIPT`: manages the script cache, which is stored in the catalog (the replicated state other than keys).
 
 use sha1::{Digest, Sha1};
 
@@ -57,7 +57,7 @@ pub fn load<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
 }
 
 /// `__script`: caches a script sent with `EVAL_RO`, as `EVAL` would.
-pub fn cache_evaluated<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+pub fn cache_eval_ro_script<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     cache(context, args.get(1), false)
 }
 

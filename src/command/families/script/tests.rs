@@ -14,7 +14,7 @@ fn eval(fixture: &mut Fixture, script: &str) -> String {
     call(fixture, &["eval", script, "0"])
 }
 
-/// (script, part of its reply, final value of the key `at`), as recorded from release 1286908.
+/// (script, part of its reply, final value of the key `at`), as recorded from the release at commit `1286908`.
 const VERSION_1_RESULTS: &[(&str, &str, &str)] = &[
     (
         "return table.concat({tostring({}), tostring(collectgarbage('count')), redis.REDIS_VERSION}, ' ')",
@@ -94,7 +94,8 @@ fn version_1_scripts_give_the_results_recorded_from_the_release() {
     fixture.run_line(&format!("rpush l {}", "a b c d e f g h i j ".repeat(100)));
     fixture.run_line("sadd s c a b");
     for (script, reply, at) in VERSION_1_RESULTS {
-        // The other engine version shares the arena.
+        // First run a large script in engine version 2. Both versions use the same Lua arena, and this must not affect
+        // the result.
         eval(&mut Fixture::new(), "return #('x'):rep(4e7)");
         fixture.run_line("del at");
         let found = eval(&mut fixture, script);
@@ -117,8 +118,8 @@ fn version_2_addresses_and_work_counts_are_stable() {
     assert_eq!(eval(&mut Fixture::new(), script), format!("$82|{pinned}|"));
 }
 
-/// Commands that Redis allows in a script and that are refused here, since their reply depends on the node or on
-/// the release. A name with `|` at its end stands for the subcommands that are not allowed.
+/// Commands that Redis allows in a script and that are refused here, since their reply depends on the node or on the
+/// release. A name that ends in `|` covers all refused subcommands of that container.
 const DISALLOWED_IN_SCRIPTS: &[&str] = &[
     "asking",
     "cluster|",
@@ -140,7 +141,7 @@ fn is_quorate_specific(spec: &Spec) -> bool {
     names.iter().any(|name| spec.name.starts_with(name))
 }
 
-/// The flag `noscript` is compared with Redis' elsewhere.
+/// Relies on the `noscript` flag, which `metadata_tests.rs` compares with Redis'.
 #[test]
 fn commands_redis_allows_in_scripts_are_allowed_or_documented() {
     let leaves = public_commands().flat_map(|spec| match spec.subcommands {
@@ -194,7 +195,7 @@ fn keyless_commands_in_scripts_reply_deterministically() {
             "-ERR value is not an integer or out of range|",
         ),
         ("'cluster', 'keyslot', 'foo'", ":12182|"),
-        // No subscriber counts were collected.
+        // The fixture logs no subscriber counts, so every channel counts as having one subscriber.
         ("'publish', 'c', 'm'", ":1|"),
         ("'pubsub', 'numsub', 'c'", "*2|$1|c|:1|"),
     ] {

@@ -76,8 +76,8 @@ fn store<'k>(context: &'k mut Context<'_>, args: Args<'_>, operation: Operation)
     Ok(Reply::count(len))
 }
 
-/// The members that every set has, in the order of the smallest. O(N * M) for N members of the
-/// smallest of M sets.
+/// The members that every set has, in the iteration order of the smallest set. O(N * M) for N members of the smallest
+/// of M sets.
 fn intersection<'c>(sets: Vec<Option<&'c Set>>) -> impl Iterator<Item = Member<'c>> {
     // A missing set makes the intersection empty.
     let mut sets: Vec<&'c Set> = sets

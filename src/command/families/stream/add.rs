@@ -50,7 +50,7 @@ impl NewId {
     }
 }
 
-/// Which forms of the options are accepted.
+/// Which forms of the `XADD` and `XTRIM` options are accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Syntax {
     /// Cluster version 1: the options of Redis 7.2.
@@ -107,7 +107,7 @@ impl<'a> Options<'a> {
                         "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
                     ));
                 }
-                // A final `=` or `~` is parsed as the threshold.
+                // If `=` or `~` is the last argument, it is parsed as the threshold, not as an operator.
                 let operator = value.filter(|operator| {
                     arg_index + 2 < args.len() && matches!(operator, [b'=' | b'~'])
                 });

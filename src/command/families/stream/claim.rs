@@ -176,7 +176,7 @@ struct AutoClaimResult {
     next_cursor: StreamId,
 }
 
-/// Claims up to `count` pending entries from an id on.
+/// Claims up to `count` pending entries, starting at the id `from`.
 fn auto_claim(
     stream: &mut Stream,
     claim: &Claim<'_>,

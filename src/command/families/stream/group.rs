@@ -39,7 +39,7 @@ impl Options {
         Ok(options)
     }
 
-    /// `ENTRIESREAD`. From cluster version 2 on it is at most the number of entries ever added.
+    /// The value of `ENTRIESREAD`. From cluster version 2 on, it is capped at the number of entries ever added.
     fn entries_read(&self, context: &Context<'_>, stream: Option<&Stream>) -> Option<u64> {
         let added = stream.map_or(0, Stream::entries_added);
         match context.version_at_least(version::SECOND) {

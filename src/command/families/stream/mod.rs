@@ -30,7 +30,7 @@ use crate::command::context::Context;
 use crate::command::spec::{Flags, Group, Keys, Route, Spec};
 use crate::data::value::StreamRules;
 
-/// The version of consumer group behaviour that applies at this log position.
+/// The consumer group semantics that apply at this log position. They changed with cluster version 2.
 pub(in crate::command) fn rules(context: &Context<'_>) -> StreamRules {
     match context.version_at_least(version::SECOND) {
         true => StreamRules::V2,

@@ -2,8 +2,9 @@
 //! claim or release.
 //!
 //! Redis and Valkey receive only Redis 7.0 commands, so they get no idempotency state. An entry that `XNACK` released
-//! is assigned to a consumer with an empty name and a delivery time of 0, so that it can be claimed at once. A quorate
-//! replica also receives the exact state, through commands marked [`PropagationBuffer::LOSSLESS_PREFIX`].
+//! is assigned to a consumer with an empty name and a delivery time of 0, so that it can be claimed at once. A replica
+//! that is a quorate server also receives the exact state, through commands marked
+//! [`PropagationBuffer::LOSSLESS_PREFIX`].
 
 use crate::command::context::Context;
 use crate::command::spec::Spec;
@@ -49,11 +50,12 @@ pub fn propagate_add(args: Args<'_>, id: &[u8], emit: &mut Emit<'_>) {
     emit_with_fields(&[b"XADD", key, id]);
 }
 
-/// The effects of a `DELREF` or `ACKED` trim that the stream's new length does not convey.
+/// The effects of a `DELREF` or `ACKED` trim that an `XTRIM MAXLEN` to the stream's new length would not reproduce on a
+/// replica.
 #[derive(Default)]
 pub struct TrimEffects {
     references: ReferencePolicy,
-    /// A superset of the ids that the trim deletes out of order or removes from pending lists.
+    /// A superset of the ids that the trim deletes from the middle of the stream or removes from pending lists.
     ids: Vec<StreamId>,
 }
 
@@ -203,9 +205,10 @@ fn ids_in(entries: &Reply<'_>) -> Vec<StreamId> {
     ids.collect()
 }
 
-/// The deleted entries that an `XREADGROUP .. CLAIM` about to run may drop from the pending list; its reply omits them.
-/// O(pending) if any entry is idle long enough, else O(1).
-pub fn deleted_pending(context: &Context<'_>, args: Args<'_>) -> IdsByKey {
+/// Finds the entries that are deleted but still pending, and that an `XREADGROUP .. CLAIM` may drop from the pending
+/// list. Must be called before the command runs, because its reply omits them. O(pending) if any entry is idle long
+/// enough, else O(1).
+pub fn deleted_pending_ids(context: &Context<'_>, args: Args<'_>) -> IdsByKey {
     let request = ReadRequest::parse(args, true, context.now_ms).ok();
     let claims = request.and_then(|request| {
         let until_ms = context.now_ms.checked_sub(request.claim_idle_ms?)?;

@@ -57,7 +57,8 @@ pub(super) const BLOCKING_SPEC: BlockingSpec = BlockingSpec {
     }),
 };
 
-/// The group that a wait queue belongs to, or the error that its requests get for this value.
+/// The consumer group that a wait queue belongs to. If `value` is not a stream with that group, returns the error for
+/// the queue's waiters.
 fn group_of<'v>(
     value: Option<ValueRef<'v>>,
     key: &[u8],
@@ -152,8 +153,8 @@ pub(super) fn xreadgroup<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Ou
     Ok(reply(found, context.resp3))
 }
 
-/// Delivers the consumer's pending entries after the id `after`, or new entries without one. Returns `None` if there
-/// are no new entries.
+/// Delivers the consumer's pending entries after the id `after`, or new entries if `after` is `None`. Returns `None` if
+/// there are no new entries.
 fn deliver(
     context: &mut Context<'_>,
     key: &[u8],

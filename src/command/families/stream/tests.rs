@@ -17,10 +17,10 @@ fn run(fixture: &mut Fixture, lines: &str) -> String {
 }
 
 fn serialize(fixture: &Fixture, key: &str) -> Vec<u8> {
-    let mut image = Vec::new();
+    let mut serialized = Vec::new();
     let entry = fixture.keyspace.db(0).peek(key.as_bytes(), 0).unwrap();
-    entry.value().write_image(&mut image);
-    image
+    entry.value().write_image(&mut serialized);
+    serialized
 }
 
 fn dump(fixture: &mut Fixture) -> Vec<u8> {
@@ -34,8 +34,8 @@ fn restore(fixture: &mut Fixture, payload: &[u8]) {
     assert_eq!(with_args(&words, |args| fixture.run(args)), b"+OK\r\n");
 }
 
-/// Five entries, of which a group has read two.
-const READ_TWO: &str = "XADD s 1 a 1; XADD s 2 a 1; XADD s 3 a 1; XADD s 4 a 1; XADD s 5 a 1; \
+/// Commands that create a stream of five entries, of which a group has read two.
+const GROUP_READS_TWO_OF_FIVE: &str = "XADD s 1 a 1; XADD s 2 a 1; XADD s 3 a 1; XADD s 4 a 1; XADD s 5 a 1; \
     XGROUP CREATE s g 0; XREADGROUP GROUP g c COUNT 2 STREAMS s >";
 
 /// Commands that create every kind of stream state added in cluster version 2.
@@ -67,7 +67,7 @@ fn stream_replies_depend_on_the_cluster_version() {
     for (lines, old, new) in cases {
         for (version, expected) in [(version::FIRST, old), (version::SECOND, new)] {
             let mut fixture = Fixture::at_version(version);
-            run(&mut fixture, READ_TWO);
+            run(&mut fixture, GROUP_READS_TWO_OF_FIVE);
             let reply = run(&mut fixture, lines);
             assert!(
                 reply.contains(expected),
@@ -80,7 +80,7 @@ fn stream_replies_depend_on_the_cluster_version() {
 #[test]
 fn restore_at_version_1_drops_version_2_state() {
     let (mut new, mut old) = (Fixture::new(), Fixture::at_version(version::FIRST));
-    run(&mut new, READ_TWO);
+    run(&mut new, GROUP_READS_TWO_OF_FIVE);
     run(&mut new, "XGROUP SETID s g 5");
     let plain = dump(&mut new);
     for (fixture, read) in [(&mut old, "read $-1"), (&mut new, "read :5")] {
@@ -99,9 +99,9 @@ fn restore_at_version_1_drops_version_2_state() {
 #[test]
 fn a_stream_without_version_2_state_serializes_as_in_version_1() {
     let (mut new, mut old) = (Fixture::new(), Fixture::at_version(version::FIRST));
-    run(&mut old, READ_TWO);
+    run(&mut old, GROUP_READS_TWO_OF_FIVE);
     run(&mut old, "XCLAIM s g c 0 1 RETRYCOUNT 3");
-    run(&mut new, READ_TWO);
+    run(&mut new, GROUP_READS_TWO_OF_FIVE);
     run(
         &mut new,
         "XNACK s g FATAL IDS 1 1; XCLAIM s g c 0 1 RETRYCOUNT 3",
@@ -113,7 +113,7 @@ fn a_stream_without_version_2_state_serializes_as_in_version_1() {
 #[test]
 fn version_2_state_is_serialized_copied_dumped_and_counted_in_memory() {
     let mut fixture = Fixture::new();
-    run(&mut fixture, READ_TWO);
+    run(&mut fixture, GROUP_READS_TWO_OF_FIVE);
     let bytes = |fixture: &Fixture| {
         fixture
             .keyspace
@@ -169,7 +169,7 @@ fn digests_of_a_large_stream_cover_its_producers() {
         (0..100).map(sample).collect::<Vec<_>>()
     };
     let plain = samples(usize::MAX);
-    assert!(plain[0] != plain[1], "it is sampled in parts");
+    assert!(plain[0] != plain[1], "each round samples a different part");
     assert!(
         [0, 2500, 4999]
             .into_iter()
@@ -178,7 +178,7 @@ fn digests_of_a_large_stream_cover_its_producers() {
 }
 
 #[test]
-fn a_new_stream_takes_its_window_from_the_settings() {
+fn a_new_stream_takes_its_idempotency_window_from_the_settings() {
     let mut fixture = Fixture::new();
     run(&mut fixture, "XADD old * a 1");
     let settings = [("stream-idmp-duration", "7"), ("stream-idmp-maxsize", "8")];

@@ -6,7 +6,7 @@ use crate::command::context::Context;
 use crate::command::spec::Outcome;
 use crate::net::resp::{Args, Error, Reply};
 
-/// Hexadecimal digits of a digest.
+/// The length of a digest, in hexadecimal digits.
 const DIGEST_LENGTH: usize = 16;
 
 /// A condition on the current value or its digest.
@@ -34,7 +34,7 @@ impl Comparison {
         }
     }
 
-    /// Whether the condition holds for `value`. An absent key equals nothing.
+    /// Whether the condition holds for `value`. A missing key (`None`) is unequal to every operand.
     ///
     /// # Errors
     /// A digest `operand` has the wrong length.

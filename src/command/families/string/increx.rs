@@ -6,7 +6,7 @@ use crate::command::spec::Outcome;
 use crate::data::value::{LongDouble, StringRef, Text, Value};
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
-const CROSSED_BOUNDS: Error = Error::fixed("ERR LBOUND can't be greater than UBOUND");
+const LBOUND_ABOVE_UBOUND: Error = Error::fixed("ERR LBOUND can't be greater than UBOUND");
 
 #[derive(Clone, Copy)]
 enum Increment {
@@ -135,7 +135,7 @@ fn add_integer(
 ) -> Result<[Reply<'static>; 2], Error> {
     let (lower, upper) = options.parse_bounds((i64::MIN, i64::MAX), parse_integer)?;
     if lower > upper {
-        return Err(CROSSED_BOUNDS);
+        return Err(LBOUND_ABOVE_UBOUND);
     }
     let expires_at_ms = options.expires_at_ms(context.now_ms)?;
     let before = context.peek_string(key)?.map_or(Some(0), StringRef::as_int);
@@ -161,7 +161,7 @@ fn add_float(
     let (lower, upper) =
         options.parse_bounds((LongDouble::MAX.negated(), LongDouble::MAX), parse_float)?;
     if upper.is_less_than(lower) {
-        return Err(CROSSED_BOUNDS);
+        return Err(LBOUND_ABOVE_UBOUND);
     }
     let expires_at_ms = options.expires_at_ms(context.now_ms)?;
     let before = match context.peek_string(key)? {

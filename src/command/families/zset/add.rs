@@ -204,7 +204,8 @@ pub(in crate::command) fn add_many<'k>(
         context.set(key, set.into_value(), 0);
         return changed;
     };
-    // If no single pair changes the set, neither does their sequence.
+    // Avoid marking the key as changed by a no-op. Checking each pair against the current set suffices: if none changes
+    // it alone, applying them in sequence does not either.
     let mut changes = false;
     for (score, member) in pairs {
         let effect = options.effect(set.score(member), *score)?;

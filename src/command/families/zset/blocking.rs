@@ -9,7 +9,7 @@ use crate::net::resp::{Args, Reply};
 
 use super::pop::{self, End};
 
-/// The timeout is the last argument.
+/// For `BZPOPMIN` and `BZPOPMAX`, whose timeout is the last argument.
 pub(super) const TIMEOUT_LAST: BlockingSpec = BlockingSpec {
     timeout_ms: |args| parse_timeout_s(args.get(args.len() - 1), 0).ok(),
     key_count: usize::MAX,
@@ -23,7 +23,7 @@ pub(super) const TIMEOUT_LAST: BlockingSpec = BlockingSpec {
     group_reader: None,
 };
 
-/// The timeout is the first argument.
+/// For `BZMPOP`, whose timeout is the first argument.
 pub(super) const TIMEOUT_FIRST: BlockingSpec = BlockingSpec {
     timeout_ms: |args| parse_timeout_s(args.get(1), 0).ok(),
     ..TIMEOUT_LAST

@@ -4,7 +4,8 @@ use std::borrow::Cow;
 
 use crate::net::resp::Reply;
 
-/// Collects members: alone, each followed by its score (RESP2), or as pairs (RESP3).
+/// Builds an array of members. With scores, each member is followed by its score in RESP2, and is nested in a
+/// `[member, score]` pair in RESP3.
 pub(super) struct MembersReply<'k> {
     with_scores: bool,
     nested: bool,

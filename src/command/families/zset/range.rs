@@ -16,7 +16,7 @@ struct RangeQuery<'a> {
     key: &'a [u8],
     bounds: Bounds<'a>,
     reverse: bool,
-    /// Offset and count.
+    /// The offset and count of `LIMIT`.
     limit: Option<(i64, i64)>,
     with_scores: bool,
 }

@@ -6,7 +6,7 @@ use crate::command::lua::{budget, number};
 
 use super::options;
 
-/// The nesting depth that fits the thread's stack. It caps `decode_max_depth`.
+/// The deepest nesting that fits on the thread's stack. It caps `decode_max_depth`.
 const DEPTH_MAX: i32 = 2000;
 
 pub extern "C-unwind" fn decode(lua: Lua) -> i32 {
@@ -17,7 +17,7 @@ pub extern "C-unwind" fn decode(lua: Lua) -> i32 {
     if text.len() >= 2 && text[..2].contains(&0) {
         lua.fail("JSON parser does not support UTF-16 or UTF-32");
     }
-    // About 5 ns per byte.
+    // Charge the script's work budget: decoding takes about 5 ns per byte.
     budget::spend(text.len() as u64);
     let options = options(lua);
     let mut decoder = Decoder {
@@ -65,7 +65,7 @@ struct Token {
 
 struct Decoder<'t> {
     lua: Lua,
-    /// Followed by a NUL, like every Lua string.
+    /// The JSON input. It is followed by a NUL, like every Lua string.
     text: &'t [u8],
     position: usize,
     depth: i32,

@@ -6,7 +6,7 @@ use crate::command::lua::number;
 
 use super::{NonFiniteEncoding, Options, options};
 
-/// The nesting depth that fits the thread's stack. It caps `encode_max_depth`.
+/// The deepest nesting that fits on the thread's stack. It caps `encode_max_depth`.
 const DEPTH_MAX: i32 = 2000;
 
 pub extern "C-unwind" fn encode(lua: Lua) -> i32 {

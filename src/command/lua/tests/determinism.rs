@@ -52,7 +52,7 @@ fn results_do_not_depend_on_the_thread() {
     });
 }
 
-/// The first script stays in its engine until the second has run in another.
+/// The first script blocks inside `redis.call` while a second thread runs the probe, which must use another engine.
 #[test]
 fn scripts_run_in_parallel_with_equal_results() {
     struct ConcurrentProbe(Option<(Vec<u8>, Vec<String>)>);

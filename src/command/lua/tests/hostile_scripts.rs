@@ -1,11 +1,11 @@
-//! Scripts that would hang or crash an unprotected server, and so every replica, again on each replay. Most never end
-//! by themselves, so these tests pass by terminating.
+//! Scripts that would hang or crash an unprotected server. Here that would hit every replica, and again on each log
+//! replay. Most never end by themselves, so these tests pass by terminating.
 
 use std::thread;
 
 use super::*;
 
-/// Far below the defaults. A script that these limits stop is stopped by any limits.
+/// Limits far below the defaults. A script that these limits stop is stopped by any limits.
 const LIMITS: Limits = Limits {
     version: Version::V2,
     work: 20_000_000,
@@ -185,7 +185,7 @@ fn loops_of_expensive_instructions_are_stopped() {
     ));
 }
 
-/// Keys and strings that collide, and tables with holes.
+/// Covers table keys and strings whose hashes collide, and tables with holes.
 #[test]
 fn pathological_tables_are_stopped() {
     assert_stopped(
@@ -274,7 +274,7 @@ fn bytecode_is_rejected() {
     );
 }
 
-/// Runs on a thread with a smaller stack than a core's.
+/// Runs on a thread with a smaller stack than the server's core threads have.
 #[test]
 fn deep_recursion_fails_without_crashing() {
     let work = || {
