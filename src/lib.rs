@@ -36,14 +36,14 @@
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let folder = tempfile::tempdir()?;
 //! # let folder = folder.path();
-//! // Three members, here in one process: `["10.0.0.1:7001", "10.0.0.2:7001", "10.0.0.3:7001"]`, say.
+//! // Three members in one process. In production: `["10.0.0.1:7001", "10.0.0.2:7001", "10.0.0.3:7001"]`.
 //! let addresses: Vec<String> = free();
 //! let start = |number: usize| {
 //!     Node::builder()
 //!         .dir(folder.join(number.to_string()))
 //!         .address(&addresses[number])
 //!         .peers(&addresses)
-//!         .secret("what strangers do not know")
+//!         .secret("a long random secret")
 //!         .start()
 //! };
 //! let nodes = [start(0)?, start(1)?, start(2)?];
@@ -133,14 +133,14 @@
 //! 4. [`Changes`]: a feed of key changes that can be resumed after a restart.
 //! 5. [`Watch`]: leadership, membership and connection events, and a timer that fires on the leader.
 //!
-//! With the feature `redis`, a [`Session`] is a connection of the `redis` crate, with its typed commands, pipelines
-//! and scripts.
+//! With the feature `redis`, a [`Session`] implements the `redis` crate's connection traits, so that crate's typed
+//! commands, pipelines and scripts work on it.
 //!
 //! # Internals
 //! Only what this page lists is API. The hidden modules serve the binary, the tests and the benchmarks;
 //! `ARCHITECTURE.md` describes them.
 
-// The simulator uses nothing above `node`, so its build omits those layers and saves the time to optimize them.
+// The simulator uses nothing above `node`, so its build omits those layers to save compile time.
 #![cfg_attr(feature = "sim", allow(dead_code, unused_imports))]
 
 #[cfg(not(feature = "sim"))]
@@ -179,7 +179,7 @@ pub mod storage;
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod tools;
 
-// Released module paths, for applications only: this crate uses the full ones.
+// Module paths that applications rely on, kept for compatibility. Code in this crate uses the full paths.
 #[cfg(not(feature = "sim"))]
 #[doc(hidden)]
 pub use self::{

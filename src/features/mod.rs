@@ -1,4 +1,5 @@
-//! Features beside the log: pub/sub, client-side caching, eventual databases, the change feed and `REPLICAOF`.
+//! Features beyond Raft-replicated reads and writes: pub/sub, client-side caching, eventually consistent databases, the
+//! change feed and `REPLICAOF`.
 
 pub mod changes;
 pub mod eventual;

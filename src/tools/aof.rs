@@ -1,4 +1,4 @@
-//! Reads the commands of an AOF. A transaction counts only once its `EXEC` has been read.
+//! Reads the commands of an AOF. The commands of a transaction are passed on only if its `EXEC` is in the file.
 
 use std::io::Read;
 
@@ -6,7 +6,7 @@ use crate::net::resp::{Args, Decoded, Decoder};
 
 use super::records::{InputRecord, RecordVisitor};
 
-/// Bytes that are read at a time.
+/// The size of one read from the file.
 const READ_BYTES: usize = 1 << 20;
 
 /// Calls `visit` with each command, except `MULTI` and `EXEC`. `file_offset` is the offset at which `file` starts.
@@ -60,8 +60,8 @@ struct AofReader<R> {
 }
 
 impl<R: Read> AofReader<R> {
-    /// Decodes the command or annotation at `ahead` bytes after the start. Returns its length, or `None` if the
-    /// file ends first.
+    /// Decodes the command or annotation that begins `ahead` bytes after `self.start`. Returns its length, or `None` if
+    /// the file ends first.
     fn decode(&mut self, ahead: usize) -> Result<Option<usize>, String> {
         loop {
             let rest = &self.buffer[self.start + ahead..];

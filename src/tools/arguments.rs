@@ -48,7 +48,7 @@ impl Arguments {
         }))
     }
 
-    /// The value of an option that the definition requires.
+    /// The value of an option that the tool's `clap` definition marks as required.
     ///
     /// # Errors
     /// If the option is missing.
@@ -115,7 +115,8 @@ impl Arguments {
         if !wants_tls && option("tls").is_none() {
             return Ok(endpoint);
         }
-        // Related options are taken either all with the prefix or all without it.
+        // The CA options, and likewise the client certificate options, are read as a set: the prefixed ones
+        // (`--source-cert`) if any is given, otherwise the unprefixed ones (`--cert`).
         let group = |names: &[&str]| match names.iter().any(|name| option(name).is_some()) {
             true => prefix,
             false => "--",
@@ -139,8 +140,9 @@ impl Arguments {
     }
 }
 
-/// Separates options, each joined with its value, from positional arguments. Left to itself, `clap` would take a
-/// file such as `-old.rdb` for short options, and `--` after `--pass` for the end of the options.
+/// Separates options from positional arguments, and joins each option with its value as `--name=value`. Otherwise
+/// `clap` would parse a file name such as `-old.rdb` as short options, and `--` after `--pass` as the end of the
+/// options.
 fn split_options(command: &Command, args: &[String]) -> (Vec<String>, Vec<String>) {
     let (mut options, mut positional) = (Vec::new(), Vec::new());
     let mut args = args.iter();
@@ -162,7 +164,7 @@ fn split_options(command: &Command, args: &[String]) -> (Vec<String>, Vec<String
     (options, positional)
 }
 
-/// The message of `clap`, without the arguments that may be a misplaced password.
+/// Formats a `clap` error, hiding any argument that may be a misplaced password.
 fn format_clap_error(mut error: clap::Error, positional: &[String]) -> String {
     let hidden = |text: &str| ContextValue::String(text.into());
     // Remove the tip, which would repeat the argument.
@@ -186,7 +188,8 @@ fn format_clap_error(mut error: clap::Error, positional: &[String]) -> String {
     text.trim_start_matches("error: ").trim_end().into()
 }
 
-/// An unknown option without a value that is attached to it, as in `--pass:secret` or `--passsecret`.
+/// The name of an unknown option, with any attached value stripped, such as `secret` in `--pass:secret` or
+/// `--passsecret`.
 fn option_name(arg: &str) -> &str {
     let mut parts = arg.split(|c: char| !c.is_ascii_alphanumeric() && !"-_".contains(c));
     let name = parts.next().unwrap_or_default();
@@ -213,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_the_next_argument_whatever_it_looks_like() {
+    fn an_option_takes_the_next_argument_as_its_value_even_with_a_leading_dash() {
         for value in [
             "-x", "-", "--", "--help", "-h", "--tls", "", "=a=b", "a,b c",
         ] {

@@ -31,7 +31,7 @@ For scheduled backups, set backup-dir on a node.",
     run: Run::Parsed(run),
 };
 
-/// The first major version of Redis with users.
+/// The first major version of Redis with ACL users.
 const ACL_MAJOR_VERSION_MIN: u32 = 6;
 
 fn define(command: Command) -> Command {
@@ -132,7 +132,8 @@ fn fetch_metadata(
     }
     match source.link.call(&["CONFIG", "GET", "*"])?.into_result() {
         Ok(pairs) => {
-            // After a rollback, the older release would report newer settings as left out.
+            // Save only the settings of the current cluster version. After a downgrade, the older release would report
+            // newer ones as omissions when it restores this backup.
             let info = Info::from_reply(&source.link.call(&["INFO", "raft"])?);
             let version = info
                 .text("raft_cluster_version")

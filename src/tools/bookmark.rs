@@ -15,7 +15,7 @@ use super::loader::Loader;
 use super::output::errln;
 use super::records::{InputRecord, each_record};
 
-/// Keys that are checked in one round trip.
+/// The number of keys that are checked against the target in one round trip.
 const CHECK_BATCH_KEYS: usize = 100;
 
 pub struct Bookmark {
@@ -43,8 +43,8 @@ impl Bookmark {
         })
     }
 
-    /// The offset at which to resume: 0 unless the target still has every key before the bookmark, unchanged.
-    /// Keys that come in several parts are not checked: they are sent again.
+    /// The offset at which to resume: 0 unless the target still has every key before the bookmark, unchanged. Large
+    /// keys that are read in several chunks are not checked: they are sent again.
     ///
     /// # Errors
     /// If the file or the connection fails.
@@ -71,7 +71,8 @@ impl Bookmark {
                 if entry.db != db || keys.len() == CHECK_BATCH_KEYS {
                     is_intact = target_has_all(loader, db, std::mem::take(&mut keys))?;
                 }
-                // In JSON lines the first part does not say that more follow, so it would be skipped.
+                // In JSON lines, the first chunk of a large key does not say that more follow, so resuming would skip
+                // that chunk. Start over instead.
                 is_intact &= !entry.is_continuation;
                 db = entry.db;
                 let dump = Dump {

@@ -29,7 +29,7 @@ of a Redis Cluster stands for all its masters. A difference gives status 1.",
 const RETRIES: usize = 20;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Differences that are printed. Further ones are only counted.
+/// The maximum number of differences to print. Further ones are only counted.
 const PRINTED_DIFFERENCES_MAX: u64 = 20;
 
 struct Comparison {

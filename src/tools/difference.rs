@@ -1,4 +1,4 @@
-//! Whether two copies of a key look the same to a client.
+//! Compares two copies of a key, as far as a client could tell them apart.
 //!
 //! Not compared: encodings, the order of unordered collections, a HyperLogLog's cached count, and statistics of
 //! access (idle times of keys, consumers and pending entries).
@@ -78,7 +78,7 @@ pub fn compare_dumps(
     }
 }
 
-/// A hash whose fields have all expired, but which the server has not removed yet.
+/// Whether the key is a hash whose fields have all expired, but which the server has not removed yet.
 fn is_fully_expired(dump: &Dump, now_ms: u64) -> bool {
     dump.value().is_some_and(
         |value| matches!(value.view(), ValueRef::Hash(hash) if hash.fields_at(now_ms).is_empty()),
@@ -86,7 +86,7 @@ fn is_fully_expired(dump: &Dump, now_ms: u64) -> bool {
 }
 
 impl Comparator {
-    /// 0 means no expiry.
+    /// Whether two expiry times are equal within the tolerance. 0 means no expiry.
     fn is_same_expiry(&self, left_ms: u64, right_ms: u64) -> bool {
         (left_ms == 0) == (right_ms == 0) && left_ms.abs_diff(right_ms) <= self.tolerance_ms
     }

@@ -1,4 +1,4 @@
-//! One key of a live server, as `DUMP` and the commands around it describe it.
+//! One key of a live server, read with `DUMP`, `PEXPIRETIME` or `PTTL`, and `XINFO`.
 
 use crate::data::rdb::{Dialect, RdbFormat, read_value, strip_footer, write_value};
 use crate::data::value::{EncodingLimits, StreamId, Value};
@@ -68,12 +68,13 @@ impl Dump {
         read_value(&self.content, self.dialect, &EncodingLimits::default())
     }
 
-    /// Redis before 7.0 has no stream counters. quorate has them, but dumps the format that every Redis reads.
+    /// Whether this is a stream dumped without its counters, such as `entries-added`. Redis before 7.0 has none.
+    /// quorate has them, but its `DUMP` uses the old format, which every Redis reads.
     pub fn lacks_stream_counters(&self) -> bool {
         self.content.first() == Some(&STREAM_LISTPACKS)
     }
 
-    /// Completes a stream from the replies to `XINFO STREAM` and `XINFO GROUPS`.
+    /// Fills in a stream's counters from the replies to `XINFO STREAM` and `XINFO GROUPS`.
     ///
     /// # Errors
     /// `XINFO` is forbidden.

@@ -1,7 +1,7 @@
 //! `quorate export`: a snapshot of a running node, a Redis or a Valkey, as an RDB file or as JSON lines.
 //!
 //! The server is always asked for a lossless file. For `--target` it is converted here, so that any server can be
-//! exported for any target. The snapshots of the groups of a partitioned cluster are joined into one file.
+//! exported for any target. In a cluster of several Raft groups, the groups' snapshots are joined into one file.
 
 use std::io::Write;
 
@@ -128,7 +128,7 @@ fn parse_format(arguments: &Arguments) -> Result<Format, String> {
 /// Writes the snapshot as the server sends it.
 ///
 /// # Errors
-/// Which side failed, and why. The target is not finished then.
+/// The message says whether reading or writing failed, and why. `target` is then left unfinished.
 pub fn copy_snapshot(
     source: &mut SnapshotSource,
     target: Box<dyn BackupWriter>,
@@ -174,7 +174,7 @@ fn write_converted_rdb(
     )
 }
 
-/// The line of a library's code that names it.
+/// The first line of a function library's code, which contains its name.
 fn first_line(code: &[u8]) -> String {
     let line = code.split(|byte| *byte == b'\n').next();
     line.unwrap_or_default().escape_ascii().to_string()
@@ -196,9 +196,9 @@ fn write_jsonl(
     )
 }
 
-/// Writes the output of `encode` for each item of the snapshots, as if they were one, [`Item::End`] included. The first
-/// snapshot must already be requested. Values that the reader cannot decode, such as those of modules, are omissions.
-/// Slots that no snapshot covers are recorded in the file.
+/// Concatenates the snapshots, passes each item and a final [`Item::End`] to `encode`, and writes its output to
+/// `target`. The first snapshot must already be requested. Values that the reader cannot decode, such as those of
+/// modules, are omissions. Slots that no snapshot covers are recorded in the file.
 fn transcode_snapshots(
     sources: &mut [SnapshotSource],
     mut target: Box<dyn BackupWriter>,

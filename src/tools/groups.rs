@@ -1,4 +1,5 @@
-//! Finds the groups of a partitioned cluster. A cluster of one group, or any other server, is one group with all slots.
+//! Finds the Raft groups of a *partitioned* cluster, one whose slots are divided among several groups. Any other
+//! cluster or server is treated as one group with all slots.
 
 use crate::base::slot::SlotRange;
 use crate::net::resp_client::{Endpoint, Info};
@@ -11,7 +12,7 @@ use super::outcome::Omissions;
 pub const SLOTS_CHANGED: &str =
     "the cluster was split meanwhile, or its nodes do not agree yet; try again";
 
-/// A group, and the node that a tool talks to.
+/// A Raft group's slots, and the node of that group that the tool connects to.
 #[derive(Clone)]
 pub struct Group {
     pub slots: SlotRange,
@@ -99,7 +100,7 @@ impl Group {
         }
     }
 
-    /// Adds to an error which group it is about, if there are several.
+    /// Prefixes an error with this group's slots, if the cluster has several groups.
     pub fn add_context(&self, reason: String) -> String {
         match self.slots == SlotRange::ALL {
             true => reason,
@@ -108,7 +109,7 @@ impl Group {
     }
 }
 
-/// The error for slots that a node's map gives to no group, or to two.
+/// The error for slots that a node's slot map assigns to no group, or to two.
 pub fn unknown_owner_error(node: &Endpoint, slots: SlotRange) -> String {
     format!("{node} does not know which group serves slots {slots}: {SLOTS_CHANGED}")
 }

@@ -133,7 +133,8 @@ pub fn into_directory(
         return Err(with_path(&text).into());
     }
     let (mut source, filter) = open()?;
-    // The path of a Unix socket must be short, and only this user may connect.
+    // Put the node's Unix socket in a private temporary directory: its path must be short, and only this user may
+    // connect.
     let private = tempfile::Builder::new()
         .permissions(PermissionsExt::from_mode(0o700))
         .tempdir();
@@ -176,7 +177,7 @@ fn remove_failed_import(directory: &Path, keeps_directory: bool) {
     }
 }
 
-/// A source that was checked as far as possible. Nothing has been written yet.
+/// The source of an import: files that have been validated to the end, or a connected live server.
 pub enum Source {
     Files(Vec<Input>, Box<Prescan>),
     Live(Servers),

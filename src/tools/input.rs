@@ -30,7 +30,7 @@ pub struct Input {
     is_buffered_pipe: bool,
     /// Set for an AOF that a manifest lists. Any other empty input is an error.
     pub may_be_empty: bool,
-    /// Keys of other slots are not loaded.
+    /// The slots to load from this file. Keys in other slots are skipped.
     pub slots: SlotRange,
 }
 

@@ -127,8 +127,8 @@ fn write_bytes(bytes: &[u8], out: &mut Vec<u8>) {
     out.push(b'"');
 }
 
-/// Writes a JSON member name. Names must be text, so binary ones are escaped. With `escapes`, backslashes are escaped
-/// too.
+/// Writes a JSON member name. Names must be text, so binary ones are escaped. `escapes` means that the line has such a
+/// name, and backslashes in its other names must then be escaped too.
 fn write_name(bytes: &[u8], escapes: bool, out: &mut Vec<u8>) {
     match std::str::from_utf8(bytes) {
         Ok(name) if escapes => write_bytes(name.replace('\\', "\\\\").as_bytes(), out),

@@ -31,7 +31,8 @@ const MEMBERS: [&str; 11] = [
     "end",
 ];
 
-/// The value that the reader gives `"escaped"` in a line with legacy names; see [`legacy_name`].
+/// A marker that the reader stores in a line's `"escaped"` member if its names use the legacy escaping; see
+/// [`legacy_name`].
 const LEGACY_ESCAPES: &str = "legacy";
 
 /// Calls `visit` with the keys and function libraries of a file. Returns its length.
@@ -214,7 +215,8 @@ fn parse_bytes(json: &Json) -> Option<Vec<u8>> {
     }
 }
 
-/// Decodes a name exported by release 1286908, which escaped only non-UTF-8 names and did not set `"escaped"`.
+/// Decodes a name exported by the release of commit `1286908`, which escaped only non-UTF-8 names and did not set
+/// `"escaped"`.
 fn legacy_name(name: &str) -> Option<Vec<u8>> {
     let bytes = unescape(name)?;
     (std::str::from_utf8(&bytes).is_err() && bytes.escape_ascii().to_string() == name)

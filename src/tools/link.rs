@@ -18,12 +18,13 @@ impl Link {
     pub fn connect(endpoint: Endpoint, timeout: Duration) -> Result<Link, String> {
         let client = endpoint.connect(timeout)?;
         let mut link = Link { endpoint, client };
-        // Every user may send `HELLO`, unlike `CLIENT SETNAME`. A server that rejects it does not need the name.
+        // Every user may send `HELLO`, unlike `CLIENT SETNAME`. Ignore an error reply: only quorate uses the name, to
+        // recognize its tools.
         link.call(&["HELLO", "2", "SETNAME", TOOL_NAME])?;
         Ok(link)
     }
 
-    /// Sends a command. An error reply is a [`Reply`].
+    /// Sends a command. An error reply is returned as `Ok`; `Err` means that the connection failed.
     pub fn call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Result<Reply, String> {
         let reply = self.client.call(args);
         reply.map_err(|error| format!("{}: {error}", self.endpoint))
@@ -81,7 +82,7 @@ fn parse_slot_range(range: &Reply, seed: &Endpoint) -> Option<SlotOwner> {
             .filter(|slot| *slot < SLOTS)
     };
     let (start, end) = (slot(start)?, slot(end)?);
-    // A certificate names the host, not its address.
+    // With TLS, prefer the hostname: the certificate names the host, not its IP address.
     let name = rest.get(1).and_then(|more| more.field("hostname"));
     let host = name.filter(|_| seed.tls.is_some()).unwrap_or(host).text();
     let host = match &host[..] {

@@ -26,7 +26,8 @@ pub struct Loader {
     pub sent_keys: u64,
     expired_keys: u64,
     filtered_keys: u64,
-    /// Whether the current key is being imported. A large key arrives in several parts, and the first one decides.
+    /// Whether the current key is being imported. A large key arrives in several chunks, and this is decided at the
+    /// first one.
     is_key_admitted: bool,
     evicted_keys_at_start: Option<u64>,
     payload: Vec<u8>,
@@ -68,7 +69,7 @@ impl Loader {
         Ok(false)
     }
 
-    /// Loads a key in RDB form, or the next part of one.
+    /// Loads a key in RDB form, or the next chunk of a large key.
     ///
     /// # Errors
     /// If the value is corrupt, or the pipeline fails.
@@ -79,7 +80,7 @@ impl Loader {
         if !self.is_key_admitted {
             return Ok(());
         }
-        // The key must not expire between two parts.
+        // Set the expiry only with the last chunk, so that the key cannot expire while it is being loaded.
         let expires_at_ms = if entry.has_more {
             0
         } else {
@@ -136,7 +137,7 @@ impl Loader {
         self.restore(key, expires_at_ms, Dialect::Redis)
     }
 
-    /// Most keys are strings, and `SET` is cheaper than `RESTORE`.
+    /// Sends a string with `SET`, which is cheaper than `RESTORE`. Most keys are strings.
     fn set(&mut self, key: &[u8], expires_at_ms: u64, text: &[u8]) -> Result<(), String> {
         let mut digits = itoa::Buffer::new();
         match expires_at_ms {

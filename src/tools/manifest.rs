@@ -26,7 +26,7 @@ pub fn find(path: &Path) -> Result<Option<PathBuf>, String> {
     let items = fs::read_dir(path)
         .map_err(|error| with_path(&error))?
         .flatten();
-    // Redis writes a new manifest under this name, and then renames it.
+    // Skip `temp-*` files: Redis writes a new manifest under such a name, and then renames it.
     let items = items.filter(|item| !item.file_name().as_encoded_bytes().starts_with(b"temp-"));
     let mut manifests = items
         .map(|item| item.path())
@@ -118,8 +118,8 @@ impl ManifestEntry {
     }
 }
 
-/// Finds a non-empty increment in the manifest's folder that is newer than all listed ones: the only sign of a manifest
-/// that was truncated between two lines.
+/// Finds a non-empty incremental AOF file in the manifest's folder that is newer than all listed ones. Such a file is
+/// the only sign of a manifest that was truncated between two lines.
 fn unlisted_increment(manifest: &Path, listed: &[ManifestEntry]) -> Option<String> {
     let prefix = manifest.file_stem()?.to_str()?;
     let increments = listed

@@ -105,7 +105,7 @@ fn print_completions(arguments: &Arguments) -> Result<(), Failure> {
     };
     let directives: Vec<Arg> = help::entries().iter().map(completed).collect();
     let mut tools: Vec<&Tool> = TOOLS.iter().collect();
-    // For zsh, the case of `check-config` must come last.
+    // In the zsh script, the `case` arm of `check-config` must come last: `adapt_completions` makes it the catch-all.
     tools.sort_by_key(|tool| matches!(tool.run, Run::ServerArguments(_)));
     let tools = tools.into_iter().map(|tool| match tool.run {
         Run::Parsed(_) => tool.command(),
@@ -113,7 +113,7 @@ fn print_completions(arguments: &Arguments) -> Result<(), Failure> {
     });
     let mut command = server_command().args(&directives).subcommands(tools);
     let shell: Shell = arguments.positional[0].parse()?;
-    // The generator panics if a write fails.
+    // Generate into a buffer, because `clap_complete` panics if a write fails.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut command, "quorate", &mut script);
     write_stdout(adapt_completions(shell, &String::from_utf8_lossy(&script)).as_bytes());
@@ -180,7 +180,7 @@ fn render_man_page(tool: Option<&Tool>) -> io::Result<Vec<u8>> {
     };
     let mut page = Vec::new();
     let man = Man::new(command).source(format!("quorate {VERSION}"));
-    // An empty date would shift the title's other fields.
+    // Use roff's zero-width character as the date: an empty one would shift the other fields of the title line.
     man.date("\\&").render(&mut page)?;
     let page = String::from_utf8_lossy(&page).replace(".SH EXTRA", ".SH NOTES");
     Ok(page.into_bytes())

@@ -20,14 +20,14 @@
 //!
 //! Invariants
 //! - A file is validated to its end before any of it is written to the target.
-//! - What cannot be transferred is counted and named, and does not stop the rest. The exit status is then not 0
-//!   (`outcome.rs`).
-//! - A tool covers every group of a partitioned cluster (`groups.rs`), or fails.
+//! - Data that cannot be transferred (an *omission*) is counted and reported, and the rest is still transferred. The
+//!   exit status is then not 0 (`outcome.rs`).
+//! - A tool covers every Raft group of a cluster that has several (`groups.rs`), or fails.
 //! - A tool's `clap` definition is the one source of its parser, help, completions and man page. The server's own
 //!   arguments follow Redis' rules, which `clap` cannot express; `base/config` parses them.
 //! - All messages go through `output.rs`, which survives a closed pipe and redacts passwords.
 //!
-//! Not done here: continuous replication (`features/replicaof/`), and the file format (`data/rdb/`).
+//! Continuous replication is in `features/replicaof/`, and the RDB format in `data/rdb/`.
 
 mod aof;
 mod arguments;
@@ -179,7 +179,7 @@ fn exit_code(program: &str, result: Result<(), Failure>) -> ExitCode {
     }
 }
 
-/// Whether the server could start with `word` as its configuration file. Only options may follow that.
+/// Whether the server could start with `word` as its configuration file. The file name may be followed only by options.
 fn is_config_file(word: &str, rest: &[String]) -> bool {
     let Ok(file) = fs::metadata(word) else {
         return false;

@@ -77,7 +77,8 @@ pub fn with_two_servers(command: Command) -> Command {
     ))
 }
 
-/// As [`with_server`], for files. Scripts pass the same connection options to every tool, so they are accepted.
+/// Like [`with_server`], for a tool that only reads files. Connection options are accepted but hidden, because scripts
+/// pass the same ones to every tool.
 pub fn without_server(command: Command) -> Command {
     let unused = connection_args()
         .into_iter()
@@ -104,7 +105,8 @@ fn connection_options(prefix: &str, variable: &str, heading: &'static str) -> Ve
     options.map(|arg| arg.help_heading(heading)).collect()
 }
 
-/// Values for help and completion. Any other is accepted too, and left to the tool to validate.
+/// A `clap` value parser that lists values for help and completion only. Any other value is accepted too, and left to
+/// the tool to validate.
 #[derive(Clone)]
 pub struct Choices(pub Vec<&'static str>);
 

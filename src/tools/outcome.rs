@@ -9,13 +9,13 @@ use super::output::errln;
 /// The flag that accepts omissions.
 pub const ALLOW_PARTIAL: &str = "--allow-partial";
 
-/// Examples that are printed for each reason.
+/// The maximum number of examples printed for each reason for an omission.
 const EXAMPLES_MAX: usize = 10;
 
 /// Maximum number of distinct reasons. Error replies may quote a key, so there is no natural bound.
 const REASONS_MAX: usize = 100;
 
-/// Bytes of a key that are printed.
+/// The length to which a key is truncated in messages.
 const KEY_BYTES_MAX: usize = 128;
 
 /// Why a tool's status is not 0.
@@ -65,7 +65,7 @@ pub struct Omissions {
 }
 
 impl Omissions {
-    /// Records one omission. `example` is called for the first few of a reason.
+    /// Records one omission. `example` is called only for the first `EXAMPLES_MAX` omissions with this reason.
     pub fn add(&mut self, reason: &str, example: impl FnOnce() -> String) {
         let is_kept = self.reasons.len() < REASONS_MAX || self.reasons.contains_key(reason);
         let reason = if is_kept { reason } else { "other reasons" };

@@ -1,7 +1,7 @@
 //! Standard output and standard error of the tools. Unlike `println!`, nothing here panics.
 //!
-//! A closed pipe ends the output, not the tool: `quorate cutover .. | head -1` must not stop halfway, and the exit
-//! status stays that of the work.
+//! A closed pipe ends the output, not the tool: `quorate cutover .. | head -1` must not stop halfway, and the closed
+//! pipe does not affect the exit status.
 
 use std::fmt;
 use std::io::{ErrorKind, Write, stderr, stdout};

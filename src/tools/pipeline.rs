@@ -1,5 +1,5 @@
-//! Sends commands to a server in pipelined batches, and collects their errors. In a partitioned cluster each
-//! command goes to the leader of its key's group.
+//! Sends commands to a server in pipelined batches, and collects their errors. In a cluster of several Raft groups,
+//! each command goes to the leader of its key's group.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -58,7 +58,7 @@ pub struct Pipeline {
     batch_bytes: usize,
     input_offset: u64,
     in_flight: VecDeque<Batch>,
-    /// The selected database: now, and at the start of the batch that is being filled.
+    /// The currently selected database. `batch_db` is the one selected at the start of the batch that is being filled.
     db: u64,
     batch_db: u64,
     /// For each database tried so far, whether the server has it.
@@ -169,7 +169,7 @@ impl Pipeline {
     }
 
     /// Runs a command after all queued ones, and returns its reply. The command goes to the first group, which owns the
-    /// cluster's catalog.
+    /// cluster's functions, users and settings.
     ///
     /// # Errors
     /// As [`Pipeline::push`].
@@ -222,7 +222,8 @@ impl Pipeline {
         order.into_iter().map(reply).collect()
     }
 
-    /// Queues a command whose first argument is its only key. The next [`Pipeline::call`] at the latest sends it.
+    /// Queues a command whose first argument is its only key. It is sent when the batch is full, or by the next
+    /// [`Pipeline::call`].
     ///
     /// # Errors
     /// If the connection fails, or the server replies with one of the `FATAL_ERRORS`.

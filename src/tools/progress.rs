@@ -1,4 +1,4 @@
-//! Progress output: one line that is redrawn on a terminal, and a periodic line elsewhere.
+//! Progress output: on a terminal, one line that is redrawn; otherwise, a new line at intervals.
 
 use std::io::{IsTerminal, stderr};
 use std::time::{Duration, Instant};
@@ -34,7 +34,7 @@ impl Progress {
     /// Reports the keys and bytes processed so far.
     #[inline]
     pub fn update(&mut self, keys: u64, bytes: u64) {
-        // Reading the clock would cost more than processing a typical key.
+        // Check the time only every 1024 keys: reading the clock costs more than processing a typical key.
         if keys.is_multiple_of(1024) {
             self.update_batch(keys, bytes);
         }

@@ -1,6 +1,6 @@
-//! Replays the commands of an AOF in this process, so that the target gets only the state they lead to.
+//! Replays the commands of an AOF in this process, so that only the resulting state is sent to the target.
 //!
-//! Nothing expires during the replay, as when Redis loads: a later command may renew or remove the expiry.
+//! Nothing expires during the replay, as when Redis loads an AOF: a later command may renew or remove the expiry.
 
 use std::sync::Arc;
 

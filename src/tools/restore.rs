@@ -1,5 +1,5 @@
 //! `quorate restore`: loads a backup, with its users and cluster-wide settings, into a new data directory or an empty
-//! cluster. The backup of a partitioned cluster is a file for each group.
+//! cluster. A cluster of several Raft groups has one backup file per group.
 
 use std::path::{Path, PathBuf};
 
@@ -100,7 +100,8 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     }
 }
 
-/// Lets `--cluster-recover --as-group` check that the directory has the slots of its group.
+/// Records the restored slots in the directory, so that `--cluster-recover --as-group` can check that they match the
+/// group's.
 fn record_slots(directory: &str, slots: SlotRange) -> Result<(), String> {
     let text = slots.to_string();
     replace_file(Path::new(directory), RESTORED_SLOTS_FILE, text.as_bytes())
@@ -233,7 +234,8 @@ fn apply_metadata(
         let rules = rules.split(|byte| *byte == b' ');
         let command: Vec<&[u8]> = reset.into_iter().chain(rules).collect();
         if let Some(error) = call_for_error(node, &command)? {
-            // Disable the user. Otherwise the default user would keep a new node's unrestricted access.
+            // The rules were rejected, so disable the user. Otherwise the default user would keep a new node's
+            // unrestricted access.
             if let Some(error) = call_for_error(node, &reset)? {
                 let name = name.escape_ascii();
                 return Err(format!(

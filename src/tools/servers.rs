@@ -1,5 +1,5 @@
-//! Reads the keys of a live server, or of all masters of a Redis Cluster or a partitioned cluster, with ordinary
-//! commands.
+//! Reads the keys of a live server, or of all masters of a Redis Cluster or of a quorate cluster with several Raft
+//! groups, with ordinary commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,7 +22,7 @@ const BATCH_KEYS_INITIAL: usize = 8;
 const BATCH_KEYS_MAX: usize = 500;
 const BATCH_BYTES: usize = 4 << 20;
 
-/// Databases that are probed with `SELECT` if `INFO` is forbidden.
+/// The maximum number of databases to probe with `SELECT` if `INFO` is forbidden.
 const PROBED_DATABASES_MAX: u64 = 4096;
 
 type Libraries = BTreeMap<String, Vec<u8>>;
@@ -224,7 +224,8 @@ impl Servers {
         let mut libraries = BTreeMap::new();
         for master in &mut self.masters {
             let listed = master.link.call(&["FUNCTION", "LIST", "WITHCODE"])?;
-            // Functions require Redis 7.0. If such a server does not know the command, the command was renamed.
+            // Before Redis 7.0, "unknown command" means that there are no functions. From 7.0 on (`has_pexpiretime`),
+            // it means that `FUNCTION` was renamed.
             if let Reply::Error(reason) = &listed
                 && (master.has_pexpiretime || !reason.starts_with("ERR unknown command"))
             {
@@ -288,7 +289,7 @@ impl Servers {
         Ok(Some(keys))
     }
 
-    /// For each key, whether `EXISTS` confirms it.
+    /// For each key, whether it exists.
     ///
     /// # Errors
     /// If a connection fails.
@@ -350,7 +351,7 @@ impl Servers {
         Ok(found)
     }
 
-    /// Calls `visit` with every master that has the database and some of the keys, and with their indexes.
+    /// Calls `visit` for each master that has the database and owns some of `keys`, with the indexes of those keys.
     fn for_each_master(
         &mut self,
         db: u64,

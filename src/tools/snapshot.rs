@@ -1,7 +1,7 @@
 //! Asks a server for a snapshot with `SYNC`, and finds out what the snapshot will lack.
 //!
-//! A user needs only `+sync +replconf`, and `+cluster|slots` in a partitioned cluster. Every other command here may be
-//! refused.
+//! A user needs only `+sync +replconf`, and `+cluster|slots` in a cluster of several Raft groups. Every other command
+//! here may be refused.
 
 use std::time::Duration;
 
@@ -26,13 +26,14 @@ const GROUP_TIMEOUT: Duration = Duration::from_secs(20);
 /// The error when `--allow-partial` has skipped every Raft group.
 pub const NO_GROUP_ERROR: &str = "no group could be read";
 
-/// The newest Valkey whose files are read.
+/// The newest Valkey release whose RDB files this build can read.
 const VALKEY_RELEASE: &str = "9.2.0";
 
 /// Bytes of an RDB file's magic and version.
 const HEADER_BYTES: usize = 9;
 
-/// A prefix of this length contains the whole [`SLOTS_FIELD`]. Every snapshot of a quorate node is longer.
+/// The number of leading bytes to read so as to get the whole [`SLOTS_FIELD`]. Every snapshot of a quorate node is
+/// longer.
 const SLOTS_HEADER_BYTES: usize = 48;
 
 /// The RDB type of a stream without counters and active times.
@@ -158,7 +159,7 @@ impl SnapshotSource {
             .call(&["REPLCONF", EVENTUAL_DATABASES_QUERY, "?"])?
         {
             Reply::Error(_) => String::new(),
-            // An older release accepts every option.
+            // An older quorate release replies `OK` to any `REPLCONF` option.
             reply if reply.bytes() == b"OK" => {
                 source.product = Product::OlderQuorate;
                 let reply = source.link.call(&["CONFIG", "GET", "eventual-databases"])?;
@@ -258,7 +259,7 @@ impl SnapshotSource {
     /// The server refuses, sends no file that this build reads, or one with other slots than the group's.
     pub fn sync(&mut self, accepts_valkey_dialect: bool) -> Result<u16, String> {
         if accepts_valkey_dialect && self.product == Product::Other {
-            // Redis refuses the option.
+            // Ignore the reply: Redis rejects this Valkey option.
             self.link.call(&["REPLCONF", "version", VALKEY_RELEASE])?;
         }
         let with_endpoint =

@@ -65,7 +65,8 @@ impl Builder {
         self.setting("cluster-peers", &join_addresses(peers))
     }
 
-    /// Sets how many of the [`peers`](Builder::peers) must be present to bootstrap. The default is all of them.
+    /// Sets how many of the [`peers`](Builder::peers) must be reachable to bootstrap the cluster. The default is all of
+    /// them.
     pub fn expect(self, count: usize) -> Builder {
         self.setting("expect", &count.to_string())
     }
@@ -144,7 +145,7 @@ impl Builder {
         if let Some(error) = self.error {
             return Err(Fatal::Setup(error));
         }
-        // No port for clients unless one is given.
+        // Port 0 disables the client listener, unless a later setting overrides it.
         let mut pairs = vec![("port", "0".to_string())];
         match self.address {
             Some(text) => {

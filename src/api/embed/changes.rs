@@ -31,7 +31,7 @@ use crate::features::changes::{ChangeSet, Consumer, Gone};
 /// assert_eq!(set.changes[0].key.as_deref(), Some(&b"greeting"[..]));
 /// assert_eq!(set.changes[0].event, "set");
 ///
-/// // Later, or elsewhere.
+/// // Resume after that index, later or on another node.
 /// let mut rest = node.changes(set.index + 1)?;
 /// node.execute(["DEL", "greeting"]).wait()?;
 /// assert_eq!(rest.next().ok_or("the node has stopped")??.changes[0].event, "del");
@@ -43,12 +43,14 @@ use crate::features::changes::{ChangeSet, Consumer, Gone};
 /// An error reports a gap: the changes are older than `change-feed-size` retains, or the node has installed another
 /// node's checkpoint. The error gives the index at which the feed resumes. Re-read the keys before continuing.
 ///
-/// In a partitioned cluster each group has a separate feed, which only its nodes serve. A change without a key and with
-/// the event `split:SLOT` means that the slots from `SLOT` on have moved to the group `SLOT`. Nodes of the new group
-/// then emit `group:SLOT`. To read the other group's feed, request the split's index from one of its nodes.
+/// In a cluster that is sharded over several Raft groups, each group has a separate feed, which only its nodes serve. A
+/// change without a key and with the event `split:SLOT` means that the slots from `SLOT` on have moved to a new group,
+/// whose id is `SLOT`. Nodes of the new group then emit `group:SLOT`. To read the other group's feed, request the
+/// split's index from one of its nodes.
 ///
-/// Writes acknowledged at `low` or `medium` may be lost if the machines of a quorum crash. The log then reuses their
-/// indexes for other changes. A forced recovery, in contrast, is reported as [`Gone`] from cluster version 3 on.
+/// Writes acknowledged at durability `low` or `medium` may be lost if the machines of a quorum crash. The log then
+/// reuses their indexes for other changes. A forced recovery, in contrast, is reported as [`Gone`] from cluster version
+/// 3 on.
 pub struct Changes {
     consumer: Consumer,
     sets: VecDeque<ChangeSet>,

@@ -50,6 +50,7 @@ use crate::server::inprocess::{Error, Reply, parse};
 /// process, it does so on every node and at every restart, until `skip-scripts-of-entry` names its log entry.
 pub struct Command {
     name: String,
+    /// The number of arguments after the name, and whether more are allowed.
     arity: (usize, bool),
     keys: Keys,
     flags: Flags,

@@ -1,4 +1,5 @@
-//! `maxmemory` of an embedded node. The test binary is the application, with the system allocator.
+//! Tests of `maxmemory` in an embedded node. The test binary acts as the host application, and uses the system
+//! allocator.
 
 use std::hint::black_box;
 use std::ops::Range;

@@ -2,7 +2,7 @@
 //!
 //! Its paths and signatures are stable across releases (`tests/it/releases/paths.rs`).
 //!
-//! Not done here: starting the threads (`assembly`), and carrying calls to the cores (`inprocess`).
+//! `server::assembly` starts the node's threads, and `server::inprocess` passes calls to the cores.
 
 mod builder;
 mod changes;

@@ -55,8 +55,8 @@ impl Node {
     }
 
     /// Executes a command, given as its name and arguments. All server commands are allowed, except those that act on a
-    /// connection (`QUIT`, `CLIENT REPLY`) or the process (`SHUTDOWN`), or that need a [`Session`] (`MULTI`, `SELECT`,
-    /// ..).
+    /// connection (`QUIT`, `CLIENT REPLY`) or the process (`SHUTDOWN`), or that need a [`Session`] (such as `MULTI` and
+    /// `SELECT`).
     ///
     /// Concurrent calls are unordered. A call made after another has completed is ordered after it; at `linearizable`,
     /// this also holds across nodes. Costs O(argument bytes) on the calling thread, plus the command's cost on its
@@ -134,13 +134,14 @@ impl Node {
     }
 
     /// Waits, without a timeout, until this node can serve requests: it has its data, it is the leader or in contact
-    /// with one, a `linearizable` read succeeds, and its eventual databases are loaded.
+    /// with one, a `linearizable` read succeeds, and its eventually consistent databases are loaded.
     pub fn ready(&self) -> Ready {
         Ready::new(self.clone())
     }
 
-    /// Whether the node is catching up after its start, or has no catalog yet. Clients may then get `-LOADING` even
-    /// though the application's reads succeed. The result may be slightly stale.
+    /// Whether the node is catching up after its start, or has not loaded the catalog (replicated settings and users)
+    /// yet. Clients may then get `-LOADING` even though the application's reads succeed. The result may be slightly
+    /// stale.
     pub(crate) fn is_loading(&self) -> bool {
         self.0.node_state.is_loading()
     }
@@ -180,8 +181,8 @@ impl Node {
     /// Reads the change feed from the log index `from`, or from now on if that is 0: see [`Changes`].
     ///
     /// # Errors
-    /// [`Error::Command`] if `change-feed-size` is 0, or if `from`, which encodes its group, belongs to a split-off
-    /// group that this node is not in.
+    /// [`Error::Command`] if `change-feed-size` is 0, or if `from` is an index of another Raft group, which has split
+    /// off from this node's group. (An index encodes its group.)
     pub fn changes(&self, from: u64) -> Result<Changes, Error> {
         let disabled = || {
             let text = "ERR the change feed is disabled: set change-feed-size";

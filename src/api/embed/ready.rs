@@ -45,8 +45,8 @@ impl Future for Ready {
 }
 
 impl Node {
-    /// Checks readiness with a read at `level` in a replicated database, and with a read in an eventual database if
-    /// there is one.
+    /// Checks readiness with a read at `level` in a replicated database, and with a read in an eventually consistent
+    /// database if there is one.
     ///
     /// # Errors
     /// Returns the first error of a read.
@@ -54,14 +54,14 @@ impl Node {
         let mut eventual = self.eventual_databases().await?;
         while let Some(db) = (0..DATABASES).find(|db| !eventual.contains(db)) {
             probe_database(&self.session().at(level), db).await?;
-            // A restarted node may have learned the setting only during that read.
+            // A restarted node may have learned `eventual-databases` only during that read, so check it again.
             eventual = self.eventual_databases().await?;
             if !eventual.contains(&db) {
                 break;
             }
         }
         if let Some(db) = eventual.first() {
-            // Each core is notified separately that the initial sync has ended.
+            // Each core is notified separately that the initial sync from other nodes has ended, so probe them all.
             for session in self.session_per_shard() {
                 probe_database(&session, *db).await?;
             }

@@ -19,7 +19,7 @@ use super::map::{Codec, CodecError, MessagePack};
 /// use quorate::{Command, Node, Reply, State};
 /// use serde::{Deserialize, Serialize};
 ///
-/// /// Who waits for which room.
+/// /// The queue of guests for each room.
 /// #[derive(Default, Clone, Serialize, Deserialize)]
 /// struct Hotel {
 ///     waiting: BTreeMap<u32, VecDeque<String>>,
@@ -57,8 +57,8 @@ use super::map::{Codec, CodecError, MessagePack};
 /// ```
 ///
 /// Every node holds the value in memory as a Rust value, and serializes it when a checkpoint or another node needs it.
-/// Generic commands treat it like any other value: `EXPIRE`, `DEL`, `RENAME`, `COPY`, `WATCH`, `DUMP` and `SCAN ..
-/// TYPE` work, and the `maxmemory` policy may evict it. Typed commands such as `GET` reply `WRONGTYPE`.
+/// Generic commands treat it like any other value: `EXPIRE`, `DEL`, `RENAME`, `COPY`, `WATCH`, `DUMP` and `SCAN` with
+/// `TYPE` work, and the `maxmemory` policy may evict it. Typed commands such as `GET` reply `WRONGTYPE`.
 ///
 /// Equal states must serialize to equal bytes: a `BTreeMap` does, but a `HashMap` does not. Serializing a value blocks
 /// its core, so keep values under about 10 MB and spread larger data over several keys.
@@ -95,7 +95,7 @@ pub trait State: Default + Clone + Serialize + DeserializeOwned + Send + 'static
     /// must be the same in all versions of the type.
     ///
     /// # Errors
-    /// As [`State::encode`].
+    /// The same as for [`State::encode`].
     fn digest(&self) -> Result<Vec<u8>, CodecError> {
         self.encode()
     }

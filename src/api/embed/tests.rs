@@ -197,7 +197,7 @@ fn dropped_calls_are_released_and_block_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let node = start_standalone(folder.path(), 1);
     let session = node.session();
-    // This call never completes, but its slot must be released anyway.
+    // This call never completes, but the core must still release it once it is dropped.
     let mut endless = session.execute(["WAIT", "1", "0"]);
     assert!(poll_once(&mut endless).is_pending());
     let mut queued = session.execute(["SET", "never", "1"]);
@@ -209,7 +209,7 @@ fn dropped_calls_are_released_and_block_nothing() {
     assert!(poll_once(&mut endless).is_pending());
     let mut standalone = node.execute(["WAIT", "1", "0"]);
     assert!(poll_once(&mut standalone).is_pending());
-    // Calls are dequeued in order: once this one completes, the core has the others.
+    // Calls are dequeued in order: once this one completes, the core has dequeued the earlier ones.
     node.execute(["PING"]).wait().unwrap();
     let dropped = [&queued, &endless, &standalone].map(|call| match &call.stage {
         Stage::Sent(_, pending) => Arc::downgrade(pending),
@@ -500,7 +500,7 @@ fn ready_waits_for_eventual_databases() {
     }
 }
 
-/// Without a checkpoint, the restarted node learns from the log that database 0 is eventual.
+/// Without a checkpoint, the restarted node learns only from the log that database 0 is eventually consistent.
 #[test]
 fn calls_right_after_a_restart_do_not_bypass_an_eventual_database() {
     let cluster = Cluster::new(2);

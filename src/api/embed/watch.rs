@@ -28,8 +28,8 @@ pub enum Event {
     Votes(String, bool),
     /// A member has been removed.
     Removed(String),
-    /// The interval of [`Watch::every`] has elapsed, and this node is the leader. In a partitioned cluster, only the
-    /// first group's leader gets ticks.
+    /// The interval of [`Watch::every`] has elapsed, and this node is the leader. In a cluster of several Raft groups,
+    /// only the leader of the group that owns slot 0 gets ticks.
     Tick,
     /// A client has connected, with this `CLIENT ID` and address. See [`Watch::connections`].
     Connected(u64, String),
@@ -49,7 +49,7 @@ pub enum Event {
 /// ```no_run
 /// # use std::time::Duration;
 /// # let node = quorate::Node::builder().start().unwrap();
-/// // Once a minute, on the node that leads.
+/// // Once a minute, on the leader.
 /// for event in node.watch().every(Duration::from_secs(60)) {
 ///     if event == quorate::Event::Tick {
 ///         println!("time to tidy up");

@@ -1,8 +1,8 @@
 //! Origin and authentication checks for HTTP requests.
 //!
-//! A browser sends requests on behalf of any page, so cross-origin requests are rejected. `Sec-Fetch-Site` and
-//! `Origin` reveal them, and `Host` reveals DNS rebinding. A page cannot send `PUT` or `DELETE` to another origin
-//! without a preflight, nor a JSON content type, which `POST` requires.
+//! A browser sends requests on behalf of any page, so cross-origin requests are rejected. They are detected by the
+//! `Sec-Fetch-Site` and `Origin` headers, and DNS rebinding by `Host`. Without a CORS preflight, a page cannot send
+//! `PUT` or `DELETE` to another origin, nor the JSON content type that `POST` requires here.
 //!
 //! A remote client must give a user name and a password, even if it connects through a proxy on this machine.
 

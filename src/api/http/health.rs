@@ -49,7 +49,8 @@ async fn not_ready_reason(state: &HttpState, leader: bool, linearizable: bool) -
     if let Some(reason) = cluster.failure {
         return Some(format!("failed: {reason}"));
     }
-    // Until a node has caught up once, a stale read may succeed in a state from before its restart.
+    // After a restart, a stale read can succeed on outdated data. So probe with a linearizable read until the node has
+    // caught up once.
     let must_catch_up = cluster.has_quorum && !state.has_caught_up.get();
     let level = match linearizable || must_catch_up {
         true => Consistency::Linearizable,

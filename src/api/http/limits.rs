@@ -27,8 +27,8 @@ pub const HTTP_KEEPALIVE_S: u64 = 15;
 /// The timeout of a readiness probe. Kubernetes waits one second.
 pub const HTTP_PROBE_TIMEOUT_MS: u64 = 900;
 
-/// Maximum number of command requests that execute concurrently: enough to share an fsync, and few enough to hold
-/// replies of many megabytes.
+/// Maximum number of command requests that execute concurrently: enough for their writes to share an fsync, and few
+/// enough that replies of many megabytes fit in memory.
 pub const HTTP_CONCURRENCY_MAX: usize = 16;
 
 /// Maximum number of commands in one request. Each has about 500 bytes of overhead.

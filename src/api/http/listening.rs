@@ -1,4 +1,4 @@
-//! The sockets of `http-bind`, which has the syntax of `bind`.
+//! Opens the listening sockets for the `http-bind` setting, which has the same syntax as `bind`.
 
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
@@ -63,7 +63,7 @@ fn bind(address: SocketAddr, has_ipv4: bool) -> io::Result<TcpListener> {
     Ok(socket.into())
 }
 
-/// Whether this machine has no such address, or none of its family.
+/// Whether a bind failed because this machine lacks the address, or does not support its address family.
 fn is_address_unavailable(error: &io::Error) -> bool {
     let code = error.raw_os_error();
     matches!(code, Some(libc::EADDRNOTAVAIL | libc::EAFNOSUPPORT))

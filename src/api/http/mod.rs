@@ -17,8 +17,8 @@
 //! Invariants
 //! - The engine performs all data access on behalf of an ACL user. Only the two probes of `health.rs` need no
 //!   authentication.
-//! - A user who may run a command may run it over HTTP. The extras that HTTP adds (version, TTL) need no further
-//!   permissions.
+//! - A user who may run a command over RESP may also run it over HTTP. The metadata that HTTP adds to a response (key
+//!   version, TTL) needs no further permissions.
 //! - Request data and unread response data are bounded in size and time.
 //! - The thread may stop at any time: the engine does not wait for it.
 //!

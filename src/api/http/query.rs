@@ -116,7 +116,7 @@ impl RequestOptions {
 /// # Errors
 /// A `%` is not followed by two hex digits.
 pub fn percent_decode(text: &str) -> Result<Vec<u8>, HttpError> {
-    // The library would pass a malformed escape through.
+    // Validate first: the `percent_encoding` crate leaves a malformed escape unchanged instead of failing.
     let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
     match text.split('%').skip(1).all(is_escape) {
         true => Ok(percent_encoding::percent_decode_str(text).collect()),

@@ -35,8 +35,8 @@ fn security_headers() -> [(HeaderName, &'static str); 6] {
 /// An endpoint, selected by the request path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Route {
-    Alive,
-    Ready,
+    Liveness,
+    Readiness,
     Metrics,
     Console,
     OpenApi,
@@ -50,8 +50,8 @@ enum Route {
 impl Route {
     fn from_path(path: &str) -> Option<Route> {
         Some(match path {
-            "/healthz" => Route::Alive,
-            "/readyz" => Route::Ready,
+            "/healthz" => Route::Liveness,
+            "/readyz" => Route::Readiness,
             "/" => Route::Console,
             "/metrics" => Route::Metrics,
             "/v1/openapi.json" => Route::OpenApi,
@@ -127,10 +127,10 @@ async fn route(
         return Err(error.with_header(header::ALLOW, endpoint.methods()));
     }
     let query = Query::parse(parts.uri.query())?;
-    if matches!(endpoint, Route::Alive | Route::Ready) {
+    if matches!(endpoint, Route::Liveness | Route::Readiness) {
         auth::check_origin(connection, &parts)?;
         return match endpoint {
-            Route::Alive => query.finish().map(|()| health::liveness(state)),
+            Route::Liveness => query.finish().map(|()| health::liveness(state)),
             _ => health::readiness(state, query).await,
         };
     }
@@ -143,7 +143,7 @@ async fn route(
         body,
     };
     match endpoint {
-        Route::Alive | Route::Ready => unreachable!("answered above"),
+        Route::Liveness | Route::Readiness => unreachable!("answered above"),
         Route::Metrics => api::metrics(request).await,
         Route::Console => serve_console(request).await,
         Route::OpenApi => api::openapi(request).await,

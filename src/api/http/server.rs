@@ -156,7 +156,7 @@ async fn accept(
             let tls_config = certificate.as_ref().map(|one| one.borrow_mut().current());
             let task = handle_connection(socket, address, tls_config, state.clone(), entry);
             spawn_local(Abortable::new(task, registration));
-            // An evicted connection closes its socket only when its task runs.
+            // Yield, so that the task of a connection that `admit` evicted runs and closes its socket.
             tokio::task::yield_now().await;
         }
     }
@@ -170,7 +170,7 @@ async fn handle_connection(
     state: Rc<HttpState>,
     entry: Rc<ConnectionEntry>,
 ) {
-    // These fail if the client has already disconnected, which the first read reports.
+    // Setting these options fails if the client has already disconnected, which the first read reports.
     let _ = socket.set_nodelay(true);
     let _ = set_timeout(&socket, Duration::from_secs(HTTP_TCP_TIMEOUT_S));
     let connection = ConnectionInfo {

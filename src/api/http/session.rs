@@ -65,7 +65,7 @@ impl<'s> HttpSession<'s> {
         if let Some([name, password]) = &login {
             session.execute([b"AUTH", &name[..], password]).await?;
             let users = state.node.users();
-            // A user that is not in this node's snapshot yet may be `nopass`.
+            // Assume `nopass` for a user that is not yet in this node's snapshot of the ACL users.
             let is_nopass = users
                 .get(name)
                 .is_none_or(|user| user.accepts_any_password());
@@ -97,7 +97,8 @@ impl<'s> HttpSession<'s> {
         Ok(session)
     }
 
-    /// Checks that the user could choose this level over RESP: by `WITH`, or by the subcommand `kind` of `CLIENT`.
+    /// Checks that the user may choose `level` over RESP, with either `WITH kind level` or `CLIENT kind level`. `kind`
+    /// is `CONSISTENCY` or `DURABILITY`.
     async fn check_level_permission(&self, kind: &str, level: &str) -> Result<(), HttpError> {
         let words = || {
             std::iter::once(kind)
@@ -112,7 +113,7 @@ impl<'s> HttpSession<'s> {
             .ignoring_renames()
             .await;
         if !verdict.is_ok_and(|verdict| verdict.as_str() == Some("OK")) {
-            // Run as the user, so that a denial is in `ACL LOG`.
+            // Run as the user, so that a denial is recorded in `ACL LOG`.
             let client = std::iter::once(&b"CLIENT"[..]).chain(words());
             self.session.execute(client).ignoring_renames().await?;
         }
@@ -133,13 +134,13 @@ impl<'s> HttpSession<'s> {
         }
     }
 
-    /// Sets the client name that quorate's tools use, so that this session's commands are not counted among those that
-    /// splitting the Raft group would break.
+    /// Sets the client name that quorate's tools use, which excludes this session from the count of commands that would
+    /// stop working if the Raft group were split.
     pub async fn identify_as_tool(&self) {
         let name = self
             .session
             .execute_freely(["CLIENT", "SETNAME", TOOL_NAME]);
-        // On failure, the commands are merely counted.
+        // Ignore a failure: its only effect is that the session's commands are counted.
         let _ = name.ignoring_renames().await;
     }
 
@@ -216,7 +217,7 @@ impl<'s> HttpSession<'s> {
     /// Opens a RESP connection as the user, and sends `commands` on it.
     ///
     /// # Errors
-    /// The process has no descriptors left outside the node's reserve.
+    /// The process has no file descriptors left, apart from those reserved for the node's own use.
     pub fn connect(&self, commands: &[Vec<&[u8]>]) -> io::Result<UnixStream> {
         let socket = self.state.node.connect(&self.address.ip().to_string())?;
         if !crate::rt::descriptor_budget().leaves_reserve(socket.as_raw_fd(), 0) {
@@ -266,7 +267,7 @@ async fn resolve_token(
         return Ok(name);
     }
     let auth_result = session.execute([b"AUTH", &b""[..], token]).await;
-    // A newly created user may have reached this node's snapshot meanwhile.
+    // A newly created user may have reached this node's snapshot of the ACL users meanwhile.
     match (token_owner(state, token), auth_result) {
         (Some(name), _) => Ok(name),
         (None, Err(error)) => Err(error.into()),

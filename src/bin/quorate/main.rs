@@ -10,7 +10,7 @@ fn main() -> std::process::ExitCode {
     process::main()
 }
 
-/// Cargo builds the binary for every integration test, also for the simulator, whose library has no server.
+/// A stub. Cargo builds the binary for every integration test, even with the `sim` feature, which omits the server.
 #[cfg(feature = "sim")]
 fn main() -> std::process::ExitCode {
     eprintln!("quorate: built with the feature `sim`, which is only for the simulator's tests");

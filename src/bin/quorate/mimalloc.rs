@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_counted_as_the_allocator_rounds_them() {
+    fn good_size_matches_the_rounding_of_mimalloc() {
         // SAFETY: `sysconf` takes no pointers.
         let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
         let large = (20..29).flat_map(|bits| [(1 << bits) - 1, 1 << bits, (1 << bits) + 1]);

@@ -83,7 +83,7 @@ fn run(config: Config) -> Result<(), Fatal> {
     let listening = Listening::of(&config)?;
     let http = http::Server::of(&config)?;
     let (layout, cpus) = embed::placement::of_server(&config);
-    // Each core opens its listeners; this thread writes the pid file.
+    // Startup is complete after `cores + 1` steps: each core opens its listeners, and this thread writes the pid file.
     let service = Arc::new(Service::begin(&config, layout.cores + 1)?);
     // A dedicated thread handles signals. All other threads inherit the blocked mask.
     let signals = block_signals();
@@ -152,7 +152,7 @@ fn log_startup_summary(config: &Config, layout: Layout, cpus: &[usize], listenin
 
 /// Blocks SIGTERM, SIGINT and SIGHUP, so that only [`wait_for_signal`] receives them.
 fn block_signals() -> libc::sigset_t {
-    // SAFETY: the set is made by sigemptyset before it is used; only this thread's mask changes.
+    // SAFETY: `sigemptyset` initializes the set before it is used; only this thread's mask changes.
     unsafe {
         let mut set: libc::sigset_t = std::mem::zeroed();
         libc::sigemptyset(&mut set);
@@ -167,7 +167,7 @@ fn block_signals() -> libc::sigset_t {
 /// Blocks until a signal arrives, and returns its number.
 fn wait_for_signal(set: &libc::sigset_t) -> i32 {
     let mut signal = 0;
-    // SAFETY: the set was made by `block_signals`; the signal's number is written to a local.
+    // SAFETY: `block_signals` initialized the set; the signal's number is written to a local.
     unsafe { libc::sigwait(set, &mut signal) };
     signal
 }

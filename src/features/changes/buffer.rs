@@ -28,8 +28,8 @@ pub(super) struct ShardReport {
     pub applied_index: u64,
     /// Some changes up to this index were not recorded.
     pub lost_up_to: Option<u64>,
-    /// Each change of the node's history (its group and recovery generation), with the first log index of the new
-    /// history.
+    /// One item for each time the node's Raft group or recovery generation changed: the first log index after the
+    /// change, and the new values.
     pub history_changes: Vec<(u64, History)>,
 }
 
@@ -40,6 +40,7 @@ pub struct ChangeBuffer {
     /// Bytes from all shards that the writer has not consumed yet.
     queued_bytes: Arc<AtomicUsize>,
     consumer_count: Arc<AtomicUsize>,
+    /// Changes up to this log index are lost, so no more of them are recorded.
     lost_index: u64,
     reported_index: Option<u64>,
     history: History,
@@ -70,7 +71,8 @@ impl ChangeBuffer {
         self.consumer_count.load(Ordering::Relaxed) > 0
     }
 
-    /// Records a change of a key, or of a whole database, with its [`Version`] and the shard that owns the key.
+    /// Records a change of a key, or of a whole database if `key` is `None`. `version` is the change's [`Version`],
+    /// `shard` owns the key, and `name` is the event name.
     pub fn record(
         &mut self,
         (version, shard): (u64, usize),
@@ -103,12 +105,12 @@ impl ChangeBuffer {
         changes.extend_from_slice(key);
     }
 
-    /// Records a step of a split, which has changed the slots that this node serves.
+    /// Records a step of a Raft group split that changed this node's slots from `before` to `after`.
     pub fn record_split(&mut self, origin: (u64, usize), before: SlotRange, after: SlotRange) {
         let name = match (after.start == before.start, after.end < before.end) {
             (false, _) => format!("group:{}", after.start),
             (true, true) => format!("split:{}", after.end),
-            // A new group begins to serve.
+            // The new group takes ownership of its slots, which needs no event of its own.
             (true, false) if before.count() == 0 => return,
             (true, false) => format!("split-aborted:{}", before.end),
         };
@@ -127,7 +129,8 @@ impl ChangeBuffer {
         self.mark_lost(index);
     }
 
-    /// Sets the shard's group and generation, which a checkpoint may have changed. Call before `report_applied`.
+    /// Sets the shard's Raft group and recovery generation, which loading a checkpoint may have changed. Call before
+    /// `report_applied`.
     pub fn set_history(&mut self, group: u16, generation: u32) {
         self.advance_history(self.lost_index, group, generation);
     }

@@ -16,7 +16,7 @@ use super::{ChangeSet, Gone};
 pub struct Cursor {
     /// Read the changes after this log index. `None` starts at the current end.
     pub after: Option<u64>,
-    /// The cached location of `after`: the file's start index and a byte offset.
+    /// Caches where to continue reading: the index that names the feed file, and a byte offset in that file.
     pub(super) file_offset: Option<(u64, u64)>,
 }
 

@@ -31,7 +31,7 @@ pub(super) struct FeedFiles {
     /// Oldest first.
     segments: VecDeque<FeedSegment>,
     newest_file: Option<File>,
-    /// The offset of a trailing progress record, which the next record overwrites.
+    /// The offset of a trailing progress record (one without changes), which the next record overwrites.
     progress_offset: Option<u64>,
     /// The feed is complete through this log index.
     complete_index: u64,
@@ -165,7 +165,8 @@ impl FeedFiles {
         let bytes = disk::retry_open(&path, || fs::read(&path))?;
         let (mut offset, mut covers_index) = (MAGIC.len(), last.after_index == index);
         while let Some(record) = bytes.get(offset..).and_then(Record::decode) {
-            // A later record also covers `index`: nothing changed between two records.
+            // A record after `index` also proves that the file is complete through `index`, since no key changed
+            // between two consecutive records.
             covers_index |= record.index >= index;
             if record.index > index {
                 break;
@@ -246,7 +247,7 @@ impl FeedFiles {
         {
             self.sync()?;
             match self.add_file() {
-                // The current file grows until the next attempt.
+                // Out of file descriptors: keep appending to the current file, and retry at the next write.
                 Err(error) if disk::lacks_descriptors(&error) => {}
                 result => result?,
             }
@@ -316,7 +317,7 @@ impl FeedFiles {
         if after < first {
             return skip_to(cursor, first);
         }
-        // The cursor belongs to a group that split off without this node.
+        // The cursor is a position in a Raft group that has split off from this node's group. Report a gap.
         if group_of(after) > group_of(self.complete_index)
             && index_of(after) < index_of(self.complete_index)
         {
@@ -335,7 +336,8 @@ impl FeedFiles {
                 return skip_to(cursor, next.unwrap_or(self.complete_index));
             }
         }
-        // The cursor belongs to this node's former group, from after the split or after a forced recovery.
+        // Report a gap if the cursor is from a log that has diverged from this one: that of the parent group after this
+        // node's group split off, or that of another recovery generation.
         let is_other_history = |next: u64| {
             index_of(next) <= index_of(after) || generation_of(next) != generation_of(after)
         };
@@ -395,7 +397,7 @@ impl FeedFiles {
         Ok(())
     }
 
-    /// Reads a block from offset `offset`, extended to hold at least one complete record.
+    /// Reads a block at `offset`, extended to hold at least one complete record.
     fn read_block(&self, segment: FeedSegment, offset: u64, end: u64) -> io::Result<Vec<u8>> {
         let other;
         let file = match (&self.newest_file, self.segments.back()) {

@@ -10,7 +10,7 @@ pub(super) struct ChangeMerger {
     merge: ShardMerger<ShardReport>,
     /// Each shard's log index at its first report.
     first_indexes: Vec<Option<u64>>,
-    /// The size of the reports that were fully consumed.
+    /// The total size of the fully consumed reports, which the writer subtracts from its count of queued bytes.
     pub freed_bytes: usize,
 }
 
@@ -115,9 +115,9 @@ mod tests {
             let complete = merger.complete_index().unwrap_or(0).min(last_index);
             let formatted = merger.take(complete).into_iter().map(|merged| {
                 let changes = decode_changes(&merged.changes).unwrap();
-                let words = changes.iter().map(|shard_0| {
-                    let key = shard_0.key.as_deref().unwrap_or(b"*");
-                    format!("{} {}", shard_0.event, String::from_utf8_lossy(key))
+                let words = changes.iter().map(|change| {
+                    let key = change.key.as_deref().unwrap_or(b"*");
+                    format!("{} {}", change.event, String::from_utf8_lossy(key))
                 });
                 (merged.index, words.collect::<Vec<_>>().join(", "))
             });

@@ -2,15 +2,15 @@
 //!
 //! ```text
 //! a shard's core                  thread `changes` (FeedWriter)       Consumer
-//! ChangeBuffer: changes, and  --> merges the shards' parts by    <--  reads the changes
+//! ChangeBuffer: changes, and  --> merges all shards' changes by  <--  reads the changes
 //! the applied log index           version, and writes the files       after a log index
 //! ```
 //!
 //! Every node applies every entry, so each produces the same feed independently, with the same indexes.
 //!
-//! Each group of a partitioned cluster has its own feed. Files and consumers use feed *positions* (`position.rs`),
-//! which equal the log indexes in the first group. A split appears as a change without a key: `split:SLOT` in both
-//! groups, then `group:SLOT` in the new one.
+//! In a cluster of several Raft groups, each group has its own feed. Files and consumers use feed *positions*
+//! (`position.rs`), which equal the log indexes in the first group until a forced recovery. A split appears as a change
+//! without a key: `split:SLOT` in both groups, then `group:SLOT` in the new one.
 //!
 //! The files are in `changes/` of the node's directory. Each is named by a log index, in 20 digits, and holds the
 //! changes after that index, up to the next file's. It begins with the 8 bytes `files::MAGIC`, whose last digit is the
@@ -20,18 +20,19 @@
 //! |---|---|
 //! | 4 | length of what follows the checksum |
 //! | 4 | CRC-32 of those bytes |
-//! | 8 | log index: the file is complete up to there |
-//! | .. | the changes at that index |
+//! | 8 | log index; the file has all changes through this index |
+//! | rest | the changes at that index |
 //!
-//! A change is the database (1 byte, plus 128 if the whole database changed), the length of the event name (1), the
-//! length of the key (4), the name, and the key. A record without changes only marks progress; the next record
-//! overwrites it.
+//! A change consists of the database number (1 byte; the top bit is set if the whole database changed), the length of
+//! the event name (1 byte), the length of the key (4 bytes), the event name, and the key. A record without changes only
+//! marks progress; the next record overwrites it.
 //!
 //! Invariants
 //! - A consumer gets each change once and in order, or is told that some are lost.
 //! - Resuming from a position in another group's log, after the groups have split, reports a gap. So does resuming from
 //!   before a forced recovery.
-//! - A node rewrites the changes that it replays at startup, so the files never hold what the log has lost.
+//! - A node rewrites the changes that it replays at startup, so the files never keep changes of entries that the log
+//!   lost in a crash.
 //! - No core waits for the writer. Changes that it cannot accept in time are lost for all consumers, who are told so.
 //! - A slow consumer costs nothing: it reads from the files.
 //!
@@ -54,8 +55,8 @@ use std::fmt;
 /// The changes at one log index, which take effect atomically.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeSet {
-    /// The log index. After processing this set, resume after it. A partitioned cluster adds the group id times
-    /// 10<sup>15</sup>, since log indexes repeat across groups. A forced recovery adds a multiple of 2 ×
+    /// The log index. After processing this set, resume after it. A cluster of several Raft groups adds the group id
+    /// times 10<sup>15</sup>, since log indexes repeat across groups. A forced recovery adds a multiple of 2 ×
     /// 10<sup>12</sup>, since they repeat after it too.
     pub index: u64,
     /// The changes, in execution order.

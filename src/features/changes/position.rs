@@ -2,7 +2,7 @@
 //! encodes the group and the recovery generation.
 //!
 //! A position is `group * 10^15 + generation * 2 * 10^12 + log index`: without splits and recoveries it is the log
-//! index. A node's group and generation only ever rise, and so do its positions.
+//! index. A node's group id and generation never decrease, so neither do its positions.
 
 /// Greater than any log index, which has 40 bits. A round decimal number, so that a position's components are
 /// human-readable.
@@ -33,7 +33,7 @@ pub(super) struct History {
     pub generation: u32,
 }
 
-/// The histories that this node has been in since it started, each with its first log index.
+/// Each [`History`] that this node's log has belonged to since the node started, with the log index at which it began.
 #[derive(Default)]
 pub(super) struct HistoryTimeline(Vec<(u64, History)>);
 

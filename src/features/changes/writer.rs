@@ -93,7 +93,7 @@ impl FeedWriter {
 struct WriterThread {
     files: FeedFiles,
     merger: ChangeMerger,
-    /// Maps the log indexes of `merger` to the positions of `files`.
+    /// Converts log indexes, which `merger` uses, to feed positions, which `files` uses.
     timeline: HistoryTimeline,
     /// Requests that wait for changes.
     requests: Vec<FeedRequest>,
@@ -127,7 +127,7 @@ impl WriterThread {
                     }
                 }
                 Err(RecvTimeoutError::Timeout) => {}
-                // The node has not started.
+                // All handles were dropped without a shutdown, because the node failed to start.
                 Err(RecvTimeoutError::Disconnected) => return,
             }
             let sync_due = is_shutdown || last_sync.elapsed() >= SYNC_INTERVAL;

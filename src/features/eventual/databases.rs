@@ -1,4 +1,4 @@
-//! One core's state of the eventual databases.
+//! One core's state for the eventually consistent ("eventual") databases.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -24,7 +24,7 @@ const LOADING: Error = Error::fixed(
     "LOADING this node is waiting for the initial sync of its eventual databases from another node",
 );
 
-/// One core's part of the eventual databases.
+/// One core's replica of the eventual databases, its sync status, and its queues to and from other cores.
 pub struct Eventual {
     pub(super) core: usize,
     pub(super) layout: Layout,
@@ -32,9 +32,9 @@ pub struct Eventual {
     seed: u64,
     /// Bit n is set if database n is eventual.
     database_mask: u16,
-    /// Present on a core with a shard, while any database is eventual.
+    /// This core's keys. `None` if the core has no shard, or no database is eventual.
     pub(super) replica: Option<Box<Replica>>,
-    /// Present on the Raft core of a cluster.
+    /// The sync with other nodes. `None` except on the Raft core of a cluster.
     pub(super) sync: Option<Rc<PeerSync>>,
     pub(super) status: SyncStatus,
     /// Raft core: the status last broadcast to the cores.
@@ -55,12 +55,12 @@ pub struct EventualRunner<'r, H> {
     pub host: H,
     pub catalog: &'r Catalog,
     pub config: &'r Config,
-    /// The iteration's Unix time.
+    /// The Unix time of this event-loop iteration, in ms.
     pub now_ms: u64,
 }
 
 impl Eventual {
-    /// The state of `core`, without any eventual database. `sync` is given on the Raft core of a cluster.
+    /// Creates the state of `core`, with no eventual database yet. `sync` is `Some` only on the Raft core of a cluster.
     pub fn new(core: usize, layout: Layout, seed: u64, sync: Option<Rc<PeerSync>>) -> Eventual {
         Eventual {
             core,
@@ -97,7 +97,7 @@ impl Eventual {
             return;
         }
         if !self.is_enabled() {
-            // Assume loading until the Raft core reports the status.
+            // Assume that the initial sync is pending until the Raft core reports its status.
             self.status.is_loading = true;
         }
         self.database_mask = databases;
@@ -240,7 +240,7 @@ impl Eventual {
 /// The catalog change for a `CONFIG SET` that includes `eventual-databases`. `used` are the databases with keys.
 ///
 /// # Errors
-/// A setting is invalid, or a database with keys would change its kind.
+/// A setting is invalid, or a database with keys would switch between Raft-replicated and eventual.
 pub fn plan_config_change(
     catalog: &Catalog,
     settings: &[(String, String)],

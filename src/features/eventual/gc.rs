@@ -1,4 +1,4 @@
-//! Expiry, eviction and tombstone GC, in bounded steps.
+//! Expiry, eviction and tombstone GC in the eventual databases, in bounded steps.
 //!
 //! A database's *floor* is a timestamp: all data written at or before it counts as deleted, and a background *sweep*
 //! removes that data.
@@ -18,8 +18,8 @@ use super::replica::Replica;
 use super::state::{CrdtState, KeyStamps};
 
 impl Replica {
-    /// Removes expired keys within `budget` checks. If the budget reaches 0, more keys may be due. Returns the changes
-    /// that match `events`.
+    /// Removes expired keys, decrementing `budget` for each key checked. If it reaches 0, more expired keys may remain.
+    /// Returns the changes that match `events`.
     pub fn expire(&mut self, now_ms: u64, budget: &mut usize, events: EventSet) -> Vec<Change> {
         self.sink.set_filter(events);
         let databases = self.database_mask;
@@ -29,17 +29,18 @@ impl Replica {
                 let (hash, database) = (self.hasher.hash(key), self.keyspace.db_mut(db));
                 let metadata = &mut self.metadata_by_db[db];
                 let entry = database.table().get(hash, key);
-                let Some(times) = entry.map(|entry| metadata.times_of(hash, entry)) else {
+                let Some(stamps) = entry.map(|entry| metadata.stamps_of(hash, entry)) else {
                     continue;
                 };
                 if !WriteHandle::new(database, &mut self.sink, db, now_ms, 0).remove_expired(key) {
                     continue;
                 }
-                // An unchanged key that all nodes have expires on each of them, and needs no tombstone.
-                let is_known = times.newest_stamp <= self.purged_up_to;
+                // No tombstone is needed for a key that all nodes have received and that is unmodified since its `SET`:
+                // each node expires it independently.
+                let is_known = stamps.newest_stamp <= self.purged_up_to;
                 let was_changed = metadata.key_meta.remove(&hash).is_some();
                 if self.has_peers && (was_changed || !is_known) {
-                    self.add_tombstone(db as u8, hash, slot_of(key), times);
+                    self.add_tombstone(db as u8, hash, slot_of(key), stamps);
                 }
             }
         }
@@ -74,8 +75,8 @@ impl Replica {
         (self.sink.take(), freed)
     }
 
-    /// Raises one database's floor above roughly the oldest sixteenth of its keys, which evicts them without
-    /// tombstones. Returns false if there are no keys.
+    /// Evicts roughly the oldest sixteenth of one database's keys by raising its floor, which needs no tombstones.
+    /// Returns false if there are no keys.
     fn raise_floor_for_eviction(&mut self) -> bool {
         let Some(db) = self.pick_database(false) else {
             return false;
@@ -84,7 +85,7 @@ impl Replica {
         let database = self.keyspace.db(db);
         let sample = database.sample(EVENTUAL_EVICTION_SAMPLE, false, seed);
         let starts =
-            |entry: &EntryRef<'_>| metadata.latest_start(self.hasher.hash(entry.key()), *entry);
+            |entry: &EntryRef<'_>| metadata.newest_start_stamp(self.hasher.hash(entry.key()), *entry);
         let mut starts: Vec<Stamp> = sample.iter().map(starts).collect();
         starts.sort_unstable();
         if let Some(floor) = starts.get(starts.len() / 16).copied() {
@@ -149,21 +150,21 @@ impl Replica {
         let Some(entry) = database.table().get(hash, key) else {
             return;
         };
-        let (times, version) = (metadata.times_of(hash, entry), entry.version());
+        let (stamps, version) = (metadata.stamps_of(hash, entry), entry.version());
         WriteHandle::new(database, &mut self.sink, db, now_ms, version).evict(key, version);
         metadata.key_meta.remove(&hash);
         if self.has_peers {
             metadata.dirty_keys.insert(hash);
             let expired = KeyStamps {
-                expiry_stamp: Stamp::from_unix_ms(now_ms).max(times.newest_stamp).next(),
+                expiry_stamp: Stamp::from_unix_ms(now_ms).max(stamps.newest_stamp).next(),
                 expires_at_ms: 1,
-                ..times
+                ..stamps
             };
             self.add_tombstone(db as u8, hash, slot_of(key), expired);
         }
     }
 
-    /// Purges tombstones created before the monotonic time `before_ms`, which every node has received. Each call
+    /// Purges tombstones created before the monotonic time `before_ms`; every node has received those. Each call
     /// examines about 1/64 of all tombstones. Returns the stamp up to which tombstones are purged.
     pub fn purge_tombstones(&mut self, before_ms: u64, now_ms: u64) -> Stamp {
         let before_s = (before_ms / 1000) as u32;
@@ -245,7 +246,7 @@ impl Replica {
         let from = metadata.sweep_cursor.unwrap_or(0);
         let next = database.table().scan(from, EVENTUAL_STEP_KEYS, |entry| {
             let hash = self.hasher.hash(entry.key());
-            if metadata.times_of(hash, entry).write_stamp <= metadata.floor {
+            if metadata.stamps_of(hash, entry).write_stamp <= metadata.floor {
                 below.push(entry.key().to_vec());
             }
         });
@@ -254,19 +255,19 @@ impl Replica {
         bytes.saturating_sub(self.keyspace.db(db).memory_bytes()) as u64
     }
 
-    /// Removes the parts of one key that are at or below its database's floor.
+    /// Removes a key's value and per-node counter increments that started at or before its database's floor.
     fn sweep_key(&mut self, db: usize, key: &[u8], now_ms: u64) {
         let (metadata, hash) = (&mut self.metadata_by_db[db], self.hasher.hash(key));
         let database = self.keyspace.db_mut(db);
         let Some(entry) = database.table().get(hash, key) else {
             return;
         };
-        if metadata.latest_start(hash, entry) <= metadata.floor {
+        if metadata.newest_start_stamp(hash, entry) <= metadata.floor {
             WriteHandle::new(database, &mut self.sink, db, now_ms, metadata.floor.0).remove(key);
             metadata.key_meta.remove(&hash);
             return;
         }
-        // The key is a counter with a part that started above the floor.
+        // The key is a counter that some node began to increment after the floor. Keep only those increments.
         let before = metadata.state_of(hash, entry);
         let mut state = before.clone();
         state.merge(&CrdtState::deleted_before(metadata.floor.next()));

@@ -42,8 +42,8 @@ pub trait Host: Listener + Outbox<Message> {
     /// Like [`Host::log_slow`], for a client of another core.
     fn log_slow_remote(&mut self, spec: &Spec, args: Args<'_>, us: Option<u64>, caller: &Caller);
 
-    /// Sends `requests` to their cores and passes `local` and their responses to `join`. The reply goes to `to`: a
-    /// client id and a reply sequence number.
+    /// Sends `requests` to their cores and lets `join` combine their responses with this core's (`local`). `to` is the
+    /// client id and reply sequence number that the combined reply is for.
     fn scatter(
         &mut self,
         to: (u64, u32),
@@ -56,9 +56,9 @@ pub trait Host: Listener + Outbox<Message> {
     fn used_bytes(&self, eventual_bytes: impl FnOnce() -> usize) -> u64;
 }
 
-/// Traffic of eventual databases between two cores.
+/// A message between two cores about the eventual databases.
 pub enum Message {
-    /// For the receiver's replica.
+    /// Commands to run on the receiving core's replica.
     Commands(Box<Commands>),
     /// To the Raft core: changes for the other nodes.
     Changed(Box<CoreChanges>),
@@ -66,7 +66,7 @@ pub enum Message {
     Status(SyncStatus),
 }
 
-/// A core's changes, and its state.
+/// The encoded records of a core's changed keys, and its tombstone and memory status.
 pub struct CoreChanges {
     pub(super) records: Vec<u8>,
     /// Tombstones up to this stamp are purged.
@@ -78,7 +78,7 @@ pub struct CoreChanges {
 /// A request to one core's replica.
 #[derive(Debug, Clone)]
 pub enum ReplicaRequest {
-    /// The core's part of a command, encoded as a mutation.
+    /// This core's subrequest of a command, in the log's command encoding (`command::mutation`).
     Command(Vec<u8>, Caller),
     /// A request on behalf of the sync with another node.
     Peer(SyncRequest),
@@ -105,7 +105,8 @@ pub enum ResponseJoin {
 }
 
 impl ResponseJoin {
-    /// Builds the client's reply. Responses for another node are sent instead, and the reply is null.
+    /// Combines the responses into the client's reply. For `Peer`, it passes them to the sync task instead, and returns
+    /// null.
     pub fn finish(&self, responses: impl Iterator<Item = ReplicaResponse>) -> Reply<'static> {
         let (mut parts, mut for_peer) = (Vec::new(), Vec::new());
         for response in responses {

@@ -1,4 +1,5 @@
-//! A core's background work on its replica: expiry, eviction, tombstone GC, and its part in the sync between nodes.
+//! A core's background work on its replica: expiry, eviction, tombstone GC, and pushing and serving keys for the sync
+//! between nodes.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -14,7 +15,7 @@ use super::databases::EventualRunner;
 use super::host::{CoreChanges, Host, Message, ReplicaRequest, ResponseJoin};
 use super::merging::SyncRequest;
 
-/// Eventual databases start evicting 1/64 below `maxmemory`, so their keys are evicted before replicated keys.
+/// Eventual databases start evicting at 63/64 of `maxmemory`, so their keys are evicted before Raft-replicated keys.
 const HEADROOM_DIVISOR: u64 = 64;
 
 impl<H: Host> EventualRunner<'_, H> {
@@ -50,7 +51,7 @@ impl<H: Host> EventualRunner<'_, H> {
             && replica.stats().bytes as u64
                 <= limit / EVENTUAL_RESERVE_DIVISOR / self.state.layout.shards as u64
         {
-            // Replicated keys use most of the memory, so eviction is left to them.
+            // Raft-replicated keys use most of the memory, so let those be evicted instead.
             self.state.is_memory_full = false;
             return false;
         }
@@ -68,7 +69,7 @@ impl<H: Host> EventualRunner<'_, H> {
         freed > 0
     }
 
-    /// Sends the changed keys to the Raft core, every `eventual-sync-ms`. Returns whether there is more.
+    /// Sends the changed keys to the Raft core, every `eventual-sync-ms`. Returns whether unsent keys remain.
     fn send_changes(&mut self, now_ms: u64) -> bool {
         let monotonic_ms = clock::monotonic_ms();
         let Some(replica) = &mut self.state.replica else {
@@ -82,7 +83,8 @@ impl<H: Host> EventualRunner<'_, H> {
         if !has_more {
             let interval_ms = self.config.eventual_sync_ms();
             self.state.next_push_ms = monotonic_ms + interval_ms;
-            // Resend the floors once per heartbeat interval, for peers that missed them.
+            // Resend each database's floor (the stamp up to which it was flushed or evicted) once per heartbeat
+            // interval, for peers that missed them.
             if monotonic_ms / EVENTUAL_HEARTBEAT_MS
                 != (monotonic_ms + interval_ms) / EVENTUAL_HEARTBEAT_MS
             {

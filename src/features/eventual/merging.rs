@@ -19,8 +19,8 @@ const FINGERPRINT_PREFIX_BYTES: usize = 64;
 /// A request from the sync task to this node's replicas.
 #[derive(Debug, Clone)]
 pub enum SyncRequest {
-    /// Lists summaries of the keys in a hash range, and of the tombstones there that are newer than the stamp, in the
-    /// format of [`decode_summaries`].
+    /// Lists summaries of the keys in a range of scan positions, and of the tombstones in it that are newer than the
+    /// given stamp, in the format of [`decode_summaries`].
     List(ScanOrderRange, Stamp),
     /// Fetches the records of keys, each given as a database (1 byte) and a scan position (8 bytes).
     Fetch(Bytes),
@@ -45,7 +45,8 @@ pub struct KeySummary {
     pub record_bytes: u32,
 }
 
-/// Replaces a counter's write stamp, so that both nodes send theirs: each may have increments that the other lacks.
+/// Stands in for the write stamp in a counter's summary. It makes both nodes send their version of the counter, since
+/// each may have increments that the other lacks.
 const COUNTER_STAMP: Stamp = Stamp::INFINITY;
 
 impl KeySummary {
@@ -83,13 +84,13 @@ pub fn decode_summaries(list: &[u8]) -> impl Iterator<Item = KeySummary> {
 }
 
 /// Hashes a key's state for comparison between nodes.
-fn fingerprint(times: KeyStamps, counter: Option<&Counter>, text: &[u8]) -> u64 {
+fn fingerprint(stamps: KeyStamps, counter: Option<&Counter>, text: &[u8]) -> u64 {
     let mut bytes = Vec::with_capacity(128);
     let length = text.len() as u64;
     for number in [
-        times.write_stamp.0,
-        times.expiry_stamp.0,
-        times.expires_at_ms,
+        stamps.write_stamp.0,
+        stamps.expiry_stamp.0,
+        stamps.expires_at_ms,
         length,
     ] {
         bytes.extend_from_slice(&number.to_le_bytes());
@@ -115,11 +116,11 @@ impl Replica {
             (&self.metadata_by_db, &self.hasher, self.database_mask);
         self.keyspace.for_each_in_range(slice, |db, entry| {
             let (metadata, hash) = (&metadata_by_db[usize::from(db)], hasher.hash(entry.key()));
-            let times = metadata.times_of(hash, entry);
+            let stamps = metadata.stamps_of(hash, entry);
             let is_expired = entry.is_expired(now_ms);
             if databases >> db & 1 == 0
-                || metadata.latest_start(hash, entry) <= metadata.floor
-                || is_expired && times.newest_stamp <= since
+                || metadata.newest_start_stamp(hash, entry) <= metadata.floor
+                || is_expired && stamps.newest_stamp <= since
             {
                 return;
             }
@@ -129,13 +130,13 @@ impl Replica {
             let text = entry.string().map(|text| text.as_bytes());
             let state_hash = match is_expired {
                 // An expired key must match its tombstone on another node.
-                true => fingerprint(times, None, b""),
-                false => fingerprint(times, counter, &text.unwrap_or_default()),
+                true => fingerprint(stamps, None, b""),
+                false => fingerprint(stamps, counter, &text.unwrap_or_default()),
             };
             let item = KeySummary {
                 db,
                 position: hash.sort_key(),
-                write_stamp: counter.map_or(times.write_stamp, |_| COUNTER_STAMP),
+                write_stamp: counter.map_or(stamps.write_stamp, |_| COUNTER_STAMP),
                 fingerprint: state_hash,
                 record_bytes: entry.allocated_bytes() as u32,
             };
@@ -151,7 +152,7 @@ impl Replica {
                     db,
                     position: *position,
                     write_stamp: tombstone.write_stamp,
-                    fingerprint: fingerprint(tombstone.times(), None, b""),
+                    fingerprint: fingerprint(tombstone.stamps(), None, b""),
                     record_bytes: 64,
                 };
                 item.encode(out);
@@ -186,7 +187,7 @@ impl Replica {
                 out,
                 (tombstone.slot, db),
                 name,
-                tombstone.times(),
+                tombstone.stamps(),
                 (None, &[]),
             );
         }
@@ -213,11 +214,11 @@ impl Replica {
     pub fn encode_floors(&self, out: &mut Vec<u8>) {
         for (db, metadata) in (0..).zip(&self.metadata_by_db) {
             if metadata.floor > Stamp::default() {
-                let times = KeyStamps {
+                let stamps = KeyStamps {
                     write_stamp: metadata.floor,
                     ..KeyStamps::default()
                 };
-                record::encode(out, (0, db), RecordKey::Floor, times, (None, &[]));
+                record::encode(out, (0, db), RecordKey::Floor, stamps, (None, &[]));
             }
         }
     }
@@ -244,7 +245,7 @@ impl Replica {
                 RecordKey::Key(key) => self.hasher.hash(key),
                 RecordKey::Position(position) => Hash64::from_sort_key(position),
                 RecordKey::Floor if databases >> record.db & 1 != 0 => {
-                    self.raise_floor(record.db, record.state.times.write_stamp);
+                    self.raise_floor(record.db, record.state.stamps.write_stamp);
                     continue;
                 }
                 RecordKey::Floor => continue,
@@ -260,13 +261,13 @@ impl Replica {
         let table = self.keyspace.db(db.into()).table();
         let (entry, tombstone) = (table.find(hash, |_| true), metadata.tombstone(hash));
         if entry.is_none() && tombstone.is_none() {
-            let is_below = remote.times.write_stamp <= metadata.floor
+            let is_below = remote.stamps.write_stamp <= metadata.floor
                 && remote
                     .start_stamps()
                     .all(|started| started <= metadata.floor);
             // Ignore a record that predates the last flush (flushes replicate separately), and a delete whose tombstone
             // was already purged.
-            if is_below || !remote.has_data() && remote.times.newest_stamp <= self.purged_up_to {
+            if is_below || !remote.has_data() && remote.stamps.newest_stamp <= self.purged_up_to {
                 return;
             }
         }
@@ -277,7 +278,7 @@ impl Replica {
         let before = match (entry, tombstone) {
             (Some(entry), _) => metadata.state_of(hash, entry),
             (None, tombstone) => CrdtState {
-                times: tombstone.map(Tombstone::times).unwrap_or_default(),
+                stamps: tombstone.map(Tombstone::stamps).unwrap_or_default(),
                 ..CrdtState::default()
             },
         };
@@ -290,9 +291,9 @@ impl Replica {
             Some(_) => merged.merge(&remote),
             None => merged.merge_after_purge(&remote, self.purged_up_to),
         }
-        // If the merged state has more than the sender's, send it back.
+        // If the merged state has updates that the sender lacks, queue the key to be pushed to the peers.
         let sender_is_stale =
-            merged.times.write_stamp > remote.times.write_stamp || merged.parts != remote.parts;
+            merged.stamps.write_stamp > remote.stamps.write_stamp || merged.parts != remote.parts;
         if sender_is_stale && self.has_peers {
             metadata.dirty_keys.insert(hash);
         }
@@ -310,23 +311,23 @@ impl Replica {
         state: CrdtState,
         now_ms: u64,
     ) {
-        let times = state.times;
+        let stamps = state.stamps;
         let database = self.keyspace.db_mut(db.into());
         let exists = database.table().find(hash, |_| true).is_some();
-        let version = times.newest_stamp.0;
+        let version = stamps.newest_stamp.0;
         let mut handle = WriteHandle::new(database, &mut self.sink, db.into(), now_ms, version);
         let metadata = &mut self.metadata_by_db[usize::from(db)];
-        metadata.newest_stamp = metadata.newest_stamp.max(times.newest_stamp);
+        metadata.newest_stamp = metadata.newest_stamp.max(stamps.newest_stamp);
         let text = state.visible_value().filter(|_| state.is_live(now_ms));
         let Some(text) = text else {
             if exists {
                 handle.remove(key);
             }
             metadata.key_meta.remove(&hash);
-            return self.add_tombstone(db, hash, slot, times);
+            return self.add_tombstone(db, hash, slot, stamps);
         };
         let value = Value::String(Text::from_value(&text));
-        handle.set(key, value, times.expires_at_ms);
+        handle.set(key, value, stamps.expires_at_ms);
         metadata.tombstones.remove(&hash.sort_key());
         let before = metadata.key_meta.remove(&hash);
         let local_id = before.and_then(|meta| Some(meta.counter?.local_id));
@@ -346,11 +347,11 @@ impl Replica {
             }),
         };
         let is_plain =
-            times.write_stamp == times.newest_stamp && times.expiry_stamp == times.newest_stamp;
+            stamps.write_stamp == stamps.newest_stamp && stamps.expiry_stamp == stamps.newest_stamp;
         if counter.is_some() || !is_plain {
             let meta = KeyMeta {
-                write_stamp: times.write_stamp,
-                expiry_stamp: times.expiry_stamp,
+                write_stamp: stamps.write_stamp,
+                expiry_stamp: stamps.expiry_stamp,
                 counter,
             };
             metadata.key_meta.insert(hash, meta);
@@ -366,7 +367,7 @@ fn has_counter_contribution(state: &CrdtState, id: u64) -> bool {
 /// Appends the record of an existing key.
 fn encode_entry(metadata: &Metadata, db: u8, hash: Hash64, entry: EntryRef<'_>, out: &mut Vec<u8>) {
     let key = entry.key();
-    let (position, times) = ((slot_of(key), db), metadata.times_of(hash, entry));
+    let (position, stamps) = ((slot_of(key), db), metadata.stamps_of(hash, entry));
     let counter = metadata
         .key_meta(hash)
         .and_then(|meta| meta.counter.as_deref());
@@ -382,7 +383,7 @@ fn encode_entry(metadata: &Metadata, db: u8, hash: Hash64, entry: EntryRef<'_>, 
                 out,
                 position,
                 RecordKey::Key(key),
-                times,
+                stamps,
                 (value, &counter.parts),
             );
         }
@@ -390,7 +391,7 @@ fn encode_entry(metadata: &Metadata, db: u8, hash: Hash64, entry: EntryRef<'_>, 
             out,
             position,
             RecordKey::Key(key),
-            times,
+            stamps,
             (Some(&text), &[]),
         ),
     }

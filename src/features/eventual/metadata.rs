@@ -41,7 +41,7 @@ pub struct Tombstone {
 }
 
 impl Tombstone {
-    pub fn times(&self) -> KeyStamps {
+    pub fn stamps(&self) -> KeyStamps {
         KeyStamps {
             write_stamp: self.write_stamp,
             expiry_stamp: self.expiry_stamp,
@@ -61,7 +61,8 @@ pub struct Metadata {
     pub key_meta: HashMap<Hash64, KeyMeta, FixedState>,
     /// Keyed by scan position ([`Hash64::sort_key`]).
     pub tombstones: BTreeMap<u64, Tombstone>,
-    /// Values and counter parts that started at or before this stamp are deleted.
+    /// The stamp up to which the database was flushed or evicted. Values written, and counter parts started, at or
+    /// before it count as deleted.
     pub floor: Stamp,
     /// The newest stamp seen.
     pub newest_stamp: Stamp,
@@ -90,7 +91,7 @@ impl Metadata {
 
     /// The stamps and expiry of an existing key.
     #[inline]
-    pub fn times_of(&self, hash: Hash64, entry: EntryRef<'_>) -> KeyStamps {
+    pub fn stamps_of(&self, hash: Hash64, entry: EntryRef<'_>) -> KeyStamps {
         let newest_stamp = Stamp(entry.version());
         let meta = self.key_meta(hash);
         KeyStamps {
@@ -101,8 +102,9 @@ impl Metadata {
         }
     }
 
-    /// The newest start stamp of a key's value and counter parts. A floor at this stamp deletes the whole key.
-    pub fn latest_start(&self, hash: Hash64, entry: EntryRef<'_>) -> Stamp {
+    /// The newest of a key's write stamp and its counter parts' start stamps. A floor at this stamp deletes the whole
+    /// key.
+    pub fn newest_start_stamp(&self, hash: Hash64, entry: EntryRef<'_>) -> Stamp {
         let meta = self.key_meta(hash);
         let counter = meta.and_then(|one| one.counter.as_deref());
         let parts = counter.iter().flat_map(|counter| &counter.parts);
@@ -115,7 +117,7 @@ impl Metadata {
         let counter = self.key_meta(hash).and_then(|meta| meta.counter.as_deref());
         let text = || entry.string().map(|text| text.as_bytes().into_owned());
         CrdtState {
-            times: self.times_of(hash, entry),
+            stamps: self.stamps_of(hash, entry),
             value: match counter {
                 Some(counter) => counter.base.map(|base| base.to_string().into_bytes()),
                 None => Some(text().unwrap_or_default()),

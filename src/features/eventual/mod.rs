@@ -1,4 +1,5 @@
-//! Eventual databases: every node accepts writes without the log, and the replicas converge (a state-based CRDT).
+//! Eventually consistent ("eventual") databases: every node accepts writes without the Raft log, and the replicas
+//! converge (a state-based CRDT).
 //!
 //! Each core has one [`Eventual`], which holds a replica of the same slots as the core's shard. The replica uses the
 //! ordinary keyspace and command handlers, and adds per-key CRDT metadata (`state.rs`). It reaches the rest of the node
@@ -7,7 +8,7 @@
 //! | where | what |
 //! |---|---|
 //! | `databases.rs`, `host.rs` | one core's state, and its interface to the node |
-//! | `routing.rs`, `maintenance.rs` | clients' commands; background work |
+//! | `routing.rs`, `maintenance.rs` | routing of client commands to cores; background work |
 //! | `replica.rs`, `metadata.rs`, `state.rs`, `merging.rs`, `gc.rs` | the CRDT |
 //! | `sync/` | the protocol between nodes |
 //!

@@ -5,14 +5,16 @@
 //! | 4 | length of the rest |
 //! | 2 | slot of the key |
 //! | 1 | database |
-//! | 1 | flags: 1 the key follows, else its position; 2 a value is at the end; 4 this is the floor of the database |
-//! | 8 each | stamps: last write, last expiry change, newest; then the expiry in Unix ms |
-//! | .. | the key's length (4 bytes) and the key, or its scan position (8 bytes) |
-//! | 2 | number of parts of a counter |
-//! | 32 each | a part: id, start stamp, changes, amount |
-//! | .. | the value, where there is one |
+//! | 1 | flags: `HAS_KEY` (1), `HAS_VALUE` (2), `IS_FLOOR` (4) |
+//! | 8 each | stamps of the last write, last expiry change and last change of any kind; expiry in Unix ms |
+//! | varies | `HAS_KEY`: key length (4 bytes), key. `IS_FLOOR`: nothing. Otherwise: scan position (8 bytes) |
+//! | 2 | number of counter parts (a part holds one node's increments) |
+//! | 32 each | a counter part: id, start stamp, number of increments, their sum |
+//! | rest | the value, if `HAS_VALUE` is set |
 //!
-//! All numbers are little-endian. A tombstone is identified by its scan position, a hash that no other key has.
+//! All numbers are little-endian. A tombstone is identified by its scan position, a hash that no other key has. A
+//! record with `IS_FLOOR` describes no key: it gives the database's *floor*, the stamp up to which all its data is
+//! deleted.
 
 use crate::base::limits::DATABASES;
 use crate::base::slot::SLOTS;
@@ -49,7 +51,7 @@ pub fn encode(
     out: &mut Vec<u8>,
     (slot, db): (u16, u8),
     name: RecordKey<'_>,
-    times: KeyStamps,
+    stamps: KeyStamps,
     (value, parts): (Option<&[u8]>, &[CounterPart]),
 ) {
     let start = out.len();
@@ -62,13 +64,13 @@ pub fn encode(
     };
     out.extend_from_slice(&[db, kind | if value.is_some() { HAS_VALUE } else { 0 }]);
     for number in [
-        times.write_stamp.0,
-        times.expiry_stamp.0,
-        times.newest_stamp.0,
+        stamps.write_stamp.0,
+        stamps.expiry_stamp.0,
+        stamps.newest_stamp.0,
     ] {
         out.extend_from_slice(&number.to_le_bytes());
     }
-    out.extend_from_slice(&times.expires_at_ms.to_le_bytes());
+    out.extend_from_slice(&stamps.expires_at_ms.to_le_bytes());
     match name {
         RecordKey::Key(key) => {
             out.extend_from_slice(&(key.len() as u32).to_le_bytes());
@@ -122,7 +124,7 @@ fn decode_one<'r>(
         _ => Err(ImageError("invalid timestamp")),
     };
     let (write_stamp, expiry_stamp, newest_stamp) = (stamp()?, stamp()?, stamp()?);
-    let times = KeyStamps {
+    let stamps = KeyStamps {
         write_stamp,
         expiry_stamp,
         newest_stamp,
@@ -155,7 +157,7 @@ fn decode_one<'r>(
     }
     let value = has_value.then(|| record.rest().to_vec());
     let state = CrdtState {
-        times,
+        stamps,
         value,
         parts,
     };
@@ -173,7 +175,7 @@ mod tests {
 
     #[test]
     fn records_round_trip_and_corruption_is_rejected() {
-        let times = KeyStamps {
+        let stamps = KeyStamps {
             write_stamp: Stamp(1),
             expiry_stamp: Stamp(2),
             newest_stamp: Stamp(3),
@@ -193,7 +195,7 @@ mod tests {
             RecordKey::Floor,
         ];
         for (name, value) in names.into_iter().zip([Some(&b"value"[..]), None, None]) {
-            encode(&mut bytes, (5, 14), name, times, (value, &parts));
+            encode(&mut bytes, (5, 14), name, stamps, (value, &parts));
         }
         let records = decode_all(&bytes, |_, _| true).unwrap();
         assert_eq!(
@@ -201,7 +203,7 @@ mod tests {
             names
         );
         assert_eq!(records[0].state.value, Some(b"value".to_vec()));
-        assert!(records.iter().all(|record| record.state.times == times));
+        assert!(records.iter().all(|record| record.state.stamps == stamps));
         assert!(records.iter().all(|record| record.state.parts == parts));
         // Floors bypass the slot filter.
         assert_eq!(decode_all(&bytes, |_, _| false).unwrap().len(), 1);

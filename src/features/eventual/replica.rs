@@ -31,7 +31,7 @@ pub(super) const METADATA_EVENTS: EventSet = EventSet::from_events(&[
     Event::Flushed,
 ]);
 
-/// The eventual databases of a shard's slots.
+/// The keys of the eventual databases that fall in one shard's slots, with their CRDT metadata.
 pub struct Replica {
     pub(super) keyspace: Keyspace,
     pub(super) metadata_by_db: Vec<Metadata>,
@@ -39,7 +39,7 @@ pub struct Replica {
     pub(super) rng: Rng,
     /// This shard's index, and the shard count.
     pub(super) shard: (usize, usize),
-    /// Hashes keys as the keyspace does.
+    /// An empty table with the keyspace's seed, used only to hash keys.
     pub(super) hasher: Table,
     /// Tombstones up to this stamp are purged.
     pub(super) purged_up_to: Stamp,
@@ -84,7 +84,7 @@ pub struct ReplicaStats {
 }
 
 impl ReplicaStats {
-    /// Adds another core's figures.
+    /// Adds another core's statistics.
     pub fn add(&mut self, other: ReplicaStats) {
         self.keys += other.keys;
         self.tombstones += other.tombstones;
@@ -105,7 +105,7 @@ impl ReplicaStats {
 /// An event that the running command caused on a key.
 struct KeyEvent {
     hash: Hash64,
-    /// Set only if the key was deleted or expired.
+    /// The key's slot if it was deleted or expired, otherwise 0.
     slot: u16,
     event: Event,
     /// The increment, for `INCR` and its variants.
@@ -116,7 +116,7 @@ struct KeyEvent {
 struct KeyUpdate {
     hash: Hash64,
     slot: u16,
-    times: KeyStamps,
+    stamps: KeyStamps,
     /// For a missing or expired key: all state older than this stamp is deleted.
     deleted_before: Stamp,
     exists: bool,
@@ -127,13 +127,13 @@ struct KeyUpdate {
 }
 
 impl KeyUpdate {
-    /// Applies an event of the command with this stamp.
+    /// Applies one event of the running command, whose stamp is `stamp`.
     fn apply(&mut self, event: &KeyEvent, stamp: Stamp) {
-        let is_new = self.times.write_stamp == stamp;
+        let is_new = self.stamps.write_stamp == stamp;
         match (event.event, event.increment) {
             (Event::Created, Some(delta)) if !is_new => {
                 let start = self.deleted_before;
-                (self.times.write_stamp, self.times.expiry_stamp) = (start, start);
+                (self.stamps.write_stamp, self.stamps.expiry_stamp) = (start, start);
                 (self.creates_counter, self.increment_count, self.amount) = (true, 1, delta);
                 self.exists = true;
             }
@@ -142,14 +142,14 @@ impl KeyUpdate {
                 self.amount = self.amount.wrapping_add(delta);
             }
             (Event::Created | Event::Written, _) => {
-                (self.times.write_stamp, self.times.expiry_stamp) = (stamp, stamp);
+                (self.stamps.write_stamp, self.stamps.expiry_stamp) = (stamp, stamp);
                 (self.creates_counter, self.increment_count, self.amount) = (false, 0, 0);
                 self.exists = true;
             }
-            (Event::ExpirySet | Event::ExpiryRemoved, _) => self.times.expiry_stamp = stamp,
+            (Event::ExpirySet | Event::ExpiryRemoved, _) => self.stamps.expiry_stamp = stamp,
             (Event::Removed, _) => {
-                (self.times.write_stamp, self.times.expiry_stamp) = (stamp, stamp);
-                self.times.expires_at_ms = 0;
+                (self.stamps.write_stamp, self.stamps.expiry_stamp) = (stamp, stamp);
+                self.stamps.expires_at_ms = 0;
                 (self.exists, self.slot, self.increment_count) = (false, event.slot, 0);
             }
             (Event::Expired, _) => {
@@ -171,7 +171,8 @@ struct EventRecorder<'e, L> {
 impl<L: Listener> Listener for EventRecorder<'_, L> {
     #[inline]
     fn wanted_events(&self) -> EventSet {
-        // Redis replicas are fed from the log, so commands buffered for them here would never be drained.
+        // Disable propagation to Redis replicas. They are fed from the Raft log, so commands buffered for them here
+        // would never be drained.
         METADATA_EVENTS
             .union(self.listener.wanted_events())
             .without_propagation()
@@ -249,7 +250,7 @@ impl Replica {
         &self.keyspace
     }
 
-    /// O(databases).
+    /// The key count, tombstone count and memory use. O(databases).
     pub fn stats(&self) -> ReplicaStats {
         let tombstones = self
             .metadata_by_db
@@ -354,7 +355,7 @@ impl Replica {
                 on_reply(recorder.listener, reply);
             },
         );
-        // Discard catalog changes: a new script is stored through the log.
+        // Discard catalog changes: the script cache may change only through the Raft log.
         self.changed_catalog = None;
         if !self.events.is_empty() {
             self.finish_write(db, stamp);
@@ -392,7 +393,7 @@ impl Replica {
             for entry in entries.filter(|entry| entry.version() > floor.0) {
                 let deleted = CrdtState::deleted_before(Stamp(entry.version()).next());
                 let key = entry.key();
-                ahead.push((self.hasher.hash(key), slot_of(key), deleted.times));
+                ahead.push((self.hasher.hash(key), slot_of(key), deleted.stamps));
             }
         }
         self.flush_floor = floor;
@@ -402,13 +403,14 @@ impl Replica {
             // The database was empty, so no flush event raised the floor.
             self.on_flush(db, floor);
         }
-        for (hash, slot, times) in ahead {
-            self.add_tombstone(db, hash, slot, times);
+        for (hash, slot, stamps) in ahead {
+            self.add_tombstone(db, hash, slot, stamps);
             self.metadata_by_db[usize::from(db)].dirty_keys.insert(hash);
         }
     }
 
-    /// Records the state of a write's keys, and returns a stamp newer than all of theirs.
+    /// Saves the current state of the keys that a command may write. Returns the command's stamp, which is newer than
+    /// any stamp of those keys.
     #[inline]
     fn prepare_write(&mut self, spec: &Spec, db: u8, args: Args<'_>, now_ms: u64) -> Stamp {
         if self.metadata_by_db[usize::from(db)].sweep_cursor.is_some() {
@@ -421,7 +423,7 @@ impl Replica {
         let purge_horizon = self.purge_horizon.max(metadata.floor);
         let mut stamp = Stamp::from_unix_ms(now_ms).max(purge_horizon.next());
         if !spec.has_keys() {
-            // A flush is stamped no older than the keys that it removes.
+            // The stamp of a flush must be at least as new as the keys that it removes.
             return match self.flush_floor {
                 Stamp(0) => stamp.max(metadata.newest_stamp),
                 floor => floor,
@@ -433,23 +435,23 @@ impl Replica {
             let key = args.get(arg_index);
             let hash = table.hash(key);
             let entry = table.get(hash, key);
-            let times = match entry {
-                Some(entry) => metadata.times_of(hash, entry),
+            let stamps = match entry {
+                Some(entry) => metadata.stamps_of(hash, entry),
                 None => metadata
                     .tombstone(hash)
-                    .map(Tombstone::times)
+                    .map(Tombstone::stamps)
                     .unwrap_or_default(),
             };
             let is_absent = entry.is_none_or(|entry| entry.is_expired(now_ms));
             let deleted_before = match is_absent {
-                true => times.deletion_stamp(now_ms).max(metadata.floor).next(),
+                true => stamps.deletion_stamp(now_ms).max(metadata.floor).next(),
                 false => Stamp::default(),
             };
-            stamp = stamp.max(times.newest_stamp).max(deleted_before).next();
+            stamp = stamp.max(stamps.newest_stamp).max(deleted_before).next();
             updates.push(KeyUpdate {
                 hash,
                 slot: 0,
-                times,
+                stamps,
                 deleted_before,
                 exists: entry.is_some(),
                 is_changed: false,
@@ -461,7 +463,7 @@ impl Replica {
         stamp
     }
 
-    /// Applies the recorded events of the command with this stamp to the metadata.
+    /// Updates the metadata from the events recorded for the command that just ran, whose stamp is `stamp`.
     fn finish_write(&mut self, db: u8, stamp: Stamp) {
         let (mut events, mut updates) = (
             std::mem::take(&mut self.events),
@@ -494,13 +496,13 @@ impl Replica {
         }
         if !update.exists {
             metadata.key_meta.remove(&update.hash);
-            self.add_tombstone(db, update.hash, update.slot, update.times);
+            self.add_tombstone(db, update.hash, update.slot, update.stamps);
             return;
         }
         if !metadata.tombstones.is_empty() {
             metadata.tombstones.remove(&update.hash.sort_key());
         }
-        if update.times.write_stamp == stamp {
+        if update.stamps.write_stamp == stamp {
             if !metadata.key_meta.is_empty() {
                 metadata.key_meta.remove(&update.hash);
             }
@@ -511,7 +513,7 @@ impl Replica {
             false => metadata.key_meta.remove(&update.hash).unwrap_or_default(),
         };
         (meta.write_stamp, meta.expiry_stamp) =
-            (update.times.write_stamp, update.times.expiry_stamp);
+            (update.stamps.write_stamp, update.stamps.expiry_stamp);
         if update.increment_count > 0 {
             let table = self.keyspace.db(db.into()).table();
             let entry = table.find(update.hash, |_| true);
@@ -529,14 +531,14 @@ impl Replica {
     }
 
     /// Adds a tombstone, which is kept while another node may have missed the delete.
-    pub(super) fn add_tombstone(&mut self, db: u8, hash: Hash64, slot: u16, times: KeyStamps) {
+    pub(super) fn add_tombstone(&mut self, db: u8, hash: Hash64, slot: u16, stamps: KeyStamps) {
         if !self.has_peers {
             return;
         }
         let tombstone = Tombstone {
-            write_stamp: times.write_stamp,
-            expiry_stamp: times.expiry_stamp,
-            expires_at_ms: times.expires_at_ms,
+            write_stamp: stamps.write_stamp,
+            expiry_stamp: stamps.expiry_stamp,
+            expires_at_ms: stamps.expires_at_ms,
             slot,
             created_s: (clock::monotonic_ms() / 1000) as u32,
         };

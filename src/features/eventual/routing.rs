@@ -1,6 +1,6 @@
-//! Runs a client's command on the core that has its keys, without the log.
+//! Routes a command on an eventual database to the core that has its keys, bypassing the Raft log.
 //!
-//! A command on the keys of several cores is scattered, and the client gets one reply.
+//! A multi-shard command is scattered as one subrequest per core, and their responses are combined into one reply.
 
 use crate::base::slot::{shard_of, slot_of};
 use crate::client::{Client, Commands, Flow, INTERNAL_CLIENT, Request, write_command};
@@ -58,7 +58,7 @@ impl<H: Host> EventualRunner<'_, H> {
             Target::CrossSlot => return Err(CROSS_SLOT),
             _ if client.has_remote() => return Ok(Flow::Wait),
             several => {
-                // Only this core's part is timed.
+                // Only this core's subrequest is timed.
                 let timing = self.host.start_nested(spec, args);
                 let scattered = match several {
                     Target::PerKey(cores) => self.scatter_by_key(client, request, cores),
@@ -199,8 +199,9 @@ impl<H: Host> EventualRunner<'_, H> {
         }
     }
 
-    /// Runs a mutation on this core's replica. `is_unsplit`: no other core has a part of the command.
-    fn run_encoded(&mut self, command: &[u8], caller: &Caller, is_unsplit: bool) -> Reply<'static> {
+    /// Runs an encoded command on this core's replica. `is_single_shard` is false for a subrequest of a multi-shard
+    /// command.
+    fn run_encoded(&mut self, command: &[u8], caller: &Caller, is_single_shard: bool) -> Reply<'static> {
         let mut spans = Vec::new();
         let found = mutation::parse_header(command).and_then(|header| {
             let args = mutation::parse_args(command, header, &mut spans)?;
@@ -237,7 +238,7 @@ impl<H: Host> EventualRunner<'_, H> {
         };
         let duration_us = self.host.record_command(spec, args, caller, timing, error);
         self.host
-            .log_slow_remote(spec, args, duration_us.filter(|_| is_unsplit), caller);
+            .log_slow_remote(spec, args, duration_us.filter(|_| is_single_shard), caller);
         result
     }
 
@@ -264,7 +265,7 @@ impl<H: Host> EventualRunner<'_, H> {
         Ok(())
     }
 
-    /// Splits a command by the `cores` of its keys.
+    /// Scatters a multi-key command as one subrequest per core. `cores` gives the core of each key.
     fn scatter_by_key(
         &mut self,
         client: &mut Client,
@@ -301,8 +302,8 @@ impl<H: Host> EventualRunner<'_, H> {
         Ok(())
     }
 
-    /// Sends each core its share of a command. This core's share runs immediately, so that it precedes the client's
-    /// next command.
+    /// Sends each core its subrequest. This core's subrequest runs immediately, so that it precedes the client's next
+    /// command.
     fn scatter(
         &mut self,
         client: &mut Client,
@@ -324,7 +325,8 @@ impl<H: Host> EventualRunner<'_, H> {
         self.host.scatter((id, seq), join, local, requests);
     }
 
-    /// Encodes a `FLUSHDB` with its floor, so that all shards use the same one.
+    /// Encodes a `FLUSHDB` with its floor (the stamp up to which data is deleted), so that all shards use the same
+    /// floor.
     fn encode_flush(&self, flushdb: &Spec, db: u8) -> Vec<u8> {
         let now_ms = self.state.cluster_time_ms(self.now_ms);
         let floor = match &self.state.replica {

@@ -7,8 +7,9 @@ const EPOCH_MS: u64 = 1_577_836_800_000;
 const MS_MAX: u64 = (1 << 43) - 1;
 
 /// Milliseconds and a logical counter: bits 24 and up hold `ms / 16`, bits 8-11 `ms % 16`, and bits 0-7 the counter. A
-/// stamp is stored as the entry's version, and these are the bits that fit inline (`data/keyspace/entry/shape.rs`). A
-/// key that is written more than 256 times per ms runs slightly ahead of the clock.
+/// stamp is stored as the entry's version, and the layout uses only those version bits that an entry stores inline
+/// (`data/keyspace/entry/shape.rs`). The stamps of a key that is written more than 256 times per ms run slightly ahead
+/// of the clock.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp(pub u64);
 

@@ -20,7 +20,7 @@ pub struct KeyStamps {
     pub expiry_stamp: Stamp,
     /// The last change of any kind.
     pub newest_stamp: Stamp,
-    /// Unix ms; 0: never.
+    /// Unix ms, or 0 if the key does not expire.
     pub expires_at_ms: u64,
 }
 
@@ -48,7 +48,7 @@ pub struct CounterPart {
 /// The CRDT state of a key.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CrdtState {
-    pub times: KeyStamps,
+    pub stamps: KeyStamps,
     /// The value of the last `SET`. `None` if the key was deleted, or has expired and its value was dropped.
     pub value: Option<Vec<u8>>,
     /// Increments on top of `value` (or 0), sorted by id.
@@ -59,7 +59,7 @@ impl CrdtState {
     /// A state that deletes everything that started before `stamp`.
     pub fn deleted_before(stamp: Stamp) -> CrdtState {
         CrdtState {
-            times: KeyStamps {
+            stamps: KeyStamps {
                 write_stamp: stamp,
                 expiry_stamp: stamp,
                 newest_stamp: stamp,
@@ -76,13 +76,13 @@ impl CrdtState {
 
     /// Whether the key has data and has not expired.
     pub fn is_live(&self, now_ms: u64) -> bool {
-        let expires_at_ms = self.times.expires_at_ms;
+        let expires_at_ms = self.stamps.expires_at_ms;
         self.has_data() && (expires_at_ms == 0 || expires_at_ms > now_ms)
     }
 
     /// The start stamps of the value and of each counter part.
     pub fn start_stamps(&self) -> impl Iterator<Item = Stamp> {
-        let value = self.value.is_some().then_some(self.times.write_stamp);
+        let value = self.value.is_some().then_some(self.stamps.write_stamp);
         value
             .into_iter()
             .chain(self.parts.iter().map(|part| part.start_stamp))
@@ -109,21 +109,21 @@ impl CrdtState {
     /// Merges another node's state into this one.
     pub fn merge(&mut self, other: &CrdtState) {
         // Two nodes that write in the same ms can produce equal stamps. The greater value breaks the tie.
-        let (ours, theirs) = (self.times.write_stamp, other.times.write_stamp);
+        let (ours, theirs) = (self.stamps.write_stamp, other.stamps.write_stamp);
         let order = (theirs, &other.value).cmp(&(ours, &self.value));
-        let (written, times, others) = (ours.max(theirs), &mut self.times, &other.times);
-        let expiry = match others.expiry_stamp.cmp(&times.expiry_stamp) {
+        let (written, stamps, others) = (ours.max(theirs), &mut self.stamps, &other.stamps);
+        let expiry = match others.expiry_stamp.cmp(&stamps.expiry_stamp) {
             // Keep the expiry that was set with the winning value.
-            Ordering::Equal if times.expiry_stamp == written && order.is_ne() => order,
-            Ordering::Equal => others.expires_at_ms.cmp(&times.expires_at_ms),
+            Ordering::Equal if stamps.expiry_stamp == written && order.is_ne() => order,
+            Ordering::Equal => others.expires_at_ms.cmp(&stamps.expires_at_ms),
             order => order,
         };
         if expiry.is_gt() {
-            (times.expiry_stamp, times.expires_at_ms) = (others.expiry_stamp, others.expires_at_ms);
+            (stamps.expiry_stamp, stamps.expires_at_ms) = (others.expiry_stamp, others.expires_at_ms);
         }
-        times.newest_stamp = times.newest_stamp.max(others.newest_stamp);
+        stamps.newest_stamp = stamps.newest_stamp.max(others.newest_stamp);
         if order.is_gt() {
-            times.write_stamp = written;
+            stamps.write_stamp = written;
             self.value.clone_from(&other.value);
         }
         for part in &other.parts {
@@ -139,8 +139,8 @@ impl CrdtState {
     }
 
     /// Like [`Self::merge`], on a node that has purged tombstones up to `purged_up_to` and had received all data up to
-    /// that stamp. Incoming data that is so old and is missing locally must have been deleted, unless even older data
-    /// survives locally.
+    /// that stamp. Incoming data from before that stamp that is missing locally must have been deleted, and is dropped.
+    /// The exception is a key that has even older data locally, which the delete would have removed too.
     pub fn merge_after_purge(&mut self, other: &CrdtState, purged_up_to: Stamp) {
         let first = self.start_stamps().min().unwrap_or(Stamp::INFINITY);
         let deleted = other
@@ -173,7 +173,7 @@ mod tests {
             parts.filter(|part| part.increment_count > 0 && part.start_stamp >= write_stamp);
         let parts: Vec<CounterPart> = parts.collect();
         CrdtState {
-            times: KeyStamps {
+            stamps: KeyStamps {
                 write_stamp,
                 expiry_stamp,
                 newest_stamp: Stamp(expiry_stamp.0 + random(2)),
@@ -214,8 +214,8 @@ mod tests {
             // Order and repetition do not matter.
             let twice = merged(states.iter().chain(&states).chain([&expected]));
             assert_eq!(twice, expected, "{states:?}");
-            let newest = states.iter().map(|input| input.times.write_stamp).max();
-            assert_eq!(Some(expected.times.write_stamp), newest);
+            let newest = states.iter().map(|input| input.stamps.write_stamp).max();
+            assert_eq!(Some(expected.stamps.write_stamp), newest);
         }
     }
 
@@ -257,9 +257,9 @@ mod tests {
     #[test]
     fn tied_sets_resolve_to_one_value_with_its_expiry() {
         let set = |value: &str, expires_at_ms: u64| CrdtState {
-            times: KeyStamps {
+            stamps: KeyStamps {
                 expires_at_ms,
-                ..CrdtState::deleted_before(Stamp(5)).times
+                ..CrdtState::deleted_before(Stamp(5)).stamps
             },
             value: Some(value.into()),
             parts: Vec::new(),

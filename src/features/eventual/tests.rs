@@ -15,7 +15,7 @@ use super::*;
 const NOW_MS: u64 = 1_800_000_000_000;
 const HOUR_MS: i64 = 3_600_000;
 
-/// A node with some shards.
+/// A simulated node, with one replica per shard.
 struct Node {
     replicas: Vec<Replica>,
     clock_skew_ms: i64,
@@ -198,7 +198,7 @@ impl TestCluster {
         panic!("the replicas do not converge");
     }
 
-    /// Removes the keys below a floor on all nodes.
+    /// Removes, on all nodes, the keys older than their database's floor (the stamp of the last flush or eviction).
     fn sweep(&mut self) {
         for replica in self.nodes.iter_mut().flat_map(|node| &mut node.replicas) {
             while replica.sweep(self.now_ms, EventSet::NONE).1 {}
@@ -233,7 +233,7 @@ impl TestCluster {
             }
             assert_eq!(replica.stats().tombstones, 0);
         }
-        // All nodes learn the purge horizon, and stamp new writes above it.
+        // All nodes learn the stamp up to which tombstones were purged, and stamp new writes above it.
         let purge_horizon = self.purged_up_to(node);
         for replica in self.nodes.iter_mut().flat_map(|node| &mut node.replicas) {
             replica.set_sync_status(true, Stamp::default(), purge_horizon);
@@ -337,7 +337,7 @@ fn counters_created_after_a_flush_survive() {
     }
 }
 
-/// A write treats a key below the floor as missing, even before the sweep removes it.
+/// A write treats a key that predates the last flush as missing, even before the background sweep removes it.
 #[test]
 fn incr_of_a_flushed_key_starts_from_zero() {
     let mut cluster = TestCluster::new(&[1, 1]);

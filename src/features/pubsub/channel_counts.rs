@@ -2,13 +2,13 @@
 //!
 //! The encoding between nodes is little-endian:
 //!
-//! | request | |
+//! | request field | meaning |
 //! |---|---|
-//! | u8 | 0 channels, 1 patterns, 2 shard channels |
-//! | u8 | 0 all, 1 those matching the pattern that follows, 2 the names that follow, 3 those names for a script |
-//! | .. | each name: its length u32, then its bytes |
+//! | kind (u8) | 0: channels, 1: patterns, 2: shard channels |
+//! | filter (u8) | [`NameFilter`]: 0 is `All`, 1 `Matching`, 2 `Named`, 3 `ForScript` |
+//! | names | the filter's glob or channel names, each as a length (u32) and the bytes |
 //!
-//! The response has, for each name: its count u64, its length u32, and its bytes.
+//! The response has, for each name: the subscriber count (u64), the name's length (u32), and the name.
 
 use std::collections::{BTreeMap, HashSet};
 use std::hash::{DefaultHasher, Hasher};

@@ -1,8 +1,8 @@
 //! `SUBSCRIBE`, `PUBLISH`, `PUBSUB` and their variants.
 //!
-//! - A subscription changes only once the connection has all its replies, so no message precedes the confirmation of
-//!   `SUBSCRIBE` or follows that of `UNSUBSCRIBE`.
-//! - `PUBLISH` waits for the connection's earlier writes, since the message may announce them.
+//! - A subscription changes only once all earlier replies on the connection are written, so no message precedes the
+//!   confirmation of `SUBSCRIBE` or follows that of `UNSUBSCRIBE`.
+//! - `PUBLISH` waits for the connection's earlier writes, since a subscriber may react to the message by reading them.
 
 use crate::base::clock;
 use crate::base::glob::Pattern;
@@ -85,7 +85,8 @@ impl PubSub {
         Flow::Continue
     }
 
-    /// Whether a subscription has to wait until this node can tell replayed entries from new ones.
+    /// Whether a subscription has to wait until this restarted node knows where its log replay ends, so that the
+    /// subscriber gets no messages from replayed entries.
     fn awaits_replay_end(&self, client: &mut Client) -> bool {
         let progress = &self.progress;
         if progress.knows_replay_end() {

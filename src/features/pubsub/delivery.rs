@@ -1,4 +1,4 @@
-//! Moves messages between cores, to and from the relay, and into the subscribers' output buffers.
+//! Moves messages between cores, to and from other nodes (through the relay), and into the subscribers' output buffers.
 
 use std::sync::Arc;
 
@@ -23,12 +23,13 @@ pub enum Message {
     ForPeers(Box<PublishBatch>),
     /// The receiver counts for the messages that the destination core published.
     Ack(Box<PublishAck>),
-    /// Messages were dropped after those that the sender has sent so far.
+    /// Some published messages were dropped. In the message order, the gap follows everything that the sending core has
+    /// sent so far.
     Gap(Arc<Gap>),
 }
 
 impl PubSub {
-    /// Handles a message of core `from`.
+    /// Handles a message from core `from`.
     pub fn receive(
         &mut self,
         from: usize,

@@ -54,7 +54,7 @@ pub struct PubSub {
     /// The link to the other nodes. Only the Raft core of a cluster has one.
     pub(super) relay: Option<Rc<Relay>>,
     pub(super) notifications: Notifications,
-    /// Detects which scripts of the catalog may publish.
+    /// Detects which stored scripts and functions may publish.
     pub(super) detector: PublishDetector,
     pub(super) subscriptions: Subscriptions,
     /// Messages for this core's connections, written once per iteration.
@@ -63,10 +63,11 @@ pub struct PubSub {
     pub(super) for_cores: Vec<PublishBatch>,
     /// Outgoing messages for the other nodes.
     for_peers: PublishBatch,
-    /// Outgoing messages for witnesses only: those published by scripts of this node's clients.
-    for_witnesses: PublishBatch,
+    /// Messages published by scripts of this node's clients. They go only to nodes that do not apply this node's log:
+    /// witnesses and the nodes of other Raft groups.
+    for_nodes_without_log: PublishBatch,
     pending: PendingPublishes,
-    /// Bytes that other cores, and other nodes, have not acknowledged yet.
+    /// Bytes sent to other cores and not yet acknowledged. `peer_in_flight_bytes` is the same for other nodes.
     in_flight_bytes: usize,
     peer_in_flight_bytes: usize,
     has_peers: bool,
@@ -76,7 +77,8 @@ pub struct PubSub {
     entry_index: u64,
     /// Log index of the last script that published in this iteration, or 0.
     script_index: u64,
-    /// Channels with messages dropped in this iteration that other cores' subscribers may have missed.
+    /// The channels on which this core dropped messages in this iteration, and which other cores may have subscribers
+    /// for.
     pub(super) gap: Option<Gap>,
     /// Subscribers that have missed a message. They get what is in `pushes`, and are then disconnected.
     pub(super) to_disconnect: Vec<u64>,
@@ -85,7 +87,7 @@ pub struct PubSub {
 }
 
 impl PubSub {
-    /// The state of `core`, without subscribers. `relay` is given on the Raft core of a cluster.
+    /// Creates the state of `core`, with no subscribers. `relay` is `Some` only on the Raft core of a cluster.
     pub fn new(core: usize, layout: Layout, shared: Shared, relay: Option<Rc<Relay>>) -> PubSub {
         let Shared { filter, progress } = shared;
         if let Some(relay) = &relay {
@@ -101,7 +103,7 @@ impl PubSub {
             pushes: PushQueue::default(),
             for_cores: (0..layout.cores).map(|_| PublishBatch::default()).collect(),
             for_peers: PublishBatch::default(),
-            for_witnesses: PublishBatch::default(),
+            for_nodes_without_log: PublishBatch::default(),
             pending: PendingPublishes::default(),
             in_flight_bytes: 0,
             peer_in_flight_bytes: 0,
@@ -127,8 +129,8 @@ impl PubSub {
         self.has_local_capacity() && self.peer_in_flight_bytes < PUBSUB_IN_FLIGHT_BYTES_MAX
     }
 
-    /// Like `has_capacity`, for messages that stay on this node. False while a gap is pending, which no message may
-    /// overtake.
+    /// Like `has_capacity`, for messages that stay on this node. False until a pending gap is announced, because no
+    /// later message may overtake the announcement.
     #[inline]
     fn has_local_capacity(&self) -> bool {
         self.in_flight_bytes.max(self.pushes.queued_bytes()) < PUBSUB_IN_FLIGHT_BYTES_MAX
@@ -230,7 +232,7 @@ impl PubSub {
         }
         let published = match fanout {
             Fanout::Cluster => &mut self.for_peers,
-            Fanout::Replica { .. } => &mut self.for_witnesses,
+            Fanout::Replica { .. } => &mut self.for_nodes_without_log,
         };
         // Above the limit only the channel name is sent, so that the other nodes learn of the gap.
         match self.peer_in_flight_bytes < 2 * PUBSUB_IN_FLIGHT_BYTES_MAX {
@@ -242,7 +244,8 @@ impl PubSub {
         }
     }
 
-    /// Like [`PubSub::fan_out`] within this node, for a publisher that cannot wait for capacity.
+    /// Like [`PubSub::fan_out`] within this node, for a publisher that cannot be throttled: the message is dropped if
+    /// there is no capacity.
     fn fan_out_or_drop(&mut self, parts: (bool, &[u8], &[u8]), add: impl Fn(&mut PublishBatch)) {
         match self.entry_age {
             EntryAge::Replayed => {}
@@ -297,7 +300,7 @@ impl PubSub {
     }
 
     /// Queues a message for this core's subscribers, and uses `add` to batch it for other cores and nodes that may have
-    /// any. Returns the local receiver count and the number of other destinations.
+    /// subscribers. Returns the local receiver count and the number of other destinations.
     #[inline]
     fn fan_out(
         &mut self,
@@ -373,8 +376,8 @@ impl PubSub {
         });
     }
 
-    /// Handles the counts from another core or from the other nodes. Calls `on_complete` for each message whose total
-    /// is now known.
+    /// Handles the receiver counts from another core or from the other nodes. Calls `on_complete` for each message
+    /// whose total is now known.
     pub(super) fn on_ack(&mut self, ack: &PublishAck, mut on_complete: impl FnMut(Publisher, u64)) {
         self.in_flight_bytes = self.in_flight_bytes.saturating_sub(ack.core_bytes);
         self.peer_in_flight_bytes = self.peer_in_flight_bytes.saturating_sub(ack.peer_bytes);
@@ -388,8 +391,8 @@ impl PubSub {
     /// Takes this iteration's batches for the other nodes, in sending order.
     #[inline]
     pub(super) fn take_for_peers(&mut self) -> [Option<PublishBatch>; 2] {
-        let witnesses = take_if_nonempty(&mut self.for_witnesses).map(|published| PublishBatch {
-            is_for_witnesses: true,
+        let witnesses = take_if_nonempty(&mut self.for_nodes_without_log).map(|published| PublishBatch {
+            is_for_nodes_without_log: true,
             ..published
         });
         [witnesses, take_if_nonempty(&mut self.for_peers)]

@@ -1,11 +1,11 @@
 //! A gap: the record of dropped pub/sub messages. Their subscribers are disconnected, as Redis does at its output
 //! buffer limit, so a subscriber that stays connected has missed nothing.
 //!
-//! | bytes between nodes | meaning |
+//! | bytes | meaning, in the encoding between nodes |
 //! |---|---|
 //! | 8 | ms since the last dropped message was published |
-//! | 1 | 1: any channel may be affected |
-//! | .. | each channel: 1 for a shard channel, else 0; its length u32; its bytes |
+//! | 1 | 1 if all channels are affected, 0 if only those listed |
+//! | rest | per channel: a byte that is 1 for a shard channel and otherwise 0; name length (u32); name |
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -24,7 +24,7 @@ pub struct Gap {
     /// Pairs of an is-shard-channel flag and a channel name. `None` means all channels.
     channels: Option<BTreeSet<(bool, Vec<u8>)>>,
     bytes: usize,
-    /// When the last message was published. Later subscribers have missed nothing.
+    /// When the last dropped message was published. Clients that subscribed later have missed nothing.
     pub(super) last_published_at: Instant,
 }
 

@@ -3,8 +3,8 @@
 //!
 //! A message goes from the publishing core to every core that may have a subscriber, in one batch per event-loop
 //! iteration, and through the Raft core to the other nodes. Each core encodes it once for its own connections. Messages
-//! are not logged. Scripts are, so every node delivers a script's messages to its own subscribers when it applies the
-//! entry.
+//! are not written to the Raft log. Scripts are, so every node delivers a script's messages to its own subscribers when
+//! it applies the entry.
 //!
 //! Invariants
 //! - The messages of one publisher reach each subscriber in order: every path has one queue.
@@ -13,10 +13,11 @@
 //! - Nothing waits for a subscriber. A slow one is disconnected, even in the middle of a message.
 //! - Publishers wait for responsive cores and nodes. If a message is dropped nevertheless, its subscribers are
 //!   disconnected (`gap.rs`).
-//! - A message is matched only against its own subscribers, and against patterns with a matching prefix.
+//! - Publishing examines only the channel's subscribers, and the patterns whose literal prefix matches the channel.
 //!
 //! Output buffer limits are enforced in `server`. Nodes do not exchange subscriptions: every message goes to every
-//! node, which costs less than a write. Skipping nodes would require each `SUBSCRIBE` to wait for all other nodes.
+//! node, which is still cheaper than a replicated write. Skipping nodes would require each `SUBSCRIBE` to wait for all
+//! other nodes.
 
 mod channel_counts;
 mod commands;

@@ -84,7 +84,8 @@ const EXPIRE_COMMANDS: &[&str] = &[
     "setex",
 ];
 
-/// Commands that delete a key in one step if they would empty it. Their own event must be added before `del`.
+/// Commands that delete a key in one step if they would empty it. They record only the removal, so the command's event
+/// must be inserted before `del`.
 const EMPTYING_COMMANDS: &[&str] = &[
     "lrem",
     "ltrim",
@@ -115,7 +116,7 @@ const SILENT_COMMANDS: &[&str] = &[
     "xreadgroup",
 ];
 
-/// `notify-keyspace-events`, prepared for the request path.
+/// The `notify-keyspace-events` setting, precomputed for cheap checks on the request path.
 #[derive(Debug, Default)]
 pub(super) struct Notifications {
     classes: KeyspaceEvents,
@@ -213,7 +214,7 @@ pub fn each_change(
     for (_, name, db, key) in events.iter().filter(is_change) {
         each(name, *db, Some(&key.as_bytes()));
     }
-    // Only silent commands have changes without an event.
+    // Only `SILENT_COMMANDS` make changes that have no Redis event.
     let is_silent = SILENT_COMMANDS.contains(&spec.name);
     let silent = events.iter().filter(|_| is_silent);
     let is_change: HashSet<_> = silent.map(|event| (event.2, event.3.as_bytes())).collect();
@@ -253,7 +254,7 @@ fn redis_events<'c>(spec: &Spec, args: Args<'_>, changes: &'c [Change]) -> Vec<R
             Event::Secondary("hexpired") => add(EventClass::Hash, "hexpired"),
             Event::Secondary(name) => add(class, name),
             Event::Created | Event::Written => {
-                // These two replace an existing key with a new one.
+                // `COPY` and `RESTORE` emit `new` even when they overwrite an existing key.
                 let is_new = matches!(spec.name, "copy" | "restore");
                 if is_new || change.event == Event::Created {
                     add(EventClass::New, "new");
@@ -262,7 +263,7 @@ fn redis_events<'c>(spec: &Spec, args: Args<'_>, changes: &'c [Change]) -> Vec<R
                 add(class, if is_source { "srem" } else { name });
             }
             Event::ExpirySet if !sets_expiry => {}
-            // Redis reports the expiry of each key before its value here.
+            // For `MSETEX`, Redis emits each key's `expire` event before its `set` event.
             Event::ExpirySet if spec.name == "msetex" => {
                 let expire = (EventClass::Generic, "expire", change.db, &change.key);
                 events.insert(events.len().saturating_sub(1), expire);

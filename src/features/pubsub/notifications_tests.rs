@@ -71,12 +71,12 @@ fn received_events(subscriber: &mut Connection) -> Vec<String> {
 }
 
 /// Our events for the last command, in the same format.
-fn our_events(scene: &Fixture, words: &[String]) -> Vec<String> {
+fn our_events(fixture: &Fixture, words: &[String]) -> Vec<String> {
     with_args(words, |args| {
         let Ok(spec) = resolve(args) else {
             return Vec::new();
         };
-        let events = redis_events(spec, args, &scene.changes).into_iter();
+        let events = redis_events(spec, args, &fixture.changes).into_iter();
         let events = events.filter(|(class, ..)| *class != EventClass::Expired);
         let formatted = events.map(|(_, name, db, key)| {
             format!("{name} {db}:{}", String::from_utf8_lossy(&key.as_bytes()))
@@ -87,7 +87,7 @@ fn our_events(scene: &Fixture, words: &[String]) -> Vec<String> {
 
 #[test]
 fn commands_emit_the_expected_event_names_and_classes() {
-    let mut scene = Fixture::new();
+    let mut fixture = Fixture::new();
     for (line, expected) in [
         ("SET a 1 EX 100", "new:n set:$ expire:g"),
         ("SET a 1 KEEPTTL", "set:$"),
@@ -143,9 +143,9 @@ fn commands_emit_the_expected_event_names_and_classes() {
         ("FLUSHDB", ""),
     ] {
         let words: Vec<String> = line.split(' ').map(String::from).collect();
-        with_args(&words, |args| scene.run(args));
+        with_args(&words, |args| fixture.run(args));
         let actual = with_args(&words, |args| {
-            let events = redis_events(resolve(args).unwrap(), args, &scene.changes);
+            let events = redis_events(resolve(args).unwrap(), args, &fixture.changes);
             let events = events.into_iter().map(|(class, name, ..)| {
                 let letter: char = class.letter();
                 format!("{name}:{letter}")
@@ -168,17 +168,17 @@ fn listed_event_differences_still_occur() {
         let Some(mut redis) = Redis::start_pinned(server) else {
             return;
         };
-        let (mut scene, mut subscriber) = (Fixture::new(), redis.connect());
+        let (mut fixture, mut subscriber) = (Fixture::new(), redis.connect());
         redis.run_line("SET k v");
         redis.run_line("CONFIG SET notify-keyspace-events AEnm");
         subscriber.run_line("PSUBSCRIBE __keyevent@*__:*");
         subscriber.run_line("SUBSCRIBE marker");
         redis.run_line(line);
         redis.run_line("PUBLISH marker x");
-        scene.run_line("SET k v");
-        scene.run_line(line);
+        fixture.run_line("SET k v");
+        fixture.run_line(line);
         let words: Vec<String> = line.split(' ').map(String::from).collect();
-        let events = [our_events(&scene, &words), received_events(&mut subscriber)];
+        let events = [our_events(&fixture, &words), received_events(&mut subscriber)];
         let [ours, theirs] = events.map(|events| format!("{events:?}"));
         let subject = format!("events of {line}");
         let is_listed = redis
@@ -217,23 +217,23 @@ fn redis_matches_on_keyspace_events() {
             false => grammars[seed as usize % grammars.len()],
         };
         let commands = [commands, OTHER_WRITES].concat();
-        let mut scene = Fixture::new();
+        let mut fixture = Fixture::new();
         redis.reset();
         let mut history = Vec::new();
         for _ in 0..100 {
             let words = generate(&mut rng, &commands);
             history.push(words.join(" "));
-            scene.now_ms = now_ms();
+            fixture.now_ms = now_ms();
             with_args(&words, |args| redis.run(args));
             redis.run_line("PUBLISH marker x");
             let theirs = received_events(&mut subscriber);
             if words[0] == "SELECT" {
-                scene.db = words[1].parse().unwrap();
+                fixture.db = words[1].parse().unwrap();
                 continue;
             }
-            with_args(&words, |args| scene.run(args));
-            let (mut ours, mut theirs) = (our_events(&scene, &words), theirs);
-            // Since 7.2 a read creates its consumer even if it returns nothing.
+            with_args(&words, |args| fixture.run(args));
+            let (mut ours, mut theirs) = (our_events(&fixture, &words), theirs);
+            // Since Redis 7.2, a consumer group read creates its consumer even if it returns nothing.
             let is_create_consumer = |event: &String| event.starts_with("xgroup-createconsumer");
             if !is_redis_8 && words[0] != "XGROUP" {
                 ours.retain(|event| !is_create_consumer(event));
@@ -247,7 +247,8 @@ fn redis_matches_on_keyspace_events() {
                         events.dedup();
                     }
                 }
-                // These look up keys that are not arguments, or all keys before checking types.
+                // Ignore `keymiss`: in Redis these commands look up keys that are not arguments, or look up all keys
+                // before checking types.
                 "SORT" | "SORT_RO" | "LCS" => {
                     for events in [&mut ours, &mut theirs] {
                         events.retain(|event| !event.starts_with("keymiss"));

@@ -1,14 +1,14 @@
 //! The queue of pub/sub messages for one other node.
 //!
-//! | the node | `PUBLISH` waits for its count | publishers are throttled | messages |
+//! | if the node | `PUBLISH` waits for its receiver count | publishers are throttled | messages |
 //! |---|---|---|---|
 //! | responds | yes | yes | all arrive |
 //! | is silent for [`PUBLISH_TIMEOUT_MS`] | no | yes | all are queued |
 //! | is silent for [`PUBLISH_THROTTLE_MS`] | no | no | queued up to [`PUBSUB_PEER_QUEUE_BYTES_MAX`] |
-//! | cannot be connected to | no | no | the same, for [`PUBLISH_RETRY_MS`] |
+//! | cannot be connected to | no | no | queued up to the same limit, for at most [`PUBLISH_RETRY_MS`] |
 //!
-//! A call that may have arrived is never repeated. Dropped messages are recorded in a [`Gap`], which the node gets
-//! before any further message.
+//! An RPC ("call") that may have been delivered is never retried. Dropped messages are recorded in a [`Gap`], which the
+//! node gets before any further message.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -31,12 +31,14 @@ use super::published::{PublishAck, PublishBatch};
 pub struct Batch {
     pub core: usize,
     published: PublishBatch,
-    /// Log index of the last script that had published on this node.
+    /// Log index of the last script that published on this node before this batch. The batch must not overtake that
+    /// script's messages.
     script_index: u64,
     published_at: Instant,
     receiver_counts: RefCell<Vec<u64>>,
     /// The number of queues whose receiver counts the publishers still wait for.
     awaited_queues: Cell<usize>,
+    /// The number of queues that still count the batch as in flight, which throttles its publishers.
     throttling_queues: Cell<usize>,
 }
 
@@ -49,7 +51,9 @@ pub struct Outcomes {
 
 struct QueuedBatch {
     batch: Rc<Batch>,
+    /// The publishers still wait for this node's receiver counts.
     is_awaited: bool,
+    /// This queue still counts the batch as in flight.
     throttles: bool,
 }
 
@@ -63,8 +67,9 @@ enum Health {
 enum Call {
     /// Reports dropped messages. With `None`, the call only probes whether the node responds.
     Gap(Option<Gap>),
+    /// Waits until the node has delivered the messages of scripts up to this log index.
     AfterScript(u64),
-    /// This many batches from the front of the queue.
+    /// Sends this many batches from the front of the queue.
     Batches(usize),
 }
 
@@ -156,7 +161,8 @@ impl MessageQueue {
         }
     }
 
-    /// Marks a witness or a node of another group, which gets script messages from this queue instead of the log.
+    /// Sets whether the node does not apply this node's log, because it is a witness or is in another Raft group. Such
+    /// a node gets script messages from this queue instead.
     pub fn set_lacks_log(&mut self, lacks_log: bool) {
         self.lacks_log = lacks_log;
     }
@@ -172,7 +178,7 @@ impl MessageQueue {
 
     pub fn push(&mut self, batch: &Rc<Batch>, outcomes: &mut Outcomes) {
         let published = &batch.published;
-        if published.is_for_witnesses && !self.lacks_log {
+        if published.is_for_nodes_without_log && !self.lacks_log {
             return;
         }
         if let Some(dropped) = &published.dropped {
@@ -280,7 +286,8 @@ impl MessageQueue {
         };
         let has_responded = matches!(result, CallOutcome::Response(_));
         match (call, result) {
-            // Any response completes these two calls, since an earlier release rejects both as unknown.
+            // Even an error response completes an `AfterScript` or `Gap` call, since an older release rejects both as
+            // unknown.
             (Call::AfterScript(index), CallOutcome::Response(_)) => self.script_index = index,
             (Call::Gap(Some(gap)), CallOutcome::NotSent | CallOutcome::NoResponse) => {
                 self.add_gap(gap)
@@ -365,7 +372,7 @@ mod tests {
     fn call(queue: &mut MessageQueue, result: CallOutcome<'_>) -> (PeerCall, Outcomes) {
         let kind = PeerCall::from_request(&queue.start_call().unwrap()).unwrap();
         let mut outcomes = Outcomes::default();
-        assert_eq!(queue.start_call(), None, "one at a time");
+        assert_eq!(queue.start_call(), None, "only one call is in flight");
         queue.end_call(result, &mut outcomes);
         (kind, outcomes)
     }
@@ -407,7 +414,7 @@ mod tests {
         assert_eq!(
             call(&mut queue, CallOutcome::NotSent).1.dropped,
             0,
-            "it is retried"
+            "an unsent batch is retried"
         );
         assert_eq!(call(&mut queue, CallOutcome::NoResponse).1.dropped, 1);
         assert_eq!(publish(&mut queue, HALF_QUEUE_BYTES, 0).dropped, 0);

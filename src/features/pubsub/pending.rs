@@ -20,7 +20,7 @@ pub enum Publisher {
 struct PendingPublish {
     publisher: Publisher,
     receivers: u64,
-    /// Outstanding counts: one per core, and one for all other nodes together.
+    /// The number of receiver counts not yet received: one per other core, and one for all other nodes together.
     missing_counts: usize,
 }
 

@@ -1,8 +1,9 @@
 //! A node's progress in delivering the messages that log entries produce: script messages and keyspace notifications.
 //! All cores share it.
 //!
-//! A starting node replays its log, and then catches up with the entries committed while it was down. None of these
-//! entries publishes. The replay ends at the node's first read index, which `SUBSCRIBE` waits for.
+//! A starting node replays its log, and then catches up with the entries committed while it was down. The messages of
+//! all these entries are suppressed. The replay ends at the first read index that the node obtains, and `SUBSCRIBE`
+//! waits until that index is known.
 //!
 //! Without a leader, `SUBSCRIBE` is confirmed after a timeout. Such an *early subscriber* may miss the messages of a
 //! replayed entry written after the node started, so these messages count as dropped (a *gap*).
@@ -26,22 +27,22 @@ pub enum EntryAge {
 
 /// A handle to the node's delivery progress. It is cheap to clone.
 #[derive(Clone)]
-pub struct PublishProgress(Arc<Shared>);
+pub struct PublishProgress(Arc<ProgressInner>);
 
-struct Shared {
+struct ProgressInner {
     /// The Unix time at which this node started.
     started_ms: u64,
     replay_end: AtomicU64,
     has_early_subscribers: AtomicBool,
-    /// Log index of the last script that has published here, and of the last one whose messages have
-    /// reached every core's queue.
+    /// Log index of the last script that has published on this node.
     published_index: AtomicU64,
+    /// Log index of the last script whose messages have reached every core's queue.
     delivered_index: AtomicU64,
 }
 
 impl Default for PublishProgress {
     fn default() -> Self {
-        PublishProgress(Arc::new(Shared {
+        PublishProgress(Arc::new(ProgressInner {
             started_ms: clock::now_ms(),
             replay_end: UNKNOWN_INDEX.into(),
             has_early_subscribers: false.into(),
@@ -86,7 +87,8 @@ impl PublishProgress {
         self.0.delivered_index.fetch_max(index, SeqCst);
     }
 
-    /// The log index up to which another node must deliver script messages before a message published here now.
+    /// The log index of the last script that published on this node. Another node must deliver that script's messages
+    /// before any message that is published here from now on.
     pub fn published_index(&self) -> u64 {
         self.0.published_index.load(SeqCst)
     }
@@ -113,7 +115,7 @@ mod tests {
         assert_eq!(
             progress.age(8, old),
             EntryAge::Live,
-            "whatever the clocks say"
+            "regardless of the timestamp"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! A batch of messages for another core or node, and the subscriber counts in return.
+//! A batch of messages for another core or node, and its acknowledgement, which carries the receiver counts.
 
 use std::time::Instant;
 
@@ -14,9 +14,11 @@ pub struct PublishBatch {
     pub sequences: Vec<u64>,
     /// The `PUBLISH` and `SPUBLISH` commands, as `command::mutation` lays them out.
     pub commands: Vec<u8>,
-    /// The messages are in the log, so only nodes without the log need this batch.
-    pub is_for_witnesses: bool,
-    /// Later messages for other nodes that were dropped at the buffer limit.
+    /// The messages come from a logged script, so only nodes that do not apply this node's log need this batch:
+    /// witnesses and the nodes of other Raft groups.
+    pub is_for_nodes_without_log: bool,
+    /// The channels of messages that came after those in `commands`, and were dropped at the limit of bytes in flight
+    /// to other nodes.
     pub dropped: Option<Box<Gap>>,
 }
 

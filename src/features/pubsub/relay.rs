@@ -1,19 +1,21 @@
 //! The cluster pub/sub relay: messages to and from the other nodes, on the Raft core.
 //!
-//! | first byte of a call | then | response |
+//! The first byte of an RPC ("call") gives its kind. A successful response is a 0 byte followed by its payload.
+//!
+//! | kind | request payload | response payload |
 //! |---|---|---|
-//! | 10 published | `PUBLISH` and `SPUBLISH` commands, encoded as mutations | 0, each one's receiver count: u32 |
-//! | 11 channel counts | a query, see `channel_counts.rs` | 0, the counts |
-//! | 14 gap | what was dropped for this node, see `gap.rs` | 0 |
-//! | 15 after script | a log index: u64 | 0, once this node has delivered what scripts published up to there |
+//! | 10 published | `PUBLISH` and `SPUBLISH` commands, in the log's encoding | each one's receiver count (u32) |
+//! | 11 channel counts | a query, see `channel_counts.rs` | the subscriber counts |
+//! | 14 gap | the channels on which messages for the receiver were dropped, see `gap.rs` | none |
+//! | 15 after script | a log index (u64) | none; sent once script messages up to that index are delivered |
 //!
 //! One call per node is in flight; messages published meanwhile go into the next. `peer_queue.rs` defines when
 //! publishers wait and when messages are dropped.
 //!
 //! Invariants
 //! - Each node gets the messages in order, or learns of a gap. None is repeated.
-//! - A message does not overtake what a script has published on this node before, unless the other node's log
-//!   lags by [`PUBLISH_REORDER_TIMEOUT_MS`].
+//! - A message does not overtake those that a script published earlier on this node, unless the other node's log lags
+//!   by [`PUBLISH_REORDER_TIMEOUT_MS`].
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
@@ -52,7 +54,7 @@ pub struct Relay {
     peers: RefCell<BTreeMap<u64, Rc<Peer>>>,
     /// Log index of the membership that `peers` reflects.
     membership_index: Cell<Option<u64>>,
-    /// In a partitioned cluster: the group, id and address of every node.
+    /// In a cluster of several Raft groups: the group, id and address of every node.
     group_nodes: RefCell<Vec<(u16, u64, NodeAddress)>>,
     inbox: RefCell<Inbox>,
 }
@@ -120,8 +122,8 @@ impl Relay {
 
     /// The other nodes by their ids: the address of each, and whether it lacks this node's log.
     ///
-    /// Each address appears once, and this node's never. An outdated map or membership can list a wiped node under its
-    /// old id too, which would get each message twice.
+    /// Each address appears once, and this node's never. An outdated `group_nodes` or membership can list a wiped node
+    /// under both its old and new id, and that node must not get each message twice.
     fn other_nodes(&self) -> BTreeMap<u64, (NodeAddress, bool)> {
         let (state, local_group) = (self.group.state(), self.group.id());
         let groups = self.group_nodes.borrow();
@@ -155,7 +157,7 @@ impl Relay {
         }
         let (others, local_group) = (self.other_nodes(), self.group.id());
         // Just after a group split, the old group's nodes are neither in the membership nor in `group_nodes`.
-        let is_forking = local_group != 0
+        let has_just_split = local_group != 0
             && self
                 .group_nodes
                 .borrow()
@@ -166,7 +168,7 @@ impl Relay {
             let is_replaced = || others.values().any(|(address, _)| *address == peer.address);
             let stays = match others.get(id) {
                 Some((address, _)) => *address == peer.address,
-                None => is_forking && !is_replaced(),
+                None => has_just_split && !is_replaced(),
             };
             if !stays {
                 self.with_queue(peer, MessageQueue::close);
@@ -290,8 +292,8 @@ impl Relay {
         Some(await_response(found))
     }
 
-    /// Collects subscriber counts from the nodes that respond in time. A script's query counts the others as
-    /// unreachable, and skips nodes known to be unresponsive.
+    /// Collects subscriber counts from the nodes that respond in time. A script's query also reports how many nodes did
+    /// not respond, and skips nodes known to be unresponsive.
     pub async fn channel_counts(&self, query: CountsQuery) -> ChannelCounts {
         let mut request = vec![PeerCall::ChannelCounts as u8];
         query.encode(&mut request);

@@ -18,7 +18,7 @@ use super::subscriptions::SubscriptionKind;
 #[derive(Clone, Copy)]
 pub enum Scripts<'s> {
     One(&'s Spec, Args<'s>),
-    /// The scripts in a transaction, except those in eventual databases, which wait for no other node.
+    /// The scripts in a transaction, except those in eventually consistent databases, which wait for no other node.
     Queued(&'s Transaction),
 }
 
@@ -42,8 +42,8 @@ impl Scripts<'_> {
 }
 
 impl PubSub {
-    /// Stores the counts for `scripts` in [`Client::subscriber_counts`], if they need any. Returns false while they are
-    /// pending.
+    /// Collects the subscriber counts that `scripts` need, if any, into [`Client::subscriber_counts`]. Returns false
+    /// while the counts are pending.
     ///
     /// `send_query` sends a query to the given cores and to the other nodes, and returns its id for
     /// [`ChannelCounts::complete_script_counts`].
@@ -92,7 +92,7 @@ impl PubSub {
         is_local
     }
 
-    /// Clears the cache of which scripts publish, after a catalog change.
+    /// Clears the cache of which scripts publish, after the stored scripts or functions may have changed.
     pub fn clear_script_cache(&mut self) {
         self.detector.invalidate();
     }

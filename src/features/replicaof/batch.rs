@@ -1,4 +1,5 @@
-//! Commands of the source that are logged together, with the writes that were dropped among them.
+//! A batch of commands from the replication source, logged as one entry, with a count of the source's writes that could
+//! not be applied ("dropped").
 
 use crate::catalog::{DroppedWrites, Source, SourcePosition};
 use crate::command::encode_dropped_writes;
@@ -32,7 +33,7 @@ impl Batch {
 
     /// Counts a write that cannot be logged.
     pub fn drop_write(&mut self, reason: &str) {
-        // The offset is 0 here, because it is determined when the batch is applied.
+        // Pass 0 as the replication offset; the real one is determined when the batch is applied.
         self.dropped.add(reason, 1, 0);
     }
 

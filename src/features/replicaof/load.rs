@@ -32,8 +32,8 @@ impl Read for SharedReader<'_> {
     }
 }
 
-/// Loads the snapshot. Returns the position `to` with the database that the stream has selected there, and the dropped
-/// keys if they are counted.
+/// Loads the snapshot. Returns `to`, the replication position after the snapshot, with its selected database filled in.
+/// Also returns the counts of keys that could not be loaded, if the cluster version records them.
 ///
 /// # Errors
 /// The transfer or a batch failed. If any keys were loaded, the next attempt is a full sync again.
@@ -121,7 +121,8 @@ fn load_items<'r>(
                     skipped.description
                 ));
             }
-            // A replica passes on its master's stream, which does not select the database again.
+            // If the source is itself a replica, it forwards its master's stream without a new `SELECT`. This field
+            // gives the database that is already selected.
             Item::Aux(b"repl-stream-db", text) => {
                 let db = parse_int(text).ok_or("invalid repl-stream-db in the snapshot")?;
                 to.db = clamp_db_index(db.max(0));

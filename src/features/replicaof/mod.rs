@@ -1,4 +1,4 @@
-//! `REPLICAOF`: replicates a Redis or Valkey into the log, first its snapshot and then its writes.
+//! `REPLICAOF`: replicates a Redis or Valkey server into the Raft log, first its snapshot and then its writes.
 //!
 //! The leader connects as a replica, on a thread of its own. It logs what it receives in batches, each with the
 //! replication offset after it (`command/replicaof.rs`). The next leader resumes from that offset.
@@ -9,7 +9,7 @@
 //! stream.rs    the writes, in batches that never split a transaction
 //! reader.rs    splits the stream into commands
 //! batch.rs     commands that are logged together
-//! translate.rs a command of the source as a log entry
+//! translate.rs converts the source's commands to the log's encoding
 //! ```
 //!
 //! The *source* is the server being replicated. A *dropped write* is a write of the source that this cluster could not
@@ -25,7 +25,7 @@
 //! - A batch from a deposed leader changes nothing.
 //! - No key is deleted before the source has begun to send a snapshot of a version that this build reads.
 //!
-//! Not done here: refusing clients' writes meanwhile (`node/`).
+//! `node/` rejects client writes while replication is active.
 
 mod batch;
 mod load;

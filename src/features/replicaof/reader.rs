@@ -24,12 +24,12 @@ pub enum SkipReason {
 pub struct CommandReader {
     argument_bytes_max: usize,
     command_bytes_max: u64,
-    /// The arguments so far, each with its line end, and where each of them ends.
+    /// The arguments read so far, each with its CRLF. `ends` has the offset at which each one ends, before its CRLF.
     bytes: Vec<u8>,
     ends: Vec<usize>,
     /// The number of arguments not yet started. `None` before the array header.
     remaining_arguments: Option<u64>,
-    /// Bytes that the current argument still lacks.
+    /// Bytes of the current argument that are still to be read.
     remaining_argument_bytes: u64,
     wire_bytes: u64,
     skip_reason: Option<SkipReason>,
@@ -114,7 +114,7 @@ impl CommandReader {
         self.remaining_arguments == Some(0) && self.remaining_argument_bytes == 0
     }
 
-    /// Bytes of the stream that the current command has taken.
+    /// The number of stream bytes consumed for the current command.
     pub fn wire_bytes(&self) -> u64 {
         self.wire_bytes
     }
@@ -146,15 +146,15 @@ mod tests {
     use super::*;
     use crate::net::resp::encode_command;
 
-    fn read_in_pieces(stream: &[u8], piece_bytes: usize) -> Vec<(String, Option<SkipReason>, u64)> {
+    fn read_in_chunks(stream: &[u8], chunk_bytes: usize) -> Vec<(String, Option<SkipReason>, u64)> {
         let mut reader = CommandReader {
             argument_bytes_max: 10,
             command_bytes_max: 50,
             ..CommandReader::default()
         };
         let (mut pending, mut commands) = (Vec::new(), Vec::new());
-        for piece in stream.chunks(piece_bytes) {
-            pending.extend_from_slice(piece);
+        for chunk in stream.chunks(chunk_bytes) {
+            pending.extend_from_slice(chunk);
             loop {
                 let used = reader.feed(&pending).unwrap();
                 pending.drain(..used);
@@ -190,8 +190,8 @@ mod tests {
             ),
             ("SET  a\r\nb".into(), None, 29),
         ];
-        for piece_bytes in 1..=stream.len() {
-            assert_eq!(read_in_pieces(&stream, piece_bytes), expected);
+        for chunk_bytes in 1..=stream.len() {
+            assert_eq!(read_in_chunks(&stream, chunk_bytes), expected);
         }
     }
 

@@ -30,7 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Distinct reasons for dropped writes that one connection logs.
+/// The maximum number of distinct reasons for dropped writes that one connection warns about.
 const LOGGED_REASONS_MAX: usize = 1000;
 
 /// The state of applying one connection's command stream.
@@ -86,7 +86,7 @@ impl<'c, C: Cluster> StreamApplier<'c, C> {
     pub fn replicate(mut self, remote: &mut RespClient) -> Result<(), LinkError> {
         let first_offset = self.position.offset;
         self.run(remote).map_err(|mut error| {
-            // Without progress, the same bytes would fail in the same way.
+            // Skip the backoff if the offset advanced. If it did not, a retry would fail on the same bytes.
             error.is_transient |= self.position.offset > first_offset;
             error
         })
@@ -233,7 +233,8 @@ impl<'c, C: Cluster> StreamApplier<'c, C> {
     fn commit(&mut self) -> Result<(), String> {
         let batch = std::mem::take(&mut self.batch);
         let is_empty = batch.is_empty();
-        // Pings alone are logged at most once per interval, only so that the logged offset advances.
+        // A batch without writes (only pings) serves only to advance the logged offset, so log at most one per
+        // `ACK_INTERVAL`.
         if is_empty && self.last_commit_at.elapsed() < ACK_INTERVAL {
             return Ok(());
         }

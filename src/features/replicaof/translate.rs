@@ -9,10 +9,10 @@ use crate::command::{Flags, Route, Spec, mutation, table};
 use crate::data::value::{Value, ValueRef};
 use crate::net::resp::parse_int;
 
-/// The approximate bytes of elements per generated command.
+/// The approximate size limit of each command that [`emit_append_commands`] generates.
 const COMMAND_BYTES: usize = 256 * 1024;
 
-/// Bytes of an unknown command's name that are shown.
+/// The length to which a command name is truncated in messages.
 const NAME_BYTES_MAX: usize = 64;
 
 /// Receives the words of a generated command.
@@ -26,7 +26,7 @@ static COMMANDS_BY_NAME: LazyLock<HashMap<&'static str, &'static Spec>> = LazyLo
     all.map(|spec| (spec.name, spec)).collect()
 });
 
-/// The command that these words name.
+/// Looks up the command or subcommand that `words` starts with.
 pub fn find_command(words: &[&[u8]]) -> Option<&'static Spec> {
     let lower = |word: &[u8]| String::from_utf8_lossy(word).to_ascii_lowercase();
     let name = lower(words.first()?);
@@ -65,7 +65,7 @@ pub fn encode_mutation(words: &[&[u8]], db: u8) -> Result<Vec<u8>, String> {
     encode_mutation_for_version(words, db, || version::FIRST)
 }
 
-/// Encodes a command as a mutation. `cluster_version` is called only if version 1 cannot apply the command.
+/// Encodes a command for the log. `cluster_version` is called only if cluster version 1 cannot apply the command.
 ///
 /// # Errors
 /// The command is unknown, does not act on keys, or is administrative: a source controls the data, not the cluster. Or
@@ -106,7 +106,8 @@ pub fn encode_mutation_for_version(
     Ok(bytes)
 }
 
-/// The position of `EX`, `PX`, `EXAT` or `PXAT` in a string command. Keys and values may be these words too.
+/// The position of `EX`, `PX`, `EXAT` or `PXAT` in a string command. Skips keys and values, which may have the same
+/// spelling.
 fn find_expiry_option<W: AsRef<[u8]>>(words: &[W]) -> Option<usize> {
     let is = |index: usize, names: &[&str]| {
         let word = words.get(index).map_or(&[][..], AsRef::as_ref);

@@ -12,8 +12,8 @@ use super::exchange::Tracking;
 #[derive(Default)]
 struct Options<'a> {
     is_bcast: bool,
-    opts_in: bool,
-    opts_out: bool,
+    is_optin: bool,
+    is_optout: bool,
     no_loop: bool,
     redirect: Option<i64>,
     prefixes: Vec<&'a [u8]>,
@@ -40,8 +40,8 @@ impl<'a> Options<'a> {
                     index += 1;
                 }
                 _ if args.is(index, "bcast") => options.is_bcast = true,
-                _ if args.is(index, "optin") => options.opts_in = true,
-                _ if args.is(index, "optout") => options.opts_out = true,
+                _ if args.is(index, "optin") => options.is_optin = true,
+                _ if args.is(index, "optout") => options.is_optout = true,
                 _ if args.is(index, "noloop") => options.no_loop = true,
                 _ => return Err(Error::SYNTAX),
             }
@@ -53,22 +53,22 @@ impl<'a> Options<'a> {
     /// Validates the options against the current mode, `before`, and returns the new mode.
     fn resolve_mode(&self, before: TrackingMode) -> Result<TrackingMode, Error> {
         let was_bcast = before == TrackingMode::Broadcast;
-        let flips_opt = (self.opts_in && before == TrackingMode::OptOut)
-            || (self.opts_out && before == TrackingMode::OptIn);
+        let flips_opt = (self.is_optin && before == TrackingMode::OptOut)
+            || (self.is_optout && before == TrackingMode::OptIn);
         let message = if !self.is_bcast && !self.prefixes.is_empty() {
             "ERR PREFIX option requires BCAST mode to be enabled"
         } else if before != TrackingMode::Off && was_bcast != self.is_bcast {
             "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and then \
              re-enabling it with a different mode."
-        } else if self.is_bcast && (self.opts_in || self.opts_out) {
+        } else if self.is_bcast && (self.is_optin || self.is_optout) {
             "ERR OPTIN and OPTOUT are not compatible with BCAST"
-        } else if self.opts_in && self.opts_out {
+        } else if self.is_optin && self.is_optout {
             "ERR You can't specify both OPTIN mode and OPTOUT mode"
         } else if flips_opt {
             "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then \
              re-enabling it with a different mode."
         } else {
-            return Ok(match (self.is_bcast, self.opts_in, self.opts_out) {
+            return Ok(match (self.is_bcast, self.is_optin, self.is_optout) {
                 (true, ..) => TrackingMode::Broadcast,
                 (_, true, _) => TrackingMode::OptIn,
                 (.., true) => TrackingMode::OptOut,

@@ -106,7 +106,7 @@ impl Tracking {
                 keys.iter().for_each(|key| self.invalidate_key(key, writer))
             }
             TrackingMessage::Flushed => self.on_flush(),
-            TrackingMessage::ShardReplaced => self.invalidate_all = true,
+            TrackingMessage::SnapshotInstalled => self.invalidate_all = true,
             TrackingMessage::Invalidate(mut stale) => {
                 let local = &mut self.stale_keys[self.core];
                 local.for_readers.append(&mut stale.for_readers);

@@ -55,12 +55,12 @@ impl TrackingStats {
 }
 
 impl Tracking {
-    pub fn new(core: usize, layout: Layout, trackers: TrackingFlags) -> Tracking {
+    pub fn new(core: usize, layout: Layout, flags: TrackingFlags) -> Tracking {
         Tracking {
             core,
             layout,
             is_active: false,
-            prefixes: Prefixes::new(core, trackers),
+            prefixes: Prefixes::new(core, flags),
             table: TrackingTable::default(),
             keys_max: 0,
             stale_keys: (0..layout.cores).map(|_| StaleKeys::default()).collect(),
@@ -79,10 +79,11 @@ impl Tracking {
     /// core, because the message may contain a tracked read.
     #[inline]
     pub fn refresh(&mut self) {
-        self.is_active = self.prefixes.trackers().is_active();
+        self.is_active = self.prefixes.flags().is_active();
     }
 
-    /// Whether commands have to be reported, as of the last [`Tracking::refresh`].
+    /// Whether any connection of the node has tracking on, so that reads and changes must be observed. As of the last
+    /// [`Tracking::refresh`].
     #[inline]
     pub fn is_active(&self) -> bool {
         self.is_active
@@ -97,8 +98,8 @@ impl Tracking {
     /// whether more remains.
     pub fn clean_up(&mut self) -> bool {
         let more = self.prefixes.clean_up(CLEANUP_PER_ITERATION_MAX);
-        if !self.prefixes.trackers().is_active() {
-            // No client tracks, and one that starts later has read nothing yet.
+        if !self.prefixes.flags().is_active() {
+            // No client has tracking on, and one that enables it later has cached nothing, so the table is not needed.
             self.table.clear();
         }
         more | self.evict(CLEANUP_PER_ITERATION_MAX)
@@ -153,7 +154,7 @@ impl Tracking {
     pub(super) fn broadcast_key(&mut self, key: &[u8], writer: Option<ClientRef>) {
         let mut shared: Option<Arc<[u8]>> = None;
         for core in 0..self.layout.cores {
-            if self.prefixes.trackers().has_prefixes(core) {
+            if self.prefixes.flags().has_prefixes(core) {
                 let key = shared.get_or_insert_with(|| Arc::from(key));
                 self.stale_keys[core].for_bcast.push((key.clone(), writer));
             }
@@ -166,7 +167,7 @@ impl Tracking {
         self.invalidate_all = true;
     }
 
-    /// Clears the table while this core's shard is being replaced and serves no reads.
+    /// Clears the table while this core's shard is installing a snapshot and serves no reads.
     pub fn clear_readers(&mut self) {
         self.table.clear();
     }
@@ -183,7 +184,7 @@ impl Tracking {
         }
     }
 
-    /// Sends this iteration's invalidations for another core.
+    /// Sends `core` the invalidations that were queued for it in this iteration.
     pub fn send_to(&mut self, core: usize, out: &mut impl Outbox<TrackingMessage>) {
         let (stale, redirected) = (&mut self.stale_keys[core], &mut self.redirected[core]);
         if !stale.is_empty() {

@@ -43,13 +43,13 @@ pub enum TrackingMessage {
     Changed(Option<ClientRef>, Vec<Box<[u8]>>),
     /// Entire databases have changed: the receiver clears its table and invalidates everything.
     Flushed,
-    /// The sender's shard was replaced: the receiver invalidates everything.
-    ShardReplaced,
+    /// The sender's shard has installed a snapshot: the receiver invalidates everything.
+    SnapshotInstalled,
     /// Invalidations for the receiver's connections.
     Invalidate(StaleKeys),
     /// Invalidations that the sender's connections redirect to the receiver's.
     Redirected(Vec<RedirectedInvalidation>),
-    /// The redirect targets of these connections of the receiver have closed.
+    /// The ids of connections on the receiving core whose redirect targets have closed.
     RedirectBroken(Vec<u64>),
 }
 
@@ -58,7 +58,7 @@ pub enum TrackingMessage {
 pub struct StaleKeys {
     /// Per reader: its id, whether it made the change itself, and the invalidation.
     pub(super) for_readers: Vec<(u64, bool, Invalidation)>,
-    /// Changed keys that may match a `BCAST` prefix there, each with its writer.
+    /// Changed keys that may match a `BCAST` prefix on that core, each with its writer.
     pub(super) for_bcast: Vec<(Arc<[u8]>, Option<ClientRef>)>,
 }
 

@@ -7,7 +7,7 @@
 //!
 //! Invariants
 //! - No client keeps a stale value: a read is recorded on the key's shard in the step in which it runs, and an
-//!   invalidation follows every reply that its connection awaited when it arrived.
+//!   invalidation is sent only after the replies that were pending on its connection when it arrived.
 //! - A multi-shard command borrows keys from other cores. Its reads and changes reach those cores before the keys are
 //!   returned.
 //! - A key that is evicted from the tracking table is invalidated.
@@ -16,8 +16,8 @@
 //! Invalidations are sent between cores once per iteration. Their backlog is bounded by the backpressure on committed
 //! writes: a core that stops receiving messages stops all cores from applying the log.
 //!
-//! Not done here: with `REDIRECT`, the order of a reply and an invalidation on two connections is undefined. As with
-//! Redis, the client must not cache a reply whose key was invalidated while it waited.
+//! With `REDIRECT`, the order of a reply and an invalidation on two connections is undefined. As with Redis, the client
+//! must not cache a reply whose key was invalidated while it waited.
 
 mod commands;
 mod delivery;

@@ -25,7 +25,7 @@ pub const INVALIDATING_EVENTS: EventSet = EventSet::from_events(&[
     Event::Evicted,
 ]);
 
-/// Keys by the cores of their shards.
+/// Keys, grouped by the core that owns them.
 type KeysByCore = BTreeMap<usize, Vec<Box<[u8]>>>;
 
 impl Tracking {
@@ -102,10 +102,10 @@ impl Tracking {
         }
     }
 
-    /// Invalidates everything on all cores, after this core's shard was replaced.
+    /// Invalidates everything on all cores, after this core's shard has installed a snapshot.
     pub fn on_shard_replaced(&mut self, out: &mut impl Outbox<TrackingMessage>) {
         self.invalidate_all = true;
-        self.broadcast(|| TrackingMessage::ShardReplaced, out);
+        self.broadcast(|| TrackingMessage::SnapshotInstalled, out);
     }
 
     fn broadcast(

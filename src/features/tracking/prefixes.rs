@@ -27,7 +27,7 @@ pub(super) type ChangedKeys = BTreeMap<Arc<[u8]>, Option<ClientRef>>;
 /// One core's tracking connections and their prefixes.
 pub(super) struct Prefixes {
     core: usize,
-    trackers: TrackingFlags,
+    flags: TrackingFlags,
     /// All tracking connections, including those without prefixes.
     clients: IndexMap<u64, ClientPrefixes>,
     by_prefix: BTreeMap<Arc<[u8]>, PrefixEntry>,
@@ -40,10 +40,10 @@ pub(super) struct Prefixes {
 }
 
 impl Prefixes {
-    pub fn new(core: usize, trackers: TrackingFlags) -> Prefixes {
+    pub fn new(core: usize, flags: TrackingFlags) -> Prefixes {
         Prefixes {
             core,
-            trackers,
+            flags,
             clients: IndexMap::new(),
             by_prefix: BTreeMap::new(),
             prefix_length_counts: BTreeMap::new(),
@@ -52,14 +52,14 @@ impl Prefixes {
         }
     }
 
-    pub fn trackers(&self) -> &TrackingFlags {
-        &self.trackers
+    pub fn flags(&self) -> &TrackingFlags {
+        &self.flags
     }
 
     /// Registers connection `id` as tracking, and adds these prefixes to its existing ones.
     pub fn register(&mut self, id: u64, prefixes: &[&[u8]]) {
         if !self.clients.contains_key(&id) {
-            self.trackers.add_client();
+            self.flags.add_client();
         }
         let registered = self.clients.entry(id).or_default();
         for prefix in prefixes {
@@ -70,7 +70,7 @@ impl Prefixes {
             let entry = self.by_prefix.entry(prefix.clone()).or_default();
             if entry.clients.insert(id) && entry.clients.len() == 1 {
                 *self.prefix_length_counts.entry(prefix.len()).or_default() += 1;
-                self.trackers.set_has_prefixes(self.core, true);
+                self.flags.set_has_prefixes(self.core, true);
             }
         }
     }
@@ -78,7 +78,7 @@ impl Prefixes {
     /// Unregisters connection `id`. Its prefixes are removed later by [`Prefixes::clean_up`].
     pub fn unregister(&mut self, id: u64) {
         if let Some(registered) = self.clients.swap_remove(&id) {
-            self.trackers.remove_client();
+            self.flags.remove_client();
             if !registered.is_empty() {
                 self.pending_removal.push((id, registered));
             }
@@ -114,7 +114,7 @@ impl Prefixes {
             return;
         }
         self.by_prefix.remove(prefix);
-        self.trackers
+        self.flags
             .set_has_prefixes(self.core, !self.by_prefix.is_empty());
         if let Some(count) = self.prefix_length_counts.get_mut(&prefix.len()) {
             *count -= 1;
@@ -182,7 +182,8 @@ impl Prefixes {
             if let Some(other) = registered {
                 return Some(overlap_error(prefix, "an existing", other));
             }
-            // The search stops at the first overlapping prefix, so the prefix that it overlaps comes later.
+            // The loop returns at the first prefix that has an overlap, so only later prefixes need to be searched for
+            // the other one.
             let mut later = prefixes[index + 1..].iter().filter(|_| overlaps[index]);
             let other = later.find(|other| other.starts_with(prefix) || prefix.starts_with(other));
             other.map(|other| overlap_error(prefix, "another provided", other))
@@ -321,7 +322,7 @@ mod tests {
         prefixes.register(1, &words("a b c"));
         prefixes.register(2, &words("c"));
         prefixes.register(3, &[]);
-        let trackers = prefixes.trackers().clone();
+        let flags = prefixes.flags().clone();
         prefixes.unregister(1);
         prefixes.unregister(1);
         // The client registers again before the cleanup.
@@ -330,10 +331,10 @@ mod tests {
         while prefixes.clean_up(1) {}
         let remaining: Vec<&[u8]> = prefixes.all().map(|prefix| &**prefix).collect();
         assert_eq!(remaining, [b"b", b"c"]);
-        assert!(trackers.has_prefixes(0) && !trackers.has_prefixes(1) && trackers.is_active());
+        assert!(flags.has_prefixes(0) && !flags.has_prefixes(1) && flags.is_active());
         (1..4).for_each(|id| prefixes.unregister(id));
         while prefixes.clean_up(1) {}
-        assert!(!trackers.has_prefixes(0) && !trackers.is_active());
+        assert!(!flags.has_prefixes(0) && !flags.is_active());
         assert!(prefixes.by_prefix.is_empty() && prefixes.prefix_length_counts.is_empty());
     }
 }

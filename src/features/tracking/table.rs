@@ -65,7 +65,8 @@ impl TrackingTable {
         if !self.is_over_limit(keys_max, shards) {
             return None;
         }
-        // The last key is swapped into the hole, so it is not considered until the next round.
+        // `swap_remove` moves the last key, often the newest, to the cursor. Advancing the cursor spares it until the
+        // next round.
         self.eviction_cursor = (self.eviction_cursor + 1) % self.keys.len();
         let (key, readers) = self.keys.swap_remove_index(self.eviction_cursor)?;
         Some(self.account_removal(key, readers))

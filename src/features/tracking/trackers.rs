@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 /// The tracking flags that all cores share.
 #[derive(Clone)]
-pub struct TrackingFlags(Arc<Shared>);
+pub struct TrackingFlags(Arc<FlagsInner>);
 
-struct Shared {
+struct FlagsInner {
     /// The number of tracking connections.
     count: AtomicUsize,
     /// For each core, whether it has a `BCAST` prefix.
@@ -19,7 +19,7 @@ struct Shared {
 
 impl TrackingFlags {
     pub fn new(cores: usize) -> TrackingFlags {
-        TrackingFlags(Arc::new(Shared {
+        TrackingFlags(Arc::new(FlagsInner {
             count: AtomicUsize::new(0),
             has_prefixes: (0..cores).map(|_| AtomicBool::new(false)).collect(),
         }))

@@ -1,10 +1,10 @@
 //! The thread that makes scheduled backups: `backup-dir`, `backup-every` and `backup-keep`.
 //!
-//! Time is divided into periods of `backup-every`, aligned on all nodes, and each period gets one backup. The backup
-//! location is the only record of that, so a restarted node does not repeat a backup, and nodes that share a location
-//! make one between them. The leader makes it; another node takes over if the leader has not.
-//! A backup that is dated in the future is reported, and otherwise ignored.
-//! Each group of a partitioned cluster has a location of its own (`storage/backup_store/groups.rs`).
+//! Time is divided into periods of `backup-every`, aligned on all nodes, and each period gets one backup. Whether a
+//! period has its backup is determined only by listing the backup location, so a restarted node does not repeat a
+//! backup, and nodes that share a location make only one. The leader makes it; another node takes over if the leader
+//! has not. A backup that is dated in the future is reported, and otherwise ignored. In a cluster of several Raft
+//! groups, each group has its own location (`storage/backup_store/groups.rs`).
 
 use std::sync::{Arc, Condvar};
 use std::time::{Duration, Instant};
@@ -55,11 +55,13 @@ struct State {
 struct Job {
     plan: BackupPlan,
     slots: SlotRange,
-    /// A change of this wakes the thread, because a new group elects its leader only after it has its slots.
+    /// Whether this node leads one of several Raft groups. A change must wake the thread, because a newly split-off
+    /// group gets its slots before it has a leader.
     leads_group: bool,
 }
 
-/// The last period whose backup was left to another node, and when this node takes over. Unix seconds.
+/// The start of the current backup period, and the time at which a follower stops waiting for the leader and makes that
+/// period's backup itself. Both in Unix seconds.
 #[derive(Default)]
 struct TakeoverTimer {
     period_start_s: u64,
@@ -270,7 +272,8 @@ mod tests {
         });
         for (now_s, end_s, newest_s, future_files) in [
             (9000, 9060, 9000, 0),
-            // A small skew is not reported, and covers no earlier period either.
+            // The backup at 1100 is only slightly ahead, so it is not reported as future-dated. Nor does it count for
+            // the period that ends at 1060.
             (1050, 1060, 1000, 1),
             (1050, 86_400, 1100, 1),
         ] {

@@ -1,6 +1,6 @@
-//! A core's two front ends ("fronts"), which supply its requests: client connections and in-process calls.
+//! A core's two frontends, which supply its requests: client connections and in-process calls.
 //!
-//! One bit of a client id says which front owns it, so routing a reply costs one test. Both fronts open and
+//! One bit of a client id says which frontend owns it, so routing a reply costs one bit test. Both frontends open and
 //! close together: on shutdown neither accepts new work, and each drains what is in flight.
 
 use std::sync::Arc;
@@ -17,8 +17,8 @@ use crate::server::socket::Connections;
 use super::lifecycle::Lifecycle;
 use super::node_state::NodeState;
 
-/// Both fronts of one core.
-pub(crate) struct Fronts {
+/// Both frontends of one core.
+pub(crate) struct Frontends {
     pub connections: Connections,
     pub calls: CallSlots,
     /// Only on the Raft core. It is dropped last, after every call has its reply.
@@ -60,7 +60,7 @@ impl Drop for StatePublisher {
     }
 }
 
-impl Clients for Fronts {
+impl Clients for Frontends {
     #[inline]
     fn client(&mut self, id: u64) -> Option<&mut Client> {
         match id & CALL_ID_BIT {
@@ -126,7 +126,7 @@ impl Clients for Fronts {
     }
 }
 
-impl Frontend for Fronts {
+impl Frontend for Frontends {
     fn open(&mut self, ring: &Ring) {
         self.connections.open(ring);
         self.calls.open(ring);
@@ -135,7 +135,7 @@ impl Frontend for Fronts {
         }
     }
 
-    /// Calls have no sockets.
+    /// I/O completions are only for connections; in-process calls do no I/O.
     #[inline]
     fn complete(&mut self, ring: &Ring, completion: Completion, engine: &mut Engine) {
         self.connections.complete(ring, completion, engine);

@@ -66,8 +66,8 @@ impl Default for NodeState {
 }
 
 impl NodeState {
-    /// Publishes the Raft core's state. If the node `is_serving`, also starts any snapshot that the backup scheduler
-    /// has requested.
+    /// Publishes the Raft core's state. If `is_serving`, also starts any snapshot that the backup scheduler has
+    /// requested.
     pub fn publish(&self, engine: &Engine, is_serving: bool) {
         let is_leader = engine.is_leader_with_quorum();
         self.users.lock().clone_from(engine.users());
@@ -133,7 +133,7 @@ impl NodeState {
         self.slots.lock().0
     }
 
-    /// Whether `group` has split off without this node.
+    /// Whether the Raft group with id `group` has split off from this node's group, while this node stayed behind.
     pub fn has_split_off(&self, group: u64) -> bool {
         let (slots, is_changing) = *self.slots.lock();
         !is_changing && slots != SlotRange::ALL && group >= u64::from(slots.end)

@@ -1,4 +1,4 @@
-//! How many cores a node has, and on which CPUs.
+//! Decides how many cores (event-loop threads) a node runs, and which CPUs they are pinned to.
 
 use crate::base::config::{Config, RaftCore};
 use crate::base::layout::Layout;
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn the_default_follows_the_quota_and_stays_within_the_maximum() {
+    fn the_default_core_count_follows_the_cpu_quota_up_to_cores_max() {
         assert_eq!(core_counts("", 8, None), (8, 8));
         assert_eq!(core_counts("", 2, None), (1, 0));
         assert_eq!(core_counts("", 64, Some(4.9)), (4, 0));
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_override_the_quota_but_not_the_maximum() {
+    fn core_settings_override_the_cpu_quota_but_not_cores_max() {
         assert_eq!(core_counts("--cores 6", 64, Some(1.0)), (6, 0));
         assert_eq!(core_counts("--core-list 2-4", 64, Some(1.0)), (3, 3));
         let pinned = core_counts("--core-list 0-199", 384, None);

@@ -15,7 +15,7 @@ use crate::rt;
 use crate::server::inprocess::{CallQueue, CallSlots};
 use crate::server::socket::{ConnectionLimits, Connections, HandoffQueue, Listening, Service};
 
-use super::fronts::{Fronts, StatePublisher};
+use super::fronts::{Frontends, StatePublisher};
 use super::lifecycle::Lifecycle;
 use super::node_state::NodeState;
 use super::replicaof_thread::ReplicaofThread;
@@ -28,7 +28,7 @@ pub struct Parts {
     pub cpus: Vec<usize>,
     /// Where clients connect.
     pub listening: Listening,
-    /// Notified when the node is ready and when it stops. For a process that runs only this node.
+    /// The service manager integration, notified when the node is ready and when it stops. `None` for an embedded node.
     pub service: Option<Arc<Service>>,
 }
 
@@ -44,13 +44,13 @@ pub struct Running {
 pub(crate) struct Handle {
     /// The call queue of each core.
     pub queues: Vec<Arc<CallQueue>>,
-    /// Where in-process connections are handed over, by core.
+    /// Each core's queue of new connections, through which `Node::connect` passes it a socket.
     pub handoffs: Vec<HandoffQueue>,
     pub layout: Layout,
     pub lifecycle: Arc<Lifecycle>,
     pub node_state: Arc<NodeState>,
     pub changes: Option<FeedWriter>,
-    /// Round robin for requests that any core can take.
+    /// A round-robin counter that picks the shard for requests that any core can take.
     pub next_shard: AtomicUsize,
     events: Sender<node::Event>,
 }
@@ -109,7 +109,7 @@ pub(crate) fn start(parts: Parts) -> Result<(Handle, Running), Fatal> {
             let handoff = handoffs[core].clone();
             let (limits, service) = (limits.clone(), service.clone());
             let is_raft_core = core == layout.raft_core;
-            Ok(Fronts {
+            Ok(Frontends {
                 connections: Connections::new(listeners, handoff, limits, shared.clone(), service),
                 calls: CallSlots::new(queues[core].clone(), shared.clone()),
                 state_publisher: is_raft_core.then(|| StatePublisher::new(node_state.clone())),

@@ -61,7 +61,7 @@ pub(crate) trait CallSink {
 impl CallQueue {
     /// Sets the doorbell that wakes the core. Called once, before the first call.
     pub fn set_doorbell(&self, doorbell: Doorbell) {
-        // There is one core, and so one doorbell.
+        // Cannot fail: the queue belongs to one core, which sets its doorbell once.
         let _ = self.doorbell.set(doorbell);
     }
 

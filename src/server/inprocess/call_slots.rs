@@ -1,5 +1,5 @@
-//! The frontend that dispatches a core's in-process calls. Each session and each standalone call in flight has a slot
-//! with the [`Client`] that a connection would have.
+//! The frontend that dispatches a core's in-process calls. Each session and each standalone call in flight has a *slot*
+//! (a table entry, not a hash slot), which holds the same [`Client`] state as a connection.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub(crate) const CALL_ID_BIT: u64 = 1 << 63;
 /// The low bits of a client id hold the slot's index. The bits above them hold its generation.
 const INDEX_BITS: u32 = 24;
 
-/// One core's slots.
+/// One core's table of call slots.
 pub(crate) struct CallSlots {
     queue: Arc<CallQueue>,
     shared: SharedClients,
@@ -42,7 +42,7 @@ pub(crate) struct CallSlots {
     standalone_in_flight: usize,
     /// Sessions with calls that were not dispatched yet.
     waiting_sessions: Vec<u64>,
-    /// Slots that were written to.
+    /// The client ids of slots that may have new replies to deliver.
     dirty_slots: Vec<u64>,
     /// The waits of abandoned blocking calls, which the engine must cancel.
     cancelled_waits: Vec<WaitHandle>,
@@ -61,8 +61,9 @@ struct CallSlot {
     is_used: bool,
     /// The owning session; `None` for a standalone call.
     session: Option<u64>,
-    /// Calls that are not dispatched yet, and calls that await their replies.
+    /// Calls that are not dispatched yet.
     waiting: VecDeque<DequeuedCall>,
+    /// Dispatched calls that await their replies.
     in_flight: VecDeque<Arc<PendingCall>>,
     /// The session has been dropped.
     ended: bool,

@@ -12,13 +12,14 @@
 //!   known of the outcome when the node stops.
 //! - Dropping a future before its core has dequeued the call cancels it. After that, only the reply
 //!   is lost.
-//! - A future owns its request and reply, so the live futures bound the queue. A core dequeues no
-//!   more than the bounds in `base/limits`.
+//! - A future owns its request and reply, so the queue's memory is bounded by the futures that the application holds.
+//!   `base/limits` caps how many calls a core dequeues.
 //! - A session's calls run and complete in the order in which they were first polled.
 //! - No core waits for an application thread: shared locks are held only briefly.
 //! - Every pending future is resolved before the node exits.
 //!
-//! Not done here: commands with several replies, which need a connection (`Node::connect`).
+//! Commands with several replies, such as `SUBSCRIBE`, are not supported as calls: they need a connection
+//! (`Node::connect`).
 
 mod call;
 mod call_queue;

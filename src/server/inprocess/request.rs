@@ -71,7 +71,7 @@ impl Request {
         let mut owned = OwnedArgs::default();
         for arg in args {
             let arg = arg.as_ref();
-            // The log adds a length to each argument.
+            // In the log, each argument has a 4-byte length prefix.
             let logged_bytes = owned.args().buffer().len() + arg.len() + 4 * owned.args().len();
             if arg.len() > BULK_BYTES_MAX || logged_bytes > REQUEST_BYTES_MAX {
                 return refused("an argument, or all of them together, are too large");
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn every_name_in_the_lists_is_a_command() {
+    fn connection_and_session_command_lists_name_existing_commands() {
         let names = CONNECTION_COMMANDS
             .iter()
             .map(|(name, _)| name)

@@ -27,7 +27,8 @@ const PROTECTED_MODE_REPLY: &[u8] =
          has no password. Set one from this machine with 'CONFIG SET requirepass', or with --requirepass. On a \
          trusted network you can use 'CONFIG SET protected-mode no' instead.\r\n";
 
-/// Replaces `PROTECTED_MODE_REPLY` while the node cannot know whether there is a password.
+/// Sent instead of `PROTECTED_MODE_REPLY` until the node has the ACL users and knows whether the default user has a
+/// password.
 const USERS_UNKNOWN_REPLY: &[u8] =
     b"-LOADING this node has not heard from its cluster yet and does not know the ACL users\r\n";
 
@@ -52,7 +53,7 @@ impl Connections {
         result: io::Result<RawFd>,
         now_ms: u64,
     ) {
-        // SAFETY: the kernel just made this descriptor for us.
+        // SAFETY: `accept` has just returned this descriptor, so nothing else owns it.
         let first = result.map(|fd| unsafe { OwnedFd::from_raw_fd(fd) });
         let admitted = first.and_then(|first| {
             self.descriptors = rt::descriptor_budget();
@@ -80,7 +81,7 @@ impl Connections {
 
     /// Starts serving an accepted socket, or passes it to the TLS handshake thread or another core.
     fn admit(&mut self, ring: &Ring, token: u64, socket: OwnedFd, now_ms: u64) {
-        let spare = DESCRIPTORS_FOR_PROBES.min(self.limits.descriptor_shares);
+        let spare = DESCRIPTORS_FOR_PROBES.min(self.limits.reserved_descriptors);
         if !self.descriptors.leaves_reserve(socket.as_raw_fd(), spare) {
             self.counters.connections_rejected += 1;
             if self.listeners[token as usize].kind.handshakes().is_none() {
@@ -153,17 +154,17 @@ impl Connections {
         };
         // A rejected connection lingers for seconds, so it must not use a descriptor reserved for HTTP or TLS
         // handshakes.
-        let shares = self.limits.descriptor_shares;
-        let may_linger = self.descriptors.leaves_reserve(socket.as_raw_fd(), shares);
+        let reserved = self.limits.reserved_descriptors;
+        let may_linger = self.descriptors.leaves_reserve(socket.as_raw_fd(), reserved);
         let socket = Socket::from_accepted(socket, self.limits.keepalive_s);
         let rejection = if self.limits.protected_mode
-            && self.needs_no_password != Some(false)
+            && self.is_default_user_nopass != Some(false)
             && socket
                 .peer_address()
                 .is_some_and(|peer| !peer.ip().is_loopback())
         {
             Some(
-                self.needs_no_password
+                self.is_default_user_nopass
                     .map_or(USERS_UNKNOWN_REPLY, |_| PROTECTED_MODE_REPLY),
             )
         } else if self.count >= CORE_CONNECTIONS_MAX

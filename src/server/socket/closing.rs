@@ -61,7 +61,8 @@ impl Connections {
             }
             connection.phase = Phase::Broken;
             if !connection.transport.is_idle() {
-                // Ends the operations in flight; their completions bring the connection here again.
+                // Shutting the socket down ends its operations in flight. Their completions queue the connection for
+                // `reap` again.
                 connection.transport.socket.shutdown();
                 continue;
             }

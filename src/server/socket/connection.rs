@@ -41,7 +41,8 @@ pub struct Connection {
     input: QueryBuffer,
     /// The client has closed its side: it sends nothing more.
     pub peer_closed: bool,
-    /// The client may still be sending when this connection ends.
+    /// The client may still be sending, so closing must linger: unread input would cause a reset that discards the last
+    /// replies.
     pub may_be_sending: bool,
     /// Closed by another client or the idle timeout. It has no final reply to read, so it does not linger.
     pub is_killed: bool,
@@ -221,7 +222,7 @@ impl Connection {
         }
     }
 
-    /// Whether all received requests have their replies sent, or the client is blocked, possibly for ever.
+    /// Whether all received requests have their replies sent, or the client is blocked, possibly forever.
     pub fn is_done(&self) -> bool {
         let has_input =
             self.is_waiting || !self.input.is_empty() || self.requests.partial_request().is_some();

@@ -36,9 +36,10 @@ pub struct Connections {
     pub(super) postponed: Vec<u64>,
     /// A connection joined `waiting` because its blocking command got its reply.
     pub(super) has_unblocked: bool,
-    /// The waits of blocked clients that are closing or closed.
+    /// The blocking waits of closing or closed clients, which the engine must cancel.
     pub(super) abandoned_waits: Vec<WaitHandle>,
-    /// Some connections wait only for the next iteration, so new requests must queue after them.
+    /// Some connections have been deferred to the next event-loop iteration. For fairness, new requests must queue
+    /// after them.
     pub(super) must_queue: bool,
     /// Connections whose receive must be restarted.
     pub(super) to_rearm: Vec<u64>,
@@ -53,10 +54,11 @@ pub struct Connections {
     /// The descriptor budget as of the last accept. It is reread because a running process' limit can change.
     pub(super) descriptors: DescriptorBudget,
     /// Whether the default user needs no password. `None` while the node knows no users.
-    pub(super) needs_no_password: Option<bool>,
+    pub(super) is_default_user_nopass: Option<bool>,
     pub(super) is_open: bool,
     pub(super) is_closing: bool,
-    /// Shutdown started in this iteration, so one more must run.
+    /// Shutdown started in this iteration. One more iteration must run, to pick up requests that the kernel has already
+    /// received.
     pub(super) needs_poll: bool,
     /// Listeners whose accept failed; the next tick retries.
     pub(super) accept_retries: Vec<u64>,
@@ -116,7 +118,7 @@ impl Connections {
             scratch: DecodeScratch::default(),
             limits,
             descriptors: rt::descriptor_budget(),
-            needs_no_password: None,
+            is_default_user_nopass: None,
             is_open: false,
             is_closing: false,
             needs_poll: false,

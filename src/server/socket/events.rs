@@ -1,4 +1,4 @@
-//! Client connect and disconnect events, for subscribers.
+//! Client connect and disconnect events, for an embedding application's `Watch`.
 
 use crate::base::limits::CONNECTION_EVENTS_MAX;
 use crate::base::sync::Mutex;
@@ -11,7 +11,8 @@ pub enum ConnectionEvent {
     Closed(u64),
 }
 
-/// The events since the last poll, in order, and how many later ones overflowed.
+/// The events since the last poll, in order, and the number of later ones that were dropped because the buffer was
+/// full.
 #[derive(Debug, Default)]
 pub struct ConnectionEvents(Mutex<(Vec<ConnectionEvent>, u64)>);
 

@@ -17,7 +17,7 @@ use super::connections::{Connections, id_of, index_of};
 use super::limits::ConnectionLimits;
 use super::listener::ListenerKind;
 
-/// Ticks in which every connection is checked once: one second.
+/// The periodic checks visit every connection once in this many ticks, which is one second.
 const TICKS_PER_SWEEP: usize = 10;
 
 impl Clients for Connections {
@@ -95,7 +95,7 @@ impl Clients for Connections {
     }
 
     fn set_default_user(&mut self, user: Option<&User>) {
-        self.needs_no_password = user.map(User::accepts_any_password);
+        self.is_default_user_nopass = user.map(User::accepts_any_password);
     }
 
     fn configure(&mut self, config: &Config, names: &[Name]) {

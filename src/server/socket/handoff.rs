@@ -19,7 +19,7 @@ pub enum Handoff {
     Unix(OwnedFd, Arc<str>),
 }
 
-/// Connections waiting for their core. Clones share it.
+/// A queue of connections for one core to register. Clones share the same queue.
 #[derive(Clone, Default)]
 pub struct HandoffQueue(Arc<QueueInner>);
 
@@ -31,9 +31,9 @@ struct QueueInner {
 }
 
 impl HandoffQueue {
-    /// Sets the core's doorbell. Call once; earlier handoffs are seen when the core next wakes.
+    /// Sets the doorbell that wakes the core. Call once; earlier handoffs are seen when the core next wakes.
     pub fn set_doorbell(&self, doorbell: Doorbell) {
-        // There is one core, and so one doorbell.
+        // Cannot fail: the queue belongs to one core, which sets its doorbell once.
         let _ = self.0.doorbell.set(doorbell);
     }
 

@@ -30,7 +30,7 @@ impl QueryBuffer {
         self.len() == 0
     }
 
-    /// Bytes of memory.
+    /// The allocated memory, in bytes.
     #[inline]
     pub fn capacity(&self) -> usize {
         self.front.capacity() + self.overflow.len() * BLOCK_BYTES
@@ -121,7 +121,7 @@ mod tests {
 
     /// Bytes are consumed once and in order, for any mix of push sizes, waiting and partial consumption.
     #[test]
-    fn bytes_are_seen_in_order() {
+    fn query_buffer_yields_all_pushed_bytes_in_order() {
         let bytes: Vec<u8> = (0..5 * BLOCK_BYTES)
             .map(|at| (at / 7 % 251) as u8)
             .collect();

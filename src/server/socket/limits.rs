@@ -28,7 +28,7 @@ pub struct ConnectionLimits {
     /// `maxclients`, over all cores.
     pub clients_max: usize,
     /// Descriptors reserved for HTTP and TLS handshakes.
-    pub descriptor_shares: usize,
+    pub reserved_descriptors: usize,
     /// Idle timeout; 0 = none.
     pub timeout_s: u64,
     pub keepalive_s: u32,
@@ -46,7 +46,7 @@ impl ConnectionLimits {
         let output = config.output_limits();
         ConnectionLimits {
             clients_max: config.clients_max(),
-            descriptor_shares: config.descriptor_shares(rt::descriptor_budget()),
+            reserved_descriptors: config.descriptor_shares(rt::descriptor_budget()),
             timeout_s: config.timeout().map_or(0, |timeout| timeout.as_secs()),
             keepalive_s: config
                 .tcp_keepalive()
@@ -66,7 +66,7 @@ impl Default for ConnectionLimits {
     fn default() -> Self {
         ConnectionLimits {
             clients_max: 10_000,
-            descriptor_shares: 0,
+            reserved_descriptors: 0,
             timeout_s: 0,
             keepalive_s: 300,
             output: OutputBufferLimits::default(),

@@ -76,7 +76,7 @@ impl Listener {
         }
     }
 
-    /// `cores` are those that serve clients, at least one.
+    /// Creates a Unix socket listener. `cores` has the queues of the cores that serve clients, and must not be empty.
     pub(super) fn unix(socket: OwnedFd, path: &str, cores: &[HandoffQueue]) -> Listener {
         let (path, cores) = (path.into(), cores.to_vec());
         Listener {

@@ -108,7 +108,8 @@ impl fmt::Display for Listening {
     }
 }
 
-/// The addresses that `bind` names and `probe` accepts.
+/// Resolves the hosts of the `bind` setting, and checks each address with `probe`. Skips optional addresses that this
+/// machine lacks.
 pub(crate) fn resolve_bind(
     bind: &[String],
     port: u16,
@@ -150,7 +151,7 @@ pub(crate) fn resolve_bind(
     Ok(found)
 }
 
-/// Whether this machine has no such address, or none of its family.
+/// Whether a bind failed because this machine lacks the address, or does not support its address family.
 fn is_address_unavailable(error: &io::Error) -> bool {
     let code = error.raw_os_error();
     matches!(code, Some(libc::EADDRNOTAVAIL | libc::EAFNOSUPPORT))

@@ -17,7 +17,7 @@
 //!   is still sending.
 //! - A table entry is reused only after all kernel operations of the old connection have completed.
 //!
-//! Not done here: the TLS protocol (`net/tls/`), and HTTP, which uses in-process calls (`server/inprocess/`).
+//! The TLS protocol is in `net/tls/`. HTTP clients are served through in-process calls (`server/inprocess/`).
 
 mod accepting;
 mod closing;

@@ -11,19 +11,19 @@ use crate::node::{Engine, ResolvedCommand};
 /// Decoding buffers, shared by all connections of a core.
 #[derive(Default)]
 pub struct DecodeScratch {
-    /// For requests that arrive complete. A connection keeps its own decoder for a partial one.
+    /// Decodes requests that arrive complete. A connection has its own decoder only while a request is partly received.
     decoder: Decoder,
-    /// Requests decoded and not dispatched.
+    /// Requests that were decoded ahead, for prefetching, and are not dispatched yet.
     pending: Vec<DecodedRequest>,
     /// The argument spans of the requests in `pending`.
     spans: Vec<Span>,
     /// Words of the inline commands in `pending`.
     inline_buffer: Vec<u8>,
-    /// Bytes of empty requests after the last one decoded.
+    /// The length of the empty requests (blank lines) that follow the last request in `pending`.
     trailing_bytes: usize,
 }
 
-/// A request decoded and not dispatched.
+/// A request that was decoded but not dispatched yet.
 struct DecodedRequest {
     spans: Range<usize>,
     /// The request's length in the input, including empty requests before it.
@@ -39,7 +39,8 @@ impl DecodeScratch {
     }
 }
 
-/// Rejects a partial request that announces more than an unauthenticated client may have buffered.
+/// Returns an error if an unauthenticated client's partial request declares too many arguments, or too long an
+/// argument.
 fn check_unauthenticated_limits(
     decoder: &Decoder,
     client: &Client,
@@ -136,7 +137,7 @@ impl RequestReader {
     }
 
     /// Decodes the next few requests and resolves their commands, for prefetching. Returns whether there may be more.
-    /// An error applies after the requests that were decoded.
+    /// On an error, the caller must still dispatch the requests that were decoded before it.
     #[inline]
     fn decode_ahead(
         &mut self,
@@ -186,7 +187,7 @@ impl RequestReader {
             }
             let start = scratch.spans.len();
             // Spans are relative to the start of the request, including empty requests before it. Those of inline
-            // commands are relative to `scratch.inline`.
+            // commands are relative to `scratch.inline_buffer`.
             let shift = if is_inline {
                 scratch.inline_buffer.len()
             } else {

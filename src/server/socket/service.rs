@@ -29,9 +29,9 @@ pub struct Service {
 }
 
 impl Service {
-    /// Daemonizes if `config` says so. The parent waits until the child is ready, or fails with it, and the child keeps
-    /// the terminal until then, so a failed start is visible. No other thread may exist yet. The node is ready after
-    /// `steps` calls of [`Service::step`].
+    /// Daemonizes if `config` says so. The parent exits once the child is ready, or exits with an error if the child
+    /// fails. The child keeps the terminal until then, so a failed start is visible. No other thread may exist yet. The
+    /// node is ready after `steps` calls of [`Service::step`].
     ///
     /// # Errors
     /// If the process cannot fork.
@@ -131,18 +131,19 @@ fn notify_socket() -> io::Result<UnixDatagram> {
 /// for that byte or for the child's exit, and exits.
 fn daemonize() -> io::Result<File> {
     let mut ends = [0; 2];
-    // SAFETY: pipe2 fills the two descriptors, which are owned at once.
+    // SAFETY: `pipe2` returns two new descriptors, and each is wrapped in exactly one `File`.
     let (mut reader, writer) = unsafe {
         if libc::pipe2(ends.as_mut_ptr(), libc::O_CLOEXEC) < 0 {
             return Err(io::Error::last_os_error());
         }
         (File::from_raw_fd(ends[0]), File::from_raw_fd(ends[1]))
     };
-    // SAFETY: there is one thread, so nothing is left half done in the new process.
+    // SAFETY: the process is still single-threaded, so the child inherits no lock or state of another thread.
     match unsafe { libc::fork() } {
         -1 => Err(io::Error::last_os_error()),
         0 => {
-            // SAFETY: `setsid` takes no pointers. It cannot fail, because a newly forked process leads no group.
+            // SAFETY: `setsid` takes no pointers. It cannot fail, because a newly forked process is not a process group
+            // leader.
             unsafe { libc::setsid() };
             Ok(writer)
         }

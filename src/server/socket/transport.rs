@@ -20,11 +20,13 @@ pub struct Transport {
     pub socket: Socket,
     /// `Some` for a TLS connection.
     pub session: Option<Box<Session>>,
-    /// Replies that are encrypted in chunks. The first `encrypted_bytes` of them are done.
+    /// Replies to be sent over TLS, which are encrypted one chunk at a time. The first `encrypted_bytes` are already
+    /// encrypted.
     plaintext: Vec<u8>,
     encrypted_bytes: usize,
     /// The bytes of the current send.
     send_buffer: Vec<u8>,
+    /// Large values that the current send takes directly from the keyspace, without copying them to `send_buffer`.
     splices: Splices,
     vectored: Option<Box<VectoredSend>>,
     sent_bytes: usize,
@@ -93,7 +95,8 @@ impl Transport {
         let chunk = &self.plaintext[self.encrypted_bytes..end];
         (self.encrypted_bytes, self.sent_bytes) = (end, 0);
         if session.encrypt(chunk, &mut self.send_buffer).is_err() {
-            // The TLS session has ended. After the shutdown, the receive in flight reports that.
+            // The TLS session has ended. Shut the socket down, so that the receive in flight completes and closes the
+            // connection.
             (self.encrypted_bytes, self.send_buffer) = (self.plaintext.len(), Vec::new());
             self.socket.shutdown();
             return false;
@@ -107,11 +110,12 @@ impl Transport {
         if !self.splices.is_empty() {
             let slices = self.splices.slices(&self.send_buffer, self.sent_bytes);
             let vectored = self.vectored.get_or_insert_default();
-            // SAFETY: as below, for `splices` and `vectored` too.
+            // SAFETY: as for `send_buffer` below, `splices` and `vectored` stay alive and unchanged until the send
+            // completes.
             return unsafe { ring.send_vectored(self.socket.as_raw_fd(), slices, vectored, id) };
         }
-        // SAFETY: `send_buffer` is not touched while a send is in flight, and the connection, boxed, is
-        // kept until its completion was seen.
+        // SAFETY: `send_buffer` is not touched while a send is in flight, and the boxed connection is not dropped
+        // before the send completes.
         unsafe {
             ring.send(
                 self.socket.as_raw_fd(),
@@ -198,7 +202,7 @@ impl Transport {
 }
 
 impl Drop for Transport {
-    /// Leaks the buffers that the kernel may still read. This happens only when a bug ends the core.
+    /// Leaks the buffers that the kernel may still read. This happens only if the core's thread exits because of a bug.
     fn drop(&mut self) {
         if self.send_in_flight {
             std::mem::forget(std::mem::take(&mut self.send_buffer));

@@ -1,4 +1,5 @@
-//! Predicts the error of a system call without making it: may this process create that file, or listen there?
+//! Predicts the error of a system call without making it: whether this process could create a given file, or listen on
+//! a given address.
 
 use std::ffi::CString;
 use std::fs;
@@ -17,7 +18,7 @@ fn fail_with_errno(code: i32) -> io::Result<()> {
 
 fn access(path: &Path, mode: i32) -> io::Result<()> {
     let path = CString::new(path.as_os_str().as_bytes())?;
-    // SAFETY: the path is terminated, and outlives the call.
+    // SAFETY: the path is NUL-terminated, and outlives the call.
     match unsafe { libc::faccessat(libc::AT_FDCWD, path.as_ptr(), mode, libc::AT_EACCESS) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
@@ -38,7 +39,8 @@ pub fn can_use_directory(path: &Path) -> io::Result<()> {
     fail_with_errno(libc::ENOENT)
 }
 
-/// Whether a file can be opened for writing, or created. `created` is a directory that will exist by then.
+/// Whether a file can be opened for writing, or created. `created` is a directory that start-up creates first, and is
+/// treated as existing.
 pub fn can_write_file(path: &Path, created: Option<&Path>) -> io::Result<()> {
     match fs::metadata(path) {
         Ok(found) if found.is_dir() => fail_with_errno(libc::EISDIR),
@@ -69,7 +71,7 @@ pub fn can_create_socket(path: &Path, created: &Path) -> io::Result<()> {
     }
 }
 
-/// The address of a host as `bind` names it.
+/// Resolves a host given in the syntax of the `bind` setting.
 pub fn resolve(host: &str, port: u16) -> io::Result<SocketAddr> {
     let host = match host {
         "*" => "0.0.0.0",

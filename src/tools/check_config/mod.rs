@@ -1,11 +1,11 @@
-//! `quorate check-config`: reports the errors that start-up would, without starting.
+//! `quorate check-config`: reports the errors that start-up would report, without starting a node.
 //!
 //! Nothing is bound, locked, created or changed, so it can run beside the node. The checks call start-up's own
 //! functions where those have no side effects. `machine.rs` predicts the other failures, and the tests compare its
 //! messages with those of a real start.
 //!
-//! Not done here: whether a port or the directory is in use, which is so while the node runs; the contents of the
-//! log and the checkpoints; whether a peer, a bucket or a discovery source answers.
+//! Not checked: whether a port or the directory is in use (both are while the node runs); the contents of the log and
+//! the checkpoints; whether a peer, a bucket or a discovery source answers.
 
 mod machine;
 
@@ -81,7 +81,7 @@ fn run(args: &[String]) -> Result<(), Failure> {
     }
     let mut errors = Vec::new();
     for error in CHECKS.iter().filter_map(|check| check(&config).err()) {
-        // Several listeners may share a certificate.
+        // Skip duplicates: several listeners may share a certificate, and fail with the same error.
         if !errors.contains(&error) {
             errors.push(error);
         }
@@ -138,7 +138,7 @@ fn check_logging(config: &Config) -> Result<(), String> {
     let Some(path) = config.log_file() else {
         return Ok(());
     };
-    // The log is opened before the data directory is created.
+    // The `logfile` is opened before the data directory is created.
     machine::can_write_file(path, None)
         .map_err(|error| error_text(Fatal::io("opening the logfile", path, error)))
 }
@@ -196,7 +196,7 @@ fn check_directory(config: &Config) -> Result<(), String> {
     machine::can_use_directory(directory).map_err(unusable)?;
     let lock = directory.join(log::directory::LOCK_FILE);
     machine::can_write_file(&lock, Some(directory)).map_err(unusable)?;
-    // Where the version file exists, this only reads it.
+    // `check_or_init` writes nothing if the version file exists.
     if directory.join(catalog::directory::VERSION_FILE).exists() {
         catalog::directory::check_or_init(directory).map_err(error_text)?;
     }
@@ -261,7 +261,7 @@ fn check_peers(config: &Config) -> Result<(), String> {
 }
 
 fn check_discovery(config: &Config) -> Result<(), String> {
-    // An address that is wrong has been reported already.
+    // An earlier check reports an invalid address.
     let Ok(Some(address)) = advertised_address(config) else {
         return Ok(());
     };

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use crate::net::resp_client::Info;
 
-/// Bytes of the `PING` that a master sends to its replicas, at most once a second, also while it is paused.
+/// The encoded length of the `PING` that a master sends to its replicas, at most once a second, also while it is
+/// paused.
 const PING_BYTES: u64 = 14;
 
 /// Why a cutover is refused.
@@ -73,7 +74,8 @@ pub fn check_history(source: &Info, target: &Info) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Checks that the replication link is up. Only the leader of the target knows its end of it.
+/// Checks that the replication link is up. `leader` is the `INFO` of the target's leader, the only node of the target
+/// that knows the state of the link.
 ///
 /// # Errors
 /// If the link is down at either end.
@@ -97,7 +99,7 @@ pub fn check_link(source: &Info, leader: Option<&Info>) -> Result<(), Refusal> {
     )))
 }
 
-/// The writes that the target has dropped, a line for each reason.
+/// Describes the replicated writes that the target could not apply, with one line per reason.
 pub fn dropped_writes(target: &Info) -> Vec<String> {
     if target.number("quorate_source_left_out").is_err() {
         return vec!["an unknown number of writes: the target counts them from its first full sync at cluster \
@@ -126,7 +128,7 @@ pub fn over_memory_limit(memory: &Info) -> Option<String> {
     ))
 }
 
-/// Whether a source whose offset went from `before` to `after` in this time can have sent only pings.
+/// Whether pings alone can explain the source's replication offset growing from `before` to `after` within `elapsed`.
 pub fn sent_only_pings(before: u64, after: u64, elapsed: Duration) -> bool {
     after.checked_sub(before).is_some_and(|bytes| {
         bytes.is_multiple_of(PING_BYTES) && bytes / PING_BYTES <= elapsed.as_secs() + 1
@@ -138,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_pings_count_as_idle() {
+    fn sent_only_pings_allows_at_most_one_ping_per_second() {
         let idle = |after, ms| sent_only_pings(100, after, Duration::from_millis(ms));
         assert!(idle(100, 0) && idle(114, 0) && idle(128, 1000));
         // A short SET has the length of two pings.

@@ -2,12 +2,12 @@
 //!
 //! 1. Check both servers (`checks.rs`). Nothing has changed yet.
 //! 2. Pause the source's writes, and wait until the target has reached the source's offset.
-//! 3. Check again, also that the pause still holds. A refusal lifts the pause.
+//! 3. Repeat the checks, and verify that the source is still paused. If a check fails, lift the pause.
 //! 4. `REPLICAOF NO ONE` at the target.
-//! 5. Verify that neither side has moved between the last check and the switch.
+//! 5. Verify that the source took no writes, and the target began no new sync, between the last check and the switch.
 //!
-//! Not done here: a quorate source. Its `CLIENT PAUSE` holds on one node only, and the offsets in its `INFO` are
-//! log indexes.
+//! The source cannot be a quorate cluster: its `CLIENT PAUSE` applies to one node only, and the offsets in its `INFO`
+//! are log indexes.
 
 mod checks;
 
@@ -45,20 +45,21 @@ maxmemory, or if SOURCE is one of several masters of a Redis Cluster.",
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long the target may take to reconnect, and to receive the last writes. Each is at most half of the pause.
+/// How long the target may take to reconnect, and to receive the last writes. Each timeout is capped at half of the
+/// pause.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Errors after which a command has certainly not run.
+/// Error codes that guarantee that the command was not executed.
 const REJECTION_CODES: [&str; 4] = ["ERR", "NOPERM", "NOAUTH", "MOVED"];
 
 struct Cutover {
     source: Link,
     target: Link,
-    /// Cleared if the target's leader cannot be reached from here. A follower knows the replication id and the
-    /// offset, which prove that everything has arrived, but not the state of the link.
+    /// Cleared if the target's leader cannot be reached from here. A follower knows the replication id and the offset,
+    /// which prove that the target has caught up, but not the state of the link.
     uses_leader: bool,
     pause_duration: Duration,
     allows_partial: bool,

@@ -1,4 +1,5 @@
-//! Status of a partitioned cluster: each group is probed and evaluated like a cluster of one group.
+//! Status of a cluster with several Raft groups: each group is probed and evaluated like a cluster of one group. The
+//! *seed* is the node named on the command line.
 
 use std::time::Duration;
 
@@ -21,7 +22,8 @@ pub struct GroupStatus {
     pub report: Report,
 }
 
-/// The state that a group reports for itself. Unlike a node's map, it can contradict the other groups.
+/// The slots and catalog (users, functions, scripts and settings) that a group reports for itself. Unlike the entries
+/// of one node's slot map, the claims of different groups can conflict.
 pub struct GroupClaim {
     /// `None` while the group waits for its slots.
     slots: Option<SlotRange>,
@@ -121,7 +123,7 @@ impl GroupStatus {
         self.report.leader.as_ref().and(self.report.claim.as_ref())
     }
 
-    /// The slots that the group serves: by its own claim, or else by the seed's map.
+    /// The slots that the group serves: according to its leader, or else to the seed's slot map.
     fn served_slots(&self) -> Option<SlotRange> {
         let [first, last] = self.slots;
         let mapped = || parse_slots(format!("{first}-{last}").as_bytes()).ok();
@@ -271,7 +273,7 @@ fn report_from_seed(line: InfoRecord<'_>, errors: &[ProbeError]) -> Report {
 mod tests {
     use super::*;
 
-    /// A group with a leader that claims `slots`, whatever the map says.
+    /// A group with a leader that claims `slots`, whatever the seed's slot map says.
     fn group(slots: &str, catalog_digest: &str) -> GroupStatus {
         let slots = parse_slots(slots.as_bytes()).unwrap();
         let claim = GroupClaim {
@@ -318,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_catalog_that_differs_is_a_problem() {
+    fn differing_catalog_digests_degrade_the_reported_health() {
         let with = |digest| summary(vec![group("0-99", "a"), group("100-16383", digest)]);
         assert_eq!(with("a"), (Health::Healthy, Vec::new()));
         let (health, problems) = with("b");

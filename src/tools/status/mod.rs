@@ -2,7 +2,7 @@
 //!
 //! Queries the given node (the seed), then all other members in parallel (`probe.rs`): only the leader knows the lag,
 //! and only the node that made a backup may know of it. `report.rs` evaluates the responses, and `render.rs` prints the
-//! result. `groups.rs` does the same for the other groups of a partitioned cluster.
+//! result. `groups.rs` does the same for the other Raft groups, if the cluster has several.
 
 mod groups;
 mod probe;

@@ -13,16 +13,17 @@ use crate::tools::output::redacted;
 /// Above any real cluster size. Bounds the probe threads, however many members a server reports.
 const MEMBERS_MAX: usize = 64;
 
-/// Covers two cases, because a member that restarts without a quorum replies like a new node.
+/// The message names two possible causes, because a member that restarts without a quorum replies like a new node.
 pub const NOT_JOINED: &str =
     "the node has not joined a cluster, or has found no leader since it started";
 
 /// The status that one node reports.
 pub struct ProbedNode {
     pub info: Info,
-    /// The ids of the members that a follower's leader cannot reach. `INFO` lacks them.
+    /// On a follower: the ids of the members that its leader cannot reach, from `RAFT PEERS`. `INFO` lacks them.
     pub unreachable_ids: Option<Vec<String>>,
-    /// The addresses of each group's members, by group id. Only from the seed, and if the user may run `RAFT GROUPS`.
+    /// The addresses of each group's members, by group id. Filled only for the node named on the command line (the
+    /// seed), and only if the user may run `RAFT GROUPS`.
     pub group_members: BTreeMap<String, Vec<String>>,
 }
 
@@ -202,7 +203,8 @@ fn probe(
             login.map_err(|reason| refused("authentication failed", reason))
         }
     };
-    // A witness has its own users, and may need no password.
+    // A failed login is fatal only for the seed. Another member may be a witness, which has its own users and may need
+    // no password.
     if !is_member && matches!(login, Err(ProbeError::Refused(_))) {
         login.clone()?;
     }

@@ -26,7 +26,8 @@ pub struct Report {
     pub problems: Vec<String>,
     /// Information that could not be obtained. It does not affect the health.
     pub notes: Vec<String>,
-    /// The slots and catalog that the group's best-informed node reports; `None` from an older release.
+    /// The group's slots and catalog digest, as reported by the node whose view is used. `None` if that node runs an
+    /// older release.
     pub claim: Option<GroupClaim>,
     pub cluster_id: Option<String>,
     pub term: Option<u64>,
@@ -36,8 +37,8 @@ pub struct Report {
     pub members: Vec<Member>,
     /// `None` if no node that answered has `backup-dir`.
     pub backup: Option<Backup>,
-    /// Empty unless the cluster is partitioned. Then the health and the messages cover all groups, and the other fields
-    /// describe the seed's group.
+    /// Empty unless the cluster has several Raft groups. If it does, the health and the messages cover all groups, and
+    /// the other fields describe the group of the node named on the command line.
     pub groups: Vec<GroupStatus>,
 }
 
@@ -46,7 +47,7 @@ pub struct Member {
     pub address: String,
     pub role: String,
     pub zone: Option<String>,
-    /// As seen by the leader; without a leader, by this tool.
+    /// Whether the leader can reach the member or, if there is no leader, whether this tool can.
     pub reachable: Option<bool>,
     /// How many entries of the leader's log the member lacks.
     pub lag_entries: Option<u64>,
@@ -253,7 +254,7 @@ mod tests {
         ProbedNode::from_info(info)
     }
 
-    /// The first node is the seed.
+    /// Builds the report for these responding nodes. The first is the one named on the command line.
     fn report(nodes: Vec<ProbedNode>, lag_max: u64) -> Report {
         let seed_id = nodes[0].id().into();
         let silent = ["1", "2", "3"].map(|id| (id.into(), Err(ProbeError::Unreachable(id.into()))));
@@ -276,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn lag_is_a_problem_above_the_limit() {
+    fn lag_above_the_limit_degrades_the_reported_health() {
         assert_eq!(report(vec![node(1, "")], 10).health, Health::Healthy);
         let report = report(vec![node(2, ""), node(1, "")], 9);
         assert_eq!(report.health, Health::Degraded);
@@ -306,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_of_a_node_are_problems() {
+    fn node_faults_lower_the_reported_health() {
         for (id, field, health) in [
             (1, "log_failure:disk full", Health::Unavailable),
             (2, "log_failure:disk full", Health::Degraded),

@@ -182,7 +182,7 @@ mod tests {
         assert!(MessagePack::decode::<u8>(&bytes).is_err());
         assert!(
             MessagePack::decode::<String>(b"\xa1ab").is_err(),
-            "a byte too many"
+            "a trailing byte is rejected"
         );
         assert!(MessagePack::decode_key::<u8>(b"256").is_err());
         assert!(MessagePack::decode_key::<u8>(b"a").is_err());

@@ -38,7 +38,7 @@ if ARGV[4] == '1' then redis.call('HSETEX', KEYS[1], 'KEEPTTL', 'FIELDS', 1, ARG
 else redis.call('HDEL', KEYS[1], ARGV[1]) end \
 return 1";
 
-/// Marks the type parameters without affecting `Send` and `Sync`.
+/// The `PhantomData` type of a map: it uses the type parameters without affecting `Send` and `Sync`.
 type TypeMarker<K, V, C> = fn() -> (K, V, C);
 
 /// A typed map that is replicated to all nodes of the cluster. Created by [`Node::map`].

@@ -45,7 +45,7 @@ pub async fn stream_changes(request: ApiRequest<'_>) -> HttpResult {
     let from = last_id.map(|index| index.saturating_add(1)).or(from);
     let session =
         HttpSession::open(request.state, request.identity, RequestOptions::default()).await?;
-    // This `SCAN` only checks the permission.
+    // The `SCAN` below only checks that the user may run it; its reply is ignored.
     session.identify_as_tool().await;
     session.call(&["SCAN", "0", "COUNT", "1"]).await?;
     let mut changes = request.state.node.changes(from.unwrap_or(0))?;

@@ -131,7 +131,7 @@ fn result_json(reply: Result<Reply, Error>) -> Value {
 }
 
 /// # Errors
-/// The content type is not JSON, so a form on any web page could have sent the request.
+/// The content type is not JSON. Requiring JSON prevents CSRF, because an HTML form cannot send that type.
 fn check_content_type(headers: &HeaderMap) -> Result<(), HttpError> {
     let kind = headers
         .get(header::CONTENT_TYPE)

@@ -1,4 +1,4 @@
-//! `/v1`: keys, commands, messages and changes. `openapi.json` describes it.
+//! The `/v1` endpoints: keys, commands, pub/sub and the change feed. `openapi.json` describes them.
 
 mod changes;
 mod command;

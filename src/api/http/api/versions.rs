@@ -1,4 +1,4 @@
-//! `ETag`, `If-Match` and `If-None-Match`: the versions of a key (`OBJECT VERSION`), in quotation marks.
+//! Conditional requests: `If-Match` and `If-None-Match`. A key's `ETag` is its version (`OBJECT VERSION`) in quotes.
 
 use hyper::StatusCode;
 use hyper::header::{self, HeaderMap, HeaderName};
@@ -35,7 +35,7 @@ impl Versions {
                 return Ok(Some(Versions::Any));
             }
             for etag in value.split(',').map(str::trim) {
-                // A proxy that changes the content encoding makes the tag weak.
+                // Accept weak tags (`W/`): a proxy that changes the content encoding adds that prefix.
                 let tag = etag.strip_prefix("W/").unwrap_or(etag);
                 let is_number = !tag.is_empty() && tag.bytes().all(|byte| byte.is_ascii_digit());
                 let quoted = tag.strip_prefix('"').and_then(|tag| tag.strip_suffix('"'));

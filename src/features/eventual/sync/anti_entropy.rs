@@ -1,4 +1,5 @@
-//! Anti-entropy: two nodes compare their keys slice by slice, in scan order, and exchange what differs.
+//! Anti-entropy: two nodes compare their keys one slice (a range of scan positions) at a time, and exchange the keys
+//! that differ.
 
 use std::cmp::Ordering;
 use std::rc::Rc;
@@ -16,10 +17,11 @@ use crate::data::keyspace::ScanOrderRange;
 use crate::features::eventual::{KeySummary, Stamp, SyncRequest, decode_summaries};
 use crate::rt;
 
-use super::exchange::{COMPARE, END, FETCH, MERGE, PeerSync, put_position};
+use super::exchange::{COMPARE, COMPARE_DONE, FETCH, MERGE, PeerSync, put_position};
 use super::peer::Peer;
 
-/// At most 2^20 slices, each then holding only a key or two.
+/// A slice is the set of scan positions with a common prefix. At this longest prefix there are 2^20 slices, of only a
+/// key or two each.
 const PREFIX_BITS_MAX: u8 = 20;
 
 /// Diffs two sorted lists. Returns the keys to fetch from the peer and the keys to send to it.
@@ -136,9 +138,10 @@ impl PeerSync {
             throttle(pause_ms, bytes).await;
         }
         let elapsed_ms = clock::monotonic_ms().saturating_sub(started_ms);
-        self.call(peer, END, &elapsed_ms.to_le_bytes()).await?;
+        self.call(peer, COMPARE_DONE, &elapsed_ms.to_le_bytes()).await?;
         peer.compared_ms.set(started_ms);
-        // This node now has all of the peer's data, so it can adopt the peer's purge stamp.
+        // This node now has all of the peer's data, so it can adopt the stamp up to which the peer has purged
+        // tombstones.
         self.purged_up_to.set(self.purged_up_to.get().max(theirs));
         if self.is_loading.replace(false) {
             tracing::info!(
@@ -149,7 +152,8 @@ impl PeerSync {
         Some(())
     }
 
-    /// Returns the slice's key count and the bytes transferred.
+    /// Compares one slice with the peer, and exchanges the differing keys. Returns the slice's key count and the bytes
+    /// transferred.
     async fn compare_slice(
         &self,
         peer: &Peer,
@@ -205,8 +209,8 @@ impl PeerSync {
         Some(response)
     }
 
-    /// Serves `END`: records that a peer has completed a comparison with this node.
-    pub(super) fn serve_end(&self, peer: Option<&Peer>, took: &Bytes) -> Option<Vec<u8>> {
+    /// Serves `COMPARE_DONE`: records that a peer has completed a comparison with this node.
+    pub(super) fn serve_compare_done(&self, peer: Option<&Peer>, took: &Bytes) -> Option<Vec<u8>> {
         let elapsed_ms = u64::from_le_bytes(*took.first_chunk()?);
         if let Some(peer) = peer {
             let started_ms = clock::monotonic_ms().saturating_sub(elapsed_ms);

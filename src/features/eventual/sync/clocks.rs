@@ -1,6 +1,6 @@
 //! The cluster's time: the median of the nodes' clocks, advanced by this node's monotonic clock.
 //!
-//! With two nodes, both use the slower clock.
+//! With two nodes, both use the clock that shows the earlier time.
 
 /// A node's Unix time minus this node's monotonic clock, in ms.
 pub type ClockOffset = i64;

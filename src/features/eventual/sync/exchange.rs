@@ -1,5 +1,5 @@
-//! This node's part in the sync: it pushes changes, tracks the peers' clocks, and decides when the initial sync is
-//! done.
+//! This node's side of the sync of eventual databases: it pushes changes to peers, tracks the peers' clocks, and
+//! decides when the initial sync is done.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ use super::peer::{Peer, SyncHeader};
 pub(super) const MERGE: u8 = 1;
 pub(super) const COMPARE: u8 = 2;
 pub(super) const FETCH: u8 = 3;
-pub(super) const END: u8 = 4;
+pub(super) const COMPARE_DONE: u8 = 4;
 
 /// Requests for all local cores, each with a channel that takes one response per core.
 pub type PendingRequests = Vec<(SyncRequest, oneshot::Sender<Vec<Vec<u8>>>)>;
@@ -113,7 +113,8 @@ impl PeerSync {
         receiver.await.ok()
     }
 
-    /// Records a core's purge stamp, tombstone count and out-of-memory flag.
+    /// Records the stamp up to which a core has purged tombstones, and its `stats`: tombstone count and whether it is
+    /// out of memory.
     pub fn record_core_status(&self, core: usize, purged_up_to: Stamp, stats: (usize, bool)) {
         self.purged_up_to
             .set(self.purged_up_to.get().max(purged_up_to));
@@ -223,7 +224,7 @@ impl PeerSync {
                 Some(FETCH) => {
                     { self.query_cores(SyncRequest::Fetch(call)).await }.map(|all| all.concat())
                 }
-                Some(END) => self.serve_end(peer.as_deref(), &call),
+                Some(COMPARE_DONE) => self.serve_compare_done(peer.as_deref(), &call),
                 _ => None,
             };
             let mut response = Vec::new();

@@ -2,15 +2,18 @@
 //! anti-entropy repairs what was missed.
 //!
 //! A request starts with its kind (1 byte), the sender's clock (Unix ms, u64), the stamp up to which the sender has
-//! purged tombstones (u64), and a flag byte (1: initial sync pending, 2: out of memory). A response has the same
-//! header, with kind 0.
+//! purged tombstones (u64), and a flags byte (bit 0: initial sync pending, bit 1: out of memory). A response has the
+//! same header, with kind 0.
+//!
+//! Anti-entropy compares one *slice*, a range of scan positions, at a time. It ignores tombstones up to the stamp
+//! `since`, which one of the two nodes may have purged.
 //!
 //! | request kind | payload | response |
 //! |---|---|---|
-//! | 1 merge | records ([`record`](crate::features::eventual::record)) | |
-//! | 2 compare | slice u64, stamp u64 after which tombstones count, digest u64 of the slice | key summaries ([`decode_summaries`]) if the digests differ |
+//! | 1 merge | records ([`record`](crate::features::eventual::record)) | empty |
+//! | 2 compare | slice, `since`, digest (u64 each) | 0 if the digests match, else 1 and [summaries](decode_summaries) |
 //! | 3 fetch | key positions, see [`SyncRequest::Fetch`] | records |
-//! | 4 end | duration of the full comparison, ms u64 | |
+//! | 4 compare done | duration of the full comparison in ms (u64) | empty |
 //!
 //! Invariants
 //! - Each peer's send queue is bounded. Records that do not fit are dropped, and anti-entropy repairs the loss once the
@@ -18,7 +21,7 @@
 //! - A tombstone is purged when every member has completed anti-entropy since the delete, or when a member has been
 //!   unreachable for a day and this node has a quorum. Without a quorum it is kept, so both sides of a partition merge
 //!   exactly, however long it lasted.
-//! - One pair compares at a time, at a bounded rate.
+//! - A node initiates only one comparison at a time, and limits its transfer rate.
 //!
 //! `features/eventual/merging.rs` interprets the records, and `features/eventual/maintenance.rs` routes them to the
 //! cores.
