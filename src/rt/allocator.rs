@@ -90,8 +90,8 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for Counted<A> {
 
 /// Allocator-specific operations that the server binary installs. An embedding application manages its memory itself.
 pub struct AllocatorHooks {
-    /// Collects the calling thread's unused memory. With `true`, also returns all free memory to the OS, which can be
-    /// slow.
+    /// Makes the allocator reclaim the calling thread's unused pages. With `true`, also returns all free memory to the
+    /// OS, which can be slow.
     pub collect: fn(bool),
     /// Whether an allocation of the calling thread is in an underused page.
     pub is_sparse: fn(*const u8) -> bool,
@@ -102,11 +102,11 @@ static HOOKS: OnceLock<AllocatorHooks> = OnceLock::new();
 /// The memory usage above which huge pages are worth their overhead.
 const HUGE_PAGES_BYTES_MIN: u64 = 256 << 20;
 
-/// The least freed memory that makes a collection worthwhile.
-const COLLECTED_BYTES_MIN: u64 = 1 << 20;
+/// The amount of memory that must have been freed before calling [`AllocatorHooks::collect`] is worthwhile.
+const FREED_BYTES_MIN: u64 = 1 << 20;
 
 thread_local! {
-    /// Peak memory usage since this thread's last collection.
+    /// Peak memory usage since this thread last called [`AllocatorHooks::collect`].
     static HIGH_WATER: Cell<u64> = const { Cell::new(0) };
 }
 
@@ -132,7 +132,7 @@ pub fn maintain() {
     let Some(hooks) = HOOKS.get() else { return };
     let (now, high) = (allocated_bytes().unwrap_or(0), HIGH_WATER.get());
     let freed = high.saturating_sub(now);
-    if freed > (high / 4).max(COLLECTED_BYTES_MIN) {
+    if freed > (high / 4).max(FREED_BYTES_MIN) {
         (hooks.collect)(false);
         discard(PurgeOnDrop(hooks.collect));
         HIGH_WATER.set(now);

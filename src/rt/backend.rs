@@ -13,7 +13,7 @@ use super::rlimits;
 /// only after a delay.
 const MEMLOCK_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The lowest limit of locked memory with which glommio starts.
+/// The lowest `RLIMIT_MEMLOCK` with which glommio starts.
 const MEMLOCK_BYTES_MIN: usize = 512 * 1024;
 
 /// How a core does its I/O.
@@ -75,7 +75,7 @@ impl fmt::Display for BackendUnavailable {
     }
 }
 
-/// The executor and the ring of one thread. Not `Send`.
+/// One thread's task executor and I/O queue ([`Ring`]). Not `Send`.
 pub struct Runtime {
     executor: Executor,
     ring: Ring,
@@ -108,8 +108,8 @@ impl Runtime {
     }
 }
 
-/// Calls `start` with the `wanted` backend. If there is none, tries io_uring, then falls back to epoll and logs the
-/// reason.
+/// Calls `start` with the `wanted` backend. If `wanted` is `None`, tries io_uring, then falls back to epoll and logs
+/// the reason.
 ///
 /// # Errors
 /// When the last backend that was tried is unavailable.
@@ -171,8 +171,8 @@ fn check_uring() -> io::Result<()> {
 /// The child process cannot be created.
 fn seccomp_kills_uring() -> io::Result<bool> {
     static IS_FATAL: std::sync::OnceLock<bool> = std::sync::OnceLock::new();
-    // SAFETY: the child makes only system calls, which are async-signal-safe, with invalid arguments
-    // that have no effect. The parent passes a pointer to a local.
+    // SAFETY: the child makes only system calls, which are async-signal-safe, with invalid arguments that have no
+    // effect. The parent passes `waitpid` a pointer to a local.
     let probe = || unsafe {
         // The child sends no exit signal, so an application's SIGCHLD handler cannot reap it.
         let child = libc::syscall(libc::SYS_clone, 0usize, 0usize, 0usize, 0usize, 0usize);

@@ -1,9 +1,9 @@
 //! Inline syncs: durable writes that block the core.
 //!
-//! A synchronous direct write and its flush cost half the CPU time, and completion is seen at once, because no kernel
-//! worker must be woken and scheduled. But nothing else runs on the core meanwhile. So inline syncs are used only on a
-//! fast disk, and only in iterations in which the main task reports that all its work waits for the disk anyway
-//! ([`allow`]).
+//! A synchronous direct write and its flush cost half the CPU time of an asynchronous one, and the completion is seen
+//! at once, because no kernel worker must be woken and scheduled. But nothing else runs on the core meanwhile. So
+//! inline syncs are used only on a fast disk, and only in event-loop iterations in which the core's main task reports
+//! that all its work waits for the disk anyway ([`allow`]).
 //!
 //! A write is queued here until the main task has submitted the iteration's other I/O
 //! ([`Ring::run_inline_writes`](super::Ring::run_inline_writes)).
@@ -66,7 +66,7 @@ pub async fn write(fd: RawFd, buffer: AlignedBuffer, offset: u64) -> WriteResult
     written.await.unwrap_or_else(cancelled)
 }
 
-/// Whether a write waits for the main task.
+/// Whether any write is queued for the main task to perform.
 pub(super) fn has_queued_writes() -> bool {
     QUEUED_WRITES.with_borrow(|queue| !queue.is_empty())
 }

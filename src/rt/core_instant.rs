@@ -121,7 +121,7 @@ mod tests {
             waiting.await;
             assert!(
                 started.elapsed() < ms(250),
-                "also once the timer was served"
+                "the stall stays excluded after the timer has fired"
             );
             assert!(started.real.elapsed() >= ms(500));
 

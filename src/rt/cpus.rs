@@ -2,7 +2,8 @@
 
 use std::io;
 
-/// Words in a CPU mask. libc's `cpu_set_t` holds only 1024 CPUs, which a kernel with more rejects.
+/// Words in a CPU mask. libc's `cpu_set_t` holds only 1024 CPUs, and a kernel that supports more rejects a mask of that
+/// size.
 const MASK_WORDS: usize = 8192 / WORD_BITS;
 const WORD_BITS: usize = libc::c_ulong::BITS as usize;
 
@@ -28,7 +29,7 @@ pub fn pin(cpu: usize) -> io::Result<()> {
     set_mask(&mask)
 }
 
-/// Frees the calling thread from the pinning that it inherited from a core.
+/// Resets the calling thread's CPU affinity, which it inherited from a pinned core thread, to that of the process.
 pub(super) fn unpin() {
     // SAFETY: the call fills a local of the size given.
     let get_affinity = |mask: &mut Mask| unsafe {

@@ -1,8 +1,8 @@
 //! Wakes tasks from other threads.
 //!
-//! glommio delivers cross-thread wakes through its reactor, which never runs on a core that sleeps in its own ring. So
-//! the other thread only queues a task id and signals the core's doorbell (an eventfd), and the core's main task wakes
-//! the task.
+//! glommio delivers cross-thread wakes through its reactor, which never runs on a core that sleeps in quorate's own I/O
+//! queue ([`Ring`]). So the other thread only queues a task id and signals the core's doorbell (an eventfd), and the
+//! core's main task wakes the task.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -120,7 +120,7 @@ mod tests {
                 });
                 let thread = std::thread::spawn(move || {
                     std::thread::sleep(Duration::from_millis(10));
-                    sender.send(Instant::now()).expect("somebody waits");
+                    sender.send(Instant::now()).expect("the receiver is alive");
                 });
                 let sent = ended.await.expect("the task ends").expect("it was sent");
                 latency = latency.min(sent.elapsed());

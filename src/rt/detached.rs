@@ -15,7 +15,7 @@ type Task = Pin<Box<dyn Future<Output = ()>>>;
 type TaskSlot = RefCell<Option<Task>>;
 
 thread_local! {
-    /// Finished tasks are removed when the list is full.
+    /// The cancellable tasks of this thread. Finished ones are pruned when the vector reaches its capacity.
     static TASKS: RefCell<Vec<Weak<TaskSlot>>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -26,7 +26,7 @@ pub(super) fn cancellable(task: Task) -> impl Future<Output = ()> {
     TASKS.with_borrow_mut(|tasks| {
         if tasks.len() == tasks.capacity() {
             tasks.retain(|task| task.strong_count() > 0);
-            // Keeps the cost of these scans constant per task.
+            // Leave room for as many tasks again, so that pruning costs amortized O(1) per task.
             tasks.reserve(tasks.len());
         }
         tasks.push(Rc::downgrade(&slot));
@@ -42,7 +42,7 @@ pub(super) fn cancellable(task: Task) -> impl Future<Output = ()> {
 /// # Panics
 /// If called from one of those tasks.
 pub fn cancel_spawned() {
-    // A destructor may spawn.
+    // Pop one task at a time, because dropping a task may spawn another.
     while let Some(task) = TASKS.with_borrow_mut(Vec::pop) {
         drop(task.upgrade().and_then(|slot| slot.take()));
     }
@@ -57,7 +57,7 @@ mod tests {
     use crate::rt::{self, Backend};
 
     #[test]
-    fn a_task_that_nothing_can_wake_is_dropped() {
+    fn cancel_spawned_drops_a_task_that_waits_forever() {
         for backend in [Backend::Uring, Backend::Epoll] {
             Executor::new(backend).unwrap().run(async {
                 let (sender, receiver) = oneshot::channel::<()>();

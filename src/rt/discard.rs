@@ -15,7 +15,7 @@ const QUEUE_LEN_MAX: usize = 1024;
 /// The nice(1) value of background threads.
 const NICENESS: i32 = 10;
 
-/// Values that are queued or being freed.
+/// The number of values that are queued or being freed.
 static PENDING: AtomicUsize = AtomicUsize::new(0);
 
 static SENDER: LazyLock<Option<Sender<Box<dyn Send>>>> = LazyLock::new(|| {

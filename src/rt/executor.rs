@@ -17,7 +17,8 @@ use super::local;
 /// The size of glommio's registered buffers. They are unused, so this is the minimum.
 const IO_MEMORY_BYTES: usize = 64 * 1024;
 
-/// The depth of glommio's three rings, which count as locked memory. Including our ring, 8 cores fit in 8 MiB.
+/// The depth of glommio's three rings, which count as locked memory. At this depth, the rings of 8 cores, including
+/// quorate's own, fit in an `RLIMIT_MEMLOCK` of 8 MiB.
 const RING_DEPTH: usize = 128;
 
 /// Effectively disables glommio's preemption. If its timer fires between being armed and first checked, glommio treats
@@ -29,7 +30,7 @@ const PREEMPT_INTERVAL: Duration = Duration::from_secs(3600);
 pub struct Executor(Option<LocalExecutor>);
 
 impl Executor {
-    /// Creates glommio's executor for io_uring, or ours for epoll.
+    /// Creates glommio's executor for io_uring, or quorate's own (`local.rs`) for epoll.
     ///
     /// # Errors
     /// When the kernel has no io_uring, forbids it, or memory may not be locked.
@@ -68,14 +69,14 @@ pub(super) fn poll_count() -> u64 {
 }
 
 pin_project! {
-    /// A task whose runs are counted.
-    pub struct Counted<F> {
+    /// A task whose polls are counted.
+    pub struct PollCounter<F> {
         #[pin]
         future: F,
     }
 }
 
-impl<F: Future> Future for Counted<F> {
+impl<F: Future> Future for PollCounter<F> {
     type Output = F::Output;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
@@ -86,8 +87,8 @@ impl<F: Future> Future for Counted<F> {
 
 /// Wraps a task so that its polls are counted. Every task needs this, because the main task sleeps only when no other
 /// task has run.
-pub fn counted<F: Future>(future: F) -> Counted<F> {
-    Counted { future }
+pub fn counted<F: Future>(future: F) -> PollCounter<F> {
+    PollCounter { future }
 }
 
 /// Spawns a detached task in the caller's task queue. It runs until it returns or
@@ -99,8 +100,8 @@ pub fn spawn(future: impl Future<Output = ()> + 'static) {
     spawn_uncancellable(future);
 }
 
-/// As [`spawn`], for a task that must not be dropped while it waits, such as one that has lent a descriptor to
-/// [`file`](super::file).
+/// As [`spawn`], for a task that must not be dropped while it waits, such as one that owns a descriptor on which a
+/// [`file`](super::file) operation is in flight.
 pub fn spawn_uncancellable(future: impl Future<Output = ()> + 'static) {
     #[cfg(feature = "sim")]
     return super::sim::spawn(future);

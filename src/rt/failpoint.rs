@@ -1,6 +1,6 @@
-//! Crashes at exact steps, for tests with real processes.
+//! Failpoints: crash injection at named steps, for tests with real processes.
 
-/// Kills a debug build at the step that `QUORATE_KILL_AT` names.
+/// In a debug build, kills the process if the environment variable `QUORATE_KILL_AT` equals `step`.
 pub fn failpoint(step: &str) {
     if cfg!(debug_assertions) && std::env::var("QUORATE_KILL_AT").is_ok_and(|at| at == step) {
         // SAFETY: `raise` takes no pointers.

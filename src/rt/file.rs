@@ -240,13 +240,13 @@ mod tests {
         let (requests, inbox) = crossbeam::channel::bounded::<oneshot::Sender<u32>>(1);
         let thread = std::thread::spawn(move || {
             for (number, request) in (0..).zip(inbox) {
-                request.send(number).expect("somebody waits");
+                request.send(number).expect("the receiver is alive");
             }
         });
         run_test(async move {
             for number in 0..20_000 {
                 let (sender, receiver) = oneshot::channel();
-                requests.send(sender).expect("the thread is there");
+                requests.send(sender).expect("the thread is running");
                 assert_eq!(receive_from_thread(receiver).await, Some(number));
             }
         });

@@ -17,7 +17,7 @@ pub const PEER_OFFSET: u16 = 10_000;
 
 const FIRST_PORT: u16 = 10_000;
 const BLOCK_PORTS: u16 = 600;
-/// The last block must end below the peer ports of the first.
+/// The number of port blocks, chosen so that the last block ends below the peer ports of the first.
 const BLOCK_COUNT: u16 = PEER_OFFSET / BLOCK_PORTS;
 
 /// A block of ports, locked for the life of the process by binding an abstract Unix socket.
@@ -55,8 +55,8 @@ pub fn free_port() -> u16 {
 pub fn is_free(port: u16) -> bool {
     [port, port + PEER_OFFSET].into_iter().all(|port| {
         TcpListener::bind(("0.0.0.0", port)).is_ok_and(|listener| {
-            // A child that another thread has just forked holds a copy until its exec. Closing ours
-            // would leave that copy listening; a shutdown ends both.
+            // A child process that another thread has just forked holds a copy of this socket until its exec. Closing
+            // the descriptor would leave that copy listening; `shutdown` stops both.
             // SAFETY: `shutdown` takes no pointers, and the descriptor is open.
             unsafe { libc::shutdown(listener.as_raw_fd(), libc::SHUT_RDWR) == 0 }
         })

@@ -115,8 +115,8 @@ fn next_runnable(remote: &RemoteWakeQueue) -> Option<Runnable> {
     })
 }
 
-/// Parks the thread while no task is ready. Reached only without a ring: a core's main task is always ready, and sleeps
-/// in its ring.
+/// Parks the thread while no task is ready. Reached only on a thread without a [`Ring`](super::Ring). On a core, the
+/// main task is always ready, and does the sleeping itself, in the ring.
 fn park_until_ready() {
     match timer::until_next() {
         Some(due) => thread::park_timeout(due),

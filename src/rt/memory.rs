@@ -10,7 +10,8 @@ static FRAGMENTED_BYTES: AtomicU64 = AtomicU64::new(0);
 /// The lowest sample since [`FRAGMENTED_BYTES`] was last updated.
 static LOWEST_FRAGMENTED_BYTES: AtomicU64 = AtomicU64::new(u64::MAX);
 
-/// The constant memory usage in the simulator. With this as its `maxmemory`, a node must evict for every write.
+/// The fixed memory usage that a simulated node reports. With this as its `maxmemory`, a node must evict for every
+/// write.
 const SIMULATED_BYTES: u64 = 1 << 30;
 
 static SAMPLE_COUNT: AtomicU64 = AtomicU64::new(0);
@@ -58,7 +59,8 @@ pub fn resident_bytes() -> u64 {
     kib.unwrap_or(0) * 1024
 }
 
-/// Whether [`used_bytes`] is one node's memory: true in the server and in a simulation, false in an application.
+/// Whether [`used_bytes`] measures exactly one node's memory: true in the server binary and in a simulation, false in
+/// an embedding application.
 pub fn is_process_counted() -> bool {
     cfg!(feature = "sim") || super::allocator::has_hooks()
 }

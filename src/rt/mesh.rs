@@ -7,7 +7,8 @@ use crossbeam::queue::ArrayQueue;
 
 use super::park::Doorbell;
 
-/// A core's queue capacity per sending core. Each message carries a batch, so this covers many iterations.
+/// A core's queue capacity per sending core. Each message carries a batch, so this is enough for many event-loop
+/// iterations.
 const MESSAGES_PER_SENDER: usize = 128;
 
 /// A FIFO of messages, each with its sending core.
@@ -18,7 +19,7 @@ pub trait Outbox<M> {
     fn send(&mut self, core: usize, message: M);
 }
 
-/// One core's ends of the queues.
+/// One core's endpoints: its own inbox, and a sender for each other core's.
 pub struct Mesh<M> {
     core: usize,
     senders: Vec<Option<Sender<M>>>,
@@ -80,7 +81,7 @@ impl<M> Mesh<M> {
         }
     }
 
-    /// Retries overflowed messages, and rings the doorbell of every core with new messages.
+    /// Retries overflowed messages, and wakes every core that has new messages.
     pub fn flush(&mut self) {
         for sender in self
             .senders

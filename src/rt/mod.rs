@@ -1,20 +1,22 @@
-//! The runtime: executors, timers, each core's ring, cross-core queues, wakeups, and the host's limits.
+//! The runtime: executors, timers, each core's I/O queue (its *ring*), cross-core queues, wakeups, and the host's
+//! limits.
 //!
 //! Each core runs one [`Runtime`]: an executor for its tasks, and a [`ring`] for sockets and files. With io_uring the
 //! executor is glommio's, but the ring is quorate's own, because glommio's lacks COOP_TASKRUN, and its TCP streams cost
 //! a poll and two system calls per request. With epoll, both are quorate's own ([`backend`]).
 //!
-//! The core's main task ends each iteration in the ring ([`Ring::submit_and_wait`]). There the other tasks run and
-//! timers fire ([`timer`]). If no work is left, the thread sleeps until the kernel or its doorbell, an eventfd
-//! ([`park`]), wakes it. glommio's reactor never runs: it takes about fifteen system calls to sleep and wake.
+//! The core's main task runs its event loop, and ends each iteration with [`Ring::submit_and_wait`]. That call lets the
+//! other tasks run and fires the timers ([`timer`]). If no work is left, the thread sleeps until the kernel or its
+//! doorbell, an eventfd ([`park`]), wakes it. glommio's reactor never runs: it takes about fifteen system calls to
+//! sleep and wake.
 //!
 //! Invariants
 //! - Only this module uses `glommio::`.
 //! - All cores of a node have the same backend, and nothing outside this module depends on which.
-//! - A ring is entered by one thread only, the one that made it (SINGLE_ISSUER).
+//! - Only the thread that created a ring submits to it (SINGLE_ISSUER).
 //! - A buffer that the kernel may write to or read from is owned by the ring until its completion.
-//! - A core announces that it will sleep before it checks its queues for the last time, so any later push rings its
-//!   doorbell.
+//! - A core announces that it will sleep before it checks its queues for the last time, so any later push to one of
+//!   them wakes it.
 //! - Futures that other threads wake are awaited through [`cross_thread`]. Every task goes through [`spawn`] or
 //!   [`counted`], which record each poll, because a core sleeps when no task was polled.
 //!

@@ -1,7 +1,8 @@
 //! TCP between nodes: connections whose operations are futures on the core's own ring.
 //!
-//! Client sockets belong to the main task ([`Ring::receive`], [`Ring::send`]), but any task may use these. Each allows
-//! one receive and one send at a time. An operation owns its buffer and returns it with the result.
+//! Client sockets belong to the core's main task ([`Ring::receive`], [`Ring::send`]), but any task may use a
+//! [`Stream`]. Each stream allows one receive and one send at a time. An operation owns its buffer and returns it with
+//! the result.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -97,8 +98,7 @@ impl Stream {
         unsafe { self.run_op(&ring, action, buffer) }.await
     }
 
-    /// Sends all of `bytes`. Dropping the future ends the connection; any part of them may have been
-    /// sent.
+    /// Sends all of `bytes`. Dropping the future ends the connection; some of the bytes may have been sent by then.
     ///
     /// # Errors
     /// As send(2), or if this core has no ring. Part of the data may have been sent.
@@ -211,12 +211,12 @@ impl Listener {
 }
 
 thread_local! {
-    /// Each of this core's lookups in flight holds a clone, so the reference count counts them.
+    /// Counts this core's DNS lookups in flight: each holds a clone of this `Arc`.
     static LOOKUPS: Arc<()> = Arc::new(());
 }
 
-/// Resolves `host`. Each lookup gets a new thread, because it may take many seconds and must not block the helper
-/// thread. The lookup continues if the future is dropped.
+/// Resolves `host`. Each lookup gets a new thread, because it may take many seconds and must not block the core's
+/// helper thread, which does blocking file I/O. The lookup continues if the future is dropped.
 ///
 /// # Errors
 /// If the name has no address, or no thread can be spawned. `WouldBlock` if too many lookups are in flight.
@@ -335,7 +335,7 @@ mod tests {
                 .collect();
             let refused = resolve("localhost", 1).await.unwrap_err();
             assert_eq!(refused.kind(), io::ErrorKind::WouldBlock);
-            assert!(resolve("127.0.0.1", 1).await.is_ok(), "no lookup");
+            assert!(resolve("127.0.0.1", 1).await.is_ok(), "an IP address needs no DNS lookup");
             slow.pop();
             for _ in 0..3 {
                 assert!(!resolve("localhost", 1).await.unwrap().is_empty());
@@ -367,7 +367,7 @@ mod tests {
             });
             assert!(listener.accept().await.is_err());
             drop(listener);
-            assert!(Stream::connect(address).await.is_err(), "nobody listens");
+            assert!(Stream::connect(address).await.is_err(), "the listener is closed");
         });
     }
 
@@ -396,7 +396,7 @@ mod tests {
                 let _ =
                     with_timeout(Duration::from_millis(2), Stream::connect(unresponsive.1)).await;
             }
-            // An operation holds its socket.
+            // An operation in flight keeps its socket open, so wait until none is left.
             let ended = async {
                 while current_ring().unwrap().operations_in_flight() > 0 {
                     super::super::sleep(Duration::from_millis(1)).await;

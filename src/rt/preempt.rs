@@ -1,4 +1,4 @@
-//! Preemption of a core's main task, for synchronous code that runs for seconds: a script.
+//! Preemption of a core's main task, for synchronous code that may run for seconds, such as a Lua script.
 //!
 //! The task is polled on a separate stack. At a [`yield_point`], that stack is suspended, the executor's other tasks
 //! run once, and the task resumes. This lets Raft keep sending heartbeats, voting and replicating on a core that it
@@ -23,7 +23,7 @@ use corosensei::{Coroutine, CoroutineResult, Yielder};
 /// The size of the task's stack: four times a thread's default. Only the pages that are touched use memory.
 const STACK_BYTES: usize = 8 * 1024 * 1024;
 
-/// How long the task runs between two rounds of the other tasks: a tenth of a heartbeat interval.
+/// How long the task runs before it lets the other tasks run: a tenth of a heartbeat interval.
 const TIME_SLICE: Duration = Duration::from_millis(5);
 
 enum SuspendReason {
@@ -115,7 +115,7 @@ mod tests {
     use crate::rt::yield_now;
 
     #[test]
-    fn a_synchronous_loop_lets_other_code_run_and_keeps_its_state() {
+    fn a_synchronous_loop_is_preempted_at_yield_points_and_resumes() {
         let rounds = Cell::new(0);
         let task = async {
             yield_now().await;
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_reaches_the_caller() {
+    fn a_panic_in_the_preemptible_task_reaches_the_caller() {
         let task = run(async { panic!("a bug") }, async || ());
         let ran = catch_unwind(AssertUnwindSafe(|| block_on(task)));
         let panic: Box<_> = ran.map(|_: io::Result<()>| ()).unwrap_err();

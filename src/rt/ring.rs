@@ -29,7 +29,7 @@ const SLEEP_MAX: Duration = Duration::from_secs(1);
 /// they start are submitted together.
 const YIELDS_PER_ITERATION_MAX: usize = 4;
 
-/// Matches a completion to its socket operation: 56 bits of the caller's choice.
+/// Matches a completion to its socket operation. The caller chooses the value, which must fit in 56 bits.
 pub type Token = u64;
 
 /// The result of a socket operation. A multishot receive produces several.
@@ -75,7 +75,7 @@ const TAG_RECEIVE: u64 = 2 << 56;
 const TAG_SEND: u64 = 3 << 56;
 const TAG_FILE: u64 = 4 << 56;
 const TAG_IGNORE: u64 = 5 << 56;
-const TAG_AWAITED: u64 = 6 << 56;
+const TAG_AWAITED_OP: u64 = 6 << 56;
 const KIND_MASK: u64 = 0xFF << 56;
 
 /// One core's ring. Cheap to clone; not `Send`.
@@ -96,7 +96,8 @@ thread_local! {
 }
 
 impl Ring {
-    /// Creates this thread's ring and its receive buffers. Completions wake `parker`.
+    /// Creates this thread's ring and its receive buffers. Other threads wake the ring through the doorbell of
+    /// `parker`.
     ///
     /// # Errors
     /// When the kernel refuses the backend.
@@ -149,9 +150,9 @@ impl Ring {
     /// Ends an event-loop iteration: runs the executor's other tasks, submits the queued operations and collects
     /// completions. Returns whether anything completed.
     ///
-    /// An idle core sleeps for up to `limit`, until an operation completes, a timer is due or its doorbell rings. It is
-    /// idle if no task ran, `busy` is false, the parker was not notified, and `has_work` finds nothing in a last check
-    /// of the queues.
+    /// An idle core sleeps for up to `limit`, until an operation completes, a timer is due or another thread signals
+    /// its doorbell (an eventfd). It is idle if no task ran, `busy` is false, the parker was not notified, and
+    /// `has_work` finds nothing in a last check of the queues.
     ///
     /// # Errors
     /// If the ring itself fails, which is fatal.
@@ -210,13 +211,14 @@ impl Ring {
     ) -> io::Result<bool> {
         let mut driver = self.0.driver.borrow_mut();
         self.push_unsubmitted(&mut driver);
-        // Do not sleep while operations are unsubmitted, as after a full ring: they could not wake the core.
+        // Do not sleep while operations are still unsubmitted, for example because the submission queue was full: they
+        // cannot complete and wake the core.
         let sleep = sleep.filter(|sleep| !sleep.is_zero() && !self.has_unsubmitted_ops());
         let (mut any, mut arrivals) = (false, 0);
         let on_event = |event: Event| {
             match (to_completion(event), event.tag & KIND_MASK) {
                 (Some(completion), _) => completions.push(completion),
-                (None, TAG_FILE | TAG_AWAITED) => self.complete_operation(event),
+                (None, TAG_FILE | TAG_AWAITED_OP) => self.complete_operation(event),
                 (None, _) => {}
             }
             any = true;
@@ -330,7 +332,7 @@ impl Ring {
     }
 
     /// Gives the memory of the receive buffers back to the system. The caller must have processed every completion that
-    /// it was given; if the ring holds further ones, nothing happens.
+    /// it was given; if the ring holds unreaped completions, nothing happens.
     pub fn release_buffers(&self) {
         let is_drained = match &mut *self.0.driver.borrow_mut() {
             Driver::Uring(uring) => uring.is_drained(),
@@ -341,7 +343,7 @@ impl Ring {
         }
     }
 
-    /// Cancels the accept with `token`; unless it has a connection already, it completes with an error.
+    /// Cancels the accept with `token`; it completes with an error unless it has already accepted a connection.
     pub fn cancel_accept(&self, listener: RawFd, token: Token) {
         self.push(listener, Action::Cancel(TAG_ACCEPT | token), TAG_IGNORE);
     }
@@ -387,7 +389,7 @@ impl Ring {
         op: Op,
         resources: K,
     ) -> impl Future<Output = (io::Result<usize>, K)> + use<K> {
-        self.start_op(op, resources, TAG_AWAITED)
+        self.start_op(op, resources, TAG_AWAITED_OP)
     }
 
     fn start_op<K: 'static>(

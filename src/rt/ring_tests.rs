@@ -12,8 +12,8 @@ use crate::rt::driver::buffers::{BUFFER_BYTES, BUFFER_COUNT};
 use crate::rt::file::{self, AlignedBuffer};
 use crate::rt::net::on_each_backend;
 
-/// Runs `test` as a main task: nothing else enters the ring.
-fn as_main_task(test: impl AsyncFn(&Ring)) {
+/// Runs `test` on each backend as a core's main task: only the test submits to the ring and reaps its completions.
+fn run_as_main_task(test: impl AsyncFn(&Ring)) {
     for backend in [Backend::Uring, Backend::Epoll] {
         let runtime = crate::rt::Runtime::new(backend, Doorbell::new().unwrap());
         runtime.unwrap().run(async |ring| test(&ring).await);
@@ -24,7 +24,7 @@ fn as_main_task(test: impl AsyncFn(&Ring)) {
 async fn next_completions(ring: &Ring) -> Vec<Completion> {
     let (mut completions, started) = (Vec::new(), Instant::now());
     while completions.is_empty() {
-        assert!(started.elapsed() < Duration::from_secs(60), "a completion");
+        assert!(started.elapsed() < Duration::from_secs(60), "no completion within 60 s");
         let submitted = ring.submit_and_wait(&mut completions, false, SLEEP_MAX, || false);
         submitted.await.unwrap();
     }
@@ -50,7 +50,7 @@ async fn expect_errno(ring: &Ring) -> i32 {
 
 #[test]
 fn an_accept_takes_one_connection_or_is_cancelled() {
-    as_main_task(async |ring| {
+    run_as_main_task(async |ring| {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let connect = |_| TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let clients: Vec<_> = (0..100).map(connect).collect();
@@ -75,7 +75,7 @@ fn an_accept_takes_one_connection_or_is_cancelled() {
 
 #[test]
 fn a_stream_arrives_intact_when_receive_buffers_run_out() {
-    as_main_task(async |ring| {
+    run_as_main_task(async |ring| {
         let (local, mut remote) = UnixStream::pair().unwrap();
         let length = usize::from(BUFFER_COUNT) * BUFFER_BYTES + 100_000;
         let sent: Vec<u8> = (0..=250).collect::<Vec<u8>>().repeat(length / 251);
@@ -119,7 +119,7 @@ fn a_stream_arrives_intact_when_receive_buffers_run_out() {
 
 #[test]
 fn a_cancelled_receive_leaves_the_bytes_in_the_socket() {
-    as_main_task(async |ring| {
+    run_as_main_task(async |ring| {
         let (mut local, mut remote) = UnixStream::pair().unwrap();
         ring.receive(local.as_raw_fd(), 1);
         ring.cancel_receive(local.as_raw_fd(), 1);
@@ -135,7 +135,7 @@ fn a_cancelled_receive_leaves_the_bytes_in_the_socket() {
 
 #[test]
 fn a_send_to_a_full_socket_waits_until_the_peer_reads_or_closes() {
-    as_main_task(async |ring| {
+    run_as_main_task(async |ring| {
         for peer_reads in [true, false] {
             let (mut local, mut remote) = UnixStream::pair().unwrap();
             local.set_nonblocking(true).unwrap();

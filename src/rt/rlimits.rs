@@ -13,7 +13,8 @@ pub fn raise_descriptor_limit() -> usize {
     raise_soft_limit(libc::RLIMIT_NOFILE as i32)
 }
 
-/// The descriptor budget under the current soft `RLIMIT_NOFILE`. One system call; a simulation has a fixed limit.
+/// The file descriptor budget, derived from the current soft `RLIMIT_NOFILE`. Takes one system call. A simulation uses
+/// a fixed limit.
 pub fn descriptor_budget() -> DescriptorBudget {
     let limit = match cfg!(feature = "sim") {
         true => 1 << 20,
@@ -63,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn raising_twice_changes_nothing() {
+    fn raising_the_descriptor_limit_is_idempotent() {
         assert!(raise_descriptor_limit() > 2);
         assert_eq!(raise_descriptor_limit(), raise_descriptor_limit());
     }

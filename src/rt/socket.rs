@@ -16,8 +16,8 @@ pub const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 const PORT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Listens on `address`. Several cores do so on the same one (SO_REUSEPORT); the kernel spreads
-/// connections among them.
+/// Listens on `address`. Several cores can listen on the same address (SO_REUSEPORT); the kernel spreads connections
+/// among them.
 ///
 /// # Errors
 /// As bind(2) and listen(2), `AddrInUse` among them.
@@ -60,7 +60,7 @@ fn reusable_socket(address: SocketAddr) -> io::Result<socket2::Socket> {
     Ok(socket)
 }
 
-/// The id of the group with this name.
+/// The id of the Unix group with this name.
 ///
 /// # Errors
 /// `NotFound` if there is no such group; as getgrnam_r(3).
@@ -72,7 +72,7 @@ pub fn group_id(name: &str) -> io::Result<u32> {
     let mut group: libc::group = unsafe { std::mem::zeroed() };
     let mut found = std::ptr::null_mut();
     let (bytes, length) = (buffer.as_mut_ptr(), buffer.len());
-    // SAFETY: the name is terminated, and the other pointers are to live values of the sizes given.
+    // SAFETY: the name is NUL-terminated, and the other pointers are to live values of the sizes given.
     match unsafe { libc::getgrnam_r(name.as_ptr(), &mut group, bytes, length, &mut found) } {
         0 if found.is_null() => Err(io::Error::new(io::ErrorKind::NotFound, "no such group")),
         0 => Ok(group.gr_gid),
@@ -103,7 +103,7 @@ pub fn listen_unix(
     let too_long = || io::Error::new(io::ErrorKind::InvalidInput, "the path is too long");
     let socket = socket2::Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.bind(&address.ok_or_else(too_long)?)?;
-    // Set before `listen`, so that no client can connect earlier.
+    // Set the group and permissions before `listen`, so that no client can connect until they apply.
     if group.is_some() {
         std::os::unix::fs::chown(path, None, group)?;
     }
@@ -135,7 +135,7 @@ pub fn check_port_free(address: SocketAddr) -> io::Result<()> {
 }
 
 /// Binds without SO_REUSEPORT, which fails if another socket listens on the address. This socket must not listen: a
-/// child that another thread forks holds a copy until its exec, and would block the real listener.
+/// child process that another thread forks holds a copy of it until its exec, and would block the real listener.
 fn probe_socket(address: SocketAddr) -> io::Result<socket2::Socket> {
     let socket = reusable_socket(address)?;
     socket.bind(&address.into())?;

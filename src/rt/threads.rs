@@ -1,5 +1,5 @@
-//! The threads of a node's cores. Each creates its [`Runtime`] before any gets work, so that all can
-//! fall back to another backend together.
+//! The threads of a node's cores. Every thread creates its [`Runtime`] before any of them gets work, so that all can
+//! fall back to another I/O backend together.
 
 use std::io;
 use std::thread::JoinHandle;
@@ -18,7 +18,8 @@ pub struct CoreThread {
 }
 
 impl CoreThread {
-    /// Starts a thread for each doorbell, on the backend that [`start_with_fallback`] picks.
+    /// Starts one core thread for each doorbell (the eventfd that wakes that core), on the backend that
+    /// [`start_with_fallback`] picks.
     ///
     /// # Errors
     /// When no backend is available, or the process can have no more threads.

@@ -22,12 +22,13 @@ struct Timers {
     last_sequence: u64,
 }
 
-/// Total time that the core was stalled: a timer was overdue by more than load explains.
+/// The total time that the core was stalled: the time by which timers were overdue beyond [`CORE_STALL_MS`].
 #[derive(Clone, Copy)]
 struct StallTime {
     /// The total when timers were last fired.
     at_last_fire: Duration,
-    /// The highest total reported. Stored because an overdue timer may be dropped before it fires.
+    /// The highest total that [`stall_time`] has returned. It keeps the total from decreasing when an overdue timer is
+    /// dropped before it fires.
     reported: Duration,
 }
 
@@ -184,7 +185,7 @@ mod tests {
             let started = Instant::now();
             sleep(Duration::from_millis(40)).await;
             assert!(started.elapsed() >= Duration::from_millis(40));
-            // On a busy machine all are due at once, and this task may come first.
+            // On a busy machine all timers are due at once, and this task may run before the others.
             while order.borrow().len() < 3 {
                 sleep(Duration::from_millis(1)).await;
             }

@@ -18,7 +18,7 @@ impl CommandSet {
         word.is_some_and(|word| word >> (id % 64) & 1 == 1)
     }
 
-    /// Adds or removes the commands in `others`.
+    /// Adds the commands in `others` if `adds` is true, and otherwise removes them.
     pub fn change(&mut self, others: &CommandSet, adds: bool) {
         for (own, other) in self.0.iter_mut().zip(others.0) {
             match adds {

@@ -28,7 +28,8 @@ pub fn strip_database_rules(rule: &[u8]) -> Result<Vec<u8>, RuleError> {
     Ok([b"(", &kept.join(&b' ')[..], b")"].concat())
 }
 
-/// True for a rule that allows every database, false for a rule about something else.
+/// True for a rule that allows every database, false for a rule that is not about databases. A rule that excludes a
+/// database is an error.
 fn allows_all(rule: &[u8]) -> Result<bool, RuleError> {
     let rule = rule.to_ascii_lowercase();
     let list = match &rule[..] {

@@ -1,8 +1,8 @@
 //! Redis' access control lists as plain data: users and their permissions.
 //!
-//! A user is built from `ACL SETUSER` rules ([`User::apply`]). Its serialized rules ([`User::rules`]) are what `ACL
-//! LIST` shows and what the catalog replicates. Parsing that text gives the same user, in a form that is fast to check:
-//! a bitset of commands, and compiled patterns.
+//! A user is built from `ACL SETUSER` rules ([`User::apply`]). Its serialized rules ([`User::rules`]) are what
+//! `ACL LIST` shows and what is stored in the catalog (the replicated state other than keys). Parsing that text gives
+//! the same user, in a form that is fast to check: a bitset of commands, and compiled patterns.
 //!
 //! Invariants
 //! - Serialized rules parse back to the same user.
@@ -50,7 +50,8 @@ pub struct RuleOptions {
     pub names: NameResolver,
     /// A new or reset user may use every channel (`acl-pubsub-default`).
     pub all_channels: bool,
-    /// Keep rules with unknown names, which allow nothing here but may be known to another node.
+    /// Whether to keep rules that name an unknown command or category, instead of rejecting them. Such a rule has no
+    /// effect on this node, but another node may know the name.
     pub keeps_unknown: bool,
 }
 

@@ -4,7 +4,7 @@ use crate::base::glob;
 
 use super::RuleError;
 
-/// A pattern with its text.
+/// A compiled glob pattern, with its source text.
 #[derive(Debug, Clone)]
 pub struct Pattern {
     text: Box<[u8]>,
@@ -62,7 +62,8 @@ impl Pattern {
         }
     }
 
-    /// Whether every name with this prefix is known to match.
+    /// Whether every name that starts with `prefix` matches. Conservative: true only for patterns of the form
+    /// `literal*`.
     pub fn covers(&self, prefix: &[u8]) -> bool {
         matches!(self.kind, PatternKind::Prefix) && prefix.starts_with(self.prefix())
     }

@@ -82,7 +82,7 @@ impl Selector {
             _ if is("allcommands") || is("+@all") => self.reset_commands(true),
             _ if is("nocommands") || is("-@all") => self.reset_commands(false),
             [b'~', pattern @ ..] => self.add_keys(Permission::ALL, pattern)?,
-            // Redis reports this error before a syntax error.
+            // As in Redis, this error takes precedence over a syntax error in the rule.
             [b'%', ..] if self.keys.is_none() => return Err(RuleError::AfterAllKeys),
             [b'%', rest @ ..] => {
                 let (permission, pattern) = parse_key_permission(rest)?;
@@ -178,7 +178,8 @@ impl Selector {
         })
     }
 
-    /// Whether a rule such as `+select|0` has whitespace, which would split it when it is read back.
+    /// Whether a rule such as `+select|0` has whitespace, which would split it in two when the serialized rules are
+    /// parsed.
     pub(super) fn has_whitespace_argument(&self) -> bool {
         let mut bytes = self.commands.iter().flat_map(|rule| rule.name.bytes());
         bytes.any(|byte| byte.is_ascii_whitespace())
@@ -228,7 +229,8 @@ impl Selector {
         self.channels.is_none()
     }
 
-    /// Whether a channel may be used. A channel pattern must equal one of the allowed patterns literally.
+    /// Whether a channel may be used. With `is_pattern` (`PSUBSCRIBE`), `name` must equal one of the allowed patterns
+    /// literally.
     pub fn may_use_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         let Some(channels) = &self.channels else {
             return true;

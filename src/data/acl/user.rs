@@ -116,7 +116,8 @@ impl User {
         Ok(())
     }
 
-    /// Serializes and reparses the rules, which gives the user as the catalog will hold it. O(bytes).
+    /// Serializes and reparses the rules, which gives the user as every node will load it from the replicated catalog.
+    /// O(bytes).
     ///
     /// # Errors
     /// The rules would not parse, or would give different permissions.

@@ -1,4 +1,4 @@
-//! The set of all ACL users, parsed from catalog rows.
+//! The set of all ACL users. Each is parsed from its row in the catalog (the replicated state other than keys).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ impl Default for Users {
     }
 }
 
-/// Bytes of a row before the rules.
+/// The size of a row's header, which precedes the rules.
 const HEADER_BYTES: usize = 16;
 
 impl User {
@@ -44,7 +44,7 @@ impl User {
     ///
     /// | bytes | meaning |
     /// |---|---|
-    /// | 8 | log position of its creation, little-endian |
+    /// | 8 | log position at which the user was created, little-endian |
     /// | 8 | time of the last rule change, Unix ms, little-endian |
     /// | .. | its rules, as `ACL LIST` shows them |
     pub fn row(&self) -> Vec<u8> {

@@ -4,7 +4,7 @@
 //! it holds 16 bits of minutes and an 8-bit logarithmic counter that decays over time.
 //!
 //! Invariants
-//! - No replicated state is derived from a clock, since replicas serve different reads.
+//! - No replicated state is derived from an access clock, since replicas serve different reads.
 //! - An entry gets a clock only when it is accessed under an LRU or LFU policy. Otherwise clocks cost no memory or
 //!   time.
 
@@ -17,7 +17,7 @@ const COUNTER_INITIAL: u8 = 5;
 /// The access statistic that the eviction policy needs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum AccessTracking {
-    /// The policy needs none.
+    /// The policy needs no access statistics.
     #[default]
     Off,
     /// The time of the last access: `allkeys-lru` and `volatile-lru`.

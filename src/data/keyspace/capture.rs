@@ -1,15 +1,15 @@
 //! A copy-on-write snapshot of one database, for a checkpoint: its exact content at a log position, serialized in
 //! chunks while writes continue.
 //!
-//! The capture scans the table in scan order, which splits and merges of table segments preserve, and skips newer
-//! entries. Before an unvisited key is changed, removed or moved to another shard for a cross-shard command, its
-//! *pre-image* is serialized to a buffer that the next chunk drains.
+//! A cursor walks the table in scan order (the order of key hashes, which is stable while the table resizes), and skips
+//! entries written after the snapshot started. Before an unvisited key is changed, removed or moved to another shard
+//! for a cross-shard command, its old value (the *pre-image*) is serialized to a buffer that the next chunk drains.
 //!
 //! Invariants
 //! - An entry with a version of at most `upto_version` is written exactly once, by the scan or as a pre-image. An
-//!   incremental capture (`checkpoint/`) writes only entries newer than the previous checkpoint.
-//! - No key is on another shard when the capture starts. So an old entry that is inserted during the capture was
-//!   already serialized when it was taken out. Such keys are remembered until the scan passes them.
+//!   incremental snapshot (see `storage/checkpoint/`) writes only entries newer than the previous checkpoint.
+//! - No key is lent to another shard when the snapshot starts. So an entry that is inserted later with an old version
+//!   was already serialized, when it was taken out of its table. Such keys are remembered, so that the scan skips them.
 //! - A table that is flushed during the scan is retained and scanned to its end. The table that replaces it holds no
 //!   entry of the snapshot.
 //!
@@ -30,11 +30,11 @@ const STEP_ENTRIES: usize = 1024;
 /// The cost of visiting an entry, charged to a chunk's byte budget.
 const VISIT_COST_BYTES: usize = 16;
 
-/// The cost of looking up an entry by its hash.
+/// The cost of looking up an entry by its hash, charged to the same budget.
 const FIND_COST_BYTES: usize = 128;
 
-/// The state of one database's capture.
-pub(super) struct Capture {
+/// A snapshot of one database, while it is being serialized.
+pub(super) struct DbSnapshot {
     /// The database index when the snapshot started; a later `SWAPDB` does not change it.
     db: u8,
     versions: VersionRange,
@@ -44,21 +44,21 @@ pub(super) struct Capture {
     removed_keys: Vec<Vec<u8>>,
     changed_hashes: Option<DirtyHashes>,
     tombstones: VecDeque<(u16, Block)>,
-    /// All entries before this position in scan order are done.
+    /// The scan has visited all entries before this scan position.
     cursor: u64,
     is_scan_done: bool,
     /// The serialized old values of entries that changed before the scan reached them.
     pre_images: Vec<u8>,
     /// Keys that were serialized on removal and have since been reinserted; the scan skips them.
     reinserted_keys: HashSet<Box<[u8]>>,
-    /// The captured table, if the database has since been flushed.
+    /// The table that the snapshot started on, if the database has since been flushed.
     flushed_table: Option<Table>,
 }
 
 /// Versions of the entries that are to be written.
 #[derive(Clone, Copy)]
 struct VersionRange {
-    /// The previous checkpoint covers versions up to this one. `None` for a full capture.
+    /// The previous checkpoint covers versions up to this one. `None` for a full snapshot.
     since: Option<u64>,
     upto: u64,
 }
@@ -75,10 +75,10 @@ struct DatabaseHeader {
     cleared_version: u64,
 }
 
-impl Capture {
-    /// Starts capturing the current state. Copies only one pointer per tombstone block.
+impl DbSnapshot {
+    /// Starts a snapshot of the current state. Copies only one pointer per tombstone block.
     pub fn new(db: u8, upto_version: u64, table: &Table, tombstones: &Tombstones) -> Self {
-        Capture {
+        DbSnapshot {
             db,
             versions: VersionRange {
                 since: None,
@@ -102,7 +102,7 @@ impl Capture {
         }
     }
 
-    /// Restricts the capture to changes after `since_version`, which the previous checkpoint lacks.
+    /// Restricts the snapshot to changes after `since_version`, which the previous checkpoint lacks.
     pub fn set_incremental(
         &mut self,
         since_version: Option<u64>,
@@ -149,7 +149,7 @@ impl Capture {
         }
     }
 
-    /// Writes until `out` has `limit` bytes or the capture is complete. Returns whether it is complete.
+    /// Writes until `out` has `limit` bytes or the snapshot is complete. Returns whether it is complete.
     ///
     /// O(limit + a segment of the table); a single value is written whole, whatever its size.
     pub fn write_next_chunk(&mut self, live: &Table, limit: usize, out: &mut Vec<u8>) -> bool {
@@ -180,7 +180,7 @@ impl Capture {
         self.is_scan_done && self.tombstones.is_empty() && self.removed_keys.is_empty()
     }
 
-    /// Like [`Capture::scan_all`], but visits only the hashes of changed keys.
+    /// Like [`DbSnapshot::scan_all`], but visits only the hashes of changed keys.
     fn scan_changed(
         &mut self,
         table: &Table,
@@ -191,9 +191,9 @@ impl Capture {
         let versions = self.versions;
         let mut visit_cost = 0;
         while let Some(hash) = changed.peek() {
-            let order = hash.scan_position();
-            let is_full = out.len() + visit_cost >= limit && order != self.cursor;
-            self.cursor = order;
+            let position = hash.scan_position();
+            let is_full = out.len() + visit_cost >= limit && position != self.cursor;
+            self.cursor = position;
             if is_full {
                 return;
             }
@@ -222,14 +222,14 @@ impl Capture {
                     pending.push((table.hash(entry.key()).scan_position(), entry));
                 }
             });
-            pending.sort_unstable_by_key(|&(order, _)| order);
-            for (order, entry) in pending.drain(..) {
+            pending.sort_unstable_by_key(|&(position, _)| position);
+            for (position, entry) in pending.drain(..) {
                 // The cursor cannot separate entries with the same scan position, so they go into the same chunk.
-                if out.len() >= limit && order != self.cursor {
-                    self.cursor = order;
+                if out.len() >= limit && position != self.cursor {
+                    self.cursor = position;
                     return;
                 }
-                self.cursor = order;
+                self.cursor = position;
                 if self.reinserted_keys.is_empty() || !self.reinserted_keys.remove(entry.key()) {
                     write_entry(out, self.db, entry);
                 }

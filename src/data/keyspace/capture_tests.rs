@@ -15,7 +15,7 @@ struct Snapshot {
     tombstones: BTreeMap<(u8, u16), u64>,
     headers: BTreeMap<u8, (u64, u64)>,
     digest: Digest,
-    /// The removed keys, in an incremental layer only.
+    /// The removed keys. Only an incremental snapshot has any.
     removed: BTreeSet<(u8, Vec<u8>)>,
 }
 
@@ -77,12 +77,12 @@ impl Snapshot {
                 Record::Removed { db, key } => {
                     self.removed.insert((db, key.to_vec()));
                 }
-                Record::Catalog(_) | Record::Inherited(_) => panic!("a keyspace has none"),
+                Record::Catalog(_) | Record::Inherited(_) => panic!("not a keyspace record"),
             }
         }
     }
 
-    /// Merges this incremental layer with the previous snapshot, for the databases in the bit mask `databases`.
+    /// Merges this incremental snapshot with the previous snapshot, for the databases in the bit mask `databases`.
     fn merge_onto(&mut self, previous: &Content, databases: u16) {
         for (key, content) in previous {
             let is_inherited = databases >> key.0 & 1 == 1 && !self.removed.contains(key);
@@ -160,8 +160,8 @@ impl Workload {
                 database.set(&key, value, now_ms + self.rng.below(3000), version);
             }
             4 => {
-                let lent_db = now_ms + self.rng.below(2000);
-                database.set_expiry(&key, lent_db, version);
+                let expires_at_ms = now_ms + self.rng.below(2000);
+                database.set_expiry(&key, expires_at_ms, version);
             }
             5 => {
                 database.with_handle(now_ms, version, |handle| {
@@ -238,8 +238,8 @@ impl Workload {
     }
 }
 
-/// Captures a snapshot, calling `disturb` between chunks, and asserts that it equals the state at the start.
-fn assert_capture_is_exact(
+/// Takes a snapshot, calling `disturb` between chunks, and asserts that it equals the state at the start.
+fn assert_snapshot_is_exact(
     workload: &mut Workload,
     limit: usize,
     mut disturb: impl FnMut(&mut Workload, usize),
@@ -251,22 +251,22 @@ fn assert_capture_is_exact(
     let incremental = workload.keyspace.start_capture(since_version, version);
     let removed_slack = if incremental == 0 { 0 } else { 20_000 };
     let mut snapshot = Snapshot::default();
-    let mut slices = 0;
+    let mut chunk_count = 0;
     loop {
         let mut chunk = Vec::new();
         let pre_image_bytes = workload.keyspace.pre_image_bytes();
         let done = workload.keyspace.capture_next_chunk(limit, &mut chunk) == CaptureProgress::Done;
         assert!(
             chunk.len() <= limit + pre_image_bytes + 16 * 20 + 2048 + removed_slack,
-            "{} bytes of {limit} and {pre_image_bytes} early",
+            "chunk of {} bytes; limit {limit}, pre-images {pre_image_bytes}",
             chunk.len()
         );
         snapshot.add_chunk(&chunk);
-        slices += 1;
+        chunk_count += 1;
         if done {
             break;
         }
-        disturb(workload, slices);
+        disturb(workload, chunk_count);
     }
     workload.keyspace.end_capture();
     assert_eq!(
@@ -290,7 +290,7 @@ fn assert_capture_is_exact(
 }
 
 #[test]
-fn a_capture_during_writes_equals_the_state_at_its_start() {
+fn a_snapshot_taken_during_writes_equals_the_state_at_its_start() {
     for seed in 0..6 {
         let mut workload = Workload::new(seed, 6000);
         (0..20_000).for_each(|_| workload.mutate(1));
@@ -298,7 +298,7 @@ fn a_capture_during_writes_equals_the_state_at_its_start() {
             let limit = [700, 4000, 60_000][(seed as usize + round) % 3];
             // The table grows, shrinks until segments merge, and grows again.
             let removes = [1, 8, 1][round % 3];
-            assert_capture_is_exact(&mut workload, limit, |workload, _| {
+            assert_snapshot_is_exact(&mut workload, limit, |workload, _| {
                 for _ in 0..workload.rng.below(40 * limit as u64 / 700) {
                     match workload.rng.below(10) {
                         0 => workload.lend_or_return(),
@@ -310,40 +310,40 @@ fn a_capture_during_writes_equals_the_state_at_its_start() {
         }
         assert!(
             workload.incremental_count > 1,
-            "{} layers",
+            "{} incremental snapshots",
             workload.incremental_count
         );
     }
 }
 
 #[test]
-fn flush_and_swap_do_not_affect_a_running_capture() {
+fn flush_and_swap_do_not_affect_a_running_snapshot() {
     for seed in 10..18 {
         let mut workload = Workload::new(seed, 3000);
         (0..10_000).for_each(|_| workload.mutate(1));
         for _ in 0..3 {
-            capture_flushed_and_swapped(&mut workload);
+            check_snapshot_during_flushes_and_swaps(&mut workload);
         }
     }
 }
 
-fn capture_flushed_and_swapped(workload: &mut Workload) {
-    assert_capture_is_exact(workload, 2000, |workload, slice| {
+fn check_snapshot_during_flushes_and_swaps(workload: &mut Workload) {
+    assert_snapshot_is_exact(workload, 2000, |workload, chunk_number| {
         (0..30).for_each(|_| workload.mutate(2));
-        if slice % 9 == 3 {
+        if chunk_number % 9 == 3 {
             workload.return_all_keys();
             workload.version += 1;
             let db = [0, 1, 5][workload.rng.below(3) as usize];
             workload.keyspace.db_mut(db).clear(workload.version);
         }
-        if slice % 7 == 2 {
+        if chunk_number % 7 == 2 {
             let a = workload.rng.below(6) as usize;
             let b = workload.rng.below(6) as usize;
             workload
                 .keyspace
                 .swap(a, b, workload.version, &mut ChangeSink::default());
         }
-        if slice % 5 == 0 {
+        if chunk_number % 5 == 0 {
             workload.lend_or_return();
             workload.return_all_keys();
         }
@@ -351,7 +351,7 @@ fn capture_flushed_and_swapped(workload: &mut Workload) {
 }
 
 #[test]
-fn an_incremental_capture_writes_only_changed_keys() {
+fn an_incremental_snapshot_writes_only_changed_keys() {
     let mut workload = Workload::new(3, 40_000);
     (0..100_000).for_each(|_| workload.mutate(0));
     let mut since_version = None;
@@ -363,9 +363,9 @@ fn an_incremental_capture_writes_only_changed_keys() {
         let mut snapshot = Snapshot::default();
         loop {
             let mut chunk = Vec::new();
-            let slice = workload.keyspace.capture_next_chunk(64 * 1024, &mut chunk);
+            let progress = workload.keyspace.capture_next_chunk(64 * 1024, &mut chunk);
             snapshot.add_chunk(&chunk);
-            if slice == CaptureProgress::Done {
+            if progress == CaptureProgress::Done {
                 break;
             }
         }
@@ -386,11 +386,11 @@ fn skipped_entries_count_against_the_chunk_budget() {
     }
     // Every entry is too new for this snapshot, so only the visits are charged.
     keyspace.start_capture(None, 6);
-    let mut slices = 1;
+    let mut chunk_count = 1;
     while keyspace.capture_next_chunk(64 * 1024, &mut Vec::new()) == CaptureProgress::More {
-        slices += 1;
+        chunk_count += 1;
     }
-    assert!((8..40).contains(&slices), "{slices} slices");
+    assert!((8..40).contains(&chunk_count), "{chunk_count} chunks");
 }
 
 #[test]

@@ -1,30 +1,30 @@
 //! The change sink: collects a command's changes for listeners.
 //!
-//! The [`WriteHandle`](super::WriteHandle) records a [`Change`] for each requested event, and for no
-//! other. The runner (`command/runner.rs`) drains the sink after each command and passes the changes to
-//! the [`Listener`](crate::command::Listener) with the command and its arguments. To observe changes,
-//! add the events to the listener's filter, `wanted_events`, and handle them in `on_changes`.
+//! The [`WriteHandle`](super::WriteHandle) records a [`Change`] for each event that is in the sink's filter. The
+//! command runner (`command/runner.rs`) drains the sink after each command and passes the changes to the
+//! [`Listener`](crate::command::Listener) with the command and its arguments. To observe changes, add the events to the
+//! listener's filter, `wanted_events`, and handle them in `on_changes`.
 //!
 //! Invariants
-//! - Exactly the keys whose value, expiry or existence changes are reported, in the order of the
-//!   events. Consecutive changes of a key are one `Created` or `Written`.
-//!   `LPOP` of the last element is `Written`, then `Removed`. An `XADD` that only counts a duplicate reports no key.
-//! - A command that changes more keys than it names is one database-wide event on each shard. So the
-//!   recorded changes are bounded by the length of the command.
+//! - Exactly the keys whose value, expiry or existence changes are reported, in the order of the events. Consecutive
+//!   writes to one key are merged into a single `Created` or `Written`. `LPOP` of the last element is `Written`, then
+//!   `Removed`. An idempotent `XADD` that detects a duplicate changes only a counter, and reports nothing.
+//! - A command that changes more keys than it names, such as `FLUSHDB`, records one database-wide event on each shard.
+//!   So the recorded changes are bounded by the length of the command.
 //! - If no event is requested, nothing is recorded.
 //!
 //! Keyspace notifications follow from the event and the command. `name` is Redis' event name for the
 //! command: its own name, with a few exceptions (`SETEX` is `set`, `DECR` is `incrby`, `LMOVE` is
 //! `lpop` of one key and `rpush` of the other, depending on its arguments).
 //!
-//! | event | in Redis |
+//! | event | keyspace notification in Redis |
 //! |---|---|
-//! | `Created` | `new` (class `n`), then as `Written` |
+//! | `Created` | `new` (class `n`), followed by the notification for `Written` |
 //! | `Written` | `name`, in the class of the command's group |
-//! | `ExpirySet` | `expire` (class `g`) of `SET` with `EX`, `PX` and the like, `SETEX`, `PSETEX`, `GETEX` and the `EXPIRE` family; nothing for commands that carry an expiry over |
+//! | `ExpirySet` | `expire` (class `g`) for `SET` with `EX`, `PX` and the like, `SETEX`, `PSETEX`, `GETEX` and the `EXPIRE` family; nothing for commands that carry an expiry over |
 //! | `ExpiryRemoved` | `persist` (class `g`) |
 //! | `Secondary` | a secondary effect, named by the command, in the class of its group (`XADD` trims: `xtrim`) |
-//! | `Removed` | `del` (class `g`); `rename_from` of `RENAME`, `move_from` of `MOVE`. `LTRIM` and `LREM` that empty the list emit `name` first |
+//! | `Removed` | `del` (class `g`); `rename_from` for `RENAME`, `move_from` for `MOVE`. `LTRIM` and `LREM` that empty the list emit `name` first |
 //! | `Expired` | `expired` (class `x`) |
 //! | `Evicted` | `evicted` (class `e`) |
 //! | `Flushed`, `Swapped` | nothing; client-side caches invalidate the whole database |
@@ -61,7 +61,7 @@ pub enum Event {
     Flushed,
     /// The database was swapped with another.
     Swapped,
-    /// A read did not find the key. Recorded by the runner.
+    /// A read did not find the key. Recorded by the command runner.
     Missed,
 }
 
@@ -146,8 +146,8 @@ pub struct ChangeSink {
     pub read_sample: ReadSample,
     /// The commands to propagate to Redis replicas.
     pub propagated: PropagationBuffer,
-    /// The number of list elements, or 256-byte bitmap blocks, that the last search compared. They count against a
-    /// script's work limit.
+    /// The work done by the last command's search, such as the number of list elements or 256-byte bitmap blocks that
+    /// it compared. It counts against a script's work limit.
     pub scanned_units: usize,
 }
 

@@ -18,15 +18,15 @@ const COMPACTION_PAUSE_MS: u64 = 10_000;
 pub struct Compaction {
     db: usize,
     segment: usize,
-    /// Counted over the current pass through all databases.
+    /// The entries visited, and those moved, in the current pass through all databases.
     visited_entries: usize,
     moved_entries: usize,
     paused_until_ms: u64,
 }
 
 impl Keyspace {
-    /// Visits the next `segments` table segments and reallocates the entries whose address `is_sparse`. Runs at most
-    /// once per millisecond, and pauses after a pass that moved almost nothing.
+    /// Visits the next `segments` table segments and reallocates the entries for whose address `is_sparse` returns
+    /// true. Runs at most once per millisecond, and pauses after a pass that moved almost nothing.
     pub fn compact(
         &mut self,
         compaction: &mut Compaction,

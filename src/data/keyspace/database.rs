@@ -7,7 +7,7 @@ use crate::base::slot::slot_of;
 use crate::data::value::{Hash, Text, ValueKind};
 
 use super::access::{AccessTracker, AccessTracking};
-use super::capture::Capture;
+use super::capture::DbSnapshot;
 use super::dirty_keys::DirtyKeys;
 use super::entry::{Entry, EntryMeta, EntryRef};
 use super::expiry::{ExpiryIndex, ExpiryItem};
@@ -36,7 +36,7 @@ pub struct Database {
     /// The keys changed since the last checkpoint.
     pub(super) dirty_keys: DirtyKeys,
     /// The copy-on-write snapshot of a running checkpoint, if any. Every change to the table must notify it.
-    pub(super) capture: Option<Box<Capture>>,
+    pub(super) snapshot: Option<Box<DbSnapshot>>,
 }
 
 impl Database {
@@ -56,7 +56,7 @@ impl Database {
             access_tracker: AccessTracker::default(),
             tombstones: Tombstones::default(),
             dirty_keys: DirtyKeys::default(),
-            capture: None,
+            snapshot: None,
         }
     }
 
@@ -101,7 +101,7 @@ impl Database {
         self.expired_fields.update(|before| before + count as u64);
     }
 
-    /// The table, for scans and walks. Entries may be past their expiry.
+    /// The key table, for iteration. It may hold expired entries.
     pub fn table(&self) -> &Table {
         &self.table
     }
@@ -118,7 +118,7 @@ impl Database {
         found
     }
 
-    /// Like [`Database::get`], but counts no hit or miss, as for the lookups of writes. O(1).
+    /// Like [`Database::get`], but counts no hit or miss. Write commands look up keys this way. O(1).
     #[inline]
     pub fn peek(&self, key: &[u8], now_ms: u64) -> Option<EntryRef<'_>> {
         let found = self.table.get(self.table.hash(key), key);
@@ -157,7 +157,7 @@ impl Database {
             return self.table.sample(count, seed);
         }
         let sampled = self.expiry.sample(count, seed);
-        prefetch_due(&self.table, &sampled);
+        prefetch_expiry_entries(&self.table, &sampled);
         let find = |due: &ExpiryItem| {
             self.table
                 .find(due.hash, |entry| matches_expiry(entry, due))
@@ -207,8 +207,8 @@ impl Database {
         now_ms: u64,
     ) -> Option<OccupiedSlot<'_>> {
         let mut entry = self.table.slot(hash, key)?;
-        if let Some(capture) = &mut self.capture {
-            capture.before_change(hash, entry.view());
+        if let Some(snapshot) = &mut self.snapshot {
+            snapshot.before_change(hash, entry.view());
         }
         self.dirty_keys.record_change(hash, entry.view().version());
         let delta_bytes = self
@@ -236,8 +236,8 @@ impl Database {
             self.volatile_hashes += 1;
             self.expiry.push(ExpiryItem { hash, at_ms });
         }
-        if let Some(capture) = &mut self.capture {
-            capture.on_insert(hash, entry.view());
+        if let Some(snapshot) = &mut self.snapshot {
+            snapshot.on_insert(hash, entry.view());
         }
         self.dirty_keys.record_insert(hash, entry.view().version());
         self.heap_bytes += entry.view().allocated_bytes();
@@ -250,8 +250,8 @@ impl Database {
     pub(super) fn unlink(&mut self, key: &[u8]) -> Option<Entry> {
         let hash = self.table.hash(key);
         let entry = self.table.remove(hash, key)?;
-        if let Some(capture) = &mut self.capture {
-            capture.before_change(hash, entry.view());
+        if let Some(snapshot) = &mut self.snapshot {
+            snapshot.before_change(hash, entry.view());
         }
         self.heap_bytes -= entry.view().allocated_bytes();
         self.volatile_keys -= usize::from(entry.view().expires_at_ms() != 0);
@@ -259,8 +259,8 @@ impl Database {
         Some(entry)
     }
 
-    /// The version of the last deletion in the slot of `key`, or 0 if none. It moves with a key between shards in a
-    /// cross-shard command, so that [`Database::version_of`] an absent key is the same on every shard.
+    /// The version of the last deletion in the hash slot of `key`, or 0 if none. It moves with a key between shards in
+    /// a cross-shard command, so that [`Database::version_of`] gives the same result for an absent key on every shard.
     pub fn tombstone_version(&self, key: &[u8]) -> u64 {
         self.tombstones.slot_version(slot_of(key))
     }
@@ -291,8 +291,8 @@ impl Database {
         self.heap_bytes = 0;
         self.expiry = ExpiryIndex::default();
         let table = std::mem::replace(&mut self.table, Table::new(self.seed));
-        if let Some(capture) = &mut self.capture {
-            capture.on_flush(table);
+        if let Some(snapshot) = &mut self.snapshot {
+            snapshot.on_flush(table);
         }
     }
 
@@ -325,13 +325,13 @@ impl Database {
         }
     }
 
-    /// Returns keys that have expired, or have expired fields, at `now_ms`. Each item visited costs one unit of
-    /// `budget`; if it reaches 0, more may be due. A key that is not removed is returned again later, since its removal
-    /// may be rejected.
+    /// Returns keys that have expired, or have expired fields, at `now_ms`. Each index item and expired field costs one
+    /// unit of `budget`; if the budget reaches 0, more keys may be due. A key that is not removed is returned again
+    /// later, since its removal goes through the log and may be rejected.
     pub fn take_expired_keys(&mut self, now_ms: u64, budget: &mut usize) -> Vec<Text> {
         let mut keys = Vec::new();
         while let Some(due) = self.expiry.pop_due(now_ms, budget) {
-            let Some(entry) = self.table.find(due.hash, |entry| is_live(entry, &due)) else {
+            let Some(entry) = self.table.find(due.hash, |entry| is_current(entry, &due)) else {
                 continue;
             };
             let key = Text::from_bytes(entry.key());
@@ -341,7 +341,7 @@ impl Database {
                 .take(*budget);
             let fields = fields.count();
             if fields == 0 && !entry.is_expired(now_ms) {
-                // The earliest field was deleted, or its expiry was extended.
+                // The hash field that was to expire first was deleted, or its expiry was extended.
                 self.schedule_field_expiry(&key.as_bytes(), false);
                 continue;
             }
@@ -367,10 +367,10 @@ impl Database {
     fn schedule_expiry(&mut self, due: ExpiryItem) {
         self.expiry.push(due);
         let table = &self.table;
-        let is_live =
-            |due: &ExpiryItem| table.find(due.hash, |entry| is_live(entry, due)).is_some();
-        let prefetch = |items: &[ExpiryItem]| prefetch_due(table, items);
-        self.expiry.sweep(self.volatile_keys, prefetch, is_live);
+        let is_current =
+            |due: &ExpiryItem| table.find(due.hash, |entry| is_current(entry, due)).is_some();
+        let prefetch = |items: &[ExpiryItem]| prefetch_expiry_entries(table, items);
+        self.expiry.sweep(self.volatile_keys, prefetch, is_current);
     }
 
     /// Adjusts the memory accounting by `delta_bytes`.
@@ -379,7 +379,7 @@ impl Database {
         self.heap_bytes = self.heap_bytes.wrapping_add_signed(delta_bytes);
     }
 
-    /// Updates the volatile count and the expiry index when an expiry changes.
+    /// Updates `volatile_keys` and the expiry index when an expiry changes.
     pub(super) fn update_expiry(&mut self, hash: Hash64, before: u64, after: u64) {
         self.volatile_keys = self.volatile_keys + (after != 0) as usize - (before != 0) as usize;
         if after != 0 && after != before {
@@ -388,8 +388,8 @@ impl Database {
         }
     }
 
-    /// Starts capturing the current state as database `db`, replacing any running capture. Returns whether the capture
-    /// is incremental, which requires tracked changes since `since_version`.
+    /// Starts a snapshot of the current state as database `db`, replacing any running snapshot. Returns whether it is
+    /// incremental, which is possible only if all changes since `since_version` were tracked.
     pub(super) fn start_capture(
         &mut self,
         db: u8,
@@ -400,34 +400,34 @@ impl Database {
             &mut self.dirty_keys,
             DirtyKeys::tracking_since(upto_version),
         );
-        // Capture an empty database in full, which avoids listing its removed keys.
+        // Take a full snapshot of an empty database, which avoids listing its removed keys.
         let changes = changes
             .into_changes_since(since_version)
             .filter(|_| !self.is_empty());
         let is_incremental = changes.is_some();
-        let mut capture = Capture::new(db, upto_version, &self.table, &self.tombstones);
+        let mut snapshot = DbSnapshot::new(db, upto_version, &self.table, &self.tombstones);
         if let Some(changes) = changes {
-            capture.set_incremental(since_version, changes);
+            snapshot.set_incremental(since_version, changes);
         }
-        self.capture = Some(Box::new(capture));
+        self.snapshot = Some(Box::new(snapshot));
         is_incremental
     }
 
     /// Writes the next chunk of the snapshot. Returns whether it was the last.
     pub(super) fn capture_next_chunk(&mut self, limit: usize, out: &mut Vec<u8>) -> bool {
-        match &mut self.capture {
-            Some(capture) => capture.write_next_chunk(&self.table, limit, out),
+        match &mut self.snapshot {
+            Some(snapshot) => snapshot.write_next_chunk(&self.table, limit, out),
             None => true,
         }
     }
 
-    pub(super) fn capture(&self) -> Option<&Capture> {
-        self.capture.as_deref()
+    pub(super) fn snapshot(&self) -> Option<&DbSnapshot> {
+        self.snapshot.as_deref()
     }
 
-    /// Discards the capture.
+    /// Discards the running snapshot.
     pub(super) fn end_capture(&mut self) {
-        self.capture = None;
+        self.snapshot = None;
     }
 
     #[cfg(test)]
@@ -457,7 +457,7 @@ pub(super) fn is_volatile_hash(entry: EntryRef<'_>) -> bool {
 }
 
 /// Prefetches the entries of these expiry items.
-fn prefetch_due(table: &Table, items: &[ExpiryItem]) {
+fn prefetch_expiry_entries(table: &Table, items: &[ExpiryItem]) {
     items.iter().for_each(|due| table.prefetch_bucket(due.hash));
     items.iter().for_each(|due| table.prefetch_entry(due.hash));
 }
@@ -467,8 +467,8 @@ fn matches_expiry(entry: EntryRef<'_>, due: &ExpiryItem) -> bool {
     entry.expires_at_ms() == due.at_ms
 }
 
-/// Whether the item matches the entry's expiry or its scheduled field expiry.
-fn is_live(entry: EntryRef<'_>, due: &ExpiryItem) -> bool {
+/// Whether an item of the expiry index is still current: it matches the entry's expiry or its scheduled field expiry.
+fn is_current(entry: EntryRef<'_>, due: &ExpiryItem) -> bool {
     let scheduled_ms = || entry.read::<Hash>()?.scheduled_ms();
     matches_expiry(entry, due) || scheduled_ms() == Some(due.at_ms)
 }

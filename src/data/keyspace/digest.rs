@@ -1,7 +1,8 @@
 //! Digests of a keyspace or a range of it, for `DEBUG DIGEST`, tests and divergence checks.
 //!
 //! Computing a digest blocks the shard, so a large keyspace is digested in slices, each at its own log position. A
-//! slice is a range of the scan order, which is the same on every node with any number of shards.
+//! slice ([`ScanOrderRange`]) is a range of the scan order, the order of key hashes, which is the same on every node
+//! with any number of shards.
 
 use crate::base::slot::{SlotRange, slot_of};
 use crate::data::value::Digest;
@@ -10,10 +11,10 @@ use crate::data::value::chunk::{self, Record};
 use super::Keyspace;
 use super::entry::EntryRef;
 
-/// The longest prefix that can identify a slice.
+/// The most leading bits of a scan position that can identify a slice.
 const PREFIX_BITS_MAX: u8 = 32;
 
-/// One of 2^`prefix_bits` equal ranges of the scan order.
+/// A slice of the keyspace: the scan positions whose top `prefix_bits` bits equal `prefix`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ScanOrderRange {
     prefix_bits: u8,
@@ -27,7 +28,8 @@ impl ScanOrderRange {
         prefix: 0,
     };
 
-    /// The largest slice with at least `prefix_bits` that starts at `start`, which is 0 or the end of another slice.
+    /// The largest slice that starts at `start` and has a prefix of at least `prefix_bits` bits. `start` is the top 32
+    /// bits of a scan position: 0, or the end of another slice.
     pub fn starting_at(start: u32, prefix_bits: u8) -> ScanOrderRange {
         let prefix_bits =
             prefix_bits.max(PREFIX_BITS_MAX.saturating_sub(start.trailing_zeros() as u8));
@@ -60,7 +62,7 @@ impl ScanOrderRange {
         })
     }
 
-    /// The first and last position in scan order.
+    /// The slice's first and last scan position.
     pub fn bounds(self) -> (u64, u64) {
         let width = u64::MAX
             .checked_shr(u32::from(self.prefix_bits))
@@ -84,15 +86,15 @@ impl Keyspace {
         let (mut digest, mut bytes) = (Digest::default(), Vec::new());
         for (db, database) in self.databases.iter().enumerate() {
             let entries = database.table().iter();
-            for entry in entries.filter(|entry| is_within(*entry, slots)) {
+            for entry in entries.filter(|entry| is_in_slots(*entry, slots)) {
                 digest += digest_of_entry(db as u8, entry, &mut bytes);
             }
         }
         digest
     }
 
-    /// Visits the entries of a slice with their databases, those past their expiry included. O(entries of the
-    /// slice + a segment of each table).
+    /// Visits each entry of a slice, including expired ones, with its database number. O(entries of the slice + a
+    /// segment of each table).
     pub fn for_each_in_range(
         &mut self,
         slice: ScanOrderRange,
@@ -118,7 +120,7 @@ impl Keyspace {
         let (first, last) = slice.bounds();
         for (db, database) in self.databases.iter_mut().enumerate() {
             database.table.for_each_between(first, last, |mut entry| {
-                if !is_within(entry.view(), slots) {
+                if !is_in_slots(entry.view(), slots) {
                     return;
                 }
                 let expires_at_ms = entry.view().expires_at_ms();
@@ -133,7 +135,7 @@ impl Keyspace {
     }
 }
 
-fn is_within(entry: EntryRef<'_>, slots: SlotRange) -> bool {
+fn is_in_slots(entry: EntryRef<'_>, slots: SlotRange) -> bool {
     slots == SlotRange::ALL || slots.contains(slot_of(entry.key()))
 }
 
@@ -176,7 +178,7 @@ mod tests {
             for prefix_bits in [0, 1, 5, 11] {
                 let (mut sum, mut start, mut slices) = (Digest::default(), Some(0), 0);
                 while let Some(at) = start {
-                    // Use some smaller slices, as happens after a slow one.
+                    // Mix in smaller slices, as the divergence check does after a slice took too long.
                     let finer = u8::from(slices % 3 == 1 && prefix_bits > 0);
                     let slice = ScanOrderRange::starting_at(at, prefix_bits + finer);
                     assert_eq!(ScanOrderRange::from_code(slice.to_code()), Some(slice));

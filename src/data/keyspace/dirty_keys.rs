@@ -11,10 +11,10 @@ use super::table::Hash64;
 /// The size of a block of removed keys.
 const BLOCK_BYTES: usize = 16 * 1024;
 
-/// Bytes of a key's length.
+/// The size of a key's length prefix.
 const LENGTH_BYTES: usize = 4;
 
-/// Log2 of the number of scan-order ranges. Each range is sorted when the walk reaches it.
+/// Log2 of the number of ranges into which [`DirtyHashes`] partitions the scan positions.
 const RANGES_LOG2: u32 = 6;
 
 /// The keys changed since a version, if they are being tracked.
@@ -32,10 +32,11 @@ pub(super) struct DirtyKeys {
 /// Hashes of changed keys, consumed in scan order.
 #[derive(Default)]
 pub(super) struct DirtyHashes {
-    /// Indexed by the top bits of the order. Each range is sorted in descending order when it is reached.
+    /// Buckets indexed by the top `RANGES_LOG2` bits of [`Hash64::scan_position`]. Each is sorted, descending, when
+    /// `peek` reaches it.
     ranges: Vec<Vec<Hash64>>,
     count: usize,
-    /// The number of ranges reached so far.
+    /// The number of ranges that `peek` has sorted so far.
     sorted_ranges: usize,
 }
 
@@ -49,7 +50,8 @@ impl DirtyKeys {
         }
     }
 
-    /// Records that a key, currently at `version`, is about to change. O(1).
+    /// Records that a key, currently at `version`, is about to change. A key newer than the checkpoint is already
+    /// recorded. O(1).
     #[inline]
     pub fn record_change(&mut self, hash: Hash64, version: u64) {
         if self.since_version.is_some_and(|since| version <= since) {
@@ -99,7 +101,7 @@ impl DirtyKeys {
         }
     }
 
-    /// Stops tracking, so the next checkpoint captures this database in full.
+    /// Stops tracking, so the next checkpoint writes this database in full.
     pub fn invalidate(&mut self) {
         *self = DirtyKeys::default();
     }
@@ -153,7 +155,7 @@ impl DirtyHashes {
     }
 }
 
-/// The keys of a block.
+/// Iterates over a block of length-prefixed keys.
 pub(super) fn keys_in_block(mut block: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let (length, rest) = block.split_first_chunk::<LENGTH_BYTES>()?;

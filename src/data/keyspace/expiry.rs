@@ -1,4 +1,4 @@
-//! The expiry index: key hashes in time buckets, with lazy deletion.
+//! The expiry index: key hashes in time buckets. Stale items are not removed eagerly, but by an incremental sweep.
 //!
 //! A distant expiry is in a wide bucket, which is checked up to a quarter of the remaining time early. The item then
 //! moves to a narrower bucket, until it is due: five moves for an expiry an hour away. Each step does bounded work,
@@ -48,9 +48,9 @@ pub struct ExpiryItem {
 #[derive(Default)]
 struct SweepCursor {
     bucket: u64,
-    /// The unswept chunks of that bucket.
+    /// The number of chunks of `bucket` that are still to be swept.
     remaining_chunks: usize,
-    /// Items inserted since the last step.
+    /// Items inserted since the last sweep step.
     inserts_since_step: u32,
 }
 
@@ -145,8 +145,8 @@ impl ExpiryIndex {
         None
     }
 
-    /// Drops one chunk's stale items, if a step is due and the items far outnumber the `live` keys. Calls `prefetch`
-    /// with the chunk before `is_live`.
+    /// Drops one chunk's stale items, if a sweep step is due and the items far outnumber `live`, the number of keys
+    /// with an expiry. Calls `prefetch` with the chunk, then `is_live` with each item.
     pub fn sweep(
         &mut self,
         live: usize,
@@ -243,8 +243,8 @@ mod tests {
         assert!(visited < 4000 * 7, "{visited}");
     }
 
-    /// A key that is repeatedly reinserted or given a new expiry uses at most a few chunks, and each step checks at
-    /// most one.
+    /// A key that is repeatedly reinserted or given a new expiry uses at most a few chunks, and each sweep step checks
+    /// at most one chunk.
     #[test]
     fn the_sweep_bounds_stale_items() {
         let mut expiry = ExpiryIndex::default();

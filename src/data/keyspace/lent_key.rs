@@ -9,7 +9,7 @@ pub struct LentKey {
     pub key: Vec<u8>,
     /// `None` if the key does not exist.
     entry: Option<Entry>,
-    /// The version of the last deletion in the key's slot, which `WATCH` compares for an absent key.
+    /// The version of the last deletion in the key's hash slot, which `WATCH` compares for an absent key.
     tombstone_version: u64,
 }
 

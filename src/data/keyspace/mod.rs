@@ -1,5 +1,5 @@
-//! One shard's keys: the table, expiry, SCAN, versions. Synchronous; touched by one task on one
-//! core.
+//! One shard's keys: the table, expiry, SCAN, versions. The code is synchronous, and only one task on one core uses a
+//! keyspace.
 //!
 //! Invariants
 //! - A key past its expiry is absent for every reader, whether or not it was removed yet; only a
@@ -60,8 +60,8 @@ pub struct Keyspace {
 }
 
 impl Keyspace {
-    /// An empty keyspace. `seed` fixes the order of the tables, so that SCAN's cursors outlive a
-    /// restart.
+    /// An empty keyspace. `seed` is the hash seed and so fixes the scan order, which keeps `SCAN` cursors valid across
+    /// a restart.
     pub fn new(seed: u64) -> Self {
         Keyspace {
             databases: (0..DATABASES).map(|_| Database::new(seed)).collect(),
@@ -113,7 +113,7 @@ impl Keyspace {
         }
     }
 
-    /// Exchanges two databases (`SWAPDB`), which changes every key of both. O(1).
+    /// Exchanges two databases (`SWAPDB`), which counts as a change of every key in both. O(1).
     pub fn swap(&mut self, a: usize, b: usize, version: u64, sink: &mut ChangeSink) {
         if a != b {
             self.databases.swap(a, b);

@@ -1,7 +1,7 @@
 //! The buffer of encoded commands that propagate changes to Redis replicas.
 //!
-//! The runner (`command/runner.rs`) fills it after each command if the listener requests
-//! [`EventSet::PROPAGATED`](super::EventSet). `command/propagation.rs` defines the form for each command.
+//! The command runner (`command/runner.rs`) fills it after each command if the listener requests
+//! [`EventSet::PROPAGATED`](super::EventSet). `command/propagation.rs` defines how each command is propagated.
 
 use crate::base::key_version::Version;
 use crate::base::merge::Batch;
@@ -27,9 +27,9 @@ struct CommandMeta {
 }
 
 impl PropagationBuffer {
-    /// A prefix word for commands that are sent only to quorate replicas; it is stripped before sending. These commands
-    /// carry stream state that Redis 7.0 has no command for. An `XADD` with this prefix replaces the plain `XADD` that
-    /// follows it.
+    /// A marker, stored as the first argument, for commands that are sent only to replicas that run quorate; it is
+    /// stripped before sending. These commands carry stream state that Redis 7.0 has no command for. An `XADD` with
+    /// this prefix replaces the plain `XADD` that follows it.
     pub const LOSSLESS_PREFIX: &'static [u8] = b"__LOSSLESS";
 
     pub fn is_empty(&self) -> bool {
@@ -40,7 +40,8 @@ impl PropagationBuffer {
         self.has_overflowed
     }
 
-    /// Drops all commands if those of the last mutation exceed `bytes_max`. O(log commands).
+    /// If the commands of the last mutation exceed `bytes_max`, drops all commands and marks the buffer as overflowed.
+    /// O(log commands).
     pub fn limit_last_mutation(&mut self, bytes_max: u64) {
         if self.bytes.len() as u64 <= bytes_max {
             return;
@@ -106,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_stay_with_their_mutation() {
+    fn mutation_at_returns_the_commands_of_one_mutation() {
         let mut propagated = PropagationBuffer::default();
         propagated.put(7, 0, &[b"DEL", b"a"]);
         propagated.put(7, 3, &[b"DEL", b"b"]);

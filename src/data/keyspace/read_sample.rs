@@ -1,6 +1,6 @@
 //! Samples the keys read on this node, so that the leader's eviction policy can account for them.
 //!
-//! The sample is uniform over all reads between two reports, so it is likely to include hot keys.
+//! The sample is uniform over all reads between two reports to the leader, so it is likely to include hot keys.
 
 use crate::base::limits::READ_REPORT_KEYS_MAX;
 

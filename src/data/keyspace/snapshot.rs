@@ -15,16 +15,16 @@ pub enum CaptureProgress {
     More,
     /// The snapshot is complete.
     Done,
-    /// No capture is running, or the keyspace has temporarily moved to another shard and this is its placeholder.
+    /// No snapshot is running, or the keyspace has temporarily moved to another shard and this is its placeholder.
     NotRunning,
 }
 
 impl Keyspace {
-    /// Starts capturing the current state, aborting any running capture. All existing entries must have a version of at
-    /// most `upto_version`, and all later mutations a higher one.
+    /// Starts a copy-on-write snapshot of the current state, aborting any running snapshot. All existing entries must
+    /// have a version of at most `upto_version`, and all later mutations a higher one.
     ///
     /// `since_version` is the version of the previous checkpoint, if any. Returns the mask of databases (bit n for
-    /// database n) that are captured incrementally.
+    /// database n) whose snapshot is incremental.
     ///
     /// Call this at the same log position on every shard, while no key is on another shard for a cross-shard command.
     /// O(databases).
@@ -44,7 +44,7 @@ impl Keyspace {
         if self
             .databases
             .iter()
-            .all(|database| database.capture().is_none())
+            .all(|database| database.snapshot().is_none())
         {
             return CaptureProgress::NotRunning;
         }
@@ -58,22 +58,23 @@ impl Keyspace {
         progress
     }
 
-    /// The size of the pre-images (old values of changed keys) buffered for the next chunk, or 0 without a capture. The
-    /// shard pauses mutations while this exceeds [`crate::base::limits::CAPTURE_PRE_IMAGE_BYTES_MAX`].
+    /// The size of the pre-images (old values of changed keys) buffered for the next chunk, or 0 if no snapshot is
+    /// running. The shard pauses mutations while this exceeds [`crate::base::limits::CAPTURE_PRE_IMAGE_BYTES_MAX`].
     pub fn pre_image_bytes(&self) -> usize {
         self.databases
             .iter()
-            .filter_map(|database| database.capture())
-            .map(|capture| capture.pre_image_bytes())
+            .filter_map(|database| database.snapshot())
+            .map(|snapshot| snapshot.pre_image_bytes())
             .sum()
     }
 
-    /// Ends a capture, complete or not.
+    /// Ends the running snapshot, complete or not.
     pub fn end_capture(&mut self) {
         self.databases.iter_mut().for_each(Database::end_capture);
     }
 
-    /// Loads a chunk, whose keys must all be absent. Returns the encoded catalog if the chunk has one.
+    /// Loads a chunk, whose keys must all be absent. Returns the serialized catalog (the replicated state other than
+    /// keys) if the chunk has one.
     ///
     /// # Errors
     /// The chunk is malformed. Some earlier records may have been loaded.
@@ -105,7 +106,7 @@ impl Keyspace {
                 }
                 Record::Catalog(stored) => catalog = Some(stored),
                 Record::Removed { .. } | Record::Inherited(_) => {
-                    return Err(ImageError("truncated image"));
+                    return Err(ImageError("incremental record in a full snapshot"));
                 }
             }
         }

@@ -1,8 +1,8 @@
-//! The version of the last deletion in each slot, so that `WATCH` detects that an absent key was created and deleted
-//! again.
+//! The version of the last deletion in each hash slot, so that `WATCH` detects that an absent key was created and
+//! deleted again.
 //!
-//! Slots are the same on all replicas, regardless of shard count and table seed. Keys in one slot may abort each
-//! other's transactions, but they do so on every replica.
+//! Slots are the same on all replicas, regardless of shard count and table seed. Deleting one key may abort a
+//! transaction that watches another, absent key of the same slot, but it does so on every replica.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ pub(super) fn expired_version(version: u64) -> u64 {
     version | EXPIRED_BIT
 }
 
-/// The later of two deletions. An expiry sorts directly after the key's last write.
+/// The later of two deletion versions. An expiry sorts directly after the key's last write.
 pub(super) fn later_version(a: u64, b: u64) -> u64 {
     if a.rotate_left(1) < b.rotate_left(1) {
         b
@@ -36,7 +36,7 @@ pub(super) type Block = Arc<[u64; BLOCK_SLOTS]>;
 pub(super) struct Tombstones {
     /// The version of the last flush or swap of the database, a lower bound for every slot.
     cleared_version: u64,
-    /// Allocated lazily, and shared copy-on-write with a running capture.
+    /// Allocated lazily, and shared copy-on-write with a running snapshot.
     blocks: Vec<Option<Block>>,
 }
 
@@ -83,7 +83,8 @@ impl Tombstones {
         self.cleared_version
     }
 
-    /// The allocated blocks, each with its first slot. Cloning one is O(1); a later deletion copies it.
+    /// The allocated blocks, each with its first slot. Cloning a block is O(1), since it is copied only on the next
+    /// write.
     pub fn blocks(&self) -> impl Iterator<Item = (u16, &Block)> {
         (0u16..)
             .step_by(BLOCK_SLOTS)

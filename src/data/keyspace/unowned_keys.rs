@@ -1,11 +1,11 @@
-//! Dropping the keys of slots that another group serves.
+//! Drops the keys of hash slots that another Raft group now serves.
 
 use crate::base::limits::DATABASES;
 use crate::base::slot::{SlotRange, slot_of};
 
 use super::{Database, Keyspace, ScanOrderRange};
 
-/// The position of [`Keyspace::drop_unowned`].
+/// The position at which the next call of [`Keyspace::drop_unowned`] resumes.
 #[derive(Debug, Default)]
 pub struct DropCursor {
     db: usize,

@@ -24,7 +24,7 @@ pub struct Victim {
     pub key: Box<[u8]>,
 }
 
-/// The result of one search.
+/// The result of one search for keys to evict.
 #[derive(Debug, Default)]
 pub struct Victims {
     pub keys: Vec<Victim>,
@@ -75,8 +75,8 @@ impl EvictionPool {
 }
 
 impl Keyspace {
-    /// Selects keys that free `bytes` bytes, sampling about [`EVICTION_SCAN_KEYS`] keys at most. `next_seed` supplies
-    /// random numbers.
+    /// Selects keys whose eviction frees `bytes` bytes. Gives up after sampling about [`EVICTION_SCAN_KEYS`] keys.
+    /// `next_seed` supplies random numbers.
     pub fn find_victims(
         &self,
         pool: &mut EvictionPool,
@@ -158,7 +158,8 @@ impl Keyspace {
     }
 }
 
-/// An entry's eviction score. An entry without a clock has not been accessed under this policy, so it scores highest.
+/// An entry's eviction score. An entry without an access clock has not been accessed under this policy, so it scores
+/// highest.
 fn eviction_score(
     entry: EntryRef<'_>,
     order: EvictionOrder,

@@ -10,7 +10,7 @@ use crate::base::slot::slot_of;
 use crate::data::value::{Structure, Text, Value, ValueKind};
 
 use super::access::AccessTracker;
-use super::capture::Capture;
+use super::capture::DbSnapshot;
 use super::change_sink::{ChangeSink, Event};
 use super::database::{Database, is_volatile_hash};
 use super::dirty_keys::DirtyKeys;
@@ -37,7 +37,7 @@ pub struct EntryMut<'g> {
     hash: Hash64,
     version: u64,
     now_ms: u64,
-    capture: Option<&'g mut Capture>,
+    snapshot: Option<&'g mut DbSnapshot>,
     access_tracker: &'g mut AccessTracker,
     dirty_keys: &'g mut DirtyKeys,
     heap_bytes: &'g mut usize,
@@ -46,7 +46,7 @@ pub struct EntryMut<'g> {
     db: u8,
 }
 
-/// A mutably borrowed structure. Updates the memory accounting on drop.
+/// A mutably borrowed non-string value. Updates the memory accounting on drop.
 pub struct ValueMut<'g, K: ValueKind> {
     value: &'g mut K,
     bytes_before: usize,
@@ -82,7 +82,8 @@ impl<'g> WriteHandle<'g> {
         }
     }
 
-    /// Sets whether key versions change as in release 1d47c92 ([`crate::base::legacy`]).
+    /// Sets whether key versions are updated as the legacy release (commit `1d47c92`) did, for replaying its log
+    /// entries ([`crate::base::legacy`]).
     #[inline]
     pub fn with_legacy_versions(self, is_legacy: bool) -> Self {
         WriteHandle { is_legacy, ..self }
@@ -109,7 +110,7 @@ impl<'g> WriteHandle<'g> {
             hash,
             version: self.version,
             now_ms: self.now_ms,
-            capture: database.capture.as_deref_mut(),
+            snapshot: database.snapshot.as_deref_mut(),
             access_tracker: &mut database.access_tracker,
             dirty_keys: &mut database.dirty_keys,
             heap_bytes: &mut database.heap_bytes,
@@ -140,7 +141,8 @@ impl<'g> WriteHandle<'g> {
         Some((self.entry_at(hash, position)?, true))
     }
 
-    /// Returns the structure at `key`, created with `create` if absent. `None` if the key has another type. O(1).
+    /// Returns the value of type `K` at `key`, created with `create` if absent. `None` if the key has another type.
+    /// O(1).
     pub fn change_or_create<K: Structure>(
         self,
         key: &[u8],
@@ -247,14 +249,14 @@ impl<'g> WriteHandle<'g> {
         true
     }
 
-    /// Records a secondary event, by its Redis name, for a key that this mutation changed.
+    /// Records an additional keyspace notification, such as `xtrim` after `XADD`, for a key that this mutation changed.
     #[inline]
     pub fn record_secondary(&mut self, key: &[u8], name: &'static str) {
         self.sink.record(Event::Secondary(name), self.db, key);
     }
 
     /// Schedules a hash's next field expiry. Call after each change that may have made it earlier. With
-    /// `only_if_earlier`, a later expiry is not rescheduled. O(1).
+    /// `only_if_earlier`, does so only if it precedes the one already scheduled. O(1).
     pub fn schedule_field_expiry(&mut self, key: &[u8], only_if_earlier: bool) {
         self.database.schedule_field_expiry(key, only_if_earlier);
     }
@@ -349,8 +351,8 @@ impl<'g> EntryMut<'g> {
 
     #[inline]
     fn prepare_write(&mut self) {
-        if let Some(capture) = &mut self.capture {
-            capture.before_change(self.hash, self.entry.view());
+        if let Some(snapshot) = &mut self.snapshot {
+            snapshot.before_change(self.hash, self.entry.view());
         }
         self.dirty_keys
             .record_change(self.hash, self.entry.view().version());

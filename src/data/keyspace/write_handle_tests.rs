@@ -1,4 +1,5 @@
-//! A write handle without a listener, for tests of this module and those above it.
+//! Test helpers that change a database through a write handle and discard its events. Higher layers' tests use them
+//! too.
 
 use crate::data::value::Value;
 

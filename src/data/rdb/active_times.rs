@@ -1,4 +1,4 @@
-//! The active times of a stream's consumers, as an auxiliary field before the stream.
+//! Stores the `active-time` of a stream's consumers in an RDB auxiliary field that precedes the stream.
 //!
 //! Nearly every stream with a consumer group has active times, but the RDB type that stores them needs Redis 7.2. With
 //! an auxiliary field instead, a lossless file still loads in Redis 7.0, which skips the field.
@@ -22,7 +22,8 @@ pub(super) fn encode(stream: &Stream) -> Vec<u8> {
     times.flat_map(u64::to_le_bytes).collect()
 }
 
-/// Re-encodes a stream with these active times, in a type that holds them. `None` if they do not match the stream.
+/// Re-encodes a stream with these active times, as the Redis 7.2 RDB type, which can store them. `None` if they do not
+/// match the stream.
 pub(super) fn merge(content: &[u8], dialect: Dialect, field: &[u8]) -> Option<Vec<u8>> {
     let Value::Stream(mut stream) = read_value(content, dialect, &EncodingLimits::default())?
     else {

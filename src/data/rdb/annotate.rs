@@ -13,7 +13,8 @@ const CHECKSUM_BYTES: usize = 8;
 /// The first RDB version with auxiliary fields.
 pub const AUX_VERSION: u16 = 7;
 
-/// Takes a file of [`AUX_VERSION`] or later, inserts fields after its header, and replaces its checksum.
+/// A writer that passes through an RDB file of [`AUX_VERSION`] or later, inserts auxiliary fields after its header, and
+/// replaces its checksum.
 pub struct AuxFieldInserter<W> {
     out: W,
     /// The encoded fields, until they are written.

@@ -12,7 +12,7 @@ use super::value::read_value;
 use super::write::{RdbFormat, STREAM_LISTPACKS_3};
 use super::writer::FileWriter;
 
-/// The prefix of a 64-bit length. The reader uses it for the element count when it splits a large collection into
+/// The prefix of a 64-bit length. The file reader uses it for the element count when it splits a large collection into
 /// parts.
 const LENGTH_64: u8 = 0x81;
 
@@ -43,7 +43,7 @@ impl Converter {
         &mut self.writer
     }
 
-    /// Ends the output and returns the rest of it.
+    /// Ends the output file and returns the bytes that were not yet taken from the writer.
     pub fn finish(self) -> Vec<u8> {
         self.writer.finish()
     }
@@ -95,7 +95,8 @@ impl Converter {
         let invalid = || format!("invalid value of key '{}'", entry.key.escape_ascii());
         let (&number, body) = content.split_first().ok_or_else(invalid)?;
         let (db, key, expires_at_ms) = (entry.db, entry.key, entry.expires_at_ms);
-        // The writer uses an older type for such a stream, with the active times in an auxiliary field.
+        // In a lossless file, a Redis 7.2 stream is rewritten as the Redis 7.0 type, with its consumers' active times
+        // in an auxiliary field.
         let has_older_form =
             self.receiver == TargetServer::Lossless && number == STREAM_LISTPACKS_3;
         if self.receiver.reads_type(number, self.dialect) && !has_older_form {

@@ -1,5 +1,5 @@
-//! Custom values in RDB, encoded as Redis module values: a server without the module reports its name, and this
-//! one reads them back.
+//! Values of an embedding application's custom types, encoded in RDB as Redis module values. quorate reads them back;
+//! Redis and Valkey report the name of the missing module.
 //!
 //! After the module id, which spells `quorate-v`, come the type's name, version and content, each preceded by
 //! an opcode, and a final 0.
@@ -11,11 +11,11 @@ use super::reader::{Reader, put_length, put_string};
 /// The RDB type of a module value.
 pub(super) const MODULE: u8 = 7;
 
-/// Characters of a module's name, 6 bits each.
+/// The alphabet of module names. A module id encodes each character in 6 bits.
 pub(super) const MODULE_CHARACTERS: &[u8; 64] =
     b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
-/// The name `quorate-v`, and 1 for this layout in the last 10 bits.
+/// The module id: the name `quorate-v`, followed by the encoding version, 1, in the low 10 bits.
 pub(super) const MODULE_ID: u64 = module_id(b"quorate-v") << 10 | 1;
 
 const OPCODE_UINT: u64 = 2;

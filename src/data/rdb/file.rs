@@ -3,15 +3,15 @@
 //! | opcode | what follows |
 //! |---|---|
 //! | 241 | nothing: the next key is never evicted |
-//! | 242 | a hash template: its number and field names |
+//! | 242 | a hash template (field names that several hashes share): its number and the names |
 //! | 243 | Redis: module metadata of the next key; Valkey: slots being migrated |
-//! | 244 | three numbers about a slot |
+//! | 244 | size hints for a hash slot: slot number, key count, expiring key count |
 //! | 245 | a library of functions |
 //! | 247 | a module's auxiliary data |
-//! | 248, 249 | how long the next key was idle, or how often it was used |
+//! | 248, 249 | the next key's LRU idle time (248) or LFU frequency (249) |
 //! | 250 | an auxiliary field: name and value |
 //! | 251 | size hints: the number of keys and of expiring keys |
-//! | 252, 253 | when the next key expires: in ms (8 bytes), in seconds (4) |
+//! | 252, 253 | the next key's expiry: Unix ms in 8 bytes (252) or Unix seconds in 4 bytes (253) |
 //! | 254 | the database number of the following keys |
 //! | 255 | end of file; from version 5 on, a CRC-64 of the preceding bytes (0 for none) |
 //! | a value type | the key as a string, then its value (`types.rs`) |
@@ -40,9 +40,9 @@ const TEMPLATE_BYTES_MAX: usize = BULK_BYTES_MAX;
 pub struct Entry<'f> {
     pub db: u64,
     pub key: &'f [u8],
-    /// Unix time in ms; 0: never.
+    /// The expiry, in Unix ms; 0 = never.
     pub expires_at_ms: u64,
-    /// A payload's content: for [`read_value`](super::read_value).
+    /// The type byte and the encoded value, as [`read_value`](super::read_value) takes them.
     pub content: &'f [u8],
     /// This entry adds elements to the previous entry's collection.
     pub is_continuation: bool,
@@ -97,7 +97,7 @@ pub struct FileReader<R> {
     open_collection: Option<OpenCollection>,
     /// The consumers' active times for the next stream.
     active_times: Option<Vec<u8>>,
-    /// Names of fields, by the template's number.
+    /// The field names of each hash template, by template number.
     templates: HashMap<u64, Vec<Vec<u8>>>,
     template_bytes: usize,
     is_done: bool,
@@ -305,7 +305,8 @@ impl<R: Read> FileReader<R> {
                     self.skip_description = format!("{} of more than 512 MB", rdb_type.name);
                     return Ok(self.skipped_item());
                 }
-                // A tool that filters keys may have kept the field of another stream: then it is ignored.
+                // Ignore active times that do not match the stream: a tool that filters keys may have kept the
+                // auxiliary field of another stream.
                 let merge =
                     |times: Vec<u8>| active_times::merge(&self.value.bytes, self.dialect, &times);
                 if let Some(merged) = active_times.and_then(merge) {

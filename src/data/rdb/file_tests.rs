@@ -66,14 +66,14 @@ fn render_value(value: &Value) -> String {
     }
 }
 
-/// A file with these bytes between its version and its end.
+/// Builds an RDB file from a header (`magic`) and `content`, adding the end opcode and the checksum.
 fn build_file(magic: &[u8], content: &[u8]) -> Vec<u8> {
     let mut file = [magic, content, &[255]].concat();
     file.extend_from_slice(&CHECKSUM.checksum(&file).to_le_bytes());
     file
 }
 
-/// Encodes a key with this value type.
+/// Encodes an RDB entry: value type, key and already encoded value.
 fn encode_key(kind: u8, name: &str, value: &[u8]) -> Vec<u8> {
     let mut bytes = vec![kind];
     put_string(name.as_bytes(), &mut bytes);
@@ -183,7 +183,7 @@ fn invalid_and_unsupported_files_give_specific_errors() {
     let mut damaged = build_file(b"REDIS0009", &encode_key(0, "a", b"\x01v"));
     damaged[13] ^= 1;
     assert_last_line(&damaged, "checksum");
-    // Without a checksum there is nothing to compare.
+    // A checksum of 0 means none, so the corruption goes undetected.
     let end = damaged.len() - 8;
     damaged[end..].fill(0);
     assert_last_line(&damaged, "end");
@@ -233,9 +233,9 @@ fn huge_declared_lengths_do_not_allocate() {
 
 /// A file round-trips with any read size, and a large collection is returned in parts.
 #[test]
-fn files_are_written_and_read_in_pieces() {
-    struct Slow<'s>(&'s [u8], usize);
-    impl Read for Slow<'_> {
+fn a_file_round_trips_with_short_reads_and_fails_when_truncated() {
+    struct ShortReader<'s>(&'s [u8], usize);
+    impl Read for ShortReader<'_> {
         fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
             let count = self.0.len().min(buffer.len()).min(self.1);
             buffer[..count].copy_from_slice(&self.0[..count]);
@@ -260,7 +260,7 @@ fn files_are_written_and_read_in_pieces() {
     file.append(&mut writer.finish());
     assert!(file.starts_with(b"REDIS0010"));
     for step in [1000, usize::MAX] {
-        let mut reader = FileReader::new(Slow(&file, step)).unwrap();
+        let mut reader = FileReader::new(ShortReader(&file, step)).unwrap();
         let (mut members, mut parts) = (0, 0);
         loop {
             match reader.next_item().unwrap() {

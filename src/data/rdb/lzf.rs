@@ -3,7 +3,7 @@
 //! | first byte | meaning |
 //! |---|---|
 //! | 0..31 | a literal run of this many bytes plus one |
-//! | above | a back reference. Upper 3 bits: length minus 2; if 7, the next byte is added. Lower 5 bits and the next byte: distance minus 1 |
+//! | 32..255 | a back reference. Upper 3 bits: length minus 2; if 7, the next byte is added. Lower 5 bits and the next byte: distance minus 1 |
 
 const LITERALS_MAX: usize = 32;
 const DISTANCE_MAX: usize = 1 << 13;
@@ -47,7 +47,8 @@ pub(super) fn decompress(mut from: &[u8], count: usize) -> Option<Vec<u8>> {
 
 /// Compresses a sequence of strings, reusing one hash table.
 pub(super) struct Compressor {
-    /// The last position of each 3-byte hash. Positions run on across inputs, so stale entries need no clearing.
+    /// The last position of each 3-byte hash. Positions keep increasing from one input to the next, so stale entries
+    /// need no clearing.
     positions: Box<[u32]>,
     /// The position of the next input's first byte. Position 0 marks an empty table entry.
     base: u32,

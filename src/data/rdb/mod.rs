@@ -1,11 +1,11 @@
 //! Redis' RDB format, used by RDB files, `DUMP` and `FUNCTION DUMP` payloads, and a replica's full sync.
 //!
-//! A payload, which `RESTORE` takes, is a value's content with a footer:
+//! A payload, which `DUMP` returns and `RESTORE` takes, is an encoded value followed by a footer:
 //!
 //! | bytes | meaning |
 //! |---|---|
 //! | 1 | value type (`types.rs`) |
-//! | .. | content |
+//! | .. | the encoded value |
 //! | 2 | version of the format, little-endian |
 //! | 8 | CRC-64 of the preceding bytes, little-endian |
 //!
@@ -57,29 +57,29 @@ pub use value::{read_value, read_value_with_rules};
 pub use write::{RdbFormat, write_value};
 pub use writer::FileWriter;
 
-/// The newest supported versions: those of Redis 8.12 and Valkey 9.2.
+/// The newest supported RDB versions: those of Redis 8.12 and Valkey 9.2.
 pub const REDIS_VERSION_MAX: u16 = 17;
 pub const VALKEY_VERSION_MAX: u16 = 81;
 
 /// The first Valkey-specific version.
 const VALKEY_VERSION_MIN: u16 = 80;
 
-/// The version written for plain values: that of Redis 5.
+/// The RDB version written for values that need no newer feature (Redis 5).
 pub const BASE_VERSION: u16 = 9;
 
-/// The version of functions: that of Redis 7.0.
+/// The first RDB version with function libraries (Redis 7.0).
 pub const FUNCTIONS_VERSION: u16 = 10;
 
-/// The version of a stream with its consumers' active times: that of Redis 7.2.
+/// The first RDB version with the active times of stream consumers (Redis 7.2).
 const ACTIVE_TIME_VERSION: u16 = 11;
 
-/// The version of a hash with fields that expire: that of Redis 7.4.
+/// The first RDB version with hash field expiry (Redis 7.4).
 const EXPIRING_FIELDS_VERSION: u16 = 12;
 
-/// The version of a stream with idempotent producers: that of Redis 8.6.
+/// The first RDB version with idempotent stream producers (Redis 8.6).
 const IDEMPOTENT_VERSION: u16 = 13;
 
-/// The version of a stream with pending entries that have no consumer (`XNACK`): that of Redis 8.8.
+/// The first RDB version with pending stream entries that have no consumer (`XNACK`, Redis 8.8).
 const STREAM_NACK_VERSION: u16 = 14;
 
 /// Limit on the ratio of decompressed bytes to input bytes.

@@ -1,11 +1,11 @@
 //! Redis' compact encodings of small collections. Elements are strings or integers; all are decoded to strings.
 //!
-//! | encoding | header | element | end |
+//! | encoding | header | each element | end marker |
 //! |---|---|---|---|
-//! | listpack | bytes u32, elements u16 | kind and length, content, length of both in 7-bit groups | 255 |
-//! | ziplist | bytes u32, offset of the last element u32, elements u16 | length of the one before: u8, or 254 and u32; kind and length, content | 255 |
-//! | intset | bytes of a number u32, count u32 | the number | |
-//! | zipmap | a byte | length: u8, or 254 and u32; for values, padding length: u8; content, padding | 255 |
+//! | listpack | total size u32, element count u16 | encoding and length; content; size of those two, 7 bits per byte | 255 |
+//! | ziplist | total size u32, offset of the last element u32, element count u16 | previous element's size (u8, or 254 and a u32); encoding and length; content | 255 |
+//! | intset | bytes per integer u32, element count u32 | the integer | none |
+//! | zipmap | pair count u8 (ignored) | length (u8, or 254 and a u32); padding length u8 (values only); content; padding | 255 |
 //!
 //! All numbers are little-endian, except string lengths in a ziplist.
 

@@ -17,7 +17,7 @@ pub struct Reader<'b> {
 /// The prefix of an encoded string.
 enum Length {
     Plain(usize),
-    /// A little-endian integer of this many bytes.
+    /// A little-endian integer of this many bytes follows.
     Number(usize),
     Compressed,
 }

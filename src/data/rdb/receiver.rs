@@ -1,6 +1,7 @@
-//! The server that is to load an RDB file or payload: which value types it reads, and what it cannot hold.
+//! The server that will load an RDB file or payload (the receiver): which RDB types it reads, and which state it cannot
+//! store.
 //!
-//! | receiver | RDB version | adds |
+//! | receiver | RDB version | what this version adds |
 //! |---|---|---|
 //! | Redis 5 and 6 | 9 | |
 //! | Redis 7.0 | 10 | functions; stream counters |
@@ -8,7 +9,7 @@
 //! | Redis 7.4 to 8.4 | 12 | field expiry, as type 24 |
 //! | Redis 8.6 | 13 | idempotent producers |
 //! | Redis 8.8 | 14 | pending stream entries without a consumer (`XNACK`) |
-//! | Valkey 9 | 80 | over version 11: field expiry, as type 22 |
+//! | Valkey 9 | 80 | compared with version 11: field expiry, as type 22 |
 
 use crate::data::value::{ConsumerGroup, Stream, StreamId, StreamRules, ValueRef};
 
@@ -27,7 +28,7 @@ use super::{
 /// supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TargetServer {
-    /// Any server that knows the types that the data needs: nothing is left out.
+    /// No particular server: all state is kept, in whichever RDB types that takes.
     Lossless,
     /// A Redis that reads up to this RDB version.
     Redis(u16),
@@ -51,7 +52,7 @@ pub enum Loss {
 }
 
 impl Loss {
-    /// What is lost, and which server could hold it.
+    /// A message that names the lost state and the server version that supports it.
     pub fn reason(self) -> &'static str {
         match self {
             Loss::CustomType => "value of an application's custom type (needs quorate)",
@@ -67,7 +68,8 @@ impl Loss {
     }
 }
 
-/// Stream state beyond type 15, with the first type that holds it, in ascending order.
+/// Each kind of stream state that the oldest stream type (15) lacks, with the first RDB type that stores it, oldest
+/// type first.
 const STREAM_STATE: [(Loss, u8); 4] = [
     (Loss::StreamCounters, STREAM_LISTPACKS_2),
     (Loss::ActiveTime, STREAM_LISTPACKS_3),
@@ -97,7 +99,7 @@ fn has_state(stream: &Stream, state: Loss) -> bool {
     }
 }
 
-/// `X`, `X.Y` or `X.Y.Z` as major and minor version. A missing minor version is 0.
+/// Parses `X`, `X.Y` or `X.Y.Z` into a major and a minor version. A missing minor version is 0.
 fn parse_release(text: &str) -> Option<(u32, u32)> {
     let numbers: Option<Vec<u32>> = text.split('.').map(|part| part.parse().ok()).collect();
     match numbers?[..] {
@@ -114,8 +116,8 @@ impl TargetServer {
     /// Redis 8.0.
     pub const REDIS_8: TargetServer = TargetServer::Redis(EXPIRING_FIELDS_VERSION);
 
-    /// `redis-X[.Y]` or `valkey-X[.Y]`, or `redis` or `valkey` for the newest. `None`: no such server, or one before
-    /// Redis 5.
+    /// Parses `redis-X[.Y]` or `valkey-X[.Y]`; plain `redis` or `valkey` means the newest release. Returns `None` for
+    /// an unknown name, or a release before Redis 5.
     pub fn from_name(name: &str) -> Option<TargetServer> {
         let (product, release) = match name.split_once('-') {
             Some((product, text)) => (product, parse_release(text)?),
@@ -167,8 +169,8 @@ impl TargetServer {
         }
     }
 
-    /// The magic and version that a file begins with. `None`: the receiver is not known, so the file gets the lowest
-    /// version. Redis checks the header and each type separately.
+    /// The magic and version that a file begins with. `None` if the receiver is not known: the file then gets the
+    /// lowest version. It may still hold newer types, because Redis does not check types against the header's version.
     pub(super) fn file_header(self) -> Option<String> {
         match self {
             TargetServer::Lossless | TargetServer::UnknownRedis => None,

@@ -187,7 +187,8 @@ impl<R: Read> RdbInput<R> {
         Ok(())
     }
 
-    /// Copies a length and returns it. The inner `Err` holds a special string encoding found in its place.
+    /// Copies a length prefix and returns the length. If the prefix marks an integer or a compressed string instead,
+    /// the inner `Err` holds that encoding's number.
     #[inline]
     fn copy_length_or_encoding(
         &mut self,

@@ -1,11 +1,11 @@
 //! Decodes streams. Entries are stored in listpacks, each headed by the field names that most of its entries share.
 //!
-//! | elements | of |
+//! | listpack elements | present |
 //! |---|---|
-//! | entry count, deleted count, field count, shared fields, 0 | the listpack |
-//! | flags (1 deleted, 2 uses the shared fields), ms and seq as deltas from the listpack's id | each entry |
-//! | values; or count of fields, each with its value | |
-//! | count of this entry's elements | |
+//! | entry count, deleted count, field count, shared field names, 0 | once, at the start |
+//! | flags (1 deleted, 2 uses the shared fields), ms and seq as deltas from the listpack's id | per entry |
+//! | the values if the entry uses the shared fields; otherwise a field count and field-value pairs | per entry |
+//! | the number of listpack elements in this entry | per entry |
 
 use crate::base::limits::{STREAM_IDMP_DURATION_S_MAX, STREAM_IDMP_MESSAGES_MAX};
 use crate::data::value::{
@@ -21,7 +21,7 @@ use super::strings::Strings;
 const DELETED: i64 = 1;
 const SAME_FIELDS: i64 = 2;
 
-/// The generations of Redis' stream format. 7.0 added entry counters, 7.2 consumers' active times, 8.6 idempotent
+/// The revisions of Redis' stream format. 7.0 added entry counters, 7.2 consumers' active times, 8.6 idempotent
 /// producers, and 8.8 released entries: pending entries without a consumer (`XNACK`).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StreamFormat {
@@ -32,7 +32,8 @@ pub enum StreamFormat {
     Redis88,
 }
 
-/// The consumer that gets released entries under [`StreamRules::V1`], where every pending entry has one.
+/// The consumer to which released entries are assigned under [`StreamRules::V1`], where every pending entry must have a
+/// consumer.
 const RELEASED_CONSUMER: &[u8] = b"released";
 
 /// Reads a stream. All readers in this file return `None` for malformed input.
@@ -223,7 +224,7 @@ fn read_group(
     (group.pending_count() == pending.len()).then_some(group)
 }
 
-/// An id as 16 bytes, big-endian, so that ids sort as bytes.
+/// Decodes an id from 16 big-endian bytes, which sort in id order.
 fn decode_raw_id(bytes: [u8; 16]) -> StreamId {
     let both = u128::from_be_bytes(bytes);
     StreamId {
@@ -232,7 +233,7 @@ fn decode_raw_id(bytes: [u8; 16]) -> StreamId {
     }
 }
 
-/// Reads an id stored as two lengths.
+/// Reads an id stored as two length-encoded numbers.
 fn read_id(reader: &mut Reader<'_>) -> Option<StreamId> {
     Some(StreamId {
         ms: reader.count()? as u64,

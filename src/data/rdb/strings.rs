@@ -1,4 +1,5 @@
-//! A list of strings in one buffer. A payload can hold a string every two bytes, too many to allocate separately.
+//! A list of strings in one buffer. A string can take as little as two bytes of an RDB payload, so allocating each one
+//! separately would multiply the memory use.
 
 #[derive(Debug, Default)]
 pub struct Strings {

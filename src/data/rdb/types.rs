@@ -28,7 +28,7 @@ pub(super) enum Shape {
     String,
     /// A fixed number of bytes.
     Bytes(usize),
-    /// A score as it was written until Redis 4.
+    /// A sorted set score as length-prefixed text, as written before Redis 4.
     TextScore,
     /// A count, then that many repetitions of these shapes.
     Repeated(&'static [Shape]),
@@ -43,13 +43,13 @@ use Shape::{Array, Bytes, Length, Module, Repeated, String, TextScore};
 /// How the file reader handles a value type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReadMode {
-    /// Read in one piece.
+    /// The value is read in full, as one item.
     Whole,
     /// The last shape repeats, so a large value is split into parts, each a valid value.
     Parts,
     /// The field names come from a template earlier in the file.
     Templated,
-    /// Unsupported.
+    /// The type is unsupported, so the value is skipped.
     Skip,
 }
 

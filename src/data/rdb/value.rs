@@ -19,7 +19,8 @@ pub fn read_value(content: &[u8], dialect: Dialect, limits: &EncodingLimits) -> 
     read_value_with_rules(content, dialect, limits, StreamRules::V2)
 }
 
-/// As [`read_value`], for a logged command: a stream is read by the rules of its cluster version.
+/// Like [`read_value`], for a command in the Raft log: a stream is decoded with the `rules` of the cluster version
+/// under which the command was logged.
 pub fn read_value_with_rules(
     content: &[u8],
     dialect: Dialect,

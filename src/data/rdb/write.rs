@@ -20,7 +20,8 @@ const HASH: u8 = 4;
 const SORTED_SET: u8 = 5;
 pub(super) const STREAM: u8 = 15;
 
-/// Stream types that successively add counters, consumers' active times and idempotent producers.
+/// The stream types of Redis 7.0, 7.2 and 8.6, which successively add counters, consumers' active times and idempotent
+/// producers.
 pub(super) const STREAM_LISTPACKS_2: u8 = 19;
 pub(super) const STREAM_LISTPACKS_3: u8 = 21;
 pub(super) const STREAM_LISTPACKS_4: u8 = 26;
@@ -55,10 +56,10 @@ const LZF_PREFIX: u8 = 0xC3;
 pub enum RdbFormat {
     /// For Valkey, and Redis since 5. Omits a stream's entry counters and its consumers' active times.
     Redis5,
-    /// For this server, and Redis since 7.2.
+    /// For quorate, and Redis since 7.2.
     Redis72,
     /// The oldest type that preserves all the state that the receiver supports; see [`TargetServer::report_losses`]. In
-    /// types before Redis 8.8, released stream entries go to the consumer with the empty name.
+    /// types before Redis 8.8, released stream entries (`XNACK`) are assigned to a consumer with an empty name.
     For(TargetServer),
 }
 
@@ -316,7 +317,7 @@ fn write_group(group: &ConsumerGroup, kind: u8, out: &mut RdbOutput<'_>) {
         out.extend_from_slice(&pending.delivered_ms.to_le_bytes());
         put_length(pending.delivery_count, out);
     }
-    // In older types every pending entry has a consumer.
+    // Older types need a consumer for every pending entry, so released entries go to one with an empty name.
     let orphans = match kind {
         STREAM_LISTPACKS_5 => Vec::new(),
         _ => group.released().collect(),
@@ -423,9 +424,9 @@ mod tests {
     }
 
     fn bytes(value: &Value) -> Vec<u8> {
-        let mut image = Vec::new();
-        value.write_image(&mut image);
-        image
+        let mut serialized = Vec::new();
+        value.write_image(&mut serialized);
+        serialized
     }
 
     #[test]

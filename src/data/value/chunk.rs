@@ -3,17 +3,17 @@
 //! | bytes | meaning |
 //! |---|---|
 //! | 1 | layout version, [`CHUNK_VERSION`] |
-//! | .. | records to the end |
+//! | .. | records, up to the end of the chunk |
 //!
 //! Numbers are little-endian. A record is one of
 //!
 //! | kind | fields after the kind byte |
 //! |---|---|
-//! | 1 entry | version u64, db u8, expires_at_ms u64, key bytes u32, value bytes u64, key, serialized value |
-//! | 2 tombstones | db u8, first slot u16, slots u16, version u64 of each slot |
-//! | 3 database | db u8, entries u64, cleared version u64 |
+//! | 1 entry | version u64, db u8, expires_at_ms u64, key length u32, value length u64, key, serialized value |
+//! | 2 tombstones | db u8, first slot u16, slot count u16, then for each slot the version u64 of its last deletion |
+//! | 3 database | db u8, entry count u64, version u64 of the last flush or swap |
 //! | 4 catalog | length u32, serialized catalog (`catalog/change.rs`) |
-//! | 5 removed | db u8, key bytes u32, key |
+//! | 5 removed | db u8, key length u32, key |
 //! | 6 inherited | database mask u16, first slot u16, exclusive end slot u16 |
 //!
 //! Kinds 5 and 6 describe an incremental checkpoint and never leave the node. Loading and exporting produce a full
@@ -56,7 +56,7 @@ pub enum Record<'c> {
         entries: u64,
         cleared_version: u64,
     },
-    /// The catalog. Opaque here.
+    /// The serialized catalog (the replicated state other than keys), which this module does not parse.
     Catalog(&'c [u8]),
     /// A key deleted since the previous checkpoint. An entry for it in the same checkpoint takes precedence.
     Removed {
@@ -84,22 +84,22 @@ const _: () = assert!(DATABASES <= u16::BITS as usize);
 pub struct EntryRecord<'c> {
     pub db: u8,
     pub key: &'c [u8],
-    /// Unix time in ms; 0 = never.
+    /// The expiry, in Unix ms; 0 = never.
     pub expires_at_ms: u64,
     pub version: u64,
-    /// Bytes for [`Value::read_image`].
+    /// The serialized value, for [`Value::read_image`].
     pub value: &'c [u8],
     digest_input: &'c [u8],
 }
 
 impl EntryRecord<'_> {
-    /// The entry's share of the keyspace's digest. O(length).
+    /// The entry's contribution to the keyspace's digest. O(length).
     pub fn digest(&self) -> Digest {
         Digest::of_entry(self.digest_input)
     }
 }
 
-/// Versions at which keys were last deleted, by slot.
+/// The version of the last key deletion in each of a range of hash slots.
 #[derive(Debug, Clone, Copy)]
 pub struct TombstoneBlock<'c> {
     pub db: u8,
@@ -148,8 +148,8 @@ pub fn put_entry(
     out[length_offset..length_offset + 8].copy_from_slice(&length.to_le_bytes());
 }
 
-/// An entry's contribution to a replica digest. `round` selects the sampled part of a large value. `bytes` is scratch
-/// space.
+/// An entry's contribution to the digest that replicas compare to detect divergence. `round` selects the sampled part
+/// of a large value. `bytes` is scratch space.
 pub fn sample_digest(
     bytes: &mut Vec<u8>,
     db: u8,
@@ -340,14 +340,14 @@ mod tests {
             }
         ));
         let (Record::Entry(entry), bytes) = reader.next_record().unwrap().unwrap() else {
-            panic!("an entry");
+            panic!("expected an entry record");
         };
         assert_eq!((entry.db, entry.key), (3, &b"key"[..]));
         assert_eq!((entry.expires_at_ms, entry.version), (99, 1 << 40));
         assert_eq!(&bytes[ENTRY_KEY_OFFSET..][..3], b"key");
         assert_eq!(read_record(bytes).unwrap().1, bytes.len());
         let (Record::Tombstones(tombstones), _) = reader.next_record().unwrap().unwrap() else {
-            panic!("tombstones");
+            panic!("expected a tombstones record");
         };
         assert_eq!(tombstones.iter().collect::<Vec<_>>(), [(257, 5), (259, 6)]);
         let (record, _) = reader.next_record().unwrap().unwrap();
@@ -380,7 +380,7 @@ mod tests {
                 }
             }
         }
-        assert_eq!(ends, 6, "cuts between records");
+        assert_eq!(ends, 6, "truncations at a record boundary");
         assert!(ChunkReader::new(&[]).is_err());
         assert!(ChunkReader::new(&[9]).is_err());
     }

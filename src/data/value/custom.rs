@@ -18,7 +18,7 @@ pub trait CustomData: Any + Send {
     /// Serializes the state. Equal states must give equal bytes on every replica.
     fn write(&self, out: &mut Vec<u8>);
 
-    /// Appends the bytes that replica digests cover.
+    /// Appends the bytes that replicas hash and compare to detect divergence.
     fn write_digest(&self, out: &mut Vec<u8>);
 
     /// The approximate size in bytes, including `self`.
@@ -27,7 +27,7 @@ pub trait CustomData: Any + Send {
     fn copy(&self) -> Box<dyn CustomData>;
 }
 
-/// Deserializes a state written by the given version of its type.
+/// A function that deserializes a custom value, given the format version in which it was written.
 ///
 /// # Errors
 /// The bytes are invalid.
@@ -150,7 +150,7 @@ impl Custom {
                     version: u32::MAX,
                     read,
                 };
-                // Leaks once per type, which is registered from then on.
+                // This leaks only once per type, because the type is registered from now on.
                 Box::leak(Box::new(custom_type)).register();
                 return Custom::read(name.as_bytes(), version, bytes);
             }
@@ -252,8 +252,8 @@ impl Clone for Custom {
 
 impl fmt::Debug for Custom {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Own")
-            .field("of", &self.custom_type.name)
+        f.debug_struct("Custom")
+            .field("type", &self.custom_type.name)
             .field("bytes", &self.cached_size)
             .finish_non_exhaustive()
     }
@@ -324,13 +324,13 @@ mod tests {
         assert!(sample(&custom) != before);
         assert_eq!(custom.heap_bytes(), size_of::<Custom>() + 8);
         let value = custom.clone().into_value();
-        let mut image = Vec::new();
-        value.write_image(&mut image);
-        let read = Value::read_image(&mut ImageReader::new(&image)).unwrap();
+        let mut serialized = Vec::new();
+        value.write_image(&mut serialized);
+        let read = Value::read_image(&mut ImageReader::new(&serialized)).unwrap();
         assert!(matches!(&read, Value::Custom(read) if read.get() == Some(&Count(8))));
         assert_eq!((read.type_name(), read.view().encoding()), ("count", "raw"));
-        for cut in 0..image.len() {
-            assert!(Value::read_image(&mut ImageReader::new(&image[..cut])).is_err());
+        for cut in 0..serialized.len() {
+            assert!(Value::read_image(&mut ImageReader::new(&serialized[..cut])).is_err());
         }
         let reason =
             |name: &[u8], version, bytes: &[u8]| Custom::read(name, version, bytes).unwrap_err();

@@ -7,7 +7,7 @@
 use std::fmt;
 use std::ops::AddAssign;
 
-/// Bytes of a digest on disk.
+/// The serialized size of a digest.
 pub const DIGEST_BYTES: usize = 24;
 
 /// An order-independent digest of a set of entries, and their number.
@@ -68,8 +68,8 @@ impl AddAssign for Digest {
     }
 }
 
-/// 40 hex digits as `DEBUG DIGEST` prints them, all zeros for an empty dataset: the sum, then the
-/// low half of the count. Not Redis' SHA-1.
+/// Formats the 40 hex digits that `DEBUG DIGEST` prints: the sum, then the low 32 bits of the entry count. An empty
+/// dataset gives all zeros. The value differs from Redis' digest, which is a SHA-1.
 impl fmt::Display for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:032x}{:08x}", self.sum, self.entry_count as u32)

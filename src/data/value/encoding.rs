@@ -1,7 +1,8 @@
 //! The size limits of Redis' compact encodings.
 //!
-//! The actual representations here have their own limits. Each collection also tracks the encoding that Redis would
-//! use. `OBJECT ENCODING` reports it, and a scan returns a compact collection in one call, as in Redis.
+//! These limits do not affect how quorate stores a collection. They determine only its *reported encoding*, the one
+//! that Redis would use. `OBJECT ENCODING` returns it, and a scan returns a compact collection in one call, as in
+//! Redis.
 
 /// The configured limits of compact encodings. A collection that exceeds one converts to the large encoding, and only
 /// lists convert back. Streams always consist of blocks, whose limits are here too.
@@ -9,17 +10,17 @@
 pub struct EncodingLimits {
     /// `hash-max-listpack-entries`
     pub hash_fields: usize,
-    /// `hash-max-listpack-value`: bytes of a field, or of its value.
+    /// `hash-max-listpack-value`: the maximum length of a field or value.
     pub hash_bytes: usize,
     /// `set-max-intset-entries`
     pub set_numbers: usize,
     /// `set-max-listpack-entries`
     pub set_members: usize,
-    /// `set-max-listpack-value`: bytes of a member.
+    /// `set-max-listpack-value`: the maximum length of a member.
     pub set_bytes: usize,
     /// `zset-max-listpack-entries`
     pub zset_members: usize,
-    /// `zset-max-listpack-value`: bytes of a member.
+    /// `zset-max-listpack-value`: the maximum length of a member.
     pub zset_bytes: usize,
     /// `list-max-listpack-size`: an element count or, if negative, a byte size class.
     pub list_size: i64,
@@ -53,7 +54,8 @@ impl Default for EncodingLimits {
     }
 }
 
-/// The limits on how long a stream remembers each idempotent producer's messages, and on how many.
+/// A stream's deduplication window for `XADD .. IDMP`: for how long it remembers a message, and how many messages it
+/// remembers per producer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IdempotencyWindow {
     pub duration_s: u32,
@@ -72,7 +74,7 @@ impl IdempotencyWindow {
     }
 }
 
-/// The listpack size limits for `list-max-listpack-size` -1 to -5 and below.
+/// The listpack size limits for `list-max-listpack-size` -1 to -5. Lower settings count as -5.
 const LIST_SIZE_CLASSES: [usize; 5] = [4096, 8192, 16384, 32768, 65536];
 
 /// The listpack size limit when the setting is an element count.

@@ -14,7 +14,7 @@ pub(super) struct FieldExpiries {
     by_field: BTreeMap<Arc<[u8]>, u64>,
     by_time: BTreeSet<(u64, Arc<[u8]>)>,
     name_bytes: usize,
-    /// The time scheduled in the keyspace's expiry index, or 0 if none. Not replicated state.
+    /// The time at which the keyspace's expiry index will next check this hash, or 0 if none. Not replicated state.
     pub scheduled_ms: u64,
 }
 
@@ -83,7 +83,7 @@ impl FieldExpiries {
         }
     }
 
-    /// Calls `visit` with each field and its expiry.
+    /// Reads serialized expiries, and calls `visit` with each field and its expiry.
     ///
     /// # Errors
     /// `visit` fails, or the input is truncated.

@@ -5,13 +5,13 @@
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LongDouble {
     negative: bool,
-    /// The top bit is set, or the number is zero.
+    /// Normalized: the top bit is set unless the number is zero.
     mantissa: u64,
     exponent: i32,
     infinite: bool,
 }
 
-/// Longest text that Redis reads as such a number, in bytes.
+/// Redis' length limit, in bytes, for the text of a `long double`.
 const TEXT_BYTES_MAX: usize = 5 * 1024;
 
 /// The exponents of the largest finite number and of the smallest nonzero one.
@@ -92,7 +92,7 @@ impl LongDouble {
         } else {
             let mut divisor = BigUint(vec![1]);
             (0..-scale).for_each(|_| divisor.multiply_add(10, 0));
-            // Enough bits that the quotient has more than 64.
+            // Shift the dividend so that the quotient has more than 64 bits.
             let shift = (divisor.bit_len() + 66).saturating_sub(natural.bit_len());
             natural.shift_left(shift);
             let (mut quotient, exact) = natural.divide(&divisor);

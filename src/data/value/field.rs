@@ -1,4 +1,4 @@
-//! The primitives of an *image*, the serialized form of a value or record: integers and length-prefixed fields.
+//! Serialization primitives for values and records: little-endian integers and length-prefixed byte strings (fields).
 
 /// A deserialization error, with its reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,14 +53,14 @@ impl<'a> ImageReader<'a> {
         Ok(f64::from_bits(self.u64()?))
     }
 
-    /// A length-prefixed field.
+    /// Reads a byte string with a 32-bit length prefix.
     pub fn field(&mut self) -> Result<&'a [u8], ImageError> {
         let length = self.u32()? as usize;
         self.take(length)
     }
 }
 
-/// Appends a count.
+/// Appends a count as a little-endian `u32`.
 pub(super) fn put_count(count: usize, out: &mut Vec<u8>) {
     out.extend_from_slice(&(count as u32).to_le_bytes());
 }

@@ -26,7 +26,7 @@ struct LargeHash {
     expiries: Option<Box<FieldExpiries>>,
 }
 
-/// Flag: the reported encoding is `hashtable`. It is never cleared.
+/// Flag: `OBJECT ENCODING` reports `hashtable`. It is never cleared.
 const FLAG_HASHTABLE: u8 = 1;
 
 /// Flag in the serialized form: expiries follow the fields.
@@ -36,7 +36,7 @@ const FLAG_HAS_EXPIRIES: u8 = 2;
 #[derive(Clone, Copy)]
 pub struct LiveFields<'h> {
     hash: &'h Hash,
-    /// The time, or `None` if no field has expired by then.
+    /// The time of the view, or `None` if no field has expired by then, so that nothing needs filtering.
     now_ms: Option<u64>,
 }
 
@@ -244,7 +244,7 @@ impl Hash {
         })
     }
 
-    /// The time scheduled in the keyspace's expiry index.
+    /// The time at which the keyspace's expiry index will next check this hash for expired fields.
     pub fn scheduled_ms(&self) -> Option<u64> {
         self.expiries().map(|expiries| expiries.scheduled_ms)
     }
@@ -465,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_expiry_is_scheduled_only_on_request() {
+    fn schedule_expiry_skips_a_later_time_if_only_if_earlier_is_set() {
         let mut hash = Hash::default();
         hash.insert(b"a", b"", &EncodingLimits::default());
         hash.insert(b"b", b"", &EncodingLimits::default());

@@ -1,32 +1,34 @@
-//! The serialized form of a value (its *image*), used in checkpoints, snapshots and digests.
+//! The serialized form of a value, used in checkpoints, snapshots and digests.
 //!
 //! | bytes | meaning |
 //! |---|---|
 //! | 1 | kind: 0 string, 1 list, 2 set, 3 hash, 4 sorted set, 5 stream, 6 custom, 7 stream with idempotent producers |
-//! | .. | content of the kind; every count and length is a 32-bit little-endian number |
+//! | .. | content, described below; unless stated otherwise, every count and length is a 32-bit little-endian number |
 //!
-//! A string is a length-prefixed field. Lists, sets, hashes and sorted sets start with a byte for the reported
-//! encoding, and a count. Fields follow in order: a list's elements, a set's members, a hash's fields and values, or a
-//! sorted set's members, each with its score (the 8 bytes of the double).
+//! A *field* is a length-prefixed byte string. A string value is one field. Lists, sets, hashes and sorted sets start
+//! with a byte for the encoding that `OBJECT ENCODING` reports, and an element count. Fields follow in order: a list's
+//! elements, a set's members, a hash's fields and values, or a sorted set's members, each with its score (the 8 bytes
+//! of the double).
 //!
 //! A stream id is two 8-byte integers. A stream consists of:
 //! - its last id, its highest deleted id, and the number of entries ever added (8 bytes);
 //! - a block count, then for each block its first id, its last id, and its entries as one field (see
 //!   `stream/block.rs`);
-//! - a group count, then for each group its name as a field, its last id, its entries read (8 bytes, all ones if
+//! - a group count, then for each group its name as a field, its last id, its `entries-read` (8 bytes, all ones if
 //!   unknown), its consumer and pending counts, its consumers and its pending entries.
 //!
 //! A consumer is its name, seen time and active time (8 bytes each, all ones for never). A pending entry is its id,
 //! delivery time (8 bytes), delivery count and consumer index.
 //!
-//! From cluster version 2 on, consumer index `0x7FFF_FFFF` marks an XNACKed entry, which stores its release sequence
-//! number instead of a time. If the index's top bit is set, an 8-byte delivery count follows. Kind 7 is a stream
-//! followed by its idempotency window (seconds, messages), the counts of added and duplicate messages (8 bytes each),
-//! and a message count. Each message is its producer (empty to repeat the previous one), its iid and its entry id.
+//! From cluster version 2 on, consumer index `0x7FFF_FFFF` marks an entry that `XNACK` has released. It stores its
+//! position in the order of release instead of a delivery time. If the index's top bit is set, an 8-byte delivery count
+//! follows. Kind 7 is a stream followed by its idempotency window (duration in seconds, message limit), the counts of
+//! added and duplicate messages (8 bytes each), and a message count. Each message is its producer (empty to repeat the
+//! previous one), its idempotent id and its entry id.
 //!
 //! A custom value is its type name (a field), its format version (4 bytes) and its content (a field).
 //!
-//! A change of this layout bumps the version byte of the checkpoint.
+//! Changing this layout requires a new [`CHUNK_VERSION`](super::chunk::CHUNK_VERSION).
 
 use super::field::{ImageError, ImageReader, put_field};
 use super::{
@@ -80,8 +82,8 @@ impl ValueRef<'_> {
 
 /// Borrows the string from a serialized value. `None` for another type.
 #[inline]
-pub fn string_of_image(image: &[u8]) -> Option<StringRef<'_>> {
-    let mut reader = ImageReader::new(image);
+pub fn string_of_image(serialized: &[u8]) -> Option<StringRef<'_>> {
+    let mut reader = ImageReader::new(serialized);
     match reader.byte() {
         Ok(STRING) => reader.field().ok().map(StringRef::from_bytes),
         _ => None,
@@ -94,17 +96,17 @@ impl Value {
         self.view().write_image(out);
     }
 
-    /// Borrows the bytes of a string image. `None` for another type or trailing bytes.
+    /// Borrows the bytes of a serialized string value. `None` for another type or trailing bytes.
     #[inline]
-    pub fn string_of_image(image: &[u8]) -> Option<&[u8]> {
-        let mut reader = ImageReader::new(image.strip_prefix(&[STRING])?);
+    pub fn string_of_image(serialized: &[u8]) -> Option<&[u8]> {
+        let mut reader = ImageReader::new(serialized.strip_prefix(&[STRING])?);
         reader.field().ok().filter(|_| reader.rest().is_empty())
     }
 
     /// Reads one value, leaving any following bytes in `reader`.
     ///
     /// # Errors
-    /// The image is malformed.
+    /// The serialized value is malformed.
     pub fn read_image(reader: &mut ImageReader<'_>) -> Result<Value, ImageError> {
         match reader.byte()? {
             STRING => Ok(Value::String(Text::from_value(reader.field()?))),
@@ -113,7 +115,7 @@ impl Value {
             HASH => Hash::read_image(reader).map(ValueKind::into_value),
             SORTED_SET => SortedSet::read_image(reader).map(ValueKind::into_value),
             STREAM => Stream::read_image(reader).map(ValueKind::into_value),
-            IDEMPOTENT_STREAM => Stream::read_idempotent_image(reader).map(ValueKind::into_value),
+            IDEMPOTENT_STREAM => Stream::deserialize_with_idempotency(reader).map(ValueKind::into_value),
             CUSTOM => Custom::read_image(reader).map(ValueKind::into_value),
             _ => Err(ImageError("unknown kind")),
         }

@@ -31,8 +31,8 @@ struct LargeList {
     is_quicklist: bool,
 }
 
-/// Flag: the reported encoding is `quicklist`. See [`List::update_encoding`].
-const QUICKLIST: u8 = 1;
+/// Block flag: `OBJECT ENCODING` reports `quicklist`. See [`List::update_encoding`].
+const FLAG_QUICKLIST: u8 = 1;
 
 /// Whether another element of `len` bytes fits in the block.
 #[inline]
@@ -192,7 +192,7 @@ impl List {
         elements.take(end.saturating_sub(start))
     }
 
-    /// Updates the reported encoding. Call after every command that changes the list. O(1).
+    /// Updates the encoding that `OBJECT ENCODING` reports. Call after every command that changes the list. O(1).
     #[inline]
     pub fn update_encoding(&mut self, limits: &EncodingLimits) {
         let (len, bytes) = match self.0.view() {
@@ -212,14 +212,14 @@ impl List {
     #[inline]
     fn is_quicklist(&self) -> bool {
         match self.0.view() {
-            View::Packed(block) => block.flags() & QUICKLIST != 0,
+            View::Packed(block) => block.flags() & FLAG_QUICKLIST != 0,
             View::Large(large) => large.is_quicklist,
         }
     }
 
     fn set_quicklist(&mut self, quicklist: bool) {
         match self.0.view_mut() {
-            ViewMut::Packed(block) => block.set_flags(quicklist as u8 * QUICKLIST),
+            ViewMut::Packed(block) => block.set_flags(quicklist as u8 * FLAG_QUICKLIST),
             ViewMut::Large(large) => large.is_quicklist = quicklist,
         }
     }
@@ -263,7 +263,7 @@ impl List {
         }
         match self.0.view_mut() {
             ViewMut::Large(large) => large,
-            ViewMut::Packed(_) => unreachable!("made large above"),
+            ViewMut::Packed(_) => unreachable!("converted to the large form above"),
         }
     }
 
@@ -275,7 +275,7 @@ impl List {
             return;
         };
         if large.nodes.len() <= 1 && large.packed_bytes <= PACKED_BYTES_MAX / 2 {
-            let mut block = Block::new(large.is_quicklist as u8 * QUICKLIST);
+            let mut block = Block::new(large.is_quicklist as u8 * FLAG_QUICKLIST);
             if let Some(node) = large.nodes.front() {
                 elements::append(&mut block, node);
             }

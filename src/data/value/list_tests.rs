@@ -91,9 +91,9 @@ fn list_matches_a_vector_model() {
         }
     }
     assert_matches_model(&list, &model);
-    let mut image = Vec::new();
-    list.write_image(&mut image);
-    let restored = List::read_image(&mut ImageReader::new(&image)).unwrap();
+    let mut serialized = Vec::new();
+    list.write_image(&mut serialized);
+    let restored = List::read_image(&mut ImageReader::new(&serialized)).unwrap();
     assert_matches_model(&restored, &model);
 }
 
@@ -103,7 +103,7 @@ fn encoding_changes_at_the_size_limits() {
         list_size,
         ..EncodingLimits::default()
     };
-    // The longest listpack, and the length at which a quicklist converts back.
+    // Each case: the setting, the length of the longest listpack, and the length at which a quicklist converts back.
     for (list_size, listpack_max, convert_back_len) in
         [(-1, 97, 48), (-2, 195, 97), (-9, 1560, 780), (7, 7, 3)]
     {

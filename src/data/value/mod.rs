@@ -4,7 +4,7 @@
 //! - Equal command histories give equal structures, including iteration order. A command's effect may depend on the
 //!   order of a set's members, so no structure iterates in hash order.
 //! - A collection is never empty while it is in the keyspace, unless it is a stream.
-//! - Every structure, including its order, round-trips through its serialized form, or *image* ([`Value::write_image`],
+//! - Every structure, including its order, round-trips through its serialized form ([`Value::write_image`],
 //!   [`Value::read_image`]).
 //!
 //! - A collection grows and shrinks in steps of under a millisecond, however large it is. It releases memory as it
@@ -92,7 +92,7 @@ impl Value {
         self.view().is_empty_collection()
     }
 
-    /// The heap bytes outside the entry: the allocated size for collections, otherwise an estimate. O(1).
+    /// The heap bytes outside the keyspace entry: the allocated size for collections, otherwise an estimate. O(1).
     pub fn heap_bytes(&self) -> usize {
         match self {
             Value::String(text) => text.heap_bytes(),
@@ -106,11 +106,11 @@ impl Value {
     }
 }
 
-/// A structure that a [`Value`] can hold.
+/// A Rust type that implements one of the [`Value`] variants.
 pub trait ValueKind: Sized {
     fn into_value(self) -> Value;
 
-    /// The estimated heap bytes outside the entry. O(1).
+    /// The estimated heap bytes outside the keyspace entry. O(1).
     fn heap_bytes(&self) -> usize;
 
     /// Whether any field has its own expiry. O(log n).
@@ -119,7 +119,8 @@ pub trait ValueKind: Sized {
         false
     }
 
-    /// Reallocates the value if its address `is_sparse`. Large values are not moved.
+    /// Reallocates the value if `is_sparse` returns true for its address, to free an underused page. Large values are
+    /// not moved.
     fn defrag(&mut self, _is_sparse: &dyn Fn(*const u8) -> bool) {}
 }
 

@@ -65,7 +65,7 @@ fn lower_bound(items: &[Item], score: f64, member: &[u8]) -> usize {
 
 /// How many of the items, which all have one score, come before `member`.
 ///
-/// Each name costs a cache miss, so this 8-ary search prefetches each round's probes together.
+/// Comparing a member's name costs a cache miss, so this 8-ary search prefetches each round's probes together.
 fn lower_bound_by_name(items: &[Item], member: &[u8]) -> usize {
     const PROBES: usize = 8;
     let (mut start, mut end) = (0, items.len());

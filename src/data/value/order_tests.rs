@@ -1,7 +1,7 @@
 use super::super::members::Record;
 use super::*;
 
-/// Owns a name that the tree points to.
+/// A model member. It owns the record that the tree's item points to.
 struct Member {
     score: f64,
     record: Record<true>,

@@ -1,17 +1,18 @@
-//! Samples values for the continuous replica comparison: small values in full, large ones in parts.
+//! Samples values for the background check that compares replicas' digests: a small value in full, a large one a part
+//! at a time.
 //!
-//! Serializing ten million members takes a second. Each round therefore samples another part, the same on every
-//! replica, until the entire value is covered.
+//! Serializing ten million members takes a second. Each round of the check therefore samples a different part, the same
+//! on every replica, until the entire value is covered.
 
 use crate::base::limits::{DIGEST_SAMPLE_BYTES, DIGEST_SAMPLE_ELEMENTS};
 
 use super::Value;
 use super::field::{put_count, put_field};
 
-/// The bytes of a string that count as one element.
+/// The number of string bytes that count as one element towards the sample size.
 const ELEMENT_BYTES: usize = DIGEST_SAMPLE_BYTES / DIGEST_SAMPLE_ELEMENTS;
 
-/// The number of elements that a stream block counts as, assuming 4 kB.
+/// The number of elements that a stream block counts as, assuming a block size of 4 kB.
 const BLOCK_ELEMENTS: usize = 4096 / ELEMENT_BYTES;
 
 impl Value {
@@ -69,7 +70,7 @@ impl Value {
                 }
             }
             Value::Stream(stream) => {
-                // Groups come after the blocks.
+                // In the element numbering, a stream's consumer groups follow its blocks.
                 let blocks = stream.block_count() * BLOCK_ELEMENTS;
                 let [start, end] =
                     [part.start, part.end].map(|index| index.min(blocks) / BLOCK_ELEMENTS);

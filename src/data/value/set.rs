@@ -156,7 +156,7 @@ impl Set {
             },
             ViewMut::Large(large) => {
                 let removed = large.members.remove(member).is_some();
-                self.repack();
+                self.maybe_repack();
                 removed
             }
         }
@@ -176,7 +176,7 @@ impl Set {
             },
             ViewMut::Large(large) => {
                 large.members.remove_at(index);
-                self.repack();
+                self.maybe_repack();
             }
         }
         Some(member)
@@ -255,7 +255,7 @@ impl Set {
 
     pub(super) fn read_image(reader: &mut ImageReader<'_>) -> Result<Set, ImageError> {
         let encoding =
-            SetEncoding::from_byte(reader.byte()?).ok_or(ImageError("unknown naming of a set"))?;
+            SetEncoding::from_byte(reader.byte()?).ok_or(ImageError("unknown set encoding"))?;
         let mut set = Set::default();
         for _ in 0..reader.u32()? {
             set.insert(reader.field()?, &EncodingLimits::UNLIMITED);
@@ -297,14 +297,14 @@ impl Set {
 
     /// Converts back to the packed form if the remaining members fit.
     #[inline]
-    fn repack(&mut self) {
+    fn maybe_repack(&mut self) {
         if may_repack(self.len()) {
-            self.repack_now();
+            self.try_repack();
         }
     }
 
     #[cold]
-    fn repack_now(&mut self) {
+    fn try_repack(&mut self) {
         let mut set = Set::new(self.reported_encoding());
         let mut digits = itoa::Buffer::new();
         for member in self.iter() {
@@ -444,14 +444,14 @@ mod tests {
         for number in (0..300).step_by(7) {
             assert!(set.remove(format!("member {number}").as_bytes()));
         }
-        let mut image = Vec::new();
-        set.write_image(&mut image);
-        let restored = Set::read_image(&mut ImageReader::new(&image)).unwrap();
+        let mut serialized = Vec::new();
+        set.write_image(&mut serialized);
+        let restored = Set::read_image(&mut ImageReader::new(&serialized)).unwrap();
         assert!(set.iter().eq(restored.iter()));
         assert_eq!(restored.encoding(), set.encoding());
         assert!(
-            (0..image.len())
-                .all(|cut| { Set::read_image(&mut ImageReader::new(&image[..cut])).is_err() })
+            (0..serialized.len())
+                .all(|cut| { Set::read_image(&mut ImageReader::new(&serialized[..cut])).is_err() })
         );
     }
 }

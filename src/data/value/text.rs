@@ -24,7 +24,7 @@ enum Repr {
         bytes: [u8; INLINE_MAX],
     },
     Boxed(Box<[u8]>),
-    /// A long string, shared with replies in flight.
+    /// A long string, reference-counted so that replies can send it without copying.
     Shared(Box<Bytes>),
     /// A string that was changed in place, with spare capacity for further changes.
     #[allow(clippy::box_collection)]
@@ -93,7 +93,8 @@ impl Text {
         }
     }
 
-    /// The bytes of a long string that was not changed in place.
+    /// The reference-counted buffer, for zero-copy replies. `None` unless the string is long and was not changed in
+    /// place.
     #[inline]
     pub fn shared_bytes(&self) -> Option<&Bytes> {
         match &self.0 {
@@ -136,7 +137,7 @@ impl Text {
         }
         match &mut self.0 {
             Repr::Growable(bytes) => bytes,
-            _ => unreachable!("made growing above"),
+            _ => unreachable!("converted to `Growable` above"),
         }
     }
 

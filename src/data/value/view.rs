@@ -6,7 +6,7 @@ use crate::net::resp::{Reply, parse_int};
 
 use super::{Custom, Hash, List, Set, SortedSet, Stream, Text, Value, ValueKind};
 
-/// Longest byte string that Redis calls `embstr`.
+/// The length of the longest string that Redis encodes as `embstr`.
 const EMBSTR_BYTES_MAX: usize = 44;
 
 /// A borrowed string: bytes or an integer.
@@ -156,8 +156,8 @@ impl ValueRef<'_> {
         }
     }
 
-    /// The value's size in elements, equal on every replica. A string counts one per 64 bytes. A custom value counts as
-    /// one, since only application code processes it.
+    /// The value's size in elements, equal on every replica. A string counts as one element per 64 bytes. A custom
+    /// value counts as one element, since only application code processes it.
     pub fn element_count(self) -> usize {
         match self {
             ValueRef::String(string) => string.len() / 64,

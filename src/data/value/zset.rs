@@ -28,7 +28,7 @@ struct LargeSortedSet {
 }
 
 /// Block flag: Redis would have converted this sorted set to a `skiplist`. The conversion is permanent.
-const SKIPLIST: u8 = 1;
+const FLAG_SKIPLIST: u8 = 1;
 
 impl Default for SortedSet {
     fn default() -> Self {
@@ -61,7 +61,7 @@ impl SortedSet {
     /// Adds a member or updates its score. Returns the previous score. O(log n).
     ///
     /// # Panics
-    /// When `score` is NaN: callers refuse it.
+    /// `score` is NaN. Callers must check that.
     pub fn insert(&mut self, member: &[u8], score: f64, limits: &EncodingLimits) -> Option<f64> {
         assert!(!score.is_nan(), "a score is a number");
         // Normalizes -0.0 to 0.0.
@@ -86,7 +86,7 @@ impl SortedSet {
             ViewMut::Packed(block) => scored::remove(block, member),
             ViewMut::Large(large) => {
                 let score = large.remove(member)?;
-                self.repack();
+                self.maybe_repack();
                 Some(score)
             }
         }
@@ -100,7 +100,7 @@ impl SortedSet {
             ViewMut::Packed(block) => scored::remove_at(block, rank),
             ViewMut::Large(large) => {
                 large.remove(&member.as_bytes());
-                self.repack();
+                self.maybe_repack();
             }
         }
         Some((member, score))
@@ -179,14 +179,14 @@ impl SortedSet {
     #[inline]
     fn is_skiplist(&self) -> bool {
         match self.0.view() {
-            View::Packed(block) => block.flags() & SKIPLIST != 0,
+            View::Packed(block) => block.flags() & FLAG_SKIPLIST != 0,
             View::Large(large) => large.is_skiplist,
         }
     }
 
     fn set_skiplist(&mut self, is_skiplist: bool) {
         match self.0.view_mut() {
-            ViewMut::Packed(block) => block.set_flags(is_skiplist as u8 * SKIPLIST),
+            ViewMut::Packed(block) => block.set_flags(is_skiplist as u8 * FLAG_SKIPLIST),
             ViewMut::Large(large) => large.is_skiplist = is_skiplist,
         }
     }
@@ -236,21 +236,21 @@ impl SortedSet {
         self.0 = Thin::large(large);
         match self.0.view_mut() {
             ViewMut::Large(large) => large,
-            ViewMut::Packed(_) => unreachable!("made large above"),
+            ViewMut::Packed(_) => unreachable!("converted to the large form above"),
         }
     }
 
     /// Converts back to the packed form if the remaining members are few and short enough.
     #[inline]
-    fn repack(&mut self) {
+    fn maybe_repack(&mut self) {
         if may_repack(self.len()) {
-            self.repack_now();
+            self.try_repack();
         }
     }
 
     #[cold]
-    fn repack_now(&mut self) {
-        let mut block = Block::new(self.is_skiplist() as u8 * SKIPLIST);
+    fn try_repack(&mut self) {
+        let mut block = Block::new(self.is_skiplist() as u8 * FLAG_SKIPLIST);
         for (member, score) in self.iter() {
             let added = scored::insert(&mut block, member, score);
             if added.is_err() || block.bytes().len() > PACKED_BYTES_MAX / 2 {
@@ -374,9 +374,9 @@ mod tests {
         }
         assert!(by_rank.is_sorted_by(|a, b| (a.1, a.0) < (b.1, b.0)));
 
-        let mut image = Vec::new();
-        set.write_image(&mut image);
-        let restored = SortedSet::read_image(&mut ImageReader::new(&image)).unwrap();
+        let mut serialized = Vec::new();
+        set.write_image(&mut serialized);
+        let restored = SortedSet::read_image(&mut ImageReader::new(&serialized)).unwrap();
         assert!(set.iter().eq(restored.iter()));
         assert!(
             set.range(0, set.len())

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use io_uring::types::BufRingEntry;
 
-/// Bytes of one receive buffer: a value of 32 KiB fits with its command. Not a power of two, so that the beginnings of
-/// the buffers, which small requests use, fall into different cache sets.
+/// The size of one receive buffer: enough for a command with a 32 KiB value. Not a power of two, so that the beginnings
+/// of the buffers, which small requests use, fall into different cache sets.
 pub const BUFFER_BYTES: usize = 32 * 1024 + 320;
 
 /// The number of receive buffers per core. It must be a power of two.
@@ -95,7 +95,8 @@ impl Buffers {
         self.tail = self.tail.wrapping_add(1);
     }
 
-    /// Drops the buffers' pages, and so their content. The kernel fills buffers only while this thread enters the ring.
+    /// Drops the buffers' pages, and so their content. The kernel fills buffers only while this thread is in
+    /// `io_uring_enter`.
     pub fn release_pages(&mut self) {
         // SAFETY: `self` owns the mapping, and the exclusive borrow rules out references into it.
         unsafe { libc::madvise(self.data.cast(), DATA_BYTES, libc::MADV_DONTNEED) };

@@ -1,7 +1,7 @@
 //! The epoll backend: implements a ring's operations with readiness events and non-blocking system calls.
 //!
-//! Nothing runs before [`Epoll::enter`], so replies are sent at the same point of an iteration as with io_uring. A send
-//! is tried at once; a receive waits for readiness. File operations go to [`FileThreads`].
+//! Nothing runs before [`Epoll::enter`], so replies are sent at the same point of an event-loop iteration as with
+//! io_uring. A send is tried at once; a receive waits for readiness. File operations go to [`FileThreads`].
 //!
 //! Invariants
 //! - A descriptor has at most one operation in each direction.
@@ -41,7 +41,7 @@ const SEND_FLAGS: i32 = libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT;
 struct FdState {
     reader: Option<(Action, u64)>,
     writer: Option<(Action, u64)>,
-    /// The events that the kernel watches for.
+    /// The epoll events that are currently armed.
     armed_events: u32,
 }
 
@@ -100,7 +100,7 @@ impl Epoll {
             free_buffers: (0..BUFFER_COUNT).rev().collect(),
             files: FileThreads::new(doorbell.clone()),
         };
-        // Edge-triggered: the doorbell is never read, and each write is an edge.
+        // Edge-triggered: the doorbell (the eventfd that wakes this core) is never read, and each write is an edge.
         let edges = READABLE | libc::EPOLLET as u32;
         super::to_io_result(epoll.epoll_ctl(libc::EPOLL_CTL_ADD, epoll.doorbell_fd, edges))?;
         Ok(epoll)
@@ -129,7 +129,7 @@ impl Epoll {
             self.start(op, tag);
         }
         self.queued = queued;
-        // A file thread rings the doorbell only for a core that has announced its sleep.
+        // Reap before waiting: a file thread that finished while this core was awake has not signalled the doorbell.
         self.files.reap(&mut self.events);
         let count = self.wait(sleep.filter(|_| self.events.is_empty()), spin)?;
         for index in 0..count {
@@ -137,7 +137,7 @@ impl Epoll {
             self.handle_ready(ready.u64 as RawFd, ready.events);
         }
         if count == READY_MAX {
-            self.serve_peers();
+            self.poll_peer_sockets();
         }
         self.receive_more();
         self.files.reap(&mut self.events);
@@ -181,17 +181,17 @@ impl Epoll {
         self.arm(fd);
     }
 
-    /// Cancels any previous reader, which a dropped future may have left.
+    /// Sets the descriptor's pending receive or accept. Cancels any previous one, which a dropped future may have left.
     fn set_reader(&mut self, fd: RawFd, action: Action, tag: u64) {
         if let Some((_, displaced)) = self.fd_state(fd).reader.replace((action, tag)) {
             self.events.push(Event::last(displaced, -libc::ECANCELED));
         }
     }
 
-    /// Receives from peers directly, because the kernel's ready list may have them after every ready client.
-    /// O(descriptors).
+    /// Tries the pending receives on peer (node-to-node) sockets without waiting for epoll. When its ready list is
+    /// long, they could otherwise be starved behind all ready clients. O(descriptors).
     #[cold]
-    fn serve_peers(&mut self) {
+    fn poll_peer_sockets(&mut self) {
         for fd in 0..self.fd_states.len() as RawFd {
             if let Some(op @ (Action::Receive(..), _)) = self.fd_state(fd).reader
                 && !self.retry(fd, op)
@@ -391,8 +391,8 @@ fn try_nonblocking(fd: RawFd, action: Action) -> Option<i32> {
     (!matches!(-result, libc::EAGAIN | libc::EINTR)).then_some(result)
 }
 
-/// accept(2) and connect(2) have no `MSG_DONTWAIT`. Errors are ignored, because those calls report a bad descriptor
-/// too.
+/// Sets `O_NONBLOCK`, since accept(2) and connect(2) have no `MSG_DONTWAIT`. Errors are ignored, because those calls
+/// report a bad descriptor too.
 fn set_nonblocking(fd: RawFd) {
     // SAFETY: no memory is passed.
     unsafe {

@@ -1,4 +1,4 @@
-//! Threads for the file operations of the epoll backend, which cannot wait for files.
+//! A thread pool for the file operations of the epoll backend, since epoll does not support regular files.
 
 use std::thread::JoinHandle;
 
@@ -9,12 +9,12 @@ use crate::rt::cpus;
 use crate::rt::park::Doorbell;
 
 /// Maximum number of threads per core. There are several, so that a write need not wait for another operation's fsync.
-/// The log has only a few writes and fsyncs in flight.
+/// The Raft log has only a few writes and fsyncs in flight.
 const THREADS_MAX: usize = 4;
 
 struct Job(Op, u64);
 
-// SAFETY: an operation's memory is not touched by its owner until its event.
+// SAFETY: an operation's memory is not touched by its submitter until its completion event.
 unsafe impl Send for Job {}
 
 /// One core's threads, started on demand. Dropping it waits for the operations in flight.
@@ -29,7 +29,7 @@ pub(super) struct FileThreads {
 
 impl FileThreads {
     pub fn new(doorbell: Doorbell) -> FileThreads {
-        // Both queues are bounded by the tasks that await an operation.
+        // Both queues are bounded by the number of tasks that await an operation.
         let (jobs, job_receiver) = unbounded();
         FileThreads {
             job_sender: Some(jobs),

@@ -46,7 +46,7 @@ pub(in crate::rt) enum Action {
 #[derive(Clone, Copy)]
 pub(in crate::rt) struct Event {
     pub tag: u64,
-    /// A count or a descriptor; a negated errno on failure.
+    /// A byte count or a descriptor; a negated errno on failure.
     pub result: i32,
     /// More events will follow for this operation.
     pub has_more: bool,
@@ -55,7 +55,7 @@ pub(in crate::rt) struct Event {
 }
 
 impl Event {
-    /// The last event of an operation.
+    /// Creates the final event of an operation.
     pub fn last(tag: u64, result: i32) -> Event {
         Event {
             tag,

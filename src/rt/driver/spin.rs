@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 /// How often a core reconsiders whether to spin.
 const EVALUATION_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The most involuntary context switches per interval that kernel threads account for. A CPU that is shared with other
-/// processes sees about thirty.
+/// The most involuntary context switches per interval with which the CPU still counts as uncontended; kernel threads
+/// cause up to this many. A CPU that is shared with other processes sees about thirty.
 const PREEMPTIONS_MAX: i64 = 5;
 
 const POLLS_PER_CLOCK_READ: u32 = 32;

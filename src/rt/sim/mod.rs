@@ -1,15 +1,15 @@
 //! Deterministic simulation in one thread: one seed drives every node's tasks, timers, sockets and clocks.
 //!
 //! With the cargo feature `sim` (only the test target `sim` enables it) this module replaces glommio and the kernel: it
-//! implements [`spawn`](super::spawn), [`sleep`](super::sleep), [`net`](super::net) and the parker. All higher layers
-//! run unchanged.
+//! implements [`spawn`](super::spawn), [`sleep`](super::sleep), [`net`](super::net) and the parking of cores. All
+//! higher layers run unchanged.
 //!
 //! Invariants
 //! - The seed alone determines the order of ready tasks, timer jitter and network latency.
 //! - Virtual time advances by up to [`POLL_NS`] per poll, and jumps to the next timer when no task is ready.
-//! - A node's new task is polled inside [`spawn`], so a borrow held across it panics as in the product.
+//! - A node's new task is polled inside [`spawn`], so a borrow held across it panics as it would in production.
 //! - A task belongs to the process whose task spawned it. A killed process never runs again; its sockets are closed as
-//!   by a kernel, or go silent as after a machine crash.
+//!   a kernel would close them, or go silent as after a machine crash.
 //!
 //! Not done here: the log's disk (the tests implement `storage::log::Log`), and the clock that `std` reads (the tests
 //! override `clock_gettime` to call [`clock_ns`]).
@@ -47,36 +47,36 @@ pub struct Process {
     pub number: u64,
 }
 
-/// Bugs that tests plant in the product, to show that the checks detect them.
+/// Bugs that tests inject into the production code, to show that the simulation's checks detect them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Bug {
-    /// A follower acknowledges entries that it does not have yet.
+    /// A follower acknowledges entries before it has appended them to its log.
     AcknowledgeBeforeCommit,
-    /// Reads skip the read index.
+    /// Linearizable reads skip Raft's ReadIndex step.
     ReadWithoutIndex,
     /// A read index round trusts openraft's quorum confirmation, which may count stale responses.
     TrustStaleResponses,
     /// Read index requests never complete once a second leader was elected.
     NoReadsAfterElection,
-    /// Eventual databases purge tombstones before every node has them.
+    /// Eventually consistent databases purge tombstones before every node has them.
     PurgeTombstonesEarly,
     /// A vote is saved without waiting for earlier appends.
     VoteOvertakesAppends,
-    /// Entries that are read back from disk do not ask followers for a sync.
+    /// Entries that the leader reads back from disk are replicated without asking followers to fsync them.
     ColdEntriesUnsynced,
     /// A leader counts itself towards the quorum before its append has completed.
     LeaderCountsPendingAppend,
     /// A vote counts as saved when its write has started.
     VoteSavedInBackground,
-    /// A vote is granted whatever the candidate's log.
+    /// A vote is granted even if the candidate's log is behind the voter's.
     VoteForShorterLog,
-    /// The nodes that a split names start their group before the split is committed.
+    /// When a Raft group is split, the nodes that move start the new group before the split entry is committed.
     ForkBeforeCommit,
-    /// A new group serves its slots whatever the old one has decided.
+    /// The new group of a split serves its slots even if the parent group has not committed the split.
     OwnWithoutDecision,
-    /// A forced recovery does not ask the other groups.
+    /// A forced recovery of one Raft group does not first query the other groups.
     RecoverWithoutSurvey,
-    /// A leader logs batches of nodes that leave in a split after the split entry.
+    /// After a split entry, the leader still logs write batches forwarded by nodes that are leaving for the new group.
     LeaverForwards,
     /// A received checkpoint is acknowledged when its installation has started.
     InstallInBackground,
@@ -84,7 +84,7 @@ pub enum Bug {
     LeaseNeverExpires,
     /// A checkpoint is published before the log is durable up to it.
     CheckpointAheadOfLog,
-    /// A witness is sent entries that no data node has synced.
+    /// A witness (a voter that stores no data) is sent entries that no data node has synced.
     WitnessAheadOfData,
 }
 
@@ -188,7 +188,7 @@ impl World {
 
     fn advance_to_next_timer(&self) {
         let first = self.timers.borrow().keys().next().copied();
-        let (at, _) = first.expect("a simulation in which nothing can happen any more");
+        let (at, _) = first.expect("deadlock: no task is ready and no timer is pending");
         self.advance_clock(at.saturating_sub(self.now_ns.get()));
         self.fire_timers();
     }
@@ -243,7 +243,7 @@ pub fn start_process(machine: u64, future: impl Future<Output = ()> + 'static) -
     process
 }
 
-/// Starts a task that pauses and dies with `process`.
+/// Starts a task in `process`. It is suspended and killed together with the process.
 pub fn spawn_in(process: Process, future: impl Future<Output = ()> + 'static) {
     let refused = world().tasks.borrow_mut().add(process, Box::pin(future));
     drop(refused);
@@ -298,7 +298,7 @@ pub fn set_clock(machine: u64, offset_ms: i64) {
     clocks.insert(machine, offset_ms * 1_000_000);
 }
 
-/// Polls made so far.
+/// The number of task polls so far.
 pub fn steps() -> u64 {
     world().steps.get()
 }
@@ -319,12 +319,12 @@ pub fn below(bound: u64) -> u64 {
     random_u64() % bound.max(1)
 }
 
-/// Plants `bug` in the product for the rest of this simulation.
+/// Injects `bug` into the production code for the rest of this simulation.
 pub fn plant_bug(bug: Option<Bug>) {
     world().bug.set(bug);
 }
 
-/// Whether `bug` is planted.
+/// Whether `bug` is injected.
 pub fn has_bug(bug: Bug) -> bool {
     try_world().is_some_and(|world| world.bug.get() == Some(bug))
 }

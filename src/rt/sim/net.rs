@@ -431,7 +431,7 @@ enum ReceivePoll {
     Pending(Option<u64>),
 }
 
-/// Machine n is reached at 10.0.0.n.
+/// The machine with this address. Machine n has the address 10.0.0.n.
 fn machine_of(address: SocketAddr) -> u64 {
     match address.ip() {
         IpAddr::V4(ip) => u64::from(ip.octets()[3]),

@@ -61,7 +61,7 @@ impl Device {
     }
 }
 
-/// Sleeps for a random time, so that devices which recover together complete in any order.
+/// Sleeps for a random time, so that writes to devices that recover at the same time complete in any order.
 fn poll_delay() -> Sleep {
     Sleep::new(Duration::from_micros(1000 + below(20_000)))
 }

@@ -3,14 +3,14 @@
 //! | bytes | meaning |
 //! |---|---|
 //! | 8 | header, from the lowest bit: key length (6), value length or kind (7), optional-field flags (3), version (48) |
-//! | 0, 8 | key and value length, 4 bytes each, if either does not fit in the header |
-//! | 0, 2 | the version's upper 16 bits, in wide entries |
-//! | 0, 5, 8 | expiry: none, ms since [`EXPIRY_EPOCH_MS`], or Unix ms |
-//! | 0, 3 | access clock ([`AccessClock`]) |
+//! | 0 or 8 | key and value length, 4 bytes each, if either does not fit in the header |
+//! | 0 or 2 | the version's upper 16 bits; only in a *wide* entry, whose version or expiry needs 64 bits |
+//! | 0, 5 or 8 | expiry, if any: ms since [`EXPIRY_EPOCH_MS`] (5 bytes), or Unix ms in a wide entry (8 bytes) |
+//! | 0 or 3 | access clock ([`AccessClock`]), if any |
 //! | .. | key |
 //! | .. | value: a string's bytes, a minimal-length integer, or an 8-byte pointer |
 //!
-//! Numbers are little-endian, and nothing is aligned. A string of 32 bytes with a key of 16 takes 56.
+//! Numbers are little-endian, and nothing is aligned. A 16-byte key with a 32-byte string takes 56 bytes.
 
 mod clock;
 mod shape;
@@ -36,7 +36,7 @@ use shape::{
 pub struct EntryMeta {
     /// The log position of the last change.
     pub version: u64,
-    /// Unix ms; 0 = never.
+    /// The expiry, in Unix ms; 0 = never.
     pub expires_at_ms: u64,
     pub clock: Option<AccessClock>,
 }
@@ -181,9 +181,9 @@ impl Entry {
             let meta = self.view().meta();
             return self.reallocate(EntryMeta { version, ..meta });
         }
-        let folded = pack_version(version).to_le_bytes();
-        let (lower, upper) = folded.split_at(WORD_BYTES - 2);
-        // SAFETY: every entry has the lower part, and the shape says whether it has the upper one.
+        let packed = pack_version(version).to_le_bytes();
+        let (lower, upper) = packed.split_at(WORD_BYTES - 2);
+        // SAFETY: every entry stores the version's lower 48 bits, and the shape says whether it stores the upper 16.
         unsafe {
             self.put(2, lower);
             if shape.has(WIDE) {
@@ -240,7 +240,7 @@ impl Entry {
     /// Sets the value and the expiry.
     pub fn set(&mut self, value: Value, expires_at_ms: u64) -> isize {
         let before = self.view().allocated_bytes();
-        EncodedValue::encode_with(value, |body| self.set_body(body, expires_at_ms));
+        EncodedValue::encode_with(value, |body| self.set_encoded_value(body, expires_at_ms));
         size_delta(before, self.view().allocated_bytes())
     }
 
@@ -260,12 +260,12 @@ impl Entry {
         if shape.kind == HEAP_STRING && !shape.has(HAS_EXPIRY) && bytes.len() > INLINE_BYTES_MAX {
             self.text_mut().assign(bytes);
         } else {
-            self.set_body(&EncodedValue::from_string(string), 0);
+            self.set_encoded_value(&EncodedValue::from_string(string), 0);
         }
         size_delta(before, self.view().allocated_bytes())
     }
 
-    fn set_body(&mut self, body: &EncodedValue<'_>, expires_at_ms: u64) {
+    fn set_encoded_value(&mut self, body: &EncodedValue<'_>, expires_at_ms: u64) {
         let before = self.view().shape();
         let meta = EntryMeta {
             expires_at_ms,
@@ -298,7 +298,7 @@ impl Entry {
             let string = self.view().string().unwrap_or(StringRef::Bytes(b""));
             let text = Box::new(string.to_text());
             let expires_at_ms = self.view().expires_at_ms();
-            self.set_body(&EncodedValue::boxed(HEAP_STRING, text), expires_at_ms);
+            self.set_encoded_value(&EncodedValue::boxed(HEAP_STRING, text), expires_at_ms);
         }
         // SAFETY: the pointer is to a `Text` that the entry owns, and the result borrows the entry mutably.
         unsafe { &mut *self.view().heap_ptr::<Text>() }
@@ -334,7 +334,8 @@ impl Entry {
         (value, expires_at_ms)
     }
 
-    /// Takes an out-of-line value, leaving its stale pointer as inline bytes.
+    /// Takes ownership of an out-of-line value. The entry is left as an inline string that holds the stale pointer's
+    /// bytes, so it does not drop the value.
     #[inline]
     fn take_heap_value(&mut self) -> Option<Value> {
         let mut shape = self.view().shape();
@@ -352,7 +353,7 @@ impl Entry {
         Some(value)
     }
 
-    /// Makes a bitwise copy of the structure.
+    /// Makes a bitwise copy of a non-string value (a [`Structure`]).
     ///
     /// # Safety
     /// The value must be a structure, and only one of the two copies may be dropped.
@@ -371,7 +372,7 @@ impl Entry {
         }
     }
 
-    /// Reallocates the entry and its out-of-line value, each if its address `is_sparse`.
+    /// Reallocates the entry and its out-of-line value, each only if `is_sparse` returns true for its address.
     pub fn defrag(&mut self, is_sparse: impl Fn(*const u8) -> bool) -> isize {
         let before = self.view().allocated_bytes();
         let shape = self.view().shape();

@@ -1,4 +1,7 @@
 //! Layout of an entry's header word and inline values.
+//!
+//! An entry is *long* if its key or value length does not fit in the header word; both lengths then follow the word. It
+//! is *wide* if its version or expiry needs the full 64 bits.
 
 use std::alloc::Layout;
 use std::mem::MaybeUninit;
@@ -17,7 +20,7 @@ pub const EXPIRY_EPOCH_MS: u64 = 1_577_836_800_000;
 /// The size of the header word.
 pub const WORD_BYTES: usize = 8;
 
-// Value kinds. A structure's kind is `LIST` plus its `Type`.
+// Value kinds. The kind of a non-string value is `LIST` plus its `Type`.
 pub const INLINE_STRING: u8 = 0;
 pub const INTEGER: u8 = 1;
 /// A boxed [`Text`], for strings that are long or were changed in place.
@@ -35,7 +38,7 @@ pub const HAS_CLOCK: u8 = 2;
 /// The version and the expiry are stored at their full 64-bit width.
 pub const WIDE: u8 = 4;
 
-/// The total size of each combination of optional fields.
+/// The total size of the optional fields, indexed by the field flags.
 const FIELD_BYTES: [u8; 8] = [0, 5, 3, 8, 2, 10, 5, 13];
 
 /// The size of the clock, which directly precedes the key.
@@ -49,7 +52,8 @@ pub const VERSION_SHIFT: u32 = 16;
 /// The longest key whose length fits in the header word. For longer keys, both lengths follow the word.
 const KEY_SHORT_MAX: usize = (1 << KEY_BITS) - 1;
 
-// The header's 7-bit value code is an inline string's length, or an offset from one of these bases.
+// The header's 7-bit value code is one of: an inline string's length; `INTEGER_CODE` plus an integer's size minus 1;
+// `HEAP_CODE` plus an out-of-line value's kind minus `HEAP_STRING`; or `LONG_CODE` for a long entry.
 const INTEGER_CODE: usize = 112;
 const HEAP_CODE: usize = INTEGER_CODE + 8;
 const LONG_CODE: usize = (1 << VALUE_BITS) - 1;
@@ -176,8 +180,8 @@ impl EntryShape {
     }
 }
 
-/// Reorders the bits of a [`Version`] so that it fits in 48 bits if its log index is below 2^36 and its write number
-/// below 4096. [`unpack_version`] is the inverse.
+/// Reorders the bits of a [`Version`] so that it fits in 48 bits if its log index is below 2^36 and its write position
+/// within that log entry is below 4096. [`unpack_version`] is the inverse.
 #[inline]
 pub fn pack_version(version: u64) -> u64 {
     let (index, write) = (Version(version).index(), Version(version).write_position());
@@ -185,9 +189,9 @@ pub fn pack_version(version: u64) -> u64 {
 }
 
 #[inline]
-pub fn unpack_version(folded: u64) -> u64 {
-    let index = folded >> 12 & 0xF_FFFF_FFFF | folded >> 60 << 36;
-    Version::new(index, (folded >> 48 & 0xFFF) << 12 | folded & 0xFFF).0
+pub fn unpack_version(packed: u64) -> u64 {
+    let index = packed >> 12 & 0xF_FFFF_FFFF | packed >> 60 << 36;
+    Version::new(index, (packed >> 48 & 0xFFF) << 12 | packed & 0xFFF).0
 }
 
 /// Whether a version does not fit in the header word.
@@ -205,7 +209,8 @@ pub fn fields_for(expires_at_ms: u64, version: u64) -> u8 {
     expiry | if is_wide { WIDE } else { 0 }
 }
 
-/// A value's encoding in an entry. If it is a pointer, the entry that stores the bytes takes ownership.
+/// A value, encoded for storage in an entry. If the encoding is a pointer, the entry that stores it takes ownership of
+/// the value.
 pub struct EncodedValue<'b> {
     pub kind: u8,
     /// An integer, the address of a boxed value, or a pointer-sized collection.
@@ -279,7 +284,7 @@ impl<'b> EncodedValue<'b> {
     }
 }
 
-/// Whether a structure is a single pointer, stored inline. Others are boxed.
+/// Whether the value type `K` is a single pointer, which the entry stores directly. Other types are boxed.
 pub const fn is_inline<K: Structure>() -> bool {
     size_of::<K>() == WORD_BYTES && align_of::<K>() == 1
 }

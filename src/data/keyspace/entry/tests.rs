@@ -48,7 +48,7 @@ impl TestRng {
         times[self.below(7) as usize]
     }
 
-    /// A version that is narrow, or wide in its index or its write number.
+    /// A random version. Its log index and write position may each be too large for the header word.
     fn version(&mut self) -> u64 {
         let index = [7, (1 << 36) - 1, 1 << 36, (1 << 40) - 1][self.below(4) as usize];
         let write = [0, 4095, 4096, 0xFF_FFFF][self.below(4) as usize];

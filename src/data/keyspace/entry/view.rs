@@ -119,7 +119,7 @@ impl<'e> EntryRef<'e> {
         ptr::with_exposed_provenance_mut(u64::from_le_bytes(word) as usize)
     }
 
-    /// A pointer to the structure, which must be a `K`.
+    /// A pointer to the entry's value, which must be a `K`.
     #[inline]
     pub(super) fn structure_ptr<K: Structure>(self) -> *mut K {
         match is_inline::<K>() {

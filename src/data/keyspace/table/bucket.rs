@@ -2,8 +2,8 @@
 //!
 //! | bytes | meaning |
 //! |---|---|
-//! | 9 | a tag per slot, taken from the key's hash; 0: free |
-//! | 1 | count of entries that overflowed past this bucket; sticks at 255 |
+//! | 9 | a one-byte tag per slot, taken from the key's hash; 0 marks a free slot |
+//! | 1 | count of entries that overflowed past this bucket; saturates at 255 |
 //! | 54 | an entry address per slot, 6 bytes each |
 
 use std::marker::PhantomData;

@@ -7,7 +7,7 @@ use std::slice;
 
 use super::bucket::Bucket;
 
-/// Arrays of whole pages are page-aligned: only then does mimalloc use a class of exactly their size.
+/// Arrays of whole pages are page-aligned: only then does mimalloc use a size class of exactly their size.
 const PAGE_BYTES: usize = 4096;
 
 /// A fixed-size array of buckets.

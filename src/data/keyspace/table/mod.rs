@@ -2,13 +2,13 @@
 //!
 //! A directory of 2^depth slots points to segments of up to 2016 entries (`segment.rs`), made of cache-line buckets
 //! (`bucket.rs`). A full segment splits by the next hash bit, so growth pauses for about 40 microseconds, regardless of
-//! table size. Scans visit keys in hash order, which splits and merges preserve. A cursor is a position in that order,
-//! so a key that exists throughout a scan is visited exactly once.
+//! table size. Scans visit keys in hash order, which splits and merges preserve. A cursor is a position in that order
+//! (a *scan position*), so a key that exists throughout a scan is visited exactly once.
 //!
 //! Invariants
 //! - Buckets own their entries, so borrowing a bucket borrows its entries.
 //! - All entries of a segment share the first `depth` bits of their scan position.
-//! - A segment whose keys cannot be told apart by more bits grows beyond its size instead of splitting.
+//! - A segment whose keys collide in too many hash bits grows beyond the usual maximum size instead of splitting.
 
 mod bucket;
 mod buckets;
@@ -39,7 +39,8 @@ const DEPTH_MAX: u8 = 31;
 /// reach it.
 const SKEW_MAX: usize = 64;
 
-/// The number of top order bits that fit in a client's scan cursor. Entries that share them are returned together.
+/// The number of leading bits of a scan position that fit in a client's `SCAN` cursor. Entries that share these bits
+/// are returned by the same call.
 pub const SCAN_ORDER_BITS: u32 = 38;
 
 const _: () = assert!(SCAN_ORDER_BITS >= DEPTH_MAX as u32);
@@ -55,7 +56,7 @@ pub struct EntryPosition {
 pub struct Table {
     hasher: KeyHasher,
     depth: u8,
-    /// Segment indexes. Empty until the first insertion.
+    /// Maps the top `depth` bits of a scan position to an index into `segments`. Empty until the first insertion.
     directory: Vec<u32>,
     segments: Vec<Segment>,
     /// Indexes of segments freed by merges.
@@ -63,12 +64,12 @@ pub struct Table {
     /// The number of segments at the directory's depth. At zero, the directory can be halved.
     deepest_segment_count: usize,
     len: usize,
-    /// Bytes of all buckets.
+    /// The bytes allocated for the buckets of all segments.
     bucket_bytes: usize,
 }
 
 impl Table {
-    /// An empty table whose order is fixed by `seed`. Does not allocate.
+    /// An empty table whose scan order is fixed by `seed`. Does not allocate.
     pub fn new(seed: u64) -> Self {
         Table {
             hasher: KeyHasher::new(seed),
@@ -84,14 +85,15 @@ impl Table {
 
     /// Presizes an empty table, so that inserting `entries` entries needs no rehashing.
     pub fn reserve(&mut self, entries: usize) {
-        /// The average load at which a segment of each size rarely overflows.
-        const SPLIT_ENTRIES: usize = 1450;
-        const GROWN_ENTRIES: usize = 1950;
-        if !self.is_empty() || entries <= GROWN_ENTRIES {
+        /// The average entry counts at which a segment rarely overflows: with [`BUCKETS_AFTER_SPLIT`] buckets, and with
+        /// [`BUCKETS_BEFORE_SPLIT`] buckets.
+        const SMALL_SEGMENT_ENTRIES: usize = 1450;
+        const LARGE_SEGMENT_ENTRIES: usize = 1950;
+        if !self.is_empty() || entries <= LARGE_SEGMENT_ENTRIES {
             return;
         }
-        let count = entries.div_ceil(GROWN_ENTRIES).next_power_of_two();
-        let buckets = if entries / count <= SPLIT_ENTRIES {
+        let count = entries.div_ceil(LARGE_SEGMENT_ENTRIES).next_power_of_two();
+        let buckets = if entries / count <= SMALL_SEGMENT_ENTRIES {
             BUCKETS_AFTER_SPLIT
         } else {
             BUCKETS_BEFORE_SPLIT
@@ -105,7 +107,7 @@ impl Table {
         self.bucket_bytes = self.segments.iter().map(Segment::allocated_bytes).sum();
     }
 
-    /// Rebuilds a table for which far too much was reserved. O(entries).
+    /// Rebuilds the table if `reserve` allocated far more than its entries need. O(entries).
     pub fn shrink_to_fit(&mut self) {
         if self.segments.len() < 2 || self.len / self.segments.len() > MERGE_ENTRIES_MAX / 2 {
             return;
@@ -141,24 +143,24 @@ impl Table {
     }
 
     #[inline]
-    fn directory_index(&self, order: u64) -> usize {
-        // Two shifts: a depth of 0 would shift by 64.
-        (order >> 1 >> (63 - self.depth)) as usize
+    fn directory_index(&self, position: u64) -> usize {
+        // Two shifts, because a single shift by 64 would overflow at depth 0.
+        (position >> 1 >> (63 - self.depth)) as usize
     }
 
     #[inline]
-    fn segment_index(&self, order: u64) -> Option<u32> {
-        self.directory.get(self.directory_index(order)).copied()
+    fn segment_index(&self, position: u64) -> Option<u32> {
+        self.directory.get(self.directory_index(position)).copied()
     }
 
     #[inline]
-    fn segment(&self, order: u64) -> Option<&Segment> {
-        self.segments.get(self.segment_index(order)? as usize)
+    fn segment(&self, position: u64) -> Option<&Segment> {
+        self.segments.get(self.segment_index(position)? as usize)
     }
 
     #[inline]
-    fn segment_mut(&mut self, order: u64) -> Option<&mut Segment> {
-        let segment_index = self.segment_index(order)?;
+    fn segment_mut(&mut self, position: u64) -> Option<&mut Segment> {
+        let segment_index = self.segment_index(position)?;
         self.segments.get_mut(segment_index as usize)
     }
 
@@ -217,7 +219,7 @@ impl Table {
         }
     }
 
-    /// Prefetches the home bucket of `hash`. O(1).
+    /// Prefetches the home bucket of `hash`, where probing starts. O(1).
     #[inline]
     pub fn prefetch_bucket(&self, hash: Hash64) {
         if let Some(segment) = self.segment(hash.scan_position()) {
@@ -350,7 +352,7 @@ impl Table {
         start..start + width
     }
 
-    /// Joins the segment of `hash` with its sibling when both are nearly empty.
+    /// Merges the segment of `hash` with its sibling when both are nearly empty.
     fn merge(&mut self, hash: Hash64) {
         let target = self.directory[self.directory_index(hash.scan_position())];
         let depth = self.segments[target as usize].depth;
@@ -425,7 +427,7 @@ impl Table {
         0
     }
 
-    /// Mutably visits the entries whose order is in `first..=last`.
+    /// Mutably visits the entries whose scan position is in `first..=last`.
     ///
     /// O(entries + a segment's size at either end).
     pub fn for_each_between(

@@ -9,11 +9,11 @@ use super::bucket::{BUCKET_SLOTS, Bucket, OccupiedSlot};
 use super::buckets::Buckets;
 use super::hash::{Hash64, KeyHasher};
 
-/// The buckets of a segment after a split: 12 KB.
+/// The bucket count of a segment after a split (12 KB).
 pub const BUCKETS_AFTER_SPLIT: usize = 192;
 
-/// The size at which a full segment splits instead of growing: 16 KB. The growth step from [`BUCKETS_AFTER_SPLIT`] to
-/// this size keeps the table at least half full.
+/// The bucket count (16 KB) at which a full segment splits instead of growing. The growth step from
+/// [`BUCKETS_AFTER_SPLIT`] to this size keeps the table at least half full.
 pub const BUCKETS_BEFORE_SPLIT: usize = 256;
 
 /// The longest probe sequence. A segment grows if an insertion would exceed it.
@@ -69,10 +69,10 @@ impl Segment {
         self.buckets.len() < BUCKETS_BEFORE_SPLIT
     }
 
-    /// The index of the home bucket of `order`. Buckets divide the segment's range evenly.
+    /// The index of the home bucket of a scan position. Buckets divide the segment's range evenly.
     #[inline]
-    fn home_index(&self, order: u64) -> usize {
-        let within = u128::from(order << self.depth);
+    fn home_index(&self, position: u64) -> usize {
+        let within = u128::from(position << self.depth);
         ((within * self.buckets.len() as u128) >> 64) as usize
     }
 
@@ -84,7 +84,7 @@ impl Segment {
         }
     }
 
-    /// An oversized segment cannot split, so it may probe all its buckets.
+    /// The most buckets that an insertion probes. An oversized segment cannot split, so it may probe all its buckets.
     #[inline]
     fn probe_limit(&self) -> usize {
         match self.buckets.len() {
@@ -131,10 +131,10 @@ impl Segment {
         &self.buckets[self.home_index(hash.scan_position())]
     }
 
-    /// The buckets from the home bucket of `order` to the end.
-    pub fn buckets_from(&self, order: u64) -> &[Bucket] {
+    /// The buckets from the home bucket of a scan position to the end of the segment.
+    pub fn buckets_from(&self, position: u64) -> &[Bucket] {
         self.buckets
-            .get(self.home_index(order)..)
+            .get(self.home_index(position)..)
             .unwrap_or_default()
     }
 
@@ -260,9 +260,9 @@ impl Segment {
         self.entries().nth(nth)
     }
 
-    /// Visits the entries whose order is in `first..=last`, which must be within this segment's range.
+    /// Visits the entries whose scan position is in `first..=last`, which must be within this segment's range.
     ///
-    /// O(entries + those of a few buckets more).
+    /// O(entries in the range + a few buckets).
     pub fn for_each_between<'s>(
         &'s self,
         (first, last): (u64, u64),

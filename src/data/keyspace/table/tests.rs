@@ -24,7 +24,7 @@ fn table_matches_a_model_while_growing_and_shrinking() {
             .wrapping_add(1442695040888963407);
         let key = format!("key:{}", (state >> 33) % 20_000);
         let hash = table.hash(key.as_bytes());
-        // Grows in the first half, shrinks in the second.
+        // The table grows for 30,000 steps, then shrinks.
         if (state >> 20) % 10 < if step < 30_000 { 8 } else { 0 } {
             assert_eq!(
                 table.get(hash, key.as_bytes()).is_some(),
@@ -42,8 +42,8 @@ fn table_matches_a_model_while_growing_and_shrinking() {
         assert_eq!(table.len(), model.len());
     }
     assert_eq!(table.iter().count(), model.len());
-    assert!(!table.free_segments.is_empty(), "segments merge");
-    check_bytes(&table);
+    assert!(!table.free_segments.is_empty(), "no segments were merged");
+    check_memory_accounting(&table);
 }
 
 /// Includes a table that has shrunk from a much larger size.
@@ -87,7 +87,7 @@ fn a_scan_visits_stable_keys_exactly_once() {
                     .entry(String::from_utf8(entry.key().to_vec()).unwrap())
                     .or_default() += 1;
             });
-            // The table grows, then shrinks, under the scan.
+            // The table grows, then shrinks, during the scan.
             if calls < 300 {
                 (0..40).for_each(|n| insert(&mut table, &format!("new:{calls}:{n}")));
             } else {
@@ -109,7 +109,7 @@ fn a_scan_visits_stable_keys_exactly_once() {
     }
 }
 
-fn check_bytes(table: &Table) {
+fn check_memory_accounting(table: &Table) {
     let counted: usize = table.segments.iter().map(Segment::allocated_bytes).sum();
     assert_eq!(table.bucket_bytes, counted);
 }
@@ -131,12 +131,12 @@ fn memory_is_proportional_to_the_entry_count() {
             );
         }
     }
-    check_bytes(&table);
+    check_memory_accounting(&table);
     for (index, key) in keys.iter().enumerate() {
         let hash = table.hash(key.as_bytes());
         assert!(table.remove(hash, key.as_bytes()).is_some());
         if index % 10_000 == 0 {
-            check_bytes(&table);
+            check_memory_accounting(&table);
         }
     }
     assert!(
@@ -160,7 +160,7 @@ fn colliding_keys_do_not_loop_or_blow_up_the_directory() {
         "{}",
         table.directory.len()
     );
-    check_bytes(&table);
+    check_memory_accounting(&table);
     let (mut seen, mut cursor) = (HashSet::new(), 0);
     loop {
         cursor = table.scan(cursor, 10, |entry| {

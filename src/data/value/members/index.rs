@@ -1,4 +1,4 @@
-//! A hash index from member names to their positions in the sequence.
+//! A hash index from member names to their positions in the collection's member order.
 //!
 //! Resizing is incremental: each change rehashes the members of one home bucket (the bucket that a hash maps to, before
 //! probing), in order. The mapping is monotonic, so a hash alone determines whether its member is in the old or the new
@@ -168,7 +168,7 @@ impl Table {
     }
 }
 
-/// A member's slot in the index, and its position in the sequence.
+/// A member's slot in the index, and its position in the member order.
 #[derive(Debug, Clone, Copy)]
 pub struct IndexSlot {
     bucket: usize,
@@ -268,7 +268,7 @@ impl Index {
 
     #[cold]
     fn resize(&mut self, home_buckets: usize, hash_of: &impl Fn(u32) -> u64) {
-        // At most one step is left: a rehash finishes before the new table needs resizing.
+        // Finish the previous rehash. At most one step of it is left by the time the new table needs resizing.
         while self.rehash_cursor < self.old_table.home_buckets {
             self.rehash_bucket(hash_of);
         }

@@ -15,9 +15,9 @@ use index::{Index, IndexSlot};
 use paged_vec::PagedVec;
 pub(super) use record::{NamePtr, Record};
 
-/// Byte strings, with a value each if `PAIRS`. Their order is the order of insertion, except that a
-/// removal puts the last member into the gap. Equal histories give equal orders; look-up, insertion and
-/// removal are O(1), and so is reaching a member by its index.
+/// A set of byte strings (names), each with a value if `PAIRS` is true. Members are in insertion order, except that a
+/// removal moves the last member into the gap. So the same operations always give the same order. Lookup, insertion,
+/// removal and access by index are O(1).
 #[derive(Debug, Clone)]
 pub(super) struct Members<const PAIRS: bool> {
     records: PagedVec<Record<PAIRS>>,

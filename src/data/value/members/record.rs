@@ -11,14 +11,14 @@ use crate::rt::memory::prefetch;
 /// A length of at least this value is stored in 4 extra bytes.
 const LONG_LEN_MARKER: usize = 255;
 
-/// A name and, if `PAIRS`, a value, in one allocation with a thin pointer.
+/// A member's name and, if `PAIRS` is true, its value, in one allocation with a thin pointer.
 ///
 /// | bytes | meaning |
 /// |---|---|
-/// | 1 | length of the name; 255: use the 4-byte length |
-/// | 0 / 1 | length of the value; 255: use the 4-byte length |
-/// | 0 / 4 | length of the name, little-endian |
-/// | 0 / 4 | length of the value, little-endian |
+/// | 1 | length of the name, or 255 if it is stored in 4 bytes below |
+/// | 0 or 1 | only if `PAIRS`: length of the value, or 255 if it is stored in 4 bytes below |
+/// | 0 or 4 | length of a long name, little-endian |
+/// | 0 or 4 | length of a long value, little-endian |
 /// | .. | name, then value |
 #[repr(transparent)]
 pub struct Record<const PAIRS: bool>(NonNull<u8>);
@@ -54,7 +54,7 @@ impl<const PAIRS: bool> Record<PAIRS> {
     /// `value` must be empty unless `PAIRS`.
     pub fn new(name: &[u8], value: &[u8]) -> Self {
         let span = Span::new::<PAIRS>(name.len(), value.len());
-        // SAFETY: a record has at least one byte, and its name and value were slices.
+        // SAFETY: the size is non-zero, and cannot overflow because the name and value are existing slices.
         let memory = unsafe { alloc(layout(span.end)) };
         let Some(start) = NonNull::new(memory) else {
             handle_alloc_error(layout(span.end))

@@ -15,14 +15,14 @@ use super::elements::ElementBuffer;
 ///
 /// | bytes | meaning |
 /// |---|---|
-/// | 1 | tag: 0 for the packed encoding, see `thin.rs` |
-/// | 1 | flags, defined by the owner |
-/// | 2 | count, maintained by the owner |
-/// | 2 | length of the bytes |
+/// | 1 | tag: always 0, which distinguishes a block from a large collection (`thin.rs`) |
+/// | 1 | flags, defined by the collection type that owns the block |
+/// | 2 | element count, maintained by that collection |
+/// | 2 | length of the content |
 /// | 2 | size of the allocation |
-/// | .. | the bytes |
+/// | .. | content |
 ///
-/// The pointer has an alignment of 1, so it can be stored within packed bytes.
+/// The pointer has an alignment of 1, so it can be stored at any offset of a keyspace entry.
 #[repr(C, packed)]
 pub struct Block(NonNull<u8>);
 
@@ -128,7 +128,7 @@ impl Block {
         let inserted: usize = parts.iter().map(|part| part.len()).sum();
         let tail = len - offset - removed;
         let new_len = offset + inserted + tail;
-        assert!(new_len <= BYTES_MAX, "a packed collection is small");
+        assert!(new_len <= BYTES_MAX, "a block exceeds its size limit");
         let (capacity, needed) = (header.capacity as usize, Self::HEADER_BYTES + new_len);
         let old = self.0;
         let mut new_capacity = capacity;

@@ -1,9 +1,9 @@
 //! Byte strings packed consecutively, traversable in both directions.
 //!
-//! An element is a header, its bytes and a trailer. The header is the length: one byte below 64; two bytes below 4096,
-//! big-endian with 64 added to the first; otherwise 128 and 4 little-endian bytes. The trailer is the combined length
-//! of header and bytes, as a varint that is read backwards: 7 bits per byte, with the top bit set if another byte
-//! precedes.
+//! An element is a header, its bytes and a trailer. The header encodes the length. A length below 64 takes one byte.
+//! One below 4096 takes two, big-endian, with 64 added to the first byte. Any other is the byte 128 followed by a
+//! little-endian `u32`. The trailer is the combined length of header and bytes, as a varint that is read backwards: 7
+//! bits per byte, with the top bit set if another byte precedes.
 //!
 //! A string has the same size as in a Redis listpack, so the same byte limits apply.
 

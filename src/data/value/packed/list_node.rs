@@ -32,7 +32,7 @@ impl ListNode {
         }
     }
 
-    /// Whether `needed` bytes more fit at an end.
+    /// Whether `needed` more bytes fit at `end` without moving any element.
     #[inline]
     pub fn fits_at(&self, end: End, needed: usize) -> bool {
         match end {

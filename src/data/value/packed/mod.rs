@@ -1,8 +1,8 @@
 //! Small collections, packed into one allocation with a thin pointer.
 //!
 //! A [`Thin`] points to a packed [`Block`] or to a boxed large representation; the first byte distinguishes them. The
-//! choice depends on a collection's history, and affects only speed and memory: order, reported encoding and serialized
-//! bytes are the same in both.
+//! choice depends on a collection's history, and affects only speed and memory: member order, `OBJECT ENCODING` and
+//! serialized bytes are the same in both.
 //!
 //! The collection types and their large forms are in `hash`, `set`, `list` and `zset`.
 

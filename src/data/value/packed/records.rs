@@ -1,4 +1,5 @@
-//! Names, optionally with values, packed into a block in insertion order.
+//! The members of a small set, hash or sorted set, packed into a block in insertion order. Each has a name and, if
+//! `PAIRS` is true, a value.
 //!
 //! | bytes | meaning |
 //! |---|---|
@@ -141,7 +142,7 @@ pub fn find<const PAIRS: bool>(block: &Block, name: &[u8]) -> Option<RecordLocat
     None
 }
 
-/// Checks the last byte first, since names often share their prefix and length.
+/// Compares two names, last byte first, since names often share their prefix and length.
 #[inline]
 fn is_equal(found: &[u8], name: &[u8]) -> bool {
     found.len() == name.len() && found.last() == name.last() && found == name
@@ -196,7 +197,7 @@ pub fn locate<const PAIRS: bool>(block: &Block, index: usize) -> Option<RecordLo
     Some(RecordLocation { index, span })
 }
 
-/// The value of a member that was found.
+/// The value of the member at this location.
 #[inline]
 pub fn value(block: &Block, found: RecordLocation) -> &[u8] {
     &block.bytes()[index_bytes(block.count())..][found.span.value_start..found.span.end]
@@ -226,7 +227,7 @@ pub fn insert<const PAIRS: bool>(
     }
 }
 
-/// The length of the current tail, and the bytes that replace it.
+/// A change to the tail, the caller's bytes after the records: its current length, and the bytes that replace it.
 pub type Tail<'t> = (usize, &'t [u8]);
 
 /// For blocks without a tail.

@@ -1,5 +1,5 @@
-//! A packed sorted set: member-score [`records`] in insertion order, followed by one byte per member that lists their
-//! indexes sorted by score, then name.
+//! A packed sorted set: member-score [`records`] in insertion order, followed by the rank order: the members' indexes,
+//! one byte each, sorted by score and then by name.
 //!
 //! An integer score takes 1 to 6 bytes if it fits; any other takes 8.
 
@@ -50,12 +50,12 @@ fn unpack_score(bytes: &[u8]) -> f64 {
 
 /// The member indexes, sorted by rank.
 #[inline]
-fn order(block: &Block) -> &[u8] {
+fn rank_order(block: &Block) -> &[u8] {
     let bytes = block.bytes();
     &bytes[bytes.len() - block.count()..]
 }
 
-fn order_mut(block: &mut Block) -> &mut [u8] {
+fn rank_order_mut(block: &mut Block) -> &mut [u8] {
     let count = block.count();
     let bytes = block.bytes_mut();
     let start = bytes.len() - count;
@@ -91,7 +91,7 @@ pub fn partition_point(block: &Block, before: impl Fn(&[u8], f64) -> bool) -> us
             .count();
     }
     let numbered = RandomAccess::<true>::new(block);
-    order(block).partition_point(|index| {
+    rank_order(block).partition_point(|index| {
         let (member, score) = numbered.get(*index as usize);
         before(member, unpack_score(score))
     })
@@ -112,7 +112,7 @@ pub fn rank(block: &Block, member: &[u8]) -> Option<(usize, f64)> {
 }
 
 fn rank_of_index(block: &Block, index: usize) -> Option<usize> {
-    memchr::memchr(index as u8, order(block))
+    memchr::memchr(index as u8, rank_order(block))
 }
 
 /// Members and scores of the ranks `start..end`, which must be in range.
@@ -122,7 +122,7 @@ pub fn range(
     end: usize,
 ) -> impl DoubleEndedIterator<Item = (&[u8], f64)> {
     let members = RandomAccess::<true>::new(block);
-    order(block)[start..end].iter().map(move |index| {
+    rank_order(block)[start..end].iter().map(move |index| {
         let (member, score) = members.get(*index as usize);
         (member, unpack_score(score))
     })
@@ -133,7 +133,7 @@ pub fn insert(block: &mut Block, member: &[u8], score: f64) -> Result<Option<f64
     let packed = PackedScore::new(score);
     let Some(found) = records::find::<true>(block, member) else {
         let (rank, count) = (rank_of(block, member, score), block.count());
-        let (before, after) = order(block).split_at(rank);
+        let (before, after) = rank_order(block).split_at(rank);
         let mut order = [0; PACKED_MEMBERS_MAX + 1];
         order[..rank].copy_from_slice(before);
         order[rank] = count as u8;
@@ -152,9 +152,9 @@ pub fn insert(block: &mut Block, member: &[u8], score: f64) -> Result<Option<f64
     records::replace::<true>(block, member, found, packed.bytes())?;
     // If the member moves up, the new rank includes the member itself.
     if new > old {
-        order_mut(block)[old..new].rotate_left(1);
+        rank_order_mut(block)[old..new].rotate_left(1);
     } else {
-        order_mut(block)[new..=old].rotate_right(1);
+        rank_order_mut(block)[new..=old].rotate_right(1);
     }
     Ok(Some(before))
 }
@@ -170,7 +170,7 @@ pub fn remove(block: &mut Block, member: &[u8]) -> Option<f64> {
 
 /// Removes the member at `rank`.
 pub fn remove_at(block: &mut Block, rank: usize) {
-    let index = order(block).get(rank).copied();
+    let index = rank_order(block).get(rank).copied();
     let found = index.and_then(|index| records::locate::<true>(block, index as usize));
     if let Some(found) = found {
         remove_found(block, found, rank);
@@ -180,7 +180,7 @@ pub fn remove_at(block: &mut Block, rank: usize) {
 fn remove_found(block: &mut Block, found: records::RecordLocation, rank: usize) {
     let last = block.count() - 1;
     let mut order = [0; PACKED_MEMBERS_MAX];
-    order[..=last].copy_from_slice(self::order(block));
+    order[..=last].copy_from_slice(rank_order(block));
     order.copy_within(rank + 1..=last, rank);
     // The last member takes the removed member's index.
     if let Some(position) = memchr::memchr(last as u8, &order[..last]) {

@@ -80,7 +80,7 @@ impl<L> Thin<L> {
         }
     }
 
-    /// Reallocates a packed block if its address `is_sparse`. A large form is not moved.
+    /// Reallocates a packed block if `is_sparse` returns true for its address. A large form is not moved.
     pub fn defrag(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
         if is_sparse(self.0.as_ptr())
             && let ViewMut::Packed(block) = self.view_mut()

@@ -1,14 +1,14 @@
 //! Stream blocks: consecutive entries packed into one allocation.
 //!
-//! Each entry is a record, packed as in `packed.rs`:
+//! Each entry is a record of varints and length-prefixed strings (`packed.rs`):
 //!
 //! | part | meaning |
 //! |---|---|
-//! | length | bytes of what follows |
+//! | length | the size of the rest of the record |
 //! | header | bit 0: deleted; other bits: block offset of the field names, or 0 if they are in this record |
 //! | ms | the id's time, minus that of the block's first id |
-//! | seq | the id's sequence number; minus that of the block's first id if ms is 0 |
-//! | names | only if the offset is 0: total length, then each name |
+//! | seq | the id's sequence number; if the `ms` part is 0, minus that of the block's first id |
+//! | names | only if the header's offset is 0: the total size of the field names, then each name |
 //! | values | each value |
 //!
 //! Entries with the same fields thus share one list of names. Deletion sets a flag, and [`Block::compact`] drops
@@ -25,7 +25,7 @@ use super::packed::{
     encoded_string_len, iter_strings, put_string, put_varint, take_string, take_varint, varint_len,
 };
 
-/// The number of name lists per block that new entries can share.
+/// The number of field name lists per block that new entries can refer to instead of repeating them.
 const NAME_LISTS_MAX: usize = 8;
 
 /// A record's maximum overhead, excluding names and values.
@@ -62,7 +62,7 @@ pub(super) struct Block {
     pub live_count: u32,
     /// The number of records flagged as deleted.
     deleted_count: u32,
-    /// The cached offsets of the first name lists; 0 for unused slots.
+    /// The offsets of the block's first field name lists, which new entries can share; 0 for unused slots.
     name_list_offsets: [u16; NAME_LISTS_MAX],
 }
 

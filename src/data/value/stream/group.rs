@@ -1,7 +1,7 @@
 //! A consumer group and its pending entries list (PEL).
 //!
-//! A pending entry is a 32-byte record, sorted by id; its consumer also lists the id. Records refer to consumers by
-//! number. These numbers are internal and may differ between replicas.
+//! A pending entry is a 32-byte record, sorted by id; its consumer also keeps the id in an index of its own. Records
+//! refer to consumers by number. These numbers are internal and may differ between replicas.
 //!
 //! An entry that `XNACK` has released is pending without a consumer, and is claimed before all others. A
 //! delivery count that does not fit into a record's 32 bits is kept in a map beside the records.
@@ -52,7 +52,7 @@ impl PendingEntry {
 #[derive(Debug, Clone, Copy)]
 struct PendingRecord {
     id: StreamId,
-    /// The delivery time, or the key in [`ConsumerGroup::released`] of a released entry.
+    /// The delivery time or, for a released entry, its key in [`ConsumerGroup::released`].
     time_or_sequence: u64,
     /// `u32::MAX` if the count is in [`ConsumerGroup::wide_counts`].
     delivery_count: u32,
@@ -123,12 +123,12 @@ impl ConsumerGroup {
         self.pending.len()
     }
 
-    /// The pending entries from this id on.
+    /// The pending entries with an id of at least `id`.
     pub fn pending_from(&self, id: StreamId) -> impl Iterator<Item = PendingEntry> {
         self.pending.iter_from(id).map(|stored| self.unpack(stored))
     }
 
-    /// One consumer's pending entries from `id` on.
+    /// One consumer's pending entries with an id of at least `id`.
     pub fn pending_of(
         &self,
         consumer: &Consumer,
@@ -290,7 +290,8 @@ impl ConsumerGroup {
         }
     }
 
-    /// Removes a record from the secondary indexes. Its consumer keeps the id if it is also the `next` owner.
+    /// Removes a record from the secondary indexes. If `next`, the entry's new consumer, is the same as the old one,
+    /// the id stays in that consumer's index.
     fn unlink(&mut self, stored: PendingRecord, next: Option<u32>) {
         if stored.delivery_count == u32::MAX {
             self.wide_counts.remove(&stored.id);

@@ -5,13 +5,13 @@ use std::ops::Range;
 use super::group::{ConsumerGroup, PendingEntry};
 use super::{Idempotency, Stream, StreamId};
 
-/// Candidates examined per entry to claim, since some may have been deleted.
+/// The number of pending entries examined for each one to be claimed, since some may have been deleted from the stream.
 const CANDIDATES_PER_CLAIM: usize = 10;
 
 /// The version of consumer group behaviour. A log entry is replayed with the version that it was written under.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StreamRules {
-    /// Cluster version 1: lag as in Redis 7.2, and delivery counts of 32 bits.
+    /// Cluster version 1: consumer group lag as in Redis 7.2, and delivery counts of 32 bits.
     V1,
     /// From cluster version 2 on: lag and delivery counts as in Redis 8.8.
     V2,
@@ -37,7 +37,7 @@ pub struct Claim<'c> {
     pub idle_ms_min: u64,
     /// The delivery time to set.
     pub delivered_ms: u64,
-    /// The delivery count to set; `None` continues the previous count.
+    /// The delivery count to set. With `None`, the previous count is kept or incremented (`counts_delivery`).
     pub delivery_count: Option<u64>,
     /// Whether the claim increments the delivery count.
     pub counts_delivery: bool,
@@ -185,8 +185,8 @@ impl Stream {
         }
     }
 
-    /// The number of parts that replica comparison can sample separately: groups, consumers, pending entries and
-    /// producers' messages.
+    /// The number of parts that the replica digest check (`sample.rs`) can sample separately: groups, consumers,
+    /// pending entries and producers' messages.
     pub(in crate::data::value) fn group_part_count(&self) -> usize {
         let messages = self.idempotency().map_or(0, Idempotency::part_count);
         self.groups

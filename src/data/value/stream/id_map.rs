@@ -1,7 +1,7 @@
 //! Records sorted by id, stored in a deque of pages.
 //!
-//! Ids are mostly inserted and removed in order, so all pages but the first and last are full. Otherwise, small
-//! neighbouring pages are merged.
+//! Ids are mostly inserted and removed in order, which keeps all pages but the first and last full. After removals out
+//! of order, small neighbouring pages are merged.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -156,7 +156,7 @@ impl<R: Record> IdMap<R> {
         records.copied()
     }
 
-    /// The records from `id` on. O(log n) to the first.
+    /// The records from `id` on. Finding the first is O(log n).
     pub fn iter_from(&self, id: StreamId) -> impl Iterator<Item = R> {
         let (page_index, index) = self.find(id).unwrap_or_else(|index| index);
         let first = self.pages.get(page_index);

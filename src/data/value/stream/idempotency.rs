@@ -6,7 +6,7 @@
 //! Invariants
 //! - A producer's messages are dropped in arrival order: when they exceed the window's size, or when the time in the
 //!   entry id is older than the window's duration.
-//! - No clock is read here. Expired messages stay in memory until a write passes its log time to
+//! - No clock is read here. Expired messages stay in memory until a write passes its log entry's timestamp to
 //!   [`Idempotency::expire`], and reads leave them out.
 //! - Every producer has at least one message and a non-empty name.
 
@@ -41,7 +41,7 @@ pub struct Idempotency {
     /// The producers, ordered by the time of their oldest message.
     by_age: BTreeSet<(u64, Arc<[u8]>)>,
     message_count: usize,
-    /// Bytes of all producers' names and iids.
+    /// The total length of all producers' names and iids.
     name_bytes: usize,
 }
 
@@ -106,7 +106,7 @@ impl Idempotency {
     /// # Panics
     /// The producer's name is empty. Callers must check that.
     pub fn record(&mut self, producer: &[u8], iid: &[u8], id: StreamId) {
-        assert!(!producer.is_empty(), "a producer has a name");
+        assert!(!producer.is_empty(), "the producer's name is empty");
         let (name, mut producer) = self.take_producer(producer);
         let iid: Arc<[u8]> = iid.into();
         if producer.by_iid.insert(iid.clone(), id).is_some() {

@@ -51,8 +51,8 @@ impl Stream {
         read
     }
 
-    /// Counts an entry that a group of Redis 7.0 or 7.2 has read. Those versions replicate the delivery, but not
-    /// `entries-read`, so this repeats their calculation.
+    /// Advances a group's `entries-read` for a delivery replicated from a Redis 7.0 or 7.2 primary. Those versions do
+    /// not replicate `entries-read`, so this repeats their calculation.
     pub fn count_replicated_read(&mut self, name: &[u8], id: StreamId) {
         if let Some(group) = self.group(name).filter(|group| id > group.last_id) {
             let read = self.entries_read_after(group, &[id], StreamRules::V1);

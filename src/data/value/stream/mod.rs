@@ -50,13 +50,13 @@ pub use trim::{ReferencePolicy, Trim, TrimPlan, TrimThreshold};
 pub struct Stream {
     blocks: VecDeque<Block>,
     len: usize,
-    /// Bytes of all blocks' entries.
+    /// The total encoded size of the entries in all blocks.
     entry_bytes: usize,
     last_id: StreamId,
     max_deleted_id: StreamId,
     entries_added: u64,
     groups: BTreeMap<Box<[u8]>, ConsumerGroup>,
-    /// Bytes of all groups.
+    /// The memory used by all consumer groups.
     group_bytes: usize,
     /// `None` while the stream has the default deduplication window and has never had an idempotent producer.
     idempotency: Option<Box<Idempotency>>,
@@ -84,7 +84,8 @@ impl Stream {
         self.idempotency = (!idempotency.is_default()).then(|| Box::new(idempotency));
     }
 
-    /// Frees the producers' messages that have expired by this log time.
+    /// Frees the idempotent producers' messages that have expired by `now_ms`, the timestamp of the log entry being
+    /// applied.
     #[inline]
     pub fn expire_messages(&mut self, now_ms: u64) {
         if let Some(idempotency) = &mut self.idempotency {
@@ -140,7 +141,7 @@ impl Stream {
         fields: impl Iterator<Item = (&'f [u8], &'f [u8])> + Clone,
         limits: &EncodingLimits,
     ) {
-        assert!(id > self.last_id, "ids only grow");
+        assert!(id > self.last_id, "stream ids must increase");
         let strings = fields.clone().flat_map(|(name, value)| [name, value]);
         let field_bytes = strings.map(encoded_string_len).sum();
         let last = self.blocks.back();
@@ -183,7 +184,7 @@ impl Stream {
         true
     }
 
-    /// The entries from `from` up to `to`, both included. O(log n + entries of a block) to the first.
+    /// The entries from `from` up to `to`, both included. Finding the first is O(log n + entries of a block).
     pub fn range(&self, from: StreamId, to: StreamId) -> impl Iterator<Item = StreamEntry<'_>> {
         let blocks = self.blocks.range(self.block_index_of(from)..);
         let entries = blocks.flat_map(Block::entries);
@@ -245,7 +246,7 @@ impl Stream {
             self.entry_bytes -= block.byte_len();
             self.blocks.remove(block_index);
         } else if block.is_sparse() && block_index + 1 < self.blocks.len() {
-            // The last block keeps its deleted entries, since they count towards its limit.
+            // The last block keeps its deleted entries, since they count towards the block's entry and size limits.
             self.update_block(block_index, Block::compact);
         }
     }
@@ -303,7 +304,7 @@ impl Stream {
     }
 
     /// Like [`Stream::read_image`], for a stream that was serialized with its idempotency state.
-    pub(super) fn read_idempotent_image(
+    pub(super) fn deserialize_with_idempotency(
         reader: &mut ImageReader<'_>,
     ) -> Result<Stream, ImageError> {
         let mut stream = Stream::read_image(reader)?;

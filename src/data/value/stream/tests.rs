@@ -34,13 +34,13 @@ fn pairs(fields: &Fields) -> impl Iterator<Item = (&[u8], &[u8])> + Clone {
 }
 
 fn serialize(stream: &Stream) -> Vec<u8> {
-    let mut image = Vec::new();
-    stream.write_image(&mut image);
-    image
+    let mut serialized = Vec::new();
+    stream.write_image(&mut serialized);
+    serialized
 }
 
-fn deserialize(image: &[u8]) -> Result<Stream, ImageError> {
-    let mut reader = ImageReader::new(image);
+fn deserialize(serialized: &[u8]) -> Result<Stream, ImageError> {
+    let mut reader = ImageReader::new(serialized);
     let stream = Stream::read_image(&mut reader)?;
     assert!(reader.rest().is_empty());
     Ok(stream)
@@ -216,9 +216,9 @@ fn stream_matches_a_vector_model() {
                 model.check(&mut rng, &streams[step % 20 / 10]);
             }
             if step % 100 == 0 {
-                let image = serialize(&streams[0]);
-                assert_eq!(image, serialize(&streams[1]), "seed {seed}");
-                streams[1] = deserialize(&image).unwrap();
+                let serialized = serialize(&streams[0]);
+                assert_eq!(serialized, serialize(&streams[1]), "seed {seed}");
+                streams[1] = deserialize(&serialized).unwrap();
             }
         }
     }
@@ -301,9 +301,9 @@ fn group_matches_a_map_model() {
             }
             if step % 150 == 0 {
                 check_group(streams[1].group(b"g").unwrap(), &expected);
-                let image = serialize(&streams[0]);
-                assert_eq!(image, serialize(&streams[1]), "seed {seed}");
-                streams[1] = deserialize(&image).unwrap();
+                let serialized = serialize(&streams[0]);
+                assert_eq!(serialized, serialize(&streams[1]), "seed {seed}");
+                streams[1] = deserialize(&serialized).unwrap();
                 let bytes: usize = streams[0].groups().map(|(_, one)| one.heap_bytes()).sum();
                 assert!(streams[0].group_bytes >= bytes);
             }
@@ -314,10 +314,10 @@ fn group_matches_a_map_model() {
     }
 }
 
-/// Redis needs about 170 bytes.
+/// For comparison, Redis needs about 170 bytes per pending entry.
 #[test]
 fn a_pending_entry_takes_under_60_bytes() {
-    let mut stream = job_events(200_000);
+    let mut stream = job_event_stream(200_000);
     stream.put_group(b"g", ConsumerGroup::new(StreamId::MIN, Some(0)));
     let before = stream.heap_bytes();
     for n in 0..200_000 / 10 {
@@ -334,7 +334,7 @@ fn a_pending_entry_takes_under_60_bytes() {
     assert!((48..60).contains(&bytes_per_entry), "{bytes_per_entry}");
 }
 
-fn job_events(count: u64) -> Stream {
+fn job_event_stream(count: u64) -> Stream {
     let mut stream = Stream::default();
     for n in 1..=count {
         let (job, prev) = (n.to_string(), ["waiting", "active"][n as usize % 2]);
@@ -350,8 +350,8 @@ fn job_events(count: u64) -> Stream {
 }
 
 #[test]
-fn names_are_stored_once_and_memory_shrinks() {
-    let mut stream = job_events(50_000);
+fn field_names_are_shared_and_trimming_and_deleting_free_memory() {
+    let mut stream = job_event_stream(50_000);
     let full = stream.heap_bytes();
     // The values take 9 + 5 + 7 bytes, plus 8 for lengths and other overhead.
     assert!(full / 50_000 <= 30, "{full}");
@@ -387,7 +387,7 @@ fn names_are_stored_once_and_memory_shrinks() {
 #[test]
 fn a_corrupted_serialized_stream_is_rejected_or_loads_consistently() {
     let mut rng = TestRng(1);
-    let mut stream = job_events(150);
+    let mut stream = job_event_stream(150);
     for n in 1..50 {
         assert!(stream.delete(id(1_700_000_000_000 + 21 * n, 0)));
     }
@@ -404,10 +404,10 @@ fn a_corrupted_serialized_stream_is_rejected_or_loads_consistently() {
             );
         }
     }
-    let image = serialize(&stream);
+    let serialized = serialize(&stream);
     let mut accepted = 0;
     for _ in 0..3000 {
-        let mut forged = image.clone();
+        let mut forged = serialized.clone();
         for _ in 0..1 + rng.below(3) {
             let index = rng.below(forged.len());
             forged[index] = match rng.below(2) {

@@ -15,7 +15,7 @@ pub enum TrimThreshold {
 }
 
 impl TrimThreshold {
-    /// Whether all of a block is beyond the threshold, in a stream of `len` entries.
+    /// Whether the threshold trims all of `block`, when that is the first block of a stream of `len` entries.
     fn covers(self, block: &Block, len: usize) -> bool {
         match self {
             TrimThreshold::MaxLen(length) => {
@@ -84,7 +84,7 @@ impl Stream {
             ReferencePolicy::Acked if !self.groups.is_empty() => self.plan_acknowledged(trim),
             ReferencePolicy::Delete => {
                 let plan = self.plan_front(trim);
-                let pending_ids = self.pending_in(&plan);
+                let pending_ids = self.pending_ids_removed_by_plan(&plan);
                 TrimPlan {
                     pending_ids,
                     ..plan
@@ -95,7 +95,7 @@ impl Stream {
     }
 
     /// The ids that `plan` removes and that are pending in a group.
-    fn pending_in(&self, plan: &TrimPlan) -> Vec<StreamId> {
+    fn pending_ids_removed_by_plan(&self, plan: &TrimPlan) -> Vec<StreamId> {
         let Some(first) = self.first().filter(|_| !plan.is_empty()) else {
             return Vec::new();
         };
