@@ -2,9 +2,9 @@
 //!
 //! | bytes | meaning |
 //! |---|---|
-//! | 1 | version of this layout, 1 |
+//! | 1 | format version, currently 1 |
 //! | 1 | 1 if the change applies only to an uninitialized catalog, else 0 |
-//! | .. | rows to the end |
+//! | rest | the rows, one after another |
 //!
 //! A row is its table number (1 byte), 1 for a put or 0 for a removal, its name and, for a put, its value. Name and
 //! value are length-prefixed (4 bytes, little-endian).
@@ -54,7 +54,7 @@ impl Row {
 }
 
 impl Change {
-    /// Sets settings of the whole cluster, each given as `CONFIG GET` shows it.
+    /// A change that sets cluster-wide settings. Values are in the format of `CONFIG GET`.
     pub fn from_settings(pairs: &[(String, String)]) -> Change {
         let row = |(name, value): &(String, String)| Row {
             table: Table::Settings,
@@ -67,7 +67,7 @@ impl Change {
         }
     }
 
-    /// Also raises the cluster version.
+    /// Adds a row that raises the cluster version to `version`.
     pub fn with_version(mut self, version: u16) -> Change {
         self.rows.push(Row {
             table: Table::Cluster,

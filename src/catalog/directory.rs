@@ -1,6 +1,6 @@
 //! Guards a data directory against builds that cannot read it. [`VERSION_FILE`] holds the cluster version in decimal
-//! and is read first, so no build opens files of an unknown format. A directory of release 1d47c92 gets the file when
-//! the cluster version rises to 2, or once its legacy log entries are purged.
+//! and is read first, so no build opens files of an unknown format. A directory created by the legacy release (commit
+//! `1d47c92`) gets the file when the cluster version rises to 2, or once its legacy log entries are purged.
 
 use std::fs;
 use std::io;
@@ -51,13 +51,13 @@ pub fn check_or_init(directory: &Path) -> Result<(), Fatal> {
         .map_err(|reason| Fatal::Setup(format!("{}: {reason}", directory.display())))
 }
 
-/// The cluster version that the file has, if it can be read. Blocks.
+/// The cluster version in [`VERSION_FILE`], if that file can be read. Does blocking I/O.
 pub fn stored_version(directory: &Path) -> Option<u16> {
     let text = fs::read_to_string(directory.join(VERSION_FILE)).ok()?;
     text.trim().parse().ok()
 }
 
-/// Accepts a directory without the file only if release 1d47c92 created it.
+/// Accepts a directory without a version file only if the legacy release created it.
 fn check_legacy(directory: &Path) -> Result<(), Fatal> {
     let meta = Meta::open(&directory.join("meta"))?;
     let is_legacy = |vote: Vec<u8>| legacy::raft::convert_vote(&vote).is_some();
@@ -71,7 +71,7 @@ fn check_legacy(directory: &Path) -> Result<(), Fatal> {
 }
 
 /// Durably records a new cluster version, which locks out older builds. Never lowers the stored version, even though a
-/// restart replays the log from a checkpoint with an older one. Blocks.
+/// restart replays the log from a checkpoint with an older one. Does blocking I/O.
 pub fn raise_version(directory: &Path, version: u16) -> io::Result<()> {
     let version = version.max(stored_version(directory).unwrap_or(version));
     replace_file(directory, VERSION_FILE, format!("{version}\n").as_bytes())

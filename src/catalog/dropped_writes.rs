@@ -51,13 +51,13 @@ impl DroppedWrites {
         &self.reasons
     }
 
-    /// The replication offset up to which no write was dropped; 0 if part of the snapshot was. `None` if nothing was
-    /// dropped.
+    /// The replication offset up to which no write was dropped; 0 if part of the source's snapshot was dropped. `None`
+    /// if nothing was dropped.
     pub fn complete_offset(&self) -> Option<u64> {
         self.complete_offset
     }
 
-    /// Parses a row.
+    /// Parses the catalog row, in the format described at the top of this file.
     pub fn parse(row: &[u8]) -> Option<DroppedWrites> {
         let mut lines = std::str::from_utf8(row).ok()?.lines();
         let complete_offset = lines.next().map(str::parse).transpose().ok()?;

@@ -1,49 +1,55 @@
-//! Transfers slot ownership between groups, from cluster version 3 on: by a two-phase split that the old group's log
-//! decides, or by a forced recovery.
+//! Transfers slot ownership between Raft groups, from cluster version 3 on: by a split, or by a forced recovery after
+//! quorum loss. A group's id is its first slot.
 //!
-//! | step | log | effect |
+//! A split is a two-phase commit that the old group coordinates. The steps *freeze* and *await* are its prepare phase.
+//! For the split entry and the fork entry, see `raft/lineage.rs`.
+//!
+//! | step | logged by | effect |
 //! |---|---|---|
-//! | freeze | both | The split entry. The old group stops serving the slots, and keeps their keys. |
-//! | await | new | The fork entry. The new group serves nothing yet. |
-//! | commit or abort | old | The decision: the first one counts. After an abort the old group serves the slots again. |
-//! | own | new | Once the old group has confirmed the commit. |
+//! | freeze | both groups (the split entry) | The old group stops serving the slots, but keeps their keys. |
+//! | await | new group (the fork entry) | The new group exists, but serves no slots yet. |
+//! | commit or abort | old group | The first decision is final. After an abort, the old group serves the slots again. |
+//! | take ownership | new group | The new group serves the slots, once the old group has confirmed the commit. |
 //!
-//! | row, in addition to those of `owned_slots.rs` | value, in digits |
+//! These rows are stored in addition to those of `owned_slots.rs`:
+//!
+//! | row | value (decimal) |
 //! |---|---|
-//! | `epoch` | the epoch of the last split in this log |
-//! | `undecided` | 1 until that split is decided |
-//! | `awaited`, `parent` | in the new group, until it owns them: the end of its slots, and the group that decides |
-//! | `given:GROUP` | 1 + the epoch of the split that has given slots to that group |
-//! | `left:ADDRESS` | the group that the node at this address has left for |
-//! | `generation` | see [`Catalog::generation`] |
-//! | `missing:GROUP` | 1; see [`Catalog::missing_groups`] |
+//! | `epoch` | The epoch of the last split in this log. Each attempt at a split has a higher epoch. |
+//! | `undecided` | 1 until that split is committed or aborted. |
+//! | `awaited` | New group only: the end of the slot range that it will own once the split commits. |
+//! | `parent` | New group only: the id of the group that coordinates the split. |
+//! | `given:GROUP` | The epoch, plus 1, of the committed split that gave slots to `GROUP`. |
+//! | `left:ADDRESS` | The id of the group to which a split moved the node at `ADDRESS`. |
+//! | `generation` | See [`Catalog::generation`]. |
+//! | `missing:GROUP` | Always 1. See [`Catalog::missing_groups`]. |
 
 use crate::base::slot::SlotRange;
 
 use super::owned_slots::{
-    END_ROW, PLANNED_ROW, RELEASED_ROW, START_ROW, UNOWNED_ROW, number_row, parse_number,
+    END_ROW, PLANNED_GROUPS_ROW, RELEASED_END_SLOT_ROW, START_ROW, UNOWNED_KEYS_ROW, number_row, parse_number,
 };
 use super::{Catalog, Change, Row, Table};
 
 const EPOCH_ROW: &[u8] = b"epoch";
-const UNDECIDED_ROW: &[u8] = b"undecided";
-const AWAITED_ROW: &[u8] = b"awaited";
+const SPLIT_UNDECIDED_ROW: &[u8] = b"undecided";
+const PENDING_END_SLOT_ROW: &[u8] = b"awaited";
 const PARENT_ROW: &[u8] = b"parent";
 pub(super) const GENERATION_ROW: &[u8] = b"generation";
-const GIVEN_PREFIX: &str = "given:";
-const LEFT_PREFIX: &str = "left:";
-const MISSING_PREFIX: &str = "missing:";
+const COMMITTED_SPLIT_PREFIX: &str = "given:";
+const DEPARTED_NODE_PREFIX: &str = "left:";
+const MISSING_GROUP_PREFIX: &str = "missing:";
 
 pub(super) fn is_known_row(name: &[u8]) -> bool {
     [
         EPOCH_ROW,
-        UNDECIDED_ROW,
-        AWAITED_ROW,
+        SPLIT_UNDECIDED_ROW,
+        PENDING_END_SLOT_ROW,
         PARENT_ROW,
         GENERATION_ROW,
     ]
     .contains(&name)
-        || [GIVEN_PREFIX, LEFT_PREFIX, MISSING_PREFIX]
+        || [COMMITTED_SPLIT_PREFIX, DEPARTED_NODE_PREFIX, MISSING_GROUP_PREFIX]
             .iter()
             .any(|prefix| name.starts_with(prefix.as_bytes()))
 }
@@ -64,7 +70,7 @@ pub enum SplitDecision {
 
 impl SplitAttempt {
     fn commit_row_name(self) -> Vec<u8> {
-        format!("{GIVEN_PREFIX}{}", self.group).into_bytes()
+        format!("{COMMITTED_SPLIT_PREFIX}{}", self.group).into_bytes()
     }
 
     fn commit_row(self) -> Row {
@@ -73,7 +79,7 @@ impl SplitAttempt {
 }
 
 fn departure_row_name(address: &[u8]) -> Vec<u8> {
-    [LEFT_PREFIX.as_bytes(), address].concat()
+    [DEPARTED_NODE_PREFIX.as_bytes(), address].concat()
 }
 
 fn change(rows: impl IntoIterator<Item = Row>) -> Change {
@@ -84,7 +90,8 @@ fn change(rows: impl IntoIterator<Item = Row>) -> Change {
 }
 
 impl Catalog {
-    /// Rises with each forced recovery, after which log indexes are reused. 0 before the first; a split inherits it.
+    /// The recovery generation: 0 initially, and raised by each forced recovery, after which log indexes are reused. A
+    /// group created by a split inherits it.
     #[inline]
     pub fn generation(&self) -> u32 {
         self.generation
@@ -94,29 +101,29 @@ impl Catalog {
     pub fn recovery_change(&self, generation: u32, missing: &[u16]) -> Option<Change> {
         let missing = missing
             .iter()
-            .map(|group| number_row(format!("{MISSING_PREFIX}{group}").as_bytes(), 1));
+            .map(|group| number_row(format!("{MISSING_GROUP_PREFIX}{group}").as_bytes(), 1));
         (generation > self.generation)
             .then(|| change(missing.chain([number_row(GENERATION_ROW, generation.into())])))
     }
 
-    /// The groups that may own some of this group's slots: a forced recovery assumed that they were down, and no node
-    /// could confirm their split.
+    /// The groups that may own some of this group's slots. A forced recovery assumed that they were down, and no node
+    /// could confirm whether the split that created them had committed.
     pub fn missing_groups(&self) -> impl Iterator<Item = u16> {
         let slots = self.slots();
         self.rows_of(Table::Partition)
-            .filter_map(|(name, _)| parse_number(name.strip_prefix(MISSING_PREFIX.as_bytes())?))
+            .filter_map(|(name, _)| parse_number(name.strip_prefix(MISSING_GROUP_PREFIX.as_bytes())?))
             .map(|group| group as u16)
             .filter(move |group| slots.start < *group && *group < slots.end)
     }
 
-    /// The epoch of the last split in this log; 0 if none had one.
+    /// The epoch of the last split in this log; 0 if no split has recorded an epoch.
     pub fn split_epoch(&self) -> u32 {
         self.partition_value(EPOCH_ROW) as u32
     }
 
     /// The split that this group has yet to decide.
     pub fn undecided_split(&self) -> Option<SplitAttempt> {
-        (self.partition_value(UNDECIDED_ROW) > 0).then(|| SplitAttempt {
+        (self.partition_value(SPLIT_UNDECIDED_ROW) > 0).then(|| SplitAttempt {
             group: self.slots().end,
             epoch: self.split_epoch(),
         })
@@ -128,15 +135,15 @@ impl Catalog {
             group: self.slots().start,
             epoch: self.split_epoch(),
         };
-        (self.partition_value(AWAITED_ROW) > 0)
+        (self.partition_value(PENDING_END_SLOT_ROW) > 0)
             .then(|| (handover, self.partition_value(PARENT_ROW) as u16))
     }
 
     /// The slots that this group serves, and those that an undecided split may yet give to it.
     pub fn claimed_slots(&self) -> SlotRange {
         let end = match self.undecided_split() {
-            Some(_) => self.partition_value(RELEASED_ROW),
-            None => self.partition_value(AWAITED_ROW),
+            Some(_) => self.partition_value(RELEASED_END_SLOT_ROW),
+            None => self.partition_value(PENDING_END_SLOT_ROW),
         };
         let slots = self.slots();
         SlotRange {
@@ -161,18 +168,18 @@ impl Catalog {
         self.partition_value(&handover.commit_row_name()) == u64::from(handover.epoch) + 1
     }
 
-    /// The group that the node at `address` has left for in a split.
+    /// The group to which a split moved the node at `address`.
     pub fn departed_to_group(&self, address: &str) -> Option<u16> {
         Some(self.partition_value(&departure_row_name(address.as_bytes())) as u16)
             .filter(|group| *group > 0)
     }
 
-    /// The change that the split entry applies. `None` unless both sides would have slots.
+    /// The change that the split entry applies. `None` unless both the old and the new group would have slots.
     pub fn freeze_change(&self, handover: SplitAttempt) -> Option<Change> {
         let mut change = self.release_change(handover.group)?;
         change.rows.extend([
             number_row(EPOCH_ROW, handover.epoch.into()),
-            number_row(UNDECIDED_ROW, 1),
+            number_row(SPLIT_UNDECIDED_ROW, 1),
         ]);
         Some(change)
     }
@@ -182,11 +189,11 @@ impl Catalog {
         (self.undecided_split() == Some(handover)).then(|| {
             change([
                 number_row(START_ROW, handover.group.into()),
-                number_row(AWAITED_ROW, self.partition_value(RELEASED_ROW)),
+                number_row(PENDING_END_SLOT_ROW, self.partition_value(RELEASED_END_SLOT_ROW)),
                 number_row(PARENT_ROW, self.slots().start.into()),
-                number_row(UNDECIDED_ROW, 0),
-                number_row(RELEASED_ROW, 0),
-                number_row(PLANNED_ROW, 0),
+                number_row(SPLIT_UNDECIDED_ROW, 0),
+                number_row(RELEASED_END_SLOT_ROW, 0),
+                number_row(PLANNED_GROUPS_ROW, 0),
             ])
         })
     }
@@ -201,7 +208,7 @@ impl Catalog {
         let left = addresses
             .map(|address| number_row(&departure_row_name(address), handover.group.into()));
         (self.undecided_split() == Some(handover))
-            .then(|| change(left.chain([number_row(UNDECIDED_ROW, 0), handover.commit_row()])))
+            .then(|| change(left.chain([number_row(SPLIT_UNDECIDED_ROW, 0), handover.commit_row()])))
     }
 
     /// The change that takes the frozen slots back. `None` if the split is already decided.
@@ -215,40 +222,41 @@ impl Catalog {
             };
             change([
                 number_row(END_ROW, end.into()),
-                number_row(UNDECIDED_ROW, 0),
-                number_row(RELEASED_ROW, 0),
-                number_row(UNOWNED_ROW, 0),
+                number_row(SPLIT_UNDECIDED_ROW, 0),
+                number_row(RELEASED_END_SLOT_ROW, 0),
+                number_row(UNOWNED_KEYS_ROW, 0),
             ])
         })
     }
 
-    /// The change that lets the new `group` serve its slots. `None` unless that group is awaiting them: a log also
-    /// holds the splits that created the group's ancestors.
+    /// The change that lets the new `group` serve its slots. `None` unless this catalog is that group's and awaits the
+    /// slots. The id is checked because a group's log also holds the splits that created its ancestors.
     pub fn take_ownership_change(&self, group: u16) -> Option<Change> {
         let (handover, _) = self
             .awaited_split()
             .filter(|(attempt, _)| attempt.group == group)?;
         Some(change([
-            number_row(END_ROW, self.partition_value(AWAITED_ROW)),
-            number_row(AWAITED_ROW, 0),
+            number_row(END_ROW, self.partition_value(PENDING_END_SLOT_ROW)),
+            number_row(PENDING_END_SLOT_ROW, 0),
             number_row(PARENT_ROW, 0),
             handover.commit_row(),
         ]))
     }
 
-    /// The change that cedes slots to a group that got them in a split which this log has lost. Also ends an undecided
-    /// split. `None` if this group claims none of the slots.
+    /// The change that gives up the slots from `handover.group` on, when that group owns them but the split's commit is
+    /// missing from this log. Also ends an undecided split. `None` if this group claims none of the slots.
     pub fn cede_change(&self, handover: SplitAttempt) -> Option<Change> {
         let claimed = self.claimed_slots();
         let is_inside = claimed.start < handover.group && handover.group < claimed.end;
         is_inside.then(|| match self.awaited_split() {
-            Some(_) => change([number_row(AWAITED_ROW, handover.group.into())]),
+            Some(_) => change([number_row(PENDING_END_SLOT_ROW, handover.group.into())]),
             None => change([
                 number_row(END_ROW, handover.group.into()),
-                number_row(RELEASED_ROW, claimed.end.into()),
-                // Replicas that have begun to drop keys differ until they are done.
-                number_row(UNOWNED_ROW, self.partition_value(UNOWNED_ROW).max(1)),
-                number_row(UNDECIDED_ROW, 0),
+                number_row(RELEASED_END_SLOT_ROW, claimed.end.into()),
+                // Do not reset 2 (deletion allowed) to 1: replicas may already be deleting unowned keys, and their
+                // keyspaces differ until all finish.
+                number_row(UNOWNED_KEYS_ROW, self.partition_value(UNOWNED_KEYS_ROW).max(1)),
+                number_row(SPLIT_UNDECIDED_ROW, 0),
                 handover.commit_row(),
             ]),
         })
@@ -261,7 +269,7 @@ impl Catalog {
             change([
                 number_row(START_ROW, id.into()),
                 number_row(END_ROW, SlotRange::ALL.end.into()),
-                number_row(UNOWNED_ROW, 1),
+                number_row(UNOWNED_KEYS_ROW, 1),
             ])
         })
     }
@@ -311,7 +319,7 @@ mod tests {
                 && child.take_ownership_change(5000).is_none()
         );
         assert_eq!(
-            ["a:1", "b:1"].map(|catalog| parent.departed_to_group(catalog)),
+            ["a:1", "b:1"].map(|address| parent.departed_to_group(address)),
             [Some(5000), None]
         );
     }

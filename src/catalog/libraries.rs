@@ -1,10 +1,10 @@
-//! Function libraries, keyed by name.
+//! Function libraries (`FUNCTION LOAD`). A row's name is the library's name, and its value is:
 //!
 //! | bytes | meaning |
 //! |---|---|
-//! | 4 | how many functions it has |
-//! | .. | each: its name; 1 and its description, or 0; 1 byte of flags |
-//! | .. | the code |
+//! | 4 | number of functions |
+//! | varies | per function: name; presence byte (0 or 1); description, if present; flags byte |
+//! | rest | the library's source code |
 //!
 //! Names and descriptions are length-prefixed (4 bytes, little-endian).
 
@@ -74,7 +74,7 @@ impl<'c> Library<'c> {
 pub(super) type LibraryByFunction = BTreeMap<Arc<[u8]>, Arc<[u8]>>;
 
 impl Catalog {
-    /// The library of this name. O(its functions).
+    /// The library with this name. Takes time linear in its number of functions.
     pub fn library(&self, name: &[u8]) -> Option<Library<'_>> {
         self.row(Table::Libraries, name).and_then(Library::decode)
     }
@@ -102,13 +102,13 @@ impl Catalog {
         all.filter(move |(known, _)| known.eq_ignore_ascii_case(name))
     }
 
-    /// Every library with its name, in the order of the names.
+    /// Every library with its name, sorted by name.
     pub fn libraries(&self) -> impl Iterator<Item = (&[u8], Library<'_>)> {
         let rows = self.rows_of(Table::Libraries);
         rows.filter_map(|(name, value)| Some((name, Library::decode(value)?)))
     }
 
-    /// How many functions all libraries have.
+    /// The total number of functions in all libraries.
     pub fn function_count(&self) -> usize {
         self.function_libraries.len()
     }

@@ -22,7 +22,7 @@ fn parse_script_limit(name: &[u8], value: &[u8]) -> Option<(u64, u64)> {
     parse_limit(name.strip_prefix(SCRIPT_PREFIX)?, value)
 }
 
-/// The row of a limit; 0 removes it.
+/// The row write that sets a limit to `bytes`, or removes the limit if `bytes` is 0.
 fn limit_row(name: &[u8], bytes: u64) -> Row {
     match bytes {
         0 => Row::remove(Table::Memory, name),
@@ -36,7 +36,7 @@ fn parse_limit(name: &[u8], value: &[u8]) -> Option<(u64, u64)> {
 }
 
 impl Catalog {
-    /// `maxmemory` of the nodes that have one, in bytes, by their ids. O(nodes).
+    /// The node id and `maxmemory` in bytes of each node that has a limit. O(nodes).
     pub fn memory_limits(&self) -> impl Iterator<Item = (u64, u64)> {
         let rows = self.rows_of(Table::Memory);
         rows.filter_map(|(name, value)| parse_limit(name, value))

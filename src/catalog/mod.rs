@@ -1,9 +1,9 @@
 //! The catalog: replicated state other than keys.
 //!
-//! It holds the cluster version, cluster-wide settings, scripts, function libraries, users, the group's slots and the
-//! `REPLICAOF` source. Every shard has a copy, which commands read without coordination. A logged mutation changes it
-//! at the same position on every shard of every node. Checkpoints store it as a record, so a node loads it together
-//! with the keys. The digests that replicas compare include it.
+//! It holds the cluster version, cluster-wide settings, scripts, function libraries, ACL users, the Raft group's slots
+//! and the `REPLICAOF` source. Every shard has a copy, which commands read without coordination. A logged mutation
+//! changes it at the same position on every shard of every node. Checkpoints store it as a record, so a node loads it
+//! together with the keys. The digests that replicas compare include it.
 //!
 //! Invariants
 //! - Only a [`Change`] modifies the catalog, either logged directly or computed by a logged command (`SCRIPT LOAD`).
@@ -23,19 +23,19 @@
 //!    `context.version_at_least(version)`.
 //! 4. The formats of the log, checkpoints and peer messages stay unchanged until the version rises. Each format has its
 //!    own version byte. A build reads both formats, and writes the new one only after the rise.
-//! 5. A new kind of row in the catalog is a new [`Table`]; a new setting of the cluster is a line in
-//!    `settings.rs`.
+//! 5. A new kind of row in the catalog is a new [`Table`]; a new cluster-wide setting is an entry in `settings.rs`.
 //!
 //! # Released data always opens
 //! - A directory or `DUMP` payload of any release opens in every later one, without an intermediate upgrade.
-//! - No reader is removed. When a layout is no longer written, its reader moves to [`crate::base::legacy`].
+//! - Code that reads a released format is never removed. When a layout is no longer written, its reader moves to
+//!   [`crate::base::legacy`].
 //! - Replaying a log entry gives its original result, even if that was a bug or an error. So a handler keeps its old
 //!   branch (rule 3), and a new option of an existing command needs a version check too.
 //! - A migration is automatic and survives `kill -9` at any point.
 //! - No released command, setting, HTTP route or embedding API is removed.
 //! - Each release adds its fixtures to `tests/releases/`. They are never edited.
 //!
-//! `node/` decides when to propose a change.
+//! The `node` module decides when to propose a change.
 
 mod change;
 pub mod directory;
@@ -81,7 +81,7 @@ use settings::Settings;
 pub enum Table {
     /// The cluster `version`, in decimal.
     Cluster = 1,
-    /// Settings of the whole cluster, each as `CONFIG GET` shows it.
+    /// Cluster-wide settings, in the format of `CONFIG GET`.
     Settings = 2,
     /// Bodies of scripts, see `scripts.rs`.
     Scripts = 3,
@@ -97,7 +97,7 @@ pub enum Table {
     Source = 46,
 }
 
-/// Name of the version's row.
+/// The name of the row that holds the cluster version.
 const VERSION_ROW: &[u8] = b"version";
 
 const SCRIPT_MEMORY_SETTING: &str = "script-max-memory";
@@ -111,12 +111,13 @@ pub struct Catalog {
     rows: Rows,
     version: u16,
     settings: Settings,
-    /// The configured limits, lowered to fit the smallest member unless `script-max-memory` is set.
+    /// The configured script limits. From cluster version 3 on, unless `script-max-memory` is set, the memory limit is
+    /// capped at the lowest script memory limit of any node.
     script_limits: ScriptLimits,
     script_data_bytes_max: Option<u64>,
     function_libraries: LibraryByFunction,
     source: Option<Source>,
-    /// `None` in a cluster of one group.
+    /// This group's share of the slots. `None` if the cluster is a single Raft group.
     partition: Option<Partition>,
     generation: u32,
     /// The parsed users, built lazily. Unchanged users are reused from `previous_users`.
@@ -237,18 +238,19 @@ impl Catalog {
         &self.settings.eviction
     }
 
-    /// The mask of eventual databases: bit n for database n.
+    /// Bitmask of the eventually consistent databases, whose writes bypass the Raft log: bit n for database n.
     #[inline]
     pub fn eventual_databases(&self) -> u16 {
         self.settings.eventual_databases
     }
 
+    /// Whether database `db` is eventually consistent.
     #[inline]
     pub fn is_eventual(&self, db: usize) -> bool {
         self.settings.eventual_databases >> db & 1 != 0
     }
 
-    /// The lowest durability of clients' writes.
+    /// The `min-durability` setting: the lowest durability level that a client's write may have.
     #[inline]
     pub fn min_durability(&self) -> Durability {
         self.settings.min_durability.0
@@ -267,7 +269,8 @@ impl Catalog {
         self.script_limits
     }
 
-    /// Bytes of data that a script may add, or get from one call. There is no limit once `script-max-memory` is set.
+    /// The limit, in bytes, on how much a script may grow the dataset, and on the reply to one `redis.call`. `None` if
+    /// `script-max-memory` is set, or below cluster version 3.
     pub fn script_data_bytes_max(&self) -> Option<u64> {
         self.script_data_bytes_max
     }
@@ -285,7 +288,7 @@ impl Catalog {
             .is_some()
     }
 
-    /// The settings of the whole cluster, each as `CONFIG GET` shows it.
+    /// The name and value of each cluster-wide setting, in the format of `CONFIG GET`.
     pub fn settings(&self) -> impl Iterator<Item = (&'static str, String)> {
         settings::format_all(&self.settings)
     }
@@ -349,7 +352,7 @@ impl Catalog {
                 Table::Scripts => Script::decode(value).is_some(),
                 Table::Libraries => Library::decode(value).is_some(),
                 Table::Memory => memory::is_known_row(name, value),
-                // Always accepted: rules unknown to this build grant no permissions.
+                // Always accepted: ACL rules unknown to this build grant no permissions.
                 Table::Users => true,
                 Table::Partition => owned_slots::is_known_row(name),
                 Table::Source => source::is_known_row(name),
@@ -377,8 +380,8 @@ impl Catalog {
         self.partition = self.read_partition()?;
         self.generation = self.partition_value(handover::GENERATION_ROW) as u32;
         if self.is_partitioned() {
-            // `REPLICAOF` and eventual databases are incompatible with a split, but may have been logged just before
-            // it.
+            // A cluster sharded over several Raft groups supports neither `REPLICAOF` nor eventually consistent
+            // databases. Ignore them if they were logged just before the group was split.
             (self.source, settings.eventual_databases) = (None, 0);
         }
         (self.version, self.settings) = (version, settings);

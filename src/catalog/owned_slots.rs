@@ -1,13 +1,16 @@
-//! The slots that this group serves, as decided solely by its own log.
+//! The hash slots that this Raft group serves, as decided solely by its own log.
 //!
-//! | row | value, in digits |
+//! A cluster is *partitioned* if its slots are divided among several groups. A *split* moves the upper part of a
+//! group's slot range to a new group. Keys that remain in a group after their slots have moved are *unowned*.
+//!
+//! | row | value (decimal) |
 //! |---|---|
-//! | `start`, `end` | the slots that the group serves; absent in a cluster of one group |
-//! | `released` | the end of the slots that the group last transferred, until their keys are dropped |
-//! | `unowned` | 1 while the group holds keys of other groups' slots; 2 once the replicas may drop them, from cluster version 3 on |
-//! | `planned` | the number of groups that its slots are yet to be divided into at bootstrap |
-//! | `revision`, `flushed` | see `shared.rs` |
-//! | others | see `handover.rs` |
+//! | `start`, `end` | The slot range that the group serves. Absent unless the cluster is partitioned. |
+//! | `released` | The end of the slot range that the group last gave away. Present until those keys are deleted. |
+//! | `unowned` | 1 while the group holds unowned keys; 2 once replicas may delete them (from cluster version 3 on). |
+//! | `planned` | During bootstrap: the number of groups into which this group's slots must still be divided. |
+//! | `revision`, `flushed` | See `shared.rs`. |
+//! | others | See `handover.rs`. |
 
 use crate::base::slot::{SlotRange, slot_of};
 
@@ -15,21 +18,21 @@ use super::{Catalog, Change, Row, Table, version};
 
 pub(super) const START_ROW: &[u8] = b"start";
 pub(super) const END_ROW: &[u8] = b"end";
-pub(super) const RELEASED_ROW: &[u8] = b"released";
-pub(super) const UNOWNED_ROW: &[u8] = b"unowned";
-pub(super) const PLANNED_ROW: &[u8] = b"planned";
+pub(super) const RELEASED_END_SLOT_ROW: &[u8] = b"released";
+pub(super) const UNOWNED_KEYS_ROW: &[u8] = b"unowned";
+pub(super) const PLANNED_GROUPS_ROW: &[u8] = b"planned";
 pub(super) const REVISION_ROW: &[u8] = b"revision";
-pub(super) const FLUSHED_ROW: &[u8] = b"flushed";
+pub(super) const SCRIPT_FLUSH_REVISION_ROW: &[u8] = b"flushed";
 
 pub(super) fn is_known_row(name: &[u8]) -> bool {
     [
         START_ROW,
         END_ROW,
-        RELEASED_ROW,
-        UNOWNED_ROW,
-        PLANNED_ROW,
+        RELEASED_END_SLOT_ROW,
+        UNOWNED_KEYS_ROW,
+        PLANNED_GROUPS_ROW,
         REVISION_ROW,
-        FLUSHED_ROW,
+        SCRIPT_FLUSH_REVISION_ROW,
     ]
     .contains(&name)
         || super::handover::is_known_row(name)
@@ -43,7 +46,7 @@ pub(super) struct Partition {
     may_drop_unowned: bool,
 }
 
-/// A row with a number; 0 removes it.
+/// The row write that stores `number` in decimal, or removes the row if `number` is 0.
 pub(super) fn number_row(name: &[u8], number: u64) -> Row {
     match number {
         0 => Row::remove(Table::Partition, name),
@@ -92,7 +95,8 @@ impl Catalog {
             .is_some_and(|partition| partition.may_drop_unowned)
     }
 
-    /// The slots whose keys are the same on all replicas.
+    /// The slots that replica digests cover. Other groups' slots are excluded while replicas delete those keys at
+    /// different speeds.
     pub fn compared_slots(&self) -> SlotRange {
         match self.may_drop_unowned() {
             true => self.slots(),
@@ -106,42 +110,43 @@ impl Catalog {
         self.has_unowned_keys() && !self.slots().contains(slot_of(key))
     }
 
-    /// The group that has split off, as long as this group still holds that group's keys.
+    /// The id of the group that last split off from this one. `None` once this group has deleted the keys that moved.
     pub fn released_to(&self) -> Option<u16> {
-        (self.partition_value(RELEASED_ROW) > 0).then(|| self.slots().end)
+        (self.partition_value(RELEASED_END_SLOT_ROW) > 0).then(|| self.slots().end)
     }
 
     /// The number of groups that the bootstrap has yet to divide this one into; 1 once it is complete.
     pub fn planned_groups(&self) -> usize {
-        self.partition_value(PLANNED_ROW).max(1) as usize
+        self.partition_value(PLANNED_GROUPS_ROW).max(1) as usize
     }
 
-    /// The change that releases the slots from `start` on. `None` unless both sides would have slots.
+    /// The change that releases the slots from `start` on. `None` unless both the old and the new group would have
+    /// slots.
     pub fn release_change(&self, start: u16) -> Option<Change> {
         let slots = self.slots();
         let planned = self.planned_groups() as u16 - 1;
         (slots.start < start && start < slots.end).then(|| {
             change([
                 (END_ROW, start),
-                (RELEASED_ROW, slots.end),
-                (UNOWNED_ROW, 1),
-                (PLANNED_ROW, if planned > 1 { planned } else { 0 }),
+                (RELEASED_END_SLOT_ROW, slots.end),
+                (UNOWNED_KEYS_ROW, 1),
+                (PLANNED_GROUPS_ROW, if planned > 1 { planned } else { 0 }),
             ])
         })
     }
 
-    /// The change that turns this catalog into that of the group at `start`, which serves the slots released to it, if
-    /// any.
+    /// The change that makes this the catalog of the new group whose first slot is `start`. That group serves the slots
+    /// that were released to it, if any.
     pub fn acquire_change(&self, start: u16) -> Change {
         let end = match self.released_to() == Some(start) {
-            true => self.partition_value(RELEASED_ROW) as u16,
+            true => self.partition_value(RELEASED_END_SLOT_ROW) as u16,
             false => start,
         };
         change([
             (START_ROW, start),
             (END_ROW, end),
-            (RELEASED_ROW, 0),
-            (PLANNED_ROW, 0),
+            (RELEASED_END_SLOT_ROW, 0),
+            (PLANNED_GROUPS_ROW, 0),
         ])
     }
 
@@ -169,8 +174,8 @@ impl Catalog {
                 start: start as u16,
                 end: end as u16,
             },
-            has_unowned_keys: self.partition_value(UNOWNED_ROW) > 0,
-            may_drop_unowned: self.partition_value(UNOWNED_ROW) > 1,
+            has_unowned_keys: self.partition_value(UNOWNED_KEYS_ROW) > 0,
+            may_drop_unowned: self.partition_value(UNOWNED_KEYS_ROW) > 1,
         }))
     }
 }
@@ -178,17 +183,17 @@ impl Catalog {
 impl Change {
     /// Plans the split of a new cluster into `groups` groups.
     pub fn plan_groups(groups: u16) -> Change {
-        change([(END_ROW, SlotRange::ALL.end), (PLANNED_ROW, groups)])
+        change([(END_ROW, SlotRange::ALL.end), (PLANNED_GROUPS_ROW, groups)])
     }
 
     /// Lets the replicas drop the keys of other groups.
     pub fn allow_dropping_unowned() -> Change {
-        change([(UNOWNED_ROW, 2)])
+        change([(UNOWNED_KEYS_ROW, 2)])
     }
 
     /// Records that the keys of other groups have been dropped.
     pub fn mark_unowned_dropped() -> Change {
-        change([(RELEASED_ROW, 0), (UNOWNED_ROW, 0)])
+        change([(RELEASED_END_SLOT_ROW, 0), (UNOWNED_KEYS_ROW, 0)])
     }
 }
 

@@ -1,10 +1,10 @@
-//! The file `users` of a data directory: the newest users that the node has applied.
+//! The `users` file in a data directory: a copy of the newest ACL users that the node has applied.
 //!
 //! | bytes | meaning |
 //! |---|---|
-//! | 1 | version of this layout, 1 |
-//! | 8 | a log index from which on the catalog has these users, or newer ones |
-//! | .. | the rows of the users, as a [`Change`] |
+//! | 1 | format version, currently 1 |
+//! | 8 | a log index: at and after it, the catalog has these users or newer ones |
+//! | varies | the users' catalog rows, encoded as a [`Change`] |
 //! | 4 | CRC-32 of all preceding bytes |
 //!
 //! Numbers are little-endian. The log has the same information, so the file may be missing.
@@ -53,7 +53,7 @@ impl SavedUsers {
     }
 
     /// Loads the saved users if they are certain to be current. Before cluster version 3 they may be stale, because an
-    /// older release may have run since they were saved. Blocks.
+    /// older release may have run since they were saved. Does blocking I/O.
     pub fn load_at_startup(directory: &Path) -> Option<SavedUsers> {
         if stored_version(directory) >= Some(version::THIRD) {
             return SavedUsers::read(directory);
@@ -78,14 +78,14 @@ impl SavedUsers {
         read.ok()
     }
 
-    /// Replaces the file durably. Blocks.
+    /// Replaces the file durably. Does blocking I/O.
     ///
     /// # Errors
     /// Any I/O error. The old file is then deleted, because it could restore revoked credentials. Deleting works even
     /// on a full disk.
     pub fn write(&self, directory: &Path) -> io::Result<()> {
         directory::replace_file(directory, FILE_NAME, &self.encode()).inspect_err(|_| {
-            // Best effort: the caller writes again.
+            // Errors are ignored, because the caller retries the write.
             let _ = fs::remove_file(directory.join(FILE_NAME))
                 .and_then(|()| directory::sync(directory));
         })

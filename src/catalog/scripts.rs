@@ -4,7 +4,7 @@
 //! |---|---|
 //! | 1 | 1 if added by `SCRIPT LOAD`, 0 if cached by `EVAL` |
 //! | 8 | sequence number, increasing in insertion order |
-//! | .. | the body |
+//! | rest | the script's body |
 //!
 //! Loaded scripts stay until `SCRIPT FLUSH`. Scripts cached by `EVAL` are evicted oldest first, since a client that
 //! embeds arguments in its scripts creates a new one with each call.

@@ -13,7 +13,7 @@ pub(super) struct Settings {
     pub undeclared_keys: UndeclaredKeys,
     pub scripts: ScriptLimits,
     pub eviction: Eviction,
-    /// The eventual databases, which bypass the log: bit n for database n.
+    /// Bitmask of the eventually consistent databases, which bypass the Raft log: bit n for database n.
     pub eventual_databases: u16,
     pub min_durability: MinDurability,
 }
@@ -44,7 +44,7 @@ impl Default for ScriptLimits {
     }
 }
 
-/// Which keys a script may touch that it does not declare: `script-undeclared-keys`.
+/// The `script-undeclared-keys` setting: which keys a script may access besides those in `KEYS`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum UndeclaredKeys {
     /// Any key. The other shards pause while a script runs.
@@ -161,7 +161,7 @@ const SETTINGS: &[Setting] = &[
     number!("zset-max-listpack-value", encodings.zset_bytes),
 ];
 
-/// Settings added in cluster version 2. An older node would stop on such a row.
+/// Settings added in cluster version 2. An older node would stop if it found one of them in the catalog.
 const SETTINGS_SINCE_V2: &[&str] = &[
     "script-max-memory",
     "script-max-work",

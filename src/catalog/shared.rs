@@ -1,4 +1,4 @@
-//! The part of the catalog that all groups share: settings, users, libraries and loaded scripts.
+//! The part of the catalog that all Raft groups of a cluster share: settings, users, libraries and loaded scripts.
 //!
 //! Only the first group (the owner of slot 0) changes this part, and counts each change in the row `revision`. Every
 //! other group *mirrors* it: that group's leader sends hashes of its rows, gets the difference, and logs it. Scripts
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::owned_slots::{self, FLUSHED_ROW, REVISION_ROW};
+use super::owned_slots::{self, SCRIPT_FLUSH_REVISION_ROW, REVISION_ROW};
 use super::{Catalog, Change, Row, Script, Table};
 
 /// After a forced recovery, the revision jumps to the next multiple of this.
@@ -24,7 +24,7 @@ fn is_shared(table: Table, name: &[u8], value: Option<&[u8]>) -> bool {
         Table::Scripts => value
             .and_then(Script::decode)
             .is_some_and(|script| script.is_loaded),
-        Table::Partition => name == FLUSHED_ROW,
+        Table::Partition => name == SCRIPT_FLUSH_REVISION_ROW,
         Table::Cluster | Table::Memory | Table::Source => false,
     }
 }
@@ -45,7 +45,7 @@ impl Change {
         }
     }
 
-    /// The revision that a [difference](Catalog::difference) leads to.
+    /// The revision that a catalog has after applying this change, which is a [difference](Catalog::difference).
     pub fn revision(&self) -> u64 {
         let row = self
             .partition_row(REVISION_ROW)
@@ -81,7 +81,7 @@ impl Catalog {
     /// The row that propagates a `SCRIPT FLUSH` to the other groups.
     pub(super) fn flush_row(&self) -> Option<Row> {
         self.is_partitioned()
-            .then(|| owned_slots::number_row(FLUSHED_ROW, self.revision() + 1))
+            .then(|| owned_slots::number_row(SCRIPT_FLUSH_REVISION_ROW, self.revision() + 1))
     }
 
     /// The shared rows, each with a hash in place of its value. O(bytes of the catalog).
@@ -116,14 +116,14 @@ impl Catalog {
         change
     }
 
-    /// The change that applies a `difference` computed for revision `base`. `None` if the revision has moved or the
-    /// difference is not newer.
+    /// The change that applies a `difference` computed for revision `base`. `None` if this catalog is no longer at
+    /// `base`, or the difference does not lead to a newer revision.
     pub fn mirror_change(&self, base: u64, difference: Change) -> Option<Change> {
         if base != self.revision() || difference.revision() <= base {
             return None;
         }
         let mut change = Change::default();
-        if difference.partition_row(FLUSHED_ROW).is_some() {
+        if difference.partition_row(SCRIPT_FLUSH_REVISION_ROW).is_some() {
             let scripts = self.rows_of(Table::Scripts);
             let cached =
                 scripts.filter(|(sha, value)| !is_shared(Table::Scripts, sha, Some(value)));
@@ -135,7 +135,7 @@ impl Catalog {
         Some(change)
     }
 
-    /// The shared part with its revision.
+    /// All shared rows and the revision, as a change that can be sent to another group.
     pub fn shared_copy(&self) -> Change {
         self.difference(&Change::default())
     }

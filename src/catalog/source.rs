@@ -5,10 +5,10 @@
 //!
 //! | row | value |
 //! |---|---|
-//! | `place` | host, port, replication session number, space-separated |
-//! | `at` | phase, replication id, offset, database, space-separated |
+//! | `place` | the source's host and port, and the replication session id, separated by spaces |
+//! | `at` | the replication position: phase, replication id, offset and database, separated by spaces |
 //! | `asked` | a `REPLICAOF` awaiting confirmation because it would delete keys: host, port, Unix time in ms |
-//! | `dropped` | see `dropped_writes.rs`; exists from the first full sync at cluster version 2 on |
+//! | `dropped` | see `dropped_writes.rs`; created by the first full sync at cluster version 2 or later |
 
 use std::fmt;
 
@@ -54,7 +54,7 @@ impl SourcePhase {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SourcePosition {
     pub phase: SourcePhase,
-    /// The source's replication id; while loading, an id of this attempt.
+    /// The source's replication id; while the snapshot is loading, an id for this full-sync attempt instead.
     pub replication_id: String,
     /// The replication offset in bytes.
     pub offset: u64,
@@ -201,7 +201,7 @@ impl Change {
         }
     }
 
-    /// Also records the source's dropped writes. Needs cluster version 2.
+    /// Adds the row that counts the source's writes that could not be applied. Needs cluster version 2.
     pub fn with_dropped_writes(mut self, dropped: &DroppedWrites) -> Change {
         let row = dropped.to_string().into_bytes();
         self.rows.push(Row::put(Table::Source, DROPPED_ROW, row));

@@ -92,7 +92,7 @@ fn a_directory_of_a_newer_version_is_rejected() {
     directory::raise_version(folder, version::supported() + 1).unwrap();
     let error = directory::check_or_init(folder).unwrap_err().to_string();
     assert!(error.contains(version::ADVICE), "{error}");
-    // Release 1d47c92 wrote no such file, and the migration decides when to add it.
+    // The legacy release wrote no version file. The check must not create one: the migration decides when to add it.
     std::fs::remove_file(folder.join(directory::VERSION_FILE)).unwrap();
     std::fs::create_dir(folder.join("log")).unwrap();
     directory::check_or_init(folder).unwrap();
@@ -100,7 +100,7 @@ fn a_directory_of_a_newer_version_is_rejected() {
 }
 
 #[test]
-fn the_smallest_member_limits_scripts_from_version_3_unless_the_limit_is_set() {
+fn script_memory_is_capped_by_the_lowest_node_limit_from_version_3_unless_configured() {
     let default = crate::base::limits::SCRIPT_MEMORY_BYTES_DEFAULT;
     let after = |catalog: &mut Catalog, change: Change| {
         apply(catalog, &change).unwrap();

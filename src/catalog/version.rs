@@ -5,12 +5,12 @@ use std::sync::LazyLock;
 /// The initial cluster version.
 pub const FIRST: u16 = 1;
 
-/// Adds `PUBLISH` and configurable limits in scripts, the commands of Redis 8.8 and Valkey 9.1, the count
-/// of a source's dropped writes, and partitioning.
+/// Adds `PUBLISH` in scripts, configurable script limits, the commands of Redis 8.8 and Valkey 9.1, the count of writes
+/// dropped from a `REPLICAOF` source, and partitioning into several Raft groups.
 pub const SECOND: u16 = 2;
 
-/// Adds `min-durability`, a default `script-max-memory` that fits the members, epochs and generations of groups, and
-/// splits that can be aborted.
+/// Adds `min-durability`, a default `script-max-memory` that is capped by the lowest limit of any node, the epochs and
+/// generations that distinguish a Raft group's histories, and group splits that can be aborted.
 pub const THIRD: u16 = 3;
 
 /// The newest version that this build supports. All earlier ones are supported too.

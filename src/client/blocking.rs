@@ -2,12 +2,12 @@
 
 use crate::shard::WaiterId;
 
-/// Identifies a blocked client's waiter on its shard.
+/// Identifies a blocked client's wait: the shard that manages it, and its id there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WaitHandle {
     pub shard: usize,
     pub waiter: WaiterId,
-    /// The awaited data may already be there, in which case the command runs at once.
+    /// One of the awaited keys already exists, so the shard retries the command immediately.
     pub may_end_now: bool,
 }
 

@@ -1,4 +1,7 @@
-//! One connection as the engine sees it: its session, and its replies in order.
+//! A client's session and its reply queue, which sends replies in request order.
+//!
+//! A request whose reply is not available yet reserves a *slot* in that queue. A request is *ordered* if it runs in log
+//! order: a write, or a read that must follow one. Each core collects its ordered requests into *batches*.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -22,7 +25,7 @@ use super::source_link::SourceLinkStatus;
 use super::splices::Splices;
 use super::view::ClientView;
 
-/// The engine's access to a core's clients.
+/// Gives request handling access to the clients that are connected to one core.
 pub trait Clients {
     /// The connection with this id, if it is still open. The caller is about to write to it.
     fn client(&mut self, id: u64) -> Option<&mut Client>;
@@ -53,7 +56,7 @@ pub trait Clients {
     /// Sets the user that new connections start as. `None` until the node has loaded its users.
     fn set_default_user(&mut self, _user: Option<&User>) {}
 
-    /// The status of the `REPLICAOF` and backup threads, if this core has it.
+    /// The status of the `REPLICAOF` link and of scheduled backups. Both are `None` on a core that does not track them.
     fn background_status(&self) -> (Option<SourceLinkStatus>, Option<BackupInfo>) {
         (None, None)
     }
@@ -72,7 +75,7 @@ pub struct Client {
     /// `supports_splices`.
     pub splices: Splices,
     pub supports_splices: bool,
-    /// The number of the core's batch that carried the client's last write, or 0.
+    /// The sequence number of the batch that carried the client's last write, or 0.
     pub last_write_batch: u64,
     /// The client is in `WAIT`, possibly forever, so closing does not wait for that reply.
     pub awaits_replicas: bool,
@@ -90,9 +93,9 @@ pub struct Client {
     pub snapshot: Option<psync::Pipe>,
     /// Set if the client is a replica of this node.
     pub replica: Option<psync::Replica>,
-    /// The subscriber counts for the next request, which is a script.
+    /// Pub/sub subscriber counts that are collected before the next request, a script, is logged.
     pub subscriber_counts: Option<Box<PendingCounts>>,
-    /// When a subscription first had to wait for the log replay, on the monotonic clock.
+    /// When a subscribe command of this client first had to wait for the log replay at startup, on the monotonic clock.
     pub first_subscribe_ms: Option<u64>,
     /// Encoded push messages, held back while a transaction executes.
     deferred_pushes: Vec<u8>,
@@ -112,7 +115,7 @@ pub struct Client {
     pub read_window: ReadWindow,
     /// `WATCH` version queries in flight.
     versions_in_flight: u32,
-    /// Bytes of replies that wait for an older reply, or for their release.
+    /// Bytes of replies that wait for an older reply, or for [`Client::release`].
     held_bytes: usize,
 }
 
@@ -127,12 +130,13 @@ pub struct PendingCounts {
 const INLINE_REPLY_BYTES_MAX: usize = 46;
 
 enum ReplySlot {
+    /// The reply has not arrived yet.
     Awaited,
     /// Awaited, and not to be sent (`CLIENT REPLY`).
     Muted,
-    /// Held back after it arrives, until [`Client::release`].
-    Guarded(Option<Box<[u8]>>),
-    /// Awaited, and to be stored for the executing transaction instead of sent.
+    /// Not sent before [`Client::release`] is called. Holds the reply if it has already arrived.
+    HeldUntilRelease(Option<Box<[u8]>>),
+    /// Awaited. The reply is stored for the running `EXEC` instead of being sent.
     ForExec,
     /// Awaited, and to be replaced by this error.
     Failed(Box<[u8]>),
@@ -223,7 +227,8 @@ impl Client {
     }
 
     /// Writes a push message after all outstanding replies, since they may contain the value that it invalidates. With
-    /// `at_once`, also writes it now. It never waits for a reply that may block indefinitely.
+    /// `at_once`, a copy is also written immediately. If an outstanding reply may block indefinitely, the message is
+    /// always written immediately.
     pub fn push_after_replies(&mut self, message: &[u8], at_once: bool) {
         let is_only_wait = self.awaits_replicas && self.reply_slots.len() == 1;
         let waits_for_key = self.blocking.wait().is_some();
@@ -285,19 +290,21 @@ impl Client {
         self.reserve()
     }
 
-    /// Like [`Client::reserve_ordered`], but the reply is held back until [`Client::release`].
+    /// Like [`Client::reserve_ordered`], for a write that all voters must persist. The reply is held back until
+    /// [`Client::release`].
     pub fn reserve_all_voters(&mut self) -> u32 {
         let seq = self.reserve_ordered();
         if let Some(last @ ReplySlot::Awaited) = self.reply_slots.back_mut() {
-            *last = ReplySlot::Guarded(None);
+            *last = ReplySlot::HeldUntilRelease(None);
         }
         seq
     }
 
-    /// Releases the guarded reply `seq`, or replaces it with `error`. Does nothing if the slot is not guarded.
+    /// Lets the reply in slot `seq` be sent, or replaces it with `error`. Does nothing unless the slot is held back by
+    /// [`Client::reserve_all_voters`].
     pub fn release(&mut self, seq: u32, error: Option<&Error>) {
         let index = seq.wrapping_sub(self.oldest_seq) as usize;
-        let Some(ReplySlot::Guarded(ready)) = self.reply_slots.get_mut(index) else {
+        let Some(ReplySlot::HeldUntilRelease(ready)) = self.reply_slots.get_mut(index) else {
             return;
         };
         let error: Option<Box<[u8]>> = error.map(|error| {
@@ -325,7 +332,8 @@ impl Client {
         self.flush_ready();
     }
 
-    /// Diverts the last awaited reply to the transaction, which is in [`ExecPhase::KeysInFlight`].
+    /// Stores the last awaited reply for the running `EXEC` instead of sending it. That transaction is in
+    /// [`ExecPhase::KeysInFlight`].
     ///
     /// [`ExecPhase::KeysInFlight`]: crate::command::session::ExecPhase::KeysInFlight
     pub fn divert_last_to_exec(&mut self) {
@@ -426,7 +434,7 @@ impl Client {
         let index = seq.wrapping_sub(self.oldest_seq) as usize;
         if index > 0 {
             let mut bytes = Vec::new();
-            if let Some(ReplySlot::Guarded(ready)) = self.reply_slots.get_mut(index) {
+            if let Some(ReplySlot::HeldUntilRelease(ready)) = self.reply_slots.get_mut(index) {
                 write(&mut bytes);
                 self.held_bytes += bytes.len();
                 *ready = Some(bytes.into());
@@ -440,11 +448,11 @@ impl Client {
         }
         match self.reply_slots.pop_front() {
             Some(ReplySlot::Awaited) => write(&mut self.out),
-            Some(ReplySlot::Guarded(_)) => {
+            Some(ReplySlot::HeldUntilRelease(_)) => {
                 let mut bytes = Vec::new();
                 write(&mut bytes);
                 self.held_bytes += bytes.len();
-                let ready = ReplySlot::Guarded(Some(bytes.into()));
+                let ready = ReplySlot::HeldUntilRelease(Some(bytes.into()));
                 return self.reply_slots.push_front(ready);
             }
             Some(rare) => {
@@ -540,7 +548,7 @@ impl Client {
         self.awaits_replicas || self.is_postponed || self.blocking.wait().is_some()
     }
 
-    /// Marks the last request, which has this hash, as a blocking command.
+    /// Marks the last request as a blocking command. `hash` is the hash of that request.
     pub fn block(&mut self, hash: u64) {
         // Skip a request that was rejected immediately.
         if !matches!(
@@ -559,11 +567,12 @@ impl Client {
             return;
         };
         let index = seq.wrapping_sub(self.oldest_seq) as usize;
-        // Stop holding the reply back: the shard now waits until every voter has the write that produces it.
-        if let Some(index @ (ReplySlot::Guarded(None) | ReplySlot::Failed(_))) =
+        // Stop holding the reply back here. From now on the shard delays it, until every voter has persisted the write
+        // that produces it.
+        if let Some(slot @ (ReplySlot::HeldUntilRelease(None) | ReplySlot::Failed(_))) =
             self.reply_slots.get_mut(index)
         {
-            *index = ReplySlot::Awaited;
+            *slot = ReplySlot::Awaited;
         }
     }
 
@@ -583,7 +592,7 @@ impl Client {
         self.reply_slots.is_empty()
     }
 
-    /// Whether the client must not be read until more replies have arrived.
+    /// Whether reading further requests must pause until more replies have arrived.
     #[inline]
     pub fn is_full(&self) -> bool {
         self.blocking.is_in_flight()
@@ -611,7 +620,7 @@ impl Client {
             + self.deferred_pushes.capacity()
     }
 
-    /// Whether this many more reply slots may be reserved.
+    /// Whether `replies` more slots can be reserved without exceeding the limit.
     pub fn has_capacity_for(&self, replies: usize) -> bool {
         self.reply_slots.len() + replies <= REPLIES_OUTSTANDING_MAX
     }
@@ -651,7 +660,7 @@ fn resolve_slot(
         | ReplySlot::Ready(_)
         | ReplySlot::Inline(..)
         | ReplySlot::Shared(_)
-        | ReplySlot::Guarded(_) => {}
+        | ReplySlot::HeldUntilRelease(_) => {}
         ReplySlot::Version { mut watched, last } => {
             let mut version = Vec::new();
             write(&mut version);

@@ -1,4 +1,4 @@
-//! The order of a connection's replies and messages.
+//! Tests the order in which a connection sends replies and push messages.
 
 use super::*;
 
@@ -21,7 +21,7 @@ fn replies_are_sent_in_request_order() {
     assert!(client.is_idle() && !client.has_ordered() && !client.has_remote());
 }
 
-/// An invalidation must follow the replies that may contain the old value.
+/// A client tracking invalidation must follow the replies that may contain the old value.
 #[test]
 fn a_push_waits_for_older_replies_unless_they_may_block_forever() {
     let int = |value| move |out: &mut Vec<u8>| encode(&Reply::Int(value), Protocol::Resp2, out);
@@ -64,7 +64,7 @@ fn a_muted_watch_gets_no_reply() {
 }
 
 #[test]
-fn a_guarded_reply_is_sent_after_arrival_and_release() {
+fn a_held_reply_is_sent_only_after_both_arrival_and_release() {
     let int = |value| move |out: &mut Vec<u8>| encode(&Reply::Int(value), Protocol::Resp2, out);
     let error = Error::fixed("ERR no");
     // All combinations of: the reply arrives before its release, an older reply is pending, an error replaces it.

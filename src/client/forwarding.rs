@@ -1,8 +1,8 @@
-//! A connection's state in a partitioned cluster.
+//! A connection's state for forwarding commands to other Raft groups, when the slots are divided among several.
 
 #[derive(Debug, Default)]
 pub struct ForwardingState {
-    /// The group's slot change counter when the client's last command was routed.
+    /// How many times this group's slot range had changed when the client's last command was routed.
     pub routed_slots_version: u32,
     /// Bytes forwarded since the client last had no command in flight.
     pub bytes: usize,

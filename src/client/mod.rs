@@ -1,5 +1,5 @@
-//! A client as the engine sees it, whether it is a connection or an in-process call: its session, and its replies in
-//! request order.
+//! The transport-independent state of a client, whether it is a connection or an in-process call: its session, and its
+//! replies in request order.
 //!
 //! Invariants
 //! - Replies leave in the order of the requests, whichever core or node produces them.

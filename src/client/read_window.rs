@@ -1,5 +1,5 @@
-//! The window of a connection's reads in flight. It shrinks when replies are large, since all of them may arrive
-//! in one iteration.
+//! An adaptive limit on a connection's reads in flight. It shrinks when replies are large, since all of them may arrive
+//! in the same event-loop iteration.
 
 use crate::base::limits::{OUTPUT_BYTES_PAUSE, READ_WINDOW_INITIAL, REPLIES_OUTSTANDING_MAX};
 
@@ -31,8 +31,8 @@ impl ReadWindow {
         self.in_flight += 1;
     }
 
-    /// Records a reply of `bytes` bytes. The window doubles if a doubled window of such replies fits the output limit.
-    /// It shrinks to fit if the current window of them exceeds the limit.
+    /// Records a reply of `bytes` bytes, and resizes the window for replies of that size. The window doubles if twice
+    /// as many would fit the output buffer limit. It shrinks to fit if a full window would exceed that limit.
     #[inline]
     pub fn on_reply(&mut self, bytes: usize) {
         self.in_flight = self.in_flight.saturating_sub(1);

@@ -10,7 +10,7 @@ use super::Client;
 
 pub use crate::shard::INTERNAL_CLIENT;
 
-/// A request with its command. `id` is its client's id in [`Clients`](super::Clients).
+/// A request, with the spec of its command. `id` is its client's id in [`Clients`](super::Clients).
 #[derive(Clone, Copy)]
 pub struct Request<'r> {
     pub id: u64,
@@ -29,11 +29,11 @@ pub enum Flow {
     Close,
 }
 
-/// Commands for another core that bypass the log.
+/// Commands that are sent directly to another core, bypassing the log.
 #[derive(Default)]
 pub struct Commands {
     pub callers: Vec<Caller>,
-    /// Encoded as mutations, one for each caller.
+    /// One command for each caller, in the log's encoding (see [`mutation`]).
     pub commands: Vec<u8>,
 }
 
@@ -58,8 +58,8 @@ pub fn reply_now(client: &mut Client, reply: Result<Reply<'static>, Error>) -> F
     Flow::Continue
 }
 
-/// Appends a client's command as a mutation. A script command also carries the client's user, unless that user is
-/// unrestricted.
+/// Appends a client's command in the log's encoding (see [`mutation`]). A script command also carries the client's
+/// user, unless that user is unrestricted.
 #[inline]
 pub fn write_command(
     client: &Client,

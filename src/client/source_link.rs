@@ -62,7 +62,7 @@ pub fn source_fields(source: &Source, status: Option<&SourceLinkStatus>, now_ms:
         .iter()
         .flat_map(|dropped| dropped.reasons());
     for (index, (reason, count)) in reasons.enumerate() {
-        // Clients split such a value at commas and equals signs.
+        // Client libraries split `INFO` values at commas and equals signs.
         let reason = reason.replace([',', '='], " ");
         add(
             &format!("_left_out_{index}"),

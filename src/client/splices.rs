@@ -1,4 +1,4 @@
-//! Long values in a connection's output that are sent from the keyspace, without a copy.
+//! Zero-copy output: large values are sent straight from the keyspace, spliced between the bytes of the output buffer.
 
 use bytes::Bytes;
 
@@ -20,7 +20,7 @@ impl Splices {
         out.extend_from_slice(b"\r\n");
     }
 
-    /// Bytes of the values.
+    /// The total size of the values.
     #[inline]
     pub fn bytes(&self) -> usize {
         self.bytes

@@ -37,7 +37,7 @@ impl Client {
 }
 
 impl ClientView<'_> {
-    /// The line of `CLIENT LIST`, in Redis' field names.
+    /// The connection's line in `CLIENT LIST`, with the same field names as Redis.
     pub fn client_list_line(&self, now_ms: u64) -> String {
         let session = self.session;
         let age_s = |since_ms: u64| now_ms.saturating_sub(since_ms) / 1000;
@@ -88,7 +88,7 @@ impl ClientView<'_> {
         )
     }
 
-    /// The `flags` field, in Redis' letters.
+    /// The `flags` field, with the same letters as Redis.
     fn flags(&self) -> String {
         let tracking = &self.session.tracking;
         let letters = [

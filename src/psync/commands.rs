@@ -1,4 +1,4 @@
-//! `REPLCONF`, `SYNC` and `PSYNC` on the connection's core, and the replicas' lines in `INFO`.
+//! Parses `REPLCONF`, `SYNC` and `PSYNC` on the connection's core, and formats the replicas' lines in `INFO`.
 
 use crate::base::metrics::Fields;
 use crate::catalog::Catalog;
@@ -18,7 +18,7 @@ const EOF_CAPABILITY_REQUIRED: Error = Error::fixed(
     "ERR send REPLCONF capa eof first: the snapshot is streamed, and its length is not known in advance",
 );
 
-/// A `SYNC` or `PSYNC`, for the Raft core.
+/// A parsed `SYNC` or `PSYNC`. It is sent to the core that runs Raft, which starts the sync.
 #[derive(Debug, Clone)]
 pub struct SyncRequest {
     pub(super) eof_mark: Vec<u8>,
@@ -34,7 +34,7 @@ pub(super) enum SyncKind {
 }
 
 impl SyncRequest {
-    /// Parses `SYNC`, or `PSYNC id offset`, of the connection with this core and id.
+    /// Parses `SYNC` or `PSYNC id offset`. `connection` is the core and the client id of the sender.
     ///
     /// # Errors
     /// The offset is not an integer, or the client has not announced `capa eof`.
@@ -126,7 +126,7 @@ pub fn replconf(
     Some(Ok(Reply::Ok))
 }
 
-/// The server that a connection has identified itself as. Redis announces no version, only capabilities.
+/// The kind of server that a connection has announced with `REPLCONF`. Redis announces no version, only capabilities.
 fn announced_receiver(options: ReplconfOptions) -> Option<TargetServer> {
     if options.is_quorate {
         return Some(TargetServer::Lossless);
@@ -142,7 +142,8 @@ fn new_eof_mark() -> Vec<u8> {
     eof_mark
 }
 
-/// Inserts Redis replicas after the members in `INFO replication`. Their offsets are log indexes too.
+/// Inserts the Redis replicas after the Raft members in `INFO replication`. Like the members' offsets, theirs are
+/// reported as log indexes.
 pub fn insert_replica_fields(fields: &mut Fields, replicas: &[ReplicaView]) {
     let found = fields
         .iter()

@@ -1,5 +1,5 @@
-//! The newest checkpoint as an RDB file: for `SYNC` (`redis-cli --rdb`, `quorate export`), for scheduled backups, and
-//! for the full sync of a replica, whose command stream follows it.
+//! Streams the newest checkpoint as an RDB file: for `SYNC` (`redis-cli --rdb`, `quorate export`), for scheduled
+//! backups, and for the full sync of a replica, whose command stream follows it.
 
 use std::sync::Arc;
 
@@ -19,14 +19,14 @@ use crate::storage::checkpoint::{CheckpointScan, Store};
 use super::pipe::PipeWriter;
 use super::{LossCounter, Replica};
 
-/// The error for a snapshot requested while a partitioned cluster bootstraps.
+/// The error for a snapshot that is requested while a new cluster is still dividing its slots among Raft groups.
 pub const GROUPS_FORMING_ERROR: &str = "the cluster is still forming its groups";
 
 /// The recipient of a snapshot. On a connection, `mark` delimits the file.
 pub enum Destination {
     /// A client that sent `SYNC`.
     Client { mark: Vec<u8> },
-    /// A replica. It `knows_offsets` if it sent `PSYNC`.
+    /// A replica. `knows_offsets` is set if it sent `PSYNC` rather than `SYNC`.
     Replica {
         replica: Replica,
         mark: Vec<u8>,
@@ -49,7 +49,7 @@ pub struct Snapshot {
 /// Checks that the keyspace is complete enough to be sent as a snapshot.
 ///
 /// # Errors
-/// The cluster is loading the snapshot of a source, or its groups do not have their slots yet.
+/// The cluster is loading the snapshot of its `REPLICAOF` source, or its groups do not have their slots yet.
 pub fn check_complete(catalog: &Catalog) -> Result<(), String> {
     match catalog.source() {
         Some(source) if source.position.phase == SourcePhase::Loading => {
@@ -129,7 +129,8 @@ impl Snapshot {
         Ok(())
     }
 
-    /// Writes the RDB file. Returns the number of omissions, or `None` if the receiver has disconnected.
+    /// Writes the RDB file. Returns the number of values and databases that were omitted in whole or in part, or `None`
+    /// if the receiver has disconnected.
     fn write_rdb(&self, scan: CheckpointScan, pipe: &PipeWriter) -> Result<Option<u64>, Fatal> {
         let now_s = (clock::now_ms() / 1000).to_string();
         let slots = self.slots.to_string();
@@ -149,7 +150,7 @@ impl Snapshot {
             let mut reader = ChunkReader::new(&chunk).map_err(corrupt_value_error)?;
             while let Some((record, _)) = reader.next_record().map_err(corrupt_value_error)? {
                 match record {
-                    // Skip another group's key that remains after a split.
+                    // Skip a key whose slot has moved to another Raft group, but that is not deleted yet.
                     Record::Entry(entry)
                         if !has_all_slots && !self.slots.contains(slot_of(entry.key)) => {}
                     Record::Entry(entry) => self.write_entry(&entry, &mut writer, &mut losses)?,
@@ -208,7 +209,8 @@ impl Snapshot {
                 "the group was split meanwhile: its slots were {before}, and are {after}"
             )));
         }
-        // A replica gets the rest of a source's keys in its command stream.
+        // A replica may get an incomplete snapshot: the keys still loading from the `REPLICAOF` source follow in its
+        // command stream.
         if !matches!(self.destination, Destination::Replica { .. }) {
             check_complete(catalog).map_err(Fatal::Setup)?;
         }

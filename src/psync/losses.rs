@@ -3,7 +3,7 @@
 
 use crate::data::rdb::Loss;
 
-/// Bytes of a key that are logged.
+/// Keys in log messages are truncated to this length.
 const KEY_BYTES_MAX: usize = 128;
 
 /// Counts losses, and logs the first of each kind.

@@ -1,4 +1,7 @@
-//! Builds the replication stream from the shards' commands: log order, `SELECT`, `MULTI` and checkpoint boundaries.
+//! Builds the replication stream from the shards' commands. It merges them in log order, inserts `SELECT` and `MULTI`,
+//! and marks the positions of checkpoints.
+//!
+//! A *mutation* is one logged command. It may be propagated as several commands.
 
 use std::collections::{HashSet, VecDeque};
 
@@ -40,7 +43,8 @@ pub(super) struct ChangeMerger {
     pending_checkpoints: VecDeque<u64>,
     /// The database that the stream has selected.
     db: Option<u8>,
-    /// False before the first checkpoint, when shards may not have recorded all changes.
+    /// Whether the first checkpoint has been reached. Earlier changes are discarded, because shards may not have
+    /// recorded all of them.
     has_started: bool,
 }
 
@@ -120,7 +124,7 @@ impl ChangeMerger {
             commands if commands.len() < 2 => put_each(commands, &mut self.db, &mut out),
             commands => put_mutation(commands, &mut self.db, &mut out),
         };
-        // A mutation that was split across shards, such as `MSET`, has commands from each of them.
+        // A mutation that ran on several shards, such as `MSET`, has commands from each of them.
         let mut mutation = PropagationBuffer::default();
         self.merge.drain(upto, |version, changes, position| {
             if mutation.version_at(0) != Some(version) {
@@ -137,8 +141,9 @@ impl ChangeMerger {
     }
 }
 
-/// Appends one mutation's commands as a transaction, with field expiry deferred until after it. If a later command
-/// touches such a hash, the transaction is split there, so that the expiry comes first.
+/// Appends one mutation's commands as a transaction, with `HPEXPIREAT` commands deferred until after it. If a later
+/// command touches a hash with a deferred expiry, the transaction ends before that command and a new one begins, so
+/// that the expiry comes first.
 fn put_mutation<'c>(
     commands: impl Iterator<Item = Command<'c>>,
     selected: &mut Option<u8>,
@@ -229,7 +234,7 @@ mod tests {
         }
     }
 
-    /// Renders each chunk's words and index, in parentheses if a checkpoint starts after it.
+    /// Renders each chunk as its words, then its log index. The words are in parentheses if a checkpoint starts there.
     fn render(chunks: Vec<StreamChunk>) -> Vec<String> {
         let chunks = chunks.into_iter().map(|chunk| {
             let text = String::from_utf8(chunk.bytes).unwrap();

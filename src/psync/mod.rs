@@ -4,11 +4,11 @@
 //! shards --ShardChanges--> merge.rs (Raft core) --StreamChunk--> stream.rs --> the cores of the replicas' connections
 //! ```
 //! Each core has one [`Primary`]. Only while there are replicas, every shard records its changes as commands
-//! (`command/propagation.rs`), and the Raft core merges them in log order. A full sync sends a checkpoint as an RDB
-//! file (`full_sync.rs`), then the commands after its log index.
+//! (`command/propagation.rs`), and the core that runs Raft (the *Raft core*) merges them in log order. A full sync
+//! sends a checkpoint as an RDB file (`full_sync.rs`), then the commands after its log index.
 //!
 //! Invariants
-//! - A checkpoint and the commands after its index are this node's state: none is missing or repeated.
+//! - A checkpoint plus the commands after its index reproduce this node's state: no command is missing or repeated.
 //! - A snapshot holds the keys of its group's slots and no others. It fails if its checkpoint has other slots.
 //! - Replicas that read the same RDB types share a stream, with its id, offsets and backlog (`translate.rs`).
 //! - A stream belongs to one node and ends when that node stops. A replica that comes from another node gets a full
@@ -125,7 +125,7 @@ impl Replicas {
         }
     }
 
-    /// Forces a full resync of all replicas, after the state was replaced or the stream has a gap.
+    /// Forces a full resync of all replicas, after this node installed a Raft snapshot or the stream has a gap.
     pub fn force_full_resync(&self) {
         if self.has_streams() {
             self.merger.borrow_mut().reset();

@@ -1,7 +1,7 @@
 //! A bounded byte pipe from the thread that writes a snapshot to its reader, a connection or another thread.
 //!
-//! The writer blocks while the pipe is full. A core never blocks: it reads the available data when the socket is
-//! writable, and polls about ten times a second.
+//! The writer blocks while the pipe is full. An event-loop thread never blocks: it reads the available data when the
+//! socket is writable, and polls about ten times a second.
 
 use std::collections::VecDeque;
 use std::io::{self, Read};
@@ -39,7 +39,7 @@ impl Shared {
 
 impl std::fmt::Debug for Pipe {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Feed({} bytes)", self.0.state.lock().bytes)
+        write!(f, "Pipe({} bytes)", self.0.state.lock().bytes)
     }
 }
 
@@ -76,7 +76,7 @@ impl Pipe {
     }
 }
 
-/// A blocking reader, for threads.
+/// A blocking reader, for use outside the event loop.
 pub struct PipeReader {
     pipe: Pipe,
     chunk: Vec<u8>,

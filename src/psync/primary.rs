@@ -1,5 +1,5 @@
-//! One core's part in serving replicas: its shard's changes go to the Raft core, which starts syncs and feeds the
-//! streams.
+//! The per-core side of serving Redis replicas. Each core sends its shard's changes to the *Raft core* (the core that
+//! runs Raft), which starts syncs and appends to the replication streams.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -88,7 +88,7 @@ impl Primary {
         self.has_replicas.get()
     }
 
-    /// Sends the shard's changes to the Raft core. Called once per iteration.
+    /// Sends the shard's changes to the Raft core. Called once per event-loop iteration.
     #[inline]
     pub fn send_changes(&mut self, shard: &mut Shard, out: &mut impl Outbox<Message>) {
         if !self.is_active() {
@@ -149,7 +149,7 @@ impl Primary {
     ) -> Result<SyncOutput, Error> {
         let (snapshot, replica, code) = match kind {
             SyncKind::Snapshot(receiver) => {
-                check_source(source, catalog)
+                check_can_snapshot(source, catalog)
                     .map_err(|error| Error::new(format!("ERR {error}")))?;
                 let destination = Destination::Client { mark: eof_mark };
                 (
@@ -165,7 +165,7 @@ impl Primary {
                 ))?;
                 let (knows_offsets, receiver) = (request.knows_offsets, request.receiver);
                 let (replica, is_partial) = replicas.attach(request, now_ms);
-                // From here on every shard records its changes, and the checkpoint begins later.
+                // Make every shard record its changes before the checkpoint begins, so that none is missed.
                 self.has_replicas.set(true);
                 let destination = Destination::Replica {
                     replica: replica.clone(),
@@ -173,7 +173,7 @@ impl Primary {
                     knows_offsets,
                 };
                 let snapshot = (!is_partial).then(|| Snapshot::new(destination, receiver, catalog));
-                // A replica retries after `LOADING`.
+                // Errors get the prefix `LOADING`, which makes a Redis replica retry.
                 (snapshot, Some(replica), "LOADING")
             }
         };
@@ -188,7 +188,7 @@ pub fn back_up(
     catalog: &Catalog,
     on_ready: impl FnOnce(Result<Pipe, String>) + 'static,
 ) {
-    if let Err(error) = check_source(source, catalog) {
+    if let Err(error) = check_can_snapshot(source, catalog) {
         return on_ready(Err(error));
     }
     let snapshot = Snapshot::new(Destination::Backup, TargetServer::Lossless, catalog);
@@ -200,15 +200,16 @@ pub fn back_up(
     });
 }
 
-/// Whether a snapshot of this node would hold all data.
-fn check_source(source: &impl Checkpoints, catalog: &Catalog) -> Result<(), String> {
+/// Fails unless a snapshot of this node would hold all data.
+fn check_can_snapshot(source: &impl Checkpoints, catalog: &Catalog) -> Result<(), String> {
     if source.is_witness() {
         return Err("a witness has no data: ask another node".into());
     }
     check_complete(catalog)
 }
 
-/// Writes a checkpoint and sends it to a connection. A failure before the file begins is an error reply with `code`.
+/// Writes a checkpoint and sends it to a connection. A failure before the RDB file begins is sent as an error reply,
+/// with `code` as its prefix.
 fn send_snapshot(snapshot: Snapshot, source: &impl Checkpoints, code: &'static str) -> Pipe {
     let (pipe, writer) = Pipe::new();
     let (writer, store) = (Arc::new(writer), source.store());

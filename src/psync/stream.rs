@@ -1,7 +1,7 @@
 //! A replication stream: its backlog, and each replica's offset in it.
 //!
-//! The Raft core appends, the cores of the replicas' connections read, and the full-sync threads look up offsets. The
-//! lock is held no longer than a copy of [`BACKLOG_SEND_BYTES`] takes.
+//! The core that runs Raft appends, the cores of the replicas' connections read, and the full-sync threads look up
+//! offsets. The lock is held at most for the time it takes to copy [`BACKLOG_SEND_BYTES`].
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar};
@@ -61,8 +61,8 @@ pub struct ReplicaView {
     pub acked_index: Option<u64>,
     /// Time since the replica was last active.
     pub idle_ms: u64,
-    /// The number of values that were not sent in full, plus the number of eventual databases, which are never sent.
-    /// After a partial resync this is an upper bound.
+    /// The number of values that were not sent in full, plus the number of eventually consistent databases, which are
+    /// never sent. After a partial resync this is an upper bound.
     pub omitted_count: u64,
 }
 
@@ -96,6 +96,7 @@ struct State {
     last_attached_ms: u64,
     /// Counts the data omitted from the commands because the replicas cannot store it.
     losses: LossCounter,
+    /// The highest number of omissions in any snapshot that was sent for this stream.
     snapshot_omitted_max: u64,
 }
 
@@ -121,8 +122,8 @@ struct ReplicaState {
     id: u64,
     request: StreamRequest,
     stage: Stage,
-    /// The offset sent so far; later bytes are retained. Until the checkpoint is ready, the stream's end at attach
-    /// time.
+    /// The offset sent so far; later bytes are retained. Until the checkpoint is ready, this is the stream's end offset
+    /// at the time the replica attached.
     sent_offset: u64,
     /// Whether the starting offset is known, from a checkpoint or a partial resync.
     has_start_offset: bool,
@@ -196,8 +197,8 @@ impl State {
         }
     }
 
-    /// A lower bound of the log index that is complete at `offset`. `None` if `offset` covers everything up to the last
-    /// write, at `last_command_index`.
+    /// A lower bound for the log index that a replica has reached once it has the stream up to `offset`. `None` if
+    /// `offset` covers everything up to the last write, at `last_command_index`.
     fn index_at(&self, offset: u64, last_command_index: u64) -> Option<u64> {
         if offset >= self.commands_end_offset {
             return (self.index < last_command_index).then_some(self.index);
@@ -456,7 +457,8 @@ impl Replica {
         Some((id, offset))
     }
 
-    /// Records that the whole snapshot was written, with this many omissions.
+    /// Records that the whole snapshot was written, and that `omitted` values or databases were left out in whole or in
+    /// part.
     pub fn mark_snapshot_sent(&self, omitted: u64) {
         let mut state = self.0.shared.state.lock();
         state.snapshot_omitted_max = state.snapshot_omitted_max.max(omitted);

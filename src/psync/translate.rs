@@ -1,7 +1,8 @@
 //! Rewrites the command stream for one kind of replica.
 //!
-//! The shards write lossless commands. Three depend on the receiver: `RESTORE`, whose payload must be of a type that
-//! it reads, `HPEXPIREAT`, and those marked [`PropagationBuffer::LOSSLESS_PREFIX`]. The rest is known to Redis 7.0.
+//! The shards propagate commands that preserve all data. Three kinds depend on the receiver: `RESTORE`, whose payload
+//! must have an RDB type that the receiver can read; `HPEXPIREAT`; and commands marked with
+//! [`PropagationBuffer::LOSSLESS_PREFIX`]. Redis 7.0 understands all others.
 
 use memchr::memmem;
 
@@ -58,7 +59,7 @@ pub(super) fn translate(
             [PropagationBuffer::LOSSLESS_PREFIX, name, key, ..] => {
                 match name {
                     b"XNACK" => on_loss(Loss::ReleasedEntries, key),
-                    // This only cleans up after `XNACK`.
+                    // No further loss: this `XGROUP` only cleans up after an `XNACK`.
                     b"XGROUP" => {}
                     _ => on_loss(Loss::Idempotency, key),
                 }
@@ -128,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn field_expiry_is_dropped_only_where_it_is_unknown() {
+    fn field_expiry_is_dropped_only_for_receivers_that_lack_it() {
         let (mut set, mut expiry) = (Vec::new(), Vec::new());
         put_command(
             &[b"HPEXPIREAT", b"h", b"9", b"FIELDS", b"1", b"f"],

@@ -10,7 +10,7 @@ use super::lineage::Split;
 use crate::base::error::Unavailable;
 use crate::storage::log::Position;
 
-/// A checkpoint's content on its way between nodes: opaque chunks, in order.
+/// A checkpoint's content during a transfer between nodes: a stream of opaque chunks.
 pub type Chunks = LocalBoxStream<'static, io::Result<Bytes>>;
 
 /// Identifies a complete checkpoint.
@@ -41,7 +41,7 @@ pub trait Applier {
     /// the next checkpoint.
     fn skip(&self, position: Position, membership: Option<Bytes>);
 
-    /// As [`skip`](Applier::skip), for a change of membership that is a step of a split.
+    /// As [`skip`](Applier::skip), for a membership entry that is a step in splitting the group (see `lineage.rs`).
     fn on_split(&self, position: Position, membership: Bytes, _split: Split) {
         self.skip(position, Some(membership));
     }
@@ -76,8 +76,8 @@ pub trait Applier {
         position: Position,
     ) -> LocalBoxFuture<'_, io::Result<CheckpointMeta>>;
 
-    /// The newest complete checkpoint with its content, for a node whose log ends before ours starts. The content must
-    /// stay stable however long reading takes. Nothing is read until the first chunk is polled.
+    /// The newest complete checkpoint with its content, for a node that needs entries which this node has purged. The
+    /// content must stay stable however long reading takes. Nothing is read until the first chunk is polled.
     fn export(&self) -> Option<(CheckpointMeta, Chunks)>;
 
     /// Stages a checkpoint from another node without changing the state. Pass the result to
@@ -101,10 +101,9 @@ pub trait Applier {
     /// Any error stops the group: a half-replaced state must not be served.
     fn install(&self, meta: CheckpointMeta, chunks: Chunks) -> LocalBoxFuture<'_, io::Result<()>>;
 
-    /// The proposal with this tag will not be applied here under this tag: it was refused
-    /// ([`Unavailable::NoLeader`]), or its outcome is not known ([`Unavailable::Uncertain`]).
-    /// Called once at most for a tag, and never for one that [`apply`](Applier::apply) has seen.
-    /// It must not panic.
+    /// The proposal with this tag will not be applied here under this tag: it was refused ([`Unavailable::NoLeader`]),
+    /// or its outcome is not known ([`Unavailable::Uncertain`]). Called at most once for a tag, and never for one that
+    /// [`apply`](Applier::apply) has seen. It must not panic.
     fn on_proposal_failed(&self, tag: u64, reason: Unavailable);
 }
 
@@ -114,6 +113,6 @@ pub trait VoteStore {
     /// durability level.
     fn save(&self, vote: Bytes) -> LocalBoxFuture<'_, io::Result<()>>;
 
-    /// The vote saved last.
+    /// Reads the most recently saved vote.
     fn read(&self) -> LocalBoxFuture<'_, io::Result<Option<Bytes>>>;
 }

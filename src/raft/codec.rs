@@ -1,16 +1,19 @@
-//! Votes and memberships as bytes. Integers are little-endian; the first byte is the version.
+//! Serializes votes and memberships. Integers are little-endian.
 //!
 //! ```text
-//! vote              2 | term u64 | node u64 | committed u8
-//! membership        2 | configs u16 * (voters u16 * u64) | nodes u16 * node
-//! node              id u64 | length u16 | address | length u16 | zone | kind
-//! kind              0; or 1: a witness; or 2 | group u16: it leaves in a split (cluster version 2);
-//!                   or 3 | group u16 | epoch u32: in one that can be aborted (cluster version 3)
-//! stored membership 2 | known u8 | term u64 | leader u64 | index u64 | membership
+//! vote               version u8 (2) | term u64 | node id u64 | committed u8
+//! membership         version u8 (2) | config count u16 | configs | node count u16 | nodes
+//! config             voter count u16 | voter ids, u64 each
+//! node               id u64 | address length u16 | address | zone length u16 | zone | kind
+//! kind               0                           a data node
+//!                    1                           a witness
+//!                    2 | group u16               leaves for that group in a split (cluster version 2)
+//!                    3 | group u16 | epoch u32   leaves in a split that can be aborted (cluster version 3)
+//! stored membership  version u8 (2) | has position u8 | term u64 | leader id u64 | index u64 | membership
 //! ```
 //!
-//! A membership has one config, or two while it changes. A node in no config is a learner. A stored membership includes
-//! its log position; `known` is 0 if it has none.
+//! A membership has one config (set of voters), or two in a joint configuration. A node in no config is a learner. A
+//! stored membership includes its log position, which is valid only if `has position` is 1.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -333,7 +336,7 @@ mod tests {
         for cut in 1..stored.len() {
             assert!(
                 decode_stored_membership(&stored[..cut]).is_err(),
-                "kept membership cut at {cut}"
+                "stored membership cut at {cut}"
             );
         }
         let mut newer = vote.to_vec();

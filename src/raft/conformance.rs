@@ -1,4 +1,4 @@
-//! openraft's log-store suite over any [`Log`] and [`VoteStore`].
+//! Runs openraft's log-store test suite against any [`Log`] and [`VoteStore`].
 
 use std::any::Any;
 use std::rc::Rc;
@@ -33,7 +33,7 @@ where
     async fn build(&self) -> Result<(Guard, LogStore, StateMachine), StorageError<TypeConfig>> {
         let (guard, log, votes) = (self.0)().await;
         let applier = TestApplier::new();
-        applier.holes_allowed.set(true);
+        applier.allows_gaps.set(true);
         let proposals = Proposals::new(applier.clone());
         let store = LogStore::open(log, votes, proposals.clone(), false).await;
         let store =
@@ -46,7 +46,7 @@ where
     }
 }
 
-/// Runs the suite on an executor of its own. `make` is called on it, once for each of its tests.
+/// Runs the suite on a new executor. `make` is called on that executor, once for each test in the suite.
 ///
 /// # Panics
 /// If a test fails.
@@ -72,7 +72,7 @@ fn memory_log_passes_openraft_suite() {
     });
 }
 
-/// A fresh log of a backend on disk, with segments small enough for the suite to fill some.
+/// Opens an empty on-disk log with `backend`. Its segments are small enough for the suite to fill several.
 async fn open_disk_stores(backend: Backend) -> TestStores {
     let directory = tempfile::tempdir().expect("a directory for the log");
     let options = Options {

@@ -37,7 +37,7 @@ pub struct SurvivorState {
 /// The initial state of a recovered group.
 pub struct RecoveryPlan {
     pub group: u16,
-    /// Must not be lower than the log's epoch.
+    /// The epoch of the recovered group (see `lineage.rs`). Must not be lower than the epoch in the log.
     pub epoch: u32,
     /// An entry that is applied before any client is served.
     pub payload: Option<Bytes>,
@@ -98,7 +98,7 @@ impl SurvivorState {
         voters.collect()
     }
 
-    /// The members without a vote, each with the group that it leaves for.
+    /// The learners, each with the new group that a split is moving it to, if any.
     pub fn learners(&self) -> Vec<(Member, Option<SplitTarget>)> {
         let is_learner = |id: u64| self.membership.voter_ids().all(|voter| voter != id);
         let learners = self.membership.nodes().filter(|(id, _)| is_learner(**id));
@@ -160,14 +160,14 @@ impl SurvivorState {
         votes.save(codec::encode_vote(&vote)).await?;
         write_membership(log, position, std::slice::from_ref(member)).await?;
         match plan.payload {
-            Some(payload) => write_after(log, position, payload).await,
+            Some(payload) => append_payload(log, position, payload).await,
             None => Ok(()),
         }
     }
 }
 
-/// Appends `payload` after `position`, in parts as `Group::propose` does.
-async fn write_after(log: &dyn Log, position: Position, payload: Bytes) -> io::Result<()> {
+/// Appends `payload` after `position`. A large payload is divided over several entries, as in `Group::propose`.
+async fn append_payload(log: &dyn Log, position: Position, payload: Bytes) -> io::Result<()> {
     let count = payload.len().div_ceil(PROPOSAL_PART_BYTES);
     let record = |(index, part): (usize, &[u8])| Record {
         position: Position {

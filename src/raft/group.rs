@@ -56,7 +56,7 @@ pub const NOTHING_APPLIED: &str = "nothing is applied yet";
 
 /// One member of one Raft group, running on the executor that started it.
 ///
-/// Clones share it. It runs until [`stop`](Group::stop); dropping every clone does not end it.
+/// Clones are handles to the same member. It runs until [`stop`](Group::stop), even if every clone is dropped.
 #[derive(Clone)]
 pub struct Group {
     pub(super) raft: Raft<TypeConfig, StateMachine>,
@@ -74,14 +74,14 @@ impl Group {
     /// Proposes `payload` and returns immediately.
     ///
     /// After `Ok`, either [`Applier::apply`] or [`Applier::on_proposal_failed`] is called with `tag`, which should be
-    /// unique among the proposals in flight. Proposals are logged in order. With `sync`, this node counts the entry
-    /// only once it is on disk. A payload larger than [`PROPOSAL_PART_BYTES`] is split over several entries, so that no
-    /// step has to wait for all of it.
+    /// unique among the proposals in flight. Proposals are logged in order. With `sync`, this node counts towards the
+    /// commit quorum only once the entry is on its disk. A payload larger than [`PROPOSAL_PART_BYTES`] is divided over
+    /// several entries, so that no single disk write or RPC has to carry all of it.
     ///
     /// # Errors
-    /// Nothing was proposed and the applier will not see `tag`. [`Unavailable::Busy`] when
-    /// too many are in flight, [`Unavailable::NoLeader`] while leadership is transferred,
-    /// [`Unavailable::Poisoned`] after a storage failure, [`Unavailable::Stopping`].
+    /// Nothing was proposed and the applier will not see `tag`. [`Unavailable::Busy`] when too many are in flight,
+    /// [`Unavailable::NoLeader`] while leadership is transferred, [`Unavailable::Poisoned`] after a storage failure,
+    /// [`Unavailable::Stopping`] during shutdown.
     pub fn propose(&self, tag: u64, payload: Bytes, sync: bool) -> Result<(), Unavailable> {
         self.propose_in_term(self.leadership().term, tag, payload, sync)
     }
@@ -194,7 +194,7 @@ impl Group {
         Ok(meta)
     }
 
-    /// Why this group no longer works, if so: the first storage failure, or a panic.
+    /// The reason why this member has failed, if it has: the first storage failure, or a panic.
     pub fn failure(&self) -> Option<String> {
         if let Some(poison) = self.proposals.poison_reason() {
             return Some(poison);
@@ -208,8 +208,8 @@ impl Group {
         }
     }
 
-    /// Stops this member. Proposals in flight fail as uncertain. The log and the vote store are
-    /// no longer used once this resolves; syncing the log is left to its owner.
+    /// Stops this member. Proposals in flight fail with [`Unavailable::Uncertain`]. The log and the vote store are no
+    /// longer used once this resolves; syncing the log is left to its owner.
     pub async fn stop(&self) {
         self.is_stopping.set(true);
         self.voter_client.close();

@@ -1,7 +1,8 @@
 //! How a log records that its group has split, and which group a term belongs to.
 //!
-//! A split is a membership entry that marks some learners as leaving for a new group. The old group continues after it.
-//! The new group's log has the same entries up to it, then a *fork entry* that makes those learners its voters.
+//! A split begins with the *split entry*: a membership entry that marks some learners as leaving for a new group. The
+//! old group continues after it. The new group's log has the same entries up to it, then a *fork entry* that makes
+//! those learners its voters.
 //!
 //! Each group has its own range of terms, above its parent group's. So the term of every Raft message identifies its
 //! group, and Raft's term check makes a node that has forked ignore the old group.
@@ -44,7 +45,7 @@ pub fn encode_term(group: u16, epoch: u32, term: u64) -> u64 {
     (u64::from(epoch) * GROUPS_PER_EPOCH + u64::from(group)) * TERMS_PER_GROUP + display_term(term)
 }
 
-/// A term as users see it: without its group and epoch.
+/// The term that is shown to users, without its group and epoch.
 pub fn display_term(term: u64) -> u64 {
     term % TERMS_PER_GROUP
 }
@@ -87,7 +88,8 @@ pub struct Split {
 }
 
 impl Split {
-    /// The split step that the membership entry `id` represents, if any.
+    /// The step of a split that the membership entry `id` represents, if any. `before` is the previous membership with
+    /// the term of its entry, and `after` is the new membership.
     pub(super) fn from_membership_change(
         before: (u64, &Membership),
         id: LogId,
@@ -129,6 +131,7 @@ pub(super) fn split_target(membership: &Membership) -> Option<SplitTarget> {
     membership.nodes().find_map(|(_, node)| node.split_target)
 }
 
+/// Whether `leader` is the synthetic leader id of a fork entry.
 pub(super) fn is_fork(leader: u64) -> bool {
     leader & FORK_BIT != 0
 }

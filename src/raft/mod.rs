@@ -7,8 +7,8 @@
 //!
 //! ```text
 //! propose -> core (openraft) -> store -> Log            the entry is written
-//!                            -> network -> peers        .. and replicated
-//!            done, quorum    -> machine -> Applier      .. and applied, in order
+//!                            -> network -> peers        the entry is replicated
+//!            once committed  -> machine -> Applier      the entry is applied, in order
 //! ```
 //!
 //! Everything runs on the executor that started the group, and nothing is `Send`. A single voter takes the same path,
@@ -16,17 +16,17 @@
 //!
 //! Invariants
 //! - Every index is applied or skipped exactly once and in order, from the checkpoint on.
-//! - An accepted proposal ends in exactly one call with its tag: `apply` or `failed`. If its outcome is unknown, it
-//!   fails as uncertain, never as rejected.
+//! - An accepted proposal ends in exactly one call with its tag: `apply` or `on_proposal_failed`. If its outcome is
+//!   unknown, it fails as uncertain, never as rejected.
 //! - The first storage failure, or a panic of the applier, poisons the group: it accepts nothing more, proposals in
 //!   flight fail, and the executor keeps running.
 //! - A vote is on disk before any peer learns of it. Blank and membership entries are always synced; for other entries
 //!   the proposer chooses.
 //! - A vote is saved only after all earlier appends have completed.
 //! - A node that may have lost acknowledged entries, or its vote, does not vote.
-//! - A witness votes by log ids, never leads, and stores no payloads.
+//! - A witness is a voter that stores log ids but no payloads. It never leads.
 //! - Membership changes run one at a time, and voter changes use a joint configuration.
-//! - A node that leaves in a split holds no entry of the old group after the split entry.
+//! - A node that moves to a new group in a split (`lineage.rs`) holds no entry of the old group after the split entry.
 //! - The log that a checkpoint covers is purged only once the checkpoint is complete.
 //! - This module exports no openraft type.
 //!
@@ -69,8 +69,8 @@ pub use network::{
     Transport, TransportCounters, TransportOptions, response,
 };
 
-/// Allocates the tables that openraft's histograms share, once for the process: 26 MB in a build without the patch
-/// in `Cargo.toml`, else nothing.
+/// Allocates the lookup tables that openraft's histograms share, once per process. They take 26 MB in a build that
+/// lacks the `[patch]` in `Cargo.toml`; with the patch, nothing is allocated.
 pub fn allocate_tables() {
     drop(base2histogram::Histogram::<()>::new());
 }

@@ -50,7 +50,7 @@ impl PendingIo {
     /// Records that the append starting at `first` has completed or failed.
     pub(super) fn complete(&self, first: LogId) {
         let mut appends = self.appends.borrow_mut();
-        // A poisoned log rejects a new append before it fails the queued ones.
+        // It need not be the oldest: a log that has failed rejects a new append before it fails the queued ones.
         if let Some(index) = appends
             .iter()
             .position(|append| append.first_log_id == first)
@@ -125,7 +125,7 @@ impl PendingIo {
     /// For how long writes have been pending without any of them completing.
     pub(super) fn stalled_for(&self) -> Duration {
         let progress = self.last_progress.get();
-        progress.map_or(Duration::ZERO, |index| index.elapsed())
+        progress.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     fn start_stall_timer(&self) {

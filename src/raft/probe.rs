@@ -29,7 +29,7 @@ pub enum Guarantee {
 /// The contents of a membership entry, by address.
 #[derive(Debug)]
 pub struct Members {
-    /// Two sets in a joint configuration.
+    /// The set of voters, or two sets in a joint configuration.
     pub voters: Vec<Vec<String>>,
     /// The learners that leave in a split, each with its new group.
     pub leaving: Vec<(String, super::SplitTarget)>,
@@ -99,8 +99,8 @@ pub fn reassemble_proposal<'r>(mut records: impl Iterator<Item = &'r Record>) ->
     parts.concat()
 }
 
-/// Runs `round`, which asks the leader of `term` for a read index, and reports its result. Around a split that
-/// leader may belong to another group than the node's log or saved vote.
+/// Runs `round`, which asks the leader of `term` for a read index, and reports its result. During a split, that leader
+/// may be in a different group than this node's log or saved vote.
 pub async fn observe_read_index(
     term: u64,
     round: impl Future<Output = Option<u64>>,
@@ -140,7 +140,7 @@ pub(super) fn is_first_append(records: &[Record]) -> bool {
     NEWEST.replace(NEWEST.get().max(last)) < last
 }
 
-/// If [`Bug::VoteForShorterLog`] is planted, makes the candidate's log look up to date to any voter.
+/// If [`Bug::VoteForShorterLog`] is injected, makes the candidate's log look up to date to any voter.
 pub(super) fn inject_vote_bug(mut request: VoteRequest<TypeConfig>) -> VoteRequest<TypeConfig> {
     if sim::has_bug(Bug::VoteForShorterLog) {
         request.last_log_id = Some(LogId::new(request.vote.leader_id, 0));

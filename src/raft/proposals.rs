@@ -15,7 +15,7 @@ pub(super) struct Proposals {
     committed: RefCell<VecDeque<(u64, u64)>>,
     /// The first storage failure, after which storage can no longer be trusted.
     poison_reason: RefCell<Option<String>>,
-    /// The last applied entry that is not in the middle of a multi-part payload.
+    /// The last applied entry that is not in the middle of a payload that spans several entries.
     pub(super) last_complete_entry: Cell<Option<LogId>>,
     /// Set while a proposal is being submitted. A failure is then returned to the caller, not to the applier.
     is_submitting: Cell<bool>,

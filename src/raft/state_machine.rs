@@ -22,13 +22,14 @@ use crate::storage::log::Position;
 type Meta = SnapshotMeta<LeaderId, u64, Node>;
 type Checkpoint = Snapshot<LeaderId, u64, Node, Chunks>;
 
-/// The applier as openraft sees it.
+/// Adapts an [`Applier`] to openraft's state machine trait.
 pub(super) struct StateMachine {
     applier: Rc<dyn Applier>,
     proposals: Rc<Proposals>,
     applied: Option<LogId>,
     membership: StoredMembership,
-    /// The parts so far of a large payload that spans several entries. A checkpoint never ends inside such a payload.
+    /// The parts applied so far of a large payload that spans several entries. A checkpoint never ends inside such a
+    /// payload.
     payload_parts: Vec<Bytes>,
 }
 

@@ -1,8 +1,8 @@
 //! openraft's log storage over a [`Log`] and a [`VoteStore`].
 //!
-//! - Entries become records and back; payloads are shared, never copied.
+//! - openraft's entries are converted to and from log records; payloads are shared, never copied.
 //! - Writes complete in order. The log orders its own writes, and a vote waits for the appends before it.
-//! - Every storage failure poisons the group before openraft sees it.
+//! - Every storage failure marks the group as failed (*poisons* it) before openraft sees the error.
 //! - The commit index is not persisted. After a restart, the next leader commits the entries after the checkpoint
 //!   again, and [`Group::wait_leader_and_recovered`] waits for that.
 //!
@@ -27,7 +27,7 @@ use super::types::{self, Entry, LogId, TypeConfig, Vote};
 use crate::base::limits::{APPLY_READ_BYTES, REPLICATE_BYTES_MAX};
 use crate::storage::log::{Log, Record};
 
-/// The log as openraft sees it. Clones share it.
+/// Adapts a [`Log`] and a [`VoteStore`] to openraft's storage traits. Clones share the same log.
 #[derive(Clone)]
 pub(super) struct LogStore {
     log: Rc<dyn Log>,
@@ -88,7 +88,8 @@ impl LogStore {
         loop {
             let removals = self.pending.removal_count.get();
             let records = self.log.read(range.clone(), bytes_max).await;
-            // A read from disk that overlaps a truncation or purge may fail, or mix two logs.
+            // A read from disk that overlaps a truncation or purge may fail, or mix old and new entries. Repeat it
+            // then.
             if self.pending.removal_count.get() == removals {
                 return self.poison_on_error(records);
             }
@@ -98,7 +99,7 @@ impl LogStore {
     /// Waits for all earlier appends.
     ///
     /// # Errors
-    /// If an append failed: a later successful write would move the flush watermark past it.
+    /// If an append failed: a later successful write would make openraft consider that append durable.
     async fn drain_appends(&self) -> io::Result<()> {
         self.pending.wait_drained().await;
         match self.proposals.poison_reason() {
@@ -146,8 +147,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
         }
     }
 
-    /// Empty if `start` is purged. openraft purges under a replication stream that it has abandoned,
-    /// and that stream would send later entries as if they began at `start`.
+    /// Empty if `start` is purged. openraft may purge entries that an abandoned replication stream still reads, and
+    /// that stream would otherwise send later entries as if they began at `start`.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let entries = self.read_entries(start..end, REPLICATE_BYTES_MAX).await?;
         let is_at_start = entries
@@ -369,16 +370,16 @@ mod tests {
             let opened = LogStore::open(log.clone(), MemoryVotes::new(), proposals, false).await;
             let mut store = opened.expect("an empty store");
             let stored = store.blocking_append((0..3).map(entry)).await;
-            stored.expect("it is kept");
+            stored.expect("a healthy log accepts the append");
             assert_eq!(read_indexes(&mut store, 0..9).await, (vec![0, 1, 2], None));
 
             log.poison("disk full");
             let refused = store.blocking_append([entry(3)]).await;
-            refused.expect_err("it is refused");
+            refused.expect_err("a failed log rejects the append");
             assert_eq!(read_indexes(&mut store, 1..3).await, (vec![1, 2], None));
             let (indexes, error) = read_indexes(&mut store, 2..4).await;
             assert_eq!(indexes, [2]);
-            assert!(error.expect("an end").contains("disk full"));
+            assert!(error.expect("the stream ends with an error").contains("disk full"));
             let (indexes, error) = read_indexes(&mut store, 3..4).await;
             assert!(indexes.is_empty() && error.is_some(), "{error:?}");
         });

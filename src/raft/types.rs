@@ -31,7 +31,7 @@ pub(super) type StoredMembership = openraft::StoredMembership<LeaderId, u64, Nod
 
 /// A blank record: a new leader's first entry.
 pub(super) const KIND_BLANK: u8 = 0;
-/// A record with a proposed payload that is not split.
+/// A record that holds an entire proposed payload.
 pub(super) const KIND_NORMAL: u8 = 1;
 /// A membership change.
 pub(super) const KIND_MEMBERSHIP: u8 = 2;
@@ -53,7 +53,7 @@ pub(super) struct Node {
 }
 
 impl Node {
-    /// This node as the member `id`.
+    /// Converts this record to a [`Member`] with this `id`.
     pub(super) fn to_member(&self, id: u64) -> Member {
         Member {
             id,
@@ -106,7 +106,8 @@ pub(super) struct Proposal {
     pub part: PayloadPart,
 }
 
-/// Which part of a payload an entry holds. The parts are consecutive in the log, and the last one may be missing.
+/// Which part of a payload an entry holds. The parts are consecutive in the log. After a leader change, the last parts
+/// may be missing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PayloadPart {
     Unsplit,

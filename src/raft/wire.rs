@@ -1,19 +1,27 @@
-//! The wire format of openraft's requests and responses. Integers are little-endian; the version
-//! is the frame's (`network/frame.rs`).
+//! The wire format of openraft's requests and responses. Integers are little-endian. The messages have no version
+//! field; the frame has one (`network/frame.rs`).
 //!
 //! ```text
-//! log id       term u64 | leader u64 | index u64            maybe: known u8 | log id, if known is 1
-//! vote         term u64 | node u64 | committed u8
-//! append       vote | previous maybe log id | committed maybe log id | count u32 | count * entry
-//! entry        log id | kind u8 | sync u8 | length u32 | payload       as the log keeps it
-//!   response   0 | 1 maybe log id (up to here) | 2 (conflict) | 3 vote (a higher one)
-//! vote request vote | last maybe log id | transfer u8
-//!   response   vote | granted u8 | last maybe log id
-//! follows      vote
-//!   response   1 yes | 0 no
-//! transfer     vote | to u64 | last maybe log id
-//!   response   0 | 1 expected vote, actual vote | 2 expected maybe log id, actual maybe log id
-//! checkpoint   vote | last maybe log id | stored membership
+//! log id             term u64 | leader id u64 | index u64
+//! optional id        present u8 | log id, if present is 1
+//! vote               term u64 | node id u64 | committed u8
+//! entry              log id | kind u8 | sync u8 | length u32 | payload, as stored in the log
+//!
+//! append request     vote | previous entry: optional id | commit: optional id | entry count u32 | entries
+//!   response         0                                                   success
+//!                    1 | optional id                                     success up to this entry
+//!                    2                                                   log conflict
+//!                    3 | vote                                            the follower has a higher vote
+//! vote request       vote | last entry: optional id | is leadership transfer u8
+//!   response         vote | granted u8 | last entry: optional id
+//! confirm leader     vote
+//!   response         1 if the receiver still follows this leader, else 0
+//! transfer leader    vote | target node id u64 | last entry: optional id
+//!   response         0                                                   accepted
+//!                    1 | expected: vote | actual: vote                   the vote has changed
+//!                    2 | expected: optional id | actual: optional id     the log is not flushed far enough
+//! checkpoint         vote | last entry: optional id | stored membership (codec.rs)
+//!   response         vote
 //! ```
 //!
 //! Decoding also validates: entries must be consecutive after the previous log id, and none may be newer than the

@@ -1,7 +1,8 @@
 //! Applies blocking commands, and the writes that unblock clients.
 //!
 //! A *waiter* is a blocked client. A *hold* delays a command's reply until the waiters that it woke are served. A
-//! *lender* is a shard that has moved keys here for a cross-shard command.
+//! *lender* is a shard that has moved keys here for a cross-shard command. When a waiter is woken, its command is
+//! submitted again as a *retry*.
 
 use std::sync::Arc;
 
@@ -38,8 +39,9 @@ struct BlockingRequest {
 }
 
 impl Shard {
-    /// Whether the command may unblock a client. A write that cannot serve a waiter does so only by removing a stream,
-    /// so it keeps the fast path unless one of its keys holds one.
+    /// Whether the command may unblock a client. A write that produces no data for waiters can unblock one only by
+    /// removing a stream, which fails a blocked `XREADGROUP`. So it stays on the fast path unless one of its keys holds
+    /// a stream.
     pub(super) fn may_end_waits(&mut self, command: &Command<'_>) -> bool {
         let spec = command.spec;
         if spec.may_serve_waiters() {
@@ -93,8 +95,8 @@ impl Shard {
         self.wake_and_reply(waiter.unwrap_or(command.id), update, held_reply, host);
     }
 
-    /// Rejects a client's write because the cluster now replicates from another server; its node accepted it before
-    /// learning that. If the write is a waiter's retry, the wait ends.
+    /// Rejects a client's write because the cluster now replicates from another server (`REPLICAOF`). The client's node
+    /// accepted the write before it learned that. If the write is a waiter's retry, the wait ends.
     #[cold]
     pub(super) fn reject_write_on_replica(&mut self, command: &Command<'_>, host: &mut impl Host) {
         let Some(caller) = command.caller else {
@@ -174,7 +176,7 @@ impl Shard {
             queue_name: request.queue_name.into(),
             min_idle_ms: request.min_idle_ms,
             started_on_primary: !self.catalog.has_active_source(),
-            durability: match command.local {
+            durability: match command.local_batch {
                 Some(local) if !request.caller.is_read => Some(batch_durability(local)),
                 _ => None,
             },
@@ -194,7 +196,8 @@ impl Shard {
         Some(position)
     }
 
-    /// The command to retry for a waiter, with state-dependent arguments resolved at this position.
+    /// The command to retry for a waiter, with state-dependent arguments (such as the id `$` of `XREAD`) resolved at
+    /// this log position.
     fn retry_command(&mut self, command: &Command<'_>) -> Arc<[u8]> {
         let header = command.header;
         let retry_args = command.spec.blocking.and_then(|waits| waits.retry_args);
@@ -303,8 +306,8 @@ impl Shard {
         (Some(position), Some(held_reply))
     }
 
-    /// Wakes the waiters that can be served after this shard's part of a command that every shard runs.
-    pub(super) fn wake_for(
+    /// Wakes the waiters on `ready_keys`, after this shard has run command `id`, which runs on every shard.
+    pub(super) fn wake_after_all_shard_command(
         &mut self,
         id: CommandId,
         ready_keys: Vec<ReadyKeys>,
@@ -317,8 +320,8 @@ impl Shard {
         self.apply_wait_update(&update, Some(id), host);
     }
 
-    /// Returns whether command `id` woke any waiter here. If so, shard 0, which replies, is notified when they are
-    /// served.
+    /// Returns whether command `id` woke any waiter here. If so, shard 0, which sends the command's reply, is notified
+    /// once they are served.
     pub(super) fn notify_coordinator_when_served(
         &mut self,
         id: CommandId,
@@ -390,7 +393,7 @@ pub(super) fn batch_durability(local: &BatchOrigin) -> Durability {
 
 /// Whether every voter must persist the command before its reply is sent.
 fn needs_all_voters(command: &Command<'_>) -> bool {
-    command.local.is_some_and(|local| local.needs_all_voters)
+    command.local_batch.is_some_and(|local| local.needs_all_voters)
 }
 
 /// Wraps the reply of a command, if its client is on this node.

@@ -1,4 +1,7 @@
-//! Captures a shard's keyspace at one log position for a checkpoint, and writes it to the store in slices.
+//! Takes a copy-on-write snapshot of a shard's keyspace at one log position, and writes it to a checkpoint in small
+//! slices between commands.
+//!
+//! When a command changes a key that the snapshot has not written yet, the old value is saved as a *pre-image*.
 
 use std::time::{Duration, Instant};
 
@@ -12,17 +15,17 @@ use crate::storage::checkpoint::{ChunkSink, PutError};
 use super::delivery::Delivery;
 use super::worker::Shard;
 
-/// A capture may use at most one in this many parts of a shard's time.
+/// Writing a snapshot may use at most `1 / TIME_SHARE_DIVISOR` of a shard's time.
 const TIME_SHARE_DIVISOR: u32 = 4;
 
-/// The maximum delay that a capture makes up for after a cross-shard command has suspended its shard.
+/// The most lost time that a snapshot catches up on, after a cross-shard command has suspended its shard.
 const CATCH_UP_MAX: Duration = Duration::from_millis(8);
 
 /// The slice size while catching up.
 const CATCH_UP_SLICE_BYTES: usize = 64 << 10;
 
-/// A capture in progress.
-pub struct Capture {
+/// A snapshot that is being written.
+pub struct RunningSnapshot {
     sink: ChunkSink,
     /// A slice that the full sink did not accept.
     pending_chunk: Option<Vec<u8>>,
@@ -33,7 +36,7 @@ pub struct Capture {
 
 /// The result of [`Shard::capture_step`].
 pub enum CaptureStep {
-    /// No capture is in progress, or no slice is due.
+    /// No snapshot is in progress, or no slice is due.
     Idle,
     /// A slice was written.
     Slice,
@@ -44,19 +47,19 @@ pub enum CaptureStep {
 }
 
 impl Shard {
-    /// Starts capturing the current state. Returns false while another shard has borrowed keys, since they belong to
-    /// that state.
-    pub(super) fn start_capture(&mut self, delivery: &Delivery) -> bool {
+    /// Starts a snapshot of the current state, if `delivery` requests one and none is running. Returns false while
+    /// another shard has borrowed keys, since they belong to that state.
+    pub(super) fn start_snapshot(&mut self, delivery: &Delivery) -> bool {
         if !self.lent_keys.is_empty() {
             return false;
         }
-        if let (Some(sink), None) = (&delivery.capture, &self.capture) {
+        if let (Some(sink), None) = (&delivery.capture, &self.snapshot) {
             let since_version = sink
                 .previous_index()
                 .map(|index| Version::last_in_entry(index).0);
             let upto_version = Version::last_in_entry(delivery.index).0;
             let databases = self.keyspace.start_capture(since_version, upto_version);
-            self.capture = Some(Capture {
+            self.snapshot = Some(RunningSnapshot {
                 sink: sink.clone(),
                 pending_chunk: self.first_chunk(databases),
                 scan_done: false,
@@ -66,8 +69,8 @@ impl Shard {
         true
     }
 
-    /// The chunk that precedes the keys. It holds the catalog (shard 0 only), and the `database_mask` (bit n for
-    /// database n) for which the previous checkpoint remains valid.
+    /// The chunk that precedes the keys. It holds the catalog (shard 0 only), and lists the databases that inherit
+    /// their unchanged keys from the previous checkpoint: those in `database_mask` (bit n for database n).
     pub(super) fn first_chunk(&self, database_mask: u16) -> Option<Vec<u8>> {
         let mut chunk = Vec::new();
         chunk::start_chunk(&mut chunk);
@@ -88,34 +91,34 @@ impl Shard {
     }
 
     /// Records that the shard has loaded its part of the checkpoint at log `index`, so that the next checkpoint can be
-    /// a layer on it.
+    /// incremental.
     pub fn mark_loaded(&mut self, index: u64) {
         self.keyspace.mark_loaded(Version::last_in_entry(index).0);
         self.advance_applied(index);
     }
 
     /// Whether deliveries must wait until the saved pre-images of changed keys are written out.
-    pub(super) fn is_capture_lagging(&self) -> bool {
-        self.capture.is_some() && self.keyspace.pre_image_bytes() > CAPTURE_PRE_IMAGE_BYTES_MAX
+    pub(super) fn is_snapshot_lagging(&self) -> bool {
+        self.snapshot.is_some() && self.keyspace.pre_image_bytes() > CAPTURE_PRE_IMAGE_BYTES_MAX
     }
 
-    /// Whether a capture is in progress.
+    /// Whether a snapshot is being written, or its result has not been collected yet.
     pub fn is_capturing(&self) -> bool {
-        self.capture.is_some() || self.capture_result.is_some()
+        self.snapshot.is_some() || self.snapshot_result.is_some()
     }
 
-    /// The time until the next slice; `NotRunning` without a capture, or while a cross-shard command suspends the
+    /// The time until the next slice; `None` if no snapshot is running, or while a cross-shard command suspends the
     /// shard.
     pub fn next_capture_delay(&self) -> Option<Duration> {
-        if self.capture_result.is_some() {
+        if self.snapshot_result.is_some() {
             return Some(Duration::ZERO);
         }
-        let capture = self
-            .capture
+        let snapshot = self
+            .snapshot
             .as_ref()
             .filter(|_| self.suspended_by.is_none())?;
         Some(match self.keyspace.pre_image_bytes() {
-            0 => capture
+            0 => snapshot
                 .next_slice_at
                 .saturating_duration_since(Instant::now()),
             _ => Duration::ZERO,
@@ -124,21 +127,21 @@ impl Shard {
 
     /// Writes the slices that fell due while a cross-shard command suspended the shard. The next such command may
     /// suspend it again before the core calls [`Shard::capture_step`], so a stream of them would starve the checkpoint.
-    pub(super) fn catch_up_capture(&mut self) {
-        let Some(capture) = &self.capture else {
+    pub(super) fn catch_up_snapshot(&mut self) {
+        let Some(snapshot) = &self.snapshot else {
             return;
         };
         let started = Instant::now();
-        let late = started.saturating_duration_since(capture.next_slice_at);
+        let late = started.saturating_duration_since(snapshot.next_slice_at);
         loop {
             match self.capture_step(CATCH_UP_SLICE_BYTES) {
                 CaptureStep::Slice => {}
-                CaptureStep::End(result) => return self.capture_result = Some(result),
+                CaptureStep::End(result) => return self.snapshot_result = Some(result),
                 CaptureStep::Idle | CaptureStep::Full(..) => return,
             }
             let has_caught_up = started.elapsed() * TIME_SHARE_DIVISOR >= late.min(CATCH_UP_MAX);
-            match &mut self.capture {
-                Some(capture) if !has_caught_up => capture.next_slice_at = started,
+            match &mut self.snapshot {
+                Some(snapshot) if !has_caught_up => snapshot.next_slice_at = started,
                 _ => return,
             }
         }
@@ -146,50 +149,50 @@ impl Shard {
 
     /// Writes the next slice of about `slice_bytes`, if one is due.
     pub fn capture_step(&mut self, slice_bytes: usize) -> CaptureStep {
-        if let Some(result) = self.capture_result.take() {
+        if let Some(result) = self.snapshot_result.take() {
             return CaptureStep::End(result);
         }
-        // While another shard has borrowed the keyspace, the capture state is there too.
+        // While another shard has borrowed the keyspace, it has the snapshot's state too.
         if self.suspended_by.is_some() {
             return CaptureStep::Idle;
         }
-        let Some(capture) = &mut self.capture else {
+        let Some(snapshot) = &mut self.snapshot else {
             return CaptureStep::Idle;
         };
         let started = Instant::now();
-        if started < capture.next_slice_at && self.keyspace.pre_image_bytes() == 0 {
+        if started < snapshot.next_slice_at && self.keyspace.pre_image_bytes() == 0 {
             return CaptureStep::Idle;
         }
-        let chunk = match capture.pending_chunk.take() {
+        let chunk = match snapshot.pending_chunk.take() {
             Some(chunk) => chunk,
-            None if capture.scan_done => return self.end_capture(Ok(())),
+            None if snapshot.scan_done => return self.end_snapshot(Ok(())),
             None => {
                 let mut chunk = Vec::with_capacity(slice_bytes + slice_bytes / 8);
                 match self.keyspace.capture_next_chunk(slice_bytes, &mut chunk) {
                     CaptureProgress::NotRunning => return CaptureStep::Idle,
-                    CaptureProgress::Done => capture.scan_done = true,
+                    CaptureProgress::Done => snapshot.scan_done = true,
                     CaptureProgress::More => {}
                 }
                 chunk
             }
         };
         let bytes = chunk.len();
-        match capture.sink.try_put(chunk) {
+        match snapshot.sink.try_put(chunk) {
             Ok(()) => {
-                capture.next_slice_at =
+                snapshot.next_slice_at =
                     started + started.elapsed().max(Duration::from_micros(1)) * TIME_SHARE_DIVISOR;
                 CaptureStep::Slice
             }
             Err(PutError::Full(chunk)) => {
-                capture.pending_chunk = Some(chunk);
-                CaptureStep::Full(capture.sink.clone(), bytes)
+                snapshot.pending_chunk = Some(chunk);
+                CaptureStep::Full(snapshot.sink.clone(), bytes)
             }
-            Err(PutError::Failed(error)) => self.end_capture(Err(error.to_string())),
+            Err(PutError::Failed(error)) => self.end_snapshot(Err(error.to_string())),
         }
     }
 
-    fn end_capture(&mut self, result: Result<(), String>) -> CaptureStep {
-        self.capture = None;
+    fn end_snapshot(&mut self, result: Result<(), String>) -> CaptureStep {
+        self.snapshot = None;
         self.keyspace.end_capture();
         CaptureStep::End(result)
     }

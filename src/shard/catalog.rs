@@ -11,7 +11,7 @@ use super::execute::Host;
 use super::unowned::DropProgress;
 use super::worker::Shard;
 
-/// Adds the numbers of keys that a chunk announces before its first entry. Returns whether it has an entry.
+/// Adds the per-database key counts that precede a chunk's first key to `counts`. Returns whether the chunk has a key.
 fn add_key_counts(chunk: &[u8], counts: &mut [usize; DATABASES]) -> bool {
     // Corruption is reported when the chunk is installed.
     let Ok(mut reader) = ChunkReader::new(chunk) else {
@@ -36,7 +36,7 @@ impl Shard {
         &self.catalog
     }
 
-    /// A log index that covers every change in the current catalog, even in the middle of a delivery.
+    /// A log index that covers every change in the current catalog, even while an entry is only partly applied.
     pub fn catalog_index(&self) -> u64 {
         self.deliveries
             .front()
@@ -69,8 +69,8 @@ impl Shard {
     /// If the chunk is malformed or has an unsupported version. The message says what to do.
     pub fn install_chunk(&mut self, bytes: &[u8]) -> Result<(), String> {
         let catalog = self.keyspace.install_chunk(bytes);
-        if let Some(image) = catalog.map_err(|error| error.0.to_string())? {
-            self.catalog = Arc::new(Catalog::from_bytes(image)?);
+        if let Some(serialized) = catalog.map_err(|error| error.0.to_string())? {
+            self.catalog = Arc::new(Catalog::from_bytes(serialized)?);
         }
         Ok(())
     }
@@ -98,8 +98,8 @@ impl Shard {
         }
     }
 
-    /// Applies the [catalog change](crate::command::CATALOG_CHANGE_ID) mutation. The shard faults if this build does
-    /// not understand it.
+    /// Applies the [catalog change](crate::command::CATALOG_CHANGE_ID) mutation. The shard stops with a fatal error if
+    /// this build does not understand it.
     #[cold]
     pub(super) fn change_catalog(&mut self, args: Args<'_>) -> Reply<'static> {
         let mut next = Catalog::clone(&self.catalog);

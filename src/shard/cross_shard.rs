@@ -12,7 +12,7 @@ use crate::data::keyspace::{Keyspace, LentKey};
 use crate::net::resp::{Args, Reply};
 
 use super::execute::{CallerListener, Command, ExecResources, Host, finish_command};
-use super::gathered::runs_anywhere;
+use super::gathered::runs_on_any_shard;
 use super::loan::{KeyRef, Loan, LoanId, ShardMessage};
 use super::recording_host::RecordingHost;
 use super::worker::{Shard, Step};
@@ -21,8 +21,8 @@ use super::worker::{Shard, Step};
 type DbKey = (u8, Vec<u8>);
 
 impl Shard {
-    /// Advances a command whose keys span shards or are resolved at apply time. `coordinator` defaults to the first
-    /// key's shard.
+    /// Runs this shard's next step of a command whose keys span shards or are known only when it is applied.
+    /// `coordinator` defaults to the first key's shard.
     pub(super) fn step_cross_shard(
         &mut self,
         command: &Command<'_>,
@@ -40,7 +40,7 @@ impl Shard {
             self.return_keyspaces(None, host);
             return self.step_all_shards(command, args, combine, host);
         }
-        if self.gathered.is_some() && runs_anywhere(command.spec) {
+        if self.gathered.is_some() && runs_on_any_shard(command.spec) {
             return self.run_on_all_keyspaces(command, host);
         }
         let (mut involved, mut first) = (ShardSet::default(), None);
@@ -62,7 +62,7 @@ impl Shard {
         let all = scope == KeyScope::All || (scope == KeyScope::Slot && involved.len() > 1);
         if all {
             involved = ShardSet::all(self.shards);
-            if runs_anywhere(command.spec) {
+            if runs_on_any_shard(command.spec) {
                 coordinator = 0;
             }
         }
@@ -148,6 +148,7 @@ impl Shard {
         Step::Done
     }
 
+    /// Takes back the keys, or the keyspace, that this shard lent for command `id`.
     pub(super) fn restore_loan(&mut self, id: LoanId, through: LoanId, loan: Loan) {
         match loan {
             Loan::Keys(lent) => {
@@ -166,10 +167,10 @@ impl Shard {
         }
     }
 
-    /// Advances a command that every shard runs at this position. Shard 0 combines the replies; a command with a cursor
-    /// runs only on the cursor's shard. After its own part, a shard blocks all other work until the last shard is done.
-    /// Otherwise a fast shard could acknowledge writes that the command missed, while the command sees writes that a
-    /// slow shard has not yet made visible.
+    /// Advances a command that every shard runs at this position. Shard 0 combines the replies; a command with a scan
+    /// cursor runs only on the cursor's shard. After its own part, a shard blocks all other work until the last shard
+    /// is done. Otherwise a fast shard could acknowledge writes that the command missed, while the command sees writes
+    /// that a slow shard has not yet made visible.
     fn step_all_shards(
         &mut self,
         command: &Command<'_>,
@@ -280,7 +281,7 @@ impl Shard {
         let reply = run_owned(command.spec, &mut context, args, &mut listener);
         let ready = recorder.ready_keys;
         self.adopt_changed_catalog(version, host);
-        self.wake_for(command.id, ready, host);
+        self.wake_after_all_shard_command(command.id, ready, host);
         reply
     }
 }

@@ -1,4 +1,5 @@
-//! Deliveries: committed entries and ordered reads, as the shards receive them.
+//! *Deliveries*: the units of work that shards receive, in log order. Each holds committed writes, and the reads that
+//! are ordered among them.
 
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
@@ -27,13 +28,13 @@ pub struct Delivery {
     pub payload: Bytes,
     /// The entry's batches, and the read-only batches ordered among them.
     pub parts: Vec<DeliveredBatch>,
-    /// Requests a capture of the keyspace at this position, into this checkpoint sink.
+    /// Requests a copy-on-write snapshot of the keyspace at this position, written to this checkpoint sink.
     pub capture: Option<ChunkSink>,
     /// Requests the digest of this slice of the keyspace, taken after this delivery ([`Host::report_digest`]).
     ///
     /// [`Host::report_digest`]: super::Host::report_digest
     pub digest: Option<ScanOrderRange>,
-    /// Replaces the keyspace with this checkpoint: another node's state at `index`.
+    /// Requests a snapshot installation: the keyspace is replaced with another node's checkpoint at `index`.
     pub replacement: Option<Arc<SnapshotReader>>,
 }
 
@@ -44,7 +45,7 @@ pub struct DeliveredBatch {
     pub commands: Range<usize>,
     /// Set only on the node that proposed the commands.
     pub local: Option<Arc<BatchOrigin>>,
-    /// Used if `local` has no plan.
+    /// The assignment of the commands to shards, built lazily. Used only if `local` has no plan.
     plan: OnceLock<Box<Plan>>,
 }
 
@@ -57,7 +58,8 @@ impl DeliveredBatch {
         }
     }
 
-    /// The part's plan, built on first use unless the origin core built it. `payload` is the entry's.
+    /// The batch's plan, built on first use unless the core that submitted the batch has built it. `payload` is the
+    /// payload of the delivery.
     #[inline]
     pub(super) fn plan(&self, payload: &[u8], routing: PlanOptions) -> &Plan {
         let local = self.local.as_deref();
@@ -69,7 +71,8 @@ impl DeliveredBatch {
     }
 }
 
-/// The unlogged part of a batch, kept by the node that proposed it: its callers, and the reads between the writes.
+/// What is not logged of a batch, and is known only to the node that proposed it: the recipients of the replies, and
+/// the reads between the writes.
 #[derive(Debug, Default)]
 pub struct BatchOrigin {
     /// Core that holds the connections.
@@ -82,11 +85,11 @@ pub struct BatchOrigin {
     pub sync: bool,
     /// Size of the writes and reads. The origin core counts it as in flight until the batch is delivered or rejected.
     pub bytes: usize,
-    /// Writes and reads in the order of the batch.
+    /// The caller of each write and read, in the order of the batch.
     pub callers: Vec<Caller>,
-    /// The reads as mutations, not part of the log.
+    /// The reads, encoded like logged commands although they are not logged.
     pub reads: Vec<u8>,
-    /// Which shard runs what, if the node has several.
+    /// Which shard runs which command. Set only if the node has several shards.
     pub plan: Option<Box<Plan>>,
 }
 
@@ -120,9 +123,9 @@ pub type WaiterId = CommandId;
 /// The recipient of one command's reply.
 #[derive(Debug, Clone, Copy)]
 pub struct Caller {
-    /// Connection on the origin core.
+    /// The client's id on the core that holds its connection.
     pub client: u64,
-    /// Position among the connection's outstanding replies.
+    /// The sequence number of the reply on its connection.
     pub seq: u32,
     /// The core that owns the connection, and the tracking flag, encoded by [`Caller::pack_core`].
     pub core: u8,
@@ -136,7 +139,7 @@ pub struct Caller {
 /// The client id for the node's own writes, such as expiry. Their replies are discarded.
 pub const INTERNAL_CLIENT: u64 = u64::MAX;
 
-/// Set in client ids that refer to a waiter instead of a connection.
+/// Set in client ids that hold a [`WaiterId`] instead of a connection's id.
 const WAITER_BIT: u64 = 1 << 62;
 
 /// Set in the `core` field if the connection has `CLIENT TRACKING` on.
@@ -157,8 +160,8 @@ impl Caller {
         self.core & TRACKING_BIT != 0
     }
 
-    /// Whether a command cannot be forwarded to another group: it blocks, or what it reads is tracked. Both need state
-    /// on a node that applies that group's log.
+    /// Whether a command cannot be forwarded to another Raft group: it blocks, or it reads keys under
+    /// `CLIENT TRACKING`. Both need state on a node that applies that group's log.
     pub fn needs_own_group(&self, spec: &Spec, args: Args<'_>) -> bool {
         let may_read = !spec.writes() && spec.id != KEY_VERSION_ID
             || spec.id == EXEC_ID
@@ -177,7 +180,7 @@ impl Caller {
         }
     }
 
-    /// The waiter, if the command is a waiter's retry.
+    /// The blocked client's id, if the command is the retry of a blocked command.
     #[inline]
     pub fn waiter(&self) -> Option<WaiterId> {
         (self.client >> 62 == 1).then_some((self.client & !WAITER_BIT, self.seq))

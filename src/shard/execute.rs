@@ -36,28 +36,29 @@ pub trait Host: Listener {
     /// Forwards a command that did not run because another group serves its slot. That group will reply.
     fn forward_misrouted(&mut self, _origin: usize, _forward: ForwardedCommand) {}
 
-    /// Called when a split changes the slots that this node serves.
+    /// Called when a split of the Raft group changes the slots that this node serves.
     fn on_slots_changed(&mut self, _at: ChangeOrigin, _before: SlotRange, _after: SlotRange) {}
 
     /// Called when the entry of a forced recovery starts a new [generation](Catalog::generation).
     fn on_forced_recovery(&mut self, _at: ChangeOrigin, _generation: u32) {}
 
-    /// Sends to another shard.
+    /// Sends a message to another shard.
     fn send(&mut self, shard: usize, message: ShardMessage);
 
     /// Receives this shard's part of the digest of `slice` after log `index`, which took `us` microseconds to compute.
     fn report_digest(&mut self, index: u64, slice: ScanOrderRange, digest: Digest, us: u64);
 
-    /// Sets the delivery that subsequent commands belong to, if any.
+    /// Sets the delivery (committed entry or ordered reads) that subsequent commands belong to, if any.
     fn set_delivery(&mut self, _delivery: Option<&Delivery>) {}
 
-    /// Whether this iteration's budget is spent, so that remaining work must wait for the next one.
+    /// Whether the work budget of this event-loop iteration is spent, so that remaining work must wait for the next
+    /// one.
     fn should_yield(&self) -> bool;
 
     /// Counts untimed work of about `ns` nanoseconds toward [`Host::should_yield`].
     fn charge(&mut self, _ns: u64) {}
 
-    /// Starts timing a command, unless it is short.
+    /// Starts timing a command. Of short commands, only a sample is timed.
     fn start_timing(&mut self, spec: &Spec, args: Args<'_>) -> Timing;
 
     /// As [`Listener::on_changes`], with the command's caller.
@@ -94,7 +95,8 @@ pub trait Host: Listener {
         reply: &Reply<'_>,
     );
 
-    /// Records that this shard ran its share, `args`, of a multi-shard command. Returns the nanoseconds that it took.
+    /// Records that this shard ran a subrequest: the part of a multi-shard command that has this shard's keys, `args`.
+    /// Returns the nanoseconds that it took.
     fn record_piece(
         &mut self,
         _spec: &Spec,
@@ -142,9 +144,10 @@ pub(super) struct Command<'d> {
     pub header: mutation::MutationHeader,
     pub bytes: &'d [u8],
     pub caller: Option<&'d Caller>,
+    /// The core that submitted the command.
     pub origin: usize,
     /// The command's batch, if this node proposed it.
-    pub local: Option<&'d BatchOrigin>,
+    pub local_batch: Option<&'d BatchOrigin>,
     pub id: LoanId,
     pub now_ms: u64,
     pub seed: u64,
@@ -216,23 +219,24 @@ impl<H: Host> Listener for CallerListener<'_, H> {
 }
 
 impl<'d> Command<'d> {
-    /// Builds a command of a delivery. `ordinal` commands precede it there, `writes` of them logged.
+    /// Builds a command from a delivery. `ordinal` is its index in the delivery; `writes` is the number of logged
+    /// commands before it.
     #[inline]
     pub fn from_delivery(
         delivery: &Delivery,
-        part: &'d DeliveredBatch,
+        batch: &'d DeliveredBatch,
         (ordinal, writes): (u32, u32),
         caller: Option<&'d Caller>,
         (header, spec, bytes): (mutation::MutationHeader, &'static Spec, &'d [u8]),
     ) -> Command<'d> {
-        let local = part.local.as_deref();
+        let local = batch.local.as_deref();
         Command {
             spec,
             header,
             bytes,
             caller,
             origin: local.map_or(0, |local| local.core),
-            local,
+            local_batch: local,
             id: (delivery.id, ordinal),
             now_ms: delivery.now_ms,
             is_legacy: crate::base::legacy::raft::is_legacy_entry(&delivery.payload),

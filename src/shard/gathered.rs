@@ -15,11 +15,11 @@ use super::loan::{Loan, LoanId, ShardMessage};
 use super::waiting::WaitUpdate;
 use super::worker::{Shard, Step};
 
-/// Every shard's keyspace, at the shard that runs commands on them.
+/// The other shards' keyspaces, while they are on loan to the shard that runs commands on all of them.
 pub(super) struct GatheredKeyspaces {
     /// Indexed by shard. This shard's own element is a placeholder.
     others: Vec<Keyspace>,
-    /// The lending shards, and whether each has waiters.
+    /// The lending shards, and whether each has blocked clients.
     lenders: Vec<(usize, bool)>,
     /// The command for which the keyspaces were moved here, and the last command that has run on them.
     first_command: LoanId,
@@ -29,14 +29,14 @@ pub(super) struct GatheredKeyspaces {
 }
 
 /// Whether the command looks up its keys itself, so that any shard that holds all keyspaces can run it.
-pub(super) fn runs_anywhere(spec: &Spec) -> bool {
+pub(super) fn runs_on_any_shard(spec: &Spec) -> bool {
     spec.id == EXEC_ID || spec.group == Group::Scripting || is_replicaof_command(spec)
 }
 
 impl Shard {
-    /// Whether all keyspaces are here, and no other command comes between the last one that ran on them and `id`.
+    /// Whether this shard holds all keyspaces, and command `id` directly follows the last command that ran on them.
     #[inline]
-    pub(super) fn continues_gathered(&self, id: LoanId) -> bool {
+    pub(super) fn continues_gathered_run(&self, id: LoanId) -> bool {
         let through = self.gathered.as_ref().map(|gathered| gathered.last_command);
         through.is_some_and(|through| id == (through.0, through.1 + 1))
     }
@@ -59,7 +59,7 @@ impl Shard {
         gathered.last_command = command.id;
         self.gathered = Some(gathered);
         let update = self.waiting.take_update();
-        if update.is_some() || !runs_anywhere(command.spec) {
+        if update.is_some() || !runs_on_any_shard(command.spec) {
             self.return_keyspaces(update, host);
         }
         Step::Done

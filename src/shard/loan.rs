@@ -14,7 +14,7 @@ use super::waiting::{WaitMessage, WaitUpdate};
 /// Identifies a loan by the command that needs it.
 pub type LoanId = CommandId;
 
-/// A borrowed database and key, for lookups in the set of lent keys without a copy.
+/// A database and a reference to a key, for lookups in the set of lent keys without a copy.
 #[derive(Hash)]
 pub(super) struct KeyRef<'k>(pub u8, pub &'k [u8]);
 
@@ -26,15 +26,15 @@ impl hashbrown::Equivalent<(u8, Vec<u8>)> for KeyRef<'_> {
 
 /// The data that a participant moves to the coordinator.
 pub enum Loan {
-    /// Some keys.
+    /// The participant's keys that the command names.
     Keys(Vec<LentKey>),
-    /// Its entire keyspace, for a command that may touch any key.
+    /// The participant's entire keyspace, for a command that may touch any key.
     Keyspace(Box<Keyspace>),
 }
 
 /// A message between shards.
 pub enum ShardMessage {
-    /// Participant to coordinator: the keys that the command needs, and whether the participant has waiters.
+    /// Participant to coordinator: the keys that the command needs, and whether the participant has blocked clients.
     Lend {
         id: LoanId,
         from: usize,
@@ -51,7 +51,8 @@ pub enum ShardMessage {
     },
     /// Coordinator to participants, before it returns their keyspaces: the command has changed the catalog.
     CatalogChanged(Arc<Catalog>),
-    /// Participant to coordinator: its reply to a command that ran on every shard, and whether it woke a waiter.
+    /// Participant to coordinator: its reply to a command that ran on every shard, and whether the command woke a
+    /// blocked client there.
     PartialReply {
         id: LoanId,
         reply: Reply<'static>,

@@ -1,10 +1,10 @@
 //! A shard: hosts a keyspace on a core and runs commands on it in the order of the log.
 //!
 //! A *delivery* is a committed entry, or reads ordered between entries. Deliveries arrive in log order. With several
-//! shards, each batch has a plan (`plan.rs`), and a shard runs only its own worklist of it (`worklist.rs`). A command
-//! whose keys lie on several shards runs in one of three ways:
-//! - **In pieces** (`pieces.rs`): each shard runs the command on its own keys, if the keys are independent. This covers
-//!   `MGET`, `MSET`, `DEL` and most transactions.
+//! shards, each batch of commands has a *plan* that assigns them to shards (`plan.rs`), and a shard runs only those on
+//! its own *worklist* (`worklist.rs`). A command whose keys lie on several shards runs in one of three ways:
+//! - **As subrequests** (`pieces.rs`): each shard runs the command on its own keys, if the keys are independent. This
+//!   covers `MGET`, `MSET`, `DEL` and most transactions.
 //! - **On lent keys** (`cross_shard.rs`), if the keys depend on each other. When the other shards reach the command,
 //!   they move the keys to one shard, the coordinator, and get them back afterwards. Such a move is a *loan*.
 //! - **On all keyspaces** (`gathered.rs`), if its keys are known only at run time. Only a pointer moves, and the other
@@ -13,9 +13,9 @@
 //! Invariants
 //! - Every shard gets its deliveries in the same order. Loans are never requested: a shard lends when it reaches the
 //!   command. So the earliest unfinished command always gets all its loans, and shards cannot deadlock.
-//! - While a key is lent, later deliveries and reads that touch it wait. A direct read also waits for commands that run
-//!   in pieces (`router.rs`). So a cross-shard command is atomic for every reader.
-//! - While another node's checkpoint replaces the keyspaces, all work waits until every shard has loaded its part. No
+//! - While a key is lent, later deliveries and reads that touch it wait. A read that bypasses the log also waits for
+//!   commands that run as subrequests (`router.rs`). So a cross-shard command is atomic for every reader.
+//! - While another node's checkpoint is being installed, all work waits until every shard has loaded its part. No
 //!   client sees the new state of one shard and then the old state of another.
 //! - This module does not depend on Raft or sockets.
 //!

@@ -1,8 +1,8 @@
-//! Checks slot ownership when a command is applied, in a partitioned cluster.
+//! Checks slot ownership when a command is applied, in a cluster whose slots are divided among several Raft groups.
 //!
-//! The node that accepts a command routes it, but a split may commit before the command does. So every replica checks
-//! again at the command's log position. A command whose slot has moved changes nothing, and is returned to its client's
-//! node, which forwards it.
+//! The node that accepts a command routes it, but a group split that moves its slot may commit before the command does.
+//! So every replica checks again at the command's log position. A command whose slot has moved changes nothing, and is
+//! returned to its client's node, which forwards it.
 
 use crate::base::config::Durability;
 use crate::base::slot::{Placement, SlotRange, slot_of};
@@ -15,7 +15,7 @@ use super::execute::{Command, Host};
 use super::waiting::{UnblockReason, Waiter};
 use super::worker::Shard;
 
-/// A command on its way to another group.
+/// A command that must be forwarded to another group.
 #[derive(Debug)]
 pub struct ForwardedCommand {
     pub caller: Caller,
@@ -24,13 +24,13 @@ pub struct ForwardedCommand {
     /// The command, encoded as a mutation. Empty if it cannot be forwarded, in which case its client gets `MOVED`.
     pub command: Vec<u8>,
     pub durability: Durability,
-    /// The group that returned the command during an undecided split. The command must not run there after an abort,
-    /// because its connection's later commands may already have.
+    /// The group that returned the command, if its split was not yet committed or aborted. If the split is aborted, the
+    /// command must not run in that group, because its connection's later commands may already have run there.
     pub returned_by_group: Option<u16>,
 }
 
 impl ForwardedCommand {
-    /// Tells the client of a blocking command where its slot is.
+    /// A request to redirect the client with `MOVED`, for a command that cannot be forwarded, such as a blocking one.
     fn redirect(caller: Caller, placement: Placement) -> ForwardedCommand {
         ForwardedCommand {
             caller,
@@ -43,7 +43,7 @@ impl ForwardedCommand {
 }
 
 impl Shard {
-    /// Returns the command's placement if it lies outside `slots`.
+    /// Returns where the command must run, if that is outside `slots`.
     #[inline]
     pub(super) fn placement_outside(
         &mut self,
@@ -78,7 +78,7 @@ impl Shard {
             let error = placement_error(target);
             return host.reply(command.origin, caller, &mut |out| encode_error(&error, out));
         }
-        // Each group expires and evicts its own keys.
+        // Do not forward the node's own deletions: each group expires and evicts its own keys.
         if caller.client == INTERNAL_CLIENT && target != Placement::Shared {
             return;
         }
@@ -90,7 +90,7 @@ impl Shard {
                 caller: *caller,
                 placement: target,
                 command: command.bytes[..command.header.length].to_vec(),
-                durability: command.local.map_or(Durability::Low, batch_durability),
+                durability: command.local_batch.map_or(Durability::Low, batch_durability),
                 returned_by_group: self
                     .catalog
                     .undecided_split()
@@ -127,7 +127,8 @@ impl Shard {
         }
     }
 
-    /// The slots that the group serves. `None` while a split or bootstrap is unfinished, or an unowned key remains.
+    /// The slots that the group serves. `None` while a split or bootstrap is unfinished, or a key of another group
+    /// remains.
     pub fn converged_slots(&self) -> Option<SlotRange> {
         let (catalog, slots) = (&self.catalog, self.catalog.slots());
         let mut entries = self.keyspace.databases().flat_map(|db| db.table().iter());
@@ -150,7 +151,7 @@ fn unblock_reason(target: Placement) -> UnblockReason {
     }
 }
 
-/// Redirects a waiter's client, and marks the caller as internal so that the shard's reply is discarded.
+/// Redirects a blocked client, and marks the caller as internal so that the shard's reply is discarded.
 pub(super) fn redirect(waiter: &mut Waiter, target: Placement, host: &mut impl Host) {
     host.forward_misrouted(
         waiter.origin,

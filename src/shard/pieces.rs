@@ -1,8 +1,8 @@
-//! Multi-shard commands with independent keys, such as `MGET`. They are *split* into *pieces*: each shard runs its own
-//! keys at the command's log position, and waits for no other shard.
+//! Multi-shard commands with independent keys, such as `MGET`. They are divided into *subrequests*: each shard runs the
+//! command on its own keys at the command's log position, and waits for no other shard.
 //!
-//! A shard sends the results of all its pieces of a batch in one message to the batch's *collector*, which combines
-//! them by the plan and replies. `router.rs` keeps such a command atomic for direct reads.
+//! For each batch of commands, a shard sends all its subrequests' results in one message to the *collector*: the shard
+//! that combines them and replies. `router.rs` keeps such a command atomic for reads that bypass the log.
 
 use std::sync::Arc;
 
@@ -13,17 +13,19 @@ use crate::net::resp::{Args, Reply, encode, encode_array_header};
 use super::delivery::Delivery;
 use super::execute::{CallerListener, Command, ExecResources, Host};
 use super::loan::ShardMessage;
-use super::plan::{Plan, SplitCommand};
+use super::plan::{Plan, MultiShardCommand};
 use super::recording_host::RecordingHost;
 use super::waiting::{HeldReply, OnRelease, WaitUpdate};
 use super::worker::Shard;
 use super::worklist::locate_command;
 
-/// One shard's results for the split commands of a batch, in their order.
+/// One shard's results for the multi-shard commands of a batch, in the order of the commands.
 #[derive(Default)]
-pub struct PieceOutputs {
-    /// For each piece: its count, or the length of each of its replies; then its time in ns.
+pub struct SubrequestOutputs {
+    /// For each subrequest: its integer reply (`Sum`), the byte length of each reply (`Values`, `Queued`) or nothing
+    /// (`Pairs`); then its execution time in ns.
     numbers: Vec<u64>,
+    /// The encoded replies, concatenated.
     replies: Vec<u8>,
     /// Ordinals in the batch of the commands that were rejected. They have no results.
     pub(super) rejected_ordinals: Vec<u32>,
@@ -32,17 +34,18 @@ pub struct PieceOutputs {
     waking_ordinals: Vec<u32>,
 }
 
-/// [`PieceOutputs`] on their way to the collector.
+/// The message that carries one shard's [`SubrequestOutputs`] to the collector.
 pub struct PieceResults {
     delivery: Arc<Delivery>,
-    /// The batch's index among the delivery's parts, and the number of commands before it.
+    /// The batch's index in the delivery.
     batch_index: usize,
+    /// The index in the delivery of the batch's first command.
     ordinal: u32,
     from_shard: usize,
-    pieces: PieceOutputs,
+    outputs: SubrequestOutputs,
 }
 
-/// Reads one shard's [`PieceOutputs`].
+/// Reads one shard's [`SubrequestOutputs`].
 #[derive(Clone, Copy, Default)]
 struct OutputReader<'p> {
     numbers: &'p [u64],
@@ -55,7 +58,7 @@ impl<'p> OutputReader<'p> {
         *self
             .numbers
             .split_off_first()
-            .expect("a number for each unit")
+            .expect("a shard sends every number that the plan expects")
     }
 
     #[inline]
@@ -68,12 +71,13 @@ impl<'p> OutputReader<'p> {
 }
 
 impl Shard {
-    /// Runs this shard's piece of a command. `args` has only this shard's keys, pairs or queued commands.
+    /// Runs this shard's subrequest of a command. `args` has only this shard's keys, key-value pairs or queued commands
+    /// of a transaction. `owners` has the shard of each of those in the whole command.
     #[inline]
-    pub(super) fn run_piece(
+    pub(super) fn run_subrequest(
         &mut self,
         command: &Command<'_>,
-        split: &SplitCommand,
+        multi_shard: &MultiShardCommand,
         owners: &[u8],
         args: Args<'_>,
         host: &mut impl Host,
@@ -81,7 +85,7 @@ impl Shard {
         let timing = Timing::now();
         if self.waiting.may_have_waiters() && self.may_end_waits(command) {
             let mut recorder = RecordingHost::new(host, false);
-            self.run_units(command, split.kind, owners, args, &mut recorder);
+            self.run_local_keys_or_commands(command, multi_shard.kind, owners, args, &mut recorder);
             let update = WaitUpdate {
                 ready_keys: recorder.ready_keys,
                 ..WaitUpdate::default()
@@ -90,14 +94,14 @@ impl Shard {
             if self.waiting.holds.contains(command.id) {
                 // Keep the reply held until the collector knows about the woken waiter.
                 self.waiting.holds.acquire(command.id);
-                self.piece_outputs.waking_ordinals.push(command.id.1);
+                self.subrequest_outputs.waking_ordinals.push(command.id.1);
             }
         } else {
-            self.run_units(command, split.kind, owners, args, host);
+            self.run_local_keys_or_commands(command, multi_shard.kind, owners, args, host);
         }
         let ns = host.record_piece(command.spec, args, command.caller, timing);
         match command.caller {
-            Some(_) => self.piece_outputs.numbers.push(ns),
+            Some(_) => self.subrequest_outputs.numbers.push(ns),
             None if usize::from(owners[0]) == self.id => {
                 host.record_split_command(command.spec, command.bytes, None, ns)
             }
@@ -105,7 +109,8 @@ impl Shard {
         }
     }
 
-    fn run_units(
+    /// Runs this shard's keys, pairs or queued commands, and buffers their results.
+    fn run_local_keys_or_commands(
         &mut self,
         command: &Command<'_>,
         kind: ShardSplit,
@@ -123,15 +128,15 @@ impl Shard {
         };
         let mut context =
             command.context(&mut self.keyspace, resources, rng, (self.id, self.shards));
-        let (caller, pieces) = (command.caller, &mut self.piece_outputs);
-        let before = pieces.replies.len();
+        let (caller, outputs) = (command.caller, &mut self.subrequest_outputs);
+        let before = outputs.replies.len();
         let mut keep = |reply: &Reply<'_>| match (caller, kind, reply) {
             (None, ..) | (_, ShardSplit::Pairs, _) => {}
-            (_, ShardSplit::Sum, Reply::Int(count)) => pieces.numbers.push(*count as u64),
+            (_, ShardSplit::Sum, Reply::Int(count)) => outputs.numbers.push(*count as u64),
             (Some(caller), ..) => {
-                let start = pieces.replies.len();
-                encode(reply, caller.protocol, &mut pieces.replies);
-                pieces.numbers.push((pieces.replies.len() - start) as u64);
+                let start = outputs.replies.len();
+                encode(reply, caller.protocol, &mut outputs.replies);
+                outputs.numbers.push((outputs.replies.len() - start) as u64);
             }
         };
         let mut listener = CallerListener { host, caller };
@@ -161,28 +166,28 @@ impl Shard {
                 },
             );
         }
-        host.charge_reply_bytes(self.piece_outputs.replies.len() - before);
+        host.charge_reply_bytes(self.subrequest_outputs.replies.len() - before);
     }
 
-    /// Sends the results to the collector, after this shard has run its worklist for the current part.
-    pub(super) fn send_pieces(
+    /// Sends the results to the collector, once this shard has run its commands of the current batch.
+    pub(super) fn send_subrequest_results(
         &mut self,
         delivery: &Arc<Delivery>,
         plan: &Plan,
         host: &mut impl Host,
     ) {
-        let pieces = std::mem::take(&mut self.piece_outputs);
-        let woke = pieces.waking_ordinals.clone();
+        let outputs = std::mem::take(&mut self.subrequest_outputs);
+        let woke = outputs.waking_ordinals.clone();
         let results = Box::new(PieceResults {
             delivery: delivery.clone(),
-            batch_index: self.cursor.part,
+            batch_index: self.cursor.batch_index,
             ordinal: self.cursor.ordinal,
             from_shard: self.id,
-            pieces,
+            outputs,
         });
         if plan.collector == self.id {
             self.collect_results(*results);
-            self.reply_to_splits(host);
+            self.reply_to_completed_batches(host);
         } else {
             host.send(plan.collector, ShardMessage::PieceResults(results));
         }
@@ -195,19 +200,19 @@ impl Shard {
         }
     }
 
-    /// Collector: keeps a shard's results until the batch is complete.
+    /// On the collector: stores one shard's results until all results of the batch have arrived.
     pub(super) fn collect_results(&mut self, results: PieceResults) {
-        let (delivery, part) = (&results.delivery, results.batch_index);
+        let (delivery, batch_index) = (&results.delivery, results.batch_index);
         if results.from_shard != self.id {
-            for ordinal in &results.pieces.waking_ordinals {
+            for ordinal in &results.outputs.waking_ordinals {
                 self.waiting.holds.acquire((delivery.id, *ordinal));
             }
         }
         let expected = self
-            .plan_of(delivery, &delivery.parts[part])
-            .piece_shards
+            .plan_of(delivery, &delivery.parts[batch_index])
+            .subrequest_shards
             .len();
-        let batch = (delivery.id, part);
+        let batch = (delivery.id, batch_index);
         let arrived = self
             .pending_results
             .entry(batch)
@@ -219,9 +224,9 @@ impl Shard {
         }
     }
 
-    /// Collector: replies to the split commands of the complete batches.
+    /// On the collector: replies to the multi-shard commands of each batch whose results have all arrived.
     #[inline]
-    pub(super) fn reply_to_splits(&mut self, host: &mut impl Host) {
+    pub(super) fn reply_to_completed_batches(&mut self, host: &mut impl Host) {
         while let Some(results) = self.complete_results.pop_front() {
             self.reply_to_batch(&results, host);
         }
@@ -234,47 +239,47 @@ impl Shard {
             ordinal,
             ..
         } = &results[0];
-        let batch_index = &delivery.parts[*batch_index];
-        let origin = batch_index.local.as_ref().map_or(0, |local| local.core);
-        let plan = self.plan_of(delivery, batch_index);
+        let batch = &delivery.parts[*batch_index];
+        let origin = batch.local.as_ref().map_or(0, |local| local.core);
+        let plan = self.plan_of(delivery, batch);
         let mut readers = vec![OutputReader::default(); self.shards];
         let mut refused: Vec<u32> = Vec::new();
         for PieceResults {
-            from_shard, pieces, ..
+            from_shard, outputs, ..
         } in results
         {
             readers[*from_shard] = OutputReader {
-                numbers: &pieces.numbers,
-                replies: &pieces.replies,
+                numbers: &outputs.numbers,
+                replies: &outputs.replies,
             };
-            refused.extend(&pieces.rejected_ordinals);
+            refused.extend(&outputs.rejected_ordinals);
         }
         refused.sort_unstable();
         let mut values = Vec::new();
-        for split in plan
-            .splits
+        for multi_shard in plan
+            .multi_shard_commands
             .iter()
-            .filter(|split| refused.binary_search(&split.ordinal).is_err())
+            .filter(|multi_shard| refused.binary_search(&multi_shard.ordinal).is_err())
         {
             let (caller, bytes) =
-                locate_command(delivery, batch_index, split.ordinal, split.offset);
+                locate_command(delivery, batch, multi_shard.ordinal, multi_shard.offset);
             let spec = mutation::parse_header(bytes).and_then(|head| by_id(head.id));
             let (caller, spec) = caller
                 .zip(spec)
                 .expect("planned with a caller and a command");
             let (mut sum, mut ns) = (0, 0);
             values.clear();
-            if matches!(split.kind, ShardSplit::Values | ShardSplit::Queued) {
-                let owners = plan.owners(split).iter();
+            if matches!(multi_shard.kind, ShardSplit::Values | ShardSplit::Queued) {
+                let owners = plan.owners(multi_shard).iter();
                 values.extend(owners.map(|owner| readers[usize::from(*owner)].next_reply()));
             }
-            for shard in split.shards.iter() {
-                if split.kind == ShardSplit::Sum {
+            for shard in multi_shard.shards.iter() {
+                if multi_shard.kind == ShardSplit::Sum {
                     sum += readers[shard].next_number();
                 }
                 ns += readers[shard].next_number();
             }
-            let mut write = |out: &mut Vec<u8>| match split.kind {
+            let mut write = |out: &mut Vec<u8>| match multi_shard.kind {
                 ShardSplit::Pairs => encode(&Reply::Ok, caller.protocol, out),
                 ShardSplit::Sum => encode(&Reply::Int(sum as i64), caller.protocol, out),
                 ShardSplit::Values | ShardSplit::Queued => {
@@ -283,7 +288,7 @@ impl Shard {
                     values.iter().for_each(|value| out.extend_from_slice(value));
                 }
             };
-            let id = (delivery.id, ordinal + split.ordinal);
+            let id = (delivery.id, ordinal + multi_shard.ordinal);
             if self.waiting.holds.contains(id) {
                 let mut bytes = Vec::new();
                 write(&mut bytes);

@@ -1,11 +1,12 @@
-//! Routing: one pass over a batch gives each shard the list of its own commands, its *worklist*.
+//! Assigns a batch's commands to shards. One pass over the batch builds a *plan*, which gives each shard the list of
+//! its own commands, its *worklist*.
 //!
-//! The core that accepted the batch builds the plan; the Raft core builds it for batches of other nodes. A plan depends
-//! on the node's number of shards and is never logged. It does not depend on the log position: commands whose shards
-//! depend on the catalog are in every worklist.
+//! The core that accepted the batch builds the plan; the core that runs Raft builds it for batches of other nodes. A
+//! plan depends on the node's number of shards and is never logged. It does not depend on the log position: commands
+//! whose shards depend on the catalog are in every worklist.
 //!
-//! A command with independent keys is *split* into one *piece* per shard. Its *units* are its keys, key-value pairs or
-//! queued commands.
+//! A command with independent keys on several shards is divided into one *subrequest* per shard. Its *units* are its
+//! keys, its key-value pairs or, for a transaction, its queued commands.
 
 use std::ops::Range;
 
@@ -23,12 +24,13 @@ use super::delivery::BatchOrigin;
 #[derive(Debug, Clone, Copy)]
 pub struct PlanOptions {
     pub layout: Layout,
-    /// The order of a command's changes is observed, so no write runs in pieces.
+    /// The change feed or keyspace notifications expose the order of a command's changes, so no write is divided into
+    /// subrequests.
     pub keeps_change_order: bool,
 }
 
 impl PlanOptions {
-    /// Routing for a node on which nothing observes changes.
+    /// The options for a node without a change feed or keyspace notifications.
     pub fn unobserved(layout: Layout) -> PlanOptions {
         PlanOptions {
             layout,
@@ -40,23 +42,23 @@ impl PlanOptions {
 /// The worklists of one batch.
 #[derive(Debug, Default)]
 pub struct Plan {
-    /// Grouped by shard, and in the batch's order within each.
+    /// All worklists, concatenated by shard. Each is in the order of the batch.
     items: Vec<WorkItem>,
     /// Where each shard's items end.
     worklist_ends: Vec<u32>,
-    /// The arguments of the pieces.
+    /// The arguments of the subrequests.
     spans: Vec<Span>,
-    pub(super) splits: Vec<SplitCommand>,
-    /// The shard of each unit of the split commands.
+    pub(super) multi_shard_commands: Vec<MultiShardCommand>,
+    /// The shard of each unit of the multi-shard commands.
     owners: Vec<u8>,
     scripts: Vec<ScriptName>,
     /// The number of commands in the batch. `write_count` excludes the reads.
     pub(super) command_count: u32,
     pub(super) write_count: u32,
-    /// The shards that have a worklist, and the subset that has a piece.
+    /// The shards that have a worklist, and the subset that has a subrequest.
     pub(super) involved_shards: ShardSet,
-    pub(super) piece_shards: ShardSet,
-    /// The shard that combines the replies of pieces: the one on the clients' core, if that has one.
+    pub(super) subrequest_shards: ShardSet,
+    /// The shard that combines the replies of subrequests: the shard on the clients' core if there is one, else 0.
     pub(super) collector: usize,
 }
 
@@ -75,20 +77,21 @@ pub(super) struct WorkItem {
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Work {
     /// All keys are on this shard.
-    Unsplit,
-    /// The shard runs the command on its own keys, whose arguments are at these spans.
-    Piece { split: u32, start: u32, end: u32 },
+    SingleShard,
+    /// The shard runs the command on its own keys. `command_index` indexes the plan's multi-shard commands, and
+    /// `start..end` is the range of the arguments in the plan's spans.
+    Subrequest { command_index: u32, start: u32, end: u32 },
     /// The shard lends its keys to `coordinator`, or runs the command if it is the coordinator.
     Loan { coordinator: u8 },
-    /// A script whose keys are in one slot, of shard `home`.
+    /// A script whose declared keys are all in one slot, which shard `home` owns. `name` indexes the plan's scripts.
     Script { name: u32, home: u8 },
     /// The role is determined at the command's log position.
     Unplanned,
 }
 
-/// A command that runs in pieces.
+/// A command that runs as one subrequest per shard.
 #[derive(Debug)]
-pub(super) struct SplitCommand {
+pub(super) struct MultiShardCommand {
     pub kind: ShardSplit,
     /// `offset` and `ordinal` are as in [`WorkItem`].
     pub offset: u32,
@@ -98,7 +101,8 @@ pub(super) struct SplitCommand {
 }
 
 impl Plan {
-    /// Routes the writes in `commands`, and the reads between them that `local` has. O(commands + keys).
+    /// Plans the writes in `commands` and, if this node proposed the batch, the reads between them in `local`.
+    /// O(commands + keys).
     pub fn new(commands: &[u8], local: Option<&BatchOrigin>, routing: PlanOptions) -> Plan {
         let layout = routing.layout;
         let origin = local.and_then(|local| layout.shard_on(local.core));
@@ -156,7 +160,7 @@ impl Plan {
         &self.items[start as usize..self.worklist_ends[shard] as usize]
     }
 
-    /// The arguments of a piece of the command at the start of `bytes`.
+    /// The arguments of a subrequest of the command at the start of `bytes`.
     #[inline]
     pub(super) fn args<'a>(&'a self, bytes: &'a [u8], start: u32, end: u32) -> Args<'a> {
         Args::new(bytes, &self.spans[start as usize..end as usize])
@@ -164,8 +168,8 @@ impl Plan {
 
     /// The shard of each key, pair or queued command.
     #[inline]
-    pub(super) fn owners(&self, split: &SplitCommand) -> &[u8] {
-        &self.owners[split.owners.clone()]
+    pub(super) fn owners(&self, multi_shard: &MultiShardCommand) -> &[u8] {
+        &self.owners[multi_shard.owners.clone()]
     }
 
     #[inline]
@@ -177,13 +181,14 @@ impl Plan {
 struct Planner {
     plan: Plan,
     shards: usize,
-    /// In the batch's order, each with its shard.
+    /// The work items in the order of the batch, each with its shard.
     items: Vec<(u8, WorkItem)>,
     /// The shard that runs all of the batch's commands that borrow keys. With a single coordinator, the other shards
     /// can run ahead, so it does not wait for each loan separately.
     coordinator: Option<usize>,
-    /// Scratch space: the shard and the first argument of each unit; the arguments of a queued command.
+    /// Scratch space: the shard and the first argument's index of each unit.
     units: Vec<(u8, u32)>,
+    /// Scratch space: the arguments of a queued command.
     queued_spans: Vec<Span>,
 }
 
@@ -194,12 +199,12 @@ impl Planner {
         &mut self,
         item: WorkItem,
         bytes: &[u8],
-        may_split: bool,
+        allows_subrequests: bool,
         spans: &mut Vec<Span>,
     ) -> Option<usize> {
         let header = mutation::parse_header(bytes)?;
         if usize::from(header.slot) < SLOTS {
-            self.push(shard_of(header.slot, self.shards), item, Work::Unsplit);
+            self.push(shard_of(header.slot, self.shards), item, Work::SingleShard);
             return Some(header.length);
         }
         let (spec, args) = (
@@ -215,14 +220,14 @@ impl Planner {
                 home: shard_of(slot, self.shards) as u8,
             };
             self.push_all(WorkItem { work, ..item });
-        } else if !may_split || self.split(item, spec, args).is_none() {
+        } else if !allows_subrequests || self.route_subrequests(item, spec, args).is_none() {
             self.route_by_keys(item, spec, header.db, args);
         }
         Some(header.length)
     }
 
-    /// Routes a command in pieces, or unsplit if one shard has all its keys. `None` if it cannot be split.
-    fn split(&mut self, item: WorkItem, spec: &Spec, args: Args<'_>) -> Option<()> {
+    /// Routes a command as subrequests, or whole if one shard has all its keys. `None` if it cannot be divided.
+    fn route_subrequests(&mut self, item: WorkItem, spec: &Spec, args: Args<'_>) -> Option<()> {
         let kind = ShardSplit::for_request(spec, args)?;
         let (first, step) = kind.unit_layout();
         let mut shards = ShardSet::default();
@@ -236,14 +241,14 @@ impl Planner {
             self.units.push((shard as u8, at as u32));
         }
         if shards.len() < 2 {
-            self.push(shards.iter().next().unwrap_or(0), item, Work::Unsplit);
+            self.push(shards.iter().next().unwrap_or(0), item, Work::SingleShard);
             return Some(());
         }
         let plan = &mut self.plan;
-        let (split, begin) = (plan.splits.len() as u32, plan.owners.len());
+        let (command_index, begin) = (plan.multi_shard_commands.len() as u32, plan.owners.len());
         plan.owners.extend(self.units.iter().map(|unit| unit.0));
-        plan.piece_shards.extend(shards);
-        plan.splits.push(SplitCommand {
+        plan.subrequest_shards.extend(shards);
+        plan.multi_shard_commands.push(MultiShardCommand {
             kind,
             offset: item.offset,
             ordinal: item.ordinal,
@@ -258,13 +263,13 @@ impl Planner {
                 plan.spans.extend(&args.spans()[*at as usize..][..step]);
             }
             let end = plan.spans.len() as u32;
-            let work = Work::Piece { split, start, end };
+            let work = Work::Subrequest { command_index, start, end };
             self.items.push((units[0].0, WorkItem { work, ..item }));
         }
         Some(())
     }
 
-    /// The one shard that a queued command needs.
+    /// The shard of a transaction's queued command. `None` unless it can run independently on exactly one shard.
     fn shard_of_queued(&mut self, queued: &[u8]) -> Option<usize> {
         let (spec, db, args) = decode_queued(queued, &mut self.queued_spans)?;
         let (shards, first) = key_shards(spec, db, args, self.shards)?;
@@ -276,7 +281,7 @@ impl Planner {
             return self.push_all(item);
         };
         if shards.len() < 2 {
-            return self.push(first, item, Work::Unsplit);
+            return self.push(first, item, Work::SingleShard);
         }
         // A blocked client's command must run on the same shard each time.
         let coordinator = match spec.blocking {
@@ -329,7 +334,8 @@ impl Planner {
     }
 }
 
-/// The shards of a command's keys, and that of the first key: 0 without keys. `None` if it may touch other keys.
+/// The shards of a command's keys, and the shard of its first key (0 if it has no keys). `None` if the command may
+/// touch keys that it does not name.
 fn key_shards(spec: &Spec, db: u8, args: Args<'_>, count: usize) -> Option<(ShardSet, usize)> {
     let (mut shards, mut first) = (ShardSet::default(), None);
     let scope = for_each_db_key_without_catalog(spec, db, args, &mut |_, key| {

@@ -1,5 +1,6 @@
-//! Direct reads, which bypass the log. Such a read waits until the shard has finished the delivery named by its *fence*
-//! (`router.rs`), and for any of its keys that another shard has borrowed.
+//! Direct reads, which bypass the log. Such a read waits until the shard has applied everything up to its *fence*, a
+//! delivery id that keeps multi-shard commands atomic (`router.rs`). It also waits for any of its keys that another
+//! shard has borrowed.
 
 use super::delivery::Caller;
 use super::execute::{Command, Host};
@@ -15,7 +16,7 @@ pub(super) struct DeferredRead {
 }
 
 impl Shard {
-    /// Shares the fences of the node's router.
+    /// Makes this shard use the fences that the node's router advances.
     pub fn set_fences(&mut self, fences: Fences) {
         self.fences = fences;
     }
@@ -23,7 +24,7 @@ impl Shard {
     /// Whether a new read must wait for a delivery, or queue after reads that do.
     #[inline]
     pub fn is_fenced(&self) -> bool {
-        self.fences.get(self.id) > self.finished_delivery || !self.fenced_reads.is_empty()
+        self.fences.get(self.id) > self.finished_delivery_id || !self.fenced_reads.is_empty()
     }
 
     /// The delivery that a read which starts now must wait for.
@@ -32,7 +33,7 @@ impl Shard {
     }
 
     pub fn has_passed_fence(&self, fence: u64) -> bool {
-        fence <= self.finished_delivery
+        fence <= self.finished_delivery_id
     }
 
     /// Defers a read until the shard has passed its current fence. Call it only if [`Shard::is_fenced`].
@@ -47,7 +48,7 @@ impl Shard {
             .push_back((self.fences.get(self.id), read));
     }
 
-    /// Runs a direct read immediately, or holds it.
+    /// Runs a direct read immediately, or defers it until its fence is passed and its keys are returned.
     pub fn read(
         &mut self,
         origin: usize,
@@ -66,7 +67,7 @@ impl Shard {
     #[inline]
     pub(super) fn run_fenced_reads(&mut self, host: &mut impl Host) {
         while let Some((fence, _)) = self.fenced_reads.front()
-            && *fence <= self.finished_delivery
+            && *fence <= self.finished_delivery_id
             && let Some((_, read)) = self.fenced_reads.pop_front()
         {
             self.read_unfenced(read.origin, read.caller, &read.bytes, read.now_ms, host);
@@ -91,7 +92,7 @@ impl Shard {
         now_ms: u64,
         host: &mut impl Host,
     ) {
-        if !self.is_readable() && self.touches_lent(bytes) {
+        if !self.is_readable() && self.touches_lent_key(bytes) {
             self.held_reads.push_back(DeferredRead {
                 origin,
                 caller,
@@ -109,7 +110,7 @@ impl Shard {
             bytes,
             caller: Some(&caller),
             origin,
-            local: None,
+            local_batch: None,
             id: (0, 0),
             now_ms,
             seed: 0,

@@ -1,4 +1,4 @@
-//! Wraps a command's host to buffer the reply and record the keys that may unblock a waiter.
+//! Wraps a command's host to buffer the reply and record the keys that may unblock a blocked client (a *waiter*).
 
 use crate::base::metrics::Timing;
 use crate::base::slot::SlotRange;
@@ -28,7 +28,8 @@ const UNBLOCKING_EVENTS: EventSet = EventSet::from_events(&[
 /// The host for a command that may block, or that runs while clients are blocked.
 pub(super) struct RecordingHost<'h, H> {
     host: &'h mut H,
-    /// A null reply means that the command blocks. Its statistics are then recorded when the wait ends.
+    /// Whether this is a blocking command, for which a null reply means that it must block. Its statistics are then
+    /// recorded when the wait ends.
     may_wait: bool,
     pub reply: Option<Vec<u8>>,
     pub ready_keys: Vec<ReadyKeys>,

@@ -1,7 +1,7 @@
-//! Replaces a shard's keyspace with its part of another node's checkpoint.
+//! Snapshot installation: replaces a shard's keyspace with its part of another node's checkpoint.
 //!
 //! Reads wait from the moment the shard starts. The old keyspace is dropped first, because both may not fit in memory.
-//! Later deliveries run once every shard has loaded its part.
+//! Later log entries are applied once every shard has loaded its part.
 
 use std::sync::Arc;
 
@@ -13,31 +13,31 @@ use super::worker::Shard;
 
 /// The result of [`Shard::replace_step`].
 pub enum ReplaceStep {
-    /// Nothing is being replaced.
+    /// No snapshot is being installed.
     Idle,
     /// A chunk was loaded.
     Chunk,
     /// No chunk is available. Resume when the reader is ready for this shard.
     Pending(Arc<SnapshotReader>),
-    /// Every shard has loaded its part and work resumes, or this shard has a fault.
+    /// Every shard has loaded its part and work resumes, or this shard has hit a fatal error.
     End,
 }
 
 impl Shard {
-    /// Drops the old keyspace and blocks all work. Does nothing if already started, or while keys are lent: they would
-    /// be returned into the new keyspace.
-    pub(super) fn start_replace(&mut self) {
+    /// Drops the old keyspace and blocks all work. Does nothing if already started, or while another shard has borrowed
+    /// keys: they would be returned into the new keyspace.
+    pub(super) fn start_install(&mut self) {
         if self.is_replacing || !self.lent_keys.is_empty() {
             return;
         }
         self.is_replacing = true;
-        // The checkpoint being captured was abandoned for the newer incoming one.
-        self.capture = None;
+        // Any checkpoint that this node was writing has been abandoned for the newer incoming one.
+        self.snapshot = None;
         self.drop_progress = DropProgress::default();
         drop(self.keyspace.take());
     }
 
-    /// Whether the keyspace is being replaced.
+    /// Whether a snapshot is being installed.
     pub fn is_replacing(&self) -> bool {
         self.is_replacing
     }

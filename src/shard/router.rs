@@ -1,10 +1,11 @@
-//! Decides which shards get a delivery, and makes direct reads wait for multi-shard commands that each shard runs
-//! separately, in *pieces*.
+//! Decides which shards get a delivery (a committed entry, or ordered reads), and keeps multi-shard commands atomic for
+//! *direct reads*, which bypass the log.
 //!
-//! The shards run their pieces of a command at different times and lock nothing. A read that bypasses the log could
-//! therefore see one half of an `MSET`, or contradict the order that an `MGET` has seen. So before any shard gets such
-//! a delivery, every shard's *fence* moves to the last delivery with work for it, and a direct read waits until its
-//! shard has passed the fence. The whole log up to that delivery thus takes effect at one instant.
+//! Each shard runs its subrequest of a multi-shard command at its own time, and locks nothing. A direct read could
+//! therefore see one half of an `MSET`, or contradict the order that an `MGET` has seen. So before any shard gets a
+//! delivery with subrequests, each shard's *fence* is set to the id of the last delivery that has work for it. A direct
+//! read waits until its shard has finished that delivery. The whole log up to the multi-shard command thus takes effect
+//! at one instant.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,14 +32,14 @@ impl Fences {
     }
 }
 
-/// Routes deliveries to shards. Runs on the Raft core.
+/// Routes deliveries to shards. Runs on the same core as Raft.
 pub struct Router {
     shards: usize,
     fences: Fences,
     /// For each shard, the id of the last delivery with work for it.
     last_delivery: Vec<u64>,
     /// Shards whose fence is older than their `last_delivery`.
-    unfenced: ShardSet,
+    shards_with_stale_fence: ShardSet,
 }
 
 impl Router {
@@ -47,12 +48,12 @@ impl Router {
             shards,
             fences,
             last_delivery: vec![0; shards],
-            unfenced: ShardSet::default(),
+            shards_with_stale_fence: ShardSet::default(),
         }
     }
 
-    /// Returns the shards that need `delivery`: those with work in it, and those on a core that submitted a part of
-    /// it. Must be called before any shard gets it.
+    /// Returns the shards that need `delivery`: those with work in it, and those on a core that submitted one of its
+    /// batches. Must be called before any shard gets it.
     pub fn publish(&mut self, delivery: &Delivery, routing: PlanOptions) -> ShardSet {
         let all = ShardSet::all(self.shards);
         if self.shards == 1 {
@@ -62,21 +63,21 @@ impl Router {
             || delivery.digest.is_some()
             || delivery.replacement.is_some();
         let mut involved = if is_for_all { all } else { ShardSet::default() };
-        let (mut origins, mut has_pieces) = (ShardSet::default(), false);
-        for part in &delivery.parts {
-            let plan = part.plan(&delivery.payload, routing);
+        let (mut origins, mut has_subrequests) = (ShardSet::default(), false);
+        for batch in &delivery.parts {
+            let plan = batch.plan(&delivery.payload, routing);
             involved.extend(plan.involved_shards);
-            has_pieces |= !plan.piece_shards.is_empty();
-            if part.local.is_some() {
+            has_subrequests |= !plan.subrequest_shards.is_empty();
+            if batch.local.is_some() {
                 origins.insert(plan.collector);
             }
         }
         for shard in involved.iter() {
             self.last_delivery[shard] = delivery.id;
         }
-        self.unfenced.extend(involved);
-        if has_pieces {
-            for shard in std::mem::take(&mut self.unfenced).iter() {
+        self.shards_with_stale_fence.extend(involved);
+        if has_subrequests {
+            for shard in std::mem::take(&mut self.shards_with_stale_fence).iter() {
                 self.fences.0[shard].store(self.last_delivery[shard], Ordering::SeqCst);
             }
         }

@@ -1,10 +1,11 @@
-//! Drops the keys of other groups in the background, between `__allowdrop` and `__dropped` in the log.
+//! Deletes (*drops*) unowned keys in the background: those whose slots have moved to another Raft group in a split. The
+//! drop runs between the internal commands `__allowdrop` and `__dropped` in the log.
 //!
 //! Each replica drops at its own pace, which cannot cause divergence:
 //! - No logged command touches such a key. A command that names one is rejected (`ownership.rs`), and scripts and
 //!   custom commands are confined to their slots. `DBSIZE` counts them, but no write can depend on its reply.
 //! - Digests exclude them meanwhile.
-//! - `__dropped` waits until the shard is done, so no later state has any.
+//! - `__dropped` waits until the shard is done, so no later state has unowned keys.
 //!
 //! The cursor is not persisted. A shard that loads a checkpoint scans from the start.
 
@@ -41,7 +42,7 @@ impl Shard {
     /// The time until the next step; `None` if there is no drop, or it is blocked.
     #[inline]
     pub fn next_drop_delay(&self) -> Option<Duration> {
-        if !self.is_dropping() || self.is_lent() || self.is_replacing || self.is_capture_lagging() {
+        if !self.is_dropping() || self.is_lent() || self.is_replacing || self.is_snapshot_lagging() {
             return None;
         }
         let remaining = |due: Instant| due.saturating_duration_since(Instant::now());
@@ -52,7 +53,7 @@ impl Shard {
         )
     }
 
-    /// Takes a step if one is due, and more if it is overdue. Returns whether it did.
+    /// Runs one step of the drop if one is due, or several if it is overdue. Returns whether any step ran.
     #[inline]
     pub fn poll_drop(&mut self) -> bool {
         if self.next_drop_delay() != Some(Duration::ZERO) {

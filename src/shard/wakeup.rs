@@ -1,4 +1,4 @@
-//! Wakes blocked clients, and ends their waits on timeout, disconnect or `CLIENT UNBLOCK`.
+//! Wakes blocked clients (*waiters*), and ends their waits on timeout, disconnect or `CLIENT UNBLOCK`.
 //!
 //! A *hold* is a reference count that delays a command's reply until the waiters that it woke have been served.
 
@@ -19,8 +19,8 @@ use super::waiting::{
 use super::worker::Shard;
 
 impl Shard {
-    /// Applies `update` to this shard's wait queues, and wakes the waiters that can now be served. The reply of the
-    /// command `hold` is held for them.
+    /// Applies `update` to this shard's wait queues, and wakes the waiters that can now be served. If `hold` is set,
+    /// that command's reply is delayed until they are served.
     pub(super) fn apply_wait_update(
         &mut self,
         update: &WaitUpdate,
@@ -92,7 +92,7 @@ impl Shard {
             Wake::After(delay_ms) => {
                 // Round up, so that the timer never fires early.
                 let retry_at_ms = clock::monotonic_ms().saturating_add(delay_ms + 1);
-                return self.waiting.waiters.retry_by(waiter, retry_at_ms);
+                return self.waiting.waiters.retry_no_later_than(waiter, retry_at_ms);
             }
         }
         if !self.waiting.waiters.wake(waiter, hold) {
@@ -134,7 +134,7 @@ impl Shard {
         }
     }
 
-    /// Checks every key that has waiters, after the keyspace was replaced.
+    /// Checks every key that has waiters, after a snapshot was installed.
     pub(super) fn check_all_keys(&mut self, host: &mut impl Host) {
         self.waiting.unchecked_keys.clear();
         for key in self.waiting.queues.keys(None) {
@@ -174,8 +174,8 @@ impl Shard {
         }
     }
 
-    /// The next command to propose for a woken waiter. The caller must get it delivered, or call
-    /// [`Shard::on_retry_rejected`].
+    /// The next command to propose for a woken waiter. The caller must submit it so that it reaches this shard again,
+    /// or call [`Shard::on_retry_rejected`].
     pub fn next_retry(&mut self, is_paused: bool) -> Option<WaiterRetry> {
         self.waiting.waiters.next_retry(is_paused)
     }
@@ -193,7 +193,8 @@ impl Shard {
             }
             return self.remove_waiter(id, &UnblockReason::Failed(error), host);
         }
-        // Release the held replies: other clients must not wait for a leader on this waiter's account.
+        // Release the held replies: the clients that woke this waiter must not have to wait until there is a leader for
+        // its retry.
         let holds = std::mem::take(&mut waiter.holds);
         match waiter.take_unblock_reason(clock::monotonic_ms()) {
             Some(reason) => self.remove_waiter(id, &reason, host),
@@ -261,7 +262,7 @@ impl Shard {
     /// Ends the waits that have timed out, and wakes the waiters whose retry timer is due.
     pub fn expire_waits(&mut self, host: &mut impl Host) {
         if self.is_demoted() {
-            for id in self.waiting.waiters.take_demoted() {
+            for id in self.waiting.waiters.take_started_on_primary() {
                 self.end_wait(id, UnblockReason::Failed(DEMOTED), host);
             }
         }
@@ -288,7 +289,7 @@ impl Shard {
     /// Whether the cluster has become a replica of another server since a client blocked.
     #[inline]
     fn is_demoted(&self) -> bool {
-        self.waiting.waiters.any_on_primary() && self.catalog.has_active_source()
+        self.waiting.waiters.any_started_on_primary() && self.catalog.has_active_source()
     }
 
     /// The number of keys with waiters, and the number of this shard's waiters that have a timeout.

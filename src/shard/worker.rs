@@ -1,8 +1,8 @@
-//! The shard and its delivery queue. Deliveries run in order, and stall while they need keys that are *lent*: moved to
-//! another shard for a cross-shard command.
+//! The shard and its queue of *deliveries*: committed entries, and reads ordered between them. Deliveries run in order,
+//! and stall while they need keys that are *lent*: moved to another shard for a cross-shard command.
 //!
-//! The queue is bounded by what connections may submit, and by back-pressure on the log. An entry counts until every
-//! shard has dropped its payload, so nothing may keep a slice of it.
+//! The queue is bounded by what connections may submit, and by back-pressure on the log. An entry counts towards that
+//! back-pressure until every shard has dropped its payload, so nothing may keep a slice of the payload.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -28,18 +28,18 @@ use crate::data::keyspace::{
 use crate::net::resp::{Reply, Span};
 use crate::rt::allocator;
 
-use super::capture::Capture;
+use super::capture::RunningSnapshot;
 use super::delivery::{BatchOrigin, Caller, Delivery};
 use super::execute::{Command, Host};
 use super::gathered::GatheredKeyspaces;
 use super::loan::{KeyRef, Loan, LoanId, ShardMessage};
-use super::pieces::{PieceOutputs, PieceResults};
+use super::pieces::{SubrequestOutputs, PieceResults};
 use super::reads::DeferredRead;
 use super::router::Fences;
 use super::unowned::DropProgress;
 use super::waiting::WaitState;
 
-/// One shard.
+/// One core's part of the keyspace, with the state needed to run commands on it in log order.
 pub struct Shard {
     pub(super) id: usize,
     pub(super) shards: usize,
@@ -58,62 +58,67 @@ pub struct Shard {
     pub(super) lent_keys: HashSet<(u8, Vec<u8>), RandomState>,
     /// The command that blocks the whole shard: it borrowed the keyspace, or it runs on every shard.
     pub(super) suspended_by: Option<LoanId>,
-    /// Received loans by command, each with its lender and whether that has waiters.
+    /// Received loans by command, each with the lending shard's id and whether that shard has blocked clients.
     pub(super) loans: HashMap<LoanId, Vec<(usize, Loan, bool)>>,
     /// Set while this shard holds all keyspaces, for consecutive commands that may touch any key.
     pub(super) gathered: Option<GatheredKeyspaces>,
     /// Commands up to this one already ran on the shard that borrowed this keyspace.
     pub(super) skip_through: Option<LoanId>,
+    /// On shard 0: the replies collected so far for each command that runs on every shard.
     pub(super) partial_replies: HashMap<LoanId, Vec<Reply<'static>>>,
     /// This shard's results for the multi-shard commands of the batch at the cursor.
-    pub(super) piece_outputs: PieceOutputs,
+    pub(super) subrequest_outputs: SubrequestOutputs,
     /// The shards' results that this shard combines into replies, by delivery and batch. They move to
     /// `complete_results` once all have arrived.
     pub(super) pending_results: HashMap<(u64, usize), Vec<PieceResults>>,
     pub(super) complete_results: VecDeque<Vec<PieceResults>>,
     pub(super) confinement: ConfinementCache,
-    /// Direct reads that wait for a lent key.
+    /// Reads that bypass the log and wait for a lent key.
     pub(super) held_reads: VecDeque<DeferredRead>,
-    /// Direct reads that wait for a delivery, each with its id.
+    /// Reads that bypass the log and wait for a delivery, each with that delivery's id (its *fence*).
     pub(super) fenced_reads: VecDeque<(u64, DeferredRead)>,
     pub(super) fences: Fences,
     /// Id of the last delivery that has run.
-    pub(super) finished_delivery: u64,
+    pub(super) finished_delivery_id: u64,
     pub(super) waiting: WaitState,
     /// Eviction candidates sampled earlier.
     eviction_pool: EvictionPool,
     compaction: Compaction,
     pub(super) drop_progress: DropProgress,
-    pub(super) capture: Option<Capture>,
-    /// The outcome of a capture that ended while it caught up, until the core collects it.
-    pub(super) capture_result: Option<Result<(), String>>,
-    /// The keyspace is being replaced: it is neither the old one nor the new.
+    pub(super) snapshot: Option<RunningSnapshot>,
+    /// The result of a snapshot that ended in [`Shard::catch_up_snapshot`], kept until the event loop collects it.
+    pub(super) snapshot_result: Option<Result<(), String>>,
+    /// A snapshot is being installed: the old keyspace is dropped, and the new one is incomplete.
     pub(super) is_replacing: bool,
-    /// The iteration's budget ran out with deliveries left.
+    /// The work budget of the event-loop iteration ran out with deliveries left.
     pub(super) is_interrupted: bool,
+    /// Scratch space for parsing a command's arguments.
     pub(super) spans: Vec<Span>,
-    /// Set if the cluster is a replica during the current delivery. Client writes are then rejected by the rules of
-    /// this cluster version.
+    /// The cluster version, if the cluster replicates from another server (`REPLICAOF`) during the current delivery.
+    /// Client writes are then rejected by the rules of that version.
     read_only_version: Option<u16>,
-    /// In a partitioned cluster, the slots that this group serves during the delivery that runs.
+    /// The slots that this Raft group serves during the current delivery. `None` unless the cluster has several groups.
     pub(super) served_slots: Option<SlotRange>,
     /// Set if the log holds something that this version cannot run. The node must stop.
     pub(super) fault: Option<String>,
 }
 
+/// A shard's position within the delivery that it is running.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Cursor {
     pub(super) has_started: bool,
-    pub(super) part: usize,
-    /// The index into the part's callers, or into this shard's worklist; and the first item not yet prefetched.
+    pub(super) batch_index: usize,
+    /// The index of the current command in the batch or, with several shards, in this shard's worklist.
     pub(super) item: usize,
+    /// The index of the first worklist item whose keys are not prefetched yet.
     pub(super) prefetched: usize,
-    /// With one shard: byte offsets into the part's commands and reads.
+    /// With one shard: byte offsets into the batch's writes and reads.
     pub(super) write_offset: usize,
     pub(super) read_offset: usize,
-    /// The number of the delivery's commands, and of its writes, before this command (with worklists: before this
-    /// part).
+    /// The number of commands in the delivery before the current command or, with several shards, before the current
+    /// batch.
     pub(super) ordinal: u32,
+    /// Like `ordinal`, but counts only writes.
     pub(super) writes: u32,
     /// The command at the cursor ran here already and waits for the other shards.
     pub(super) has_run_locally: bool,
@@ -128,7 +133,7 @@ pub(super) enum Step {
 }
 
 impl Shard {
-    /// Shard `id` of `shards`, empty; `seed` fixes the order of scans.
+    /// Creates an empty shard, number `id` of `shards`. `seed` determines the order of scans.
     pub fn new(id: usize, shards: usize, seed: u64) -> Self {
         Shard {
             id,
@@ -147,20 +152,20 @@ impl Shard {
             gathered: None,
             skip_through: None,
             partial_replies: HashMap::default(),
-            piece_outputs: PieceOutputs::default(),
+            subrequest_outputs: SubrequestOutputs::default(),
             pending_results: HashMap::default(),
             complete_results: VecDeque::new(),
             confinement: ConfinementCache::default(),
             held_reads: VecDeque::new(),
             fenced_reads: VecDeque::new(),
             fences: Fences::new(shards),
-            finished_delivery: 0,
+            finished_delivery_id: 0,
             waiting: WaitState::default(),
             eviction_pool: EvictionPool::default(),
             compaction: Compaction::default(),
             drop_progress: DropProgress::default(),
-            capture: None,
-            capture_result: None,
+            snapshot: None,
+            snapshot_result: None,
             is_replacing: false,
             is_interrupted: false,
             spans: Vec::new(),
@@ -202,7 +207,7 @@ impl Shard {
         self.deliveries.len()
     }
 
-    /// Whether deliveries are ready to continue in the next iteration.
+    /// Whether the work budget ran out with deliveries left, which continue in the next event-loop iteration.
     #[inline]
     pub fn is_interrupted(&self) -> bool {
         self.is_interrupted
@@ -214,14 +219,14 @@ impl Shard {
         self.lent_keys.is_empty() && !self.is_suspended()
     }
 
-    /// Whether the keyspace is with another shard, or may be.
+    /// Whether a cross-shard command has suspended this shard, in which case another shard may hold its keyspace.
     #[inline]
     pub fn is_lent(&self) -> bool {
         self.suspended_by.is_some()
     }
 
-    /// Whether all keys are blocked: an all-shard command has run here but not on every shard, or the keyspace is lent
-    /// or being replaced.
+    /// Whether all keys are blocked: an all-shard command has run here but not on every shard, the keyspace is lent, or
+    /// a snapshot is being installed.
     #[inline]
     pub(super) fn is_suspended(&self) -> bool {
         self.suspended_by.is_some() || self.cursor.has_run_locally || self.is_replacing
@@ -239,15 +244,15 @@ impl Shard {
     pub fn run(&mut self, host: &mut impl Host) {
         self.is_interrupted = false;
         while let Some(delivery) = self.deliveries.front().cloned() {
-            if self.suspended_by.is_some() || self.fault.is_some() || self.is_capture_lagging() {
+            if self.suspended_by.is_some() || self.fault.is_some() || self.is_snapshot_lagging() {
                 return;
             }
-            if delivery.capture.is_some() && !self.start_capture(&delivery) {
+            if delivery.capture.is_some() && !self.start_snapshot(&delivery) {
                 return;
             }
             if delivery.replacement.is_some() {
                 // `replace_step` completes this delivery.
-                return self.start_replace();
+                return self.start_install();
             }
             host.set_delivery(Some(&delivery));
             let has_run = self.run_delivery(&delivery, host);
@@ -270,7 +275,7 @@ impl Shard {
     pub(super) fn end_delivery(&mut self) {
         if let Some(delivery) = self.deliveries.pop_front() {
             self.advance_applied(delivery.index);
-            self.finished_delivery = delivery.id;
+            self.finished_delivery_id = delivery.id;
         }
         self.cursor = Cursor::default();
     }
@@ -290,8 +295,8 @@ impl Shard {
         true
     }
 
-    /// Configures access recording for the eviction policy. If the keyspace is lent, the next call takes effect
-    /// instead.
+    /// Configures access recording for the eviction policy. While the keyspace is lent, this has no lasting effect, and
+    /// a later call applies the setting.
     pub fn configure_access_tracking(&mut self) {
         let eviction = self.catalog.eviction();
         let recording = match eviction.policy.map(|policy| policy.order) {
@@ -312,8 +317,8 @@ impl Shard {
         self.sink.read_sample.take()
     }
 
-    /// Selects keys to evict by the policy, to free `bytes` bytes. Selects none while the keyspace is lent or being
-    /// replaced.
+    /// Selects keys to evict by the policy, to free `bytes` bytes. Selects none while the keyspace is lent or a
+    /// snapshot is being installed.
     pub fn find_victims(&mut self, bytes: u64, now_ms: u64) -> Victims {
         if self.is_lent() || self.is_replacing {
             return Victims::default();
@@ -325,9 +330,10 @@ impl Shard {
             .find_victims(&mut self.eviction_pool, eviction, bytes, now_ms, next_seed)
     }
 
-    /// Defragments keys in sparsely used memory. Takes about 0.1 ms for each of `parts`.
+    /// Defragments keys in sparsely used memory. `parts` sets the amount of work, in units of about 0.1 ms.
     pub fn compact(&mut self, now_ms: u64, parts: usize) {
-        // Skip this while unowned keys are being dropped, which would free the moved keys and fragment memory again.
+        // Skip this while other groups' keys are being deleted, which would free the moved keys and fragment memory
+        // again.
         if !self.is_lent() && !self.is_replacing && !self.catalog.may_drop_unowned() {
             self.keyspace.compact(
                 &mut self.compaction,
@@ -407,13 +413,13 @@ impl Shard {
             }
         }
         if was_held && self.suspended_by.is_none() {
-            self.catch_up_capture();
+            self.catch_up_snapshot();
         }
     }
 
     /// Runs the deliveries and held reads that are no longer blocked.
     pub fn resume(&mut self, now_ms: u64, host: &mut impl Host) {
-        self.reply_to_splits(host);
+        self.reply_to_completed_batches(host);
         self.handle_wait_messages(host);
         self.run_held_reads(now_ms, host);
         self.run_fenced_reads(host);
@@ -421,6 +427,7 @@ impl Shard {
         self.run_held_reads(now_ms, host);
     }
 
+    /// Parses the header of the command at the start of `bytes`. An unknown command is a fatal error, and gives `None`.
     #[inline]
     pub(super) fn decode(
         &mut self,
@@ -460,10 +467,10 @@ impl Shard {
         if self.shards > 1 {
             return self.run_worklists(delivery, host);
         }
-        while let Some(part) = delivery.parts.get(self.cursor.part) {
-            let commands = &delivery.payload[part.commands.clone()];
+        while let Some(batch) = delivery.parts.get(self.cursor.batch_index) {
+            let commands = &delivery.payload[batch.commands.clone()];
             while let Some((caller, bytes)) =
-                self.command_at_cursor(commands, part.local.as_deref())
+                self.command_at_cursor(commands, batch.local.as_deref())
             {
                 if self.cursor.item.is_multiple_of(PREFETCH_BATCH) {
                     self.prefetch(bytes);
@@ -476,7 +483,7 @@ impl Shard {
                 }
                 let ordinals = (self.cursor.ordinal, self.cursor.writes);
                 let command =
-                    Command::from_delivery(delivery, part, ordinals, caller, (header, spec, bytes));
+                    Command::from_delivery(delivery, batch, ordinals, caller, (header, spec, bytes));
                 match self
                     .served_slots
                     .and_then(|slots| self.placement_outside(&command, slots))
@@ -495,7 +502,7 @@ impl Shard {
             }
             self.cursor = Cursor {
                 has_started: true,
-                part: self.cursor.part + 1,
+                batch_index: self.cursor.batch_index + 1,
                 ordinal: self.cursor.ordinal,
                 writes: self.cursor.writes,
                 ..Cursor::default()
@@ -561,7 +568,7 @@ impl Shard {
     }
 
     /// Whether the command touches a lent key, or the whole shard is suspended.
-    pub(super) fn touches_lent(&mut self, bytes: &[u8]) -> bool {
+    pub(super) fn touches_lent_key(&mut self, bytes: &[u8]) -> bool {
         if self.is_suspended() {
             return true;
         }

@@ -13,21 +13,21 @@ use super::plan::{Plan, PlanOptions, Work, WorkItem};
 use super::worker::{Cursor, Shard, Step};
 
 /// How many keys of a multi-shard command the worklist prefetches. The handler prefetches any further keys.
-const PIECE_PREFETCH_KEYS: usize = 2;
+const SUBREQUEST_PREFETCH_KEYS: usize = 2;
 
 /// Returns the caller of a command in a batch, and the batch's bytes from that command on.
 #[inline]
 pub(super) fn locate_command<'d>(
     delivery: &'d Delivery,
-    part: &'d DeliveredBatch,
+    batch: &'d DeliveredBatch,
     ordinal: u32,
     offset: u32,
 ) -> (Option<&'d Caller>, &'d [u8]) {
-    let local = part.local.as_deref();
+    let local = batch.local.as_deref();
     let caller = local.and_then(|local| local.callers.get(ordinal as usize));
     let bytes = match (local, caller) {
         (Some(local), Some(caller)) if caller.is_read => &local.reads,
-        _ => &delivery.payload[part.commands.clone()],
+        _ => &delivery.payload[batch.commands.clone()],
     };
     (caller, &bytes[offset as usize..])
 }
@@ -35,8 +35,8 @@ pub(super) fn locate_command<'d>(
 impl Shard {
     /// The plan of a batch. Normally the router has built it; otherwise it is built here.
     #[inline]
-    pub(super) fn plan_of<'d>(&self, delivery: &Delivery, part: &'d DeliveredBatch) -> &'d Plan {
-        part.plan(
+    pub(super) fn plan_of<'d>(&self, delivery: &Delivery, batch: &'d DeliveredBatch) -> &'d Plan {
+        batch.plan(
             &delivery.payload,
             PlanOptions::unobserved(Layout::new(self.shards, false)),
         )
@@ -44,15 +44,15 @@ impl Shard {
 
     /// Runs what is left of `delivery`. Returns false if it waits for another shard or the next iteration.
     pub(super) fn run_worklists(&mut self, delivery: &Arc<Delivery>, host: &mut impl Host) -> bool {
-        while let Some(part) = delivery.parts.get(self.cursor.part) {
-            let plan = self.plan_of(delivery, part);
+        while let Some(batch) = delivery.parts.get(self.cursor.batch_index) {
+            let plan = self.plan_of(delivery, batch);
             let worklist = plan.worklist(self.id);
             while let Some(item) = worklist.get(self.cursor.item) {
                 if self.cursor.item >= self.cursor.prefetched {
                     self.cursor.prefetched =
-                        self.cursor.item + self.prefetch_worklist(delivery, part, plan);
+                        self.cursor.item + self.prefetch_worklist(delivery, batch, plan);
                 }
-                if self.step_item(delivery, part, plan, item, host) == Step::Stalled {
+                if self.step_item(delivery, batch, plan, item, host) == Step::Stalled {
                     return false;
                 }
                 self.cursor.item += 1;
@@ -65,11 +65,11 @@ impl Shard {
                     return false;
                 }
             }
-            if part.local.is_some() && plan.piece_shards.contains(self.id) {
-                self.send_pieces(delivery, plan, host);
+            if batch.local.is_some() && plan.subrequest_shards.contains(self.id) {
+                self.send_subrequest_results(delivery, plan, host);
             }
             self.cursor = Cursor {
-                part: self.cursor.part + 1,
+                batch_index: self.cursor.batch_index + 1,
                 ordinal: self.cursor.ordinal + plan.command_count,
                 writes: self.cursor.writes + plan.write_count,
                 has_started: true,
@@ -80,17 +80,17 @@ impl Shard {
     }
 
     /// Prefetches the keys of the next items. Returns the number of items covered.
-    fn prefetch_worklist(&self, delivery: &Delivery, part: &DeliveredBatch, plan: &Plan) -> usize {
+    fn prefetch_worklist(&self, delivery: &Delivery, batch: &DeliveredBatch, plan: &Plan) -> usize {
         let (mut keys, mut count, mut items) = ([(0, &[][..]); PREFETCH_BATCH], 0, 0);
         for item in &plan.worklist(self.id)[self.cursor.item..] {
-            if count + PIECE_PREFETCH_KEYS > PREFETCH_BATCH {
+            if count + SUBREQUEST_PREFETCH_KEYS > PREFETCH_BATCH {
                 break;
             }
             items += 1;
-            if !matches!(item.work, Work::Unsplit | Work::Piece { .. }) {
+            if !matches!(item.work, Work::SingleShard | Work::Subrequest { .. }) {
                 continue;
             }
-            let (_, bytes) = locate_command(delivery, part, item.ordinal, item.offset);
+            let (_, bytes) = locate_command(delivery, batch, item.ordinal, item.offset);
             let mut push = |command: &[u8], key| {
                 keys[count] = (
                     mutation::parse_header(command).map_or(0, |header| header.db),
@@ -98,16 +98,16 @@ impl Shard {
                 );
                 count += 1;
             };
-            let Work::Piece { split, start, end } = item.work else {
+            let Work::Subrequest { command_index, start, end } = item.work else {
                 push(bytes, mutation::first_argument(bytes).unwrap_or_default());
                 continue;
             };
-            let kind = plan.splits[split as usize].kind;
+            let kind = plan.multi_shard_commands[command_index as usize].kind;
             let units = plan
                 .args(bytes, start, end)
                 .iter_from(1)
                 .step_by(kind.unit_layout().1);
-            for unit in units.take(PIECE_PREFETCH_KEYS) {
+            for unit in units.take(SUBREQUEST_PREFETCH_KEYS) {
                 match kind {
                     ShardSplit::Queued => {
                         push(unit, mutation::first_argument(unit).unwrap_or_default())
@@ -124,7 +124,7 @@ impl Shard {
     fn step_item(
         &mut self,
         delivery: &Delivery,
-        part: &DeliveredBatch,
+        batch: &DeliveredBatch,
         plan: &Plan,
         item: &WorkItem,
         host: &mut impl Host,
@@ -135,7 +135,7 @@ impl Shard {
         }
         let is_confined = match item.work {
             // If all keyspaces are here already, the script runs on them.
-            Work::Script { .. } if self.continues_gathered(id) => false,
+            Work::Script { .. } if self.continues_gathered_run(id) => false,
             Work::Script { name, .. } => self
                 .confinement
                 .is_confined(&self.catalog, plan.script(name)),
@@ -143,27 +143,27 @@ impl Shard {
         };
         let may_need_all =
             matches!(item.work, Work::Script { .. } | Work::Unplanned) && !is_confined;
-        if self.gathered.is_some() && !(may_need_all && self.continues_gathered(id)) {
+        if self.gathered.is_some() && !(may_need_all && self.continues_gathered_run(id)) {
             self.return_keyspaces(None, host);
         }
-        // The shard that replies if the command is refused.
+        // The one shard that sends the error or redirect if the command is rejected.
         let replier = match item.work {
-            Work::Unsplit => self.id,
+            Work::SingleShard => self.id,
             Work::Script { home, .. } if is_confined => usize::from(home),
-            Work::Piece { split, .. } => usize::from(plan.owners(&plan.splits[split as usize])[0]),
+            Work::Subrequest { command_index, .. } => usize::from(plan.owners(&plan.multi_shard_commands[command_index as usize])[0]),
             Work::Loan { coordinator } => usize::from(coordinator),
             Work::Script { .. } | Work::Unplanned => 0,
         };
         if is_confined && replier != self.id {
             return Step::Done;
         }
-        let (caller, bytes) = locate_command(delivery, part, item.ordinal, item.offset);
+        let (caller, bytes) = locate_command(delivery, batch, item.ordinal, item.offset);
         let Some((header, spec)) = self.decode(bytes) else {
             return Step::Stalled;
         };
         let ordinals = (id.1, self.cursor.writes + item.writes_before);
         let command =
-            Command::from_delivery(delivery, part, ordinals, caller, (header, spec, bytes));
+            Command::from_delivery(delivery, batch, ordinals, caller, (header, spec, bytes));
         let misplaced = self
             .served_slots
             .and_then(|slots| self.placement_outside(&command, slots));
@@ -178,19 +178,19 @@ impl Shard {
                 Some(placement) => self.reject_misplaced(&command, placement, host),
                 None => self.reject_write_on_replica(&command, host),
             }
-            if matches!(item.work, Work::Piece { .. }) && caller.is_some() {
-                self.piece_outputs.rejected_ordinals.push(item.ordinal);
+            if matches!(item.work, Work::Subrequest { .. }) && caller.is_some() {
+                self.subrequest_outputs.rejected_ordinals.push(item.ordinal);
             }
             return Step::Done;
         }
         match item.work {
             _ if may_need_all => return self.step_cross_shard(&command, None, host),
             Work::Loan { .. } => return self.step_cross_shard(&command, Some(replier), host),
-            _ if !self.lent_keys.is_empty() && self.touches_lent(bytes) => return Step::Stalled,
-            Work::Piece { split, start, end } => {
-                let split = &plan.splits[split as usize];
+            _ if !self.lent_keys.is_empty() && self.touches_lent_key(bytes) => return Step::Stalled,
+            Work::Subrequest { command_index, start, end } => {
+                let multi_shard = &plan.multi_shard_commands[command_index as usize];
                 let args = plan.args(bytes, start, end);
-                self.run_piece(&command, split, plan.owners(split), args, host);
+                self.run_subrequest(&command, multi_shard, plan.owners(multi_shard), args, host);
             }
             _ => self.execute(&command, &mut [], host),
         }

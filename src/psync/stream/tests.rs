@@ -1,4 +1,4 @@
-//! One stream and its replicas.
+//! Tests a replication stream's backlog, partial resyncs and output limits.
 
 use super::*;
 

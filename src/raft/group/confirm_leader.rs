@@ -3,7 +3,7 @@
 //! A read only has to know that no other leader had been elected when it arrived. That is certain if a quorum, this
 //! node included, had not voted in a later term by then. So the leader queries as many voters as it needs, the nearest
 //! first. They respond from their persisted vote, without openraft. If one does not confirm in time, the leader falls
-//! back to openraft's round: a heartbeat to every member.
+//! back to openraft's ReadIndex round, which sends a heartbeat to every member.
 //!
 //! A follower includes its vote when it requests a read index. In a group of three, that vote and the leader's are a
 //! quorum, so no query is needed.
@@ -25,7 +25,8 @@ use crate::raft::types::Vote;
 
 use super::Group;
 
-/// The leader that a node last voted for or accepted. The vote is on disk, and the node has sent no later vote.
+/// The candidate or leader that a node last voted for or accepted. The vote is on disk, and the node has sent no later
+/// vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CurrentVote {
     pub term: u64,
@@ -92,7 +93,7 @@ impl VoterClient {
     }
 
     /// Whether `id` confirms within `timeout` that it would accept a leadership transfer.
-    pub(super) async fn would_lead(&self, id: u64, timeout: Duration) -> bool {
+    pub(super) async fn would_accept_leadership(&self, id: u64, timeout: Duration) -> bool {
         let peers = self.peers.borrow().clone();
         let (Some(peers), Some(address)) = (peers, self.addresses.get(id)) else {
             return false;
@@ -138,8 +139,9 @@ impl Group {
         saved.is_some_and(|saved| saved.leader_id == vote.leader_id)
     }
 
-    /// Returns a read index if a quorum confirms this node as leader, or `None` if this method cannot confirm it.
-    /// `requester` is a member and the vote that it reported after the read arrived.
+    /// Returns a read index if a quorum confirms this node as leader, or `None` if the fast path cannot confirm that.
+    /// `requester` is the id of the member that asks for the read index, and the vote that it had after the read
+    /// arrived.
     pub(super) async fn try_fast_read_index(
         &self,
         requester: Option<(u64, CurrentVote)>,
@@ -226,7 +228,7 @@ mod tests {
         assert_eq!(nearest(1), Some(vec![2]));
         assert_eq!(nearest(2), Some(vec![2, 3]));
         let others = (0..100).filter(|_| nearest(1) != Some(vec![2]));
-        assert!(others.count() > 0, "another one is tried");
+        assert!(others.count() > 0, "a slower voter is eventually retried");
 
         learn(2, 10, Some(Instant::now()));
         assert!(nearest(2).is_some_and(|ids| !ids.contains(&2)));

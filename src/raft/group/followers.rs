@@ -13,7 +13,7 @@ use crate::base::limits::CAUGHT_UP_ENTRIES_MAX;
 use crate::raft::types::{LogId, TypeConfig};
 
 impl Group {
-    /// Waits up to one lease for node `id`, if it is reachable, to receive the change that demoted it.
+    /// Waits up to one lease period for node `id`, if it is reachable, to receive the change that demoted it.
     pub(super) async fn wait_for_demotion_ack(&self, id: u64) -> Result<(), ChangeError> {
         let changed = self.current_membership().log_id().map(|at| at.index);
         let lease = self.lease();
@@ -52,8 +52,8 @@ impl Group {
         Err(ChangeError::Timeout(reason))
     }
 
-    /// Rejects a voter set without a reachable quorum, which would stall the group. Waits up to one lease, so that a
-    /// new leader can get responses from its followers.
+    /// Rejects a voter set without a reachable quorum, which would stall the group. Waits up to one lease period, so
+    /// that a new leader has time to get responses from its followers.
     pub(super) async fn require_reachable_quorum(
         &self,
         voters: BTreeSet<u64>,
@@ -111,7 +111,7 @@ pub struct MemberProgress {
     pub is_voter: bool,
     /// The member stores log ids but no payloads.
     pub is_witness: bool,
-    /// The member's last entry. It is on disk if it was proposed with `sync`.
+    /// The index of the last entry replicated to the member. That entry is on its disk if it was proposed with `sync`.
     pub matched_index: Option<u64>,
     /// The send time of the newest request that the member has acknowledged.
     pub last_acked: Option<Instant>,
@@ -140,7 +140,7 @@ fn progress_of(current: &RaftMetrics<TypeConfig>) -> Option<Vec<MemberProgress>>
     Some(progress.collect())
 }
 
-/// How much of the leader's log `id` has, as far as the leader knows.
+/// The last entry that the leader knows to be replicated to node `id`.
 pub(super) fn matched_log_id(leader: &RaftMetrics<TypeConfig>, id: u64) -> Option<LogId> {
     *leader.replication.as_ref()?.get(&id)?
 }

@@ -33,7 +33,8 @@ impl Group {
         let wanted = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
-            // Both metrics only increase, so openraft too will reject a checkpoint that is not wanted here.
+            // The applied index and the vote only increase. So if this check fails, openraft will reject the checkpoint
+            // too, and its content need not be received.
             meta.last_log_id > metrics.last_applied && vote >= metrics.vote
         };
         let snapshot = if wanted {
@@ -73,8 +74,8 @@ impl Group {
 
     /// Truncates the log from the index of `last` on, if it has a different entry there.
     ///
-    /// openraft's install would truncate all that it does not know to be committed. After a restart that includes
-    /// committed membership entries, which it cannot revert.
+    /// During an install, openraft would otherwise truncate every entry that it does not know to be committed. After a
+    /// restart that includes committed membership entries, which it cannot revert.
     async fn truncate_conflict(&self, vote: Vote, last: LogId) -> io::Result<()> {
         let local = self
             .raft

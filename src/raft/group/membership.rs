@@ -1,8 +1,8 @@
 //! Membership changes, one at a time.
 //!
 //! Every change is made on the leader, and is committed when it returns `Ok`. A voter joins as a learner, and is
-//! demoted before it is removed. An interrupted change leaves one of these states, and repeating it finishes it. The
-//! next leader completes a leftover joint configuration (see `watch`).
+//! demoted before it is removed. An interrupted change may leave the node as a learner; repeating the request completes
+//! the change. The next leader completes a leftover joint configuration (see `watch`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -29,7 +29,7 @@ pub enum ChangeError {
     Invalid(String),
     /// The described precondition was not met in time. The change may be retried.
     Timeout(String),
-    /// As for a proposal: refused, or uncertain.
+    /// The change was refused or its outcome is unknown, for the same reasons as a proposal.
     Unavailable(Unavailable),
 }
 
@@ -114,7 +114,8 @@ impl Group {
     /// so the address never looks free to another group.
     ///
     /// # Errors
-    /// As [`demote`](Group::demote); [`ChangeError::Invalid`] if `old` is leaving for a new group, which replaces it.
+    /// As [`demote`](Group::demote); [`ChangeError::Invalid`] if a split is moving `old` to a new group, which must
+    /// then do the replacement.
     pub async fn replace_member(&self, old: u64, member: Member) -> Result<(), ChangeError> {
         let guard = self.start_change().await?;
         let members = self.current_membership();
@@ -286,8 +287,8 @@ impl Group {
         metrics.borrow_watched().membership_config.clone()
     }
 
-    /// Waits until this node, as leader, has applied every committed entry, before it decides on a change. The lease
-    /// is enough whatever the clocks do, because a deposed leader cannot commit that change.
+    /// Waits until this node, as leader, has applied every committed entry. Call it before deciding on a change. A
+    /// lease read is safe here even with clock drift, because a deposed leader could not commit that change.
     ///
     /// # Errors
     /// As [`lease_read_index`](Group::lease_read_index) and [`wait_applied`](Group::wait_applied).
@@ -297,13 +298,13 @@ impl Group {
         self.wait_applied(index, Instant::now() + timeout).await
     }
 
-    /// Whether this node is a member by an entry that no leader can truncate. With `as_voter`, it must also be a voter,
-    /// or be leaving in a split to become one.
+    /// Whether this node is in a membership entry that no leader can truncate. With `as_voter`, it must also be a voter
+    /// there, or be about to become a voter of a new group in a split.
     pub fn is_committed_member(&self, as_voter: bool) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let members = match metrics.membership_config.log_id() {
-            // Every log of the cluster begins with the bootstrap's entry.
+            // The bootstrap entry cannot be truncated even if uncommitted: every log of the cluster begins with it.
             Some(log_id) if log_id.index == 0 => &metrics.membership_config,
             _ => &metrics.committed_membership_config,
         };
@@ -378,7 +379,7 @@ fn check_not_leaving(members: &StoredMembership, id: u64) -> Result<(), ChangeEr
     }
 }
 
-/// Two members at one address would be one node that votes twice.
+/// Fails if another member has `member`'s address. Two members at one address would be one node that votes twice.
 fn check_address_free(members: &StoredMembership, member: &Member) -> Result<(), ChangeError> {
     match other_member_at_address(members, member) {
         Some(id) => invalid(format!("{} is the address of node {id}", member.address)),

@@ -20,8 +20,8 @@ pub struct GroupOptions {
     /// The initial voters, used only if this node's log is empty. All of them must get the same list. If it is empty,
     /// the node waits for a leader to add it, or for [`initialize`](super::Group::initialize).
     pub initial_voters: Vec<Member>,
-    /// The leader's heartbeat interval; the group ticks five times per interval. It must exceed a round trip, because a
-    /// heartbeat that is not acknowledged before the next one is due does not count. A single-node group does not tick.
+    /// The leader's heartbeat interval. It must exceed the round-trip time, because an ack is ignored if it arrives
+    /// after the next heartbeat is due. openraft's timer ticks five times per interval, except in a single-node group.
     pub heartbeat_ms: u64,
     /// Bounds of the election timeout. The upper bound is also the leader's lease, and how long a leader stays in
     /// office without responses from a quorum.
@@ -35,7 +35,7 @@ pub struct GroupOptions {
 }
 
 impl GroupOptions {
-    /// A cluster member with the default timeouts, which give a failover in 0.5 to 1 second.
+    /// Options for a cluster member with the default timeouts, which give a failover in 0.5 to 1 second.
     pub fn member(node_id: u64, initial_voters: Vec<Member>) -> Self {
         GroupOptions {
             node_id,
@@ -48,7 +48,7 @@ impl GroupOptions {
         }
     }
 
-    /// A group of one voter, that others may join later.
+    /// Options for a group of one voter, which others may join later.
     pub fn single(node_id: u64, address: impl Into<String>) -> Self {
         Self::member(node_id, vec![Member::new(node_id, address)])
     }
@@ -68,7 +68,7 @@ impl GroupOptions {
             election_timeout_max: self.election_ms_max,
             enable_elect: may_campaign,
             enable_pre_vote: Some(true),
-            // Without it, a leader that has lost its quorum can keep others from electing one.
+            // Without this setting, a leader that has lost its quorum can keep the others from electing a new leader.
             quorum_loss_probe_interval: Some(2 * self.election_ms_max + self.election_ms_min),
             // A restarted leader must be re-elected, since only then does it learn the commit index.
             enable_leader_restore: Some(false),

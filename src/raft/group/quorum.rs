@@ -22,7 +22,7 @@ pub struct Leadership {
 }
 
 impl Group {
-    /// The known term and leader. Costs a few loads, so it can be polled every iteration.
+    /// The known term and leader. Costs a few loads, so it can be polled in every event-loop iteration.
     pub fn leadership(&self) -> Leadership {
         let server = self.raft.server_metrics();
         let server = server.borrow_watched();
@@ -50,7 +50,7 @@ impl Group {
         }
     }
 
-    /// The leader, if it is known and a member. Copies its address.
+    /// The leader, if it is known and is in the membership. Allocates a copy of its address.
     pub fn leader(&self) -> Option<Member> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -105,9 +105,9 @@ impl Group {
     /// Sets whether this node votes and campaigns. Not persisted: the caller decides at each start.
     ///
     /// A node that may have lost acknowledged entries (a machine crash at a durability below `high`) must not vote
-    /// until it has caught up with a leader. Together with nodes that never had them, it could elect a leader that
-    /// lacks them. It replicates and acknowledges as usual. A sole voter is exempt, since it has no one to catch up
-    /// with.
+    /// until it has caught up with a leader. Otherwise it could form a quorum with nodes that never had those entries,
+    /// and elect a leader that lacks them. It replicates and acknowledges as usual. A sole voter is exempt, since it
+    /// has no one to catch up with.
     pub fn set_may_vote(&self, allowed: bool) {
         self.vote_state.may_vote.set(allowed);
         self.vote_state.vote_floor.set(None);
@@ -142,7 +142,8 @@ impl Group {
         }));
     }
 
-    /// Whether this node is a voter that votes for no candidate, see [`set_may_vote`](Group::set_may_vote).
+    /// Whether this node is a voter that currently refuses to vote for any candidate; see
+    /// [`set_may_vote`](Group::set_may_vote).
     pub fn withholds_vote(&self) -> bool {
         let state = &self.vote_state;
         if state.may_vote.get() || state.vote_floor.get().is_some() || self.is_sole_voter() {
@@ -162,7 +163,7 @@ impl Group {
     }
 
     /// Whether this node votes normally and may become leader; see [`set_may_vote`](Group::set_may_vote). Also false
-    /// for one lease after a restart.
+    /// for one lease period after a restart.
     pub fn is_voting(&self) -> bool {
         self.vote_state.is_voting()
     }

@@ -41,8 +41,8 @@ impl Group {
         self.read_index_for(None).await
     }
 
-    /// As [`read_index`](Group::read_index), for another node that sent its vote with the request. With that vote, a
-    /// group of three needs no round.
+    /// As [`read_index`](Group::read_index), for another node that sent its vote with the request. In a group of three,
+    /// that vote and the leader's are a quorum, so no further round trip is needed.
     ///
     /// # Errors
     /// As [`read_index`](Group::read_index).
@@ -56,8 +56,8 @@ impl Group {
         }
     }
 
-    /// As [`read_index`](Group::read_index), but without a round while the leader's lease is valid. After starting a
-    /// leadership transfer, it uses a round for the rest of the term.
+    /// As [`read_index`](Group::read_index), but without contacting a quorum while the leader's lease is valid. A
+    /// leader that has started a leadership transfer does not use its lease for the rest of the term.
     ///
     /// This is safe only if no clock in the cluster drifts by more than
     /// [`CLOCK_DRIFT_PERMILLE`](crate::base::limits::CLOCK_DRIFT_PERMILLE).
@@ -90,7 +90,7 @@ impl Group {
     /// Waits until `index` is applied here.
     ///
     /// # Errors
-    /// [`Unavailable::Busy`] at `deadline`, or if the group stopped, the reason for that.
+    /// [`Unavailable::Busy`] at `deadline`. If the group stops first, the reason why it stopped.
     pub async fn wait_applied(&self, index: u64, deadline: Instant) -> Result<(), Unavailable> {
         if self.applied_index() >= Some(index) {
             return Ok(());

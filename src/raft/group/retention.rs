@@ -28,7 +28,7 @@ use super::Group;
 /// The recent checkpoints, which limit log retention.
 #[derive(Default)]
 pub(super) struct Retention {
-    /// The last indexes of recent checkpoints, as many as a follower may lag.
+    /// The log indexes of the last [`LAGGING_CHECKPOINTS_MAX`] checkpoints, oldest first.
     checkpoint_indexes: RefCell<VecDeque<u64>>,
     /// The number of completed checkpoints.
     completed_count: Cell<u64>,
@@ -51,7 +51,7 @@ impl Retention {
     /// Records a completed checkpoint that ends at `index`.
     fn record_checkpoint(&self, index: u64) -> PurgeBounds {
         let mut ends = self.checkpoint_indexes.borrow_mut();
-        // A repeated checkpoint of the same state does not count against lagging followers.
+        // A repeated checkpoint at the same index does not count towards the limit on how far a follower may lag.
         if ends.back() != Some(&index) {
             ends.push_back(index);
         }
@@ -83,8 +83,8 @@ impl Group {
         rt::spawn(async move { group.purge_gradually(completed).await });
     }
 
-    /// Waits, for a limited time, until openraft knows of a checkpoint up to `index`. openraft does not purge past its
-    /// known checkpoint.
+    /// Waits, for a limited time, until openraft knows of a checkpoint up to `index`. openraft never purges past the
+    /// newest checkpoint that it knows of.
     async fn wait_checkpoint_registered(&self, index: u64) {
         let known = |current: &RaftMetrics<TypeConfig>| {
             let end = current.snapshot.as_ref().map(|end| end.index);

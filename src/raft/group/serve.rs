@@ -23,8 +23,8 @@ impl Group {
         mut request: AppendEntriesRequest<TypeConfig>,
     ) -> io::Result<AppendEntriesResponse<TypeConfig>> {
         let vote = request.vote;
-        // openraft records the commit index even of a request that it rejects. After a split, it would propagate the
-        // old group's commit index to the new group.
+        // openraft records the commit index even of a request that it rejects. If this node has moved to a new group in
+        // a split, a request from the old group would thus set the new group's commit index.
         if let Some(local_vote) = self.voter_client.saved_vote() {
             check_vote_visible(vote, local_vote)?;
         }
@@ -48,7 +48,7 @@ impl Group {
             _ => self.record_leader_contact(),
         }
         if stopped_at.is_some() && matches!(response, AppendEntriesResponse::Success) {
-            // The leader sends the rest again at once, until the split is committed.
+            // Delay the response: the leader immediately resends the dropped entries, until the split is committed.
             crate::rt::sleep(FORK_POLL).await;
             return Ok(AppendEntriesResponse::PartialSuccess(stopped_at));
         }
@@ -76,7 +76,7 @@ impl Group {
 
     /// Asserts that storage has completed `last` before it is acknowledged to the leader of `vote`.
     fn assert_written(&self, vote: Vote, last: LogId) {
-        // The simulator must detect this planted bug without the assertion.
+        // The simulator's own checks must detect this injected bug, so skip the assertion.
         #[cfg(feature = "sim")]
         if crate::rt::sim::has_bug(crate::rt::sim::Bug::VoteOvertakesAppends) {
             return;
@@ -142,7 +142,7 @@ impl Group {
     ) -> io::Result<TransferLeaderResponse<TypeConfig>> {
         self.reject_if_stuck()?;
         if request.to_node_id() == self.raft.node_id() {
-            self.check_may_vote(self.would_lead())?;
+            self.check_may_vote(self.would_accept_leadership())?;
         }
         let response = self.raft.handle_transfer_leader(request).await;
         response.map_err(to_io_error)

@@ -1,12 +1,14 @@
-//! A group splits: some of its learners become a group of their own, without a restart. See `lineage.rs` for the log.
+//! Splits a Raft group: some of its learners become a new group, without a restart. `lineage.rs` describes the *split
+//! entry* and the *fork entry*.
 //!
 //! 1. The leader appends the split entry.
 //! 2. A learner that the split entry names accepts no later entry from the old group.
-//! 3. Once the learner knows the entry to be committed, it *forks*: it hands openraft the fork entry, as if a leader of
-//!    the new group had sent it, and then that leader's transfer to the voter with the lowest id.
+//! 3. Once the learner knows the entry to be committed, it *forks*: it passes the fork entry to openraft, as if a
+//!    leader of the new group had sent it. It then simulates a leadership transfer from that leader to the voter with
+//!    the lowest id, which starts the first election.
 //!
 //! A crash before the fork entry is durable leaves the split entry at the end of the log, and step 3 happens again. A
-//! learner that is late gets both entries from the new group's leader.
+//! lagging learner gets both entries from the new group's leader.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -26,14 +28,15 @@ use crate::raft::types::{Entry, LogId, Membership, Node, TypeConfig, Vote};
 use super::Group;
 use super::membership::{ChangeError, invalid};
 
-/// How long the first candidate of a new group is kept waiting for a voter to fork, and how often that is checked.
+/// How long a node that has not forked yet delays a vote request from the new group, while it tries to fork.
 const FORK_WAIT: Duration = Duration::from_millis(200);
+/// The polling interval while waiting for a fork.
 pub(super) const FORK_POLL: Duration = Duration::from_millis(2);
 
 /// A member's state during a split.
 #[derive(Default)]
 pub(super) struct SplitState {
-    /// Every split entry naming this node that its log may hold, with the new group.
+    /// The split entries that name this node and may be in its log, each with the id of the new group.
     split_entries: RefCell<Vec<(LogId, u16)>>,
     is_forking: Cell<bool>,
 }
@@ -46,7 +49,7 @@ impl Group {
         log_id.map_or(0, |log_id| group_of(log_id.leader_id.term))
     }
 
-    /// The epoch of this group, by the same membership entry as its id.
+    /// The epoch of this group. Like its id, it is derived from the term of the current membership entry.
     pub fn epoch(&self) -> u32 {
         let log_id = *self.current_membership().log_id();
         log_id.map_or(0, |log_id| epoch_of(log_id.leader_id.term))
@@ -59,14 +62,14 @@ impl Group {
             .is_some_and(|log_id| log_id.index == 0)
     }
 
-    /// The new group of the members that are marked as leaving.
+    /// The new group that is being created, if the current membership marks any members as leaving.
     pub fn split_in_progress(&self) -> Option<SplitTarget> {
         lineage::split_target(self.current_membership().membership())
     }
 
     /// Whether a split entry marks this node as leaving, and it has not forked yet.
     pub fn is_leaving_group(&self) -> bool {
-        self.destination(self.current_membership().membership())
+        self.local_split_target(self.current_membership().membership())
             .is_some()
     }
 
@@ -79,7 +82,7 @@ impl Group {
     }
 
     /// Splits off the learners `ids` as the voters of `group`, and resolves once that is committed. For `epoch`, see
-    /// [`SplitTarget`]. Whatever the result, [`Group::replicates_to`] reflects it by then.
+    /// [`SplitTarget`]. On success or failure, [`Group::replicates_to`] is up to date when this returns.
     ///
     /// # Errors
     /// [`ChangeError::Invalid`] if one of them is not a learner with data, or another split is in progress.
@@ -115,7 +118,7 @@ impl Group {
         changed
     }
 
-    /// Waits until the metrics show every change of membership that the core was asked for.
+    /// Waits until the metrics show every membership change that was submitted to openraft's core.
     async fn wait_for_membership_metrics(&self) {
         let query = self
             .raft
@@ -126,7 +129,7 @@ impl Group {
                 |current| *current.membership_config.log_id() >= log_id,
                 "membership",
             );
-            // A later leader may have truncated it.
+            // Ignore a timeout: a later leader may have truncated the membership entry.
             published.await.ok();
         }
     }
@@ -138,7 +141,7 @@ impl Group {
             (*effective.log_id(), effective.membership().clone())
         });
         if let Ok((Some(log_id), membership)) = query.await
-            && let Some(to) = self.destination(&membership)
+            && let Some(to) = self.local_split_target(&membership)
         {
             self.vote_state
                 .split_state
@@ -147,8 +150,8 @@ impl Group {
         }
     }
 
-    /// The group that this node leaves for according to `membership`.
-    fn destination(&self, membership: &Membership) -> Option<SplitTarget> {
+    /// The new group to which `membership` moves this node, if any.
+    fn local_split_target(&self, membership: &Membership) -> Option<SplitTarget> {
         membership.get_node(self.raft.node_id())?.split_target
     }
 
@@ -168,7 +171,7 @@ impl Group {
             None => {
                 let names_this = |(index, entry): (usize, &Entry)| match &entry.payload {
                     EntryPayload::Membership(membership) => {
-                        let group = self.destination(membership)?.group;
+                        let group = self.local_split_target(membership)?.group;
                         (group > sender).then_some(((entry.log_id, group), index))
                     }
                     _ => None,
@@ -191,7 +194,7 @@ impl Group {
         let members = self.current_membership();
         let (split, to) = (
             (*members.log_id())?,
-            self.destination(members.membership())?,
+            self.local_split_target(members.membership())?,
         );
         let fork = Entry {
             log_id: lineage::fork_id(split, to),

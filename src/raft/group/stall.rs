@@ -36,7 +36,7 @@ impl Group {
     }
 
     /// # Errors
-    /// If a request to the core would wait for the disk indefinitely.
+    /// If openraft's core is stuck, so that a request to it would wait for the disk indefinitely.
     pub(in crate::raft) fn reject_if_stuck(&self) -> io::Result<()> {
         match self.is_core_stuck() {
             true => Err(io::Error::other("the disk is full or stalled")),

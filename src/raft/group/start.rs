@@ -1,4 +1,4 @@
-//! Starts a group from its log, vote and checkpoint.
+//! Starts a group member from its log, vote and checkpoint.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +24,8 @@ use super::vote_state::VoteState;
 use super::{Group, GroupOptions, Member};
 
 impl Group {
-    /// Starts this member on the calling executor, in the calling task's queue. It reaches other nodes through `peers`.
+    /// Starts this member on the calling executor, in the same task queue as the caller. It reaches other nodes through
+    /// `peers`.
     ///
     /// A single voter stands for election at once. The applier's state must be that of its
     /// checkpoint; the log after it is applied again before
@@ -93,7 +94,8 @@ impl Group {
     }
 
     /// Starts an election immediately if this node is the only voter. Otherwise a restarted node neither votes nor
-    /// campaigns for one lease, since a leader may still rely on its earlier promise.
+    /// campaigns for one lease period, since a leader may still rely on a lease that this node granted before its
+    /// restart.
     async fn elect_if_sole_voter(&self) {
         let id = *self.raft.node_id();
         let is_sole_voter = self.raft.with_raft_state(move |state| {

@@ -44,8 +44,8 @@ pub struct MemberState {
     pub destination_group: Option<u16>,
     /// The last entry that the member is known to have. Only the leader knows this for other members.
     pub matched_index: Option<u64>,
-    /// Milliseconds since the last contact with this member; 0 for the local one. `None` if there never was any, and
-    /// between followers.
+    /// Milliseconds since the last contact with this member; 0 for the local one. `None` if there has been no contact,
+    /// or if neither of the two is the leader.
     pub last_contact_ms: Option<u64>,
     /// Whether the member was in contact within the maximum election timeout.
     pub is_reachable: bool,
@@ -65,7 +65,7 @@ pub struct GroupState {
     pub last_index: Option<u64>,
     pub committed_index: Option<u64>,
     pub applied_index: Option<u64>,
-    /// The end of the newest checkpoint.
+    /// The last log index that the newest checkpoint covers.
     pub checkpoint_index: Option<u64>,
     /// The last purged entry.
     pub purged_index: Option<u64>,
@@ -78,7 +78,7 @@ pub struct GroupState {
     pub is_voting: bool,
     /// Whether the group is in a joint configuration.
     pub is_joint: bool,
-    /// Why this member no longer works.
+    /// The reason why this member has failed, if it has.
     pub failure: Option<String>,
 }
 

@@ -22,16 +22,16 @@ use super::membership::{ChangeError, invalid};
 use super::vote_state::ChangeGuard;
 use super::{Group, Member};
 
-/// How many leases to wait for a new leader. Allows for an election if the successor dies.
+/// How many lease periods to wait for a new leader. Allows for an election if the successor dies.
 const NEW_LEADER_TIMEOUT_LEASES: u32 = 6;
 
-/// How many leases to wait for a willing successor. A restarted node declines for one lease.
+/// How many lease periods to wait for a successor that accepts. A restarted node declines for one period.
 const SUCCESSOR_TIMEOUT_LEASES: u32 = 2;
 
 impl Group {
     /// Transfers leadership to the voter `to`, or else to the most up-to-date one, and returns the new leader.
-    /// Meanwhile proposals are rejected as if there were no leader: for a few round trips, if the successor is up to
-    /// date.
+    /// Meanwhile proposals are rejected as if there were no leader. That takes a few round trips if the successor is up
+    /// to date.
     ///
     /// # Errors
     /// [`ChangeError::Invalid`] if `to` is not another voter. [`ChangeError::Timeout`] if it is unreachable or did not
@@ -48,7 +48,8 @@ impl Group {
         }
     }
 
-    /// Proposals resume at the latest when the caller drops `_guard`.
+    /// Transfers leadership under the membership change lock. Proposals pause meanwhile, and resume at the latest when
+    /// the caller drops `_guard`.
     pub(super) async fn transfer_locked(
         &self,
         to: Option<u64>,
@@ -81,12 +82,12 @@ impl Group {
             |_: &RaftMetrics<TypeConfig>| self.leader().filter(|leader| leader.id != local_id);
         let deadline = Instant::now() + NEW_LEADER_TIMEOUT_LEASES * self.lease();
         while Instant::now() < deadline {
-            // The metrics of a core that is stuck on its disk do not change.
+            // Also poll: openraft's metrics do not change while its core is blocked on the disk.
             let recheck = Instant::now() + self.lease() / 16;
             if let Some(leader) = self.watch_until(recheck, taken_over).await? {
                 return Ok(leader);
             }
-            // Proposals are paused until this returns.
+            // Return early if this node was re-elected, because proposals are paused until then.
             if self.is_leader() && self.status().term > term {
                 let reason = format!("node {to} lost the election, and the leader was re-elected");
                 return Err(ChangeError::Timeout(reason));
@@ -96,9 +97,9 @@ impl Group {
         Err(ChangeError::Timeout(reason))
     }
 
-    /// Steps down after a failed transfer. openraft never ends a transfer: the leader neither serves nor campaigns. If
-    /// the successor is lost and the third voter is a witness, no other node campaigns either. So this node votes in
-    /// the next term for the nonexistent node 0, which every candidate outranks.
+    /// Steps down after a failed transfer. openraft never times out a transfer, so the leader would neither serve nor
+    /// campaign again. If the successor is lost and the third voter is a witness, no other node campaigns either. So
+    /// this node votes in the next term for the nonexistent node 0, which every candidate outranks.
     pub(super) fn step_down_after_failed_transfer(&self) {
         let has_failed =
             self.started_transfer_this_term() && !self.vote_state.is_transferring.get();
@@ -136,7 +137,7 @@ impl Group {
         loop {
             let reachable = self.most_caught_up(&candidates);
             for voter in &reachable {
-                if self.voter_client.would_lead(*voter, self.lease() / 4).await {
+                if self.voter_client.would_accept_leadership(*voter, self.lease() / 4).await {
                     return Ok(*voter);
                 }
             }
@@ -168,7 +169,7 @@ impl Group {
     }
 
     /// Whether this node would accept a leadership transfer.
-    pub(in crate::raft) fn would_lead(&self) -> bool {
+    pub(in crate::raft) fn would_accept_leadership(&self) -> bool {
         let declines = self.vote_state.is_shutting_down.get()
             || self.vote_state.declines_leadership.get()
             || self.vote_state.is_witness;
@@ -187,7 +188,7 @@ impl Group {
         self.vote_state.is_shutting_down.set(true);
         self.update_candidacy();
         let deadline = Instant::now() + Duration::from_millis(SHUTDOWN_TRANSFER_TIMEOUT_MS);
-        // A sole voter or a partitioned leader has no successor.
+        // A sole voter, or a leader that has lost its quorum, has no successor.
         while self.is_leader() && !self.is_sole_voter() && self.has_quorum() {
             match Glommio::with_deadline(deadline, self.transfer(None)).await {
                 Ok(Ok(leader)) => {

@@ -1,7 +1,7 @@
 //! A member's vote and lease state, beyond what openraft keeps.
 //!
-//! Leases use real time, less twice the allowed clock drift. openraft's timers use the core's own clock
-//! ([`CoreInstant`](crate::rt::CoreInstant)), which stops while the core is stalled.
+//! Leases are measured in real time, and shortened by twice the allowed clock drift. openraft's timers instead use the
+//! event loop's clock ([`CoreInstant`](crate::rt::CoreInstant)), which stops while the event loop is stalled.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -38,7 +38,7 @@ pub(super) struct VoteState {
     pub abstain_until: Cell<Option<Instant>>,
     /// When this node last accepted a request from a leader.
     pub last_leader_contact: Cell<Option<Instant>>,
-    /// The newest leader that made contact while the core was blocked, and when; see `stall.rs`.
+    /// The newest leader that made contact while openraft's core was blocked on the disk, and when; see `stall.rs`.
     pub leader_hint: Cell<Option<(Vote, Instant)>>,
     pub retention: Retention,
     pub split_state: SplitState,

@@ -42,7 +42,7 @@ impl Group {
         addresses.replace(members.nodes().map(|(id, node)| (*id, node.addr.as_str())));
         self.update_candidacy();
         self.fork_when_committed();
-        // Ticks would pile up at a core that is stuck.
+        // Disable timer ticks while openraft's core is stuck, or they would pile up in its queue.
         let ticks = self.needs_ticks() && !self.is_core_stuck();
         self.raft.runtime_config().tick(ticks);
         if self.is_joint() && self.is_leader() && !self.vote_state.is_changing() {

@@ -7,7 +7,7 @@ use std::fmt;
 /// Overrides the announced architecture in debug builds, so that tests need no second machine.
 const OVERRIDE_VAR: &str = "QUORATE_ARCHITECTURE";
 
-/// Up to the first eight bytes of an architecture's name in Rust, such as `x86_64`.
+/// An architecture's name as in `std::env::consts::ARCH`, such as `x86_64`, truncated or zero-padded to eight bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Architecture(pub(super) u64);
 

@@ -93,12 +93,12 @@ fn path_error(path: &Path, error: &dyn std::fmt::Display) -> String {
     format!("{}: {error}", path.display())
 }
 
-/// One connection. Clones share it. One task receives, another sends.
+/// A peer connection's byte stream. Clones share the connection, so that one task can receive while another sends.
 #[derive(Clone)]
 pub(super) struct Channel {
     stream: Stream,
     tls: Option<Rc<TlsSession>>,
-    /// Set during the handshake, if the secret encrypts the connection.
+    /// Set during the handshake, if the connection is encrypted with keys derived from the cluster's secret.
     noise: Rc<OnceCell<NoiseSession>>,
 }
 

@@ -5,7 +5,7 @@
 //! state is never half replaced.
 //!
 //! ```text
-//! on the disk, for each chunk     length u32 | crc32 u32 | bytes
+//! each chunk in the temporary file:  length u32 | crc32 u32 | bytes
 //! ```
 
 use std::cell::RefCell;
@@ -34,7 +34,7 @@ use crate::raft::wire::{self, Meta};
 use crate::rt;
 use crate::rt::scratch::Scratch;
 
-/// Bytes in front of a chunk on the disk.
+/// The size of a chunk's header in the temporary file.
 const HEADER_BYTES: usize = 8;
 
 /// Receives at most one checkpoint at a time.

@@ -1,10 +1,11 @@
 //! Sends a checkpoint to a follower.
 //!
 //! ```text
-//! announce   checkpoint (raft/wire.rs)      -> 0 chunks u64 | checksum u32    send what follows these
-//!                                           -> 1 installed                    done, or a newer leader
-//! chunk      number u64 | bytes             -> nothing, once it is stored
-//! install    chunks u64 | checksum u32      -> installed                      no timeout
+//! request    payload                          response
+//! announce   vote and metadata (wire.rs)      0 | chunk count u64 | checksum u32   resume after these chunks
+//!                                             1 | the follower's vote              no chunks needed, or newer leader
+//! chunk      sequence number u64 | bytes      empty, once the chunk is stored
+//! install    chunk count u64 | checksum u32   the follower's vote, once installed; this request has no timeout
 //! ```
 //!
 //! The checksum (crc32) covers the chunks in order. If the connection breaks, openraft retries with a new stream of the
@@ -20,7 +21,7 @@ use crc32fast::Hasher;
 use futures::StreamExt;
 use openraft::raft::SnapshotResponse;
 
-use super::lane::{Lane, RequestKind};
+use super::lane::{ConnectionClass, RequestKind};
 use super::link::{ResponseReceiver, Target, await_response};
 use super::requests::read_response;
 use super::transport::Transport;
@@ -98,7 +99,7 @@ pub(super) async fn send(
 ) -> io::Result<SnapshotResponse<TypeConfig>> {
     let sender = CheckpointSender {
         transport,
-        target: transport.target(to, Lane::Bulk)?,
+        target: transport.target(to, ConnectionClass::Bulk)?,
     };
     let announce = |out: &mut Vec<u8>| wire::put_checkpoint(out, &vote, &checkpoint.meta);
     let announced = sender.request(RequestKind::StartCheckpoint, announce);
@@ -189,7 +190,7 @@ impl CheckpointSender<'_> {
             checksum: 0,
         };
         let refused = self.request(RequestKind::InstallCheckpoint, |out| mismatch.encode(out));
-        // The rejection is expected.
+        // The receiver rejects the deliberately wrong chunk count, and discards its chunks.
         let _ = await_response(refused).await;
         io::Error::other("the receiver discarded a partial transfer of another checkpoint")
     }

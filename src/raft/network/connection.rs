@@ -12,7 +12,7 @@ use super::channel::Channel;
 use super::counters::Counters;
 use super::frame::{Deframer, Frame, FrameError, put_frame};
 use super::handshake::{HANDSHAKE_BYTES_MAX, HandshakeError};
-use super::lane::Lane;
+use super::lane::ConnectionClass;
 
 /// The receive buffer size during the handshake.
 const HANDSHAKE_RECEIVE_BYTES: usize = 1024;
@@ -69,9 +69,10 @@ impl Reader {
         }
     }
 
-    /// After the handshake, raises the frame limit to that of `lane`, and the receive buffer's to `receive_bytes`.
-    pub(super) fn raise_limits(&mut self, lane: Lane, receive_bytes: usize) {
-        self.deframer.set_limit(lane.frame_bytes_max());
+    /// After the handshake, raises the frame size limit to that of `class`, and the receive buffer limit to
+    /// `receive_bytes`.
+    pub(super) fn raise_limits(&mut self, class: ConnectionClass, receive_bytes: usize) {
+        self.deframer.set_limit(class.frame_bytes_max());
         self.receive_bytes_max = receive_bytes;
     }
 

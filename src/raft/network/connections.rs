@@ -13,8 +13,9 @@ pub struct PeerConnection {
     pub is_own: bool,
     /// The connection's age in milliseconds.
     pub age_ms: u64,
-    /// Bytes waiting to be sent. `room_bytes` is the allocated size of their buffer.
+    /// Bytes waiting to be sent.
     pub queued_bytes: usize,
+    /// The allocated size of the send buffer.
     pub room_bytes: usize,
 }
 

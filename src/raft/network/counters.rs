@@ -18,8 +18,9 @@ pub struct TransportCounters {
     pub bytes_received: u64,
     /// Checkpoints that were fully sent and installed.
     pub checkpoints_sent: u64,
-    /// Bytes of checkpoint chunks sent. The next field counts those received and stored.
+    /// Bytes of checkpoint chunks sent.
     pub checkpoint_bytes_sent: u64,
+    /// Bytes of checkpoint chunks received and stored.
     pub checkpoint_bytes_received: u64,
     /// Chunks that did not have to be sent again after a connection broke.
     pub checkpoint_chunks_resumed: u64,

@@ -5,8 +5,8 @@
 //! ```
 //!
 //! Integers are little-endian. The length counts everything after the checksum, which covers the same bytes. Only the
-//! length is used before the checksum is verified, and it reserves a limited amount of memory; the rest is allocated as
-//! bytes arrive.
+//! length is used before the checksum is verified. So the memory reserved for it up front is capped, and the rest is
+//! allocated as bytes arrive.
 
 use std::fmt;
 

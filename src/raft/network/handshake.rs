@@ -1,20 +1,19 @@
 //! The peer handshake: both nodes prove that they know the cluster's secret before anything else is read.
 //!
 //! ```text
-//! connecting                                     listening
-//! hello      magic 8 | version u16 | lane u8 | from u64 | to u64 (0: any) | nonce 32 | noise 48
-//!                                                challenge  node u64 | version u16 | nonce 32 | noise 48
-//!                       from here on, all is encrypted
-//! proof      HMAC-SHA256 32
-//!                                                welcome    HMAC-SHA256 32
-//!                                                or refusal text
+//! sender      message    payload (plain numbers are sizes in bytes)
+//! connecting  hello      magic 8 | version u16 | class u8 | from u64 | to u64 (0: any node) | nonce 32 | noise 48
+//! listening   challenge  node id u64 | version u16 | nonce 32 | noise 48
+//!             (the following messages are encrypted)
+//! connecting  proof      HMAC-SHA256 32
+//! listening   welcome    HMAC-SHA256 32; or instead a refusal, with the reason as text
 //! ```
 //!
 //! The `noise` fields are the two handshake messages of [`noise`]. They are absent with TLS, or without a secret.
 //!
-//! Both HMACs cover the whole transcript, each with its own label, so neither can be replayed as the other, on another
-//! lane or to another node. The connecting side proves itself first, so an unauthenticated peer gets no HMAC from a
-//! listener.
+//! Both HMACs cover the whole transcript, each with its own label, so neither can be replayed as the other, for another
+//! connection class or to another node. The connecting side proves itself first, so an unauthenticated peer gets no
+//! HMAC from a listener.
 //!
 //! During a secret rotation, a node knows two secrets. It accepts either, and tries both when it connects.
 //!
@@ -39,7 +38,7 @@ use super::architecture::Architecture;
 use super::channel::Channel;
 use super::connection::Reader;
 use super::frame::{Frame, FrameError, put_frame};
-use super::lane::Lane;
+use super::lane::ConnectionClass;
 use super::noise::{self, Cipher, Initiator, NOISE_MESSAGE_BYTES};
 use crate::catalog::version;
 
@@ -59,10 +58,10 @@ const PROOF: u8 = 242;
 const WELCOME: u8 = 243;
 const REFUSAL: u8 = 244;
 
-/// The lane and node ids that a hello declares.
+/// The connection class and node ids that a hello declares.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Hello {
-    pub lane: Lane,
+    pub class: ConnectionClass,
     pub from: u64,
     pub to: u64,
 }
@@ -149,10 +148,10 @@ pub(super) async fn initiate(
     channel: &Channel,
     reader: &mut Reader,
     secret: &[u8],
-    link_info: Hello,
+    hello_fields: Hello,
     versions: Compatibility,
 ) -> Result<u64, HandshakeError> {
-    let mut transcript = encode_hello(link_info, versions.supported_version, &random_nonce());
+    let mut transcript = encode_hello(hello_fields, versions.supported_version, &random_nonce());
     let noise_init = match secret.is_empty() || channel.is_tls() {
         true => None,
         false => {
@@ -174,7 +173,7 @@ pub(super) async fn initiate(
     }
     let mut fields = fields;
     let (node, supported) = (fields.get_u64_le(), fields.get_u16_le());
-    if link_info.to != 0 && node != link_info.to {
+    if hello_fields.to != 0 && node != hello_fields.to {
         return Err(HandshakeError::WrongNode(node));
     }
     versions.check(supported)?;
@@ -198,7 +197,7 @@ pub(super) async fn accept(
 ) -> Result<Hello, HandshakeError> {
     let hello = expect_payload(reader, HELLO).await?;
     let (fields, noise_init) = split_noise_message(HELLO, &hello, HELLO_BYTES)?;
-    let (link_info, supported) =
+    let (hello_fields, supported) =
         decode_hello(fields).ok_or(HandshakeError::Protocol(FrameError::Payload(HELLO)))?;
     if secrets.is_empty() {
         let text = format!("node {node} has no cluster-secret: {SECRET_HINT}");
@@ -230,9 +229,9 @@ pub(super) async fn accept(
     let Some(secret) = secrets.iter().find(proves) else {
         return reject(channel, &mismatch, HandshakeError::WrongSecret).await;
     };
-    if link_info.to != 0 && link_info.to != node {
-        let text = format!("this is node {node}, not {}", link_info.to);
-        return reject(channel, &text, HandshakeError::WrongNode(link_info.to)).await;
+    if hello_fields.to != 0 && hello_fields.to != node {
+        let text = format!("this is node {node}, not {}", hello_fields.to);
+        return reject(channel, &text, HandshakeError::WrongNode(hello_fields.to)).await;
     }
     if let Err(rejection) = versions.check(supported) {
         let text = version::unsupported_message(versions.cluster_version, supported);
@@ -248,7 +247,7 @@ pub(super) async fn accept(
     }
     let welcome = transcript_mac(secret, b"welcome", &transcript).finalize_bytes();
     send(channel, WELCOME, &welcome).await?;
-    Ok(link_info)
+    Ok(hello_fields)
 }
 
 /// A connection's cipher, and the Noise response that the peer needs to derive it.
@@ -306,13 +305,13 @@ impl Compatibility {
     }
 }
 
-fn encode_hello(link_info: Hello, supported: u16, nonce: &[u8]) -> Vec<u8> {
+fn encode_hello(hello_fields: Hello, supported: u16, nonce: &[u8]) -> Vec<u8> {
     let mut hello = Vec::with_capacity(HELLO_BYTES + NOISE_MESSAGE_BYTES);
     hello.put_slice(MAGIC);
     hello.put_u16_le(supported);
-    hello.put_u8(link_info.lane.to_byte());
-    hello.put_u64_le(link_info.from);
-    hello.put_u64_le(link_info.to);
+    hello.put_u8(hello_fields.class.to_byte());
+    hello.put_u64_le(hello_fields.from);
+    hello.put_u64_le(hello_fields.to);
     hello.put_slice(nonce);
     hello
 }
@@ -321,10 +320,10 @@ fn encode_hello(link_info: Hello, supported: u16, nonce: &[u8]) -> Vec<u8> {
 fn decode_hello(mut fields: &[u8]) -> Option<(Hello, u16)> {
     fields = fields.strip_prefix(MAGIC)?;
     let supported = fields.get_u16_le();
-    let lane = Lane::from_byte(fields.get_u8())?;
+    let class = ConnectionClass::from_byte(fields.get_u8())?;
     let (from, to) = (fields.get_u64_le(), fields.get_u64_le());
-    let link_info = Hello { lane, from, to };
-    (from != 0).then_some((link_info, supported))
+    let hello_fields = Hello { class, from, to };
+    (from != 0).then_some((hello_fields, supported))
 }
 
 fn random_nonce() -> [u8; NONCE_BYTES] {

@@ -1,7 +1,7 @@
 //! The listening side: accepts peers and serves their requests.
 //!
-//! A connection's requests start in arrival order, and responses are sent as they complete. Requests on the bulk lane
-//! run one at a time, which bounds a checkpoint's memory use.
+//! A connection's requests start in arrival order, and responses are sent as they complete. Checkpoint announcements
+//! and chunks are handled one at a time, which bounds a checkpoint's memory use.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -19,7 +19,7 @@ use super::connection::{Outbox, ReadError, Reader};
 use super::counters::TransportCounters;
 use super::frame::{Frame, FrameError};
 use super::handshake::{self, HandshakeError, Hello};
-use super::lane::{Lane, REFUSAL, RESPONSE, RequestKind};
+use super::lane::{ConnectionClass, REFUSAL, RESPONSE, RequestKind};
 use super::transport::{InboundConnection, RequestHandlers, TaskGuard, TransportState};
 use crate::base::limits::{
     PEER_CONCURRENT_REQUEST_BYTES_MAX, PEER_CONCURRENT_REQUESTS_MAX, PEER_CONNECTIONS_MAX,
@@ -116,7 +116,7 @@ async fn authenticate(
             // On failure the kernel's longer default timeout applies, which is acceptable.
             let _ = stream.set_timeout(Duration::from_millis(PEER_TCP_TIMEOUT_MS));
             shared.local.handshake_limiter.record_member(stream);
-            reader.raise_limits(hello.lane, hello.lane.request_buffer_bytes());
+            reader.raise_limits(hello.class, hello.class.request_buffer_bytes());
             return Some((hello, channel, reader));
         }
         Some(Err(refused)) => {
@@ -155,7 +155,7 @@ struct PeerSession {
     shared: Rc<TransportState>,
     connection_id: u64,
     peer_id: u64,
-    lane: Lane,
+    class: ConnectionClass,
     outbox: Rc<Outbox>,
     in_flight: Cell<usize>,
     in_flight_bytes: Cell<usize>,
@@ -174,7 +174,7 @@ async fn serve(
         shared: shared.clone(),
         connection_id,
         peer_id: hello.from,
-        lane: hello.lane,
+        class: hello.class,
         outbox,
         in_flight: Cell::new(0),
         in_flight_bytes: Cell::new(0),
@@ -189,8 +189,8 @@ async fn serve(
             .local
             .counters
             .update(|counters| counters.protocol_errors += 1);
-        let (from, lane) = (hello.from, hello.lane);
-        tracing::warn!("dropped a connection ({lane:?}) from node {from}: {violation}");
+        let (from, class) = (hello.from, hello.class);
+        tracing::warn!("dropped a connection ({class:?}) from node {from}: {violation}");
     }
     session.outbox.close();
 }
@@ -215,7 +215,7 @@ impl PeerSession {
         self: &Rc<Self>,
         frame: Frame,
     ) -> Result<Option<impl Future<Output = ()> + use<>>, FrameError> {
-        let kind = self.lane.decode_kind(frame.kind)?;
+        let kind = self.class.decode_kind(frame.kind)?;
         // Cap the bytes counted as in flight, so that one large request does not block the others. Its memory is
         // already allocated.
         let bytes = frame
@@ -278,7 +278,7 @@ impl PeerSession {
                 self.check_sender(vote)?;
                 bool_response(handlers.group.follows(vote))
             }
-            RequestKind::PreTransfer => bool_response(handlers.group.would_lead()),
+            RequestKind::PreTransfer => bool_response(handlers.group.would_accept_leadership()),
             RequestKind::Vote | RequestKind::PreVote => {
                 let request = wire::decode_vote_request(&payload).map_err(malformed)?;
                 self.check_sender(request.vote)?;
@@ -302,7 +302,7 @@ impl PeerSession {
                 .boxed_local()
             }
             RequestKind::Call => {
-                if self.lane == Lane::Node {
+                if self.class == ConnectionClass::Node {
                     let mut last_calls = self.shared.last_call_times.borrow_mut();
                     last_calls.insert(self.peer_id, Instant::now());
                 }
@@ -339,7 +339,7 @@ impl PeerSession {
             Ok(payload) => (RESPONSE, payload),
             Err(reason) => (REFUSAL, Bytes::from(reason)),
         };
-        let bytes_max = self.lane.frame_bytes_max();
+        let bytes_max = self.class.frame_bytes_max();
         let put = |out: &mut Vec<u8>| out.extend_from_slice(&payload);
         if self.outbox.push(kind, id, bytes_max, put).is_none() {
             let reason = b"the reply is too large";
@@ -386,7 +386,7 @@ pub(super) fn encode_response<T, E: std::fmt::Display>(
 }
 
 /// Whether the entries come from the current leader, and follow either this node's last log entry or the last entry
-/// that the planted bug acknowledged early.
+/// that the injected bug acknowledged early.
 #[cfg(feature = "sim")]
 fn will_be_accepted(
     handlers: &RequestHandlers,
@@ -453,12 +453,12 @@ async fn handle_heartbeat(
     }
     let (sender, accepted) = oneshot::channel();
     let appended = std::pin::pin!(handle_append(handlers.clone(), request));
-    // The core handles this query after the append, so it has accepted or rejected the vote by then. If the log is
-    // shorter than the leader assumes, openraft must respond.
+    // openraft's core handles this query after the append, so it has accepted or rejected the vote by then. If the log
+    // is shorter than the leader assumes, openraft must respond.
     let checked = std::pin::pin!(async {
         let requested = handlers.group.raft.external_request(move |state| {
             let accepted = *state.vote_ref() == vote && previous.as_ref() <= state.log_ids.last();
-            // The append may have completed first.
+            // The receiver is gone if the append has completed first.
             let _ = sender.send(accepted);
         });
         requested.await.is_ok() && accepted.await == Ok(true)

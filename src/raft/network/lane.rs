@@ -1,4 +1,4 @@
-//! Lanes: separate connections per traffic class, which avoid head-of-line blocking.
+//! Connection classes. Each kind of traffic to a peer has its own TCP connection, to avoid head-of-line blocking.
 
 use std::time::Duration;
 
@@ -8,18 +8,18 @@ use crate::base::limits::{
     PEER_VOTE_BYTES_MAX, PEER_VOTE_TIMEOUT_MS,
 };
 
-/// One of the connections from a node to a peer. Responses return on the same connection.
+/// The kind of traffic that a connection to a peer carries. Responses return on the same connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) enum Lane {
+pub(super) enum ConnectionClass {
     /// Votes, pre-votes, heartbeats, ReadIndex confirmations and leadership transfers.
     Votes,
     /// Log replication (AppendEntries).
     Entries,
     /// Checkpoints.
     Bulk,
-    /// Node-to-node calls outside Raft.
+    /// RPCs between nodes that are not part of Raft.
     Node,
-    /// Replication of eventual databases, which may be bulky but is not latency-sensitive.
+    /// Replication of eventually consistent databases, which may be bulky but is not latency-sensitive.
     Eventual,
 }
 
@@ -31,6 +31,7 @@ pub(super) enum RequestKind {
     Vote = 3,
     PreVote = 4,
     TransferLeader = 5,
+    /// A non-Raft RPC; see [`PeerCall`](super::PeerCall).
     Call = 6,
     /// Starts or resumes a checkpoint transfer.
     StartCheckpoint = 7,
@@ -48,35 +49,35 @@ pub(super) const RESPONSE: u8 = 128;
 /// The frame kind of a rejection. The payload is the reason.
 pub(super) const REFUSAL: u8 = 129;
 
-impl Lane {
+impl ConnectionClass {
     pub(super) fn to_byte(self) -> u8 {
         match self {
-            Lane::Votes => 1,
-            Lane::Entries => 2,
-            Lane::Bulk => 3,
-            Lane::Node => 4,
-            Lane::Eventual => 5,
+            ConnectionClass::Votes => 1,
+            ConnectionClass::Entries => 2,
+            ConnectionClass::Bulk => 3,
+            ConnectionClass::Node => 4,
+            ConnectionClass::Eventual => 5,
         }
     }
 
-    pub(super) fn from_byte(number: u8) -> Option<Lane> {
+    pub(super) fn from_byte(number: u8) -> Option<ConnectionClass> {
         let all = [
-            Lane::Votes,
-            Lane::Entries,
-            Lane::Bulk,
-            Lane::Node,
-            Lane::Eventual,
+            ConnectionClass::Votes,
+            ConnectionClass::Entries,
+            ConnectionClass::Bulk,
+            ConnectionClass::Node,
+            ConnectionClass::Eventual,
         ];
-        all.into_iter().find(|lane| lane.to_byte() == number)
+        all.into_iter().find(|class| class.to_byte() == number)
     }
 
     /// Decodes a request's kind.
     ///
     /// # Errors
-    /// If the kind is not allowed on this lane.
+    /// If the kind is not allowed on this class of connection.
     pub(super) fn decode_kind(self, number: u8) -> Result<RequestKind, FrameError> {
         let kinds: &[RequestKind] = match self {
-            Lane::Votes => &[
+            ConnectionClass::Votes => &[
                 RequestKind::ConfirmLeader,
                 RequestKind::PreTransfer,
                 RequestKind::Heartbeat,
@@ -84,50 +85,50 @@ impl Lane {
                 RequestKind::PreVote,
                 RequestKind::TransferLeader,
             ],
-            Lane::Entries => &[RequestKind::Append],
-            Lane::Bulk => &[
+            ConnectionClass::Entries => &[RequestKind::Append],
+            ConnectionClass::Bulk => &[
                 RequestKind::StartCheckpoint,
                 RequestKind::CheckpointChunk,
                 RequestKind::InstallCheckpoint,
             ],
-            Lane::Node | Lane::Eventual => &[RequestKind::Call],
+            ConnectionClass::Node | ConnectionClass::Eventual => &[RequestKind::Call],
         };
         let kind = kinds.iter().find(|kind| **kind as u8 == number);
         kind.copied().ok_or(FrameError::Kind(number))
     }
 
-    /// The maximum payload size of a frame on this lane.
+    /// The maximum payload size of a frame on this class of connection.
     pub(super) fn frame_bytes_max(self) -> usize {
         match self {
-            Lane::Votes => PEER_VOTE_BYTES_MAX,
-            Lane::Bulk => PEER_CHUNK_BYTES_MAX,
-            Lane::Entries | Lane::Node | Lane::Eventual => PEER_FRAME_BYTES_MAX,
+            ConnectionClass::Votes => PEER_VOTE_BYTES_MAX,
+            ConnectionClass::Bulk => PEER_CHUNK_BYTES_MAX,
+            ConnectionClass::Entries | ConnectionClass::Node | ConnectionClass::Eventual => PEER_FRAME_BYTES_MAX,
         }
     }
 
     /// The maximum receive buffer on the side that reads requests.
     pub(super) fn request_buffer_bytes(self) -> usize {
         match self {
-            Lane::Votes => 4 * 1024,
-            Lane::Node | Lane::Eventual => 64 * 1024,
-            Lane::Entries | Lane::Bulk => 256 * 1024,
+            ConnectionClass::Votes => 4 * 1024,
+            ConnectionClass::Node | ConnectionClass::Eventual => 64 * 1024,
+            ConnectionClass::Entries | ConnectionClass::Bulk => 256 * 1024,
         }
     }
 
     /// The maximum receive buffer on the side that reads responses.
     pub(super) fn response_buffer_bytes(self) -> usize {
         match self {
-            Lane::Votes | Lane::Entries | Lane::Bulk => 4 * 1024,
-            Lane::Node | Lane::Eventual => 64 * 1024,
+            ConnectionClass::Votes | ConnectionClass::Entries | ConnectionClass::Bulk => 4 * 1024,
+            ConnectionClass::Node | ConnectionClass::Eventual => 64 * 1024,
         }
     }
 
     /// How long a connection with pending requests may receive nothing before it is considered dead.
     pub(super) fn response_timeout(self) -> Duration {
         Duration::from_millis(match self {
-            Lane::Votes => PEER_VOTE_TIMEOUT_MS,
-            Lane::Entries | Lane::Bulk | Lane::Node => PEER_CALL_TIMEOUT_MS,
-            Lane::Eventual => PEER_EVENTUAL_TIMEOUT_MS,
+            ConnectionClass::Votes => PEER_VOTE_TIMEOUT_MS,
+            ConnectionClass::Entries | ConnectionClass::Bulk | ConnectionClass::Node => PEER_CALL_TIMEOUT_MS,
+            ConnectionClass::Eventual => PEER_EVENTUAL_TIMEOUT_MS,
         })
     }
 }

@@ -1,4 +1,4 @@
-//! An outbound connection to one node for one traffic class (lane). It connects on demand and reconnects after a
+//! A *link*: the outbound connection of one connection class to one node. It connects on demand and reconnects after a
 //! failure.
 //!
 //! Requests are sent in order. While the node is unreachable they fail immediately, until the backoff ends and a
@@ -24,7 +24,7 @@ use super::connections::PeerConnection;
 use super::counters::Counters;
 use super::frame::{Frame, FrameError};
 use super::handshake::{self, Compatibility, HandshakeError, Hello};
-use super::lane::{Lane, REFUSAL, RESPONSE, RequestKind};
+use super::lane::{ConnectionClass, REFUSAL, RESPONSE, RequestKind};
 use crate::base::address::NodeAddress;
 use crate::base::limits::{
     PEER_BACKOFF_MS_MAX, PEER_BACKOFF_MS_MIN, PEER_CONNECT_TIMEOUT_MS, PEER_IDLE_MS,
@@ -44,7 +44,7 @@ pub(super) struct LocalNode {
     pub compatibility: Cell<Compatibility>,
     /// Heartbeat round-trip times by node id.
     pub round_trips: RefCell<BTreeMap<u64, Histogram>>,
-    /// Alternative addresses of members that may have moved, by id and membership address.
+    /// Alternative addresses of members that may have moved, keyed by node id and the address in the membership.
     pub alternate_addresses: RefCell<HashMap<(u64, NodeAddress), NodeAddress>>,
 }
 
@@ -53,7 +53,7 @@ pub(super) struct LocalNode {
 pub(super) struct Target {
     pub id: u64,
     pub address: NodeAddress,
-    pub lane: Lane,
+    pub class: ConnectionClass,
 }
 
 pub(super) struct Link {
@@ -63,8 +63,8 @@ pub(super) struct Link {
     outbox: Outbox,
     pending: RefCell<BTreeMap<u64, PendingRequest>>,
     next_request_id: Cell<u64>,
-    /// The times of the last request and response, on the core's clock: a busy core may not have read a response yet,
-    /// which must not count as a timeout.
+    /// The times of the last request and response, on a clock that stops while the event loop is stalled. A response
+    /// that a busy event loop has not read yet must not count as a timeout.
     last_request: Cell<CoreInstant>,
     last_response: Cell<CoreInstant>,
     backoff_ms: Cell<u64>,
@@ -137,7 +137,7 @@ impl Link {
             return not_sent("send queue full");
         }
         let id = self.next_request_id.get();
-        let bytes_max = self.target.lane.frame_bytes_max();
+        let bytes_max = self.target.class.frame_bytes_max();
         let Some(frame_offset) = self.outbox.push(kind as u8, id, bytes_max, write_payload) else {
             return not_sent("the request is too large");
         };
@@ -247,14 +247,14 @@ impl Link {
             Channel::outbound(stream, self.local.tls.as_ref(), host).map_err(HandshakeError::Io)?;
         let mut reader = Reader::new(channel.clone(), self.local.counters.clone());
         let hello = Hello {
-            lane: self.target.lane,
+            class: self.target.class,
             from: self.local.node_id,
             to: self.target.id,
         };
         let versions = self.local.compatibility.get();
         handshake::initiate(&channel, &mut reader, secret, hello, versions).await?;
         self.local.handshake_limiter.record_member(channel.stream());
-        reader.raise_limits(self.target.lane, self.target.lane.response_buffer_bytes());
+        reader.raise_limits(self.target.class, self.target.class.response_buffer_bytes());
         Ok((channel, reader))
     }
 
@@ -339,7 +339,7 @@ impl Link {
             let _ = request.response.send(Err(error));
         }
         self.outbox.clear();
-        tracing::debug!("connection ({:?}) to {reason}", self.target.lane);
+        tracing::debug!("connection ({:?}) to {reason}", self.target.class);
     }
 
     /// Closes the connection if it is dead or idle. Returns whether the link can be removed.
@@ -350,7 +350,7 @@ impl Link {
             State::Connecting => return false,
             State::Idle | State::Down(..) | State::Closed => return unused,
         };
-        let timeout = self.target.lane.response_timeout();
+        let timeout = self.target.class.response_timeout();
         let pending = self.pending.borrow();
         let oldest = pending
             .values()
@@ -439,7 +439,7 @@ mod tests {
             let addresses = [unresponsive, listener.address().unwrap()];
             let time = Duration::from_millis(PEER_CONNECT_TIMEOUT_MS);
             let connected = net::with_timeout(time, connect_any(&addresses)).await;
-            let stream = connected.expect("in time").unwrap();
+            let stream = connected.expect("the connection is made before the timeout").unwrap();
             assert_eq!(stream.peer(), Some(addresses[1]));
         });
     }

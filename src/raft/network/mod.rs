@@ -1,20 +1,21 @@
 //! The TCP transport between nodes, for openraft's requests ([`Peers`](super::peers::Peers)) and node-to-node calls.
 //!
 //! ```text
-//! Transport: Peers -> Link (a lane to one node) -> Outbox -> socket
-//!            socket -> Reader -> Session (serving) -> the group, a PeerHandler, the Receiver
+//! sending:    Peers -> Link (one connection to one node) -> Outbox -> socket
+//! receiving:  socket -> Reader -> PeerSession -> Group, PeerHandler or CheckpointReceiver
 //! ```
 //!
-//! A node listens on one port. It opens up to five connections to each peer, one per traffic class ([`lane`]), so that
-//! votes and heartbeats never wait for bulk traffic. A leader may open one more for heartbeats while its core is busy
-//! ([`repeater`]). The connecting side sends requests, and the other side responds.
+//! A node listens on one port. It opens up to five connections to each peer, one per [connection
+//! class](lane::ConnectionClass), so that votes and heartbeats never wait for bulk traffic. A leader may open one more
+//! for heartbeats while its core is busy ([`repeater`]). The connecting side sends requests, and the other side
+//! responds.
 //!
 //! Each connection starts with a [`handshake`] in which both sides prove that they know the cluster's secret. Without a
 //! secret or certificates, other machines are rejected ([`admission`]). Traffic is encrypted by TLS, or with keys
 //! derived from the secret ([`noise`]).
 //!
 //! Invariants
-//! - Requests on one lane to one node arrive in the order they were made, or not at all.
+//! - Requests of one connection class to one node arrive in the order they were made, or not at all.
 //! - A request has one of four outcomes: response, rejection, not sent, or no response. In the last case the peer may
 //!   have served it.
 //! - A connection is not trusted before its handshake, nor a frame before its checksum. No input makes this node panic,
@@ -89,7 +90,7 @@ impl fmt::Display for CallError {
 
 impl std::error::Error for CallError {}
 
-/// Handles calls from other nodes.
+/// Handles *calls*: the RPCs from other nodes that are not part of Raft.
 pub trait PeerHandler {
     /// Handles a request from node `from`. This method is called in arrival order and must not block. The returned
     /// future may take long, and keeps running if the caller disconnects.

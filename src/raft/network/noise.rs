@@ -246,7 +246,7 @@ mod tests {
                 }
             }
             assert!(opened == plaintext, "{step} bytes at a time");
-            // Use the other direction next.
+            // Swap the roles, so that both directions are tested.
             std::mem::swap(&mut sender, &mut receiver);
         }
     }

@@ -1,4 +1,5 @@
-//! The opcodes of the calls that nodes exchange in addition to Raft's. `node/peer_dispatch.rs` maps them to handlers.
+//! The opcodes of *calls*: the RPCs between nodes that are not part of Raft. `node/peer_dispatch.rs` maps them to
+//! handlers.
 //!
 //! Nodes of different releases call each other, so an opcode is never changed or reused. A node responds to an unknown
 //! opcode with [`unsupported`](super::response::unsupported).
@@ -28,11 +29,11 @@ macro_rules! peer_calls {
 // Each section names the module that documents its payloads.
 peer_calls! {
     // node/cluster/rpc.rs
-    /// Proposes a follower's batches on the leader.
+    /// Proposes a follower's batches of writes on the leader.
     Forward = 1,
     /// Asks the leader for a read index.
     ReadIndex = 2,
-    /// Fetches a node's digest samples.
+    /// Fetches a node's keyspace digests, which are compared to detect divergence.
     Digests = 6,
     /// Asks the leader how far each member has replicated.
     Acks = 7,
@@ -40,7 +41,7 @@ peer_calls! {
     SyncUpTo = 8,
     /// Asks whether a node runs a long script.
     Busy = 16,
-    /// Runs a degraded node's client requests on the leader.
+    /// Runs client requests on the leader, for a node that cannot apply the log.
     Proxy = 24,
 
     // node/cluster/membership_rpc.rs
@@ -60,7 +61,7 @@ peer_calls! {
     Presence = 12,
 
     // node/cluster/access_reports.rs
-    /// Reports a follower's key accesses to the leader.
+    /// Reports a follower's key accesses to the leader, for eviction.
     AccessReport = 13,
 
     // node/cluster/removal.rs
@@ -68,7 +69,7 @@ peer_calls! {
     IsMember = 23,
 
     // node/cluster/bootstrap.rs
-    /// Asks for a node's promise to a bootstrap candidate.
+    /// Asks a node for its vote on which candidate bootstraps the cluster.
     Promise = 42,
 
     // features/pubsub/relay.rs
@@ -82,29 +83,29 @@ peer_calls! {
     AfterScript = 15,
 
     // features/eventual/sync/
-    /// Synchronizes the eventual databases.
+    /// Synchronizes the eventually consistent databases.
     Eventual = 72,
 
     // node/groups/mod.rs
-    /// Asks for reports on the groups.
+    /// Asks what a node knows about the cluster's Raft groups.
     GroupReports = 80,
     /// Runs the commands of another group's clients.
     GroupRun = 81,
-    /// Waits for the replicas of a write that another group forwarded.
+    /// Waits until replicas have acknowledged a write that another group forwarded, for `WAIT`.
     GroupAcks = 82,
     /// Asks for the change that updates a copy of the shared catalog.
     CatalogDifference = 83,
     /// Makes a group apply a revision of the shared catalog.
     MirrorCatalog = 84,
-    /// Asks why a split needs `FORCE`.
+    /// Asks for the failed preconditions of a split that `FORCE` would override.
     SplitObjections = 85,
-    /// Asks for a node's slots, once it has no keys outside them.
+    /// Asks for a node's slot range, which it reports only once it has deleted all keys outside that range.
     CleanSlots = 86,
     /// Asks the old group for its decision on a split.
     DecideSplit = 87,
     /// Fetches a node's copy of the shared catalog.
     SharedCatalog = 88,
-    /// Never sent. It is refused after the check of the cluster id.
+    /// Reserved and never sent. A receiver checks the cluster id, then rejects the call.
     GroupReserved = 89,
 }
 

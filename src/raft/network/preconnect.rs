@@ -6,15 +6,15 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::lane::Lane;
+use super::lane::ConnectionClass;
 use super::link::Target;
 use super::transport::TransportState;
 use crate::base::address::NodeAddress;
 use crate::base::limits::PEER_PRECONNECT_MS;
 use crate::rt::{self, CoreInstant};
 
-/// The connections, by traffic class, that a failover needs.
-const FAILOVER_LANES: [Lane; 3] = [Lane::Votes, Lane::Entries, Lane::Node];
+/// The connection classes that a failover needs.
+const FAILOVER_CONNECTION_CLASSES: [ConnectionClass; 3] = [ConnectionClass::Votes, ConnectionClass::Entries, ConnectionClass::Node];
 
 /// Keeps the connections open until the transport stops.
 pub(super) async fn keep_connected(shared: Rc<TransportState>) {
@@ -23,13 +23,13 @@ pub(super) async fn keep_connected(shared: Rc<TransportState>) {
             let Ok(address) = address.parse::<NodeAddress>() else {
                 continue;
             };
-            for lane in FAILOVER_LANES {
-                // Calls identify their target by address only.
-                let id = if lane == Lane::Node { 0 } else { id };
+            for class in FAILOVER_CONNECTION_CLASSES {
+                // Non-Raft RPCs address a peer without its node id, so their connection is keyed with id 0.
+                let id = if class == ConnectionClass::Node { 0 } else { id };
                 let target = Target {
                     id,
                     address: address.clone(),
-                    lane,
+                    class,
                 };
                 shared.link(target).keep_warm(CoreInstant::now());
             }

@@ -1,10 +1,11 @@
-//! Sends a leader's heartbeats from a thread while its core is busy.
+//! Sends a leader's heartbeats from a separate thread while the *core* (event-loop thread) that runs Raft is busy.
 //!
 //! If Raft shares its core with a shard, one long command stops the heartbeats, and the followers would elect another
 //! leader.
 //!
 //! The thread has its own connections. The core opens them with the usual handshake and encryption, then passes them to
-//! the thread. So the thread is their only writer, wherever the core stalled.
+//! the thread. So the thread is their only writer, and cannot interleave with a frame that the stalled core has half
+//! written.
 //!
 //! Invariants
 //! - The thread repeats the leader's last vote without any log information, like a duplicated heartbeat. It only resets
@@ -39,7 +40,7 @@ use super::transport::TransportState;
 /// The core's handle to the heartbeat thread.
 #[derive(Default)]
 pub(super) struct HeartbeatRepeater {
-    /// The vote of any request sent to followers since the last keepalive.
+    /// The leader vote in the last request sent to a follower. Cleared at each keepalive.
     last_sent_vote: Cell<Option<Vote>>,
     keepalive: Arc<Mutex<Keepalive>>,
     thread_sender: RefCell<Option<Sender<HeartbeatConnection>>>,
@@ -134,7 +135,7 @@ impl HeartbeatRepeater {
             *thread = Some(sender);
         }
         if let Some(thread) = &*thread {
-            // The thread outlives this sender.
+            // Cannot fail: the thread runs until this sender is dropped.
             let _ = thread.send(connection);
         }
     }
@@ -306,7 +307,7 @@ mod tests {
             .take(bytes_max)
             .read_to_end(&mut bytes)
             .unwrap();
-        assert!((count as u64) < bytes_max, "it never stops");
+        assert!((count as u64) < bytes_max, "the heartbeats never stop");
         let check = |frame: super::super::frame::Frame| {
             let request = wire::decode_append(&frame.payload).unwrap();
             assert_eq!(

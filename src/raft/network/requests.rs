@@ -9,7 +9,7 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
-use super::lane::{Lane, RequestKind};
+use super::lane::{ConnectionClass, RequestKind};
 use super::link::{Target, await_response};
 use super::transport::Transport;
 use super::{CallError, checkpoint_sender};
@@ -27,21 +27,21 @@ impl From<CallError> for io::Error {
 impl Transport {
     /// # Errors
     /// If the peer's address is invalid.
-    pub(super) fn target(&self, to: &Peer, lane: Lane) -> Result<Target, CallError> {
+    pub(super) fn target(&self, to: &Peer, class: ConnectionClass) -> Result<Target, CallError> {
         let address = to.address.parse().map_err(CallError::NotSent)?;
         let id = to.id;
-        Ok(Target { id, address, lane })
+        Ok(Target { id, address, class })
     }
 
     fn rpc<T: 'static>(
         &self,
         to: &Peer,
-        lane: Lane,
+        class: ConnectionClass,
         kind: RequestKind,
         write: impl FnOnce(&mut Vec<u8>),
         read: fn(&[u8]) -> io::Result<T>,
     ) -> RpcFuture<T> {
-        let target = self.target(to, lane);
+        let target = self.target(to, class);
         let requested = target.and_then(|target| self.request(target, kind, write));
         let response = await_response(requested);
         response
@@ -60,7 +60,7 @@ impl Peers for Transport {
         let write = |out: &mut Vec<u8>| wire::put_append(out, &request);
         self.rpc(
             to,
-            Lane::Entries,
+            ConnectionClass::Entries,
             RequestKind::Append,
             write,
             wire::decode_append_response,
@@ -76,7 +76,7 @@ impl Peers for Transport {
         let write = |out: &mut Vec<u8>| wire::put_append(out, &request);
         self.rpc(
             to,
-            Lane::Votes,
+            ConnectionClass::Votes,
             RequestKind::Heartbeat,
             write,
             wire::decode_append_response,
@@ -87,7 +87,7 @@ impl Peers for Transport {
         let write = |out: &mut Vec<u8>| wire::put_vote(out, &vote);
         self.rpc(
             to,
-            Lane::Votes,
+            ConnectionClass::Votes,
             RequestKind::ConfirmLeader,
             write,
             wire::decode_bool,
@@ -97,7 +97,7 @@ impl Peers for Transport {
     fn would_accept_transfer(&self, to: &Peer) -> RpcFuture<bool> {
         self.rpc(
             to,
-            Lane::Votes,
+            ConnectionClass::Votes,
             RequestKind::PreTransfer,
             |_| {},
             wire::decode_bool,
@@ -122,7 +122,7 @@ impl Peers for Transport {
         let write = |out: &mut Vec<u8>| wire::put_vote_request(out, &request);
         self.rpc(
             to,
-            Lane::Votes,
+            ConnectionClass::Votes,
             RequestKind::Vote,
             write,
             wire::decode_vote_response,
@@ -137,7 +137,7 @@ impl Peers for Transport {
         let write = |out: &mut Vec<u8>| wire::put_vote_request(out, &request);
         self.rpc(
             to,
-            Lane::Votes,
+            ConnectionClass::Votes,
             RequestKind::PreVote,
             write,
             wire::decode_vote_response,
@@ -162,7 +162,7 @@ impl Peers for Transport {
         let write = |out: &mut Vec<u8>| wire::put_transfer(out, &request);
         self.rpc(
             to,
-            Lane::Votes,
+            ConnectionClass::Votes,
             RequestKind::TransferLeader,
             write,
             wire::decode_transfer_response,

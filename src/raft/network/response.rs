@@ -1,4 +1,4 @@
-//! The status byte of a response between nodes, for the two outcomes that every kind of call has.
+//! The status byte that starts the response to a non-Raft RPC. `OK` and `ERROR` are common to all such RPCs.
 
 use bytes::{BufMut, Bytes, BytesMut};
 

@@ -16,7 +16,7 @@ use rand::RngExt;
 use super::channel::Channel;
 use super::connection::Reader;
 use super::handshake::Hello;
-use super::lane::Lane;
+use super::lane::ConnectionClass;
 use super::*;
 use crate::base::address::NodeAddress;
 use crate::catalog::version;
@@ -310,7 +310,7 @@ fn raft_requests_check_the_target_and_sender_ids() {
                 .contains("the address belongs to node 2")
         );
         let result = node1.transport.pre_vote(&peer(2), request).await;
-        assert!(!result.unwrap().vote_granted, "it leads its own group");
+        assert!(!result.unwrap().vote_granted, "node 2 leads its own group");
         // A node cannot send another node's vote.
         let request = VoteRequest::new(Vote::new(1, 3), None);
         let result = node1.transport.pre_vote(&peer(2), request).await;
@@ -356,19 +356,19 @@ fn random_frames_from_a_peer_do_not_stop_a_node() {
         let at = format!("127.0.0.1:{}", node2.transport.peer_port());
         let mut rng = rand::rng();
         for round in 0..400u64 {
-            let lane = [Lane::Votes, Lane::Entries, Lane::Bulk, Lane::Node][round as usize % 4];
+            let class = [ConnectionClass::Votes, ConnectionClass::Entries, ConnectionClass::Bulk, ConnectionClass::Node][round as usize % 4];
             let socket = Socket::connect(at.parse().unwrap()).await.unwrap();
             let channel = Channel::inbound(socket.clone(), None).unwrap();
             let mut reader = Reader::new(channel.clone(), Rc::default());
             let hello = Hello {
-                lane,
+                class,
                 from: 1,
                 to: 2,
             };
             let versions = node1.transport.0.local.compatibility.get();
             let accepted = handshake::initiate(&channel, &mut reader, b"", hello, versions).await;
             assert_eq!(accepted.unwrap(), 2);
-            reader.raise_limits(lane, lane.response_buffer_bytes());
+            reader.raise_limits(class, class.response_buffer_bytes());
             let mut bytes = Vec::new();
             let kind = rng.random_range(0..12);
             // Half of the payloads start with a valid vote.
@@ -421,7 +421,7 @@ fn calls_fail_before_serve_and_after_stop() {
 fn send_queue_to_a_peer_is_bounded() {
     run_test(async {
         let node1 = Node::start(1, 0, b"").await;
-        // Listens, and never reads.
+        // This peer listens, but never reads.
         let unresponsive = net::Listener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = NodeAddress {
             peer_port: unresponsive.address().unwrap().port(),

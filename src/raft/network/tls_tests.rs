@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::join_all;
 
-use super::lane::Lane;
+use super::lane::ConnectionClass;
 use super::link::{Link, Target};
 use super::repeater::HeartbeatConnection;
 use super::tests::{Node, options, stop, wait_until};
@@ -121,7 +121,7 @@ fn detached_connection_works_with_and_without_tls() {
             let target = Target {
                 id: 2,
                 address: node2.address(),
-                lane: Lane::Votes,
+                class: ConnectionClass::Votes,
             };
             let link = Link::new(node1.transport.0.local.clone(), target);
             let (channel, reader) = link.connect().await.unwrap();

@@ -1,4 +1,6 @@
-//! The peer transport: listens on one port, and keeps one connection per traffic class (lane) to each peer.
+//! The peer transport: listens on one port, and keeps one connection of each connection class to each peer.
+//!
+//! A *call* is an RPC between nodes that is not part of Raft.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, HashMap};
@@ -33,7 +35,7 @@ use super::checkpoint_receiver::CheckpointReceiver;
 use super::connection::Outbox;
 use super::counters::{Counters, TransportCounters};
 use super::handshake::Compatibility;
-use super::lane::{Lane, RequestKind};
+use super::lane::{ConnectionClass, RequestKind};
 use super::link::{Link, LocalNode, ResponseReceiver, Target, await_response};
 use super::repeater::{self, HeartbeatRepeater};
 use super::{CallError, PeerHandler};
@@ -44,7 +46,7 @@ pub struct TransportOptions {
     pub node_id: u64,
     /// The host, a name or an address, at which peers reach this node.
     pub bind_host: String,
-    /// If `bind` is a wildcard, also listen on the other IP version's wildcard, if available.
+    /// If `bind_host` is a wildcard, also listen on the other IP version's wildcard, if available.
     pub is_dual_stack: bool,
     /// 0 picks a free port; see [`Transport::peer_port`].
     pub peer_port: u16,
@@ -62,8 +64,8 @@ pub struct TransportOptions {
     pub scratch_dir: PathBuf,
 }
 
-/// Carries requests between this node and its peers. Lives on one executor, that of its group;
-/// clones share it.
+/// Carries requests between this node and its peers. It runs on the same executor as its Raft group. Clones are handles
+/// to the same transport.
 #[derive(Clone)]
 pub struct Transport(pub(super) Rc<TransportState>);
 
@@ -72,7 +74,7 @@ pub(super) struct TransportState {
     listeners: RefCell<Vec<Listener>>,
     /// The configured listen address, even while only loopback is bound.
     address: SocketAddr,
-    /// The other IP version's wildcard, until binding it has been attempted.
+    /// The wildcard address of the other IP version. Cleared once binding it has been attempted.
     dual_stack_address: Cell<Option<SocketAddr>>,
     pub links: RefCell<HashMap<Target, Rc<Link>>>,
     pub handlers: RefCell<Option<RequestHandlers>>,
@@ -257,10 +259,10 @@ impl Transport {
         to: &NodeAddress,
         encode: impl FnOnce(&mut Vec<u8>),
     ) -> LocalBoxFuture<'static, Result<Bytes, CallError>> {
-        self.call_on(Lane::Node, to, encode)
+        self.call_with_class(ConnectionClass::Node, to, encode)
     }
 
-    /// As [`Transport::call`], but on the lane for eventual databases, which is isolated from other traffic.
+    /// As [`Transport::call`], but on the separate connection for replicating eventually consistent databases.
     ///
     /// # Errors
     /// As [`Transport::call`].
@@ -269,19 +271,19 @@ impl Transport {
         to: &NodeAddress,
         request: Bytes,
     ) -> LocalBoxFuture<'static, Result<Bytes, CallError>> {
-        self.call_on(Lane::Eventual, to, |out| out.extend_from_slice(&request))
+        self.call_with_class(ConnectionClass::Eventual, to, |out| out.extend_from_slice(&request))
     }
 
-    fn call_on(
+    fn call_with_class(
         &self,
-        lane: Lane,
+        class: ConnectionClass,
         to: &NodeAddress,
         encode: impl FnOnce(&mut Vec<u8>),
     ) -> LocalBoxFuture<'static, Result<Bytes, CallError>> {
         let target = Target {
             id: 0,
             address: to.clone(),
-            lane,
+            class,
         };
         let requested = self.request(target, RequestKind::Call, encode);
         Box::pin(await_response(requested))
@@ -301,8 +303,8 @@ impl Transport {
                 .any(|(target, link)| target.id == node_id && link.is_up())
     }
 
-    /// Sets alternative addresses to try for members that may have moved, by id and membership address. The handshake
-    /// verifies their identity.
+    /// Sets alternative addresses to try for members that may have moved, keyed by node id and the address in the
+    /// membership. The handshake verifies their identity.
     pub fn set_alternate_addresses(&self, moved: HashMap<(u64, NodeAddress), NodeAddress>) {
         *self.0.local.alternate_addresses.borrow_mut() = moved;
     }
@@ -387,12 +389,12 @@ impl TransportState {
             .is_some_and(|serving| serving.group.is_leader())
     }
 
-    /// The heartbeat lane of each member that this node has a link to.
+    /// The heartbeat target of each member that this node has a link to.
     pub(super) fn heartbeat_targets(&self) -> BTreeSet<Target> {
         let links = self.links.borrow();
         let members = links.keys().filter(|target| target.id != 0);
         let followers = members.map(|target| Target {
-            lane: Lane::Votes,
+            class: ConnectionClass::Votes,
             ..target.clone()
         });
         followers.collect()

@@ -13,10 +13,11 @@ use openraft_rt::{Watch as _, WatchReceiver, WatchSender};
 use crate::raft::runtime::watch::{Receiver, Sender, Watch};
 
 /// The last append that each node accepted. When that append was sent, the node had not voted in a later term, and it
-/// grants no other candidate a vote for one lease duration from then.
+/// grants no other candidate a vote for one lease period from then.
 ///
 /// openraft applies one response to every append in flight that ends at the same entry. So it can count an append as
-/// acknowledged that never arrived: an empty commit notice, sent while the response to the entry itself was in flight.
+/// acknowledged although it never arrived. This happens to an empty append that announces a new commit index, if it is
+/// sent while the response to the entry itself is in flight.
 #[derive(Clone)]
 pub(in crate::raft) struct AckTracker(Rc<AckState>);
 

@@ -4,10 +4,10 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::rc::Rc;
 
-/// Addresses by node id, as the newest membership has them. Clones share it.
+/// The addresses in the newest membership, by node id. Clones share the same map.
 ///
-/// openraft keeps a client for as long as its node is a member. A node that comes back at another
-/// address is therefore looked up again for each request.
+/// openraft keeps a client for as long as its node is a member. The address is therefore looked up for each request, in
+/// case the node has moved.
 #[derive(Clone, Default)]
 pub(in crate::raft) struct Addresses(Rc<RefCell<HashMap<u64, String>>>);
 

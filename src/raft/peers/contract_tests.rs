@@ -73,7 +73,7 @@ fn append(index: u64) -> AppendEntriesRequest<TypeConfig> {
     }
 }
 
-/// Sends entries 1 and 2 in an append each.
+/// Sends entries 1 and 2 in separate appends.
 async fn send_two(client: &mut Client) -> AppendResponses<'_> {
     let input = stream::iter([append(1), append(2)]);
     let mut responses = client.stream_append(input, option()).await.unwrap();
@@ -158,7 +158,7 @@ fn a_response_confirms_leadership_as_of_its_request() {
 
 /// A follower acknowledges heartbeats without waiting for its disk, so replication must not use them.
 #[test]
-fn only_the_heartbeat_worker_uses_the_heartbeat_lane() {
+fn only_the_heartbeat_worker_uses_the_heartbeat_connection() {
     Glommio::run(async {
         let (peers, mut client) = client().await;
         let empty = || AppendEntriesRequest {

@@ -1,8 +1,9 @@
-//! Tracks the in-sync data voters, which gate replication to witnesses and commits across zones.
+//! Tracks which data voters are in sync with the leader. That decides when an entry may be sent to a witness, and when
+//! it may commit in a cluster that spans zones (failure domains).
 //!
-//! A witness stores log positions, and rejects candidates whose log is shorter. If a witness had an entry whose data
-//! only the leader has, no node could succeed that leader. So a witness gets an entry only once a quorum's worth of
-//! *data* voters have it. The witness's ack matters only when too few data voters are in sync.
+//! A witness stores log positions but no data, and rejects candidates whose log is shorter. If a witness had an entry
+//! whose data only the leader has, no node could succeed that leader. So a witness gets an entry only once a quorum's
+//! worth of *data* voters have it. The witness's ack matters only when too few data voters are in sync.
 //!
 //! The entry must also be on the leader's disk, at any durability level. Otherwise all data nodes could lose it in a
 //! crash, and the witness would reject every candidate forever.
@@ -53,8 +54,9 @@ struct InSyncState {
     /// The group's metrics; `None` until it has started.
     metrics: RefCell<Option<Receiver<RaftMetrics<TypeConfig>>>>,
     log: RefCell<Option<Weak<dyn Log>>>,
-    /// Whether the members span several zones. `needs_tracking` is set if they do, or if one is a witness.
+    /// Whether the members span several zones.
     has_zones: Cell<bool>,
+    /// Whether the members span several zones, or include a witness.
     needs_tracking: Cell<bool>,
     /// When each node last responded to any request.
     last_response: RefCell<BTreeMap<u64, CoreInstant>>,
@@ -172,7 +174,8 @@ impl InSyncState {
             if log.synced() >= index {
                 return;
             }
-            // Durable appends take priority over a sync request, and advance the index as well.
+            // Recheck after a timeout: appends that need a sync take priority over this request, but they advance the
+            // durable index too.
             if let Ok(Err(_poisoned)) = Glommio::timeout(self.lease, log.sync()).await {
                 break;
             }
@@ -299,7 +302,8 @@ impl LagTracker {
         !self.out_of_sync.contains(&voter.id)
     }
 
-    /// Whether a quorum's worth of data voters have the entry, or as many as are in sync.
+    /// Whether enough data voters have the entry: as many as a quorum has members or, if fewer are in sync, as many as
+    /// are in sync.
     pub(super) fn is_on_enough_data_voters(&self, config: &[Voter], index: u64) -> bool {
         let with_data = || config.iter().filter(|voter| !voter.is_witness);
         let in_sync = with_data().filter(|voter| self.is_in_sync(voter)).count();
@@ -307,8 +311,11 @@ impl LagTracker {
         have >= in_sync.min(config.len() / 2 + 1)
     }
 
-    /// Whether the follower's ack counts, for `pair` = (leader, follower). It does if their zones differ, their zone is
-    /// not a quorum, or a data voter in another zone has the entry or all such voters are out of sync.
+    /// Whether the follower's ack counts towards the commit, for `pair` = (leader, follower). It does in any of these
+    /// cases:
+    /// - The two are in different zones.
+    /// - Their zone does not hold a quorum by itself.
+    /// - A data voter in another zone has the entry, or all such voters are out of sync.
     pub(super) fn survives_zone_loss(&self, config: &[Voter], pair: [u64; 2], index: u64) -> bool {
         let zone_of = |id| {
             config

@@ -103,11 +103,11 @@ fn single_zone_quorum_waits_for_an_in_sync_voter_in_another_zone() {
     assert!(tracker.survives_zone_loss(&config(5), [1, 2], 5));
     assert!(
         tracker.survives_zone_loss(&config(4), [1, 3], 5),
-        "of another zone"
+        "the follower is in another zone"
     );
     assert!(
         tracker.survives_zone_loss(&config(4), [3, 2], 5),
-        "it leads, of another zone"
+        "the leader is in another zone"
     );
     let unnamed = vec![voter(1, "", 5), voter(2, "", 5), voter(3, "b", 4)];
     assert!(tracker.survives_zone_loss(&unnamed, [1, 2], 5));

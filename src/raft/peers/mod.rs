@@ -38,7 +38,7 @@ pub(super) use acks::{AckTracker, SendWatermark};
 pub(super) use addresses::Addresses;
 pub(super) use in_sync::InSyncVoters;
 
-/// A checkpoint with its content, on its way to a peer.
+/// A checkpoint's metadata and content, as sent to a peer.
 pub(super) type Checkpoint = Snapshot<LeaderId, u64, Node, Chunks>;
 
 /// A peer's response, or the error.
@@ -74,7 +74,8 @@ pub(super) trait Peers {
         to.no_transport_error()
     }
 
-    /// Whether node `id` called this one recently, and so may be waiting for an entry to commit.
+    /// Whether node `id` recently sent this node a non-Raft RPC, such as a forwarded write, and so may be waiting for
+    /// an entry to commit.
     fn awaits_commits(&self, _id: u64) -> bool {
         false
     }
@@ -183,7 +184,7 @@ pub(super) struct PeerContext {
     pub is_witness: bool,
 }
 
-/// One peer as openraft sees it.
+/// openraft's network client for one peer.
 pub(super) struct Client {
     context: PeerContext,
     addresses: Addresses,

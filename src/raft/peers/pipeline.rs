@@ -39,7 +39,7 @@ pub(super) struct Pipeline<S> {
     input: Option<S>,
     in_flight: VecDeque<InFlightAppend>,
     bytes_in_flight: usize,
-    /// A heartbeat is recognized by its input stream, which has exactly one item.
+    /// Whether this pipeline carries a heartbeat. openraft passes a heartbeat as an input stream of exactly one item.
     is_heartbeat: bool,
     /// The last log id sent; `None` before the first append.
     last_sent_id: Option<Option<LogId>>,
@@ -282,7 +282,8 @@ fn to_append_result(
         (AppendEntriesResponse::HigherVote(vote), _) => {
             Ok(Err(StreamAppendError::HigherVote(vote)))
         }
-        // Nothing precedes the first entry, so nothing can conflict with it.
+        // An invalid response: a conflict although the request had no previous entry, or an ack outside the range that
+        // was sent.
         (AppendEntriesResponse::Conflict | AppendEntriesResponse::PartialSuccess(_), _) => {
             let text = "the reply does not match the request";
             Err(unreachable_error(std::io::Error::other(text)))

@@ -45,7 +45,8 @@ fn id(index: u64) -> LogId {
     })
 }
 
-/// An append with commit index `committed`. It carries entry `last`, or is empty and follows it.
+/// An append with commit index `committed`. With `has_entry` it carries entry `last`; otherwise it is empty, and `last`
+/// is its previous entry.
 fn request(last: u64, has_entry: bool, committed: u64) -> Request {
     let entry = Entry {
         log_id: id(last),

@@ -7,8 +7,8 @@
 //! - A spawned task is detached: glommio would cancel it together with its handle.
 //! - A panic inside a spawned task ends that task only and shows in its handle. glommio by itself
 //!   would unwind the executor's thread, and with it every shard and connection of that core.
-//! - openraft uses the core's clock ([`CoreInstant`]), so a node that was busy does not mistake its overdue timers for
-//!   silent peers. Leases use real time, and are handled in `group/`.
+//! - openraft uses a clock that stops while the event loop is stalled ([`CoreInstant`]), so a node that was busy does
+//!   not mistake its overdue timers for silent peers. Leases use real time, and are handled in `group/`.
 //! - No borrow of a channel's state is held while a waker, a destructor or a caller's code runs.
 //!
 //! The caller (`node/`) chooses the core and the task queue.

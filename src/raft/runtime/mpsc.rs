@@ -181,8 +181,8 @@ impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
         self.0.closed.set(true);
         self.0.is_receiver_waiting.set(false);
-        // Drop both now, outside the borrows: a waker keeps its task alive, and a value may hold a sender of this
-        // channel.
+        // Drop the waker and the queued values now, outside the borrows: a waker keeps its task alive, and a value may
+        // hold a sender of this channel.
         let _waker = self.0.receiver_waker.take();
         let _values = self.0.queue.take();
         self.0.wake_senders();

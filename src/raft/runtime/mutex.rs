@@ -1,4 +1,4 @@
-//! openraft's mutex, on tokio's, which needs no tokio runtime and wakes its waiters in FIFO order.
+//! openraft's mutex, implemented with tokio's mutex, which needs no tokio runtime and wakes its waiters in FIFO order.
 //!
 //! It is locked per replication request, not per command, and is rarely contended.
 

@@ -1,4 +1,4 @@
-//! Tasks in a simulation.
+//! Spawns openraft's tasks in the deterministic simulator (feature `sim`). Replaces `tasks.rs` there.
 
 use std::future::Future;
 use std::pin::Pin;

@@ -13,7 +13,7 @@ use crate::rt::timer;
 /// the group.
 const TIMER_DURATION_MIN: Duration = Duration::from_micros(50);
 
-/// Resolves once its duration has passed since it was made.
+/// A future that resolves a given duration after its creation.
 pub(in crate::raft) enum Sleep {
     Yielding { until: Instant },
     Timer(timer::Sleep),

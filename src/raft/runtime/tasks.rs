@@ -1,4 +1,4 @@
-//! Tasks on the core's executor.
+//! Spawns openraft's tasks on the current thread's executor.
 
 use std::fmt;
 use std::future::Future;
@@ -11,7 +11,7 @@ use crate::rt::executor::{self, Executor};
 
 /// openraft's runtime on the calling task's executor: glommio's, or its replacement on the epoll backend.
 ///
-/// A value is needed only to drive an executor from outside
+/// An instance of this type is needed only to drive an executor from outside
 /// ([`AsyncRuntime::block_on`](openraft::AsyncRuntime::block_on)). Code inside an executor uses only the associated
 /// functions.
 pub(in crate::raft) struct Glommio(Executor);

@@ -31,7 +31,7 @@ pub struct TestApplier {
     /// Applying this payload panics.
     pub poison_pill: RefCell<Option<Bytes>>,
     /// Allows gaps between positions, which openraft's suite produces.
-    pub holes_allowed: Cell<bool>,
+    pub allows_gaps: Cell<bool>,
     /// Whether the last entry is a non-final part of a multi-entry proposal.
     is_partial: Cell<bool>,
 }
@@ -49,7 +49,7 @@ impl TestApplier {
         self.events.borrow().clone()
     }
 
-    /// The same node after a restart.
+    /// Simulates a restart: returns a new applier that has only this one's checkpoint.
     pub fn restart(&self) -> Rc<Self> {
         let next = Self::new();
         if let Some((meta, state)) = self.checkpoint.borrow().clone() {
@@ -69,7 +69,7 @@ impl TestApplier {
         if let Some(last) = self.last_applied.get() {
             let next = position.index == last.index + 1;
             assert!(
-                next || self.holes_allowed.get(),
+                next || self.allows_gaps.get(),
                 "{position:?} applied after {last:?}"
             );
             assert!(position > last);

@@ -88,7 +88,7 @@ fn a_follower_under_back_pressure_acknowledges_and_votes() {
         let ((leader, applier), (follower, stalled)) =
             (&nodes[leader_index], &nodes[1 - leader_index]);
         stalled.is_stalled.set(true);
-        // One at a time, so that each is a separate command to the state machine.
+        // Propose the entries one at a time, so that each is a separate command to the state machine.
         for tag in 0..ENTRIES {
             leader.propose(tag, Bytes::new(), true).unwrap();
             let deadline = Instant::now() + Duration::from_secs(30);

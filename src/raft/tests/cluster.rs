@@ -10,7 +10,7 @@ use crate::raft::Role;
 use crate::raft::runtime::Glommio;
 
 #[test]
-fn elects_commits_and_fails_over() {
+fn a_group_elects_a_leader_commits_and_fails_over() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
         let old_leader = cluster.wait_for_leader(|_| true).await;
@@ -25,12 +25,12 @@ fn elects_commits_and_fails_over() {
             .group
             .read_index()
             .await
-            .expect("a quorum is there");
+            .expect("a quorum is reachable");
         let follower = cluster
             .nodes
             .iter()
             .find(|node| node.id != old_leader.id)
-            .expect("three");
+            .expect("the cluster has three nodes");
         assert_eq!(follower.group.state().role, Role::Follower);
         assert_eq!(follower.group.state().leader, Some(old_leader.id));
         let term = old_leader.group.state().term;
@@ -45,10 +45,10 @@ fn elects_commits_and_fails_over() {
         old_leader
             .group
             .propose(999, Bytes::from_static(b"lost"), true)
-            .expect("it still leads");
+            .expect("the old leader still accepts proposals");
         assert!(
             old_leader.group.read_index().await.is_err(),
-            "no quorum, no read"
+            "a read must fail without a quorum"
         );
         let new_leader = cluster.wait_for_leader(|id| id != old_leader.id).await;
         assert!(new_leader.group.state().term > term);
@@ -63,7 +63,7 @@ fn elects_commits_and_fails_over() {
         old_leader
             .group
             .propose(1000, Bytes::new(), true)
-            .expect("it can be asked");
+            .expect("a follower queues the proposal");
         let not_leader = Unavailable::NotLeader {
             leader: new_leader.id,
             address: format!("node-{}", new_leader.id),

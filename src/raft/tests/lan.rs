@@ -56,7 +56,7 @@ impl Lan {
         Rc::new(Self::default())
     }
 
-    /// The network as node `id` sees it.
+    /// The transport through which node `id` sends its requests.
     pub fn endpoint(self: &Rc<Self>, id: u64) -> Rc<LanEndpoint> {
         Rc::new(LanEndpoint {
             id,
@@ -206,7 +206,7 @@ pub async fn start_on(
 ) -> Group {
     let id = options.node_id;
     let started = Group::start_with(options, log, votes, applier, lan.endpoint(id)).await;
-    let group = started.expect("it starts");
+    let group = started.expect("the group starts");
     lan.connect(id, format!("node-{id}"), &group);
     group
 }
@@ -264,14 +264,14 @@ impl Peers for LanEndpoint {
     }
 
     fn confirm_leader(&self, to: &Peer, vote: Vote) -> RpcFuture<bool> {
-        self.call("follows", to, move |node| async move {
+        self.call("confirm-leader", to, move |node| async move {
             Ok::<_, io::Error>(node.follows(vote))
         })
     }
 
     fn would_accept_transfer(&self, to: &Peer) -> RpcFuture<bool> {
         self.call("would-lead", to, |node| async move {
-            Ok::<_, io::Error>(node.would_lead())
+            Ok::<_, io::Error>(node.would_accept_leadership())
         })
     }
 

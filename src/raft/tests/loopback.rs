@@ -88,13 +88,13 @@ impl Cluster {
         let (log, votes, applier) = (node.log.clone(), node.votes.clone(), node.applier.clone());
         let peers = Rc::new(transport.clone());
         let group = Group::start_with(options, log, votes, applier, peers).await;
-        let group = group.expect("a start");
+        let group = group.expect("the group starts");
         transport.serve(&group, Rc::new(NoCalls));
         node.running = Some((group, transport));
     }
 
     async fn stop_node(&mut self, id: u64) {
-        let (group, transport) = self.nodes[id as usize - 1].running.take().expect("it runs");
+        let (group, transport) = self.nodes[id as usize - 1].running.take().expect("the node is running");
         transport.stop().await;
         group.stop().await;
     }
@@ -103,7 +103,7 @@ impl Cluster {
         &self.nodes[id as usize - 1]
             .running
             .as_ref()
-            .expect("it runs")
+            .expect("the node is running")
             .0
     }
 
@@ -111,7 +111,7 @@ impl Cluster {
         &self.nodes[id as usize - 1]
             .running
             .as_ref()
-            .expect("it runs")
+            .expect("the node is running")
             .1
     }
 
@@ -192,7 +192,7 @@ fn payloads(count: usize, bytes: usize) -> Vec<Bytes> {
 }
 
 #[test]
-fn elects_commits_and_fails_over() {
+fn a_group_elects_a_leader_commits_and_fails_over_on_tcp() {
     run_test(async {
         let mut cluster = Cluster::start().await;
         let old_leader = cluster.wait_for_leader().await;
@@ -205,7 +205,7 @@ fn elects_commits_and_fails_over() {
             .group(old_leader)
             .read_index()
             .await
-            .expect("a quorum is there");
+            .expect("a quorum is reachable");
 
         cluster.stop_node(old_leader).await;
         let new_leader = cluster.wait_for_leader().await;
@@ -235,7 +235,7 @@ fn leadership_is_transferred_over_the_wire() {
         cluster.propose(old_leader, payloads(5, 10)).await;
         let new_leader = 1 + old_leader % 3;
         let trigger = cluster.group(old_leader).raft.trigger();
-        trigger.transfer_leader(new_leader).await.expect("it leads");
+        trigger.transfer_leader(new_leader).await.expect("the node is the leader");
         wait_until(|| cluster.accepts_writes(new_leader).then_some(())).await;
         cluster.propose(new_leader, payloads(5, 10)).await;
         cluster.wait_converged(10).await;
@@ -266,7 +266,7 @@ fn heartbeats_bypass_an_entry_backlog_and_stalled_disks() {
                 "{rounds} rounds"
             );
             for id in 1..=3 {
-                assert_eq!(cluster.group(id).state().term, term, "an election");
+                assert_eq!(cluster.group(id).state().term, term, "no election may happen");
             }
             assert!(cluster.group(leader).is_leader());
             // ReadIndex rounds use heartbeats, which do not wait for any disk.
@@ -367,7 +367,7 @@ fn a_checkpoint_transfer_resumes_after_a_broken_connection() {
         let leader = cluster.wait_for_leader().await;
         let lagging = 1 + leader % 3;
         cluster.stop_node(lagging).await;
-        // 12 MB in chunks of 100 kB: three times the window.
+        // 12 MB in chunks of 100 kB: three times the sender's window of unacknowledged bytes.
         cluster.propose(leader, payloads(120, 100_000)).await;
         let checkpoint = cluster.group(leader).checkpoint().await;
         let index = checkpoint.expect("a checkpoint").position.index;
@@ -389,7 +389,7 @@ fn a_checkpoint_transfer_resumes_after_a_broken_connection() {
         let (sent, received) = (cluster.counters(leader), cluster.counters(lagging));
         assert_eq!(
             received.checkpoint_bytes_received, 12_000_000,
-            "each chunk once"
+            "each chunk is stored only once"
         );
         assert!(sent.checkpoint_chunks_resumed >= 30, "{sent:?}");
         assert!(sent.checkpoint_bytes_sent < 20_000_000, "{sent:?}");

@@ -1,4 +1,4 @@
-//! The requirements of openraft's `RaftStateMachine` for proposals that take several entries.
+//! Tests the requirements of openraft's `RaftStateMachine` for proposals that take several entries.
 
 use std::rc::Rc;
 

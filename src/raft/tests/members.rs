@@ -1,4 +1,4 @@
-//! Changes of membership and of leadership.
+//! Tests membership changes and leadership transfers.
 
 use std::pin::pin;
 use std::time::{Duration, Instant};
@@ -36,7 +36,7 @@ fn one_node_grows_to_three_and_shrinks_to_one() {
             assert_eq!(member_ids(first).len() as u64, id);
             assert!(!voters(first).contains(&id));
             first.group.promote(id).await.expect("promoted");
-            first.group.promote(id).await.expect("once is enough");
+            first.group.promote(id).await.expect("promoting a voter succeeds");
         }
         assert_eq!(voters(first), [1, 2, 3]);
         propose(first, 20..30).await;
@@ -102,7 +102,7 @@ fn initialize_on_one_node_bootstraps_the_others() {
         let without_self = cluster.node(1).group.initialize(&initial[1..]).await;
         assert!(matches!(without_self, Err(ChangeError::Invalid(_))));
         let initialized = cluster.node(2).group.initialize(&initial).await;
-        initialized.expect("it is new");
+        initialized.expect("the node is not initialized yet");
         propose(cluster.wait_for_leader(|_| true).await, 0..5).await;
         cluster.wait_converged(&payloads(0..5)).await;
         let again = cluster.node(1).group.initialize(&initial).await;
@@ -139,7 +139,7 @@ fn invalid_membership_changes_are_rejected_without_effect() {
         group
             .add_learner(member(other.id))
             .await
-            .expect("it is a member");
+            .expect("adding an existing member succeeds");
         assert_eq!(group.state().last_index, before);
 
         let not_leader = Unavailable::NotLeader {
@@ -164,7 +164,7 @@ fn a_concurrent_membership_change_fails_as_busy() {
             leader.group.transfer(None),
         );
         let (first, second) = both.await;
-        first.expect("the first goes through");
+        first.expect("the first change succeeds");
         assert!(matches!(
             second,
             Err(ChangeError::Unavailable(Unavailable::Busy(_)))
@@ -195,7 +195,7 @@ fn a_learner_is_promoted_only_once_it_has_caught_up() {
         assert_eq!(voters(leader), [1, 2, 3]);
 
         cluster.lan.heal(4);
-        leader.group.promote(4).await.expect("it catches up now");
+        leader.group.promote(4).await.expect("the learner catches up after healing");
         assert_eq!(voters(leader), [1, 2, 3, 4]);
         let state = leader.group.state();
         let fourth = &state.members[3];
@@ -259,7 +259,7 @@ fn a_node_removed_while_isolated_does_not_disrupt_the_group() {
         assert_eq!(leader.group.state().term, term);
 
         // The removed node does not win the election during a leadership transfer either.
-        leader.group.transfer(None).await.expect("handed over");
+        leader.group.transfer(None).await.expect("the transfer succeeds");
         let next = cluster
             .wait_for_leader(|id| id != leader.id && id != removed.id)
             .await;
@@ -291,7 +291,7 @@ fn leadership_goes_to_the_most_caught_up_voter_and_loses_nothing() {
             near.group.wait_leadership_change(known),
         )
         .await;
-        assert_eq!(new.expect("handed over"), member(near.id));
+        assert_eq!(new.expect("the transfer succeeds"), member(near.id));
         assert!(seen.expect("the group runs").term > known.term);
         assert_eq!(near.group.leader(), Some(member(near.id)));
         propose(near, 50..60).await;
@@ -317,7 +317,7 @@ fn leadership_goes_to_the_most_caught_up_voter_and_loses_nothing() {
             near.group.transfer(Some(old.id)).await
         };
         let (_, new) = join(pushing, transferring).await;
-        assert_eq!(new.expect("handed over").id, old.id);
+        assert_eq!(new.expect("the transfer succeeds").id, old.id);
         assert!(refused < 300);
         let finished = || {
             (100..400)
@@ -351,7 +351,7 @@ fn a_transfer_waits_until_a_successor_may_vote() {
                 .for_each(|other| other.group.set_may_vote(true));
         };
         let (new, ()) = join(old.group.transfer(None), allow_votes).await;
-        assert_ne!(new.expect("handed over").id, old.id);
+        assert_ne!(new.expect("the transfer succeeds").id, old.id);
         cluster.stop().await;
     });
 }
@@ -396,7 +396,7 @@ fn a_member_that_moved_is_reached_at_its_new_address() {
             .group
             .update_member(member.clone())
             .await
-            .expect("noted");
+            .expect("the address is updated");
         propose(leader, 5..10).await;
         cluster.wait_converged(&payloads(0..10)).await;
         wait_until(|| {
@@ -510,9 +510,9 @@ fn replace_member_is_atomic_and_rejected_for_a_member_being_split_off() {
         group
             .replace_member(4, replacement(5, 4))
             .await
-            .expect("superseded");
+            .expect("the member is replaced");
         wait_until(|| (member_ids(leader) == [1, 2, 3, 5]).then_some(())).await;
-        assert_eq!(group.last_index(), before + 1, "in one entry");
+        assert_eq!(group.last_index(), before + 1, "the replacement takes one entry");
 
         group.split(&[5], 8192, None).await.expect("split");
         let leaving = ChangeError::Invalid("node 5 is leaving for group 8192".into());

@@ -1,8 +1,8 @@
 //! Seeded fault injection on a group, with writes on all nodes: partitions, packet loss, restarts, lost log tails, and
 //! changes of membership and leadership.
 //!
-//! Time is real, so a seed reproduces the plan but not the exact run. To run more seeds:
-//! `NEMESIS_SEEDS=100..200 cargo test --lib nemesis`
+//! The test runs in real time, so a seed reproduces the sequence of faults but not their exact timing. To run more
+//! seeds: `NEMESIS_SEEDS=100..200 cargo test --lib nemesis`
 
 use std::cell::Cell;
 use std::collections::HashMap;
@@ -19,7 +19,7 @@ use super::{Event, TestApplier};
 use crate::base::error::Unavailable;
 use crate::raft::runtime::Glommio;
 
-/// The remaining nodes start outside the group, and are added during the run.
+/// The number of nodes that start as voters. The others start outside the group, and are added during the run.
 const INITIAL_VOTERS: u64 = 3;
 const NODES: u64 = 5;
 const STEPS: u64 = 60;
@@ -218,7 +218,7 @@ impl Nemesis {
         outcomes
     }
 
-    /// Heals everything, and returns what the leader's state is once all members have it.
+    /// Heals the network, waits until all members have the leader's state, and returns that state.
     async fn converge(&mut self) -> Vec<Bytes> {
         self.cluster.lan.heal_all();
         let deadline = Instant::now() + Duration::from_secs(20);
@@ -242,7 +242,7 @@ impl Nemesis {
             if leader.final_event(tag).is_none() {
                 self.rejected_tags.push(tag);
             }
-            assert!(Instant::now() < deadline, "nothing is taken: {outcome:?}");
+            assert!(Instant::now() < deadline, "no proposal commits: {outcome:?}");
             Glommio::sleep(Duration::from_millis(5)).await;
         };
         let leader = self.cluster.wait_for_leader(|_| true).await;
@@ -280,7 +280,7 @@ impl Nemesis {
             let outcome = outcomes.get(&tag);
             assert!(
                 expected.contains(&times),
-                "seed {seed}: {tag} {times} times: {outcome:?}"
+                "seed {seed}: proposal {tag} was applied {times} times: {outcome:?}"
             );
         }
         assert!(acknowledged > 0, "seed {seed}: nothing was acknowledged");

@@ -76,7 +76,7 @@ pub fn without_timeouts(options: GroupOptions) -> GroupOptions {
 }
 
 impl Cluster {
-    /// Three voters.
+    /// Starts a cluster of three voters.
     pub async fn start() -> Self {
         Self::with_voters(3).await
     }
@@ -99,7 +99,7 @@ impl Cluster {
             cluster.add(without_timeouts(options(id, 3))).await;
         }
         let trigger = cluster.node(1).group.raft.trigger();
-        trigger.elect(false).await.expect("it runs");
+        trigger.elect(false).await.expect("the node is running");
         cluster
     }
 
@@ -197,7 +197,7 @@ async fn start_member(
     let id = options.node_id;
     let (log, votes, applier) = (log.clone(), votes.clone(), applier.clone());
     let group = Group::start_with(options, log, votes, applier, lan.endpoint(id)).await;
-    let group = group.expect("a start");
+    let group = group.expect("the group starts");
     lan.connect(id, member(id).address, &group);
     group
 }
@@ -219,7 +219,8 @@ pub fn payloads(numbers: Range<u64>) -> Vec<Bytes> {
         .collect()
 }
 
-/// Proposes on a leader and waits for the apply. First waits for a quorum, which a new leader needs.
+/// Proposes one payload per number on a leader, and waits until the last is applied there. First waits for a quorum,
+/// which a new leader needs.
 pub async fn propose(node: &Node, numbers: Range<u64>) {
     wait_until(|| node.group.has_quorum().then_some(())).await;
     let last = numbers.end - 1;

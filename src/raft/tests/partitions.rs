@@ -28,7 +28,7 @@ fn a_proposal_of_a_deposed_leader_is_uncertain_until_it_is_discarded() {
         // The proposal is accepted during the lease. Only the old leader has the entry, so its outcome is undecided.
         old.group
             .propose(900, Bytes::from_static(b"lost"), true)
-            .expect("it still leads");
+            .expect("the old leader still accepts proposals");
         let new = cluster.wait_for_leader(|id| id != old.id).await;
         propose(new, 10..20).await;
         assert_eq!(old.final_event(900), None);
@@ -63,14 +63,14 @@ fn a_deposed_leaders_proposal_is_applied_if_the_next_leader_commits_it() {
         let length = old.log.records().len();
         old.group
             .propose(900, payloads(10..11).remove(0), true)
-            .expect("it still leads");
+            .expect("the old leader still accepts proposals");
         let replicated = || others.iter().any(|node| node.log.records().len() > length);
         wait_until(|| replicated().then_some(())).await;
         cluster.lan.isolate(old.id);
         assert_eq!(old.final_event(900), None);
         let new = cluster.wait_for_leader(|id| id != old.id).await;
         propose(new, 11..20).await;
-        assert_eq!(old.final_event(900), None, "it may have happened or not");
+        assert_eq!(old.final_event(900), None, "the outcome is still unknown");
 
         cluster.lan.heal(old.id);
         cluster.wait_converged(&payloads(0..20)).await;
@@ -109,7 +109,7 @@ fn an_isolated_leader_detects_quorum_loss_and_rejects_reads() {
         wait_until(|| new.group.has_quorum().then_some(())).await;
         let states = old.group.state().members;
         let reachable = states.iter().filter(|state| state.is_reachable);
-        assert_eq!(reachable.count(), 1, "itself");
+        assert_eq!(reachable.count(), 1, "only the old leader itself is reachable");
 
         cluster.lan.heal(old.id);
         wait_until(|| has_leader_contact(&old.group)).await;
@@ -182,14 +182,14 @@ fn a_follower_sees_acknowledged_writes_after_the_read_index() {
             leader
                 .propose_and_wait(tag)
                 .await
-                .expect("a quorum is there");
-            let index = leader.group.read_index().await.expect("it leads");
+                .expect("a quorum is reachable");
+            let index = leader.group.read_index().await.expect("the node is the leader");
             let deadline = Instant::now() + Duration::from_secs(5);
             let waited = follower.group.wait_applied(index, deadline).await;
-            waited.expect("it catches up");
+            waited.expect("the follower catches up");
             assert_eq!(follower.applier.state(), payloads(0..tag + 1));
         }
-        let last = leader.group.applied_index().expect("entries");
+        let last = leader.group.applied_index().expect("the log has entries");
         let soon = Instant::now() + Duration::from_millis(20);
         let never = follower.group.wait_applied(last + 100, soon).await;
         assert!(matches!(never, Err(Unavailable::Busy(_))), "{never:?}");
@@ -272,7 +272,7 @@ fn a_lossy_and_slow_network_loses_no_acknowledged_write() {
             let states: Vec<_> = states.collect();
             (states[0] == states[1] && states[1] == states[2]).then(|| states[0].clone())
         };
-        let last = acknowledged.last().expect("some").1.clone();
+        let last = acknowledged.last().expect("a write was acknowledged").1.clone();
         let state = wait_until(|| ends().filter(|state| state.contains(&last))).await;
         for (_, payload) in &acknowledged {
             assert!(state.contains(payload), "{payload:?}");

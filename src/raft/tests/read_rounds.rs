@@ -42,10 +42,10 @@ impl Scenario {
                 .last()
                 .map(|record| record.position.index)
         };
-        let stalled_index = last(leader).expect("entries") + 1;
+        let stalled_index = last(leader).expect("the log has entries") + 1;
         let payload = payloads(5..6).remove(0);
         let proposed = leader.group.propose(5, payload, true);
-        proposed.expect("it leads");
+        proposed.expect("the node is the leader");
         let known = || {
             let progress = leader.group.progress().unwrap_or_default();
             let has = |member: &MemberProgress| {
@@ -128,7 +128,7 @@ fn a_read_waits_for_an_ack_from_its_own_round() {
         let started = Instant::now();
         let read = scenario.start_read().await;
         scenario.commit_then_release_ack().await;
-        let index = read.await.expect("one of the others answers");
+        let index = read.await.expect("a follower confirms the leader");
         assert!(index >= scenario.stalled_index - 1, "{index}");
         assert!(started.elapsed() >= delay, "{:?}", started.elapsed());
         cluster.lan.heal_all();
@@ -146,14 +146,14 @@ fn a_read_queries_only_as_many_voters_as_needed() {
         let leader = cluster.wait_for_leader(|_| true).await;
         propose(leader, 0..3).await;
         cluster.wait_converged(&payloads(0..3)).await;
-        let queries = || cluster.lan.request_count("follows");
+        let queries = || cluster.lan.request_count("confirm-leader");
         let applied = leader.group.applied_index();
         for count in 1..=5 {
             assert_eq!(leader.group.read_index().await.ok(), applied);
             assert_eq!(queries(), count);
         }
         let follower = cluster.others(leader.id)[0];
-        let vote = follower.group.current_vote().expect("it has voted");
+        let vote = follower.group.current_vote().expect("the follower has a vote");
         let index = leader.group.read_index_for(Some((follower.id, vote)));
         assert_eq!((index.await.ok(), queries()), (applied, 5));
 
@@ -190,12 +190,12 @@ fn a_voter_follows_one_leader_at_a_time() {
             let followers = others.iter().filter(|node| node.group.follows(vote));
             followers.count()
         };
-        let old_vote = old.group.current_vote().expect("it leads");
+        let old_vote = old.group.current_vote().expect("the node is the leader");
         assert_eq!(followers(old_vote), 2);
         cluster.lan.isolate(old.id);
         let new = cluster.wait_for_leader(|id| id != old.id).await;
         propose(new, 3..4).await;
-        let new_vote = new.group.current_vote().expect("it leads");
+        let new_vote = new.group.current_vote().expect("the node is the leader");
         assert_eq!((followers(old_vote), followers(new_vote)), (0, 2));
         cluster.lan.heal_all();
         // The old leader may lack writes that the new one has acknowledged.

@@ -1,4 +1,4 @@
-//! Log retention after a checkpoint, and that background tasks do not keep a stopped group alive.
+//! Tests log retention after a checkpoint, and that background tasks do not keep a stopped group alive.
 
 use std::rc::Rc;
 
@@ -46,7 +46,7 @@ async fn stop_and_check_freed(lan: Rc<Lan>, nodes: Vec<Node>) {
     });
     let is_free = |applier: &Rc<TestApplier>| Rc::strong_count(applier) == 1;
     wait_until(|| appliers.iter().all(is_free).then_some(())).await;
-    ended.await.expect("an end");
+    ended.await.expect("the stopping task does not panic");
 }
 
 fn new_storage() -> (Rc<MemoryLog>, Rc<MemoryVotes>) {
@@ -75,7 +75,7 @@ fn a_stopped_group_is_freed_while_it_retains_log_for_a_follower() {
         let leader = start(&lan, (1, 1), (&first.0, &first.1)).await;
         let follower = start(&lan, (2, 0), (&second.0, &second.1)).await;
         let added = leader.group.add_learner(member(2)).await;
-        added.expect("it can be reached");
+        added.expect("the learner is added");
         propose(&leader, 0..10).await;
         wait_until(|| (follower.applier.state().len() == 10).then_some(())).await;
         follower.log.stall();
@@ -96,12 +96,12 @@ fn a_stopped_group_is_freed_while_it_abstains_after_a_restart() {
         let (log, votes) = new_storage();
         let node = start(&lan, (1, 2), (&log, &votes)).await;
         let campaigned = node.group.raft.trigger().elect(false).await;
-        campaigned.expect("it runs");
+        campaigned.expect("the node is running");
         wait_until(|| (node.group.state().term > 0).then_some(())).await;
         stop_and_check_freed(lan, vec![node]).await;
         let lan = Lan::new();
         let node = start(&lan, (1, 2), (&log, &votes)).await;
-        assert!(!node.group.is_voting(), "it has voted");
+        assert!(!node.group.is_voting(), "a node that has voted abstains after a restart");
         stop_and_check_freed(lan, vec![node]).await;
     });
 }

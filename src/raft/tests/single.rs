@@ -1,4 +1,4 @@
-//! A group of one voter.
+//! Tests a group of one voter.
 
 use std::rc::Rc;
 
@@ -37,7 +37,7 @@ impl Node {
     }
 
     async fn start(&self, applier: &Rc<TestApplier>) -> Group {
-        let group = self.try_start(applier).await.expect("a start");
+        let group = self.try_start(applier).await.expect("the group starts");
         group.wait_leader_and_recovered().await.expect("a leader");
         group
     }
@@ -76,7 +76,7 @@ fn applied_tags(applier: &TestApplier) -> Vec<(Option<u64>, Bytes)> {
 }
 
 #[test]
-fn starts_leads_and_applies_in_order() {
+fn a_single_voter_leads_and_applies_proposals_in_order() {
     Glommio::run(async {
         let node = Node::new();
         let applier = TestApplier::new();
@@ -221,9 +221,9 @@ fn a_log_write_failure_fails_proposals_and_reads_without_panic() {
         propose(&group, 0..3).await;
 
         node.log.stall();
-        group.propose(3, payload(3), true).expect("room");
+        group.propose(3, payload(3), true).expect("room in the queue");
         Glommio::sleep(std::time::Duration::from_millis(5)).await;
-        group.propose(4, payload(4), true).expect("room");
+        group.propose(4, payload(4), true).expect("room in the queue");
         node.log.poison("disk on fire");
         node.log.resume();
         drain(&group).await;

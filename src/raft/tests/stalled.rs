@@ -1,4 +1,4 @@
-//! A member's responses while its appends wait for the disk. The test acts as its leader.
+//! Tests a member's responses while its appends wait for the disk. The test acts as its leader.
 
 use std::pin::pin;
 use std::rc::Rc;

@@ -149,14 +149,14 @@ fn the_longest_log_wins_after_all_nodes_lose_power() {
         Glommio::sleep(LEASE * 4).await;
         assert!(cluster.nodes.iter().all(|node| !node.group.is_leader()));
         let ends = cluster.nodes.iter().map(|node| node.group.log_end());
-        let end = ends.max().expect("three");
+        let end = ends.max().expect("the cluster has three nodes");
         assert_eq!(end.map(|end| end.index), Some(20));
         for node in &cluster.nodes {
             node.group.set_vote_floor(end);
         }
         let new = cluster.wait_for_leader(|_| true).await;
         assert_eq!(new.id, 2);
-        // The first entries are the membership and a leader's blank.
+        // Fewer than 20 payloads survive: the log starts with the membership entry and a leader's blank entry.
         wait_until(|| {
             cluster
                 .nodes

@@ -20,7 +20,7 @@ fn two_data_nodes_and_witness() -> Vec<Member> {
     (1..=3).map(witness).collect()
 }
 
-/// The leader, and the other member with data.
+/// Waits for a leader, and returns it with the other data node.
 async fn data_nodes(cluster: &Cluster) -> (&Node, &Node) {
     let leader = cluster.wait_for_leader(|_| true).await;
     (leader, cluster.node(WITNESS - leader.id))
@@ -110,7 +110,7 @@ fn a_transfer_ends_when_the_leader_is_re_elected() {
                 }
             }
         };
-        // The successor's vote request is its last message.
+        // Simulate a successor that sends its vote request and then becomes unreachable.
         let campaign = async {
             wait_until(|| has_started().then_some(())).await;
             let request = VoteRequest {
@@ -187,8 +187,8 @@ fn witnesses_cannot_lead_or_outnumber_data_voters() {
             matches!(refused, Err(ChangeError::Invalid(_))),
             "{refused:?}"
         );
-        group.remove(4).await.expect("it goes");
-        let next = group.transfer(None).await.expect("the other one leads");
+        group.remove(4).await.expect("the second witness is removed");
+        let next = group.transfer(None).await.expect("the other data node takes over");
         assert_eq!(next.id, other);
         cluster.stop().await;
     });

@@ -30,8 +30,9 @@ pub(super) fn checkpoint_digest(store: &Store, shards: usize) -> Digest {
     sum
 }
 
-/// A delivery that starts a capture. It shares the id of `before`, so that the ids stay in order.
-pub(super) fn capture_delivery(writer: &Writer, before: &Delivery) -> Arc<Delivery> {
+/// A delivery that starts a snapshot for `writer`'s checkpoint. It shares the id of `before`, so that the ids stay in
+/// order.
+pub(super) fn snapshot_delivery(writer: &Writer, before: &Delivery) -> Arc<Delivery> {
     Arc::new(Delivery {
         id: before.id,
         index: before.index,
@@ -57,7 +58,7 @@ fn run_seed(seed: u64, shards: usize) {
     generator.generate(12);
     let (mut scenario, reference, digest) = generator.finish();
     let writer = store.start(CheckpointOrigin::default()).unwrap();
-    let capture = capture_delivery(&writer, &scenario.deliveries[7]);
+    let capture = snapshot_delivery(&writer, &scenario.deliveries[7]);
     scenario.deliveries.insert(8, capture);
 
     run_and_compare(seed, shards, &scenario, &reference, digest);
@@ -66,12 +67,12 @@ fn run_seed(seed: u64, shards: usize) {
 }
 
 #[test]
-fn checkpoint_includes_keys_lent_during_capture() {
+fn checkpoint_includes_keys_lent_while_it_is_written() {
     run_seeds(0..10, [1, 2, 4], run_seed);
 }
 
 /// Writes a series of incremental checkpoints.
-fn run_layers(seed: u64, shards: usize) {
+fn run_incremental_checkpoints(seed: u64, shards: usize) {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
     if !seed.is_multiple_of(4) {
@@ -95,7 +96,7 @@ fn run_layers(seed: u64, shards: usize) {
             ..CheckpointOrigin::default()
         };
         let writer = store.start(origin).unwrap();
-        let capture = capture_delivery(&writer, scenario.deliveries.last().unwrap());
+        let capture = snapshot_delivery(&writer, scenario.deliveries.last().unwrap());
         scenario.deliveries.push(capture);
         node.run(&scenario);
         // After an abandoned checkpoint, the next one must cover its changes too.
@@ -114,5 +115,5 @@ fn run_layers(seed: u64, shards: usize) {
 
 #[test]
 fn incremental_checkpoints_match_the_reference() {
-    run_seeds(0..12, [1, 2, 4], run_layers);
+    run_seeds(0..12, [1, 2, 4], run_incremental_checkpoints);
 }

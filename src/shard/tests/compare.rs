@@ -39,7 +39,7 @@ pub(super) fn check_key_listings(scenario: &Scenario, replies: &Replies) {
             Check::AllKeys => {
                 let all = sorted_elements(bytes);
                 scanned.sort_unstable();
-                assert_eq!(scanned, all, "the cursors' keys");
+                assert_eq!(scanned, all, "SCAN and KEYS return different keys");
                 for key in random_keys.drain(..) {
                     let none = key.starts_with(b"$-1") || key.starts_with(b"_");
                     assert!(all.contains(&key) || (none && all.is_empty()));

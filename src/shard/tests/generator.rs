@@ -18,10 +18,10 @@ use crate::net::resp::{Args, Protocol};
 use crate::shard::{BatchOrigin, Caller, DeliveredBatch, Delivery, Shard};
 
 use super::{
-    Check, GROUP_DB, GROUP_KEY_COUNT, NOW_MS, Replies, SEQUENCE_DB, Scenario, TestHost, group_key,
+    Check, ATOMIC_KEYS_DB, ATOMIC_KEY_COUNT, NOW_MS, Replies, SEQUENCE_DB, Scenario, TestHost, atomic_key,
 };
 
-/// Extra command templates: those that need loans, use randomness, or find their keys at run time.
+/// Extra command templates: those that move keys between shards, use randomness, or find their keys at run time.
 const EXTRA_COMMANDS: &[&str] = &[
     "SPOP k [n]",
     "SRANDMEMBER k n",
@@ -63,12 +63,13 @@ pub(super) struct Generator {
     replies: Replies,
     index: u64,
     command_count: u64,
-    /// The log is as a single-shard node writes it, without slots.
+    /// Writes are logged without their slot, as a single-shard node logs them.
     omits_slots: bool,
-    /// FLUSHALL and similar commands may occur, in which case no sequence keys are written.
+    /// FLUSHALL and similar commands may occur, in which case no keys are written to `SEQUENCE_DB`.
     may_flush: bool,
-    /// The latest state of the key group. Even: the keys have this value. Odd: they are deleted.
-    epoch: u64,
+    /// The latest state of the keys in `ATOMIC_KEYS_DB`. It only increases. If it is even, all the keys have this
+    /// value; if it is odd, they are deleted.
+    atomic_keys_state: u64,
     watched: Vec<(u64, WatchedKey)>,
     parts: Vec<DeliveredBatch>,
     pub(super) payload: Vec<u8>,
@@ -92,7 +93,7 @@ impl Generator {
             replies: Replies::default(),
             index: 0,
             command_count: 0,
-            epoch: 1,
+            atomic_keys_state: 1,
             watched: Vec::new(),
             parts: Vec::new(),
             payload: Vec::new(),
@@ -113,7 +114,7 @@ impl Generator {
                 for _ in 0..1 + self.rng.below(6) {
                     self.random_step();
                 }
-                self.end_part(start..self.payload.len());
+                self.end_batch(start..self.payload.len());
             }
             self.end_delivery();
         }
@@ -146,7 +147,7 @@ impl Generator {
         }
     }
 
-    pub(super) fn end_part(&mut self, commands: Range<usize>) {
+    pub(super) fn end_batch(&mut self, commands: Range<usize>) {
         let mut local = std::mem::take(&mut self.local);
         local.core = self.parts.len();
         // A batch that another node proposed gets no replies here.
@@ -199,15 +200,15 @@ impl Generator {
     /// Adds one command, or a few related ones.
     fn random_step(&mut self) {
         match self.rng.below(20) {
-            0..=2 => self.write_group(),
+            0..=2 => self.write_atomic_keys(),
             3 if !self.may_flush => self.sequence_step(),
             3 => self.flush(),
             4 => self.list_keys(),
             5 => self.watch(),
             6..=8 => self.transaction(),
             9 => {
-                let keys: Vec<String> = (0..GROUP_KEY_COUNT).map(group_key).collect();
-                self.push(GROUP_DB, &words(&format!("MGET {}", keys.join(" "))));
+                let keys: Vec<String> = (0..ATOMIC_KEY_COUNT).map(atomic_key).collect();
+                self.push(ATOMIC_KEYS_DB, &words(&format!("MGET {}", keys.join(" "))));
             }
             _ => {
                 let db = self.rng.below(2) as u8;
@@ -229,17 +230,17 @@ impl Generator {
         }
     }
 
-    fn write_group(&mut self) {
-        if self.rng.below(2) == 0 && self.epoch.is_multiple_of(2) {
-            self.epoch += 1;
-            self.push(GROUP_DB, &words("FLUSHDB"));
+    fn write_atomic_keys(&mut self) {
+        if self.rng.below(2) == 0 && self.atomic_keys_state.is_multiple_of(2) {
+            self.atomic_keys_state += 1;
+            self.push(ATOMIC_KEYS_DB, &words("FLUSHDB"));
             return;
         }
-        self.epoch += 2 - self.epoch % 2;
-        let pairs: Vec<String> = (0..GROUP_KEY_COUNT)
-            .map(|n| format!("{} {}", group_key(n), self.epoch))
+        self.atomic_keys_state += 2 - self.atomic_keys_state % 2;
+        let pairs: Vec<String> = (0..ATOMIC_KEY_COUNT)
+            .map(|n| format!("{} {}", atomic_key(n), self.atomic_keys_state))
             .collect();
-        self.push(GROUP_DB, &words(&format!("MSET {}", pairs.join(" "))));
+        self.push(ATOMIC_KEYS_DB, &words(&format!("MSET {}", pairs.join(" "))));
     }
 
     fn flush(&mut self) {
@@ -247,7 +248,7 @@ impl Generator {
             self.push(0, &words("FLUSHDB"));
             return;
         }
-        self.epoch |= 1;
+        self.atomic_keys_state |= 1;
         self.push(0, &words("FLUSHALL"));
     }
 
@@ -405,7 +406,7 @@ fn check_of(spec: &Spec) -> Check {
     }
 }
 
-/// The slot that a multi-shard node logs with a command, as `node::dispatch` does.
+/// The slot that a multi-shard node logs with a command, computed as the `node` module does.
 pub(super) fn slot_in_log(spec: &Spec, args: Args<'_>) -> u16 {
     if matches!(spec.route, Route::ReadAll(_) | Route::WriteAll(_)) {
         return mutation::NO_SINGLE_SLOT;

@@ -1,9 +1,9 @@
 //! Checks that several shards, randomly interleaved, give the same results as a single shard.
 //!
 //! A seed generates a log: deliveries of random commands, transactions and reads. One shard runs it as the reference.
-//! Then several shards get the same deliveries, each at its own pace, while readers send direct reads. Messages between
-//! shards arrive in random order, but FIFO for each pair. Replies and digests must match, all work must finish, and the
-//! direct reads must be linearizable.
+//! Then several shards get the same deliveries, each at its own pace, while readers send direct reads, which bypass the
+//! log. Messages between shards arrive in random order, but FIFO for each pair. Replies and digests must match, all
+//! work must finish, and the direct reads must be linearizable.
 
 mod capture;
 mod compare;
@@ -33,9 +33,9 @@ const NOW_MS: u64 = 1_700_000_000_000;
 /// Request numbers from here on are direct reads; lower ones are commands in the log.
 const FIRST_DIRECT_READ: u64 = 1 << 40;
 
-/// Size of the *group*: keys on many shards that are always written together, in their own database.
-const GROUP_KEY_COUNT: usize = 8;
-const GROUP_DB: u8 = 5;
+/// The number of *atomic keys*: keys on many shards that are always written together, in their own database.
+const ATOMIC_KEY_COUNT: usize = 8;
+const ATOMIC_KEYS_DB: u8 = 5;
 
 /// Database of the *sequence*: keys that are created in order, one per command.
 const SEQUENCE_DB: u8 = 6;
@@ -68,7 +68,7 @@ struct Scenario {
     sequence: Vec<u64>,
 }
 
-/// Replies by command number, with their arrival time; and digests.
+/// The replies by command number, each with its arrival time, and the digests that the shards reported.
 #[derive(Default)]
 struct Replies(
     HashMap<u64, (usize, Vec<u8>)>,
@@ -76,7 +76,7 @@ struct Replies(
     BTreeMap<u64, Digest>,
 );
 
-/// Where one shard's replies and messages go.
+/// A shard's host in the test, which records its replies and queues its messages.
 struct TestHost<'d> {
     shard: usize,
     time: usize,
@@ -134,7 +134,7 @@ impl Host for TestHost<'_> {
     }
 }
 
-fn group_key(n: usize) -> String {
+fn atomic_key(n: usize) -> String {
     format!("g{n}")
 }
 
@@ -163,7 +163,7 @@ fn run_and_compare(
         );
     }
     node.check_sequence(scenario);
-    assert_eq!(node.digest(), digest, "same log, same digest");
+    assert_eq!(node.digest(), digest, "the digest differs from the reference");
     node
 }
 
@@ -199,12 +199,12 @@ fn interleaved_shards_match_a_single_shard_at_length() {
 }
 
 #[test]
-#[should_panic(expected = "of the group")]
-fn without_fences_a_reader_sees_half_a_command() {
+#[should_panic(expected = "went back in time")]
+fn without_fences_a_direct_read_sees_a_partly_applied_command() {
     for seed in 0..200 {
         let (scenario, ..) = Generator::new(seed, 4).into_random_scenario();
         let mut node = Node::new(seed, 4);
-        node.drop_fences();
+        node.disable_fences();
         node.run(&scenario);
     }
 }
@@ -220,7 +220,7 @@ fn sort_resolves_pattern_keys_on_every_shard() {
     ] {
         generator.push(0, &words(line));
     }
-    generator.end_part(0..generator.payload.len());
+    generator.end_batch(0..generator.payload.len());
     generator.end_delivery();
     let (scenario, reference, digest) = generator.finish();
     let node = run_and_compare(1, 4, &scenario, &reference, digest);

@@ -13,20 +13,20 @@ use crate::shard::{
 };
 
 use super::{
-    Check, FIRST_DIRECT_READ, GROUP_DB, GROUP_KEY_COUNT, NOW_MS, Replies, SEQUENCE_DB, Scenario,
-    TestHost, group_key,
+    Check, FIRST_DIRECT_READ, ATOMIC_KEYS_DB, ATOMIC_KEY_COUNT, NOW_MS, Replies, SEQUENCE_DB, Scenario,
+    TestHost, atomic_key,
 };
 
-/// A client that reads the group's keys, one at a time.
+/// A client that reads, one at a time, the keys in `ATOMIC_KEYS_DB`, which are always written together.
 #[derive(Default)]
 struct Reader {
-    /// The number and key of the read in flight.
+    /// The request number and the key's index of the read in flight.
     in_flight: Option<(u64, usize)>,
-    /// No older state of the group may be seen from here on.
-    epoch: u64,
+    /// The newest state of those keys that this reader has seen. Later reads must not return an older one.
+    atomic_keys_state: u64,
 }
 
-/// A direct EXISTS of a sequence key: its request number, the key's index, and when it was sent.
+/// A direct `EXISTS` of a key in `SEQUENCE_DB`: its request number, the key's index, and when it was sent.
 struct Probe {
     number: u64,
     index: usize,
@@ -38,7 +38,7 @@ pub(super) struct Node {
     pub(super) shards: Vec<Shard>,
     channels: Vec<Vec<VecDeque<ShardMessage>>>,
     pub(super) replies: Replies,
-    /// Next delivery of each shard.
+    /// For each shard, the index of its next delivery in the scenario.
     next_delivery: Vec<usize>,
     router: Router,
     /// For each published delivery, the shards that need it.
@@ -127,7 +127,8 @@ impl Node {
                         if let CaptureStep::End(result) = shard.capture_step(300) {
                             result.unwrap();
                         }
-                        // Unwritten pre-images may have blocked deliveries.
+                        // Deliveries may have been waiting for the snapshot to write out the old values of changed
+                        // keys.
                         shard.run(host);
                     });
                 }
@@ -197,15 +198,16 @@ impl Node {
         }
     }
 
-    /// Leaves the shards with fences that no router moves: a planted bug.
-    pub(super) fn drop_fences(&mut self) {
+    /// Fault injection: gives each shard read fences that the router never advances, so direct reads do not wait for
+    /// multi-shard commands.
+    pub(super) fn disable_fences(&mut self) {
         let shards = self.shards.len();
         self.shards
             .iter_mut()
             .for_each(|shard| shard.set_fences(Fences::new(shards)));
     }
 
-    /// Gives a shard a delivery, and runs one replacement step.
+    /// Passes a delivery to a shard, and runs one step of snapshot installation.
     pub(super) fn deliver(&mut self, shard: usize, delivery: Arc<Delivery>) {
         self.with_shard(shard, |shard, host| {
             shard.deliver(delivery);
@@ -230,9 +232,9 @@ impl Node {
         }
         let reader = self.rng.below(self.readers.len());
         if self.readers[reader].in_flight.is_none() {
-            let key = self.rng.below(GROUP_KEY_COUNT);
+            let key = self.rng.below(ATOMIC_KEY_COUNT);
             self.readers[reader].in_flight = Some((number, key));
-            self.read(number, GROUP_DB, "get", &group_key(key));
+            self.read(number, ATOMIC_KEYS_DB, "get", &atomic_key(key));
         }
     }
 
@@ -266,18 +268,19 @@ impl Node {
             };
             reader.in_flight = None;
             let seen = if bytes == b"$-1\r\n" {
-                // The group was deleted, no earlier than the reader's last known state.
-                reader.epoch | 1
+                // Nil: the keys were deleted. Odd states denote deletion, so assume the first one at or after the
+                // reader's state.
+                reader.atomic_keys_state | 1
             } else {
                 let text = String::from_utf8_lossy(bytes);
                 text.split("\r\n").nth(1).unwrap().parse().unwrap()
             };
-            let known = reader.epoch;
+            let known = reader.atomic_keys_state;
             assert!(
                 seen >= known,
-                "key {key} of the group: {seen} after {known}"
+                "a read of key {key} went back in time: state {seen} after {known}"
             );
-            reader.epoch = seen;
+            reader.atomic_keys_state = seen;
         }
     }
 
@@ -307,8 +310,8 @@ impl Node {
         }
     }
 
-    /// If a DBSIZE counts a sequence key but not a later one, no read may miss the first key after the later one was
-    /// acknowledged.
+    /// Checks that `DBSIZE` is linearizable. Suppose it counts key A of `SEQUENCE_DB` but not a later key B. Then no
+    /// read that starts after B's write was acknowledged may miss A.
     pub(super) fn check_sequence(&self, scenario: &Scenario) {
         let lengths = scenario
             .checks

@@ -1,5 +1,5 @@
-//! Lagging shards install another node's checkpoint, and continue as if they had applied the whole log. Covers readers,
-//! loans and watched keys.
+//! Lagging shards install another node's checkpoint, and continue as if they had applied the whole log. Covers direct
+//! reads, cross-shard commands and watched keys.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ pub(super) fn snapshot_reader(
 }
 
 /// A delivery that replaces the shards' state with a checkpoint at `index`.
-pub(super) fn replace_delivery(id: u64, index: u64, reader: SnapshotReader) -> Arc<Delivery> {
+pub(super) fn install_delivery(id: u64, index: u64, reader: SnapshotReader) -> Arc<Delivery> {
     Arc::new(Delivery {
         id,
         index,
@@ -55,9 +55,9 @@ fn run_seed(seed: u64, shards: usize) {
     generator.generate(8);
     let (mut scenario, reference, digest) = generator.finish();
 
-    // The shards see the first six and the last eight; in between comes the checkpoint.
+    // The shards get the first six and the last eight deliveries. The checkpoint replaces the eight in between.
     let (id, index) = (scenario.deliveries[13].id, scenario.deliveries[13].index);
-    let replacing = replace_delivery(id, index, snapshot_reader(&store, chunks, shards));
+    let replacing = install_delivery(id, index, snapshot_reader(&store, chunks, shards));
     scenario.deliveries.splice(6..14, [replacing]);
     scenario.checks.retain(|number, _| !missed.contains(number));
 
@@ -86,12 +86,12 @@ fn corrupt_checkpoint_stops_every_shard() {
     let (mut scenario, ..) = generator.finish();
     let reader = snapshot_reader(&store, chunks, 4);
     reader.fail("row 7 is damaged".to_string());
-    scenario.deliveries = vec![replace_delivery(1, 9, reader)];
+    scenario.deliveries = vec![install_delivery(1, 9, reader)];
     let mut node = Node::new(1, 4);
     for shard in 0..4 {
         node.deliver(shard, scenario.deliveries[0].clone());
         assert_eq!(node.shards[shard].fault(), Some("row 7 is damaged"));
         assert_eq!(node.shards[shard].applied_index(), 0);
-        assert!(!node.shards[shard].is_readable(), "no reader sees it");
+        assert!(!node.shards[shard].is_readable(), "the shard must serve no reads");
     }
 }

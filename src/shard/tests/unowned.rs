@@ -1,26 +1,27 @@
-//! Replicas that drop the keys of other groups at different paces agree, and so do their checkpoints.
+//! Tests that replicas and their checkpoints stay consistent while each deletes the keys of other Raft groups at its
+//! own pace.
 
 use crate::base::slot::slot_of;
 use crate::base::sync::block_on;
 use crate::shard::{CaptureStep, Shard};
 use crate::storage::checkpoint::{CheckpointOrigin, Store};
 
-use super::capture::{capture_delivery, checkpoint_digest};
+use super::capture::{snapshot_delivery, checkpoint_digest};
 use super::generator::{Generator, words};
 use super::node::Node;
-use super::replace::{replace_delivery, snapshot_reader};
+use super::replace::{install_delivery, snapshot_reader};
 use super::{Scenario, run_seeds};
 
 const KEYS: usize = 6000;
 
-/// The index of the entry that allows the drop.
+/// The log index of `__allowdrop`, which lets the shards delete the keys of other groups.
 const ALLOW_DROP_INDEX: usize = 3;
 
 fn append_entry(generator: &mut Generator, commands: impl IntoIterator<Item = (u8, String)>) {
     for (db, line) in commands {
         generator.push(db, &words(&line));
     }
-    generator.end_part(0..generator.payload.len());
+    generator.end_batch(0..generator.payload.len());
     generator.end_delivery();
 }
 
@@ -108,7 +109,7 @@ fn replicas_agree_however_much_each_has_dropped() {
 }
 
 #[test]
-fn checkpoints_during_a_drop_have_the_keys_of_their_start() {
+fn a_checkpoint_keeps_unowned_keys_that_are_dropped_after_it_starts() {
     run_seeds(0..2, [1, 2, 4], |seed, shards| {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path()).unwrap();
@@ -127,7 +128,7 @@ fn checkpoints_during_a_drop_have_the_keys_of_their_start() {
                 ..CheckpointOrigin::default()
             };
             let writer = store.start(origin).unwrap();
-            (0..shards).for_each(|shard| node.deliver(shard, capture_delivery(&writer, last)));
+            (0..shards).for_each(|shard| node.deliver(shard, snapshot_delivery(&writer, last)));
             drop_step_on_all(&mut node);
             assert_ne!(node.digest(), expected);
             for shard in &mut node.shards {
@@ -154,7 +155,7 @@ fn checkpoint_install_restarts_a_finished_drop() {
         append_entry(&mut generator, [(0, "__dropped 8192".into())]);
         let (mut script, _, digest) = generator.finish();
         let missed = &mut script.deliveries[ALLOW_DROP_INDEX];
-        *missed = replace_delivery(
+        *missed = install_delivery(
             missed.id,
             missed.index,
             snapshot_reader(&store, chunks, shards),

@@ -89,7 +89,7 @@ impl Host for WaitHost<'_> {
     fn on_unblock_result(&mut self, _requester: (usize, u64), _was_unblocked: bool) {}
 }
 
-/// What one core is about to propose.
+/// The commands that one core is about to propose.
 #[derive(Default)]
 struct Batch {
     commands: Vec<u8>,
@@ -103,8 +103,9 @@ struct Node {
     batches: Vec<Batch>,
     deliveries: Vec<Arc<Delivery>>,
     next_delivery: Vec<usize>,
-    /// Requests by the number of their client, and elements pushed so far.
+    /// The requests by client number. Each client sends one.
     requests: BTreeMap<u64, Vec<String>>,
+    /// The number of list elements pushed so far.
     pushed_count: u64,
     /// The number of commands that failed as uncertain but were logged.
     uncertain_count: usize,
@@ -328,7 +329,7 @@ impl Node {
             let entry = entries.filter_map(|one| one.keyspace().db(db).peek(key.as_bytes(), 0));
             for entry in entry {
                 let ValueRef::List(list) = entry.value() else {
-                    panic!("no list");
+                    panic!("the value is not a list");
                 };
                 if db == 0 {
                     lengths.insert(key.to_string(), list.len());
@@ -349,7 +350,7 @@ impl Node {
                 if words[0].ends_with("POP") {
                     let text = String::from_utf8_lossy(reply);
                     let popped = text.split("\r\n").filter(|word| word.starts_with('v'));
-                    popped.for_each(|one| assert!(seen.insert(one.to_string()), "{one} twice"));
+                    popped.for_each(|one| assert!(seen.insert(one.to_string()), "{one} was popped twice"));
                 }
                 continue;
             }
@@ -361,7 +362,7 @@ impl Node {
             for key in waits {
                 assert!(
                     !lengths.contains_key(key),
-                    "{words:?} waits, and {key} is there"
+                    "{words:?} is still blocked although {key} exists"
                 );
             }
         }

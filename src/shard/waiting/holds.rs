@@ -1,4 +1,5 @@
-//! Holds a command's reply until the waiters that it woke have been served.
+//! A *hold* is a reference count that delays a command's reply until the blocked clients (*waiters*) that it woke have
+//! been served.
 
 use std::collections::HashMap;
 

@@ -17,8 +17,8 @@
 //! - A waiter's id is the position of its first command. So queues are in arrival order, and a waiter whose retry finds
 //!   nothing keeps its position.
 //! - After each change of a key, as many waiters are woken as its value can serve.
-//! - A group's consumer is also woken when the group is deleted. A consumer that claims idle entries has a timer, which
-//!   a change of the key brings forward if an entry may become idle earlier.
+//! - A blocked `XREADGROUP` is also woken when its consumer group is deleted. One that claims idle entries also has a
+//!   retry timer. A change of the stream moves that timer earlier if an entry may become idle before it fires.
 //! - A waiter with a retry in flight stays until the retry is applied, even past its timeout, so that a popped element
 //!   reaches its client.
 //! - A command's reply is held until the waiters that it woke are served or block again. So a chain of `BLMOVE`s
@@ -88,7 +88,7 @@ pub struct WaiterPosition {
     pub queue_name: Arc<[u8]>,
     /// Set if the waiter claims pending entries that have been idle this long.
     pub min_idle_ms: Option<u64>,
-    /// True adds the waiter to the queues, as not woken. False removes it.
+    /// If true, the waiter is added to the queues as still blocked. If false, it is removed from them.
     pub is_queued: bool,
 }
 
@@ -121,7 +121,7 @@ impl WaitState {
         !self.queues.is_empty() || self.lenders.iter().any(|lender| lender.1)
     }
 
-    /// Whether a consumer of a group may wait for a key of the command that runs next.
+    /// Whether an `XREADGROUP` may be blocked on a key of the command that runs next.
     pub fn may_have_group_readers(&self) -> bool {
         self.queues.has_group_readers() || self.lenders.iter().any(|lender| lender.1)
     }

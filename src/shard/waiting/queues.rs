@@ -29,15 +29,17 @@ pub enum Wake {
     After(u64),
 }
 
-/// A waiter that claims idle entries.
+/// A blocked `XREADGROUP` that also claims pending entries once they have been idle for `min_idle_ms`.
 struct Claimant {
     home: usize,
     min_idle_ms: u64,
-    /// The waiter's timer covers entries delivered at or after this Unix time, as far as this queue has set it.
+    /// This queue has set the waiter's retry timer early enough for any pending entry that was delivered at or after
+    /// this Unix time. `u64::MAX` if it has set no timer.
     covered_ms: u64,
 }
 
-/// The clients blocked on one key by commands of one family, each with its home shard.
+/// The clients blocked on one key by commands of one family, such as list commands. Each is stored with its *home*
+/// shard, which manages its wait.
 struct WaitQueue {
     family: Group,
     /// Distinguishes queues of the same family; see [`BlockingSpec::queue_name`].
@@ -49,7 +51,8 @@ struct WaitQueue {
 }
 
 impl WaitQueue {
-    /// Wakes the claimants, or brings their timers forward, if an entry may become idle before they fire.
+    /// Wakes the claimants, or moves their retry timers earlier, if a pending entry may become claimable before those
+    /// timers fire.
     fn wake_claimants(
         &mut self,
         value: Option<ValueRef<'_>>,
@@ -59,7 +62,8 @@ impl WaitQueue {
         let Some(reader) = reader.filter(|_| !self.claimants.is_empty()) else {
             return;
         };
-        // Count from now at the latest: a new entry is about to be delivered, which triggers no wakeup.
+        // Measure idle time from now at the latest: a new entry may be about to be delivered to a consumer and become
+        // pending, and that triggers no wakeup.
         let now_ms = clock::now_ms();
         let since_ms =
             (reader.pending_since_ms)(value, &self.name).map_or(now_ms, |ms| ms.min(now_ms));

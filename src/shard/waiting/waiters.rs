@@ -31,11 +31,13 @@ pub struct Waiter {
     /// When to retry even if no key has changed, on the monotonic clock.
     pub retry_at_ms: Option<u64>,
     pub stage: WaiterStage,
-    /// The held replies of the commands that woke this waiter. They are released when it is served or blocks again.
+    /// The holds that delay the replies of the commands that woke this waiter. They are released when it is served or
+    /// blocks again.
     pub holds: Vec<HoldId>,
     /// If set, the wait ends for this reason when the next retry finds nothing.
     pub unblock_reason: Option<UnblockReason>,
-    /// Applied retries that need every voter's ack, minus the ack results received. Negative if the shard lags.
+    /// The number of applied retries that every voter must persist (durability `all`), minus the number for which that
+    /// result has arrived. Negative if a result arrives before this shard has applied the retry.
     pub pending_acks: isize,
     /// The error if one of those retries may not be on every voter's disk.
     pub ack_error: Option<Error>,
@@ -129,8 +131,8 @@ pub struct Waiters {
     woken: VecDeque<WaiterId>,
     /// Waiters to retry first when `CLIENT PAUSE` ends.
     postponed: VecDeque<WaiterId>,
-    /// Whether a waiter with [`Waiter::started_on_primary`] was added since [`Waiters::take_demoted`].
-    any_on_primary: bool,
+    /// Whether a waiter with [`Waiter::started_on_primary`] was added since [`Waiters::take_started_on_primary`].
+    any_started_on_primary: bool,
 }
 
 impl Waiters {
@@ -139,18 +141,18 @@ impl Waiters {
             .extend(waiter.deadline_ms.map(|until| (until, id)));
         self.retry_timers
             .extend(waiter.retry_at_ms.map(|retry| (retry, id)));
-        self.any_on_primary |= waiter.started_on_primary;
+        self.any_started_on_primary |= waiter.started_on_primary;
         self.by_id.insert(id, waiter);
     }
 
-    /// Whether [`Waiters::take_demoted`] may return any waiter.
-    pub fn any_on_primary(&self) -> bool {
-        self.any_on_primary
+    /// Whether [`Waiters::take_started_on_primary`] may return any waiter.
+    pub fn any_started_on_primary(&self) -> bool {
+        self.any_started_on_primary
     }
 
     /// The waiters that blocked before the cluster became a replica.
-    pub fn take_demoted(&mut self) -> Vec<WaiterId> {
-        self.any_on_primary = false;
+    pub fn take_started_on_primary(&mut self) -> Vec<WaiterId> {
+        self.any_started_on_primary = false;
         let demoted = self
             .by_id
             .iter()
@@ -168,7 +170,7 @@ impl Waiters {
     }
 
     /// Schedules a retry for no later than `retry_at_ms`.
-    pub fn retry_by(&mut self, id: WaiterId, retry_at_ms: u64) {
+    pub fn retry_no_later_than(&mut self, id: WaiterId, retry_at_ms: u64) {
         let before = self.by_id.get(&id).and_then(|waiter| waiter.retry_at_ms);
         self.set_retry_timer(
             id,
@@ -214,15 +216,16 @@ impl Waiters {
         };
         waiter.holds.extend(hold);
         if waiter.stage != WaiterStage::InFlight {
-            // Queue it even if it is already woken: it may have been postponed while it held no reply.
+            // Queue it even if it is already woken: `CLIENT PAUSE` may have postponed it, back when no other command's
+            // reply was waiting for it.
             waiter.stage = WaiterStage::Woken;
             self.woken.push_back(id);
         }
         true
     }
 
-    /// Takes the next retry to propose, and marks it as in flight. During `CLIENT PAUSE`, only retries that hold a
-    /// local command's reply are taken: that command was admitted before the pause.
+    /// Takes the next retry to propose, and marks it as in flight. During `CLIENT PAUSE`, a retry is taken only if the
+    /// reply of a local command waits for it: that command was admitted before the pause.
     pub fn next_retry(&mut self, is_paused: bool) -> Option<WaiterRetry> {
         if !is_paused && !self.postponed.is_empty() {
             self.postponed.append(&mut self.woken);
