@@ -9,7 +9,7 @@ pub const PEER_PORT_OFFSET: u16 = 10_000;
 /// A node's address, written `host:port` or `host:port@peerport`; an IPv6 host in brackets.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeAddress {
-    /// A name or an address, without brackets.
+    /// A host name or IP address, without brackets.
     pub host: String,
     /// The port for clients.
     pub port: u16,

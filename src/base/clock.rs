@@ -1,5 +1,5 @@
-//! Wall-clock and monotonic time. No other module below `rt/` reads a clock. Code that applies a log entry uses the
-//! entry's `now_ms` instead.
+//! Wall-clock and monotonic time. No other module in the layers below `rt/` reads a clock. Code that applies a log
+//! entry uses the entry's `now_ms` instead.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

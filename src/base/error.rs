@@ -8,7 +8,8 @@ use std::fmt;
 use std::io;
 use std::path::PathBuf;
 
-/// Why a voter withholds its vote, and what to do. Errors, the log and the tools all use this text.
+/// Explains why a voter withholds its vote, and what the operator can do. Error replies, the server log and the tools
+/// all use this text.
 pub const WITHHELD_VOTE_MESSAGE: &str = "a machine crash may have lost writes acknowledged at low or medium, so the \
     rebooted nodes do not vote until every voter is back. Start the missing voters, or restart the rebooted nodes \
     with --cluster-vote-after-loss yes, which gives up those writes";
@@ -41,7 +42,7 @@ pub enum Unavailable {
     DiskFull(String),
     /// The node is still catching up with the writes that it missed. Nothing was done.
     Loading,
-    /// The node is a witness. Nothing was done.
+    /// The node is a witness, which votes but stores no data. Nothing was done.
     Witness,
 }
 
@@ -92,7 +93,7 @@ impl fmt::Display for Unavailable {
 /// An error that prevents a node from starting or stops it. Its message says how to fix it.
 #[derive(Debug)]
 pub enum Fatal {
-    /// An operating system call on `path` failed while `doing`.
+    /// An operating system call on `path` failed. `doing` describes the operation, such as "reading".
     Io {
         doing: &'static str,
         path: PathBuf,

@@ -1,7 +1,7 @@
 //! Escapes user-supplied text, so that it cannot break out of its line or field in a text output.
 //!
-//! Readers disagree about what ends a line or a field: Python's `splitlines` also splits at `\x1c` and U+2028, and
-//! its `split` at U+00A0. Every control character and Unicode separator therefore counts.
+//! Readers disagree about what ends a line or a field: Python's `splitlines` also splits at `\x1c` and U+2028, and its
+//! `split` at U+00A0. Every control character and Unicode separator is therefore escaped.
 
 use std::borrow::Cow;
 

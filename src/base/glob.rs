@@ -1,8 +1,8 @@
 //! Redis' glob patterns (`KEYS`, `SCAN MATCH`, `CONFIG GET`): `*`, `?`, `[abc]`, `[^a-z]`, `\x`.
 //!
 //! A pattern is compiled once and then matched against many texts. Its length and the amount of backtracking are both
-//! limited. At its own limit on `*`, Redis 7.2 reports no match. Here the command fails instead, because a key that is
-//! missing from a reply looks as if it did not exist.
+//! limited. Redis 7.2 reports no match when it reaches its own limit on `*`. Here the command fails instead, because a
+//! key that is missing from a reply looks as if it did not exist.
 
 /// Maximum pattern length. The compiled form takes 8 to 40 times as much memory.
 const PATTERN_BYTES_MAX: usize = 1 << 20;

@@ -3,8 +3,8 @@
 const WRITE_BITS: u32 = 24;
 const WRITE_MASK: u64 = (1 << WRITE_BITS) - 1;
 
-/// The amount that each generation (forced recovery) adds to the versions that clients see. It is large and odd, so
-/// that versions of two generations coincide only between entries with many writes.
+/// The amount that each forced recovery (each new generation) adds to the versions that clients see. It is large and
+/// odd, so that a version from before a recovery can equal one from after it only if a log entry has many writes.
 const GENERATION_OFFSET: u64 = (1 << 14) + 1;
 
 /// A key version, which sorts in log order. The upper 40 bits are the log index, and the lower 24 are the write's
@@ -13,7 +13,7 @@ const GENERATION_OFFSET: u64 = (1 << 14) + 1;
 pub struct Version(pub u64);
 
 impl Version {
-    /// Only the lower 24 bits of `write` count.
+    /// The version of write number `write` in log entry `index`. Only the lower 24 bits of `write` are used.
     #[inline]
     pub const fn new(index: u64, write: u64) -> Version {
         Version(index << WRITE_BITS | write & WRITE_MASK)

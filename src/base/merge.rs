@@ -1,7 +1,8 @@
 //! Merges the shards' output into log order, for the change feed and the replication stream.
 //!
-//! Each shard sends batches sorted by key version, with the log index that it has applied. Output up to the lowest such
-//! index is complete. The rest is buffered, and bounded by how far one shard can run ahead of another.
+//! Each shard sends batches sorted by key version, with the log index that it has applied. The output is complete up to
+//! the lowest index that any shard has applied. The rest is buffered, and bounded by how far one shard can run ahead of
+//! another.
 
 use std::collections::VecDeque;
 
@@ -32,7 +33,7 @@ impl<B: Batch> ShardMerger<B> {
         ShardMerger((0..shards).map(input).collect())
     }
 
-    /// Adds the rest of a shard's output up to log index `applied`.
+    /// Adds a shard's next batch, which completes its output up to log index `applied`.
     pub fn add(&mut self, shard: usize, applied: u64, batch: B) {
         let Some(input) = self.0.get_mut(shard) else {
             return;
@@ -60,8 +61,9 @@ impl<B: Batch> ShardMerger<B> {
         }
     }
 
-    /// Removes the items up to log index `upto` in version order, the lower shard first on a tie. `take` gets
-    /// an item's batch and position, and returns the position after what it consumed. O(shards) per item.
+    /// Removes the items up to log index `upto` in version order, the lower shard first on a tie. `take` is called with
+    /// an item's version, batch and position, and returns the position of the first item that it did not consume.
+    /// O(shards) per item.
     pub fn drain(&mut self, upto: u64, mut take: impl FnMut(Version, &B, usize) -> usize) {
         loop {
             let inputs = self.0.iter_mut();

@@ -1,12 +1,13 @@
-//! Key to slot to shard: CRC16 (XMODEM) of the key or its hash tag, modulo 16384, as the
-//! [Redis Cluster specification](https://redis.io/docs/latest/operate/oss_and_stack/reference/cluster-spec/).
+//! Maps keys to slots, and slots to shards. A key's slot is the CRC16 (XMODEM) of the key or its hash tag, modulo
+//! 16384, as in the [Redis Cluster
+//! specification](https://redis.io/docs/latest/operate/oss_and_stack/reference/cluster-spec/).
 
 use std::fmt;
 use std::ops::Range;
 
 use crc::{CRC_16_XMODEM, Crc, Table};
 
-/// Slots of the key space.
+/// The number of hash slots.
 pub const SLOTS: usize = 16384;
 
 /// The slot of a key, `0..16384`. O(length of the key or of its tag).
@@ -93,7 +94,7 @@ impl fmt::Display for SlotRange {
     }
 }
 
-/// Which group can run a command in a partitioned cluster.
+/// Which Raft group can run a command in a partitioned cluster, whose slots are divided among several groups.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Placement {
     /// The command has no keys, so the group that receives it runs it.

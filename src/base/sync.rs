@@ -23,7 +23,7 @@ impl<T> Mutex<T> {
     }
 }
 
-/// The result of waiting on a `Condvar` with the guard of a [`Mutex`].
+/// Unwraps a lock result, ignoring poisoning. Also for the result of a `Condvar` wait on the guard of a [`Mutex`].
 pub fn unpoisoned<T>(result: sync::LockResult<T>) -> T {
     result.unwrap_or_else(PoisonError::into_inner)
 }

@@ -9,7 +9,7 @@ use rustls::ClientConfig;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A client that uses the proxies of the environment, unless the caller turns that off.
+/// Returns a client builder. It honours the proxy environment variables unless the caller turns that off.
 pub fn builder(tls: &ClientConfig) -> ClientBuilder {
     Client::builder()
         .tls_backend_preconfigured(tls.clone())
@@ -17,7 +17,8 @@ pub fn builder(tls: &ClientConfig) -> ClientBuilder {
         .redirect(Policy::none())
 }
 
-/// An error with its causes, because `reqwest` names only the stage that failed. The URL is left out.
+/// Formats an error with its chain of causes, because `reqwest`'s own message names only the stage that failed. The URL
+/// is left out.
 pub fn format_error_chain(error: reqwest::Error) -> String {
     let error = error.without_url();
     let causes = std::iter::successors(Some(&error as &dyn Error), |&error| error.source());

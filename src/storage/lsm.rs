@@ -1,7 +1,7 @@
 //! Opens fjall databases: creation is atomic, and corruption is returned as an error.
 //!
 //! fjall 3.1.13 creates its files one by one, including the version marker. After a kill in between, it mistakes the
-//! directory for another release's. It also panics on some corrupt lengths. This module hides both from users.
+//! directory for another release's. It also panics on some corrupt lengths. This module works around both problems.
 
 use std::any::Any;
 use std::cell::RefCell;
@@ -40,7 +40,8 @@ pub fn open(
             drop(open(&temp)?);
             publish(&temp, path).map_err(|error| Fatal::io("making", path, error))?;
         } else {
-            // A write that failed was not acknowledged, and fjall truncates what is left of it.
+            // Lost writes need no handling: a failed write was never acknowledged, and fjall truncates what is left of
+            // it.
             disk::drop_cache(path, &mut || Ok(()))
                 .map_err(|error| Fatal::io("syncing", path, error))?;
         }
@@ -63,12 +64,12 @@ pub fn flush(database: &Database, keyspace: &Keyspace) -> fjall::Result<()> {
     Ok(())
 }
 
-/// Returns the underlying OS error, if any, so that a shortage can be recognized.
+/// Returns the underlying OS error, if any, so that a shortage of space or descriptors can be recognized.
 pub fn to_io_error(error: fjall::Error) -> io::Error {
     find_os_error(&error).unwrap_or_else(|| io::Error::other(error))
 }
 
-/// A failure to reopen a database, as an I/O error. A shortage keeps its error number.
+/// Converts a failure to reopen a database to an I/O error. A shortage of space or descriptors keeps its errno.
 pub fn reopen_error(error: Fatal) -> io::Error {
     match error {
         Fatal::Io { source, .. } if disk::is_shortage(&source) => source,
@@ -88,9 +89,9 @@ pub fn catch_corruption_panic<T>(
         path: path.to_owned(),
         message: String::new(),
     };
-    let outer = GUARDED.replace(Some(guarded));
+    let outer = PANIC_CONTEXT.replace(Some(guarded));
     let result = catch_unwind(AssertUnwindSafe(work));
-    let guarded = GUARDED.replace(outer);
+    let guarded = PANIC_CONTEXT.replace(outer);
     match (result, guarded) {
         (Ok(result), _) => result,
         (Err(panic), Some(mut guarded)) => {
@@ -126,7 +127,7 @@ pub fn to_fatal(path: &Path, error: fjall::Error) -> Fatal {
 
 thread_local! {
     /// The database path and panic message of this thread's current [`catch_corruption_panic`] call.
-    static GUARDED: RefCell<Option<PanicContext>> = const { RefCell::new(None) };
+    static PANIC_CONTEXT: RefCell<Option<PanicContext>> = const { RefCell::new(None) };
 }
 
 struct PanicContext {
@@ -156,7 +157,7 @@ pub fn install_panic_hook() {
     ONCE.call_once(|| {
         let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
-            let recorded = GUARDED.try_with(|guarded| {
+            let recorded = PANIC_CONTEXT.try_with(|guarded| {
                 let mut guarded = guarded.borrow_mut();
                 guarded.as_mut().map(|guarded| record_panic(guarded, panic))
             });

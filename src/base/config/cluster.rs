@@ -24,7 +24,7 @@ pub enum FollowerMode {
 /// The minimum number of heartbeats per election timeout, so that one may be lost and another late without an election.
 const HEARTBEATS_PER_ELECTION_MIN: u32 = 3;
 
-/// Longest name of a zone.
+/// The maximum length of a zone name.
 const ZONE_BYTES_MAX: usize = 64;
 
 impl Config {
@@ -65,7 +65,7 @@ impl Config {
         self.show(Name::JoinAs) == "learner"
     }
 
-    /// The number of groups that a new cluster begins with.
+    /// The number of Raft groups that a new cluster starts with.
     pub fn initial_groups(&self) -> u16 {
         self.show(Name::Groups).parse().unwrap_or(1)
     }
@@ -110,8 +110,8 @@ impl Config {
         self.milliseconds(Name::ClusterElectionMs)
     }
 
-    /// The maximum election timeout, 1.5 times the minimum, which is also the leader lease. A dead leader is replaced
-    /// after the lease plus one random timeout: 0.75 to 0.9 s by default.
+    /// The maximum election timeout: 1.5 times the minimum. It is also the length of the leader lease, so a dead leader
+    /// is replaced after the lease plus one random timeout: 0.75 to 0.9 s by default.
     pub fn cluster_election_max(&self) -> Duration {
         self.cluster_election() * 3 / 2
     }
@@ -154,12 +154,13 @@ impl Config {
         self.show(Name::Zone)
     }
 
-    /// Whether this node votes and keeps no data.
+    /// Whether this node is a witness: a voter that stores no data.
     pub fn is_witness(&self) -> bool {
         matches!(self.value(Name::Witness), Value::Flag(true))
     }
 
-    /// The port for peers. `None` if it is not set and the client port is absent or too high for the default.
+    /// The port for peers. `None` if `peer-port` is unset and there is no default: the client port is disabled, or too
+    /// high to add the offset to.
     pub fn peer_port(&self) -> Option<u16> {
         match self.show(Name::PeerPort).parse() {
             Ok(0) | Err(_) if self.client_port() == 0 => None,

@@ -40,7 +40,7 @@ pub(super) enum ValueKind {
     Durability,
     Consistency,
     OutputLimits,
-    /// Redis' letters for classes of events.
+    /// Classes of keyspace notifications, as Redis' letters (`KEA`).
     KeyspaceEvents,
 }
 
@@ -51,17 +51,17 @@ pub(super) enum Effect {
     Live,
     /// Read when the node starts.
     Start,
-    /// Cluster-wide: the catalog holds the value and `CONFIG SET` changes it there. A node's file only proposes a value
-    /// ([`Config::lines_for_all`](super::Config)).
+    /// Cluster-wide: the catalog (the replicated state other than keys) holds the value, and `CONFIG SET` changes it
+    /// there. A node's file only proposes a value ([`Config::lines_for_all`](super::Config)).
     Cluster,
     /// Affects ACL users, which are cluster-wide: `CONFIG SET` changes the catalog, and the value is never shown.
     Users,
     /// Only the default is supported. Any other value is rejected with this reason.
     Only(&'static str),
-    /// The default applies whatever a file sets, for this reason. Used if the other values are weaker, or do not
-    /// justify a failed start.
+    /// The default applies whatever a file sets; the string gives the reason. Used instead of `Only` where the other
+    /// values are weaker than the default, or are not worth failing the startup for.
     Fixed(&'static str),
-    /// Accepted and shown for compatibility with Redis, but without effect for this reason.
+    /// Accepted and shown for compatibility with Redis, but has no effect; the string gives the reason.
     Ignored(&'static str),
 }
 

@@ -34,7 +34,7 @@ struct UserLine {
     /// The line's precedence, where the lowest wins: 0 for the command line, 1 for the main file, and more for included
     /// files.
     rank: usize,
-    /// The name, then the rules.
+    /// The user name, then the ACL rules.
     words: Vec<Vec<u8>>,
 }
 
@@ -82,7 +82,7 @@ impl ConfigReader {
         }
     }
 
-    /// Applies lines; `origin` names them in errors.
+    /// Applies the lines of `text`. `origin` names their source in errors, and `depth` is the `include` nesting depth.
     pub fn read_text(&mut self, text: &[u8], origin: &str, depth: usize) {
         let text = text.strip_prefix(BOM).unwrap_or(text);
         for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
@@ -152,8 +152,9 @@ impl ConfigReader {
         }
     }
 
-    /// Keeps only each user's lines of the lowest rank, because `CONFIG REWRITE` writes every user into the main file,
-    /// including those from included files and the command line.
+    /// For each user, keeps only the lines with the highest precedence (the lowest rank). A user may be defined twice,
+    /// because `CONFIG REWRITE` writes every user into the main file, including those from included files and the
+    /// command line.
     fn resolve_users(&mut self) {
         let mut lowest: HashMap<&[u8], usize> = HashMap::new();
         for user in &self.users {

@@ -81,7 +81,8 @@ pub fn version_text() -> String {
     format!("quorate {}\n", build_info::version_label(VERSION, COMMIT))
 }
 
-/// The output of `--help`: the usage, the lines of `tools`, then every directive with range and default.
+/// The output of `--help`: the usage, the list of tools given in `tools`, then every directive with its accepted values
+/// and default.
 pub fn help_text(tools: &str) -> String {
     let mut out = format!("quorate {VERSION}: {SUMMARY}\n\nUsage: {USAGE}\n\n");
     if !tools.is_empty() {

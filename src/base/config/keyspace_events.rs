@@ -33,7 +33,7 @@ pub enum EventClass {
     Keyspace = 1 << 11,
     /// `E`: publish on the `__keyevent@` channels.
     Keyevent = 1 << 12,
-    /// `m`: a read missed.
+    /// `m`: a key miss.
     Miss = 1 << 13,
 }
 
@@ -88,7 +88,7 @@ impl FromStr for KeyspaceEvents {
             bits |= match LETTERS.iter().find(|(known, _)| *known == letter) {
                 Some((_, class)) => *class as u16,
                 None if letter == 'A' => ALL,
-                // Array events: there are no arrays.
+                // Redis' array events are accepted and ignored: that data type does not exist here.
                 None if letter == 'a' => 0,
                 None => {
                     return Err("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".into());

@@ -31,7 +31,7 @@ impl Durability {
         Self::NAMES[self as usize]
     }
 
-    /// The level in the terms of Redis' `appendfsync`.
+    /// The closest value of Redis' `appendfsync`.
     pub fn as_appendfsync(self) -> &'static str {
         match self {
             Durability::Low => "no",
@@ -81,7 +81,7 @@ impl Consistency {
         }
     }
 
-    /// How many words the level beginning with `word` takes in a command (`WITH CONSISTENCY ..`).
+    /// The number of arguments that a level occupies in a command (`WITH CONSISTENCY ..`), given its first `word`.
     pub fn word_count(word: &[u8]) -> usize {
         1 + word.eq_ignore_ascii_case(b"bounded") as usize
     }

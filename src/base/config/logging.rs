@@ -1,8 +1,8 @@
 //! Sets up logging through `tracing`, to standard error or to `logfile`.
 //!
-//! Redis' four levels map to tracing's trace, debug, info and warn. Other crates log warnings and above, and openraft
-//! nothing, except with `loglevel debug`, which enables their debug level. The variable `QUORATE_LOG`, in the syntax of
-//! `tracing-subscriber`'s `Targets`, overrides all of this.
+//! Redis' four levels map to tracing's trace, debug, info and warn. Other crates log only warnings and errors, and
+//! openraft is silenced; `loglevel debug` enables the debug level for those too. The variable `QUORATE_LOG`, in the
+//! syntax of `tracing-subscriber`'s `Targets`, overrides all of this.
 
 use std::fs::{self, File, Metadata, OpenOptions};
 use std::io::{self, IsTerminal, Write};
@@ -38,7 +38,7 @@ impl Logging {
     /// Installs the process-wide logger. Call it once, before anything is logged.
     ///
     /// # Errors
-    /// When `logfile` cannot be opened or a log is installed already.
+    /// When `logfile` cannot be opened or a logger is already installed.
     pub fn install(config: &Config) -> Result<Logging, Fatal> {
         let variable = std::env::var(FILTER_ENV_VAR).ok();
         let directives = variable
@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn filters_are_valid() {
+    fn every_log_level_has_a_valid_filter() {
         for level in [
             LogLevel::Debug,
             LogLevel::Verbose,

@@ -1,7 +1,7 @@
 //! Settings in Redis' configuration syntax: parsed at startup, and shown and changed at runtime.
 //!
 //! Invariants
-//! - The table of directives (`table.rs`) is the one source: defaults, ranges, `--help`,
+//! - The table of directives (`table.rs`) is the single source of truth: defaults, ranges, `--help`,
 //!   `CONFIG GET|SET|REWRITE` and the typed accessors of [`Config`] read it.
 //! - No setting is silently ignored: an unsupported value is rejected with a reason, and one without effect is logged
 //!   at startup. Ignored Redis directives still show their configured value.

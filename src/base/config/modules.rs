@@ -1,11 +1,12 @@
 //! Modules that come with Redis 8 and Valkey 9, and their settings.
 //!
-//! No module can be loaded. The bundled ones only add commands, which fail with an error here, so their lines do not
-//! stop a start. Any other module may restrict access, for example by authenticating clients, and is refused.
+//! No module can be loaded. The bundled ones only add commands, which fail with an error here, so their configuration
+//! lines do not prevent startup. Any other module may restrict access, for example by authenticating clients, and is
+//! refused.
 
 use std::path::Path;
 
-/// File names without `lib` and `.so`.
+/// The bundled modules' file names, without the `lib` prefix and the `.so` suffix.
 const BUNDLED: &[&str] = &[
     "redisbloom",
     "redisearch",

@@ -1,4 +1,4 @@
-//! `client-output-buffer-limit`: how much a client that reads slowly may leave unread.
+//! `client-output-buffer-limit`: limits on the reply bytes buffered for a slow client.
 
 use std::fmt;
 

@@ -29,7 +29,7 @@ fn contains_name(names: &[&str], name: &[u8]) -> bool {
     names.any(|known| known.as_bytes().eq_ignore_ascii_case(name))
 }
 
-pub(super) fn is_hidden(name: &str) -> bool {
+pub(super) fn is_entirely_secret(name: &str) -> bool {
     contains_name(SECRET_DIRECTIVES, name.as_bytes())
 }
 
@@ -44,7 +44,7 @@ pub fn is_secret(name: &[u8]) -> bool {
 
 /// A URL without its credentials and query, or an `exec:` source without arguments. Other text is unchanged.
 ///
-/// The URL may be malformed, and a password may hold any character, so all before the last `@` is removed.
+/// The URL may be malformed, and a password may hold any character, so everything before the last `@` is removed.
 pub fn redact(text: &str) -> Cow<'_, str> {
     if text.starts_with("exec:")
         && let Some((program, _)) = text.split_once(char::is_whitespace)
@@ -97,7 +97,8 @@ pub(super) fn redacted_line(name: &str, values: &[String]) -> String {
     line
 }
 
-/// Whether a word is a URL or names a secret directive, which a missing newline or dash can turn into a value.
+/// Whether a word is a URL or the name of a secret directive. A missing newline or dash can make such a directive and
+/// its secret look like values of the previous directive.
 pub(super) fn may_start_secret(word: &str) -> bool {
     let mut names = word.split([' ', '=']);
     word.contains("://")
@@ -105,10 +106,11 @@ pub(super) fn may_start_secret(word: &str) -> bool {
         || names.any(|name| is_secret(name.trim_start_matches('-').as_bytes()))
 }
 
-/// Redacts the passwords that `message` quotes from `args`: those in URLs, and those of misplaced options.
+/// Redacts the passwords from `args` that the error `message` quotes: those in URLs, and those of an option that was
+/// mistaken for another option's value.
 pub fn redact_arguments(message: &str, args: &[String]) -> String {
     let mut message = message.to_string();
-    // A password is replaced only with its context, as it may be as short as a letter.
+    // Match a password together with the text around it: a very short password would also match unrelated text.
     let mut hide = |before: &str, secret: &str, after: &str| {
         for form in [secret, words::quote(secret).trim_matches('"')] {
             for quote in ["", "\""].iter().filter(|_| !secret.is_empty()) {
@@ -120,7 +122,7 @@ pub fn redact_arguments(message: &str, args: &[String]) -> String {
     for (index, arg) in args.iter().enumerate() {
         if let Some(password) = url_password(arg) {
             hide("", password, "@");
-            // A path collapses repeated slashes.
+            // If the URL was taken for a path, the message quotes it with repeated slashes collapsed.
             hide(
                 "",
                 &Path::new(password)

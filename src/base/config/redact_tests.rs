@@ -64,7 +64,7 @@ fn every_text_setting_is_classified_as_secret_or_public() {
         Vec::from_iter(NON_SECRET_DIRECTIVES.split_whitespace())
     );
     for (alias, name) in ALIASES {
-        assert_eq!(is_hidden(alias), is_hidden(name), "{alias}");
+        assert_eq!(is_entirely_secret(alias), is_entirely_secret(name), "{alias}");
         assert_eq!(takes_urls(alias), takes_urls(name), "{alias}");
     }
 }
@@ -79,7 +79,7 @@ fn no_setting_shows_a_secret() {
         if is_secret(name.as_bytes()) {
             values.clear();
         }
-        if is_hidden(name) {
+        if is_entirely_secret(name) {
             values.extend([SECRET, "s3cret s3cret", "\"s3cret"].map(String::from));
         }
         let is_free = |kind| matches!(kind, ValueKind::Addresses(_)) || is_secret(name.as_bytes());
@@ -96,7 +96,7 @@ fn no_setting_shows_a_secret() {
 }
 
 #[test]
-fn lines_outside_the_table_show_no_secret() {
+fn errors_for_directives_outside_the_table_show_no_secret() {
     for name in ["include", "loadmodule", "discovr", ""] {
         for url in URLS {
             let error = Config::default().read_text(&format!("{name} {url}"));

@@ -71,7 +71,7 @@ impl Config {
     }
 
     /// Whether the rewrite omits a directive, because it overlaps with another one and could contradict it, or because
-    /// it applies to a single start.
+    /// it is meant for one startup only.
     fn is_omitted_from_rewrite(&self, name: Name) -> bool {
         match name {
             Name::Appendfsync | Name::ResetDefaultUser => true,

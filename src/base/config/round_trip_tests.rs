@@ -106,7 +106,7 @@ fn rewritten_users_replace_included_ones_and_yield_to_the_command_line() {
 }
 
 #[test]
-fn aliases_of_valkey_are_the_same_settings() {
+fn valkey_aliases_set_the_canonical_directives() {
     let text = b"primaryuser u\nprimaryauth s3cret\ncommandlog-execution-slower-than 5\n\
                  commandlog-slow-execution-max-len 1000000";
     let config = parse_config(text).unwrap();

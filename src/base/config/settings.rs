@@ -8,7 +8,7 @@ use crate::base::glob;
 use super::directive::Effect;
 use super::ignored::ALIASES;
 use super::level::Durability;
-use super::redact::{is_hidden, is_secret, redact, takes_urls};
+use super::redact::{is_entirely_secret, is_secret, redact, takes_urls};
 use super::table::{DIRECTIVES, DirectiveIndex, Name, defaults};
 use super::value::Value;
 use super::words;
@@ -31,7 +31,8 @@ pub struct Config {
 pub struct Changes {
     /// The node-local settings that changed, without duplicates.
     pub local: Vec<Name>,
-    /// The requested cluster-wide settings and their values, to be written to the catalog.
+    /// The requested cluster-wide settings and their values, to be written to the catalog (the replicated state other
+    /// than keys).
     pub cluster_wide: Vec<(String, String)>,
     /// The default user's new password; empty means that none is required.
     pub password: Option<String>,
@@ -166,7 +167,7 @@ impl Config {
         };
         self.values[Name::Durability as usize] = Value::Durability(level);
         if level < Durability::High {
-            // Redis' default file has such a line. Durability must not be lowered silently.
+            // Redis' default file has an `appendfsync everysec` line, which must not lower durability silently.
             let notice = format!("appendfsync {} means durability {level}", value.format());
             self.add_notice(notice);
         }
@@ -184,11 +185,11 @@ impl Config {
         }
     }
 
-    /// A value for clients: empty if it is a secret, and URLs without their credentials.
+    /// Formats a value for `CONFIG GET`: a secret becomes an empty string, and URLs lose their credentials.
     fn format_redacted(&self, index: DirectiveIndex) -> String {
         let name = index.directive().name;
         match &self.values[index.as_usize()] {
-            _ if is_hidden(name) => String::new(),
+            _ if is_entirely_secret(name) => String::new(),
             Value::List(urls) if takes_urls(name) => {
                 Vec::from_iter(urls.iter().map(|url| redact(url))).join(" ")
             }

@@ -28,13 +28,13 @@ pub enum Startup {
 pub struct Recovery {
     /// Whether `--yes` was given. Without it, the recovery is a dry run.
     pub is_confirmed: bool,
-    /// `--as-group`: the lost group that this node replaces.
+    /// `--as-group`: the lost Raft group that this node replaces.
     pub as_group: Option<u16>,
-    /// `--assume-down`: the groups that need not respond.
+    /// `--assume-down`: the Raft groups whose responses the recovery does not wait for.
     pub down: Vec<u16>,
 }
 
-/// The group ids in the value of a flag, separated by commas.
+/// Parses the comma-separated Raft group ids in the value of `flag`.
 fn parse_group_ids(flag: &str, value: Option<&String>) -> Result<Vec<u16>, Fatal> {
     let id = |id: &str| {
         id.trim()

@@ -220,7 +220,7 @@ const fn directive(
     }
 }
 
-/// A number of elements or bytes.
+/// The kind of a non-negative count of elements or bytes.
 const LENGTH: ValueKind = int(0, i64::MAX);
 
 /// Headings of `--help`, each with the first directive under it.

@@ -121,7 +121,7 @@ impl Config {
         matches!(self.value(Name::HttpTls), Value::Flag(true))
     }
 
-    /// The port advertised to clients: [`Config::port`], or the TLS port if that is 0.
+    /// The port advertised to clients: [`Config::port`], or the TLS port if the plain port is disabled.
     pub fn client_port(&self) -> u16 {
         match self.port() {
             0 => self.tls_port(),
@@ -134,7 +134,7 @@ impl Config {
         Some(self.text(Name::TlsKeyFilePass)).filter(|text| !text.is_empty())
     }
 
-    /// Size of the change feed; 0 if disabled. A witness has no data, and so no feed.
+    /// Size of the change feed; 0 if disabled. A witness (a voter without data) has no feed.
     pub fn change_feed_bytes(&self) -> u64 {
         match self.is_witness() {
             true => 0,
@@ -262,7 +262,7 @@ impl Config {
         listens.then(|| budget.clients(cores, self.descriptor_shares(budget)))
     }
 
-    /// Descriptors that HTTP connections and TLS handshakes may take.
+    /// The number of file descriptors in `budget` that are set aside for HTTP connections and TLS handshakes.
     pub fn descriptor_shares(&self, budget: DescriptorBudget) -> usize {
         usize::from(self.http_port() != 0) * budget.http_descriptors()
             + usize::from(self.tls_port() != 0) * budget.tls_handshakes()
@@ -294,7 +294,8 @@ impl Config {
         }
     }
 
-    /// Whether this node's own configuration lists `db` in `eventual-databases`. The catalog overrides it.
+    /// Whether this node's own configuration lists `db` in `eventual-databases`. The cluster-wide value in the catalog
+    /// takes precedence.
     pub fn lists_eventual(&self, db: u8) -> bool {
         let lines = self.lines_for_all().iter();
         let lines = lines.filter(|(name, _)| name == "eventual-databases");
@@ -302,7 +303,7 @@ impl Config {
         numbers.any(|number| number.parse() == Ok(db))
     }
 
-    /// The replication interval of eventual databases.
+    /// The replication interval of eventually consistent databases.
     pub fn eventual_sync_ms(&self) -> u64 {
         self.int(Name::EventualSyncMs) as u64
     }
@@ -337,8 +338,8 @@ impl Config {
         }
     }
 
-    /// The number of cores: `cores`, or else the length of `core-list`. `None` means one per available CPU, but only
-    /// one on two CPUs.
+    /// The number of cores: `cores`, or else the length of `core-list`. `None` selects the default: one core per
+    /// available CPU, except that a machine with two CPUs uses a single core.
     pub fn cores(&self) -> Option<usize> {
         match (self.int(Name::Cores), self.core_list().len()) {
             (0, 0) => None,
@@ -347,7 +348,7 @@ impl Config {
         }
     }
 
-    /// CPUs to pin to, in order; empty when none were named.
+    /// The CPUs to pin the executors to, in order; empty if `core-list` is unset.
     pub fn core_list(&self) -> Vec<usize> {
         parse_core_list(self.text(Name::CoreList)).unwrap_or_default()
     }
@@ -470,7 +471,7 @@ impl Config {
         (arguments, self.int(Name::SlowlogEntryMaxStringLen) as usize)
     }
 
-    /// After how many ms a script is logged as slow; 0: never.
+    /// The run time after which a script is logged as slow; 0 means never.
     pub fn slow_script_ms(&self) -> u64 {
         self.int(Name::BusyReplyThreshold) as u64
     }

@@ -59,7 +59,7 @@ impl Value {
             Value::KeyspaceEvents(events) => vec![words::quote(events.to_string())],
             Value::List(lines) if matches!(kind, ValueKind::Lines) => lines.clone(),
             Value::List(items) if items.is_empty() => vec!["\"\"".into()],
-            // A single word is split once more when it is read.
+            // Quote twice: the parser splits a single argument of a list directive into words again.
             Value::List(items) if items.len() == 1 => vec![words::quote(words::quote(&items[0]))],
             Value::List(items) => {
                 let quoted: Vec<String> = items.iter().map(words::quote).collect();
@@ -255,8 +255,8 @@ pub(super) fn format_memory(bytes: u64) -> String {
     bytes.to_string()
 }
 
-/// CPU numbers from `0-3,8`, in the order given. `None` when it is not such a list, names a CPU
-/// twice, or goes beyond 1023 (the kernel's affinity mask).
+/// Parses a CPU list such as `0-3,8`, keeping its order. `None` if it is malformed, names a CPU twice, or has a number
+/// above 1023 (the limit of the kernel's affinity mask).
 pub(super) fn parse_core_list(text: &str) -> Option<Vec<usize>> {
     let mut cores = Vec::new();
     for range in text.split(',').filter(|range| !range.is_empty()) {

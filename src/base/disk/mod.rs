@@ -2,7 +2,8 @@
 //! from the page cache.
 //!
 //! Invariants
-//! - A lack of space or descriptors is a *shortage*: storage waits until it ends, and fails only on other errors.
+//! - A lack of space or descriptors is a *shortage*: storage code waits for the shortage to end, and fails only on
+//!   other errors.
 //! - Recovery reads no file before [`drop_cache`] has run on it.
 //!
 //! Not done here: I/O on a core (`rt`), and handling a nearly full disk (`storage/log`, `node`).
@@ -86,7 +87,7 @@ pub fn is_shortage(error: &io::Error) -> bool {
     is_full(error) || lacks_descriptors(error)
 }
 
-/// Retries `open` while it fails for lack of descriptors. Blocks, so it must not run on a core.
+/// Retries `open` while it fails for lack of descriptors. Blocks, so it must not run on a core's executor thread.
 ///
 /// # Errors
 /// Any other error of `open`.

@@ -15,8 +15,8 @@ const BLOCK_BYTES: u64 = 1024;
 
 /// Writes back the file `path`, or all files under it, and evicts them from the page cache. Blocks.
 ///
-/// `on_lost_write` is called on finding that a writeback has failed, before the evidence is gone. It is not called
-/// for every such failure: the kernel reports an error to one process only.
+/// `on_lost_write` is called when a failed writeback is detected, before this function destroys the evidence of it.
+/// Some failures go undetected, because the kernel reports a writeback error to one process only.
 ///
 /// # Errors
 /// Fails if a file cannot be synced, or if `on_lost_write` fails.
@@ -70,8 +70,8 @@ pub fn drop_cache(
 /// The blocks of an evicted file that were never allocated on disk and cannot be read.
 ///
 /// After a failed writeback to new blocks, ext4 can keep them marked for delayed allocation. Reading them fails with
-/// `EIO` until they are written again, or until a remount, after which they are zeros. A media error is never among
-/// them, and neither is a page that another process is writing.
+/// `EIO` until they are written again, or until a remount, after which they are zeros. The result never includes a
+/// block with a media error, or a page that another process is writing.
 fn unreadable_blocks(file: &File, file_bytes: u64) -> Vec<Range<u64>> {
     let is_unreadable = |offset: &u64| {
         let read = file.read_at(&mut [0], *offset);
@@ -114,7 +114,7 @@ struct Extent {
     reserved: [u32; 3],
 }
 
-/// The ranges of `file` that await delayed allocation. None if the file system has no `FIEMAP`.
+/// The ranges of `file` that await delayed allocation. Empty if the file system has no `FIEMAP`.
 fn delayed_extents(file: &File) -> Vec<Range<u64>> {
     const FS_IOC_FIEMAP: u32 = 0xC020_660B;
     const FIEMAP_EXTENT_DELALLOC: u32 = 0x4;

@@ -1,11 +1,14 @@
-//! Legacy checkpoints: a manifest, and one layer of key-value rows that hold records in the current chunk format. A
-//! row's *form* is its type tag.
+//! Checkpoints of the legacy release (see the parent module): a manifest, and one layer of key-value rows that hold
+//! records in the current chunk format. A row's *form* is its type tag: 0 for a key's entry, 1 for a part of a record
+//! that spans several rows, and 2 for a metadata record.
 //!
 //! ```text
-//! manifest    version 1 or 2 | 1 | generation, term, leader, index, seed u64 | digest 24 | bytes u64
-//!             | received u8 (version 2) | length u32 | stored membership | XXH3-64
-//! row key     slot u16 | database u8 | form u8 | form 0: key; form 1: record u64, part u32; form 2: record u64
-//! row value   XXH3-64 of the rest, seeded by that of the key | a record, or in form 1 a part of one
+//! manifest    version u8 (1 or 2) | chunk version u8 (1) | generation, term, leader, index, seed (u64 each)
+//!             | digest (24 bytes) | total row bytes u64 | received from a peer u8 (only in version 2)
+//!             | membership length u32 | stored membership | XXH3-64
+//! row key     slot u16 | database u8 | form u8, followed by
+//!             form 0: the key; form 1: record number u64, part number u32; form 2: record number u64
+//! row value   XXH3-64 of the rest, seeded with the row key's hash | a record, or in form 1 a part of a record
 //! ```
 //!
 //! Row keys are big-endian, everything else little-endian. Part 0 starts with the record's length, u64.

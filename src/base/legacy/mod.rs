@@ -1,37 +1,40 @@
-//! Readers of the formats that only earlier releases wrote. None is ever removed.
+//! Readers of the formats that only earlier releases wrote. These readers are never removed.
 //!
-//! Release 1286908 wrote today's formats. "Legacy" means release 1d47c92:
+//! Releases are named by commit hash. The formats are unchanged since release `1286908`. "Legacy" means the earlier
+//! release `1d47c92`:
 //!
-//! | stored data | difference | converted |
+//! | stored data | how the legacy format differs | when it is converted |
 //! |---|---|---|
-//! | log frames and rows, mutations, command ids, serialized values | none | |
-//! | vote | version byte 1 | at the first start (`node/raft_core/migration.rs`) |
-//! | checkpoint | one layer; different rows for long keys and values | at the first start (`storage/checkpoint/migration.rs`) |
-//! | membership | no zones or witnesses | when read from the log; with the checkpoint |
-//! | log entry | same bytes, different results | tagged when read from the log ([`raft::ENTRY_VERSION`]) |
-//! | `DUMP` payload | the checkpoint encoding, not RDB | before `RESTORE` is logged (`command/families/keys/dump.rs`) |
+//! | log records (file frames and fjall rows), mutations, command ids, serialized values | no difference | never |
+//! | vote | its version byte is 1 | at startup (`node/raft_core/migration.rs`) |
+//! | checkpoint | one layer; other rows for long keys and values | at startup (`storage/checkpoint/migration.rs`) |
+//! | membership | no zones or witnesses | in the log: on read; in a checkpoint: when that is migrated |
+//! | log entry | some commands behave differently (see Replay) | tagged on read ([`raft::ENTRY_VERSION`]) |
+//! | `DUMP` payload | checkpoint encoding, not RDB | before `RESTORE` is logged (`command/families/keys/dump.rs`) |
 //!
 //! # Replay
 //! The legacy tag is replicated with the entry, so every node runs its commands with `Context::is_legacy`. The flag
-//! restores the following behaviour, bugs included, because another node's checkpoint may hold its results:
+//! restores the following behaviour, bugs included, because another node's checkpoint may already hold the results of
+//! that behaviour:
 //!
 //! | command | in a legacy entry |
 //! |---|---|
-//! | `SPOP` | draws directly from the command's seed |
+//! | `SPOP` | uses the command's random seed directly to pick members |
 //! | `EXEC` | a queued connection command ([`FIXED_REPLY`]) consumes a random number |
-//! | `BITOP XOR` | one source gives zeros |
+//! | `BITOP XOR` | with a single source key, the result is all zeros |
 //! | `SET .. IFEQ`, `SORT .. STORE` with patterns, `RESTORE` of RDB | fail |
-//! | `SADD`, `LSET`, `LMOVE` within a list | choose the encoding element by element |
-//! | `ZREMRANGEBYLEX`, `ZRANGESTORE .. BYLEX` | search unequal scores in another order ([`zset`]) |
+//! | `SADD`, `LSET`, `LMOVE` within a list | update the encoding after each element that they add or remove |
+//! | `ZREMRANGEBYLEX`, `ZRANGESTORE .. BYLEX` | take a different binary search path if the scores differ ([`zset`]) |
 //! | `SWAPDB`, `LTRIM` that keeps everything | do not abort a `WATCH` |
 //! | `GETEX PERSIST` without a TTL, removal of an expired key | abort a `WATCH` |
 //!
-//! Not done here: I/O. The files named above do it.
+//! This module does no I/O; the files in the first table do.
 
 pub mod checkpoint;
 pub mod dump;
 pub mod raft;
 pub mod zset;
 
-/// Id of the internal command that stood for a connection command (`PING`, `SELECT`) in a transaction.
+/// The id of the internal command that the legacy release logged in place of a connection command (`PING`, `SELECT`) in
+/// a transaction.
 pub const FIXED_REPLY: u16 = 331;

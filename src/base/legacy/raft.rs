@@ -1,19 +1,21 @@
 //! Legacy votes, memberships and log entries, converted to version 2 of `raft/codec.rs`.
 //!
 //! ```text
-//! vote                1 | term u64 | node u64 | committed u8
-//! membership          1 | configs u16 * (voters u16 * u64) | nodes u16 * (id u64 | length u16 | address)
-//! stored membership   1 | known u8 | term u64 | leader u64 | index u64 | membership
+//! vote                version u8 (1) | term u64 | node u64 | committed u8
+//! membership          version u8 (1) | config count u16 | per config: voter count u16, then a u64 id per voter
+//!                     | node count u16 | per node: id u64, address length u16, address
+//! stored membership   version u8 (1) | has log id u8 | term u64 | leader u64 | index u64 | membership
 //! ```
 
 /// Key of the vote in the meta store.
 pub const VOTE_KEY: &str = "vote";
 
-/// Key in the meta store of the first log index that the legacy release did not write on this node.
+/// The meta store key that records where this node's legacy entries end: the first log index that the legacy release
+/// did not write.
 pub const LOG_END_KEY: &str = "legacy-log-end";
 
-/// The version byte that tags a legacy entry once it is read. On disk such an entry has version 2, like an entry of
-/// release 1286908.
+/// The version byte that marks a legacy entry after it has been read from the log. On disk such an entry has version 2,
+/// and looks like an entry of the later release `1286908`.
 pub const ENTRY_VERSION: u8 = 1;
 
 const LEGACY_VERSION: u8 = 1;

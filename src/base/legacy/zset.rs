@@ -8,7 +8,7 @@ const LEAF_MAX: usize = 64;
 /// The member count up to which the tree has at most two levels.
 pub const MEMBERS_MAX: usize = LEAF_MAX * LEAF_MAX / 2;
 
-/// The leaves that the legacy release built when it inserted or loaded a set's members.
+/// The B+ tree leaves that the legacy release built when it inserted or loaded a sorted set's members.
 pub struct Leaves<'a>(Vec<Vec<(f64, &'a [u8])>>);
 
 impl<'a> Leaves<'a> {

@@ -6,18 +6,20 @@ use super::APPLY_READ_BYTES;
 /// during the next read.
 pub const APPLY_BACKLOG_BYTES_MAX: usize = APPLY_READ_BYTES;
 
-/// The size charged to the backlog per entry besides its payload: its delivery, and a queue slot on each shard.
+/// The size charged to the backlog per entry besides its payload: the delivery that hands it to the shards, and a queue
+/// slot on each shard.
 pub const APPLY_ENTRY_OVERHEAD_BYTES: usize = 512;
 
 /// The most that one entry is charged, so that a single huge command does not block other shards' commands.
 pub const APPLY_ENTRY_BYTES_MAX: usize = APPLY_BACKLOG_BYTES_MAX / 2;
 
-/// Committed entries that a follower has not applied, at which it ignores the leader's commit index. Each advance
-/// of that index would queue a command for the state machine.
+/// The number of committed but unapplied entries at which a follower ignores the leader's commit index. Each advance of
+/// that index would queue another command for openraft's state machine.
 pub const APPLY_LAG_ENTRIES_MAX: u64 = 2048;
 
 /// Estimated time that a shard spends routing one key of a cross-shard command and moving it to the executing shard.
 pub const CROSS_SHARD_KEY_NS: u64 = 250;
 
-/// Messages queued for the change feed's thread, at which shards postpone those that only report progress.
+/// The length of the change feed thread's queue at which shards postpone messages that carry no changes and only report
+/// their applied index.
 pub const CHANGES_PROGRESS_QUEUED_MAX: usize = 4096;

@@ -1,9 +1,9 @@
 //! How the limit of open files (`ulimit -n`) is divided between the node and its listeners.
 //!
-//! The highest descriptor numbers are a reserve for files and peer links. The kernel always assigns the lowest
-//! free number, so a listener keeps out of the reserve by closing a connection whose number lies in it. That needs
-//! no counting, and holds with several nodes in a process and beside an application's descriptors. The shares
-//! below the reserve keep one listener from starving another.
+//! The highest descriptor numbers are a reserve for files and peer connections. The kernel always assigns the lowest
+//! free number, so a listener stays out of the reserve by closing any connection whose number lies in it. That needs no
+//! counting, and works even if other nodes or an embedding application open descriptors in the same process. Below the
+//! reserve, each listener has a quota (its *share*), so that one listener cannot starve another.
 
 /// The reserve is an eighth of the limit, within these bounds. The minimum covers the links of five nodes and the files
 /// of a checkpoint. The maximum covers fjall's file cache and the links of the largest partitioned cluster.
@@ -15,11 +15,12 @@ pub const DESCRIPTORS_RESERVED_MAX: usize = 4096;
 const DESCRIPTORS_PER_NODE: usize = 40;
 const DESCRIPTORS_PER_CORE: usize = 8;
 
-/// Descriptors just below the reserve that RESP listeners leave to HTTP health probes. A burst of connections exceeds
-/// its listener's share while it is queued for the handshake thread or for another core.
+/// Descriptors just below the reserve that RESP listeners leave to HTTP health probes. A burst of connections can
+/// exceed its listener's share while they are queued for the handshake thread or for another core.
 pub const DESCRIPTORS_FOR_PROBES: usize = 4;
 
-/// Concurrent HTTP connections. Each takes about 10 KB; a browser opens six. One more evicts the longest idle one.
+/// Concurrent HTTP connections. Each takes about 10 KB; a browser opens six. At the limit, a new connection evicts the
+/// one that has been idle longest.
 pub const HTTP_CONNECTIONS_MAX: usize = 1024;
 
 /// Connections that one listener accepts per iteration: a reconnecting fleet is served within a few iterations.
@@ -32,12 +33,13 @@ pub struct DescriptorBudget {
 }
 
 impl DescriptorBudget {
-    /// Descriptors that no client's connection may keep.
+    /// The size of the reserve, which client connections may not use.
     pub fn reserved(self) -> usize {
         (self.limit / 8).clamp(DESCRIPTORS_RESERVED_MIN, DESCRIPTORS_RESERVED_MAX)
     }
 
-    /// Whether a new connection's descriptor leaves the reserve and `spare` more for others.
+    /// Whether a new connection's descriptor number lies below the reserve, with at least `spare` descriptors in
+    /// between.
     pub fn leaves_reserve(self, descriptor: i32, spare: usize) -> bool {
         descriptor as usize + spare + self.reserved() < self.limit
     }
@@ -58,8 +60,9 @@ impl DescriptorBudget {
         (self.limit / 8).clamp(1, super::TLS_HANDSHAKES_MAX)
     }
 
-    /// Unauthenticated connections on the peer port, for each of the two classes (known and unknown addresses).
-    /// Members' connections start unauthenticated, so together they may use a quarter of the reserve.
+    /// The maximum number of unauthenticated connections on the peer port. It applies separately to known member
+    /// addresses and to unknown ones. Members' connections start unauthenticated, so both kinds together may use a
+    /// quarter of the reserve.
     pub fn unauthenticated_peers(self) -> usize {
         super::PEER_UNAUTHENTICATED_MAX.min(self.reserved() / 8)
     }
@@ -82,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_shares_together_stay_below_the_reserve() {
+    fn listener_shares_stay_out_of_the_descriptor_reserve() {
         for limit in [256, 1024, 4096, 65_536, 1 << 30] {
             let budget = DescriptorBudget { limit };
             let shares = budget.http_descriptors() + budget.tls_handshakes();

@@ -1,8 +1,9 @@
-//! Limits of eventual databases, which bypass the Raft log.
+//! Limits of eventually consistent ("eventual") databases, whose writes bypass the Raft log.
 //!
-//! A *stamp* is a write's hybrid timestamp. Keys with a stamp below a *floor stamp* are removed.
+//! A *stamp* is a write's hybrid timestamp. A flush or an eviction sets a database's *floor stamp*, and all keys with
+//! an older stamp are removed.
 
-/// Maximum size of a write request. Each value is sent to every node unsplit, which delays other changes.
+/// Maximum size of a write request. Each value is sent to every node in a single message, which delays other changes.
 pub const EVENTUAL_REQUEST_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// Keys visited per step when collecting tombstones or removing keys below a floor stamp: about 0.1 ms.
@@ -11,10 +12,11 @@ pub const EVENTUAL_STEP_KEYS: usize = 500;
 /// Maximum number of tombstones visited per collection step: a few milliseconds.
 pub const EVENTUAL_GC_STEP_MAX: usize = 20_000;
 
-/// Eventual databases are not evicted below `maxmemory` divided by this, even if replicated databases fill the memory.
+/// Eviction does not shrink the eventual databases below `maxmemory` divided by this, even if the Raft-replicated
+/// databases fill the memory.
 pub const EVENTUAL_RESERVE_DIVISOR: u64 = 8;
 
-/// Steps per iteration that remove keys below a floor stamp while memory is full: about 2 ms.
+/// The number of steps per event-loop iteration that remove keys below a floor stamp while memory is full: about 2 ms.
 pub const EVENTUAL_EVICTION_STEPS: usize = 20;
 
 /// Keys sampled to find the oldest for eviction, and keys evicted per step.

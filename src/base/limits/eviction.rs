@@ -6,8 +6,9 @@ pub const DEFRAG_BYTES_MIN: u64 = 16 << 20;
 /// Keys that a shard samples per search for eviction victims: about 0.3 ms.
 pub const EVICTION_SCAN_KEYS: usize = 2048;
 
-/// Key reads per shard that a follower reports to the leader for LRU and LFU, ten times a second. Under relevant load,
-/// the leader itself serves a hundred times as many.
+/// The maximum number of sampled key reads per shard in a follower's report to the leader, which uses them for LRU and
+/// LFU. Reports are sent ten times a second. At a load where eviction order matters, the leader itself serves a hundred
+/// times as many reads.
 pub const READ_REPORT_KEYS_MAX: usize = 512;
 
 /// Read reports queued for the leader's event loop.
@@ -19,6 +20,6 @@ pub const VICTIMS_VALID_MS: u64 = 100;
 /// The retry delay after none of the leader's shards found an evictable key.
 pub const EVICTION_RETRY_MS: u64 = 10;
 
-/// After a cluster member's `maxmemory` is raised, how long its writes wait for the other members' limits and the
-/// leader's verdict before they get `-OOM`, in ms: a few ticks and commits.
+/// After a node's `maxmemory` is raised, how long its writes wait before they get `-OOM`. In that time (a few ticks and
+/// commits), the other members' limits can be raised and the leader can report that memory is no longer full.
 pub const RAISED_LIMIT_WAIT_MS: u64 = 2000;

@@ -5,11 +5,11 @@
 //! - `peers.rs`: traffic between nodes
 //! - `scripts.rs`: scripts and functions
 //! - `eviction.rs`: eviction
-//! - `eventual.rs`: eventual databases
+//! - `eventual.rs`: eventually consistent databases
 //! - `apply.rs`: the backlog between the log and the shards
 //! - `disk.rs`: full and stalled disks
 //! - `pubsub.rs`: pub/sub
-//! - `replicaof.rs`: replication from a source
+//! - `replicaof.rs`: replication from another server (`REPLICAOF`)
 //! - `groups.rs`: partitioning
 //! - `descriptors.rs`: open files
 //! - `restart.rs`: crashes and clocks
@@ -50,19 +50,19 @@ pub const BULK_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// log entry, and large enough to amortize the commit latency.
 pub const RDB_PART_BYTES: usize = 1024 * 1024;
 
-/// How far ahead of this machine's clock a backup may be dated, in seconds. Nodes that share a location differ by far
-/// less; a later date comes from a wrong clock, and says nothing about the backup's age.
+/// How far ahead of this machine's clock a backup may be dated, in seconds. The clocks of nodes that share a backup
+/// location differ by far less; a later date comes from a wrong clock, and says nothing about the backup's age.
 pub const BACKUP_CLOCK_SKEW_S_MAX: u64 = 300;
 
-/// Largest count in one request's array, as Redis 7. The query buffer limit is reached long before.
+/// The maximum number of arguments in a request, as in Redis 7. The query buffer limit is reached long before.
 pub const ARGS_MAX: usize = i32::MAX as usize;
 
 /// The argument limit at cluster version 1, whose nodes cannot decode more. Also the largest capacity that a reused
 /// argument list retains.
 pub const ARGS_MAX_VERSION_1: usize = 1024 * 1024;
 
-/// Largest request in bytes, all its arguments together: spans and lengths are 32 bits wide, with
-/// room for what a mutation adds to each argument.
+/// The maximum total size of a request's arguments. Offsets and lengths are 32 bits wide, and must leave room for the
+/// per-argument overhead of the log's encoding.
 pub const REQUEST_BYTES_MAX: usize = 2 * 1024 * 1024 * 1024;
 
 /// Maximum number of ACL users, because each change scans them all on every shard. [`USER_BYTES_MAX`] limits one user's
@@ -71,7 +71,8 @@ pub const USERS_MAX: usize = 10_000;
 pub const USER_BYTES_MAX: usize = 64 * 1024;
 
 /// Delay of the reply to a failed `AUTH`: tolerable for a person, but limits a connection to two guesses a second. It
-/// is multiplied by the number of delayed replies to the same host, up to a maximum below client timeouts.
+/// is multiplied by the number of replies that are being delayed for the same host, up to a maximum that is shorter
+/// than client timeouts.
 pub const AUTH_FAILURE_DELAY_MS: u64 = 500;
 pub const AUTH_FAILURE_DELAY_MS_MAX: u64 = 4000;
 
@@ -80,7 +81,7 @@ pub const UNAUTHENTICATED_BULK_BYTES_MAX: usize = 16 * 1024;
 pub const UNAUTHENTICATED_ARGS_MAX: usize = 10;
 
 /// Limits of client TLS handshakes:
-/// - concurrent handshakes; one more aborts the oldest
+/// - concurrent handshakes; at the limit, a new one aborts the oldest
 /// - the timeout: a few intercontinental round trips
 /// - buffered bytes per handshake: enough for a full certificate chain
 pub const TLS_HANDSHAKES_MAX: usize = 1000;
@@ -100,7 +101,7 @@ pub const INLINE_BYTES_MAX: usize = 64 * 1024;
 /// and can run out of memory.
 pub const RANDOM_MEMBERS_MAX: u64 = 4 * 1024 * 1024;
 
-/// The latest expiry, in Unix ms: replies and RDB files have signed 64 bits for it.
+/// The latest expiry, in Unix ms: replies and RDB files store it as a signed 64-bit integer.
 pub const EXPIRY_MS_MAX: u64 = i64::MAX as u64;
 
 /// Maximum number of cores, and so of shards, in one node. A shard id must fit in a byte, with values to spare for
@@ -113,9 +114,9 @@ pub const CORES_MAX: usize = 128;
 /// 25).
 pub const ENTRIES_IN_FLIGHT: usize = 1;
 
-/// The delay between an entry's local write and its commit above which the quorum counts as distant, and the number of
-/// entries that are then pipelined. A command waits 1/32 of a round trip on average before it is proposed. In the
-/// simulator the threshold is near the link latency, so that both modes occur.
+/// If an entry commits more than this long after its local write, the quorum counts as distant, and up to
+/// `ENTRIES_PIPELINED_MAX` entries are pipelined. A command then waits 1/32 of a round trip on average before it is
+/// proposed. In the simulator the threshold is near the link latency, so that both modes occur.
 pub const DISTANT_QUORUM_US_MIN: u64 = if cfg!(feature = "sim") { 250 } else { 600 };
 pub const ENTRIES_PIPELINED_MAX: usize = 16;
 
@@ -150,37 +151,39 @@ pub const DEGRADED_TIMEOUT_MS: u64 = 1000;
 /// election, shorter than client timeouts.
 pub const ALL_VOTERS_TIMEOUT_MS: u64 = 3000;
 
-/// How long the Raft core holds a `WAIT` request before it must be renewed. This bounds the time spent waiting for a
-/// closed connection.
+/// How long the Raft core holds a `WAIT` request before the client's core must renew it. This bounds the time spent
+/// waiting on behalf of a connection that has closed.
 pub const WAIT_ROUND_MS: u64 = 1000;
 
-/// The retry interval for nodes that did not sync their logs on request.
+/// The pause before peers are asked again to fsync their logs, after too few of them did.
 pub const SYNC_RETRY_MS: u64 = 100;
 
 /// Recent batches per core whose log index is retained for `WAIT`. An older batch is assigned a later index, so `WAIT`
 /// waits for more than necessary.
 pub const BATCH_INDEXES_MAX: usize = 1024;
 
-/// Maximum number of entries in one request for acks to the leader. The rest go into the next request.
+/// The maximum number of log indexes in one RPC that asks the leader which members have acknowledged them. The rest go
+/// into the next RPC.
 pub const ACK_REQUEST_ENTRIES_MAX: usize = 64;
 
-/// How long the leader delays its response to a request for acks while some are missing. Entries added meanwhile go
-/// into the next request.
+/// How long the leader delays its response to an RPC for acknowledgements while some are still missing. Log indexes
+/// that the follower wants to ask about meanwhile go into its next RPC.
 pub const ACK_LONG_POLL_MS: u64 = 50;
 
 /// The retry delay after a rejected RPC to the leader, or a failed read index round.
 pub const FORWARD_RETRY_MS: u64 = 20;
 
-/// How far the node's freshness timestamp must advance before it is broadcast to the other cores. Otherwise every read
-/// index round would wake them, although only bounded reads need it.
+/// How far the node's freshness timestamp (the time as of which its data is known to be current) must advance before it
+/// is broadcast to the other cores. Otherwise every read index round would wake them, although only reads with bounded
+/// staleness need it.
 pub const FRESHNESS_BROADCAST_MS: u64 = 10;
 
 /// Bytes of one log segment file.
 pub const SEGMENT_BYTES: u64 = 64 * 1024 * 1024;
 
-/// The bytes per durable write from which new segments are no longer zero-filled in advance. Writing the zeros would
-/// cost more than the file system journal commits that they avoid.
-pub const LOG_UNZEROED_BYTES_PER_SYNC: u64 = 256 * 1024;
+/// The average size of a durable write above which new log segments are not zero-filled in advance. Writing the zeros
+/// would cost more than the file system journal commits that they avoid.
+pub const LOG_ZERO_FILL_BYTES_PER_SYNC_MAX: u64 = 256 * 1024;
 
 /// Size of the in-memory cache of recent log payloads, for replication and apply: enough to serve a follower that lags
 /// by a second without reading the disk.
@@ -196,8 +199,9 @@ const _: () = assert!(LOG_RECENT_BYTES_MIN >= 2 * ENTRY_BYTES_SOFT);
 /// small enough not to delay the first record.
 pub const LOG_FRAME_BYTES_SOFT: usize = 4 * 1024 * 1024;
 
-/// A frame up to this size suggests one or two clients on an idle machine: see `rt::file::write_direct`. Frames are
-/// larger under load.
+/// A log frame (one write) up to this size suggests one or two clients on an idle machine; frames are larger under
+/// load. Such a frame is written and synced in one operation, which is faster on an idle CPU: see
+/// `rt::file::write_direct`.
 pub const LOG_FRAME_BYTES_SMALL: usize = 512;
 
 /// The largest frame that a core may write and sync inline (see `rt::blocking`): a fraction of a millisecond on a fast
@@ -221,7 +225,7 @@ pub const LOG_RESERVE_BYTES: u64 = 1024 * 1024;
 /// How often the log polls for free space while the disk is full.
 pub const LOG_FREE_SPACE_POLL_MS: u64 = 250;
 
-/// Emptied segment files kept for reuse; further ones are deleted.
+/// Purged segment files kept for reuse; further ones are deleted.
 pub const LOG_SPARE_SEGMENTS_MAX: usize = 4;
 
 /// Bytes read from a segment at once for records that are no longer in memory.
@@ -285,14 +289,14 @@ pub const BUFFER_IDLE_MS: u64 = 2000;
 /// iteration.
 pub const CLIENT_MEMORY_SLACK_BYTES: usize = 1024 * 1024;
 
-/// Standalone in-process calls in flight per core; the rest stay queued. Equal to one connection's pipeline depth,
-/// which fills any batch.
+/// The maximum number of in-process calls without a session that are in flight per core; the rest stay queued. It
+/// equals one connection's pipeline depth, which fills any batch.
 pub const CALLS_IN_FLIGHT_MAX: usize = REPLIES_OUTSTANDING_MAX;
 
-/// Calls that a core dequeues per iteration, which keeps an iteration at 1 to 2 ms.
+/// In-process calls that a core dequeues per iteration, which keeps an iteration at 1 to 2 ms.
 pub const CALLS_PER_ITERATION_MAX: usize = 1024;
 
-/// In-process sessions per core. Each needs a handle, so more indicate a leak.
+/// In-process sessions per core. The application holds a handle for each, so a higher number indicates a leak.
 pub const SESSIONS_MAX: usize = 1 << 20;
 
 const _: () = assert!(CALLS_IN_FLIGHT_MAX + SESSIONS_MAX < 1 << 24);
@@ -305,8 +309,8 @@ pub const SESSION_CALLS_DEQUEUED_MAX: usize = 1024;
 /// each take well under a millisecond.
 pub const EXPIRE_SCAN_KEYS: usize = 512;
 
-/// The upper bound of that scan during an expiry backlog, when the scan grows with the number of commands since the
-/// last one.
+/// The maximum number of keys in one expiry scan during an expiry backlog. The scan then grows beyond
+/// [`EXPIRE_SCAN_KEYS`] with the number of commands since the previous scan.
 pub const EXPIRE_SCAN_KEYS_MAX: usize = 8192;
 
 /// The delay before the removal of an expired key is proposed again. The first proposal may have been rejected, for
@@ -322,7 +326,7 @@ pub const INLINE_FREE_ELEMENTS_MAX: usize = 1024;
 pub const STREAM_BLOCK_BYTES_MAX: usize = 64 * 1024;
 pub const STREAM_BLOCK_ENTRIES_MAX: usize = 1024;
 
-/// The longest and the largest idempotency window of a stream, for each producer, as in Redis.
+/// The maximum duration and message count of a stream's idempotency window for each producer, as in Redis.
 pub const STREAM_IDMP_DURATION_S_MAX: u32 = 86_400;
 pub const STREAM_IDMP_MESSAGES_MAX: u32 = 10_000;
 
@@ -340,7 +344,7 @@ pub const DELIVERIES_WAITING_MAX: usize = 64;
 /// One-second samples that the latency monitor keeps per event, as in Redis.
 pub const LATENCY_SAMPLES_MAX: usize = 160;
 
-/// Bytes of one transaction's commands, and of the keys watched for it: one entry must hold both.
+/// The maximum size of a transaction's commands, and separately of its watched keys. One log entry must hold both.
 pub const TRANSACTION_BYTES_MAX: usize = BULK_BYTES_MAX;
 
 const _: () = assert!(2 * TRANSACTION_BYTES_MAX <= REQUEST_BYTES_MAX);
@@ -377,30 +381,31 @@ pub const REPLICATE_ENTRIES_MAX: u64 = 128;
 /// requests, reads and administration.
 pub const PROPOSALS_QUEUED_MAX: u64 = 4096;
 
-/// Completions (disk, peers, applied) and ticks that wait for a Raft core. Never reached: the core also sends to
-/// this queue, and would deadlock on a full one. Ticks stop while it is stuck on its disk (`raft/group/watch.rs`).
+/// The capacity of the Raft core's queue of ticks and completions (of disk writes, peer RPCs and applies). It is
+/// effectively unbounded, because the core also sends to this queue and would deadlock on a full one. Ticks stop while
+/// the core is stuck on its disk (`raft/group/watch.rs`).
 pub const RAFT_NOTIFICATIONS_QUEUED_MAX: u64 = u64::MAX;
 
 /// Committed batches that wait to be applied, as index ranges without payloads. A full queue stops heartbeats and
-/// votes, so it has to outlast back-pressure from the shards.
+/// votes, so it must be long enough to absorb back-pressure from the shards.
 pub const STATE_MACHINE_QUEUED_MAX: u64 = 64 * 1024;
 
 const _: () = assert!(ENTRIES_PIPELINED_MAX as u64 * 16 <= PROPOSALS_QUEUED_MAX);
 const _: () = assert!((REQUEST_BYTES_MAX / ENTRY_BYTES_SOFT) as u64 * 2 <= PROPOSALS_QUEUED_MAX);
 
-/// A witness' segment size, and the log size at which it takes an empty checkpoint and purges the log: about 100,000
-/// entries, of which it stores only the log ids.
+/// The segment size of a witness (a voter without data), and the log size at which it takes an empty checkpoint and
+/// purges its log: about 100,000 entries, of which it stores only the log ids.
 pub const WITNESS_SEGMENT_BYTES: u64 = 4 * 1024 * 1024;
 pub const WITNESS_LOG_BYTES: u64 = 2 * WITNESS_SEGMENT_BYTES;
 
-/// Entries by which a learner may lag when it is promoted: the usual number in flight under load. With more, the first
-/// commit that needs it would stall.
+/// Entries by which a learner may lag when it is promoted: the usual number in flight under load. With a larger lag,
+/// the first commit that needs the new voter would stall.
 pub const CAUGHT_UP_ENTRIES_MAX: u64 = 32;
 
 /// How many checkpoints a reachable follower may lag before the log that it needs is purged. This lets a follower with
-/// a slow disk or link install one checkpoint while the next is written. Each costs the leader the disk space of the
-/// log between two checkpoints: `checkpoint-log-size`, or the last checkpoint's size if that is larger. For a large
-/// dataset, the total is several times its size.
+/// a slow disk or link install one checkpoint while the next is written. Each checkpoint of lag costs the leader the
+/// disk space of the log between two checkpoints: `checkpoint-log-size`, or the last checkpoint's size if that is
+/// larger. For a large dataset, the total is several times its size.
 pub const LAGGING_CHECKPOINTS_MAX: usize = 4;
 
 /// How long to wait for openraft to register a finished checkpoint, before purging the log is left to the next
@@ -422,7 +427,8 @@ pub const MEMBERSHIP_CHANGE_MS_MAX: u64 = 10_000;
 /// Maximum nesting of `include`, which also stops cycles.
 pub const INCLUDE_DEPTH_MAX: usize = 16;
 
-/// Invalid configuration lines that one error message lists. The path may name an unrelated file.
+/// The maximum number of invalid configuration lines that one error message lists. If the path names an unrelated file,
+/// every line is invalid.
 pub const CONFIG_ERRORS_MAX: usize = 100;
 
 /// Distinct error codes that are counted, as in Redis. The server has few, but a script can invent any.
@@ -444,16 +450,16 @@ pub const CHECKPOINT_QUEUE_BYTES: usize = 4 * 1024 * 1024;
 /// Size of one checkpoint row. Larger entries are split, so that the storage engine never handles much more at once.
 pub const CHECKPOINT_ROW_BYTES: usize = 1024 * 1024;
 
-/// Bounds of the checkpoint thread's sort buffer. It counts as used memory, so its size is a fraction of that. Each
-/// sorted run is read separately, so a few large runs are best.
+/// Bounds of the checkpoint thread's sort buffer. The buffer counts as used memory, so its size is a fraction of the
+/// memory in use. Each sorted run is read separately, so a few large runs are best.
 pub const CHECKPOINT_SORT_BYTES_MIN: usize = 4 * 1024 * 1024;
 pub const CHECKPOINT_SORT_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The sort buffer's size is the used memory divided by this.
 pub const CHECKPOINT_SORT_DIVISOR: u64 = 32;
 
-/// Maximum number of incremental layers on a checkpoint's base. Loading reads them all in parallel, and removing them
-/// must fit in the reserve that the store keeps for it (`storage/checkpoint/database.rs`).
+/// Maximum number of incremental layers on a checkpoint's base. Loading reads them all in parallel, and deleting them
+/// must use fewer fjall sequence numbers than the store skips for that (`storage/checkpoint/database.rs`).
 pub const CHECKPOINT_LAYERS_MAX: usize = 16;
 
 /// Once the layers exceed the base's size divided by this, the next checkpoint is a full one. This bounds the disk
@@ -482,7 +488,7 @@ pub const CHECKPOINT_MESSAGE_BYTES: usize = 512 * 1024;
 /// Chunks queued per shard while a running node installs a checkpoint, so that reading and loading overlap.
 pub const CHECKPOINT_INSTALL_CHUNKS: usize = 4;
 
-/// Connection events buffered for an application's watch, which polls ten times a second.
+/// Connection events buffered for an embedding application's `Watch`, which polls them ten times a second.
 pub const CONNECTION_EVENTS_MAX: usize = 100_000;
 
 /// Bytes of changes queued for the change feed's thread. If a slow disk or a single entry exceeds this, the feed
@@ -530,12 +536,12 @@ pub const TRACKING_TABLE_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// caches are never much staler than the node's replies would be.
 pub const TRACKING_LEADERLESS_FLUSH_MS: u64 = 1000;
 
-/// Members of a cluster, learners included: each is one more copy that the leader sends, and more
-/// voters than a handful only make commits slower.
+/// The maximum number of members in a cluster, including learners. The leader sends a copy of the log to each, and more
+/// than a handful of voters only make commits slower.
 pub const MEMBERS_MAX: usize = 31;
 
-/// The time budget for the digest of one keyspace slice. If it is exceeded, the next slice is halved. At ten slices a
-/// second, this is under 0.5 % of a shard's time.
+/// The time budget for hashing one slice of the keyspace into a digest, by which replicas detect divergence. If it is
+/// exceeded, the next slice is halved. At ten slices a second, this is under 0.5 % of a shard's time.
 pub const DIGEST_SLICE_US: u64 = 300;
 
 /// Collection elements and string bytes that one digest covers. Successive digests cover different parts of a larger
@@ -545,15 +551,15 @@ pub const DIGEST_SAMPLE_BYTES: usize = 128 * 1024;
 
 const _: () = assert!(DIGEST_SAMPLE_BYTES.is_multiple_of(DIGEST_SAMPLE_ELEMENTS));
 
-/// The minimum interval between the starts of two digest sweeps. A small keyspace would otherwise be digested
-/// needlessly often.
+/// The minimum interval between the starts of two digest sweeps (passes over the whole keyspace). A small keyspace
+/// would otherwise be digested needlessly often.
 pub const DIGEST_SWEEP_MS_MIN: u64 = 1000;
 
 /// How long a leader waits for a digest entry before it proposes another.
 pub const DIGEST_ENTRY_TIMEOUT_MS: u64 = 5000;
 
-/// How often a leader polls the members' supported versions while the cluster version can rise. Also the time after
-/// which it considers a catalog change lost.
+/// How often a leader polls the members' supported versions while the cluster version can still be raised. Also the
+/// timeout after which it considers a proposed catalog change lost.
 pub const VERSION_POLL_MS: u64 = 1000;
 
 /// Time in ms between two comparisons of digests.

@@ -16,7 +16,8 @@ const _: () = assert!(PEER_RESPONSE_BYTES_MAX < PEER_FRAME_BYTES_MAX);
 /// Maximum size of a vote or heartbeat. They normally take a few dozen bytes.
 pub const PEER_VOTE_BYTES_MAX: usize = 64 * 1024;
 
-/// Bytes of one chunk of a checkpoint between nodes: rows are split at [`CHECKPOINT_ROW_BYTES`].
+/// The maximum size of a checkpoint chunk sent between nodes. It is ample, because rows are split at
+/// [`CHECKPOINT_ROW_BYTES`].
 pub const PEER_CHUNK_BYTES_MAX: usize = 16 * CHECKPOINT_ROW_BYTES;
 
 /// Size of one peer connection's send queue; further requests are rejected. A single larger request is still accepted.
@@ -34,7 +35,8 @@ pub const PEER_APPENDS_IN_FLIGHT: usize = 64;
 pub const READ_ROUND_MS: u64 = 5;
 pub const READ_ROUND_TRIPS: u32 = 4;
 
-/// How long a voter is skipped after a failed leadership query. Older versions close the connection on that request.
+/// How long read index rounds skip a voter that failed to confirm the leader. Older releases close the connection when
+/// they receive that request.
 pub const READ_ROUND_BACKOFF_MS: u64 = 10_000;
 
 /// How long a commit notification is delayed to piggyback on the next entry, if the follower is not waiting for it.
@@ -68,7 +70,7 @@ pub const PEER_UNAUTHENTICATED_MAX: usize = 64;
 /// Known member addresses that are retained: several for each possible member.
 pub const PEER_ADDRESSES_MAX: usize = 256;
 
-/// The listen backlog of the peer port. It should outlast a typical connection flood, because a member whose SYN is
+/// The listen backlog of the peer port. It should absorb a typical connection flood, because a member whose SYN is
 /// dropped retries only after a second.
 pub const PEER_BACKLOG: i32 = 4096;
 
@@ -94,7 +96,7 @@ pub const PEER_VOTE_TIMEOUT_MS: u64 = 1000;
 /// The receive timeout for other requests: longer than a disk stall, or a request to a leader without a quorum.
 pub const PEER_CALL_TIMEOUT_MS: u64 = 30_000;
 
-/// The receive timeout for eventual databases, which send heartbeats twice a second.
+/// The receive timeout for the traffic of eventually consistent databases, which send heartbeats twice a second.
 pub const PEER_EVENTUAL_TIMEOUT_MS: u64 = 3000;
 
 /// Bounds of the exponential reconnect backoff. A restarted node is reached within the maximum.
@@ -109,13 +111,13 @@ pub const PEER_SWEEP_MS: u64 = 200;
 
 const _: () = assert!(PEER_SWEEP_MS * 2 < PEER_VOTE_TIMEOUT_MS);
 
-/// How long a reachable voter may lack an entry before it counts as out of sync, so that a witness can replace it or
-/// its zone is no longer required. Longer than a disk stall. Writes wait meanwhile.
+/// How long a reachable voter may lack an entry before it counts as out of sync, so that a witness can take its place
+/// in the quorum, or writes no longer need its zone. Longer than a disk stall. Writes wait meanwhile.
 pub const VOTER_OUT_OF_SYNC_MS: u64 = 3000;
 
-/// The lag below which such a voter counts as in sync again. Writes then wait for it to catch up.
+/// The lag below which an out-of-sync voter counts as in sync again. Writes then wait for it to catch up.
 pub const VOTER_IN_SYNC_LAG_MS: u64 = 100;
 
-/// Append responses that are held until another zone has the entry. No leader sends this many during the longest wait
-/// for a voter.
+/// The maximum number of a follower's AppendEntries responses that the leader holds back until a voter in another zone
+/// has the entry too. No leader sends this many requests during the longest wait for a voter.
 pub const PEER_HELD_RESPONSES_MAX: usize = 64 * 1024;

@@ -16,7 +16,7 @@ pub const PUBSUB_RPC_BYTES_SOFT: usize = 512 * 1024;
 /// waited for until it responds again.
 pub const PUBLISH_TIMEOUT_MS: u64 = 300;
 
-/// The timeout for the subscriber counts of a script, which may branch on them.
+/// The timeout for collecting other nodes' subscriber counts before a script runs. The script may branch on them.
 pub const SUBSCRIBER_COUNT_TIMEOUT_MS: u64 = 1000;
 
 /// How long an unresponsive node keeps publishers throttled: longer than a busy node's pauses, shorter than client
@@ -27,13 +27,14 @@ pub const PUBLISH_THROTTLE_MS: u64 = 3000;
 /// reconnect backoffs.
 pub const PUBLISH_RETRY_MS: u64 = 1000;
 
-/// The longest that a peer's message is delayed while this node applies an earlier script that also published.
+/// The longest that a message is delayed so that it does not overtake one that a script published earlier, while the
+/// receiving node has yet to apply that script.
 pub const PUBLISH_REORDER_TIMEOUT_MS: u64 = 250;
 
 const _: () = assert!(PUBLISH_REORDER_TIMEOUT_MS < PUBLISH_TIMEOUT_MS);
 
-/// Bytes of the channel names of dropped messages that are remembered. Beyond that, all channels count as
-/// affected.
+/// The total size of the channel names that are remembered for dropped messages. Beyond that, every channel is assumed
+/// to have lost messages.
 pub const DROPPED_CHANNEL_NAMES_BYTES_MAX: usize = 256 * 1024;
 
 /// How long `SUBSCRIBE` on a newly started node waits for the leader to report where the log replay ends: a few

@@ -1,13 +1,13 @@
 //! Crashes, restarts and clocks.
 
-/// Bounds of the quiet period without unsynced log records after which the shutdown marker is cleared, so that the node
-/// votes at once after a machine crash. The period starts at the minimum, and doubles whenever unsynced records
-/// reappear within the maximum.
+/// Bounds of the quiet period: how long the log must have no unsynced records before the shutdown marker stops flagging
+/// them, so that the node can vote at once after a machine crash. The period starts at the minimum, and doubles
+/// whenever unsynced records reappear within the maximum.
 pub const MARKER_QUIET_S_MIN: u32 = 2;
 pub const MARKER_QUIET_S_MAX: u32 = 60;
 
-/// For how long after a client's write at `low` or `medium` the node's own entries are not synced either, in ms.
-/// Such clients would otherwise wait behind the fsyncs of expiry, eviction and digests.
+/// For how long after a client's write at `low` or `medium` the entries that the node itself proposes are not synced
+/// either, in ms. Such clients would otherwise wait behind the fsyncs of expiry, eviction and digests.
 pub const UNSYNCED_GRACE_MS: u64 = 500;
 
 /// For how long a peer's report that it withholds its vote stays valid. The peer repeats it after each round of
@@ -21,7 +21,7 @@ pub const WITHHELD_VOTE_WARN_MS: u64 = 3000;
 /// How often an idle follower reads the leader's clock, in ms.
 pub const CLOCK_POLL_MS: u64 = 1000;
 
-/// A smaller skew counts as none, in ms: it is within the error of the measurement.
+/// A clock skew below this is reported as zero, because it is within the measurement error.
 pub const CLOCK_SKEW_MS_MIN: u64 = 20;
 
 /// The clock skew from which the server log and `quorate status` report it. `packaging/alerts.yml` has the same
@@ -32,7 +32,7 @@ pub const CLOCK_SKEW_WARN_MS: u64 = 1000;
 /// if the disk stalls.
 pub const USERS_SAVE_WAIT_MS_MAX: u64 = 1000;
 
-/// Pause before users that could not be saved are written again, in ms.
+/// The retry interval for saving ACL users after a failed write.
 pub const USERS_SAVE_RETRY_MS: u64 = 1000;
 
 /// The retry interval for saving the cluster version while descriptors or disk space are short.

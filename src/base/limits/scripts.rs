@@ -5,29 +5,30 @@
 pub const EVAL_SCRIPTS_MAX: usize = 500;
 pub const EVAL_SCRIPTS_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Total size of the scripts from `SCRIPT LOAD`. They are in every shard's catalog and in every checkpoint.
+/// Total size of the scripts from `SCRIPT LOAD`. They are in every shard's copy of the catalog (the replicated state
+/// other than keys) and in every checkpoint.
 pub const SCRIPTS_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// Total size of all function libraries, which are in the catalog too.
 pub const LIBRARIES_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// Default of `script-max-work`. A unit is about a nanosecond of Redis' time, with a margin: what Redis finishes
-/// in 10 s finishes here. `perf/script-work` measures that.
+/// Default of `script-max-work`. A unit of work is about a nanosecond of execution in Redis, with a margin: a script
+/// that Redis finishes in 10 s stays within this limit. `perf/script-work` measures that.
 pub const SCRIPT_WORK_DEFAULT: u64 = 20_000_000_000;
 
-/// Default of `script-max-memory`, garbage included: 50 MB of JSON decode to 1.6 GB at worst. From cluster version 3
-/// on, it is lowered to fit every member's memory.
+/// Default of `script-max-memory`, including uncollected garbage: decoding 50 MB of JSON takes 1.6 GB at worst. From
+/// cluster version 3 on, it is lowered to fit every member's memory.
 pub const SCRIPT_MEMORY_BYTES_DEFAULT: usize = 2 * 1024 * 1024 * 1024;
 
 /// Unless `script-max-memory` is set, a script gets the node's spare memory per shard divided by this. Its reply may
 /// take twice its heap, the node needs memory too, and scripts on different shards run concurrently.
 pub const SCRIPT_SPARE_MEMORY_DIVISOR: u64 = 4;
 
-/// The lower bound of that automatic limit: far above what known applications' scripts need.
+/// The lower bound of the automatic script memory limit: far above what known applications' scripts need.
 pub const SCRIPT_MEMORY_FITTED_BYTES_MIN: u64 = 32 * 1024 * 1024;
 
-/// A node with `maxmemory` may share its host, so the automatic limit is capped at `maxmemory` or this, whichever is
-/// larger.
+/// A node with `maxmemory` may share its host, so the automatic script memory limit is capped at `maxmemory` or this,
+/// whichever is larger.
 pub const SCRIPT_MEMORY_CAP_BYTES_MIN: u64 = 256 * 1024 * 1024;
 
 /// Largest `script-max-memory`: the allocator's offsets have 32 bits.
@@ -36,7 +37,7 @@ pub const SCRIPT_MEMORY_BYTES_MAX: usize = 4095 * 1024 * 1024;
 /// Work of compiling a script or loading a library: more than the half second that Redis gives `FUNCTION LOAD`.
 pub const SCRIPT_COMPILE_WORK_MAX: u64 = 1_000_000_000;
 
-/// Bytes of a compiled script or a loaded library, and of the Lua memory that is always mapped.
+/// The maximum size of a compiled script or a loaded library. This much of a Lua VM's memory is always mapped.
 pub const SCRIPT_COMPILED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Work between two preemption points of a script: about a millisecond.
@@ -45,24 +46,28 @@ pub const SCRIPT_WORK_SLICE: u64 = 1_000_000;
 /// How long a script runs before it is preempted for Raft: one iteration's budget.
 pub const SCRIPT_PREEMPT_MS: u64 = 2;
 
-/// The run time after which a script suspends request timeouts, and how long they stay suspended after it was last seen
-/// running. The latter exceeds the longest command that a script can call, and a follower's polling interval.
+/// The run time after which a script suspends request timeouts, and how long they stay suspended after the script was
+/// last seen running. The second exceeds the longest command that a script can call, and the interval at which a
+/// follower polls the leader.
 pub const SCRIPT_LONG_MS: u64 = 100;
 pub const SCRIPT_BUSY_MS: u64 = 2000;
 
 /// How long a request waits on a follower before the follower checks whether the leader is running a long script.
 pub const SCRIPT_POLL_LEADER_MS: u64 = 1000;
 
-/// The most that scripts extend the timeout of an in-doubt batch, which blocks its node's writes.
+/// The maximum by which long scripts extend the timeout of an in-doubt batch (one that may or may not be in the log).
+/// Such a batch blocks its node's later writes.
 pub const SCRIPT_IN_DOUBT_GRACE_MS_MAX: u64 = 120_000;
 
-/// Bytes of the longest argument whose subscribers are counted before a script runs. Longer ones are payloads.
+/// Before a script runs, its arguments up to this length are treated as possible channel names, and their subscribers
+/// are counted. Longer arguments are assumed to be payloads.
 pub const SCRIPT_CHANNEL_BYTES_MAX: usize = 4096;
 
 /// Lua memory that is retained between scripts. The few scripts that need more allocate it again.
 pub const SCRIPT_IDLE_BYTES_MAX: usize = 1024 * 1024;
 
-/// Bytes of a script's text: the largest of known applications have 40 KB; generated ones carry data.
+/// The maximum size of a script's source. The largest scripts of known applications have 40 KB, but generated scripts
+/// may embed data.
 pub const SCRIPT_SOURCE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Size of the cache of compiled scripts, which take about 50 KB or more each. Recompiling an evicted script takes
@@ -78,17 +83,18 @@ pub const SCRIPT_REPLY_BYTES_MAX: usize = 1024 * 1024 * 1024;
 pub const SCRIPT_KEY_BYTES: u64 = 64;
 pub const SCRIPT_ELEMENT_BYTES: u64 = 32;
 
-/// Bytes that a script may write before the growth of each further write is measured, which costs two lookups. Few
-/// scripts write that much.
+/// Bytes that a script may write while their effect on the dataset size is only estimated. After that, the effect of
+/// each write is measured, which costs two lookups. Few scripts write that much.
 pub const SCRIPT_UNMEASURED_BYTES: u64 = 4 * 1024 * 1024;
 
 /// Maximum nesting of a script's reply. A Lua table can contain itself.
 pub const SCRIPT_REPLY_DEPTH_MAX: usize = 128;
 
-/// Bytes of the longest script that is analysed for the keys that it touches, which every shard does once.
+/// The maximum size of a script that is statically analysed to find the keys that it accesses. Every shard does that
+/// once per script.
 pub const SCRIPT_ANALYSED_BYTES_MAX: usize = 64 * 1024;
 
-/// Results of that analysis that a shard keeps: several times the scripts of an application.
+/// The number of key analysis results that a shard caches: several times the number of scripts in an application.
 pub const SCRIPT_ANALYSES_CACHED_MAX: usize = 4096;
 
 /// Maximum number of Lua VMs in a process, and so of concurrent scripts. Each VM reserves 4 GiB of address space.

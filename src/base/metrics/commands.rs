@@ -62,7 +62,7 @@ impl CommandMetrics {
         self.stats_mut(id).rejected_calls += 1;
     }
 
-    /// Moves the statistics of `id` to `other`.
+    /// Adds the statistics of command `id` to those of command `other`, and resets those of `id`.
     pub fn move_stats(&mut self, id: u16, other: u16) {
         let stats = std::mem::take(self.stats_mut(id));
         self.stats_mut(other).merge(&stats);

@@ -32,7 +32,7 @@ pub struct Counters {
     pub commands_processed: u64,
     pub input_bytes: u64,
     pub output_bytes: u64,
-    /// Completed receives and sends.
+    /// Completed socket receives and sends.
     pub socket_reads: u64,
     pub socket_writes: u64,
     /// Messages from other cores, each of which carries a batch.
@@ -136,7 +136,7 @@ impl ErrorCounts {
     /// Counts an error reply, given without the leading `-`, under its first word, or under `ERR` if it has no code.
     /// The code is sanitized, because a script can choose it and it becomes part of an `INFO` field name.
     pub fn record(&mut self, text: &str) {
-        // The client sees line breaks as spaces.
+        // A line break ends the code too, because the client sees it as a space.
         let end = text
             .bytes()
             .take(CODE_BYTES_MAX)
@@ -180,7 +180,7 @@ pub struct CoreMetrics {
     pub acl_log: AclLog,
     pub iteration_budget: IterationBudget,
     pub latency_events: LatencyEvents,
-    /// The number of short commands, from which [`Timing`] samples.
+    /// Counts short commands, so that [`Timing`] can time every n-th one.
     short_command_count: u32,
 }
 
@@ -206,7 +206,7 @@ impl CoreMetrics {
         })
     }
 
-    /// Counts a command that was split across shards and took `ns` in total.
+    /// Counts a multi-shard command that took `ns` in total.
     #[inline]
     pub fn record_split_call(&mut self, id: u16, ns: u64) {
         self.counters.commands_processed += 1;
@@ -251,7 +251,7 @@ impl CoreMetrics {
 
     /// Resets the statistics (`CONFIG RESETSTAT`).
     pub fn reset(&mut self) {
-        // As in Redis, these have separate reset commands.
+        // Keep these three: as in Redis, each has its own reset command.
         let (slow_log, latency_events, acl_log) = (
             std::mem::take(&mut self.slow_log),
             std::mem::take(&mut self.latency_events),

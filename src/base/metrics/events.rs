@@ -14,13 +14,13 @@ pub const LOG_WRITE_EVENT: &str = "aof-write";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LatencyEvent {
     pub name: &'static str,
-    /// Unix time in s and the longest latency of that second in ms, oldest first.
+    /// Pairs of a Unix time in seconds and the highest latency in ms during that second, oldest first.
     pub samples: VecDeque<(u64, u64)>,
     /// The all-time maximum.
     pub ms_max: u64,
 }
 
-/// One core's latency monitor, or all cores' together. Names are few and fixed.
+/// The latency monitor of one core, or of all cores merged. There are only a few event names, all built in.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LatencyEvents(Vec<LatencyEvent>);
 

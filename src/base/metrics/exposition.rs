@@ -110,13 +110,13 @@ fn field_number(fields: &Fields, name: &str) -> f64 {
     field_text(fields, name).parse().unwrap_or(0.0)
 }
 
-/// The fields of a line like `a=1,b=2`.
+/// Parses an `INFO` value such as `a=1,b=2` into fields.
 fn parse_pairs(line: &str) -> Fields {
     let pairs = line.split(',').filter_map(|pair| pair.split_once('='));
     Fields::from_iter(pairs.map(|(name, value)| (name.into(), value.into())))
 }
 
-/// The `cluster_groupN` lines.
+/// Parses the `cluster_groupN` lines of `INFO cluster`, one per Raft group.
 fn group_lines(cluster: &Fields) -> impl Iterator<Item = Fields> {
     let is_group = |name: &str| {
         let number = name.strip_prefix("cluster_group");

@@ -1,5 +1,5 @@
-//! A histogram of durations with two significant digits, as Redis keeps them (`hdrhistogram`), with the
-//! exact sum and maximum.
+//! A histogram of durations with a precision of two significant digits, as in Redis (`hdrhistogram`). The sum and the
+//! maximum are exact.
 
 use std::fmt;
 
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn cumulative_counts_by_powers_of_two() {
+    fn cumulative_counts_have_power_of_two_bounds() {
         let mut histogram = Histogram::default();
         for ns in [5, 1023, 1024, 1500, 9_000_000] {
             histogram.record(ns);

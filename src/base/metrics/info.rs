@@ -1,4 +1,4 @@
-//! `INFO`: a snapshot in Redis' sections and field names.
+//! `INFO`: renders a metrics snapshot with Redis' sections and field names.
 
 use std::fmt::{Display, Write};
 

@@ -51,7 +51,7 @@ impl IterationBudget {
         self.first_applied_at.get_or_insert_with(Instant::now);
     }
 
-    /// Called when replies are sent. Returns when the first entry since the last call was applied.
+    /// Called when replies are sent. Returns the time at which the first entry since the previous call was applied.
     pub fn take_first_applied_at(&mut self) -> Option<Instant> {
         self.first_applied_at.take()
     }

@@ -1,12 +1,12 @@
 //! Rates such as `instantaneous_ops_per_sec`, computed over the recent samples of a counter.
 
-/// Samples that the rate is taken over, as Redis (`STATS_METRIC_SAMPLES`).
+/// The number of samples over which the rate is computed, as in Redis (`STATS_METRIC_SAMPLES`).
 const SAMPLES: usize = 16;
 
 /// A rate per second, from samples of a counter taken every 100 ms or so.
 #[derive(Debug, Clone, Default)]
 pub struct Rate {
-    /// Time and total of each sample, in a ring.
+    /// A ring buffer of samples: the time in ms, and the counter's total at that time.
     samples: [(u64, u64); SAMPLES],
     count: usize,
 }

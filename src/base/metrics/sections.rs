@@ -2,8 +2,8 @@
 //!
 //! Redis' fields have their true values, or 0 for features that this server lacks. Fields that would be inaccurate are
 //! omitted:
-//! - Redis' build, and statistics of its event loop, allocator and reply buffers;
-//! - copy-on-write size and progress of the forked child: there is none, and `Raft` reports the stages;
+//! - details of Redis' build, and statistics of its event loop, allocator and reply buffers;
+//! - copy-on-write size and progress of the forked child: this server never forks;
 //! - estimates of the expiry cycle, and the LRU clock;
 //! - traffic between nodes, which is not counted in bytes.
 
@@ -89,7 +89,7 @@ pub(super) fn write_memory(snapshot: &Snapshot, lines: &mut InfoWriter) {
             "used_memory_dataset_perc",
             percent(memory.dataset_bytes, used - startup),
         )
-        // Redis uses the same fallbacks when its allocator has no statistics.
+        // Redis fills the three allocator fields in the same way when its allocator has no statistics.
         .add("allocator_allocated", used)
         .add("allocator_active", memory.rss_bytes)
         .add("allocator_resident", memory.rss_bytes)

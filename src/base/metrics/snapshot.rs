@@ -8,7 +8,7 @@ use super::events::LatencyEvents;
 use super::histogram::Histogram;
 use super::stages::StageLatencies;
 
-/// Names and values of a section.
+/// The field names and values of an `INFO` section.
 pub type Fields = Vec<(String, String)>;
 
 /// A snapshot of a node's state. Timestamps are Unix times.
@@ -136,7 +136,7 @@ pub struct MemoryInfo {
 
 #[derive(Debug, Clone, Default)]
 pub struct PersistenceInfo {
-    /// Whether the data is still being read.
+    /// Whether the dataset is still being loaded.
     pub loading: bool,
     /// Log entries written since the last checkpoint.
     pub entries_since_checkpoint: u64,
@@ -158,7 +158,7 @@ pub struct PersistenceInfo {
     pub log_recent_bytes: u64,
     /// `segment` or `fjall`.
     pub log_backend: &'static str,
-    /// Why the log cannot be written, when it cannot.
+    /// The reason why the log cannot be written; `None` if it is writable.
     pub log_failure: Option<String>,
     /// No pending write of the log has completed for some seconds.
     pub is_disk_stalled: bool,

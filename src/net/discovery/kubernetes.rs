@@ -16,7 +16,7 @@ use super::{Discover, TIMEOUT};
 /// The directory where Kubernetes mounts the pod's API credentials.
 const SERVICE_ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
-/// Maximum response size. A slice has at most 1000 addresses.
+/// Maximum response size. An EndpointSlice has at most 1000 addresses.
 const RESPONSE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 pub struct KubernetesSource {
@@ -69,7 +69,8 @@ impl KubernetesSource {
         Ok(text.trim().to_string())
     }
 
-    /// Lists the slices, and returns the status and body. The token and CA file rotate, so they are read each time.
+    /// Lists the EndpointSlices, and returns the HTTP status and body. The token and CA file rotate, so they are read
+    /// each time.
     fn list_endpoint_slices(&self) -> Result<(u16, Vec<u8>), String> {
         const ESCAPED: &AsciiSet = &CONTROLS.add(b'=').add(b'/').add(b',');
         let (token, namespace) = (
@@ -86,7 +87,7 @@ impl KubernetesSource {
             let request = client.build()?.get(url).bearer_auth(token);
             let mut response = request.header("accept", "application/json").send().await?;
             let mut body = Vec::new();
-            // A truncated body fails as JSON.
+            // A body that is cut off at the limit later fails to parse as JSON.
             while body.len() < RESPONSE_BYTES_MAX
                 && let Some(chunk) = response.chunk().await?
             {

@@ -73,7 +73,7 @@ pub fn register(source: Box<dyn Discover>) -> String {
 /// Builds the source for one value of the `discover` setting. `local` is this node's address.
 ///
 /// # Errors
-/// Describes the invalid value without quoting it: it may be a password that an unquoted space split off.
+/// Describes the invalid value without quoting it: it may be the rest of a password that contains an unquoted space.
 fn build_source(word: &str, local: &NodeAddress) -> Result<Box<dyn Discover>, String> {
     let invalid = || {
         "expected dns:NAME, kubernetes:LABEL=VALUE, nats://HOST/SUBJECT, tls://HOST/SUBJECT or exec:PROGRAM"
@@ -102,7 +102,7 @@ fn build_source(word: &str, local: &NodeAddress) -> Result<Box<dyn Discover>, St
     }
 }
 
-/// A source, and its name for the log.
+/// A source's name for the log, and the source.
 type NamedSource = (String, Box<dyn Discover>);
 
 /// Builds the sources of the `discover` setting without polling them.
@@ -205,7 +205,7 @@ fn poll_sources(
 fn format_addresses(addresses: &BTreeSet<NodeAddress>) -> String {
     let texts: Vec<String> = addresses.iter().map(NodeAddress::client).collect();
     if texts.is_empty() {
-        "nobody".into()
+        "no addresses".into()
     } else {
         texts.join(", ")
     }

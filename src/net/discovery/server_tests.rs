@@ -1,4 +1,4 @@
-//! A third-party server on loopback, for the tests of a source.
+//! A third-party server on loopback, for testing a discovery source.
 
 use std::net::{SocketAddr, TcpStream};
 use std::process::{Child, Command, Stdio};
@@ -10,10 +10,10 @@ pub struct TestServer {
 }
 
 impl TestServer {
-    /// Starts a program with the arguments that `prepare` adds for a free port, and waits until it accepts.
+    /// Starts a program with the arguments that `prepare` adds for a free port, and waits until it accepts connections.
     pub fn start(program: &str, prepare: impl FnOnce(&mut Command, u16)) -> TestServer {
         let address = SocketAddr::from(([127, 0, 0, 1], crate::rt::free_port::free_port()));
-        // The server ends with the thread of its test, even if that is killed.
+        // `--pdeathsig` kills the server when the test's thread ends, even if the test process is killed.
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL", program]);
         prepare(&mut command, address.port());

@@ -19,7 +19,7 @@ impl Span {
         }
     }
 
-    /// Empties a reused list, and frees it if a huge request made it grow.
+    /// Clears a list of spans for reuse, and frees its memory if a huge request made it grow.
     #[inline]
     pub fn recycle(spans: &mut Vec<Span>) {
         spans.clear();
@@ -129,17 +129,17 @@ pub struct OwnedArgs {
 }
 
 impl OwnedArgs {
-    /// The words, the command's name first.
+    /// Builds arguments from `words`, which start with the command name.
     pub fn new(words: impl IntoIterator<Item: AsRef<[u8]>>) -> OwnedArgs {
-        OwnedArgs::default().with(words)
+        OwnedArgs::default().with_words(words)
     }
 
-    /// The words after an empty name, for a command that is identified by its id.
+    /// Builds arguments from an empty command name followed by `words`, for a command that is identified by its id.
     pub fn unnamed(words: impl IntoIterator<Item: AsRef<[u8]>>) -> OwnedArgs {
-        OwnedArgs::new([""]).with(words)
+        OwnedArgs::new([""]).with_words(words)
     }
 
-    fn with(mut self, words: impl IntoIterator<Item: AsRef<[u8]>>) -> OwnedArgs {
+    fn with_words(mut self, words: impl IntoIterator<Item: AsRef<[u8]>>) -> OwnedArgs {
         words.into_iter().for_each(|word| self.push(word.as_ref()));
         self
     }

@@ -11,7 +11,7 @@ pub enum Protocol {
     Resp3,
 }
 
-/// Appends `reply` to `out` as `protocol` writes it. O(bytes of the reply).
+/// Appends `reply` to `out`, encoded for `protocol`. O(bytes of the reply).
 #[inline]
 pub fn encode(reply: &Reply<'_>, protocol: Protocol, out: &mut Vec<u8>) {
     match reply {
@@ -19,11 +19,11 @@ pub fn encode(reply: &Reply<'_>, protocol: Protocol, out: &mut Vec<u8>) {
         Reply::Bulk(bytes) => encode_bulk(bytes, out),
         Reply::Int(value) => encode_int(*value, out),
         Reply::Null if protocol == Protocol::Resp2 => out.extend_from_slice(b"$-1\r\n"),
-        other => encode_rare(other, protocol, out),
+        other => encode_slow_path(other, protocol, out),
     }
 }
 
-fn encode_rare(reply: &Reply<'_>, protocol: Protocol, out: &mut Vec<u8>) {
+fn encode_slow_path(reply: &Reply<'_>, protocol: Protocol, out: &mut Vec<u8>) {
     let resp3 = protocol == Protocol::Resp3;
     match reply {
         Reply::Ok | Reply::Bulk(_) | Reply::Int(_) => encode(reply, protocol, out),
@@ -107,7 +107,7 @@ pub fn encode_command(words: &[impl AsRef<[u8]>], out: &mut Vec<u8>) {
     }
 }
 
-/// `-<text>\r\n`, line breaks in the text turned into blanks.
+/// Writes an error reply. Line breaks in the text become spaces.
 pub fn encode_error(error: &Error, out: &mut Vec<u8>) {
     out.push(b'-');
     out.extend(error.0.bytes().map(|byte| match byte {

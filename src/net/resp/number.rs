@@ -1,7 +1,7 @@
 //! Numbers as Redis reads and writes them.
 
-/// A signed 64-bit integer in strict decimal form: no blanks, no `+`, no leading zeros, no `-0`
-/// (Redis' `string2ll`).
+/// Parses a signed 64-bit integer in strict decimal form, like Redis' `string2ll`: no whitespace, no `+`, no leading
+/// zeros, no `-0`.
 #[inline]
 pub fn parse_int(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
@@ -43,8 +43,7 @@ pub fn parse_double(text: &[u8]) -> Option<f64> {
     (!value.is_nan() && !is_out_of_range).then_some(value)
 }
 
-/// A double as Redis 7.2 prints it, in the shortest form that reads back: `3`, `1.5`, `1e+30`,
-/// `1e-9`, `inf`.
+/// Formats a double as Redis 7.2 does, in the shortest form that round-trips: `3`, `1.5`, `1e+30`, `1e-9`, `inf`.
 pub fn format_double(value: f64) -> String {
     if value.is_infinite() {
         return if value > 0.0 { "inf" } else { "-inf" }.to_string();
@@ -75,7 +74,7 @@ pub fn format_double(value: f64) -> String {
     }
 }
 
-/// The shortest decimal digits that read back as `value`, and the exponent of the first one.
+/// The shortest decimal digit string that round-trips to `value`, and the power of ten of its first digit.
 fn shortest_digits(value: f64) -> (String, i32) {
     let text = format!("{:e}", value.abs());
     let (mantissa, exponent) = text.split_once('e').unwrap_or((&text, "0"));

@@ -3,7 +3,7 @@
 use super::number::{parse_double, parse_int};
 use super::owned::Reply;
 
-/// Maximum nesting depth of an owned reply. The engine's own replies are nested three deep.
+/// Maximum nesting depth of an owned reply. This server's own replies are nested three deep.
 const DEPTH_MAX: usize = 32;
 
 /// A scalar, or the header of an aggregate whose elements follow. Numbers are left as text.
@@ -26,7 +26,7 @@ pub enum Token<'b> {
     Set(usize),
     /// A map header, with its number of pairs.
     Map(usize),
-    /// A line whose type byte is not RESP's.
+    /// A line that does not start with a RESP type byte.
     Unknown,
 }
 
@@ -94,7 +94,7 @@ pub fn parse(mut bytes: &[u8]) -> Option<Reply> {
 fn take_reply(rest: &mut &[u8], depth: usize) -> Option<Reply> {
     let lossy = |text| String::from_utf8_lossy(text).into_owned();
     let token = Token::take(rest)?;
-    // Collecting into an `Option` reserves nothing for the claimed count.
+    // Collecting into an `Option` does not preallocate, so a huge declared count costs no memory.
     let mut item = || take_reply(rest, depth.checked_sub(1)?);
     Some(match token {
         Token::Status(text) => Reply::Status(lossy(text)),
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn claimed_lengths_reserve_nothing() {
+    fn huge_declared_lengths_allocate_no_memory() {
         for kind in ["$", "*", "~", "%"] {
             let huge = format!("{kind}{}\r\n:1\r\n", i64::MAX).into_bytes();
             assert_eq!((reply_len(&huge), parse(&huge)), (None, None), "{kind}");

@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use crate::base::glob::PatternError;
 
-/// One reply. It may borrow from the keyspace (`'a`), so that a value goes from the table to the
-/// connection's buffer in one copy.
+/// One reply. It may borrow from the keyspace (`'a`), so that a value is copied only once, from the keyspace to the
+/// connection's buffer.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Reply<'a> {
     /// `+OK`

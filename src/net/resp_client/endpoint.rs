@@ -103,7 +103,7 @@ impl Endpoint {
             (None, Some(password)) => client.call(&["AUTH", password])?,
         };
         Ok(reply.into_result().map(drop).map_err(|mut text| {
-            // A server without `AUTH` quotes the arguments of the unknown command.
+            // A server that does not know `AUTH` quotes its arguments in the error, so cut off the password.
             text.truncate(text.find(", with args").unwrap_or(text.len()));
             text
         }))

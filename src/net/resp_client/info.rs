@@ -21,7 +21,7 @@ impl Info {
     }
 
     /// # Errors
-    /// The field is missing.
+    /// The field is missing or is not a number.
     pub fn number(&self, name: &str) -> Result<u64, String> {
         let number = self.text(name).parse();
         number.map_err(|_| format!("INFO replication has no {name}"))

@@ -1,9 +1,9 @@
 //! A blocking RESP client for other servers, over TCP, TLS or a Unix socket.
 //!
 //! Invariants
-//! - Every call blocks, so nothing here runs on a serving core.
+//! - Every call blocks, so nothing here runs on a core's executor thread.
 //! - Reads and writes time out ([`RespClient::set_timeout`]).
-//! - A length that a server claims reserves no memory.
+//! - A length that the server declares does not cause an allocation; only received bytes do.
 //!
 //! Not done here: parsing (`net/resp/`), and which commands are sent (`features/replicaof/`, `tools/`).
 
@@ -244,7 +244,7 @@ impl Read for RespClient {
 /// The server's error reply, or the I/O error.
 pub fn request_full_sync(client: &mut RespClient) -> Result<RdbTrailer, String> {
     let failed = |error: io::Error| error.to_string();
-    // Error replies are ignored: both options are optional.
+    // Error replies are ignored, because the sync works without either option.
     client.call(&["REPLCONF", "capa", "eof"]).map_err(failed)?;
     client
         .call(&["REPLCONF", "rdb-only", "1"])
@@ -258,7 +258,7 @@ pub fn request_full_sync(client: &mut RespClient) -> Result<RdbTrailer, String> 
 pub enum RdbTrailer {
     /// The file's length was given, so the replication stream follows directly.
     Stream,
-    /// This EOF marker, which shows that the file is complete.
+    /// The file's length was not given, so this EOF marker follows it to show that it is complete.
     EofMarker(Vec<u8>),
 }
 

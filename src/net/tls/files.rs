@@ -15,7 +15,7 @@ pub(super) fn path_error(path: &Path, error: &dyn std::fmt::Display) -> String {
     format!("{}: {error}", path.display())
 }
 
-/// The certificates of a file, at least one. Blocks.
+/// Loads the certificates in a file, which must have at least one. Blocks.
 ///
 /// # Errors
 /// A message that names the file.
@@ -28,7 +28,7 @@ pub fn load_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, St
     Ok(found)
 }
 
-/// Loads the CA certificates in `file` and in all files of `folder`, at least one. Blocks.
+/// Loads the CA certificates in `file` and in all files of `folder`. Finding none is an error. Blocks.
 ///
 /// # Errors
 /// A message that names the file or the folder.
@@ -65,7 +65,7 @@ pub fn load_root_store(
     Ok(store)
 }
 
-/// The private key of a file, which may need a password. Blocks; about 0.1 s if it is encrypted.
+/// Loads the private key in a file. Blocks, for about 0.1 s if the key must be decrypted with `password`.
 ///
 /// # Errors
 /// A message that names the file.

@@ -40,7 +40,7 @@ impl Handshake {
         })
     }
 
-    /// Processes received bytes. Returns whether the handshake is complete once [`Handshake::outgoing`] is sent.
+    /// Processes received bytes. Returns true if nothing remains to be done but to send [`Handshake::outgoing`].
     ///
     /// # Errors
     /// If the handshake fails. [`Handshake::outgoing`] then holds any alert for the client.
@@ -108,7 +108,7 @@ impl Handshake {
     /// # Panics
     /// If the handshake is not complete.
     pub fn into_session(self) -> Session {
-        assert!(self.is_done, "no core takes part in a handshake");
+        assert!(self.is_done, "the handshake must be complete");
         Session::new(
             self.connection,
             self.incoming,

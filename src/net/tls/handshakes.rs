@@ -1,5 +1,5 @@
 //! The thread that runs clients' TLS handshakes. A handshake takes up to a millisecond of CPU time, and many arrive at
-//! once when clients reconnect, so they are kept off the cores.
+//! once when clients reconnect, so they are kept off the cores' executor threads.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -16,7 +16,7 @@ use crate::rt::{descriptor_budget, lower_priority};
 
 use super::{Handshake, Session, Settings};
 
-/// Rate limit for logging failed handshakes: a scanner causes thousands.
+/// Rate limit for logging failed handshakes: a port scanner causes thousands.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Called with a connection whose handshake has completed.
@@ -41,7 +41,7 @@ struct Inbox {
     settings: Settings,
     /// The certificate and key files must be reloaded.
     needs_reload: bool,
-    accepted: Vec<(TcpStream, OnEstablished)>,
+    accepted_sockets: Vec<(TcpStream, OnEstablished)>,
     should_stop: bool,
 }
 
@@ -62,7 +62,7 @@ impl Handshakes {
             tls_config,
             settings,
             needs_reload: false,
-            accepted: Vec::new(),
+            accepted_sockets: Vec::new(),
             should_stop: false,
         };
         Ok(Handshakes(Arc::new(Handle {
@@ -95,7 +95,7 @@ impl Handshakes {
             .shared
             .0
             .lock()
-            .accepted
+            .accepted_sockets
             .push((socket, on_established));
         self.0.wake();
     }
@@ -293,7 +293,7 @@ impl HandshakeThread {
     /// Handles reload requests and new connections. Returns false if the thread should exit.
     fn drain_inbox(&mut self) -> bool {
         let mut inbox = self.shared.0.lock();
-        let accepted = std::mem::take(&mut inbox.accepted);
+        let accepted = std::mem::take(&mut inbox.accepted_sockets);
         let needs_reload = std::mem::take(&mut inbox.needs_reload);
         let (settings, should_stop) = (inbox.settings.clone(), inbox.should_stop);
         drop(inbox);

@@ -4,7 +4,7 @@
 //! ```text
 //! settings.rs    builds the server configuration from the settings       any thread, at start and on reload
 //! handshakes.rs  the thread that runs clients' handshakes
-//! handshake.rs   one handshake, without I/O                              that thread
+//! handshake.rs   one handshake, without I/O                              the handshake thread
 //! outgoing.rs    the configuration for connecting to other servers       any thread that may block
 //! session.rs     one established connection, without I/O                 the core that serves it
 //! ```
@@ -15,7 +15,7 @@
 //! - No message contains a key file's contents or its password.
 //!
 //! Not done here: TLS between nodes, which has a handshake on both sides and few connections
-//! (`raft/network/channel.rs`); it reads its files by `files.rs`.
+//! (`raft/network/channel.rs`); it uses `files.rs` to read its certificates.
 
 mod files;
 mod handshake;

@@ -39,7 +39,7 @@ pub fn client_config_without_roots() -> Result<Arc<ClientConfig>, String> {
     build_config(RootCertStore::empty(), None)
 }
 
-/// The system's certificate store, or what `SSL_CERT_FILE` and `SSL_CERT_DIR` name.
+/// Loads the system's CA certificates, or those that `SSL_CERT_FILE` and `SSL_CERT_DIR` point to.
 fn system_roots() -> Result<RootCertStore, String> {
     let found = rustls_native_certs::load_native_certs();
     let mut store = RootCertStore::empty();

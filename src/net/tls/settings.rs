@@ -145,7 +145,8 @@ impl Settings {
         Ok(Some(verifier))
     }
 
-    /// A provider with only the configured ciphers, in rustls' order: the client's preference decides.
+    /// A crypto provider with only the configured ciphers. Their configured order is ignored, because the client's
+    /// preference decides.
     fn crypto_provider(
         &self,
         versions: &[&'static SupportedProtocolVersion],

@@ -190,7 +190,7 @@ fn a_tampered_record_fails_to_decrypt() {
     client.writer().write_all(b"PING\r\n").unwrap();
     let mut sent = client_output(&mut client);
     *sent.last_mut().unwrap() ^= 1;
-    assert!(session.decrypt(&mut sent, |_| panic!("content")).is_err());
+    assert!(session.decrypt(&mut sent, |_| panic!("a tampered record was decrypted")).is_err());
 }
 
 #[test]
@@ -214,7 +214,7 @@ fn sessions_resume_unless_session_caching_is_off() {
                 {
                     feed_client(&mut client, &std::mem::take(&mut handshake.outgoing)).unwrap();
                 }
-                // Tickets follow the handshake.
+                // Deliver the session tickets, which the server sends after the handshake.
                 feed_client(&mut client, &handshake.outgoing).unwrap();
                 found = client.handshake_kind();
             }
@@ -239,7 +239,7 @@ fn settings_restrict_client_auth_protocols_and_ciphers() {
             let received = feed_client(&mut client, &std::mem::take(&mut handshake.outgoing));
             received.map_err(|error| error.to_string())?;
         }
-        Err("it never ends".to_string())
+        Err("the handshake did not complete".to_string())
     };
     let anonymous = || fixture.client(rustls::ALL_VERSIONS);
     let certified = || {

@@ -1,8 +1,9 @@
 //! An S3-compatible bucket. The endpoint and credentials come from the standard AWS variables (`AWS_ACCESS_KEY_ID`,
 //! `AWS_REGION`, `AWS_ENDPOINT_URL`, ..), or on AWS from the instance role.
 //!
-//! A key is the path as the user wrote it. Release 1286908 percent-encoded characters such as `ü`, `~` and `%` in the
-//! key itself, so listing, reading and removing also try that spelling.
+//! An object's key is its path exactly as the user wrote it. Release `1286908` (a commit hash) percent-encoded
+//! characters such as `ü`, `~` and `%` in the key itself, so listing, reading and removing also try that legacy
+//! spelling.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -40,7 +41,7 @@ const BLOCK_BYTES: usize = 1 << 20;
 pub struct Bucket {
     name: String,
     store: AmazonS3,
-    /// Driven by the calling thread.
+    /// A single-threaded runtime that runs only while a caller blocks on it.
     runtime: Runtime,
 }
 
@@ -113,7 +114,7 @@ impl Bucket {
         use object_store::Error::{NotFound, PermissionDenied};
         let get = |key: &Key| self.runtime.block_on(self.store.get(key));
         let found = match (get(&object_key(folder, name)), legacy_key(folder, name)) {
-            // Without the right to list, a missing key is reported as forbidden.
+            // Without permission to list the bucket, S3 reports a missing key as forbidden.
             (Err(error @ (NotFound { .. } | PermissionDenied { .. })), Some(legacy)) => {
                 get(&legacy).map_err(|_| error)
             }
@@ -152,15 +153,15 @@ fn to_io_error(error: object_store::Error) -> io::Error {
     io::Error::other(format_error(&error))
 }
 
-/// The key of a file, or with an empty name the prefix of a folder. Only a segment that the library forbids in a key
-/// (`.`, `..`, control characters) is encoded.
+/// The key of a file, or with an empty name the prefix of a folder. Only a path segment that `object_store` forbids in
+/// a key (`.`, `..`, control characters) is encoded.
 fn object_key(folder: &str, name: &str) -> Key {
     let segments = folder.split('/').chain([name]);
     let parts = segments.map(|text| PathPart::parse(text).unwrap_or_else(|_| text.into()));
     parts.collect()
 }
 
-/// The key that release 1286908 used, if it differs.
+/// The percent-encoded key that release `1286908` used, if it differs from [`object_key`].
 fn legacy_key(folder: &str, name: &str) -> Option<Key> {
     Some(Key::from(format!("{folder}/{name}"))).filter(|legacy| *legacy != object_key(folder, name))
 }
@@ -169,7 +170,7 @@ fn new_part() -> PutPayloadMut {
     PutPayloadMut::new().with_block_size(BLOCK_BYTES)
 }
 
-/// A streaming download. The library resumes it if the connection breaks.
+/// A streaming download. `object_store` resumes it if the connection breaks.
 pub struct Download {
     bucket: Arc<Bucket>,
     stream: BoxStream<'static, object_store::Result<Bytes>>,

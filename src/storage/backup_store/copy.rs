@@ -42,7 +42,8 @@ impl<R: Read> TeeReader<R> {
 }
 
 impl<R: Read> Read for TeeReader<R> {
-    /// Another read means that the parser has not reached the end, so all earlier bytes belong to the file.
+    /// Writes the previous read's bytes first. The parser reads again only if it has not reached the end of the RDB
+    /// file, so all those bytes belong to the file.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if let Err(error) = self.write_last_read(self.last_read.len()) {
             self.write_error = Some(error);
@@ -55,7 +56,8 @@ impl<R: Read> Read for TeeReader<R> {
     }
 }
 
-/// Copies the RDB file at the start of `source`. Calls `on_item` with each item and the totals before it.
+/// Copies the RDB file at the start of `source`. Calls `on_item` with each item, and with the keys and bytes copied
+/// before that item.
 ///
 /// # Errors
 /// A message that says whether the source or the target failed.

@@ -1,4 +1,4 @@
-//! Writes one backup file, and the trait that local files and bucket uploads share.
+//! Writes a backup file locally, and defines the writer trait that local files and bucket uploads share.
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -44,12 +44,12 @@ impl LocalFile {
             FileAccess::Default => 0o666,
             FileAccess::Owner => 0o600,
         };
-        // A writer holds a lock, so a file without one is a leftover.
+        // A writer holds a lock on its partial file, so an unlocked one is left over from a failed attempt.
         let is_locked = |file: &File| matches!(file.try_lock(), Err(TryLockError::WouldBlock));
         if File::open(partial_path(path)).is_ok_and(|file| is_locked(&file)) {
             return Err(io::Error::other(FILE_LOCKED_ERROR));
         }
-        // A leftover would keep its old mode. If it cannot be removed, creation fails below.
+        // Remove a leftover file, which would otherwise keep its old permissions. If that fails, creation fails below.
         let _ = fs::remove_file(partial_path(path));
         let mut options = OpenOptions::new();
         let file = options.write(true).create_new(true).mode(mode);
@@ -64,7 +64,8 @@ impl LocalFile {
         })
     }
 
-    /// Whether the partial path still refers to this file. Not every file system supports locks.
+    /// Whether the partial path still refers to this file. On a file system without locks, another writer may have
+    /// replaced it.
     fn owns_partial_path(&self) -> bool {
         let (opened, named) = (
             self.file.get_ref().metadata(),

@@ -1,12 +1,12 @@
-//! Backups of a partitioned cluster: a file for each group, in a subfolder named after its slots.
+//! Backups of a partitioned cluster: a file for each Raft group, in a subfolder named after its slots.
 //!
 //! ```text
 //! FOLDER/quorate-DATE.rdb                     all slots: from before the first split
 //! FOLDER/slots-0-8191/quorate-DATE.rdb
 //! FOLDER/slots-8192-16383/quorate-DATE.rdb
 //! ```
-//! A split changes the folder names, so both groups make a backup immediately. Backups from before the split are
-//! retained until both groups have enough newer ones.
+//! Splitting a group changes the folder names, so both resulting groups make a backup immediately. Backups from before
+//! the split are retained until both groups have enough newer ones.
 
 use std::cmp::Reverse;
 use std::path::PathBuf;
@@ -27,7 +27,7 @@ pub const MISSING_SLOTS_FIELD: &str = "quorate-missing-slots";
 
 const FOLDER_PREFIX: &str = "slots-";
 
-/// The inverse of a [`SlotRange`]'s `Display`.
+/// Parses a [`SlotRange`] in its `Display` form: `0-8191`, or `7` for a single slot.
 ///
 /// # Errors
 /// The text is not a valid slot range.
@@ -47,7 +47,7 @@ pub fn parse_slots(text: &[u8]) -> Result<SlotRange, String> {
 /// The slots that are in none of the ranges.
 ///
 /// # Errors
-/// A range of slots in which two of the ranges overlap.
+/// If two of the ranges overlap, returns the slots that they share.
 pub fn missing_slots(ranges: &[SlotRange]) -> Result<Vec<SlotRange>, SlotRange> {
     let mut ranges = ranges.to_vec();
     ranges.sort_by_key(|range| range.start);
@@ -88,7 +88,8 @@ struct BackupFile {
 }
 
 impl BackupFile {
-    /// A chronological sort key. Within one second, the smaller range is the later backup.
+    /// A chronological sort key. Of two backups from the same second, the one with fewer slots counts as later, since
+    /// it was made after a split.
     fn sort_key(&self) -> (&str, Reverse<usize>) {
         (&self.name, Reverse(self.slots.count()))
     }
@@ -130,7 +131,7 @@ impl Location {
         }
     }
 
-    /// The files of the groups, past and present, that have any of these slots.
+    /// Lists the files of all current and former groups whose slots overlap `wanted`.
     fn list_files_for_slots(&self, wanted: SlotRange) -> Result<Vec<BackupFile>, String> {
         let top: Vec<String> = self.list()?.into_keys().collect();
         let parse = |name: &String| parse_slots(name.strip_prefix(FOLDER_PREFIX)?.as_bytes()).ok();
@@ -236,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn gaps_and_overlaps_are_found() {
+    fn missing_slots_reports_gaps_and_overlaps() {
         let missing = |texts: [&str; 2]| missing_slots(&texts.map(range));
         assert_eq!(missing(["8-16383", "0-7"]), Ok(Vec::new()));
         let gaps = ["0", "8", "16383"].map(range);

@@ -1,6 +1,6 @@
 //! Users and settings in a backup. These are auxiliary RDB fields, which Redis and Valkey skip.
 //!
-//! | field | value | one for each |
+//! | field | value | one field per |
 //! |---|---|---|
 //! | `quorate-user` | name, a space, and the rules as `ACL LIST` shows them, with password hashes | user |
 //! | `quorate-setting` | name, a space, and the value as `CONFIG GET` shows it | cluster-wide setting |

@@ -8,7 +8,7 @@
 //! file.rs       writes one file
 //! output.rs     the destination of an export: also pipes, and compression
 //! bucket.rs     an S3 bucket
-//! transport.rs  HTTP requests to it
+//! transport.rs  HTTP requests to the bucket
 //! ```
 //!
 //! Invariants
@@ -16,8 +16,8 @@
 //!   written.
 //! - Retention removes only older backups, and the partial files of earlier failed attempts.
 //! - A backup is removed only when each of its slots is in the configured number of newer backups.
-//! - A backup that is dated in the future neither replaces nor displaces another, and is never removed.
-//! - Every call blocks, so nothing here runs on a serving core.
+//! - A backup that is dated in the future does not count as a newer backup for retention, and is never removed.
+//! - Every call blocks, so nothing here runs on a core's executor thread.
 //!
 //! Scheduling is left to `server/assembly/backup_scheduler.rs`, or to the caller of `quorate backup`.
 
@@ -195,7 +195,7 @@ impl Location {
         Ok(names.filter(|name| is_backup_name(name)).collect())
     }
 
-    /// The backups whose names are dates, the oldest first.
+    /// Lists the backups whose names hold a valid date, oldest first.
     ///
     /// # Errors
     /// The location cannot be listed.
@@ -271,8 +271,8 @@ impl Location {
         copied.map_err(|reason| format!("{}: {reason}", self.path(name).display()))
     }
 
-    /// Deletes all but the newest `count` backups up to `latest`, and older partial files. Backups with later dates and
-    /// unrelated files are ignored.
+    /// Among the backups whose names sort at or before `latest`, deletes all but the newest `count`. Also deletes
+    /// partial files that are older than the retained backups. Later backups and unrelated files are ignored.
     ///
     /// # Errors
     /// A file cannot be deleted.
@@ -296,7 +296,7 @@ impl Location {
         expired.try_for_each(|name| self.remove(name))
     }
 
-    /// A missing file is not an error: another node that shares the location may have deleted it.
+    /// Deletes a file. A missing file is not an error: another node that shares the location may have deleted it.
     fn remove(&self, name: &str) -> Result<(), String> {
         match self {
             Location::Folder(folder) => match fs::remove_file(folder.join(name)) {

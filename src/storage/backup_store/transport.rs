@@ -1,8 +1,8 @@
-//! Sends the requests of `object_store` with `reqwest`, which follows `HTTPS_PROXY`, `HTTP_PROXY`, `ALL_PROXY` and
+//! Sends the requests of `object_store` with `reqwest`, which honours `HTTPS_PROXY`, `HTTP_PROXY`, `ALL_PROXY` and
 //! `NO_PROXY`.
 //!
 //! `object_store` has such an adapter too, but it compiles an HTTP/2 stack and needs a process-wide TLS provider, which
-//! is the embedding application's to choose.
+//! the embedding application must be free to choose.
 
 use std::error::Error;
 use std::net::{IpAddr, Ipv6Addr};

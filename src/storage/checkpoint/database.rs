@@ -23,8 +23,8 @@ pub(super) const NEWEST_KEY: &str = "newest";
 /// The dummy row that [`advance_seqno`] writes.
 const SEQNO_KEY: &str = "outrun";
 
-/// The number of dummy writes. It exceeds the sequence numbers used to create one keyspace and delete all keyspaces of
-/// a checkpoint, at two per keyspace.
+/// The number of dummy writes in [`advance_seqno`]. It exceeds the number of fjall sequence numbers that are used to
+/// create one keyspace and delete all keyspaces of a checkpoint, at two per keyspace.
 const SEQNO_WRITES: usize = 64;
 
 const _: () = assert!(2 * (CHECKPOINT_LAYERS_MAX + 3) < SEQNO_WRITES);
@@ -100,7 +100,7 @@ impl CheckpointDb {
         Ok(guard.insert(database).clone())
     }
 
-    /// Closes a database that may be poisoned.
+    /// Closes the database after a failure, which may have poisoned it. The next use reopens it.
     pub fn close(&self) {
         if let Some(newest) = &mut *self.newest.lock() {
             newest.keyspaces = None;
@@ -218,12 +218,12 @@ pub(super) fn layer_keyspace_options() -> KeyspaceCreateOptions {
         .compaction_strategy(Arc::new(Leveled::default().with_l0_threshold(u8::MAX)))
 }
 
-/// Raises the storage engine's sequence numbers, durably, above those of every keyspace that was
-/// created or removed so far.
+/// Durably raises fjall's sequence number counter above the numbers that it used to create or delete keyspaces so far.
 ///
 /// fjall 3.1.13 stores its list of keyspaces in rows with sequence numbers, but recovers its counter from the user
-/// keyspaces alone. A deletion after the last write to a surviving keyspace is then ahead of the counter. The next
-/// keyspace would reuse the deleted one's id, be shadowed by its tombstone, and vanish on the next open.
+/// keyspaces alone. If a keyspace was deleted after the last write to a surviving one, the deletion's sequence number
+/// is then higher than the recovered counter. The next keyspace would reuse the deleted one's id, be shadowed by its
+/// tombstone, and vanish on the next open.
 pub(super) fn advance_seqno(database: &Database) -> io::Result<()> {
     let manifest = database
         .keyspace(MANIFEST_KEYSPACE, KeyspaceCreateOptions::default)

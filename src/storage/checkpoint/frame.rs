@@ -1,14 +1,14 @@
-//! The frames in which a checkpoint's chunks are sent to another node.
+//! The frames in which a checkpoint's chunks (batches of serialized keys) are sent to another node.
 //!
 //! | bytes | meaning |
 //! |---|---|
 //! | 8 | XXH3-64 of the rest, seeded with the previous frame's checksum (0 for the first) |
-//! | 1 | kind |
+//! | 1 | kind, which determines the content after the frame number |
 //! | 8 | frame number, from 0 |
-//! | .. | kind 1, the first: version of this layout, 2; version of the chunks |
-//! | .. | kind 2, a part of a chunk that continues in the next frame |
-//! | .. | kind 3, the last part of a chunk, most often all of it |
-//! | .. | kind 4, the last: digest of all entries and the catalog, 24 |
+//! | .. | kind 1 (start): `FRAME_VERSION` (1 byte), then `CHUNK_VERSION` (1 byte) |
+//! | .. | kind 2 (chunk part): a part of a chunk that continues in the next frame |
+//! | .. | kind 3 (chunk end): the last part of a chunk, which is usually the entire chunk |
+//! | .. | kind 4 (end): the 24-byte digest of all entries and the catalog |
 //!
 //! Integers are little-endian. Checksums are chained, so a frame that is corrupt, out of sequence or from another
 //! checkpoint is rejected.
@@ -95,7 +95,7 @@ fn digest_of(chunk: &[u8]) -> Result<Digest, ImageError> {
     while let Some((record, _)) = reader.next_record()? {
         match record {
             Record::Entry(entry) => digest += entry.digest(),
-            Record::Catalog(image) => digest += Digest::of_catalog(image),
+            Record::Catalog(catalog) => digest += Digest::of_catalog(catalog),
             _ => {}
         }
     }
@@ -166,7 +166,7 @@ impl FrameDecoder {
                 let digest = digest.map_err(|_| ImageError("no digest"))?;
                 DecodedFrame::End(Digest::from_bytes(digest))
             }
-            _ => return Err(ImageError("unexpected kind of piece")),
+            _ => return Err(ImageError("unexpected frame kind")),
         };
         self.chain = ChecksumChain {
             checksum,
@@ -239,20 +239,20 @@ mod tests {
                 flipped[offset] ^= 0x80;
                 assert!(
                     decoder.decode(&flipped.into()).is_err(),
-                    "{sequence}, byte {offset}"
+                    "frame {sequence}, bit flip in byte {offset}"
                 );
                 assert!(
                     decoder.decode(&frame.slice(..offset)).is_err(),
-                    "{sequence}, cut {offset}"
+                    "frame {sequence}, truncated at {offset}"
                 );
             }
             if let Some(later) = frames.get(sequence + 1) {
-                assert!(decoder.decode(later).is_err(), "a hole");
+                assert!(decoder.decode(later).is_err(), "a skipped frame is rejected");
             }
             if sequence > 1 {
                 assert!(
                     decoder.decode(&other[sequence]).is_err(),
-                    "of another image"
+                    "a frame of another checkpoint is rejected"
                 );
             }
             decoder.decode(frame).unwrap();

@@ -27,7 +27,7 @@ pub struct Import {
 }
 
 impl Store {
-    /// Starts receiving another node's checkpoint at `origin`. Does not block.
+    /// Starts receiving another node's checkpoint, whose log position is `origin`. Does not block.
     ///
     /// # Errors
     /// `WouldBlock` while another checkpoint is being written or cleaned up.
@@ -104,7 +104,8 @@ impl Import {
     /// either the old or the new checkpoint remains, intact.
     ///
     /// # Errors
-    /// Frames are missing; the previous checkpoint remains. A failed write is retried until the store is dropped.
+    /// Fails if frames are missing; the previous checkpoint then remains. A failed manifest write is not an error: it
+    /// is retried until the store is dropped.
     pub async fn finish(self) -> io::Result<CheckpointMeta> {
         if !self.is_verified {
             return Err(io::Error::other("the incoming checkpoint is incomplete"));
@@ -114,6 +115,6 @@ impl Import {
 }
 
 fn frame_error(number: u64, error: &ImageError) -> io::Error {
-    let message = format!("piece {number} of the incoming checkpoint: {}", error.0);
+    let message = format!("frame {number} of the incoming checkpoint: {}", error.0);
     io::Error::new(io::ErrorKind::InvalidData, message)
 }

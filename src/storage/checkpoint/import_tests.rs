@@ -39,7 +39,7 @@ fn start_import(store: &Store, meta: &CheckpointMeta) -> Import {
 #[test]
 fn a_corrupt_frame_fails_the_import_and_keeps_the_previous_checkpoint() {
     let (meta, frames) = export_frames(2, 9, 2000);
-    assert!(frames.len() > 10, "large entries travel in parts");
+    assert!(frames.len() > 10, "large entries are split across frames");
     assert!(
         frames
             .iter()
@@ -129,7 +129,7 @@ fn a_crash_during_an_import_leaves_one_intact_checkpoint() {
     write_checkpoint(&store, 5, &local, 2);
     let mut crashes = Vec::new();
     let mut crash_point = |name: &str| loop {
-        // The engine's own threads may write at any time.
+        // Retry until the copy is consistent: fjall's background threads may write at any time.
         if let Some(copy) = crash_copy(dir.path(), &copies.path().join(name)) {
             break crashes.push(copy);
         }

@@ -142,7 +142,7 @@ fn a_crash_never_mixes_two_checkpoints() {
     let mut rng = TestRng(3);
     let mut current = generate_model(1, 1000);
     write_checkpoint(&store, 1, &current, 2);
-    // Two layers, then a base that replaces everything.
+    // Two incremental checkpoints, then a full one that replaces all layers.
     for (index, is_full) in [(2, false), (3, false), (4, true)] {
         let before = current.clone();
         mutate_randomly(&mut current, &mut rng);
@@ -176,22 +176,22 @@ fn a_missing_row_in_any_layer_is_detected() {
         assert!(load(&store, 2).unwrap().unwrap().1 == current);
     }
     let is_removed = |row: &[u8]| row.starts_with(&REMOVED_SLOT.to_be_bytes());
-    for (image, key, removal) in [
-        // A superseded row, the row that supersedes it, and a removal row.
+    for (keyspace_name, key, removal) in [
+        // Delete, in turn: a superseded row, the row that supersedes it, and a removal row (tombstone).
         ("image-1", &b"key:10"[..], false),
         ("image-2", b"key:10", false),
         ("image-2", b"key:8", true),
     ] {
         let dir = tempfile::tempdir().unwrap();
         super::tests::copy_dir(original.path(), dir.path());
-        tamper(dir.path(), image, |rows| {
+        tamper(dir.path(), keyspace_name, |rows| {
             let (row, _) = find_row(rows, key);
             assert_eq!(is_removed(&row), removal);
             rows.remove(row).unwrap();
         });
         let message = expect_corrupt(dir.path());
         assert!(
-            message.contains("rows with checksum") && message.contains(image),
+            message.contains("rows with checksum") && message.contains(keyspace_name),
             "{message}"
         );
     }

@@ -33,7 +33,7 @@ struct Loader<'l> {
     meta: &'l CheckpointMeta,
     /// The fjall keyspace of each layer.
     keyspaces: &'l [Keyspace],
-    oldest_live: OldestLiveLayers,
+    oldest_live_layers: OldestLiveLayers,
     shard_count: usize,
     order: LoadOrder,
     next_shard: AtomicUsize,
@@ -108,7 +108,7 @@ where
         checkpoint_db,
         meta,
         keyspaces,
-        oldest_live: OldestLiveLayers::new(&meta.layers),
+        oldest_live_layers: OldestLiveLayers::new(&meta.layers),
         shard_count,
         order,
         next_shard: AtomicUsize::new(0),
@@ -185,7 +185,7 @@ impl Loader<'_> {
             let is_meta = slots.start == META_SLOT;
             let fault = |fault| self.to_fatal(fault);
             let mut rows =
-                LayerMerge::new(layers, self.keyspaces, &self.oldest_live, slots).map_err(fault)?;
+                LayerMerge::new(layers, self.keyspaces, &self.oldest_live_layers, slots).map_err(fault)?;
             let (mut reader, mut last) = (RowReader::default(), None);
             while let Some(row) = rows.next().map_err(fault)? {
                 // Every layer has all metadata records, so only the newest layer's apply.

@@ -20,13 +20,14 @@ use super::row::{
     is_pack, verify_row,
 };
 
-/// The oldest layer that still applies, per slot and database.
+/// For each slot and database, the oldest layer whose rows are still live. A layer that does not inherit a slot and
+/// database makes all older layers obsolete there.
 pub(super) struct OldestLiveLayers(Vec<[u8; DATABASES]>);
 
 impl OldestLiveLayers {
     /// O(slots × databases × layers).
     pub fn new(layers: &[Layer]) -> OldestLiveLayers {
-        let mut oldest_live = vec![[0; DATABASES]; SLOTS];
+        let mut oldest_live_layers = vec![[0; DATABASES]; SLOTS];
         for (number, layer) in (0u8..).zip(layers).skip(1) {
             let mut inherited = vec![0u16; SLOTS];
             for range in &layer.inherited_ranges {
@@ -36,15 +37,15 @@ impl OldestLiveLayers {
                     .iter_mut()
                     .for_each(|slot| *slot |= range.database_mask);
             }
-            for (oldest_live, inherited) in oldest_live.iter_mut().zip(inherited) {
-                for (db, min_layer) in oldest_live.iter_mut().enumerate() {
+            for (oldest_live_layers, inherited) in oldest_live_layers.iter_mut().zip(inherited) {
+                for (db, min_layer) in oldest_live_layers.iter_mut().enumerate() {
                     if inherited >> db & 1 == 0 {
                         *min_layer = number;
                     }
                 }
             }
         }
-        OldestLiveLayers(oldest_live)
+        OldestLiveLayers(oldest_live_layers)
     }
 
     /// Whether `layer` still applies to the slot and database of this row key.
@@ -87,14 +88,14 @@ struct RowCursor {
     /// The next row.
     key: UserKey,
     value: UserValue,
-    /// The length of the key prefix that ordering ignores.
+    /// The length of the row key prefix that is skipped when keys are compared. Nonzero only for removal rows.
     prefix_bytes: usize,
     layer: usize,
 }
 
 /// A merging iterator over all layers' rows in a range of slots.
 pub(super) struct LayerMerge<'l> {
-    oldest_live: &'l OldestLiveLayers,
+    oldest_live_layers: &'l OldestLiveLayers,
     /// The cursor with the lowest key is on top; ties go to the newest layer.
     cursors: BinaryHeap<RowCursor>,
     last_row: Option<(UserKey, usize)>,
@@ -110,11 +111,11 @@ impl<'l> LayerMerge<'l> {
     pub fn new(
         layers: &[Layer],
         keyspaces: &[Keyspace],
-        oldest_live: &'l OldestLiveLayers,
+        oldest_live_layers: &'l OldestLiveLayers,
         slots: Range<u16>,
     ) -> Result<Self, RowError> {
         let mut merge = LayerMerge {
-            oldest_live,
+            oldest_live_layers,
             cursors: BinaryHeap::new(),
             last_row: None,
             superseded_keys: HashSet::default(),
@@ -190,14 +191,15 @@ impl<'l> LayerMerge<'l> {
                     .extend(entry_name(merged).map(Box::from));
             }
             self.last_row = Some((key.clone(), prefix_bytes));
-            if prefix_bytes == 0 && self.oldest_live.applies(layer, merged) {
+            if prefix_bytes == 0 && self.oldest_live_layers.applies(layer, merged) {
                 return Ok(Some(Row { key, value, layer }));
             }
         }
         Ok(None)
     }
 
-    /// Whether an incremental layer has set or removed `key`, which is an entry in `row`, the row returned last.
+    /// Whether an incremental layer has overwritten or removed `key`, which is one of the entries packed into `row`.
+    /// `row` must be the row that [`LayerMerge::next`] returned last.
     #[inline]
     pub fn supersedes(&self, row: &Row, key: &[u8]) -> bool {
         !self.superseded_keys.is_empty() && is_pack(&row.key) && self.superseded_keys.contains(key)
@@ -205,7 +207,7 @@ impl<'l> LayerMerge<'l> {
 }
 
 impl RowCursor {
-    /// Reads and verifies the row after `key`.
+    /// Reads and verifies the row after `self.key`.
     fn read(
         &mut self,
         checksum: &mut LayerChecksum,
@@ -229,7 +231,7 @@ impl RowCursor {
         Ok(Some((key, value)))
     }
 
-    /// Reads the row after `key` with a new iterator, retrying until a file descriptor is free for the table file.
+    /// Reads the row after `self.key` with a new iterator, retrying until a file descriptor is free for the table file.
     #[cold]
     fn resume(&mut self) -> Option<fjall::Result<(UserKey, UserValue)>> {
         let (keyspace, keys) = &*self.range;

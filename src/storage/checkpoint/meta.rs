@@ -2,17 +2,24 @@
 //!
 //! | bytes | meaning |
 //! |---|---|
-//! | 1 | version of this layout, 3 |
-//! | 1 | version of the chunks, [`CHUNK_VERSION`] |
+//! | 1 | version of this layout (currently 3) |
+//! | 1 | version of the chunk format ([`CHUNK_VERSION`]) |
 //! | 8 | generation |
-//! | 8, 8, 8 | term, leader, index |
+//! | 8, 8, 8 | term, leader and index of the last included log entry |
 //! | 8 | hash table seed |
-//! | 8 | entries |
-//! | 1 | 1 if the log may end before the checkpoint, as when that was received from another node |
-//! | 4, .. | length of the membership, the membership |
+//! | 8 | number of entries (keys) |
+//! | 1 | 1 if the log may end before the checkpoint's index, as after receiving it from another node; else 0 |
+//! | 4, .. | length of the serialized membership, then its bytes |
 //! | 2 | number of layers, including the base |
-//! | .. | per layer, base first: generation, rows, sum of row checksums, bytes (8 each); runs of removed keys (2); number of inherited ranges (2); per range: database mask, first slot, exclusive end slot (2 each) |
+//! | .. | the layers, base first, each as in the next table |
 //! | 8 | XXH3-64 of all preceding bytes |
+//!
+//! | bytes | meaning, for each layer |
+//! |---|---|
+//! | 8, 8, 8, 8 | generation, number of rows, sum of the rows' checksums, size of the rows in bytes |
+//! | 2 | number of sorted runs that hold removal rows |
+//! | 2 | number of inherited ranges: slots and databases in which older layers still apply |
+//! | 2, 2, 2 | per inherited range: database mask, first slot, exclusive end slot |
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -27,7 +34,7 @@ const MANIFEST_VERSION: u8 = 3;
 /// Scanning this many keys takes about as long as writing one.
 const SCANS_PER_WRITE: u64 = 8;
 
-/// A checkpoint's log position, and the other node state at that position.
+/// A checkpoint's log position, with the membership and hash seed at that position.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CheckpointOrigin {
     pub term: u64,
@@ -46,7 +53,7 @@ pub struct CheckpointMeta {
     pub origin: CheckpointOrigin,
     /// A counter that is higher than that of every earlier complete checkpoint in this directory.
     pub generation: u64,
-    /// The number of entries, including expired ones not yet removed.
+    /// The number of entries (keys), including expired ones not yet removed.
     pub entry_count: u64,
     /// Whether this node's log may end before the checkpoint, because the checkpoint came from another node or was
     /// written while the log waited for disk space.
@@ -87,7 +94,8 @@ impl CheckpointMeta {
             && layer_bytes <= base_bytes / CHECKPOINT_LAYERS_DIVISOR
     }
 
-    /// Estimates the next checkpoint's fixed cost, excluding future changes, in equivalent bytes written.
+    /// Estimates the cost of the next checkpoint if no more keys change, expressed as the bytes that could be written
+    /// in the same time. An incremental checkpoint only scans the keys, while a full one writes them all.
     pub fn next_cost_bytes(&self) -> u64 {
         match self.allows_incremental() {
             true => self.total_bytes() / SCANS_PER_WRITE,
@@ -260,7 +268,7 @@ mod tests {
             );
             assert!(
                 CheckpointMeta::from_bytes(&bytes[..offset]).is_err(),
-                "cut {offset}"
+                "truncated at {offset}"
             );
         }
     }

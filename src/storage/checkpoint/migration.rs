@@ -1,4 +1,5 @@
-//! Rewrites a legacy checkpoint ([`crate::base::legacy`]) as the next generation.
+//! Converts a checkpoint of the legacy release ([`crate::base::legacy`]) to the current format, by copying it into the
+//! fjall keyspace of the next generation.
 //!
 //! The legacy keyspace is kept until the manifest references the new one, so a crash only restarts the copy.
 
@@ -50,13 +51,13 @@ pub(super) fn migrate(dir: &Path, database: &Database) -> Result<(), Fatal> {
         failpoint("partial-image-removed");
         advance_seqno(database).map_err(|error| write_error(dir, error))?;
     }
-    let image = open(&target)?;
+    let target_keyspace = open(&target)?;
     failpoint("image-created");
     let digest = Digest::from_bytes(&old.digest);
     let written = copy(
         dir,
         &open(&source)?,
-        RunWriter::new(&image, generation, false),
+        RunWriter::new(&target_keyspace, generation, false),
         digest,
     )?;
     failpoint("image-written");

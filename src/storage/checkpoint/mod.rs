@@ -1,7 +1,8 @@
 //! Checkpoints: the keyspace at one log index, stored in fjall.
 //!
 //! A checkpoint consists of a full base and a few incremental layers. A layer holds the keys changed or deleted since
-//! the previous checkpoint. A new base is written when the layers grow too many or too large ([`crate::base::limits`]),
+//! the previous checkpoint. Shards produce and consume this data as *chunks*: batches of serialized records
+//! (`data/value/chunk.rs`). A new base is written when the layers grow too many or too large ([`crate::base::limits`]),
 //! or when a shard has not tracked its changes.
 //!
 //! Each base or layer has its own fjall keyspace, named `image-<generation>`. The manifest references a keyspace only
@@ -11,7 +12,7 @@
 //! | keyspace | key | value |
 //! |---|---|---|
 //! | `manifest` | `newest` | the [`CheckpointMeta`] with its layers, see `meta.rs` |
-//! | `image-<generation>` | slot, database, row type, .. see `row.rs` | checksum, record of a chunk |
+//! | `image-<generation>` | slot, database, row type and name, see `row.rs` | a checksum, then a chunk record |
 //!
 //! Readers merge the layers (`merge.rs`), and the newest row of each key wins. Whether older layers still apply is
 //! recorded per shard and database.
@@ -23,10 +24,10 @@
 //! stores them as an ordinary base. A [`SnapshotReader`] then feeds it to the running shards.
 //!
 //! Invariants
-//! - The storage engine blocks, so it is only called on the thread of the [`Store`] (`checkpoint`),
-//!   on the threads that a load, an export or a snapshot reader starts, and by [`Store::open`].
-//! - The thread's queue is bounded in bytes ([`crate::base::limits::CHECKPOINT_QUEUE_BYTES`]). Producers wait
-//!   asynchronously for capacity.
+//! - The storage engine blocks, so it is only called on the [`Store`]'s own thread (named `checkpoint`), on the threads
+//!   that a load, an export or a snapshot reader starts, and by [`Store::open`].
+//! - The store thread's queue of chunks is bounded in bytes ([`crate::base::limits::CHECKPOINT_QUEUE_BYTES`]).
+//!   Producers wait asynchronously for capacity.
 //! - Each row has a checksum, each layer a row count and a sum of checksums, and each checkpoint an entry count. A
 //!   corrupt checkpoint is rejected with an error that names the row, and is never repaired.
 //! - A failed checkpoint leaves the previous one intact. The next attempt reopens the storage engine, since a failed

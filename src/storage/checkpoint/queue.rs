@@ -65,7 +65,7 @@ struct State {
     wakers: Vec<Waker>,
 }
 
-/// One checkpoint's chunks.
+/// The queue of one checkpoint's chunks.
 #[derive(Default)]
 pub(super) struct Queue {
     /// The log index of the previous checkpoint, if this one may be an incremental layer on top of it.
@@ -182,7 +182,7 @@ impl Queue {
             match state.close_request.take() {
                 Some(CloseRequest::Finish(outcome)) => return Work::Finish(outcome),
                 Some(CloseRequest::Abort) => {
-                    // Keep the state, so that later chunks are rejected.
+                    // Put the abort request back, so that later chunks are rejected.
                     state.close_request = Some(CloseRequest::Abort);
                     return Work::Abort;
                 }

@@ -1,4 +1,5 @@
-//! End-to-end test: captures shards during writes, stores them and loads them with another shard count.
+//! End-to-end test: snapshots shards while they are written to, stores the snapshots as a checkpoint, and loads it with
+//! a different shard count.
 
 use std::sync::Mutex;
 
@@ -42,7 +43,7 @@ fn sum(digests: impl Iterator<Item = Digest>) -> Digest {
 }
 
 /// Writes a shard into a checkpoint step by step, and modifies keys between the steps.
-fn capture(keyspace: &mut Keyspace, sink: &ChunkSink) {
+fn write_snapshot(keyspace: &mut Keyspace, sink: &ChunkSink) {
     keyspace.start_capture(None, 20_000);
     let mut version = 20_000;
     loop {
@@ -84,14 +85,14 @@ fn keyspaces_round_trip_with_any_number_of_shards() {
     std::thread::scope(|scope| {
         for keyspace in &mut keyspaces {
             let feeder = writer.sink();
-            scope.spawn(move || capture(keyspace, &feeder));
+            scope.spawn(move || write_snapshot(keyspace, &feeder));
         }
     });
     let meta = block_on(writer.finish()).unwrap();
     assert_eq!(meta.entry_count, digest.entry_count());
     assert!(
         meta.total_bytes() > CHECKPOINT_SORT_BYTES_MIN as u64,
-        "several runs"
+        "the checkpoint must span several sorted runs"
     );
 
     for shards in [1, 5] {

@@ -1,28 +1,33 @@
 //! The key-value encoding of a checkpoint, which is a full base plus incremental layers.
 //!
+//! An *entry* is one Redis key with its value. A *record* is the serialized form of an entry or of metadata
+//! (`data/value/chunk.rs`). A *row* is one fjall key-value pair, with this key:
+//!
 //! | key bytes | meaning |
 //! |---|---|
 //! | 2 | slot, big-endian; [`META_SLOT`] for metadata records; [`REMOVED_SLOT`] for removed keys |
 //! | 1 | database |
-//! | 1 | row type |
-//! | .. | type 0, an entry: its name |
-//! | 8, 4 | type 1, part of a multi-part record: number of the record, number of the part, both big-endian |
-//! | 8 | type 2, a metadata record: its number, big-endian |
-//! | 8 | type 3, a pack of entries: its number, big-endian |
+//! | 1 | row type, which determines the rest of the key |
+//! | .. | type 0 (an entry): the entry's name, defined below |
+//! | 8, 4 | type 1 (part of a multi-part record): record number, part number, both big-endian |
+//! | 8 | type 2 (a metadata record): record number, big-endian |
+//! | 8 | type 3 (a pack of entries): pack number, big-endian |
 //!
-//! A removal row's key is [`REMOVED_SLOT`], the number of the sorted run that wrote it (2 bytes), then the row key of
-//! the removed entry. Several sorted runs may cover the same keys. If a layer has both a removal and an entry for a
-//! key, the entry wins.
+//! A removal row is a tombstone for a deleted entry. Its key is [`REMOVED_SLOT`], the number of the sorted run that
+//! wrote it (2 bytes), then the row key of the removed entry. Several sorted runs may cover the same keys. If a layer
+//! has both a removal and an entry for a key, the entry wins.
 //!
 //! A pack holds the records of several short entries of its slot and database, since the storage engine's cost is per
-//! row. Only a base has packs, from cluster version 2 on. A layer's row of the same key supersedes a packed entry.
+//! row. Only a base has packs, from cluster version 2 on. A row for the same key in an incremental layer supersedes a
+//! packed entry.
 //!
 //! An entry's name is its key or, if that is too long for a row, a prefix followed by the key's SHA-256. Record numbers
 //! are unique within a directory.
 //!
-//! A value is the XXH3-64 of its content, seeded with the hash of the row key, then the content: a chunk record or a
-//! part of one. If an entry's record is too long for one row, the content is a zero byte and the record number. The
-//! first part of such a record starts with the total length (8 bytes).
+//! A row's value is a checksum followed by the content. The checksum is the content's XXH3-64, seeded with the hash of
+//! the row key. The content is a record or a part of one. If an entry's record is too long for one row, the entry's row
+//! holds a zero byte and the record number, and the record is stored in type 1 rows. Its first part starts with the
+//! total length (8 bytes).
 
 use std::collections::HashSet;
 use std::ops::AddAssign;
@@ -52,7 +57,7 @@ const ROW_PART: u8 = 1;
 const ROW_META: u8 = 2;
 const ROW_PACK: u8 = 3;
 
-/// Bytes of a row's slot and database.
+/// The length of the slot and database at the start of a row key.
 pub(super) const SLOT_DB_PREFIX_BYTES: usize = 3;
 
 /// The first content byte of a row that points to a multi-part record.
@@ -124,7 +129,7 @@ pub(super) fn hashed_name(key: &[u8]) -> Option<Vec<u8>> {
     Some([front, Sha256::digest(key).as_slice()].concat())
 }
 
-/// The name in the key of an entry's row; `None` for another row.
+/// Extracts the entry's name from a row key; `None` if the row is not of the entry type.
 pub(super) fn entry_name(key: &[u8]) -> Option<&[u8]> {
     key.get(SLOT_DB_PREFIX_BYTES..)?.strip_prefix(&[ROW_ENTRY])
 }

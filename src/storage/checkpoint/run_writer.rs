@@ -68,9 +68,9 @@ struct PendingRow {
 
 enum RowContent {
     Record(Span),
-    /// The start of a multi-part record.
+    /// A record that is written as several rows. Only the span's start is meaningful.
     Multipart(Span),
-    /// The number of a multi-part record.
+    /// An entry row that only refers to the multi-part record with this number.
     Reference(u64),
     Removed,
     /// A short record that shares a row with its neighbours in the same slot and database.
@@ -107,7 +107,7 @@ impl<'d> RunWriter<'d> {
         }
     }
 
-    /// Takes the records of a chunk, and writes a run when it is full.
+    /// Adds a chunk's records to the pending run, and writes the run once it is full.
     pub fn add_chunk(&mut self, chunk: Vec<u8>) -> io::Result<()> {
         let mut reader = ChunkReader::new(&chunk).map_err(chunk_error)?;
         let mut record_span = Span {
@@ -202,7 +202,7 @@ impl<'d> RunWriter<'d> {
         })
     }
 
-    /// Writes the run as tables, synced when this returns.
+    /// Sorts the pending run and writes it as SSTables, which are synced when this returns.
     fn write_run(&mut self) -> io::Result<()> {
         let needed_bytes = self.run.bytes as u64 + CHECKPOINT_RESERVE_BYTES;
         disk::require_free(self.keyspace.path(), needed_bytes)?;

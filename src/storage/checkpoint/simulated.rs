@@ -111,7 +111,7 @@ impl MergedCheckpoint {
                 Record::Entry(entry) => {
                     let key = (entry.db, entry.key.to_vec());
                     let before = self.entries.insert(key, bytes.to_vec());
-                    assert!(before.is_none(), "an entry was captured twice");
+                    assert!(before.is_none(), "an entry was serialized twice");
                 }
                 Record::Removed { db, key } => {
                     self.removed.insert((*db, key.to_vec()));
@@ -173,7 +173,7 @@ fn digest_of(chunks: &[Bytes]) -> io::Result<Digest> {
     for chunk in chunks {
         each_record(chunk, |record, _| match record {
             Record::Entry(entry) => digest += entry.digest(),
-            Record::Catalog(image) => digest += Digest::of_catalog(image),
+            Record::Catalog(catalog) => digest += Digest::of_catalog(catalog),
             _ => {}
         })?;
     }
@@ -189,7 +189,7 @@ fn each_record(chunk: &[u8], mut visit: impl FnMut(&Record<'_>, &[u8])) -> io::R
     Ok(())
 }
 
-/// The records that shard `shard` of `shards` loads, as one chunk.
+/// Collects into one chunk the records that `shard` loads on a node with `shards` shards.
 fn chunk_for_shard(chunks: &[Bytes], shard: usize, shards: usize) -> io::Result<Vec<u8>> {
     let mut part = Vec::new();
     start_chunk(&mut part);

@@ -1,5 +1,5 @@
-//! Streams the newest checkpoint to the shards of a running node: reader threads produce chunks, and each shard's core
-//! takes them without blocking.
+//! Streams the newest checkpoint to the shards of a running node, for snapshot installation. Reader threads produce
+//! chunks, and each shard's core takes them without blocking.
 //!
 //! A shard sees the end of the stream only after every shard has loaded its part and the entire checkpoint is verified.
 //! Shards must not serve requests while they load; then no shard serves the new state while another serves the old one.
@@ -52,7 +52,7 @@ struct State {
 #[derive(Default)]
 struct ShardQueue {
     chunks: VecDeque<Vec<u8>>,
-    /// The shard has polled again after its last chunk.
+    /// The shard has loaded all its chunks, which it confirms by polling again after the last one.
     is_done: bool,
 }
 

@@ -120,7 +120,7 @@ impl Store {
             use_packs: queue.previous_index().is_none() && self.use_packs.load(Ordering::Relaxed),
             queue: queue.clone(),
         };
-        // The thread clears `busy` only when it is about to wait for the next job: the channel is empty.
+        // The channel is empty: the thread clears `busy` only when it is about to wait for the next job.
         if let Some(jobs) = &self.jobs
             && jobs.try_send(job).is_ok()
         {
@@ -131,7 +131,8 @@ impl Store {
         Err(io::Error::other("the checkpoint thread has exited"))
     }
 
-    /// Resolves when no checkpoint is being written or cleaned up. Another task may then start one first. Cancel-safe.
+    /// Resolves when no checkpoint is being written or cleaned up. Another task may still start a checkpoint before the
+    /// caller does. Cancel-safe.
     pub async fn wait_idle(&self) {
         let idle = poll_fn(|context| {
             let mut waiting = self.busy.wakers.lock();
@@ -192,7 +193,7 @@ fn run_jobs(checkpoint_db: &CheckpointDb, generation: u64, jobs: &Receiver<Job>,
         let is_full = result.as_ref().is_err_and(disk::is_full);
         busy.ran_out_of_space.store(is_full, Ordering::Relaxed);
         if let Err(error) = result {
-            // The node retries local checkpoints on a full disk, and logs the first failure.
+            // Do not log a full disk for a local checkpoint: the node retries those, and logs the first failure itself.
             if !is_full || job.is_import {
                 tracing::warn!(%error, "cannot write the checkpoint; keeping the previous one");
             }
@@ -263,7 +264,8 @@ fn write_checkpoint(checkpoint_db: &CheckpointDb, job: &Job, generation: u64) ->
             summary.clone(),
         );
         drop((database, keyspace));
-        // Raft has accepted a received checkpoint by now: an error would stop the node until a restart.
+        // Raft has already accepted a received checkpoint, so an error would stop the node until a restart. Retry
+        // instead.
         if let (Err(error), true) = (&result, job.is_import) {
             tracing::error!(%error, "cannot publish the received checkpoint; retrying");
             while result.is_err() && !job.queue.is_aborted() {

@@ -107,9 +107,9 @@ pub(super) fn write_model(
                     if !owned(key) || is_unchanged(*db, key, content) {
                         continue;
                     }
-                    let (image, expires_at_ms, version) = content;
+                    let (serialized, expires_at_ms, version) = content;
                     start_chunk(&mut chunk);
-                    let value = Value::read_image(&mut crate::data::value::ImageReader::new(image))
+                    let value = Value::read_image(&mut crate::data::value::ImageReader::new(serialized))
                         .unwrap();
                     put_entry(&mut chunk, *db, key, *expires_at_ms, *version, value.view());
                     if chunk.len() > 3000 {
@@ -173,7 +173,8 @@ pub(super) fn write_checkpoint(
     block_on(writer.finish()).unwrap()
 }
 
-/// Loads for `shards` shards and checks that each key comes once, to its shard.
+/// Loads the checkpoint for `shards` shards, and checks that each key is delivered exactly once, to the shard that owns
+/// it.
 pub(super) fn load(store: &Store, shards: usize) -> Result<Option<(CheckpointMeta, Model)>, Fatal> {
     let all = Mutex::new(Model::new());
     let tombstones = Mutex::new(BTreeMap::new());
@@ -204,7 +205,7 @@ pub(super) fn load(store: &Store, shards: usize) -> Result<Option<(CheckpointMet
                         Record::Database {
                             cleared_version, ..
                         } => assert_eq!(cleared_version, 7),
-                        _ => panic!("none was written"),
+                        _ => panic!("unexpected record type"),
                     }
                 }
                 Ok(())
@@ -245,7 +246,7 @@ pub(super) fn copy_dir(from: &Path, to: &Path) {
     }
 }
 
-/// Every file below `dir` with its length and when it was last written.
+/// Every file below `dir`, with its length and modification time.
 fn file_stats(dir: &Path) -> Vec<(PathBuf, u64, SystemTime)> {
     let mut found = Vec::new();
     for entry in list_dir(dir) {
@@ -311,7 +312,7 @@ fn an_unfinished_checkpoint_keeps_the_previous_one() {
     let store = Store::open(dir.path()).unwrap();
     write_checkpoint(&store, 5, &first, 2);
     let writer = start_checkpoint(&store, 6);
-    assert!(store.start(origin(7)).is_err(), "one at a time");
+    assert!(store.start(origin(7)).is_err(), "only one checkpoint at a time");
     write_model(&writer, &second, None, 2);
     let sink = writer.sink();
     drop(writer);
@@ -383,8 +384,8 @@ pub(super) fn check_crash_points(
         let index = loaded.origin.index;
         assert!(index >= newest, "the index never decreases");
         newest = index;
-        let image = if index == before { first } else { second };
-        assert!(all == *image);
+        let expected = if index == before { first } else { second };
+        assert!(all == *expected);
     }
     assert_eq!(newest, last_index);
 }
@@ -401,17 +402,17 @@ fn a_crash_during_a_write_leaves_one_intact_checkpoint() {
 }
 
 /// Modifies a layer's rows directly in the storage engine.
-pub(super) fn tamper(dir: &Path, image: &str, change: impl FnOnce(&fjall::Keyspace)) {
+pub(super) fn tamper(dir: &Path, keyspace_name: &str, change: impl FnOnce(&fjall::Keyspace)) {
     let database = Database::builder(dir).open().unwrap();
-    let image = database
-        .keyspace(image, KeyspaceCreateOptions::default)
+    let rows = database
+        .keyspace(keyspace_name, KeyspaceCreateOptions::default)
         .unwrap();
-    change(&image);
+    change(&rows);
     database.persist(PersistMode::SyncAll).unwrap();
 }
 
-pub(super) fn find_row(image: &fjall::Keyspace, key: &[u8]) -> (Vec<u8>, Vec<u8>) {
-    image
+pub(super) fn find_row(rows: &fjall::Keyspace, key: &[u8]) -> (Vec<u8>, Vec<u8>) {
+    rows
         .iter()
         .map(|row| row.into_inner().unwrap())
         .find(|(row, _)| row.ends_with(key))
@@ -441,32 +442,32 @@ fn a_corrupt_row_fails_the_load_and_is_named() {
     );
     type Change = fn(&fjall::Keyspace);
     let changes: [(&str, Change); 6] = [
-        ("key:123\": checksum mismatch", |image| {
-            let (row, mut value) = find_row(image, b"key:123");
+        ("key:123\": checksum mismatch", |rows| {
+            let (row, mut value) = find_row(rows, b"key:123");
             let last = value.len() - 1;
             value[last] ^= 1;
-            image.insert(row, value).unwrap();
+            rows.insert(row, value).unwrap();
         }),
-        ("key:124\": checksum mismatch", |image| {
-            let (row, _) = find_row(image, b"key:124");
-            let (_, value) = find_row(image, b"key:125");
-            image.insert(row, value).unwrap();
+        ("key:124\": checksum mismatch", |rows| {
+            let (row, _) = find_row(rows, b"key:124");
+            let (_, value) = find_row(rows, b"key:125");
+            rows.insert(row, value).unwrap();
         }),
-        ("key:126\": too short", |image| {
-            let (row, _) = find_row(image, b"key:126");
-            image.insert(row, b"").unwrap();
+        ("key:126\": too short", |rows| {
+            let (row, _) = find_row(rows, b"key:126");
+            rows.insert(row, b"").unwrap();
         }),
-        ("rows with checksum", |image| {
-            let (row, _) = find_row(image, b"key:127");
-            image.remove(row).unwrap();
+        ("rows with checksum", |rows| {
+            let (row, _) = find_row(rows, b"key:127");
+            rows.remove(row).unwrap();
         }),
-        ("preceding part is missing", |image| {
-            let (row, _) = find_row(image, &2u32.to_be_bytes());
-            image.remove(row).unwrap();
+        ("preceding part is missing", |rows| {
+            let (row, _) = find_row(rows, &2u32.to_be_bytes());
+            rows.remove(row).unwrap();
         }),
-        ("preceding parts are missing", |image| {
-            let (row, _) = find_row(image, &3u32.to_be_bytes());
-            image.remove(row).unwrap();
+        ("preceding parts are missing", |rows| {
+            let (row, _) = find_row(rows, &3u32.to_be_bytes());
+            rows.remove(row).unwrap();
         }),
     ];
     for (expected, change) in changes {
@@ -500,7 +501,7 @@ fn a_flipped_byte_on_disk_is_never_served() {
     tables.sort_by_key(|path| std::fs::metadata(path).unwrap().len());
     let table = tables.pop().unwrap();
     let length = std::fs::metadata(&table).unwrap().len() as usize;
-    assert!(length > 1_000_000, "the image is in tables");
+    assert!(length > 1_000_000, "the checkpoint is stored in SSTables");
     let mut rejected = 0;
     for step in 0..12 {
         let dir = tempfile::tempdir().unwrap();
@@ -514,7 +515,7 @@ fn a_flipped_byte_on_disk_is_never_served() {
         let loaded = Store::open(dir.path()).and_then(|store| load(&store, 2));
         match loaded {
             Err(_) => rejected += 1,
-            // Not every byte of a table matters.
+            // The flip may hit a byte that the load does not use.
             Ok(loaded) => assert!(loaded.unwrap().1 == content),
         }
     }

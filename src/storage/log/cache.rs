@@ -16,7 +16,7 @@ pub(crate) struct LogCache {
     /// Index of the first record, if there is one.
     first_index: u64,
     /// The records from some index to the last one, without a gap.
-    recent: VecDeque<Record>,
+    recent_records: VecDeque<Record>,
     recent_bytes: usize,
     recent_bytes_max: usize,
 }
@@ -26,7 +26,7 @@ fn memory_cost(record: &Record) -> usize {
 }
 
 impl LogCache {
-    /// An empty cache for a log whose first record, if any, has index `first_index`.
+    /// An empty cache for a log whose first record, if any, has index `start`.
     pub(crate) fn new(
         purged: Option<Position>,
         last: Option<Position>,
@@ -38,7 +38,7 @@ impl LogCache {
             purged,
             last,
             first_index: start.unwrap_or(last.map_or(0, |last| last.index + 1)),
-            recent: VecDeque::new(),
+            recent_records: VecDeque::new(),
             recent_bytes: 0,
             recent_bytes_max,
         }
@@ -52,7 +52,7 @@ impl LogCache {
         self.purged
     }
 
-    /// Appends; panics when an index does not follow the last one.
+    /// Appends records. Panics if an index does not follow the last one.
     pub(crate) fn append(&mut self, records: &[Record]) {
         for record in records {
             match self.last {
@@ -65,7 +65,7 @@ impl LogCache {
             }
             self.last = Some(record.position);
             self.recent_bytes += memory_cost(record);
-            self.recent.push_back(record.clone());
+            self.recent_records.push_back(record.clone());
         }
     }
 
@@ -87,12 +87,12 @@ impl LogCache {
             return;
         }
         let keep = last.map_or(0, |last| last.index + 1);
-        while let Some(record) = self.recent.back() {
+        while let Some(record) = self.recent_records.back() {
             if record.position.index < keep {
                 break;
             }
             self.recent_bytes -= memory_cost(record);
-            self.recent.pop_back();
+            self.recent_records.pop_back();
         }
         self.first_index = self.first_index.min(keep);
         self.last = last;
@@ -113,7 +113,7 @@ impl LogCache {
     /// disk.
     pub(crate) fn evict(&mut self, written: u64) {
         while self.recent_bytes > self.recent_bytes_max {
-            match self.recent.front() {
+            match self.recent_records.front() {
                 Some(record) if record.position.index <= written => {
                     self.drop_before(record.position.index + 1);
                 }
@@ -123,16 +123,16 @@ impl LogCache {
     }
 
     fn drop_before(&mut self, index: u64) {
-        while let Some(record) = self.recent.front() {
+        while let Some(record) = self.recent_records.front() {
             if record.position.index >= index {
                 break;
             }
             self.recent_bytes -= memory_cost(record);
-            self.recent.pop_front();
+            self.recent_records.pop_front();
         }
     }
 
-    /// `range` narrowed to what the log holds.
+    /// Clamps `range` to the indexes that the log holds.
     pub(crate) fn clamp(&self, range: Range<u64>) -> Range<u64> {
         let start = range.start.max(self.first_index);
         let end = self.last.map_or(0, |last| range.end.min(last.index + 1));
@@ -141,7 +141,7 @@ impl LogCache {
 
     /// Index of the oldest record in memory; the end of the log when there is none.
     pub(crate) fn first_cached_index(&self) -> u64 {
-        match self.recent.front() {
+        match self.recent_records.front() {
             Some(record) => record.position.index,
             None => self.last.map_or(0, |last| last.index + 1),
         }
@@ -157,7 +157,7 @@ impl LogCache {
         let mut bytes: usize = records.iter().map(|record| record.payload.len()).sum();
         let skip = (range.start - base) as usize;
         let count = range.end.saturating_sub(range.start) as usize;
-        for record in self.recent.iter().skip(skip).take(count) {
+        for record in self.recent_records.iter().skip(skip).take(count) {
             bytes += record.payload.len();
             if bytes > bytes_max && !records.is_empty() {
                 break;

@@ -17,7 +17,8 @@ pub struct DirectoryLock {
 }
 
 impl Drop for DirectoryLock {
-    /// Unlocks explicitly. Closing is not enough, because a child process shares the lock between `fork` and `exec`.
+    /// Unlocks explicitly. Closing the file is not enough: a child process that is between `fork` and `exec` holds a
+    /// copy of the descriptor, and with it the lock.
     fn drop(&mut self) {
         let _ = self.file.unlock();
     }
@@ -119,6 +120,6 @@ mod tests {
         assert!(text.contains(&std::process::id().to_string()), "{text}");
         let _inherited_fd = held.file.try_clone().expect("a second descriptor");
         drop(held);
-        DirectoryLock::acquire(&directory).expect("lock given back");
+        DirectoryLock::acquire(&directory).expect("the lock was released");
     }
 }

@@ -1,4 +1,5 @@
-//! The empty file `failed` beside a log: a write or sync has failed since the log was last recovered.
+//! The failure marker: an empty file named `failed` in the log's directory. It records that a write or sync has failed
+//! since the log was last recovered.
 //!
 //! Within one boot, recovery expects to find all written data, since killing a process loses nothing from the page
 //! cache. A failed writeback loses unsynced data just as a machine crash does, so this file makes recovery assume a

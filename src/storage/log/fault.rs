@@ -11,7 +11,7 @@ use super::failure_marker;
 pub enum DiskAccess {
     /// A write that the operating system may keep in memory.
     Write,
-    /// A write that must be on disk before it is acknowledged. In the segment log, an [`DiskAccess::Sync`] follows.
+    /// A write that must be on disk before it is acknowledged. In the segment log, a [`DiskAccess::Sync`] follows.
     WriteDurable,
     /// A sync of what was written before.
     Sync,
@@ -19,7 +19,7 @@ pub enum DiskAccess {
     Preallocate,
 }
 
-/// Decides whether an access goes through (`Ok`) or fails with the given error instead.
+/// Called before each disk access. It returns `Ok` to allow the access, or the error to inject.
 pub type FaultHook = Arc<dyn Fn(DiskAccess) -> io::Result<()> + Send + Sync>;
 
 /// Runs the fault hook, if there is one.

@@ -3,9 +3,9 @@
 //!
 //! The store is a separate fjall database, written by its own thread (fjall blocks) and synced on every write. Reads
 //! come from a copy in memory. To detect lost writes, the write count is stored both in the database and in a
-//! `WriteCounter` file, `DIRECTORY.write_count`. On a full disk the store uses preallocated space (`Reserve`), and
-//! waits once that is exhausted. If a shortage of space or descriptors poisons fjall anyway, the database is reopened
-//! and the write repeated.
+//! `WriteCounter` file, `DIRECTORY.count`. On a full disk the store uses preallocated space (`Reserve`), and waits once
+//! that is exhausted. If a shortage of space or descriptors poisons fjall anyway, the database is reopened and the
+//! write repeated.
 //!
 //! It is not meant for large values or frequent writes.
 
@@ -168,7 +168,7 @@ fn decode_count(row: &[u8]) -> u64 {
 /// The state of the store's thread.
 struct Writer {
     directory: PathBuf,
-    /// `None` from a failure until it is reopened.
+    /// `None` after a failure, until the database is reopened.
     database: Option<(Database, Keyspace)>,
     /// The number of writes so far.
     write_count: u64,
@@ -182,7 +182,7 @@ impl Writer {
         if !self.reserve.release() {
             return Err(io::Error::from_raw_os_error(libc::ENOSPC));
         }
-        // A failed background flush has lost nothing, since every write is synced.
+        // If a background flush has poisoned the database, reopen it. Nothing is lost, since every write is synced.
         let is_healthy =
             |(database, _): &(Database, _)| database.persist(PersistMode::Buffer).is_ok();
         let (database, keyspace) = match self.database.take().filter(is_healthy) {
@@ -250,7 +250,7 @@ impl Writer {
 
 fn writer_loop(mut writer: Writer, rows: &Mutex<Rows>, inbox: &Receiver<Request>) {
     let mut poison: Option<String> = None;
-    // An upgraded directory has no reserve yet. A failure is retried before the next write.
+    // A directory from an older release has no reserve yet. A failure is retried before the next write.
     let _ = writer.reserve.refill();
     while let Ok(first) = inbox.recv() {
         let mut requests = vec![first];
@@ -312,7 +312,8 @@ mod tests {
         drop(meta);
     }
 
-    /// Flips a bit in each byte of the last write. If that hits the framing, fjall silently returns the older row.
+    /// Flips a bit in each byte of the last write's journal entry. If that hits the entry's framing, fjall silently
+    /// returns the older value.
     #[test]
     fn a_lost_write_fails_the_open() {
         run_test(async {
@@ -337,7 +338,7 @@ mod tests {
             for offset in start..end_of(&intact) {
                 let mut bytes = intact.clone();
                 bytes[offset] ^= 1;
-                std::fs::write(&journal, &bytes).expect("a flip");
+                std::fs::write(&journal, &bytes).expect("write the corrupted journal");
                 match Meta::open(&directory) {
                     // The flip may hit an unused byte.
                     Ok(meta) => assert_eq!(
@@ -351,7 +352,7 @@ mod tests {
                     }
                 }
                 // Restore the journal, which fjall truncates if it looks torn.
-                std::fs::write(&journal, &intact).expect("as it was");
+                std::fs::write(&journal, &intact).expect("restore the journal");
             }
             assert!(counted > 0, "the write counter never detected a loss");
             let meta = Meta::open(&directory).expect("open");

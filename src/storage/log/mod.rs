@@ -5,8 +5,8 @@
 //! manifest, node id).
 //!
 //! Invariants:
-//! - `done` callbacks run in append order, on the executor that appended, and outside any borrow,
-//!   so they may call back into the log.
+//! - `done` callbacks run in append order, on the executor that appended, and while no `RefCell` of the log is
+//!   borrowed, so they may call back into the log.
 //! - Nothing is acknowledged after a failed write or sync: the log is poisoned until the process restarts and reads
 //!   what the disk really holds.
 //! - Recovery returns a prefix of what was appended. It truncates only data that was never acknowledged as durable: a
@@ -17,7 +17,7 @@
 //! - Only one process uses the directory ([`directory::DirectoryLock`]).
 //!
 //! The layers above decide what to purge (after a checkpoint) and bound the write queue: the Raft core keeps few
-//! entries in flight, and openraft limits a follower's.
+//! entries in flight, and openraft limits the entries in flight to a follower.
 
 mod cache;
 pub mod directory;
@@ -66,7 +66,7 @@ pub struct Record {
     pub kind: u8,
     /// Whether the append completes only once this record is on disk (durability `high`, `all`), rather than once it is
     /// in the page cache (`low`, `medium`). The flag is not persisted. It is always set on a record read from disk,
-    /// since a follower takes its durability from it.
+    /// because the flag also tells a follower whether to sync the record.
     pub sync: bool,
     pub payload: Bytes,
 }
@@ -89,7 +89,8 @@ pub type AppendCallback = Box<dyn FnOnce(io::Result<()>)>;
 /// detected before the write is not a failure; see [`Log::disk_full_reason`].
 pub trait Log {
     /// Appends consecutive records after the last one. `done` is called in append order; immediately if no record needs
-    /// a sync, nothing is queued, and the shutdown marker is set. The records are readable as soon as this returns.
+    /// a sync, nothing is queued, and the shutdown marker already flags unsynced records. The records are readable as
+    /// soon as this returns.
     ///
     /// # Panics
     /// If an index does not follow the previous one. An empty log accepts any first index.
@@ -118,14 +119,15 @@ pub trait Log {
     /// The last purged position.
     fn purged(&self) -> Option<Position>;
 
-    /// Index up to which everything is on disk.
+    /// The index up to which all records are synced to disk.
     fn synced(&self) -> u64;
 
-    /// Makes everything appended so far durable. Called once a second for `medium`.
+    /// Makes everything appended so far durable. Called once a second for durability `medium`.
     fn sync(&self) -> LocalBoxFuture<'_, io::Result<()>>;
 
-    /// Must be called once a second. Once several consecutive calls find every record synced, with no unsynced append
-    /// in between, recovery after a machine crash no longer reports a possible loss.
+    /// Lets the log check whether all its records are synced. Must be called once a second. After several consecutive
+    /// calls find them synced, with no unsynced append in between, recovery after a machine crash no longer reports a
+    /// possible loss.
     fn report_synced(&self) {}
 
     /// The error message while appends wait for disk space. They complete once space is available.
@@ -141,7 +143,7 @@ pub trait Log {
     /// Lets the log grow by about `bytes` from now on. After that, appends wait for the next call.
     fn limit_growth(&self, _bytes: u64) {}
 
-    /// Syncs and marks the stop as clean. The last call on a log.
+    /// Syncs, and records a clean shutdown. Must be the last call on a log.
     fn close(&self) -> LocalBoxFuture<'_, io::Result<()>> {
         self.sync()
     }
@@ -268,7 +270,7 @@ pub struct RecoveryProgress {
 /// The tail that recovery removed from the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TruncatedTail {
-    /// The truncated file (segment), or the database's folder (fjall).
+    /// The truncated segment file, or for the fjall backend the database's folder.
     pub file: PathBuf,
     /// The byte offset of the truncation in that file; 0 if unknown.
     pub offset: u64,
@@ -288,8 +290,9 @@ pub struct Recovery {
     /// The machine has rebooted since the log was last open, or a write has failed: either loses unsynced data.
     pub boot_changed: bool,
     pub truncated_tail: Option<TruncatedTail>,
-    /// Records acknowledged at `low` or `medium` may be lost: the machine went down while the log held some. The node
-    /// must not vote until it has caught up. Every open reports this until [`Log::acknowledge_loss`] is called.
+    /// Records acknowledged at durability `low` or `medium` may be lost: the machine crashed while the log held
+    /// unsynced ones. The node must not vote until it has caught up. Every open reports this until
+    /// [`Log::acknowledge_loss`] is called.
     pub acknowledged_may_be_lost: bool,
 }
 

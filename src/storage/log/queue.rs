@@ -1,4 +1,4 @@
-//! The operations that wait for a log's writer, in either backend.
+//! The queue of operations for a log's writer task, used by both backends.
 //!
 //! Operations are written in order, with one exception: a purge runs ahead of appends that wait for disk space, because
 //! it frees that space.

@@ -1,5 +1,6 @@
-//! The shutdown marker beside a log: the machine boot in which the log was last open, whether it was
-//! closed cleanly, and whether it held records acknowledged before fsync.
+//! The shutdown marker, a file in the log's directory. It records the machine boot in which the log was last open,
+//! whether the log was closed cleanly, and whether it held records that were acknowledged before fsync (the `relaxed`
+//! flag).
 //!
 //! The marker is a text file, replaced by rename and synced. Only the `relaxed` flag is overwritten in place, which
 //! needs neither a descriptor nor disk space. The core's helper thread performs those writes in order, since the disk
@@ -7,9 +8,11 @@
 //! ```text
 //! version 2
 //! boot 6f1c0f3e-...        the kernel's boot id
-//! relaxed 0|1              1: set before a record is acknowledged without fsync, cleared after a quiet period
-//! clean 0|<n>              n > 0: closed cleanly, n is the end (frame sequence, or index + 1)
-//! lost 0|1                 1: a crash may have lost acknowledged records; recorded nowhere else
+//! relaxed 0|1              set to 1 before a record is acknowledged without fsync; cleared after a quiet period
+//! clean 0|<n>              nonzero after a clean shutdown: the log's end, as the next frame number (segment log)
+//!                          or the next log index (fjall log)
+//! lost 0|1                 1 if a crash may have lost acknowledged records, and the node has not yet
+//!                          persisted that fact elsewhere
 //! ```
 //!
 //! Version 1 lacks the last line.
@@ -80,7 +83,7 @@ impl QuietPeriod {
         }
     }
 
-    /// Counts a second. Returns whether the period is over.
+    /// Advances the period by one second. Returns whether it is over.
     fn tick(&mut self) -> bool {
         self.elapsed_s = self.elapsed_s.saturating_add(1);
         self.elapsed_s >= self.required_s
@@ -156,21 +159,24 @@ impl ShutdownMarker {
         self.content.relaxed
     }
 
-    /// Sets `relaxed` if necessary. The log must not write until the returned future resolves.
+    /// Sets the `relaxed` flag, so that records may be acknowledged before fsync. Returns `None` if it was set already.
+    /// Otherwise the log must not write until the returned future resolves.
     pub(crate) fn set_relaxed(&mut self) -> Option<impl Future<Output = io::Result<()>> + use<>> {
         self.quiet_period.restart();
         let write = (!self.content.relaxed).then(|| self.prepare_flag_write(true))?;
         Some(rt::file::blocking(move || write()?.sync_data()))
     }
 
-    /// See [`Log::report_synced`](super::Log::report_synced). Best effort: a marker that stays set is safe.
+    /// See [`Log::report_synced`](super::Log::report_synced). Clears `relaxed` once the quiet period is over. Best
+    /// effort: it is safe for the flag to stay set.
     pub(crate) fn report_synced(&mut self) {
         if self.quiet_period.tick() && self.content.relaxed {
             let (write, path) = (
                 self.prepare_flag_write(false),
                 self.directory.join(FILE_NAME),
             );
-            // Use a separate descriptor, so that this sync cannot consume the error of a later `set_relaxed`.
+            // Use a separate descriptor, so that this sync cannot consume a writeback error that a later `set_relaxed`
+            // must see.
             rt::file::in_background(move || {
                 drop(write().and_then(|_| File::open(path)?.sync_data()))
             });

@@ -18,8 +18,8 @@ pub struct MetaDisk {
     rows: RefCell<Rows>,
     /// The rows that survive a crash.
     durable_rows: RefCell<Rows>,
-    /// Planted bug: votes are acknowledged without fsync. The first vote is synced, and each later one only when the
-    /// next is written. A crash thus leaves an older vote; a missing vote would be detected at startup.
+    /// Fault injection: votes are acknowledged without fsync. The first vote is synced, and each later one only when
+    /// the next is written. A crash thus leaves an older vote; a missing vote would be detected at startup.
     pub skips_vote_sync: Cell<bool>,
 }
 

@@ -30,8 +30,8 @@ pub(super) enum Shortage {
 pub(super) enum Priority {
     /// Records with a payload.
     Data,
-    /// Truncations and empty records. A new leader applies nothing, and so cannot checkpoint, before its empty
-    /// record is committed.
+    /// Truncations and empty records. Empty records need this priority because a new leader applies nothing until its
+    /// empty record is committed, and so could not free space with a checkpoint.
     Control,
     Purge,
 }

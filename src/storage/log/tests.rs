@@ -104,7 +104,7 @@ pub(crate) fn open_quietly(
     open(directory, backend, options, &mut |_| {})
 }
 
-/// Drops a log as a kill would, and waits until its directory is free.
+/// Drops a log without closing it, as if the process were killed, and waits until its directory is unlocked.
 pub(crate) async fn kill(log: Rc<dyn Log>) {
     drop(log);
     for _ in 0..100 {
@@ -135,7 +135,7 @@ fn a_reboot_after_the_quiet_period_reports_no_loss() {
                     log.sync().await.expect("a sync");
                 }
                 (0..limits::MARKER_QUIET_S_MIN).for_each(|_| log.report_synced());
-                // The helper thread clears the marker.
+                // Wait for the helper thread, which clears the marker's `relaxed` flag.
                 crate::rt::file::blocking(|| ()).await;
                 if writes_again {
                     append_and_wait(&*log, vec![record(1, 2, b"low", false)]).await;
@@ -162,7 +162,7 @@ fn a_possible_loss_is_reported_on_every_open_until_persisted() {
                 open_quietly(&directory, backend, options).expect("opens")
             };
             let (log, recovery) = open("first");
-            assert!(!recovery.acknowledged_may_be_lost, "a new log has none");
+            assert!(!recovery.acknowledged_may_be_lost, "a new log reports no loss");
             append_and_wait(&*log, vec![record(1, 1, b"low", false)]).await;
             kill(log).await;
             let (log, recovery) = open("second");
@@ -171,11 +171,11 @@ fn a_possible_loss_is_reported_on_every_open_until_persisted() {
             // The loss was not persisted before the kill, so it is reported again, even after a clean shutdown.
             let (log, recovery) = open("second");
             assert!(recovery.acknowledged_may_be_lost && !recovery.boot_changed);
-            log.close().await.expect("a clean stop");
+            log.close().await.expect("a clean shutdown");
             kill(log).await;
             let (log, recovery) = open("second");
             assert!(recovery.acknowledged_may_be_lost && recovery.was_clean_shutdown);
-            log.acknowledge_loss().expect("the mark");
+            log.acknowledge_loss().expect("the marker is written");
             kill(log).await;
             let (log, recovery) = open("second");
             assert!(!recovery.acknowledged_may_be_lost);
@@ -316,7 +316,7 @@ fn a_failed_write_or_sync_poisons_the_fjall_log() {
 }
 
 #[test]
-fn done_is_called_in_append_order_and_inline_if_the_queue_is_empty() {
+fn append_callbacks_run_in_order_and_inline_if_the_queue_is_empty() {
     run_test(async {
         let directory = ScratchDir::new("order");
         let (log, _) = open_quietly(&directory, Backend::Segment, small_options()).expect("open");
@@ -332,7 +332,7 @@ fn done_is_called_in_append_order_and_inline_if_the_queue_is_empty() {
             );
         };
         push(1, false);
-        assert!(order.borrow().is_empty(), "the first waits for the marker");
+        assert!(order.borrow().is_empty(), "the first unsynced append waits for the marker write");
         log.sync().await.expect("sync");
         push(2, false);
         assert_eq!(*order.borrow(), [1, 2], "unsynced appends complete inline");
@@ -351,7 +351,7 @@ fn done_is_called_in_append_order_and_inline_if_the_queue_is_empty() {
     });
 }
 
-/// Faults that let `allowed` accesses of one kind through and then fail them all.
+/// Options that let the first `allowed` accesses of kind `access` succeed, and fail all later ones with errno `code`.
 fn failing_options(access: DiskAccess, allowed: usize, code: i32) -> Options {
     let left = Arc::new(AtomicUsize::new(allowed));
     Options {
@@ -409,7 +409,7 @@ async fn assert_poisons(
     let (_log, recovery) = open_quietly(&directory, backend, small_options()).expect("open again");
     assert!(
         recovery.record_count >= acknowledged,
-        "acknowledged records are there"
+        "acknowledged records must be recovered"
     );
 }
 
@@ -471,13 +471,13 @@ fn appends_wait_on_a_full_disk_and_then_resume() {
                 completions.push(append(&*log, vec![record(1, index, &[7; 3000], sync)]));
                 crate::rt::sleep(Duration::from_millis(1)).await;
             }
-            let last = completions.pop().expect("one that waits");
+            let last = completions.pop().expect("a waiting append");
             assert!(
                 log.disk_full_reason()
                     .is_some_and(|reason| reason.contains("No space left"))
             );
             is_full.store(false, Ordering::Relaxed);
-            last.await.expect("done is called").expect("there is room");
+            last.await.expect("done is called").expect("the append resumes");
             assert_eq!(log.disk_full_reason(), None);
             for completion in completions {
                 completion
@@ -485,7 +485,7 @@ fn appends_wait_on_a_full_disk_and_then_resume() {
                     .expect("done is called")
                     .expect("nothing was lost");
             }
-            log.close().await.expect("a clean end");
+            log.close().await.expect("a clean shutdown");
         }
     });
 }
@@ -514,11 +514,11 @@ fn shutdown_on_a_full_disk_reports_no_loss() {
             completions.push(append(&*log, vec![record(1, index, &[7; 3000], false)]));
             crate::rt::sleep(Duration::from_millis(1)).await;
         }
-        log.close().await.expect("a stop");
+        log.close().await.expect("close");
         // The directory is released without yielding to the executor.
         drop(log);
         let last = completions.pop().unwrap().try_recv().unwrap();
-        last.expect("done is called").expect_err("it is abandoned");
+        last.expect("done is called").expect_err("the waiting append is abandoned");
         let (log, recovery) =
             open_quietly(&directory, Backend::Segment, small_options()).expect("open");
         assert!(!recovery.acknowledged_may_be_lost);
@@ -608,7 +608,7 @@ fn second_open_of_a_directory_is_refused() {
 }
 
 #[test]
-fn a_large_record_makes_its_segment_longer() {
+fn a_record_larger_than_a_segment_extends_the_file() {
     run_test(async {
         let directory = ScratchDir::new("large");
         let (log, _) = open_quietly(&directory, Backend::Segment, small_options()).expect("open");

@@ -1,11 +1,10 @@
-//! A count of a store's writes, kept beside it to detect that the store has lost its latest ones.
+//! A count of the meta store's writes, kept in a separate file to detect that the store has lost its latest writes.
 //!
-//! fjall treats a corrupt journal row as a torn tail and drops everything from there on, even rows
-//! synced long ago, which would bring back an older vote. The counter is overwritten in place after
-//! the store, without fsync: after a crash it may lag the store, but is never ahead. A corrupt or
-//! missing counter is ignored.
+//! fjall treats a corrupt journal row as a torn tail and drops everything from there on, even rows synced long ago,
+//! which would bring back an older vote. The counter is overwritten in place after each write to the store, without
+//! fsync: after a crash it may lag the store, but is never ahead. A corrupt or missing counter is ignored.
 //!
-//! Bytes: the count (8, little-endian), crc32 of these (4).
+//! File format: the count (8 bytes, little-endian), then its CRC-32 (4 bytes).
 
 use std::fs::{File, OpenOptions};
 use std::io;

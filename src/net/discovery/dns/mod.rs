@@ -1,11 +1,11 @@
 //! `dns:NAME[@SERVER]`: the addresses of a name, or for a name that starts with `_`, its SRV targets (RFC 2782).
 //!
-//! Without a server, addresses come from the system's resolver, which also reads `/etc/hosts`. It has no call for
-//! SRV records, so those are queried here, with the servers and search list of `/etc/resolv.conf`.
+//! Without a server, addresses come from the system's resolver, which also reads `/etc/hosts`. That resolver has no API
+//! for SRV records, so those are queried here, with the servers and search list of `/etc/resolv.conf`.
 //!
 //! Invariants
-//! - A target that does not resolve, or is slow to, does not hide the others.
-//! - A failed query for one address family does not hide the other.
+//! - An SRV target that resolves slowly or not at all does not prevent the other targets from being returned.
+//! - If the query for one address family fails, the other family's addresses are still returned.
 //!
 //! Not done here: SRV priorities and weights, because every node is wanted.
 
@@ -29,7 +29,7 @@ pub struct DnsSource {
     name: String,
     server: Option<SocketAddr>,
     /// The SRV targets that had no address at the last poll. A change is logged.
-    unresolved: Vec<String>,
+    unresolved_targets: Vec<String>,
 }
 
 impl DnsSource {
@@ -51,7 +51,7 @@ impl DnsSource {
         Ok(DnsSource {
             name: name.to_string(),
             server,
-            unresolved: Vec::new(),
+            unresolved_targets: Vec::new(),
         })
     }
 
@@ -86,13 +86,13 @@ impl DnsSource {
                 found.extend(addresses.into_iter().map(with_port));
             }
         }
-        if unresolved != self.unresolved && !unresolved.is_empty() {
+        if unresolved != self.unresolved_targets && !unresolved.is_empty() {
             let (name, hosts) = (&self.name, unresolved.join(", "));
             tracing::warn!(
                 "discovery: dns:{name}: skipping SRV targets without an address: {hosts}"
             );
         }
-        self.unresolved = unresolved;
+        self.unresolved_targets = unresolved;
         match failure {
             Some(reason) if found.is_empty() => Err(reason),
             _ => Ok(found),

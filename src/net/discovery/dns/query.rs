@@ -10,13 +10,13 @@ pub const A: u16 = 1;
 pub const AAAA: u16 = 28;
 pub const SRV: u16 = 33;
 
-/// Bytes of a UDP response; a longer one is fetched over TCP.
+/// The maximum size of a UDP response; a longer one is fetched over TCP.
 const UDP_RESPONSE_BYTES: usize = 4096;
 
 const HEADER_BYTES: usize = 12;
 const NAME_BYTES_MAX: usize = 253;
 
-/// The EDNS record at the end of a query.
+/// The size of the EDNS (`OPT`) record at the end of a query.
 const OPT_BYTES: usize = 11;
 
 /// How long to wait for a server before retrying, or trying the next one.
@@ -30,7 +30,7 @@ const NXDOMAIN: u8 = 3;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Record {
     Address(IpAddr),
-    /// The host ends with a dot, or is empty for the root.
+    /// An SRV record. `host` ends with a dot, or is empty if the target is the root (".").
     Service {
         host: String,
         port: u16,

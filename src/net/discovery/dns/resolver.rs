@@ -132,7 +132,7 @@ fn parse_nameserver(text: &str) -> Option<SocketAddr> {
         return Some((text.parse::<IpAddr>().ok()?, PORT).into());
     };
     let name = CString::new(interface).ok()?;
-    // SAFETY: the name is terminated, and outlives the call.
+    // SAFETY: the name is NUL-terminated, and outlives the call.
     let by_name = |_| unsafe { libc::if_nametoindex(name.as_ptr()) };
     let scope = interface.parse().unwrap_or_else(by_name);
     Some(SocketAddrV6::new(host.parse().ok()?, PORT, 0, scope).into())

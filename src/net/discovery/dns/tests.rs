@@ -27,7 +27,7 @@ fn discover(server: &TestServer, name: &str, config: &str) -> Result<Vec<String>
 }
 
 #[test]
-fn bad_targets_do_not_hide_the_others() {
+fn unresolvable_srv_targets_are_skipped() {
     let server = start_dnsmasq([
         "srv-host=_q._tcp.test,both.test,7001",
         "srv-host=_q._tcp.test,missing.test,7002",
@@ -46,7 +46,7 @@ fn bad_targets_do_not_hide_the_others() {
     assert_eq!(found, ["127.0.0.1:7001", "[::1]:7001", "127.0.0.4:7004"]);
     assert_eq!(discover(&server, "_none._tcp.test", ""), Ok(vec![]));
     assert_eq!(discover(&server, "_absent._tcp.test", ""), Ok(vec![]));
-    // An error keeps the previous result in use.
+    // If no target resolves and a lookup failed, the result is an error, so that the previous addresses stay in use.
     assert!(discover(&server, "_refused._tcp.test", "").is_err());
     assert_eq!(
         discover(&server, "both.test", "").unwrap(),

@@ -69,7 +69,7 @@ impl Connection {
             }
         }
         let handshake = format!("CONNECT {options}\r\nSUB {} 1\r\n", url.subject);
-        // Each node publishes again soon, so a message that comes this early is not needed.
+        // Each node publishes again soon, so messages that arrive during the handshake can be ignored.
         connection.request(&handshake, &mut |_| {})?;
         Ok(connection)
     }
@@ -124,7 +124,7 @@ impl Connection {
                     };
                     return Err(io::Error::new(kind, format!("NATS error: {rest}")));
                 }
-                // `+OK`, and `INFO` about the server's cluster.
+                // Ignore `+OK`, and `INFO` updates about the server's cluster.
                 _ => {}
             }
         }

@@ -50,7 +50,7 @@ fn nats_source(url: &str, local_address: &str) -> NatsSource {
     NatsSource::new(url, &local_address.parse().unwrap()).unwrap()
 }
 
-fn expect_discovery(url: &str) {
+fn expect_mutual_discovery(url: &str) {
     let (mut first, mut second) = (nats_source(url, "a:1"), nats_source(url, "[::1]:2@3"));
     assert_eq!(first.look().unwrap(), ["a:1"], "{url}");
     second.look().unwrap();
@@ -68,7 +68,7 @@ fn a_token_authenticates() {
     let folder = tempfile::tempdir().unwrap();
     let server = start_nats_server(folder.path(), "token: \"s3cret/+\" }");
     let address = server.address;
-    expect_discovery(&format!("nats://s3cret%2F+@{address}/nodes"));
+    expect_mutual_discovery(&format!("nats://s3cret%2F+@{address}/nodes"));
     for login in ["", "s3cret@", "me:s3cret%2F+@"] {
         let error = discovery_error(&format!("nats://{login}{address}/nodes"));
         assert!(error.contains("Authorization Violation"), "{error}");
@@ -83,8 +83,8 @@ fn a_password_authenticates_encoded_or_literal() {
     let user = r#"user: me, password: "s3cret@%41", permissions: { publish: "nodes.*" }"#;
     let server = start_nats_server(folder.path(), &format!("users: [{{ {user} }}] }}"));
     let address = server.address;
-    expect_discovery(&format!("nats://me:s3cret%40%2541@{address}/nodes.a"));
-    expect_discovery(&format!("nats://me:s3cret@%41@{address}/nodes.b"));
+    expect_mutual_discovery(&format!("nats://me:s3cret%40%2541@{address}/nodes.a"));
+    expect_mutual_discovery(&format!("nats://me:s3cret@%41@{address}/nodes.b"));
     let error = discovery_error(&format!("nats://me:s3cret@%41@{address}/other"));
     assert!(error.contains("Permissions Violation"), "{error}");
 }
@@ -96,7 +96,7 @@ fn required_tls_verifies_both_sides() {
     let server = start_nats_server(folder.path(), &config);
     let (address, files) = (server.address, folder.path().display());
     let client = format!("cert={files}/client.pem&key={files}/client.key");
-    expect_discovery(&format!(
+    expect_mutual_discovery(&format!(
         "tls://s3cret@{address}/a?ca={files}/ca.pem&{client}"
     ));
     discovery_error(&format!("tls://s3cret@{address}/a?ca={files}/ca.pem"));
@@ -118,8 +118,8 @@ fn optional_tls_follows_the_scheme() {
     let config = format!("token: s3cret }}\ntls {{ {TLS} }}\nallow_non_tls: true");
     let server = start_nats_server(folder.path(), &config);
     let (address, files) = (server.address, folder.path().display());
-    expect_discovery(&format!("nats://s3cret@{address}/a"));
-    expect_discovery(&format!("tls://s3cret@{address}/b?ca={files}/ca.pem"));
+    expect_mutual_discovery(&format!("nats://s3cret@{address}/a"));
+    expect_mutual_discovery(&format!("tls://s3cret@{address}/b?ca={files}/ca.pem"));
     assert!(discovery_error(&format!("tls://s3cret@{address}/b")).contains("certificate"));
 }
 

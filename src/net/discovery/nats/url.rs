@@ -22,7 +22,7 @@ pub enum Login {
     User(String, String),
 }
 
-/// The query of a `tls://` URL.
+/// The options in the query string of a `tls://` URL.
 #[derive(Default)]
 pub struct TlsOptions {
     ca_file: Option<PathBuf>,
@@ -124,7 +124,7 @@ impl TlsOptions {
         }
     }
 
-    /// Reads the files. Each connection does so, because certificates are renewed.
+    /// Reads the certificate files. Called for each connection, so that renewed certificates are picked up.
     ///
     /// # Errors
     /// A file is unreadable or invalid.

@@ -1,4 +1,5 @@
-//! The thread that commits: fjall syncs under a lock and may sleep, so no executor calls it.
+//! The thread that commits to the fjall log. fjall syncs while it holds a lock and may sleep, so executors must not
+//! call it.
 //!
 //! The thread checks for disk space before each commit. fjall's background threads may still run out of space or
 //! descriptors, which poisons the database. The database is then reopened, and its last index is verified.
@@ -33,7 +34,7 @@ use crate::storage::log::queue::Operation;
 use crate::storage::log::space::Priority;
 use crate::storage::lsm::{reopen_error, to_io_error};
 
-/// Operations that are committed together. Without records, it is just a sync.
+/// Operations that are committed together. A group that holds only empty appends is just a sync.
 pub(super) struct CommitGroup {
     pub(super) operations: Vec<Operation>,
     /// The total size of the payloads.
@@ -42,7 +43,7 @@ pub(super) struct CommitGroup {
     pub(super) sync: bool,
 }
 
-/// The end and size of the stored rows.
+/// The end index and total size of the stored rows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct RowExtent {
     /// One past the last stored or purged index.
@@ -128,7 +129,7 @@ impl Drop for Committer {
 
 struct Worker {
     path: PathBuf,
-    /// `None` from a failure until it is reopened.
+    /// `None` after a failure, until the database is reopened.
     engine: Option<Engine>,
     rows: SharedRows,
     end_file: EndFile,
@@ -175,7 +176,7 @@ impl Worker {
     fn commit(&mut self, group: &CommitGroup) -> io::Result<()> {
         loop {
             let engine = self.ensure_space(group)?;
-            // The sizes are copied only for the rare group that removes rows.
+            // Save the row sizes for a rollback, but only for the rare group that removes rows.
             let removes = |operation| !matches!(operation, &Operation::Append(_));
             let sizes = group
                 .operations
@@ -192,7 +193,8 @@ impl Worker {
                     self.engine = Some(engine);
                     return Ok(());
                 }
-                // The group may be repeated, so it is rolled back like one that failed in the database.
+                // Updating the `end` file failed. The group may be retried, so roll it back as if the database write
+                // had failed.
                 Ok(Err(error)) => error.into(),
                 Err(error) => error,
             };
@@ -205,8 +207,8 @@ impl Worker {
         }
     }
 
-    /// Handles a database error, closing the database if it is poisoned or short of resources. `Ok` means reopen it
-    /// immediately.
+    /// Handles a database error, closing the database if it is poisoned or short of resources. Returns `Ok` if the
+    /// database should be reopened immediately.
     fn handle_failure(&mut self, engine: Engine, error: fjall::Error) -> io::Result<()> {
         // fjall does not report a background thread's error, so infer it now, while that thread's unfinished files
         // still take up space.
@@ -242,7 +244,7 @@ impl Worker {
         drop(engine);
     }
 
-    /// Reopens the database by `open`, and makes it hold exactly what was committed.
+    /// Reopens the database with `open`. Fails if committed rows are missing, and removes any uncommitted ones.
     fn reopen(&mut self, open: fn(&Path) -> Result<Engine, Fatal>) -> io::Result<Engine> {
         let engine = open(&self.path).map_err(reopen_error)?;
         let purged = engine.state.get(PURGED_KEY).map_err(to_io_error)?;
@@ -295,7 +297,8 @@ impl Worker {
         }
     }
 
-    /// Whether a compaction has the space to rewrite the live rows, and frees more than that.
+    /// Whether there is enough free space to rewrite the live rows, and a compaction would free more space than they
+    /// take.
     fn is_worth_compacting(&self, engine: &Engine, free_bytes: u64) -> bool {
         let live_bytes = self.extent.bytes;
         self.has_garbage && live_bytes < free_bytes && 2 * live_bytes < engine.disk_bytes()

@@ -1,4 +1,4 @@
-//! The file `end`, which records how far commits and syncs got. See the parent module.
+//! The file `end`, which records the end indexes of the committed and of the synced rows. See the parent module.
 
 use std::fs::{File, OpenOptions};
 use std::io;

@@ -19,10 +19,10 @@ use crate::storage::lsm::{self, to_fatal};
 
 use super::recovery::PURGED_KEY;
 
-/// Threads of the engine for flushes and compactions.
+/// The number of fjall's background threads for flushes and compactions.
 const WORKER_THREADS: usize = 2;
 
-/// fjall blocks a commit at this many unflushed memtables, and near this many runs in level 0.
+/// fjall stalls commits at this many unflushed memtables, and at about this many runs in level 0.
 const SEALED_MEMTABLES_MAX: usize = 4;
 const LEVEL_0_RUNS_MAX: usize = 20;
 
@@ -73,7 +73,8 @@ impl Engine {
         })
     }
 
-    /// Waits while a commit would wait for a flush. fjall's own wait never ends if that flush fails.
+    /// Waits until a commit would no longer stall on a memtable flush. Waiting inside fjall instead would hang forever
+    /// if that flush fails.
     ///
     /// # Errors
     /// `Poisoned` if the flush fails.
@@ -127,7 +128,8 @@ impl Engine {
         self.collect_garbage()
     }
 
-    /// fjall releases old versions of rows, replaced tables and flushed journals only when it rotates a memtable.
+    /// Forces a memtable rotation by rewriting one row. Only then does fjall release old versions of rows, replaced
+    /// tables and flushed journals.
     fn collect_garbage(&self) -> fjall::Result<()> {
         let Some(purged) = self.state.get(PURGED_KEY)? else {
             return Ok(());

@@ -4,15 +4,16 @@
 //! Records appended while a commit is in flight are grouped into the next one.
 //!
 //! # Rows
-//! Keyspace `log`: key = index (8 bytes, big-endian); value = term, leader (8 each), kind (1), crc32 of the key and the
-//! rest of the value (4), payload; numbers are little-endian. Keyspace `state`: `purged` = term, leader and index of
-//! the last purged record.
+//! - Keyspace `log`: the key is the log index (8 bytes, big-endian). The value is the term (8 bytes), the leader (8),
+//!   the kind (1), a CRC-32 of the key and the rest of the value (4), and the payload. Its numbers are little-endian.
+//! - Keyspace `state`: the key `purged` holds the term, leader and index of the last purged record.
 //!
 //! # The `end` file
 //! fjall treats a corrupt journal as a torn one, and silently drops everything after the damage. To detect that, the
-//! file `end` next to the database records how far commits and syncs got. It is written after each, without a sync: a
-//! kill cannot lose it, and a machine crash can only set it back. Recovery rejects a log that ends before the synced
-//! index or, within the same boot, before the committed one.
+//! file `end` next to the database records the last committed and the last synced index. It is written after each
+//! commit, without an fsync: killing the process cannot lose it, and a machine crash can only revert it to lower
+//! indexes. Recovery rejects a log that ends before the synced index or, within the same boot, before the committed
+//! one.
 //!
 //! Format version 1 of `end`: one past the last committed index (8), one past the last synced
 //! index (8), crc32 of both (4).
@@ -138,7 +139,8 @@ impl RowLog {
         }
     }
 
-    /// Reads from the database. Waits while that is being reopened, or cannot open a table.
+    /// Reads records from the database. Waits while the database is being reopened, or has no file descriptor to open a
+    /// table.
     async fn read_committed(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Record>> {
         loop {
             let (rows, range) = (self.shared.committer.rows.clone(), range.clone());
@@ -303,7 +305,8 @@ impl Shared {
             }
         };
         if !is_synced {
-            // Earlier writes must still be synced on time. The next commit reports any failure.
+            // Sync earlier writes now, so that the wait does not delay their durability. The next commit reports any
+            // failure.
             let sync = Batch {
                 operation: Operation::Append(Vec::new()),
                 sync: true,

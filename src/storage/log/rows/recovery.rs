@@ -28,7 +28,7 @@ pub(in crate::storage::log) fn exists_in(directory: &Path) -> bool {
 pub(super) const PURGED_KEY: &str = "purged";
 const POSITION_BYTES: usize = 24;
 const ROW_HEADER_BYTES: usize = 21;
-/// Rows between two progress calls.
+/// The number of rows between two calls of the `progress` callback.
 const PROGRESS_ROWS: u64 = 4096;
 
 /// The state recovered from the directory.

@@ -62,7 +62,7 @@ fn a_missing_unsynced_tail_is_accepted_only_after_a_reboot() {
             .write(true)
             .open(&path)
             .expect("open");
-        file.set_len(20 * 700).expect("cut");
+        file.set_len(20 * 700).expect("truncate the journal");
         drop(file);
         let refused = open_quietly(&directory, Backend::Fjall, small_options());
         assert!(matches!(refused, Err(Fatal::Corrupt { .. })));

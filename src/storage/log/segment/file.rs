@@ -1,4 +1,4 @@
-//! One segment file: its names, its header, its descriptors, and plain access to its bytes.
+//! One segment file: naming, initialization, descriptors, and raw reads and writes.
 
 use std::fs::{File, OpenOptions};
 use std::hash::{BuildHasher, Hasher, RandomState};
@@ -16,12 +16,13 @@ const SEGMENT_SUFFIX: &str = ".segment";
 const SPARE_SUFFIX: &str = ".spare";
 const ZERO_FILL_CHUNK_BYTES: usize = 1 << 20;
 
-/// Name of the segment `sequence`; names sort as the numbers do.
+/// The path of segment number `sequence`. Names are zero-padded, so that they sort numerically.
 pub(super) fn segment_path(directory: &Path, sequence: u64) -> PathBuf {
     directory.join(format!("{sequence:016}{SEGMENT_SUFFIX}"))
 }
 
-/// The path of a spare file, which is being prepared for the segment `sequence` or was retired from it.
+/// The path of a spare file: one that is being prepared to become segment `sequence`, or was that segment until a
+/// purge.
 pub(super) fn spare_path(directory: &Path, sequence: u64) -> PathBuf {
     directory.join(format!("{sequence:016}{SPARE_SUFFIX}"))
 }
@@ -102,7 +103,7 @@ impl SegmentFile {
         self.size_bytes.load(Ordering::Relaxed)
     }
 
-    /// Bytes that frames of this segment may take before it counts as full.
+    /// The space for frames: the file's size without the segment header.
     pub(super) fn capacity(&self) -> u64 {
         self.size_bytes().saturating_sub(SEGMENT_HEADER_BYTES)
     }

@@ -16,7 +16,7 @@ pub(super) const SEGMENT_MAGIC: [u8; 8] = *b"quoraseg";
 pub(super) const FRAME_MAGIC: [u8; 4] = *b"qFrm";
 const VERSION: u8 = 1;
 
-/// Bytes of a purge's payload.
+/// The size of a purge record's payload.
 pub(super) const PURGE_BYTES: usize = 32;
 
 const TAG_RECORD: u8 = 0;
@@ -25,7 +25,8 @@ const TAG_TRUNCATE_ALL: u8 = 2;
 const TAG_PURGE: u8 = 3;
 
 /// The initial value of a segment's checksums: a hash of its sequence number and of a salt that is new for each use of
-/// the file. So neither stale frames in a recycled file, nor a segment stored as a value inside another, can validate.
+/// the file. So stale frames in a recycled file fail their checksums, and so do the frames of a segment that a client
+/// has stored as a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ChecksumSeed(u32);
 
@@ -105,8 +106,8 @@ pub(super) enum LogChange<'a> {
         through: Position,
         /// Sequence number of the oldest segment that is still needed.
         oldest_segment: u64,
-        /// The log's last record at the time of the purge (or `through`). The next record must follow it, even after
-        /// its segment is dropped.
+        /// The log's last record at the time of the purge (or `through`). Recovery needs it to check the next record's
+        /// index after the segment that held it is deleted.
         last: Position,
     },
 }
@@ -208,7 +209,8 @@ impl<'b, 'a> FrameEncoder<'b, 'a> {
         offset
     }
 
-    /// Fills in the frame's header. The buffer then holds the frame, except for the returned splices.
+    /// Fills in the frame's header. `watermark` is the last frame known to be synced. The buffer then holds the frame,
+    /// except for the returned splices.
     pub(super) fn finish(self, sequence: u64, watermark: u64) -> Vec<Splice<'a>> {
         let payload = (self.buffer.len() + self.spliced_bytes - FRAME_HEADER_BYTES) as u64;
         let records = self.record_headers_crc.finalize();
@@ -226,7 +228,7 @@ impl<'b, 'a> FrameEncoder<'b, 'a> {
     }
 }
 
-/// A frame's header, its checksum already verified.
+/// A frame header whose checksum has been verified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct FrameHeader {
     pub(super) version: u8,

@@ -6,8 +6,8 @@ use super::super::Position;
 use super::super::cache::MaxByIndex;
 use super::format::{ALIGNMENT_BYTES, LogChange};
 
-/// Segment offsets are kept in units of the alignment, so that a location fits 8 bytes and a
-/// segment may reach 32 GiB.
+/// The highest offset in a segment, 32 GiB. Offsets are stored in units of the alignment, so that a location fits in 8
+/// bytes.
 pub(super) const OFFSET_MAX: u64 = u32::MAX as u64 * ALIGNMENT_BYTES as u64;
 
 #[derive(Debug, Clone, Copy)]

@@ -1,4 +1,5 @@
-//! The native log: segment files, one write per group of records that queued together.
+//! The default log backend: append-only segment files with group commit. Records that queue up together are written as
+//! one *frame*.
 //!
 //! # Files
 //! `0000000000000001.segment` and so on, numbered without gaps, of [`Options::segment_bytes`] each (less on a nearly
@@ -9,11 +10,11 @@
 //! # Bytes (format version 1; all numbers little-endian)
 //! Segment header, the first 4096 bytes of a file; zero where not listed:
 //!
-//! | offset | bytes | |
+//! | offset | bytes | meaning |
 //! |---|---|---|
-//! | 0 | 8 | `quoraseg` |
+//! | 0 | 8 | magic number, `quoraseg` |
 //! | 8 | 1 | format version |
-//! | 9 | 1 | 1: the file is recycled; stale bytes may follow the last frame |
+//! | 9 | 1 | 1 if the file is recycled, so that stale bytes may follow the last frame; else 0 |
 //! | 12 | 8 | sequence number of the segment, as in its name |
 //! | 20 | 8 | salt, random for each use of the file |
 //! | 28 | 4 | crc32 of bytes 0..28 |
@@ -21,16 +22,16 @@
 //! The crc32 of (sequence number, salt) seeds every other checksum of the segment.
 //!
 //! Frame: the data of one write. It starts where the previous one ended, or at the next multiple of 4096. A durable
-//! write always does the latter, and its blocks are never rewritten once acknowledged. The padding is not part of the
-//! log.
+//! write always starts at such a multiple, and its blocks are never rewritten once acknowledged. The padding is not
+//! part of the log.
 //!
-//! | offset | bytes | |
+//! | offset | bytes | meaning |
 //! |---|---|---|
-//! | 0 | 4 | `qFrm` |
+//! | 0 | 4 | magic number, `qFrm` |
 //! | 4 | 1 | format version |
 //! | 5 | 3 | zero |
-//! | 8 | 8 | bytes of the records that follow the header |
-//! | 16 | 8 | sequence number of the frame, from 1, without a gap over all segments |
+//! | 8 | 8 | total length of the records that follow the header |
+//! | 16 | 8 | sequence number of the frame, from 1, consecutive across all segments |
 //! | 24 | 8 | watermark: the last frame known to be on disk when this one was written |
 //! | 32 | 4 | count of records |
 //! | 36 | 4 | crc32 of the concatenated record headers |
@@ -39,14 +40,14 @@
 //!
 //! Record, at a multiple of 8:
 //!
-//! | offset | bytes | |
+//! | offset | bytes | meaning |
 //! |---|---|---|
-//! | 0 | 8 | bytes of the payload |
+//! | 0 | 8 | length of the payload |
 //! | 8 | 8 | term |
 //! | 16 | 8 | leader |
 //! | 24 | 8 | index |
-//! | 32 | 1 | 0 record, 1 truncate after this position, 2 truncate all, 3 purge through it |
-//! | 33 | 1 | kind, defined by the layer above |
+//! | 32 | 1 | operation: 0 append, 1 truncate after this position, 2 truncate all, 3 purge through this position |
+//! | 33 | 1 | payload kind, defined by the Raft layer |
 //! | 34 | 2 | zero |
 //! | 36 | 4 | crc32 of the record without these four bytes |
 //! | 40 | | payload, and zeros up to a multiple of 8 |
@@ -106,7 +107,7 @@ use super::{AppendCallback, Log, Options, Position, Record, Recovery, RecoveryPr
 pub struct SegmentLog {
     shared: Rc<Shared>,
     segment_bytes: u64,
-    /// The last growth limit was one segment or less.
+    /// Whether the last [`Log::limit_growth`] allowed at most one segment.
     is_low_on_space: Cell<bool>,
 }
 

@@ -68,7 +68,8 @@ impl SegmentPool {
         let header = match file::initialise(&spare, sequence, bytes, fill, should_continue) {
             Ok(header) => header,
             Err(error) => {
-                // A half-filled file would keep the disk full; an old spare is worth keeping.
+                // Delete a new, partly written file, which would keep the disk full. Keep a recycled spare for the
+                // retry.
                 if spare == new_path {
                     let _ = fs::remove_file(&spare);
                 } else {
@@ -98,7 +99,7 @@ impl SegmentPool {
     }
 
     /// Removes the files of dropped segments from the log, oldest first, so that a crash midway leaves no gap. Keeps a
-    /// few as spares, unless disk space is low.
+    /// few as spares, unless disk space is low. Each segment is given as its path, sequence number and size.
     pub(super) fn retire(&mut self, segments: &[(PathBuf, u64, u64)]) -> io::Result<()> {
         let is_low_on_space = self.new_segment_bytes() < self.segment_bytes;
         if is_low_on_space {
@@ -143,8 +144,8 @@ impl Preallocator {
     }
 
     fn send(&self, job: Job) {
-        // A full or closed queue drops the job, and with it the reply's sender: the waiting side
-        // reads that as a failure.
+        // If the queue is full or closed, the job is dropped together with its reply sender, which the caller sees as a
+        // failure.
         if let Some(jobs) = &self.jobs {
             let _ = jobs.try_send(job);
         }

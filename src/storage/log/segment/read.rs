@@ -37,7 +37,7 @@ pub(super) async fn read(
     while next < end {
         let located = {
             let state = state.borrow();
-            // The log may have changed while a chunk was read.
+            // Check the cache again: the log may have changed during the previous disk read.
             if next >= state.cache.first_cached_index() {
                 let range = state.cache.clamp(next..end);
                 state.cache.read_into(range, bytes_max, &mut records);
@@ -111,7 +111,8 @@ async fn read_record(
             if needed.is_some_and(|needed| needed <= bytes.len()) {
                 let record = decode_change(bytes, segment.checksum_seed)
                     .and_then(|(change, _)| to_record(change));
-                // A window loaded for an earlier record may predate this one, so reload before failing.
+                // A window that was loaded for an earlier record may have been read before this record was written, so
+                // reload it before failing.
                 if record.is_some() || just_loaded {
                     return Ok(record);
                 }

@@ -54,7 +54,7 @@ struct ValidEnd {
     offset: u64,
     /// For a frame with a valid header but invalid records: (its offset, the index of its first invalid record).
     torn_frame: Option<(u64, u32)>,
-    /// Nonzero bytes follow the end, which may be the start of a frame.
+    /// Whether nonzero bytes follow the valid frames. They may be the start of a torn frame.
     has_trailing_bytes: bool,
 }
 
@@ -202,7 +202,7 @@ impl RecoveryScan<'_> {
             return Ok(());
         }
         let segment = &self.segments[segment_index];
-        // One buffer for all segments: the allocator keeps freed ones resident for a while.
+        // Reuse one buffer for all segments, because the allocator keeps freed buffers resident for a while.
         segment
             .read_into(&mut self.segment_content, 0, usize::MAX)
             .map_err(|error| Fatal::io("reading", &segment.path, error))?;
@@ -221,7 +221,8 @@ impl RecoveryScan<'_> {
         for segment_index in 0..self.segments.len() {
             self.load(segment_index)?;
             let found = self.replay_segment(segment_index)?;
-            // A later segment without frames was preallocated, or skipped by a rotation.
+            // Only a segment with frames moves the end. A later one without frames was preallocated, or skipped by a
+            // rotation.
             let has_frames = found.offset > SEGMENT_HEADER_BYTES;
             if segment_index == 0
                 || has_frames
@@ -279,7 +280,7 @@ impl RecoveryScan<'_> {
         }
     }
 
-    /// The header of the frame that should come next, if it is at `offset`.
+    /// The frame header at `offset`, if it is valid and has the expected sequence number.
     fn header_at(&self, segment: &SegmentFile, offset: u64) -> Result<Option<FrameHeader>, Fatal> {
         let Some(header) =
             FrameHeader::decode_at(&self.segment_content, offset, segment.checksum_seed)
@@ -468,7 +469,7 @@ impl RecoveryScan<'_> {
         Ok(())
     }
 
-    /// Sorts the segments into live, preallocated, purged and surplus.
+    /// Classifies the segments as live, preallocated, purged or surplus (after the end of the log).
     fn finish(
         self,
         end: ValidEnd,

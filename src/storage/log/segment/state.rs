@@ -75,9 +75,9 @@ pub(super) struct State {
     /// The last frame known to be on disk.
     synced_frame: u64,
     synced_index: u64,
-    /// The oldest segment that the purge in the frame being written still needs.
+    /// If the frame being written holds a purge: the oldest segment that is still needed after that purge.
     pending_oldest_segment: Option<u64>,
-    /// The oldest segment that the last durable purge still needs. Earlier segments may be dropped.
+    /// The oldest segment that is still needed after the last durable purge. Earlier segments may be dropped.
     durable_oldest_segment: u64,
     pub(super) sync_waiters: Vec<SyncWaiter>,
     buffer: AlignedBuffer,
@@ -241,7 +241,7 @@ impl State {
         if bytes > limits::LOG_FRAME_BYTES_LARGE as u64 || !self.throttle.admits(Priority::Data) {
             return false;
         }
-        self.prepare_ahead(preallocator);
+        self.preallocate_if_half_full(preallocator);
         let fits = self.fits_in_tail(bytes) || (self.try_rotate() && self.fits_in_tail(bytes));
         fits && self.allocate(bytes, Priority::Data).is_ok()
     }
@@ -468,13 +468,14 @@ impl State {
         }
     }
 
-    /// Whether the last segment has unused bytes. A full file, even an externally truncated one, is not extended.
+    /// Whether the last segment has unused bytes. Only then may an oversized frame extend it: a file that is full, even
+    /// because it was truncated externally, is never extended.
     fn tail_has_space(&self) -> bool {
         self.write_offset < self.tail().size_bytes()
     }
 
     /// Requests the next segment once the last one is half full.
-    pub(super) fn prepare_ahead(&mut self, preallocator: &Preallocator) {
+    pub(super) fn preallocate_if_half_full(&mut self, preallocator: &Preallocator) {
         if let Some(receiver) = &mut self.pending_preallocation {
             match receiver.try_recv() {
                 Ok(None) => {}
@@ -496,10 +497,10 @@ impl State {
         }
     }
 
-    /// Chooses how to preallocate the next segment from the last one's sync rate. Zero-filling doubles the bytes
-    /// written, but saves a journal commit for each durable frame.
+    /// Chooses how to preallocate the next segment from the last one's rate of durable writes. Zero-filling doubles the
+    /// bytes written, but saves a file system journal commit for each durable frame.
     fn preallocation_mode(&self) -> Preallocation {
-        match self.durable_frames * limits::LOG_UNZEROED_BYTES_PER_SYNC > self.write_offset {
+        match self.durable_frames * limits::LOG_ZERO_FILL_BYTES_PER_SYNC_MAX > self.write_offset {
             true => Preallocation::WriteZeros,
             false => Preallocation::Fallocate,
         }
@@ -536,6 +537,8 @@ impl State {
         true
     }
 
+    /// Records in the shutdown marker that records may be acknowledged before fsync; see
+    /// [`ShutdownMarker::set_relaxed`].
     pub(super) fn allow_unsynced_acks(
         &mut self,
     ) -> Option<impl Future<Output = io::Result<()>> + use<>> {

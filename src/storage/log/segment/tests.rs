@@ -140,7 +140,7 @@ fn a_tail_torn_at_any_byte_keeps_all_earlier_records() {
                 append_and_wait(&*log, vec![record(2, next, b"after", true)]).await;
                 kill(log).await;
                 let (log, recovery) = open(&target).expect("opens again");
-                assert_eq!(recovery.truncated_tail, None, "the cut at {cut} was final");
+                assert_eq!(recovery.truncated_tail, None, "the tail torn at {cut} is truncated only once");
                 let after = read_all(&*log).await;
                 assert_eq!(after[..records.len()], records[..]);
                 assert_eq!(after.len() as u64, next);
@@ -151,7 +151,7 @@ fn a_tail_torn_at_any_byte_keeps_all_earlier_records() {
 }
 
 #[test]
-fn a_bit_flip_mid_log_fails_open_and_reports_the_frame() {
+fn a_bit_flip_mid_log_fails_recovery_and_reports_the_frame() {
     for sync in [true, false] {
         run_test(async {
             let directory = ScratchDir::new("flip");
@@ -190,7 +190,7 @@ fn a_bit_flip_mid_log_fails_open_and_reports_the_frame() {
 }
 
 #[test]
-fn a_bit_flip_in_a_segment_header_fails_open() {
+fn a_bit_flip_in_a_segment_header_fails_recovery() {
     run_test(async {
         let directory = ScratchDir::new("header");
         write_and_kill(&directory, 3, |_| true).await;
@@ -206,7 +206,7 @@ fn a_bit_flip_in_a_segment_header_fails_open() {
 fn after_a_reboot_a_torn_unsynced_tail_is_truncated_and_reported() {
     run_test(async {
         let directory = ScratchDir::new("reboot");
-        // 1..=10 durable, 11..=20 not.
+        // Records 1 to 10 are synced, and records 11 to 20 are not.
         write_and_kill(&directory, 20, |index| index <= 10).await;
         let path = segment_paths(&directory)[0].clone();
         let (offset, bytes, _) = list_frames(&path)[14];
@@ -217,7 +217,7 @@ fn after_a_reboot_a_torn_unsynced_tail_is_truncated_and_reported() {
         let (log, recovery) = open_after_reboot(&target).expect("opens");
         assert_eq!(recovery.record_count, 14);
         assert!(recovery.acknowledged_may_be_lost);
-        assert!(recovery.truncated_tail.expect("a cut").machine_crash);
+        assert!(recovery.truncated_tail.expect("a truncated tail").machine_crash);
         // The truncated frames must not reappear after new ones.
         append_and_wait(&*log, vec![record(2, 15, b"new", false)]).await;
         kill(log).await;
@@ -266,7 +266,7 @@ fn a_missing_tail_after_a_clean_shutdown_is_corruption() {
 }
 
 #[test]
-fn a_missing_segment_fails_open() {
+fn a_missing_segment_fails_recovery() {
     run_test(async {
         let directory = ScratchDir::new("hole");
         let (log, _) = open(&directory).expect("open");
@@ -314,7 +314,7 @@ fn recovery_ignores_stale_frames_in_recycled_segments() {
                 .expect("header")
                 .recycled
         });
-        assert!(recycled, "the test saw recycled segments");
+        assert!(recycled, "the test must recycle a segment");
     });
 }
 
@@ -368,7 +368,7 @@ fn appends_queued_during_a_durable_write_share_one_frame() {
 }
 
 #[test]
-fn an_unwritable_directory_fails_open_with_its_path() {
+fn opening_an_unwritable_directory_reports_its_path() {
     let result = run_test(async { open(Path::new("/proc/quorate-cannot")) });
     let Err(Fatal::Setup(text)) = result else {
         panic!("expected a setup error");

@@ -80,7 +80,7 @@ impl Shared {
         let priority = queue::lowest_priority(&batches);
         let result = match self.reserve_space(bytes, priority).await {
             Ok(None) => self.write_frame(&batches, bytes).await,
-            // On an error, these batches fail with the rest of the queue.
+            // The batches go back into the queue. If the wait fails, they fail together with the rest of the queue.
             Ok(Some(shortage)) => {
                 self.requeue_and_wait(std::mem::take(&mut batches), shortage)
                     .await
@@ -222,7 +222,7 @@ impl Shared {
         if !self.state.borrow().throttle.admits(priority) {
             return Ok(Some(Shortage::GrowthLimit));
         }
-        let rotated = self.rotate_for(bytes).await;
+        let rotated = self.rotate_if_needed(bytes).await;
         let mut state = self.state.borrow_mut();
         let allocated = match rotated {
             // If no segment can be created, control and purge frames extend the last one.
@@ -240,11 +240,11 @@ impl Shared {
     }
 
     /// Rotates to the next segment unless a frame of `bytes` fits in the last one.
-    async fn rotate_for(&self, bytes: u64) -> io::Result<()> {
+    async fn rotate_if_needed(&self, bytes: u64) -> io::Result<()> {
         loop {
             let receiver = {
                 let mut state = self.state.borrow_mut();
-                state.prepare_ahead(&self.preallocator);
+                state.preallocate_if_half_full(&self.preallocator);
                 match state.fits_in_tail(bytes) {
                     true => return Ok(()),
                     false if state.try_rotate() => continue,
