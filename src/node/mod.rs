@@ -5,20 +5,21 @@
 //! | `event_loop` | a core's iterations, from startup to shutdown |
 //! | `request` | admits and routes a request, on its connection's core |
 //! | `core` | one core's state, and the messages between cores |
-//! | `order` | turns write batches into log entries, and committed entries into deliveries for the shards |
+//! | `order` | the *sequencer*: turns write batches into log entries, and hands committed entries to the shards |
 //! | `raft_core` | state that only core 0 has: the Raft group, the log, checkpoints |
 //! | `peer_dispatch` | maps each call of another node to its handler |
-//! | `groups` | partitioning: splits, and commands for other groups |
+//! | `groups` | partitioning over several Raft groups: splits, and commands for other groups |
 //! | `cluster` | bootstrap, membership, and calls between nodes |
 //!
-//! Pub/sub, tracking, eventual databases and `PSYNC` are modules of their own, with private state. The engine calls
-//! them from `request/features.rs` and `core/outbox.rs`, and from the event loop.
+//! Pub/sub, client tracking, eventually consistent databases and `PSYNC` are modules of their own, with private state.
+//! The engine calls them from `request/features.rs` and `core/outbox.rs`, and from the event loop.
 //!
 //! Invariants
-//! - Every change of a shard's keyspace is a mutation in a batch.
+//! - Every change of a shard's keyspace is an encoded write (a *mutation*) in a *batch*: one core's commands from one
+//!   event loop iteration.
 //! - Replies leave a connection in the order of its requests.
-//! - A read after a write of its connection travels with the batch, and runs after it. A write after a read on
-//!   another core waits for that read.
+//! - A read after a write of its connection is queued with that write's batch, and runs after the write. A write after
+//!   a read on another core waits for that read.
 //! - The requests that a core holds while they wait for the log or a read index are bounded in bytes. At the bound, the
 //!   core stops reading from connections.
 //! - The sequencer delivers entries, and reads between entries, to all shards in one order.
@@ -51,5 +52,5 @@ pub use order::sequencer::Sequencer;
 pub use raft_core::recover;
 pub use request::dispatch::ResolvedCommand;
 
-/// The path under which released versions name the type of `embed::Parts::layout`.
+/// Re-exported because released versions name the type of `embed::Parts::layout` by this path.
 pub use crate::base::layout::Layout;

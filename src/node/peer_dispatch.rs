@@ -87,10 +87,10 @@ impl PeerDispatcher {
                 self.with_groups(&request, |groups, body| Box::pin(groups.serve_acks(body)))
             }
             PeerCall::CatalogDifference => self.with_groups(&request, |groups, body| {
-                ready(groups.serve_difference(&body))
+                ready(groups.serve_catalog_difference(&body))
             }),
             PeerCall::MirrorCatalog => {
-                self.with_groups(&request, |groups, body| Box::pin(groups.serve_mirror(body)))
+                self.with_groups(&request, |groups, body| Box::pin(groups.serve_mirror_catalog(body)))
             }
             PeerCall::SplitObjections => {
                 self.with_groups(&request, |groups, _| ready(groups.serve_objections()))

@@ -146,7 +146,7 @@ mod tests {
         };
         let unknown = |_| None;
         let known = |node: u64| Some(Arc::from(format!("node-{node}:6379")));
-        let never_called = |_| panic!("it is known already");
+        let never_called = |_| panic!("the address was looked up again");
         let first = in_term(1, 7);
         let mut change = |fresh_ms, address_of| status.update(first, fresh_ms, healthy, address_of);
         type AddressOf = fn(u64) -> Option<Arc<str>>;

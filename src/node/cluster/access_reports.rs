@@ -1,8 +1,7 @@
 //! Followers report their clients' reads to the leader, which chooses the keys to evict by LRU or LFU.
 //!
-//! | first byte of the request | payload | response |
-//! |---|---|---|
-//! | 13 access report | `__touch` commands, as `command::mutation` lays them out | 0 |
+//! The request is the byte 13 (`PeerCall::AccessReport`), followed by one internal `__touch` command for each key that
+//! was read, encoded by `command::mutation`. The response is the byte 0.
 //!
 //! Reports are best-effort samples, sent at most ten times a second. A lost one is not resent.
 

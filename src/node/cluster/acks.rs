@@ -3,12 +3,13 @@
 //! A write with durability `all` is proposed and applied like any other. Only its reply is delayed, in order with the
 //! other replies of its connection.
 //!
-//! The leader knows each member's matched index, which is on disk if the entry required fsync. This node's
-//! waiters are in one list. While it is not empty, one task polls the leader's state: locally on the leader,
-//! otherwise with one RPC at a time, which the leader answers as soon as something changes.
+//! The leader knows each member's matched index. A matched entry is on that member's disk if the entry required fsync.
+//! This node keeps its waiters in one list. While the list is not empty, one task polls the leader's state: locally on
+//! the leader, otherwise with one RPC at a time, which the leader answers as soon as a waiter's requirement is met
+//! (long polling).
 //!
 //! Invariants
-//! - Only replies wait here. Other proposals, applies and replies continue.
+//! - Only replies wait here. Proposing and applying entries, and other connections' replies, are not delayed.
 //! - Every waiter has a deadline.
 //! - A witness has no copy of the data and is never waited for.
 
@@ -186,7 +187,7 @@ impl Acks {
         Ok(self.sync_peers(&wait, timeout).await)
     }
 
-    /// Makes this node's log durable up to `index`, which is applied here.
+    /// Makes this node's log durable up to `index`. This node must already have applied that entry.
     ///
     /// # Errors
     /// If the log cannot be synced.
@@ -448,7 +449,7 @@ mod tests {
                 (is_satisfied, others)
             );
         }
-        // A leader that has not synced the entry, and empty progress.
+        // `AllVoters` is not satisfied if the leader has not synced the entry, or if no progress is known.
         let unsynced = ReplicationProgress {
             synced_index: 6,
             ..progress

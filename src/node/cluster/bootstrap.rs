@@ -1,16 +1,18 @@
 //! Cluster bootstrap among nodes that have discovered each other, without a static member list.
 //!
-//! A *promise* is a node's persisted vote for a bootstrap candidate. A candidate promises itself and requests promises
+//! A *promise* is a node's persisted vote for a bootstrap candidate. A candidate votes for itself and requests promises
 //! from the other nodes. Once it has the expected number, its own included, it bootstraps the cluster with those nodes.
 //! A promise is persisted before it is sent, and a node has only one at a time. So a second cluster can form only if
 //! there are twice the expected number of new nodes.
 //!
-//! Among competing candidates the lowest id wins: the others withdraw, which releases the nodes promised to them.
-//! Nothing else releases a node: an unreachable candidate may have bootstrapped its cluster.
+//! Among competing candidates the lowest id wins: the others withdraw, which frees the nodes that voted for them to
+//! promise again. Nothing else frees a node from its promise, because an unreachable candidate may have bootstrapped
+//! its cluster.
 //!
-//! | first byte of the request | payload | response |
-//! |---|---|---|
-//! | 42 promise | id u64 of the requesting candidate; 0: query only | 0, id u64 of the node, 1 if it is a cluster member, id u64 of its promised candidate or 0, its address |
+//! The `Promise` RPC:
+//! - Request: the byte 42, then the candidate's id (u64). Id 0 only queries the node's state.
+//! - Response: the byte 0; 1 if the node is a cluster member, else 0 (u8); the id of the candidate that it has voted
+//!   for, or 0 (u64); then the node's id, zone and address, encoded as a join request (see `membership_rpc`).
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -27,7 +29,7 @@ use super::membership::Cluster;
 use super::membership_rpc::{decode_join_request, encode_join_request};
 use super::rpc;
 
-/// Key in the meta store.
+/// Key of this node's promise in the meta store.
 const PROMISE_KEY: &str = "founder";
 
 /// Stored in place of a candidate's id by a node that joins an existing cluster.
@@ -41,9 +43,9 @@ pub struct BootstrapPromise {
     meta: Rc<Meta>,
     /// The id of the promised candidate, or 0.
     promised_to: Cell<u64>,
-    /// A change is being persisted. Until it is, requests see no promise.
+    /// A new promise is being written to disk. Until the write ends, peers are told that there is no promise.
     is_changing: Cell<bool>,
-    /// How often the promise was confirmed to its candidate.
+    /// How many times this node has told the promised candidate that it has this node's promise.
     grant_count: Cell<u64>,
 }
 
@@ -127,7 +129,7 @@ impl PromiseResponse {
 #[derive(Debug, PartialEq, Eq)]
 enum BootstrapStep {
     Wait,
-    /// Promise this node's vote to itself.
+    /// Become a candidate by voting for this node itself.
     BecomeCandidate,
     /// Withdraw the current promise.
     Release,

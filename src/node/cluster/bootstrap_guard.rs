@@ -1,7 +1,9 @@
-//! Keeps the empty nodes of a group that has lost all its disks from bootstrapping a second cluster with all slots.
+//! Prevents a split brain in a cluster of several Raft groups. If all nodes of one group lose their disks, they restart
+//! empty, and would bootstrap a second cluster that serves all slots.
 //!
-//! Such nodes have no state, so only the other groups can stop them. Those groups *claim* the addresses of an
-//! unresponsive group's members about ten times a second (`node/groups/gossip.rs`).
+//! Such nodes have no state, so only the other groups can stop them. About ten times a second, those groups send a
+//! *claim* to each member of an unresponsive group: a message that says that the address already belongs to their
+//! cluster (`node/groups/gossip.rs`).
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -38,7 +40,7 @@ impl BootstrapGuard {
         self.claimed_ms.get().is_some_and(is_valid)
     }
 
-    /// Whether a cluster that this node bootstrapped is recent enough to yield to a claim.
+    /// Whether this node started so recently that a claim still overrides a cluster that it has bootstrapped.
     pub fn is_recent(&self) -> bool {
         clock::monotonic_ms() < self.started_ms + RECENT_BOOTSTRAP_MS
     }

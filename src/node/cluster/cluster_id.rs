@@ -18,7 +18,7 @@ use crate::storage::log::meta::Meta;
 
 use super::membership::{Cluster, generate_id};
 
-/// Key in the meta store.
+/// Key of the cluster id in the meta store.
 const CLUSTER_ID_KEY: &str = "cluster-id";
 
 /// Initial and maximum interval between queries while no member knows the id.
@@ -64,7 +64,8 @@ impl ClusterId {
         self.id.get()
     }
 
-    /// The id reported to peers. It includes one that is being persisted, so that the leader does not assign a second.
+    /// The id reported to peers. An id that is still being persisted is reported too, so that the leader does not
+    /// assign a second one.
     pub fn announced(&self) -> u64 {
         match self.get() {
             0 => self.pending_id.get(),

@@ -1,14 +1,14 @@
 //! Divergence detection: replicas continuously compare digests of their data, slice by slice.
 //!
 //! The leader requests the digest of one slice of the keyspace in a log entry. Every node computes it on applying that
-//! entry, so all hash the same state. A *sweep* of consecutive slices covers the keyspace; each slice is sized by how
-//! long the previous one took. About once a second the leader collects the followers' digests, compares them, and sends
-//! back the result.
+//! entry, so all hash the same state. A *slice* is a range of scan positions (key hashes). A *sweep* of consecutive
+//! slices covers the keyspace; each slice is sized by how long the previous one took. About once a second the leader
+//! collects the followers' digests, compares them, and sends back the result.
 //!
 //! Invariants
 //! - A digest covers exactly the state after its index, and does not depend on the number of shards.
-//! - No shard spends much longer on a slice than [`DIGEST_SLICE_US`], ten times a second: less than half a percent.
-//!   Each sweep hashes a different part of a large value.
+//! - No shard spends much longer on a slice than [`DIGEST_SLICE_US`], at most ten times a second, which is less than
+//!   half a percent of its CPU time. Each sweep hashes a different part of a large value.
 //! - No sweep starts unless there was a write since the last one started, so an idle cluster writes nothing.
 //! - A mismatch appears in the server log, `INFO raft` and `RAFT DIGEST` of every node, and stays until a restart.
 //!
@@ -33,10 +33,11 @@ use super::view::DigestView;
 /// encoding of values or the hash seed of the scan order changes.
 pub const DIGEST_VERSION: u8 = 2;
 
-/// The initial slice size: small enough to be cheap with any number of keys.
+/// A slice holds the scan positions that share this many leading bits. The initial slice is small enough to be cheap
+/// with any number of keys.
 const PREFIX_BITS_INITIAL: u8 = 14;
 
-/// Limits a sweep to 2^20 slices of the scan order.
+/// Limits a sweep to 2^20 slices.
 const PREFIX_BITS_MAX: u8 = 20;
 
 /// Approximate number of entries in a segment of the keyspace's table.
@@ -65,7 +66,7 @@ pub struct Digests(RefCell<State>);
 
 struct State {
     shards: usize,
-    /// Samples that still lack some shards' parts, oldest first.
+    /// Samples for which some shards have not reported their digests yet, oldest first.
     partial_samples: VecDeque<PartialSample>,
     /// The most recent complete samples, oldest first.
     history: VecDeque<DigestSample>,
@@ -115,13 +116,13 @@ impl Digests {
         }))
     }
 
-    /// Adds one shard's part of a sample, which took `elapsed_us` to compute.
+    /// Adds one shard's digest to the sample for its log index. The shard took `elapsed_us` to compute it.
     pub fn add_shard_digest(&self, part: DigestSample, elapsed_us: u64) {
         self.0.borrow_mut().add_shard_digest(part, elapsed_us);
     }
 
     /// Returns the slice whose digest is due, if any. The leader calls it about ten times a second.
-    /// `last_command_index` is the index of the last entry with batches.
+    /// `last_command_index` is the index of the last entry that holds commands.
     pub fn next_due_slice(
         &self,
         last_command_index: u64,
@@ -178,8 +179,8 @@ impl Digests {
         request.freeze()
     }
 
-    /// Appends the response to `request`, given without its kind byte. Returns `None` if the request is truncated or of
-    /// another version.
+    /// Appends the response to `request`, which excludes the leading `PeerCall` byte. Returns `None` if the request is
+    /// truncated or of another version.
     pub fn handle_request(&self, mut request: &[u8], response: &mut BytesMut) -> Option<()> {
         if request.try_get_u8().ok()? != DIGEST_VERSION {
             return None;
@@ -500,7 +501,7 @@ mod tests {
                 assert_eq!(
                     digests.next_due_slice(written, *index, *now_ms),
                     None,
-                    "one at a time"
+                    "only one slice is requested at a time"
                 );
                 (*index, slices) = (*index + 1, slices + 1);
                 // Use so many entries that the fixed cost per segment is negligible.
@@ -524,7 +525,7 @@ mod tests {
         assert_eq!(
             digests.next_due_slice(index, index, now_ms),
             None,
-            "not so soon again"
+            "the minimum interval between sweeps has not passed"
         );
         now_ms += DIGEST_SWEEP_MS_MIN;
         assert_eq!(sweep(1, &mut now_ms, &mut index), 1);
@@ -532,7 +533,7 @@ mod tests {
         assert_eq!(
             digests.next_due_slice(index - 1, index, now_ms),
             None,
-            "nothing was written since"
+            "nothing was written since the last sweep"
         );
         // Slow slices shrink.
         index += 1;

@@ -53,7 +53,7 @@ struct Leader {
 
 /// Tracks the state that was last logged. Lives on the Raft core.
 pub struct EventLog {
-    /// How long a leader may be silent before another one is elected.
+    /// The leader lease: how long a leader may go without a heartbeat before another one is elected.
     lease_ms: u64,
     /// Each member's address and whether it is a voter; `None` before the first sample.
     members: Option<BTreeMap<u64, (String, bool)>>,
@@ -61,7 +61,8 @@ pub struct EventLog {
     joined_ms: BTreeMap<u64, u64>,
     leader: Option<Leader>,
     is_leaderless: bool,
-    /// `[0]`: since when this node has had no leader. `[1]`: since when it has been the leader.
+    /// Element 0 is the time since which this node has had no leader. Element 1 is the time since which it has been the
+    /// leader.
     since_ms: [Option<u64>; 2],
     conditions: Conditions<Condition>,
     /// Recent samples of the leader's log: the time and the last index.
@@ -168,7 +169,7 @@ impl EventLog {
     fn check_leader(&mut self, sample: &RaftSample<'_>) {
         let RaftSample { state, now_ms, .. } = *sample;
         let is_leader = state.role == Role::Leader;
-        // A follower has a quorum while it is in contact with its leader.
+        // On a follower, `has_quorum` means that it is in contact with its leader.
         let leader = match is_leader {
             true => Some(state.node_id),
             false => state.leader.filter(|_| state.has_quorum),

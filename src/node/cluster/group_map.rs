@@ -1,15 +1,33 @@
-//! A node's routing map of all groups of a partitioned cluster.
+//! A node's routing map of all groups of a partitioned cluster. Each Raft group serves one range of slots, and its id
+//! is the first slot of that range. A *split* creates a new group from the upper part of a group's range. A *report* is
+//! a group's state, spread by gossip. An *epoch* distinguishes the histories of one group id (`raft/lineage.rs`).
 //!
 //! An outdated map costs an extra hop, never a wrong reply. Of two reports about a group, the higher epoch wins, and
 //! then the newer report. A group's slots extend to the next group's first slot.
 //!
 //! A group is gossiped and stored only once its split is final. So a map never lists a group that does not exist.
 //!
-//! | encoding | |
+//! An encoded map is the format version (u8, 1), followed by the groups. Integers are little-endian. Each group is:
+//!
+//! | type | field |
 //! |---|---|
-//! | map | format version u8 (1), then groups |
-//! | group | first slot u16, end u16; term (as of group 0 in its epoch), leader id or 0, keys, bytes, revision, age in ms or 2^64-1: u64 each; members u16 |
-//! | member | id u64, 1 voter + 2 witness + 4 reachable u8, matched index u64, then address and zone, each after its length u16 |
+//! | u16, u16 | first slot, and the exclusive end of the slot range |
+//! | u64 | the epoch and the term, combined by `encode_term` with group id 0 |
+//! | u64 | the leader's id, or 0 |
+//! | u64, u64 | number of keys, and size of the data in bytes |
+//! | u64 | revision of the group's copy of the shared catalog |
+//! | u64 | ms since the group was last known to have a leader, or 2^64-1 if it never was |
+//! | u16 | number of members, which follow |
+//!
+//! Each member is:
+//!
+//! | type | field |
+//! |---|---|
+//! | u64 | node id |
+//! | u8 | flags: 1 voter, 2 witness, 4 reachable |
+//! | u64 | matched index, or 0 |
+//! | u16, bytes | length of the address, and the address |
+//! | u16, bytes | length of the zone, and the zone |
 
 use std::collections::BTreeMap;
 
@@ -46,7 +64,7 @@ impl GroupMap {
         self.version
     }
 
-    /// Adds both sides of a split, if they are new.
+    /// Adds the old and the new group of a split, unless the map already has them.
     pub fn record_split(&mut self, split: &Split) {
         self.merge(GroupView {
             epoch: split.parent_epoch,
@@ -84,7 +102,7 @@ impl GroupMap {
         self.version += (before - self.groups.len()) as u64;
     }
 
-    /// Empties the map if the first group is all that an aborted split has left in it.
+    /// Empties the map if only group 0 is left in it, as after the first split was aborted.
     pub fn clear_if_single_group(&mut self) {
         if self.ids().eq([0]) {
             self.groups.clear();
@@ -92,7 +110,8 @@ impl GroupMap {
         }
     }
 
-    /// Stores a report, unless a newer one is known. A report without a leader only adds a group, or its next epoch.
+    /// Stores a report, unless a newer one is known. A report without a leader is stored only if its group, or that
+    /// group's epoch, is new to the map, or if it shows that the group's split is final.
     pub fn merge(&mut self, report: GroupView) {
         let id = report.slots.start;
         let rank = |group: &GroupView| (!group.is_undecided, group.epoch);
@@ -163,7 +182,8 @@ impl GroupMap {
         group.leader().filter(|_| age_ms < GROUP_DOWN_AFTER_MS)
     }
 
-    /// Whether a group was ever reported with a leader, which implies that its fork entry is committed.
+    /// Whether a group was ever reported with a leader, which implies that its first own log entry (the fork entry) is
+    /// committed.
     pub fn has_had_leader(&self, id: u16) -> bool {
         let known = self.groups.get(&id);
         known.is_some_and(|(group, _)| group.age_ms.is_some())
@@ -177,7 +197,8 @@ impl GroupMap {
         served.sum::<usize>() < SlotRange::ALL.count()
     }
 
-    /// Whether a group may claim slots of the next one: it has reported them as its own, or has not reported yet.
+    /// Whether group `id` may believe that it owns slots of the next group: it has reported them as its own, or has not
+    /// reported yet.
     pub fn may_overlap(&self, id: u16) -> bool {
         let known = self.groups.get(&id);
         known.is_some_and(|(group, _)| group.slots.end > self.route(id).end)
@@ -193,7 +214,7 @@ impl GroupMap {
         self.groups.keys().copied()
     }
 
-    /// The latest report of a group, aged to the present.
+    /// The latest report of a group, with the time since its arrival added to its age.
     pub fn report(&self, id: u16) -> Option<GroupView> {
         let (group, since_ms) = self.groups.get(&id)?;
         let mut group = group.clone();

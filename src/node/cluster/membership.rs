@@ -1,9 +1,9 @@
 //! How a node becomes a member of a cluster: its id, its address, bootstrap and join requests.
 //!
-//! Several nodes may start a cluster together. The data node whose address sorts first bootstraps the group once the
-//! expected number of nodes respond. Those nodes learn of it when they receive its log. Every other node repeats its
-//! join request until the request is accepted or the node sees itself among the voters, so the next attempt completes a
-//! join that failed midway.
+//! Several nodes may start a cluster together. Of the nodes that store data (all but witnesses), the one whose address
+//! sorts first bootstraps the group once the expected number of nodes respond. Those nodes learn of it when they
+//! receive its log. Every other node repeats its join request until the request is accepted or the node sees itself
+//! among the voters, so the next attempt completes a join that failed midway.
 //!
 //! A node asks to be promoted only until its first join has finished, which the meta store records. After that its role
 //! is the operator's decision: a restart updates at most its address and zone.
@@ -45,7 +45,7 @@ const JOINING_KEY: &str = "joining";
 /// Key in the meta store: one byte, 1 if this node is a witness.
 const WITNESS_KEY: &str = "witness";
 
-/// Ids fit into a double, so that every client can read them.
+/// Ids have at most this many bits, so that clients that hold numbers as 64-bit floats read them exactly.
 const ID_BITS: u32 = 53;
 
 /// Interval between attempts to join or to catch up.
@@ -132,7 +132,7 @@ pub fn generate_id() -> u64 {
     (generated >> (64 - ID_BITS)).max(1)
 }
 
-/// Returns this node's member record. Without an `address` the node stays standalone.
+/// Returns this node's member record. A node without an `address` is standalone, and gets a loopback address.
 ///
 /// # Errors
 /// As [`load_node_id`].
@@ -246,9 +246,9 @@ pub struct Cluster {
     pub join_options: JoinOptions,
     pub group_map: Rc<RefCell<GroupMap>>,
     pub partitioner: OnceCell<Weak<dyn Partitioner>>,
-    /// Until when a peer counts as withholding its vote, on the monotonic clock.
+    /// Until this monotonic time, some peer is assumed to withhold its vote after a crash (see `withheld_vote`).
     pub peer_withholds_until_ms: Cell<u64>,
-    /// A cluster version that the first group is known to have reached, which every node therefore supports.
+    /// A cluster version that group 0 is known to have reached, which every node therefore supports.
     pub first_group_version: Cell<u16>,
     pub bootstrap_guard: BootstrapGuard,
 }
@@ -283,7 +283,7 @@ fn is_join_unfinished(meta: &Meta) -> bool {
     meta.get(JOINING_KEY).is_some_and(|byte| byte == [1])
 }
 
-/// The interface to partitioning (`node/groups`).
+/// The operations that membership needs from `node/groups`, which partitions the slots over several Raft groups.
 pub trait Partitioner {
     /// `RAFT SPLIT`, on the leader.
     fn split(
@@ -559,7 +559,7 @@ impl Cluster {
                 node.address
             )));
         }
-        // The node may have been a member of a group that is not known yet.
+        // The joining node may have been a member of a group that this leader does not know yet.
         let lacks_groups = self
             .partitioner()
             .is_some_and(|one| one.has_unknown_groups());
@@ -569,7 +569,8 @@ impl Cluster {
                 node.address
             )));
         }
-        // The node's command line still names the group that it joined as a learner.
+        // A node that a split has moved to another group may still have `--join` set to this group, which it first
+        // joined as a learner.
         let left_for = self
             .partitioner()
             .and_then(|one| one.destination_group(&node.address));
@@ -589,7 +590,8 @@ impl Cluster {
         let is_voter = |id: u64| state.voters.iter().any(|voter| voter.id == id);
         let replaces_voter =
             known.is_none() && predecessor.is_some_and(|predecessor| is_voter(predecessor.id));
-        // A bootstrap demotes nodes before it splits them off.
+        // The bootstrap of several groups demotes nodes to learners before it splits them off, so do not promote them
+        // again.
         let stays_learner =
             options.is_learner || (is_bootstrapping || options.keeps_role) && known.is_some();
         let is_promoted = !stays_learner || replaces_voter;
@@ -702,8 +704,8 @@ impl Cluster {
 }
 
 impl Cluster {
-    /// The newest version that every member of every group supports; `None` if one does not respond. Other groups count
-    /// because a group rejects connections from nodes that do not support its version.
+    /// The newest cluster version that every member of every group supports; `None` if a member does not respond. Other
+    /// groups count because a group rejects connections from nodes that do not support its version.
     pub async fn common_version(&self, catalog_version: u16, is_partitioned: bool) -> Option<u16> {
         if self.first_group_version.get() > catalog_version {
             return Some(self.first_group_version.get());

@@ -1,13 +1,20 @@
 //! Membership RPCs: their wire format and their handlers.
 //!
-//! | first byte of the request | payload | response |
-//! |---|---|---|
-//! | 3 hello | | 0, node id u64, 1 if already a cluster member, cluster id u64 or 0, newest supported version u16, 1 if a witness, its zone |
-//! | 4 admit | node id u64, 1 if it started without data + 2 if a witness + 4 if it has named its group + 8 if it keeps its role + 16 if it repeats an uncommitted join, length of its zone u8, its zone, its address | 0 it is a member, or an error as in `rpc` |
-//! | 17 admit as a learner | as for 4; a separate code, because an older leader would ignore a flag | 0 it is a member, or an error |
-//! | 5 change | the arguments of `RAFT` | 0, or an error as in `rpc` |
-//! | 42 | see `bootstrap` | |
-//! | 9 log end | 1 if the caller withholds its vote | 0, then term, leader and index of its last entry, u64 each, if it has one; 1 if it withholds its vote. Older versions omit both flags. |
+//! A request starts with its `PeerCall` code. A response starts with 0 on success, and is otherwise an error as in
+//! `rpc`. Booleans take one byte.
+//!
+//! - `Hello` (3) has no payload. The response has the node's id (u64), whether it is a cluster member, its cluster id
+//!   or 0 (u64), its newest supported cluster version (u16), whether it is a witness, and its zone.
+//! - `Admit` (4) is a join request: node id (u64), flags (u8), length of the zone (u8), zone, and address. The flags
+//!   are 1: started without data; 2: is a witness; 4: has selected its group with `--join`; 8: keeps its role; 16:
+//!   repeats a join that was not committed. Success means that the node is a member.
+//! - `AdmitLearner` (17) is like `Admit`, for a node that stays a learner. It has its own code because an older leader
+//!   would ignore a flag.
+//! - `ChangeMembership` (5) carries the arguments of `RAFT` as text.
+//! - `Promise` (42): see `bootstrap`.
+//! - `LogEnd` (9) says whether the caller withholds its vote. The response has the term, leader and index of the node's
+//!   last entry (u64 each, omitted if its log is empty), and whether the node withholds its vote. Older versions omit
+//!   both booleans.
 
 use std::rc::Rc;
 
@@ -58,7 +65,7 @@ pub fn decode_hello(response: &[u8]) -> Option<HelloResponse> {
     })
 }
 
-/// A node's response to `log end`.
+/// A node's response to [`PeerCall::LogEnd`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogEnd {
     /// `None` if its log is empty.
@@ -87,7 +94,8 @@ pub fn decode_log_end(response: &[u8]) -> Option<LogEnd> {
 const FLAG_NEW: u8 = 1;
 const FLAG_WITNESS: u8 = 2;
 const FLAG_SELECTS_GROUP: u8 = 4;
-/// A flag rather than `AdmitLearner`, which a leader of release 1286908 would refuse to a voter that has moved.
+/// The node stays a voter or a learner. This is a flag rather than an `AdmitLearner` request, because a leader that
+/// runs the release at commit `1286908` would refuse that request from a voter whose address has changed.
 const FLAG_KEEPS_ROLE: u8 = 8;
 const FLAG_RETRY: u8 = 16;
 
@@ -150,7 +158,7 @@ impl Cluster {
 
     pub fn handle_log_end(&self, request: &[u8]) -> Bytes {
         if request.get(1) == Some(&1) {
-            self.record_peer_withholds();
+            self.record_peer_withholds_vote();
         }
         let mut response = BytesMut::from(&rpc::ok()[..]);
         if let Some(end) = self.rpc.group.log_end() {

@@ -1,9 +1,8 @@
 //! Member reachability. The leader is in contact with all members. A follower is in contact only with the leader, and
 //! queries it about the others.
 //!
-//! | first byte of the request | payload | response |
-//! |---|---|---|
-//! | 12 presence | | 0, ids of the members that the leader reaches, itself among them: u64 each |
+//! The request is the byte 12 (`PeerCall::Presence`). The response is the byte 0, followed by the id (u64) of each
+//! member that the leader reaches, including its own.
 
 use std::time::Duration;
 
@@ -18,8 +17,8 @@ use super::rpc::{Rpc, parse_ok};
 use super::view::ClusterView;
 
 impl Rpc {
-    /// Whether a member is connected and responsive. A process exit shows at once; a machine or network failure after
-    /// an election timeout.
+    /// Whether a member is connected and responsive. The exit of its process is detected at once; a machine or network
+    /// failure is detected after an election timeout.
     pub fn is_reachable(&self, member: &MemberState) -> bool {
         member.is_reachable && self.transport.is_connected(member.member.id)
     }

@@ -1,9 +1,8 @@
 //! Diagnoses why a node has no leader: it was removed, its cluster was recovered without it, or a witness has seen
 //! entries that no reachable data node has, so that none can be elected. The node queries its peers and logs the cause.
 //!
-//! | first byte of the request | payload | response |
-//! |---|---|---|
-//! | 23 am I a member | node id u64, cluster id u64 | 0, 1 if the node is a member; or an error as in `rpc` |
+//! The request is the byte 23 (`PeerCall::IsMember`), the caller's node id (u64) and its cluster id (u64). The response
+//! is the byte 0 followed by 1 if the caller is a member and 0 if not, or an error as in `rpc`.
 
 use std::rc::Weak;
 use std::time::Duration;

@@ -1,9 +1,9 @@
 //! Replies of `CLUSTER` and `ROLE`: pure functions of a [`ClusterView`], in Redis' formats.
 //!
-//! To a cluster client each group is a shard: its leader owns its slots, and the other members are replicas. While a
-//! group has no known leader, a member is listed in its place, so that clients still have a node to talk to. In its own
-//! group the queried node lists itself. It then forwards, redirects or rejects requests, and `CLUSTER INFO` reports
-//! `fail`.
+//! To a Redis Cluster client, each Raft group is a shard: its leader owns its slots, and the other members are
+//! replicas. While a group has no known leader, a member is listed in its place, so that clients still have a node to
+//! talk to. In its own group the queried node lists itself. It then forwards, redirects or rejects requests, and
+//! `CLUSTER INFO` reports `fail`.
 //!
 //! A witness has no keys, so no client is sent to it. It appears only in `CLUSTER NODES`, as a master without slots.
 

@@ -170,7 +170,7 @@ fn cluster_nodes_has_redis_format() {
             &Default::default(),
             NOW_MS,
         ) else {
-            panic!("no text");
+            panic!("expected a verbatim string");
         };
         let lines = text.lines().map(|line| line.replace(&"0".repeat(37), ""));
         lines.collect::<Vec<_>>()

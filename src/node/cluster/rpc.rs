@@ -1,14 +1,23 @@
-//! RPCs between nodes besides Raft's own: forwarded batches, read indexes. [`PeerCall`] lists all calls.
+//! RPCs between nodes besides Raft's own, such as forwarded writes and read index requests. [`PeerCall`] lists all
+//! calls.
 //!
-//! | first byte of the request | payload | response |
-//! |---|---|---|
-//! | 1 forward | term u64, 1 to sync or 3 to sync on every voter, batches laid out as an entry | 0 done |
-//! | 2 read index | the caller's leader: term u64, leader u64, if it knows one; then 1 for the time. Older versions omit either. | 0, index u64, the leader's Unix ms u64 if asked for |
-//! | 6 digests | version u8, last agreed index u64, the alarm if there is one | 0, version u8, samples: index u64, slice u64, digest |
-//! | 7 acks | ms to hold the response u16, targets: index u64, count u8 or 255 for all voters | 0, synced index u64, members: 1 voter + 2 has any u8, last index u64 |
-//! | 8 sync | index u64 | 0: applied that far, and on disk |
-//! | 16 busy | | 0, then 1 if a long script runs here, else 0 |
-//! | 24 proxy | client requests proxied by a degraded node, see `order::remote` | 0, the replies |
+//! A request starts with its `PeerCall` code. The responses below follow the status byte 0.
+//!
+//! - `Forward` (1): the term (u64); flags (u8: 1 to fsync, 2 to require that of every voter); then the write batches,
+//!   encoded like a log entry's payload. The response is empty.
+//! - `ReadIndex` (2): the term and id of the caller's leader (u64 each), if it knows one; then the byte 1 to request
+//!   the leader's time. Older versions omit either field. The response has the read index (u64) and, if requested, the
+//!   leader's Unix time in ms (u64).
+//! - `Digests` (6): the digest version (u8), the last index at which all digests agreed (u64), and the text of a
+//!   mismatch, if any. The response has the digest version, then for each sample its log index (u64), its slice of the
+//!   keyspace (u64) and its digest.
+//! - `Acks` (7): the long-poll timeout in ms (u16); then for each awaited write its log index (u64) and the required
+//!   number of followers (u8; 255 for all voters). The response has the leader's synced index (u64), then for each
+//!   follower flags (u8: 1 if it is a voter, 2 if it has a matched index) and its matched index (u64).
+//! - `SyncUpTo` (8): a log index (u64). The empty response means that the log is applied and on disk up to that index.
+//! - `Busy` (16) has no payload. The response is 1 if a long script is running on the node, else 0.
+//! - `Proxy` (24): client requests that a node cannot execute itself. The response has the replies. See
+//!   `order::remote`.
 //!
 //! All numbers are little-endian. A response's first byte is 0, or an error:
 //!
@@ -16,7 +25,7 @@
 //! |---|---|
 //! | 1 | not the leader; nothing was done; the leader's address may follow |
 //! | 2 | outcome unknown |
-//! | 3 | the text that follows |
+//! | 3 | another error, whose message follows |
 //! | 4 | a voter is unreachable, and all were required |
 
 use std::cell::{Cell, RefCell};
@@ -36,7 +45,7 @@ use crate::features::pubsub::Relay;
 use crate::node::order::entry;
 use crate::node::order::forward::{ForwardCall, ForwardReply, ForwardResponder, ForwardedBatch};
 use crate::node::order::proxy::ProxyCall;
-use crate::node::order::remote::{Executed, Outcome, REFUSED, UNKNOWN};
+use crate::node::order::remote::{RemoteReplies, Outcome, REFUSED, UNKNOWN};
 use crate::node::order::sequencer::Sequencer;
 use crate::node::raft_status::RaftRole;
 use crate::raft::response::OK;
@@ -74,7 +83,7 @@ pub struct Rpc {
     pub access_reports: AccessReports,
     /// See [`Config::reads_by_lease`](crate::base::config::Config::reads_by_lease).
     pub reads_by_lease: Cell<bool>,
-    /// The learners of a split that this node is proposing.
+    /// While this node proposes a split of its group: the ids of the learners that will form the new group.
     pub leaving_learners: RefCell<Vec<u64>>,
 }
 
@@ -148,7 +157,7 @@ impl Rpc {
     }
 
     /// Sends client requests to the leader for execution.
-    async fn proxy(&self, call: ProxyCall) -> Outcome<Executed> {
+    async fn proxy(&self, call: ProxyCall) -> Outcome<RemoteReplies> {
         let leader = call.leader;
         let encode = move |out: &mut Vec<u8>| {
             out.put_u8(PeerCall::Proxy as u8);
@@ -343,7 +352,8 @@ impl Rpc {
             Some(parts) if !parts.is_empty() => parts,
             _ => return ready_response(error("truncated batches")),
         };
-        // A node that leaves in a split would not find its batch in its log, and would resend it to its new group.
+        // Reject a node that a split is moving to a new group. It would not find the batch in its own log, and would
+        // resend it to the new group, so the writes would run twice.
         let is_leaving =
             !self.group.replicates_to(from) || self.leaving_learners.borrow().contains(&from);
         #[cfg(feature = "sim")]

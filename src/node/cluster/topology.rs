@@ -23,7 +23,8 @@ pub struct GroupView {
     /// Number of keys, in all databases.
     pub key_count: u64,
     pub bytes: u64,
-    /// Revision of the group's copy of the shared catalog.
+    /// Revision of the group's copy of the shared catalog (the settings, users and scripts that all groups have in
+    /// common).
     pub revision: u64,
     /// Time since the group was last known to have a leader; `None` if it never was.
     pub age_ms: Option<u64>,
@@ -39,14 +40,14 @@ pub struct Topology {
     pub departed_ids: Vec<u64>,
     /// A new cluster still has to be split into its initial groups.
     pub is_bootstrapping: bool,
-    /// A split has left keys of another group here.
+    /// After a split, this node still stores keys whose slots belong to another group.
     pub has_unowned_keys: bool,
     /// The slots that the local log assigns to this group, regardless of other groups' reports; `None` if it has none
     /// yet.
     pub owned_slots: Option<SlotRange>,
     /// A split that involves this group is neither completed nor aborted yet.
     pub is_split_undecided: bool,
-    /// The group that a split has just added, during the time allowed for its first election.
+    /// The group that a split has just added. Set only for as long as that group's first election may take.
     pub starting_group: Option<u16>,
     /// Digest of the shared catalog.
     pub catalog_digest: u64,

@@ -22,8 +22,9 @@ pub struct ClusterView {
     pub memory_limit: (u64, u64),
     pub role: Role,
     pub term: u64,
-    /// The cluster version, which all members support. `version_spoken` is the newest that this node supports.
+    /// The cluster version, which all members support.
     pub version: u16,
+    /// The newest cluster version that this node supports.
     pub version_spoken: u16,
     /// The leader, as far as this node knows.
     pub leader_id: Option<u64>,
@@ -73,7 +74,7 @@ pub struct Indexes {
     pub applied: u64,
     /// The last entry that was purged from the log.
     pub purged: u64,
-    /// The end of the newest checkpoint.
+    /// The last entry that the newest checkpoint covers.
     pub checkpoint: u64,
 }
 
@@ -90,8 +91,9 @@ pub struct ClusterCounters {
     pub batches_forwarded: u64,
     /// Connections to the peer port that were dropped because they did not come from a member.
     pub strangers_dropped: u64,
-    /// Checkpoints sent to other nodes. `snapshots_taken` counts those received.
+    /// Checkpoints sent to other nodes.
     pub snapshots_sent: u64,
+    /// Checkpoints received from other nodes and installed.
     pub snapshots_taken: u64,
 }
 
@@ -111,7 +113,8 @@ pub enum MemberName {
     Address(NodeAddress),
 }
 
-/// A requested cluster change. Its text form is the arguments of `RAFT`, in which a node also forwards it.
+/// A requested cluster change. Its text form is the arguments of `RAFT`. A follower forwards it to the leader in that
+/// form.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ClusterChange {
     /// Add a running node as a learner. Unless `learner` is set, promote it once it has caught up.
@@ -127,7 +130,7 @@ pub enum ClusterChange {
     /// Transfer leadership to this voter, or to the one with the longest log.
     Transfer(Option<MemberName>),
     Split(SplitRequest),
-    /// End a split before the new group has taken its slots.
+    /// Abort a split before the new group has taken its slots.
     AbortSplit,
 }
 

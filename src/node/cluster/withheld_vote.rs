@@ -69,7 +69,7 @@ impl Cluster {
         (by_peer || self.rpc.group.withholds_vote()) && !self.rpc.group.has_quorum()
     }
 
-    pub(super) fn record_peer_withholds(&self) {
+    pub(super) fn record_peer_withholds_vote(&self) {
         let until_ms = clock::monotonic_ms() + WITHHELD_VOTE_VALID_MS;
         self.peer_withholds_until_ms.set(until_ms);
     }
@@ -93,7 +93,7 @@ impl Cluster {
             if let Some(index) = self.rpc.read_index().await {
                 let deadline = Instant::now() + CATCH_UP_TIMEOUT;
                 let caught_up = group.wait_applied(index, deadline).await.is_ok();
-                // Entries are applied before they are written, and a restart must find them.
+                // An entry may be applied before it is on disk. Sync the log, so that the entries survive a restart.
                 let caught_up = caught_up && self.rpc.acks.sync_local(index).await.is_ok();
                 if caught_up && clear(&self.meta).await.is_ok() {
                     group.set_may_vote(true);

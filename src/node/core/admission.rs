@@ -20,7 +20,7 @@ pub struct AdmissionState {
     pub oom: OomGuard,
     /// Some commands need a newer cluster version than the current one.
     awaits_upgrade: bool,
-    /// Set while the cluster replicates from a source, and so rejects writes.
+    /// Set while the cluster replicates from an external Redis server (`REPLICAOF`), and so rejects writes.
     source_phase: Option<SourcePhase>,
     /// When an HTTP request on the RESP port was last logged.
     pub http_logged_ms: u64,
@@ -42,7 +42,7 @@ impl AdmissionState {
             is_witness: config.is_witness(),
             pause: None,
             oom: OomGuard::default(),
-            // Requests can arrive before the first catalog.
+            // Requests can arrive before this core has the catalog, which holds the cluster version.
             awaits_upgrade: true,
             source_phase: None,
             http_logged_ms: 0,
@@ -64,7 +64,7 @@ impl AdmissionState {
         self.source_phase = source.map(|source| source.position.phase);
     }
 
-    /// The replication phase, if the cluster replicates from a source.
+    /// The replication phase, if the cluster replicates from an external server (`REPLICAOF`).
     pub fn source_phase(&self) -> Option<SourcePhase> {
         self.source_phase
     }

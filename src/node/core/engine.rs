@@ -1,4 +1,8 @@
 //! The state that one core owns. `event_loop` drives it, and `request` handles clients' commands with it.
+//!
+//! A core is a thread with its own event loop, and usually owns one shard of the keyspace. The *Raft core* also runs
+//! Raft. The *catalog* is the replicated state other than keys, such as settings, users and scripts. A *delivery* is a
+//! set of committed writes and ordered reads that the Raft core hands to the shards.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -49,7 +53,8 @@ pub struct Engine {
     pub(in crate::node) user_source: UserSource,
     /// Unix time at the start of the iteration.
     pub(in crate::node) now_ms: u64,
-    /// When this core last did something that did not have to wait for the log.
+    /// Unix time at which this core last handled work that does not wait for the log, such as a read. See
+    /// `may_sync_inline`.
     pub(in crate::node) last_unblocked_ms: u64,
     /// `Some` on a core that owns a shard.
     pub(in crate::node) shard: Option<Shard>,
@@ -91,9 +96,10 @@ pub struct DeferredWork {
     /// connection's requests in flight.
     pub reads: Vec<(usize, Commands)>,
     pub expiry: ActiveExpiry,
-    /// An eviction request from the Raft core, in bytes, that arrived while another shard had borrowed the keyspace.
+    /// The number of bytes for which the Raft core has requested eviction candidates. The request is deferred while
+    /// this core's keyspace is lent to another shard for a multi-shard command.
     pub eviction_bytes: Option<u64>,
-    /// Connections whose ACL user has changed and that may be blocked on a key.
+    /// Connections whose ACL user has changed. If one is blocked on a key, its permissions must be checked again.
     pub changed_user_clients: Vec<u64>,
     /// A task is waiting for the next chunk of a checkpoint that the shard installs.
     pub awaits_chunk: Rc<Cell<bool>>,
@@ -107,14 +113,14 @@ pub struct Startup {
     /// Memory in use at startup.
     pub used_bytes: u64,
     pub backend: crate::rt::Backend,
-    /// The log has been delivered, but this core's shard has not applied all of it.
+    /// The log from before the restart has been handed to this core's shard, which has not applied all of it yet.
     pub is_recovering: bool,
     /// The node serves clients.
     pub is_serving: bool,
-    /// When the node started serving, on the steady clock.
+    /// When the node started serving, on the monotonic clock.
     pub serving_since_ms: u64,
     /// The node has started serving, and this core's front end has not been notified yet.
-    pub needs_notify: bool,
+    pub must_notify_frontend: bool,
 }
 
 impl Startup {
@@ -126,12 +132,12 @@ impl Startup {
             is_recovering: false,
             is_serving: false,
             serving_since_ms: 0,
-            needs_notify: false,
+            must_notify_frontend: false,
         }
     }
 
     pub fn start_serving(&mut self) {
-        (self.needs_notify, self.is_serving) = (true, true);
+        (self.must_notify_frontend, self.is_serving) = (true, true);
         self.serving_since_ms = clock::monotonic_ms();
     }
 }
@@ -231,7 +237,7 @@ impl Engine {
         self.metrics.iteration_budget.is_exhausted() || self.writes.is_batch_full()
     }
 
-    /// Whether more requests may be admitted: the bytes in flight to the log are within their bound.
+    /// Whether more requests may be admitted: the bytes of submitted but unapplied requests are below their limit.
     #[inline]
     pub fn has_capacity(&self) -> bool {
         self.writes.has_capacity()
@@ -242,7 +248,7 @@ impl Engine {
         self.status.raft.leads()
     }
 
-    /// Whether this node is in touch with a quorum, as far as this core knows.
+    /// Whether this node is in contact with a quorum or a leader, as far as this core knows.
     pub(in crate::node) fn has_quorum(&self) -> bool {
         match self.status.raft.role {
             RaftRole::Standalone | RaftRole::Follower { .. } => true,
@@ -273,7 +279,7 @@ impl Engine {
         self.raft.as_ref().map(RaftCore::cluster_view)
     }
 
-    /// The current or last replication source, as far as this core knows.
+    /// The current or last `REPLICAOF` source, as far as this core knows.
     pub fn source(&self) -> Option<&Source> {
         self.catalog.source()
     }
@@ -283,7 +289,7 @@ impl Engine {
         self.catalog.version()
     }
 
-    /// The users, as this core knows them.
+    /// The ACL users, as this core knows them.
     pub fn users(&self) -> &Arc<Users> {
         &self.users
     }
@@ -294,7 +300,7 @@ impl Engine {
         self.shard.as_ref().and_then(Shard::fault).or_else(groups)
     }
 
-    /// The eventual databases, ready to run commands.
+    /// Returns the runner for commands on eventually consistent databases, whose writes bypass the Raft log.
     #[inline]
     pub(in crate::node) fn eventual(&mut self) -> EventualRunner<'_, EventualHost<'_>> {
         EventualRunner {
@@ -313,7 +319,8 @@ impl Engine {
         }
     }
 
-    /// Publishes the size of this core's data for `maxmemory`. Does nothing in the server.
+    /// Publishes the size of this core's data for `maxmemory`. Only an embedded node needs this; the server counts the
+    /// memory of its whole process.
     #[inline]
     pub(in crate::node) fn publish_memory(&self) {
         let shard = self.shard.as_ref().filter(|shard| !shard.is_lent());
@@ -322,8 +329,8 @@ impl Engine {
             .publish(self.core, shard.map(Shard::keyspace), eventual_bytes);
     }
 
-    /// The current options for planning batches. The change feed and keyspace notifications require a command's keys to
-    /// change in order.
+    /// The current options for routing a batch's commands to the shards. The change feed and keyspace notifications
+    /// require a command's keys to change in order.
     #[inline]
     pub(in crate::node) fn routing(&self) -> PlanOptions {
         PlanOptions {
@@ -342,9 +349,9 @@ impl Engine {
         }
         let change = raft.refresh_status(&mut self.status);
         let fresh_ms = self.status.fresh_as_of_ms;
-        let is_minor =
+        let was_recently_broadcast =
             fresh_ms.saturating_sub(raft.fresh_broadcast_ms.get()) < FRESHNESS_BROADCAST_MS;
-        if change == StatusChange::Unchanged || (change == StatusChange::FreshnessOnly && is_minor)
+        if change == StatusChange::Unchanged || (change == StatusChange::FreshnessOnly && was_recently_broadcast)
         {
             return;
         }

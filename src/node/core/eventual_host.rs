@@ -1,4 +1,5 @@
-//! The core's services for its eventual databases.
+//! The services that a core provides to its eventually consistent ("eventual") databases: notifications, statistics,
+//! the slow log and messages to other cores.
 
 use std::sync::LazyLock;
 

@@ -16,7 +16,7 @@ pub(in crate::node) struct ActiveExpiry {
     in_flight_batch: Option<u64>,
     /// The core's count of commands at the last scan.
     last_command_count: u64,
-    /// The last scan used up its budget.
+    /// The last scan reached its limit on keys, so more keys may have expired.
     has_backlog: bool,
 }
 
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_budget_grows_with_the_load() {
+    fn scan_budget_grows_with_the_command_rate_while_there_is_a_backlog() {
         let mut expiry = ActiveExpiry::default();
         assert_eq!(expiry.next_scan_budget(500), EXPIRE_SCAN_KEYS, "no backlog");
         expiry.record_scan(Some(1), true);
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn one_batch_at_a_time_until_nothing_is_due() {
+    fn next_scan_is_due_only_after_the_last_batch_and_if_keys_remain() {
         let mut expiry = ActiveExpiry::default();
         assert!(!expiry.is_due());
         expiry.schedule_scan();
@@ -85,7 +85,7 @@ mod tests {
         expiry.on_batch_done(6);
         assert!(!expiry.is_due(), "only an earlier batch is done");
         expiry.on_batch_done(8);
-        assert!(expiry.is_due(), "there may be more");
+        assert!(expiry.is_due(), "more keys may have expired");
         expiry.record_scan(Some(9), false);
         expiry.on_batch_done(9);
         assert!(!expiry.is_due());

@@ -1,4 +1,7 @@
 //! The messages between cores. Each carries a batch of work.
+//!
+//! A *batch* is one core's commands from one event loop iteration. A *delivery* is a set of committed writes and
+//! ordered reads for the shards. A *waiter* is a shard's record of a client that is blocked on a key.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -40,22 +43,23 @@ pub enum Message {
     Deliver(Arc<Delivery>),
     /// One of the receiver's batches was rejected.
     BatchRejected(Arc<BatchOrigin>, Unavailable),
-    /// The held replies to one of the receiver's batches may be sent. The flag is false if some voter has not
-    /// acknowledged it.
+    /// The replies to one of the receiver's batches, which were held for durability `all`, may be sent. The flag is
+    /// false if some voter has not acknowledged the batch.
     ReleaseReplies(Arc<BatchOrigin>, bool),
-    /// The leader's replies to one of the receiver's batches, which was proxied.
+    /// The replies to one of the receiver's batches, which the leader has executed on behalf of this node.
     RepliesFromLeader(Arc<BatchOrigin>, Arc<ProxyReplies>),
     /// To the Raft core: a reply to a client of another node.
     ProxiedReply(Caller, Vec<u8>),
-    /// The sender's shard has captured its part of the checkpoint, or could not.
-    CaptureDone(Result<(), String>),
+    /// To the Raft core: the sender's shard has written its snapshot for the checkpoint, or has failed to.
+    ShardSnapshotDone(Result<(), String>),
     /// To the Raft core: a shard's part of a digest, and the microseconds that it took.
     ShardDigest(DigestSample, u64),
     /// From the Raft core: all entries that were in the log at startup have been delivered.
     ReplayDelivered,
     /// To the Raft core: the sender's shard has applied the replayed log.
     ReplayApplied,
-    /// The first read index since the start has been delivered. To a Raft core without a shard: its catalog is current.
+    /// This node has caught up after its start. To a shard's core: the log has been delivered up to the first read
+    /// index. To a Raft core without a shard: its catalog is now current.
     CaughtUp,
     /// The node starts serving clients.
     StartServing,
@@ -70,7 +74,7 @@ pub enum Message {
     SlowLog(u64, Box<SlowEntry>),
     /// Lines for the receiver's `MONITOR` clients.
     MonitorLines(Vec<u8>),
-    /// From shard to shard.
+    /// A message between two shards, such as a step of a multi-shard command.
     Shard(ShardMessage),
     /// One of the receiver's clients is now blocked on a key.
     Blocked(Caller, WaitHandle),
@@ -78,7 +82,8 @@ pub enum Message {
     FindVictims(u64),
     /// To the Raft core: the keys chosen for eviction.
     Victims(Box<Victims>),
-    /// To the Raft core of a follower: `__touch` commands for the leader.
+    /// To the Raft core of a follower: the keys that local clients have read, as `__touch` commands for the leader's
+    /// LRU and LFU eviction.
     AccessReport(Vec<u8>),
     /// To the core whose shard holds the waiter: unblock it.
     Unblock(WaiterId, UnblockReason),

@@ -58,7 +58,8 @@ impl Monitors {
         self.cores.iter().map(|(_, lines)| lines.len()).collect()
     }
 
-    /// Moves the bytes after the offsets `from` back to the earlier offsets `to`.
+    /// Moves the line that was recorded last, which starts at the offsets `from`, back to the earlier offsets `to`.
+    /// Both hold one offset per core, from `end_offsets`.
     pub fn move_last_line(&mut self, from: &[usize], to: &[usize]) {
         for (((_, lines), from), to) in self.cores.iter_mut().zip(from).zip(to) {
             lines[*to..].rotate_left(from - to);

@@ -1,14 +1,16 @@
 //! Decides whether a write gets `-OOM`.
 //!
-//! The leader decides when memory is full, and its verdict reaches a core late: after a message from the Raft core, on
-//! a follower after a commit. A client that has just freed memory or raised the limit must not be refused for that
-//! delay, so each core checks the verdict against this node's present usage.
+//! The leader decides when memory is full. That verdict reaches a core with a delay: it takes a message from the Raft
+//! core, and on a follower also a log commit. A client that has just freed memory or raised the limit must not be
+//! refused because of that delay. So each core checks the verdict against this node's current *headroom*: the limit
+//! minus the memory in use.
 //!
 //! Invariants
 //! - While the verdict is "full", a write is admitted only if this node is below the limit and has more headroom than
-//!   when the verdict arrived. So the admitted writes use no more than the freed memory, even on a leader with more
-//!   overhead.
-//! - A write waits only for freeing that is in progress, or for a bounded time after the limit was raised.
+//!   when the verdict arrived. So the admitted writes use no more than the freed memory, even if the leader needs more
+//!   memory for the same data than this node does.
+//! - A write waits for memory only while memory is being freed in the background, or for a bounded time after the limit
+//!   was raised.
 
 use crate::base::clock;
 use crate::base::limits::RAISED_LIMIT_WAIT_MS;
@@ -31,7 +33,7 @@ pub struct OomGuard {
     /// This node's `maxmemory`; 0: none.
     local_limit_bytes: u64,
     has_peers: bool,
-    /// Until when, on the monotonic clock, a raised limit may still be propagating.
+    /// Until when, on the monotonic clock, a raised `maxmemory` may still be on its way to the leader.
     raised_until_ms: u64,
     /// Unix time of the last iteration in which a request waited for memory.
     pub last_wait_ms: u64,

@@ -116,7 +116,7 @@ impl Outboxes {
         out
     }
 
-    /// Returns the host through which a running shard replies and reports.
+    /// Returns the callbacks through which a shard sends replies and messages, and records statistics.
     #[inline]
     pub fn shard_host<'l, C>(
         &'l mut self,
@@ -151,8 +151,9 @@ impl Outboxes {
         self.refresh_observers();
     }
 
-    /// Checks whether this node has tracking clients or Redis replicas. Must precede every message from another core,
-    /// which may carry a tracked read or the checkpoint from which a replica starts.
+    /// Updates `wanted_events` according to whether this node has tracking clients or Redis replicas. Call it before
+    /// handling any message from another core, which may carry a tracked read or the checkpoint from which a replica
+    /// starts.
     #[inline]
     pub fn refresh_observers(&mut self) {
         self.tracking.refresh();
@@ -333,7 +334,7 @@ impl Outboxes {
         self.monitors.local_clients.retain(|monitor| *monitor != id);
         if self.monitors.local_clients.is_empty() {
             for core in 0..self.layout.cores {
-                // Id 0: the responses are ignored.
+                // No scatter-gather has id 0, so the responses are ignored.
                 self.send(
                     core,
                     Message::Request(0, CoreRequest::Monitor(self.core, false).into()),
@@ -342,7 +343,8 @@ impl Outboxes {
         }
     }
 
-    /// Sends the reply to a proxied request to the Raft core.
+    /// Sends the reply to a request that another node has proxied here. It goes to the Raft core, which returns it to
+    /// that node.
     #[cold]
     fn reply_proxied(&mut self, caller: &Caller, write: &mut dyn FnMut(&mut Vec<u8>)) {
         let mut reply = Vec::new();
@@ -588,7 +590,7 @@ impl<C: Clients> Host for ShardHost<'_, C> {
             message,
             ShardMessage::PieceResults(_) | ShardMessage::Return { .. }
         ) {
-            // These messages become replies: see `Outboxes::flush`.
+            // These messages lead to client replies, which published messages must precede: see `Outboxes::flush`.
             self.outbox.pubsub.send_to_cores(&mut self.outbox.mailbox);
         }
         let core = self.outbox.layout.core_of(shard);

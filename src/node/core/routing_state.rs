@@ -10,7 +10,7 @@ use crate::node::groups::Routes;
 use crate::node::groups::usage::{CoreUses, PartitionUsage, SplitImpact};
 use crate::shard::ForwardedCommand;
 
-/// The maximum number of scripts that a core remembers until its catalog has them.
+/// The maximum number of new scripts that a core keeps while they are not yet in the catalog's replicated script cache.
 const NEW_SCRIPTS_MAX: usize = 16;
 
 #[derive(Default)]
@@ -26,7 +26,7 @@ pub struct RoutingState {
     pub forwards: Vec<ForwardedCommand>,
     pub usage: PartitionUsage,
     command_uses: CoreUses,
-    /// Scripts of this core's clients that are on their way into the catalog.
+    /// Scripts that this core's clients have sent with `EVAL`, and that the catalog does not have yet.
     new_scripts: Vec<(Sha, Vec<u8>)>,
     /// The scripts that this core has sent to each group since the catalog last changed.
     sent_scripts: HashSet<(u16, Sha)>,
@@ -45,7 +45,7 @@ impl RoutingState {
     pub fn on_catalog_change(&mut self, catalog: &Catalog) -> bool {
         let slots = catalog.is_partitioned().then(|| catalog.slots());
         let before = std::mem::replace(&mut self.slots, slots);
-        // A new revision may come from `SCRIPT FLUSH`.
+        // A new catalog revision may be due to `SCRIPT FLUSH`, so forget the remembered scripts.
         let has_new_revision = std::mem::replace(&mut self.catalog_revision, catalog.revision())
             != self.catalog_revision;
         self.new_scripts
@@ -57,7 +57,7 @@ impl RoutingState {
         slots_changed
     }
 
-    /// Counts a command that a partitioned cluster would refuse.
+    /// Counts a cross-slot command, which a partitioned cluster would refuse.
     #[inline]
     pub fn record_cross_slot(&mut self, name: &'static str) {
         self.command_uses
@@ -72,7 +72,8 @@ impl RoutingState {
         }
     }
 
-    /// Counts a command if it covers all keys of this node's group. `DBSIZE` is exempt, since monitoring sends it.
+    /// Counts a command such as `SCAN`, which after a split would cover only the keys of this node's group. `DBSIZE` is
+    /// exempt, since monitoring sends it.
     #[inline]
     pub fn record_if_per_group(&mut self, spec: &Spec, session: &Session) {
         if matches!(spec.route, Route::ReadAll(_) | Route::WriteAll(_))

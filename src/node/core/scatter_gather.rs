@@ -39,7 +39,7 @@ pub enum CoreRequest {
     ListClients(ClientFilter),
     /// Close the connections that the filter selects.
     KillClients(ClientFilter),
-    /// Settings as pairs of name and value, and the names of those that change.
+    /// Apply `CONFIG SET`. Carries its pairs of name and value, and the names of the node-local settings among them.
     Configure(Vec<(String, String)>, Vec<Name>),
     /// A no-op. The response shows that the core has processed its earlier messages.
     Barrier,
@@ -87,7 +87,7 @@ pub enum CoreRequest {
     /// Raft core: change the cluster.
     ChangeCluster(ClusterChange),
     Eventual(eventual::ReplicaRequest),
-    /// The slot's core: the keys in a slot, or their count if `keys_max` is `None`.
+    /// Core that owns the slot: the keys in a slot, or their count if `keys_max` is `None`.
     SlotKeys {
         db: u8,
         slot: u16,
@@ -146,11 +146,12 @@ pub struct CoreReport {
     pub clients_bytes: u64,
     pub keyspace: Vec<KeyspaceInfo>,
     pub eventual: ReplicaStats,
-    /// From the Raft core: what it knows of the other nodes' eventual databases.
+    /// From the Raft core: the `INFO` fields about the synchronization of eventually consistent databases with other
+    /// nodes.
     pub eventual_fields: Vec<(String, String)>,
     pub subscriptions: SubscriptionStats,
     pub tracking: TrackingStats,
-    /// The state of replication from the source, from the core that tracks it.
+    /// The state of replication from the `REPLICAOF` source, from the core that tracks it.
     pub source_link: Option<SourceLinkStatus>,
     /// From the Raft core: this node's Redis replicas.
     pub replicas: Vec<ReplicaView>,
@@ -168,7 +169,7 @@ pub struct ClientFilter {
     pub address: Option<String>,
     pub local_address: Option<String>,
     pub user: Option<String>,
-    /// `normal` or `pubsub`; there are no others.
+    /// The client type: `normal`, `pubsub`, `replica` or `master`. No connection has the type `master`.
     pub kind: Option<String>,
     /// Connections at least this old, in seconds.
     pub age_s_min: Option<u64>,
@@ -184,8 +185,8 @@ pub struct ScatterGather {
     /// Slot scans of this core's shard, oldest first. A client waits for each, so the limit on a client's pending
     /// requests bounds them.
     pub(in crate::node) scans: VecDeque<SlotScan>,
-    /// Requests that arrived while another shard had borrowed the keyspace, each with its origin core and id. Bounded
-    /// like `scans`.
+    /// Requests that arrived while this core's keyspace was lent to another shard for a multi-shard command, each with
+    /// its origin core and id. Bounded like `scans`.
     pub(in crate::node) postponed_requests: Vec<(usize, u64, Box<CoreRequest>)>,
     pub(in crate::node) task_responses: TaskResponses,
 }
@@ -210,7 +211,7 @@ impl TaskResponses {
     }
 }
 
-/// One request in flight: its client, and the responses so far.
+/// One scatter-gather operation in flight: its client, and the responses so far.
 pub struct Gather {
     pub client: u64,
     pub seq: u32,
@@ -246,7 +247,8 @@ pub enum Continuation {
         old_form: bool,
     },
     Done,
-    /// `CONFIG SET`, which is answered after a barrier: by then every core has the node status that results from it.
+    /// `CONFIG SET`. Its reply waits for a `Barrier` on all cores, so that every core has received the node status that
+    /// results from the new settings.
     ConfigSet,
     /// `WAIT`, `WAITAOF`
     Acks(ReplicaWait),
@@ -262,7 +264,7 @@ pub enum Continuation {
     ShutdownAbort,
     LastSave,
     Cluster(ClusterQuery),
-    /// `ROLE` while the cluster replicates from a source.
+    /// `ROLE` while the cluster replicates from an external server (`REPLICAOF`).
     ReplicaRole,
     /// `CLUSTER COUNTKEYSINSLOT`, `GETKEYSINSLOT`
     SlotKeys,
@@ -280,8 +282,8 @@ pub enum Continuation {
     /// `SYNC`, `PSYNC`
     Sync,
     Eventual(eventual::ResponseJoin),
-    /// A `CONFIG SET` that changes which databases are eventual, with all of its settings.
-    DeclareEventual(Vec<(String, String)>),
+    /// A `CONFIG SET` that changes which databases are eventually consistent, with all of its settings.
+    SetEventualDatabases(Vec<(String, String)>),
 }
 
 impl ScatterGather {

@@ -22,7 +22,7 @@ pub struct SharedState {
     pub has_replicas: HasReplicas,
     /// The change feed, if there is one.
     pub change_feed: Option<FeedWriter>,
-    /// `None` on a simulated disk.
+    /// The file in which the node saves its ACL users; `None` on a simulated disk.
     pub user_file: Option<Arc<UserFile>>,
     pub memory: MemoryUsage,
     pub usage: PartitionUsage,

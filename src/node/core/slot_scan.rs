@@ -1,5 +1,5 @@
 //! `CLUSTER COUNTKEYSINSLOT` and `GETKEYSINSLOT`. There is no index by slot, so the shard that owns the slot is
-//! scanned, one slice per iteration.
+//! scanned, a bounded number of keys per event loop iteration.
 //!
 //! Keys that exist throughout the scan are seen exactly once. Keys added or removed during it may be missed.
 
@@ -19,16 +19,16 @@ pub(in crate::node) struct SlotScan {
     pub slot: u16,
     /// The maximum number of keys to return; `None` only counts them.
     pub keys_max: Option<usize>,
-    /// The delivery that the shard must finish before the scan starts.
+    /// The id of the delivery (a set of committed writes) that the shard must finish before the scan starts.
     pub fence: u64,
-    /// The position in the table's order at which to resume.
+    /// The scan position at which to resume.
     pub cursor: u64,
     pub keys: Vec<Vec<u8>>,
     pub count: usize,
 }
 
 impl ScatterGather {
-    /// Advances the oldest scan by one slice. Returns whether it did any work.
+    /// Advances the oldest scan by up to `SLOT_SCAN_KEYS` keys. Returns whether it did any work.
     pub(in crate::node) fn scan_slot(
         &mut self,
         shard: Option<&Shard>,
@@ -41,8 +41,8 @@ impl ScatterGather {
         let Some(shard) = shard else {
             return false;
         };
-        // No polling is needed: the message that returns borrowed keys, or completes the awaited delivery, wakes this
-        // core.
+        // The shard may have lent keys to a multi-shard command, or may not have finished the awaited delivery. No
+        // polling is needed: the message that ends either wait wakes this core.
         if !shard.is_readable() || !shard.has_passed_fence(scan.fence) {
             return false;
         }

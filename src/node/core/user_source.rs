@@ -1,13 +1,15 @@
-//! Which users a core authenticates against.
+//! Chooses the ACL users that a core authenticates against: those in the catalog (the replicated state other than
+//! keys), or a copy saved on disk.
 //!
 //! A restarted member applies the log after its checkpoint only when a leader reports what is committed. Until then its
 //! catalog may hold revoked credentials. So the node saves its users whenever they change ([`SavedUsers`]), and uses
-//! those until the catalog has reached them.
+//! those until the catalog is at least as recent.
 //!
 //! Invariants
 //! - After a core applies a change of users, it sends no reply until the change is saved, or [`USERS_SAVE_WAIT_MS_MAX`]
 //!   has passed.
-//! - Without saved users, a node knows none until it has applied its first read index.
+//! - Without saved users, a node knows no users until it has applied the log up to the first read index that it gets
+//!   from a leader.
 
 use std::cell::{Cell, RefCell};
 use std::path::{Path, PathBuf};
@@ -29,7 +31,8 @@ pub struct UserFile {
     directory: PathBuf,
     /// The log index and the users that the file held at startup.
     initial_users: Option<(u64, Arc<Users>)>,
-    /// The digest of the last saved users, or 0 during a write. The disk holds no older version.
+    /// The digest of the last saved users, or 0 during a write. While it is set, no older version of the users is on
+    /// disk.
     digest: AtomicU64,
 }
 
@@ -55,7 +58,7 @@ impl UserFile {
 enum Source {
     /// The catalog may be older than what the node had applied, and nothing is saved.
     Unknown,
-    /// The saved users, until the shard has applied this index.
+    /// The saved users, which are used until the shard has applied the log up to this index.
     Saved(u64, Arc<Users>),
     Catalog,
 }
@@ -63,7 +66,8 @@ enum Source {
 /// One core's source of users.
 pub struct UserSource {
     source: Source,
-    /// The first read index has been delivered: the catalog is current once the shard has no backlog.
+    /// The log has been delivered up to the first read index since startup: the catalog is current once the shard has
+    /// no backlog.
     has_first_read_index: bool,
     /// The catalog may still be older than it was before the restart.
     is_catching_up: bool,
@@ -71,7 +75,7 @@ pub struct UserSource {
     file: Option<Arc<UserFile>>,
     /// While replies wait for a save: the digest of the users being saved, and the deadline on the monotonic clock.
     pending_save: Option<(u64, u64)>,
-    /// Used on the core of shard 0.
+    /// Writes the file. Only the core of shard 0 uses it.
     writer: Rc<Writer>,
 }
 
@@ -118,8 +122,8 @@ impl UserSource {
         self.is_catching_up
     }
 
-    /// Switches to the catalog if it is current. Returns whether it switched in this call. A recovered cluster may have
-    /// a shorter log, so the saved index alone is not enough.
+    /// Switches to the catalog if it is current. Returns whether it switched in this call. After a forced recovery the
+    /// log may never reach the saved index, so having caught up with a leader counts too.
     pub fn try_switch_to_catalog(&mut self, applied_index: u64, has_backlog: bool) -> bool {
         let is_current = match self.source {
             Source::Catalog => return false,
@@ -186,7 +190,7 @@ impl Writer {
             if self.next.borrow().is_some() {
                 continue;
             }
-            // After a failure there is no file, and so no older users either.
+            // A failed write removes the file, so no older users remain on disk. Replies need not wait in either case.
             file.digest.store(saved.digest(), Ordering::Release);
             if let Err(error) = result {
                 if !std::mem::replace(&mut has_failed, true) {

@@ -15,7 +15,7 @@ use crate::node::order::entry::RESERVED_HEADER_BYTES;
 use crate::node::order::submission::Submission;
 use crate::shard::{BatchOrigin, Caller};
 
-/// This core's writes, and the reads that travel with them.
+/// Collects this core's writes, and the reads that must run in log order with them, into batches.
 pub struct WriteBatcher {
     core: usize,
     /// Writes, and the reads ordered after them.
@@ -23,11 +23,12 @@ pub struct WriteBatcher {
     /// Ordered reads that do not follow a write of their connection.
     immediate_reads: Submission,
     batch_number: u64,
-    /// The size of the last batch's writes, capped at that of an entry.
+    /// The size of the last batch's writes, capped at the soft size limit of a log entry.
     last_batch_bytes: usize,
     /// When the batch's first write arrived.
     first_write_at: Option<Instant>,
-    /// Bytes submitted and not yet applied or rejected. `delivered_bytes` is the part that was delivered.
+    /// Bytes submitted and not yet applied or rejected. `delivered_bytes` counts those among them that are committed
+    /// and have been handed to the shards.
     submitted_bytes: usize,
     delivered_bytes: usize,
     indexes: BatchIndexes,
@@ -92,7 +93,7 @@ impl WriteBatcher {
     }
 
     /// Whether a further write of about `bytes` would make the batch too large for one entry. Such a batch would be
-    /// copied as it grows, and again when it is split and joined.
+    /// copied as its buffer grows, and again when Raft fragments and reassembles the entry.
     #[inline]
     pub fn would_overflow(&self, bytes: usize) -> bool {
         self.has_writes() && self.batch.commands.len() + bytes > ENTRY_BYTES_SOFT
@@ -195,7 +196,7 @@ impl WriteBatcher {
         self.submitted_bytes = self.submitted_bytes.saturating_sub(bytes);
     }
 
-    /// Records that the leader executed a proxied batch of this core, at log index `index` or earlier.
+    /// Records that the leader executed a batch of this core on this node's behalf, at log index `index` or earlier.
     pub fn on_proxied(&mut self, local: &BatchOrigin, index: u64) {
         self.on_rejected(local.bytes);
         if index > 0 {

@@ -1,4 +1,5 @@
-//! Delivery order, and how much one event-loop iteration applies.
+//! Tests the order in which a core accepts deliveries (committed entries), and how many of them one event-loop
+//! iteration applies.
 
 use std::sync::Arc;
 
@@ -54,7 +55,8 @@ fn deliver(engine: &mut Engine, id: u64, index: u64, commands: &[u8]) {
         .push_back(Message::Deliver(Arc::new(delivery)));
 }
 
-/// Each command runs on the other shard. This shard only finds its own key in the command and moves it there.
+/// Each `MSETNX` runs on the other shard. This shard only looks for its own key among the arguments, and lends that key
+/// to the other shard.
 #[test]
 fn an_iteration_applies_a_bounded_part_of_the_backlog() {
     const KEYS: u64 = 1000;
@@ -80,7 +82,7 @@ fn an_iteration_applies_a_bounded_part_of_the_backlog() {
     for iteration in 1..=ENTRIES / per_iteration {
         engine.start_iteration();
         if iteration == 3 {
-            // Clients have used up the iteration.
+            // Client requests have used up the iteration's time budget.
             engine
                 .metrics
                 .iteration_budget

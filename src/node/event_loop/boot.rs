@@ -9,8 +9,8 @@
 //! | `checkpoint` | writes checkpoints |
 //! | `checkpoint-export` | reads the checkpoint for another node |
 //! | `checkpoint-supply` | reads a checkpoint received from another node, for the shards |
-//! | `log-segments` | prepares files for the log |
-//! | `log-rows` | writes the log where fjall holds it |
+//! | `log-segments` | prepares segment files for the log |
+//! | `log-rows` | writes the log, with the fjall log backend |
 //! | `log-meta` | writes the vote and the node's id |
 //! | `helper` | one for each core: calls that may block, such as reads of cold files |
 //! | `file` | with epoll: the file operations of a core |
@@ -155,7 +155,7 @@ where
     })
 }
 
-/// Each core's channel of checkpoint chunks, and the channel for the result of loading.
+/// Each core's channel of checkpoint chunks, and the channel that yields the opened store or the load error.
 type LoadChannels = (
     Vec<Option<Receiver<Vec<u8>>>>,
     Receiver<Result<Store, Fatal>>,

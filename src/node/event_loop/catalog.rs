@@ -1,4 +1,5 @@
-//! Applies changes of the catalog to a core and its connections, as soon as the core's shard has them.
+//! Applies changes of the catalog (the replicated state other than keys: settings, users, scripts) to a core and its
+//! connections, as soon as the core's shard has them.
 //!
 //! - A connection is closed if its user is deleted, or loses access to one of its subscriptions or tracked prefixes.
 //! - A blocked command ends with an error if its user may no longer run it.
@@ -134,7 +135,8 @@ impl Engine {
         let newest = source.saved_users().unwrap_or(users(&self.catalog)).clone();
         let is_changed = are_known != self.are_users_known || !Arc::ptr_eq(&newest, &self.users);
         if let Some(shard) = shard.filter(|_| is_current && (is_changed || has_switched)) {
-            // A single node replays its whole log before it serves.
+            // A single node need not delay replies: it replays its whole log before it serves, so it never uses stale
+            // users.
             let holds_replies = self.startup.is_serving && self.status.has_peers();
             source.save(
                 &self.catalog,
@@ -224,7 +226,7 @@ impl Engine {
         }
     }
 
-    /// Checks a waiter on this core's shard against its changed user.
+    /// Checks whether a client that is blocked on this core's shard may still run its command as the changed `user`.
     pub(super) fn recheck_waiter(
         &mut self,
         waiter: WaiterId,

@@ -1,4 +1,5 @@
-//! A core's part in checkpoints: writing its shard slice by slice, or replacing it by the leader's snapshot.
+//! A core's part in checkpoints: incrementally writing a copy-on-write snapshot of its shard, or installing the
+//! leader's snapshot.
 
 use std::time::Duration;
 
@@ -8,11 +9,12 @@ use crate::node::core::message::Message;
 use crate::rt::{self, Parker};
 use crate::shard::{CaptureStep, ReplaceStep};
 
-/// A shard's capture throughput: 64 KiB took 130 us (small values, release profile).
-const CAPTURE_BYTES_PER_US: usize = 500;
+/// How fast a shard serializes its snapshot: 64 KiB took 130 us (small values, release profile).
+const SNAPSHOT_BYTES_PER_US: usize = 500;
 
 impl Engine {
-    /// Captures the next slice of a running checkpoint. Returns whether it did any work.
+    /// Serializes this shard's snapshot for one time slice, if a checkpoint is running. Returns whether it did any
+    /// work.
     pub fn capture_step(&mut self, clients: &mut impl Clients, parker: &Parker) -> bool {
         let Some(shard) = &mut self.shard else {
             return false;
@@ -21,7 +23,7 @@ impl Engine {
             return false;
         }
         let slice_us = self.config.checkpoint_slice().as_micros() as usize;
-        match shard.capture_step(slice_us * CAPTURE_BYTES_PER_US) {
+        match shard.capture_step(slice_us * SNAPSHOT_BYTES_PER_US) {
             CaptureStep::Idle => return false,
             CaptureStep::Slice => {}
             CaptureStep::Full(sink, bytes) => {
@@ -39,10 +41,11 @@ impl Engine {
             }
             CaptureStep::End(result) => {
                 self.outbox
-                    .send(self.layout.raft_core, Message::CaptureDone(result));
+                    .send(self.layout.raft_core, Message::ShardSnapshotDone(result));
             }
         }
-        // Deliveries may have been waiting for saved pre-images to drain.
+        // Writes pause while the snapshot holds too many copies of overwritten values. This step may have freed some,
+        // so let the shard continue.
         let mut host = self.outbox.shard_host(&mut self.metrics, clients);
         shard.run(&mut host);
         self.release_applied();
@@ -65,7 +68,7 @@ impl Engine {
         let Some(shard) = self.shard.as_mut().filter(|shard| shard.is_replacing()) else {
             return false;
         };
-        // The checkpoint contains changes that this node never saw, so the feed has a gap.
+        // The checkpoint contains changes that this node never saw, so the change feed has a gap.
         if let (Some(change_buffer), Some(index)) =
             (&mut self.outbox.change_buffer, shard.replacement_index())
         {
@@ -101,7 +104,8 @@ impl Engine {
                         .on_entries_skipped(index, &mut self.outbox.mailbox);
                 }
                 self.release_applied();
-                // The next requests are routed by the new slots.
+                // The checkpoint may have changed the group's slots. Adopt its catalog before the next request is
+                // routed.
                 self.poll_catalog();
             }
         }

@@ -129,7 +129,7 @@ fn run_until_idle(engine: &mut Engine) {
     }
 }
 
-/// Other batches stay in flight, and so do the rejected batch's reads if they still run.
+/// The bytes of other batches still count as in flight. So do the rejected batch's reads, if they will still run.
 #[test]
 fn rejected_batch_releases_only_its_own_bytes() {
     let mut engine = engine(&Doorbell::new().unwrap());
@@ -154,7 +154,8 @@ fn rejected_batch_releases_only_its_own_bytes() {
     }
 }
 
-/// Deliveries that a capture step unblocks must be released by that step, because no further message may arrive.
+/// If a snapshot step lets paused writes be applied, that step must also release their bytes in flight, because no
+/// further message may arrive.
 #[test]
 fn deliveries_unblocked_by_a_checkpoint_release_their_bytes() {
     let dir = tempfile::tempdir().unwrap();
@@ -179,7 +180,7 @@ fn deliveries_unblocked_by_a_checkpoint_release_their_bytes() {
         };
         let message = Message::Deliver(Arc::new(capture));
         engine.outbox.mailbox.to_self.push_back(message);
-        // The overwritten values exceed the budget for pre-images, so the last batch waits.
+        // The overwritten values exceed the snapshot's memory limit for copies of old values, so the last batch waits.
         deliver(&mut engine, 3, set_batch(0..8, b"new"));
         deliver(&mut engine, 4, set_batch(0..8, b"newer"));
         assert!(engine.shard.as_ref().unwrap().backlog() > 0);
@@ -231,7 +232,7 @@ fn watch_is_bounded_by_the_transaction_size_limit() {
                 Flow::Continue
             );
         }
-        // Neither version has arrived yet.
+        // The versions of the two watched keys have not arrived yet.
         dispatch(&mut engine, &mut client, &["watch", ""]);
         assert!(client.out.is_empty());
         complete_versions(&mut client, seq, 2);

@@ -1,4 +1,5 @@
-//! The event loop's steps for partitioning: commands for other groups go out, and their replies come back.
+//! The event loop's steps in a cluster of several Raft groups: forwarding commands to other groups, returning their
+//! replies, and cleaning up after a split.
 
 use std::collections::BTreeMap;
 
@@ -105,7 +106,7 @@ impl Engine {
         }
     }
 
-    /// Continues to drop the keys of other groups. Returns whether it did any work.
+    /// Continues to delete the keys that belong to another group since a split. Returns whether it did any work.
     #[inline]
     pub(super) fn drop_unowned_step(&mut self) -> bool {
         let has_run = self.shard.as_mut().is_some_and(Shard::poll_drop);

@@ -3,8 +3,8 @@
 /// The number of ticks over which activity is measured: one second.
 const WINDOW_TICKS: u32 = 10;
 
-/// The minimum units of work between two releases. A release takes up to milliseconds, so a light load must rarely
-/// cause one.
+/// The minimum units of work between two releases of memory. A release can take milliseconds, so a light load must
+/// rarely cause one.
 const WORK_MIN: u64 = 10_000;
 
 /// Units of work per second up to which a core counts as idle. This allows for monitoring traffic.

@@ -1,4 +1,6 @@
-//! Handles a core's incoming messages, from other cores and from the log.
+//! Handles a core's incoming messages: from other cores and, on the Raft core, from the *sequencer*, which puts
+//! commands into log order. The sequencer's main output is *deliveries*: committed writes and ordered reads for the
+//! shards.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -78,7 +80,8 @@ impl Engine {
         self.outbox.pubsub.clean_up() | self.outbox.tracking.clean_up()
     }
 
-    /// Raft core: handles peers' messages for pub/sub and eventual databases. Returns whether there were any.
+    /// Raft core: handles peers' messages for pub/sub and eventually consistent databases. Returns whether there were
+    /// any.
     fn receive_from_peers(&mut self) -> bool {
         let queries = self
             .outbox
@@ -102,7 +105,7 @@ impl Engine {
         has_messages || has_requests
     }
 
-    /// Runs other cores' commands on eventual databases. Returns whether there were any.
+    /// Runs other cores' commands on eventually consistent databases. Returns whether there were any.
     fn run_eventual_commands(&mut self, clients: &mut impl Clients) -> bool {
         if !self.eventual.has_commands() {
             return false;
@@ -167,7 +170,8 @@ impl Engine {
         };
         while !is_backlogged(self) {
             let Some(outgoing) = sequencer.next_outgoing() else {
-                // No read may see a shard before it has applied every acknowledged write.
+                // Announce the end of the replay only once the sequencer's output is drained: no read may see a shard
+                // before it has applied every acknowledged write.
                 if self
                     .raft
                     .as_ref()
@@ -269,9 +273,9 @@ impl Engine {
             Message::ForwardReplies(replies) => self.deliver_forwarded_replies(replies, clients),
             Message::Routes(routes) => self.outbox.routing.routes = routes,
             Message::Catalog(catalog) => self.on_catalog_change(catalog),
-            Message::CaptureDone(result) => {
+            Message::ShardSnapshotDone(result) => {
                 if let Some(raft) = &self.raft {
-                    raft.state_machine.on_shard_captured(result);
+                    raft.state_machine.on_shard_snapshot_done(result);
                 }
             }
             Message::ShardDigest(part, elapsed_us) => {
@@ -351,7 +355,7 @@ impl Engine {
         self.outbox.pubsub.set_has_peers(self.has_other_nodes());
     }
 
-    /// Whether `request` needs this core's keyspace while another shard has borrowed it.
+    /// Whether `request` needs this core's keyspace while it is lent to another shard for a multi-shard command.
     fn must_postpone(&self, request: &CoreRequest) -> bool {
         self.shard.as_ref().is_some_and(Shard::is_lent)
             && matches!(
@@ -485,7 +489,7 @@ impl Engine {
         }
     }
 
-    /// Delivers the leader's replies to the clients of a proxied batch.
+    /// Sends clients the replies to a batch that the leader has executed on this node's behalf.
     fn on_leader_replies(
         &mut self,
         batch: &BatchOrigin,
@@ -534,7 +538,8 @@ impl Engine {
         };
         let was_lent = shard.is_lent();
         shard.receive(message);
-        // Do this before the shard resumes, because it may lend its keyspace again at once.
+        // Run the postponed work before the shard resumes, because the next multi-shard command may borrow its keyspace
+        // again at once.
         if !shard.is_lent() {
             if was_lent {
                 self.catch_up_maintenance();

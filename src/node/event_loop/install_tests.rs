@@ -124,7 +124,7 @@ impl TestNode {
         let port = free_port().to_string();
         let args = ["--dir", dir.to_str().unwrap(), "--port", &port].map(String::from);
         let Startup::Run(config) = Config::from_args(&args).unwrap() else {
-            panic!("nothing to print");
+            panic!("expected a configuration to run");
         };
         let (sender, jobs) = unbounded();
         let jobs = Arc::new(Mutex::new(jobs));
@@ -267,17 +267,17 @@ fn build_remote_checkpoint(position: Position, membership: &Bytes) -> (Vec<Bytes
     }
     block_on(writer.finish()).unwrap();
     let (_, export) = store.export().unwrap();
-    let pieces = export.map(|piece| piece.unwrap()).collect::<Vec<Bytes>>();
-    (block_on(pieces), keyspace.digest())
+    let chunks = export.map(|chunk| chunk.unwrap()).collect::<Vec<Bytes>>();
+    (block_on(chunks), keyspace.digest())
 }
 
-fn chunk_stream(pieces: &[Bytes]) -> Chunks {
-    let pieces = pieces.to_vec();
-    stream::iter(pieces.into_iter().map(Ok)).boxed_local()
+fn chunk_stream(chunks: &[Bytes]) -> Chunks {
+    let chunks = chunks.to_vec();
+    stream::iter(chunks.into_iter().map(Ok)).boxed_local()
 }
 
 /// Copies the node's directory as a crash would leave it.
-fn copy_now(dir: &Path, to: PathBuf) -> PathBuf {
+fn crash_copy_with_retry(dir: &Path, to: PathBuf) -> PathBuf {
     loop {
         if let Some(copy) = crash_copy(dir, &to) {
             return copy;
@@ -295,7 +295,7 @@ fn ahead_of(position: Position) -> Position {
 
 fn run_install(shards: usize) {
     let (dir, copies) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let crash = |name: &str| copy_now(dir.path(), copies.path().join(name));
+    let crash = |name: &str| crash_copy_with_retry(dir.path(), copies.path().join(name));
     let running = TestNode::start(dir.path(), shards).unwrap();
     let position = ahead_of(running.write(0..3000, "old"));
     let old = running.digest();
@@ -303,7 +303,7 @@ fn run_install(shards: usize) {
         let membership = raft.state_machine.membership.borrow().clone();
         Box::pin(async move { membership })
     });
-    let (pieces, new) = build_remote_checkpoint(position, &membership);
+    let (chunks, new) = build_remote_checkpoint(position, &membership);
     let meta = CheckpointMeta {
         position,
         membership,
@@ -311,14 +311,14 @@ fn run_install(shards: usize) {
 
     let mut crashes = vec![(crash("before"), old)];
     // An incomplete transfer changes nothing.
-    let half = (meta.clone(), pieces[..pieces.len() / 2].to_vec());
+    let half = (meta.clone(), chunks[..chunks.len() / 2].to_vec());
     running.on_raft(move |raft| {
         let state_machine = raft.state_machine.clone();
         Box::pin(async move {
-            let (meta, pieces) = half;
+            let (meta, chunks) = half;
             assert!(
                 state_machine
-                    .receive(meta, chunk_stream(&pieces))
+                    .receive(meta, chunk_stream(&chunks))
                     .await
                     .is_err()
             );
@@ -327,7 +327,7 @@ fn run_install(shards: usize) {
     crashes.push((crash("half"), old));
     assert_eq!(running.digest(), old);
 
-    let complete = (meta.clone(), pieces.clone());
+    let complete = (meta.clone(), chunks.clone());
     let (proceed, may_proceed) = unbounded::<()>();
     let (received, is_received) = unbounded::<()>();
     let job = move |raft: &RaftCore| -> LocalBoxFuture<'static, ()> {
@@ -387,7 +387,7 @@ fn install_on_four_shards_survives_a_crash_at_each_stage() {
     run_install(4);
 }
 
-/// After the install, the next local checkpoint captures the installed state.
+/// After the install, the next local checkpoint contains the installed state.
 #[test]
 fn incoming_checkpoint_aborts_a_local_one() {
     let dir = tempfile::tempdir().unwrap();
@@ -397,7 +397,7 @@ fn incoming_checkpoint_aborts_a_local_one() {
         let membership = raft.state_machine.membership.borrow().clone();
         Box::pin(async move { membership })
     });
-    let (pieces, digest) = build_remote_checkpoint(position, &membership);
+    let (chunks, digest) = build_remote_checkpoint(position, &membership);
     let meta = CheckpointMeta {
         position,
         membership,
@@ -406,7 +406,7 @@ fn incoming_checkpoint_aborts_a_local_one() {
         let (state_machine, group) = (raft.state_machine.clone(), raft.group.clone());
         let log = raft.log.clone();
         Box::pin(async move {
-            let receive = state_machine.receive(meta.clone(), chunk_stream(&pieces));
+            let receive = state_machine.receive(meta.clone(), chunk_stream(&chunks));
             let (local, token) = futures::join!(group.checkpoint(), receive);
             let token = token.unwrap();
             // No local checkpoint starts until the received one is installed.
@@ -414,7 +414,7 @@ fn incoming_checkpoint_aborts_a_local_one() {
             assert_eq!(early.unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
             assert!(
                 state_machine
-                    .receive(meta.clone(), chunk_stream(&pieces))
+                    .receive(meta.clone(), chunk_stream(&chunks))
                     .await
                     .is_err()
             );
@@ -427,7 +427,7 @@ fn incoming_checkpoint_aborts_a_local_one() {
             // Dropping a received checkpoint without installing it allows local ones again.
             drop(
                 state_machine
-                    .receive(meta.clone(), chunk_stream(&pieces))
+                    .receive(meta.clone(), chunk_stream(&chunks))
                     .await
                     .unwrap(),
             );
@@ -435,7 +435,7 @@ fn incoming_checkpoint_aborts_a_local_one() {
             // An incomplete transfer also allows local checkpoints again.
             assert!(
                 state_machine
-                    .receive(meta, chunk_stream(&pieces[..3]))
+                    .receive(meta, chunk_stream(&chunks[..3]))
                     .await
                     .is_err()
             );

@@ -48,13 +48,13 @@ pub(super) trait CoreIo {
     /// Enforces the clients' idle timeouts and limits. Called once per tick.
     fn tick_clients(&mut self);
 
-    /// Releases buffers if the core has become idle. Called once per tick.
+    /// Frees buffers if the core has become idle. Called once per tick.
     fn release_idle_memory(&mut self);
 
     /// Whether a file operation has completed since the last call.
     fn take_file_completed(&mut self) -> bool;
 
-    /// Whether a file or peer socket operation waits for the end of this iteration.
+    /// Whether a file or peer socket operation is queued, and will be submitted only at the end of this iteration.
     fn has_unsubmitted_io(&self) -> bool;
 
     /// Runs the log writes that block the core. Returns whether there were any.

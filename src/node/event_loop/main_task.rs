@@ -21,7 +21,7 @@ use super::iteration::{CoreIo, EventLoop, RAFT_YIELDS_MAX};
 /// How long a stopping core waits for replies to be read, in ms.
 const DRAIN_MS: u64 = 2000;
 
-/// Requests that were already received still run for this long at the start of `DRAIN_MS`.
+/// During this first part of `DRAIN_MS`, requests that were already received are still executed.
 const GRACEFUL_MS: u64 = 1000;
 
 const _: () = assert!(GRACEFUL_MS < DRAIN_MS && SHUTDOWN_TRANSFER_TIMEOUT_MS < DRAIN_MS);
@@ -52,7 +52,8 @@ impl<F: Frontend> Core<F> {
             return self.run_loop(&deferred).await;
         }
         let (ring, parker) = (self.ring.clone(), self.parker.clone());
-        // While a long script is preempted, Raft runs. Clients' completions wait for the next iteration.
+        // A long script is preempted periodically so that the Raft tasks can run. Clients' completions wait for the
+        // next iteration.
         let serve_raft = async || {
             let mut completions = deferred.take();
             blocking::allow(false);

@@ -1,7 +1,7 @@
 //! Reclaims memory: expiry, eviction and defragmentation.
 //!
-//! The leader's shards choose the keys, and the log removes them. Followers report their clients' reads to the leader,
-//! for the LRU and LFU policies.
+//! The leader's shards choose the keys, which are then removed through the Raft log. Followers report their clients'
+//! reads to the leader, for the LRU and LFU policies.
 
 use crate::base::limits::{DATABASES, DEFRAG_BYTES_MIN};
 use crate::base::slot::{SLOTS, shard_of, slot_of};
@@ -47,8 +47,8 @@ impl Engine {
         }
     }
 
-    /// Runs the maintenance that was postponed while another shard had borrowed the keyspace. The next command may
-    /// borrow it again at once.
+    /// Runs the maintenance that was postponed while the keyspace was lent to another shard for a multi-shard command.
+    /// It must run now, because the next command may borrow the keyspace again at once.
     pub(super) fn catch_up_maintenance(&mut self) {
         self.publish_memory();
         if let Some(bytes) = self.deferred.eviction_bytes.take() {
@@ -66,7 +66,8 @@ impl Engine {
             *self.deferred.eviction_bytes.get_or_insert(0) += bytes;
             return;
         }
-        // The Raft core must see the earlier evictions before it gets more candidates.
+        // Publish the memory usage first: the Raft core must see the effect of earlier evictions before it gets more
+        // candidates.
         self.publish_memory();
         let found = self
             .shard
@@ -149,7 +150,8 @@ impl Engine {
     }
 
     fn expire_replicated_keys(&mut self) -> bool {
-        // Only the leader expires keys, by its own clock. While the cluster replicates from a source, the source does.
+        // Only the leader expires keys, by its own clock. While the cluster replicates from an external server
+        // (`REPLICAOF`), that server does.
         let is_allowed = self.deferred.expiry.is_due()
             && self.startup.is_serving
             && !self.catalog.has_active_source();

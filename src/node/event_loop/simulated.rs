@@ -65,7 +65,7 @@ struct SimulatedCore<W> {
     front: Rc<RefCell<W>>,
     /// Requests have arrived since the iteration started. This stands in for a socket's completion.
     has_input: Rc<Cell<bool>>,
-    /// The clients may have requests that no wakeup will signal.
+    /// The clients may have pending requests for which nothing will wake the core.
     must_resume: bool,
     parker: Parker,
     log_write_done: Rc<Cell<bool>>,

@@ -12,7 +12,7 @@ use crate::node::raft_status::RaftRole;
 use crate::rt::Parker;
 use crate::shard::Shard;
 
-/// Parts of the keyspace that each tick defragments, even on an idle core: about 1 ms of work.
+/// The number of keyspace sections that each tick defragments, even on an idle core: about 1 ms of work.
 const DEFRAG_PARTS_PER_TICK: usize = 8;
 
 impl Engine {
@@ -25,7 +25,7 @@ impl Engine {
 
     /// Whether the node started serving since the last call.
     pub fn take_started_serving(&mut self) -> bool {
-        std::mem::take(&mut self.startup.needs_notify)
+        std::mem::take(&mut self.startup.must_notify_frontend)
     }
 
     /// Whether a `CLIENT PAUSE` is in effect.
@@ -97,7 +97,7 @@ impl Engine {
             .scan_slot(self.shard.as_ref(), now_ms, &mut self.outbox)
     }
 
-    /// Whether this iteration's replies have to wait, because they may reveal a change of users that is not on disk
+    /// Whether this iteration's replies have to wait, because they may reveal a change of ACL users that is not on disk
     /// yet.
     #[inline]
     pub fn holds_replies(&mut self) -> bool {

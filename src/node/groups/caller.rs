@@ -1,10 +1,12 @@
-//! The sender's identity in a request for group reports. Releases before cluster version 3 neither send nor read it.
+//! The sender's identity in a gossip request (`PeerCall::GroupReports`). Releases before cluster version 3 neither send
+//! nor read it.
 //!
-//! | bytes | meaning |
+//! | type | field |
 //! |---|---|
-//! | 2, 4 | the sender's group, and that group's epoch |
-//! | 2 | the unresponsive group in which the sender's map lists the receiver, or 2^16-1 |
-//! | .. | the sender's address |
+//! | u16 | the sender's group |
+//! | u32 | that group's epoch |
+//! | u16 | the receiver's group according to the sender's map, if that group is unresponsive; otherwise 2^16-1 |
+//! | remaining bytes | the sender's address |
 
 use bytes::{Buf, BufMut, BytesMut};
 
@@ -27,7 +29,7 @@ impl GossipCaller {
         out.put_slice(self.address.to_string().as_bytes());
     }
 
-    /// Decodes the caller from a complete request for reports.
+    /// Decodes the caller from a gossip request, including its header.
     pub fn from_request(request: &[u8]) -> Option<GossipCaller> {
         let mut rest = request
             .strip_prefix(&[PeerCall::GroupReports as u8])?

@@ -10,7 +10,7 @@ use crate::base::clock;
 use crate::base::limits::{GOSSIP_TIMEOUT_MS, SHARED_CATALOG_WAIT_MS};
 use crate::node::cluster::acks::ReplicaWait;
 use crate::node::cluster::rpc;
-use crate::node::order::remote::{Executed, Outcome};
+use crate::node::order::remote::{RemoteReplies, Outcome};
 use crate::raft::{CallError, PeerCall};
 use crate::rt::{self, net};
 use crate::shard::ForwardedCommand;
@@ -100,7 +100,7 @@ impl Groups {
                 Ok(response) => {
                     decode_response(response).unwrap_or((Outcome::Unknown, Bytes::new(), 0))
                 }
-                // A node that does not serve calls yet has run nothing.
+                // The node does not accept RPCs yet, so none of the commands has run.
                 Err(CallError::Refused(_)) => (Outcome::Refused, Bytes::new(), 0),
                 Err(error) => (Outcome::from_error(&error), Bytes::new(), 0),
             };
@@ -129,8 +129,8 @@ impl Groups {
         });
     }
 
-    /// `WAIT` and `WAITAOF` for writes in other groups, each given by its group and index. Returns the smallest number
-    /// of replicas, once every group has enough or after about `timeout`.
+    /// `WAIT` and `WAITAOF` for writes in other groups, each given by its group and index. Returns the lowest count of
+    /// acknowledging replicas in any of those groups, once every group has enough or after about `timeout`.
     pub async fn wait_for_acks(
         self: &Rc<Self>,
         wait: ReplicaWait,
@@ -164,7 +164,7 @@ impl Groups {
 }
 
 /// Decodes a response into its outcome, the attached group reports, and the shared catalog's revision.
-fn decode_response(mut response: Bytes) -> Option<(Outcome<Executed>, Bytes, u64)> {
+fn decode_response(mut response: Bytes) -> Option<(Outcome<RemoteReplies>, Bytes, u64)> {
     if rpc::parse_error(&response).is_some() {
         return Some((Outcome::Refused, Bytes::new(), 0));
     }

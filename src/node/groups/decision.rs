@@ -1,5 +1,5 @@
-//! Decides a split: the new group requests its slots, and the old group hands them over or aborts
-//! (`catalog/handover.rs`).
+//! Commits or aborts the split of a Raft group: the new group requests its slots, and the old group hands them over or
+//! aborts (`catalog/handover.rs`).
 //!
 //! The new group sends its request once it has committed its first own entry, the *fork entry*. The old group's leader
 //! aborts if that takes too long, or on `RAFT SPLIT ABORT`. The handover or the abort wins, whichever is first in the
@@ -27,8 +27,9 @@ use super::{Groups, ok_response};
 
 const SLOTS_GRANTED: u8 = 1;
 const ABORTED: u8 = 2;
-/// The old group's log has no handover, but it has been recovered or restored since and may have lost the decision.
-const MAYBE_LOST: u8 = 3;
+/// Reply to the new group: the old group's log does not show that the slots were handed over. But the old group has
+/// been through a forced recovery or a restore since the split, and may have lost that entry.
+const DECISION_MAYBE_LOST: u8 = 3;
 
 impl Groups {
     /// Runs the internal split command `id` through this group's log. Returns whether the slots are handed over.
@@ -56,11 +57,12 @@ impl Groups {
     /// The split that this node's new group waits for, and the group that decides it.
     pub(super) fn awaited_split(&self) -> Option<(SplitAttempt, u16)> {
         let catalog = self.catalog.borrow();
-        // Without a quorum the fork entry is not applied.
+        // If the new group has no quorum, its fork entry is not applied, and the catalog still shows the split as the
+        // old group sees it.
         let forked = catalog
             .undecided_split()
             .map(|handover| (handover, catalog.slots().start));
-        // A node that replays its log passes through the splits that made its group's ancestors.
+        // During log replay, the catalog also shows earlier splits, which created this group's ancestors. Ignore those.
         let awaited = catalog.awaited_split().or(forked);
         awaited.filter(|(handover, _)| handover.group == self.group().id())
     }
@@ -127,13 +129,13 @@ impl Groups {
         match rpc::parse_ok(&response)? {
             [SLOTS_GRANTED] => Some(SplitDecision::Committed),
             [ABORTED] => Some(SplitDecision::Aborted),
-            [MAYBE_LOST] if self.has_never_owned_slots().await => Some(SplitDecision::Aborted),
+            [DECISION_MAYBE_LOST] if self.has_never_owned_slots().await => Some(SplitDecision::Aborted),
             _ => None,
         }
     }
 
-    /// Whether this node leads a group that has never taken its slots. During log replay, even a long-established group
-    /// appears to be waiting for them.
+    /// Whether this node leads a group that has never taken ownership of its slots. During log replay, even a
+    /// long-established group appears to be waiting for them.
     async fn has_never_owned_slots(&self) -> bool {
         // The shards have applied the fork entry, and the entry that takes the slots would follow soon after it.
         let owns = || self.awaited_split().is_none();
@@ -166,7 +168,7 @@ impl Groups {
         // A split's epoch is higher than the old group's, unless a forced recovery has raised the old group's since.
         let refusal = match handover.epoch > self.group().epoch() {
             true => ABORTED,
-            false => MAYBE_LOST,
+            false => DECISION_MAYBE_LOST,
         };
         if !is_ready {
             let is_aborted =

@@ -32,7 +32,7 @@ pub fn ensure_not_fenced(meta: &Meta) -> Result<(), Fatal> {
     }
 }
 
-/// Lets the node start again, after a forced recovery from it.
+/// Lets the node start again, after a forced recovery that uses this node's data.
 ///
 /// # Errors
 /// If the meta store cannot be written.
@@ -69,8 +69,8 @@ impl Groups {
         });
     }
 
-    /// Fences this node if the map has its group in a later epoch. The local epoch comes from the term, because the log
-    /// of a node that is catching up may still end in an earlier one.
+    /// Fences this node if the group map shows that its group has continued in a later epoch. The local epoch comes
+    /// from the term, because the log of a node that is catching up may still end in an earlier one.
     pub(super) fn fence_if_superseded(self: &Rc<Self>) {
         let (term, map) = (self.group().status().term, self.cluster.group_map.borrow());
         let (id, local_epoch) = (group_of(term), epoch_of(term));
@@ -80,7 +80,8 @@ impl Groups {
         else {
             return;
         };
-        // A learner that has not yet received the split that names it belongs to another group.
+        // The map lists this node, so it is not superseded. It may be a learner that a split has moved to another
+        // group, and that has not received the split entry yet.
         if map
             .members()
             .any(|(_, member)| member.id == self.cluster.local.id)

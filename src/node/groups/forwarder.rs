@@ -17,7 +17,7 @@ use crate::base::limits::{
 };
 use crate::base::slot::{Placement, SlotRange};
 use crate::node::cluster::group_map::GroupMap;
-use crate::node::order::remote::{DeposedTimer, Executed, Outcome, Request};
+use crate::node::order::remote::{DeposedTimer, RemoteReplies, Outcome, Request};
 use crate::shard::{Caller, ForwardedCommand};
 
 const SPLIT_ABORTED_ERROR: &str =
@@ -28,7 +28,7 @@ const SPLIT_ABORTED_ERROR: &str =
 pub struct ForwardReply {
     pub caller: Caller,
     pub reply: Bytes,
-    /// For a write: its group, and an index of that group's log at or after it.
+    /// For a write: the group that ran it, and an index in that group's log at or after the write's entry.
     pub write_position: Option<(u16, u64)>,
 }
 
@@ -55,11 +55,11 @@ pub struct Forwarder {
 #[derive(Default)]
 struct Queue {
     items: VecDeque<QueuedCommand>,
-    /// The pause before the next attempt; 0 while the group answers.
+    /// The delay before the next attempt; 0 while the group responds.
     backoff_ms: u64,
     /// A task is looking up the group's leader; nothing is sent meanwhile.
     is_finding_leader: bool,
-    /// The last call has failed.
+    /// The last call has failed, so the leader must be looked up before the next one.
     must_find_leader: bool,
 }
 
@@ -79,7 +79,7 @@ struct InFlightCall {
     deposed: DeposedTimer,
 }
 
-/// A client: its core, and its id there.
+/// Identifies a client connection by its core and its id on that core.
 type Connection = (usize, u64);
 
 impl QueuedCommand {
@@ -108,7 +108,7 @@ impl QueuedCommand {
 }
 
 impl Queue {
-    /// Refuses the commands that have timed out, if the group of `slots` is down.
+    /// Fails the commands that have timed out, if the group that serves `slots` is unreachable.
     fn expire(&mut self, slots: SlotRange, now_ms: u64, replies: &mut Vec<ForwardReply>) {
         let is_down = self.backoff_ms > 0 && (self.is_finding_leader || self.must_find_leader);
         let is_due = |item: &QueuedCommand| is_down && now_ms > item.queued_ms + BATCH_TIMEOUT_MS;
@@ -284,14 +284,14 @@ impl Forwarder {
     }
 
     /// Handles the outcome of a call, unless the call has already timed out.
-    pub fn on_call_done(&mut self, id: u64, outcome: Outcome<Executed>, map: &GroupMap) {
+    pub fn on_call_done(&mut self, id: u64, outcome: Outcome<RemoteReplies>, map: &GroupMap) {
         let Some(position) = self.in_flight.iter().position(|call| call.id == id) else {
             return;
         };
         let InFlightCall { slots, items, .. } = self.in_flight.swap_remove(position);
         let mut retries = Vec::new();
         let has_failed = match outcome {
-            Outcome::Done(Executed { index, replies }) if replies.len() == items.len() => {
+            Outcome::Done(RemoteReplies { index, replies }) if replies.len() == items.len() => {
                 for (item, reply) in items.into_iter().zip(replies) {
                     let caller = item.forward.caller;
                     let write_position = (!caller.is_read).then_some((slots.start, index));

@@ -1,4 +1,4 @@
-//! The forwarder's order and retries, without a network.
+//! Tests the forwarder's ordering and retries, without a network.
 
 use bytes::Bytes;
 
@@ -8,7 +8,7 @@ use crate::base::slot::Placement;
 use crate::net::resp::Protocol;
 use crate::node::cluster::group_map::GroupMap;
 use crate::node::cluster::group_map::tests::group_led_by;
-use crate::node::order::remote::{Executed, Outcome};
+use crate::node::order::remote::{RemoteReplies, Outcome};
 use crate::shard::{Caller, ForwardedCommand};
 
 use super::forwarder::Forwarder;
@@ -33,7 +33,8 @@ impl Harness {
         }
     }
 
-    /// Lower-case commands are reads; an empty one asks for a redirect.
+    /// Queues a fake command. Lower-case text is a read, upper-case text a write. An empty command requests a `MOVED`
+    /// reply.
     fn push(&mut self, client: u64, slot: u16, command: &str) {
         let forward = ForwardedCommand {
             caller: Caller {
@@ -87,7 +88,7 @@ impl Harness {
     fn complete_call(&mut self, id: u64, replies: &[&'static str]) {
         let replies = replies.iter().map(|reply| Bytes::from(*reply)).collect();
         self.forwarder
-            .on_call_done(id, Outcome::Done(Executed { index: 7, replies }), &self.map);
+            .on_call_done(id, Outcome::Done(RemoteReplies { index: 7, replies }), &self.map);
     }
 
     fn expire(&mut self, after_ms: u64) {
@@ -155,7 +156,7 @@ fn only_reads_are_retried_when_the_leader_changes() {
 }
 
 #[test]
-fn a_group_without_a_leader_refuses_after_the_timeout_and_redirects_once_it_has_one() {
+fn commands_for_a_leaderless_group_time_out_or_are_redirected_to_its_next_leader() {
     let mut harness = Harness::new();
     harness.map.invalidate_leader(100, 2);
     harness.push(1, 200, "A");

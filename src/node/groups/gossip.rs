@@ -1,12 +1,13 @@
-//! Keeps the map of the groups current.
+//! Gossip between Raft groups, which keeps each node's group map current. A *report* holds one group's slots, leader
+//! and members.
 //!
 //! Once a second a leader asks one member of every other group for that group's report, and a follower asks its leader
 //! for the whole map. A node without a leader asks the other groups itself. The members are kept on disk, so that the
 //! groups find each other after a restart.
 //!
-//! All members of a group without a leader are probed on every tick. The probe also informs a node at one of their
-//! addresses that has lost its state (`cluster/bootstrap_guard.rs`, `survey.rs`). A node that is queried by an unknown
-//! group, or by one in a new epoch, queries the caller in return.
+//! All members of a group without a leader are probed on every tick. If a node at one of those addresses has lost its
+//! state, the probe also tells it that the address belongs to this cluster (`cluster/bootstrap_guard.rs`, `survey.rs`).
+//! A node that is queried by an unknown group, or by one in a new epoch, queries the caller in return.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,7 +47,8 @@ pub(super) struct Gossip {
     probe_lock: TaskLock,
     /// Each group's round-robin position among its members.
     cursors: RefCell<BTreeMap<u16, usize>>,
-    /// A witness cannot read the catalog, and has yet to hear from a leader whether there are other groups.
+    /// Set on a witness until a leader has told it whether there are other groups. A witness cannot learn that from the
+    /// log, because it stores no payloads.
     awaits_first_report: Cell<bool>,
     /// The encoded map as it is on disk. `relayed_version` is the map's version when pub/sub was last updated.
     stored_map: RefCell<Vec<u8>>,
@@ -55,7 +57,7 @@ pub(super) struct Gossip {
     routes: RefCell<Routes>,
 }
 
-/// Where clients reach each group's leader, by the groups' ids. Every core has a copy, for `MOVED`.
+/// The client address of each group's leader, sorted by group id. Every core has a copy, for `MOVED`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Routes(Arc<[(u16, Option<String>)]>);
 
@@ -73,7 +75,7 @@ pub fn load_stored_map(meta: &Meta) -> GroupMap {
     let mut map = GroupMap::default();
     if meta
         .get(GROUP_MAP_KEY)
-        .is_some_and(|seeds| !map.merge_encoded(&seeds))
+        .is_some_and(|encoded_map| !map.merge_encoded(&encoded_map))
     {
         tracing::warn!("cannot read the stored map of the groups; asking the leader for it");
     }
@@ -232,7 +234,8 @@ impl Groups {
         (1..crate::base::slot::SLOTS).contains(&slots.count()) && slots.start == self.group().id()
     }
 
-    /// Serves a request for reports. A caller that may be superseded, or may have missed a split, gets the whole map.
+    /// Serves a request for reports. A caller whose group may have continued in a later epoch, or that may have missed
+    /// a split, gets the whole map.
     pub(super) fn serve_reports(
         self: Rc<Self>,
         full_map: bool,
@@ -247,7 +250,8 @@ impl Groups {
         let response = ok_response(&self.encode_reports(full_map || may_be_outdated));
         if known < Some(caller.epoch) {
             rt::spawn(async move {
-                // Omit the caller, or two nodes that do not know each other would query each other endlessly.
+                // Query the caller in return. Omit this node's identity, or two nodes that do not know each other would
+                // query each other endlessly.
                 let mut request = self.request(PeerCall::GroupReports);
                 request.put_u8(true.into());
                 self.receive_reports(self.rpc().transport.call(&caller.address, request.freeze()))
@@ -280,7 +284,7 @@ impl Groups {
         self.rpc().sequencer.parker().notify();
     }
 
-    /// Extends pub/sub to a new group at once. Cheap unless there is one.
+    /// Makes the pub/sub relay include a new group at once. Cheap if the set of groups is unchanged.
     pub(super) fn relay_to_new_groups(&self) {
         if self.gossip.relayed_version.get() != self.cluster.group_map.borrow().version() {
             self.update_relay();
@@ -350,7 +354,8 @@ impl Groups {
             && id != self.cluster.local.id
         {
             self.gossip.leaderless.take();
-            // Avoid the connection for forwarded batches, where a call makes the leader announce every commit.
+            // Use the connection class of the eventually consistent databases. A call on the connection for forwarded
+            // writes would make the leader notify this node of every commit.
             let call = self
                 .rpc()
                 .transport
@@ -380,7 +385,7 @@ impl Groups {
             .replace(leaderless.map(|(id, _)| id).collect());
     }
 
-    /// Probes all members of the leaderless groups, and claims their addresses.
+    /// Probes all members of the leaderless groups, and tells each that its address belongs to this cluster.
     async fn probe_leaderless(self: &Rc<Self>) {
         let probe = async |(id, to): (u16, NodeAddress)| {
             let call = self
@@ -426,7 +431,8 @@ impl Groups {
         self.receive_reports(call).await && self.leader_of(id).is_some()
     }
 
-    /// Picks a group's members round-robin. A group without a leader may have moved, so discovered nodes are tried too.
+    /// Picks a group's members round-robin. The members of a group without a leader may have new addresses, so
+    /// discovered nodes are tried too.
     pub(super) fn next_member(&self, id: u16) -> Option<NodeAddress> {
         let map = self.cluster.group_map.borrow();
         let leader = map.leader(id).map(|leader| leader.id);
@@ -451,7 +457,8 @@ impl Groups {
 
     fn reports_request(&self, full_map: bool, claimed_group: Option<u16>) -> Bytes {
         let mut request = self.request(PeerCall::GroupReports);
-        // A node that has not replayed its log sends no epoch, but must still learn of a later one.
+        // A node that has not replayed its log cannot send its epoch. It requests the whole map, to learn whether its
+        // group has continued in a later epoch.
         let has_identity = self.has_local_report();
         request.put_u8((full_map || !has_identity || self.gossip.is_first_round_due()).into());
         if has_identity {
@@ -485,8 +492,9 @@ impl Groups {
         *self.gossip.stored_map.borrow() == self.cluster.group_map.borrow().encode_for_storage()
     }
 
-    /// Passes changed memberships on to pub/sub and to the disk. A node that restarts without a quorum applies no split
-    /// from its log, so only the stored map tells it whom to ask whether its group was replaced.
+    /// If a group's members have changed, updates the pub/sub relay and persists the map. A node that restarts without
+    /// a quorum applies no split from its log, so only the stored map tells it whom to ask whether its group was
+    /// replaced.
     pub(super) fn store_map_if_changed(self: &Rc<Self>) {
         if self.is_map_stored() || self.has_stopped() {
             return;
@@ -495,14 +503,14 @@ impl Groups {
             return;
         };
         self.update_relay();
-        let (groups, seeds) = (
+        let (groups, encoded_map) = (
             self.clone(),
             self.cluster.group_map.borrow().encode_for_storage(),
         );
         rt::spawn(async move {
-            let put = groups.cluster.meta.put(GROUP_MAP_KEY, seeds.clone());
+            let put = groups.cluster.meta.put(GROUP_MAP_KEY, encoded_map.clone());
             match groups.unless_stopped(put).await {
-                Some(Ok(())) => drop(groups.gossip.stored_map.replace(seeds)),
+                Some(Ok(())) => drop(groups.gossip.stored_map.replace(encoded_map)),
                 Some(Err(error)) => {
                     tracing::warn!("cannot persist the map of the groups: {error}");
                     let backoff = rt::sleep(Duration::from_millis(GOSSIP_MS));

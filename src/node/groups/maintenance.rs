@@ -1,11 +1,13 @@
-//! What a leader does after a split. Each step follows from the log and the membership, so the next leader continues.
+//! The steps that a leader takes after a Raft group is split. The next step is derived from the log and the membership,
+//! so a new leader can continue where the last one stopped.
 //!
 //! 1. The split is decided (`decision.rs`).
 //! 2. The old group removes the nodes that the split has moved. Until then it retains the log for them.
-//! 3. Once the new group serves, each side drops the other's keys.
-//! 4. A bootstrap with several groups splits off the next one.
+//! 3. Once the new group serves, each of the two groups deletes the keys that belong to the other.
+//! 4. If the cluster is being bootstrapped with several groups, the leader splits off the next group.
 //!
-//! After a forced recovery, a leader also cedes slots to any group that it has not heard of before.
+//! After a forced recovery, the log may lack a split. A leader then also gives up the slots of any such group that it
+//! discovers.
 
 use std::cmp::Reverse;
 use std::rc::Rc;
@@ -24,7 +26,7 @@ enum MaintenanceStep {
     RequestSlots(SplitAttempt, u16),
     Abort(SplitAttempt),
     Remove(SplitTarget),
-    /// Drop unowned keys. Holds the end of this group's slots.
+    /// Delete the keys outside this group's slots. Holds the exclusive end of this group's slot range.
     DropUnowned(u16),
     FormNextGroup,
     Cede(SplitAttempt),
@@ -60,7 +62,7 @@ impl Groups {
     fn other_owner(&self, catalog: &Catalog) -> Option<SplitAttempt> {
         let (map, slots) = (self.cluster.group_map.borrow(), catalog.slots());
         let next = map.decided_groups().find(|peer| peer.group > slots.start)?;
-        // A log of epoch 0 has not been recovered, so it lacks no split.
+        // A log of epoch 0 has never been through a forced recovery, so it cannot have lost a split.
         let may_lack = catalog.version() >= version::THIRD && self.group().epoch() > 0;
         (may_lack && next.group < slots.end).then_some(next)
     }

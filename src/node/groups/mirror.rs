@@ -1,4 +1,5 @@
-//! Keeps the shared catalog of every group equal to the first group's (`catalog/shared.rs`).
+//! Keeps every group's copy of the *shared catalog* (settings, users, libraries and loaded scripts) equal to that of
+//! the first group, which owns slot 0 (`catalog/shared.rs`).
 //!
 //! After a change, the first group's leader asks the other leaders to fetch it, and only then replies. A group that
 //! misses this sees the higher revision in the first group's next report.
@@ -21,7 +22,8 @@ use crate::rt::{self, net};
 use super::{CONDITION_POLL_INTERVAL, Groups, ok_response};
 
 impl Groups {
-    /// First group: waits until the other groups have its changes so far, or for the timeout. Returns the revision.
+    /// On the first group's leader: waits until the other groups have fetched its catalog changes so far, or until a
+    /// timeout. Returns the revision.
     pub(super) async fn propagate_catalog(self: &Rc<Self>) -> u64 {
         let Ok(Reply::Int(revision)) = self
             .run_internal(group_split::CATALOG_REVISION_ID, &[])
@@ -55,7 +57,7 @@ impl Groups {
         revision
     }
 
-    pub fn serve_difference(&self, inventory: &[u8]) -> Bytes {
+    pub fn serve_catalog_difference(&self, inventory: &[u8]) -> Bytes {
         let catalog = self.catalog();
         if self.group().id() != 0 || catalog.slots().start != 0 || self.cluster.local.is_witness {
             return rpc::error("this node does not have the shared catalog");
@@ -66,7 +68,7 @@ impl Groups {
         }
     }
 
-    pub async fn serve_mirror(self: Rc<Self>, mut body: Bytes) -> Bytes {
+    pub async fn serve_mirror_catalog(self: Rc<Self>, mut body: Bytes) -> Bytes {
         let Ok(revision) = body.try_get_u64_le() else {
             return rpc::error("truncated request");
         };
@@ -109,7 +111,7 @@ impl Groups {
         });
     }
 
-    /// On a leader: fetches the changes that the first group reports.
+    /// On a leader: fetches the shared catalog if the first group reports a higher revision.
     pub(super) fn mirror_if_stale(self: &Rc<Self>) {
         if self.group().id() == 0 {
             return self.raise_revision();

@@ -1,37 +1,51 @@
 //! Partitioning: coordinates this node's Raft group with the other groups. Runs on the Raft core.
 //!
+//! Each group serves one range of slots. A *split* turns some of a group's learners into a new group, which takes over
+//! the upper part of the range. The *shared catalog* holds the settings, users and scripts that all groups have in
+//! common.
+//!
 //! | file | what it does |
 //! |---|---|
 //! | `split` | `RAFT SPLIT`: checks the conditions, and proposes the split entry |
 //! | `objections` | the preconditions of a split, and which of them `FORCE` overrides |
 //! | `decision` | ends the split: the old group hands over the slots, or aborts |
-//! | `maintenance` | what a leader does afterwards: releases the learners, drops their keys, continues a bootstrap |
+//! | `maintenance` | after a split, the leader removes the moved learners and keys, and continues a bootstrap |
 //! | `unowned` | makes the replicas drop the keys of other groups |
 //! | `gossip`, `caller` | keep the map of the groups current |
 //! | `survey`, `fence` | query the other groups before a forced recovery, and stop the nodes that it supersedes |
 //! | `forwarder`, `calls` | order and send the commands of this node's clients that other groups run |
 //! | `serve` | runs the commands of other groups' clients |
 //! | `mirror` | keeps the shared catalog equal to the first group's |
-//! | `usage` | shard sizes, and client commands that a split would affect |
+//! | `usage` | tracks shard sizes, and client commands that a split would affect |
 //!
 //! Invariants
 //! - A group serves a slot only while its own log says so (`catalog/owned_slots.rs`, `shard/ownership.rs`).
 //! - A group is created by a committed entry of the group that it splits from (`raft/lineage.rs`), never by a message.
-//! - A slot belongs to the nearest group at or below it whose split is final, in that group's highest epoch.
+//! - A slot belongs to the group with the highest id (first slot) at or below it, among the groups whose split is
+//!   final. If that group has several histories, the one with the highest epoch owns the slot.
 //! - A forwarded command is sent again only if it has certainly not run, or is a read.
 //! - The commands of one connection on one slot run in their order.
 //!
-//! | first byte of the request | payload after the cluster id u64 | response after 0 |
-//! |---|---|---|
-//! | 80 groups | 1 for the whole map, else 0; see `caller` | reports, see `group_map` |
-//! | 81 run | group u16, 1 if it changes the shared catalog, a request as in `order::remote` | see `serve` |
-//! | 82 acks | group u16, index u64, replicas u8, 1 on disk, ms to wait u16 | count u8 |
-//! | 83 catalog diff | an inventory | a change of the catalog |
-//! | 84 mirror | revision u64 | nothing, once it is applied |
-//! | 85 objections | | why a split needs `FORCE`, or nothing |
-//! | 86 clean slots | | start u16 and end u16 of its slots, or nothing while it has keys outside them |
-//! | 87 decide | old group u16, new group u16, its epoch u32, 1 if it has committed | 1: given; 2: aborted; 3: not given in a recovered log; or nothing |
-//! | 88 shared catalog | | this node's copy, as a change |
+//! A request is its `PeerCall` code, the cluster id (u64) and a payload. The responses below follow the status byte 0.
+//! Booleans take one byte.
+//!
+//! - `GroupReports` (80): whether to return the whole map, then the sender's identity (see `caller`). The response has
+//!   the groups' reports (see `group_map`).
+//! - `GroupRun` (81): the target group (u16), whether the commands change the shared catalog, then the commands (see
+//!   `order::remote`). For the response, see `serve`.
+//! - `GroupAcks` (82): the group (u16), a log index (u64), the required number of replicas (u8), whether the entry must
+//!   be on their disks, and a timeout in ms (u16). The response is the number of replicas that have the entry (u8).
+//! - `CatalogDifference` (83): the hashes of the caller's shared catalog rows. The response is the catalog change that
+//!   brings the caller up to date.
+//! - `MirrorCatalog` (84): a revision of the shared catalog (u64). The empty response is sent once the node has applied
+//!   it.
+//! - `SplitObjections` (85) has no payload. The response is a text that says why a split needs `FORCE`, or is empty.
+//! - `CleanSlots` (86) has no payload. The response is the start and end of the node's slot range (u16 each), or is
+//!   empty while the node still has keys outside that range.
+//! - `DecideSplit` (87): the old group (u16), the new group (u16), the new group's epoch (u32), and whether the new
+//!   group has committed its first entry. The response is 1 if the slots are handed over, 2 if the split was aborted, 3
+//!   if the old group has no handover but may have lost it in a forced recovery, and empty if the split is undecided.
+//! - `SharedCatalog` (88) has no payload. The response is this node's copy, encoded as a catalog change.
 
 mod caller;
 mod calls;
@@ -106,7 +120,8 @@ pub struct Groups {
     mirror_lock: TaskLock,
     /// The catalog has changed since [`Groups::maintain`] last ran.
     is_maintenance_due: Cell<bool>,
-    /// The split and the term in which this leader waits for the new group, and since when.
+    /// While this leader waits for a new group to request its slots: the split, this leader's term, and the monotonic
+    /// time at which the wait began.
     undecided_since: Cell<Option<((SplitAttempt, u64), u64)>>,
     /// Cached digest of the catalog's shared part.
     catalog_digest: Cell<Option<u64>>,
@@ -173,7 +188,8 @@ impl Groups {
         self.update_gate();
     }
 
-    /// Makes the sequencer delay this node's commands while its group has no slots, or may have been replaced.
+    /// Makes the sequencer delay this node's commands while its group has no slots, or may have been superseded by a
+    /// forced recovery without this node.
     fn update_gate(&self) {
         let slots = self.catalog.borrow().slots();
         let is_in_doubt = self.is_fencing.get() || self.gossip.is_first_round_due();

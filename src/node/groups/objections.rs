@@ -1,4 +1,5 @@
-//! Preconditions of a split: nodes that cannot leave, and the objections that `FORCE` overrides.
+//! Preconditions of `RAFT SPLIT`: which nodes may form the new group, and the *objections*, which are risks that block
+//! the split unless `FORCE` is given.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -178,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_witness_counts_for_failures_but_not_for_copies() {
+    fn witness_counts_towards_fault_tolerance_but_not_towards_data_copies() {
         let group = |copies: u64, witnesses: u64| {
             let member = |id| Member {
                 is_witness: id >= copies,

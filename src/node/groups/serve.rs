@@ -1,12 +1,14 @@
 //! Runs the commands that nodes of other groups forward. They enter the log like those that a follower proxies
-//! (`order::proxied`); the origin has checked the user's permissions.
+//! (`order::proxied`); the sending node has already checked the user's permissions.
 //!
-//! | bytes of a response | meaning |
+//! A response is:
+//!
+//! | type | field |
 //! |---|---|
-//! | 1 | 0: executed; 1: rejected; 2: unknown; 3: rejected, and only an error text follows |
-//! | 8 | after a change of the shared catalog, its revision |
-//! | 4, .. | the length of a map, and the map: it is sent if the origin's is evidently outdated |
-//! | .. | the replies, as in `order::remote` |
+//! | u8 | status. 0: executed; 1: rejected; 2: outcome unknown; 3: rejected, and only an error text follows |
+//! | u64 | the shared catalog's revision if the commands changed it, otherwise 0 |
+//! | u32, bytes | length of the group map, and the map; empty unless the sender's map is evidently outdated |
+//! | remaining bytes | the replies, as in `order::remote` |
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -73,7 +75,8 @@ impl Groups {
         response.freeze()
     }
 
-    /// Applies the admission checks that depend on this group: its memory, and its voters.
+    /// Applies the admission checks that only this group can make: whether its memory is full, and whether all its
+    /// voters are reachable.
     fn check_admission(&self, request: Bytes) -> Option<Bytes> {
         if request.first()? & ALL != 0 && self.rpc().acks.are_voters_missing() {
             let error = Unavailable::NoReplicas.to_string();

@@ -1,7 +1,8 @@
 //! `RAFT SPLIT` on the leader: its conditions, the choice of the slot, and the split entry.
 //!
-//! Nothing changes before that entry is appended, and nothing here is needed after it: `raft/group/split.rs` starts
-//! the new group, `decision.rs` ends the split, and `maintenance.rs` does the rest on whichever node leads.
+//! Nothing changes before that entry is appended. Once it is appended, the split proceeds without this file's code:
+//! `raft/group/split.rs` starts the new group, `decision.rs` ends the split, and `maintenance.rs` does the rest on
+//! whichever node leads.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -25,7 +26,7 @@ use crate::rt;
 use super::Groups;
 use super::walk::KeyspaceWalk;
 
-/// The size of one key's record, its slot and its bytes, in the reply to [`MEASURE_SLOTS_ID`].
+/// The size of one record in the reply to [`MEASURE_SLOTS_ID`]: a key's slot (u16) and its size in bytes (u64).
 const SIZE_RECORD_BYTES: usize = 10;
 
 /// The delay between polls of a learner or of the new group.
@@ -40,7 +41,7 @@ pub(super) fn try_again<T>(reason: impl Into<String>) -> Result<T, ChangeError> 
 }
 
 impl Groups {
-    /// Makes the learners `ids` a group that serves this one's slots from `slot` on.
+    /// Makes the learners `ids` a group that takes over this group's slots from `slot` on.
     ///
     /// # Errors
     /// If a precondition does not hold, or the split fails.
@@ -156,16 +157,16 @@ impl Groups {
     async fn slot_sizes(&self) -> Result<Vec<u64>, ChangeError> {
         let (mut weights, mut walk) = (vec![0; SLOTS], KeyspaceWalk::new());
         while let Some(slice) = walk.current_slice() {
-            let Reply::Array(shares) = self
+            let Reply::Array(shard_replies) = self
                 .run_internal(MEASURE_SLOTS_ID, &[slice.to_code().to_string().as_bytes()])
                 .await?
             else {
                 return try_again("cannot weigh the slots");
             };
             let mut keys = 0;
-            for share in shares {
-                let Reply::Bytes(share) = share else { continue };
-                for [low, high, bytes @ ..] in share.as_chunks::<SIZE_RECORD_BYTES>().0 {
+            for shard_reply in shard_replies {
+                let Reply::Bytes(records) = shard_reply else { continue };
+                for [low, high, bytes @ ..] in records.as_chunks::<SIZE_RECORD_BYTES>().0 {
                     weights[usize::from(u16::from_le_bytes([*low, *high])) % SLOTS] +=
                         u64::from_le_bytes(*bytes);
                     keys += 1;
@@ -277,7 +278,8 @@ fn check_catalog(catalog: &Catalog, slot: Option<u16>) -> Result<(), ChangeError
     }
 }
 
-/// The slot that divides the bytes most evenly. Ties go to the slot nearest to the middle of the range.
+/// The slot that divides the data most evenly. `weights` holds the bytes in each slot. Ties go to the slot nearest to
+/// the middle of the range.
 fn median_slot(weights: &[u64], slots: SlotRange) -> u16 {
     let weight = |slot: u16| weights[usize::from(slot)];
     let total: u64 = (slots.start..slots.end).map(weight).sum();
@@ -294,7 +296,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_slot_halves_the_bytes() {
+    fn median_slot_divides_the_data_most_evenly() {
         let upper = SlotRange {
             start: 8192,
             end: 16384,

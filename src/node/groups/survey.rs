@@ -1,7 +1,7 @@
 //! Discovers the groups of a cluster, for a stopped node that is about to be recovered.
 //!
 //! The node queries every known peer for its map, and then the nodes in those maps. It also listens, because a group
-//! that split off without its knowledge probes its address.
+//! that has split off without this node's knowledge will probe this node's address.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -126,7 +126,7 @@ impl Survey {
             .is_ok_and(|address| self.responders.contains_key(&address))
     }
 
-    /// Whether the node that responded at this member's address has its id.
+    /// Whether `member` is running: a node with its id has responded at its address.
     pub fn is_running(&self, member: &MemberView) -> bool {
         self.responders
             .get(&member.address)

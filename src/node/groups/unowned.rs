@@ -30,9 +30,11 @@ fn encode_slots(slots: SlotRange) -> Vec<u8> {
 }
 
 impl Groups {
-    /// Drops the keys outside this group's slots, which end at `end`. No key is dropped before the first call.
+    /// Drops the keys outside this group's slots, which end at `end`. Replicas delete no such key until a leader has
+    /// called this.
     pub(super) async fn drop_unowned(&self, end: u16) -> Result<(), ChangeError> {
-        // The commands name `end`, and do nothing after a later split: a new leader's catalog may be outdated.
+        // A new leader's catalog may be outdated. So the commands carry `end`, and do nothing if a later split has
+        // changed it.
         let (term, end_arg) = (self.group().status().term, end.to_string());
         if self.catalog().version() >= version::THIRD {
             self.run_internal(ALLOW_DROP_ID, &[end_arg.as_bytes()])
@@ -54,8 +56,8 @@ impl Groups {
         Ok(())
     }
 
-    /// Waits until this node has no keys outside `slots`. Then waits for the other members for the same time again, and
-    /// at least [`SPLIT_WAIT_MS`].
+    /// Waits until this node has no keys outside `slots`. Then waits for the other members to finish, for up to as long
+    /// as this node took, or [`SPLIT_WAIT_MS`] if that is longer.
     async fn wait_until_dropped(&self, slots: SlotRange, term: u64) -> Result<(), ChangeError> {
         let started = Instant::now();
         while self.usage.borrow().clean_slots() != Some(slots) {
@@ -95,7 +97,7 @@ impl Groups {
         ok_response(&slots.map(encode_slots).unwrap_or_default())
     }
 
-    /// At cluster version 2: one log entry for each slice of the keyspace.
+    /// Deletes the unowned keys as cluster version 2 does, with one log entry for each slice of the keyspace.
     async fn drop_through_log(&self, end: &str, term: u64) -> Result<(), ChangeError> {
         let mut walk = KeyspaceWalk::new();
         while let Some(slice) = walk.current_slice() {

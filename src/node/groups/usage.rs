@@ -34,7 +34,7 @@ pub struct PartitionUsage(Arc<Mutex<Totals>>);
 #[derive(Default)]
 struct Totals {
     cores: Vec<CoreState>,
-    /// By shard: its slots, if it has no keys outside them.
+    /// For each shard: the slot range that it serves, or `None` while it has keys outside that range.
     clean_slots: BTreeMap<usize, Option<SlotRange>>,
     counters: [UseCounter; IMPACT_NAMES.len()],
 }
@@ -44,7 +44,7 @@ struct Totals {
 struct CoreState {
     keys: u64,
     bytes: u64,
-    /// Uses of [`SplitImpact::PerGroup`] that last without further commands, such as blocked clients.
+    /// Features of kind [`SplitImpact::PerGroup`] that stay in use without further commands, such as blocked clients.
     ongoing_uses: Vec<&'static str>,
     /// The core's `follower-mode` is `forward`.
     forwards: bool,
@@ -101,7 +101,7 @@ impl Totals {
 pub struct CoreUses([(u64, Vec<&'static str>); IMPACT_NAMES.len()]);
 
 impl CoreUses {
-    /// Counts a use. The first one of a command in an interval is reported at once.
+    /// Counts one use of command `name`. Its first use since the last report is recorded in `usage` at once.
     #[inline]
     pub fn record(&mut self, kind: SplitImpact, name: &'static str, usage: &PartitionUsage) {
         let (count, names) = &mut self.0[kind as usize];
@@ -135,7 +135,8 @@ impl PartitionUsage {
         cores.fold((0, 0), |sum, core| (sum.0 + core.keys, sum.1 + core.bytes))
     }
 
-    /// Records a core's ongoing uses, and whether it forwards. A use that has ended counts as recent.
+    /// Records the features that are in use on a core, and whether its `follower-mode` is `forward`. A feature that is
+    /// no longer in use is recorded as last used now.
     pub fn set_ongoing(&self, core: usize, ongoing: Vec<&'static str>, forwards: bool) {
         let mut totals = self.0.lock();
         let state = totals.core(core);
@@ -164,13 +165,14 @@ impl PartitionUsage {
         self.0.lock().counters[kind as usize].record_name(name);
     }
 
-    /// `CONFIG RESETSTAT`. Ongoing uses stay.
+    /// Resets the counters for `CONFIG RESETSTAT`. Features that are still in use stay listed.
     pub fn reset(&self) {
         self.0.lock().counters = Default::default();
     }
 
     /// The recently used commands of this kind, which a split would break. A read of the slot map never expires,
-    /// because a cluster client may keep the map for months; it counts only if this node forwards.
+    /// because a cluster client may keep the map for months; it counts only if this node forwards requests instead of
+    /// replying `-MOVED`.
     pub fn commands_at_risk(&self, kind: SplitImpact) -> Vec<&'static str> {
         let totals = self.0.lock();
         let counts = |age_ms: u64| match kind {

@@ -3,7 +3,8 @@
 use crate::base::limits::WALK_STEP_KEYS_MAX;
 use crate::data::keyspace::ScanOrderRange;
 
-/// Makes the first slice small with any number of keys.
+/// A slice holds the scan positions that share this many leading bits. This value makes the first slice small with any
+/// number of keys.
 const PREFIX_BITS_INITIAL: u8 = 20;
 
 pub(super) struct KeyspaceWalk {
@@ -43,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_slices_cover_everything_and_stay_small() {
+    fn slices_cover_the_keyspace_and_stay_within_the_key_limit() {
         for (keys, steps_max) in [(0u64, 25), (10_000_000, 10_000)] {
             let (mut walk, mut next, mut steps) = (KeyspaceWalk::new(), 0u128, 0);
             while let Some(slice) = walk.current_slice() {

@@ -1,8 +1,8 @@
-//! Builds a log entry from this node's (*local*) batches and those that followers have *forwarded*. Each batch becomes
-//! one *part* of the entry.
+//! Builds a log entry from this node's (*local*) batches and those that followers have *forwarded*. A batch is one
+//! core's commands from one event loop iteration.
 //!
-//! Neither kind starves the other: local batches get half of an entry, forwarded ones the rest. A batch too large for
-//! its share gets an entry to itself; the priority for that alternates between the kinds with every entry.
+//! Neither kind starves the other: local batches get half of an entry, forwarded ones the rest. A batch that is too
+//! large for that space gets an entry to itself. Which kind has priority for such an entry alternates with every entry.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -29,7 +29,8 @@ pub struct Batcher {
     forwarded_first: bool,
     /// The key hash range whose digest the next entry requests.
     digest_range: Option<ScanOrderRange>,
-    /// Until then, entries without a client's write are not synced.
+    /// Until this monotonic time, entries without a client's write are not synced, because a client has recently
+    /// written without fsync.
     unsynced_until_ms: u64,
 }
 
@@ -79,7 +80,8 @@ impl Batcher {
         self.digest_range = Some(slice);
     }
 
-    /// Makes internal writes synced, unless a client has recently written without a sync.
+    /// Requests an fsync for a batch of internal writes, such as expiry, unless a client has recently written without
+    /// one.
     pub fn decide_sync(&mut self, submission: &mut Submission, now_ms: u64) {
         if !submission.sync && !submission.commands.is_empty() {
             match submission.is_internal() {

@@ -1,17 +1,18 @@
-//! The payload format of a log entry: a header and a list of *parts*, each of which holds one batch.
+//! The payload format of a log entry: a header and a list of batches. A batch is one core's writes from one event loop
+//! iteration. With its own header, it forms one *part* of the payload.
 //!
 //! | bytes | meaning |
 //! |---|---|
 //! | 1 | version of this layout: 2, or [`legacy::raft::ENTRY_VERSION`] |
 //! | 8 | the leader's time, Unix ms |
-//! | 8 | the leader's seed |
+//! | 8 | the leader's random seed, so that commands are deterministic on all replicas |
 //! | 2 | count of parts |
-//! | .. | each part: 8 bytes node, 8 bytes number, 4 bytes length, then commands as `command::mutation` writes them |
+//! | .. | for each part: node id (8), batch number (8), length (4), then commands encoded by `command::mutation` |
 //!
-//! All numbers are little-endian. Node and number identify a batch: the node that accepted it replies to its clients
-//! when it applies the batch. Two node ids are reserved. A part of node 0 has no commands, and its number encodes the
-//! key hash range to checksum after the entry. A part of the highest id holds the leader's internal commands, such as
-//! evictions, and gets no replies.
+//! All numbers are little-endian. Node id and batch number identify a batch: the node that accepted it replies to its
+//! clients when it applies the batch. Two node ids are reserved. A part with node id 0 has no commands, and its batch
+//! number encodes the key hash range to checksum after the entry. A part with node id 2^64-1 holds the leader's
+//! internal commands, such as evictions, and gets no replies.
 
 use std::ops::Range;
 
@@ -100,7 +101,7 @@ fn write_part_header(header: &mut [u8], id: BatchId, length: usize) {
     header[16..20].copy_from_slice(&(length as u32).to_le_bytes());
 }
 
-/// Time and seed of an entry.
+/// The leader's time in Unix ms, and the random seed, from an entry's header.
 pub fn time_and_seed(payload: &[u8]) -> (u64, u64) {
     (
         read_u64(payload, 1).unwrap_or_default(),

@@ -47,7 +47,7 @@ pub struct Eviction {
     candidates: Vec<Victim>,
     candidate_bytes: u64,
     candidates_since_ms: u64,
-    /// The tag of each entry in flight, and the bytes that its evictions will free.
+    /// The proposal id (tag) of each entry in flight, and the bytes that its evictions will free.
     evictions_in_flight: Vec<(u64, u64)>,
     /// The size of the last entry's writes.
     last_entry_bytes: u64,
@@ -66,8 +66,8 @@ pub struct Eviction {
 impl Eviction {
     /// Bytes to evict so that `incoming` more bytes fit within the limit.
     ///
-    /// If only fragmentation exceeds the limit, at most twice the incoming bytes are evicted, since they may not fit
-    /// into the gaps. Evicting without new writes would only add fragmentation.
+    /// If only fragmentation exceeds the limit, at most twice the incoming bytes are evicted, since the new data may
+    /// not fit into the free fragments. Evicting without new writes would only add fragmentation.
     fn excess_bytes(&self, incoming: u64) -> u64 {
         let limit = self.limit_bytes;
         if limit == 0 {
@@ -95,7 +95,7 @@ impl Eviction {
         is_over && (!self.is_eviction_allowed || self.is_exhausted)
     }
 
-    /// Whether an entry is needed just for evictions.
+    /// Whether evictions are needed even without writes, so that an entry must be proposed just for them.
     pub fn is_due(&self) -> bool {
         !self.candidates.is_empty() && self.excess_bytes(0) > 0
     }

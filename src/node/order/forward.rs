@@ -1,10 +1,11 @@
-//! Forwarding: a follower's batches enter the log through the leader.
+//! Forwarding: a follower's batches of writes enter the log through the leader. A *call* is one RPC that carries them.
 //!
 //! **A write on a follower.** The follower sends its waiting batches to the leader, one call at a time. The leader puts
-//! them into its next entries, each under its node and number. When the follower applies such an entry, it recognizes
-//! its batch and replies to the clients from its own shards. So no replies travel between nodes, and pipelines,
-//! transactions and `WATCH` work on every node. A call may span several entries. It counts as rejected only if none of
-//! its batches was logged, and no batch is proposed after an earlier one of its call has failed.
+//! them into its next entries, each identified by the follower's node id and a batch number. When the follower applies
+//! such an entry, it recognizes its batch and replies to the clients from its own shards. So no replies travel between
+//! nodes, and pipelines, transactions and `WATCH` work on every node. A call may span several entries. It counts as
+//! rejected only if none of its batches was logged, and no batch is proposed after an earlier one of its call has
+//! failed.
 //!
 //! **Loss of the leader.** A batch in flight is then *in doubt*: it may or may not be in the log. No later batch is
 //! sent. Applying an entry of a later term resolves the doubt, because terms in a log never decrease. Either the batch
@@ -168,7 +169,7 @@ impl BatchForwarder {
         }
     }
 
-    /// Ends a call. Its batches wait again if it was refused, and are in doubt if its outcome is unknown.
+    /// Ends a call. Its batches are queued again if it was refused, and are in doubt if its outcome is unknown.
     pub fn on_done(
         &mut self,
         call: u64,

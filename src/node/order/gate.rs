@@ -1,7 +1,7 @@
 //! The admission *gate*: holds a node's batches in its queue while its Raft group may not serve.
 //!
-//! A new group rejects every command until it owns its slots. If the first commands of a pipeline were logged before
-//! that point and the rest after it, they would run out of order. So they all wait here.
+//! A group that a split has just created rejects every command until it owns its slots. If the first commands of a
+//! pipeline were logged before that point and the rest after it, they would run out of order. So they all wait here.
 
 use futures::channel::oneshot;
 
@@ -16,7 +16,8 @@ use super::sequencer::Sequencer;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Gate {
     Open,
-    /// The gate is open while the node is in this group, which owns slots according to its catalog.
+    /// The gate is open only while the node's Raft term belongs to the group with this id, whose slots the node has
+    /// applied from the log.
     OpenIn(u16),
     Closed,
 }

@@ -6,11 +6,12 @@
 //! - In a cluster, an entry commits some time after the local write. If that delay is short relative to the
 //!   write, as within a rack, the next entry waits for the commit. If it is long, as between sites, the next
 //!   entry is proposed at once.
-//! - After a commit, clients get their replies and send again. An immediate entry would miss them and split
-//!   the clients into two alternating halves. So it waits for as many commands as were just answered, for at
-//!   most half an entry's latency. A single client never waits.
-//! - If the quorum is distant, a command should not wait for another entry's round trip. Entries are then pipelined,
-//!   evenly spaced over the round trip, and no closer than the local write takes.
+//! - After a commit, clients get their replies and send again. An entry proposed at once would miss those commands, and
+//!   divide the clients into two halves that take turns. So the next entry waits for as many commands as were just
+//!   answered, for at most half an entry's latency. A single client never waits.
+//! - If the round trip to the quorum is long (the quorum is *distant*), a command should not wait for another entry's
+//!   round trip. Entries are then pipelined, evenly spaced over the round trip, and no closer than the local write
+//!   takes.
 
 use std::time::{Duration, Instant};
 
@@ -205,14 +206,14 @@ mod tests {
         assert_eq!(
             group_commit.delay_deadline(1, after(300)),
             None,
-            "time is over"
+            "the deadline has passed"
         );
         simulate_entries(&mut group_commit, 40, 400, 1000);
         group_commit.open_batch_window(10, now);
         assert_eq!(
             group_commit.delay_deadline(1, now),
             None,
-            "no entry waits here"
+            "entries are not delayed if the commit takes long after the write"
         );
     }
 }

@@ -41,7 +41,8 @@ impl LeaderClock {
     /// Records the leader's time `leader_ms`, taken during a `round_trip` that ended at local time `local_ms`.
     fn observe(&mut self, leader_ms: u64, local_ms: u64, round_trip: Duration) {
         (self.last_report, self.entry_ms) = (Some((leader_ms, Instant::now())), 0);
-        // A slow round trip only bounds the skew, so the estimate moves no further than it must.
+        // The sample only shows that the skew lies in a range as wide as the round trip. Move the estimate just far
+        // enough to lie within that range.
         let most = local_ms as i64 - leader_ms as i64;
         let least = most - round_trip.as_millis() as i64 - 1;
         let skew_ms = self.skew_ms.clamp(least, most + 1);
@@ -51,8 +52,8 @@ impl LeaderClock {
         };
     }
 
-    /// Forgets the skew after contact with the leader is lost. The last reported time stays valid for reads that have
-    /// their index.
+    /// Forgets the skew after contact with the leader is lost. The last reported time stays valid for reads that
+    /// already have their read index.
     pub(super) fn reset_skew(&mut self) {
         self.skew_ms = 0;
     }
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_use_the_later_of_the_reading_and_the_last_entry() {
+    fn read_time_is_the_later_of_the_leader_report_and_the_last_entry() {
         let mut leader_clock = LeaderClock::default();
         leader_clock.observe_entry(9 * LEADER_MS);
         leader_clock.observe(LEADER_MS, clock::now_ms(), Duration::ZERO);

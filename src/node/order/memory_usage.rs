@@ -76,8 +76,8 @@ impl MemoryUsage {
 
     /// The size of a database. O(1).
     ///
-    /// An embedded node leaves out the change list for the next checkpoint. Every eviction adds to that list, so
-    /// under a small limit it would displace all keys.
+    /// An embedded node does not count the list of dirty keys that is kept for the next checkpoint. Every eviction adds
+    /// to that list, so counting it under a small limit would cause all keys to be evicted.
     pub fn database_bytes(&self, db: &Database) -> u64 {
         match self {
             MemoryUsage::Process => db.memory_bytes() as u64,

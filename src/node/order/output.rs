@@ -16,7 +16,8 @@ pub enum Outgoing {
     Deliver(Arc<Delivery>),
     /// Tells the batch's core that the batch has failed.
     Refuse(Arc<BatchOrigin>, Unavailable),
-    /// Tells the batch's core to send the held replies. The flag is false if some voter has not acknowledged.
+    /// Tells the batch's core to send the replies that were held for durability `all`. The flag is false if some voter
+    /// has not acknowledged.
     Release(Arc<BatchOrigin>, bool),
     /// Gives the batch's core the leader's replies to a proxied batch.
     Replies(Arc<BatchOrigin>, Arc<ProxyReplies>),
@@ -43,9 +44,9 @@ impl Output {
             .push_back(Outgoing::Deliver(Arc::new(delivery)));
     }
 
-    /// Queues the outcome of a batch ahead of the deliveries that hold no batch of this node. A lagging node always has
-    /// a full queue of those, and its clients would wait for the shards to apply them. This node's batches keep
-    /// their order.
+    /// Queues the outcome of a batch ahead of the deliveries that hold only other nodes' batches. On a lagging node the
+    /// queue is always full of those, and its clients would otherwise wait until the shards have applied them. This
+    /// node's batches keep their order.
     pub fn push_outcome(&mut self, outcome: Outgoing) {
         let last_local = self.outgoing.iter().rposition(|queued| match queued {
             Outgoing::Deliver(delivery) => delivery.parts.iter().any(|part| part.local.is_some()),
@@ -59,7 +60,7 @@ impl Output {
         self.push_outcome(Outgoing::Refuse(local, reason));
     }
 
-    /// Queues a timeout's error first, so that slow deliveries do not delay it.
+    /// Queues a timeout's error at the front, so that slow deliveries do not delay it.
     pub fn refuse_first(&mut self, local: Arc<BatchOrigin>, reason: Unavailable) {
         self.outgoing.push_front(Outgoing::Refuse(local, reason));
     }

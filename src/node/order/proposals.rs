@@ -11,7 +11,7 @@ use crate::node::raft_status::{Proposer, RaftRole, RaftStatus};
 use super::forward::ForwardResponder;
 use super::group_commit::GroupCommit;
 
-/// How soon to check again whether the group has appended the previous entry.
+/// How soon to check again whether the Raft group has appended the previous entry.
 const APPEND_POLL: Duration = Duration::from_micros(100);
 
 /// An entry proposed here.
@@ -32,7 +32,7 @@ pub struct Proposals {
     is_unpipelined: bool,
     /// The log's last index when the latest entry was proposed, while entries are pipelined.
     last_index_at_proposal: u64,
-    /// The next entry waits for more commands until then.
+    /// The time until which the next entry waits for more commands.
     delay_deadline: Option<Instant>,
 }
 
@@ -63,14 +63,16 @@ impl Proposals {
         let Some(at) = self.next_pipelined_at(role) else {
             return self.has_free_slot();
         };
-        // The limit is twice the usual number, so that a late commit does not hold up the next entries.
+        // Allow twice the number of entries that the pacing aims for, so that a late commit does not hold up the next
+        // entries.
         if self.in_flight.len() >= 2 * ENTRIES_PIPELINED_MAX {
             return false;
         }
         if self.in_flight.is_empty() {
             return true;
         }
-        // An entry that is not appended yet may still be refused, and its successor accepted.
+        // Wait until the previous entry is appended. Until then it may still be refused, and accepting its successor
+        // would reorder writes.
         let now = Instant::now();
         let at = match group.last_index() > self.last_index_at_proposal {
             true => at,

@@ -1,7 +1,7 @@
 //! The leader's side of *proxying*: it runs the commands of another node's clients. `proxy` is the sender's side.
 //!
-//! Their commands are queued as a batch of a virtual core. The shards' replies are collected here and
-//! returned together.
+//! Their commands are queued as one batch, whose origin is `REMOTE_ORIGIN` instead of a real core. The shards' replies
+//! are collected here and returned together.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -34,8 +34,8 @@ pub struct ProxiedClients {
     calls: RefCell<BTreeMap<u64, ProxiedCall>>,
     /// Call numbers are never reused, because a reply may arrive late.
     next_call_id: Cell<u64>,
-    /// The cluster's `min-durability`. The sender has already enforced it, but its value is outdated if it cannot apply
-    /// its log.
+    /// The cluster's `min-durability`. The sending node has already enforced it, but may have used an outdated value if
+    /// it cannot apply its log.
     min_durability: Cell<Option<Durability>>,
 }
 
@@ -47,7 +47,8 @@ struct ProxiedCall {
     bytes: usize,
     /// The writes require all voters, whose acknowledgements are pending.
     awaits_all_voters: bool,
-    /// The log index in the response of another leader that has run the commands, or 0.
+    /// If this node has lost leadership and passed the commands on to the new leader: the log index in that leader's
+    /// response. Otherwise 0.
     remote_index: u64,
     sender: oneshot::Sender<Option<Bytes>>,
 }
@@ -148,7 +149,7 @@ impl Sequencer {
         });
     }
 
-    /// Handles the rejection of a proxied batch. If nothing of its call has run, the whole call is rejected.
+    /// Handles the rejection of a proxied batch. If none of its commands has run, the whole call is rejected.
     pub fn on_proxied_rejected(&self, local: &BatchOrigin, reason: &Unavailable) {
         let Some(first) = local.callers.first() else {
             return;
@@ -284,7 +285,7 @@ mod tests {
     use crate::command::{CATALOG_CHANGE_ID, by_name};
 
     #[test]
-    fn the_leader_raises_proxied_writes_to_the_minimum() {
+    fn leader_raises_proxied_writes_to_the_minimum_durability() {
         let [get, del] = [b"get", b"del"].map(|name| by_name(name).unwrap().id);
         for (id, minimum, sync_and_all) in [
             (del, Durability::Medium, (false, false)),

@@ -1,12 +1,12 @@
-//! Proxying: the leader serves the clients of a follower that cannot.
+//! Proxying: the leader serves the clients of a follower that cannot serve them itself.
 //!
 //! A follower normally replies from its own shards as it applies the log. With a full disk it applies nothing new, and
 //! after an outage it has a long backlog. It then sends its clients' requests to the leader, one call at a time, and
 //! relays the replies. `proxied` is the leader's side, and `remote` has the format.
 //!
 //! Two kinds of command are not proxied, and get the error for this node's degraded state: blocking commands, because a
-//! waiter lives on its own node's shards; and the reads of tracking clients, because this node would not see the
-//! changes that invalidate them.
+//! blocked client must be registered on its own node's shards; and the reads of tracking clients, because this node
+//! would not see the changes that invalidate them.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use crate::shard::{BatchOrigin, Caller};
 
 use super::output::{Outgoing, Output};
 use super::queue::{Batch, BatchState, Queue};
-use super::remote::{ALL, DeposedTimer, Executed, Request, SYNC};
+use super::remote::{ALL, DeposedTimer, RemoteReplies, Request, SYNC};
 
 /// Client requests for the leader to execute.
 pub struct ProxyCall {
@@ -166,7 +166,7 @@ impl PendingCall {
     /// Passes the replies on to the batches' cores. Commands without a reply fail with `reason`.
     pub fn reply(
         self,
-        executed: Executed,
+        executed: RemoteReplies,
         reason: &Unavailable,
         queue: &mut Queue,
         output: &mut Output,
@@ -187,7 +187,8 @@ impl PendingCall {
                 output.push_outcome(Outgoing::Replies(batch.local, proxy_replies.into()));
             }
         }
-        // The call ran ahead of this node's log, so a read index obtained meanwhile may precede its writes.
+        // The leader ran the writes, and this node has not applied them. A read index obtained during the call may
+        // precede them, so request a new one.
         queue.restart_reads();
     }
 

@@ -1,8 +1,8 @@
 //! The queue of this node's pending batches, in submission order.
 //!
-//! A *batch* is one core's commands from one event loop iteration; in an entry it is a *part*. A *run* is a range of
-//! batches that are sent together. A batch is *in doubt* if it was sent and may or may not be in the log. A *round* is
-//! one ReadIndex request for all waiting reads.
+//! A *batch* is one core's commands from one event loop iteration. A *run* is a range of batches that are sent
+//! together. A batch is *in doubt* if it was sent and may or may not be in the log. A *round* is one ReadIndex request
+//! for all waiting reads.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -40,7 +40,7 @@ pub enum BatchData {
 pub enum BatchState {
     /// The batch was not sent, or is certainly not in the log.
     Waiting,
-    /// The batch is in the proposed entry with this tag.
+    /// The batch is in the entry that this node has proposed with this tag (proposal id).
     Proposed(u64),
     /// The batch is in a forward call to the leader of `term`.
     Forwarded { call: u64, term: u64 },
@@ -292,7 +292,8 @@ impl Queue {
         }
     }
 
-    /// Turns the buffer of a run's only batch into the entry `tag`. Returns the entry, and whether it needs a sync.
+    /// Turns the buffer of a run's only batch into the payload of the entry that is proposed with `tag`. Returns the
+    /// entry, and whether it needs a sync.
     pub fn seal_single(
         &mut self,
         run: &BatchRun,
@@ -311,7 +312,8 @@ impl Queue {
         Some((payload, batch.sync))
     }
 
-    /// Appends the batches of a run. Returns whether any needs a sync, and whether any needs all voters.
+    /// Appends the batches of a run. Returns whether any needs a sync, and whether any must be acknowledged by all
+    /// voters.
     pub fn write(&mut self, run: &BatchRun, writer: &mut EntryWriter) -> (bool, bool) {
         self.assert_in_order(run);
         let node = self.node;
@@ -325,7 +327,7 @@ impl Queue {
         (sync, needs_all_voters)
     }
 
-    /// Marks a run as sent in `payload`, where it follows `parts_before` other parts.
+    /// Marks a run's batches as sent in `payload`, where they follow `parts_before` other batches.
     pub fn mark_sent(
         &mut self,
         run: &BatchRun,
@@ -340,7 +342,8 @@ impl Queue {
         }
     }
 
-    /// Passes the batches of a permanently rejected call to `refused`. Their reads keep their queue positions.
+    /// Fails the writes of a permanently rejected forward call, and passes each of its batches to `refused`. The reads
+    /// of those batches stay in the queue, at the same positions.
     pub fn refuse_writes(&mut self, call: u64, mut refused: impl FnMut(Arc<BatchOrigin>)) {
         for batch in &mut self.batches {
             if matches!(batch.state, BatchState::Forwarded { call: one, .. } if one == call) {

@@ -1,4 +1,4 @@
-//! Read index rounds for linearizable reads, and the freshness that they prove.
+//! Read index rounds for linearizable reads, and the time as of which they prove this node's state to be current.
 //!
 //! A *round* requests one read index from the leader for all waiting reads. One round runs at a time. Reads queued
 //! right before a local batch need none, because that batch entered the log after they arrived.
@@ -22,9 +22,10 @@ struct Round {
 
 #[derive(Default)]
 struct Freshness {
-    /// The delivered state is current as of this time; 0 if unknown.
+    /// The entries handed to the shards include all that were committed before this monotonic time; 0 if unknown.
     fresh_as_of_ms: u64,
-    /// Replaces `fresh_as_of_ms` once `pending_read_index` is delivered.
+    /// The start time of the last successful round. It becomes `fresh_as_of_ms` once the log is delivered up to
+    /// `pending_read_index`.
     pending_ms: u64,
     pending_read_index: Option<u64>,
 }

@@ -6,10 +6,10 @@
 //!
 //! | bytes of a request | meaning |
 //! |---|---|
-//! | 1 | 1: sync the writes; 2: sync them on every voter |
+//! | 1 | flags. 1: fsync the writes; 2: fsync them on every voter |
 //! | 4 | count of commands |
-//! | 1 each | 1: a read; 2: the client speaks RESP3 |
-//! | 4 | length of the writes |
+//! | 1 per command | flags. 1: the command is a read; 2: its client speaks RESP3 |
+//! | 4 | length of the encoded writes in bytes |
 //! | .. | the writes, then the reads, as `command::mutation` lays them out |
 //!
 //! | bytes of a response | meaning |
@@ -52,7 +52,7 @@ pub enum Outcome<T> {
 
 /// The result of a request.
 #[derive(Debug, Default)]
-pub struct Executed {
+pub struct RemoteReplies {
     /// A log index at or after the writes.
     pub index: u64,
     pub replies: Vec<Bytes>,
@@ -68,7 +68,7 @@ impl<T> Outcome<T> {
     }
 }
 
-impl Outcome<Executed> {
+impl Outcome<RemoteReplies> {
     /// Decodes a response from its status byte and its replies. Returns `None` if it is truncated.
     pub fn decode(status: u8, replies: Bytes) -> Option<Self> {
         match status {
@@ -196,7 +196,7 @@ pub(super) fn flags_of(level: Durability) -> u8 {
 }
 
 /// Decodes a response into its log index and replies. Returns `None` if it is truncated.
-pub fn decode_replies(mut response: Bytes) -> Option<Executed> {
+pub fn decode_replies(mut response: Bytes) -> Option<RemoteReplies> {
     let index = response.try_get_u64_le().ok()?;
     let mut replies = Vec::new();
     while response.has_remaining() {
@@ -206,7 +206,7 @@ pub fn decode_replies(mut response: Bytes) -> Option<Executed> {
         }
         replies.push(response.split_to(length));
     }
-    Some(Executed { index, replies })
+    Some(RemoteReplies { index, replies })
 }
 
 #[cfg(test)]

@@ -3,7 +3,8 @@
 //! Terms
 //! - A *batch* is one core's commands from one event loop iteration.
 //! - A *delivery* is what the shards receive: a committed entry, the reads ordered before it, or both.
-//! - A *part* is one batch within an entry or a delivery.
+//! - A *part* is one batch as it appears in an entry's payload or in a delivery.
+//! - A *tag* is the local number that identifies a proposal until it commits or fails.
 //! - A follower *forwards* a batch for the leader to log, or *proxies* it for the leader to run and answer.
 //! - A batch is *in doubt* if it was sent and may or may not be in the log.
 //! - The *gate* holds this node's batches back while its Raft group may not serve.
@@ -17,8 +18,8 @@
 //! entries larger rather than more numerous.
 //!
 //! Invariants
-//! - Batches of this node enter the log in the order of the queue: an entry is proposed only after
-//!   the previous one was appended, and no batch is sent while the fate of an earlier one is in doubt.
+//! - Batches of this node enter the log in the order of the queue: an entry is proposed only after the previous one was
+//!   appended, and no batch is sent while an earlier one is in doubt.
 //! - A batch in doubt is sent again only once it cannot be in the log: an entry of a later term has been applied, and
 //!   the batch did not appear before it.
 //! - Reads queue after the writes of their connection. They run once they are at the front and their read index is
@@ -70,7 +71,7 @@ use super::proxied::ProxiedClients;
 use super::proxy::{Proxy, ProxyCall, must_proxy};
 use super::queue::{Batch, BatchData, BatchState, Queue};
 use super::read_index::ReadRounds;
-use super::remote::{Executed, Outcome};
+use super::remote::{RemoteReplies, Outcome};
 use super::submission::Submission;
 use super::timeouts::Timeouts;
 
@@ -186,7 +187,8 @@ impl Sequencer {
         self.parker.notify();
     }
 
-    /// Advances past an entry without commands. A witness, which stores none, also skips to a checkpoint this way.
+    /// Advances past an entry without commands. A witness, which stores no data, also calls this to skip to a
+    /// checkpoint's position.
     pub fn on_empty_entry(&self, position: Position) {
         self.state.borrow_mut().on_empty_entry(position);
         self.parker.notify();
@@ -228,7 +230,7 @@ impl Sequencer {
         self.parker.notify();
     }
 
-    /// Makes every shard replace its keyspace with its share of the checkpoint at `position`. Later commits are
+    /// Makes every shard replace its keyspace with its keys from the checkpoint at `position`. Later commits are
     /// delivered after it. A batch in flight may be among the skipped entries, so its outcome is uncertain.
     pub fn install_snapshot(&self, position: Position, reader: Arc<SnapshotReader>) {
         let mut state = self.state.borrow_mut();
@@ -318,7 +320,8 @@ impl Sequencer {
         self.state.borrow().applied.position
     }
 
-    /// The last polled Raft status, and the time as of which the delivered state is current (0 if unknown).
+    /// The last polled Raft status, and a monotonic time (0 if unknown): every entry that was committed before that
+    /// time has been delivered.
     pub fn raft_status(&self) -> (RaftStatus, u64) {
         let state = self.state.borrow();
         (state.raft_status, state.read_rounds.fresh_as_of_ms())
@@ -328,7 +331,7 @@ impl Sequencer {
         self.state.borrow().counts
     }
 
-    /// Starts after the checkpoint at `position`.
+    /// Sets the applied position at startup to that of the loaded checkpoint.
     pub fn start_at(&self, position: Position) {
         let mut state = self.state.borrow_mut();
         state.applied.position = position;
@@ -381,13 +384,13 @@ impl Sequencer {
         self.state.borrow_mut().proxy.take_call()
     }
 
-    pub fn on_proxy_done(&self, call: u64, outcome: Outcome<Executed>) {
+    pub fn on_proxy_done(&self, call: u64, outcome: Outcome<RemoteReplies>) {
         let now_ms = clock::monotonic_ms();
         self.state.borrow_mut().on_proxy_done(call, outcome, now_ms);
         self.parker.notify();
     }
 
-    /// Returns the leader if it is time to ask whether it runs a long script.
+    /// Returns the leader's id if it is time to ask the leader whether a long script is delaying this node's batches.
     pub fn leader_due_for_busy_check(&self) -> Option<u64> {
         let state = &mut *self.state.borrow_mut();
         let (role, now_ms) = (state.raft_status.role, clock::monotonic_ms());
@@ -544,7 +547,7 @@ impl State {
         self.proposals.clear_commit_delay();
         let is_standalone = self.raft_status.role == RaftRole::Standalone;
         let proposed = if is_standalone && matches!(self.degraded, Some(Unavailable::DiskFull(_))) {
-            // The disk is full. Do not propose, so that batches fail definitely rather than as uncertain.
+            // The disk is full. Do not propose, so that batches get a definite error rather than `-UNCERTAIN`.
             false
         } else if self.raft_status.leads() || self.raft_status.role == RaftRole::Down {
             self.propose(group)
@@ -767,7 +770,7 @@ impl State {
         } else if !proxies {
             self.forwarder.prepare(&mut self.queue, leader, term);
         } else if let Some(empty_call) = self.proxy.prepare(&mut self.queue, leader) {
-            self.on_proxy_done(empty_call, Outcome::Done(Executed::default()), now_ms);
+            self.on_proxy_done(empty_call, Outcome::Done(RemoteReplies::default()), now_ms);
         }
     }
 
@@ -790,7 +793,7 @@ impl State {
         }
     }
 
-    fn on_proxy_done(&mut self, call: u64, outcome: Outcome<Executed>, now_ms: u64) {
+    fn on_proxy_done(&mut self, call: u64, outcome: Outcome<RemoteReplies>, now_ms: u64) {
         let Some(call) = self.proxy.finish(call) else {
             return;
         };

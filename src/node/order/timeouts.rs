@@ -92,12 +92,12 @@ impl Timeouts {
             Some(_) if must_proxy(role, degraded) => BATCH_TIMEOUT_MS,
             Some(_) => DEGRADED_TIMEOUT_MS,
         };
-        // With a full disk, the log will not report the outcome.
+        // With a full disk, this node cannot learn a sent batch's outcome from its log, so time out early.
         let sent_timeout_ms = match degraded {
             Some(Unavailable::DiskFull(_)) => DEGRADED_TIMEOUT_MS,
             _ => BATCH_TIMEOUT_MS,
         };
-        // A large batch needs extra time, and so do those queued after it.
+        // A large batch needs extra time to be replicated, and so do those queued after it.
         let transfer_ms = match role {
             RaftRole::Leaderless | RaftRole::Down => 0,
             _ => queue.largest_oversized_bytes() as u64 / LARGE_VALUE_BYTES_PER_MS,

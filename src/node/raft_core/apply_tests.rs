@@ -60,7 +60,7 @@ fn install(state_machine: &StateMachine, index: u64) {
 }
 
 #[test]
-fn a_stalled_shard_holds_a_bounded_number_of_bytes() {
+fn backlog_of_a_stalled_shard_is_bounded_in_bytes() {
     let (_dir, state_machine) = state_machine();
     for bytes in [32, 10_000, 1 << 20] {
         let expected = APPLY_BACKLOG_BYTES_MAX.div_ceil(bytes + APPLY_ENTRY_OVERHEAD_BYTES);
@@ -73,7 +73,7 @@ fn a_stalled_shard_holds_a_bounded_number_of_bytes() {
 }
 
 #[test]
-fn the_wait_ends_when_a_shard_catches_up_or_the_node_stops() {
+fn wait_for_capacity_ends_when_a_shard_catches_up_or_the_node_stops() {
     run_test(async {
         let (_dir, state_machine) = state_machine();
         for stops in [false, true] {

@@ -1,7 +1,7 @@
 //! Back-pressure from the shards to the log.
 //!
-//! A committed entry counts from the moment the state machine hands it over until the last shard drops it,
-//! whichever queue it is in. While the backlog is full, further entries stay in the log.
+//! A committed entry counts towards the backlog from the moment the state machine hands it over until the last shard
+//! drops it, whichever queue it is in. While the backlog is full, further entries stay in the log.
 //!
 //! This cannot deadlock: every shard gets every admitted entry, and no entry needs a later one to finish. Reads,
 //! checkpoints and checkpoint installs do not count. An entry of any size is admitted unless the backlog is full.
@@ -53,7 +53,7 @@ impl Drop for TrackedPayload {
 }
 
 impl Backlog {
-    /// Counts `payload` until the result and all its clones are dropped. Does not copy it.
+    /// Counts `payload` towards the backlog until the returned buffer and all its clones are dropped. Does not copy it.
     pub fn admit(&self, payload: Bytes) -> Bytes {
         let bytes = (payload.len() + APPLY_ENTRY_OVERHEAD_BYTES).min(APPLY_ENTRY_BYTES_MAX);
         self.0.bytes.fetch_add(bytes, SeqCst);

@@ -1,4 +1,5 @@
-//! The catalog changes that a node proposes on its own initiative.
+//! The changes that a node proposes on its own initiative to the *catalog*: the replicated state other than keys, such
+//! as settings, users and the cluster version.
 //!
 //! The leader initializes the catalog with the cluster-wide settings and users from its configuration. While a newer
 //! cluster version is possible, it polls the members, and raises the version once all support it. After initialization,
@@ -41,7 +42,7 @@ pub struct CatalogProposer {
     unsaved_version: Rc<Cell<Option<u16>>>,
     /// When the members were last polled for their supported versions.
     polled_ms: Cell<u64>,
-    /// The result of the last poll: the newest version that all members support, or the first version if one did not
+    /// The result of the last poll: the newest version that all members support, or version 1 if a member did not
     /// respond.
     common_version: Rc<Cell<Option<u16>>>,
     /// When this node last proposed a change. Cleared when the catalog changes.
@@ -227,7 +228,7 @@ impl RaftCore {
         if let Some(cluster) = &self.cluster {
             cluster.rpc.transport.set_cluster_version(version);
         }
-        // A simulated disk has no such file.
+        // A simulated disk has no version file.
         if !cfg!(feature = "sim") && proposer.unsaved_version.replace(Some(version)).is_none() {
             let directory = proposer.directory.clone();
             rt::spawn(save_version(directory, proposer.unsaved_version.clone()));
@@ -242,7 +243,8 @@ impl RaftCore {
     /// Whether a node that has replayed its log may serve. A standalone node first upgrades to its newest version and
     /// applies its configured cluster-wide settings.
     pub fn is_ready_to_serve(&self, catalog: &Catalog) -> bool {
-        // The only node of one group must not override the catalog that all groups share.
+        // In a partitioned cluster, even a group's only member must not apply its configuration to the catalog that all
+        // groups share.
         if !self.is_standalone() || catalog.is_partitioned() {
             return true;
         }

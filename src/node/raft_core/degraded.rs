@@ -37,7 +37,8 @@ pub struct NodeHealth {
     pub(super) are_votes_withheld: Cell<bool>,
     /// A leadership transfer is in progress.
     is_transferring: Rc<Cell<bool>>,
-    /// The first read index since startup, until `take_replay_end` takes it. Entries up to it count as replayed.
+    /// The first read index since startup, until `take_replay_end` takes it. Entries up to that index are treated as a
+    /// replay of old writes.
     replay_end: Rc<Cell<Option<u64>>>,
     /// The index taken from `replay_end`, until its entry has been delivered.
     first_read_index: Cell<Option<u64>>,
@@ -62,7 +63,7 @@ impl NodeHealth {
         health
     }
 
-    /// Takes the last log index from before this start, once it is known.
+    /// Takes the index at which the replay of old entries ends, once it is known.
     #[inline]
     pub fn take_replay_end(&self) -> Option<u64> {
         let index = self.replay_end.take()?;
@@ -164,7 +165,7 @@ impl RaftCore {
             (false, true) if !is_disk_full => {
                 tracing::warn!("disk stalled: no write has completed for {DISK_STALL_MS} ms");
             }
-            // A leader has missed nothing.
+            // Only a follower has to catch up: a leader has missed no entries.
             (true, false) if !self.group.is_leader() => self.catch_up_after_disk_recovery(),
             _ => {}
         }

@@ -1,9 +1,9 @@
 //! Keeps the log from filling the disk.
 //!
-//! Only a checkpoint lets the log be purged, and it needs space first. So on a tight disk:
+//! Only a checkpoint lets the log be purged, and it needs space first. So when free space is low:
 //! - A checkpoint starts early, while it still fits.
 //! - The log may grow only into the space that the checkpoint will not need. Then writes wait.
-//! - The log is purged up to the checkpoint, even if a follower lacks it.
+//! - The log is purged up to the checkpoint, even if a follower still needs those entries.
 //!
 //! If the checkpoint does not fit anyway, the log may take the rest of the disk: clients may yet delete keys.
 
@@ -31,7 +31,7 @@ pub struct DiskSpace {
 struct DiskUsage {
     free_bytes: u64,
     checkpoint_bytes: u64,
-    /// The size of the log after the checkpoint.
+    /// The size of the log entries that the checkpoint does not cover.
     uncovered_bytes: u64,
 }
 
@@ -113,7 +113,8 @@ impl RaftCore {
         });
         self.disk_space.log_at_startup.set(Some(at_start));
         let status = self.state_machine.status.borrow();
-        // A checkpoint in the middle of the replay resets the growth, and covers only a part of the log.
+        // A checkpoint that is taken during the replay at startup resets the growth counter, but covers only a part of
+        // the log. So count the whole replayed log until a checkpoint covers it.
         let replayed_bytes = match status.last_index < at_start.0 {
             true => at_start.1.min(self.log.bytes()),
             false => 0,
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_checkpoint_starts_while_it_fits_beside_the_growing_log() {
+    fn checkpoint_starts_while_there_is_space_for_it_and_for_log_growth() {
         for disk_bytes in [16 * MIB, 300 * MIB, 100_000 * MIB] {
             for percent in [0, 10, 25, 40] {
                 let usage = usage_when_due(disk_bytes, disk_bytes * percent / 100);

@@ -29,7 +29,7 @@ impl LogGrowth {
         std::mem::take(&mut self.grown_bytes)
     }
 
-    /// Counts the bytes of a failed checkpoint again, and delays the retry.
+    /// Adds the log growth that a failed checkpoint would have covered back to the counter, and delays the retry.
     pub fn restore(&mut self, covered_bytes: u64, now_ms: u64) {
         self.grown_bytes += covered_bytes;
         self.next_attempt_ms = now_ms + RETRY_MS;
@@ -105,14 +105,14 @@ mod tests {
                 }
             };
             if aborts {
-                state_machine.abort_capture();
+                state_machine.abort_shard_snapshots();
             } else {
                 let (mut keyspace, mut chunk) = (Keyspace::new(3), Vec::new());
                 keyspace.start_capture(None, 1 << 20);
                 assert!(keyspace.capture_next_chunk(1 << 20, &mut chunk) == CaptureProgress::Done);
                 delivery.capture.as_ref().unwrap().put(chunk).await.unwrap();
             }
-            state_machine.on_shard_captured(Ok(()));
+            state_machine.on_shard_snapshot_done(Ok(()));
         };
         let (result, ()) = futures::join!(state_machine.build_checkpoint(position), shard);
         result.is_ok()
@@ -140,9 +140,9 @@ mod tests {
             assert!(!due(log_bytes, 0));
             log_bytes += 1;
             assert!(due(log_bytes, 0));
-            assert!(!due(log_bytes, 0), "one at a time");
+            assert!(!due(log_bytes, 0), "an attempt has just started");
             assert!(!checkpoint(&state_machine, 2, true).await);
-            assert!(!due(log_bytes, 100), "not so soon");
+            assert!(!due(log_bytes, 100), "the retry delay has not passed");
             assert!(due(log_bytes, 2000));
             assert!(!checkpoint(&state_machine, 3, true).await);
             // A requested checkpoint covers the growth too.

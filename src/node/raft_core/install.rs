@@ -4,8 +4,9 @@
 //!    a corrupt or interrupted transfer does no harm.
 //! 2. Install: the manifest names the checkpoint and marks it as received, so that a log that ends before it does not
 //!    count as a gap.
-//! 3. Load: at one delivery, every shard drops its old keyspace and then loads its part of the new one, because both
-//!    might not fit into memory. Reads wait until every shard has its part. Later commits are delivered after that.
+//! 3. Load: at the same point in log order, every shard drops its old keyspace and then loads its part of the new one,
+//!    because both might not fit into memory. Reads wait until every shard has its part. Later commits are applied
+//!    after that.
 //!
 //! A write that this node had sent but not yet applied gets `-UNCERTAIN`.
 //!
@@ -58,8 +59,8 @@ impl StagedCheckpoint {
     }
 }
 
-/// A stream that stands for a received checkpoint and yields only its id. Dropping it before the install discards the
-/// checkpoint.
+/// A handle to a received checkpoint, in the form of a chunk stream that yields only the checkpoint's id. Dropping it
+/// before the install discards the checkpoint.
 struct StagedToken {
     id: u64,
     has_yielded: bool,
@@ -137,7 +138,7 @@ impl StateMachine {
 
     /// Aborts a running local checkpoint, and waits until it has ended.
     async fn abort_local_checkpoint(&self) {
-        self.abort_capture();
+        self.abort_shard_snapshots();
         self.wait_for_local_checkpoint().await;
     }
 
@@ -240,7 +241,7 @@ impl StateMachine {
         let reader = loop {
             match self.store.snapshot_reader(self.shards) {
                 Ok(reader) => break Arc::new(reader),
-                // A full disk has closed the store while it removed the previous checkpoint.
+                // The store has closed, because the disk filled up while the previous checkpoint was being removed.
                 Err(error) => {
                     tracing::warn!(%error, "cannot read the received checkpoint; retrying")
                 }

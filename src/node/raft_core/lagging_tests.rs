@@ -38,7 +38,7 @@ impl Host for NullHost {
     fn reply(&mut self, _origin: usize, _item: &Caller, _write: &mut dyn FnMut(&mut Vec<u8>)) {}
 
     fn send(&mut self, _shard: usize, _message: ShardMessage) {
-        panic!("a command over several shards");
+        panic!("unexpected multi-shard command");
     }
 
     fn report_digest(&mut self, _index: u64, _slice: ScanOrderRange, _digest: Digest, _us: u64) {}
@@ -141,7 +141,7 @@ impl TestNode {
                     shard.run(&mut NullHost);
                     shard.replace_step(0, &mut NullHost);
                     if let CaptureStep::End(result) = shard.capture_step(16 * 1024) {
-                        state_machine.on_shard_captured(result);
+                        state_machine.on_shard_snapshot_done(result);
                     }
                 }
                 rt::sleep(Duration::from_millis(1)).await;
@@ -166,7 +166,7 @@ impl TestNode {
             submission.local.callers.push(internal_caller(0));
         }
         self.sequencer.submit(submission);
-        wait_until("an entry", || self.sequencer.position().index > before).await;
+        wait_until("the write to be applied", || self.sequencer.position().index > before).await;
     }
 
     /// The digest of all shards, unless one has a backlog.
@@ -208,7 +208,7 @@ fn load_shards(store: &Store) -> Vec<Shard> {
 async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let started = Instant::now();
     while !condition() {
-        assert!(started.elapsed() < Duration::from_secs(20), "never: {what}");
+        assert!(started.elapsed() < Duration::from_secs(20), "timed out waiting for {what}");
         rt::sleep(Duration::from_millis(2)).await;
     }
 }
@@ -268,7 +268,7 @@ fn follower_lagging_past_the_purged_log_installs_the_checkpoint() {
         leader.write("expire", 100..200, &[b"1000000"]).await;
         let meta = leader.group.checkpoint().await.unwrap();
         let purged = || leader.group.state().purged_index == Some(meta.position.index);
-        wait_until("a purge", purged).await;
+        wait_until("the log to be purged", purged).await;
         leader
             .write("set", 4000..4100, &[b"behind the checkpoint"])
             .await;

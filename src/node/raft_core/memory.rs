@@ -1,8 +1,8 @@
-//! The effective `maxmemory` of a group, and how nodes share it.
+//! The effective `maxmemory` of a group, and how the nodes agree on it.
 //!
-//! Each data node publishes its `maxmemory` in the catalog. The leader enforces the smallest among the voters, so that
-//! none exceeds its own. A witness stores no data and does not count. The leader decides whether memory is full, and
-//! followers learn that from the catalog.
+//! Each data node publishes its `maxmemory` in the catalog (the replicated state other than keys). The leader enforces
+//! the smallest among the voters, so that none exceeds its own. A witness stores no data and does not count. The leader
+//! decides whether memory is full, and followers learn that from the catalog.
 
 use std::cell::Cell;
 
@@ -15,7 +15,7 @@ use crate::rt::memory;
 
 use super::RaftCore;
 
-/// The Raft core's part of `maxmemory`.
+/// The Raft core's state for enforcing `maxmemory`.
 #[derive(Debug, Default)]
 pub struct MemoryLimits {
     /// This node's `maxmemory`; 0 means no limit.
@@ -76,7 +76,8 @@ impl RaftCore {
         self.update_limit(Some(catalog));
     }
 
-    /// Recomputes the smallest limit among the voters. Without a `catalog`, another node's current limit still counts.
+    /// Recomputes the smallest limit among the voters. Without a `catalog`, the current effective limit stands in for
+    /// the other nodes' limits.
     fn update_limit(&self, catalog: Option<&Catalog>) {
         let state = self.group.state();
         let local = (self.memory_limits.local_bytes.get(), state.node_id);

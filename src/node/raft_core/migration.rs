@@ -63,8 +63,8 @@ pub(super) async fn migrate(
     if index_after(legacy.purged()) < legacy.end.get() {
         return Ok(Rc::new(legacy));
     }
-    // Write the version file only now: its absence keeps out release 1286908, which would replay legacy entries
-    // wrongly.
+    // Write the version file only now: its absence stops the release at commit `1286908` from opening the directory,
+    // because that release would replay legacy entries wrongly.
     if !is_versioned {
         directory::raise_version(dir, version::FIRST).map_err(failed)?;
     }

@@ -108,7 +108,7 @@ pub struct RaftCore {
     pub timers: Rc<StageTimers>,
     /// Shards that are still applying the replayed log.
     pub shards_recovering: Cell<usize>,
-    /// The freshness time that was last broadcast to the other cores.
+    /// The value of `NodeStatus::fresh_as_of_ms` that was last broadcast to the other cores.
     pub fresh_broadcast_ms: Cell<u64>,
     /// Overrides the cluster id as the replication id in `INFO`.
     pub replication_id: Cell<Option<u64>>,
@@ -130,7 +130,8 @@ impl Proposer for Group {
             _ if current.is_leader => RaftRole::Leader {
                 has_quorum: current.has_quorum,
             },
-            // Send nothing to an unreachable leader, so that waiting batches can be rejected with certainty.
+            // Send nothing to an unreachable leader, so that waiting batches get a definite error rather than
+            // `-UNCERTAIN`.
             Some(leader) if current.has_quorum => RaftRole::Follower { leader },
             _ => RaftRole::Leaderless,
         };
@@ -174,7 +175,8 @@ impl RaftCore {
                 let required = AckRequirement::AllVoters;
                 let timeout = Duration::from_millis(ALL_VOTERS_TIMEOUT_MS);
                 let outcome = acks.wait(AckTarget { index, required }, timeout).await;
-                // A new group's leader cannot vouch for the old group's voters.
+                // After a split, acknowledgements from the new group's voters do not count for an entry of the old
+                // group.
                 sequencer.release_replies(
                     local,
                     outcome.is_satisfied && outcome.group == group_of(term),

@@ -3,7 +3,7 @@
 //! The node first probes the other voters. If a quorum is reachable, it can elect a leader without losing data, and the
 //! recovery is rejected. If a reachable node has a longer log, the recovery must run there.
 //!
-//! The other groups of a partitioned cluster are asked too: `recover_group.rs`.
+//! In a partitioned cluster, the other groups are queried too: see `recover_group.rs`.
 //!
 //! A witness stores log ids but no payloads. If its log is ahead of every reachable data node's, even a quorum elects
 //! no leader: the missing entries were acknowledged by the witness and a lost node.
@@ -79,7 +79,7 @@ pub fn recover(config: &Config, recovery: &Recovery) -> Result<String, Fatal> {
     })
 }
 
-/// The slots that `restore` has filled the directory with; all slots if it left no record.
+/// The slot range whose keys `restore` has written to the directory; all slots if there is no record of a restore.
 fn restored_slots(directory: &Path) -> Result<SlotRange, Fatal> {
     let path = directory.join(catalog::directory::RESTORED_SLOTS_FILE);
     match std::fs::read(&path) {
@@ -98,7 +98,8 @@ fn no_data_error(config: &Config) -> Fatal {
     ))
 }
 
-/// Like [`recover`], on opened storage of cluster version `version` that holds the slots `restored`.
+/// Like [`recover`], on opened storage. `version` is its cluster version, and `restored` the slot range whose keys it
+/// holds.
 ///
 /// # Errors
 /// As [`recover`].
@@ -224,7 +225,8 @@ struct VoterSurvey {
     last_entry_ms: Option<u64>,
     /// The other voters, each with the end of its log or the probe's error.
     other_voters: Vec<(Member, Result<LogEnd, String>)>,
-    /// This node is the only voter. False after an interrupted recovery, which has made a new id the voter.
+    /// This node is the only voter. False after an interrupted recovery, which has logged a new node id as the only
+    /// voter before this node adopted that id.
     is_sole_voter: bool,
     /// The reachable voters form a quorum.
     has_quorum: bool,

@@ -1,8 +1,9 @@
 //! `--cluster-recover` in a partitioned cluster: reconciles the recovered group with the others.
 //!
 //! The log of the surviving node may lack splits and changes of the shared catalog, and a backup may lack more. So the
-//! recovery queries the other groups, and appends an entry that cedes their slots and adopts their catalog. The group
-//! continues in a new epoch, which permanently stops any of its old nodes that return.
+//! recovery queries the other groups, and appends an entry that gives up the slots that they own and adopts their copy
+//! of the shared catalog (settings, users and scripts). The group continues in a new epoch, which permanently stops any
+//! of its old nodes that return.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -135,7 +136,7 @@ impl GroupRecovery {
         self.group > 0 || self.other_groups().next().is_some() || self.undecided_split().is_some()
     }
 
-    /// The learners that do not answer, and so may have become a group.
+    /// The learners that do not respond. A split that this node has missed may have made them a new group.
     fn unreachable_learners(&self) -> Vec<&str> {
         let addresses = self.learners.iter().map(|(one, _)| &one.address[..]);
         addresses
@@ -144,7 +145,7 @@ impl GroupRecovery {
     }
 
     /// The cluster id to keep; `None` if the node starts a new cluster. The id is also kept if other groups may exist,
-    /// so that this group cedes their slots once it learns of them.
+    /// so that this group gives up their slots once it learns of them.
     pub fn cluster_id(&self) -> Option<u64> {
         let may_have_split = self.supports_version_3()
             && (!self.unreachable_learners().is_empty() || self.missing_groups().next().is_some());
@@ -182,7 +183,7 @@ impl GroupRecovery {
             || is_supported && self.is_partitioned() && self.down_groups().is_empty()
     }
 
-    /// The group's members with data, as the cluster last heard of them.
+    /// The group's members with data, according to the group map.
     fn data_nodes(&self) -> impl Iterator<Item = &MemberView> {
         let members = self.survey.map.members();
         members.filter_map(|(id, one)| (id == self.group && !one.is_witness).then_some(one))
@@ -324,8 +325,8 @@ impl GroupRecovery {
                 &[&digits(next.group.into()), &digits(next.epoch.into())],
             );
         }
-        // The log may end before the group took its slots. If no map shows that it did, the group requests them as
-        // usual.
+        // The log may end before the group took its slots. If the other groups list this group, it did take them.
+        // Otherwise it requests them from its parent group, as after any split.
         if self.survey.map.epoch(self.group).is_some() {
             push(OWN_SLOTS_ID, &[&digits(self.group.into())]);
         }
@@ -335,7 +336,8 @@ impl GroupRecovery {
         if shares_catalog {
             push(BUMP_REVISION_ID, &[&digits(revision)]);
         }
-        // Derived from the epoch, which the other groups remember even if this one has lost its log.
+        // The recovery generation is derived from the epoch, which the other groups remember even if this one has lost
+        // its log.
         let generation = self.next_epoch() / RECOVERY_EPOCH_STEP;
         let missing = self.missing_groups().map(|group| digits(group.into()));
         let arguments: Vec<Vec<u8>> = once(digits(generation.into())).chain(missing).collect();

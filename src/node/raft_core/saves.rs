@@ -26,7 +26,7 @@ pub enum SaveKind {
 /// Receives a checkpoint's result.
 type SaveCallback = Box<dyn FnOnce(Result<(), String>)>;
 
-/// Checkpoints that clients asked for. On the Raft core.
+/// The state of the checkpoints that clients have requested. Lives on the Raft core.
 #[derive(Default)]
 pub struct SaveRequests {
     /// Callbacks that share the next checkpoint.
@@ -82,7 +82,7 @@ impl SaveRequests {
                 "Background append only file rewriting scheduled"
             }
             (SaveKind::Foreground | SaveKind::Queued, _) => return Ok((None, true)),
-            // In Redis, `SAVE` blocks other commands, so these start after it.
+            // In Redis, `SAVE` blocks other commands, so `BGSAVE` and `BGREWRITEAOF` start after it rather than fail.
             (SaveKind::Background { .. }, _) => {
                 return Ok((Some("Background saving started"), true));
             }
@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_checkpoint_at_a_time() {
+    fn request_during_a_checkpoint_is_started_scheduled_or_rejected_as_in_redis() {
         let background = SaveKind::Background { schedule: false };
         let schedule = SaveKind::Background { schedule: true };
         // The running checkpoint, the request, a prefix of the immediate reply (empty if none), and whether a

@@ -43,8 +43,8 @@ impl HostResources {
             bytes = bytes.min(self.maxmemory.max(SCRIPT_MEMORY_CAP_BYTES_MIN));
         }
         if let Some(free) = self.address_space {
-            // Free address space changes with every mapping. Rounding to a power of two keeps that noise out of the
-            // log.
+            // Free address space changes with every mapping. Rounding to a power of two avoids a new Raft log entry for
+            // each small change.
             bytes = bytes.min(1 << (free / parts).max(1).ilog2());
         }
         match bytes < SCRIPT_MEMORY_BYTES_DEFAULT as u64 {
@@ -54,11 +54,11 @@ impl HostResources {
     }
 }
 
-/// The Raft core's part of the default `script-max-memory`.
+/// The Raft core's state for computing the default `script-max-memory`.
 #[derive(Debug)]
 pub struct ScriptMemory {
     shards: usize,
-    /// The last successful reading.
+    /// The last successful measurement of the address space that is available to the Lua VMs.
     address_space: Cell<Option<u64>>,
 }
 
@@ -77,7 +77,8 @@ impl ScriptMemory {
             return 0;
         }
         let mapped = lua::mapped_bytes();
-        // A script that maps or unmaps meanwhile would be counted twice, or not at all.
+        // Discard the measurement if a script has mapped or unmapped memory meanwhile: that memory would be counted
+        // twice, or not at all.
         if let Ok(free) = memory::address_space_free()
             && mapped == lua::mapped_bytes()
         {
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn maxmemory_and_the_address_space_bound_a_large_host() {
+    fn script_limit_on_a_large_host_is_capped_by_maxmemory_and_address_space() {
         assert_eq!(script_mib(65_536, 0, None, 2), 0);
         assert_eq!(script_mib(0, 0, None, 2), 0);
         assert_eq!(script_mib(65_536, 100, None, 2), 256);

@@ -51,7 +51,8 @@ use super::step_down::StepDown;
 use super::timed_log::{StageTimers, TimedLog};
 use super::{RaftCore, degraded};
 
-/// Seed of the hash tables' order. It is the same on all nodes, so that `SCAN` cursors and digest slices are too.
+/// Hash seed, which determines the scan order of the keys. It is the same on all nodes, so that `SCAN` cursors and
+/// digest slices are too.
 pub const SEED: u64 = 0x5EED_0F9A_7E5C_A95E;
 
 /// Checks that the log and the checkpoint leave no gap: the log must start at or before the checkpoint's index, and
@@ -295,8 +296,8 @@ fn is_core_shared(layout: Layout) -> bool {
     !layout.dedicated && !cfg!(feature = "sim")
 }
 
-/// Creates the state for peer calls, including the services that bypass the log: the pub/sub relay and the exchange
-/// for eventual databases.
+/// Creates the state for peer calls, including the services that bypass the log: the pub/sub relay and the
+/// synchronization of eventually consistent databases.
 fn new_rpc(
     sequencer: &Rc<Sequencer>,
     group: &Group,

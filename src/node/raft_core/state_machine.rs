@@ -1,5 +1,5 @@
-//! The Raft state machine adapter: passes committed entries to the sequencer, and builds, exports and installs
-//! checkpoints.
+//! The Raft state machine adapter: passes committed entries to the sequencer, which hands them to the shards, and
+//! builds, exports and installs checkpoints.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -42,10 +42,10 @@ pub struct StateMachine {
     pub membership: RefCell<Bytes>,
     /// The groups of the cluster. A split in the log adds to them.
     pub group_map: Rc<RefCell<GroupMap>>,
-    /// Where the map is kept across restarts.
+    /// The meta store, in which the group map is kept across restarts.
     meta: RefCell<Weak<Meta>>,
-    /// The capture phase of the running checkpoint.
-    capture: RefCell<Option<CaptureProgress>>,
+    /// Set while the shards write their copy-on-write snapshots for the running checkpoint.
+    snapshot: RefCell<Option<ShardSnapshots>>,
     /// A checkpoint that another node sends.
     pub incoming: IncomingCheckpoint,
     pub saves: SaveRequests,
@@ -63,7 +63,7 @@ pub struct StateMachine {
     log: Option<Weak<dyn Log>>,
 }
 
-struct CaptureProgress {
+struct ShardSnapshots {
     pending_shards: usize,
     error: Option<String>,
     /// Dropped to abort the checkpoint, which the shards then detect.
@@ -85,7 +85,7 @@ pub struct CheckpointStatus {
 }
 
 impl StateMachine {
-    /// `seed` fixes the order of the tables. Starts after the store's newest checkpoint.
+    /// `seed` is the hash seed of the keyspace. Starts after the store's newest checkpoint.
     pub fn new(
         sequencer: Rc<Sequencer>,
         store: Arc<Store>,
@@ -110,7 +110,7 @@ impl StateMachine {
             membership: RefCell::new(membership.unwrap_or_default().into()),
             group_map: Rc::default(),
             meta: RefCell::default(),
-            capture: RefCell::new(None),
+            snapshot: RefCell::new(None),
             incoming: IncomingCheckpoint::default(),
             saves: SaveRequests::default(),
             replicas: Replicas::new(shards).into(),
@@ -138,16 +138,16 @@ impl StateMachine {
         self
     }
 
-    /// Records that a shard has captured its part of the checkpoint, or has failed to.
-    pub fn on_shard_captured(&self, result: Result<(), String>) {
-        let mut capturing = self.capture.borrow_mut();
-        let Some(capture) = capturing.as_mut() else {
+    /// Records that a shard has written its snapshot for the checkpoint, or has failed to.
+    pub fn on_shard_snapshot_done(&self, result: Result<(), String>) {
+        let mut running = self.snapshot.borrow_mut();
+        let Some(progress) = running.as_mut() else {
             return;
         };
-        capture.pending_shards -= 1;
-        capture.error = capture.error.take().or(result.err());
-        if capture.pending_shards == 0
-            && let Some(ended) = capturing.take()
+        progress.pending_shards -= 1;
+        progress.error = progress.error.take().or(result.err());
+        if progress.pending_shards == 0
+            && let Some(ended) = running.take()
         {
             let result = match (ended.writer, ended.error) {
                 (None, _) => Err("aborted to install a checkpoint from another node".to_string()),
@@ -164,10 +164,11 @@ impl StateMachine {
         self.is_writing.get()
     }
 
-    /// Aborts a checkpoint that is still capturing. One that is past that phase runs to completion.
-    pub fn abort_capture(&self) {
-        if let Some(capture) = &mut *self.capture.borrow_mut() {
-            capture.writer = None;
+    /// Aborts the checkpoint if the shards are still writing their snapshots. A checkpoint that is past that phase runs
+    /// to completion.
+    pub fn abort_shard_snapshots(&self) {
+        if let Some(progress) = &mut *self.snapshot.borrow_mut() {
+            progress.writer = None;
         }
     }
 
@@ -186,8 +187,8 @@ impl StateMachine {
         self.status.borrow().installed_count
     }
 
-    /// Whether nodes that leave in a split are still members, as of the applied log. They may yet need the split entry,
-    /// so no checkpoint may cover it.
+    /// Whether nodes that a split moves to a new group are still members of this one, as of the applied log. They may
+    /// yet need the split entry, so no checkpoint may cover that entry and let it be purged.
     pub fn is_splitting(&self) -> bool {
         is_splitting(&self.membership.borrow())
     }
@@ -219,19 +220,19 @@ impl StateMachine {
             seed: self.seed,
         };
         let writer = self.store.start(origin)?;
-        let (done, all_captured) = oneshot::channel();
+        let (done, all_shards_done) = oneshot::channel();
         self.replicas.mark_checkpoint(position.index);
         self.sequencer.take_snapshot(writer.sink());
-        *self.capture.borrow_mut() = Some(CaptureProgress {
+        *self.snapshot.borrow_mut() = Some(ShardSnapshots {
             pending_shards: self.shards,
             error: None,
             writer: Some(writer),
             done,
         });
-        let captured = all_captured
+        let result = all_shards_done
             .await
             .unwrap_or(Err("the node is stopping".to_string()));
-        let writer = captured.map_err(io::Error::other)?;
+        let writer = result.map_err(io::Error::other)?;
         if !self.sync_log(position.index).await? {
             writer.mark_ahead_of_log();
         }
@@ -248,13 +249,13 @@ impl StateMachine {
 
     /// Makes the map of the groups durable: a restart does not replay the splits that a checkpoint covers.
     async fn sync_map(&self) -> io::Result<()> {
-        let (meta, seeds) = (
+        let (meta, encoded_map) = (
             self.meta.borrow().upgrade(),
             self.group_map.borrow().encode_for_storage(),
         );
         let has_groups = !self.group_map.borrow().is_empty();
-        match meta.filter(|meta| has_groups && meta.get(GROUP_MAP_KEY).as_ref() != Some(&seeds)) {
-            Some(meta) => meta.put(GROUP_MAP_KEY, seeds).await,
+        match meta.filter(|meta| has_groups && meta.get(GROUP_MAP_KEY).as_ref() != Some(&encoded_map)) {
+            Some(meta) => meta.put(GROUP_MAP_KEY, encoded_map).await,
             None => Ok(()),
         }
     }

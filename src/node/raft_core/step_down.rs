@@ -1,4 +1,5 @@
-//! Graceful shutdown: a node transfers leadership and finishes proxied requests before it stops.
+//! Graceful shutdown: a node transfers leadership and finishes the requests that other nodes have proxied to it before
+//! it stops.
 
 use std::cell::Cell;
 use std::rc::Rc;

@@ -106,7 +106,7 @@ pub(super) fn log_in(
     name: &[u8],
     password: &[u8],
 ) -> Result<(), Flow> {
-    // One attempt at a time.
+    // Wait for the connection's pending replies, so that it has only one attempt in flight.
     if client.has_remote() {
         return Err(Flow::Wait);
     }
@@ -140,7 +140,7 @@ pub(super) fn log_in(
     Err(Flow::Continue)
 }
 
-/// Writes a change of users.
+/// Submits a change of the ACL users as a replicated write.
 fn change_users(
     engine: &mut Engine,
     client: &mut Client,
@@ -153,8 +153,9 @@ fn change_users(
     Flow::Continue
 }
 
-/// Whether a change of users must wait, for capacity or until the connection's earlier changes are applied locally.
-pub(super) fn must_wait(engine: &Engine, client: &Client) -> bool {
+/// Whether a change of users must wait, either because too many writes are in flight, or until the connection's earlier
+/// changes are applied locally.
+pub(super) fn catalog_write_must_wait(engine: &Engine, client: &Client) -> bool {
     !engine.has_capacity() || client.has_ordered() || client.has_remote()
 }
 
@@ -179,7 +180,7 @@ pub(super) fn set_password(
 
 /// `ACL SETUSER name [rule ..]`
 fn set_user(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
-    if must_wait(engine, client) {
+    if catalog_write_must_wait(engine, client) {
         return Flow::Wait;
     }
     let (name, words) = (request.args.get(2), request.args.iter_from(3));
@@ -217,7 +218,7 @@ fn set_user(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> F
 
 /// `ACL DELUSER name ..`
 fn delete_users(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
-    if must_wait(engine, client) {
+    if catalog_write_must_wait(engine, client) {
         return Flow::Wait;
     }
     let names: Vec<&[u8]> = request.args.iter_from(2).collect();
@@ -236,7 +237,7 @@ const NO_ACL_FILE: Error = Error::fixed(
 
 /// `ACL LOAD`: the users of this node's file become those of the whole cluster.
 fn load(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
-    if must_wait(engine, client) {
+    if catalog_write_must_wait(engine, client) {
         return Flow::Wait;
     }
     if engine.config.acl_file().is_none() {
@@ -263,7 +264,7 @@ fn load(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
 
 /// `ACL SAVE`
 fn save(engine: &mut Engine, client: &mut Client, _: Request<'_>) -> Flow {
-    if must_wait(engine, client) {
+    if catalog_write_must_wait(engine, client) {
         return Flow::Wait;
     }
     let Some(file) = engine.config.acl_file() else {

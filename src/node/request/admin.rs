@@ -164,7 +164,7 @@ fn config_set(engine: &mut Engine, client: &mut Client, request: Request<'_>) ->
     if changes.cluster_wide.is_empty() && changes.password.is_none() {
         return engine.query_all_cores(client, request.id, query, Continuation::ConfigSet);
     }
-    if acl::must_wait(engine, client) {
+    if acl::catalog_write_must_wait(engine, client) {
         return Flow::Wait;
     }
     // The node-local settings are applied by the time that the log commits the rest.
@@ -186,7 +186,7 @@ fn config_set(engine: &mut Engine, client: &mut Client, request: Request<'_>) ->
             client,
             request.id,
             CoreRequest::Report,
-            Continuation::DeclareEventual(changes.cluster_wide),
+            Continuation::SetEventualDatabases(changes.cluster_wide),
         );
     }
     match &changes.password {
@@ -207,8 +207,9 @@ fn set_cluster_wide(
     Flow::Continue
 }
 
-/// `CONFIG SET eventual-databases`, once every core has reported its keys. The change goes through the log.
-pub(super) fn declare_eventual(
+/// Completes `CONFIG SET eventual-databases` once every core has reported its key counts. Only empty databases may
+/// become, or stop being, eventually consistent. The change goes through the log.
+pub(super) fn set_eventual_databases(
     engine: &mut Engine,
     gather: &Gather,
     settings: &[(String, String)],

@@ -27,7 +27,7 @@ use crate::net::resp::{Args, Error};
 use crate::node::core::engine::Engine;
 use crate::node::core::outbox::AclDenial;
 
-use super::dispatch::is_eventual;
+use super::dispatch::runs_on_eventual_database;
 
 /// Minimum interval between warnings about HTTP requests, as in Redis.
 const HTTP_LOG_INTERVAL_MS: u64 = 60_000;
@@ -44,7 +44,8 @@ const NO_USERS_YET: &str =
 const NO_DATA_YET: &str = "LOADING this node has not heard from its cluster since it started";
 
 impl Engine {
-    /// Returns the resolved command if it may run now, or else the flow that its connection must take.
+    /// Returns the resolved command if it may run now, or else the `Flow` that tells its connection to wait, continue
+    /// or close.
     #[inline]
     pub(super) fn admit(
         &mut self,
@@ -69,7 +70,7 @@ impl Engine {
                 None if self.admission.is_unrestricted() => Ok(spec),
                 None => self.admit_slow_path(client, spec, args),
             },
-            // A line of an HTTP request.
+            // The unknown command is a line of an HTTP request.
             Err(_) if args.is(0, "post") || args.is(0, "host:") => Err(self.refuse_http(client)),
             Err(error) => Err(self.refuse(client, error.clone())),
         }
@@ -99,11 +100,11 @@ impl Engine {
         if let Some(error) = self.argument_limit_error(spec, args) {
             return Err(self.refuse(client, error));
         }
-        // An eventual database needs no leader, and checks memory itself.
-        if self.eventual.is_eventual(client.session.db) && is_eventual(spec) {
+        // An eventually consistent database needs no leader, and checks memory itself.
+        if self.eventual.is_eventual(client.session.db) && runs_on_eventual_database(spec) {
             return Ok(spec);
         }
-        // The owning group checks memory and leadership.
+        // The command goes to another Raft group, which checks memory and leadership itself.
         if self.catalog.is_partitioned() && !self.runs_here(placement(spec, args)) {
             return Ok(spec);
         }
@@ -158,7 +159,7 @@ impl Engine {
         }
         let mut count = args.len();
         if spec.id == SOURCE_BATCH_ID {
-            // Its arguments are whole commands.
+            // The arguments of this internal command are whole commands from the `REPLICAOF` source.
             let commands = args.iter_from(1).filter_map(mutation::parse_header);
             count = commands
                 .map(|header| header.argument_count as usize + 1)
@@ -172,11 +173,13 @@ impl Engine {
         })
     }
 
-    /// The error for a write while the cluster replicates from a source, or for a read during the full sync.
+    /// The error for a write while the cluster replicates from an external server (`REPLICAOF`), or for a read during
+    /// the full sync.
     fn replica_mode_error(&self, spec: &Spec) -> Option<Error> {
         let phase = self.admission.source_phase()?;
         if spec.flags.has(Flags::WRITE) && !may_write_while_replicating(spec) {
-            // A follower may not know yet that replication has ended, so it leaves the check to the log.
+            // A follower may not know yet that replication has ended, so it admits the write, which is checked again
+            // when it is applied.
             return self.is_leader_with_quorum().then_some(READ_ONLY);
         }
         let reads_keys = matches!(spec.route, Route::Read | Route::ReadAll(_));
@@ -271,7 +274,7 @@ impl Engine {
     ) -> Option<Error> {
         if client.session.login.user().is_none() {
             if !self.knows_users() {
-                // Even the catalog's older users may show that there is a password.
+                // The catalog's users may be outdated. But if even they require a password, reject the command.
                 let is_open = self.users.default_user().is_open() || spec.flags.has(Flags::NO_AUTH);
                 return (!is_open || !is_allowed_while_loading(spec))
                     .then(|| self.users_unknown_error());
@@ -329,11 +332,13 @@ impl Engine {
         self.are_users_known || !self.status.has_peers()
     }
 
-    /// Whether a request needs the catalog before this node has applied one. Without it, the node does not know its
-    /// cluster version, slots or eventual databases.
+    /// Whether a request needs the catalog (the replicated state other than keys), and this node has not applied one
+    /// yet. Without it, the node does not know its cluster version, its slots, or which databases are eventually
+    /// consistent.
     ///
-    /// The embedding application has no user, and its calls wait for a leader as usual. Only those meant for an
-    /// eventual database are held: in the log they would reach the hidden replicated database of that number.
+    /// The embedding application has no user, and its calls wait for a leader as usual. Only its calls for an
+    /// eventually consistent database are held back. Sent through the log, they would reach the replicated database
+    /// that has the same number and is otherwise hidden.
     fn lacks_catalog(&self, client: &Client, spec: &Spec) -> bool {
         if self.catalog.is_initialized()
             || !self.status.has_peers()
@@ -343,7 +348,7 @@ impl Engine {
         }
         let session = &client.session;
         session.login.user().is_some()
-            || (self.config.lists_eventual(session.db) && is_eventual(spec))
+            || (self.config.lists_eventual(session.db) && runs_on_eventual_database(spec))
     }
 
     pub(super) fn users_unknown_error(&self) -> Error {
@@ -406,7 +411,7 @@ pub(super) fn acl_log_context(client: &Client) -> &'static str {
 }
 
 /// Whether a command is allowed before the node has heard from its cluster. Such a command neither changes the node nor
-/// reveals keys later.
+/// subscribes the connection to later messages about keys.
 fn is_allowed_while_loading(spec: &Spec) -> bool {
     let is_guarded = spec.flags.has(Flags::ADMIN)
         || spec.flags.has(Flags::PUBSUB)

@@ -1,4 +1,5 @@
-//! Blocking commands, from the request to the timeout or wake-up. The shard keeps the waiters (`shard/waiting`).
+//! Blocking commands, from the request to the timeout or wake-up. The shard keeps a *waiter* for each blocked client
+//! (`shard/waiting`).
 //!
 //! They run like any other command, but a connection accepts no further request until the reply. If a connection
 //! repeats a command that blocked, it first checks with a read whether it would block again, so idle workers that poll
@@ -46,7 +47,8 @@ impl Engine {
             ShardTarget::Many => mutation::NO_SINGLE_SLOT,
         };
         let hash = command_hash(client, args);
-        // A woken waiter writes at the server's durability, and the initial read must see all acknowledged writes.
+        // Try the command as a read first only if the client has not set a durability, because a woken waiter writes at
+        // the server's default. That read must also see all acknowledged writes.
         let may_read_first = durability.is_none()
             && spec.blocking.is_some_and(|waits| !waits.writes_when_empty)
             && (self.status.raft.role == RaftRole::Standalone || !self.can_read_locally(client));

@@ -12,16 +12,16 @@ use crate::node::raft_core::SaveKind;
 
 use super::handlers::SessionHandlers;
 
-/// Builds a handler that replies from the cluster view. With `Members`, the view includes the leader's reachability
-/// data.
+/// Builds a handler that replies from the cluster view. With `Members` as the second argument, the leader is first
+/// asked which members are reachable.
 macro_rules! view {
     ($query:ident) => {
         view!($query, Cluster)
     };
-    ($query:ident, $question:ident) => {
+    ($query:ident, $core_request:ident) => {
         |engine, client, request| {
-            let purpose = Continuation::Cluster(ClusterQuery::$query);
-            engine.query_raft_core(client, request.id, CoreRequest::$question, purpose)
+            let continuation = Continuation::Cluster(ClusterQuery::$query);
+            engine.query_raft_core(client, request.id, CoreRequest::$core_request, continuation)
         }
     };
 }
@@ -37,13 +37,13 @@ pub(super) const HANDLERS: SessionHandlers = &[
     ("role", role),
     ("cluster|info", view!(ClusterInfo)),
     ("cluster|slots", |engine, client, request| {
-        slot_map(engine, client, request, ClusterQuery::ClusterSlots)
+        reply_with_slot_map(engine, client, request, ClusterQuery::ClusterSlots)
     }),
     ("cluster|shards", |engine, client, request| {
-        slot_map(engine, client, request, ClusterQuery::ClusterShards)
+        reply_with_slot_map(engine, client, request, ClusterQuery::ClusterShards)
     }),
     ("cluster|nodes", |engine, client, request| {
-        slot_map(engine, client, request, ClusterQuery::ClusterNodes)
+        reply_with_slot_map(engine, client, request, ClusterQuery::ClusterNodes)
     }),
     ("cluster|myid", view!(ClusterMyId)),
     ("cluster|myshardid", view!(ClusterMyShardId)),
@@ -73,14 +73,14 @@ pub(super) const HANDLERS: SessionHandlers = &[
 ];
 
 /// `CLUSTER SLOTS`, `SHARDS` or `NODES`. Also records that a cluster-aware client uses this node.
-fn slot_map(
+fn reply_with_slot_map(
     engine: &mut Engine,
     client: &mut Client,
     request: Request<'_>,
     query: ClusterQuery,
 ) -> Flow {
-    let partition = &mut engine.outbox.routing;
-    partition.record_use(SplitImpact::SlotMap, request.spec.name, &client.session);
+    let routing = &mut engine.outbox.routing;
+    routing.record_use(SplitImpact::SlotMap, request.spec.name, &client.session);
     engine.query_raft_core(
         client,
         request.id,
@@ -89,7 +89,8 @@ fn slot_map(
     )
 }
 
-/// `ROLE`. The state of the link to a source is in the Raft core's report.
+/// `ROLE`. While the cluster replicates from an external server, the reply needs the state of that link, which is in
+/// the Raft core's report.
 fn role(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let (core_request, continuation) = match engine.catalog.has_active_source() {
         true => (CoreRequest::Report, Continuation::ReplicaRole),

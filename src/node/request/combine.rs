@@ -86,8 +86,8 @@ impl Engine {
                     barriers,
                 );
             }
-            Continuation::DeclareEventual(settings) => {
-                super::admin::declare_eventual(self, &gather, settings, client)
+            Continuation::SetEventualDatabases(settings) => {
+                super::admin::set_eventual_databases(self, &gather, settings, client)
             }
             _ => {
                 let reply = reply.unwrap_or_else(|| self.build_reply(&gather));
@@ -201,7 +201,7 @@ impl Engine {
         })
     }
 
-    /// Adds the source to the fields of `INFO replication`, which begin with the role.
+    /// Adds the `REPLICAOF` source to the fields of `INFO replication`, which begin with the role.
     fn add_source_fields(
         &self,
         fields: &mut Fields,

@@ -9,10 +9,10 @@ use super::handlers::SessionHandlers;
 
 /// Builds a handler that replies from all cores' reports.
 macro_rules! report {
-    (|$args:pat_param| $purpose:expr) => {
+    (|$args:pat_param| $continuation:expr) => {
         |engine, client, request| {
             let $args = request.args;
-            engine.query_all_cores(client, request.id, CoreRequest::Report, $purpose)
+            engine.query_all_cores(client, request.id, CoreRequest::Report, $continuation)
         }
     };
 }

@@ -1,4 +1,4 @@
-//! Resolves each request's command, and dispatches it by the command table's `route`.
+//! Resolves each request's command, and dispatches it according to the `route` field of its entry in the command table.
 
 use crate::base::config::Durability;
 use crate::base::slot::{shard_of, slot_of};
@@ -168,7 +168,7 @@ impl Engine {
         durability: Option<Durability>,
     ) -> Flow {
         let spec = request.spec;
-        if self.eventual.is_eventual(client.session.db) && is_eventual(spec) {
+        if self.eventual.is_eventual(client.session.db) && runs_on_eventual_database(spec) {
             return self.run_eventual(client, request);
         }
         let is_plain = spec.is_single_key() && self.outbox.routing.slot_change_count == 0;
@@ -178,7 +178,7 @@ impl Engine {
         self.route_by_placement(client, request, durability)
     }
 
-    /// Executes a request in this node's group.
+    /// Executes a request in this node's Raft group.
     #[inline]
     pub(super) fn route_local(
         &mut self,
@@ -205,7 +205,7 @@ impl Engine {
                 flow
             }
             Route::Session => {
-                // `EXEC` only submits the queued commands.
+                // `EXEC` counts as quick, because it only submits the queued commands.
                 let is_quick =
                     self.outbox.is_short(spec, args) || spec.flags.has(Flags::SKIP_SLOWLOG);
                 let timing = self.metrics.start_timing(is_quick);
@@ -257,7 +257,8 @@ impl Engine {
     ) {
         let Request { id, spec, args } = request;
         match elapsed_us {
-            // Send the entry as a message, so that it follows the command's own request to this core.
+            // Send the entry as a message, so that it is added only after this core has served the `SLOWLOG` command
+            // itself.
             Some(elapsed_us)
                 if elapsed_us >= self.outbox.slow_us_min && spec.name.starts_with("slowlog") =>
             {
@@ -274,7 +275,8 @@ impl Engine {
     pub(super) fn shard_target(&self, spec: &Spec, args: Args<'_>) -> ShardTarget {
         let shards = self.layout.shards;
         if shards == 1 {
-            // A slot in the log only saves other nodes the hashing, which is not worth it with one shard.
+            // Logging the slot only saves other nodes from hashing the key. With one shard, this node would hash it
+            // just for that, so log no slot.
             return ShardTarget::One(mutation::NO_SINGLE_SLOT, 0);
         }
         if spec.is_single_key() {
@@ -304,7 +306,7 @@ impl Engine {
             let shard = shard_of(slot, shards);
             match target {
                 None => target = Some((slot, shard)),
-                // The slot in the log must hold for any number of shards.
+                // Compare slots rather than shards: the logged slot must be valid on nodes with any number of shards.
                 Some((first, _)) if first != slot => many = true,
                 Some(_) => {}
             }
@@ -363,9 +365,9 @@ impl Engine {
     }
 }
 
-/// Whether a command bypasses the log if the selected database is eventual.
+/// Whether a command bypasses the log if the selected database is eventually consistent.
 #[inline]
-pub(super) fn is_eventual(spec: &Spec) -> bool {
+pub(super) fn runs_on_eventual_database(spec: &Spec) -> bool {
     spec.route != Route::Session && !is_db_independent(spec)
 }
 

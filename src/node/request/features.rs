@@ -1,5 +1,5 @@
-//! Connects requests to pub/sub, tracking, eventual databases and `PSYNC`. Each feature owns its state. This file
-//! supplies the node services that they need: error accounting, the log, and scatter-gather.
+//! Connects requests to pub/sub, client tracking, eventually consistent databases and `PSYNC`. Each feature owns its
+//! state. This file supplies the node services that they need: error accounting, the log, and scatter-gather.
 
 use crate::client::{Client, Flow, Request, reply_now};
 use crate::command::{has_uncached_script, runs_script};
@@ -141,8 +141,8 @@ fn sync(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
         (engine.core, id),
     ) {
         Ok(sync) => {
-            // Count `SYNC`, which `redis-cli --rdb` sends. `PSYNC` replicas are counted separately while they are
-            // connected.
+            // Record `SYNC`, which `redis-cli --rdb` sends, as a command that a split would affect. `PSYNC` replicas
+            // are counted separately while they are connected.
             if spec.name == "sync" {
                 engine
                     .outbox
@@ -156,7 +156,7 @@ fn sync(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
 }
 
 impl Engine {
-    /// Runs a command on the connection's eventual database.
+    /// Runs a command on the connection's selected database, which is eventually consistent.
     #[inline(never)]
     pub(super) fn run_eventual(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let Request { spec, args, .. } = request;

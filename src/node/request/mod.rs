@@ -3,10 +3,10 @@
 //! ```text
 //! dispatch   finds the command; admit checks it; route picks one of these paths
 //!   session    answered here (PING, HELLO, SELECT ..)
-//!   read       this core's shard at once; another's by one message per iteration and core
+//!   read       this core's shard at once; another core's through a message, batched per iteration
 //!   write      into the iteration's batch
 //!   routing    for another group: forwarded or redirected
-//!   features   pub/sub, tracking, eventual databases, PSYNC: handed to their modules
+//!   features   pub/sub, tracking, eventually consistent databases, PSYNC: handed to their modules
 //!   admin ..   queries all cores, or the Raft core, and combines the responses
 //! ```
 

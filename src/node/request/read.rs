@@ -1,4 +1,8 @@
-//! Routes reads: directly on this core, to another core in one message per iteration, or in log order.
+//! Routes reads. A read runs directly on this core's shard, or is sent to another core in one message per iteration, or
+//! is queued to run in log order.
+//!
+//! A shard is *fenced* while direct reads must wait for it to apply more of the log. This keeps multi-shard commands
+//! atomic (`shard/router.rs`).
 
 use crate::base::clock;
 use crate::base::config::Consistency;
@@ -59,7 +63,7 @@ impl Engine {
         }
     }
 
-    /// Runs a read directly on this core's shard, which must not be involved in a cross-shard command.
+    /// Runs a read directly on this core's shard, which must not be involved in a multi-shard command.
     #[inline]
     fn read_local(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let Request { id, spec, args } = request;
@@ -91,7 +95,7 @@ impl Engine {
         Flow::Continue
     }
 
-    /// Queues a read for another core's shard, or for this core's while a cross-shard command is unfinished there.
+    /// Queues a read for another core's shard, or for this core's while a multi-shard command is unfinished there.
     fn read_remote(
         &mut self,
         client: &mut Client,
@@ -103,7 +107,7 @@ impl Engine {
         let (core, now_ms) = (self.layout.core_of(shard), self.leader_ms());
         let local = self.shard.as_mut().filter(|_| core == self.core);
         if local.as_ref().is_some_and(|local| !local.is_fenced()) {
-            // The shard is not fenced, so it is unreadable because a cross-shard command holds some of its keys. Queue
+            // The shard is not fenced, so it is unreadable because a multi-shard command holds some of its keys. Queue
             // the read behind that command, in log order.
             return self.read_in_order(client, request, slot);
         }
@@ -198,7 +202,8 @@ impl Engine {
         });
     }
 
-    /// Whether this connection's reads must follow the batch instead of running at the current position.
+    /// Whether this connection's reads must be ordered after the current write batch, instead of running at the last
+    /// applied log position.
     pub(super) fn reads_after_batch(&self, client: &Client) -> bool {
         client.has_batched() || !self.can_read_locally(client)
     }

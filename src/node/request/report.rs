@@ -23,7 +23,8 @@ use crate::shard::UnblockReason;
 use super::{save, waiting};
 
 impl Engine {
-    /// Raft core: whether the node is catching up after its start, or has no catalog yet.
+    /// Raft core: whether the node is catching up after its start, or has not applied the cluster's initial settings
+    /// and users yet.
     pub fn is_loading(&self) -> bool {
         self.raft.as_ref().is_some_and(|raft| {
             raft.health.is_loading() || !(raft.is_standalone() || self.catalog.is_initialized())
@@ -61,7 +62,7 @@ impl Engine {
                 });
                 for id in &ids {
                     clients.kill(*id);
-                    // Remove its waiter now, so that nothing is popped for it after the reply.
+                    // If the client is blocked, cancel that now, so that nothing is popped for it after the reply.
                     if let Some(wait) = clients.client(*id).and_then(|one| one.blocking.cancel()) {
                         self.unblock_waiter(wait, UnblockReason::Disconnected, clients);
                     }
@@ -328,7 +329,7 @@ impl Engine {
 
     /// Raft core: spawns a task for a slow request from core `from`. The task responds through
     /// [`TaskResponses`](crate::node::core::scatter_gather::TaskResponses).
-    fn spawn_request_task(&self, from: usize, request_id: u64, question: CoreRequest) {
+    fn spawn_request_task(&self, from: usize, request_id: u64, request: CoreRequest) {
         let Some(raft) = &self.raft else {
             return;
         };
@@ -336,11 +337,11 @@ impl Engine {
             self.scatter_gather.task_responses.clone(),
             raft.sequencer.parker().clone(),
         );
-        let answer = move |answer| {
-            responses.push(from, request_id, answer);
+        let respond = move |response| {
+            responses.push(from, request_id, response);
             parker.notify();
         };
-        match question {
+        match request {
             CoreRequest::Acks(wait, written, round_ms) => {
                 let (acks, groups) = (raft.acks.clone(), raft.groups.clone());
                 let timeout = Duration::from_millis(round_ms);
@@ -353,7 +354,7 @@ impl Engine {
                         OptionFuture::from(remote),
                     )
                     .await;
-                    answer(match local {
+                    respond(match local {
                         Ok(others) => CoreResponse::Acks(others.min(remote.unwrap_or(others))),
                         Err(error) => CoreResponse::Done(Err(error.to_string())),
                     });
@@ -366,7 +367,7 @@ impl Engine {
                     if let Some(cluster) = cluster {
                         cluster.rpc.fetch_presence(&mut view).await;
                     }
-                    answer(CoreResponse::Cluster(view, topology.into()));
+                    respond(CoreResponse::Cluster(view, topology.into()));
                 });
             }
             CoreRequest::ChangeCluster(requested) => {
@@ -378,7 +379,7 @@ impl Engine {
                             "ERR this node has no peer port: set peer-port",
                         )),
                     };
-                    answer(match result {
+                    respond(match result {
                         Ok(()) => CoreResponse::Done(Ok(())),
                         Err(error) => CoreResponse::Refused(error),
                     });
@@ -387,7 +388,7 @@ impl Engine {
             CoreRequest::PeerSubscriptions(query) => {
                 let relay = raft.relay().cloned();
                 rt::spawn(async move {
-                    answer(CoreResponse::Subscriptions(match relay {
+                    respond(CoreResponse::Subscriptions(match relay {
                         Some(relay) => relay.channel_counts(query).await,
                         None => ChannelCounts::default(),
                     }));
@@ -398,10 +399,10 @@ impl Engine {
                     self.outbox
                         .psync
                         .start_sync(request, raft, &self.catalog, self.now_ms);
-                answer(started.map_or_else(CoreResponse::Refused, CoreResponse::Sync));
+                respond(started.map_or_else(CoreResponse::Refused, CoreResponse::Sync));
             }
             CoreRequest::Checkpoint(requested) => raft.save(requested, move |outcome| {
-                answer(match outcome {
+                respond(match outcome {
                     Ok(None) => CoreResponse::Done(Ok(())),
                     Ok(Some(status)) => CoreResponse::Status(status),
                     Err(reason) => CoreResponse::Done(Err(reason)),

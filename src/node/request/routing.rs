@@ -1,5 +1,6 @@
 //! Routes requests in a partitioned cluster. A request for another group's slot is forwarded or redirected, and a
-//! cross-slot request is rejected. A cluster of one group runs cross-slot requests, and counts them.
+//! cross-slot request is rejected. A cluster of one group runs cross-slot requests, and counts them so that `RAFT
+//! SPLIT` can warn about them.
 
 use crate::base::config::Durability;
 use crate::base::limits::FORWARD_CLIENT_BYTES;
@@ -49,8 +50,8 @@ impl Engine {
         flow
     }
 
-    /// Whether a command goes to this group's shards directly. A change of the shared catalog never does: its reply
-    /// has to wait for the other groups.
+    /// Whether a command goes to this group's shards directly. A change of the shared catalog (users, cluster-wide
+    /// settings, scripts) never does: its reply has to wait for the other groups.
     #[inline]
     pub(super) fn runs_here(&self, target: Placement) -> bool {
         let slots = self.outbox.routing.slots;
@@ -76,7 +77,8 @@ impl Engine {
         let Placement::Slot(slot) = target else {
             return target.is_refused().then(|| placement_error(target));
         };
-        // Until the leader is known the command is forwarded: a client would run out of redirections.
+        // Until the leader is known the command is forwarded, because a redirected client would exceed its limit on
+        // redirections.
         let (group, leader) = self
             .outbox
             .routing
@@ -119,7 +121,7 @@ impl Engine {
         Flow::Continue
     }
 
-    /// Writes a change of the users or of the cluster-wide settings, in the group that keeps them.
+    /// Writes a change of the users or of the cluster-wide settings, in group 0, from which the other groups copy them.
     pub(super) fn write_shared_catalog(
         &mut self,
         client: &mut Client,
@@ -146,7 +148,8 @@ impl Engine {
         }
     }
 
-    /// Sends a command to the group of its placement, as a write at that durability or as a read.
+    /// Forwards a command to the group that serves `target`: as a write at `durability` if `writes` is set, otherwise
+    /// as a read.
     pub(super) fn forward(
         &mut self,
         client: &mut Client,
@@ -168,7 +171,7 @@ impl Engine {
             {
                 self.send_scripts(client, caller, (spec, args), slot);
             }
-            // A script's shard is determined at its log position.
+            // A script gets no slot: the shards that it needs are determined when it is applied.
             let slot = target
                 .slot()
                 .filter(|_| spec.is_single_key() && spec.group != Group::Scripting);
@@ -197,8 +200,8 @@ impl Engine {
         });
     }
 
-    /// Remembers the scripts that `EVAL` brings, so that `EVALSHA` finds them through this node in any group. If the
-    /// command `is_remote`, they are also stored in the local group.
+    /// Remembers the script bodies sent with `EVAL`, so that `EVALSHA` finds them through this node in any group. If
+    /// the command `is_remote`, they are also stored in the local group.
     pub(super) fn remember_scripts(&mut self, spec: &Spec, args: Args<'_>, is_remote: bool) {
         each_script(spec, args, &mut |name, body| {
             if !matches!(name, "eval" | "eval_ro") {
@@ -232,10 +235,10 @@ impl Engine {
     ) {
         // Use the client's durability: an unsynced entry could keep that group's nodes from voting after a power loss.
         let level = self.keyspace_write_durability(client.session.durability);
-        let partition = &mut self.outbox.routing;
+        let routing = &mut self.outbox.routing;
         each_script(spec, args, &mut |name, sha| {
             let sha = Sha::parse(sha).filter(|_| name.starts_with("evalsha"));
-            let Some(body) = sha.and_then(|sha| partition.script_to_send(&self.catalog, sha, slot))
+            let Some(body) = sha.and_then(|sha| routing.script_to_send(&self.catalog, sha, slot))
             else {
                 return;
             };
@@ -247,7 +250,7 @@ impl Engine {
                 0,
                 &[&body],
             );
-            partition.forwards.push(ForwardedCommand {
+            routing.forwards.push(ForwardedCommand {
                 caller: Caller {
                     seq: client.reserve_discarded(),
                     is_read: false,

@@ -53,7 +53,8 @@ pub(super) fn shut_down(engine: &mut Engine, client: &mut Client, request: Reque
         );
     }
     if has("save") {
-        // Only a failure gets a reply. On success the connection closes.
+        // Only a failure gets a reply. On success the connection closes. The flag marks the client as blocked
+        // meanwhile, as in `WAIT`.
         client.awaits_replicas = true;
         let continuation = Continuation::Shutdown {
             force: has("force"),

@@ -1,17 +1,17 @@
 //! MULTI, EXEC, DISCARD, WATCH, UNWATCH.
 //!
 //! Queued commands run at EXEC. None of them runs after DISCARD, or if EXEC is rejected.
-//! - Commands on keys form one mutation, or one read, so they are atomic.
+//! - Commands on keys are logged as one write, or run as one read, so they are atomic.
 //! - Node and connection commands (`INFO`, `CONFIG SET`, `CLIENT KILL`) are *unlogged*. They run right after the
 //!   commands on keys, in order, and before the connection's next request. So a setting takes effect at the end of the
 //!   transaction, wherever it was queued. Only `SELECT` affects the commands queued after it.
-//! - Commands on eventual databases are unlogged too. They run one by one, not atomically.
+//! - Commands on eventually consistent databases are unlogged too. They run one by one, not atomically.
 //! - Replies are in the order of the queued commands.
 //! - The unlogged commands do not run if the commands on keys failed as a whole (`-CLUSTERDOWN`, `-UNCERTAIN`), or if
 //!   the connection was killed meanwhile.
 //! - ACL permissions are checked again at EXEC (`admit.rs`).
 //!
-//! `WITH` is not supported inside a transaction: one level applies to all of its commands.
+//! `WITH` is not supported inside a transaction: one durability and one consistency level apply to all of its commands.
 
 use crate::base::config::Durability;
 use crate::base::limits::{OUTPUT_BYTES_PAUSE, REPLIES_OUTSTANDING_MAX, TRANSACTION_BYTES_MAX};
@@ -28,7 +28,7 @@ use crate::net::resp::{Args, Error, OwnedArgs, Reply, reply_len, reply_line};
 use crate::node::core::engine::Engine;
 use crate::shard::ForwardedCommand;
 
-use super::dispatch::is_eventual;
+use super::dispatch::runs_on_eventual_database;
 use super::handlers::{SessionHandlers, session_handler};
 use super::monitor;
 use super::session::parse_database;
@@ -134,8 +134,8 @@ impl Engine {
     pub(super) fn queue_in_multi(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let Request { spec, args, .. } = request;
         let is_forbidden = spec.route == Route::Session && spec.flags.has(Flags::NO_MULTI);
-        // Sentinel sends `REPLICAOF` in a transaction. A Sentinel that still knows the old source would cause all keys
-        // to be replaced.
+        // Sentinel sends `REPLICAOF` in a transaction. After a migration, a leftover Sentinel could make this cluster a
+        // replica of the old server, which would replace all keys.
         if is_forbidden || is_replicaof_command(spec) {
             return self.refuse(client, NOT_ALLOWED);
         }
@@ -186,8 +186,8 @@ impl Engine {
         reply_now(client, Ok(Reply::Simple("QUEUED")))
     }
 
-    /// Sends the queued commands on keys as one mutation, or as one read if none of them writes. If there are unlogged
-    /// commands, EXEC is dispatched again until they have run too.
+    /// Sends the queued commands on keys as one logged write, or as one read if none of them writes. If there are
+    /// unlogged commands, EXEC is dispatched again until they have run too.
     fn exec(&mut self, client: &mut Client, id: u64) -> Flow {
         if client.session.is_executing() {
             return self.execute_unlogged(client, id);
@@ -214,7 +214,7 @@ impl Engine {
             client.reply_error(error);
             return Flow::Continue;
         }
-        // A database may have become eventual since the command was queued.
+        // A database may have become eventually consistent since the command was queued.
         let has_eventual = || {
             transaction
                 .queued
@@ -224,7 +224,8 @@ impl Engine {
         let has_unlogged =
             transaction.has_session_commands || self.eventual.is_enabled() && has_eventual();
         if has_unlogged && !client.is_idle() {
-            // The reply that is captured for EXEC must be the only one pending.
+            // The reply to the commands on keys is intercepted to build EXEC's array, so it must be the only one
+            // pending.
             client.session.transaction = Some(transaction);
             return Flow::Wait;
         }
@@ -269,7 +270,7 @@ impl Engine {
         Flow::Continue
     }
 
-    /// The placement of a connection's queued commands and watched keys.
+    /// The slot or group in which a connection's transaction must run, given its queued commands and watched keys.
     fn placement_of_transaction(&self, client: &Client) -> Placement {
         let queued = client.session.transaction.as_ref().map(|one| one.placement);
         let watched = client.session.watched.iter();
@@ -368,7 +369,7 @@ impl Engine {
             transaction.phase = ExecPhase::SessionCommands(Vec::new(), 0);
             let Some(queued) = transaction.queued.pop_front() else {
                 if !is_idle {
-                    // Keep holding push messages: they would land inside EXEC's array.
+                    // Replies are still pending. Keep deferring push messages, which would land inside EXEC's array.
                     transaction.phase = ExecPhase::SessionCommands(replies, offset);
                     return Flow::Wait;
                 }
@@ -400,9 +401,10 @@ impl Engine {
         Flow::Continue
     }
 
-    /// Whether a queued command runs outside the mutation: a session command, or one on an eventual database.
+    /// Whether a queued command runs outside the logged transaction: a node or connection command, or one on an
+    /// eventually consistent database.
     fn is_unlogged(&self, spec: &Spec, db: u8) -> bool {
-        spec.route == Route::Session || (self.eventual.is_eventual(db) && is_eventual(spec))
+        spec.route == Route::Session || (self.eventual.is_eventual(db) && runs_on_eventual_database(spec))
     }
 
     fn is_queued_unlogged(&self, queued: &[u8]) -> bool {

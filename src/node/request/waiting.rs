@@ -1,5 +1,5 @@
-//! WAIT and WAITAOF: how many other nodes have a connection's last write. And CLIENT UNBLOCK, which also ends
-//! waits for keys (`blocking`).
+//! `WAIT` and `WAITAOF`, which count the other nodes that have a connection's last write. Also `CLIENT UNBLOCK`, which
+//! ends these waits and those of blocking commands (`blocking`).
 //!
 //! Only the connection blocks, not its core. The Raft core is polled in short rounds until the timeout, so that it does
 //! not keep waiting on behalf of a closed connection.

@@ -110,8 +110,9 @@ impl Engine {
         .then_some(needs_all_voters)
     }
 
-    /// Starts a new batch, whose replies wait if `needs_all_voters` is set. The two kinds are not mixed, because the
-    /// leader may reject an `all` batch. Returns false if it is known that it would.
+    /// Starts a new batch, whose replies wait if `needs_all_voters` is set. Writes at durability `all` get batches of
+    /// their own, because the leader rejects such a batch if a voter is unreachable. Returns false if a voter is
+    /// already known to be unreachable.
     #[cold]
     fn start_batch(&mut self, needs_all_voters: bool) -> bool {
         if needs_all_voters && self.status.degraded.voters_missing {

@@ -1,5 +1,5 @@
-//! The sequencers of three nodes over a model of a Raft log, under random leaders, losses and
-//! delays.
+//! A randomized test that runs the sequencers of three nodes on a model of a Raft log, with random elections, message
+//! losses and delays.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -52,7 +52,7 @@ impl Proposer for Group {
     }
 }
 
-/// An entry: its term and, where it holds batches, who proposed it.
+/// A log entry. `proposer` holds the proposing node and its tag for the proposal.
 #[derive(Clone)]
 struct Proposal {
     term: u64,
@@ -75,7 +75,7 @@ enum Call {
     Response(usize, u64, oneshot::Receiver<Result<(), Unavailable>>),
 }
 
-/// A submitted batch, identified by its `core`.
+/// A submitted batch. The test stores the batch's index in `BatchOrigin::core` to identify it.
 struct Submitted {
     node: usize,
     reads: bool,
@@ -230,7 +230,7 @@ impl World {
                     payload,
                 });
             } else {
-                // The node is deposed, so its proposal will be superseded.
+                // The node is no longer the leader, so its proposal will be superseded.
                 node.superseded.push(tag);
             }
         }
@@ -254,8 +254,8 @@ impl World {
                     let index = delivery.index as usize;
                     applied_now.extend(locals.map(|local| (local.core, Ok(index))));
                 }
-                Outgoing::Release(..) => panic!("nothing is written at `all` here"),
-                Outgoing::Replies(..) => panic!("every node serves for itself here"),
+                Outgoing::Release(..) => panic!("the model does not use durability `all`"),
+                Outgoing::Replies(..) => panic!("the model does not proxy batches"),
                 Outgoing::Refuse(local, reason) => applied_now.push((local.core, Err(reason))),
             }
         }
@@ -468,7 +468,7 @@ impl World {
             .submitted
             .iter()
             .filter(|one| matches!(one.outcome, Some(Ok(_))));
-        assert!(2 * served.count() > self.submitted.len(), "most are served");
+        assert!(2 * served.count() > self.submitted.len(), "fewer than half of the batches succeeded");
     }
 }
 

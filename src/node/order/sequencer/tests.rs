@@ -1,4 +1,4 @@
-//! Batches through a sequencer, without a group.
+//! Tests of one sequencer, with a fake Raft group.
 
 use std::cell::RefCell;
 
@@ -82,7 +82,7 @@ fn batch(number: usize) -> Submission {
 /// However many batches queue up during a disk stall, the entries decode to what was submitted, and the batches are
 /// delivered in order.
 #[test]
-fn entries_read_back_however_many_batches_wait() {
+fn any_number_of_queued_batches_is_logged_and_delivered_in_order() {
     for batches in [1, 2, 3, ENTRY_BATCHES_MAX, 70_000] {
         let (mut state, group) = (State::unpipelined(7), FakeGroup::default());
         for number in 0..batches {
@@ -132,7 +132,7 @@ fn checkpoint_install_makes_batches_in_flight_uncertain() {
     }
     state.set_raft_status(raft_status);
     assert!(state.propose(&group));
-    // Leadership is lost, and the outcome of the first two batches with it.
+    // The node loses leadership, and never learns the outcome of the first two batches.
     let (tag, _) = group.0.take()[0];
     for number in [16, 3] {
         state.submit(batch(number), 1);
@@ -148,16 +148,16 @@ fn checkpoint_install_makes_batches_in_flight_uncertain() {
         .drain(..)
         .map(|outgoing| match outgoing {
             Outgoing::Refuse(local, reason) => (local.core, reason),
-            _ => panic!("nothing was applied"),
+            _ => panic!("expected only rejections"),
         });
     let refused: Vec<(usize, Unavailable)> = refused.collect();
     let uncertain = |number| (number, Unavailable::Uncertain);
     assert_eq!(refused, [uncertain(0), uncertain(8)]);
     state.on_proposal_failed(tag, &Unavailable::Uncertain);
-    assert!(state.propose(&group), "what waited is proposed");
+    assert!(state.propose(&group), "the unsent batch is proposed");
     let sent = group.0.take();
     let [(_, payload)] = &sent[..] else {
-        panic!("one entry");
+        panic!("expected exactly one entry");
     };
     let parts = entry::decode_parts(payload).unwrap();
     assert!(
@@ -236,7 +236,7 @@ fn a_read_index_of_an_older_term_is_requested_again() {
 }
 
 #[test]
-fn large_writes_of_others_do_not_extend_the_timeout_of_a_lost_batch() {
+fn large_writes_of_other_nodes_do_not_extend_the_timeout_of_a_batch_in_doubt() {
     let mut state = State::unpipelined(7);
     state.set_raft_status(RaftStatus {
         term: 1,
@@ -262,13 +262,13 @@ fn large_writes_of_others_do_not_extend_the_timeout_of_a_lost_batch() {
 const LEADER_ID: u64 = 7;
 const FOLLOWER_ID: u64 = 8;
 
-/// Builds `entries` entries under constant load, and returns their parts. `own` and `other` give the batch size and
-/// queue depth of the leader and of the follower.
+/// Builds `entries` entries under constant load, and returns the node and size of each entry's batches. `own` and
+/// `other` give the batch size and queue depth of the leader and of the follower.
 fn lead_under_load(
     own: (usize, usize),
     other: (usize, usize),
     entries: usize,
-) -> Vec<Vec<PartSize>> {
+) -> Vec<Vec<BatchSize>> {
     let (mut state, group) = (State::unpipelined(LEADER_ID), FakeGroup::default());
     let role = RaftRole::Leader { has_quorum: true };
     state.set_raft_status(RaftStatus { term: 1, role });
@@ -301,7 +301,7 @@ fn lead_under_load(
         assert!(state.propose(&group));
         for (tag, payload) in group.0.take() {
             let parts = entry::decode_parts(&payload).unwrap();
-            let parts: Vec<PartSize> = parts
+            let parts: Vec<BatchSize> = parts
                 .into_iter()
                 .map(|(name, range)| (name.node, range.len()))
                 .collect();
@@ -323,8 +323,8 @@ fn lead_under_load(
     built
 }
 
-/// The node of a part, and its bytes.
-type PartSize = (u64, usize);
+/// The node that submitted a batch, and the batch's size in bytes.
+type BatchSize = (u64, usize);
 
 /// Any two consecutive entries have batches of both nodes. An entry over the size limit holds one batch.
 #[test]
@@ -350,12 +350,12 @@ fn local_and_forwarded_batches_do_not_starve_each_other() {
             assert!(parts.len() <= ENTRY_BATCHES_MAX, "{own:?} {other:?}");
         }
         for node in [LEADER_ID, FOLLOWER_ID] {
-            let has_part = |parts: &Vec<PartSize>| parts.iter().any(|(of, _)| *of == node);
+            let has_part = |parts: &Vec<BatchSize>| parts.iter().any(|(of, _)| *of == node);
             let is_fair = built.windows(2).all(|two| two.iter().any(has_part));
             assert!(is_fair, "{own:?} {other:?}: node {node} waits");
         }
     }
-    // Forwarded batches may use what local ones leave of their half.
+    // Forwarded batches may also use the space that local batches leave unused in their half of the entry.
     let built = lead_under_load((8, 1), (100 << 10, 20), 12);
     assert!(built.iter().all(|parts| parts.len() == 11), "{built:?}");
 }
@@ -599,7 +599,7 @@ fn a_follower_with_a_full_disk_proxies_to_the_leader() {
 }
 
 #[test]
-fn entries_without_a_client_write_are_synced_unless_a_client_just_wrote_below_high() {
+fn internal_entries_are_synced_unless_a_client_recently_wrote_without_fsync() {
     let write = |client| {
         let mut submission = batch(0);
         submission.local.callers.push(Caller {
@@ -609,7 +609,7 @@ fn entries_without_a_client_write_are_synced_unless_a_client_just_wrote_below_hi
         submission
     };
     let mut state = State::unpipelined(7);
-    // `None` stands for a digest.
+    // Builds an entry with a write of `client`, or with only a digest request if that is `None`.
     let mut is_synced = |client: Option<u64>, now_ms| {
         state.queue = Queue::new(7);
         state.schedule.polled_ms = now_ms;
