@@ -16,19 +16,17 @@ const PURGE_EVERY: u64 = 4096;
 fn time_appends(directory: &Path, count: u64, payload: &Bytes, sync: bool) -> Duration {
     let doorbell = Doorbell::new().expect("an eventfd");
     let runtime = Runtime::new(rt::Backend::Uring, doorbell);
-    runtime
-        .expect("io_uring is available")
-        .run(async |ring| {
-            let opened = log::open(directory, Backend::Segment, Options::default(), &mut |_| {});
-            let (log, _) = opened.expect("the log opens");
-            // Not timed: the first append after opening also updates the log's clean-shutdown marker.
-            ring.drive(append_all(&*log, 1, payload, sync)).await;
-            let elapsed = ring.drive(append_all(&*log, count, payload, sync)).await;
-            let closed = ring.drive(log.close()).await;
-            closed.expect("the log closes");
-            drop(log);
-            elapsed
-        })
+    runtime.expect("io_uring is available").run(async |ring| {
+        let opened = log::open(directory, Backend::Segment, Options::default(), &mut |_| {});
+        let (log, _) = opened.expect("the log opens");
+        // Not timed: the first append after opening also updates the log's clean-shutdown marker.
+        ring.drive(append_all(&*log, 1, payload, sync)).await;
+        let elapsed = ring.drive(append_all(&*log, count, payload, sync)).await;
+        let closed = ring.drive(log.close()).await;
+        closed.expect("the log closes");
+        drop(log);
+        elapsed
+    })
 }
 
 async fn append_all(log: &dyn Log, count: u64, payload: &Bytes, sync: bool) -> Duration {

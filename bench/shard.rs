@@ -97,10 +97,10 @@ fn delivery_of_sets(count: usize) -> Arc<Delivery> {
         now_ms: 1_700_000_000_000,
         seed: 1,
         payload: payload.into(),
-        parts: vec![part],
-        capture: None,
+        batches: vec![part],
+        snapshot_sink: None,
         digest: None,
-        replacement: None,
+        snapshot_to_install: None,
     })
 }
 

@@ -50,9 +50,10 @@ impl Replicas {
             socket.set_nodelay(true)?;
             sockets.push(File::from(OwnedFd::from(socket)));
         }
-        let nodes = sockets
-            .into_iter()
-            .map(|socket| Node { socket, written_entries: 0 });
+        let nodes = sockets.into_iter().map(|socket| Node {
+            socket,
+            written_entries: 0,
+        });
         Ok(Replicas {
             nodes: nodes.collect(),
             proposed_entries: 0,
@@ -199,7 +200,11 @@ mod tests {
         for entry in [&b"first"[..], &[7; 100_000]] {
             replicas.propose(entry).expect("the nodes are connected");
             assert!(!replicas.is_committed());
-            assert!(replicas.read_acks(descriptors[0]).expect("the leader's ack"));
+            assert!(
+                replicas
+                    .read_acks(descriptors[0])
+                    .expect("the leader's ack")
+            );
             assert!(!replicas.is_committed(), "one of three is no majority");
             assert!(
                 replicas
@@ -208,7 +213,11 @@ mod tests {
             );
             assert!(replicas.is_committed());
         }
-        assert!(!replicas.read_acks(-1).expect("unknown descriptors are ignored"));
+        assert!(
+            !replicas
+                .read_acks(-1)
+                .expect("unknown descriptors are ignored")
+        );
         let written = std::fs::read(folder.join("follower")).expect("the follower's log");
         assert_eq!(&written[..9], b"\x05\0\0\0first");
         assert_eq!(

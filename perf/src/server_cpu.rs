@@ -130,7 +130,10 @@ mod tests {
         let started = std::time::Instant::now();
         // Spins until the process has used 10 ms of CPU, however busy the machine is.
         while CpuTime::read(&pids).unwrap().since(&before) < 10_000_000 {
-            assert!(started.elapsed().as_secs() < 60, "the process's CPU time does not grow");
+            assert!(
+                started.elapsed().as_secs() < 60,
+                "the process's CPU time does not grow"
+            );
         }
     }
 }

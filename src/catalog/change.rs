@@ -9,7 +9,7 @@
 //! A row is its table number (1 byte), 1 for a put or 0 for a removal, its name and, for a put, its value. Name and
 //! value are length-prefixed (4 bytes, little-endian).
 
-use crate::data::value::{ImageError, ImageReader};
+use crate::data::value::{ByteReader, DeserializeError};
 
 use super::{Table, VERSION_ROW, version};
 
@@ -116,7 +116,7 @@ impl Change {
     /// # Errors
     /// The layout is unknown to this build, or the bytes are truncated.
     pub fn from_bytes(bytes: &[u8]) -> Result<Change, String> {
-        let mut reader = ImageReader::new(bytes);
+        let mut reader = ByteReader::new(bytes);
         let (Ok(FORMAT_VERSION), Ok(is_initial @ 0..=1)) = (reader.byte(), reader.byte()) else {
             return Err(format!(
                 "the catalog has a layout that this build does not know: {}",
@@ -137,7 +137,7 @@ impl Change {
     }
 }
 
-fn read_row(reader: &mut ImageReader<'_>) -> Result<Row, ImageError> {
+fn read_row(reader: &mut ByteReader<'_>) -> Result<Row, DeserializeError> {
     let table = match reader.byte()? {
         1 => Table::Cluster,
         2 => Table::Settings,
@@ -147,12 +147,12 @@ fn read_row(reader: &mut ImageReader<'_>) -> Result<Row, ImageError> {
         6 => Table::Users,
         7 => Table::Partition,
         46 => Table::Source,
-        _ => return Err(ImageError("unknown table")),
+        _ => return Err(DeserializeError("unknown table")),
     };
     let is_put = match reader.byte()? {
         OP_REMOVE => false,
         OP_PUT => true,
-        _ => return Err(ImageError("neither put nor removed")),
+        _ => return Err(DeserializeError("neither put nor removed")),
     };
     Ok(Row {
         table,

@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use crate::base::limits::{DROP_REASON_CHARS_MAX, DROP_REASONS_MAX};
+use crate::base::limits::{DROPPED_WRITE_REASON_CHARS_MAX, DROPPED_WRITE_REASONS_MAX};
 
 const OTHER_REASONS: &str = "other reasons";
 
@@ -29,10 +29,10 @@ impl DroppedWrites {
                 character
             }
         };
-        let characters = reason.chars().take(DROP_REASON_CHARS_MAX);
+        let characters = reason.chars().take(DROPPED_WRITE_REASON_CHARS_MAX);
         let mut reason: String = characters.map(printable).collect();
         let is_new = !self.reasons.iter().any(|(known, _)| *known == reason);
-        if is_new && self.reasons.len() >= DROP_REASONS_MAX {
+        if is_new && self.reasons.len() >= DROPPED_WRITE_REASONS_MAX {
             reason = OTHER_REASONS.into();
         }
         match self.reasons.iter_mut().find(|(known, _)| *known == reason) {
@@ -100,7 +100,7 @@ mod tests {
         assert_eq!(dropped.complete_offset(), Some(70));
         assert_eq!(dropped.reasons()[0], ("two??lines".into(), 5));
         assert_eq!(
-            dropped.reasons()[DROP_REASONS_MAX..],
+            dropped.reasons()[DROPPED_WRITE_REASONS_MAX..],
             [(OTHER_REASONS.into(), 86)]
         );
         let row = dropped.to_string();

@@ -27,7 +27,8 @@
 use crate::base::slot::SlotRange;
 
 use super::owned_slots::{
-    END_ROW, PLANNED_GROUPS_ROW, RELEASED_END_SLOT_ROW, START_ROW, UNOWNED_KEYS_ROW, number_row, parse_number,
+    END_ROW, PLANNED_GROUPS_ROW, RELEASED_END_SLOT_ROW, START_ROW, UNOWNED_KEYS_ROW, number_row,
+    parse_number,
 };
 use super::{Catalog, Change, Row, Table};
 
@@ -49,9 +50,13 @@ pub(super) fn is_known_row(name: &[u8]) -> bool {
         GENERATION_ROW,
     ]
     .contains(&name)
-        || [COMMITTED_SPLIT_PREFIX, DEPARTED_NODE_PREFIX, MISSING_GROUP_PREFIX]
-            .iter()
-            .any(|prefix| name.starts_with(prefix.as_bytes()))
+        || [
+            COMMITTED_SPLIT_PREFIX,
+            DEPARTED_NODE_PREFIX,
+            MISSING_GROUP_PREFIX,
+        ]
+        .iter()
+        .any(|prefix| name.starts_with(prefix.as_bytes()))
 }
 
 /// One attempt at a split: the new group, and its epoch.
@@ -111,7 +116,9 @@ impl Catalog {
     pub fn missing_groups(&self) -> impl Iterator<Item = u16> {
         let slots = self.slots();
         self.rows_of(Table::Partition)
-            .filter_map(|(name, _)| parse_number(name.strip_prefix(MISSING_GROUP_PREFIX.as_bytes())?))
+            .filter_map(|(name, _)| {
+                parse_number(name.strip_prefix(MISSING_GROUP_PREFIX.as_bytes())?)
+            })
             .map(|group| group as u16)
             .filter(move |group| slots.start < *group && *group < slots.end)
     }
@@ -189,7 +196,10 @@ impl Catalog {
         (self.undecided_split() == Some(handover)).then(|| {
             change([
                 number_row(START_ROW, handover.group.into()),
-                number_row(PENDING_END_SLOT_ROW, self.partition_value(RELEASED_END_SLOT_ROW)),
+                number_row(
+                    PENDING_END_SLOT_ROW,
+                    self.partition_value(RELEASED_END_SLOT_ROW),
+                ),
                 number_row(PARENT_ROW, self.slots().start.into()),
                 number_row(SPLIT_UNDECIDED_ROW, 0),
                 number_row(RELEASED_END_SLOT_ROW, 0),
@@ -207,8 +217,9 @@ impl Catalog {
     ) -> Option<Change> {
         let left = addresses
             .map(|address| number_row(&departure_row_name(address), handover.group.into()));
-        (self.undecided_split() == Some(handover))
-            .then(|| change(left.chain([number_row(SPLIT_UNDECIDED_ROW, 0), handover.commit_row()])))
+        (self.undecided_split() == Some(handover)).then(|| {
+            change(left.chain([number_row(SPLIT_UNDECIDED_ROW, 0), handover.commit_row()]))
+        })
     }
 
     /// The change that takes the frozen slots back. `None` if the split is already decided.
@@ -255,7 +266,10 @@ impl Catalog {
                 number_row(RELEASED_END_SLOT_ROW, claimed.end.into()),
                 // Do not reset 2 (deletion allowed) to 1: replicas may already be deleting unowned keys, and their
                 // keyspaces differ until all finish.
-                number_row(UNOWNED_KEYS_ROW, self.partition_value(UNOWNED_KEYS_ROW).max(1)),
+                number_row(
+                    UNOWNED_KEYS_ROW,
+                    self.partition_value(UNOWNED_KEYS_ROW).max(1),
+                ),
                 number_row(SPLIT_UNDECIDED_ROW, 0),
                 handover.commit_row(),
             ]),

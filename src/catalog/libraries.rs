@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::data::value::ImageReader;
+use crate::data::value::ByteReader;
 
 use super::{Catalog, Change, Row, Table, version};
 
@@ -33,7 +33,7 @@ pub struct Function<'c> {
 
 impl<'c> Library<'c> {
     pub(super) fn decode(value: &'c [u8]) -> Option<Library<'c>> {
-        let mut reader = ImageReader::new(value);
+        let mut reader = ByteReader::new(value);
         let mut functions = Vec::new();
         for _ in 0..reader.u32().ok()? {
             functions.push(Function {

@@ -240,14 +240,14 @@ impl Catalog {
 
     /// Bitmask of the eventually consistent databases, whose writes bypass the Raft log: bit n for database n.
     #[inline]
-    pub fn eventual_databases(&self) -> u16 {
-        self.settings.eventual_databases
+    pub fn eventually_consistent_db_mask(&self) -> u16 {
+        self.settings.eventually_consistent_db_mask
     }
 
     /// Whether database `db` is eventually consistent.
     #[inline]
-    pub fn is_eventual(&self, db: usize) -> bool {
-        self.settings.eventual_databases >> db & 1 != 0
+    pub fn is_eventually_consistent(&self, db: usize) -> bool {
+        self.settings.eventually_consistent_db_mask >> db & 1 != 0
     }
 
     /// The `min-durability` setting: the lowest durability level that a client's write may have.
@@ -382,7 +382,7 @@ impl Catalog {
         if self.is_partitioned() {
             // A cluster sharded over several Raft groups supports neither `REPLICAOF` nor eventually consistent
             // databases. Ignore them if they were logged just before the group was split.
-            (self.source, settings.eventual_databases) = (None, 0);
+            (self.source, settings.eventually_consistent_db_mask) = (None, 0);
         }
         (self.version, self.settings) = (version, settings);
         (self.script_limits, self.script_data_bytes_max) = (settings.scripts, None);

@@ -97,7 +97,7 @@ impl Catalog {
 
     /// The slots that replica digests cover. Other groups' slots are excluded while replicas delete those keys at
     /// different speeds.
-    pub fn compared_slots(&self) -> SlotRange {
+    pub fn digest_slots(&self) -> SlotRange {
         match self.may_drop_unowned() {
             true => self.slots(),
             false => SlotRange::ALL,
@@ -111,7 +111,7 @@ impl Catalog {
     }
 
     /// The id of the group that last split off from this one. `None` once this group has deleted the keys that moved.
-    pub fn released_to(&self) -> Option<u16> {
+    pub fn split_off_group(&self) -> Option<u16> {
         (self.partition_value(RELEASED_END_SLOT_ROW) > 0).then(|| self.slots().end)
     }
 
@@ -138,7 +138,7 @@ impl Catalog {
     /// The change that makes this the catalog of the new group whose first slot is `start`. That group serves the slots
     /// that were released to it, if any.
     pub fn acquire_change(&self, start: u16) -> Change {
-        let end = match self.released_to() == Some(start) {
+        let end = match self.split_off_group() == Some(start) {
             true => self.partition_value(RELEASED_END_SLOT_ROW) as u16,
             false => start,
         };
@@ -217,7 +217,7 @@ mod tests {
         assert_eq!(parent.slots().to_string(), "0-4999");
         assert_eq!(child.slots().to_string(), "5000-16383");
         assert_eq!(
-            (parent.released_to(), child.released_to()),
+            (parent.split_off_group(), child.split_off_group()),
             (Some(5000), None)
         );
         assert!(parent.is_unowned(b"foo") && !child.is_unowned(b"foo"));

@@ -14,7 +14,7 @@ pub(super) struct Settings {
     pub scripts: ScriptLimits,
     pub eviction: Eviction,
     /// Bitmask of the eventually consistent databases, which bypass the Raft log: bit n for database n.
-    pub eventual_databases: u16,
+    pub eventually_consistent_db_mask: u16,
     pub min_durability: MinDurability,
 }
 
@@ -98,12 +98,12 @@ const SETTINGS: &[Setting] = &[
             let bit = |number: Option<u32>| 1u16.checked_shl(number?);
             let bits = numbers.map(bit).collect::<Option<Vec<u16>>>();
             let bits = bits.map(|bits| bits.into_iter().fold(0, |all, bit| all | bit));
-            bits.inspect(|bits| settings.eventual_databases = *bits)
+            bits.inspect(|bits| settings.eventually_consistent_db_mask = *bits)
                 .is_some()
         },
         format: |settings| {
-            let numbers =
-                (0..u16::BITS).filter(|number| settings.eventual_databases >> number & 1 != 0);
+            let numbers = (0..u16::BITS)
+                .filter(|number| settings.eventually_consistent_db_mask >> number & 1 != 0);
             numbers
                 .map(|number| number.to_string())
                 .collect::<Vec<_>>()
@@ -150,7 +150,7 @@ const SETTINGS: &[Setting] = &[
             found.map_or_else(String::new, |one| one.0.to_string())
         },
     },
-    number!("set-max-intset-entries", encodings.set_numbers),
+    number!("set-max-intset-entries", encodings.intset_entries),
     number!("set-max-listpack-entries", encodings.set_members),
     number!("set-max-listpack-value", encodings.set_bytes),
     number!("stream-idmp-duration", encodings.stream_window.duration_s),

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::owned_slots::{self, SCRIPT_FLUSH_REVISION_ROW, REVISION_ROW};
+use super::owned_slots::{self, REVISION_ROW, SCRIPT_FLUSH_REVISION_ROW};
 use super::{Catalog, Change, Row, Script, Table};
 
 /// After a forced recovery, the revision jumps to the next multiple of this.
@@ -123,7 +123,10 @@ impl Catalog {
             return None;
         }
         let mut change = Change::default();
-        if difference.partition_row(SCRIPT_FLUSH_REVISION_ROW).is_some() {
+        if difference
+            .partition_row(SCRIPT_FLUSH_REVISION_ROW)
+            .is_some()
+        {
             let scripts = self.rows_of(Table::Scripts);
             let cached =
                 scripts.filter(|(sha, value)| !is_shared(Table::Scripts, sha, Some(value)));

@@ -80,7 +80,7 @@ fn an_unknown_or_malformed_change_is_rejected_without_effect() {
     }
     assert_eq!(catalog, Catalog::default());
     catalog.apply(&bytes).unwrap();
-    assert_eq!(catalog.encodings().set_numbers, 7);
+    assert_eq!(catalog.encodings().intset_entries, 7);
 }
 
 #[test]

@@ -147,10 +147,7 @@ enum ReplySlot {
     /// Like `Ready`, for a bulk string held by reference.
     Shared(Bytes),
     /// The version of a key to watch. The slot with `last` set produces the reply to `WATCH`.
-    Version {
-        watched: WatchedKey,
-        last: bool,
-    },
+    Version { watched: WatchedKey, last: bool },
 }
 
 impl Client {
@@ -292,7 +289,7 @@ impl Client {
 
     /// Like [`Client::reserve_ordered`], for a write that all voters must persist. The reply is held back until
     /// [`Client::release`].
-    pub fn reserve_all_voters(&mut self) -> u32 {
+    pub fn reserve_held_for_all_voters(&mut self) -> u32 {
         let seq = self.reserve_ordered();
         if let Some(last @ ReplySlot::Awaited) = self.reply_slots.back_mut() {
             *last = ReplySlot::HeldUntilRelease(None);
@@ -301,7 +298,7 @@ impl Client {
     }
 
     /// Lets the reply in slot `seq` be sent, or replaces it with `error`. Does nothing unless the slot is held back by
-    /// [`Client::reserve_all_voters`].
+    /// [`Client::reserve_held_for_all_voters`].
     pub fn release(&mut self, seq: u32, error: Option<&Error>) {
         let index = seq.wrapping_sub(self.oldest_seq) as usize;
         let Some(ReplySlot::HeldUntilRelease(ready)) = self.reply_slots.get_mut(index) else {
@@ -361,7 +358,7 @@ impl Client {
 
     /// Completes a request that was sent in a batch or to another core. Returns the reply's length.
     #[inline]
-    pub fn complete_caller(
+    pub fn complete_request(
         &mut self,
         caller: &Caller,
         write: &mut dyn FnMut(&mut Vec<u8>),
@@ -378,14 +375,14 @@ impl Client {
         bytes
     }
 
-    /// Like [`Client::complete_caller`], for a bulk string that may be sent zero-copy.
+    /// Like [`Client::complete_request`], for a bulk string that may be sent zero-copy.
     pub fn complete_shared(&mut self, caller: &Caller, value: &Bytes) -> usize {
         let index = caller.seq.wrapping_sub(self.oldest_seq) as usize;
         let is_plain = self.supports_splices && caller.is_read && !self.blocking.is_in_flight();
         let Some(awaited @ ReplySlot::Awaited) =
             self.reply_slots.get_mut(index).filter(|_| is_plain)
         else {
-            return self.complete_caller(caller, &mut |out| encode_bulk(value, out));
+            return self.complete_request(caller, &mut |out| encode_bulk(value, out));
         };
         *awaited = ReplySlot::Shared(value.clone());
         self.held_bytes += value.len();
@@ -527,19 +524,19 @@ impl Client {
 
     /// Whether a write, or a read ordered after one, is in flight.
     #[inline]
-    pub fn has_ordered(&self) -> bool {
+    pub fn has_ordered_in_flight(&self) -> bool {
         self.ordered_in_flight > 0
     }
 
     /// Whether an ordered request may still be in a batch, so that a read at the current position would overtake it.
     #[inline]
-    pub fn has_batched(&self) -> bool {
-        self.is_batched && self.has_ordered()
+    pub fn has_batched_in_flight(&self) -> bool {
+        self.is_batched && self.has_ordered_in_flight()
     }
 
     /// Whether a read is in flight on another core.
     #[inline]
-    pub fn has_remote(&self) -> bool {
+    pub fn has_remote_in_flight(&self) -> bool {
         self.remote_in_flight > 0
     }
 

@@ -18,7 +18,7 @@ fn replies_are_sent_in_request_order() {
     assert!(client.out.is_empty() && !client.is_idle());
     client.complete(first, true, &mut int(1));
     assert_eq!(client.out, b":1\r\n:2\r\n:3\r\n:5\r\n");
-    assert!(client.is_idle() && !client.has_ordered() && !client.has_remote());
+    assert!(client.is_idle() && !client.has_ordered_in_flight() && !client.has_remote_in_flight());
 }
 
 /// A client tracking invalidation must follow the replies that may contain the old value.
@@ -72,7 +72,7 @@ fn a_held_reply_is_sent_only_after_both_arrival_and_release() {
         let (first, has_older, failed) = (case & 1 == 0, case & 2 == 0, case & 4 == 0);
         let mut client = Client::default();
         let before = has_older.then(|| client.reserve_ordered());
-        let guarded = client.reserve_all_voters();
+        let guarded = client.reserve_held_for_all_voters();
         client.reply(&Reply::Int(9));
         let failure = failed.then_some(&error);
         if first {
@@ -92,7 +92,7 @@ fn a_held_reply_is_sent_only_after_both_arrival_and_release() {
         }
         expected += if failed { "-ERR no\r\n" } else { ":1\r\n" };
         assert_eq!(String::from_utf8_lossy(&client.out), expected + ":9\r\n");
-        assert!(client.is_idle() && !client.has_ordered());
+        assert!(client.is_idle() && !client.has_ordered_in_flight());
         client.release(guarded, Some(&error));
     }
 }

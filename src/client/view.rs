@@ -77,7 +77,7 @@ impl ClientView<'_> {
                 session.last_command
             },
             text(session.login.name().unwrap_or(b"(superuser)")),
-            session.tracking.redirected_to(),
+            session.tracking.redirect_client_id(),
             if session.protocol == Protocol::Resp3 {
                 3
             } else {

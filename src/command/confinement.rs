@@ -18,7 +18,7 @@ use crate::net::resp::{Args, parse_int};
 use super::families::script::limits;
 use super::families::script::scripts::Sha;
 use super::spec::{Keys, Spec};
-use super::split::ShardSplit;
+use super::split::MultiShardKind;
 use super::table::by_name;
 
 /// Identifies the code that a request runs.
@@ -112,7 +112,7 @@ fn uses_declared_keys(call: &CallSite) -> bool {
         last.min(count - 1)
     };
     let mut keys = (first..=end).step_by(step as usize);
-    ShardSplit::is_independent(spec)
+    MultiShardKind::is_independent(spec)
         && !uses_other_database
         && !has_unknown_keys
         && keys.all(|index| call.is_key[index as usize])

@@ -92,7 +92,7 @@ impl Context<'_> {
     /// One of `db` and the selected database is eventually consistent, and the other is not.
     pub fn check_same_consistency_mode(&self, db: usize) -> Result<(), Error> {
         let catalog = self.latest_catalog();
-        match catalog.is_eventual(db) == catalog.is_eventual(self.db) {
+        match catalog.is_eventually_consistent(db) == catalog.is_eventually_consistent(self.db) {
             true => Ok(()),
             false => Err(MIXED_CONSISTENCY_MODES),
         }

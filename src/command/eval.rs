@@ -187,7 +187,7 @@ fn check_writes_allowed(context: &Context<'_>, is_read_only: bool) -> Result<(),
     let is_on_replica = context.latest_catalog().has_active_source()
         && context.version_at_least(version::SECOND)
         && !context.is_from_source()
-        && !context.catalog.is_eventual(context.db);
+        && !context.catalog.is_eventually_consistent(context.db);
     match is_on_replica {
         true => Err(READ_ONLY),
         false => Ok(()),

@@ -96,7 +96,10 @@ fn name_set(names: impl Iterator<Item = &'static str>) -> Reply<'static> {
     Reply::Set(names.map(Reply::Simple).collect())
 }
 
-fn subcommands_at_version(spec: &Spec, version: u16) -> impl Iterator<Item = &'static Spec> + use<> {
+fn subcommands_at_version(
+    spec: &Spec,
+    version: u16,
+) -> impl Iterator<Item = &'static Spec> + use<> {
     let all = spec.subcommands.iter();
     all.filter(move |spec| spec.version <= version)
 }
@@ -104,11 +107,7 @@ fn subcommands_at_version(spec: &Spec, version: u16) -> impl Iterator<Item = &'s
 /// The ten elements of `COMMAND INFO`.
 fn info(spec: &Spec, version: u16) -> Reply<'static> {
     let (first, last, step) = match spec.keys {
-        Keys::Range {
-            first,
-            last,
-            step,
-        } => (first, last, step),
+        Keys::Range { first, last, step } => (first, last, step),
         Keys::Counted {
             destination_index, ..
         } if destination_index != 0 => (destination_index as i32, destination_index as i32, 1),
@@ -189,27 +188,15 @@ fn key_specs(spec: &Spec) -> Vec<Reply<'static>> {
             let key = key_spec(first_access, 1, find_keys_range(0, 1, 0));
             [key].into_iter().chain(stored).collect()
         }
-        Keys::Range {
-            first,
-            last,
-            step,
-        } if same_access || last == first => {
-            let last = if last < 0 {
-                last
-            } else {
-                last - first
-            };
+        Keys::Range { first, last, step } if same_access || last == first => {
+            let last = if last < 0 { last } else { last - first };
             vec![key_spec(
                 first_access,
                 first,
                 find_keys_range(last, step, 0),
             )]
         }
-        Keys::Range {
-            first,
-            last,
-            step,
-        } => {
+        Keys::Range { first, last, step } => {
             let second = first + step;
             let last = if last < 0 { last } else { last - second };
             vec![

@@ -80,7 +80,7 @@ pub use context::{Context, Rng};
 pub use eval::{has_uncached_script, skip_scripts_of};
 pub use eventual::{counter_increment, eventual_db_error, is_db_independent, runs_script};
 pub use expiry::parse_timeout_ms;
-pub use families::diagnostics::{DEBUG_OBJECT, VALUE_DIGESTS};
+pub use families::diagnostics::{DEBUG_OBJECT_ID, VALUE_DIGESTS_ID};
 pub use families::hll::registers as hll_registers;
 pub use families::keys::{EVICT_ID, EXPIRE_ID, TOUCH_ID, cursor_shard};
 pub use families::pubsub::{Fanout, PUBLISH_ID, SPUBLISH_ID};
@@ -95,7 +95,7 @@ pub use levels::{
     LevelOverrides, durability_floor, parse_consistency, parse_durability, parse_with_prefix,
 };
 pub use nested::{combine_replies, run_nested};
-pub use permission::{DenialReason, Denied, check_permission};
+pub use permission::{DenialReason, PermissionDenial, check_permission};
 pub use placement::{placement, placement_error};
 pub use rename::rename;
 pub use replicaof::{
@@ -104,15 +104,15 @@ pub use replicaof::{
     read_only_error,
 };
 pub use resolve::{built_in, by_full_name, by_original_name, resolve};
-pub use runner::{ChangeOrigin, Listener, run, run_owned, run_queued, run_read};
+pub use runner::{ChangeOrigin, Listener, run, run_owned, run_queued_command, run_read};
 pub use spec::{
     Arity, Category, Combine, Flags, Group, Handler, KeyScope, Keys, Outcome, Route, Spec,
 };
-pub use split::ShardSplit;
+pub use split::MultiShardKind;
 pub use table::{by_id, by_name, public_commands, table};
 pub use transaction::{
-    CATALOG_CHANGE_ID, DIGEST_ID, ERROR_REPLY_ID, EXEC_ID, KEY_VERSION_ID, decode_queued,
-    encode_watched, for_each_db_key, for_each_db_key_without_catalog, run_transaction,
+    CATALOG_CHANGE_ID, DIGEST_ID, ERROR_REPLY_ID, EXEC_ID, KEY_VERSION_ID, decode_queued_command,
+    encode_watched_keys, for_each_db_key, for_each_db_key_without_catalog, run_transaction,
 };
 pub use user_change::{DELETE_USERS_ID, REPLACE_USERS_ID, SET_USER_ID, check_rules, redact_rule};
 pub use user_names::{user_or_deny_all, users};

@@ -14,7 +14,7 @@ use super::table::CLIENT_COMMANDS;
 
 /// An ACL denial. If the user has several selectors, the denial with the highest precedence is reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Denied {
+pub struct PermissionDenial {
     pub reason: DenialReason,
     /// Index of the offending key or channel argument, or 0 for the command.
     pub arg_index: usize,
@@ -92,9 +92,9 @@ fn requirements_of(spec: &Spec) -> Requirements {
 /// # Errors
 /// The reason for the denial.
 #[inline]
-pub fn check_permission(user: &User, spec: &Spec, args: Args<'_>) -> Result<(), Denied> {
+pub fn check_permission(user: &User, spec: &Spec, args: Args<'_>) -> Result<(), PermissionDenial> {
     let required = REQUIREMENTS[usize::from(spec.id) % IDS_MAX];
-    let mut denied = Denied {
+    let mut denied = PermissionDenial {
         reason: DenialReason::Command,
         arg_index: 0,
     };
@@ -113,10 +113,10 @@ fn check_selector(
     spec: &Spec,
     required: Requirements,
     args: Args<'_>,
-) -> Result<(), Denied> {
+) -> Result<(), PermissionDenial> {
     if !selector.may_run(spec.id, args.try_get(1)) && !spec.flags.has(Flags::NO_AUTH) {
         let reason = DenialReason::Command;
-        return Err(Denied {
+        return Err(PermissionDenial {
             reason,
             arg_index: 0,
         });
@@ -125,7 +125,7 @@ fn check_selector(
         if spec.is_single_key() && !required.depends_on_options && args.len() > 1 {
             if !selector.may_touch(args.get(1), required.first_key) {
                 let reason = DenialReason::Key;
-                return Err(Denied {
+                return Err(PermissionDenial {
                     reason,
                     arg_index: 1,
                 });
@@ -145,7 +145,7 @@ fn check_keys(
     spec: &Spec,
     required: Requirements,
     args: Args<'_>,
-) -> Result<(), Denied> {
+) -> Result<(), PermissionDenial> {
     let (mut permission, rest) = match required.depends_on_options {
         false => (required.first_key, required.other_keys),
         true => {
@@ -162,7 +162,7 @@ fn check_keys(
     });
     if let Some(arg_index) = denied {
         let reason = DenialReason::Key;
-        return Err(Denied { reason, arg_index });
+        return Err(PermissionDenial { reason, arg_index });
     }
     if scope > KeyScope::Named && !selector.may_touch_all(Permission::READ) {
         let is_pattern = |arg_index: usize| {
@@ -172,11 +172,11 @@ fn check_keys(
         let by = (2..args.len())
             .find(|arg_index| args.is(*arg_index, "by") && is_pattern(arg_index + 1));
         return Err(match by {
-            Some(arg_index) => Denied {
+            Some(arg_index) => PermissionDenial {
                 reason: DenialReason::SortBy,
                 arg_index: arg_index + 1,
             },
-            None => Denied {
+            None => PermissionDenial {
                 reason: DenialReason::SortGet,
                 arg_index: (2..args.len())
                     .find(|arg_index| is_pattern(*arg_index))
@@ -191,7 +191,7 @@ fn check_channels(
     selector: &Selector,
     channels: ChannelArgs,
     args: Args<'_>,
-) -> Result<(), Denied> {
+) -> Result<(), PermissionDenial> {
     let count = if channels == ChannelArgs::First {
         1
     } else {
@@ -201,7 +201,7 @@ fn check_channels(
     let mut named = args.iter_from(1).take(count);
     let denied = named.position(|name| !selector.may_use_channel(name, is_pattern));
     match denied {
-        Some(index) => Err(Denied {
+        Some(index) => Err(PermissionDenial {
             reason: DenialReason::Channel,
             arg_index: index + 1,
         }),
@@ -220,7 +220,7 @@ impl DenialReason {
     }
 }
 
-impl Denied {
+impl PermissionDenial {
     /// The denied command name, key or channel.
     pub fn object<'a>(&self, spec: &'static Spec, args: Args<'a>) -> &'a [u8] {
         match self.reason {

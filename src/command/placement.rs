@@ -8,7 +8,7 @@ use super::families::scripting::CACHE_SCRIPT_ID;
 use super::group_split::is_partitioning_command;
 use super::replicaof::is_replicaof_command;
 use super::spec::{Combine, Group, KeyScope, Route, Spec};
-use super::transaction::{CATALOG_CHANGE_ID, EXEC_ID, decode_queued, for_each_watched_key};
+use super::transaction::{CATALOG_CHANGE_ID, EXEC_ID, decode_queued_command, for_each_watched_key};
 
 pub const CROSS_SLOT: Error = Error::fixed("CROSSSLOT Keys in request don't hash to the same slot");
 
@@ -53,7 +53,7 @@ fn placement_of_transaction(args: Args<'_>) -> Placement {
         combined = combined.combine(Placement::Slot(slot_of(key)));
     });
     for queued in args.iter_from(2) {
-        if let Some((spec, _, args)) = decode_queued(queued, &mut spans) {
+        if let Some((spec, _, args)) = decode_queued_command(queued, &mut spans) {
             combined = combined.combine(placement(spec, args));
         }
     }

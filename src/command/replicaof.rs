@@ -23,7 +23,7 @@ use super::eventual::is_db_independent;
 use super::families::connection::{HELP_FLAGS, session};
 use super::mutation;
 use super::spec::{Category, Flags, Group, Keys, Outcome, Route, Spec};
-use super::transaction::{ERROR_REPLY_ID, EXEC_ID, decode_queued};
+use super::transaction::{ERROR_REPLY_ID, EXEC_ID, decode_queued_command};
 
 /// Id of `__follow`, which applies one batch from the source.
 pub const SOURCE_BATCH_ID: u16 = 794;
@@ -123,7 +123,8 @@ pub fn is_rejected_while_replicating(spec: &Spec, command: &[u8], cluster_versio
         .and_then(|header| mutation::parse_args(command, header, &mut spans));
     args.is_none_or(|args| {
         args.iter_from(2).any(|queued| {
-            decode_queued(queued, &mut inner).is_some_and(|(spec, ..)| spec.flags.has(Flags::WRITE))
+            decode_queued_command(queued, &mut inner)
+                .is_some_and(|(spec, ..)| spec.flags.has(Flags::WRITE))
         })
     })
 }
@@ -248,7 +249,7 @@ fn apply_batch(
     let now_ms = context.now_ms;
     context.expiry_cutoff_ms = 0;
     for command in args.iter_from(4) {
-        let Some((spec, db, args)) = decode_queued(command, &mut spans) else {
+        let Some((spec, db, args)) = decode_queued_command(command, &mut spans) else {
             return Err(Error::fixed("ERR malformed command from the source"));
         };
         if counts_dropped && spec.id == ERROR_REPLY_ID {
@@ -259,7 +260,10 @@ fn apply_batch(
         // Drop writes to an eventually consistent database. It is not fed from the log, so clients would never see the
         // keys.
         let has_database = || !spec.publishes() && !is_db_independent(spec);
-        if counts_dropped && context.latest_catalog().is_eventual(db.into()) && has_database() {
+        if counts_dropped
+            && context.latest_catalog().is_eventually_consistent(db.into())
+            && has_database()
+        {
             count(&format!("database {db} is eventual here"), 1);
             continue;
         }

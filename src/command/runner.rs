@@ -11,7 +11,7 @@ use crate::net::resp::{Args, Error, Reply};
 use super::context::Context;
 use super::families::pubsub::Fanout;
 use super::nested::run_nested;
-use super::permission::Denied;
+use super::permission::PermissionDenial;
 use super::script_calls::RunNested;
 use super::script_data::limit_reply;
 use super::side_effects::SideEffects;
@@ -66,7 +66,13 @@ pub trait Listener {
     }
 
     /// Called when the ACL denies a script's call.
-    fn on_acl_denial(&mut self, user: &User, denied: Denied, spec: &'static Spec, args: Args<'_>) {
+    fn on_acl_denial(
+        &mut self,
+        user: &User,
+        denied: PermissionDenial,
+        spec: &'static Spec,
+        args: Args<'_>,
+    ) {
         let _ = (user, denied, spec, args);
     }
 }
@@ -123,7 +129,7 @@ pub fn run_owned<L: Listener>(
 }
 
 /// Runs one queued command of a transaction that is executed in parallel, each command on the shard of its keys.
-pub fn run_queued<L: Listener>(
+pub fn run_queued_command<L: Listener>(
     context: &mut Context<'_>,
     spec: &'static Spec,
     db: u8,

@@ -63,7 +63,7 @@ impl<'a> AllowedKeys<'a> {
     ) -> AllowedKeys<'a> {
         // A script that was proven to stay in one slot runs without the other shards' keyspaces.
         let is_confined = context.other_keyspaces.is_empty() && context.shard_count > 1;
-        if catalog.is_eventual(context.db) {
+        if catalog.is_eventually_consistent(context.db) {
             return AllowedKeys::Named(context.db as u8, keys);
         }
         match catalog.undeclared_keys() {
@@ -161,9 +161,12 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
         if self.no_writes && spec.flags.has(Flags::WRITE) {
             return Err(NO_WRITES);
         }
-        let is_eventual = self.context.catalog.is_eventual(self.db.into());
+        let is_eventually_consistent = self
+            .context
+            .catalog
+            .is_eventually_consistent(self.db.into());
         if spec.writes()
-            && !is_eventual
+            && !is_eventually_consistent
             && self.context.latest_catalog().has_active_source()
             && !self.context.is_from_source()
         {
@@ -172,7 +175,7 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
         if spec.route == Route::Session {
             return self.run_without_keys(spec, args);
         }
-        if is_eventual && let Some(error) = eventual_db_error(spec, args) {
+        if is_eventually_consistent && let Some(error) = eventual_db_error(spec, args) {
             return Err(error);
         }
         if !self.may_grow && spec.flags.has(Flags::DENYOOM) {
@@ -370,7 +373,11 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
         // In an eventually consistent database, only the client's node publishes. It normally runs the script alone,
         // but a script logged just before the database changed mode runs on every replica.
         let is_origin = self.context.is_origin;
-        let fanout = match self.context.catalog.is_eventual(self.db.into()) {
+        let fanout = match self
+            .context
+            .catalog
+            .is_eventually_consistent(self.db.into())
+        {
             true => is_origin.then_some(Fanout::Cluster),
             false => Some(Fanout::Replica { is_origin }),
         };

@@ -182,7 +182,7 @@ fn deep_size(sizes: &KeySizes<'_, '_>, key: &[u8]) -> i64 {
             ValueRef::SortedSet(set) => set.iter().map(|(member, _)| member.len()).sum(),
             ValueRef::Stream(_) | ValueRef::Custom(_) => {
                 let mut serialized = Vec::new();
-                value.write_image(&mut serialized);
+                value.serialize(&mut serialized);
                 serialized.len()
             }
         };

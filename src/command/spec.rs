@@ -338,11 +338,7 @@ impl Spec {
     pub fn for_each_key(&self, args: Args<'_>, mut visit: impl FnMut(usize)) -> KeyScope {
         match self.keys {
             Keys::None => {}
-            Keys::Range {
-                first,
-                last,
-                step,
-            } => {
+            Keys::Range { first, last, step } => {
                 let end = if last < 0 {
                     args.len() as i32 + last
                 } else {
@@ -379,11 +375,9 @@ impl Spec {
                 keys.take(count.max(0) as usize).for_each(visit);
             }
             Keys::Streams { from } => {
-                let word =
-                    (from..args.len()).find(|index| args.is(*index, "streams"));
+                let word = (from..args.len()).find(|index| args.is(*index, "streams"));
                 let first_key = word.map_or(args.len(), |index| index + 1);
-                (first_key..first_key + (args.len() - first_key) / 2)
-                    .for_each(visit);
+                (first_key..first_key + (args.len() - first_key) / 2).for_each(visit);
             }
             Keys::Custom(positions) => {
                 let mut found = Vec::new();

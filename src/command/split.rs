@@ -8,7 +8,7 @@ use super::transaction::EXEC_ID;
 
 /// How a multi-shard command divides into per-shard subrequests, and how their replies are combined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ShardSplit {
+pub enum MultiShardKind {
     /// `MGET`: the reply is an array with one element per key.
     Values,
     /// `DEL`, `UNLINK`, `EXISTS`, `TOUCH`: the reply is the sum of the shards' counts.
@@ -19,15 +19,15 @@ pub enum ShardSplit {
     Queued,
 }
 
-impl ShardSplit {
+impl MultiShardKind {
     /// Returns how to divide a request among the shards, or `None` if it needs all its keys at once or is malformed. A
     /// transaction also needs every queued command to be [independent](Self::is_independent).
-    pub fn for_request(spec: &Spec, args: Args<'_>) -> Option<ShardSplit> {
+    pub fn for_request(spec: &Spec, args: Args<'_>) -> Option<MultiShardKind> {
         match spec.name {
-            "mget" => Some(ShardSplit::Values),
-            "del" | "unlink" | "exists" | "touch" => Some(ShardSplit::Sum),
-            "mset" if !args.len().is_multiple_of(2) => Some(ShardSplit::Pairs),
-            _ if spec.id == EXEC_ID && args.try_get(1)?.is_empty() => Some(ShardSplit::Queued),
+            "mget" => Some(MultiShardKind::Values),
+            "del" | "unlink" | "exists" | "touch" => Some(MultiShardKind::Sum),
+            "mset" if !args.len().is_multiple_of(2) => Some(MultiShardKind::Pairs),
+            _ if spec.id == EXEC_ID && args.try_get(1)?.is_empty() => Some(MultiShardKind::Queued),
             _ => None,
         }
     }
@@ -44,9 +44,9 @@ impl ShardSplit {
     /// per unit.
     pub fn unit_layout(self) -> (usize, usize) {
         match self {
-            ShardSplit::Values | ShardSplit::Sum => (1, 1),
-            ShardSplit::Pairs => (1, 2),
-            ShardSplit::Queued => (2, 1),
+            MultiShardKind::Values | MultiShardKind::Sum => (1, 1),
+            MultiShardKind::Pairs => (1, 2),
+            MultiShardKind::Queued => (2, 1),
         }
     }
 }

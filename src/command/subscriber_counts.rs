@@ -15,7 +15,7 @@ use std::collections::{HashMap, HashSet};
 
 use crate::base::limits::SCRIPT_CHANNEL_BYTES_MAX;
 use crate::catalog::Catalog;
-use crate::data::value::ImageReader;
+use crate::data::value::ByteReader;
 use crate::net::resp::Args;
 
 use super::spec::Spec;
@@ -145,7 +145,7 @@ pub(super) struct SubscriberCounts<'a> {
 impl<'a> SubscriberCounts<'a> {
     /// Decodes the logged counts. `args` are the script's arguments.
     pub fn decode(bytes: &'a [u8], args: Args<'a>) -> SubscriberCounts<'a> {
-        let (mut reader, mut counts) = (ImageReader::new(bytes), HashMap::new());
+        let (mut reader, mut counts) = (ByteReader::new(bytes), HashMap::new());
         let mut counted_channels: HashSet<_> = candidate_channels(args).collect();
         while let (Ok(count), Ok(key @ [kind, channel @ ..])) = (reader.u32(), reader.field()) {
             counts.insert(key, count);

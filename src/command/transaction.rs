@@ -6,11 +6,11 @@
 use std::sync::Arc;
 
 use crate::base::key_version::Version;
-use crate::base::legacy::FIXED_REPLY;
+use crate::base::legacy::FIXED_REPLY_COMMAND_ID;
 use crate::catalog::{Catalog, version};
 use crate::command::session::WatchedKey;
 use crate::data::acl::User;
-use crate::data::value::ImageReader;
+use crate::data::value::ByteReader;
 use crate::net::resp::{Args, Error, Reply, Span};
 
 use super::context::Context;
@@ -106,7 +106,7 @@ pub(super) const SPECS: &[Spec] = &[
 ];
 
 /// Encodes the watched keys as one argument.
-pub fn encode_watched(watched: &[WatchedKey]) -> Vec<u8> {
+pub fn encode_watched_keys(watched: &[WatchedKey]) -> Vec<u8> {
     let mut out = Vec::new();
     for watch in watched {
         out.push(watch.db);
@@ -119,7 +119,7 @@ pub fn encode_watched(watched: &[WatchedKey]) -> Vec<u8> {
 
 /// Calls `visit` with the database, name and version of every watched key.
 pub(super) fn for_each_watched_key(list: &[u8], mut visit: impl FnMut(u8, &[u8], u64)) {
-    let mut reader = ImageReader::new(list);
+    let mut reader = ByteReader::new(list);
     while let (Ok(db), Ok(version)) = (reader.byte(), reader.u64()) {
         match reader.field() {
             Ok(key) => visit(db, key, version),
@@ -193,7 +193,7 @@ fn visit_keys(
     let mut spans = Vec::new();
     let mut scope = KeyScope::Named;
     for queued in args.iter_from(2) {
-        if let Some((spec, db, args)) = decode_queued(queued, &mut spans) {
+        if let Some((spec, db, args)) = decode_queued_command(queued, &mut spans) {
             scope = scope.max(visit_keys(catalog, spec, db, args, visit));
         }
     }
@@ -201,7 +201,7 @@ fn visit_keys(
 }
 
 /// Decodes a queued command into its spec, database and arguments.
-pub fn decode_queued<'a>(
+pub fn decode_queued_command<'a>(
     bytes: &'a [u8],
     spans: &'a mut Vec<Span>,
 ) -> Option<(&'static Spec, u8, Args<'a>)> {
@@ -236,13 +236,13 @@ pub fn run_transaction(
     let mut spans = Vec::new();
     let replies = args
         .iter_from(2)
-        .map(|queued| match decode_queued(queued, &mut spans) {
+        .map(|queued| match decode_queued_command(queued, &mut spans) {
             Some((spec, db, args)) => {
                 context.user = acl_user(queued, context.latest_catalog());
                 run(context, spec, db, args)
             }
             None if mutation::parse_header(queued)
-                .is_some_and(|header| header.id == FIXED_REPLY) =>
+                .is_some_and(|header| header.id == FIXED_REPLY_COMMAND_ID) =>
             {
                 // A connection command queued by the legacy release. No client waits for the reply, but later commands
                 // depend on the RNG advancing.
@@ -273,7 +273,7 @@ fn version<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
 }
 
 fn digest<'k>(context: &'k mut Context<'_>, _args: Args<'_>) -> Outcome<'k> {
-    let slots = context.latest_catalog().compared_slots();
+    let slots = context.latest_catalog().digest_slots();
     let digest = context.keyspace.digest_of_slots(slots);
     Ok(match context.shard_count {
         1 => Reply::Raw(format!("+{digest}\r\n").into_bytes().into()),

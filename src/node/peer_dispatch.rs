@@ -89,9 +89,9 @@ impl PeerDispatcher {
             PeerCall::CatalogDifference => self.with_groups(&request, |groups, body| {
                 ready(groups.serve_catalog_difference(&body))
             }),
-            PeerCall::MirrorCatalog => {
-                self.with_groups(&request, |groups, body| Box::pin(groups.serve_mirror_catalog(body)))
-            }
+            PeerCall::MirrorCatalog => self.with_groups(&request, |groups, body| {
+                Box::pin(groups.serve_mirror_catalog(body))
+            }),
             PeerCall::SplitObjections => {
                 self.with_groups(&request, |groups, _| ready(groups.serve_objections()))
             }

@@ -12,7 +12,7 @@ use crate::catalog::{Catalog, SourcePhase, version_of_setting};
 use crate::command::users;
 use crate::data::rdb::{FileWriter, RdbFormat, TargetServer};
 use crate::data::value::chunk::{ChunkReader, EntryRecord, Record};
-use crate::data::value::{ImageError, ImageReader, Value, ValueRef, string_of_image};
+use crate::data::value::{ByteReader, DeserializeError, Value, ValueRef, string_from_serialized};
 use crate::storage::backup_store::{Metadata, SLOTS_FIELD};
 use crate::storage::checkpoint::{CheckpointScan, Store};
 
@@ -154,9 +154,9 @@ impl Snapshot {
                     Record::Entry(entry)
                         if !has_all_slots && !self.slots.contains(slot_of(entry.key)) => {}
                     Record::Entry(entry) => self.write_entry(&entry, &mut writer, &mut losses)?,
-                    Record::Catalog(image) => {
-                        let catalog = Catalog::from_bytes(image).map_err(Fatal::Setup)?;
-                        eventual = catalog.eventual_databases().count_ones();
+                    Record::Catalog(bytes) => {
+                        let catalog = Catalog::from_bytes(bytes).map_err(Fatal::Setup)?;
+                        eventual = catalog.eventually_consistent_db_mask().count_ones();
                         self.write_catalog(&catalog, &mut writer)?;
                     }
                     _ => {}
@@ -184,12 +184,12 @@ impl Snapshot {
     ) -> Result<(), Fatal> {
         let mut put =
             |value| writer.write_entry(entry.db.into(), entry.key, entry.expires_at_ms, value);
-        if let Some(string) = string_of_image(entry.value) {
+        if let Some(string) = string_from_serialized(entry.value) {
             put(ValueRef::String(string));
             return Ok(());
         }
         let value =
-            Value::read_image(&mut ImageReader::new(entry.value)).map_err(corrupt_value_error)?;
+            Value::deserialize(&mut ByteReader::new(entry.value)).map_err(corrupt_value_error)?;
         let mut lose = |loss| losses.add(self.destination_name(), loss, entry.key);
         if self.receiver.report_losses(value.view(), &mut lose) {
             writer.write_entry(
@@ -222,7 +222,7 @@ impl Snapshot {
                 writer.write_aux(name, &value);
             }
         }
-        let eventual = (0..u16::BITS as usize).filter(|db| catalog.is_eventual(*db));
+        let eventual = (0..u16::BITS as usize).filter(|db| catalog.is_eventually_consistent(*db));
         let eventual: Vec<usize> = eventual.collect();
         if !eventual.is_empty() {
             let name = self.destination_name();
@@ -244,7 +244,7 @@ fn metadata(catalog: &Catalog) -> Metadata {
     }
 }
 
-fn corrupt_value_error(error: ImageError) -> Fatal {
+fn corrupt_value_error(error: DeserializeError) -> Fatal {
     Fatal::Corrupt {
         what: format!("corrupt value in the checkpoint: {}", error.0),
     }

@@ -71,6 +71,6 @@ pub use network::{
 
 /// Allocates the lookup tables that openraft's histograms share, once per process. They take 26 MB in a build that
 /// lacks the `[patch]` in `Cargo.toml`; with the patch, nothing is allocated.
-pub fn allocate_tables() {
+pub fn allocate_histogram_tables() {
     drop(base2histogram::Histogram::<()>::new());
 }

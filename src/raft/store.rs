@@ -379,7 +379,11 @@ mod tests {
             assert_eq!(read_indexes(&mut store, 1..3).await, (vec![1, 2], None));
             let (indexes, error) = read_indexes(&mut store, 2..4).await;
             assert_eq!(indexes, [2]);
-            assert!(error.expect("the stream ends with an error").contains("disk full"));
+            assert!(
+                error
+                    .expect("the stream ends with an error")
+                    .contains("disk full")
+            );
             let (indexes, error) = read_indexes(&mut store, 3..4).await;
             assert!(indexes.is_empty() && error.is_some(), "{error:?}");
         });

@@ -61,7 +61,7 @@ pub fn resident_bytes() -> u64 {
 
 /// Whether [`used_bytes`] measures exactly one node's memory: true in the server binary and in a simulation, false in
 /// an embedding application.
-pub fn is_process_counted() -> bool {
+pub fn is_usage_per_node() -> bool {
     cfg!(feature = "sim") || super::allocator::has_hooks()
 }
 

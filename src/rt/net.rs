@@ -335,7 +335,10 @@ mod tests {
                 .collect();
             let refused = resolve("localhost", 1).await.unwrap_err();
             assert_eq!(refused.kind(), io::ErrorKind::WouldBlock);
-            assert!(resolve("127.0.0.1", 1).await.is_ok(), "an IP address needs no DNS lookup");
+            assert!(
+                resolve("127.0.0.1", 1).await.is_ok(),
+                "an IP address needs no DNS lookup"
+            );
             slow.pop();
             for _ in 0..3 {
                 assert!(!resolve("localhost", 1).await.unwrap().is_empty());
@@ -367,7 +370,10 @@ mod tests {
             });
             assert!(listener.accept().await.is_err());
             drop(listener);
-            assert!(Stream::connect(address).await.is_err(), "the listener is closed");
+            assert!(
+                Stream::connect(address).await.is_err(),
+                "the listener is closed"
+            );
         });
     }
 

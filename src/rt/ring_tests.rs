@@ -24,7 +24,10 @@ fn run_as_main_task(test: impl AsyncFn(&Ring)) {
 async fn next_completions(ring: &Ring) -> Vec<Completion> {
     let (mut completions, started) = (Vec::new(), Instant::now());
     while completions.is_empty() {
-        assert!(started.elapsed() < Duration::from_secs(60), "no completion within 60 s");
+        assert!(
+            started.elapsed() < Duration::from_secs(60),
+            "no completion within 60 s"
+        );
         let submitted = ring.submit_and_wait(&mut completions, false, SLEEP_MAX, || false);
         submitted.await.unwrap();
     }

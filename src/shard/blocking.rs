@@ -393,7 +393,9 @@ pub(super) fn batch_durability(local: &BatchOrigin) -> Durability {
 
 /// Whether every voter must persist the command before its reply is sent.
 fn needs_all_voters(command: &Command<'_>) -> bool {
-    command.local_batch.is_some_and(|local| local.needs_all_voters)
+    command
+        .local_batch
+        .is_some_and(|local| local.needs_all_voters)
 }
 
 /// Wraps the reply of a command, if its client is on this node.

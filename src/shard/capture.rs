@@ -6,9 +6,9 @@
 use std::time::{Duration, Instant};
 
 use crate::base::key_version::Version;
-use crate::base::limits::CAPTURE_PRE_IMAGE_BYTES_MAX;
+use crate::base::limits::SNAPSHOT_PRE_IMAGE_BYTES_MAX;
 use crate::base::slot::slots_of;
-use crate::data::keyspace::CaptureProgress;
+use crate::data::keyspace::SnapshotProgress;
 use crate::data::value::chunk::{self, InheritedRange};
 use crate::storage::checkpoint::{ChunkSink, PutError};
 
@@ -34,8 +34,8 @@ pub struct RunningSnapshot {
     next_slice_at: Instant,
 }
 
-/// The result of [`Shard::capture_step`].
-pub enum CaptureStep {
+/// The result of [`Shard::snapshot_step`].
+pub enum SnapshotStep {
     /// No snapshot is in progress, or no slice is due.
     Idle,
     /// A slice was written.
@@ -53,12 +53,12 @@ impl Shard {
         if !self.lent_keys.is_empty() {
             return false;
         }
-        if let (Some(sink), None) = (&delivery.capture, &self.snapshot) {
+        if let (Some(sink), None) = (&delivery.snapshot_sink, &self.snapshot) {
             let since_version = sink
                 .previous_index()
                 .map(|index| Version::last_in_entry(index).0);
             let upto_version = Version::last_in_entry(delivery.index).0;
-            let databases = self.keyspace.start_capture(since_version, upto_version);
+            let databases = self.keyspace.start_snapshot(since_version, upto_version);
             self.snapshot = Some(RunningSnapshot {
                 sink: sink.clone(),
                 pending_chunk: self.first_chunk(databases),
@@ -99,17 +99,17 @@ impl Shard {
 
     /// Whether deliveries must wait until the saved pre-images of changed keys are written out.
     pub(super) fn is_snapshot_lagging(&self) -> bool {
-        self.snapshot.is_some() && self.keyspace.pre_image_bytes() > CAPTURE_PRE_IMAGE_BYTES_MAX
+        self.snapshot.is_some() && self.keyspace.pre_image_bytes() > SNAPSHOT_PRE_IMAGE_BYTES_MAX
     }
 
     /// Whether a snapshot is being written, or its result has not been collected yet.
-    pub fn is_capturing(&self) -> bool {
+    pub fn is_writing_snapshot(&self) -> bool {
         self.snapshot.is_some() || self.snapshot_result.is_some()
     }
 
     /// The time until the next slice; `None` if no snapshot is running, or while a cross-shard command suspends the
     /// shard.
-    pub fn next_capture_delay(&self) -> Option<Duration> {
+    pub fn next_snapshot_delay(&self) -> Option<Duration> {
         if self.snapshot_result.is_some() {
             return Some(Duration::ZERO);
         }
@@ -126,7 +126,7 @@ impl Shard {
     }
 
     /// Writes the slices that fell due while a cross-shard command suspended the shard. The next such command may
-    /// suspend it again before the core calls [`Shard::capture_step`], so a stream of them would starve the checkpoint.
+    /// suspend it again before the core calls [`Shard::snapshot_step`], so a stream of them would starve the checkpoint.
     pub(super) fn catch_up_snapshot(&mut self) {
         let Some(snapshot) = &self.snapshot else {
             return;
@@ -134,10 +134,10 @@ impl Shard {
         let started = Instant::now();
         let late = started.saturating_duration_since(snapshot.next_slice_at);
         loop {
-            match self.capture_step(CATCH_UP_SLICE_BYTES) {
-                CaptureStep::Slice => {}
-                CaptureStep::End(result) => return self.snapshot_result = Some(result),
-                CaptureStep::Idle | CaptureStep::Full(..) => return,
+            match self.snapshot_step(CATCH_UP_SLICE_BYTES) {
+                SnapshotStep::Slice => {}
+                SnapshotStep::End(result) => return self.snapshot_result = Some(result),
+                SnapshotStep::Idle | SnapshotStep::Full(..) => return,
             }
             let has_caught_up = started.elapsed() * TIME_SHARE_DIVISOR >= late.min(CATCH_UP_MAX);
             match &mut self.snapshot {
@@ -148,30 +148,30 @@ impl Shard {
     }
 
     /// Writes the next slice of about `slice_bytes`, if one is due.
-    pub fn capture_step(&mut self, slice_bytes: usize) -> CaptureStep {
+    pub fn snapshot_step(&mut self, slice_bytes: usize) -> SnapshotStep {
         if let Some(result) = self.snapshot_result.take() {
-            return CaptureStep::End(result);
+            return SnapshotStep::End(result);
         }
         // While another shard has borrowed the keyspace, it has the snapshot's state too.
         if self.suspended_by.is_some() {
-            return CaptureStep::Idle;
+            return SnapshotStep::Idle;
         }
         let Some(snapshot) = &mut self.snapshot else {
-            return CaptureStep::Idle;
+            return SnapshotStep::Idle;
         };
         let started = Instant::now();
         if started < snapshot.next_slice_at && self.keyspace.pre_image_bytes() == 0 {
-            return CaptureStep::Idle;
+            return SnapshotStep::Idle;
         }
         let chunk = match snapshot.pending_chunk.take() {
             Some(chunk) => chunk,
             None if snapshot.scan_done => return self.end_snapshot(Ok(())),
             None => {
                 let mut chunk = Vec::with_capacity(slice_bytes + slice_bytes / 8);
-                match self.keyspace.capture_next_chunk(slice_bytes, &mut chunk) {
-                    CaptureProgress::NotRunning => return CaptureStep::Idle,
-                    CaptureProgress::Done => snapshot.scan_done = true,
-                    CaptureProgress::More => {}
+                match self.keyspace.next_snapshot_chunk(slice_bytes, &mut chunk) {
+                    SnapshotProgress::NotRunning => return SnapshotStep::Idle,
+                    SnapshotProgress::Done => snapshot.scan_done = true,
+                    SnapshotProgress::More => {}
                 }
                 chunk
             }
@@ -181,19 +181,19 @@ impl Shard {
             Ok(()) => {
                 snapshot.next_slice_at =
                     started + started.elapsed().max(Duration::from_micros(1)) * TIME_SHARE_DIVISOR;
-                CaptureStep::Slice
+                SnapshotStep::Slice
             }
             Err(PutError::Full(chunk)) => {
                 snapshot.pending_chunk = Some(chunk);
-                CaptureStep::Full(snapshot.sink.clone(), bytes)
+                SnapshotStep::Full(snapshot.sink.clone(), bytes)
             }
             Err(PutError::Failed(error)) => self.end_snapshot(Err(error.to_string())),
         }
     }
 
-    fn end_snapshot(&mut self, result: Result<(), String>) -> CaptureStep {
+    fn end_snapshot(&mut self, result: Result<(), String>) -> SnapshotStep {
         self.snapshot = None;
-        self.keyspace.end_capture();
-        CaptureStep::End(result)
+        self.keyspace.end_snapshot();
+        SnapshotStep::End(result)
     }
 }

@@ -48,7 +48,10 @@ impl Shard {
     ///
     /// # Errors
     /// As [`Shard::install_chunk`].
-    pub fn install_all(&mut self, chunks: impl IntoIterator<Item = Vec<u8>>) -> Result<(), String> {
+    pub fn install_all_chunks(
+        &mut self,
+        chunks: impl IntoIterator<Item = Vec<u8>>,
+    ) -> Result<(), String> {
         let mut counts = Some([0; DATABASES]);
         for chunk in chunks {
             if let Some(counts) = counts.take_if(|counts| add_key_counts(&chunk, counts)) {

@@ -27,15 +27,15 @@ pub struct Delivery {
     /// The entry's bytes.
     pub payload: Bytes,
     /// The entry's batches, and the read-only batches ordered among them.
-    pub parts: Vec<DeliveredBatch>,
+    pub batches: Vec<DeliveredBatch>,
     /// Requests a copy-on-write snapshot of the keyspace at this position, written to this checkpoint sink.
-    pub capture: Option<ChunkSink>,
+    pub snapshot_sink: Option<ChunkSink>,
     /// Requests the digest of this slice of the keyspace, taken after this delivery ([`Host::report_digest`]).
     ///
     /// [`Host::report_digest`]: super::Host::report_digest
     pub digest: Option<ScanOrderRange>,
     /// Requests a snapshot installation: the keyspace is replaced with another node's checkpoint at `index`.
-    pub replacement: Option<Arc<SnapshotReader>>,
+    pub snapshot_to_install: Option<Arc<SnapshotReader>>,
 }
 
 /// One batch in a delivery: the commands that one core submitted together.
@@ -162,7 +162,7 @@ impl Caller {
 
     /// Whether a command cannot be forwarded to another Raft group: it blocks, or it reads keys under
     /// `CLIENT TRACKING`. Both need state on a node that applies that group's log.
-    pub fn needs_own_group(&self, spec: &Spec, args: Args<'_>) -> bool {
+    pub fn cannot_be_forwarded(&self, spec: &Spec, args: Args<'_>) -> bool {
         let may_read = !spec.writes() && spec.id != KEY_VERSION_ID
             || spec.id == EXEC_ID
             || spec.has_keys() && spec.group == Group::Scripting;

@@ -10,8 +10,8 @@ use crate::base::slot::SlotRange;
 use crate::catalog::Catalog;
 use crate::command::mutation::Trailer;
 use crate::command::{
-    CATALOG_CHANGE_ID, ChangeOrigin, Context, Denied, Fanout, Listener, Rng, Spec, mutation, run,
-    user_or_deny_all,
+    CATALOG_CHANGE_ID, ChangeOrigin, Context, Fanout, Listener, PermissionDenial, Rng, Spec,
+    mutation, run, user_or_deny_all,
 };
 use crate::data::acl::User;
 use crate::data::keyspace::{Change, ChangeSink, EventSet, Keyspace, ScanOrderRange};
@@ -62,7 +62,7 @@ pub trait Host: Listener {
     fn start_timing(&mut self, spec: &Spec, args: Args<'_>) -> Timing;
 
     /// As [`Listener::on_changes`], with the command's caller.
-    fn on_changes_by(
+    fn on_changes_with_caller(
         &mut self,
         _caller: Option<&Caller>,
         origin: ChangeOrigin,
@@ -74,11 +74,11 @@ pub trait Host: Listener {
     }
 
     /// As [`Listener::on_acl_denial`], with the script's caller.
-    fn on_denied_to(
+    fn on_acl_denial_with_caller(
         &mut self,
         _caller: Option<&Caller>,
         user: &User,
-        denied: Denied,
+        denied: PermissionDenial,
         spec: &'static Spec,
         args: Args<'_>,
     ) {
@@ -97,7 +97,7 @@ pub trait Host: Listener {
 
     /// Records that this shard ran a subrequest: the part of a multi-shard command that has this shard's keys, `args`.
     /// Returns the nanoseconds that it took.
-    fn record_piece(
+    fn record_subrequest(
         &mut self,
         _spec: &Spec,
         _args: Args<'_>,
@@ -108,7 +108,7 @@ pub trait Host: Listener {
     }
 
     /// Records the multi-shard command at the start of `bytes`, which took `ns` on all shards together.
-    fn record_split_command(
+    fn record_multi_shard_command(
         &mut self,
         _spec: &Spec,
         _bytes: &[u8],
@@ -200,7 +200,7 @@ impl<H: Host> Listener for CallerListener<'_, H> {
         changes: Vec<Change>,
     ) {
         self.host
-            .on_changes_by(self.caller, origin, spec, args, changes);
+            .on_changes_with_caller(self.caller, origin, spec, args, changes);
     }
 
     fn start_nested(&mut self, spec: &Spec, args: Args<'_>) -> Timing {
@@ -212,9 +212,15 @@ impl<H: Host> Listener for CallerListener<'_, H> {
             .record_command(spec, args, self.caller, timing, reply);
     }
 
-    fn on_acl_denial(&mut self, user: &User, denied: Denied, spec: &'static Spec, args: Args<'_>) {
+    fn on_acl_denial(
+        &mut self,
+        user: &User,
+        denied: PermissionDenial,
+        spec: &'static Spec,
+        args: Args<'_>,
+    ) {
         self.host
-            .on_denied_to(self.caller, user, denied, spec, args);
+            .on_acl_denial_with_caller(self.caller, user, denied, spec, args);
     }
 }
 

@@ -8,7 +8,7 @@ use crate::data::keyspace::{Keyspace, LentKey};
 use crate::net::resp::Reply;
 
 use super::delivery::CommandId;
-use super::pieces::PieceResults;
+use super::pieces::SubrequestResults;
 use super::waiting::{WaitMessage, WaitUpdate};
 
 /// Identifies a loan by the command that needs it.
@@ -61,7 +61,7 @@ pub enum ShardMessage {
     /// Coordinator to participants: all shards have run the command, so they may resume.
     Release { id: LoanId },
     /// To the shard that combines a batch's replies: the sender's results for the batch's multi-shard commands.
-    PieceResults(Box<PieceResults>),
+    SubrequestResults(Box<SubrequestResults>),
     /// A message about blocked clients.
     Waiting(WaitMessage),
 }

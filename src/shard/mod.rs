@@ -45,7 +45,7 @@ mod worklist;
 #[cfg(test)]
 mod tests;
 
-pub use capture::CaptureStep;
+pub use capture::SnapshotStep;
 pub use delivery::{
     BatchOrigin, Caller, CommandId, DeliveredBatch, Delivery, INTERNAL_CLIENT, WaiterId,
 };
@@ -53,7 +53,7 @@ pub use execute::Host;
 pub use loan::{Loan, LoanId, ShardMessage};
 pub use ownership::ForwardedCommand;
 pub use plan::{Plan, PlanOptions};
-pub use replace::ReplaceStep;
+pub use replace::InstallStep;
 pub use router::{Fences, Router};
 pub use waiting::{DEMOTED, UnblockReason, WaiterRetry};
 pub use worker::Shard;

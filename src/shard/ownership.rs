@@ -83,14 +83,16 @@ impl Shard {
             return;
         }
         let args = mutation::parse_args(command.bytes, command.header, &mut self.spans);
-        let is_local = args.is_some_and(|args| caller.needs_own_group(command.spec, args));
+        let is_local = args.is_some_and(|args| caller.cannot_be_forwarded(command.spec, args));
         let forward = match is_local {
             true => ForwardedCommand::redirect(*caller, target),
             false => ForwardedCommand {
                 caller: *caller,
                 placement: target,
                 command: command.bytes[..command.header.length].to_vec(),
-                durability: command.local_batch.map_or(Durability::Low, batch_durability),
+                durability: command
+                    .local_batch
+                    .map_or(Durability::Low, batch_durability),
                 returned_by_group: self
                     .catalog
                     .undecided_split()

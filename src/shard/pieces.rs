@@ -7,13 +7,15 @@
 use std::sync::Arc;
 
 use crate::base::metrics::Timing;
-use crate::command::{Rng, ShardSplit, by_id, decode_queued, mutation, run, run_queued};
+use crate::command::{
+    MultiShardKind, Rng, by_id, decode_queued_command, mutation, run, run_queued_command,
+};
 use crate::net::resp::{Args, Reply, encode, encode_array_header};
 
 use super::delivery::Delivery;
 use super::execute::{CallerListener, Command, ExecResources, Host};
 use super::loan::ShardMessage;
-use super::plan::{Plan, MultiShardCommand};
+use super::plan::{MultiShardCommand, Plan};
 use super::recording_host::RecordingHost;
 use super::waiting::{HeldReply, OnRelease, WaitUpdate};
 use super::worker::Shard;
@@ -35,7 +37,7 @@ pub struct SubrequestOutputs {
 }
 
 /// The message that carries one shard's [`SubrequestOutputs`] to the collector.
-pub struct PieceResults {
+pub struct SubrequestResults {
     delivery: Arc<Delivery>,
     /// The batch's index in the delivery.
     batch_index: usize,
@@ -99,11 +101,11 @@ impl Shard {
         } else {
             self.run_local_keys_or_commands(command, multi_shard.kind, owners, args, host);
         }
-        let ns = host.record_piece(command.spec, args, command.caller, timing);
+        let ns = host.record_subrequest(command.spec, args, command.caller, timing);
         match command.caller {
             Some(_) => self.subrequest_outputs.numbers.push(ns),
             None if usize::from(owners[0]) == self.id => {
-                host.record_split_command(command.spec, command.bytes, None, ns)
+                host.record_multi_shard_command(command.spec, command.bytes, None, ns)
             }
             None => {}
         }
@@ -113,7 +115,7 @@ impl Shard {
     fn run_local_keys_or_commands(
         &mut self,
         command: &Command<'_>,
-        kind: ShardSplit,
+        kind: MultiShardKind,
         owners: &[u8],
         args: Args<'_>,
         host: &mut impl Host,
@@ -131,8 +133,8 @@ impl Shard {
         let (caller, outputs) = (command.caller, &mut self.subrequest_outputs);
         let before = outputs.replies.len();
         let mut keep = |reply: &Reply<'_>| match (caller, kind, reply) {
-            (None, ..) | (_, ShardSplit::Pairs, _) => {}
-            (_, ShardSplit::Sum, Reply::Int(count)) => outputs.numbers.push(*count as u64),
+            (None, ..) | (_, MultiShardKind::Pairs, _) => {}
+            (_, MultiShardKind::Sum, Reply::Int(count)) => outputs.numbers.push(*count as u64),
             (Some(caller), ..) => {
                 let start = outputs.replies.len();
                 encode(reply, caller.protocol, &mut outputs.replies);
@@ -140,16 +142,20 @@ impl Shard {
             }
         };
         let mut listener = CallerListener { host, caller };
-        if kind == ShardSplit::Queued {
+        if kind == MultiShardKind::Queued {
             let mut local_args = args.iter_from(1);
             for owner in owners {
                 let queued = (usize::from(*owner) == self.id)
                     .then(|| local_args.next())
                     .flatten();
-                match queued.and_then(|queued| decode_queued(queued, &mut self.spans)) {
-                    Some((spec, db, args)) => {
-                        keep(&run_queued(&mut context, spec, db, args, &mut listener))
-                    }
+                match queued.and_then(|queued| decode_queued_command(queued, &mut self.spans)) {
+                    Some((spec, db, args)) => keep(&run_queued_command(
+                        &mut context,
+                        spec,
+                        db,
+                        args,
+                        &mut listener,
+                    )),
                     // Each queued command consumes one random number, wherever it runs.
                     None => drop(context.rng.next_u64()),
                 }
@@ -178,7 +184,7 @@ impl Shard {
     ) {
         let outputs = std::mem::take(&mut self.subrequest_outputs);
         let woke = outputs.waking_ordinals.clone();
-        let results = Box::new(PieceResults {
+        let results = Box::new(SubrequestResults {
             delivery: delivery.clone(),
             batch_index: self.cursor.batch_index,
             ordinal: self.cursor.ordinal,
@@ -189,7 +195,7 @@ impl Shard {
             self.collect_results(*results);
             self.reply_to_completed_batches(host);
         } else {
-            host.send(plan.collector, ShardMessage::PieceResults(results));
+            host.send(plan.collector, ShardMessage::SubrequestResults(results));
         }
         for ordinal in woke {
             let id = (delivery.id, ordinal);
@@ -201,7 +207,7 @@ impl Shard {
     }
 
     /// On the collector: stores one shard's results until all results of the batch have arrived.
-    pub(super) fn collect_results(&mut self, results: PieceResults) {
+    pub(super) fn collect_results(&mut self, results: SubrequestResults) {
         let (delivery, batch_index) = (&results.delivery, results.batch_index);
         if results.from_shard != self.id {
             for ordinal in &results.outputs.waking_ordinals {
@@ -209,7 +215,7 @@ impl Shard {
             }
         }
         let expected = self
-            .plan_of(delivery, &delivery.parts[batch_index])
+            .plan_of(delivery, &delivery.batches[batch_index])
             .subrequest_shards
             .len();
         let batch = (delivery.id, batch_index);
@@ -232,20 +238,22 @@ impl Shard {
         }
     }
 
-    fn reply_to_batch(&mut self, results: &[PieceResults], host: &mut impl Host) {
-        let PieceResults {
+    fn reply_to_batch(&mut self, results: &[SubrequestResults], host: &mut impl Host) {
+        let SubrequestResults {
             delivery,
             batch_index,
             ordinal,
             ..
         } = &results[0];
-        let batch = &delivery.parts[*batch_index];
+        let batch = &delivery.batches[*batch_index];
         let origin = batch.local.as_ref().map_or(0, |local| local.core);
         let plan = self.plan_of(delivery, batch);
         let mut readers = vec![OutputReader::default(); self.shards];
         let mut refused: Vec<u32> = Vec::new();
-        for PieceResults {
-            from_shard, outputs, ..
+        for SubrequestResults {
+            from_shard,
+            outputs,
+            ..
         } in results
         {
             readers[*from_shard] = OutputReader {
@@ -269,20 +277,23 @@ impl Shard {
                 .expect("planned with a caller and a command");
             let (mut sum, mut ns) = (0, 0);
             values.clear();
-            if matches!(multi_shard.kind, ShardSplit::Values | ShardSplit::Queued) {
+            if matches!(
+                multi_shard.kind,
+                MultiShardKind::Values | MultiShardKind::Queued
+            ) {
                 let owners = plan.owners(multi_shard).iter();
                 values.extend(owners.map(|owner| readers[usize::from(*owner)].next_reply()));
             }
             for shard in multi_shard.shards.iter() {
-                if multi_shard.kind == ShardSplit::Sum {
+                if multi_shard.kind == MultiShardKind::Sum {
                     sum += readers[shard].next_number();
                 }
                 ns += readers[shard].next_number();
             }
             let mut write = |out: &mut Vec<u8>| match multi_shard.kind {
-                ShardSplit::Pairs => encode(&Reply::Ok, caller.protocol, out),
-                ShardSplit::Sum => encode(&Reply::Int(sum as i64), caller.protocol, out),
-                ShardSplit::Values | ShardSplit::Queued => {
+                MultiShardKind::Pairs => encode(&Reply::Ok, caller.protocol, out),
+                MultiShardKind::Sum => encode(&Reply::Int(sum as i64), caller.protocol, out),
+                MultiShardKind::Values | MultiShardKind::Queued => {
                     encode_array_header(values.len(), out);
                     out.reserve(values.iter().map(|value| value.len()).sum());
                     values.iter().for_each(|value| out.extend_from_slice(value));
@@ -304,7 +315,7 @@ impl Shard {
             } else {
                 host.reply(origin, caller, &mut write);
             }
-            host.record_split_command(spec, bytes, Some(caller), ns);
+            host.record_multi_shard_command(spec, bytes, Some(caller), ns);
         }
     }
 }

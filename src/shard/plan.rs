@@ -13,8 +13,8 @@ use std::ops::Range;
 use crate::base::layout::Layout;
 use crate::base::slot::{SLOTS, ShardSet, shard_of, slot_of};
 use crate::command::{
-    KeyScope, ScriptName, ShardSplit, Spec, by_id, decode_queued, for_each_db_key_without_catalog,
-    mutation,
+    KeyScope, MultiShardKind, ScriptName, Spec, by_id, decode_queued_command,
+    for_each_db_key_without_catalog, mutation,
 };
 use crate::net::resp::{Args, Span};
 
@@ -80,7 +80,11 @@ pub(super) enum Work {
     SingleShard,
     /// The shard runs the command on its own keys. `command_index` indexes the plan's multi-shard commands, and
     /// `start..end` is the range of the arguments in the plan's spans.
-    Subrequest { command_index: u32, start: u32, end: u32 },
+    Subrequest {
+        command_index: u32,
+        start: u32,
+        end: u32,
+    },
     /// The shard lends its keys to `coordinator`, or runs the command if it is the coordinator.
     Loan { coordinator: u8 },
     /// A script whose declared keys are all in one slot, which shard `home` owns. `name` indexes the plan's scripts.
@@ -92,7 +96,7 @@ pub(super) enum Work {
 /// A command that runs as one subrequest per shard.
 #[derive(Debug)]
 pub(super) struct MultiShardCommand {
-    pub kind: ShardSplit,
+    pub kind: MultiShardKind,
     /// `offset` and `ordinal` are as in [`WorkItem`].
     pub offset: u32,
     pub ordinal: u32,
@@ -228,13 +232,13 @@ impl Planner {
 
     /// Routes a command as subrequests, or whole if one shard has all its keys. `None` if it cannot be divided.
     fn route_subrequests(&mut self, item: WorkItem, spec: &Spec, args: Args<'_>) -> Option<()> {
-        let kind = ShardSplit::for_request(spec, args)?;
+        let kind = MultiShardKind::for_request(spec, args)?;
         let (first, step) = kind.unit_layout();
         let mut shards = ShardSet::default();
         self.units.clear();
         for at in (first..args.len()).step_by(step) {
             let shard = match kind {
-                ShardSplit::Queued => self.shard_of_queued(args.get(at))?,
+                MultiShardKind::Queued => self.shard_of_queued(args.get(at))?,
                 _ => shard_of(slot_of(args.get(at)), self.shards),
             };
             shards.insert(shard);
@@ -263,7 +267,11 @@ impl Planner {
                 plan.spans.extend(&args.spans()[*at as usize..][..step]);
             }
             let end = plan.spans.len() as u32;
-            let work = Work::Subrequest { command_index, start, end };
+            let work = Work::Subrequest {
+                command_index,
+                start,
+                end,
+            };
             self.items.push((units[0].0, WorkItem { work, ..item }));
         }
         Some(())
@@ -271,9 +279,9 @@ impl Planner {
 
     /// The shard of a transaction's queued command. `None` unless it can run independently on exactly one shard.
     fn shard_of_queued(&mut self, queued: &[u8]) -> Option<usize> {
-        let (spec, db, args) = decode_queued(queued, &mut self.queued_spans)?;
+        let (spec, db, args) = decode_queued_command(queued, &mut self.queued_spans)?;
         let (shards, first) = key_shards(spec, db, args, self.shards)?;
-        (ShardSplit::is_independent(spec) && shards.len() == 1).then_some(first)
+        (MultiShardKind::is_independent(spec) && shards.len() == 1).then_some(first)
     }
 
     fn route_by_keys(&mut self, item: WorkItem, spec: &Spec, db: u8, args: Args<'_>) {

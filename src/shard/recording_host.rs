@@ -2,7 +2,7 @@
 
 use crate::base::metrics::Timing;
 use crate::base::slot::SlotRange;
-use crate::command::{ChangeOrigin, Denied, Fanout, Group, Listener, Spec};
+use crate::command::{ChangeOrigin, Fanout, Group, Listener, PermissionDenial, Spec};
 use crate::data::acl::User;
 use crate::data::keyspace::{Change, Event, EventSet, ScanOrderRange};
 use crate::data::value::Digest;
@@ -77,12 +77,12 @@ impl<H: Host> Listener for RecordingHost<'_, H> {
         args: Args<'_>,
         changes: Vec<Change>,
     ) {
-        self.on_changes_by(None, origin, spec, args, changes);
+        self.on_changes_with_caller(None, origin, spec, args, changes);
     }
 }
 
 impl<H: Host> Host for RecordingHost<'_, H> {
-    fn on_changes_by(
+    fn on_changes_with_caller(
         &mut self,
         caller: Option<&Caller>,
         origin: ChangeOrigin,
@@ -112,19 +112,21 @@ impl<H: Host> Host for RecordingHost<'_, H> {
         let wanted = self.host.wanted_events();
         changes.retain(|change| wanted.contains(change.event));
         if !changes.is_empty() {
-            self.host.on_changes_by(caller, origin, spec, args, changes);
+            self.host
+                .on_changes_with_caller(caller, origin, spec, args, changes);
         }
     }
 
-    fn on_denied_to(
+    fn on_acl_denial_with_caller(
         &mut self,
         caller: Option<&Caller>,
         user: &User,
-        denied: Denied,
+        denied: PermissionDenial,
         spec: &'static Spec,
         args: Args<'_>,
     ) {
-        self.host.on_denied_to(caller, user, denied, spec, args);
+        self.host
+            .on_acl_denial_with_caller(caller, user, denied, spec, args);
     }
 
     fn reply(&mut self, _origin: usize, _caller: &Caller, write: &mut dyn FnMut(&mut Vec<u8>)) {

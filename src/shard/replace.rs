@@ -11,8 +11,8 @@ use super::execute::Host;
 use super::unowned::DropProgress;
 use super::worker::Shard;
 
-/// The result of [`Shard::replace_step`].
-pub enum ReplaceStep {
+/// The result of [`Shard::install_snapshot_step`].
+pub enum InstallStep {
     /// No snapshot is being installed.
     Idle,
     /// A chunk was loaded.
@@ -27,10 +27,10 @@ impl Shard {
     /// Drops the old keyspace and blocks all work. Does nothing if already started, or while another shard has borrowed
     /// keys: they would be returned into the new keyspace.
     pub(super) fn start_install(&mut self) {
-        if self.is_replacing || !self.lent_keys.is_empty() {
+        if self.is_installing_snapshot || !self.lent_keys.is_empty() {
             return;
         }
-        self.is_replacing = true;
+        self.is_installing_snapshot = true;
         // Any checkpoint that this node was writing has been abandoned for the newer incoming one.
         self.snapshot = None;
         self.drop_progress = DropProgress::default();
@@ -38,32 +38,35 @@ impl Shard {
     }
 
     /// Whether a snapshot is being installed.
-    pub fn is_replacing(&self) -> bool {
-        self.is_replacing
+    pub fn is_installing_snapshot(&self) -> bool {
+        self.is_installing_snapshot
     }
 
     /// The log index of the checkpoint being installed.
-    pub fn replacement_index(&self) -> Option<u64> {
-        let front = self.deliveries.front().filter(|_| self.is_replacing);
+    pub fn installing_snapshot_index(&self) -> Option<u64> {
+        let front = self
+            .deliveries
+            .front()
+            .filter(|_| self.is_installing_snapshot);
         front.map(|delivery| delivery.index)
     }
 
     /// Loads the next chunk, if one is available. Resumes the blocked work once all shards are done.
-    pub fn replace_step(&mut self, now_ms: u64, host: &mut impl Host) -> ReplaceStep {
-        if !self.is_replacing || self.fault.is_some() {
-            return ReplaceStep::Idle;
+    pub fn install_snapshot_step(&mut self, now_ms: u64, host: &mut impl Host) -> InstallStep {
+        if !self.is_installing_snapshot || self.fault.is_some() {
+            return InstallStep::Idle;
         }
         let Some(reader) = self
             .deliveries
             .front()
-            .and_then(|front| front.replacement.clone())
+            .and_then(|front| front.snapshot_to_install.clone())
         else {
-            return ReplaceStep::Idle;
+            return InstallStep::Idle;
         };
         match reader.poll_chunk(self.id) {
-            SnapshotPoll::Pending => return ReplaceStep::Pending(reader),
+            SnapshotPoll::Pending => return InstallStep::Pending(reader),
             SnapshotPoll::Chunk(chunk) => match self.install_chunk(&chunk) {
-                Ok(()) => return ReplaceStep::Chunk,
+                Ok(()) => return InstallStep::Chunk,
                 Err(error) => {
                     let reason = format!("cannot load the received checkpoint: {error}");
                     reader.fail(reason.clone());
@@ -72,7 +75,7 @@ impl Shard {
             },
             SnapshotPoll::Failed(reason) => self.fault = Some(reason),
             SnapshotPoll::Complete => {
-                self.is_replacing = false;
+                self.is_installing_snapshot = false;
                 if let Some(delivery) = self.deliveries.front() {
                     let index = delivery.index;
                     self.mark_loaded(index);
@@ -82,6 +85,6 @@ impl Shard {
                 self.resume(now_ms, host);
             }
         }
-        ReplaceStep::End
+        InstallStep::End
     }
 }

@@ -59,12 +59,12 @@ impl Router {
         if self.shards == 1 {
             return all;
         }
-        let is_for_all = delivery.capture.is_some()
+        let is_for_all = delivery.snapshot_sink.is_some()
             || delivery.digest.is_some()
-            || delivery.replacement.is_some();
+            || delivery.snapshot_to_install.is_some();
         let mut involved = if is_for_all { all } else { ShardSet::default() };
         let (mut origins, mut has_subrequests) = (ShardSet::default(), false);
-        for batch in &delivery.parts {
+        for batch in &delivery.batches {
             let plan = batch.plan(&delivery.payload, routing);
             involved.extend(plan.involved_shards);
             has_subrequests |= !plan.subrequest_shards.is_empty();

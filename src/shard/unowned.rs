@@ -34,7 +34,7 @@ impl Shard {
     }
 
     /// The group's slots, if this shard has no keys outside them.
-    pub fn clean_slots(&self) -> Option<SlotRange> {
+    pub fn slots_if_no_unowned_keys(&self) -> Option<SlotRange> {
         let is_clean = !self.catalog.has_unowned_keys() || self.drop_progress.cursor.is_at_end();
         is_clean.then(|| self.catalog.slots())
     }
@@ -42,7 +42,11 @@ impl Shard {
     /// The time until the next step; `None` if there is no drop, or it is blocked.
     #[inline]
     pub fn next_drop_delay(&self) -> Option<Duration> {
-        if !self.is_dropping() || self.is_lent() || self.is_replacing || self.is_snapshot_lagging() {
+        if !self.is_dropping()
+            || self.is_lent()
+            || self.is_installing_snapshot
+            || self.is_snapshot_lagging()
+        {
             return None;
         }
         let remaining = |due: Instant| due.saturating_duration_since(Instant::now());

@@ -58,7 +58,10 @@ impl Shard {
         if self.waiting.queues.is_empty() {
             return;
         }
-        if self.is_replacing || self.suspended_by.is_some() || self.lent_keys.contains(&key) {
+        if self.is_installing_snapshot
+            || self.suspended_by.is_some()
+            || self.lent_keys.contains(&key)
+        {
             return self.waiting.unchecked_keys.push(key);
         }
         let entry = self.keyspace.db(key.0 as usize).peek(&key.1, 0);
@@ -92,7 +95,10 @@ impl Shard {
             Wake::After(delay_ms) => {
                 // Round up, so that the timer never fires early.
                 let retry_at_ms = clock::monotonic_ms().saturating_add(delay_ms + 1);
-                return self.waiting.waiters.retry_no_later_than(waiter, retry_at_ms);
+                return self
+                    .waiting
+                    .waiters
+                    .retry_no_later_than(waiter, retry_at_ms);
             }
         }
         if !self.waiting.waiters.wake(waiter, hold) {

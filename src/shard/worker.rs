@@ -33,7 +33,7 @@ use super::delivery::{BatchOrigin, Caller, Delivery};
 use super::execute::{Command, Host};
 use super::gathered::GatheredKeyspaces;
 use super::loan::{KeyRef, Loan, LoanId, ShardMessage};
-use super::pieces::{SubrequestOutputs, PieceResults};
+use super::pieces::{SubrequestOutputs, SubrequestResults};
 use super::reads::DeferredRead;
 use super::router::Fences;
 use super::unowned::DropProgress;
@@ -70,8 +70,8 @@ pub struct Shard {
     pub(super) subrequest_outputs: SubrequestOutputs,
     /// The shards' results that this shard combines into replies, by delivery and batch. They move to
     /// `complete_results` once all have arrived.
-    pub(super) pending_results: HashMap<(u64, usize), Vec<PieceResults>>,
-    pub(super) complete_results: VecDeque<Vec<PieceResults>>,
+    pub(super) pending_results: HashMap<(u64, usize), Vec<SubrequestResults>>,
+    pub(super) complete_results: VecDeque<Vec<SubrequestResults>>,
     pub(super) confinement: ConfinementCache,
     /// Reads that bypass the log and wait for a lent key.
     pub(super) held_reads: VecDeque<DeferredRead>,
@@ -89,7 +89,7 @@ pub struct Shard {
     /// The result of a snapshot that ended in [`Shard::catch_up_snapshot`], kept until the event loop collects it.
     pub(super) snapshot_result: Option<Result<(), String>>,
     /// A snapshot is being installed: the old keyspace is dropped, and the new one is incomplete.
-    pub(super) is_replacing: bool,
+    pub(super) is_installing_snapshot: bool,
     /// The work budget of the event-loop iteration ran out with deliveries left.
     pub(super) is_interrupted: bool,
     /// Scratch space for parsing a command's arguments.
@@ -166,7 +166,7 @@ impl Shard {
             drop_progress: DropProgress::default(),
             snapshot: None,
             snapshot_result: None,
-            is_replacing: false,
+            is_installing_snapshot: false,
             is_interrupted: false,
             spans: Vec::new(),
             read_only_version: None,
@@ -229,7 +229,7 @@ impl Shard {
     /// a snapshot is being installed.
     #[inline]
     pub(super) fn is_suspended(&self) -> bool {
-        self.suspended_by.is_some() || self.cursor.has_run_locally || self.is_replacing
+        self.suspended_by.is_some() || self.cursor.has_run_locally || self.is_installing_snapshot
     }
 
     /// Like [`Shard::run`], which always runs at least one command, but does nothing if this iteration's budget has
@@ -247,11 +247,11 @@ impl Shard {
             if self.suspended_by.is_some() || self.fault.is_some() || self.is_snapshot_lagging() {
                 return;
             }
-            if delivery.capture.is_some() && !self.start_snapshot(&delivery) {
+            if delivery.snapshot_sink.is_some() && !self.start_snapshot(&delivery) {
                 return;
             }
-            if delivery.replacement.is_some() {
-                // `replace_step` completes this delivery.
+            if delivery.snapshot_to_install.is_some() {
+                // `install_snapshot_step` completes this delivery.
                 return self.start_install();
             }
             host.set_delivery(Some(&delivery));
@@ -286,7 +286,7 @@ impl Shard {
             return false;
         }
         let started = Instant::now();
-        let slots = self.catalog.compared_slots();
+        let slots = self.catalog.digest_slots();
         let mut digest = self.keyspace.sampled_digest(slice, slots, index);
         if self.id == 0 {
             digest += self.catalog.digest();
@@ -312,7 +312,7 @@ impl Shard {
 
     /// Takes the sample of keys read since the last call, with their databases. `enabled` turns further sampling on or
     /// off.
-    pub fn take_reads(&mut self, enabled: bool) -> Vec<(u8, Box<[u8]>)> {
+    pub fn take_sampled_reads(&mut self, enabled: bool) -> Vec<(u8, Box<[u8]>)> {
         self.sink.read_sample.is_enabled = enabled;
         self.sink.read_sample.take()
     }
@@ -320,7 +320,7 @@ impl Shard {
     /// Selects keys to evict by the policy, to free `bytes` bytes. Selects none while the keyspace is lent or a
     /// snapshot is being installed.
     pub fn find_victims(&mut self, bytes: u64, now_ms: u64) -> Victims {
-        if self.is_lent() || self.is_replacing {
+        if self.is_lent() || self.is_installing_snapshot {
             return Victims::default();
         }
         let eviction = self.catalog.eviction();
@@ -334,7 +334,7 @@ impl Shard {
     pub fn compact(&mut self, now_ms: u64, parts: usize) {
         // Skip this while other groups' keys are being deleted, which would free the moved keys and fragment memory
         // again.
-        if !self.is_lent() && !self.is_replacing && !self.catalog.may_drop_unowned() {
+        if !self.is_lent() && !self.is_installing_snapshot && !self.catalog.may_drop_unowned() {
             self.keyspace.compact(
                 &mut self.compaction,
                 now_ms,
@@ -393,7 +393,7 @@ impl Shard {
                 self.restore_loan(id, through, loan);
                 self.waiting.receive_update(update);
             }
-            ShardMessage::PieceResults(results) => self.collect_results(*results),
+            ShardMessage::SubrequestResults(results) => self.collect_results(*results),
             ShardMessage::Waiting(wait_message) => self.waiting.receive(wait_message),
             ShardMessage::PartialReply {
                 id,
@@ -467,7 +467,7 @@ impl Shard {
         if self.shards > 1 {
             return self.run_worklists(delivery, host);
         }
-        while let Some(batch) = delivery.parts.get(self.cursor.batch_index) {
+        while let Some(batch) = delivery.batches.get(self.cursor.batch_index) {
             let commands = &delivery.payload[batch.commands.clone()];
             while let Some((caller, bytes)) =
                 self.command_at_cursor(commands, batch.local.as_deref())
@@ -482,8 +482,13 @@ impl Shard {
                     return false;
                 }
                 let ordinals = (self.cursor.ordinal, self.cursor.writes);
-                let command =
-                    Command::from_delivery(delivery, batch, ordinals, caller, (header, spec, bytes));
+                let command = Command::from_delivery(
+                    delivery,
+                    batch,
+                    ordinals,
+                    caller,
+                    (header, spec, bytes),
+                );
                 match self
                     .served_slots
                     .and_then(|slots| self.placement_outside(&command, slots))

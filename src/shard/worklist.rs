@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::base::layout::Layout;
 use crate::base::slot::{Placement, shard_of};
-use crate::command::{ShardSplit, mutation};
+use crate::command::{MultiShardKind, mutation};
 use crate::data::keyspace::PREFETCH_BATCH;
 
 use super::delivery::{Caller, DeliveredBatch, Delivery};
@@ -44,7 +44,7 @@ impl Shard {
 
     /// Runs what is left of `delivery`. Returns false if it waits for another shard or the next iteration.
     pub(super) fn run_worklists(&mut self, delivery: &Arc<Delivery>, host: &mut impl Host) -> bool {
-        while let Some(batch) = delivery.parts.get(self.cursor.batch_index) {
+        while let Some(batch) = delivery.batches.get(self.cursor.batch_index) {
             let plan = self.plan_of(delivery, batch);
             let worklist = plan.worklist(self.id);
             while let Some(item) = worklist.get(self.cursor.item) {
@@ -98,7 +98,12 @@ impl Shard {
                 );
                 count += 1;
             };
-            let Work::Subrequest { command_index, start, end } = item.work else {
+            let Work::Subrequest {
+                command_index,
+                start,
+                end,
+            } = item.work
+            else {
                 push(bytes, mutation::first_argument(bytes).unwrap_or_default());
                 continue;
             };
@@ -109,7 +114,7 @@ impl Shard {
                 .step_by(kind.unit_layout().1);
             for unit in units.take(SUBREQUEST_PREFETCH_KEYS) {
                 match kind {
-                    ShardSplit::Queued => {
+                    MultiShardKind::Queued => {
                         push(unit, mutation::first_argument(unit).unwrap_or_default())
                     }
                     _ => push(bytes, unit),
@@ -150,7 +155,9 @@ impl Shard {
         let replier = match item.work {
             Work::SingleShard => self.id,
             Work::Script { home, .. } if is_confined => usize::from(home),
-            Work::Subrequest { command_index, .. } => usize::from(plan.owners(&plan.multi_shard_commands[command_index as usize])[0]),
+            Work::Subrequest { command_index, .. } => {
+                usize::from(plan.owners(&plan.multi_shard_commands[command_index as usize])[0])
+            }
             Work::Loan { coordinator } => usize::from(coordinator),
             Work::Script { .. } | Work::Unplanned => 0,
         };
@@ -186,8 +193,14 @@ impl Shard {
         match item.work {
             _ if may_need_all => return self.step_cross_shard(&command, None, host),
             Work::Loan { .. } => return self.step_cross_shard(&command, Some(replier), host),
-            _ if !self.lent_keys.is_empty() && self.touches_lent_key(bytes) => return Step::Stalled,
-            Work::Subrequest { command_index, start, end } => {
+            _ if !self.lent_keys.is_empty() && self.touches_lent_key(bytes) => {
+                return Step::Stalled;
+            }
+            Work::Subrequest {
+                command_index,
+                start,
+                end,
+            } => {
                 let multi_shard = &plan.multi_shard_commands[command_index as usize];
                 let args = plan.args(bytes, start, end);
                 self.run_subrequest(&command, multi_shard, plan.owners(multi_shard), args, host);

@@ -169,7 +169,7 @@ impl Comparator {
             "last-delivered-id of a group",
         )?;
         let [pending, others] = [left, right].map(|group| {
-            let all = group.pending_from(StreamId::MIN);
+            let all = group.pending_from_id(StreamId::MIN);
             all.map(move |entry| {
                 (
                     entry.id,

@@ -268,7 +268,7 @@ fn write_group(name: &[u8], group: &ConsumerGroup, out: &mut Vec<u8>) {
         );
         write_joined(
             *b"[]",
-            group.pending_of(consumer, StreamId::MIN),
+            group.pending_of_consumer(consumer, StreamId::MIN),
             out,
             |entry, out| {
                 let (id, at, count) = (

@@ -381,7 +381,7 @@ fn parse_group(json: &Json) -> Option<ConsumerGroup> {
                 seen_ms,
             );
         }
-        group.set_active(&name, parse_optional(&consumer["active_ms"], Json::as_u64)?);
+        group.set_active_time(&name, parse_optional(&consumer["active_ms"], Json::as_u64)?);
     }
     for entry in json["released"].as_array()? {
         group.release(parse_json_id(&entry["id"])?, entry["deliveries"].as_u64()?);

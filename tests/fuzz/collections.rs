@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 
 use quorate::data::value::{
-    EncodingLimits, Hash, ImageReader, List, Set, SortedSet, Value, ValueKind,
+    ByteReader, EncodingLimits, Hash, List, Set, SortedSet, Value, ValueKind,
 };
 
 /// The most members that one step adds or removes: enough to cross every encoding threshold.
@@ -184,8 +184,8 @@ pub fn check(data: &[u8]) {
 fn round_trip<K: ValueKind + Clone + 'static>(collection: &K) -> K {
     let mut encoded = Vec::new();
     let value = collection.clone().into_value();
-    value.write_image(&mut encoded);
-    let decoded = Value::read_image(&mut ImageReader::new(&encoded)).unwrap();
+    value.serialize(&mut encoded);
+    let decoded = Value::deserialize(&mut ByteReader::new(&encoded)).unwrap();
     assert_eq!(decoded.view().encoding(), value.view().encoding());
     let decoded: &dyn std::any::Any = match &decoded {
         Value::List(list) => list,

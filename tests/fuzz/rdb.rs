@@ -44,7 +44,8 @@ pub fn check(version: u8, data: &[u8]) {
                 };
                 assert!(value.heap_bytes() <= file.len() * HEAP_BYTES_PER_INPUT_BYTE_MAX + 4096);
                 let first = serialize(&value);
-                let again = read_value(&first, Dialect::Redis, &limits).expect("a serialized value can be read back");
+                let again = read_value(&first, Dialect::Redis, &limits)
+                    .expect("a serialized value can be read back");
                 assert!(
                     serialize(&again) == first,
                     "the value changed in a round trip"

@@ -185,7 +185,8 @@ pub fn pipelined(history: &History) -> Result<(), String> {
 pub fn all(history: &History) -> Result<(), String> {
     pipelined(history)?;
     check_linearizable_keys(&history.registers.borrow())?;
-    check_linearizable_keys(&history.queues.borrow()).map_err(|reason| format!("a queue: {reason}"))?;
+    check_linearizable_keys(&history.queues.borrow())
+        .map_err(|reason| format!("a queue: {reason}"))?;
     check_stream_deliveries(&history.deliveries.borrow())?;
     check_serializable(&history.lists.borrow(), Workload::ListAppend)?;
     check_serializable(&history.strings.borrow(), Workload::RwRegister)

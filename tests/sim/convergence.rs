@@ -172,7 +172,8 @@ pub async fn check_service(
     let mut served = converged;
     for machine in cluster.data_machines() {
         let result =
-            check_machine_serves(machine, worker(machine.number), generations, served.is_ok()).await;
+            check_machine_serves(machine, worker(machine.number), generations, served.is_ok())
+                .await;
         served = served.and(result);
     }
     served

@@ -106,7 +106,7 @@ fn converged_slots(cluster: &Cluster, cohort: usize) -> Result<SlotRange, String
         if !state.has_quorum || state.voters.len() != 3 || state.members.len() != 3 {
             return Err(format!("cohort {cohort} has not settled: {state:?}"));
         }
-        all.extend(running.settled_slots());
+        all.extend(running.converged_slots());
     }
     all.dedup();
     match all[..] {

@@ -128,7 +128,10 @@ impl Oracle {
     fn check(&self, found: &BTreeMap<String, Reply>) -> Result<(), String> {
         for key in self.deleted.borrow().iter() {
             if found[key] != Reply::Nil {
-                return Err(format!("{key} was deleted, but reappeared: {:?}", found[key]));
+                return Err(format!(
+                    "{key} was deleted, but reappeared: {:?}",
+                    found[key]
+                ));
             }
         }
         for (key, sum) in self.sums.borrow().iter() {

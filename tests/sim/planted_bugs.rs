@@ -41,7 +41,7 @@ fn is_history_violation(reason: &str) -> bool {
 fn acknowledging_before_the_commit_is_found() {
     let faults = [Fault::Kill];
     let broken = |seed| Plan {
-        bug: Some(Bug::AcknowledgeBeforeCommit),
+        bug: Some(Bug::AcknowledgeBeforeAppend),
         ..Plan::three_nodes(seed, &faults)
     };
     expect_found(

@@ -115,7 +115,7 @@ fn finds_a_group_that_serves_before_its_split_is_committed() {
 fn finds_a_group_that_serves_after_its_split_was_aborted() {
     let plan = |seed| one_split(seed, &[SplitFault::Abort]);
     expect_found(
-        Bug::OwnWithoutDecision,
+        Bug::ServeSlotsBeforeSplitCommits,
         plan,
         "which no split has given slots to",
     );
@@ -132,7 +132,7 @@ fn an_aborted_split_is_retried() {
 #[test]
 fn finds_a_write_of_a_leaving_node_applied_twice() {
     expect_found(
-        Bug::LeaverForwards,
+        Bug::AcceptBatchesFromLeavingNode,
         |seed| one_split(seed, &[]),
         "was applied twice",
     );

@@ -144,7 +144,8 @@ impl Splitter {
             match outcome.await {
                 Ok(Ok(())) if splits.destination(leaving[0].number).is_none() => {
                     cluster.report_violation(
-                        "ownership: RAFT SPLIT answered OK before the new group owned the slots".into(),
+                        "ownership: RAFT SPLIT answered OK before the new group owned the slots"
+                            .into(),
                     );
                 }
                 Ok(Err(reason)) if reason.contains("differs") || reason.contains("diverged") => {
@@ -329,7 +330,7 @@ pub fn check_complete(cluster: &Cluster) -> Result<(), String> {
             return Err(format!("node {number} has not settled in group {group}"));
         }
         let expected = splits.slots(group, u64::MAX);
-        for slots in running.settled_slots() {
+        for slots in running.converged_slots() {
             let slots = slots.map(|slots| slots.start..slots.end);
             if slots != expected && !machine.is_witness {
                 return Err(format!("node {number} has {slots:?}, not {expected:?}"));

@@ -131,7 +131,10 @@ fn only_the_runner_calls_handlers() {
         }
     }
     assert_no_violations("handlers called outside the runner", violations);
-    assert_eq!(calls, 1, "{RUNNER_PATH} must call handlers in exactly one place");
+    assert_eq!(
+        calls, 1,
+        "{RUNNER_PATH} must call handlers in exactly one place"
+    );
 }
 
 #[test]

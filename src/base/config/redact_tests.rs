@@ -64,7 +64,11 @@ fn every_text_setting_is_classified_as_secret_or_public() {
         Vec::from_iter(NON_SECRET_DIRECTIVES.split_whitespace())
     );
     for (alias, name) in ALIASES {
-        assert_eq!(is_entirely_secret(alias), is_entirely_secret(name), "{alias}");
+        assert_eq!(
+            is_entirely_secret(alias),
+            is_entirely_secret(name),
+            "{alias}"
+        );
         assert_eq!(takes_urls(alias), takes_urls(name), "{alias}");
     }
 }

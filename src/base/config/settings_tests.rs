@@ -181,7 +181,11 @@ fn config_set_errors_use_the_redis_format() {
         set(&mut config, &[("timeout", "5"), ("foo", "1")]),
         Err("Unknown option or number of arguments for CONFIG SET - 'foo'".into())
     );
-    assert_eq!(config, Config::default(), "a rejected CONFIG SET changes nothing");
+    assert_eq!(
+        config,
+        Config::default(),
+        "a rejected CONFIG SET changes nothing"
+    );
 }
 
 #[test]

@@ -20,7 +20,7 @@
 //! | command | in a legacy entry |
 //! |---|---|
 //! | `SPOP` | uses the command's random seed directly to pick members |
-//! | `EXEC` | a queued connection command ([`FIXED_REPLY`]) consumes a random number |
+//! | `EXEC` | a queued connection command ([`FIXED_REPLY_COMMAND_ID`]) consumes a random number |
 //! | `BITOP XOR` | with a single source key, the result is all zeros |
 //! | `SET .. IFEQ`, `SORT .. STORE` with patterns, `RESTORE` of RDB | fail |
 //! | `SADD`, `LSET`, `LMOVE` within a list | update the encoding after each element that they add or remove |
@@ -37,4 +37,4 @@ pub mod zset;
 
 /// The id of the internal command that the legacy release logged in place of a connection command (`PING`, `SELECT`) in
 /// a transaction.
-pub const FIXED_REPLY: u16 = 331;
+pub const FIXED_REPLY_COMMAND_ID: u16 = 331;

@@ -46,8 +46,8 @@ pub const EVENTUAL_SKEW_WARN_MS: u64 = 1000;
 pub const EVENTUAL_INITIAL_SYNC_TIMEOUT_MS: u64 = 10_000;
 
 /// The anti-entropy interval per peer: normally, and after changes were missed.
-pub const EVENTUAL_COMPARE_MS: u64 = if cfg!(feature = "sim") { 2000 } else { 60_000 };
-pub const EVENTUAL_COMPARE_RETRY_MS: u64 = 1000;
+pub const EVENTUAL_ANTI_ENTROPY_MS: u64 = if cfg!(feature = "sim") { 2000 } else { 60_000 };
+pub const EVENTUAL_ANTI_ENTROPY_RETRY_MS: u64 = 1000;
 
 /// Keys that two nodes compare in one anti-entropy step: a list of about 60 kB.
 pub const EVENTUAL_SLICE_KEYS: usize = 2048;

@@ -35,7 +35,7 @@ pub const FORWARD_BYTES_PER_MS: u64 = 10_000;
 
 /// The timeout of a forwarded or proxied request once its leader is deposed. A leader that transfers leadership
 /// responds within this time.
-pub const FORWARD_DEPOSED_MS: u64 = 1000;
+pub const DEPOSED_LEADER_TIMEOUT_MS: u64 = 1000;
 
 /// How long a change to the catalog state that all groups share waits for the other groups to apply it. A slower group
 /// catches up later.
@@ -91,8 +91,8 @@ const _: () = assert!(2 * RECOVERY_OFFSETS < RECOVERY_EPOCH_STEP);
 
 /// How long `--cluster-recover` listens for groups that it does not know of, and how long it tries to reach the groups
 /// that it knows.
-pub const SURVEY_LISTEN_MS: u64 = GOSSIP_MS + CLAIM_LISTEN_MS;
-pub const SURVEY_MS_MAX: u64 = GROUP_DOWN_AFTER_MS + GOSSIP_MS;
+pub const RECOVERY_SURVEY_LISTEN_MS: u64 = GOSSIP_MS + CLAIM_LISTEN_MS;
+pub const RECOVERY_SURVEY_MS_MAX: u64 = GROUP_DOWN_AFTER_MS + GOSSIP_MS;
 
 /// How long `RAFT SPLIT` requires `FORCE` after a client used a command that is incompatible with partitioning.
 pub const INCOMPATIBLE_USE_WINDOW_MS: u64 = 10 * 60 * 1000;

@@ -438,11 +438,11 @@ const _: () = assert!(LOG_FRAME_BYTES_SOFT < LOG_FRAME_BYTES_LARGE);
 const _: () = assert!((LOG_FRAME_BYTES_LARGE as u64) < SEGMENT_BYTES);
 
 /// Bytes that a shard serializes in one checkpoint step: 0.1 to 0.2 ms of its time.
-pub const CAPTURE_SLICE_BYTES: usize = 64 * 1024;
+pub const SNAPSHOT_SLICE_BYTES: usize = 64 * 1024;
 
 /// Limit on buffered pre-images, which are keys serialized for a checkpoint just before they change. Above it, a shard
 /// stops applying until they are flushed.
-pub const CAPTURE_PRE_IMAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
+pub const SNAPSHOT_PRE_IMAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Bytes of chunks queued for the checkpoint thread, from all shards. This throttles serialization to the disk's speed.
 pub const CHECKPOINT_QUEUE_BYTES: usize = 4 * 1024 * 1024;
@@ -520,7 +520,7 @@ pub const REPLICA_TIMEOUT_MS: u64 = 60_000;
 pub const CHECKPOINT_EXPORT_MESSAGES: usize = 4;
 
 const _: () = assert!(CHECKPOINT_READ_BYTES < CHECKPOINT_MESSAGE_BYTES);
-const _: () = assert!(CAPTURE_SLICE_BYTES * 8 <= CHECKPOINT_QUEUE_BYTES);
+const _: () = assert!(SNAPSHOT_SLICE_BYTES * 8 <= CHECKPOINT_QUEUE_BYTES);
 
 /// How long a follower waits for the leader to report which members are reachable: about an election.
 pub const PRESENCE_TIMEOUT_MS: u64 = 300;

@@ -44,7 +44,7 @@ pub const READ_ROUND_BACKOFF_MS: u64 = 10_000;
 pub const PEER_COMMIT_DELAY_MS: u64 = 2;
 
 /// A peer that sent a request within this time is notified of commits without delay.
-pub const PEER_AWAITS_COMMITS_MS: u64 = 100;
+pub const PEER_EAGER_COMMIT_WINDOW_MS: u64 = 100;
 
 /// Concurrent requests per connection, and their total size. At either limit, reading is paused. Both exceed what one
 /// sender keeps in flight.

@@ -25,7 +25,7 @@ pub const SCRIPT_MEMORY_BYTES_DEFAULT: usize = 2 * 1024 * 1024 * 1024;
 pub const SCRIPT_SPARE_MEMORY_DIVISOR: u64 = 4;
 
 /// The lower bound of the automatic script memory limit: far above what known applications' scripts need.
-pub const SCRIPT_MEMORY_FITTED_BYTES_MIN: u64 = 32 * 1024 * 1024;
+pub const SCRIPT_MEMORY_AUTO_BYTES_MIN: u64 = 32 * 1024 * 1024;
 
 /// A node with `maxmemory` may share its host, so the automatic script memory limit is capped at `maxmemory` or this,
 /// whichever is larger.

@@ -208,7 +208,7 @@ impl CoreMetrics {
 
     /// Counts a multi-shard command that took `ns` in total.
     #[inline]
-    pub fn record_split_call(&mut self, id: u16, ns: u64) {
+    pub fn record_multi_shard_call(&mut self, id: u16, ns: u64) {
         self.counters.commands_processed += 1;
         self.commands.record_call(id, false, Some((ns, 1)));
     }

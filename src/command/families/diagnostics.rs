@@ -10,14 +10,14 @@ use super::connection::{ADMIN, HELP_FLAGS, SEE_SUBCOMMANDS};
 use super::server::{help_spec, spec};
 
 /// Ids of the internal commands that run `DEBUG OBJECT` and `DEBUG DIGEST-VALUE` on a shard.
-pub const DEBUG_OBJECT: u16 = 494;
-pub const VALUE_DIGESTS: u16 = 495;
+pub const DEBUG_OBJECT_ID: u16 = 494;
+pub const VALUE_DIGESTS_ID: u16 = 495;
 
 pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         handler: Some(debug_object),
         summary: "Describes how a value is stored. Internal.",
-        ..Spec::on_key(Group::Server, DEBUG_OBJECT, "__look", 2, Flags::READONLY)
+        ..Spec::on_key(Group::Server, DEBUG_OBJECT_ID, "__look", 2, Flags::READONLY)
     },
     Spec {
         handler: Some(value_digests),
@@ -26,7 +26,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         summary: "Returns the digest of each value. Internal.",
         ..Spec::on_key(
             Group::Server,
-            VALUE_DIGESTS,
+            VALUE_DIGESTS_ID,
             "__digests",
             -2,
             Flags::READONLY,
@@ -290,7 +290,7 @@ const LRU_MASK: u64 = (1 << 24) - 1;
 fn debug_object<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let entry = context.peek_entry(args.get(1)).ok_or(Error::NO_SUCH_KEY)?;
     let mut serialized = Vec::new();
-    entry.value().write_image(&mut serialized);
+    entry.value().serialize(&mut serialized);
     let (address, encoding) = (entry.address(), entry.value().encoding());
     let length = serialized.len();
     let idle_s = entry
@@ -312,7 +312,7 @@ fn value_digests<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k
         status_reply(
             entry
                 .map_or_else(Digest::default, |entry| {
-                    entry.value().write_image(&mut serialized);
+                    entry.value().serialize(&mut serialized);
                     Digest::of_value(&serialized)
                 })
                 .to_string(),

@@ -68,7 +68,7 @@ fn live_keys(fixture: &Fixture) -> LiveKeys {
         let live = live.filter(|entry| !entry.is_expired(fixture.now_ms));
         live.map(move |entry| {
             let mut serialized = Vec::new();
-            entry.value().write_image(&mut serialized);
+            entry.value().serialize(&mut serialized);
             let key = (db as u8, entry.key().to_vec());
             (key, (serialized, entry.expires_at_ms()))
         })

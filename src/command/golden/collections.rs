@@ -286,7 +286,7 @@ fn snapshot_keys(fixture: &Fixture) -> BTreeMap<Vec<u8>, (Vec<u8>, u64)> {
     entries
         .map(|entry| {
             let mut serialized = Vec::new();
-            entry.value().write_image(&mut serialized);
+            entry.value().serialize(&mut serialized);
             (entry.key().to_vec(), (serialized, entry.version()))
         })
         .collect()

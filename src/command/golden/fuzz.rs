@@ -271,7 +271,8 @@ fn redis_matches_on_watch_aborts_and_hit_counts() {
                 after.1 - before.1,
             );
             // Redis does not abort a `WATCH` if `BITFIELD` grew the string but all of its operations failed.
-            let is_bitfield_exception = words[0] == "BITFIELD" && (ours.1, ours.2) == (theirs.1, theirs.2);
+            let is_bitfield_exception =
+                words[0] == "BITFIELD" && (ours.1, ours.2) == (theirs.1, theirs.2);
             let subject = format!("lookups of {}", words.join(" "));
             let is_same = known.replies_match(
                 &subject,
@@ -405,7 +406,7 @@ fn contents(fixture: &Fixture) -> BTreeMap<(usize, Vec<u8>), KeyState> {
     let entries = databases.flat_map(|(db, database)| {
         database.table().iter().map(move |entry| {
             let mut serialized = Vec::new();
-            entry.value().write_image(&mut serialized);
+            entry.value().serialize(&mut serialized);
             let key = (db, entry.key().to_vec());
             (key, (serialized, entry.expires_at_ms(), entry.version()))
         })

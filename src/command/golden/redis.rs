@@ -273,11 +273,7 @@ fn redis_matches_on_command_metadata() {
             continue;
         }
         let (first, last, step) = match spec.keys {
-            Keys::Range {
-                first,
-                last,
-                step,
-            } => (first, last, step),
+            Keys::Range { first, last, step } => (first, last, step),
             Keys::Counted {
                 destination_index: 0,
                 ..

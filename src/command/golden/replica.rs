@@ -133,9 +133,11 @@ pub fn canonical_form(entry: EntryRef<'_>) -> Vec<Vec<u8>> {
                 texts.push(pair(name, &id(group.last_id)));
                 // On a replica, entries released by `XNACK` belong to a consumer with an empty name, so ignore that
                 // consumer.
-                let named = group.consumers().filter(|consumer| !consumer.name.is_empty());
+                let named = group
+                    .consumers()
+                    .filter(|consumer| !consumer.name.is_empty());
                 texts.extend(named.map(|consumer| pair(name, &consumer.name)));
-                for pending in group.pending_from(StreamId::MIN) {
+                for pending in group.pending_from_id(StreamId::MIN) {
                     let description = format!(
                         "{:?} {} {}",
                         pending.id, pending.delivered_ms, pending.delivery_count

@@ -74,7 +74,7 @@ impl Tracking {
     }
 
     /// The redirect target's `CLIENT ID`; 0 without a redirect, -1 if tracking is off.
-    pub fn redirected_to(&self) -> i64 {
+    pub fn redirect_client_id(&self) -> i64 {
         match self.redirect {
             _ if !self.is_on() => -1,
             redirect => redirect.map_or(0, |redirect| redirect.session_id as i64),

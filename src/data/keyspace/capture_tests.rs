@@ -27,7 +27,7 @@ impl Snapshot {
             let db = db as u8;
             for entry in database.table().iter() {
                 let mut value = Vec::new();
-                entry.value().write_image(&mut value);
+                entry.value().serialize(&mut value);
                 let key = (db, entry.key().to_vec());
                 let content = (value, entry.expires_at_ms(), entry.version());
                 assert!(snapshot.entries.insert(key, content).is_none());
@@ -248,14 +248,15 @@ fn assert_snapshot_is_exact(
     let expected = Snapshot::from_keyspace(&workload.keyspace);
     let (version, previous) = (workload.version, workload.previous.take());
     let since_version = previous.as_ref().map(|previous| previous.0);
-    let incremental = workload.keyspace.start_capture(since_version, version);
+    let incremental = workload.keyspace.start_snapshot(since_version, version);
     let removed_slack = if incremental == 0 { 0 } else { 20_000 };
     let mut snapshot = Snapshot::default();
     let mut chunk_count = 0;
     loop {
         let mut chunk = Vec::new();
         let pre_image_bytes = workload.keyspace.pre_image_bytes();
-        let done = workload.keyspace.capture_next_chunk(limit, &mut chunk) == CaptureProgress::Done;
+        let done =
+            workload.keyspace.next_snapshot_chunk(limit, &mut chunk) == SnapshotProgress::Done;
         assert!(
             chunk.len() <= limit + pre_image_bytes + 16 * 20 + 2048 + removed_slack,
             "chunk of {} bytes; limit {limit}, pre-images {pre_image_bytes}",
@@ -268,10 +269,12 @@ fn assert_snapshot_is_exact(
         }
         disturb(workload, chunk_count);
     }
-    workload.keyspace.end_capture();
+    workload.keyspace.end_snapshot();
     assert_eq!(
-        workload.keyspace.capture_next_chunk(limit, &mut Vec::new()),
-        CaptureProgress::NotRunning
+        workload
+            .keyspace
+            .next_snapshot_chunk(limit, &mut Vec::new()),
+        SnapshotProgress::NotRunning
     );
     if let Some((_, previous)) = &previous {
         workload.incremental_count += usize::from(incremental != 0);
@@ -358,14 +361,14 @@ fn an_incremental_snapshot_writes_only_changed_keys() {
     for changes_max in [usize::MAX, 400, 0] {
         workload
             .keyspace
-            .start_capture(since_version, workload.version);
+            .start_snapshot(since_version, workload.version);
         since_version = Some(workload.version);
         let mut snapshot = Snapshot::default();
         loop {
             let mut chunk = Vec::new();
-            let progress = workload.keyspace.capture_next_chunk(64 * 1024, &mut chunk);
+            let progress = workload.keyspace.next_snapshot_chunk(64 * 1024, &mut chunk);
             snapshot.add_chunk(&chunk);
-            if progress == CaptureProgress::Done {
+            if progress == SnapshotProgress::Done {
                 break;
             }
         }
@@ -385,9 +388,9 @@ fn skipped_entries_count_against_the_chunk_budget() {
         keyspace.db_mut(0).set_string(key.as_bytes(), b"v", 7);
     }
     // Every entry is too new for this snapshot, so only the visits are charged.
-    keyspace.start_capture(None, 6);
+    keyspace.start_snapshot(None, 6);
     let mut chunk_count = 1;
-    while keyspace.capture_next_chunk(64 * 1024, &mut Vec::new()) == CaptureProgress::More {
+    while keyspace.next_snapshot_chunk(64 * 1024, &mut Vec::new()) == SnapshotProgress::More {
         chunk_count += 1;
     }
     assert!((8..40).contains(&chunk_count), "{chunk_count} chunks");
@@ -400,7 +403,7 @@ fn pre_images_are_drained_by_the_next_chunk() {
         let key = format!("k{n}");
         keyspace.db_mut(0).set_string(key.as_bytes(), b"v", 1);
     }
-    keyspace.start_capture(None, 1);
+    keyspace.start_snapshot(None, 1);
     assert_eq!(keyspace.pre_image_bytes(), 0);
     for n in 0..1000 {
         let key = format!("k{n}");
@@ -410,8 +413,8 @@ fn pre_images_are_drained_by_the_next_chunk() {
     assert!(pre_image_bytes > 30_000);
     let mut chunk = Vec::new();
     assert_eq!(
-        keyspace.capture_next_chunk(100, &mut chunk),
-        CaptureProgress::More
+        keyspace.next_snapshot_chunk(100, &mut chunk),
+        SnapshotProgress::More
     );
     assert!(chunk.len() > pre_image_bytes);
     assert_eq!(keyspace.pre_image_bytes(), 0);
@@ -430,11 +433,12 @@ fn a_snapshot_loads_into_a_keyspace_with_another_seed() {
     (0..500).for_each(|_| workload.mutate(2));
     workload.return_all_keys();
     let expected = Snapshot::from_keyspace(&workload.keyspace);
-    workload.keyspace.start_capture(None, workload.version);
+    workload.keyspace.start_snapshot(None, workload.version);
     let mut copy = Keyspace::new(99);
     loop {
         let mut chunk = Vec::new();
-        let done = workload.keyspace.capture_next_chunk(5000, &mut chunk) == CaptureProgress::Done;
+        let done =
+            workload.keyspace.next_snapshot_chunk(5000, &mut chunk) == SnapshotProgress::Done;
         copy.install_chunk(&chunk).unwrap();
         // A truncated chunk is rejected or ends early, but never panics.
         let mut scratch = Keyspace::new(1);

@@ -367,8 +367,11 @@ impl Database {
     fn schedule_expiry(&mut self, due: ExpiryItem) {
         self.expiry.push(due);
         let table = &self.table;
-        let is_current =
-            |due: &ExpiryItem| table.find(due.hash, |entry| is_current(entry, due)).is_some();
+        let is_current = |due: &ExpiryItem| {
+            table
+                .find(due.hash, |entry| is_current(entry, due))
+                .is_some()
+        };
         let prefetch = |items: &[ExpiryItem]| prefetch_expiry_entries(table, items);
         self.expiry.sweep(self.volatile_keys, prefetch, is_current);
     }
@@ -390,7 +393,7 @@ impl Database {
 
     /// Starts a snapshot of the current state as database `db`, replacing any running snapshot. Returns whether it is
     /// incremental, which is possible only if all changes since `since_version` were tracked.
-    pub(super) fn start_capture(
+    pub(super) fn start_snapshot(
         &mut self,
         db: u8,
         since_version: Option<u64>,
@@ -414,7 +417,7 @@ impl Database {
     }
 
     /// Writes the next chunk of the snapshot. Returns whether it was the last.
-    pub(super) fn capture_next_chunk(&mut self, limit: usize, out: &mut Vec<u8>) -> bool {
+    pub(super) fn next_snapshot_chunk(&mut self, limit: usize, out: &mut Vec<u8>) -> bool {
         match &mut self.snapshot {
             Some(snapshot) => snapshot.write_next_chunk(&self.table, limit, out),
             None => true,
@@ -426,7 +429,7 @@ impl Database {
     }
 
     /// Discards the running snapshot.
-    pub(super) fn end_capture(&mut self) {
+    pub(super) fn end_snapshot(&mut self) {
         self.snapshot = None;
     }
 

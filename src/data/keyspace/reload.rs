@@ -1,6 +1,6 @@
 //! Serializes and deserializes every value in place, for `DEBUG RELOAD`.
 
-use crate::data::value::{ImageReader, Text, Value};
+use crate::data::value::{ByteReader, Text, Value};
 
 use super::{Database, Keyspace};
 
@@ -26,8 +26,8 @@ impl Database {
                 continue;
             };
             encoded.clear();
-            entry.view().value().write_image(&mut encoded);
-            let value = Value::read_image(&mut ImageReader::new(&encoded));
+            entry.view().value().serialize(&mut encoded);
+            let value = Value::deserialize(&mut ByteReader::new(&encoded));
             let value = value.map_err(|error| format!("'{}': {error:?}", key.escape_ascii()))?;
             let expires_at_ms = entry.view().expires_at_ms();
             let delta_bytes = entry.modify(|entry| entry.set(value, expires_at_ms));

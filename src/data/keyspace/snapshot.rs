@@ -2,7 +2,7 @@
 
 use crate::base::limits::DATABASES;
 use crate::data::value::chunk::{self, ChunkReader, EntryRecord, Record};
-use crate::data::value::{ImageError, ImageReader, Value};
+use crate::data::value::{ByteReader, DeserializeError, Value};
 
 use super::database::Database;
 use super::entry::{Entry, EntryMeta};
@@ -10,7 +10,7 @@ use super::{Keyspace, PREFETCH_BATCH};
 
 /// The result of writing one chunk of a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CaptureProgress {
+pub enum SnapshotProgress {
     /// More chunks follow.
     More,
     /// The snapshot is complete.
@@ -28,10 +28,10 @@ impl Keyspace {
     ///
     /// Call this at the same log position on every shard, while no key is on another shard for a cross-shard command.
     /// O(databases).
-    pub fn start_capture(&mut self, since_version: Option<u64>, upto_version: u64) -> u16 {
+    pub fn start_snapshot(&mut self, since_version: Option<u64>, upto_version: u64) -> u16 {
         let mut incremental = 0;
         for (db, database) in self.databases.iter_mut().enumerate() {
-            let is_incremental = database.start_capture(db as u8, since_version, upto_version);
+            let is_incremental = database.start_snapshot(db as u8, since_version, upto_version);
             incremental |= u16::from(is_incremental) << db;
         }
         incremental
@@ -40,26 +40,26 @@ impl Keyspace {
     /// Appends the snapshot's next records to the chunk `out`, until it has about `limit` bytes.
     ///
     /// O(limit). May exceed `limit` by the buffered pre-images ([`Keyspace::pre_image_bytes`]) and by one large value.
-    pub fn capture_next_chunk(&mut self, limit: usize, out: &mut Vec<u8>) -> CaptureProgress {
+    pub fn next_snapshot_chunk(&mut self, limit: usize, out: &mut Vec<u8>) -> SnapshotProgress {
         if self
             .databases
             .iter()
             .all(|database| database.snapshot().is_none())
         {
-            return CaptureProgress::NotRunning;
+            return SnapshotProgress::NotRunning;
         }
         chunk::start_chunk(out);
-        let mut progress = CaptureProgress::Done;
+        let mut progress = SnapshotProgress::Done;
         for database in &mut self.databases {
-            if !database.capture_next_chunk(limit, out) {
-                progress = CaptureProgress::More;
+            if !database.next_snapshot_chunk(limit, out) {
+                progress = SnapshotProgress::More;
             }
         }
         progress
     }
 
     /// The size of the pre-images (old values of changed keys) buffered for the next chunk, or 0 if no snapshot is
-    /// running. The shard pauses mutations while this exceeds [`crate::base::limits::CAPTURE_PRE_IMAGE_BYTES_MAX`].
+    /// running. The shard pauses mutations while this exceeds [`crate::base::limits::SNAPSHOT_PRE_IMAGE_BYTES_MAX`].
     pub fn pre_image_bytes(&self) -> usize {
         self.databases
             .iter()
@@ -69,8 +69,8 @@ impl Keyspace {
     }
 
     /// Ends the running snapshot, complete or not.
-    pub fn end_capture(&mut self) {
-        self.databases.iter_mut().for_each(Database::end_capture);
+    pub fn end_snapshot(&mut self) {
+        self.databases.iter_mut().for_each(Database::end_snapshot);
     }
 
     /// Loads a chunk, whose keys must all be absent. Returns the serialized catalog (the replicated state other than
@@ -78,7 +78,10 @@ impl Keyspace {
     ///
     /// # Errors
     /// The chunk is malformed. Some earlier records may have been loaded.
-    pub fn install_chunk<'c>(&mut self, bytes: &'c [u8]) -> Result<Option<&'c [u8]>, ImageError> {
+    pub fn install_chunk<'c>(
+        &mut self,
+        bytes: &'c [u8],
+    ) -> Result<Option<&'c [u8]>, DeserializeError> {
         let mut reader = ChunkReader::new(bytes)?;
         // Entries whose buckets are being prefetched.
         let (mut catalog, mut pending) = (None, Vec::with_capacity(PREFETCH_BATCH));
@@ -106,7 +109,7 @@ impl Keyspace {
                 }
                 Record::Catalog(stored) => catalog = Some(stored),
                 Record::Removed { .. } | Record::Inherited(_) => {
-                    return Err(ImageError("incremental record in a full snapshot"));
+                    return Err(DeserializeError("incremental record in a full snapshot"));
                 }
             }
         }
@@ -133,27 +136,27 @@ impl Keyspace {
     }
 }
 
-fn decode_entry(record: &EntryRecord<'_>) -> Result<Entry, ImageError> {
+fn decode_entry(record: &EntryRecord<'_>) -> Result<Entry, DeserializeError> {
     let meta = EntryMeta {
         version: record.version,
         expires_at_ms: record.expires_at_ms,
         clock: None,
     };
-    if let Some(bytes) = Value::string_of_image(record.value) {
+    if let Some(bytes) = Value::string_from_serialized(record.value) {
         return Ok(Entry::from_string(record.key, bytes, meta));
     }
-    let mut reader = ImageReader::new(record.value);
-    let value = Value::read_image(&mut reader)?;
+    let mut reader = ByteReader::new(record.value);
+    let value = Value::deserialize(&mut reader)?;
     match reader.rest().is_empty() {
         true => Ok(Entry::new(record.key, value, meta)),
-        false => Err(ImageError("trailing bytes after a value")),
+        false => Err(DeserializeError("trailing bytes after a value")),
     }
 }
 
-fn checked_db_index(db: u8) -> Result<usize, ImageError> {
+fn checked_db_index(db: u8) -> Result<usize, DeserializeError> {
     if (db as usize) < DATABASES {
         Ok(db as usize)
     } else {
-        Err(ImageError("no such database"))
+        Err(DeserializeError("no such database"))
     }
 }

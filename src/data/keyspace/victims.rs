@@ -29,7 +29,7 @@ pub struct Victim {
 pub struct Victims {
     pub keys: Vec<Victim>,
     /// No key is eligible for eviction.
-    pub none_left: bool,
+    pub no_evictable_keys: bool,
 }
 
 /// The state carried between searches.
@@ -99,7 +99,7 @@ impl Keyspace {
             false => db.len(),
         };
         let all: usize = self.databases().map(count).sum();
-        victims.none_left = all == 0;
+        victims.no_evictable_keys = all == 0;
         let samples = eviction.samples as usize;
         let (mut budget, mut freed) = (EVICTION_SCAN_KEYS, 0);
         while freed < bytes && budget > 0 && all > 0 {

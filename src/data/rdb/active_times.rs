@@ -43,7 +43,7 @@ pub(super) fn merge(content: &[u8], dialect: Dialect, field: &[u8]) -> Option<Ve
     }
     for ((group, consumer), time) in consumers.iter().zip(times) {
         let active_ms = Some(u64::from_le_bytes(*time)).filter(|time| *time != NEVER);
-        stream.update_group(group, |group| group.set_active(consumer, active_ms));
+        stream.update_group(group, |group| group.set_active_time(consumer, active_ms));
     }
     let mut merged = Vec::new();
     write_value(

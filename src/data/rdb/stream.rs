@@ -194,7 +194,7 @@ fn read_group(
             let (_, delivered_ms, deliveries) = pending[found];
             group.assign(&name, id, delivered_ms, deliveries, seen_ms);
         }
-        group.set_active(&name, active_ms);
+        group.set_active_time(&name, active_ms);
     }
     if layout >= StreamFormat::Redis88 {
         for _ in 0..reader.count()? {

@@ -390,7 +390,7 @@ mod tests {
             words.push(text(name) + ":");
             for consumer in group.consumers() {
                 words.push(text(&consumer.name));
-                let pending = group.pending_of(consumer, StreamId::MIN);
+                let pending = group.pending_of_consumer(consumer, StreamId::MIN);
                 words.extend(pending.map(|pending| id(pending.id)));
             }
         }

@@ -312,7 +312,7 @@ fn write_group(group: &ConsumerGroup, kind: u8, out: &mut RdbOutput<'_>) {
         put_length(group.entries_read.unwrap_or(u64::MAX), out);
     }
     put_length(group.pending_count() as u64, out);
-    for pending in group.pending_from(StreamId::MIN) {
+    for pending in group.pending_from_id(StreamId::MIN) {
         put_raw_id(pending.id, out);
         out.extend_from_slice(&pending.delivered_ms.to_le_bytes());
         put_length(pending.delivery_count, out);
@@ -342,7 +342,7 @@ fn write_group(group: &ConsumerGroup, kind: u8, out: &mut RdbOutput<'_>) {
         put_consumer(b"", 0, None, Vec::new());
     }
     for consumer in group.consumers() {
-        let pending = group.pending_of(consumer, StreamId::MIN);
+        let pending = group.pending_of_consumer(consumer, StreamId::MIN);
         let ids = pending.map(|pending| pending.id).collect();
         put_consumer(&consumer.name, consumer.seen_ms, consumer.active_ms, ids);
     }
@@ -425,7 +425,7 @@ mod tests {
 
     fn bytes(value: &Value) -> Vec<u8> {
         let mut serialized = Vec::new();
-        value.write_image(&mut serialized);
+        value.serialize(&mut serialized);
         serialized
     }
 

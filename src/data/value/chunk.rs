@@ -22,7 +22,7 @@
 //! An entry's digest covers the contiguous fields from `db` on. A database record holds one shard's entry count, which
 //! readers verify.
 
-use super::field::{ImageError, ImageReader};
+use super::field::{ByteReader, DeserializeError};
 use super::{Digest, Value, ValueRef};
 use crate::base::limits::DATABASES;
 
@@ -87,7 +87,7 @@ pub struct EntryRecord<'c> {
     /// The expiry, in Unix ms; 0 = never.
     pub expires_at_ms: u64,
     pub version: u64,
-    /// The serialized value, for [`Value::read_image`].
+    /// The serialized value, for [`Value::deserialize`].
     pub value: &'c [u8],
     digest_input: &'c [u8],
 }
@@ -142,7 +142,7 @@ pub fn put_entry(
     out.extend_from_slice(&0u64.to_le_bytes());
     out.extend_from_slice(key);
     let value_offset = out.len();
-    value.write_image(out);
+    value.serialize(out);
     // Backpatch the value's length.
     let length = (out.len() - value_offset) as u64;
     out[length_offset..length_offset + 8].copy_from_slice(&length.to_le_bytes());
@@ -209,16 +209,16 @@ pub fn put_inherited(out: &mut Vec<u8>, range: InheritedRange) {
 }
 
 /// Reads a chunk record by record.
-pub struct ChunkReader<'c>(ImageReader<'c>);
+pub struct ChunkReader<'c>(ByteReader<'c>);
 
 impl<'c> ChunkReader<'c> {
     /// # Errors
     /// The chunk has another format version.
-    pub fn new(chunk: &'c [u8]) -> Result<Self, ImageError> {
-        let mut reader = ImageReader::new(chunk);
+    pub fn new(chunk: &'c [u8]) -> Result<Self, DeserializeError> {
+        let mut reader = ByteReader::new(chunk);
         match reader.byte()? {
             CHUNK_VERSION => Ok(ChunkReader(reader)),
-            _ => Err(ImageError("layout of another version")),
+            _ => Err(DeserializeError("layout of another version")),
         }
     }
 
@@ -231,7 +231,7 @@ impl<'c> ChunkReader<'c> {
     ///
     /// # Errors
     /// The record is malformed, which makes the rest of the chunk unreadable.
-    pub fn next_record(&mut self) -> Result<Option<(Record<'c>, &'c [u8])>, ImageError> {
+    pub fn next_record(&mut self) -> Result<Option<(Record<'c>, &'c [u8])>, DeserializeError> {
         let bytes = self.0.rest();
         if bytes.is_empty() {
             return Ok(None);
@@ -246,8 +246,8 @@ impl<'c> ChunkReader<'c> {
 ///
 /// # Errors
 /// The record is malformed or truncated.
-pub fn read_record(bytes: &[u8]) -> Result<(Record<'_>, usize), ImageError> {
-    let mut reader = ImageReader::new(bytes);
+pub fn read_record(bytes: &[u8]) -> Result<(Record<'_>, usize), DeserializeError> {
+    let mut reader = ByteReader::new(bytes);
     let record = match reader.byte()? {
         ENTRY => {
             let version = reader.u64()?;
@@ -255,7 +255,7 @@ pub fn read_record(bytes: &[u8]) -> Result<(Record<'_>, usize), ImageError> {
             let expires_at_ms = reader.u64()?;
             let key_length = reader.u32()? as usize;
             let value_length =
-                usize::try_from(reader.u64()?).map_err(|_| ImageError("too long"))?;
+                usize::try_from(reader.u64()?).map_err(|_| DeserializeError("too long"))?;
             let key = reader.take(key_length)?;
             let value = reader.take(value_length)?;
             Record::Entry(EntryRecord {
@@ -272,7 +272,7 @@ pub fn read_record(bytes: &[u8]) -> Result<(Record<'_>, usize), ImageError> {
             let slot_first = reader.u16()?;
             let slots = reader.u16()? as usize;
             if slot_first as usize + slots > crate::base::slot::SLOTS {
-                return Err(ImageError("slot out of range"));
+                return Err(DeserializeError("slot out of range"));
             }
             let versions = reader.take(slots * 8)?;
             Record::Tombstones(TombstoneBlock {
@@ -296,7 +296,7 @@ pub fn read_record(bytes: &[u8]) -> Result<(Record<'_>, usize), ImageError> {
             slot_first: reader.u16()?,
             slot_end: reader.u16()?,
         }),
-        _ => return Err(ImageError("unknown record type")),
+        _ => return Err(DeserializeError("unknown record type")),
     };
     Ok((record, bytes.len() - reader.rest().len()))
 }

@@ -10,7 +10,7 @@ use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
-use super::field::{ImageError, ImageReader, put_field};
+use super::field::{ByteReader, DeserializeError, put_field};
 use super::{Structure, Type, Value, ValueKind};
 
 /// The application's data in a value.
@@ -226,7 +226,7 @@ impl Custom {
         out.extend_from_slice(&sum.to_le_bytes());
     }
 
-    pub(super) fn write_image(&self, out: &mut Vec<u8>) {
+    pub(super) fn serialize(&self, out: &mut Vec<u8>) {
         put_field(self.custom_type.name.as_bytes(), out);
         out.extend_from_slice(&self.version().to_le_bytes());
         let length_at = out.len();
@@ -236,11 +236,11 @@ impl Custom {
         out[length_at..length_at + 4].copy_from_slice(&length.to_le_bytes());
     }
 
-    pub(super) fn read_image(reader: &mut ImageReader<'_>) -> Result<Custom, ImageError> {
+    pub(super) fn deserialize(reader: &mut ByteReader<'_>) -> Result<Custom, DeserializeError> {
         let (name, version) = (reader.field()?, reader.u32()?);
         let read = Custom::read(name, version, reader.field()?);
         // An unreadable value stops the node, so leaking the message is harmless.
-        read.map_err(|reason| ImageError(reason.leak()))
+        read.map_err(|reason| DeserializeError(reason.leak()))
     }
 }
 
@@ -325,12 +325,12 @@ mod tests {
         assert_eq!(custom.heap_bytes(), size_of::<Custom>() + 8);
         let value = custom.clone().into_value();
         let mut serialized = Vec::new();
-        value.write_image(&mut serialized);
-        let read = Value::read_image(&mut ImageReader::new(&serialized)).unwrap();
+        value.serialize(&mut serialized);
+        let read = Value::deserialize(&mut ByteReader::new(&serialized)).unwrap();
         assert!(matches!(&read, Value::Custom(read) if read.get() == Some(&Count(8))));
         assert_eq!((read.type_name(), read.view().encoding()), ("count", "raw"));
         for cut in 0..serialized.len() {
-            assert!(Value::read_image(&mut ImageReader::new(&serialized[..cut])).is_err());
+            assert!(Value::deserialize(&mut ByteReader::new(&serialized[..cut])).is_err());
         }
         let reason =
             |name: &[u8], version, bytes: &[u8]| Custom::read(name, version, bytes).unwrap_err();

@@ -13,7 +13,7 @@ pub struct EncodingLimits {
     /// `hash-max-listpack-value`: the maximum length of a field or value.
     pub hash_bytes: usize,
     /// `set-max-intset-entries`
-    pub set_numbers: usize,
+    pub intset_entries: usize,
     /// `set-max-listpack-entries`
     pub set_members: usize,
     /// `set-max-listpack-value`: the maximum length of a member.
@@ -40,7 +40,7 @@ impl Default for EncodingLimits {
         EncodingLimits {
             hash_fields: 512,
             hash_bytes: 64,
-            set_numbers: 512,
+            intset_entries: 512,
             set_members: 128,
             set_bytes: 64,
             zset_members: 128,
@@ -85,7 +85,7 @@ impl EncodingLimits {
     pub(super) const UNLIMITED: EncodingLimits = EncodingLimits {
         hash_fields: usize::MAX,
         hash_bytes: usize::MAX,
-        set_numbers: usize::MAX,
+        intset_entries: usize::MAX,
         set_members: usize::MAX,
         set_bytes: usize::MAX,
         zset_members: usize::MAX,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::field::{ImageError, ImageReader, put_count, put_field};
+use super::field::{ByteReader, DeserializeError, put_count, put_field};
 
 /// The estimated overhead per field: its entries in both trees, and the header of its shared name.
 const FIELD_OVERHEAD_BYTES: usize = 88;
@@ -75,7 +75,7 @@ impl FieldExpiries {
         size_of::<FieldExpiries>() + self.len() * FIELD_OVERHEAD_BYTES + self.name_bytes
     }
 
-    pub fn write_image(&self, out: &mut Vec<u8>) {
+    pub fn serialize(&self, out: &mut Vec<u8>) {
         put_count(self.len(), out);
         for (field, at_ms) in &self.by_field {
             put_field(field, out);
@@ -87,10 +87,10 @@ impl FieldExpiries {
     ///
     /// # Errors
     /// `visit` fails, or the input is truncated.
-    pub fn read_image(
-        reader: &mut ImageReader<'_>,
-        mut visit: impl FnMut(&[u8], u64) -> Result<(), ImageError>,
-    ) -> Result<(), ImageError> {
+    pub fn deserialize(
+        reader: &mut ByteReader<'_>,
+        mut visit: impl FnMut(&[u8], u64) -> Result<(), DeserializeError>,
+    ) -> Result<(), DeserializeError> {
         for _ in 0..reader.u32()? {
             let field = reader.field()?;
             visit(field, reader.u64()?)?;

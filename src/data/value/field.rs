@@ -2,59 +2,59 @@
 
 /// A deserialization error, with its reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ImageError(pub &'static str);
+pub struct DeserializeError(pub &'static str);
 
 /// A cursor that reads little-endian integers and length-prefixed fields from serialized bytes.
-pub struct ImageReader<'a>(&'a [u8]);
+pub struct ByteReader<'a>(&'a [u8]);
 
-impl<'a> ImageReader<'a> {
+impl<'a> ByteReader<'a> {
     pub fn new(bytes: &'a [u8]) -> Self {
-        ImageReader(bytes)
+        ByteReader(bytes)
     }
 
     pub fn rest(&self) -> &'a [u8] {
         self.0
     }
 
-    pub fn take(&mut self, count: usize) -> Result<&'a [u8], ImageError> {
+    pub fn take(&mut self, count: usize) -> Result<&'a [u8], DeserializeError> {
         let (head, tail) = self
             .0
             .split_at_checked(count)
-            .ok_or(ImageError("too short"))?;
+            .ok_or(DeserializeError("too short"))?;
         self.0 = tail;
         Ok(head)
     }
 
-    pub fn byte(&mut self) -> Result<u8, ImageError> {
+    pub fn byte(&mut self) -> Result<u8, DeserializeError> {
         Ok(self.take(1)?[0])
     }
 
-    pub fn u16(&mut self) -> Result<u16, ImageError> {
+    pub fn u16(&mut self) -> Result<u16, DeserializeError> {
         Ok(u16::from_le_bytes([self.byte()?, self.byte()?]))
     }
 
-    pub fn u32(&mut self) -> Result<u32, ImageError> {
+    pub fn u32(&mut self) -> Result<u32, DeserializeError> {
         let bytes = self
             .take(4)?
             .try_into()
-            .map_err(|_| ImageError("too short"))?;
+            .map_err(|_| DeserializeError("too short"))?;
         Ok(u32::from_le_bytes(bytes))
     }
 
-    pub fn u64(&mut self) -> Result<u64, ImageError> {
+    pub fn u64(&mut self) -> Result<u64, DeserializeError> {
         let bytes = self
             .take(8)?
             .try_into()
-            .map_err(|_| ImageError("too short"))?;
+            .map_err(|_| DeserializeError("too short"))?;
         Ok(u64::from_le_bytes(bytes))
     }
 
-    pub fn f64(&mut self) -> Result<f64, ImageError> {
+    pub fn f64(&mut self) -> Result<f64, DeserializeError> {
         Ok(f64::from_bits(self.u64()?))
     }
 
     /// Reads a byte string with a 32-bit length prefix.
-    pub fn field(&mut self) -> Result<&'a [u8], ImageError> {
+    pub fn field(&mut self) -> Result<&'a [u8], DeserializeError> {
         let length = self.u32()? as usize;
         self.take(length)
     }

@@ -5,7 +5,7 @@ use crate::rt::discard;
 
 use super::encoding::EncodingLimits;
 use super::expiries::FieldExpiries;
-use super::field::{ImageError, ImageReader, put_count, put_field};
+use super::field::{ByteReader, DeserializeError, put_count, put_field};
 use super::members::{Members, Record, scan_step};
 use super::packed::{
     Block, BlockFull, Either, PACKED_BYTES_MAX, REPACK_MEMBERS_MAX, Thin, View, ViewMut,
@@ -304,7 +304,7 @@ impl Hash {
         }
     }
 
-    pub(super) fn write_image(&self, out: &mut Vec<u8>) {
+    pub(super) fn serialize(&self, out: &mut Vec<u8>) {
         let expiries = self.expiries();
         let expires = if expiries.is_some() {
             FLAG_HAS_EXPIRIES
@@ -318,11 +318,11 @@ impl Hash {
             put_field(value, out);
         }
         if let Some(expiries) = expiries {
-            expiries.write_image(out);
+            expiries.serialize(out);
         }
     }
 
-    pub(super) fn read_image(reader: &mut ImageReader<'_>) -> Result<Hash, ImageError> {
+    pub(super) fn deserialize(reader: &mut ByteReader<'_>) -> Result<Hash, DeserializeError> {
         let flags = reader.byte()?;
         let mut hash = Hash::default();
         for _ in 0..reader.u32()? {
@@ -331,9 +331,9 @@ impl Hash {
         }
         hash.set_hashtable(flags & FLAG_HASHTABLE != 0);
         if flags & FLAG_HAS_EXPIRIES != 0 {
-            FieldExpiries::read_image(reader, |field, at_ms| {
+            FieldExpiries::deserialize(reader, |field, at_ms| {
                 hash.get(field)
-                    .ok_or(ImageError("an expiry without a field"))?;
+                    .ok_or(DeserializeError("an expiry without a field"))?;
                 hash.set_expiry(field, Some(at_ms));
                 Ok(())
             })?;
@@ -443,8 +443,8 @@ mod tests {
         assert_eq!(hash.fields_at(20).get(b"a"), Some(&b"value"[..]));
         assert!(hash.expired_fields(20).eq([&b"b"[..], b"c"]));
         let mut serialized = Vec::new();
-        hash.write_image(&mut serialized);
-        let mut restored = Hash::read_image(&mut ImageReader::new(&serialized)).unwrap();
+        hash.serialize(&mut serialized);
+        let mut restored = Hash::deserialize(&mut ByteReader::new(&serialized)).unwrap();
         assert_eq!(restored.expiry_ms(b"c"), Some(20));
         assert_eq!(live(&restored, 10), "acd");
         // Overwriting keeps the expiry; removing and reinserting clears it.
@@ -501,8 +501,8 @@ mod tests {
             assert!(hash.remove(format!("field {number}").as_bytes()));
         }
         let mut serialized = Vec::new();
-        hash.write_image(&mut serialized);
-        let restored = Hash::read_image(&mut ImageReader::new(&serialized)).unwrap();
+        hash.serialize(&mut serialized);
+        let restored = Hash::deserialize(&mut ByteReader::new(&serialized)).unwrap();
         assert!(hash.iter().eq(restored.iter()));
         assert_eq!(restored.encoding(), "hashtable");
         assert_eq!(restored.get(b"field 39"), Some(&[b'v'; 39][..]));

@@ -30,7 +30,7 @@
 //!
 //! Changing this layout requires a new [`CHUNK_VERSION`](super::chunk::CHUNK_VERSION).
 
-use super::field::{ImageError, ImageReader, put_field};
+use super::field::{ByteReader, DeserializeError, put_field};
 use super::{
     Custom, Hash, List, Set, SortedSet, Stream, StringRef, Text, Value, ValueKind, ValueRef,
 };
@@ -46,7 +46,7 @@ const IDEMPOTENT_STREAM: u8 = 7;
 
 impl ValueRef<'_> {
     /// Serializes the value into `out`. O(size of the value).
-    pub fn write_image(self, out: &mut Vec<u8>) {
+    pub fn serialize(self, out: &mut Vec<u8>) {
         match self {
             ValueRef::String(string) => {
                 out.push(STRING);
@@ -54,27 +54,27 @@ impl ValueRef<'_> {
             }
             ValueRef::List(list) => {
                 out.push(LIST);
-                list.write_image(out);
+                list.serialize(out);
             }
             ValueRef::Set(set) => {
                 out.push(SET);
-                set.write_image(out);
+                set.serialize(out);
             }
             ValueRef::Hash(hash) => {
                 out.push(HASH);
-                hash.write_image(out);
+                hash.serialize(out);
             }
             ValueRef::SortedSet(set) => {
                 out.push(SORTED_SET);
-                set.write_image(out);
+                set.serialize(out);
             }
             ValueRef::Stream(stream) => {
                 out.push(stream.idempotency().map_or(STREAM, |_| IDEMPOTENT_STREAM));
-                stream.write_image(out);
+                stream.serialize(out);
             }
             ValueRef::Custom(custom) => {
                 out.push(CUSTOM);
-                custom.write_image(out);
+                custom.serialize(out);
             }
         }
     }
@@ -82,8 +82,8 @@ impl ValueRef<'_> {
 
 /// Borrows the string from a serialized value. `None` for another type.
 #[inline]
-pub fn string_of_image(serialized: &[u8]) -> Option<StringRef<'_>> {
-    let mut reader = ImageReader::new(serialized);
+pub fn string_from_serialized(serialized: &[u8]) -> Option<StringRef<'_>> {
+    let mut reader = ByteReader::new(serialized);
     match reader.byte() {
         Ok(STRING) => reader.field().ok().map(StringRef::from_bytes),
         _ => None,
@@ -92,14 +92,14 @@ pub fn string_of_image(serialized: &[u8]) -> Option<StringRef<'_>> {
 
 impl Value {
     /// Serializes the value into `out`. O(size of the value).
-    pub fn write_image(&self, out: &mut Vec<u8>) {
-        self.view().write_image(out);
+    pub fn serialize(&self, out: &mut Vec<u8>) {
+        self.view().serialize(out);
     }
 
     /// Borrows the bytes of a serialized string value. `None` for another type or trailing bytes.
     #[inline]
-    pub fn string_of_image(serialized: &[u8]) -> Option<&[u8]> {
-        let mut reader = ImageReader::new(serialized.strip_prefix(&[STRING])?);
+    pub fn string_from_serialized(serialized: &[u8]) -> Option<&[u8]> {
+        let mut reader = ByteReader::new(serialized.strip_prefix(&[STRING])?);
         reader.field().ok().filter(|_| reader.rest().is_empty())
     }
 
@@ -107,17 +107,19 @@ impl Value {
     ///
     /// # Errors
     /// The serialized value is malformed.
-    pub fn read_image(reader: &mut ImageReader<'_>) -> Result<Value, ImageError> {
+    pub fn deserialize(reader: &mut ByteReader<'_>) -> Result<Value, DeserializeError> {
         match reader.byte()? {
             STRING => Ok(Value::String(Text::from_value(reader.field()?))),
-            LIST => List::read_image(reader).map(ValueKind::into_value),
-            SET => Set::read_image(reader).map(ValueKind::into_value),
-            HASH => Hash::read_image(reader).map(ValueKind::into_value),
-            SORTED_SET => SortedSet::read_image(reader).map(ValueKind::into_value),
-            STREAM => Stream::read_image(reader).map(ValueKind::into_value),
-            IDEMPOTENT_STREAM => Stream::deserialize_with_idempotency(reader).map(ValueKind::into_value),
-            CUSTOM => Custom::read_image(reader).map(ValueKind::into_value),
-            _ => Err(ImageError("unknown kind")),
+            LIST => List::deserialize(reader).map(ValueKind::into_value),
+            SET => Set::deserialize(reader).map(ValueKind::into_value),
+            HASH => Hash::deserialize(reader).map(ValueKind::into_value),
+            SORTED_SET => SortedSet::deserialize(reader).map(ValueKind::into_value),
+            STREAM => Stream::deserialize(reader).map(ValueKind::into_value),
+            IDEMPOTENT_STREAM => {
+                Stream::deserialize_with_idempotency(reader).map(ValueKind::into_value)
+            }
+            CUSTOM => Custom::deserialize(reader).map(ValueKind::into_value),
+            _ => Err(DeserializeError("unknown kind")),
         }
     }
 }

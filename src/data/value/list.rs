@@ -7,7 +7,7 @@ use crate::rt::discard;
 use crate::rt::memory::good_size;
 
 use super::encoding::EncodingLimits;
-use super::field::{ImageError, ImageReader, put_count, put_field};
+use super::field::{ByteReader, DeserializeError, put_count, put_field};
 use super::packed::elements::{self, ElementBuffer, End, element_bytes};
 use super::packed::{Block, Either, LIST_NODE_BYTES, ListNode, Thin, View, ViewMut};
 use super::{Text, Value, ValueKind};
@@ -231,7 +231,7 @@ impl List {
         }
     }
 
-    pub(super) fn write_image(&self, out: &mut Vec<u8>) {
+    pub(super) fn serialize(&self, out: &mut Vec<u8>) {
         out.push(self.is_quicklist() as u8);
         put_count(self.len(), out);
         for element in self.iter() {
@@ -239,7 +239,7 @@ impl List {
         }
     }
 
-    pub(super) fn read_image(reader: &mut ImageReader<'_>) -> Result<List, ImageError> {
+    pub(super) fn deserialize(reader: &mut ByteReader<'_>) -> Result<List, DeserializeError> {
         let quicklist = reader.byte()? != 0;
         let mut list = List::default();
         for _ in 0..reader.u32()? {

@@ -92,8 +92,8 @@ fn list_matches_a_vector_model() {
     }
     assert_matches_model(&list, &model);
     let mut serialized = Vec::new();
-    list.write_image(&mut serialized);
-    let restored = List::read_image(&mut ImageReader::new(&serialized)).unwrap();
+    list.serialize(&mut serialized);
+    let restored = List::deserialize(&mut ByteReader::new(&serialized)).unwrap();
     assert_matches_model(&restored, &model);
 }
 

@@ -4,8 +4,8 @@
 //! - Equal command histories give equal structures, including iteration order. A command's effect may depend on the
 //!   order of a set's members, so no structure iterates in hash order.
 //! - A collection is never empty while it is in the keyspace, unless it is a stream.
-//! - Every structure, including its order, round-trips through its serialized form ([`Value::write_image`],
-//!   [`Value::read_image`]).
+//! - Every structure, including its order, round-trips through its serialized form ([`Value::serialize`],
+//!   [`Value::deserialize`]).
 //!
 //! - A collection grows and shrinks in steps of under a millisecond, however large it is. It releases memory as it
 //!   shrinks, and tracks its allocated size.
@@ -40,9 +40,9 @@ pub use custom::{Custom, CustomType};
 pub use digest::{DIGEST_BYTES, Digest};
 pub use encoding::{EncodingLimits, IdempotencyWindow};
 pub use extended::LongDouble;
-pub use field::{ImageError, ImageReader};
+pub use field::{ByteReader, DeserializeError};
 pub use hash::{Hash, LiveFields};
-pub use image::string_of_image;
+pub use image::string_from_serialized;
 pub use list::List;
 pub use member::Member;
 pub use set::Set;

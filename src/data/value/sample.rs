@@ -30,7 +30,7 @@ impl Value {
             Value::Custom(custom) => return custom.write_sample(out),
         };
         if len <= DIGEST_SAMPLE_ELEMENTS {
-            return self.write_image(out);
+            return self.serialize(out);
         }
         let parts = (len.div_ceil(DIGEST_SAMPLE_ELEMENTS)) as u64;
         let start = (round % parts) as usize * DIGEST_SAMPLE_ELEMENTS;

@@ -5,7 +5,7 @@ use crate::net::resp::parse_int;
 use crate::rt::discard;
 
 use super::encoding::EncodingLimits;
-use super::field::{ImageError, ImageReader, put_count, put_field};
+use super::field::{ByteReader, DeserializeError, put_count, put_field};
 use super::members::{Members, scan_step};
 use super::packed::integers::{self, Width};
 use super::packed::{
@@ -83,7 +83,9 @@ impl Set {
     /// An empty set whose encoding is chosen, as in Redis, from the expected `count` and the `first` member.
     pub fn with_size_hint(count: usize, first: &[u8], limits: &EncodingLimits) -> Self {
         Set::new(match count {
-            _ if count <= limits.set_numbers && parse_int(first).is_some() => SetEncoding::Intset,
+            _ if count <= limits.intset_entries && parse_int(first).is_some() => {
+                SetEncoding::Intset
+            }
             _ if count <= limits.set_members => SetEncoding::Listpack,
             _ => SetEncoding::Hashtable,
         })
@@ -244,7 +246,7 @@ impl Set {
         }
     }
 
-    pub(super) fn write_image(&self, out: &mut Vec<u8>) {
+    pub(super) fn serialize(&self, out: &mut Vec<u8>) {
         out.push(self.reported_encoding() as u8);
         put_count(self.len(), out);
         let mut digits = itoa::Buffer::new();
@@ -253,9 +255,9 @@ impl Set {
         }
     }
 
-    pub(super) fn read_image(reader: &mut ImageReader<'_>) -> Result<Set, ImageError> {
-        let encoding =
-            SetEncoding::from_byte(reader.byte()?).ok_or(ImageError("unknown set encoding"))?;
+    pub(super) fn deserialize(reader: &mut ByteReader<'_>) -> Result<Set, DeserializeError> {
+        let encoding = SetEncoding::from_byte(reader.byte()?)
+            .ok_or(DeserializeError("unknown set encoding"))?;
         let mut set = Set::default();
         for _ in 0..reader.u32()? {
             set.insert(reader.field()?, &EncodingLimits::UNLIMITED);
@@ -268,7 +270,7 @@ impl Set {
     fn update_encoding(&mut self, added: &[u8], limits: &EncodingLimits) {
         let (encoding, len) = (self.reported_encoding(), self.len());
         let next = if encoding == SetEncoding::Intset && parse_int(added).is_some() {
-            match len > limits.set_numbers {
+            match len > limits.intset_entries {
                 true => SetEncoding::Hashtable,
                 false => SetEncoding::Intset,
             }
@@ -419,7 +421,7 @@ mod tests {
     #[test]
     fn initial_set_encoding_follows_the_size_hint() {
         let limits = EncodingLimits {
-            set_numbers: 2,
+            intset_entries: 2,
             set_members: 3,
             ..EncodingLimits::default()
         };
@@ -445,13 +447,13 @@ mod tests {
             assert!(set.remove(format!("member {number}").as_bytes()));
         }
         let mut serialized = Vec::new();
-        set.write_image(&mut serialized);
-        let restored = Set::read_image(&mut ImageReader::new(&serialized)).unwrap();
+        set.serialize(&mut serialized);
+        let restored = Set::deserialize(&mut ByteReader::new(&serialized)).unwrap();
         assert!(set.iter().eq(restored.iter()));
         assert_eq!(restored.encoding(), set.encoding());
         assert!(
             (0..serialized.len())
-                .all(|cut| { Set::read_image(&mut ImageReader::new(&serialized[..cut])).is_err() })
+                .all(|cut| { Set::deserialize(&mut ByteReader::new(&serialized[..cut])).is_err() })
         );
     }
 }

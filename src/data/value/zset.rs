@@ -4,7 +4,7 @@ use crate::base::limits::INLINE_FREE_ELEMENTS_MAX;
 use crate::rt::discard;
 
 use super::encoding::EncodingLimits;
-use super::field::{ImageError, ImageReader, put_count, put_field};
+use super::field::{ByteReader, DeserializeError, put_count, put_field};
 use super::members::{Members, Record, scan_step};
 use super::order::{Item, ScoreTree};
 use super::packed::{
@@ -198,7 +198,7 @@ impl SortedSet {
         }
     }
 
-    pub(super) fn write_image(&self, out: &mut Vec<u8>) {
+    pub(super) fn serialize(&self, out: &mut Vec<u8>) {
         out.push(self.is_skiplist() as u8);
         put_count(self.len(), out);
         for (member, score) in self.iter() {
@@ -207,14 +207,14 @@ impl SortedSet {
         }
     }
 
-    pub(super) fn read_image(reader: &mut ImageReader<'_>) -> Result<SortedSet, ImageError> {
+    pub(super) fn deserialize(reader: &mut ByteReader<'_>) -> Result<SortedSet, DeserializeError> {
         let is_skiplist = reader.byte()? != 0;
         let mut set = SortedSet::default();
         for _ in 0..reader.u32()? {
             let member = reader.field()?;
             let score = reader.f64()?;
             if score.is_nan() {
-                return Err(ImageError("a score is not a number"));
+                return Err(DeserializeError("a score is not a number"));
             }
             set.insert(member, score, &EncodingLimits::UNLIMITED);
         }
@@ -375,8 +375,8 @@ mod tests {
         assert!(by_rank.is_sorted_by(|a, b| (a.1, a.0) < (b.1, b.0)));
 
         let mut serialized = Vec::new();
-        set.write_image(&mut serialized);
-        let restored = SortedSet::read_image(&mut ImageReader::new(&serialized)).unwrap();
+        set.serialize(&mut serialized);
+        let restored = SortedSet::deserialize(&mut ByteReader::new(&serialized)).unwrap();
         assert!(set.iter().eq(restored.iter()));
         assert!(
             set.range(0, set.len())

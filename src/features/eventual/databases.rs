@@ -25,7 +25,7 @@ const LOADING: Error = Error::fixed(
 );
 
 /// One core's replica of the eventual databases, its sync status, and its queues to and from other cores.
-pub struct Eventual {
+pub struct EventualState {
     pub(super) core: usize,
     pub(super) layout: Layout,
     /// Seed of the replica's hash tables.
@@ -49,9 +49,9 @@ pub struct Eventual {
     pub(super) is_memory_full: bool,
 }
 
-/// An [`Eventual`] together with its core's services, which are needed to run commands or change keys.
+/// An [`EventualState`] together with its core's services, which are needed to run commands or change keys.
 pub struct EventualRunner<'r, H> {
-    pub state: &'r mut Eventual,
+    pub state: &'r mut EventualState,
     pub host: H,
     pub catalog: &'r Catalog,
     pub config: &'r Config,
@@ -59,10 +59,15 @@ pub struct EventualRunner<'r, H> {
     pub now_ms: u64,
 }
 
-impl Eventual {
+impl EventualState {
     /// Creates the state of `core`, with no eventual database yet. `sync` is `Some` only on the Raft core of a cluster.
-    pub fn new(core: usize, layout: Layout, seed: u64, sync: Option<Rc<PeerSync>>) -> Eventual {
-        Eventual {
+    pub fn new(
+        core: usize,
+        layout: Layout,
+        seed: u64,
+        sync: Option<Rc<PeerSync>>,
+    ) -> EventualState {
+        EventualState {
             core,
             layout,
             seed,
@@ -80,7 +85,7 @@ impl Eventual {
 
     /// Whether a database is eventual.
     #[inline]
-    pub fn is_eventual(&self, db: u8) -> bool {
+    pub fn is_eventually_consistent(&self, db: u8) -> bool {
         self.database_mask >> db & 1 != 0
     }
 
@@ -92,7 +97,7 @@ impl Eventual {
 
     /// Applies the catalog's `eventual-databases`.
     pub fn on_catalog_change(&mut self, catalog: &Catalog, shard: Option<&Shard>) {
-        let databases = catalog.eventual_databases();
+        let databases = catalog.eventually_consistent_db_mask();
         if databases == self.database_mask {
             return;
         }
@@ -114,7 +119,7 @@ impl Eventual {
         replica.set_databases(databases);
         replica.set_sync_status(true, Stamp::default(), Stamp::default());
         let has_keys = |db: u8| !shard.is_lent() && !shard.keyspace().db(db.into()).is_empty();
-        for db in (0..16).filter(|db| self.is_eventual(*db) && has_keys(*db)) {
+        for db in (0..16).filter(|db| self.is_eventually_consistent(*db) && has_keys(*db)) {
             tracing::warn!(
                 "database {db} is eventual but still has replicated keys, which are hidden: remove it from \
                  eventual-databases to access them"
@@ -218,7 +223,10 @@ impl Eventual {
 
     /// The keys of a database, if it is eventual.
     pub fn keyspace_of(&self, db: usize) -> Option<&Keyspace> {
-        let replica = self.replica.as_ref().filter(|_| self.is_eventual(db as u8));
+        let replica = self
+            .replica
+            .as_ref()
+            .filter(|_| self.is_eventually_consistent(db as u8));
         replica.map(|replica| replica.keyspace())
     }
 
@@ -250,7 +258,9 @@ pub fn plan_config_change(
     let mut next = catalog.clone();
     let result = next.apply_change(change.clone());
     result.map_err(|reason| Error::new(format!("ERR {reason}")))?;
-    match used.find(|db| next.is_eventual(*db) != catalog.is_eventual(*db)) {
+    match used
+        .find(|db| next.is_eventually_consistent(*db) != catalog.is_eventually_consistent(*db))
+    {
         Some(db) => Err(Error::new(format!(
             "ERR CONFIG SET failed (possibly related to argument 'eventual-databases') - database {db} has \
              keys: move them or FLUSHDB first"

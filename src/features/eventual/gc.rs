@@ -84,8 +84,9 @@ impl Replica {
         let (seed, metadata) = (self.rng.next_u64(), &self.metadata_by_db[db]);
         let database = self.keyspace.db(db);
         let sample = database.sample(EVENTUAL_EVICTION_SAMPLE, false, seed);
-        let starts =
-            |entry: &EntryRef<'_>| metadata.newest_start_stamp(self.hasher.hash(entry.key()), *entry);
+        let starts = |entry: &EntryRef<'_>| {
+            metadata.newest_start_stamp(self.hasher.hash(entry.key()), *entry)
+        };
         let mut starts: Vec<Stamp> = sample.iter().map(starts).collect();
         starts.sort_unstable();
         if let Some(floor) = starts.get(starts.len() / 16).copied() {

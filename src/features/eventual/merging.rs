@@ -5,7 +5,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::base::slot::{shard_of, slot_of};
 use crate::data::keyspace::{Change, EntryRef, EventSet, Hash64, ScanOrderRange, WriteHandle};
-use crate::data::value::{ImageError, Text, Value};
+use crate::data::value::{DeserializeError, Text, Value};
 
 use super::Stamp;
 use super::metadata::{Counter, KeyMeta, Metadata, Tombstone};
@@ -232,7 +232,7 @@ impl Replica {
         records: &[u8],
         now_ms: u64,
         events: EventSet,
-    ) -> Result<Vec<Change>, ImageError> {
+    ) -> Result<Vec<Change>, DeserializeError> {
         let ((shard, shards), databases) = (self.shard, self.database_mask);
         let is_local = |slot, db| {
             let owns_slot = shards == 1 || shard_of(slot, shards) == shard;

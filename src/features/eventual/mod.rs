@@ -1,7 +1,7 @@
 //! Eventually consistent ("eventual") databases: every node accepts writes without the Raft log, and the replicas
 //! converge (a state-based CRDT).
 //!
-//! Each core has one [`Eventual`], which holds a replica of the same slots as the core's shard. The replica uses the
+//! Each core has one [`EventualState`], which holds a replica of the same slots as the core's shard. The replica uses the
 //! ordinary keyspace and command handlers, and adds per-key CRDT metadata (`state.rs`). It reaches the rest of the node
 //! through [`Host`].
 //!
@@ -36,7 +36,7 @@ mod sync;
 #[cfg(test)]
 mod tests;
 
-pub use databases::{Eventual, EventualRunner, plan_config_change};
+pub use databases::{EventualRunner, EventualState, plan_config_change};
 pub use host::{Host, Message, ReplicaRequest, ReplicaResponse, ResponseJoin};
 pub use replica::ReplicaStats;
 pub use routing::{DURABILITY_UNSUPPORTED, WATCH_UNSUPPORTED, no_args};

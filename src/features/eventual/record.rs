@@ -18,7 +18,7 @@
 
 use crate::base::limits::DATABASES;
 use crate::base::slot::SLOTS;
-use crate::data::value::{ImageError, ImageReader};
+use crate::data::value::{ByteReader, DeserializeError};
 
 use super::Stamp;
 use super::state::{CounterPart, CrdtState, KeyStamps};
@@ -98,13 +98,13 @@ pub fn encode(
 pub fn decode_all(
     bytes: &[u8],
     is_wanted: impl Fn(u16, u8) -> bool,
-) -> Result<Vec<Record<'_>>, ImageError> {
-    let (mut all, mut records) = (ImageReader::new(bytes), Vec::new());
+) -> Result<Vec<Record<'_>>, DeserializeError> {
+    let (mut all, mut records) = (ByteReader::new(bytes), Vec::new());
     while !all.rest().is_empty() {
-        let mut record = ImageReader::new(all.field()?);
+        let mut record = ByteReader::new(all.field()?);
         let (slot, db, flags) = (record.u16()?, record.byte()?, record.byte()?);
         if usize::from(slot) >= SLOTS || usize::from(db) >= DATABASES {
-            return Err(ImageError("slot or database out of range"));
+            return Err(DeserializeError("slot or database out of range"));
         }
         if is_wanted(slot, db) || flags & IS_FLOOR != 0 {
             records.push(decode_one(&mut record, slot, db, flags)?);
@@ -114,14 +114,14 @@ pub fn decode_all(
 }
 
 fn decode_one<'r>(
-    record: &mut ImageReader<'r>,
+    record: &mut ByteReader<'r>,
     slot: u16,
     db: u8,
     flags: u8,
-) -> Result<Record<'r>, ImageError> {
+) -> Result<Record<'r>, DeserializeError> {
     let mut stamp = || match Stamp(record.u64()?) {
         stamp if stamp < Stamp::INFINITY => Ok(stamp),
-        _ => Err(ImageError("invalid timestamp")),
+        _ => Err(DeserializeError("invalid timestamp")),
     };
     let (write_stamp, expiry_stamp, newest_stamp) = (stamp()?, stamp()?, stamp()?);
     let stamps = KeyStamps {
@@ -134,7 +134,7 @@ fn decode_one<'r>(
         HAS_KEY => RecordKey::Key(record.field()?),
         0 => RecordKey::Position(record.u64()?),
         IS_FLOOR => RecordKey::Floor,
-        _ => return Err(ImageError("unknown flags")),
+        _ => return Err(DeserializeError("unknown flags")),
     };
     let mut parts: Vec<CounterPart> = Vec::new();
     for _ in 0..record.u16()? {
@@ -147,13 +147,13 @@ fn decode_one<'r>(
         if part.start_stamp >= Stamp::INFINITY
             || parts.last().is_some_and(|last| last.id >= part.id)
         {
-            return Err(ImageError("counter parts out of order"));
+            return Err(DeserializeError("counter parts out of order"));
         }
         parts.push(part);
     }
     let has_value = flags & HAS_VALUE != 0;
     if !has_value && !record.rest().is_empty() {
-        return Err(ImageError("trailing bytes"));
+        return Err(DeserializeError("trailing bytes"));
     }
     let value = has_value.then(|| record.rest().to_vec());
     let state = CrdtState {

@@ -8,7 +8,8 @@ use crate::base::metrics::Timing;
 use crate::base::slot::slot_of;
 use crate::catalog::Catalog;
 use crate::command::{
-    ChangeOrigin, Context, Denied, Fanout, Flags, Listener, Rng, Spec, counter_increment, run,
+    ChangeOrigin, Context, Fanout, Flags, Listener, PermissionDenial, Rng, Spec, counter_increment,
+    run,
 };
 use crate::data::acl::User;
 use crate::data::keyspace::{
@@ -218,7 +219,13 @@ impl<L: Listener> Listener for EventRecorder<'_, L> {
         self.listener.finish_nested(spec, args, timing, reply);
     }
 
-    fn on_acl_denial(&mut self, user: &User, denied: Denied, spec: &'static Spec, args: Args<'_>) {
+    fn on_acl_denial(
+        &mut self,
+        user: &User,
+        denied: PermissionDenial,
+        spec: &'static Spec,
+        args: Args<'_>,
+    ) {
         self.listener.on_acl_denial(user, denied, spec, args);
     }
 }

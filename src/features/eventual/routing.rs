@@ -44,7 +44,7 @@ pub const DURABILITY_UNSUPPORTED: Error = Error::fixed(
 const SPLITTABLE_COMMANDS: [&str; 6] = ["del", "exists", "mget", "mset", "touch", "unlink"];
 
 impl<H: Host> EventualRunner<'_, H> {
-    /// Runs or forwards a command that has passed [`Eventual::admission_error`](super::Eventual::admission_error).
+    /// Runs or forwards a command that has passed [`EventualState::admission_error`](super::EventualState::admission_error).
     ///
     /// # Errors
     /// The command cannot be split across cores.
@@ -56,7 +56,7 @@ impl<H: Host> EventualRunner<'_, H> {
             Target::Core(_) if !client.read_window.has_capacity() => return Ok(Flow::Wait),
             Target::Core(core) => self.forward(client, request, core),
             Target::CrossSlot => return Err(CROSS_SLOT),
-            _ if client.has_remote() => return Ok(Flow::Wait),
+            _ if client.has_remote_in_flight() => return Ok(Flow::Wait),
             several => {
                 // Only this core's subrequest is timed.
                 let timing = self.host.start_nested(spec, args);
@@ -201,7 +201,12 @@ impl<H: Host> EventualRunner<'_, H> {
 
     /// Runs an encoded command on this core's replica. `is_single_shard` is false for a subrequest of a multi-shard
     /// command.
-    fn run_encoded(&mut self, command: &[u8], caller: &Caller, is_single_shard: bool) -> Reply<'static> {
+    fn run_encoded(
+        &mut self,
+        command: &[u8],
+        caller: &Caller,
+        is_single_shard: bool,
+    ) -> Reply<'static> {
         let mut spans = Vec::new();
         let found = mutation::parse_header(command).and_then(|header| {
             let args = mutation::parse_args(command, header, &mut spans)?;
@@ -356,7 +361,7 @@ impl<H: Host> EventualRunner<'_, H> {
             protocol: Protocol::Resp2,
         };
         let layout = self.state.layout;
-        for db in (0..16).filter(|db| self.state.is_eventual(*db)) {
+        for db in (0..16).filter(|db| self.state.is_eventually_consistent(*db)) {
             let request = ReplicaRequest::Command(self.encode_flush(flushdb, db), caller);
             let requests = (0..layout.shards).map(|shard| (layout.core_of(shard), request.clone()));
             let join = ResponseJoin::Combined(Combine::First);

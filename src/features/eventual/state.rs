@@ -119,7 +119,8 @@ impl CrdtState {
             order => order,
         };
         if expiry.is_gt() {
-            (stamps.expiry_stamp, stamps.expires_at_ms) = (others.expiry_stamp, others.expires_at_ms);
+            (stamps.expiry_stamp, stamps.expires_at_ms) =
+                (others.expiry_stamp, others.expires_at_ms);
         }
         stamps.newest_stamp = stamps.newest_stamp.max(others.newest_stamp);
         if order.is_gt() {

@@ -21,7 +21,7 @@ impl PubSub {
     /// `PUBLISH channel message`, `SPUBLISH shardchannel message`
     pub fn publish_request(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let Request { id, spec, args } = request;
-        if client.has_ordered() || !self.has_capacity() {
+        if client.has_ordered_in_flight() || !self.has_capacity() {
             return Flow::Wait;
         }
         let publisher = || Publisher::Client {

@@ -391,10 +391,11 @@ impl PubSub {
     /// Takes this iteration's batches for the other nodes, in sending order.
     #[inline]
     pub(super) fn take_for_peers(&mut self) -> [Option<PublishBatch>; 2] {
-        let witnesses = take_if_nonempty(&mut self.for_nodes_without_log).map(|published| PublishBatch {
-            is_for_nodes_without_log: true,
-            ..published
-        });
+        let witnesses =
+            take_if_nonempty(&mut self.for_nodes_without_log).map(|published| PublishBatch {
+                is_for_nodes_without_log: true,
+                ..published
+            });
         [witnesses, take_if_nonempty(&mut self.for_peers)]
     }
 }

@@ -178,7 +178,10 @@ fn listed_event_differences_still_occur() {
         fixture.run_line("SET k v");
         fixture.run_line(line);
         let words: Vec<String> = line.split(' ').map(String::from).collect();
-        let events = [our_events(&fixture, &words), received_events(&mut subscriber)];
+        let events = [
+            our_events(&fixture, &words),
+            received_events(&mut subscriber),
+        ];
         let [ours, theirs] = events.map(|events| format!("{events:?}"));
         let subject = format!("events of {line}");
         let is_listed = redis

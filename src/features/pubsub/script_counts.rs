@@ -7,7 +7,7 @@
 use crate::catalog::{Catalog, version};
 use crate::client::{Client, PendingCounts};
 use crate::command::session::Transaction;
-use crate::command::{Group, Spec, by_id, decode_queued, mutation, subscriber_counts};
+use crate::command::{Group, Spec, by_id, decode_queued_command, mutation, subscriber_counts};
 use crate::net::resp::Args;
 
 use super::channel_counts::{ChannelCounts, CountsQuery, NameFilter};
@@ -32,8 +32,8 @@ impl Scripts<'_> {
         for queued in &transaction.queued {
             let spec = mutation::parse_header(queued).and_then(|head| by_id(head.id));
             if spec.is_some_and(|spec| spec.group == Group::Scripting)
-                && let Some((spec, db, args)) = decode_queued(queued, &mut spans)
-                && !catalog.is_eventual(db.into())
+                && let Some((spec, db, args)) = decode_queued_command(queued, &mut spans)
+                && !catalog.is_eventually_consistent(db.into())
             {
                 visit(spec, args);
             }

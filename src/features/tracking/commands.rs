@@ -188,7 +188,7 @@ impl Tracking {
             Reply::bulk(b"flags"),
             Reply::Set(flags(&client.session.tracking)),
             Reply::bulk(b"redirect"),
-            Reply::Int(client.session.tracking.redirected_to()),
+            Reply::Int(client.session.tracking.redirect_client_id()),
             Reply::bulk(b"prefixes"),
             Reply::bulks(prefixes.map(|prefix| prefix.to_vec())),
         ])

@@ -103,7 +103,7 @@ impl Tracking {
     }
 
     /// Invalidates everything on all cores, after this core's shard has installed a snapshot.
-    pub fn on_shard_replaced(&mut self, out: &mut impl Outbox<TrackingMessage>) {
+    pub fn on_snapshot_installed(&mut self, out: &mut impl Outbox<TrackingMessage>) {
         self.invalidate_all = true;
         self.broadcast(|| TrackingMessage::SnapshotInstalled, out);
     }

@@ -190,7 +190,11 @@ fn a_tampered_record_fails_to_decrypt() {
     client.writer().write_all(b"PING\r\n").unwrap();
     let mut sent = client_output(&mut client);
     *sent.last_mut().unwrap() ^= 1;
-    assert!(session.decrypt(&mut sent, |_| panic!("a tampered record was decrypted")).is_err());
+    assert!(
+        session
+            .decrypt(&mut sent, |_| panic!("a tampered record was decrypted"))
+            .is_err()
+    );
 }
 
 #[test]

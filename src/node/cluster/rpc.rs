@@ -45,7 +45,7 @@ use crate::features::pubsub::Relay;
 use crate::node::order::entry;
 use crate::node::order::forward::{ForwardCall, ForwardReply, ForwardResponder, ForwardedBatch};
 use crate::node::order::proxy::ProxyCall;
-use crate::node::order::remote::{RemoteReplies, Outcome, REFUSED, UNKNOWN};
+use crate::node::order::remote::{Outcome, REFUSED, RemoteReplies, UNKNOWN};
 use crate::node::order::sequencer::Sequencer;
 use crate::node::raft_status::RaftRole;
 use crate::raft::response::OK;
@@ -357,7 +357,8 @@ impl Rpc {
         let is_leaving =
             !self.group.replicates_to(from) || self.leaving_learners.borrow().contains(&from);
         #[cfg(feature = "sim")]
-        let is_leaving = is_leaving && !rt::sim::has_bug(rt::sim::Bug::LeaverForwards);
+        let is_leaving =
+            is_leaving && !rt::sim::has_bug(rt::sim::Bug::AcceptBatchesFromLeavingNode);
         if !self.group.status().is_leader || is_leaving {
             return ready_response(Bytes::from_static(&[NOT_LEADER]));
         }

@@ -19,7 +19,7 @@ use crate::base::slot::SlotRange;
 use crate::catalog::{Catalog, Source};
 use crate::client::Commands;
 use crate::data::acl::Users;
-use crate::features::eventual::{Eventual, EventualRunner};
+use crate::features::eventual::{EventualRunner, EventualState};
 use crate::node::cluster::view::ClusterView;
 use crate::node::order::memory_usage::MemoryUsage;
 use crate::node::raft_core::{RaftCore, SEED};
@@ -70,7 +70,7 @@ pub struct Engine {
     pub(in crate::node) default_levels: DefaultLevels,
     pub(in crate::node) admission: AdmissionState,
     pub(in crate::node) writes: WriteBatcher,
-    pub(in crate::node) eventual: Eventual,
+    pub(in crate::node) eventual: EventualState,
     pub(in crate::node) outbox: Outboxes,
     pub(in crate::node) deferred: DeferredWork,
     pub(in crate::node) scatter_gather: ScatterGather,
@@ -201,7 +201,7 @@ impl Engine {
             default_levels: DefaultLevels::from_config(&config),
             admission: AdmissionState::new(&config),
             writes: WriteBatcher::new(core),
-            eventual: Eventual::new(core, layout, SEED, sync),
+            eventual: EventualState::new(core, layout, SEED, sync),
             outbox,
             deferred: DeferredWork::default(),
             scatter_gather: ScatterGather::default(),
@@ -351,7 +351,8 @@ impl Engine {
         let fresh_ms = self.status.fresh_as_of_ms;
         let was_recently_broadcast =
             fresh_ms.saturating_sub(raft.fresh_broadcast_ms.get()) < FRESHNESS_BROADCAST_MS;
-        if change == StatusChange::Unchanged || (change == StatusChange::FreshnessOnly && was_recently_broadcast)
+        if change == StatusChange::Unchanged
+            || (change == StatusChange::FreshnessOnly && was_recently_broadcast)
         {
             return;
         }

@@ -17,7 +17,8 @@ use crate::base::slot::SlotRange;
 use crate::client::{Clients, Commands, INTERNAL_CLIENT, WaitHandle};
 use crate::command::session::Session;
 use crate::command::{
-    ChangeOrigin, Denied, EXEC_ID, Fanout, Flags, Listener, Spec, custom, mutation, secret,
+    ChangeOrigin, EXEC_ID, Fanout, Flags, Listener, PermissionDenial, Spec, custom, mutation,
+    secret,
 };
 use crate::data::acl::User;
 use crate::data::keyspace::{Change, Event, EventSet, ScanOrderRange};
@@ -436,12 +437,12 @@ impl<C: Clients> Listener for ShardHost<'_, C> {
         args: Args<'_>,
         changes: Vec<Change>,
     ) {
-        self.on_changes_by(None, origin, spec, args, changes);
+        self.on_changes_with_caller(None, origin, spec, args, changes);
     }
 }
 
 impl<C: Clients> Host for ShardHost<'_, C> {
-    fn on_changes_by(
+    fn on_changes_with_caller(
         &mut self,
         caller: Option<&Caller>,
         origin: ChangeOrigin,
@@ -459,11 +460,11 @@ impl<C: Clients> Host for ShardHost<'_, C> {
         }
     }
 
-    fn on_denied_to(
+    fn on_acl_denial_with_caller(
         &mut self,
         caller: Option<&Caller>,
         user: &User,
-        denied: Denied,
+        denied: PermissionDenial,
         spec: &'static Spec,
         args: Args<'_>,
     ) {
@@ -492,7 +493,7 @@ impl<C: Clients> Host for ShardHost<'_, C> {
     fn reply(&mut self, origin: usize, caller: &Caller, write: &mut dyn FnMut(&mut Vec<u8>)) {
         if origin == self.outbox.core {
             if let Some(client) = self.clients.client(caller.client) {
-                let bytes = client.complete_caller(caller, write);
+                let bytes = client.complete_request(caller, write);
                 self.metrics.iteration_budget.charge_reply(bytes);
             }
             return;
@@ -588,7 +589,7 @@ impl<C: Clients> Host for ShardHost<'_, C> {
     fn send(&mut self, shard: usize, message: ShardMessage) {
         if matches!(
             message,
-            ShardMessage::PieceResults(_) | ShardMessage::Return { .. }
+            ShardMessage::SubrequestResults(_) | ShardMessage::Return { .. }
         ) {
             // These messages lead to client replies, which published messages must precede: see `Outboxes::flush`.
             self.outbox.pubsub.send_to_cores(&mut self.outbox.mailbox);
@@ -663,7 +664,7 @@ impl<C: Clients> Host for ShardHost<'_, C> {
     }
 
     #[inline]
-    fn record_piece(
+    fn record_subrequest(
         &mut self,
         spec: &Spec,
         args: Args<'_>,
@@ -681,14 +682,14 @@ impl<C: Clients> Host for ShardHost<'_, C> {
     }
 
     #[inline]
-    fn record_split_command(
+    fn record_multi_shard_command(
         &mut self,
         spec: &Spec,
         bytes: &[u8],
         caller: Option<&Caller>,
         ns: u64,
     ) {
-        self.metrics.record_split_call(spec.id, ns);
+        self.metrics.record_multi_shard_call(spec.id, ns);
         if let Some(caller) = caller.filter(|_| ns / 1000 >= self.outbox.slow_us_min) {
             let mut spans = Vec::new();
             if let Some(args) = mutation::parse_header(bytes)

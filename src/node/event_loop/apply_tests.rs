@@ -43,10 +43,10 @@ fn deliver(engine: &mut Engine, id: u64, index: u64, commands: &[u8]) {
         now_ms: 1,
         seed: 1,
         payload: commands.to_vec().into(),
-        parts: vec![DeliveredBatch::new(0..commands.len(), None)],
-        capture: None,
+        batches: vec![DeliveredBatch::new(0..commands.len(), None)],
+        snapshot_sink: None,
         digest: None,
-        replacement: None,
+        snapshot_to_install: None,
     };
     engine
         .outbox

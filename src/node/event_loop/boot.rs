@@ -218,7 +218,7 @@ pub(super) fn load_shard(
     checkpoint_index: impl FnOnce() -> Option<u64>,
 ) -> Result<Shard, Fatal> {
     let mut shard = Shard::new(id, layout.shards, SEED);
-    let installed = shard.install_all(chunks);
+    let installed = shard.install_all_chunks(chunks);
     installed.map_err(|reason| Fatal::Setup(format!("the checkpoint: {reason}")))?;
     if let Some(index) = checkpoint_index() {
         shard.mark_loaded(index);

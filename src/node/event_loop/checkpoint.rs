@@ -7,7 +7,7 @@ use crate::client::Clients;
 use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
 use crate::rt::{self, Parker};
-use crate::shard::{CaptureStep, ReplaceStep};
+use crate::shard::{InstallStep, SnapshotStep};
 
 /// How fast a shard serializes its snapshot: 64 KiB took 130 us (small values, release profile).
 const SNAPSHOT_BYTES_PER_US: usize = 500;
@@ -15,18 +15,18 @@ const SNAPSHOT_BYTES_PER_US: usize = 500;
 impl Engine {
     /// Serializes this shard's snapshot for one time slice, if a checkpoint is running. Returns whether it did any
     /// work.
-    pub fn capture_step(&mut self, clients: &mut impl Clients, parker: &Parker) -> bool {
+    pub fn snapshot_step(&mut self, clients: &mut impl Clients, parker: &Parker) -> bool {
         let Some(shard) = &mut self.shard else {
             return false;
         };
-        if !shard.is_capturing() {
+        if !shard.is_writing_snapshot() {
             return false;
         }
         let slice_us = self.config.checkpoint_slice().as_micros() as usize;
-        match shard.capture_step(slice_us * SNAPSHOT_BYTES_PER_US) {
-            CaptureStep::Idle => return false,
-            CaptureStep::Slice => {}
-            CaptureStep::Full(sink, bytes) => {
+        match shard.snapshot_step(slice_us * SNAPSHOT_BYTES_PER_US) {
+            SnapshotStep::Idle => return false,
+            SnapshotStep::Slice => {}
+            SnapshotStep::Full(sink, bytes) => {
                 // Spawn only one waiting task, however many iterations pass.
                 if !self.deferred.awaits_capacity.replace(true) {
                     let (is_waiting, parker) =
@@ -39,7 +39,7 @@ impl Engine {
                 }
                 return false;
             }
-            CaptureStep::End(result) => {
+            SnapshotStep::End(result) => {
                 self.outbox
                     .send(self.layout.raft_core, Message::ShardSnapshotDone(result));
             }
@@ -54,10 +54,10 @@ impl Engine {
     }
 
     /// The time until the checkpoint's next slice is due; `None` if the core waits for another event first.
-    pub(super) fn next_capture_delay(&self) -> Option<Duration> {
+    pub(super) fn next_snapshot_delay(&self) -> Option<Duration> {
         let shard = self.shard.as_ref()?;
         shard
-            .next_capture_delay()
+            .next_snapshot_delay()
             .filter(|_| !self.deferred.awaits_capacity.get())
     }
 
@@ -65,23 +65,30 @@ impl Engine {
     /// Returns whether it did any work.
     pub fn install_step(&mut self, clients: &mut impl Clients, parker: &Parker) -> bool {
         let now_ms = self.leader_ms();
-        let Some(shard) = self.shard.as_mut().filter(|shard| shard.is_replacing()) else {
+        let Some(shard) = self
+            .shard
+            .as_mut()
+            .filter(|shard| shard.is_installing_snapshot())
+        else {
             return false;
         };
         // The checkpoint contains changes that this node never saw, so the change feed has a gap.
-        if let (Some(change_buffer), Some(index)) =
-            (&mut self.outbox.change_buffer, shard.replacement_index())
-        {
+        if let (Some(change_buffer), Some(index)) = (
+            &mut self.outbox.change_buffer,
+            shard.installing_snapshot_index(),
+        ) {
             change_buffer.mark_lost(index);
         }
-        let skipped = shard.replacement_index().filter(|_| shard.id() == 0);
+        let skipped = shard
+            .installing_snapshot_index()
+            .filter(|_| shard.id() == 0);
         let mut host = self.outbox.shard_host(&mut self.metrics, clients);
         // Tracking clients are invalidated once the new keys are in place.
         host.outbox.tracking.clear_readers();
-        match shard.replace_step(now_ms, &mut host) {
-            ReplaceStep::Idle => return false,
-            ReplaceStep::Chunk => {}
-            ReplaceStep::Pending(reader) => {
+        match shard.install_snapshot_step(now_ms, &mut host) {
+            InstallStep::Idle => return false,
+            InstallStep::Chunk => {}
+            InstallStep::Pending(reader) => {
                 // Spawn only one waiting task, however many iterations pass.
                 if !self.deferred.awaits_chunk.replace(true) {
                     let (is_waiting, parker) = (self.deferred.awaits_chunk.clone(), parker.clone());
@@ -94,10 +101,10 @@ impl Engine {
                 }
                 return false;
             }
-            ReplaceStep::End => {
+            InstallStep::End => {
                 self.outbox
                     .tracking
-                    .on_shard_replaced(&mut self.outbox.mailbox);
+                    .on_snapshot_installed(&mut self.outbox.mailbox);
                 if let Some(index) = skipped {
                     self.outbox
                         .pubsub

@@ -104,14 +104,14 @@ fn deliver(engine: &mut Engine, id: u64, (local, commands): (BatchOrigin, Vec<u8
         index: id,
         now_ms: 1,
         seed: 1,
-        parts: vec![DeliveredBatch::new(
+        batches: vec![DeliveredBatch::new(
             0..commands.len(),
             Some(Arc::new(local)),
         )],
         payload: Bytes::from(commands),
-        capture: None,
+        snapshot_sink: None,
         digest: None,
-        replacement: None,
+        snapshot_to_install: None,
     };
     let message = Message::Deliver(Arc::new(delivery));
     engine.outbox.mailbox.to_self.push_back(message);
@@ -167,18 +167,18 @@ fn deliveries_unblocked_by_a_checkpoint_release_their_bytes() {
         let store = Store::open(&dir).unwrap();
         let writer = store.start(CheckpointOrigin::default()).unwrap();
         deliver(&mut engine, 1, set_batch(0..8, &vec![1; 1 << 20]));
-        let capture = Delivery {
+        let snapshot = Delivery {
             id: 2,
             index: 1,
             now_ms: 1,
             seed: 1,
             payload: Bytes::new(),
-            parts: Vec::new(),
-            capture: Some(writer.sink()),
+            batches: Vec::new(),
+            snapshot_sink: Some(writer.sink()),
             digest: None,
-            replacement: None,
+            snapshot_to_install: None,
         };
-        let message = Message::Deliver(Arc::new(capture));
+        let message = Message::Deliver(Arc::new(snapshot));
         engine.outbox.mailbox.to_self.push_back(message);
         // The overwritten values exceed the snapshot's memory limit for copies of old values, so the last batch waits.
         deliver(&mut engine, 3, set_batch(0..8, b"new"));
@@ -186,7 +186,7 @@ fn deliveries_unblocked_by_a_checkpoint_release_their_bytes() {
         assert!(engine.shard.as_ref().unwrap().backlog() > 0);
         assert!(engine.writes.in_flight_bytes() > 0);
         while engine.shard.as_ref().unwrap().backlog() > 0 {
-            engine.capture_step(&mut NoClients, &parker);
+            engine.snapshot_step(&mut NoClients, &parker);
             run_until_idle(&mut engine);
             rt::yield_now().await;
         }
@@ -282,7 +282,7 @@ fn replies_that_wait_for_an_older_one_are_bounded() {
         (&["echo", &large], OUTPUT_BYTES_PAUSE / large.len()),
     ] {
         let mut client = Client::default();
-        let oldest = client.reserve_all_voters();
+        let oldest = client.reserve_held_for_all_voters();
         for _ in 0..fit {
             assert_eq!(dispatch(&mut engine, &mut client, words), Flow::Continue);
         }

@@ -81,7 +81,7 @@ impl Engine {
             if let Some((group, index)) = write_position {
                 client.forwarding.record_write(group, index);
             }
-            client.complete_caller(&caller, &mut |out| out.extend_from_slice(&reply));
+            client.complete_request(&caller, &mut |out| out.extend_from_slice(&reply));
             self.metrics.iteration_budget.charge_reply(reply.len());
         }
     }
@@ -92,7 +92,7 @@ impl Engine {
         self.outbox.tracking.clear_readers();
         self.outbox
             .tracking
-            .on_shard_replaced(&mut self.outbox.mailbox);
+            .on_snapshot_installed(&mut self.outbox.mailbox);
         if let Some(raft) = &self.raft {
             raft.state_machine.replicas.force_full_resync();
         }
@@ -119,7 +119,7 @@ impl Engine {
     fn report_clean_slots(&self) {
         if let Some(shard) = &self.shard {
             let usage = &self.outbox.routing.usage;
-            usage.set_clean_slots(shard.id(), shard.clean_slots());
+            usage.set_clean_slots(shard.id(), shard.slots_if_no_unowned_keys());
         }
     }
 

@@ -371,7 +371,7 @@ impl Engine {
         let (id, last) = (delivery.id, self.last_delivery);
         assert!(id > last, "delivery {id} received after {last}");
         self.last_delivery = id;
-        for part in &delivery.parts {
+        for part in &delivery.batches {
             if let Some(batch) = &part.local
                 && batch.core == self.core
             {
@@ -448,7 +448,7 @@ impl Engine {
             let (reply, rest) = bytes.split_at(*length as usize);
             bytes = rest;
             if let Some(client) = clients.client(caller.client) {
-                client.complete_caller(caller, &mut |out| out.extend_from_slice(reply));
+                client.complete_request(caller, &mut |out| out.extend_from_slice(reply));
             }
             self.metrics.iteration_budget.charge_reply(reply.len());
         }
@@ -483,7 +483,7 @@ impl Engine {
             if let Some(waiter) = caller.waiter() {
                 self.on_waiter_rejected(waiter, reason, clients);
             } else if let Some(client) = clients.client(caller.client) {
-                client.complete_caller(caller, &mut |out| encode_error(&error, out));
+                client.complete_request(caller, &mut |out| encode_error(&error, out));
                 client.release(caller.seq, None);
             }
         }
@@ -503,7 +503,7 @@ impl Engine {
             if let Some(waiter) = caller.waiter() {
                 self.on_waiter_rejected(waiter, &proxied.reason, clients);
             } else if let Some(client) = clients.client(caller.client) {
-                let bytes = client.complete_caller(caller, &mut |out| match reply {
+                let bytes = client.complete_request(caller, &mut |out| match reply {
                     Some(reply) => out.extend_from_slice(reply),
                     None => encode_error(&error, out),
                 });

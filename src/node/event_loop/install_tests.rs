@@ -18,7 +18,7 @@ use crate::base::slot::slot_of;
 use crate::base::sync::block_on;
 use crate::client::{Client, ClientView, Clients, INTERNAL_CLIENT, WaitHandle};
 use crate::command::{by_name, mutation};
-use crate::data::keyspace::{CaptureProgress, Keyspace};
+use crate::data::keyspace::{Keyspace, SnapshotProgress};
 use crate::data::value::Digest;
 use crate::net::resp::Protocol;
 use crate::node::order::entry::RESERVED_HEADER_BYTES;
@@ -255,13 +255,13 @@ fn build_remote_checkpoint(position: Position, membership: &Bytes) -> (Vec<Bytes
             seed: 3,
         })
         .unwrap();
-    keyspace.start_capture(None, 1 << 40);
+    keyspace.start_snapshot(None, 1 << 40);
     let sink = writer.sink();
     loop {
         let mut chunk = Vec::new();
-        let slice = keyspace.capture_next_chunk(64 * 1024, &mut chunk);
+        let slice = keyspace.next_snapshot_chunk(64 * 1024, &mut chunk);
         block_on(sink.put(chunk)).unwrap();
-        if slice == CaptureProgress::Done {
+        if slice == SnapshotProgress::Done {
             break;
         }
     }

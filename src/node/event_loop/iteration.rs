@@ -144,7 +144,7 @@ impl EventLoop {
         engine.reserve_apply_time();
         let mut is_busy = engine.receive(clients);
         is_busy |= engine.expire_step();
-        is_busy |= engine.capture_step(clients, &self.parker);
+        is_busy |= engine.snapshot_step(clients, &self.parker);
         is_busy |= engine.scan_slot();
         is_busy |= engine.drop_unowned_step();
         is_busy |= engine.install_step(clients, &self.parker);

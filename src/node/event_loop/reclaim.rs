@@ -84,7 +84,7 @@ impl Engine {
         if let Some(shard) = &mut self.shard {
             shard.configure_access_tracking();
             let mut commands = Vec::new();
-            for (db, key) in shard.take_reads(is_follower) {
+            for (db, key) in shard.take_sampled_reads(is_follower) {
                 mutation::write_slices(&mut commands, TOUCH_ID, slot_of(&key), db, &[&key]);
             }
             if is_follower && !commands.is_empty() {

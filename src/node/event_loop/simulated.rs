@@ -165,7 +165,7 @@ impl Running {
                 if shard.backlog() > 0 || !shard.is_readable() {
                     return None;
                 }
-                let slots = shard.catalog().compared_slots();
+                let slots = shard.catalog().digest_slots();
                 sum += shard.keyspace().digest_of_slots(slots);
             }
             if engine
@@ -185,7 +185,7 @@ impl Running {
     }
 
     /// Each shard's [`Shard::converged_slots`].
-    pub fn settled_slots(&self) -> Vec<Option<SlotRange>> {
+    pub fn converged_slots(&self) -> Vec<Option<SlotRange>> {
         let slots = |engine: &Rc<RefCell<Engine>>| {
             let engine = engine.borrow();
             engine.shard.as_ref().map(Shard::converged_slots)

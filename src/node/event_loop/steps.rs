@@ -189,7 +189,7 @@ impl Engine {
             .chain(poll)
             .chain(self.eventual.next_sync_ms().map(Duration::from_millis))
             .chain(self.next_waiter_timeout())
-            .chain(self.next_capture_delay())
+            .chain(self.next_snapshot_delay())
             .chain(self.shard.as_ref().and_then(Shard::next_drop_delay))
             .min();
         earliest.map_or(limit, |earliest| earliest.min(limit))

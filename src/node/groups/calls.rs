@@ -10,7 +10,7 @@ use crate::base::clock;
 use crate::base::limits::{GOSSIP_TIMEOUT_MS, SHARED_CATALOG_WAIT_MS};
 use crate::node::cluster::acks::ReplicaWait;
 use crate::node::cluster::rpc;
-use crate::node::order::remote::{RemoteReplies, Outcome};
+use crate::node::order::remote::{Outcome, RemoteReplies};
 use crate::raft::{CallError, PeerCall};
 use crate::rt::{self, net};
 use crate::shard::ForwardedCommand;

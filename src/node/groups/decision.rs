@@ -81,7 +81,7 @@ impl Groups {
         }
         let decision = self.query_parent(handover, parent, is_ready).await;
         #[cfg(feature = "sim")]
-        let decision = match rt::sim::has_bug(rt::sim::Bug::OwnWithoutDecision) {
+        let decision = match rt::sim::has_bug(rt::sim::Bug::ServeSlotsBeforeSplitCommits) {
             true => Some(SplitDecision::Committed),
             false => decision,
         };
@@ -129,7 +129,9 @@ impl Groups {
         match rpc::parse_ok(&response)? {
             [SLOTS_GRANTED] => Some(SplitDecision::Committed),
             [ABORTED] => Some(SplitDecision::Aborted),
-            [DECISION_MAYBE_LOST] if self.has_never_owned_slots().await => Some(SplitDecision::Aborted),
+            [DECISION_MAYBE_LOST] if self.has_never_owned_slots().await => {
+                Some(SplitDecision::Aborted)
+            }
             _ => None,
         }
     }

@@ -17,7 +17,7 @@ use crate::base::limits::{
 };
 use crate::base::slot::{Placement, SlotRange};
 use crate::node::cluster::group_map::GroupMap;
-use crate::node::order::remote::{DeposedTimer, RemoteReplies, Outcome, Request};
+use crate::node::order::remote::{DeposedTimer, Outcome, RemoteReplies, Request};
 use crate::shard::{Caller, ForwardedCommand};
 
 const SPLIT_ABORTED_ERROR: &str =

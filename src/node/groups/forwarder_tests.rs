@@ -3,12 +3,12 @@
 use bytes::Bytes;
 
 use crate::base::config::Durability;
-use crate::base::limits::{BATCH_TIMEOUT_MS, FORWARD_DEPOSED_MS};
+use crate::base::limits::{BATCH_TIMEOUT_MS, DEPOSED_LEADER_TIMEOUT_MS};
 use crate::base::slot::Placement;
 use crate::net::resp::Protocol;
 use crate::node::cluster::group_map::GroupMap;
 use crate::node::cluster::group_map::tests::group_led_by;
-use crate::node::order::remote::{RemoteReplies, Outcome};
+use crate::node::order::remote::{Outcome, RemoteReplies};
 use crate::shard::{Caller, ForwardedCommand};
 
 use super::forwarder::Forwarder;
@@ -87,8 +87,11 @@ impl Harness {
 
     fn complete_call(&mut self, id: u64, replies: &[&'static str]) {
         let replies = replies.iter().map(|reply| Bytes::from(*reply)).collect();
-        self.forwarder
-            .on_call_done(id, Outcome::Done(RemoteReplies { index: 7, replies }), &self.map);
+        self.forwarder.on_call_done(
+            id,
+            Outcome::Done(RemoteReplies { index: 7, replies }),
+            &self.map,
+        );
     }
 
     fn expire(&mut self, after_ms: u64) {
@@ -145,7 +148,7 @@ fn only_reads_are_retried_when_the_leader_changes() {
     harness.map.merge(group_led_by(100..16384, 4, 0));
     harness.expire(1);
     assert!(harness.take_replies().is_empty());
-    harness.expire(FORWARD_DEPOSED_MS + 1);
+    harness.expire(DEPOSED_LEADER_TIMEOUT_MS + 1);
     assert_eq!(
         harness.take_replies(),
         ["-UNCERTAIN the write may or may not have been applied"; 2]

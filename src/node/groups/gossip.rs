@@ -359,7 +359,7 @@ impl Groups {
             let call = self
                 .rpc()
                 .transport
-                .call_eventual(&leader, self.reports_request(true, None));
+                .call_on_eventual_connection(&leader, self.reports_request(true, None));
             self.receive_reports(call).await;
             return;
         }

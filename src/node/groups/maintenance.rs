@@ -85,7 +85,7 @@ impl Groups {
                 .then_some(MaintenanceStep::Remove(to));
         }
         match catalog.has_unowned_keys() {
-            true => (catalog.released_to().is_none_or(has_had_leader))
+            true => (catalog.split_off_group().is_none_or(has_had_leader))
                 .then_some(MaintenanceStep::DropUnowned(catalog.slots().end)),
             false => (catalog.planned_groups() > 1).then_some(MaintenanceStep::FormNextGroup),
         }

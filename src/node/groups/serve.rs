@@ -18,7 +18,7 @@ use futures::future::{LocalBoxFuture, ready};
 
 use crate::base::error::Unavailable;
 use crate::base::limits::WAIT_ROUND_MS;
-use crate::command::{EXEC_ID, Flags, by_id, custom, decode_queued, mutation};
+use crate::command::{EXEC_ID, Flags, by_id, custom, decode_queued_command, mutation};
 use crate::net::resp::Error;
 use crate::node::cluster::acks::ReplicaWait;
 use crate::node::cluster::rpc;
@@ -146,7 +146,8 @@ fn oom_error(command: &[u8]) -> Option<String> {
         return spec.flags.has(Flags::DENYOOM).then(|| error.to_string());
     }
     let mut needs_memory = |queued| {
-        decode_queued(queued, &mut inner).is_some_and(|(spec, ..)| spec.flags.has(Flags::DENYOOM))
+        decode_queued_command(queued, &mut inner)
+            .is_some_and(|(spec, ..)| spec.flags.has(Flags::DENYOOM))
     };
     let needs_memory = args.iter_from(2).any(&mut needs_memory);
     needs_memory.then(|| format!("EXECABORT Transaction discarded because of: {error}"))

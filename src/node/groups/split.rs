@@ -165,7 +165,9 @@ impl Groups {
             };
             let mut keys = 0;
             for shard_reply in shard_replies {
-                let Reply::Bytes(records) = shard_reply else { continue };
+                let Reply::Bytes(records) = shard_reply else {
+                    continue;
+                };
                 for [low, high, bytes @ ..] in records.as_chunks::<SIZE_RECORD_BYTES>().0 {
                     weights[usize::from(u16::from_le_bytes([*low, *high])) % SLOTS] +=
                         u64::from_le_bytes(*bytes);
@@ -256,7 +258,7 @@ fn check_catalog(catalog: &Catalog, slot: Option<u16>) -> Result<(), ChangeError
             "the cluster replicates from another server: end that with REPLICAOF NO ONE",
         );
     }
-    if catalog.eventual_databases() != 0 {
+    if catalog.eventually_consistent_db_mask() != 0 {
         return invalid("a cluster with eventual databases cannot be partitioned");
     }
     if slots.count() < 2 {

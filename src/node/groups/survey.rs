@@ -12,7 +12,9 @@ use bytes::{BufMut, Bytes};
 use futures::future::{LocalBoxFuture, join_all, ready};
 
 use crate::base::address::NodeAddress;
-use crate::base::limits::{BATCH_TIMEOUT_MS, GOSSIP_MS, SURVEY_LISTEN_MS, SURVEY_MS_MAX};
+use crate::base::limits::{
+    BATCH_TIMEOUT_MS, GOSSIP_MS, RECOVERY_SURVEY_LISTEN_MS, RECOVERY_SURVEY_MS_MAX,
+};
 use crate::catalog::Change;
 use crate::node::cluster::group_map::GroupMap;
 use crate::node::cluster::probe::{HelloResponse, hello};
@@ -79,9 +81,9 @@ impl Survey {
                 .ids()
                 .all(|id| id == group || self.leader(id).is_some());
             let until_ms = if is_complete {
-                SURVEY_LISTEN_MS
+                RECOVERY_SURVEY_LISTEN_MS
             } else {
-                SURVEY_MS_MAX
+                RECOVERY_SURVEY_MS_MAX
             };
             if known.is_subset(&queried) && started.elapsed() > Duration::from_millis(until_ms) {
                 return;

@@ -129,7 +129,7 @@ impl Eviction {
     /// Adds one shard's candidates.
     pub fn add(&mut self, victims: Victims, now_ms: u64) {
         self.pending_shards = self.pending_shards.saturating_sub(1);
-        self.no_keys_left &= victims.none_left;
+        self.no_keys_left &= victims.no_evictable_keys;
         self.no_candidates_found &= victims.keys.is_empty();
         if self.pending_shards == 0 {
             self.is_exhausted = self.no_keys_left;

@@ -35,7 +35,7 @@ struct CoreBytes {
 
 impl MemoryUsage {
     pub fn new(cores: usize) -> Self {
-        if memory::is_process_counted() {
+        if memory::is_usage_per_node() {
             return MemoryUsage::Process;
         }
         MemoryUsage::Dataset(Arc::new(Dataset {

@@ -49,7 +49,7 @@ impl Output {
     /// node's batches keep their order.
     pub fn push_outcome(&mut self, outcome: Outgoing) {
         let last_local = self.outgoing.iter().rposition(|queued| match queued {
-            Outgoing::Deliver(delivery) => delivery.parts.iter().any(|part| part.local.is_some()),
+            Outgoing::Deliver(delivery) => delivery.batches.iter().any(|part| part.local.is_some()),
             Outgoing::Refuse(..) | Outgoing::Release(..) | Outgoing::Replies(..) => true,
         });
         self.outgoing

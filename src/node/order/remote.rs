@@ -23,7 +23,7 @@
 use bytes::{Buf, BufMut, Bytes};
 
 use crate::base::config::Durability;
-use crate::base::limits::FORWARD_DEPOSED_MS;
+use crate::base::limits::DEPOSED_LEADER_TIMEOUT_MS;
 use crate::command::mutation;
 use crate::net::resp::Protocol;
 use crate::raft::CallError;
@@ -90,7 +90,7 @@ impl DeposedTimer {
     pub fn tick(&mut self, is_deposed: bool, now_ms: u64) -> bool {
         self.since_ms = is_deposed.then(|| self.since_ms.unwrap_or(now_ms));
         self.since_ms
-            .is_some_and(|since_ms| now_ms > since_ms + FORWARD_DEPOSED_MS)
+            .is_some_and(|since_ms| now_ms > since_ms + DEPOSED_LEADER_TIMEOUT_MS)
     }
 }
 

@@ -71,7 +71,7 @@ use super::proxied::ProxiedClients;
 use super::proxy::{Proxy, ProxyCall, must_proxy};
 use super::queue::{Batch, BatchData, BatchState, Queue};
 use super::read_index::ReadRounds;
-use super::remote::{RemoteReplies, Outcome};
+use super::remote::{Outcome, RemoteReplies};
 use super::submission::Submission;
 use super::timeouts::Timeouts;
 
@@ -224,7 +224,7 @@ impl Sequencer {
     pub fn take_snapshot(&self, sink: ChunkSink) {
         let mut state = self.state.borrow_mut();
         let mut delivery = state.delivery(None, Bytes::new(), Vec::new());
-        delivery.capture = Some(sink);
+        delivery.snapshot_sink = Some(sink);
         state.output.push_delivery(delivery);
         drop(state);
         self.parker.notify();
@@ -239,7 +239,7 @@ impl Sequencer {
         }
         state.skip_to(position);
         let mut delivery = state.delivery(None, Bytes::new(), Vec::new());
-        delivery.replacement = Some(reader);
+        delivery.snapshot_to_install = Some(reader);
         state.output.push_delivery(delivery);
         state.deliver_reads();
         state.schedule.needs_poll = true;
@@ -893,7 +893,7 @@ impl State {
         &mut self,
         position: Option<Position>,
         payload: Bytes,
-        parts: Vec<DeliveredBatch>,
+        batches: Vec<DeliveredBatch>,
     ) -> Delivery {
         let (now_ms, seed) = match position {
             Some(position) => {
@@ -912,10 +912,10 @@ impl State {
             now_ms,
             seed,
             payload,
-            parts,
-            capture: None,
+            batches,
+            snapshot_sink: None,
             digest: None,
-            replacement: None,
+            snapshot_to_install: None,
         }
     }
 }

@@ -72,7 +72,7 @@ mod tests {
 
     use super::*;
     use crate::base::clock;
-    use crate::data::keyspace::{CaptureProgress, Keyspace};
+    use crate::data::keyspace::{Keyspace, SnapshotProgress};
     use crate::node::Sequencer;
     use crate::node::order::sequencer::Outgoing;
     use crate::raft::Applier;
@@ -108,9 +108,17 @@ mod tests {
                 state_machine.abort_shard_snapshots();
             } else {
                 let (mut keyspace, mut chunk) = (Keyspace::new(3), Vec::new());
-                keyspace.start_capture(None, 1 << 20);
-                assert!(keyspace.capture_next_chunk(1 << 20, &mut chunk) == CaptureProgress::Done);
-                delivery.capture.as_ref().unwrap().put(chunk).await.unwrap();
+                keyspace.start_snapshot(None, 1 << 20);
+                assert!(
+                    keyspace.next_snapshot_chunk(1 << 20, &mut chunk) == SnapshotProgress::Done
+                );
+                delivery
+                    .snapshot_sink
+                    .as_ref()
+                    .unwrap()
+                    .put(chunk)
+                    .await
+                    .unwrap();
             }
             state_machine.on_shard_snapshot_done(Ok(()));
         };

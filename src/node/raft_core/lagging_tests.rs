@@ -20,7 +20,7 @@ use crate::node::order::submission::{Submission, internal_caller};
 use crate::raft::tests::{Lan, MemoryLog, MemoryVotes, start_on};
 use crate::raft::{Applier, Group, GroupOptions, Member};
 use crate::rt::{self, Doorbell, Parker};
-use crate::shard::{Caller, CaptureStep, Host, Shard, ShardMessage, WaiterId};
+use crate::shard::{Caller, Host, Shard, ShardMessage, SnapshotStep, WaiterId};
 use crate::storage::checkpoint::Store;
 use crate::storage::checkpoint::tests::crash_copy;
 
@@ -139,8 +139,8 @@ impl TestNode {
                         }
                     }
                     shard.run(&mut NullHost);
-                    shard.replace_step(0, &mut NullHost);
-                    if let CaptureStep::End(result) = shard.capture_step(16 * 1024) {
+                    shard.install_snapshot_step(0, &mut NullHost);
+                    if let SnapshotStep::End(result) = shard.snapshot_step(16 * 1024) {
                         state_machine.on_shard_snapshot_done(result);
                     }
                 }
@@ -166,7 +166,10 @@ impl TestNode {
             submission.local.callers.push(internal_caller(0));
         }
         self.sequencer.submit(submission);
-        wait_until("the write to be applied", || self.sequencer.position().index > before).await;
+        wait_until("the write to be applied", || {
+            self.sequencer.position().index > before
+        })
+        .await;
     }
 
     /// The digest of all shards, unless one has a backlog.
@@ -208,7 +211,10 @@ fn load_shards(store: &Store) -> Vec<Shard> {
 async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let started = Instant::now();
     while !condition() {
-        assert!(started.elapsed() < Duration::from_secs(20), "timed out waiting for {what}");
+        assert!(
+            started.elapsed() < Duration::from_secs(20),
+            "timed out waiting for {what}"
+        );
         rt::sleep(Duration::from_millis(2)).await;
     }
 }

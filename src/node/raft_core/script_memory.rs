@@ -6,7 +6,7 @@
 use std::cell::Cell;
 
 use crate::base::limits::{
-    SCRIPT_MEMORY_BYTES_DEFAULT, SCRIPT_MEMORY_CAP_BYTES_MIN, SCRIPT_MEMORY_FITTED_BYTES_MIN,
+    SCRIPT_MEMORY_AUTO_BYTES_MIN, SCRIPT_MEMORY_BYTES_DEFAULT, SCRIPT_MEMORY_CAP_BYTES_MIN,
     SCRIPT_SPARE_MEMORY_DIVISOR,
 };
 use crate::catalog::{Catalog, Change, version};
@@ -48,7 +48,7 @@ impl HostResources {
             bytes = bytes.min(1 << (free / parts).max(1).ilog2());
         }
         match bytes < SCRIPT_MEMORY_BYTES_DEFAULT as u64 {
-            true => (bytes / MIB * MIB).max(SCRIPT_MEMORY_FITTED_BYTES_MIN),
+            true => (bytes / MIB * MIB).max(SCRIPT_MEMORY_AUTO_BYTES_MIN),
             false => 0,
         }
     }

@@ -254,7 +254,9 @@ impl StateMachine {
             self.group_map.borrow().encode_for_storage(),
         );
         let has_groups = !self.group_map.borrow().is_empty();
-        match meta.filter(|meta| has_groups && meta.get(GROUP_MAP_KEY).as_ref() != Some(&encoded_map)) {
+        match meta
+            .filter(|meta| has_groups && meta.get(GROUP_MAP_KEY).as_ref() != Some(&encoded_map))
+        {
             Some(meta) => meta.put(GROUP_MAP_KEY, encoded_map).await,
             None => Ok(()),
         }

@@ -72,7 +72,7 @@ fn reply_after_pending(
     client: &mut Client,
     build_reply: impl FnOnce() -> Result<Reply<'static>, Error>,
 ) -> Flow {
-    match client.has_ordered() || client.has_remote() {
+    match client.has_ordered_in_flight() || client.has_remote_in_flight() {
         true => Flow::Wait,
         false => reply_now(client, build_reply()),
     }
@@ -107,7 +107,7 @@ pub(super) fn log_in(
     password: &[u8],
 ) -> Result<(), Flow> {
     // Wait for the connection's pending replies, so that it has only one attempt in flight.
-    if client.has_remote() {
+    if client.has_remote_in_flight() {
         return Err(Flow::Wait);
     }
     if !engine.knows_users() {
@@ -156,7 +156,7 @@ fn change_users(
 /// Whether a change of users must wait, either because too many writes are in flight, or until the connection's earlier
 /// changes are applied locally.
 pub(super) fn catalog_write_must_wait(engine: &Engine, client: &Client) -> bool {
-    !engine.has_capacity() || client.has_ordered() || client.has_remote()
+    !engine.has_capacity() || client.has_ordered_in_flight() || client.has_remote_in_flight()
 }
 
 /// `CONFIG SET requirepass`: replaces the default user's passwords. An empty one means `nopass`.

@@ -30,7 +30,7 @@ pub(super) const HANDLERS: SessionHandlers = &[
     ("command|list", command_introspection),
     ("config|get", |engine, client, request| {
         // Wait for this connection's earlier `CONFIG SET`.
-        if client.has_ordered() || client.has_remote() {
+        if client.has_ordered_in_flight() || client.has_remote_in_flight() {
             return Flow::Wait;
         }
         reply_now(client, Ok(configure::get(request.args, &engine.config)))

@@ -21,7 +21,7 @@ use crate::client::{Client, Flow};
 use crate::command::session::Transaction;
 use crate::command::{
     ERROR_REPLY_ID, Flags, Group, Keys, READ_ONLY, Route, SOURCE_BATCH_ID, Spec, check_permission,
-    decode_queued, may_write_while_replicating, mutation, placement,
+    decode_queued_command, may_write_while_replicating, mutation, placement,
 };
 use crate::net::resp::{Args, Error};
 use crate::node::core::engine::Engine;
@@ -101,7 +101,9 @@ impl Engine {
             return Err(self.refuse(client, error));
         }
         // An eventually consistent database needs no leader, and checks memory itself.
-        if self.eventual.is_eventual(client.session.db) && runs_on_eventual_database(spec) {
+        if self.eventual.is_eventually_consistent(client.session.db)
+            && runs_on_eventual_database(spec)
+        {
             return Ok(spec);
         }
         // The command goes to another Raft group, which checks memory and leadership itself.
@@ -149,7 +151,7 @@ impl Engine {
         if may_free_soon {
             self.admission.oom.last_wait_ms = self.now_ms;
         }
-        may_free_soon || client.has_ordered()
+        may_free_soon || client.has_ordered_in_flight()
     }
 
     /// Rejects a command with more arguments than nodes at cluster version 1 can decode, while such nodes may exist.
@@ -379,7 +381,7 @@ impl Engine {
         };
         let mut spans = Vec::new();
         for queued in &mut transaction.queued {
-            let Some((spec, db, args)) = decode_queued(queued, &mut spans) else {
+            let Some((spec, db, args)) = decode_queued_command(queued, &mut spans) else {
                 continue;
             };
             let error = check_permission(&user, spec, args).err().map(|denied| {

@@ -36,7 +36,7 @@ impl Engine {
         // A tracking client's invalidations queue after its pending replies, and this reply may never come.
         let must_drain = client.session.tracking.is_on() && !client.is_idle();
         if !self.has_capacity()
-            || client.has_remote()
+            || client.has_remote_in_flight()
             || !client.read_window.has_capacity()
             || must_drain
         {

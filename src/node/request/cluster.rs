@@ -155,7 +155,7 @@ fn keys_in_slot(engine: &mut Engine, client: &mut Client, request: Request<'_>) 
             return engine.refuse(client, Error::fixed(text));
         }
     };
-    if client.has_ordered() {
+    if client.has_ordered_in_flight() {
         return Flow::Wait;
     }
     let core_request = CoreRequest::SlotKeys {

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use crate::base::config::parse_memory;
 use crate::base::glob::Pattern;
 use crate::client::{Client, Flow, Request, reply_now};
-use crate::command::{DEBUG_OBJECT, DIGEST_ID, VALUE_DIGESTS, by_id};
+use crate::command::{DEBUG_OBJECT_ID, DIGEST_ID, VALUE_DIGESTS_ID, by_id};
 use crate::net::resp::{Args, Error, Protocol, Reply, Span, parse_double};
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Continuation, CoreRequest};
@@ -74,9 +74,11 @@ pub(super) fn debug(engine: &mut Engine, client: &mut Client, request: Request<'
             let spans = [Span { start: 0, end: 0 }];
             return run_internal(engine, client, request, DIGEST_ID, Args::new(b"", &spans));
         }
-        (b"object", 3) => return run_internal(engine, client, request, DEBUG_OBJECT, args.skip(1)),
+        (b"object", 3) => {
+            return run_internal(engine, client, request, DEBUG_OBJECT_ID, args.skip(1));
+        }
         (b"digest-value", 3..) => {
-            return run_internal(engine, client, request, VALUE_DIGESTS, args.skip(1));
+            return run_internal(engine, client, request, VALUE_DIGESTS_ID, args.skip(1));
         }
         (b"set-active-expire", 3) => {
             let query = CoreRequest::SetActiveExpire(args.get(2) != b"0");

@@ -168,7 +168,9 @@ impl Engine {
         durability: Option<Durability>,
     ) -> Flow {
         let spec = request.spec;
-        if self.eventual.is_eventual(client.session.db) && runs_on_eventual_database(spec) {
+        if self.eventual.is_eventually_consistent(client.session.db)
+            && runs_on_eventual_database(spec)
+        {
             return self.run_eventual(client, request);
         }
         let is_plain = spec.is_single_key() && self.outbox.routing.slot_change_count == 0;

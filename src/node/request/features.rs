@@ -54,7 +54,7 @@ pub(super) const HANDLERS: SessionHandlers = &[
         reply_now(client, result.map(|()| Reply::Ok))
     }),
     ("client|getredir", |_, client, _| {
-        let session = client.session.tracking.redirected_to();
+        let session = client.session.tracking.redirect_client_id();
         reply_now(client, Ok(Reply::Int(session)))
     }),
     ("client|trackinginfo", |engine, client, request| {

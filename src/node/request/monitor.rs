@@ -6,7 +6,7 @@
 use crate::base::clock;
 use crate::client::{Client, Clients, Flow, Request};
 use crate::command::session::{Role, Transaction};
-use crate::command::{Flags, Spec, decode_queued, mutation, runs_script};
+use crate::command::{Flags, Spec, decode_queued_command, mutation, runs_script};
 use crate::net::resp::{Args, Error};
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Continuation, CoreRequest, Gather};
@@ -76,7 +76,7 @@ pub(super) fn feed(engine: &mut Engine, client: &Client, spec: &Spec, args: Args
 pub(super) fn feed_queued(engine: &mut Engine, client: &Client, transaction: &Transaction) {
     let mut spans = Vec::new();
     for queued in &transaction.queued {
-        let Some((spec, mut db, args)) = decode_queued(queued, &mut spans) else {
+        let Some((spec, mut db, args)) = decode_queued_command(queued, &mut spans) else {
             continue;
         };
         if spec.name == "select" {

@@ -49,7 +49,7 @@ impl Engine {
         let ShardTarget::One(slot, shard) = self.shard_target(spec, args) else {
             return self.read_multi_shard(client, request);
         };
-        if client.has_ordered()
+        if client.has_ordered_in_flight()
             || !self.can_read_locally(client)
             || self.needs_script_call_hooks(client, spec)
         {
@@ -167,12 +167,16 @@ impl Engine {
     /// Dispatches a read of several shards, which runs at one position in log order.
     pub(super) fn read_multi_shard(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let Request { id, spec, args } = request;
-        if !self.has_capacity() || client.has_remote() || !client.read_window.has_capacity() {
+        if !self.has_capacity()
+            || client.has_remote_in_flight()
+            || !client.read_window.has_capacity()
+        {
             return Flow::Wait;
         }
         let may_run_locally =
             self.layout.shards == 1 && !self.needs_script_call_hooks(client, spec);
-        let is_direct = may_run_locally && !client.has_ordered() && self.can_read_locally(client);
+        let is_direct =
+            may_run_locally && !client.has_ordered_in_flight() && self.can_read_locally(client);
         if is_direct && self.shard.as_ref().is_some_and(|local| local.is_readable()) {
             return self.read_local(client, request);
         }
@@ -205,7 +209,7 @@ impl Engine {
     /// Whether this connection's reads must be ordered after the current write batch, instead of running at the last
     /// applied log position.
     pub(super) fn reads_after_batch(&self, client: &Client) -> bool {
-        client.has_batched() || !self.can_read_locally(client)
+        client.has_batched_in_flight() || !self.can_read_locally(client)
     }
 
     /// The reply address of a connection's request `seq`, marked as a read in log order.

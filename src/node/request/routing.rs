@@ -7,8 +7,8 @@ use crate::base::limits::FORWARD_CLIENT_BYTES;
 use crate::base::slot::Placement;
 use crate::client::{Client, Flow, Request, write_command};
 use crate::command::{
-    CACHE_SCRIPT_ID, EXEC_ID, Group, Route, Sha, Spec, by_id, decode_queued, is_replicaof_command,
-    mutation, placement, placement_error,
+    CACHE_SCRIPT_ID, EXEC_ID, Group, Route, Sha, Spec, by_id, decode_queued_command,
+    is_replicaof_command, mutation, placement, placement_error,
 };
 use crate::features::pubsub::Scripts;
 use crate::net::resp::{Args, Error};
@@ -64,7 +64,7 @@ impl Engine {
     pub(super) fn awaits_old_routes(&self, client: &mut Client) -> bool {
         let slot_changes = self.outbox.routing.slot_change_count;
         if client.forwarding.routed_slots_version != slot_changes
-            && (client.has_ordered() || client.has_remote())
+            && (client.has_ordered_in_flight() || client.has_remote_in_flight())
         {
             return true;
         }
@@ -91,13 +91,13 @@ impl Engine {
 
     /// Whether a connection has to wait before it forwards another command.
     pub(super) fn must_wait_to_forward(&self, client: &mut Client, target: Placement) -> bool {
-        if !client.has_ordered() {
+        if !client.has_ordered_in_flight() {
             client.forwarding.bytes = 0;
         }
-        client.has_remote()
+        client.has_remote_in_flight()
             || !client.read_window.has_capacity()
             || client.forwarding.bytes > FORWARD_CLIENT_BYTES
-            || target == Placement::Shared && client.has_ordered()
+            || target == Placement::Shared && client.has_ordered_in_flight()
     }
 
     fn route_to_other_group(
@@ -165,7 +165,7 @@ impl Engine {
             ..client.caller(self.core, id, 0)
         };
         let mut command = Vec::new();
-        if target == Placement::Shared || !caller.needs_own_group(spec, args) {
+        if target == Placement::Shared || !caller.cannot_be_forwarded(spec, args) {
             if let (Placement::Slot(slot), true) =
                 (target, spec.group == Group::Scripting || spec.id == EXEC_ID)
             {
@@ -270,7 +270,7 @@ fn each_script(spec: &Spec, args: Args<'_>, each: &mut dyn FnMut(&str, &[u8])) {
     if spec.id == EXEC_ID {
         let mut spans = Vec::new();
         for queued in args.iter_from(2) {
-            if let Some((spec, _, args)) = decode_queued(queued, &mut spans) {
+            if let Some((spec, _, args)) = decode_queued_command(queued, &mut spans) {
                 each_script(spec, args, each);
             }
         }

@@ -164,7 +164,7 @@ fn with_levels(engine: &mut Engine, client: &mut Client, request: Request<'_>) -
         Ok(split) => split,
         Err(error) => return engine.refuse(client, error),
     };
-    if levels.durability.is_some() && engine.eventual.is_eventual(client.session.db) {
+    if levels.durability.is_some() && engine.eventual.is_eventually_consistent(client.session.db) {
         return engine.refuse(client, DURABILITY_UNSUPPORTED);
     }
     let inner = args.skip(index);

@@ -19,7 +19,7 @@ use crate::base::slot::{Placement, slot_of};
 use crate::client::{Client, Flow, Request, reply_now, write_command};
 use crate::command::session::{ExecPhase, Transaction, WatchedKey};
 use crate::command::{
-    EXEC_ID, Flags, KEY_VERSION_ID, Route, Spec, by_id, decode_queued, encode_watched,
+    EXEC_ID, Flags, KEY_VERSION_ID, Route, Spec, by_id, decode_queued_command, encode_watched_keys,
     eventual_db_error, is_replicaof_command, mutation, placement,
 };
 use crate::features::eventual::WATCH_UNSUPPORTED;
@@ -193,7 +193,7 @@ impl Engine {
             return self.execute_unlogged(client, id);
         }
         // Wait for the key versions that WATCH requested.
-        let held = client.awaits_version() || client.has_remote();
+        let held = client.awaits_version() || client.has_remote_in_flight();
         if held || self.awaits_old_routes(client) {
             return Flow::Wait;
         }
@@ -241,7 +241,7 @@ impl Engine {
         }
         let watched = client.session.unwatch();
         // The logged `EXEC` has the watched keys, then the queued commands.
-        let mut exec = OwnedArgs::unnamed([encode_watched(&watched)]);
+        let mut exec = OwnedArgs::unnamed([encode_watched_keys(&watched)]);
         let logged = transaction
             .queued
             .iter()
@@ -377,7 +377,7 @@ impl Engine {
                 client.flush_deferred_pushes();
                 break;
             };
-            let flow = match decode_queued(&queued, &mut spans) {
+            let flow = match decode_queued_command(&queued, &mut spans) {
                 _ if client.is_full() || client.out.len() > written_max => Flow::Wait,
                 Some((spec, db, args)) if self.is_unlogged(spec, db) => {
                     let durability = client.session.durability;
@@ -404,7 +404,8 @@ impl Engine {
     /// Whether a queued command runs outside the logged transaction: a node or connection command, or one on an
     /// eventually consistent database.
     fn is_unlogged(&self, spec: &Spec, db: u8) -> bool {
-        spec.route == Route::Session || (self.eventual.is_eventual(db) && runs_on_eventual_database(spec))
+        spec.route == Route::Session
+            || (self.eventual.is_eventually_consistent(db) && runs_on_eventual_database(spec))
     }
 
     fn is_queued_unlogged(&self, queued: &[u8]) -> bool {
@@ -424,7 +425,7 @@ impl Engine {
     /// WATCH: records the keys' versions, ordered after this connection's writes.
     fn watch(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let Request { id, args, .. } = request;
-        if self.eventual.is_eventual(client.session.db) {
+        if self.eventual.is_eventually_consistent(client.session.db) {
             return self.refuse(client, WATCH_UNSUPPORTED);
         }
         let keys = args.len() - 1;
@@ -441,7 +442,7 @@ impl Engine {
             return self.refuse(client, error);
         }
         let has_capacity = client.has_capacity_for(keys) && (self.has_capacity() || !is_local);
-        if !has_capacity || client.has_remote() || self.awaits_old_routes(client) {
+        if !has_capacity || client.has_remote_in_flight() || self.awaits_old_routes(client) {
             return Flow::Wait;
         }
         if target.is_refused() {

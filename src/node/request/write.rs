@@ -25,7 +25,7 @@ impl Engine {
         durability: Option<Durability>,
     ) -> Flow {
         let Request { id, spec, args } = request;
-        if !self.has_capacity() || client.has_remote() {
+        if !self.has_capacity() || client.has_remote_in_flight() {
             return Flow::Wait;
         }
         let slot = match self.shard_target(spec, args) {
@@ -60,7 +60,7 @@ impl Engine {
         };
         client.last_write_batch = self.writes.batch_number();
         let seq = match needs_all_voters {
-            true => client.reserve_all_voters(),
+            true => client.reserve_held_for_all_voters(),
             false => client.reserve_ordered(),
         };
         let caller = Caller {

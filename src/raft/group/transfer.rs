@@ -137,7 +137,11 @@ impl Group {
         loop {
             let reachable = self.most_caught_up(&candidates);
             for voter in &reachable {
-                if self.voter_client.would_accept_leadership(*voter, self.lease() / 4).await {
+                if self
+                    .voter_client
+                    .would_accept_leadership(*voter, self.lease() / 4)
+                    .await
+                {
                     return Ok(*voter);
                 }
             }

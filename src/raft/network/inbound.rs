@@ -406,7 +406,7 @@ async fn handle_append(
 ) -> Result<Bytes, String> {
     let vote = request.vote;
     #[cfg(feature = "sim")]
-    if rt::sim::has_bug(rt::sim::Bug::AcknowledgeBeforeCommit)
+    if rt::sim::has_bug(rt::sim::Bug::AcknowledgeBeforeAppend)
         && will_be_accepted(&handlers, &request)
     {
         let last = request.entries.last().map(|entry| entry.log_id.index);

@@ -102,7 +102,9 @@ impl ConnectionClass {
         match self {
             ConnectionClass::Votes => PEER_VOTE_BYTES_MAX,
             ConnectionClass::Bulk => PEER_CHUNK_BYTES_MAX,
-            ConnectionClass::Entries | ConnectionClass::Node | ConnectionClass::Eventual => PEER_FRAME_BYTES_MAX,
+            ConnectionClass::Entries | ConnectionClass::Node | ConnectionClass::Eventual => {
+                PEER_FRAME_BYTES_MAX
+            }
         }
     }
 
@@ -127,7 +129,9 @@ impl ConnectionClass {
     pub(super) fn response_timeout(self) -> Duration {
         Duration::from_millis(match self {
             ConnectionClass::Votes => PEER_VOTE_TIMEOUT_MS,
-            ConnectionClass::Entries | ConnectionClass::Bulk | ConnectionClass::Node => PEER_CALL_TIMEOUT_MS,
+            ConnectionClass::Entries | ConnectionClass::Bulk | ConnectionClass::Node => {
+                PEER_CALL_TIMEOUT_MS
+            }
             ConnectionClass::Eventual => PEER_EVENTUAL_TIMEOUT_MS,
         })
     }

@@ -439,7 +439,9 @@ mod tests {
             let addresses = [unresponsive, listener.address().unwrap()];
             let time = Duration::from_millis(PEER_CONNECT_TIMEOUT_MS);
             let connected = net::with_timeout(time, connect_any(&addresses)).await;
-            let stream = connected.expect("the connection is made before the timeout").unwrap();
+            let stream = connected
+                .expect("the connection is made before the timeout")
+                .unwrap();
             assert_eq!(stream.peer(), Some(addresses[1]));
         });
     }

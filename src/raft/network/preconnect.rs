@@ -14,7 +14,11 @@ use crate::base::limits::PEER_PRECONNECT_MS;
 use crate::rt::{self, CoreInstant};
 
 /// The connection classes that a failover needs.
-const FAILOVER_CONNECTION_CLASSES: [ConnectionClass; 3] = [ConnectionClass::Votes, ConnectionClass::Entries, ConnectionClass::Node];
+const FAILOVER_CONNECTION_CLASSES: [ConnectionClass; 3] = [
+    ConnectionClass::Votes,
+    ConnectionClass::Entries,
+    ConnectionClass::Node,
+];
 
 /// Keeps the connections open until the transport stops.
 pub(super) async fn keep_connected(shared: Rc<TransportState>) {
@@ -25,7 +29,11 @@ pub(super) async fn keep_connected(shared: Rc<TransportState>) {
             };
             for class in FAILOVER_CONNECTION_CLASSES {
                 // Non-Raft RPCs address a peer without its node id, so their connection is keyed with id 0.
-                let id = if class == ConnectionClass::Node { 0 } else { id };
+                let id = if class == ConnectionClass::Node {
+                    0
+                } else {
+                    id
+                };
                 let target = Target {
                     id,
                     address: address.clone(),

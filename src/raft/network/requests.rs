@@ -13,7 +13,7 @@ use super::lane::{ConnectionClass, RequestKind};
 use super::link::{Target, await_response};
 use super::transport::Transport;
 use super::{CallError, checkpoint_sender};
-use crate::base::limits::PEER_AWAITS_COMMITS_MS;
+use crate::base::limits::PEER_EAGER_COMMIT_WINDOW_MS;
 use crate::raft::peers::{Checkpoint, Peer, Peers, RpcFuture};
 use crate::raft::types::{TypeConfig, Vote};
 use crate::raft::wire;
@@ -106,7 +106,7 @@ impl Peers for Transport {
 
     fn awaits_commits(&self, id: u64) -> bool {
         let last_calls = self.0.last_call_times.borrow();
-        let window = Duration::from_millis(PEER_AWAITS_COMMITS_MS);
+        let window = Duration::from_millis(PEER_EAGER_COMMIT_WINDOW_MS);
         last_calls.get(&id).is_some_and(|at| at.elapsed() < window)
     }
 

@@ -356,7 +356,12 @@ fn random_frames_from_a_peer_do_not_stop_a_node() {
         let at = format!("127.0.0.1:{}", node2.transport.peer_port());
         let mut rng = rand::rng();
         for round in 0..400u64 {
-            let class = [ConnectionClass::Votes, ConnectionClass::Entries, ConnectionClass::Bulk, ConnectionClass::Node][round as usize % 4];
+            let class = [
+                ConnectionClass::Votes,
+                ConnectionClass::Entries,
+                ConnectionClass::Bulk,
+                ConnectionClass::Node,
+            ][round as usize % 4];
             let socket = Socket::connect(at.parse().unwrap()).await.unwrap();
             let channel = Channel::inbound(socket.clone(), None).unwrap();
             let mut reader = Reader::new(channel.clone(), Rc::default());

@@ -16,7 +16,7 @@ use futures::future::LocalBoxFuture;
 
 use crate::base::address::NodeAddress;
 use crate::base::error::Fatal;
-use crate::base::limits::{PEER_AWAITS_COMMITS_MS, PEER_SWEEP_MS};
+use crate::base::limits::{PEER_EAGER_COMMIT_WINDOW_MS, PEER_SWEEP_MS};
 use crate::base::metrics::Histogram;
 use crate::catalog::version;
 use crate::raft::Group;
@@ -111,7 +111,7 @@ pub(super) struct RequestHandlers {
     pub handler: Rc<dyn PeerHandler>,
     /// The vote of the last acknowledged append, which is therefore on disk.
     pub persisted_vote: Rc<Cell<Option<Vote>>>,
-    /// The last entry that [`Bug::AcknowledgeBeforeCommit`](crate::rt::sim::Bug) acknowledged.
+    /// The last entry that [`Bug::AcknowledgeBeforeAppend`](crate::rt::sim::Bug) acknowledged.
     #[cfg(feature = "sim")]
     pub early_ack_index: Rc<Cell<Option<u64>>>,
 }
@@ -266,12 +266,14 @@ impl Transport {
     ///
     /// # Errors
     /// As [`Transport::call`].
-    pub fn call_eventual(
+    pub fn call_on_eventual_connection(
         &self,
         to: &NodeAddress,
         request: Bytes,
     ) -> LocalBoxFuture<'static, Result<Bytes, CallError>> {
-        self.call_with_class(ConnectionClass::Eventual, to, |out| out.extend_from_slice(&request))
+        self.call_with_class(ConnectionClass::Eventual, to, |out| {
+            out.extend_from_slice(&request)
+        })
     }
 
     fn call_with_class(
@@ -473,7 +475,7 @@ async fn sweep(shared: Rc<TransportState>) {
         drop(links);
         let now = now.real;
         shared.checkpoint_receiver.sweep(now);
-        let window = Duration::from_millis(PEER_AWAITS_COMMITS_MS);
+        let window = Duration::from_millis(PEER_EAGER_COMMIT_WINDOW_MS);
         let mut last_calls = shared.last_call_times.borrow_mut();
         last_calls.retain(|_, at| now.saturating_duration_since(*at) < window);
     }

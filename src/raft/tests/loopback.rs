@@ -94,7 +94,10 @@ impl Cluster {
     }
 
     async fn stop_node(&mut self, id: u64) {
-        let (group, transport) = self.nodes[id as usize - 1].running.take().expect("the node is running");
+        let (group, transport) = self.nodes[id as usize - 1]
+            .running
+            .take()
+            .expect("the node is running");
         transport.stop().await;
         group.stop().await;
     }
@@ -235,7 +238,10 @@ fn leadership_is_transferred_over_the_wire() {
         cluster.propose(old_leader, payloads(5, 10)).await;
         let new_leader = 1 + old_leader % 3;
         let trigger = cluster.group(old_leader).raft.trigger();
-        trigger.transfer_leader(new_leader).await.expect("the node is the leader");
+        trigger
+            .transfer_leader(new_leader)
+            .await
+            .expect("the node is the leader");
         wait_until(|| cluster.accepts_writes(new_leader).then_some(())).await;
         cluster.propose(new_leader, payloads(5, 10)).await;
         cluster.wait_converged(10).await;
@@ -266,7 +272,11 @@ fn heartbeats_bypass_an_entry_backlog_and_stalled_disks() {
                 "{rounds} rounds"
             );
             for id in 1..=3 {
-                assert_eq!(cluster.group(id).state().term, term, "no election may happen");
+                assert_eq!(
+                    cluster.group(id).state().term,
+                    term,
+                    "no election may happen"
+                );
             }
             assert!(cluster.group(leader).is_leader());
             // ReadIndex rounds use heartbeats, which do not wait for any disk.

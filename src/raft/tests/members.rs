@@ -36,7 +36,11 @@ fn one_node_grows_to_three_and_shrinks_to_one() {
             assert_eq!(member_ids(first).len() as u64, id);
             assert!(!voters(first).contains(&id));
             first.group.promote(id).await.expect("promoted");
-            first.group.promote(id).await.expect("promoting a voter succeeds");
+            first
+                .group
+                .promote(id)
+                .await
+                .expect("promoting a voter succeeds");
         }
         assert_eq!(voters(first), [1, 2, 3]);
         propose(first, 20..30).await;
@@ -195,7 +199,11 @@ fn a_learner_is_promoted_only_once_it_has_caught_up() {
         assert_eq!(voters(leader), [1, 2, 3]);
 
         cluster.lan.heal(4);
-        leader.group.promote(4).await.expect("the learner catches up after healing");
+        leader
+            .group
+            .promote(4)
+            .await
+            .expect("the learner catches up after healing");
         assert_eq!(voters(leader), [1, 2, 3, 4]);
         let state = leader.group.state();
         let fourth = &state.members[3];
@@ -259,7 +267,11 @@ fn a_node_removed_while_isolated_does_not_disrupt_the_group() {
         assert_eq!(leader.group.state().term, term);
 
         // The removed node does not win the election during a leadership transfer either.
-        leader.group.transfer(None).await.expect("the transfer succeeds");
+        leader
+            .group
+            .transfer(None)
+            .await
+            .expect("the transfer succeeds");
         let next = cluster
             .wait_for_leader(|id| id != leader.id && id != removed.id)
             .await;
@@ -512,7 +524,11 @@ fn replace_member_is_atomic_and_rejected_for_a_member_being_split_off() {
             .await
             .expect("the member is replaced");
         wait_until(|| (member_ids(leader) == [1, 2, 3, 5]).then_some(())).await;
-        assert_eq!(group.last_index(), before + 1, "the replacement takes one entry");
+        assert_eq!(
+            group.last_index(),
+            before + 1,
+            "the replacement takes one entry"
+        );
 
         group.split(&[5], 8192, None).await.expect("split");
         let leaving = ChangeError::Invalid("node 5 is leaving for group 8192".into());

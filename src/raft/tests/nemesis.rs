@@ -242,7 +242,10 @@ impl Nemesis {
             if leader.final_event(tag).is_none() {
                 self.rejected_tags.push(tag);
             }
-            assert!(Instant::now() < deadline, "no proposal commits: {outcome:?}");
+            assert!(
+                Instant::now() < deadline,
+                "no proposal commits: {outcome:?}"
+            );
             Glommio::sleep(Duration::from_millis(5)).await;
         };
         let leader = self.cluster.wait_for_leader(|_| true).await;

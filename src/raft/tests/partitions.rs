@@ -109,7 +109,11 @@ fn an_isolated_leader_detects_quorum_loss_and_rejects_reads() {
         wait_until(|| new.group.has_quorum().then_some(())).await;
         let states = old.group.state().members;
         let reachable = states.iter().filter(|state| state.is_reachable);
-        assert_eq!(reachable.count(), 1, "only the old leader itself is reachable");
+        assert_eq!(
+            reachable.count(),
+            1,
+            "only the old leader itself is reachable"
+        );
 
         cluster.lan.heal(old.id);
         wait_until(|| has_leader_contact(&old.group)).await;
@@ -183,7 +187,11 @@ fn a_follower_sees_acknowledged_writes_after_the_read_index() {
                 .propose_and_wait(tag)
                 .await
                 .expect("a quorum is reachable");
-            let index = leader.group.read_index().await.expect("the node is the leader");
+            let index = leader
+                .group
+                .read_index()
+                .await
+                .expect("the node is the leader");
             let deadline = Instant::now() + Duration::from_secs(5);
             let waited = follower.group.wait_applied(index, deadline).await;
             waited.expect("the follower catches up");
@@ -272,7 +280,11 @@ fn a_lossy_and_slow_network_loses_no_acknowledged_write() {
             let states: Vec<_> = states.collect();
             (states[0] == states[1] && states[1] == states[2]).then(|| states[0].clone())
         };
-        let last = acknowledged.last().expect("a write was acknowledged").1.clone();
+        let last = acknowledged
+            .last()
+            .expect("a write was acknowledged")
+            .1
+            .clone();
         let state = wait_until(|| ends().filter(|state| state.contains(&last))).await;
         for (_, payload) in &acknowledged {
             assert!(state.contains(payload), "{payload:?}");

@@ -153,7 +153,10 @@ fn a_read_queries_only_as_many_voters_as_needed() {
             assert_eq!(queries(), count);
         }
         let follower = cluster.others(leader.id)[0];
-        let vote = follower.group.current_vote().expect("the follower has a vote");
+        let vote = follower
+            .group
+            .current_vote()
+            .expect("the follower has a vote");
         let index = leader.group.read_index_for(Some((follower.id, vote)));
         assert_eq!((index.await.ok(), queries()), (applied, 5));
 

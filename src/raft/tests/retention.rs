@@ -101,7 +101,10 @@ fn a_stopped_group_is_freed_while_it_abstains_after_a_restart() {
         stop_and_check_freed(lan, vec![node]).await;
         let lan = Lan::new();
         let node = start(&lan, (1, 2), (&log, &votes)).await;
-        assert!(!node.group.is_voting(), "a node that has voted abstains after a restart");
+        assert!(
+            !node.group.is_voting(),
+            "a node that has voted abstains after a restart"
+        );
         stop_and_check_freed(lan, vec![node]).await;
     });
 }

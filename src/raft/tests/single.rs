@@ -221,9 +221,13 @@ fn a_log_write_failure_fails_proposals_and_reads_without_panic() {
         propose(&group, 0..3).await;
 
         node.log.stall();
-        group.propose(3, payload(3), true).expect("room in the queue");
+        group
+            .propose(3, payload(3), true)
+            .expect("room in the queue");
         Glommio::sleep(std::time::Duration::from_millis(5)).await;
-        group.propose(4, payload(4), true).expect("room in the queue");
+        group
+            .propose(4, payload(4), true)
+            .expect("room in the queue");
         node.log.poison("disk on fire");
         node.log.resume();
         drain(&group).await;

@@ -187,8 +187,14 @@ fn witnesses_cannot_lead_or_outnumber_data_voters() {
             matches!(refused, Err(ChangeError::Invalid(_))),
             "{refused:?}"
         );
-        group.remove(4).await.expect("the second witness is removed");
-        let next = group.transfer(None).await.expect("the other data node takes over");
+        group
+            .remove(4)
+            .await
+            .expect("the second witness is removed");
+        let next = group
+            .transfer(None)
+            .await
+            .expect("the other data node takes over");
         assert_eq!(next.id, other);
         cluster.stop().await;
     });

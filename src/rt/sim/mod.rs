@@ -51,7 +51,7 @@ pub struct Process {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Bug {
     /// A follower acknowledges entries before it has appended them to its log.
-    AcknowledgeBeforeCommit,
+    AcknowledgeBeforeAppend,
     /// Linearizable reads skip Raft's ReadIndex step.
     ReadWithoutIndex,
     /// A read index round trusts openraft's quorum confirmation, which may count stale responses.
@@ -73,11 +73,11 @@ pub enum Bug {
     /// When a Raft group is split, the nodes that move start the new group before the split entry is committed.
     ForkBeforeCommit,
     /// The new group of a split serves its slots even if the parent group has not committed the split.
-    OwnWithoutDecision,
+    ServeSlotsBeforeSplitCommits,
     /// A forced recovery of one Raft group does not first query the other groups.
     RecoverWithoutSurvey,
     /// After a split entry, the leader still logs write batches forwarded by nodes that are leaving for the new group.
-    LeaverForwards,
+    AcceptBatchesFromLeavingNode,
     /// A received checkpoint is acknowledged when its installation has started.
     InstallInBackground,
     /// A leader serves lease reads until it learns of another one.

@@ -155,7 +155,9 @@ impl Connections {
         // A rejected connection lingers for seconds, so it must not use a descriptor reserved for HTTP or TLS
         // handshakes.
         let reserved = self.limits.reserved_descriptors;
-        let may_linger = self.descriptors.leaves_reserve(socket.as_raw_fd(), reserved);
+        let may_linger = self
+            .descriptors
+            .leaves_reserve(socket.as_raw_fd(), reserved);
         let socket = Socket::from_accepted(socket, self.limits.keepalive_s);
         let rejection = if self.limits.protected_mode
             && self.is_default_user_nopass != Some(false)

@@ -39,10 +39,10 @@ pub(super) fn snapshot_delivery(writer: &Writer, before: &Delivery) -> Arc<Deliv
         now_ms: 0,
         seed: 0,
         payload: Default::default(),
-        parts: Vec::new(),
-        capture: Some(writer.sink()),
+        batches: Vec::new(),
+        snapshot_sink: Some(writer.sink()),
         digest: None,
-        replacement: None,
+        snapshot_to_install: None,
     })
 }
 
@@ -58,8 +58,8 @@ fn run_seed(seed: u64, shards: usize) {
     generator.generate(12);
     let (mut scenario, reference, digest) = generator.finish();
     let writer = store.start(CheckpointOrigin::default()).unwrap();
-    let capture = snapshot_delivery(&writer, &scenario.deliveries[7]);
-    scenario.deliveries.insert(8, capture);
+    let snapshot = snapshot_delivery(&writer, &scenario.deliveries[7]);
+    scenario.deliveries.insert(8, snapshot);
 
     run_and_compare(seed, shards, &scenario, &reference, digest);
     block_on(writer.finish()).unwrap();
@@ -96,8 +96,8 @@ fn run_incremental_checkpoints(seed: u64, shards: usize) {
             ..CheckpointOrigin::default()
         };
         let writer = store.start(origin).unwrap();
-        let capture = snapshot_delivery(&writer, scenario.deliveries.last().unwrap());
-        scenario.deliveries.push(capture);
+        let snapshot = snapshot_delivery(&writer, scenario.deliveries.last().unwrap());
+        scenario.deliveries.push(snapshot);
         node.run(&scenario);
         // After an abandoned checkpoint, the next one must cover its changes too.
         if seed.is_multiple_of(3) && number == 2 {

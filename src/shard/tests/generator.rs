@@ -11,14 +11,15 @@ use crate::command::golden::grammar::{COLLECTIONS, STRINGS, generate, with_args}
 use crate::command::group_split::{ALLOW_DROP_ID, RELEASE_SLOTS_ID};
 use crate::command::session::WatchedKey;
 use crate::command::{EXEC_ID, KEY_VERSION_ID, KeyScope, Keys, Rng, Route, Spec};
-use crate::command::{by_id, by_name, encode_watched, for_each_db_key, mutation};
-use crate::data::keyspace::{CaptureProgress, ScanOrderRange};
+use crate::command::{by_id, by_name, encode_watched_keys, for_each_db_key, mutation};
+use crate::data::keyspace::{ScanOrderRange, SnapshotProgress};
 use crate::data::value::Digest;
 use crate::net::resp::{Args, Protocol};
 use crate::shard::{BatchOrigin, Caller, DeliveredBatch, Delivery, Shard};
 
 use super::{
-    Check, ATOMIC_KEYS_DB, ATOMIC_KEY_COUNT, NOW_MS, Replies, SEQUENCE_DB, Scenario, TestHost, atomic_key,
+    ATOMIC_KEY_COUNT, ATOMIC_KEYS_DB, Check, NOW_MS, Replies, SEQUENCE_DB, Scenario, TestHost,
+    atomic_key,
 };
 
 /// Extra command templates: those that move keys between shards, use randomness, or find their keys at run time.
@@ -71,7 +72,7 @@ pub(super) struct Generator {
     /// value; if it is odd, they are deleted.
     atomic_keys_state: u64,
     watched: Vec<(u64, WatchedKey)>,
-    parts: Vec<DeliveredBatch>,
+    batches: Vec<DeliveredBatch>,
     pub(super) payload: Vec<u8>,
     local: BatchOrigin,
 }
@@ -95,7 +96,7 @@ impl Generator {
             command_count: 0,
             atomic_keys_state: 1,
             watched: Vec::new(),
-            parts: Vec::new(),
+            batches: Vec::new(),
             payload: Vec::new(),
             local: BatchOrigin::default(),
         }
@@ -134,14 +135,14 @@ impl Generator {
     pub(super) fn checkpoint_chunks(&mut self) -> Vec<Vec<u8>> {
         let catalog = self.reference.first_chunk(0);
         let keyspace = &mut self.reference.keyspace;
-        keyspace.start_capture(None, Version::last_in_entry(self.index).0);
+        keyspace.start_snapshot(None, Version::last_in_entry(self.index).0);
         let mut chunks = Vec::from_iter(catalog);
         loop {
             let mut chunk = Vec::new();
-            let slice = keyspace.capture_next_chunk(400, &mut chunk);
+            let slice = keyspace.next_snapshot_chunk(400, &mut chunk);
             chunks.push(chunk);
-            if slice == CaptureProgress::Done {
-                keyspace.end_capture();
+            if slice == SnapshotProgress::Done {
+                keyspace.end_snapshot();
                 return chunks;
             }
         }
@@ -149,7 +150,7 @@ impl Generator {
 
     pub(super) fn end_batch(&mut self, commands: Range<usize>) {
         let mut local = std::mem::take(&mut self.local);
-        local.core = self.parts.len();
+        local.core = self.batches.len();
         // A batch that another node proposed gets no replies here.
         let is_remote = local.reads.is_empty() && self.rng.below(8) == 0;
         if is_remote {
@@ -158,7 +159,7 @@ impl Generator {
             }
         }
         let local = (!is_remote).then(|| Arc::new(local));
-        self.parts.push(DeliveredBatch::new(commands, local));
+        self.batches.push(DeliveredBatch::new(commands, local));
     }
 
     pub(super) fn end_delivery(&mut self) {
@@ -173,10 +174,10 @@ impl Generator {
             now_ms: NOW_MS + id * 1000,
             seed: self.rng.next_u64(),
             payload: std::mem::take(&mut self.payload).into(),
-            parts: std::mem::take(&mut self.parts),
-            capture: None,
+            batches: std::mem::take(&mut self.batches),
+            snapshot_sink: None,
             digest: digested.then(|| ScanOrderRange::starting_at(0, prefix_bits)),
-            replacement: None,
+            snapshot_to_install: None,
         });
         self.scenario.deliveries.push(delivery.clone());
         self.reference.deliver(delivery);
@@ -337,7 +338,7 @@ impl Generator {
                 .collect(),
             _ => Vec::new(),
         };
-        let list = encode_watched(&watched);
+        let list = encode_watched_keys(&watched);
         let mut arguments: Vec<&[u8]> = vec![&list];
         arguments.extend(queued.iter().map(|bytes| &bytes[..]));
         let number = self.next_number();

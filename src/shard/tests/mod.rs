@@ -163,7 +163,11 @@ fn run_and_compare(
         );
     }
     node.check_sequence(scenario);
-    assert_eq!(node.digest(), digest, "the digest differs from the reference");
+    assert_eq!(
+        node.digest(),
+        digest,
+        "the digest differs from the reference"
+    );
     node
 }
 

@@ -9,12 +9,12 @@ use crate::command::{Rng, by_name, mutation};
 use crate::data::value::Digest;
 use crate::net::resp::Protocol;
 use crate::shard::{
-    Caller, CaptureStep, Delivery, Fences, PlanOptions, Router, Shard, ShardMessage,
+    Caller, Delivery, Fences, PlanOptions, Router, Shard, ShardMessage, SnapshotStep,
 };
 
 use super::{
-    Check, FIRST_DIRECT_READ, ATOMIC_KEYS_DB, ATOMIC_KEY_COUNT, NOW_MS, Replies, SEQUENCE_DB, Scenario,
-    TestHost, atomic_key,
+    ATOMIC_KEY_COUNT, ATOMIC_KEYS_DB, Check, FIRST_DIRECT_READ, NOW_MS, Replies, SEQUENCE_DB,
+    Scenario, TestHost, atomic_key,
 };
 
 /// A client that reads, one at a time, the keys in `ATOMIC_KEYS_DB`, which are always written together.
@@ -113,18 +113,18 @@ impl Node {
                 .filter(|(from, to)| !self.channels[*from][*to].is_empty())
                 .collect();
             let replacing: Vec<usize> = (0..shards)
-                .filter(|shard| self.shards[*shard].is_replacing())
+                .filter(|shard| self.shards[*shard].is_installing_snapshot())
                 .collect();
             let interrupted: Vec<usize> = (0..shards)
                 .filter(|shard| self.shards[*shard].is_interrupted())
                 .collect();
             let capturing: Vec<usize> = (0..shards)
-                .filter(|shard| self.shards[*shard].is_capturing())
+                .filter(|shard| self.shards[*shard].is_writing_snapshot())
                 .collect();
             for shard in &capturing {
                 if self.rng.below(4) == 0 {
                     self.with_shard(*shard, |shard, host| {
-                        if let CaptureStep::End(result) = shard.capture_step(300) {
+                        if let SnapshotStep::End(result) = shard.snapshot_step(300) {
                             result.unwrap();
                         }
                         // Deliveries may have been waiting for the snapshot to write out the old values of changed
@@ -148,7 +148,7 @@ impl Node {
                 4 if !replacing.is_empty() => {
                     let shard = replacing[self.rng.below(replacing.len())];
                     self.with_shard(shard, |shard, host| {
-                        shard.replace_step(NOW_MS, host);
+                        shard.install_snapshot_step(NOW_MS, host);
                     });
                 }
                 0 => {
@@ -212,7 +212,7 @@ impl Node {
         self.with_shard(shard, |shard, host| {
             shard.deliver(delivery);
             shard.run(host);
-            shard.replace_step(NOW_MS, host);
+            shard.install_snapshot_step(NOW_MS, host);
         });
     }
 

@@ -36,10 +36,10 @@ pub(super) fn install_delivery(id: u64, index: u64, reader: SnapshotReader) -> A
         now_ms: 0,
         seed: 0,
         payload: Default::default(),
-        parts: Vec::new(),
-        capture: None,
+        batches: Vec::new(),
+        snapshot_sink: None,
         digest: None,
-        replacement: Some(Arc::new(reader)),
+        snapshot_to_install: Some(Arc::new(reader)),
     })
 }
 
@@ -92,6 +92,9 @@ fn corrupt_checkpoint_stops_every_shard() {
         node.deliver(shard, scenario.deliveries[0].clone());
         assert_eq!(node.shards[shard].fault(), Some("row 7 is damaged"));
         assert_eq!(node.shards[shard].applied_index(), 0);
-        assert!(!node.shards[shard].is_readable(), "the shard must serve no reads");
+        assert!(
+            !node.shards[shard].is_readable(),
+            "the shard must serve no reads"
+        );
     }
 }

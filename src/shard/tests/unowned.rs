@@ -3,10 +3,10 @@
 
 use crate::base::slot::slot_of;
 use crate::base::sync::block_on;
-use crate::shard::{CaptureStep, Shard};
+use crate::shard::{Shard, SnapshotStep};
 use crate::storage::checkpoint::{CheckpointOrigin, Store};
 
-use super::capture::{snapshot_delivery, checkpoint_digest};
+use super::capture::{checkpoint_digest, snapshot_delivery};
 use super::generator::{Generator, words};
 use super::node::Node;
 use super::replace::{install_delivery, snapshot_reader};
@@ -68,10 +68,14 @@ fn nothing_is_dropped_until_the_log_allows_it() {
     assert!(!node.shards.iter_mut().any(Shard::poll_drop));
     run_deliveries(&mut node, &script, ALLOW_DROP_INDEX);
     assert_eq!(
-        (key_count(&node), node.shards[1].clean_slots()),
+        (key_count(&node), node.shards[1].slots_if_no_unowned_keys()),
         (KEYS, None)
     );
-    while node.shards.iter().any(|one| one.clean_slots().is_none()) {
+    while node
+        .shards
+        .iter()
+        .any(|one| one.slots_if_no_unowned_keys().is_none())
+    {
         node.shards.iter_mut().for_each(|one| _ = one.poll_drop());
     }
     assert_eq!(key_count(&node), owned_key_count());
@@ -132,8 +136,8 @@ fn a_checkpoint_keeps_unowned_keys_that_are_dropped_after_it_starts() {
             drop_step_on_all(&mut node);
             assert_ne!(node.digest(), expected);
             for shard in &mut node.shards {
-                while shard.is_capturing() {
-                    if let CaptureStep::End(result) = shard.capture_step(4096) {
+                while shard.is_writing_snapshot() {
+                    if let SnapshotStep::End(result) = shard.snapshot_step(4096) {
                         result.unwrap();
                     }
                 }

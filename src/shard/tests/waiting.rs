@@ -244,10 +244,10 @@ impl Node {
             now_ms: NOW_MS,
             seed: self.rng.next_u64(),
             payload: payload.into(),
-            parts,
-            capture: None,
+            batches: parts,
+            snapshot_sink: None,
             digest: None,
-            replacement: None,
+            snapshot_to_install: None,
         }));
     }
 
@@ -350,7 +350,9 @@ impl Node {
                 if words[0].ends_with("POP") {
                     let text = String::from_utf8_lossy(reply);
                     let popped = text.split("\r\n").filter(|word| word.starts_with('v'));
-                    popped.for_each(|one| assert!(seen.insert(one.to_string()), "{one} was popped twice"));
+                    popped.for_each(|one| {
+                        assert!(seen.insert(one.to_string()), "{one} was popped twice")
+                    });
                 }
                 continue;
             }

@@ -18,7 +18,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::base::limits::CHECKPOINT_MESSAGE_BYTES;
 use crate::data::value::chunk::{CHUNK_VERSION, ChunkReader, Record};
-use crate::data::value::{Digest, ImageError, ImageReader};
+use crate::data::value::{ByteReader, DeserializeError, Digest};
 
 const FRAME_VERSION: u8 = 2;
 
@@ -56,7 +56,7 @@ impl FrameEncoder {
     pub fn encode_chunk<'c>(
         &'c mut self,
         chunk: &'c [u8],
-    ) -> Result<impl Iterator<Item = Vec<u8>> + 'c, ImageError> {
+    ) -> Result<impl Iterator<Item = Vec<u8>> + 'c, DeserializeError> {
         self.digest += digest_of(chunk)?;
         let parts = chunk.chunks(CHECKPOINT_MESSAGE_BYTES);
         let last = parts.len().saturating_sub(1);
@@ -90,7 +90,7 @@ impl FrameEncoder {
     }
 }
 
-fn digest_of(chunk: &[u8]) -> Result<Digest, ImageError> {
+fn digest_of(chunk: &[u8]) -> Result<Digest, DeserializeError> {
     let (mut reader, mut digest) = (ChunkReader::new(chunk)?, Digest::default());
     while let Some((record, _)) = reader.next_record()? {
         match record {
@@ -136,20 +136,20 @@ impl FrameDecoder {
     ///
     /// # Errors
     /// The frame is corrupt or out of sequence. The decoder is unchanged.
-    pub fn decode(&mut self, frame: &Bytes) -> Result<DecodedFrame, ImageError> {
-        let mut reader = ImageReader::new(frame);
+    pub fn decode(&mut self, frame: &Bytes) -> Result<DecodedFrame, DeserializeError> {
+        let mut reader = ByteReader::new(frame);
         let checksum = reader.u64()?;
         let (kind, sequence) = (reader.byte()?, reader.u64()?);
         if sequence != self.chain.sequence {
-            return Err(ImageError("out of sequence"));
+            return Err(DeserializeError("out of sequence"));
         }
         if xxh3_64_with_seed(&frame[CHECKSUM_BYTES..], self.chain.checksum) != checksum {
-            return Err(ImageError("checksum mismatch"));
+            return Err(DeserializeError("checksum mismatch"));
         }
         let decoded = match kind {
             KIND_START if sequence == 0 => {
                 if reader.rest() != [FRAME_VERSION, CHUNK_VERSION] {
-                    return Err(ImageError("sent by another version of quorate"));
+                    return Err(DeserializeError("sent by another version of quorate"));
                 }
                 DecodedFrame::Start
             }
@@ -163,10 +163,10 @@ impl FrameDecoder {
             }
             KIND_END if sequence > 0 && self.chunk.is_empty() => {
                 let digest = reader.rest().try_into();
-                let digest = digest.map_err(|_| ImageError("no digest"))?;
+                let digest = digest.map_err(|_| DeserializeError("no digest"))?;
                 DecodedFrame::End(Digest::from_bytes(digest))
             }
-            _ => return Err(ImageError("unexpected frame kind")),
+            _ => return Err(DeserializeError("unexpected frame kind")),
         };
         self.chain = ChecksumChain {
             checksum,
@@ -247,7 +247,10 @@ mod tests {
                 );
             }
             if let Some(later) = frames.get(sequence + 1) {
-                assert!(decoder.decode(later).is_err(), "a skipped frame is rejected");
+                assert!(
+                    decoder.decode(later).is_err(),
+                    "a skipped frame is rejected"
+                );
             }
             if sequence > 1 {
                 assert!(

@@ -5,7 +5,7 @@ use std::io;
 use bytes::Bytes;
 use futures::stream::{Stream, StreamExt};
 
-use crate::data::value::{Digest, ImageError};
+use crate::data::value::{DeserializeError, Digest};
 
 use super::frame::{DecodedFrame, FrameDecoder};
 use super::meta::{CheckpointMeta, CheckpointOrigin};
@@ -114,7 +114,7 @@ impl Import {
     }
 }
 
-fn frame_error(number: u64, error: &ImageError) -> io::Error {
+fn frame_error(number: u64, error: &DeserializeError) -> io::Error {
     let message = format!("frame {number} of the incoming checkpoint: {}", error.0);
     io::Error::new(io::ErrorKind::InvalidData, message)
 }

@@ -7,7 +7,7 @@ use fjall::Keyspace;
 use crate::base::error::Fatal;
 use crate::base::limits::CHECKPOINT_READ_BYTES;
 use crate::base::slot::{shard_of, slots_of};
-use crate::data::value::ImageError;
+use crate::data::value::DeserializeError;
 use crate::data::value::chunk::{Record, start_chunk};
 use crate::storage::lsm;
 
@@ -184,8 +184,8 @@ impl Loader<'_> {
         for slots in ranges {
             let is_meta = slots.start == META_SLOT;
             let fault = |fault| self.to_fatal(fault);
-            let mut rows =
-                LayerMerge::new(layers, self.keyspaces, &self.oldest_live_layers, slots).map_err(fault)?;
+            let mut rows = LayerMerge::new(layers, self.keyspaces, &self.oldest_live_layers, slots)
+                .map_err(fault)?;
             let (mut reader, mut last) = (RowReader::default(), None);
             while let Some(row) = rows.next().map_err(fault)? {
                 // Every layer has all metadata records, so only the newest layer's apply.
@@ -269,7 +269,7 @@ impl Loader<'_> {
         Ok(())
     }
 
-    fn corrupt_row(&self, layer: usize, row: &[u8], reason: &ImageError) -> Fatal {
+    fn corrupt_row(&self, layer: usize, row: &[u8], reason: &DeserializeError) -> Fatal {
         Fatal::Corrupt {
             what: format!(
                 "checkpoint {}: row {}: {}",

@@ -11,7 +11,7 @@ use crate::base::disk;
 use crate::base::error::find_os_error;
 use crate::base::limits::DATABASES;
 use crate::base::slot::SLOTS;
-use crate::data::value::ImageError;
+use crate::data::value::DeserializeError;
 use crate::storage::lsm::to_io_error;
 
 use super::meta::Layer;
@@ -77,7 +77,7 @@ pub(super) enum RowErrorKind {
     /// The storage engine failed to read past the row.
     Unreadable(fjall::Error),
     /// The row failed verification.
-    Corrupt(ImageError),
+    Corrupt(DeserializeError),
 }
 
 /// One sorted stream of rows.

@@ -25,7 +25,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::base::limits::{CHECKPOINT_LAYERS_DIVISOR, CHECKPOINT_LAYERS_MAX};
 use crate::data::value::chunk::{CHUNK_VERSION, InheritedRange};
-use crate::data::value::{ImageError, ImageReader};
+use crate::data::value::{ByteReader, DeserializeError};
 
 use super::row::LayerChecksum;
 
@@ -141,16 +141,16 @@ impl CheckpointMeta {
         bytes
     }
 
-    pub(super) fn from_bytes(bytes: &[u8]) -> Result<Self, ImageError> {
+    pub(super) fn from_bytes(bytes: &[u8]) -> Result<Self, DeserializeError> {
         let (content, checksum) = bytes
             .split_last_chunk::<8>()
-            .ok_or(ImageError("too short"))?;
+            .ok_or(DeserializeError("too short"))?;
         if xxh3_64(content) != u64::from_le_bytes(*checksum) {
-            return Err(ImageError("checksum mismatch"));
+            return Err(DeserializeError("checksum mismatch"));
         }
-        let mut reader = ImageReader::new(content);
+        let mut reader = ByteReader::new(content);
         if (reader.byte()?, reader.byte()?) != (MANIFEST_VERSION, CHUNK_VERSION) {
-            return Err(ImageError("written by another version of quorate"));
+            return Err(DeserializeError("written by another version of quorate"));
         }
         let generation = reader.u64()?;
         let mut origin = CheckpointOrigin {
@@ -195,7 +195,7 @@ fn put_u16s<const N: usize>(bytes: &mut Vec<u8>, numbers: [u16; N]) {
     bytes.extend(numbers.iter().flat_map(|number| number.to_le_bytes()));
 }
 
-fn read_layer(reader: &mut ImageReader<'_>) -> Result<Layer, ImageError> {
+fn read_layer(reader: &mut ByteReader<'_>) -> Result<Layer, DeserializeError> {
     let generation = reader.u64()?;
     let checksum = LayerChecksum {
         rows: reader.u64()?,

@@ -3,10 +3,10 @@
 
 use std::sync::Mutex;
 
-use crate::base::limits::{CAPTURE_SLICE_BYTES, CHECKPOINT_SORT_BYTES_MIN};
+use crate::base::limits::{CHECKPOINT_SORT_BYTES_MIN, SNAPSHOT_SLICE_BYTES};
 use crate::base::slot::{shard_of, slot_of};
 use crate::base::sync::block_on;
-use crate::data::keyspace::{CaptureProgress, Keyspace};
+use crate::data::keyspace::{Keyspace, SnapshotProgress};
 use crate::data::value::Digest;
 
 use super::tests::start_checkpoint;
@@ -44,13 +44,13 @@ fn sum(digests: impl Iterator<Item = Digest>) -> Digest {
 
 /// Writes a shard into a checkpoint step by step, and modifies keys between the steps.
 fn write_snapshot(keyspace: &mut Keyspace, sink: &ChunkSink) {
-    keyspace.start_capture(None, 20_000);
+    keyspace.start_snapshot(None, 20_000);
     let mut version = 20_000;
     loop {
         let mut chunk = Vec::new();
-        let slice = keyspace.capture_next_chunk(CAPTURE_SLICE_BYTES, &mut chunk);
+        let slice = keyspace.next_snapshot_chunk(SNAPSHOT_SLICE_BYTES, &mut chunk);
         block_on(sink.put(chunk)).unwrap();
-        if slice == CaptureProgress::Done {
+        if slice == SnapshotProgress::Done {
             break;
         }
         for n in 0..50 {
@@ -61,7 +61,7 @@ fn write_snapshot(keyspace: &mut Keyspace, sink: &ChunkSink) {
             db.remove(format!("key:{n}").as_bytes(), 0, version);
         }
     }
-    keyspace.end_capture();
+    keyspace.end_snapshot();
 }
 
 #[test]

@@ -37,7 +37,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::base::limits::CHECKPOINT_ROW_BYTES;
 use crate::base::slot::{SLOTS, slot_of};
-use crate::data::value::ImageError;
+use crate::data::value::DeserializeError;
 use crate::data::value::chunk::{Record, read_record};
 
 /// The pseudo-slot of metadata records. Sorts after all real slots.
@@ -242,13 +242,13 @@ fn checksum(key: &[u8], content: &[u8]) -> u64 {
 ///
 /// # Errors
 /// The row is corrupt.
-pub(super) fn verify_row(key: &[u8], value: &[u8]) -> Result<LayerChecksum, ImageError> {
+pub(super) fn verify_row(key: &[u8], value: &[u8]) -> Result<LayerChecksum, DeserializeError> {
     let (sum, content) = value
         .split_first_chunk::<CHECKSUM_BYTES>()
-        .ok_or(ImageError("too short"))?;
+        .ok_or(DeserializeError("too short"))?;
     let sum = u64::from_le_bytes(*sum);
     if checksum(key, content) != sum {
-        return Err(ImageError("checksum mismatch"));
+        return Err(DeserializeError("checksum mismatch"));
     }
     Ok(LayerChecksum { rows: 1, sum })
 }
@@ -279,11 +279,11 @@ impl RowReader {
         key: &[u8],
         value: &[u8],
         mut emit: impl FnMut(Record<'_>, &[u8]),
-    ) -> Result<(), ImageError> {
+    ) -> Result<(), DeserializeError> {
         let content = value.get(CHECKSUM_BYTES..).unwrap_or_default();
         let (head, name) = key
             .split_first_chunk::<4>()
-            .ok_or(ImageError("key too short"))?;
+            .ok_or(DeserializeError("key too short"))?;
         if head[3] == ROW_PART {
             return self.read_part(name, content, emit);
         }
@@ -291,7 +291,7 @@ impl RowReader {
             let mut rest = content;
             while !rest.is_empty() {
                 let (record @ Record::Entry(_), length) = read_record(rest)? else {
-                    return Err(ImageError("a pack with another record than an entry"));
+                    return Err(DeserializeError("a pack with another record than an entry"));
                 };
                 emit(record, &rest[..length]);
                 rest = &rest[length..];
@@ -299,7 +299,9 @@ impl RowReader {
             return Ok(());
         }
         if let Some((&MULTIPART_REF_TAG, number)) = content.split_first() {
-            let number = number.try_into().map_err(|_| ImageError("too short"))?;
+            let number = number
+                .try_into()
+                .map_err(|_| DeserializeError("too short"))?;
             self.pending_references.insert(u64::from_le_bytes(number));
             return Ok(());
         }
@@ -308,7 +310,7 @@ impl RowReader {
             && entry.key != name
             && hashed_name(entry.key).as_deref() != Some(name)
         {
-            return Err(ImageError("key mismatch"));
+            return Err(DeserializeError("key mismatch"));
         }
         emit(record, content);
         Ok(())
@@ -319,12 +321,14 @@ impl RowReader {
         numbers: &[u8],
         content: &[u8],
         emit: impl FnOnce(Record<'_>, &[u8]),
-    ) -> Result<(), ImageError> {
+    ) -> Result<(), DeserializeError> {
         let (record_number, part) = numbers
             .split_first_chunk::<8>()
-            .ok_or(ImageError("key too short"))?;
+            .ok_or(DeserializeError("key too short"))?;
         let record_number = u64::from_be_bytes(*record_number);
-        let part = part.try_into().map_err(|_| ImageError("key too short"))?;
+        let part = part
+            .try_into()
+            .map_err(|_| DeserializeError("key too short"))?;
         let part = u32::from_be_bytes(part);
         let mut content = content;
         if part == 0 {
@@ -335,10 +339,10 @@ impl RowReader {
             self.check_no_partial()?;
             let (total_len, rest) = content
                 .split_first_chunk::<8>()
-                .ok_or(ImageError("too short"))?;
+                .ok_or(DeserializeError("too short"))?;
             content = rest;
             let total_len = usize::try_from(u64::from_le_bytes(*total_len))
-                .map_err(|_| ImageError("too long"))?;
+                .map_err(|_| DeserializeError("too long"))?;
             self.partial_record = Some(PartialRecord {
                 record_number,
                 next_part: 0,
@@ -350,7 +354,7 @@ impl RowReader {
             return Ok(());
         };
         if (parts.record_number, parts.next_part) != (record_number, part) {
-            return Err(ImageError("the preceding part is missing"));
+            return Err(DeserializeError("the preceding part is missing"));
         }
         parts.next_part += 1;
         parts.bytes.extend_from_slice(content);
@@ -365,10 +369,10 @@ impl RowReader {
         Ok(())
     }
 
-    fn check_no_partial(&self) -> Result<(), ImageError> {
+    fn check_no_partial(&self) -> Result<(), DeserializeError> {
         match self.partial_record {
             None => Ok(()),
-            Some(_) => Err(ImageError("preceding parts are missing")),
+            Some(_) => Err(DeserializeError("preceding parts are missing")),
         }
     }
 
@@ -376,18 +380,18 @@ impl RowReader {
     ///
     /// # Errors
     /// When parts of an entry are missing.
-    pub fn finish(&self) -> Result<(), ImageError> {
+    pub fn finish(&self) -> Result<(), DeserializeError> {
         self.check_no_partial()?;
         match self.pending_references.is_empty() {
             true => Ok(()),
-            false => Err(ImageError("a preceding record is missing")),
+            false => Err(DeserializeError("a preceding record is missing")),
         }
     }
 }
 
-fn read_exact_record(bytes: &[u8]) -> Result<Record<'_>, ImageError> {
+fn read_exact_record(bytes: &[u8]) -> Result<Record<'_>, DeserializeError> {
     match read_record(bytes)? {
         (record, length) if length == bytes.len() => Ok(record),
-        _ => Err(ImageError("trailing bytes after the record")),
+        _ => Err(DeserializeError("trailing bytes after the record")),
     }
 }

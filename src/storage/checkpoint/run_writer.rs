@@ -16,7 +16,7 @@ use crate::base::limits::{
 use crate::data::value::chunk::{
     ChunkReader, ENTRY_KEY_OFFSET, REMOVED_KEY_OFFSET, Record, read_record,
 };
-use crate::data::value::{Digest, ImageError};
+use crate::data::value::{DeserializeError, Digest};
 use crate::rt::memory;
 use crate::storage::lsm::to_io_error;
 
@@ -317,6 +317,6 @@ impl Span {
     }
 }
 
-fn chunk_error(error: ImageError) -> io::Error {
+fn chunk_error(error: DeserializeError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error.0)
 }

@@ -181,7 +181,8 @@ fn digest_of(chunks: &[Bytes]) -> io::Result<Digest> {
 }
 
 fn each_record(chunk: &[u8], mut visit: impl FnMut(&Record<'_>, &[u8])) -> io::Result<()> {
-    let corrupt = |error: crate::data::value::ImageError| io::Error::other(error.0.to_string());
+    let corrupt =
+        |error: crate::data::value::DeserializeError| io::Error::other(error.0.to_string());
     let mut reader = ChunkReader::new(chunk).map_err(corrupt)?;
     while let Some((record, bytes)) = reader.next_record().map_err(corrupt)? {
         visit(&record, bytes);

@@ -33,7 +33,7 @@ pub(super) fn origin(index: u64) -> CheckpointOrigin {
 
 fn encode_value(value: &[u8]) -> Vec<u8> {
     let mut encoded = Vec::new();
-    Value::String(Text::from_value(value)).write_image(&mut encoded);
+    Value::String(Text::from_value(value)).serialize(&mut encoded);
     encoded
 }
 
@@ -109,8 +109,9 @@ pub(super) fn write_model(
                     }
                     let (serialized, expires_at_ms, version) = content;
                     start_chunk(&mut chunk);
-                    let value = Value::read_image(&mut crate::data::value::ImageReader::new(serialized))
-                        .unwrap();
+                    let value =
+                        Value::deserialize(&mut crate::data::value::ByteReader::new(serialized))
+                            .unwrap();
                     put_entry(&mut chunk, *db, key, *expires_at_ms, *version, value.view());
                     if chunk.len() > 3000 {
                         block_on(sink.put(std::mem::take(&mut chunk))).unwrap();
@@ -312,7 +313,10 @@ fn an_unfinished_checkpoint_keeps_the_previous_one() {
     let store = Store::open(dir.path()).unwrap();
     write_checkpoint(&store, 5, &first, 2);
     let writer = start_checkpoint(&store, 6);
-    assert!(store.start(origin(7)).is_err(), "only one checkpoint at a time");
+    assert!(
+        store.start(origin(7)).is_err(),
+        "only one checkpoint at a time"
+    );
     write_model(&writer, &second, None, 2);
     let sink = writer.sink();
     drop(writer);
@@ -412,8 +416,7 @@ pub(super) fn tamper(dir: &Path, keyspace_name: &str, change: impl FnOnce(&fjall
 }
 
 pub(super) fn find_row(rows: &fjall::Keyspace, key: &[u8]) -> (Vec<u8>, Vec<u8>) {
-    rows
-        .iter()
+    rows.iter()
         .map(|row| row.into_inner().unwrap())
         .find(|(row, _)| row.ends_with(key))
         .map(|(row, value)| (row.to_vec(), value.to_vec()))

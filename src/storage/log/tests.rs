@@ -162,7 +162,10 @@ fn a_possible_loss_is_reported_on_every_open_until_persisted() {
                 open_quietly(&directory, backend, options).expect("opens")
             };
             let (log, recovery) = open("first");
-            assert!(!recovery.acknowledged_may_be_lost, "a new log reports no loss");
+            assert!(
+                !recovery.acknowledged_may_be_lost,
+                "a new log reports no loss"
+            );
             append_and_wait(&*log, vec![record(1, 1, b"low", false)]).await;
             kill(log).await;
             let (log, recovery) = open("second");
@@ -332,7 +335,10 @@ fn append_callbacks_run_in_order_and_inline_if_the_queue_is_empty() {
             );
         };
         push(1, false);
-        assert!(order.borrow().is_empty(), "the first unsynced append waits for the marker write");
+        assert!(
+            order.borrow().is_empty(),
+            "the first unsynced append waits for the marker write"
+        );
         log.sync().await.expect("sync");
         push(2, false);
         assert_eq!(*order.borrow(), [1, 2], "unsynced appends complete inline");
@@ -477,7 +483,9 @@ fn appends_wait_on_a_full_disk_and_then_resume() {
                     .is_some_and(|reason| reason.contains("No space left"))
             );
             is_full.store(false, Ordering::Relaxed);
-            last.await.expect("done is called").expect("the append resumes");
+            last.await
+                .expect("done is called")
+                .expect("the append resumes");
             assert_eq!(log.disk_full_reason(), None);
             for completion in completions {
                 completion
@@ -518,7 +526,8 @@ fn shutdown_on_a_full_disk_reports_no_loss() {
         // The directory is released without yielding to the executor.
         drop(log);
         let last = completions.pop().unwrap().try_recv().unwrap();
-        last.expect("done is called").expect_err("the waiting append is abandoned");
+        last.expect("done is called")
+            .expect_err("the waiting append is abandoned");
         let (log, recovery) =
             open_quietly(&directory, Backend::Segment, small_options()).expect("open");
         assert!(!recovery.acknowledged_may_be_lost);

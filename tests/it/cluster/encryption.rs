@@ -22,7 +22,10 @@ fn plaintext_packets(cluster: &Cluster) -> usize {
         assert_eq!(written, ok());
     }
     for node in 0..3 {
-        assert_eq!(cluster.connect(node).run("GET key:9"), bulk(PLAINTEXT_MARKER));
+        assert_eq!(
+            cluster.connect(node).run("GET key:9"),
+            bulk(PLAINTEXT_MARKER)
+        );
     }
     cluster.network().sniffed_packet_count()
 }

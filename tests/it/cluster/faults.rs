@@ -113,7 +113,10 @@ fn record_histories<'run>(
             .into_iter()
             .map(|one| one.expect("an append history"))
             .collect();
-        let workers: Vec<_> = workers.into_iter().map(|one| one.expect("a queue history")).collect();
+        let workers: Vec<_> = workers
+            .into_iter()
+            .map(|one| one.expect("a queue history"))
+            .collect();
         (keys, lists, workers)
     });
     for (operations, acknowledged_us) in registers {

@@ -61,7 +61,10 @@ fn a_connection_flood_does_not_delay_failover() {
             let started = Instant::now();
             cluster.kill(leader);
             while connection.run("SET a 1") != ok() {
-                assert!(started.elapsed() < FAILOVER_TIME_MAX, "no leader was elected");
+                assert!(
+                    started.elapsed() < FAILOVER_TIME_MAX,
+                    "no leader was elected"
+                );
             }
             let elapsed = started.elapsed();
             cluster.start(leader, &[]);

@@ -309,7 +309,10 @@ fn wait_counts_the_other_nodes_that_have_a_write() {
         assert_eq!(waiting.run("SET key 2"), ok());
         waiting.send(&command(&["WAIT", "2", "0"])).expect("sent");
         assert_eq!(cluster.connect(node).run("SET besides 1"), ok());
-        assert!(waiting.is_quiet(), "WAIT 2 returned although a node is paused");
+        assert!(
+            waiting.is_quiet(),
+            "WAIT 2 returned although a node is paused"
+        );
         drop(waiting);
         for (line, expected) in [
             ("WAIT 2 400", Value::Int(1)),

@@ -290,7 +290,9 @@ fn membership_commands_work_through_any_node() {
     expect_voters(&cluster, &[0, 1, 2, 3]);
     // The target of a transfer can request it too.
     assert_eq!(cluster.connect(3).run(&format!("RAFT TRANSFER {id}")), ok());
-    cluster.await_some("node 3 to lead", |cluster| (cluster.leader() == 3).then_some(()));
+    cluster.await_some("node 3 to lead", |cluster| {
+        (cluster.leader() == 3).then_some(())
+    });
     assert_eq!(connection.run("SET a 2"), ok());
     // Retry: the follower may not know the new leader yet.
     eventually("the transfer to the old leader", || {

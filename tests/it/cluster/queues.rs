@@ -107,7 +107,10 @@ pub fn count_lost(all: &[QueueHistory], cluster: &Cluster) -> (usize, usize) {
     let pushed: BTreeSet<u64> = all.iter().flat_map(|one| &one.pushed).copied().collect();
     for job in seen.difference(&pushed) {
         let is_unknown = all.iter().any(|one| one.unknown.contains(job));
-        assert!(is_unknown, "job {job} appeared although its push was rejected");
+        assert!(
+            is_unknown,
+            "job {job} appeared although its push was rejected"
+        );
     }
     (pushed.difference(&seen).count(), popped)
 }

@@ -57,7 +57,10 @@ fn kill_under_load(cluster: &mut Cluster, lost: usize, histories: &mut Vec<Appen
         let before = run.done.load(Ordering::Relaxed);
         let started = Instant::now();
         while run.done.load(Ordering::Relaxed) < before + count {
-            assert!(started.elapsed() < Duration::from_secs(60), "writes are stalled");
+            assert!(
+                started.elapsed() < Duration::from_secs(60),
+                "writes are stalled"
+            );
             std::thread::sleep(Duration::from_millis(5));
         }
     };
@@ -75,7 +78,9 @@ fn kill_under_load(cluster: &mut Cluster, lost: usize, histories: &mut Vec<Appen
         };
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(plan));
         run.stopping.store(true, Ordering::SeqCst);
-        let histories = clients.into_iter().map(|one| one.join().expect("an append history"));
+        let histories = clients
+            .into_iter()
+            .map(|one| one.join().expect("an append history"));
         let histories = histories.collect();
         if let Err(failure) = result {
             std::panic::resume_unwind(failure);

@@ -431,7 +431,9 @@ fn replicated_flushall_export_and_checkpoints_skip_eventual_databases() {
     server.launch();
     let mut eventual = server.client();
     eventual.run("SELECT 14");
-    eventually("the database serves", || !eventual.run("GET k").is_error("LOADING"));
+    eventually("the database serves", || {
+        !eventual.run("GET k").is_error("LOADING")
+    });
     assert_eq!(eventual.run("GET k"), Value::Nil);
 }
 

@@ -87,7 +87,9 @@ fn a_ttl_survives_a_restart() {
         assert!((900..=1000).contains(&client.run("TTL long").int()));
         assert_eq!(client.run("TTL brief"), integer(-2));
         assert_eq!(client.run("TTL forever"), integer(-1));
-        eventually("the expired key is removed", || client.run("DBSIZE") == integer(2));
+        eventually("the expired key is removed", || {
+            client.run("DBSIZE") == integer(2)
+        });
     }
 }
 
@@ -132,7 +134,9 @@ fn a_large_hash_is_deleted_when_all_fields_expire() {
         (start..start + 1000).for_each(|n| words.extend([n.to_string(), "x".into()]));
         assert_eq!(client.call(&words), integer(1));
     }
-    eventually("the hash is deleted", || client.run("EXISTS large") == integer(0));
+    eventually("the hash is deleted", || {
+        client.run("EXISTS large") == integer(0)
+    });
 }
 
 #[test]
@@ -145,5 +149,7 @@ fn expired_keys_remain_while_active_expiry_is_off() {
     assert_eq!(client.run("DBSIZE"), integer(1));
     assert_eq!(client.run("GET brief"), Value::Nil);
     assert_eq!(client.run("DEBUG SET-ACTIVE-EXPIRE 1"), ok());
-    eventually("the expired key is removed", || client.run("DBSIZE") == integer(0));
+    eventually("the expired key is removed", || {
+        client.run("DBSIZE") == integer(0)
+    });
 }

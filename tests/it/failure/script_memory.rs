@@ -211,7 +211,9 @@ fn a_script_that_overwrites_gigabytes_forces_a_redis_replica_to_resync() {
         let script = with_1mb_value(&format!("for i = 1, {rounds} do {step} end"));
         assert_eq!(client.call(&["EVAL", &script, "0"]).unwrap(), Value::Nil);
         let steps = client.run("GET steps");
-        eventually("the replica to catch up", || replica.run("GET steps") == steps);
+        eventually("the replica to catch up", || {
+            replica.run("GET steps") == steps
+        });
         node.output().contains("full resync required")
     };
     assert_eq!([1, 10, 1000].map(&mut run), [false, false, true]);
@@ -224,7 +226,9 @@ fn replicas_with_other_shard_counts_refuse_the_same_write() {
     cluster.bootstrap(3);
     let mut client = cluster.connect(cluster.follower());
     limit_address_space(cluster.process_id(0), 400 * MIB);
-    eventually("the lower memory limit to apply", || effective_limit(&mut client) == 64 * MIB);
+    eventually("the lower memory limit to apply", || {
+        effective_limit(&mut client) == 64 * MIB
+    });
     assert_eq!(client.run("FLUSHALL"), ok());
     let reply = client.call(&["EVAL", &with_1mb_value(DATA_HOGS[0]), "0"]);
     assert!(reply.unwrap().is_error("OOM"));

@@ -44,9 +44,9 @@ fn a_received_checkpoint_is_published_once_there_is_space() {
         .build();
     runtime.unwrap().block_on(async {
         let (sender, receiver) = (Store::open(&from).unwrap(), Store::open(&to).unwrap());
-        let (meta, pieces) = sender.export().unwrap();
+        let (meta, frames) = sender.export().unwrap();
         let mut import = receiver.import(meta.origin.clone()).unwrap();
-        import.receive_all(pieces).await.unwrap();
+        import.receive_all(frames).await.unwrap();
         volume.fill();
         let mut finish = std::pin::pin!(import.finish());
         let early = tokio::time::timeout(Duration::from_millis(1500), &mut finish).await;

@@ -137,9 +137,10 @@ fn no_group_raises_its_version_before_all_are_upgraded() {
     eventually("a new setting", || {
         cluster.try_run(0, "CONFIG SET min-durability all") == Some(ok())
     });
-    eventually("the other group to have the version and the setting", || {
-        versions(&cluster) == [3; 4] && cluster.info_field(3, "server", "durability") == "all"
-    });
+    eventually(
+        "the other group to have the version and the setting",
+        || versions(&cluster) == [3; 4] && cluster.info_field(3, "server", "durability") == "all",
+    );
 }
 
 #[test]

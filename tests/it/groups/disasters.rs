@@ -450,7 +450,12 @@ fn a_recovered_node_that_missed_the_first_split_finds_the_new_group() {
 }
 
 /// Runs `action` while a client increments `key` through `node`. Every increment must succeed.
-fn run_during_increments(cluster: &mut Cluster, node: usize, key: &str, action: impl FnOnce(&mut Cluster)) {
+fn run_during_increments(
+    cluster: &mut Cluster,
+    node: usize,
+    key: &str,
+    action: impl FnOnce(&mut Cluster),
+) {
     let mut client = cluster.endpoint(node).open(TEST_TIMEOUT).unwrap();
     let line = format!("INCR {key}");
     let mut count = client.run(&line).int();

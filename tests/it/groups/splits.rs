@@ -360,7 +360,9 @@ fn two_groups_hold_more_than_one_node_can() {
         keys
     };
     let single_group_keys = fill(&mut connection, usize::MAX);
-    eventually("the log to recommend a split", || cluster.output(0).contains("RAFT SPLIT"));
+    eventually("the log to recommend a split", || {
+        cluster.output(0).contains("RAFT SPLIT")
+    });
     assert_eq!(connection.run(&split_command(&cluster, 1..2, "")), ok());
     await_groups(&cluster, 2);
     let halves = [0, 1].map(|node| dbsize(&cluster, node));

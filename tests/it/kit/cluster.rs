@@ -276,7 +276,10 @@ impl Cluster {
     }
 
     fn node(&mut self, node: usize) -> &mut Node {
-        self.members[node].node.as_mut().expect("the node is running")
+        self.members[node]
+            .node
+            .as_mut()
+            .expect("the node is running")
     }
 
     fn take_node(&mut self, node: usize) -> Node {
@@ -306,7 +309,11 @@ impl Cluster {
     pub fn expect_failure(&mut self, node: usize, text: &str) {
         let exit = self.take_node(node).wait_for_exit();
         let refused = !exit.status.success() && exit.output.contains(text);
-        assert!(refused, "expected a failure with {text:?}:\n{}", exit.output);
+        assert!(
+            refused,
+            "expected a failure with {text:?}:\n{}",
+            exit.output
+        );
     }
 
     /// Suspends a node with SIGSTOP.

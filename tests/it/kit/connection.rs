@@ -200,7 +200,10 @@ impl Connection {
 }
 
 fn invalid_reply(line: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("invalid reply: {line:?}"))
+    io::Error::new(
+        io::ErrorKind::InvalidData,
+        format!("invalid reply: {line:?}"),
+    )
 }
 
 /// Without the retry loop in [`Connection::fill`], the first signal would fail the read.

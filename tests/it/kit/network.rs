@@ -280,7 +280,8 @@ impl Switch {
             sniffer.matches += usize::from(is_match);
         }
         let faults = self.links.0.lock().unwrap()[from][to];
-        let is_lost = faults.is_partitioned || self.random_below(1000) < faults.packet_loss_permille;
+        let is_lost =
+            faults.is_partitioned || self.random_below(1000) < faults.packet_loss_permille;
         if is_lost || self.in_flight.len() >= IN_FLIGHT_MAX {
             return;
         }

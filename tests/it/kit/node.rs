@@ -207,7 +207,11 @@ impl Node {
     /// If the node has already exited or panicked.
     pub fn kill(mut self) {
         let exit = self.child.try_wait().expect("the state of the node");
-        assert!(exit.is_none(), "the node had already exited:\n{}", self.output());
+        assert!(
+            exit.is_none(),
+            "the node had already exited:\n{}",
+            self.output()
+        );
         self.child.kill().expect("a kill");
         self.child.wait().expect("the end of the node");
         self.assert_no_panic();

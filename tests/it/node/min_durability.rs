@@ -73,7 +73,9 @@ fn min_durability_applies_to_every_write_path_on_every_node() {
         let refused = http.request_with_body("PUT /v1/keys/k?durability=low", b"v");
         assert_eq!(refused.json()["code"], "NOREPLICAS");
         assert_eq!(connection.run("SELECT 15"), ok());
-        eventually("a write to the eventually consistent database", || connection.run("SET k v") == ok());
+        eventually("a write to the eventually consistent database", || {
+            connection.run("SET k v") == ok()
+        });
     }
     assert_eq!(admin.run("ACL SETUSER app off"), ok());
     set_minimum(&mut admin, "high");

@@ -36,7 +36,9 @@ fn a_pause_holds_back_writes_until_it_ends() {
         queued.send("EXEC\r\n");
         let mut with_durability = server.client();
         with_durability.send("WITH DURABILITY low INCR n\r\n");
-        eventually("ten blocked clients", || blocked_count(&mut control) == "10");
+        eventually("ten blocked clients", || {
+            blocked_count(&mut control) == "10"
+        });
         assert!(control.run("CLIENT LIST").text().contains(" flags=b "));
         assert_eq!(
             control.run("MGET k n"),
@@ -45,9 +47,13 @@ fn a_pause_holds_back_writes_until_it_ends() {
         // The command of a client that disconnects while paused is dropped.
         let mut disconnecting = server.client();
         disconnecting.send("INCR n\r\n");
-        eventually("one more blocked client", || blocked_count(&mut control) == "11");
+        eventually("one more blocked client", || {
+            blocked_count(&mut control) == "11"
+        });
         drop(disconnecting);
-        eventually("the disconnected client to be removed", || blocked_count(&mut control) == "10");
+        eventually("the disconnected client to be removed", || {
+            blocked_count(&mut control) == "10"
+        });
         assert_eq!(control.run("CLIENT UNPAUSE"), ok());
         assert_eq!(queued.reply(), Value::Array(vec![ok()]));
         with_durability.reply().int();
@@ -98,7 +104,9 @@ fn expired_keys_are_not_removed_while_writes_are_paused() {
     assert_eq!(client.run("EXISTS brief"), integer(0));
     assert_eq!(client.run("DBSIZE"), integer(1));
     client.run("CLIENT UNPAUSE");
-    eventually("the expired key to be removed", || client.run("DBSIZE") == integer(0));
+    eventually("the expired key to be removed", || {
+        client.run("DBSIZE") == integer(0)
+    });
 }
 
 #[test]

@@ -108,7 +108,9 @@ fn a_rolling_update_from_the_released_manifest_works_and_pods_serve_without_a_qu
     let released = Vec::from_iter(RELEASED_ARGS.split_whitespace().map(String::from));
     (0..3).for_each(|node| start_pod(&mut cluster, node, &released));
     cluster.wait_for_all(3);
-    eventually("a write succeeds", || cluster.try_run(0, "SET a 1") == Some(ok()));
+    eventually("a write succeeds", || {
+        cluster.try_run(0, "SET a 1") == Some(ok())
+    });
     eventually("an eventually consistent write succeeds", || {
         query_eventual(&cluster, 0, "SET session 1") == ok()
     });

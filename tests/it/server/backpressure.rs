@@ -104,7 +104,9 @@ fn a_client_disconnected_while_sending_receives_the_error() {
             })
         });
         for sent in sending.collect::<Vec<_>>() {
-            let rest = sent.join().expect("the client reads until the connection closes");
+            let rest = sent
+                .join()
+                .expect("the client reads until the connection closes");
             let expected: &[u8] = b"-ERR Protocol error: invalid bulk length\r\n";
             assert_eq!(
                 String::from_utf8_lossy(&rest),

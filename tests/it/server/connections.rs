@@ -151,7 +151,9 @@ fn a_client_that_never_reads_is_closed_at_its_limit() {
                 break;
             }
         }
-        eventually("the non-reading client is closed", || connected_count(&mut client) == 1);
+        eventually("the non-reading client is closed", || {
+            connected_count(&mut client) == 1
+        });
         assert!(non_reader.read_to_end().len() < 64 << 20);
         assert!(server.output().contains("client-output-buffer-limit"));
         assert_eq!(client.run("PING"), pong());

@@ -102,7 +102,9 @@ fn a_running_node_shows_no_secret() {
         connection.run("REPLICAOF redis://:s3cret@127.0.0.1 1"),
         ok()
     );
-    eventually("the URL is rejected", || node.output().contains("not a URL"));
+    eventually("the URL is rejected", || {
+        node.output().contains("not a URL")
+    });
     for line in [
         "ROLE",
         "INFO everything",

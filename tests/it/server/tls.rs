@@ -165,7 +165,9 @@ fn plaintext_and_missing_client_certificates_are_rejected() {
         .expect("a timeout");
     std::io::Write::write_all(&mut socket, b"PING\r\nPING\r\n").expect("the server reads");
     let mut response = Vec::new();
-    socket.read_to_end(&mut response).expect("the server closes");
+    socket
+        .read_to_end(&mut response)
+        .expect("the server closes");
     assert_eq!(response.first(), Some(&21));
     // A TLS client without a certificate is rejected too.
     let words = [

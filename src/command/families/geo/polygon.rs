@@ -83,7 +83,8 @@ impl Polygon {
         let corners = |steps| (self.south_west.cell(steps), self.north_east.cell(steps));
         let fits = |steps: &u32| {
             let (low, high) = corners(*steps);
-            high.row - low.row < COVER_CELLS_PER_AXIS_MAX && high.column - low.column < COVER_CELLS_PER_AXIS_MAX
+            high.row - low.row < COVER_CELLS_PER_AXIS_MAX
+                && high.column - low.column < COVER_CELLS_PER_AXIS_MAX
         };
         let steps = (1..=STEPS_MAX).rfind(fits).unwrap_or(1);
         let (low, high) = corners(steps);

@@ -44,7 +44,7 @@ pub(super) fn swapdb<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     let b = parse_db_index(args.get(2), Some("ERR invalid second DB index"))?;
     if [a, b]
         .iter()
-        .any(|db| context.latest_catalog().is_eventual(*db))
+        .any(|db| context.latest_catalog().is_eventually_consistent(*db))
     {
         return Err(MIXED_CONSISTENCY_MODES);
     }

@@ -11,7 +11,7 @@ use crate::data::rdb::{
     RdbFormat, append_footer, custom_load_error, min_version_for_payload, read_value_with_rules,
     strip_footer, write_value,
 };
-use crate::data::value::{ImageReader, Value, ValueRef};
+use crate::data::value::{ByteReader, Value, ValueRef};
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::super::stream;
@@ -55,8 +55,8 @@ fn decode_legacy_payload(dump: &[u8]) -> Result<Value, Error> {
     if !legacy::dump::has_known_type(serialized) {
         return Err(BAD_FORMAT);
     }
-    let mut reader = ImageReader::new(serialized);
-    let value = Value::read_image(&mut reader).ok();
+    let mut reader = ByteReader::new(serialized);
+    let value = Value::deserialize(&mut reader).ok();
     let is_valid = |value: &Value| reader.rest().is_empty() && !value.is_empty_collection();
     value.filter(is_valid).ok_or(BAD_FORMAT)
 }

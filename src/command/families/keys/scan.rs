@@ -15,7 +15,7 @@ use crate::base::glob;
 use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
-use crate::data::keyspace::{EntryRef, SCAN_ORDER_BITS};
+use crate::data::keyspace::{EntryRef, SCAN_POSITION_BITS};
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::super::scan::NOVALUES_UNSUPPORTED;
@@ -43,12 +43,12 @@ impl Cursor {
                 shard: 0,
             };
         }
-        let position = cursor >> 14 << (64 - SCAN_ORDER_BITS);
+        let position = cursor >> 14 << (64 - SCAN_POSITION_BITS);
         Cursor { position, shard }
     }
 
     fn encode(self, shards: usize) -> u64 {
-        self.position >> (64 - SCAN_ORDER_BITS) << 14
+        self.position >> (64 - SCAN_POSITION_BITS) << 14
             | (self.shard as u64) << 7
             | (shards as u64 - 1)
     }

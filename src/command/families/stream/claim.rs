@@ -143,7 +143,7 @@ pub(super) fn xclaim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
         idle_ms_min: u64::try_from(idle_ms_min).unwrap_or(0),
         delivered_ms: delivered_ms.unwrap_or(now_ms),
         delivery_count,
-        counts_delivery: !options.only_ids,
+        increments_delivery_count: !options.only_ids,
         force: options.force,
         rules: rules(context),
     };
@@ -184,7 +184,7 @@ fn auto_claim(
     count: usize,
 ) -> AutoClaimResult {
     let next_of = |stream: &Stream, from: StreamId| {
-        let mut pending = stream.group(claim.group)?.pending_from(from);
+        let mut pending = stream.group(claim.group)?.pending_from_id(from);
         pending.next().map(|pending| pending.id)
     };
     let mut outcome = AutoClaimResult::default();
@@ -238,7 +238,7 @@ pub(super) fn xautoclaim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Ou
         idle_ms_min: u64::try_from(idle_ms_min).unwrap_or(0),
         delivered_ms: now_ms,
         delivery_count: None,
-        counts_delivery: !only_ids,
+        increments_delivery_count: !only_ids,
         force: false,
         rules: rules(context),
     };

@@ -131,7 +131,7 @@ fn full_group<'k>(
     count: usize,
     rules: StreamRules,
 ) -> Reply<'k> {
-    let pending = group.pending_from(StreamId::MIN).take(count);
+    let pending = group.pending_from_id(StreamId::MIN).take(count);
     let pending = pending.map(|entry| {
         let [id, delivered, deliveries] = pending_fields(entry);
         let consumer = Reply::bulk(group.consumer_of(entry));
@@ -156,7 +156,9 @@ fn full_group<'k>(
 }
 
 fn full_consumer<'k>(group: &'k ConsumerGroup, consumer: &'k Consumer, count: usize) -> Reply<'k> {
-    let pending = group.pending_of(consumer, StreamId::MIN).take(count);
+    let pending = group
+        .pending_of_consumer(consumer, StreamId::MIN)
+        .take(count);
     let pending = pending.map(|entry| Reply::Array(pending_fields(entry).into()));
     map_reply(vec![
         ("name", Reply::bulk(&consumer.name)),

@@ -88,9 +88,9 @@ pub(super) fn xpending<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
         ])
     };
     let all: Box<dyn Iterator<Item = PendingEntry>> = match filter.consumer {
-        None => Box::new(group.pending_from(filter.from)),
+        None => Box::new(group.pending_from_id(filter.from)),
         Some(name) => match group.consumer(name) {
-            Some(consumer) => Box::new(group.pending_of(consumer, filter.from)),
+            Some(consumer) => Box::new(group.pending_of_consumer(consumer, filter.from)),
             None => return Ok(Reply::Array(Vec::new())),
         },
     };

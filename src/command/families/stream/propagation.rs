@@ -223,7 +223,7 @@ pub fn deleted_pending_ids(context: &Context<'_>, args: Args<'_>) -> IdsByKey {
         group
             .pending_since_ms()
             .filter(|delivered_ms| *delivered_ms <= until_ms)?;
-        let pending = group.pending_from(StreamId::MIN);
+        let pending = group.pending_from_id(StreamId::MIN);
         let deleted =
             pending.filter(|entry| entry.delivered_ms <= until_ms && !stream.contains(entry.id));
         let ids: Vec<StreamId> = deleted.map(|entry| entry.id).collect();

@@ -188,7 +188,7 @@ fn deliver(
                 idle_ms_min,
                 delivered_ms: now_ms,
                 delivery_count: None,
-                counts_delivery: true,
+                increments_delivery_count: true,
                 force: false,
                 rules,
             };
@@ -235,7 +235,7 @@ fn pending_after(
 ) -> Vec<StreamId> {
     let pending = || {
         let group = stream.group(reader.group)?;
-        let pending = group.pending_of(group.consumer(reader.consumer)?, after.next()?);
+        let pending = group.pending_of_consumer(group.consumer(reader.consumer)?, after.next()?);
         Some(pending.take(count).map(|pending| pending.id).collect())
     };
     pending().unwrap_or_default()

@@ -7,7 +7,7 @@ use crate::catalog::{Change, version};
 use crate::command::golden::Fixture;
 use crate::command::golden::grammar::with_args;
 use crate::data::keyspace::Keyspace;
-use crate::data::value::{ImageReader, Value};
+use crate::data::value::{ByteReader, Value};
 
 /// Runs commands separated by `; `. Returns the last reply, with spaces for line ends.
 fn run(fixture: &mut Fixture, lines: &str) -> String {
@@ -19,7 +19,7 @@ fn run(fixture: &mut Fixture, lines: &str) -> String {
 fn serialize(fixture: &Fixture, key: &str) -> Vec<u8> {
     let mut serialized = Vec::new();
     let entry = fixture.keyspace.db(0).peek(key.as_bytes(), 0).unwrap();
-    entry.value().write_image(&mut serialized);
+    entry.value().serialize(&mut serialized);
     serialized
 }
 
@@ -127,13 +127,13 @@ fn version_2_state_is_serialized_copied_dumped_and_counted_in_memory() {
     assert!(bytes(&fixture) > before + 1000);
     let expected = serialize(&fixture, "s");
 
-    let (mut reader, mut again) = (ImageReader::new(&expected), Vec::new());
-    Value::read_image(&mut reader)
+    let (mut reader, mut again) = (ByteReader::new(&expected), Vec::new());
+    Value::deserialize(&mut reader)
         .unwrap()
-        .write_image(&mut again);
+        .serialize(&mut again);
     assert!(reader.rest().is_empty() && again == expected);
     for end in 0..expected.len() {
-        assert!(Value::read_image(&mut ImageReader::new(&expected[..end])).is_err());
+        assert!(Value::deserialize(&mut ByteReader::new(&expected[..end])).is_err());
     }
     run(&mut fixture, "COPY s copy");
     assert_eq!(serialize(&fixture, "copy"), expected);
@@ -160,7 +160,7 @@ fn digests_of_a_large_stream_cover_its_producers() {
                 &format!("XIDMPRECORD s p {prefix}{number} 1700000000000"),
             );
         }
-        let value = Value::read_image(&mut ImageReader::new(&serialize(&fixture, "s"))).unwrap();
+        let value = Value::deserialize(&mut ByteReader::new(&serialize(&fixture, "s"))).unwrap();
         let sample = |round| {
             let mut out = Vec::new();
             value.write_sample(round, &mut out);

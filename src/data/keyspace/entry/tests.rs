@@ -85,7 +85,7 @@ impl TestRng {
 
 fn serialize(value: &Value) -> Vec<u8> {
     let mut out = value.view().encoding().as_bytes().to_vec();
-    value.write_image(&mut out);
+    value.serialize(&mut out);
     out
 }
 

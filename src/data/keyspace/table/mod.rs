@@ -41,9 +41,9 @@ const SKEW_MAX: usize = 64;
 
 /// The number of leading bits of a scan position that fit in a client's `SCAN` cursor. Entries that share these bits
 /// are returned by the same call.
-pub const SCAN_ORDER_BITS: u32 = 38;
+pub const SCAN_POSITION_BITS: u32 = 38;
 
-const _: () = assert!(SCAN_ORDER_BITS >= DEPTH_MAX as u32);
+const _: () = assert!(SCAN_POSITION_BITS >= DEPTH_MAX as u32);
 
 /// An entry's location, valid until the table changes.
 #[derive(Clone, Copy)]
@@ -392,7 +392,7 @@ impl Table {
     }
 
     /// Visits about `count` entries from `cursor` on, in scan order, including expired ones. Returns the next cursor,
-    /// or 0 at the end. Only the cursor's top [`SCAN_ORDER_BITS`] bits can be set.
+    /// or 0 at the end. Only the cursor's top [`SCAN_POSITION_BITS`] bits can be set.
     ///
     /// O(count + a few buckets).
     pub fn scan<'t>(
@@ -410,7 +410,7 @@ impl Table {
             let upto = match parts {
                 1 => position | width,
                 _ => (position | width)
-                    .min(position.saturating_add(width / parts) | u64::MAX >> SCAN_ORDER_BITS),
+                    .min(position.saturating_add(width / parts) | u64::MAX >> SCAN_POSITION_BITS),
             };
             segment.for_each_between((position, upto), &self.hasher, |entry| {
                 visited += 1;

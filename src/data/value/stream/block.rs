@@ -18,7 +18,7 @@
 
 use crate::base::limits::{STREAM_BLOCK_BYTES_MAX, STREAM_BLOCK_ENTRIES_MAX};
 use crate::data::value::encoding::EncodingLimits;
-use crate::data::value::field::{ImageError, ImageReader, put_field};
+use crate::data::value::field::{ByteReader, DeserializeError, put_field};
 
 use super::StreamId;
 use super::packed::{
@@ -218,9 +218,9 @@ impl Block {
         self.bytes.shrink_to_fit();
     }
 
-    pub fn write_image(&self, out: &mut Vec<u8>) {
+    pub fn serialize(&self, out: &mut Vec<u8>) {
         for id in [self.first_id, self.last_id] {
-            id.write_image(out);
+            id.serialize(out);
         }
         put_field(&self.bytes, out);
     }
@@ -228,15 +228,15 @@ impl Block {
     /// # Errors
     /// The entries are malformed or out of order, or the block is empty or oversized. The size is limited because each
     /// entry may refer to a name list as long as the block.
-    pub fn read_image(reader: &mut ImageReader<'_>) -> Result<Block, ImageError> {
-        let mut block = Block::new(StreamId::read_image(reader)?, 0);
-        block.last_id = StreamId::read_image(reader)?;
+    pub fn deserialize(reader: &mut ByteReader<'_>) -> Result<Block, DeserializeError> {
+        let mut block = Block::new(StreamId::deserialize(reader)?, 0);
+        block.last_id = StreamId::deserialize(reader)?;
         block.bytes = reader.field()?.to_vec();
         let (mut offset, mut newest) = (0, None);
         while offset < block.bytes.len() {
             let record = block
                 .record_at(offset)
-                .ok_or(ImageError("invalid stream entry"))?;
+                .ok_or(DeserializeError("invalid stream entry"))?;
             let Record {
                 is_deleted,
                 names_offset,
@@ -251,12 +251,12 @@ impl Block {
                 || values_bytes != entry.values.len()
                 || names.count() != values.count()
             {
-                return Err(ImageError("stream entry has fields without values"));
+                return Err(DeserializeError("stream entry has fields without values"));
             }
             let id = entry.id;
             if !is_deleted {
                 if newest.is_some_and(|newest| newest >= id) || id > block.last_id {
-                    return Err(ImageError("stream entries out of order"));
+                    return Err(DeserializeError("stream entries out of order"));
                 }
                 newest = Some(id);
             }
@@ -271,7 +271,7 @@ impl Block {
         }
         let is_single = block.live_count + block.deleted_count == 1;
         if block.live_count == 0 || (block.bytes.len() > STREAM_BLOCK_BYTES_MAX && !is_single) {
-            return Err(ImageError("invalid stream block"));
+            return Err(DeserializeError("invalid stream block"));
         }
         Ok(block)
     }

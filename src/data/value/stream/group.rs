@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use crate::data::value::field::{ImageError, ImageReader, put_count, put_field};
+use crate::data::value::field::{ByteReader, DeserializeError, put_count, put_field};
 
 use super::id_map::{IdMap, Record};
 use super::{StreamId, StreamRules};
@@ -124,12 +124,12 @@ impl ConsumerGroup {
     }
 
     /// The pending entries with an id of at least `id`.
-    pub fn pending_from(&self, id: StreamId) -> impl Iterator<Item = PendingEntry> {
+    pub fn pending_from_id(&self, id: StreamId) -> impl Iterator<Item = PendingEntry> {
         self.pending.iter_from(id).map(|stored| self.unpack(stored))
     }
 
     /// One consumer's pending entries with an id of at least `id`.
-    pub fn pending_of(
+    pub fn pending_of_consumer(
         &self,
         consumer: &Consumer,
         id: StreamId,
@@ -203,7 +203,7 @@ impl ConsumerGroup {
     }
 
     /// Sets a consumer's active time.
-    pub fn set_active(&mut self, name: &[u8], active_ms: Option<u64>) {
+    pub fn set_active_time(&mut self, name: &[u8], active_ms: Option<u64>) {
         let number = self
             .position_of(name)
             .map(|position| self.by_name[position] as usize);
@@ -379,7 +379,7 @@ impl ConsumerGroup {
     /// Serializes a range of the parts that [`Self::part_count`] counts.
     pub(super) fn write_parts(&self, parts: Range<usize>, out: &mut Vec<u8>) {
         if parts.start == 0 {
-            self.last_id.write_image(out);
+            self.last_id.serialize(out);
             out.extend_from_slice(&self.entries_read.unwrap_or(NONE_SENTINEL).to_le_bytes());
             put_count(self.by_name.len(), out);
             put_count(self.pending.len(), out);
@@ -408,7 +408,7 @@ impl ConsumerGroup {
                 .get(stored.consumer as usize)
                 .unwrap_or(&NO_CONSUMER);
             let position = position | wide.map_or(0, |_| WIDE_COUNT_FLAG);
-            stored.id.write_image(out);
+            stored.id.serialize(out);
             out.extend_from_slice(&stored.time_or_sequence.to_le_bytes());
             out.extend_from_slice(&stored.delivery_count.to_le_bytes());
             out.extend_from_slice(&position.to_le_bytes());
@@ -420,10 +420,12 @@ impl ConsumerGroup {
 
     /// # Errors
     /// Names or ids are out of order, or a pending entry has an unknown consumer.
-    pub(super) fn read_image(reader: &mut ImageReader<'_>) -> Result<ConsumerGroup, ImageError> {
+    pub(super) fn deserialize(
+        reader: &mut ByteReader<'_>,
+    ) -> Result<ConsumerGroup, DeserializeError> {
         let known = |number: u64| Some(number).filter(|number| *number != NONE_SENTINEL);
         let mut group = ConsumerGroup {
-            last_id: StreamId::read_image(reader)?,
+            last_id: StreamId::deserialize(reader)?,
             entries_read: known(reader.u64()?),
             ..ConsumerGroup::default()
         };
@@ -432,7 +434,7 @@ impl ConsumerGroup {
             let name = reader.field()?;
             let (seen_ms, active_ms) = (reader.u64()?, known(reader.u64()?));
             if group.position_of(name) != Err(number as usize) {
-                return Err(ImageError("stream consumers out of order"));
+                return Err(DeserializeError("stream consumers out of order"));
             }
             group.get_or_add_consumer(name, seen_ms);
             if let Some(Some(consumer)) = group.consumers.last_mut() {
@@ -440,7 +442,7 @@ impl ConsumerGroup {
             }
         }
         for _ in 0..pending {
-            let (id, time_or_sequence) = (StreamId::read_image(reader)?, reader.u64()?);
+            let (id, time_or_sequence) = (StreamId::deserialize(reader)?, reader.u64()?);
             let (narrow, position) = (reader.u32()?, reader.u32()?);
             let deliveries = match position & WIDE_COUNT_FLAG {
                 0 => narrow.into(),
@@ -452,7 +454,7 @@ impl ConsumerGroup {
                 _ => number < consumers,
             };
             if !is_known || group.pending.last().is_some_and(|last| last.id >= id) {
-                return Err(ImageError("invalid pending stream entry"));
+                return Err(DeserializeError("invalid pending stream entry"));
             }
             group.store(id, time_or_sequence, deliveries, number);
         }

@@ -37,10 +37,10 @@ pub struct Claim<'c> {
     pub idle_ms_min: u64,
     /// The delivery time to set.
     pub delivered_ms: u64,
-    /// The delivery count to set. With `None`, the previous count is kept or incremented (`counts_delivery`).
+    /// The delivery count to set. With `None`, the previous count is kept or incremented (`increments_delivery_count`).
     pub delivery_count: Option<u64>,
     /// Whether the claim increments the delivery count.
-    pub counts_delivery: bool,
+    pub increments_delivery_count: bool,
     /// Whether to claim entries that are not pending (`FORCE`).
     pub force: bool,
     pub rules: StreamRules,
@@ -138,7 +138,7 @@ impl Stream {
                 return ClaimResult::Skipped;
             }
             let before = pending.map_or(1, |pending| pending.delivery_count);
-            let counted = before.saturating_add(u64::from(claim.counts_delivery));
+            let counted = before.saturating_add(u64::from(claim.increments_delivery_count));
             let deliveries = claim
                 .rules
                 .clamp_delivery_count(claim.delivery_count.unwrap_or(counted));

@@ -1,6 +1,6 @@
 //! Ids of a stream's entries.
 
-use crate::data::value::field::{ImageError, ImageReader};
+use crate::data::value::field::{ByteReader, DeserializeError};
 
 /// An entry id: a time in ms and a sequence number. No entry has the id `0-0`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,12 +38,12 @@ impl StreamId {
         }
     }
 
-    pub(super) fn write_image(self, out: &mut Vec<u8>) {
+    pub(super) fn serialize(self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.ms.to_le_bytes());
         out.extend_from_slice(&self.seq.to_le_bytes());
     }
 
-    pub(super) fn read_image(reader: &mut ImageReader<'_>) -> Result<StreamId, ImageError> {
+    pub(super) fn deserialize(reader: &mut ByteReader<'_>) -> Result<StreamId, DeserializeError> {
         Ok(StreamId {
             ms: reader.u64()?,
             seq: reader.u64()?,

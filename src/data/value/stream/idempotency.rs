@@ -15,7 +15,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::data::value::encoding::IdempotencyWindow;
-use crate::data::value::field::{ImageError, ImageReader, put_count, put_field};
+use crate::data::value::field::{ByteReader, DeserializeError, put_count, put_field};
 
 use super::StreamId;
 
@@ -216,13 +216,15 @@ impl Idempotency {
         for (name, (iid, id)) in wanted.skip(parts.start.saturating_sub(1)) {
             put_field(name, out);
             put_field(iid, out);
-            id.write_image(out);
+            id.serialize(out);
         }
     }
 
     /// # Errors
     /// The first message has no producer, or a producer has duplicate or too many iids.
-    pub(super) fn read_image(reader: &mut ImageReader<'_>) -> Result<Idempotency, ImageError> {
+    pub(super) fn deserialize(
+        reader: &mut ByteReader<'_>,
+    ) -> Result<Idempotency, DeserializeError> {
         let mut idempotency = Idempotency::new(IdempotencyWindow {
             duration_s: reader.u32()?,
             messages_max: reader.u32()?,
@@ -231,14 +233,18 @@ impl Idempotency {
         let (messages, mut producer) = (reader.u32()?, &[][..]);
         for _ in 0..messages {
             producer = match reader.field()? {
-                [] if producer.is_empty() => return Err(ImageError("message without a producer")),
+                [] if producer.is_empty() => {
+                    return Err(DeserializeError("message without a producer"));
+                }
                 [] => producer,
                 name => name,
             };
-            idempotency.record(producer, reader.field()?, StreamId::read_image(reader)?);
+            idempotency.record(producer, reader.field()?, StreamId::deserialize(reader)?);
         }
         if idempotency.message_count != messages as usize {
-            return Err(ImageError("repeated or surplus messages of a producer"));
+            return Err(DeserializeError(
+                "repeated or surplus messages of a producer",
+            ));
         }
         (idempotency.added_count, idempotency.duplicate_count) = counters;
         Ok(idempotency)

@@ -32,7 +32,7 @@ use crate::base::limits::INLINE_FREE_ELEMENTS_MAX;
 use crate::rt::discard;
 
 use super::encoding::{EncodingLimits, IdempotencyWindow};
-use super::field::{ImageError, ImageReader, put_count, put_field};
+use super::field::{ByteReader, DeserializeError, put_count, put_field};
 use super::{Value, ValueKind};
 
 use block::Block;
@@ -251,7 +251,7 @@ impl Stream {
         }
     }
 
-    pub(super) fn write_image(&self, out: &mut Vec<u8>) {
+    pub(super) fn serialize(&self, out: &mut Vec<u8>) {
         self.write_blocks(0..self.blocks.len(), out);
         put_count(self.groups.len(), out);
         for (name, group) in &self.groups {
@@ -265,24 +265,24 @@ impl Stream {
 
     /// Appends the stream's counters and the given blocks.
     pub(super) fn write_blocks(&self, blocks: Range<usize>, out: &mut Vec<u8>) {
-        self.last_id.write_image(out);
-        self.max_deleted_id.write_image(out);
+        self.last_id.serialize(out);
+        self.max_deleted_id.serialize(out);
         out.extend_from_slice(&self.entries_added.to_le_bytes());
         put_count(blocks.len(), out);
         let blocks = self.blocks.range(blocks);
-        blocks.for_each(|block| block.write_image(out));
+        blocks.for_each(|block| block.serialize(out));
     }
 
-    pub(super) fn read_image(reader: &mut ImageReader<'_>) -> Result<Stream, ImageError> {
+    pub(super) fn deserialize(reader: &mut ByteReader<'_>) -> Result<Stream, DeserializeError> {
         let mut stream = Stream::default();
-        stream.last_id = StreamId::read_image(reader)?;
-        stream.max_deleted_id = StreamId::read_image(reader)?;
+        stream.last_id = StreamId::deserialize(reader)?;
+        stream.max_deleted_id = StreamId::deserialize(reader)?;
         stream.entries_added = reader.u64()?;
         let mut newest = None;
         for _ in 0..reader.u32()? {
-            let block = Block::read_image(reader)?;
+            let block = Block::deserialize(reader)?;
             if newest.is_some_and(|newest| newest >= block.first_id) {
-                return Err(ImageError("stream blocks out of order"));
+                return Err(DeserializeError("stream blocks out of order"));
             }
             newest = block.entries().last().map(|entry| entry.id);
             stream.len += block.live_count as usize;
@@ -290,25 +290,25 @@ impl Stream {
             stream.blocks.push_back(block);
         }
         if newest.is_some_and(|newest| newest > stream.last_id) {
-            return Err(ImageError("entries after a stream's last id"));
+            return Err(DeserializeError("entries after a stream's last id"));
         }
         for _ in 0..reader.u32()? {
             let name = reader.field()?;
             let last = stream.groups.last_key_value();
             if last.is_some_and(|(last, _)| &**last >= name) {
-                return Err(ImageError("stream groups out of order"));
+                return Err(DeserializeError("stream groups out of order"));
             }
-            stream.put_group(name, ConsumerGroup::read_image(reader)?);
+            stream.put_group(name, ConsumerGroup::deserialize(reader)?);
         }
         Ok(stream)
     }
 
-    /// Like [`Stream::read_image`], for a stream that was serialized with its idempotency state.
+    /// Like [`Stream::deserialize`], for a stream that was serialized with its idempotency state.
     pub(super) fn deserialize_with_idempotency(
-        reader: &mut ImageReader<'_>,
-    ) -> Result<Stream, ImageError> {
-        let mut stream = Stream::read_image(reader)?;
-        stream.idempotency = Some(Box::new(Idempotency::read_image(reader)?));
+        reader: &mut ByteReader<'_>,
+    ) -> Result<Stream, DeserializeError> {
+        let mut stream = Stream::deserialize(reader)?;
+        stream.idempotency = Some(Box::new(Idempotency::deserialize(reader)?));
         Ok(stream)
     }
 }

@@ -35,13 +35,13 @@ fn pairs(fields: &Fields) -> impl Iterator<Item = (&[u8], &[u8])> + Clone {
 
 fn serialize(stream: &Stream) -> Vec<u8> {
     let mut serialized = Vec::new();
-    stream.write_image(&mut serialized);
+    stream.serialize(&mut serialized);
     serialized
 }
 
-fn deserialize(serialized: &[u8]) -> Result<Stream, ImageError> {
-    let mut reader = ImageReader::new(serialized);
-    let stream = Stream::read_image(&mut reader)?;
+fn deserialize(serialized: &[u8]) -> Result<Stream, DeserializeError> {
+    let mut reader = ByteReader::new(serialized);
+    let stream = Stream::deserialize(&mut reader)?;
     assert!(reader.rest().is_empty());
     Ok(stream)
 }
@@ -228,7 +228,7 @@ fn stream_matches_a_vector_model() {
 type PendingModel = BTreeMap<StreamId, (String, u64, u64)>;
 
 fn model_of(group: &ConsumerGroup) -> PendingModel {
-    let pending = group.pending_from(StreamId::MIN);
+    let pending = group.pending_from_id(StreamId::MIN);
     let to_item = |pending: PendingEntry| {
         let name = String::from_utf8_lossy(group.consumer_of(pending)).into_owned();
         (
@@ -246,7 +246,7 @@ fn check_group(group: &ConsumerGroup, expected: &PendingModel) {
     assert!(names.is_sorted() && names.len() == group.consumer_count());
     for consumer in group.consumers() {
         let ids = group
-            .pending_of(consumer, StreamId::MIN)
+            .pending_of_consumer(consumer, StreamId::MIN)
             .map(|entry| entry.id);
         let expected_entries = expected
             .iter()
@@ -415,8 +415,8 @@ fn a_corrupted_serialized_stream_is_rejected_or_loads_consistently() {
                 _ => rng.below(256) as u8,
             };
         }
-        let mut reader = ImageReader::new(&forged);
-        let Ok(mut stream) = Stream::read_image(&mut reader) else {
+        let mut reader = ByteReader::new(&forged);
+        let Ok(mut stream) = Stream::deserialize(&mut reader) else {
             continue;
         };
         accepted += 1;

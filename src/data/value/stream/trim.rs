@@ -102,7 +102,7 @@ impl Stream {
         let rest = self.blocks.range(plan.blocks..);
         let first_kept = rest.flat_map(Block::entries).nth(plan.entries);
         let pending = self.groups.values().flat_map(|group| {
-            let ids = group.pending_from(first.id).map(|pending| pending.id);
+            let ids = group.pending_from_id(first.id).map(|pending| pending.id);
             ids.take_while(|id| first_kept.is_none_or(|first_kept| *id < first_kept.id))
         });
         pending.filter(|id| self.contains(*id)).collect()

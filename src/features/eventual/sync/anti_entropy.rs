@@ -10,8 +10,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::base::clock;
 use crate::base::limits::{
-    EVENTUAL_BYTES_PER_MS, EVENTUAL_COMPARE_MS, EVENTUAL_COMPARE_RETRY_MS, EVENTUAL_RPC_BYTES_SOFT,
-    EVENTUAL_SLICE_KEYS, EVENTUAL_SLICE_PAUSE_MS,
+    EVENTUAL_ANTI_ENTROPY_MS, EVENTUAL_ANTI_ENTROPY_RETRY_MS, EVENTUAL_BYTES_PER_MS,
+    EVENTUAL_RPC_BYTES_SOFT, EVENTUAL_SLICE_KEYS, EVENTUAL_SLICE_PAUSE_MS,
 };
 use crate::data::keyspace::ScanOrderRange;
 use crate::features::eventual::{KeySummary, Stamp, SyncRequest, decode_summaries};
@@ -91,12 +91,12 @@ impl PeerSync {
         let is_due = |peer: &&Rc<Peer>| {
             // During the initial sync, only a peer that has the data can help.
             let may_help = !self.is_loading.get() || !peer.is_loading.get();
-            let is_overdue = since(peer.compared_ms.get()) >= EVENTUAL_COMPARE_MS;
+            let is_overdue = since(peer.compared_ms.get()) >= EVENTUAL_ANTI_ENTROPY_MS;
             let is_needed = peer.has_gap.get() || is_overdue || peer.compared_ms.get() == 0;
             peer.is_reachable(now_ms)
                 && may_help
                 && is_needed
-                && since(peer.compare_attempt_ms.get()) >= EVENTUAL_COMPARE_RETRY_MS
+                && since(peer.compare_attempt_ms.get()) >= EVENTUAL_ANTI_ENTROPY_RETRY_MS
         };
         let next = peers.iter().filter(is_due);
         let Some(peer) = next.min_by_key(|peer| peer.compared_ms.get()).cloned() else {
@@ -138,7 +138,8 @@ impl PeerSync {
             throttle(pause_ms, bytes).await;
         }
         let elapsed_ms = clock::monotonic_ms().saturating_sub(started_ms);
-        self.call(peer, COMPARE_DONE, &elapsed_ms.to_le_bytes()).await?;
+        self.call(peer, COMPARE_DONE, &elapsed_ms.to_le_bytes())
+            .await?;
         peer.compared_ms.set(started_ms);
         // This node now has all of the peer's data, so it can adopt the stamp up to which the peer has purged
         // tombstones.

@@ -194,7 +194,9 @@ impl PeerSync {
         let mut request = vec![PeerCall::Eventual as u8];
         self.header(kind).encode(&mut request);
         request.extend_from_slice(payload);
-        let response = self.transport.call_eventual(&peer.address, request.into());
+        let response = self
+            .transport
+            .call_on_eventual_connection(&peer.address, request.into());
         let response = response.await.inspect_err(|error| {
             tracing::debug!("eventual databases: {}: {error}", peer.address);
         });

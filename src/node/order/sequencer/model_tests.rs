@@ -250,7 +250,7 @@ impl World {
         for outgoing in self.nodes[node_index].state.output.queued().drain(..) {
             match outgoing {
                 Outgoing::Deliver(delivery) => {
-                    let locals = delivery.parts.iter().flat_map(|part| &part.local);
+                    let locals = delivery.batches.iter().flat_map(|part| &part.local);
                     let index = delivery.index as usize;
                     applied_now.extend(locals.map(|local| (local.core, Ok(index))));
                 }
@@ -468,7 +468,10 @@ impl World {
             .submitted
             .iter()
             .filter(|one| matches!(one.outcome, Some(Ok(_))));
-        assert!(2 * served.count() > self.submitted.len(), "fewer than half of the batches succeeded");
+        assert!(
+            2 * served.count() > self.submitted.len(),
+            "fewer than half of the batches succeeded"
+        );
     }
 }
 

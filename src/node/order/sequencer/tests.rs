@@ -7,7 +7,7 @@ use futures::channel::oneshot;
 
 use crate::base::error::Unavailable;
 use crate::base::limits::{
-    ENTRY_BATCHES_MAX, ENTRY_BYTES_SOFT, FORWARD_DEPOSED_MS, UNSYNCED_GRACE_MS,
+    DEPOSED_LEADER_TIMEOUT_MS, ENTRY_BATCHES_MAX, ENTRY_BYTES_SOFT, UNSYNCED_GRACE_MS,
 };
 use crate::command::{by_name, mutation};
 use crate::data::keyspace::ScanOrderRange;
@@ -109,7 +109,7 @@ fn any_number_of_queued_batches_is_logged_and_delivered_in_order() {
             }
             for outgoing in state.output.queued().drain(..) {
                 if let Outgoing::Deliver(delivery) = outgoing {
-                    let locals = delivery.parts.iter().flat_map(|part| &part.local);
+                    let locals = delivery.batches.iter().flat_map(|part| &part.local);
                     answered.extend(locals.map(|local| local.core));
                 }
             }
@@ -396,11 +396,11 @@ fn a_call_to_a_deposed_leader_does_not_block_the_queue_until_its_timeout() {
         state.check_timeouts(2000);
         set_status(&mut state, 2, next);
         state.submit(commands(2), 2000);
-        for now_ms in [2000, 2000 + FORWARD_DEPOSED_MS] {
+        for now_ms in [2000, 2000 + DEPOSED_LEADER_TIMEOUT_MS] {
             state.check_timeouts(now_ms);
             assert!(state.output.queued().is_empty());
         }
-        state.check_timeouts(2001 + FORWARD_DEPOSED_MS);
+        state.check_timeouts(2001 + DEPOSED_LEADER_TIMEOUT_MS);
         assert!(matches!(
             state.output.queued().make_contiguous(),
             [Outgoing::Refuse(local, Unavailable::Uncertain)] if local.callers[0].client == 1

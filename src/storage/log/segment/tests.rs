@@ -140,7 +140,10 @@ fn a_tail_torn_at_any_byte_keeps_all_earlier_records() {
                 append_and_wait(&*log, vec![record(2, next, b"after", true)]).await;
                 kill(log).await;
                 let (log, recovery) = open(&target).expect("opens again");
-                assert_eq!(recovery.truncated_tail, None, "the tail torn at {cut} is truncated only once");
+                assert_eq!(
+                    recovery.truncated_tail, None,
+                    "the tail torn at {cut} is truncated only once"
+                );
                 let after = read_all(&*log).await;
                 assert_eq!(after[..records.len()], records[..]);
                 assert_eq!(after.len() as u64, next);
@@ -217,7 +220,12 @@ fn after_a_reboot_a_torn_unsynced_tail_is_truncated_and_reported() {
         let (log, recovery) = open_after_reboot(&target).expect("opens");
         assert_eq!(recovery.record_count, 14);
         assert!(recovery.acknowledged_may_be_lost);
-        assert!(recovery.truncated_tail.expect("a truncated tail").machine_crash);
+        assert!(
+            recovery
+                .truncated_tail
+                .expect("a truncated tail")
+                .machine_crash
+        );
         // The truncated frames must not reappear after new ones.
         append_and_wait(&*log, vec![record(2, 15, b"new", false)]).await;
         kill(log).await;

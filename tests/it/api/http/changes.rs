@@ -24,7 +24,10 @@ impl EventStream {
         let (mut name, mut id) = (String::new(), 0);
         loop {
             let mut line = String::new();
-            assert!(self.0.read_line(&mut line).unwrap() > 0, "the event stream has ended");
+            assert!(
+                self.0.read_line(&mut line).unwrap() > 0,
+                "the event stream has ended"
+            );
             match line.trim_end().split_once(": ") {
                 Some(("event", text)) => name = text.into(),
                 Some(("id", text)) => id = text.parse().unwrap(),

@@ -224,7 +224,9 @@ fn each_group_has_a_change_feed_that_shows_the_split() {
             (gap.status, gap.header("quorate-first")),
             (410, &forked.to_string()[..])
         );
-        eventually("the old group rejects the new group's event id", || pair.resume_feed(0, in_new).status == 400);
+        eventually("the old group rejects the new group's event id", || {
+            pair.resume_feed(0, in_new).status == 400
+        });
         let mut events = pair.open_feed(1, 0);
         pair.set("foo");
         assert!(expect_change(&mut events, "set", Some("foo")) > in_new);

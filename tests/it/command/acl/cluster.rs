@@ -41,7 +41,10 @@ fn setuser_and_deluser_apply_on_every_node() {
     connections.remove(leader);
     assert_eq!(cluster.connect(leader).run("ACL DELUSER alice"), integer(1));
     for mut connection in connections {
-        assert_eq!(connection.read_to_end().expect("the connection is closed"), b"");
+        assert_eq!(
+            connection.read_to_end().expect("the connection is closed"),
+            b""
+        );
     }
 }
 

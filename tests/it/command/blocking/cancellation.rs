@@ -53,7 +53,11 @@ fn client_unblock_ends_a_wait() {
             ),
         ] {
             let unblock = format!("CLIENT UNBLOCK {id}{mode}");
-            assert_eq!(control.run(&unblock), integer(0), "the client is not blocked yet");
+            assert_eq!(
+                control.run(&unblock),
+                integer(0),
+                "the client is not blocked yet"
+            );
             client.send("BLPOP a b c 0\r\n");
             await_blocked(&mut control, 1);
             let line = control.run(&format!("CLIENT LIST ID {id}")).text();
@@ -66,7 +70,11 @@ fn client_unblock_ends_a_wait() {
             assert_eq!(control.run(&unblock), integer(0));
         }
         assert_eq!(control.run("LPUSH b 1"), integer(1));
-        assert_eq!(control.run("LLEN b"), integer(1), "no client popped the element");
+        assert_eq!(
+            control.run("LLEN b"),
+            integer(1),
+            "no client popped the element"
+        );
     });
 }
 

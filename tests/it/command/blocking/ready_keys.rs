@@ -139,7 +139,11 @@ fn a_key_of_the_wrong_type_unblocks_no_client() {
         let mut mover = blocked_client(&server, &mut control, "BLMOVE k text LEFT LEFT 0", 1);
         assert_eq!(control.run("RPUSH k b"), integer(1));
         assert!(mover.reply().is_error(wrong));
-        assert_eq!(control.run("LLEN k"), integer(1), "the element was not popped");
+        assert_eq!(
+            control.run("LLEN k"),
+            integer(1),
+            "the element was not popped"
+        );
     });
 }
 

@@ -154,7 +154,10 @@ fn each_entry_keeps_one_consumer_across_crashes() {
                 usize::from(is_pending),
                 "{id} is pending for another consumer"
             );
-            assert!(!rest.contains(id), "{id} was delivered again as a new entry");
+            assert!(
+                !rest.contains(id),
+                "{id} was delivered again as a new entry"
+            );
             assert!(
                 !(is_pending && confirmed.acknowledged.contains(id)),
                 "{id} is pending again after its XACK"

@@ -162,7 +162,9 @@ fn only_empty_databases_can_change_consistency_mode() {
         let setting = connection.run("CONFIG GET eventual-databases");
         assert_eq!(setting.elements()[1], bulk("4 5"));
         connection.run("SELECT 4");
-        eventually("the database accepts writes", || connection.run("SET key 1") == ok());
+        eventually("the database accepts writes", || {
+            connection.run("SET key 1") == ok()
+        });
         assert!(
             connection
                 .run("LPUSH list 1")
@@ -171,7 +173,9 @@ fn only_empty_databases_can_change_consistency_mode() {
         let refused = connection.call(&["CONFIG", "SET", "eventual-databases", ""]);
         assert!(refused.unwrap().text().contains("database 4 has keys"));
         assert_eq!(connection.run("FLUSHALL"), ok());
-        eventually("the database is empty", || connection.run("DBSIZE") == integer(0));
+        eventually("the database is empty", || {
+            connection.run("DBSIZE") == integer(0)
+        });
         let emptied = connection.call(&["CONFIG", "SET", "eventual-databases", ""]);
         assert_eq!(emptied.unwrap(), ok());
         assert_eq!(connection.run("LPUSH list 1"), integer(1));
@@ -317,7 +321,9 @@ fn django_redis_works_on_an_eventual_database() {
     let server = Server::start(4, &["--eventual-databases", "1"]);
     let mut connection = Connection::open(server.port(), crate::kit::TEST_TIMEOUT).unwrap();
     connection.run("SELECT 1");
-    eventually("the database has loaded", || !connection.run("GET a").is_error("LOADING"));
+    eventually("the database has loaded", || {
+        !connection.run("GET a").is_error("LOADING")
+    });
     let script = application_path("django_site.py");
     let address = format!("127.0.0.1:{}", server.port());
     let args = [script.display().to_string(), address];

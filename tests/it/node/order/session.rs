@@ -133,6 +133,8 @@ fn keys_that_expired_during_downtime_are_removed() {
         std::thread::sleep(Duration::from_millis(400));
         server.launch();
         let mut client = server.client();
-        eventually("the expired keys to be removed", || client.run("DBSIZE") == integer(1));
+        eventually("the expired keys to be removed", || {
+            client.run("DBSIZE") == integer(1)
+        });
     }
 }

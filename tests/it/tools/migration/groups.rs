@@ -245,7 +245,9 @@ fn a_schedule_prunes_the_backups_from_before_a_split() {
     .expect_success();
     assert!(!backups(temp_dir.path()).is_empty());
     split_off(&mut cluster, 1, 5000);
-    eventually("the backup from before the split is pruned", || backups(temp_dir.path()).is_empty());
+    eventually("the backup from before the split is pruned", || {
+        backups(temp_dir.path()).is_empty()
+    });
     for group in ["slots-0-4999", "slots-5000-16383"] {
         assert_eq!(backups(&temp_dir.path().join(group)).len(), 1);
     }

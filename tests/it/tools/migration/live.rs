@@ -161,7 +161,10 @@ impl Writer {
     /// Stops the writer. Returns its list's key and the number of acknowledged writes.
     fn stop(self) -> (String, u64) {
         self.stopped.store(true, SeqCst);
-        (self.list, self.thread.join().expect("the writer does not panic"))
+        (
+            self.list,
+            self.thread.join().expect("the writer does not panic"),
+        )
     }
 }
 
@@ -219,7 +222,9 @@ fn cut_over_under_load(rounds: usize) {
                 let length = control.run(&format!("LLEN {}", writer.list)).int();
                 length as u64 >= count
             };
-            eventually("every writer has made progress", || writers.iter().all(&mut has_reached));
+            eventually("every writer has made progress", || {
+                writers.iter().all(&mut has_reached)
+            });
         };
         replicate_from(&mut cluster.connect(round % 3), redis.port());
         await_writes(WRITES_PER_STEP);
@@ -277,7 +282,9 @@ fn full_sync_count(redis_endpoint: &NodeEndpoint) -> String {
         .unwrap()
         .run("INFO stats")
         .text();
-    field(&info, "sync_full").expect("INFO has sync_full").into()
+    field(&info, "sync_full")
+        .expect("INFO has sync_full")
+        .into()
 }
 
 pub(super) fn await_phase(cluster: &Cluster, expected: &str) {

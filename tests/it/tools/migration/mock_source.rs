@@ -23,7 +23,10 @@ impl MockSource {
         let mut reader = BufReader::new(stream.try_clone().unwrap());
         let mut line = || {
             let mut line = String::new();
-            assert!(reader.read_line(&mut line).unwrap() > 0, "the replica disconnected");
+            assert!(
+                reader.read_line(&mut line).unwrap() > 0,
+                "the replica disconnected"
+            );
             line.trim_end().to_string()
         };
         loop {
@@ -122,7 +125,9 @@ fn replication_survives_unusual_and_forbidden_commands() {
         "SELECT 0",
         "SET last 1",
     ]);
-    eventually("the last write is applied", || client.run("GET last") == bulk("1"));
+    eventually("the last write is applied", || {
+        client.run("GET last") == bulk("1")
+    });
     assert_eq!(client.run("XLEN stream").int(), 2);
     assert_eq!(client.run("GET written"), bulk("1"));
     assert_eq!(client.run("DBSIZE").int(), 3);

@@ -282,7 +282,9 @@ fn a_slow_replica_is_disconnected() {
     for _ in 0..60 {
         assert_eq!(primary.call(&["SET", "key", &value]).unwrap(), ok());
     }
-    eventually("the slow replica is dropped", || replicas(&mut primary) == "0");
+    eventually("the slow replica is dropped", || {
+        replicas(&mut primary) == "0"
+    });
     eventually("its connection ends", || {
         stalled
             .stream()

@@ -18,7 +18,9 @@ fn on_redis_and_quorate(scenario: impl Fn(u16, u16)) {
 
 fn make_replica(control: &mut TestClient, source: u16) {
     assert_eq!(control.run(&format!("REPLICAOF 127.0.0.1 {source}")), ok());
-    eventually("the server is a replica", || control.info_field("role") == "slave");
+    eventually("the server is a replica", || {
+        control.info_field("role") == "slave"
+    });
     await_link(control, "up");
 }
 

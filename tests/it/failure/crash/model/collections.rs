@@ -176,7 +176,10 @@ impl Model {
                 new.count().into()
             }
             ("ZINCRBY", [key, by, member]) => {
-                let score = self.sorted_set_mut(key)?.entry(member.to_vec()).or_default();
+                let score = self
+                    .sorted_set_mut(key)?
+                    .entry(member.to_vec())
+                    .or_default();
                 *score += parse_number(by);
                 Some(score.to_string().into_bytes()).into()
             }
