@@ -17,8 +17,8 @@ use crate::net::resp::{Args, parse_int};
 
 use super::families::script::limits;
 use super::families::script::scripts::Sha;
+use super::multi_shard::MultiShardKind;
 use super::spec::{Keys, Spec};
-use super::split::MultiShardKind;
 use super::table::by_name;
 
 /// Identifies the code that a request runs.

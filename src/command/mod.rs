@@ -16,7 +16,7 @@
 //! | `spec.rs`, `table.rs`, `resolve.rs`, `rename.rs` | the command table, and lookup by name or id |
 //! | `runner.rs`, `context.rs`, `mutation.rs`, `nested.rs` | running a command, and its encoding in the log |
 //! | `eval.rs`, `transaction.rs`, `replicaof.rs`, `custom.rs` | commands that run other commands |
-//! | `split.rs`, `confinement.rs` | which commands and scripts can run on the shards in parallel |
+//! | `multi_shard.rs`, `confinement.rs` | which commands and scripts can run on the shards in parallel |
 //! | `introspect.rs`, `help.rs`, `syntax.rs`, `tips.rs` | `COMMAND` and `HELP`, from the table |
 //! | `permission.rs`, `user_change.rs`, `user_names.rs` | ACL rules, checked against the table |
 //!
@@ -45,6 +45,7 @@ pub mod lua;
 #[cfg(test)]
 mod metadata_tests;
 mod missing;
+mod multi_shard;
 pub mod mutation;
 mod nested;
 mod permission;
@@ -63,7 +64,6 @@ pub mod secret;
 pub mod session;
 mod side_effects;
 mod spec;
-mod split;
 pub mod subscriber_counts;
 mod syntax;
 mod table;
@@ -94,6 +94,7 @@ pub use key_misses::KeyMisses;
 pub use levels::{
     LevelOverrides, durability_floor, parse_consistency, parse_durability, parse_with_prefix,
 };
+pub use multi_shard::MultiShardKind;
 pub use nested::{combine_replies, run_nested};
 pub use permission::{DenialReason, PermissionDenial, check_permission};
 pub use placement::{placement, placement_error};
@@ -108,7 +109,6 @@ pub use runner::{ChangeOrigin, Listener, run, run_owned, run_queued_command, run
 pub use spec::{
     Arity, Category, Combine, Flags, Group, Handler, KeyScope, Keys, Outcome, Route, Spec,
 };
-pub use split::MultiShardKind;
 pub use table::{by_id, by_name, public_commands, table};
 pub use transaction::{
     CATALOG_CHANGE_ID, DIGEST_ID, ERROR_REPLY_ID, EXEC_ID, KEY_VERSION_ID, decode_queued_command,

@@ -8,7 +8,7 @@ use crate::data::keyspace::{Keyspace, LentKey};
 use crate::net::resp::Reply;
 
 use super::delivery::CommandId;
-use super::pieces::SubrequestResults;
+use super::subrequests::SubrequestResults;
 use super::waiting::{WaitMessage, WaitUpdate};
 
 /// Identifies a loan by the command that needs it.

@@ -3,7 +3,7 @@
 //! A *delivery* is a committed entry, or reads ordered between entries. Deliveries arrive in log order. With several
 //! shards, each batch of commands has a *plan* that assigns them to shards (`plan.rs`), and a shard runs only those on
 //! its own *worklist* (`worklist.rs`). A command whose keys lie on several shards runs in one of three ways:
-//! - **As subrequests** (`pieces.rs`): each shard runs the command on its own keys, if the keys are independent. This
+//! - **As subrequests** (`subrequests.rs`): each shard runs the command on its own keys, if the keys are independent. This
 //!   covers `MGET`, `MSET`, `DEL` and most transactions.
 //! - **On lent keys** (`cross_shard.rs`), if the keys depend on each other. When the other shards reach the command,
 //!   they move the keys to one shard, the coordinator, and get them back afterwards. Such a move is a *loan*.
@@ -22,20 +22,20 @@
 //! Routing requests to shards, and replies back to clients, is done in `node/`.
 
 mod blocking;
-mod capture;
 mod catalog;
 mod cross_shard;
 mod delivery;
 mod execute;
 mod gathered;
+mod install;
 mod loan;
 mod ownership;
-mod pieces;
 mod plan;
 mod reads;
 mod recording_host;
-mod replace;
 mod router;
+mod snapshot;
+mod subrequests;
 mod unowned;
 mod waiting;
 mod wakeup;
@@ -45,15 +45,15 @@ mod worklist;
 #[cfg(test)]
 mod tests;
 
-pub use capture::SnapshotStep;
 pub use delivery::{
     BatchOrigin, Caller, CommandId, DeliveredBatch, Delivery, INTERNAL_CLIENT, WaiterId,
 };
 pub use execute::Host;
+pub use install::InstallStep;
 pub use loan::{Loan, LoanId, ShardMessage};
 pub use ownership::ForwardedCommand;
 pub use plan::{Plan, PlanOptions};
-pub use replace::InstallStep;
 pub use router::{Fences, Router};
+pub use snapshot::SnapshotStep;
 pub use waiting::{DEMOTED, UnblockReason, WaiterRetry};
 pub use worker::Shard;

@@ -28,14 +28,14 @@ use crate::data::keyspace::{
 use crate::net::resp::{Reply, Span};
 use crate::rt::allocator;
 
-use super::capture::RunningSnapshot;
 use super::delivery::{BatchOrigin, Caller, Delivery};
 use super::execute::{Command, Host};
 use super::gathered::GatheredKeyspaces;
 use super::loan::{KeyRef, Loan, LoanId, ShardMessage};
-use super::pieces::{SubrequestOutputs, SubrequestResults};
 use super::reads::DeferredRead;
 use super::router::Fences;
+use super::snapshot::RunningSnapshot;
+use super::subrequests::{SubrequestOutputs, SubrequestResults};
 use super::unowned::DropProgress;
 use super::waiting::WaitState;
 

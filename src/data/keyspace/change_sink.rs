@@ -31,7 +31,7 @@
 //! | `Missed` | `keymiss` (class `m`) |
 //!
 //! Not reported here: keys that return from another shard after a cross-shard command, since that shard has reported
-//! their changes; and a keyspace replaced by another node's checkpoint, which no command causes (`shard/replace.rs`).
+//! their changes; and a keyspace replaced by another node's checkpoint, which no command causes (`shard/install.rs`).
 
 use crate::data::value::Text;
 

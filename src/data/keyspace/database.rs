@@ -7,7 +7,7 @@ use crate::base::slot::slot_of;
 use crate::data::value::{Hash, Text, ValueKind};
 
 use super::access::{AccessTracker, AccessTracking};
-use super::capture::DbSnapshot;
+use super::db_snapshot::DbSnapshot;
 use super::dirty_keys::DirtyKeys;
 use super::entry::{Entry, EntryMeta, EntryRef};
 use super::expiry::{ExpiryIndex, ExpiryItem};

@@ -15,10 +15,10 @@
 //! (`command/`).
 
 mod access;
-mod capture;
 mod change_sink;
 mod compact;
 mod database;
+mod db_snapshot;
 mod digest;
 mod dirty_keys;
 mod entry;
@@ -126,6 +126,6 @@ impl Keyspace {
 }
 
 #[cfg(test)]
-mod capture_tests;
+mod snapshot_tests;
 #[cfg(test)]
 mod write_handle_tests;

@@ -10,9 +10,9 @@ use crate::base::slot::slot_of;
 use crate::data::value::{Structure, Text, Value, ValueKind};
 
 use super::access::AccessTracker;
-use super::capture::DbSnapshot;
 use super::change_sink::{ChangeSink, Event};
 use super::database::{Database, is_volatile_hash};
+use super::db_snapshot::DbSnapshot;
 use super::dirty_keys::DirtyKeys;
 use super::entry::{Entry, size_delta};
 use super::table::{EntryPosition, Hash64, OccupiedSlot};

@@ -23,13 +23,13 @@ mod expiries;
 mod extended;
 mod field;
 mod hash;
-mod image;
 mod list;
 mod member;
 mod members;
-mod order;
 mod packed;
 mod sample;
+mod score_tree;
+mod serialize;
 mod set;
 mod stream;
 mod text;
@@ -42,9 +42,9 @@ pub use encoding::{EncodingLimits, IdempotencyWindow};
 pub use extended::LongDouble;
 pub use field::{ByteReader, DeserializeError};
 pub use hash::{Hash, LiveFields};
-pub use image::string_from_serialized;
 pub use list::List;
 pub use member::Member;
+pub use serialize::string_from_serialized;
 pub use set::Set;
 pub use stream::{
     Claim, ClaimResult, Consumer, ConsumerGroup, Idempotency, PendingEntry, ReferencePolicy,

@@ -6,10 +6,10 @@ use crate::rt::discard;
 use super::encoding::EncodingLimits;
 use super::field::{ByteReader, DeserializeError, put_count, put_field};
 use super::members::{Members, Record, scan_step};
-use super::order::{Item, ScoreTree};
 use super::packed::{
     Block, BlockFull, Either, PACKED_BYTES_MAX, Thin, View, ViewMut, may_repack, scored,
 };
+use super::score_tree::{Item, ScoreTree};
 use super::{Text, Value, ValueKind};
 
 /// A sorted set: members with scores, none of which is NaN.

@@ -12,7 +12,7 @@ use super::exchange::{PubSub, take_if_nonempty};
 use super::gap::Gap;
 use super::pending::{PeerBatch, Publisher};
 use super::progress::EntryAge;
-use super::published::{PublishAck, PublishBatch};
+use super::publish_batch::{PublishAck, PublishBatch};
 use super::relay::PeerResponder;
 
 /// Pub/sub traffic between two cores.

@@ -17,7 +17,7 @@ use super::gap::Gap;
 use super::notifications::Notifications;
 use super::pending::{PeerBatch, PendingPublishes, Publisher};
 use super::progress::{EntryAge, PublishProgress};
-use super::published::{PublishAck, PublishBatch, each_command};
+use super::publish_batch::{PublishAck, PublishBatch, each_command};
 use super::pushes::PushQueue;
 use super::relay::Relay;
 use super::subscriber_filter::SubscriberFilter;

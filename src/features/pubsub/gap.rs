@@ -16,7 +16,7 @@ use crate::base::limits::DROPPED_CHANNEL_NAMES_BYTES_MAX;
 use crate::command::SPUBLISH_ID;
 
 use super::channel_counts::{put_name, take_name};
-use super::published::{PublishBatch, each_command};
+use super::publish_batch::{PublishBatch, each_command};
 
 /// The channels on which messages were dropped.
 #[derive(Debug, Clone, PartialEq, Eq)]

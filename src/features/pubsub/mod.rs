@@ -29,7 +29,7 @@ mod patterns;
 mod peer_queue;
 mod pending;
 mod progress;
-mod published;
+mod publish_batch;
 mod pushes;
 mod relay;
 mod script_counts;

@@ -25,7 +25,7 @@ use crate::raft::PeerCall;
 use crate::rt::CoreInstant;
 
 use super::gap::Gap;
-use super::published::{PublishAck, PublishBatch};
+use super::publish_batch::{PublishAck, PublishBatch};
 
 /// One core's messages of one iteration, shared by the queues of all other nodes.
 pub struct Batch {

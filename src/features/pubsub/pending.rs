@@ -7,7 +7,7 @@ use std::rc::Rc;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::channel::oneshot;
 
-use super::published::each_command;
+use super::publish_batch::each_command;
 
 /// The recipient of a message's receiver count.
 pub enum Publisher {

@@ -39,7 +39,7 @@ use super::channel_counts::{ChannelCounts, CountsQuery, NameFilter};
 use super::gap::Gap;
 use super::peer_queue::{Batch, CallOutcome, MessageQueue, Outcomes};
 use super::progress::PublishProgress;
-use super::published::PublishBatch;
+use super::publish_batch::PublishBatch;
 use super::subscriber_filter::SubscriberFilter;
 
 /// Relays pub/sub messages between this node and the others. Runs on the Raft core.

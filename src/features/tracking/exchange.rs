@@ -8,10 +8,10 @@ use crate::base::limits::{CLEANUP_PER_ITERATION_MAX, TRACKING_LEADERLESS_FLUSH_M
 use crate::base::slot::{shard_of, slot_of};
 use crate::rt::mesh::Outbox;
 
+use super::flags::TrackingFlags;
 use super::message::{ClientRef, Invalidation, RedirectedInvalidation, StaleKeys, TrackingMessage};
 use super::prefixes::Prefixes;
 use super::table::{Readers, TrackingTable};
-use super::trackers::TrackingFlags;
 
 /// One core's tracking state.
 pub struct Tracking {

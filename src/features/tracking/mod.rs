@@ -22,14 +22,14 @@
 mod commands;
 mod delivery;
 mod exchange;
+mod flags;
 mod message;
 mod observer;
 mod prefixes;
 mod table;
-mod trackers;
 
 pub use commands::{clear_caching_override, set_caching_override};
 pub use exchange::{Tracking, TrackingStats};
+pub use flags::TrackingFlags;
 pub use message::{ClientRef, TrackingMessage};
 pub use observer::INVALIDATING_EVENTS;
-pub use trackers::TrackingFlags;

@@ -8,8 +8,8 @@ use indexmap::{IndexMap, IndexSet};
 
 use crate::net::resp::Error;
 
+use super::flags::TrackingFlags;
 use super::message::ClientRef;
-use super::trackers::TrackingFlags;
 
 /// One connection's prefixes. They do not overlap, except for the implicit empty prefix, which is added unchecked.
 type ClientPrefixes = BTreeSet<Arc<[u8]>>;

@@ -50,7 +50,7 @@ use crate::storage::checkpoint::Store;
 use crate::storage::log;
 use crate::storage::log::directory::DirectoryLock;
 
-use super::front::Frontend;
+use super::frontend::Frontend;
 use super::main_task::Core;
 
 /// Checkpoint chunks queued per shard during loading.

@@ -14,7 +14,7 @@ use crate::base::limits::SHUTDOWN_TRANSFER_TIMEOUT_MS;
 use crate::node::core::engine::Engine;
 use crate::rt::{Completion, Parker, Ring, allocator, blocking, preempt};
 
-use super::front::Frontend;
+use super::frontend::Frontend;
 use super::idle::{BYTES_PER_UNIT, IdleDetector};
 use super::iteration::{CoreIo, EventLoop, RAFT_YIELDS_MAX};
 

@@ -11,7 +11,7 @@ mod catalog;
 mod checkpoint;
 #[cfg(test)]
 mod engine_tests;
-mod front;
+mod frontend;
 mod group_steps;
 mod idle;
 mod inbox;
@@ -26,5 +26,5 @@ pub mod simulated;
 mod steps;
 
 pub use boot::{Running, start};
-pub use front::Frontend;
+pub use frontend::Frontend;
 pub use main_task::Core;

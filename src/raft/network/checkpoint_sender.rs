@@ -21,7 +21,7 @@ use crc32fast::Hasher;
 use futures::StreamExt;
 use openraft::raft::SnapshotResponse;
 
-use super::lane::{ConnectionClass, RequestKind};
+use super::connection_class::{ConnectionClass, RequestKind};
 use super::link::{ResponseReceiver, Target, await_response};
 use super::requests::read_response;
 use super::transport::Transport;

@@ -9,10 +9,10 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
 use super::channel::Channel;
+use super::connection_class::ConnectionClass;
 use super::counters::Counters;
 use super::frame::{Deframer, Frame, FrameError, put_frame};
 use super::handshake::{HANDSHAKE_BYTES_MAX, HandshakeError};
-use super::lane::ConnectionClass;
 
 /// The receive buffer size during the handshake.
 const HANDSHAKE_RECEIVE_BYTES: usize = 1024;

@@ -37,8 +37,8 @@ use super::admission::SECRET_HINT;
 use super::architecture::Architecture;
 use super::channel::Channel;
 use super::connection::Reader;
+use super::connection_class::ConnectionClass;
 use super::frame::{Frame, FrameError, put_frame};
-use super::lane::ConnectionClass;
 use super::noise::{self, Cipher, Initiator, NOISE_MESSAGE_BYTES};
 use crate::catalog::version;
 

@@ -16,10 +16,10 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 
 use super::channel::Channel;
 use super::connection::{Outbox, ReadError, Reader};
+use super::connection_class::{ConnectionClass, REFUSAL, RESPONSE, RequestKind};
 use super::counters::TransportCounters;
 use super::frame::{Frame, FrameError};
 use super::handshake::{self, HandshakeError, Hello};
-use super::lane::{ConnectionClass, REFUSAL, RESPONSE, RequestKind};
 use super::transport::{InboundConnection, RequestHandlers, TaskGuard, TransportState};
 use crate::base::limits::{
     PEER_CONCURRENT_REQUEST_BYTES_MAX, PEER_CONCURRENT_REQUESTS_MAX, PEER_CONNECTIONS_MAX,

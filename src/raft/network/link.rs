@@ -20,11 +20,11 @@ use super::CallError;
 use super::admission::{HandshakeLimiter, PeerAuth};
 use super::channel::{Channel, PeerTlsConfig};
 use super::connection::{Outbox, Reader};
+use super::connection_class::{ConnectionClass, REFUSAL, RESPONSE, RequestKind};
 use super::connections::PeerConnection;
 use super::counters::Counters;
 use super::frame::{Frame, FrameError};
 use super::handshake::{self, Compatibility, HandshakeError, Hello};
-use super::lane::{ConnectionClass, REFUSAL, RESPONSE, RequestKind};
 use crate::base::address::NodeAddress;
 use crate::base::limits::{
     PEER_BACKOFF_MS_MAX, PEER_BACKOFF_MS_MIN, PEER_CONNECT_TIMEOUT_MS, PEER_IDLE_MS,

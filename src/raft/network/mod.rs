@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A node listens on one port. It opens up to five connections to each peer, one per [connection
-//! class](lane::ConnectionClass), so that votes and heartbeats never wait for bulk traffic. A leader may open one more
+//! class](connection_class::ConnectionClass), so that votes and heartbeats never wait for bulk traffic. A leader may open one more
 //! for heartbeats while its core is busy ([`repeater`]). The connecting side sends requests, and the other side
 //! responds.
 //!
@@ -35,12 +35,12 @@ mod channel;
 mod checkpoint_receiver;
 mod checkpoint_sender;
 mod connection;
+mod connection_class;
 mod connections;
 mod counters;
 mod frame;
 mod handshake;
 mod inbound;
-mod lane;
 mod link;
 mod noise;
 mod peer_call;

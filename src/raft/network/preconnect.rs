@@ -6,7 +6,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::lane::ConnectionClass;
+use super::connection_class::ConnectionClass;
 use super::link::Target;
 use super::transport::TransportState;
 use crate::base::address::NodeAddress;

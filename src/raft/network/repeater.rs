@@ -32,8 +32,8 @@ use crate::raft::wire;
 use crate::rt::{self, CoreInstant, net};
 
 use super::channel::Duplex;
+use super::connection_class::{RESPONSE, RequestKind};
 use super::frame::{Deframer, put_frame};
-use super::lane::{RESPONSE, RequestKind};
 use super::link::{Link, Target};
 use super::transport::TransportState;
 

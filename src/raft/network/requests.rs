@@ -9,7 +9,7 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
-use super::lane::{ConnectionClass, RequestKind};
+use super::connection_class::{ConnectionClass, RequestKind};
 use super::link::{Target, await_response};
 use super::transport::Transport;
 use super::{CallError, checkpoint_sender};

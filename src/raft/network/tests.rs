@@ -15,8 +15,8 @@ use rand::RngExt;
 
 use super::channel::Channel;
 use super::connection::Reader;
+use super::connection_class::ConnectionClass;
 use super::handshake::Hello;
-use super::lane::ConnectionClass;
 use super::*;
 use crate::base::address::NodeAddress;
 use crate::catalog::version;

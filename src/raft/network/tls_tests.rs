@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::join_all;
 
-use super::lane::ConnectionClass;
+use super::connection_class::ConnectionClass;
 use super::link::{Link, Target};
 use super::repeater::HeartbeatConnection;
 use super::tests::{Node, options, stop, wait_until};

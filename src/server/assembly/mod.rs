@@ -6,7 +6,7 @@
 //! - When the node stops, for whatever reason, the background threads end and every waiter is woken.
 
 mod backup_scheduler;
-mod fronts;
+mod frontends;
 mod lifecycle;
 mod node_state;
 pub mod placement;

@@ -15,7 +15,7 @@ use crate::rt;
 use crate::server::inprocess::{CallQueue, CallSlots};
 use crate::server::socket::{ConnectionLimits, Connections, HandoffQueue, Listening, Service};
 
-use super::fronts::{Frontends, StatePublisher};
+use super::frontends::{Frontends, StatePublisher};
 use super::lifecycle::Lifecycle;
 use super::node_state::NodeState;
 use super::replicaof_thread::ReplicaofThread;

@@ -24,7 +24,7 @@ mod closing;
 mod connection;
 mod connections;
 mod events;
-mod front;
+mod frontend;
 mod handoff;
 mod input;
 mod limits;

@@ -5,11 +5,11 @@
 //! log. Messages between shards arrive in random order, but FIFO for each pair. Replies and digests must match, all
 //! work must finish, and the direct reads must be linearizable.
 
-mod capture;
 mod compare;
 mod generator;
+mod install;
 mod node;
-mod replace;
+mod snapshot;
 mod unowned;
 mod waiting;
 

@@ -6,10 +6,10 @@ use crate::base::sync::block_on;
 use crate::shard::{Shard, SnapshotStep};
 use crate::storage::checkpoint::{CheckpointOrigin, Store};
 
-use super::capture::{checkpoint_digest, snapshot_delivery};
 use super::generator::{Generator, words};
+use super::install::{install_delivery, snapshot_reader};
 use super::node::Node;
-use super::replace::{install_delivery, snapshot_reader};
+use super::snapshot::{checkpoint_digest, snapshot_delivery};
 use super::{Scenario, run_seeds};
 
 const KEYS: usize = 6000;

@@ -461,5 +461,5 @@ impl InnerNode {
 }
 
 #[cfg(test)]
-#[path = "order_tests.rs"]
+#[path = "score_tree_tests.rs"]
 mod tests;
