@@ -126,7 +126,8 @@ impl Shard {
     }
 
     /// Writes the slices that fell due while a cross-shard command suspended the shard. The next such command may
-    /// suspend it again before the core calls [`Shard::snapshot_step`], so a stream of them would starve the checkpoint.
+    /// suspend it again before the core calls [`Shard::snapshot_step`], so a stream of them would starve the
+    /// checkpoint.
     pub(super) fn catch_up_snapshot(&mut self) {
         let Some(snapshot) = &self.snapshot else {
             return;

@@ -1,9 +1,9 @@
 //! Eventually consistent ("eventual") databases: every node accepts writes without the Raft log, and the replicas
 //! converge (a state-based CRDT).
 //!
-//! Each core has one [`EventualState`], which holds a replica of the same slots as the core's shard. The replica uses the
-//! ordinary keyspace and command handlers, and adds per-key CRDT metadata (`state.rs`). It reaches the rest of the node
-//! through [`Host`].
+//! Each core has one [`EventualState`], which holds a replica of the same slots as the core's shard. The replica uses
+//! the ordinary keyspace and command handlers, and adds per-key CRDT metadata (`state.rs`). It reaches the rest of the
+//! node through [`Host`].
 //!
 //! | where | what |
 //! |---|---|

@@ -44,7 +44,8 @@ pub const DURABILITY_UNSUPPORTED: Error = Error::fixed(
 const SPLITTABLE_COMMANDS: [&str; 6] = ["del", "exists", "mget", "mset", "touch", "unlink"];
 
 impl<H: Host> EventualRunner<'_, H> {
-    /// Runs or forwards a command that has passed [`EventualState::admission_error`](super::EventualState::admission_error).
+    /// Runs or forwards a command that has passed
+    /// [`EventualState::admission_error`](super::EventualState::admission_error).
     ///
     /// # Errors
     /// The command cannot be split across cores.

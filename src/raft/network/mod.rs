@@ -6,9 +6,9 @@
 //! ```
 //!
 //! A node listens on one port. It opens up to five connections to each peer, one per [connection
-//! class](connection_class::ConnectionClass), so that votes and heartbeats never wait for bulk traffic. A leader may open one more
-//! for heartbeats while its core is busy ([`repeater`]). The connecting side sends requests, and the other side
-//! responds.
+//! class](connection_class::ConnectionClass), so that votes and heartbeats never wait for bulk traffic. A leader may
+//! open one more for heartbeats while its core is busy ([`repeater`]). The connecting side sends requests, and the
+//! other side responds.
 //!
 //! Each connection starts with a [`handshake`] in which both sides prove that they know the cluster's secret. Without a
 //! secret or certificates, other machines are rejected ([`admission`]). Traffic is encrypted by TLS, or with keys
