@@ -91,7 +91,7 @@ fn custom_values_behave_like_built_in_types() {
         // Recovery from the log, from a checkpoint, and from both.
         let digest = client.run("DEBUG DIGEST");
         let mut running = node;
-        for save in [false, true, false] {
+        for save in [true, false, false] {
             running.stop().wait().unwrap();
             running = start(folder.path(), cores, port);
             let mut client = TestClient::connect(port);

@@ -283,11 +283,12 @@ fn unusual_input_is_handled_as_in_redis() {
             client.run("nosuch a b"),
             error("ERR unknown command 'nosuch', with args beginning with: 'a' 'b' ")
         );
-        assert_eq!(
-            client.run("GET"),
-            error("ERR wrong number of arguments for 'get' command")
-        );
-        assert_eq!(client.run("GET a b"), client.run("GET a b"));
+        for line in ["GET", "GET a b"] {
+            assert_eq!(
+                client.run(line),
+                error("ERR wrong number of arguments for 'get' command")
+            );
+        }
         let binary = b"\0\r\n$5\r\n\xff\xfe";
         assert_eq!(client.call(&[&b"SET"[..], binary, binary]), ok());
         assert_eq!(client.call(&[&b"GET"[..], binary]), bulk(binary));

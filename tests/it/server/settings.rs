@@ -170,10 +170,7 @@ fn command_count_list_info_and_docs_are_consistent() {
     ));
     let docs = client.run("COMMAND DOCS get");
     assert_eq!(docs.elements()[0], bulk("get"));
-    assert!(
-        format!("{:?}", docs.elements()[1]).contains("summary")
-            || !docs.elements()[1].elements().is_empty()
-    );
+    assert!(docs.elements()[1].elements().contains(&bulk("summary")));
 }
 
 #[test]
