@@ -54,3 +54,41 @@ fn signatures_name_the_released_types() {
     };
     let _: fn(MemberView) -> NodeAddress = |member| member.address;
 }
+
+/// The structs of a `ClusterView` are defined in internal modules, but applications read their fields.
+#[test]
+fn cluster_view_keeps_its_released_fields() {
+    let _ = |view: ClusterView| {
+        let _: [u64; 4] = [
+            view.node_id,
+            view.cluster_id,
+            view.replication_id,
+            view.term,
+        ];
+        let _: ((u64, u64), [u16; 2]) = (view.memory_limit, [view.version, view.version_spoken]);
+        let _: [Option<u64>; 2] = [view.leader_id, view.last_leader_id];
+        let _: (bool, Option<String>) = (view.has_quorum, view.failure);
+    };
+    let _ = |member: MemberView| {
+        let _: (u64, String) = (member.id, member.zone);
+        let _: [bool; 3] = [member.voter, member.is_witness, member.reachable];
+        let _: [Option<u64>; 2] = [member.last_contact_ms, member.matched_index];
+    };
+    let _ = |link: PeerConnection| {
+        let _: (u64, bool, u64) = (link.node_id, link.is_own, link.age_ms);
+        let _: [usize; 2] = [link.queued_bytes, link.room_bytes];
+    };
+    let _ = |indexes: Indexes| {
+        let _: [u64; 3] = [indexes.last, indexes.synced, indexes.committed];
+        let _: [u64; 3] = [indexes.applied, indexes.purged, indexes.checkpoint];
+    };
+    let _ = |counters: ClusterCounters| {
+        let _: [u64; 2] = [counters.elections, counters.leader_changes];
+        let _: [u64; 2] = [counters.proposals_failed, counters.batches_forwarded];
+        let _: [u64; 2] = [counters.snapshots_sent, counters.snapshots_taken];
+        let _: u64 = counters.strangers_dropped;
+    };
+    let _ = |digest: DigestView| {
+        let _: (Option<u64>, Option<String>) = (digest.agreed_index, digest.mismatch);
+    };
+}
